@@ -131,7 +131,11 @@ impl Archive {
             (Vec::from_iter(entry.places(from).take(enough)), entry.end)
         };
         if places.is_empty() {
-            return Ok(Batch { lines: Vec::new(), next: end.max(from), skipped: end.saturating_sub(from) });
+            return Ok(Batch {
+                lines: Vec::new(),
+                next: end.max(from),
+                skipped: end.saturating_sub(from),
+            });
         }
         let mut batch = Batch { next: from, ..Batch::default() };
         let (mut reader, mut bytes) = (Reader::default(), 0);

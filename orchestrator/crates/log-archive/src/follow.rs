@@ -36,7 +36,8 @@ struct Cursor {
 impl Follower {
     /// Starts at the present ends of the streams, selected or not: labels may change.
     pub(crate) fn new(archive: Archive, search: Search, catalog: &Catalog) -> Self {
-        let growing = catalog.entries.iter().filter(|it| search.query.follow && it.1.live.is_some());
+        let growing =
+            catalog.entries.iter().filter(|it| search.query.follow && it.1.live.is_some());
         let cursors = growing.map(|(id, it)| (*id, Cursor { next: it.end, ..Cursor::default() }));
         let cursors = cursors.collect();
         Self { archive, search, version: catalog.version, cursors, behind: VecDeque::new() }

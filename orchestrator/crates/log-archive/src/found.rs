@@ -72,6 +72,19 @@ pub struct Found {
     floor: Option<Key>,
 }
 
+impl Reply {
+    /// Appends it as a line.
+    pub fn write(&self, out: &mut Vec<u8>) {
+        serde_json::to_writer(&mut *out, self).expect("it has no map with other keys than numbers");
+        out.push(b'\n');
+    }
+
+    /// Reads a line.
+    pub fn parse(line: &[u8]) -> Result<Self, String> {
+        serde_json::from_slice(line).map_err(|error| error.to_string())
+    }
+}
+
 impl Match {
     pub(crate) fn new(stream: &Stream, line: Line, context: Vec<Line>) -> Self {
         let source = &stream.source;
@@ -116,7 +129,8 @@ impl Found {
         }
         self.bytes += one.bytes();
         self.bytes -= self.matches.insert(key, one).map_or(0, |same| same.bytes());
-        while self.matches.len() > self.limit || (self.bytes > BYTES_MAX && self.matches.len() > 1) {
+        while self.matches.len() > self.limit || (self.bytes > BYTES_MAX && self.matches.len() > 1)
+        {
             self.drop_oldest();
         }
     }

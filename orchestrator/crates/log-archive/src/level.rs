@@ -180,7 +180,8 @@ fn plain(line: &[u8]) -> Option<Level> {
             at += rest.iter().position(u8::is_ascii_alphabetic)? + 1;
             continue;
         }
-        let length = rest.iter().take_while(|it| it.is_ascii_alphanumeric() || **it == b'_').count();
+        let length =
+            rest.iter().take_while(|it| it.is_ascii_alphanumeric() || **it == b'_').count();
         let (word, after) = (&rest[..length], rest.get(length).copied().unwrap_or(b'\n'));
         let stands_out = match (before, after) {
             (b'[' | b':', b']') | (b'\t', b'\t') | (b'\n', b':') => true,

@@ -6,9 +6,9 @@ use std::ops::RangeInclusive;
 use regex::bytes::{Regex, RegexBuilder};
 use serde::{Deserialize, Serialize};
 
+use crate::Level;
 use crate::block::Block;
 use crate::stream::{Line, Source, nanoseconds};
-use crate::Level;
 use api::LabelSelector;
 
 /// The bound of a compiled pattern, and of its cache on each thread.
@@ -88,6 +88,11 @@ impl Search {
             && !query.grep.split("(?").skip(1).any(clears_flag);
         let times = query.since.unwrap_or(i64::MIN)..=query.until.unwrap_or(i64::MAX);
         Ok(Self { query, times, selector, pattern, scans_blocks })
+    }
+
+    /// What it was made of.
+    pub fn query(&self) -> &Query {
+        &self.query
     }
 
     /// Whether the user asks for a stream, and may read it.

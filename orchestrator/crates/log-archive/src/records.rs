@@ -161,7 +161,10 @@ mod tests {
         assert_eq!(running.line(1).time.to_string(), "2026-01-01T00:00:01.000000007Z");
         assert_eq!((running.line(1).position, running.line(2).output), (141, Output::Stderr));
         let ended = parse(&bytes, 100, true);
-        assert_eq!((ended.line(3).position, ended.line(3).text), (running.end, "unfinished".into()));
+        assert_eq!(
+            (ended.line(3).position, ended.line(3).text),
+            (running.end, "unfinished".into())
+        );
         assert_eq!(ended.end, 100 + bytes.len() as u64);
     }
 

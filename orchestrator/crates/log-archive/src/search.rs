@@ -11,6 +11,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::Level;
 use crate::archive::{Archive, lock};
 use crate::block::Block;
 use crate::catalog::Place;
@@ -20,7 +21,6 @@ use crate::histogram::Histogram;
 use crate::query::Search;
 use crate::segment::Reader;
 use crate::stream::{Line, Stream};
-use crate::Level;
 
 /// A search leaves the other cores of a large node to its pods.
 const THREADS_MAX: usize = 4;
@@ -71,12 +71,14 @@ impl Archive {
             Follower::new(self.clone(), search.clone(), &catalog)
         };
         let (since, until) = (*search.times.start(), *search.times.end());
-        for (stream, (_, places)) in streams.iter().enumerate() {
+        let wants_stored = search.query.limit > 0 || search.query.histogram.is_some();
+        for (stream, (_, places)) in streams.iter().enumerate().filter(|_| wants_stored) {
             let spans = places.iter().map(|place| place.span).enumerate();
             let within = spans.filter(|(_, span)| span.newest >= since && span.oldest <= until);
             queue.extend(within.map(|(block, _)| (stream, block)));
         }
-        queue.sort_by_key(|&(stream, block)| Reverse((streams[stream].1[block].span.newest, block)));
+        queue
+            .sort_by_key(|&(stream, block)| Reverse((streams[stream].1[block].span.newest, block)));
         let scan = Scan {
             dir: &self.0.dir,
             search,
@@ -126,7 +128,8 @@ impl Scan<'_> {
                 break;
             }
             if Instant::now() >= self.deadline {
-                let text = "the search took too long and left out older lines: narrow it by time or pod";
+                let text =
+                    "the search took too long and left out older lines: narrow it by time or pod";
                 *lock(&self.problem) = Some(text.to_owned());
                 break;
             }
@@ -172,7 +175,8 @@ impl Scan<'_> {
         let mut earlier = earlier.take_while(is_adjacent).map(|pair| &pair[0]);
         let mut later = later.take_while(is_adjacent).map(|pair| &pair[1]);
         let before = self.neighbours(&mut earlier, true, around.saturating_sub(*first), reader);
-        let after = self.neighbours(&mut later, false, (last + 1 + around).saturating_sub(lines), reader);
+        let after =
+            self.neighbours(&mut later, false, (last + 1 + around).saturating_sub(lines), reader);
         for &index in matches.iter().rev() {
             let head = &block.heads[index];
             if !lock(&self.found).wants((head.time, stream.id, head.position)) {
@@ -182,7 +186,8 @@ impl Scan<'_> {
             let before = before.iter().take(around.saturating_sub(index)).rev().cloned();
             let after = after.iter().take(index + 1 + around - inside.end).cloned();
             let inside = inside.filter(|other| *other != index).map(|other| block.line(other));
-            let one = Match::new(stream, block.line(index), before.chain(inside).chain(after).collect());
+            let one =
+                Match::new(stream, block.line(index), before.chain(inside).chain(after).collect());
             lock(&self.found).insert(one);
         }
     }
@@ -214,7 +219,8 @@ fn count(histogram: &mut Histogram, block: &Block, matches: &[usize]) {
         let start = time - time.rem_euclid(histogram.step());
         let bucket = start..start + histogram.step();
         let run;
-        (run, rest) = rest.split_at(rest.iter().take_while(|it| bucket.contains(&millis(it))).count());
+        (run, rest) =
+            rest.split_at(rest.iter().take_while(|it| bucket.contains(&millis(it))).count());
         let errors = run.iter().filter(|index| block.level(**index) >= Some(Level::Error)).count();
         histogram.add(time, [run.len() as u64, errors as u64]);
     }

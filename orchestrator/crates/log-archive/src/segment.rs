@@ -95,7 +95,8 @@ impl Segment {
         let header = Header { stream, source: source.clone(), frames };
         let json = serde_json::to_vec(&header)?;
         let length = u32::try_from(json.len()).map_err(io::Error::other)?;
-        let [version, length, crc] = [VERSION, length, crc32fast::hash(&json)].map(u32::to_le_bytes);
+        let [version, length, crc] =
+            [VERSION, length, crc32fast::hash(&json)].map(u32::to_le_bytes);
         let first_frame_at = PREAMBLE_BYTES + json.len() as u64;
         let segment = Self { stream, frames: header.frames.into(), first_frame_at };
         let preamble = [MAGIC, version, length, crc];

@@ -174,7 +174,8 @@ impl Tail {
             let span = block.span(start);
             match self.live.spans.last_mut() {
                 Some(last) if last.end == start && span.end - last.start <= BLOCK_BYTES as u64 => {
-                    let (oldest, newest) = (last.oldest.min(span.oldest), last.newest.max(span.newest));
+                    let (oldest, newest) =
+                        (last.oldest.min(span.oldest), last.newest.max(span.newest));
                     *last = Span { start: last.start, end: span.end, oldest, newest };
                 }
                 _ => self.live.spans.push(span),

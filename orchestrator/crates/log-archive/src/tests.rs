@@ -270,7 +270,10 @@ fn without_retention_only_the_shims_files_are_read() {
     node.write("a", 7..8);
     node.maintain();
     let batch = node.read(0);
-    assert_eq!((numbers(&batch.lines), batch.skipped), (vec![3, 4, 5, 6, 7], batch.lines[0].position));
+    assert_eq!(
+        (numbers(&batch.lines), batch.skipped),
+        (vec![3, 4, 5, 6, 7], batch.lines[0].position)
+    );
     node.run("a", 8..9);
     assert!(node.archive.streams().is_empty() && node.files("zlog").is_empty());
 }
@@ -324,7 +327,10 @@ fn a_pattern_sees_each_line_alone() {
     assert_eq!(count(Query { label_selector: "app in (b)".into(), ..query("ERROR") }), 120);
     assert_eq!(count(Query { owner: "Deployment/a".into(), ..query("ERROR") }), 100);
     let last = node.now;
-    assert_eq!(count(Query { since: Some(last - 2 * SECOND), until: Some(last - SECOND), ..query("") }), 1001);
+    assert_eq!(
+        count(Query { since: Some(last - 2 * SECOND), until: Some(last - SECOND), ..query("") }),
+        1001
+    );
     assert!(Search::new(query("(")).is_err_and(|text| text.contains("unclosed group")));
 }
 

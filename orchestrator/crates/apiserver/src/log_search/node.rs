@@ -1,0 +1,124 @@
+//! One kubelet's part of a search.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Request, StatusCode};
+use http_body_util::{BodyExt as _, Limited};
+use tokio::time::timeout;
+
+use crate::backend::Backend;
+use crate::dispatch::Server;
+use crate::respond::{self, Body};
+use api::Key;
+use api::kinds::NODE;
+use log_archive::{Found, Histogram, Query, Reply};
+
+pub(super) const LATE: &str = "the kubelet has not answered in time";
+/// A kubelet that searches or follows sends heartbeats in between.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// Of one match with its context.
+const REPLY_BYTES_MAX: usize = 32 << 20;
+const REFUSAL_BYTES_MAX: usize = 4096;
+
+/// The result of all nodes so far.
+pub(super) struct Merged {
+    pub(super) found: Found,
+    pub(super) histogram: Option<Histogram>,
+}
+
+/// A kubelet's answer, as it arrives.
+pub(super) struct Replies {
+    node: String,
+    body: Body,
+    unread: Bytes,
+}
+
+impl Merged {
+    pub(super) fn new(query: &Query) -> Self {
+        Self { found: Found::new(query.limit), histogram: query.histogram.map(Histogram::new) }
+    }
+}
+
+/// Adds a node's stored matches to `merged`. Returns why they are incomplete, if they are, and the
+/// rest of the answer.
+pub(super) async fn ask(
+    server: &Server,
+    node: &str,
+    query: &Query,
+    merged: &Mutex<Merged>,
+) -> Result<(Option<String>, Replies), String> {
+    let body = timeout(SILENCE_MAX, post(server, node, query)).await.map_err(|_| LATE)??;
+    let mut replies = Replies { node: node.to_owned(), body, unread: Bytes::new() };
+    loop {
+        let reply = replies.next().await?;
+        let mut merged = merged.lock().unwrap_or_else(PoisonError::into_inner);
+        match reply {
+            Reply::Match(one) => merged.found.insert(*one),
+            Reply::Histogram(own) => merged.histogram.iter_mut().for_each(|all| all.merge(&own)),
+            Reply::End { floor, problem } => {
+                merged.found.raise_floor(floor);
+                return Ok((problem, replies));
+            }
+            Reply::Context(_) | Reply::Heartbeat => {}
+        }
+    }
+}
+
+async fn post(server: &Server, node: &str, query: &Query) -> Result<Body, String> {
+    let node = server.registry.get(&NODE, &Key::cluster(node)).await.map_err(|it| it.message)?;
+    if node.condition("Ready").is_some_and(|ready| ready["status"] == "Unknown") {
+        return Err("the kubelet has stopped posting its status".to_owned());
+    }
+    let body = respond::full(serde_json::to_vec(query).map_err(|error| error.to_string())?);
+    let request = Request::post("/logSearch").body(body).map_err(|error| error.to_string())?;
+    let kubelet = Backend::kubelet(server, &node).map_err(|status| status.message)?;
+    let exchange = kubelet.send(server, request).await;
+    let exchange = exchange.map_err(|why| format!("cannot reach the kubelet: {why}"))?;
+    let (head, body) = exchange.relay(server, None, None).into_parts();
+    match head.status {
+        StatusCode::OK => Ok(body),
+        StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED => {
+            Err("its release cannot search logs: upgrade the node".to_owned())
+        }
+        code => {
+            let text = Limited::new(body, REFUSAL_BYTES_MAX).collect().await.unwrap_or_default();
+            let text = String::from_utf8_lossy(&text.to_bytes()).into_owned();
+            Err(format!("the kubelet answered {code}: {text}"))
+        }
+    }
+}
+
+impl Replies {
+    /// The next reply. A kubelet ends no answer before all that was asked for.
+    pub(super) async fn next(&mut self) -> Result<Reply, String> {
+        let line = self.line().await?;
+        let reply = Reply::parse(&line);
+        let mut reply = reply.map_err(|why| format!("the kubelet's answer is malformed: {why}"))?;
+        if let Reply::Match(one) | Reply::Context(one) = &mut reply {
+            one.node.clone_from(&self.node);
+        }
+        Ok(reply)
+    }
+
+    async fn line(&mut self) -> Result<Vec<u8>, String> {
+        let mut line = Vec::new();
+        loop {
+            let end = memchr::memchr(b'\n', &self.unread);
+            line.extend_from_slice(
+                &self.unread.split_to(end.map_or(self.unread.len(), |at| at + 1)),
+            );
+            if line.len() > REPLY_BYTES_MAX {
+                return Err("a match is too large: ask for less context".to_owned());
+            }
+            if end.is_some() {
+                return Ok(line);
+            }
+            let frame = timeout(SILENCE_MAX, self.body.frame()).await.map_err(|_| LATE)?;
+            let frame =
+                frame.and_then(Result::ok).ok_or("the connection to the kubelet was lost")?;
+            self.unread = frame.into_data().unwrap_or_default();
+        }
+    }
+}

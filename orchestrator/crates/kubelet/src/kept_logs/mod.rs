@@ -1,0 +1,163 @@
+//! The node's logs beyond the life of their pods: the async side of the crate `log-archive`.
+//!
+//! Workers announce their containers and release their logs. One loop learns from inotify which
+//! files the shims write, has the archive catch up, and wakes those who follow. While no container
+//! writes it sleeps.
+
+mod inotify;
+pub(crate) mod search;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use tokio::sync::{Notify, Semaphore, watch};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use self::inotify::{Event, Inotify};
+use crate::eviction::Pressure;
+use crate::worker::run_blocking;
+use crate::{KubeletConfig, Shared};
+use api::Key;
+use client::Cache;
+use client::view::Namespace;
+use log_archive::{Archive, Retention, Run};
+
+/// The archive's directory, in the data directory. `down` leaves it.
+pub(crate) const DIRECTORY: &str = "logs";
+/// The least time between two passes, and so the delay of a followed line.
+const PAUSE: Duration = Duration::from_millis(100);
+/// How long new lines wait for a pass if nobody follows them.
+const PAUSE_UNFOLLOWED: Duration = Duration::from_secs(5);
+/// Between two looks at all files, if inotify is not to be had.
+const POLL: Duration = Duration::from_secs(1);
+/// The longest sleep: the clock may jump, and the disk may have room again.
+const SLEEP_MAX: Duration = Duration::from_mins(10);
+
+/// The archive, and the means to learn of its changes.
+pub(crate) struct KeptLogs {
+    pub(crate) archive: Archive,
+    namespaces: Cache<Namespace>,
+    inotify: Inotify,
+    /// Asks for a pass.
+    due: Notify,
+    changed: watch::Sender<()>,
+    searches: Arc<Semaphore>,
+    followers: Arc<Semaphore>,
+}
+
+impl KeptLogs {
+    pub(crate) fn new(config: &KubeletConfig, retention: Retention) -> Self {
+        let namespaces: Cache<Namespace> = config.context.caches.get();
+        let cache = namespaces.clone();
+        let uid = move |name: &str| Some(cache.get(&Key::cluster(name))?.meta.uid.clone());
+        Self {
+            archive: Archive::new(config.data_dir.join(DIRECTORY), retention, Box::new(uid)),
+            namespaces,
+            inotify: Inotify::new(),
+            due: Notify::new(),
+            changed: watch::Sender::new(()),
+            searches: Arc::new(Semaphore::new(search::SEARCHES_MAX)),
+            followers: Arc::new(Semaphore::new(search::FOLLOWERS_MAX)),
+        }
+    }
+
+    /// Notifies when [`Archive::changes`] may have news.
+    pub(crate) fn changed(&self) -> watch::Receiver<()> {
+        // Lines may be waiting for a pass that was put off.
+        self.due.notify_one();
+        self.changed.subscribe()
+    }
+
+    /// Says who writes the log at `path`.
+    pub(crate) fn announce(&self, path: PathBuf, run: Run) {
+        if let Some(directory) = path.parent().filter(|_| !run.ended) {
+            self.inotify.watch(directory);
+        }
+        self.archive.announce(path, run);
+        self.due.notify_one();
+    }
+
+    /// Archives the logs at or below `path`, and removes their files.
+    pub(crate) async fn release(&self, path: &Path) {
+        let (archive, path) = (self.archive.clone(), path.to_owned());
+        run_blocking(move || archive.release(&path)).await;
+        self.due.notify_one();
+    }
+
+    /// Gives some room back to a disk that is short. Returns whether there was any to give.
+    pub(crate) async fn shrink(&self) -> bool {
+        let archive = self.archive.clone();
+        let has_shrunk = run_blocking(move || archive.halve()).await;
+        if has_shrunk {
+            logging::info!("half of the kept logs were removed to free disk space");
+        }
+        has_shrunk
+    }
+
+    /// Passes inotify's events to the archive. Returns whether they can wait: a rotation cannot.
+    fn touch(&self, events: Vec<Event>) -> bool {
+        let can_wait = events.iter().all(|event| matches!(event, Event::Written(_)));
+        for event in events {
+            match event {
+                Event::Written(path) | Event::Created(path) => self.archive.touch(path),
+                Event::Missed => self.archive.touch_all(),
+            }
+        }
+        can_wait && self.changed.receiver_count() == 0
+    }
+
+    /// Tells the archive whenever a namespace comes or goes.
+    async fn follow_namespaces(&self) {
+        let changed = Arc::new(Notify::new());
+        let notify = Arc::clone(&changed);
+        self.namespaces.subscribe(move |change| {
+            if change.old.map(|it| &it.meta.uid) != change.new.map(|it| &it.meta.uid) {
+                notify.notify_one();
+            }
+        });
+        self.namespaces.synced().await;
+        loop {
+            self.archive.touch_namespaces();
+            self.due.notify_one();
+            changed.notified().await;
+        }
+    }
+}
+
+/// Keeps the archive up to date; never returns.
+pub(crate) async fn run(shared: &Shared) {
+    tokio::join!(maintain(shared), shared.logs.follow_namespaces());
+}
+
+async fn maintain(shared: &Shared) {
+    let (logs, mut due) = (&shared.logs, Instant::now());
+    loop {
+        let can_wait = tokio::select! {
+            events = logs.inotify.next() => logs.touch(events),
+            () = logs.due.notified() => false,
+            () = sleep_until(due) => false,
+        };
+        if can_wait {
+            due = due.min(Instant::now() + PAUSE_UNFOLLOWED);
+        } else {
+            due = Instant::now() + pass(shared).await;
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+/// Returns the time until the next pass, if nothing happens.
+async fn pass(shared: &Shared) -> Duration {
+    let (logs, archive) = (&shared.logs, shared.logs.archive.clone());
+    let may_grow = !shared.evictions.pressures.borrow().contains(&Pressure::Disk);
+    let is_polling = logs.inotify.has_failed();
+    if is_polling {
+        archive.touch_all();
+    }
+    let expiry = run_blocking(move || archive.maintain(Timestamp::now(), may_grow)).await;
+    logs.changed.send_replace(());
+    let left = expiry.map(|at| Timestamp::now().duration_until(at).try_into().unwrap_or_default());
+    left.unwrap_or(SLEEP_MAX).min(if is_polling { POLL } else { SLEEP_MAX })
+}

@@ -1,0 +1,59 @@
+//! The node's flags for the logs that it keeps of its containers.
+
+use std::time::Duration;
+
+use api::Quantity;
+
+#[derive(Debug, Clone, Default, clap::Args)]
+pub(crate) struct LogFlags {
+    /// Disk space for the compressed logs that the node keeps beyond rotation and the life of their
+    /// pods. The workload with the most loses its oldest first; 0 keeps none [default: 1Gi]
+    #[arg(long, value_name = "BYTES", value_parser = bytes)]
+    log_retention_size: Option<u64>,
+    /// How long those logs are kept, e.g. 36h or 30d; 0 keeps none [default: 7d]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    log_retention: Option<Duration>,
+}
+
+impl LogFlags {
+    /// Sets their part of `options`.
+    pub(crate) fn apply(&self, options: &mut kubelet::Options) {
+        let retention = &mut options.log_retention;
+        retention.bytes = self.log_retention_size.unwrap_or(retention.bytes);
+        retention.age = self.log_retention.unwrap_or(retention.age);
+    }
+}
+
+fn bytes(text: &str) -> Result<u64, &'static str> {
+    let bytes = Quantity::parse(text).and_then(|quantity| u64::try_from(quantity.units()).ok());
+    // "500m" is half a byte.
+    let bytes = bytes.filter(|bytes| *bytes == 0 || *bytes >= 4 << 10);
+    bytes.ok_or("expected 0, or a size such as 500Mi or 10Gi")
+}
+
+/// A duration as Go writes it, or whole days.
+fn duration(text: &str) -> Result<Duration, &'static str> {
+    let days = text.strip_suffix('d').and_then(|days| days.parse::<u32>().ok());
+    let seconds = days.map(|days| f64::from(days) * 86_400.0);
+    let seconds = seconds.or_else(|| api::time::duration_seconds(text));
+    let duration = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    duration.ok_or("expected 0, or a duration such as 36h or 30d")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_and_ages_are_read_as_people_write_them() {
+        assert_eq!(
+            ["0", "10Gi", "500m", "-1Gi"].map(|it| bytes(it).ok()),
+            [Some(0), Some(10 << 30), None, None]
+        );
+        let hours = |text| duration(text).ok().map(|it| it.as_secs() / 3600);
+        assert_eq!(
+            ["0", "36h", "30d", "7", "-1h"].map(hours),
+            [Some(0), Some(36), Some(720), None, None]
+        );
+    }
+}
