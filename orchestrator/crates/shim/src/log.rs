@@ -71,6 +71,8 @@ pub(super) struct LogFile {
     path: PathBuf,
     file: File,
     bytes: u64,
+    /// A failed write has left half an entry.
+    is_torn: bool,
 }
 
 impl LogFile {
@@ -80,18 +82,36 @@ impl LogFile {
         }
         let file = OpenOptions::new().create(true).append(true).mode(FILE_MODE).open(path)?;
         let bytes = file.metadata()?.len();
-        Ok(Self { path: path.to_owned(), file, bytes })
+        Ok(Self { path: path.to_owned(), file, bytes, is_torn: false })
     }
 
     /// Writes entries already formatted by [`format_entry`].
     pub(super) fn write(&mut self, entries: &[u8]) {
+        // Otherwise readers would take the next entry for the rest of the torn one.
+        if self.is_torn && !self.append(b"\n") {
+            return;
+        }
         if self.bytes >= FILE_BYTES_MAX && self.rotate().is_err() {
             // The old file is still open: go on with it, and try again once it has grown more.
             self.bytes = FILE_BYTES_MAX / 2;
         }
-        if self.file.write_all(entries).is_ok() {
-            self.bytes += entries.len() as u64;
+        self.append(entries);
+    }
+
+    /// Returns whether all was written.
+    fn append(&mut self, mut rest: &[u8]) -> bool {
+        while !rest.is_empty() {
+            match self.file.write(rest) {
+                Ok(written @ 1..) => {
+                    self.bytes += written as u64;
+                    self.is_torn = rest[written - 1] != b'\n';
+                    rest = &rest[written..];
+                }
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Ok(0) | Err(_) => return false,
+            }
         }
+        true
     }
 
     fn rotate(&mut self) -> io::Result<()> {
@@ -154,6 +174,17 @@ mod tests {
         let mut exact = vec![b'x'; PART_BYTES];
         exact.extend_from_slice(b"\ny\n");
         assert_eq!(cut(&[&exact]), [(PART_BYTES, true), (1, true)]);
+    }
+
+    #[test]
+    fn an_entry_after_a_torn_one_begins_a_line() {
+        let dir = tempfile::tempdir().expect("a directory for the test");
+        let path = dir.path().join("0.log");
+        let mut log = LogFile::open(&path).expect("opens");
+        log.append(b"whole\nto");
+        log.write(b"next\n");
+        log.write(b"last\n");
+        assert_eq!(std::fs::read(path).expect("there"), b"whole\nto\nnext\nlast\n");
     }
 
     #[test]
