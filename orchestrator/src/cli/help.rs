@@ -12,7 +12,7 @@ No flag is needed: `sudo orchestrator up` starts a cluster and makes it kubectl'
 Every flag can be a key of /etc/orchestrator/config.yaml, such as `api-port: 6444`.";
 
 /// Each heading, and its flags in their order. Flags that are not named here come first.
-const SECTIONS: [(&str, &str); 15] = [
+const SECTIONS: [(&str, &str); 16] = [
     ("Joining a cluster", "join token token-file cluster-signing-duration"),
     ("Several machines on this one", "masters nodes"),
     ("API server", "api-* tls-san"),
@@ -27,6 +27,7 @@ const SECTIONS: [(&str, &str); 15] = [
     ("Manifests", "manifests-dir pod-manifest-path"),
     ("Reserved resources and eviction", "system-reserved kube-reserved eviction-*"),
     ("Metrics", "expose-metrics"),
+    ("Logs of containers", "log-retention log-retention-size"),
     ("Store", "store-* compaction-interval history-retention secrets-encryption"),
     ("Snapshots", "etcd-disable-snapshots etcd-snapshot-*"),
     ("Snapshots in S3", "etcd-s3 etcd-s3-*"),

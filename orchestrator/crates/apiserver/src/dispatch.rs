@@ -60,6 +60,7 @@ pub(crate) struct Server {
     pub(crate) leaving: CancellationToken,
     pub(crate) quorum: super::quorum::Quorum,
     pub(crate) pools: Pools,
+    pub(crate) log_searches: super::log_search::Limits,
     pub(crate) tunnels: Arc<super::tunnels::Tunnels>,
     pub(crate) aggregator: Aggregator,
     pub(crate) documents: DocumentCache,
@@ -119,7 +120,7 @@ impl Handler for Server {
         self.quorum.sheds().await;
     }
 
-    async fn handle(&self, peer: &Peer, request: Request<Incoming>) -> Response<Body> {
+    async fn handle(self: &Arc<Self>, peer: &Peer, request: Request<Incoming>) -> Response<Body> {
         let (parts, body) = request.into_parts();
         let (method, uri) = (parts.method.clone(), parts.uri.clone());
         let about = || format!("{method} {}", uri.path());
@@ -160,7 +161,7 @@ impl Handler for Server {
 
 impl Server {
     async fn dispatch(
-        &self,
+        self: &Arc<Self>,
         peer: &Peer,
         mut head: Parts,
         body: Incoming,
@@ -180,6 +181,10 @@ impl Server {
                 return Ok(Box::pin(health::probe(self, &path, &query)).await);
             }
             Route::Version if is_read(&head.method) => return Ok(version()),
+            _ if path == super::log_search::PATH => {
+                let (server, request) = (Arc::clone(self), (head, &query));
+                return Box::pin(super::log_search::handle(server, peer, request, record)).await;
+            }
             _ if super::joining::serves(&path) => {
                 return Box::pin(super::joining::handle(self, peer, (&head, body), record)).await;
             }
@@ -292,7 +297,7 @@ impl Server {
 
     /// The request's user, after impersonation. The audit record begins here, also if
     /// authentication fails.
-    async fn authenticate(
+    pub(super) async fn authenticate(
         &self,
         peer: &Peer,
         head: &mut Parts,

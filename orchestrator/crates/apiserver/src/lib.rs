@@ -36,6 +36,7 @@ mod kubelets;
 mod list;
 mod listen;
 mod log;
+mod log_search;
 mod machines;
 mod negotiate;
 mod node_pools;
@@ -231,6 +232,7 @@ async fn serve(
         leaving: leaving.clone(),
         quorum: quorum::Quorum::default(),
         pools: pools::Pools::new(),
+        log_searches: log_search::Limits::default(),
         tunnels: tunnels::Tunnels::new(&config.registry, machines.clone()),
         aggregator: aggregator::Aggregator::new(config.front_proxy, &config.authority)?,
         documents: documents::DocumentCache::new(config.advertise),

@@ -56,7 +56,7 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 pub(crate) trait Handler: Send + Sync + 'static {
     /// Answers one request.
     fn handle(
-        &self,
+        self: &Arc<Self>,
         peer: &Peer,
         request: Request<Incoming>,
     ) -> impl Future<Output = Response<Body>> + Send;
@@ -195,7 +195,7 @@ async fn serve<H: Handler>(
         let (handler, peer) = (Arc::clone(&shared_handler), Arc::clone(&shared_peer));
         async move {
             let running = peer.request();
-            let (response, permit) = handle(&*handler, &peer, request).await;
+            let (response, permit) = handle(&handler, &peer, request).await;
             // A request counts as running until its response body ends.
             let counted = |body| GuardedBody { body, _running: (running, permit) }.boxed_unsync();
             Ok::<_, Infallible>(response.map(counted))
@@ -227,7 +227,7 @@ async fn serve<H: Handler>(
 
 /// The response to a request, and the permit that a node's request holds to the end of it.
 async fn handle(
-    handler: &impl Handler,
+    handler: &Arc<impl Handler>,
     peer: &Peer,
     request: Request<Incoming>,
 ) -> (Response<Body>, Option<Permit>) {
@@ -294,7 +294,7 @@ mod tests {
     struct Hello;
 
     impl Handler for Hello {
-        async fn handle(&self, _: &Peer, _: Request<Incoming>) -> Response<Body> {
+        async fn handle(self: &Arc<Self>, _: &Peer, _: Request<Incoming>) -> Response<Body> {
             Response::new(respond::full("hello"))
         }
     }

@@ -11,7 +11,8 @@
 //! On disk, below the data directory: `pods/<uid>/` (one pod: its shim's socket and state, its
 //! volumes, the bundles of its containers), `kubelet/addresses.json` (pod IP allocations),
 //! `kubelet/usage-history`, `images/`, `storage/` (persistent volumes), `csi/` (sockets and mounts of
-//! drivers). Logs are where every tool looks for them, in `/var/log/pods`.
+//! drivers). Logs are where every tool looks for them, in `/var/log/pods`; `kept_logs`
+//! compresses them into `logs/`.
 //!
 //! The kubelet can die at any moment: pods live in their shims, and the next kubelet adopts them.
 
@@ -23,6 +24,7 @@ mod csi;
 mod deprecated;
 mod device_filter;
 pub mod eviction;
+mod kept_logs;
 mod last_known;
 mod local_path;
 mod log_reader;
@@ -131,6 +133,8 @@ pub struct Options {
     pub shutdown: ShutdownGracePeriods,
     /// Labels, taints, reservations and eviction.
     pub node: NodeOptions,
+    /// How much of the containers' logs is kept beyond rotation and the life of their pods.
+    pub log_retention: log_archive::Retention,
     /// For the metrics about certificates.
     pub credentials: CredentialStatus,
 }
@@ -226,6 +230,7 @@ struct Shared {
     metrics: stats::kubelet::Metrics,
     volumes: stats::volumes::VolumeMetrics,
     usage: usage::Usage,
+    logs: kept_logs::KeptLogs,
     csi: csi::Csi,
     /// Cancelled when the node begins to stop its pods.
     shutting_down: CancellationToken,
@@ -298,6 +303,7 @@ pub async fn run_with(
             background_stop.run_until_cancelled(shared.network.maintain()),
             background_stop.run_until_cancelled(Box::pin(peers::run(&shared))),
             Box::pin(usage::run(&shared, background_stop.clone())),
+            background_stop.run_until_cancelled(Box::pin(kept_logs::run(&shared))),
             images::gc::run(shared.images.clone(), background_stop.clone()),
             node_pods::follow_with(
                 &shared.config.context,
@@ -365,6 +371,7 @@ async fn prepare(
     let usage = usage::Usage::load(config.data_dir.join("kubelet/usage-history"));
     let nodes = config.context.caches.named(&Key::cluster(&config.node_name));
     let shared = Shared {
+        logs: kept_logs::KeptLogs::new(&config, options.log_retention),
         config,
         options,
         actor,

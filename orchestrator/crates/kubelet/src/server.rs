@@ -1,5 +1,5 @@
-//! The kubelet's own HTTPS server on port 10250: container logs, programs run in containers, health,
-//! forwarded ports, the pods it runs.
+//! The kubelet's own HTTPS server on port 10250: container logs and the search in them, programs run
+//! in containers, health, forwarded ports, the pods it runs.
 //!
 //! The apiserver is admitted to all of it, by a certificate of the cluster's CA with the
 //! apiserver's name. Others get one request a connection, for health, statistics and settings, by a
@@ -36,7 +36,7 @@ use super::logs::Query;
 use super::port_forward::{self, Pod};
 use super::stats::{self, Stats};
 use super::streaming::{self, StreamOptions};
-use super::{Shared, node};
+use super::{Shared, kept_logs, node};
 use api::limits::KUBELET_CONNECTIONS_MAX;
 use api::{Key, x509};
 use shim::Shim;
@@ -183,7 +183,10 @@ impl Server {
     }
 
     async fn handle(&self, request: Request<Incoming>) -> Response<Body> {
-        let (mut head, _) = request.into_parts();
+        let (mut head, body) = request.into_parts();
+        if head.method == http::Method::POST && head.uri.path() == "/logSearch" {
+            return Box::pin(self.search_logs(body)).await;
+        }
         let path = head.uri.path().to_owned();
         let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
         let streams = matches!(parts[0], "exec" | "attach" | "portForward");
@@ -326,22 +329,31 @@ impl Server {
                 let _ = pieces.send(Err(error)).await;
             }
         };
-        let body = StreamBody::new(driven(produce, stream));
-        let mut response = Response::new(BodyExt::boxed(body));
-        let kind = http::HeaderValue::from_static("text/plain");
-        response.headers_mut().insert(http::header::CONTENT_TYPE, kind);
-        response
+        streamed("text/plain", produce, stream)
+    }
+
+    async fn search_logs(&self, query: Incoming) -> Response<Body> {
+        let (pieces, stream) = mpsc::channel(1);
+        match kept_logs::search::accept(Arc::clone(&self.shared), query, pieces).await {
+            Ok(produce) => streamed("application/jsonl", produce, stream),
+            Err((status, why)) => text(status, why),
+        }
     }
 }
 
-/// A stream of what `produce` sends, which polls `produce` itself: no task is left behind.
-fn driven(
+/// A response of what `produce` sends. Its body polls `produce` itself: no task is left behind.
+fn streamed(
+    media: &'static str,
     produce: impl Future<Output = ()> + Send + Sync + 'static,
     pieces: mpsc::Receiver<io::Result<Bytes>>,
-) -> impl tokio_stream::Stream<Item = io::Result<Frame<Bytes>>> + Send + Sync {
+) -> Response<Body> {
     let produce = Box::pin(produce);
     let nothing = futures_util::stream::once(produce).filter_map(|()| None);
-    ReceiverStream::new(pieces).map(|piece| piece.map(Frame::data)).merge(nothing)
+    let frames = ReceiverStream::new(pieces).map(|piece| piece.map(Frame::data)).merge(nothing);
+    let mut response = Response::new(BodyExt::boxed(StreamBody::new(frames)));
+    let media = http::HeaderValue::from_static(media);
+    response.headers_mut().insert(http::header::CONTENT_TYPE, media);
+    response
 }
 
 /// Where a pod's logs are.

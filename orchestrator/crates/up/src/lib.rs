@@ -35,6 +35,7 @@ mod host;
 mod host_watch;
 pub mod joining;
 pub mod local;
+mod log_flags;
 mod maintenance;
 pub mod members;
 pub mod monitoring;

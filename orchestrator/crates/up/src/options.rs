@@ -68,6 +68,8 @@ pub struct KubeletOptions {
     pub(crate) pods: crate::pod_flags::PodFlags,
     #[command(flatten)]
     node: crate::node_flags::NodeFlags,
+    #[command(flatten)]
+    logs: crate::log_flags::LogFlags,
 }
 
 impl KubeletOptions {
@@ -77,6 +79,7 @@ impl KubeletOptions {
         options.network = self.network.build()?;
         self.pods.apply(&mut options)?;
         options.node = self.node.build()?;
+        self.logs.apply(&mut options);
         Ok(options)
     }
 }

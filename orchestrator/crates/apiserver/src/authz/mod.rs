@@ -10,6 +10,7 @@
 mod admission;
 mod components;
 mod devices;
+mod logs;
 mod node;
 mod node_restriction;
 mod node_traffic;

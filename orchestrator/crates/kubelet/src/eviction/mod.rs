@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! signals ─▶ tracker ─┬─▶ pressure conditions ─▶ the Node's status, admission
-//!                     └─▶ shortage ─▶ remove unused images ─▶ rank ─▶ one pod's worker
+//!                     └─▶ shortage ─▶ remove unused images, kept logs ─▶ rank ─▶ one pod's worker
 //! ```
 //!
 //! `policy`, `tracker` and `rank` are pure. Pods are evicted one at a time, and the signals are read
@@ -32,6 +32,7 @@ pub(crate) use self::rank::LOW_ON_RESOURCE;
 use self::tracker::{Assessment, Shortage, Tracker};
 pub use self::writers::Writers;
 pub(crate) use self::writers::marked;
+use crate::kept_logs::DIRECTORY;
 use crate::pod::plan::PodFailure;
 use crate::pod::static_pod::is_critical;
 use crate::pod::storage::EVICTION_GRACE_MS;
@@ -136,7 +137,7 @@ impl Manager<'_> {
         assessment
     }
 
-    /// Removes images or evicts one pod. Returns whether anything was freed.
+    /// Removes images or kept logs, or evicts one pod. Returns whether anything was freed.
     async fn relieve(&mut self, shortage: Shortage) -> bool {
         let (signal, resource) = (shortage.signal, shortage.signal.resource());
         if self.reported.replace(signal) != Some(signal) {
@@ -144,6 +145,9 @@ impl Manager<'_> {
             node::event(self.shared, Severity::Warning, "EvictionThresholdMet", text);
         }
         if signal.pressure() == Pressure::Disk && self.remove_images(signal).await {
+            return true;
+        }
+        if signal.pressure() == Pressure::Disk && self.shrink_logs(signal).await {
             return true;
         }
         let mut pods = self.shared.running.states();
@@ -184,6 +188,12 @@ impl Manager<'_> {
                 false
             }
         }
+    }
+
+    /// Removes half of the kept logs, if they are on the disk that is short.
+    async fn shrink_logs(&self, signal: Signal) -> bool {
+        let disks = [&disk_of(self.shared, signal), &self.shared.config.data_dir.join(DIRECTORY)];
+        files::device(disks[0]) == files::device(disks[1]) && self.shared.logs.shrink().await
     }
 
     /// Has the pod's worker fail it, and waits until its resources are free.

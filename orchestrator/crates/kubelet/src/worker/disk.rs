@@ -43,6 +43,9 @@ impl Worker {
     /// one, also the logs.
     pub(super) async fn reclaim_disk(&mut self) {
         let evicted = self.plan_state.failed.as_ref().is_some_and(|it| it.reason == EVICTED);
+        if evicted {
+            self.release_logs().await;
+        }
         let paths = if evicted { self.files().all() } else { self.files().scratch() };
         if let Err(error) = run_blocking(move || remove_all(&paths)).await {
             logging::warn!(pod = %self.key, %error, "the pod's files are left");

@@ -20,6 +20,7 @@ mod disk;
 mod exits;
 mod hooks;
 mod image;
+mod kept_logs;
 mod links;
 mod mirror;
 mod offline;
@@ -389,6 +390,7 @@ impl Worker {
     }
 
     async fn forget(&mut self, id: &str) {
+        self.announce_logs();
         let (began, outcome) = (Instant::now(), self.shim.forget(id).await);
         self.shared.metrics.runtime_operation("remove_container", began, outcome.is_ok());
         let Some(container) = self.state.containers.remove(id) else { return };
@@ -398,15 +400,10 @@ impl Worker {
         let log = self.log_file(&container.name, container.attempt);
         let message = volumes::message_file(&self.dir, id);
         self.messages.remove(id);
+        self.shared.logs.release(&log).await;
         run_blocking(move || {
             let _ = std::fs::remove_dir_all(bundle);
             let _ = std::fs::remove_file(message);
-            let _ = std::fs::remove_file(&log);
-            for old in 1..=4 {
-                let mut name = log.clone().into_os_string();
-                name.push(format!(".{old}"));
-                let _ = std::fs::remove_file(name);
-            }
         })
         .await;
         if let Err(error) = outcome {
@@ -435,6 +432,7 @@ impl Worker {
         self.hooks.follow(&self.state);
         self.measure_later();
         self.link_logs();
+        self.announce_logs();
         for (id, container) in &self.state.containers {
             let Some((code, _)) = exit_status(&container.phase) else { continue };
             if self.messages.contains_key(id) {

@@ -347,9 +347,10 @@ impl Worker {
         }
     }
 
-    /// Removes the pod's directory, its logs and their links.
+    /// Removes the pod's directory, its logs and their links; the archive keeps the lines.
     pub(super) async fn remove_files(&self) -> Result<(), String> {
         self.state.containers.iter().for_each(|(id, one)| self.log_link(id, one).remove());
+        self.release_logs().await;
         let dir = self.dir.clone();
         let logs = self.shared.log_dir(&self.key, &self.uid);
         run_blocking(move || super::disk::remove_all(&[dir, logs])).await
