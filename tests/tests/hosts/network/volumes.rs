@@ -68,6 +68,10 @@ fn shares_are_mounted_for_the_pod_alone_and_outlive_it() {
     let refused = text(&cluster.try_kubectl("exec user -- testbox write /all/other no"));
     assert!(refused.contains("Read-only"), "{refused}");
     event(&cluster, "No such device; this kernel has no NFS client");
+    let node = cluster.kubectl("get pod user -o jsonpath={.spec.nodeName}");
+    let page = || cluster.kubectl(&format!("get --raw /api/v1/nodes/{node}/proxy/metrics"));
+    let used = r#"used_bytes{namespace="default",persistentvolumeclaim="share"}"#;
+    eventually("the share is measured", || page().contains(used).then_some(()));
 
     let waiting = eventually("the mount hangs", || read("waiting").trim().parse::<u32>().ok());
     cluster.kubectl("delete pod dead unsupported --timeout=30s");
