@@ -6,7 +6,7 @@
 //! | `/-/context`, `/-/code` | the kubeconfig's context; a code for another browser |
 //! | `/-/k8s/PATH` | the API |
 //! | `/-/socket` | the WebSocket of [`crate::socket`] |
-//! | `/-/yaml`, `/-/diff` | an object as YAML; the difference of two texts |
+//! | `/-/yaml`, `/-/parse`, `/-/diff` | an object as YAML; the objects of a text; the difference of two texts |
 //! | any other | a file of [`crate::assets`] |
 
 use std::sync::Arc;
@@ -166,6 +166,7 @@ impl User {
                 let object = read_json(request, BODY_BYTES_MAX).await?;
                 return Ok(whole(apiclient::to_yaml(&object), "application/yaml"));
             }
+            ("POST", "parse", _) => parse(&read(request.into_body(), BODY_BYTES_MAX).await?)?,
             ("POST", "diff", _) => {
                 let texts = read_json(request, BODY_BYTES_MAX).await?;
                 let text = |name| texts[name].as_str().unwrap_or_default();
@@ -228,6 +229,17 @@ impl User {
 pub(crate) fn api_path(path: &str) -> Result<http::Uri, Status> {
     let uri = path.parse().ok().filter(|_| guard::is_api_path(path));
     uri.ok_or_else(|| Status::forbidden_path(format!("the dashboard does not pass on {path:?}")))
+}
+
+/// Reads YAML or JSON as `orchestrator apply` does.
+fn parse(bytes: &[u8]) -> Result<Value, Status> {
+    let read = || object_files::parse::objects("", &object_files::text::decode(bytes)?);
+    let objects = object_files::on_a_large_stack(read)
+        .map_err(|error| Status::bad_request(error.to_string()))?
+        .map_err(|error| Status::bad_request(format!("line {}: {}", error.line, error.message)))?;
+    Ok(
+        json!({"documents": Value::from_iter(objects.into_iter().map(|one| one.object.into_value()))}),
+    )
 }
 
 fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> &'a str {
