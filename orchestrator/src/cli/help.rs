@@ -27,7 +27,7 @@ const SECTIONS: [(&str, &str); 16] = [
     ("Manifests", "manifests-dir pod-manifest-path"),
     ("Reserved resources and eviction", "system-reserved kube-reserved eviction-*"),
     ("Metrics", "expose-metrics"),
-    ("Logs of containers", "log-retention log-retention-size"),
+    ("Logs of containers", "log-retention log-retention-size log-sink log-sink-*"),
     ("Store", "store-* compaction-interval history-retention secrets-encryption"),
     ("Snapshots", "etcd-disable-snapshots etcd-snapshot-*"),
     ("Snapshots in S3", "etcd-s3 etcd-s3-*"),

@@ -36,13 +36,17 @@ fn every_line_arrives_once_through_outages_and_kills() {
     cluster.kubectl("delete namespace brief");
     let receiver = start_receiver(&cluster, &venv);
     // The first answer can take longer than one wait on a busy machine.
-    eventually("OpenSearch has made its folder", || cluster.dir().join("opensearch/data/nodes").exists().then_some(()));
+    eventually("OpenSearch has made its folder", || {
+        cluster.dir().join("opensearch/data/nodes").exists().then_some(())
+    });
     eventually("OpenSearch answers", || cluster.http(OPENSEARCH).ok());
     has_each_line_once(&cluster, "early", 3000);
 
     // The node is killed while it ships, and again while OpenSearch does not answer.
     write_lines(&cluster, "default", "steady", 3000, 2);
-    eventually("some lines are shipped", || (!documents(&cluster, "steady").is_empty()).then_some(()));
+    eventually("some lines are shipped", || {
+        (!documents(&cluster, "steady").is_empty()).then_some(())
+    });
     cluster.process.kill();
     cluster.up_again();
     opensearch.signal(Signal::SIGSTOP);
@@ -59,7 +63,8 @@ fn every_line_arrives_once_through_outages_and_kills() {
     cluster.up_again();
     eventually("all is sent again", || {
         let page = cluster.kubectl("get --raw /api/v1/nodes/n1/proxy/metrics");
-        let line = format!(r#"log_sink_lines_total{{sink="{OPENSEARCH}/_bulk",result="accepted"}} "#);
+        let line =
+            format!(r#"log_sink_lines_total{{sink="{OPENSEARCH}/_bulk",result="accepted"}} "#);
         let accepted: u64 = page.lines().find_map(|one| one.strip_prefix(&line))?.parse().ok()?;
         (accepted >= 3000).then_some(())
     });
@@ -87,7 +92,11 @@ fn start_opensearch(cluster: &Cluster, home: &Path) -> Process {
     std::fs::write(dir.join("config/log4j2.properties"), log).unwrap();
     let mut java = cluster.world.command("unshare");
     java.args(["--map-user=1", "--map-group=1", "java", "-Xmx512m", "-XX:+UseSerialGC"])
-        .args(["-XX:TieredStopAtLevel=1", "-Djava.security.manager=allow", "-Dlog4j2.disable.jmx=true"])
+        .args([
+            "-XX:TieredStopAtLevel=1",
+            "-Djava.security.manager=allow",
+            "-Dlog4j2.disable.jmx=true",
+        ])
         .arg(format!("-Dopensearch.path.home={}", home.display()))
         .arg(format!("-Dopensearch.path.conf={}", dir.join("config").display()))
         .arg(format!("-Djava.io.tmpdir={}", dir.display()))
@@ -108,7 +117,11 @@ fn write_lines(cluster: &Cluster, namespace: &str, pod: &str, count: usize, paus
     let labels = json!({"app": "2026-01-01", "app.kubernetes.io/name": "writer"});
     let args = ["logs", &count.to_string(), &pause_ms.to_string(), "60"].map(str::to_owned);
     eventually("the namespace has its account", || {
-        cluster.try_kubectl(&format!("-n {namespace} get sa default")).status.success().then_some(())
+        cluster
+            .try_kubectl(&format!("-n {namespace} get sa default"))
+            .status
+            .success()
+            .then_some(())
     });
     let pod = json!({
         "apiVersion": "v1", "kind": "Pod",
@@ -138,7 +151,8 @@ fn number(line: &Value) -> usize {
 
 fn has_each_line_once(cluster: &Cluster, pod: &str, count: usize) {
     let mut numbers = eventually("every line is in OpenSearch", || {
-        let numbers = Vec::from_iter(documents(cluster, pod).iter().map(|one| number(&one["message"])));
+        let numbers =
+            Vec::from_iter(documents(cluster, pod).iter().map(|one| number(&one["message"])));
         (BTreeSet::from_iter(&numbers).len() >= count).then_some(numbers)
     });
     numbers.sort_unstable();
@@ -151,7 +165,8 @@ fn documents_have_the_fields_that_people_search(cluster: &Cluster) {
     assert_eq!(document["kubernetes"]["labels"], labels);
     assert_eq!(document["orchestrator"]["namespace"], "brief");
     assert_eq!(document["host"]["name"], "n1");
-    let mapping = cluster.http(&format!("{OPENSEARCH}/_mapping/field/kubernetes.labels.app")).unwrap();
+    let mapping =
+        cluster.http(&format!("{OPENSEARCH}/_mapping/field/kubernetes.labels.app")).unwrap();
     assert!(mapping.contains(r#""type":"keyword""#), "{mapping}");
 }
 
@@ -159,8 +174,11 @@ fn documents_have_the_fields_that_people_search(cluster: &Cluster) {
 fn the_receiver_has_every_line(receiver: &Process) {
     let records = eventually("every line has reached the receiver", || {
         let output = receiver.output();
-        let records = Vec::from_iter(output.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok()));
-        let lines = records.iter().map(|one| (one["k8s.pod.name"].to_string(), number(&one["body"])));
+        let records = Vec::from_iter(
+            output.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok()),
+        );
+        let lines =
+            records.iter().map(|one| (one["k8s.pod.name"].to_string(), number(&one["body"])));
         (BTreeSet::from_iter(lines).len() == 6000).then_some(records)
     });
     let ids = BTreeSet::from_iter(records.iter().map(|one| one["log.record.uid"].to_string()));
@@ -181,6 +199,10 @@ fn a_sink_that_cannot_work_is_refused_at_the_start() {
         let mut check = Command::new(tools::ours("orchestrator"));
         tools::without_settings(&mut check).arg("check").arg("--data-dir").arg(dir.path());
         let output = check.args(flags.split(' ')).output().unwrap();
-        assert!(output.status.code() == Some(2) && text(&output).contains(says), "{}", text(&output));
+        assert!(
+            output.status.code() == Some(2) && text(&output).contains(says),
+            "{}",
+            text(&output)
+        );
     }
 }

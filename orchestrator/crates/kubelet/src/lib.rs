@@ -135,6 +135,8 @@ pub struct Options {
     pub node: NodeOptions,
     /// How much of the containers' logs is kept beyond rotation and the life of their pods.
     pub log_retention: log_archive::Retention,
+    /// Where they are shipped.
+    pub log_sinks: log_sink::Options,
     /// For the metrics about certificates.
     pub credentials: CredentialStatus,
 }
@@ -304,6 +306,7 @@ pub async fn run_with(
             background_stop.run_until_cancelled(Box::pin(peers::run(&shared))),
             Box::pin(usage::run(&shared, background_stop.clone())),
             background_stop.run_until_cancelled(Box::pin(kept_logs::run(&shared))),
+            Box::pin(kept_logs::ship(&shared, &background_stop)),
             images::gc::run(shared.images.clone(), background_stop.clone()),
             node_pods::follow_with(
                 &shared.config.context,
@@ -371,7 +374,7 @@ async fn prepare(
     let usage = usage::Usage::load(config.data_dir.join("kubelet/usage-history"));
     let nodes = config.context.caches.named(&Key::cluster(&config.node_name));
     let shared = Shared {
-        logs: kept_logs::KeptLogs::new(&config, options.log_retention),
+        logs: kept_logs::KeptLogs::new(&config, &options),
         config,
         options,
         actor,

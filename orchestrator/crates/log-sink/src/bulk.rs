@@ -95,7 +95,8 @@ pub(crate) fn verdicts(body: &[u8], count: usize) -> Result<Vec<Verdict>, String
     let verdict = |item: &Value| {
         let (status, error) = (&item["create"]["status"], &item["create"]["error"]);
         let kind = error["type"].as_str().unwrap_or_default();
-        let reason = || format!("{status} {kind}: {}", error["reason"].as_str().unwrap_or_default());
+        let reason =
+            || format!("{status} {kind}: {}", error["reason"].as_str().unwrap_or_default());
         match status.as_u64() {
             Some(200..300 | 409) => Verdict::Accepted,
             Some(400) if OF_DOCUMENT.contains(&kind) => Verdict::Rejected(reason()),

@@ -49,7 +49,8 @@ impl Metrics {
 
     fn of(&self, sink: &Sink) -> Counters {
         let label = || ("sink", sink.to_string());
-        let lines = |result: &str| self.lines.get_or_create(&[label(), ("result", result.into())]).clone();
+        let lines =
+            |result: &str| self.lines.get_or_create(&[label(), ("result", result.into())]).clone();
         Counters {
             accepted: lines("accepted"),
             rejected: lines("rejected"),
@@ -67,46 +68,40 @@ struct Counters {
     lost_bytes: Counter,
 }
 
-/// The shipping to all sinks of one node.
-pub struct Shipper(Vec<(Queue, Sender)>);
-
-impl Shipper {
-    /// Checks the settings. How far each sink has come is kept in `dir`.
-    pub fn new(
-        options: &Options,
-        archive: &Archive,
-        node: &str,
-        dir: &Path,
-        metrics: &Metrics,
-    ) -> anyhow::Result<Self> {
-        options.check()?;
-        let progress = Arc::new(Progress::new(archive.clone(), options.sinks.len()));
-        let mut sinks = Vec::new();
-        for (index, sink) in options.sinks.iter().enumerate() {
-            archive.await_shipping();
-            let file = dir.join(format!("{:08x}.json", crc32fast::hash(sink.to_string().as_bytes())));
-            let queue = Queue::new(Arc::clone(&progress), index, file, metrics.of(sink).lost_bytes);
-            sinks.push((queue, Sender::new(sink, options, node, metrics.of(sink))?));
+/// Ships to all sinks until cancelled. How far each has come is kept in `dir`.
+#[tasks::boxed]
+pub async fn run(
+    options: &Options,
+    archive: &Archive,
+    node: &str,
+    dir: &Path,
+    metrics: &Metrics,
+    stop: &CancellationToken,
+) {
+    let progress = Arc::new(Progress::new(archive.clone(), options.sinks.len()));
+    let sinks = options.sinks.iter().enumerate().map(|(index, sink)| {
+        let file = dir.join(format!("{:08x}.json", crc32fast::hash(sink.to_string().as_bytes())));
+        let queue = Queue::new(Arc::clone(&progress), index, file, metrics.of(sink).lost_bytes);
+        let sender = Sender::new(sink, options, node, metrics.of(sink));
+        async move {
+            if let Err(error) = async { ship(queue, sender?, stop).await }.await {
+                logging::error!(%sink, "no logs are shipped: {error:#}");
+            }
         }
-        Ok(Self(sinks))
-    }
-
-    /// Ships until cancelled.
-    #[tasks::boxed]
-    pub async fn run(self, stop: CancellationToken) -> anyhow::Result<()> {
-        let sinks = self.0.into_iter().map(|(queue, sender)| ship(queue, sender, stop.clone()));
-        futures_util::future::try_join_all(Vec::from_iter(sinks)).await?;
-        stop.cancelled().await;
-        Ok(())
-    }
+    });
+    futures_util::future::join_all(Vec::from_iter(sinks)).await;
 }
 
-async fn ship(mut queue: Queue, mut sender: Sender, stop: CancellationToken) -> anyhow::Result<()> {
+async fn ship(
+    mut queue: Queue,
+    mut sender: Sender,
+    stop: &CancellationToken,
+) -> anyhow::Result<()> {
     loop {
         let taken;
         (taken, queue) = spawn_blocking(move || (queue.take(), queue)).await?;
         let (records, mark) = taken;
-        let is_delivered = sender.deliver(records, &stop).await?;
+        let is_delivered = sender.deliver(records, stop).await?;
         let has_more = mark.has_more;
         if is_delivered {
             queue = spawn_blocking(move || queue.commit(mark)).await?;

@@ -36,19 +36,26 @@ impl Options {
         );
         for (index, sink) in self.sinks.iter().enumerate() {
             let is_same = |other: &Sink| other.to_string() == sink.to_string();
-            anyhow::ensure!(!self.sinks[..index].iter().any(is_same), "--log-sink {sink} is given twice");
+            anyhow::ensure!(
+                !self.sinks[..index].iter().any(is_same),
+                "--log-sink {sink} is given twice"
+            );
         }
-        self.authorities().map(drop)
+        let is_tls = |sink: &Sink| sink.url.scheme() == "https";
+        if self.ca.is_some() || self.sinks.iter().any(is_tls) {
+            self.tls()?;
+        }
+        Ok(())
     }
 
-    /// The content of `--log-sink-ca`, or nothing.
-    pub(crate) fn authorities(&self) -> anyhow::Result<Vec<u8>> {
-        let Some(path) = &self.ca else { return Ok(Vec::new()) };
+    pub(crate) fn tls(&self) -> anyhow::Result<rustls::ClientConfig> {
+        let Some(path) = &self.ca else {
+            return pki::bundle::client(&[]).context("this machine needs --log-sink-ca");
+        };
         let context = || format!("--log-sink-ca {}", path.display());
         let pem = std::fs::read(path).with_context(context)?;
-        anyhow::ensure!(!pem.is_empty(), "{}: the file is empty", context());
-        pki::bundle::client(&pem).with_context(context)?;
-        Ok(pem)
+        anyhow::ensure!(!pem.trim_ascii().is_empty(), "{}: the file is empty", context());
+        pki::bundle::client(&pem).with_context(context)
     }
 }
 
@@ -80,7 +87,9 @@ impl FromStr for Sink {
             "" | "/_bulk" => ("/_bulk", Protocol::DailyIndexes),
             path if path.ends_with("/_bulk") => (path, Protocol::NamedIndex),
             path if path.ends_with("/v1/logs") => (path, Protocol::Otlp),
-            _ => return Err("expected no path, /INDEX/_bulk, or for OTLP /v1/logs at the end".into()),
+            _ => {
+                return Err("expected no path, /INDEX/_bulk, or for OTLP /v1/logs at the end".into());
+            }
         };
         let path = path.to_owned();
         url.set_path(&path);

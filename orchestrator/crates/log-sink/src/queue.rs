@@ -71,9 +71,24 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
-    pub(crate) fn new(progress: Arc<Progress>, sink: usize, file: PathBuf, lost_bytes: Counter) -> Self {
+    pub(crate) fn new(
+        progress: Arc<Progress>,
+        sink: usize,
+        file: PathBuf,
+        lost_bytes: Counter,
+    ) -> Self {
         let (behind, version) = (BTreeMap::new(), 0);
-        Self { progress, sink, file, lost_bytes, behind, last_turn: None, version, pruned: None, unsaved_since: None }
+        Self {
+            progress,
+            sink,
+            file,
+            lost_bytes,
+            behind,
+            last_turn: None,
+            version,
+            pruned: None,
+            unsaved_since: None,
+        }
     }
 
     /// The next lines, from the streams in turn, so that a noisy pod delays no other.
@@ -89,7 +104,11 @@ impl Queue {
             }
             self.last_turn = Some(stream.id);
             let from = self.position(stream.id);
-            let (lines, next, skipped) = match self.progress.archive.read(stream.id, from, TURN_BYTES) {
+            let (lines, next, skipped) = match self
+                .progress
+                .archive
+                .read(stream.id, from, TURN_BYTES)
+            {
                 Ok(batch) => (batch.lines, batch.next, batch.skipped),
                 Err(error) if error.kind() == ErrorKind::NotFound => {
                     (Vec::new(), stream.end, stream.end.saturating_sub(from))
@@ -165,8 +184,10 @@ impl Queue {
             }
             // Not at the start, when the archive may not yet know the running containers.
             Some(last) if last.elapsed() >= PRUNE_INTERVAL => {
-                let kept = BTreeSet::from_iter(self.progress.archive.streams().iter().map(|one| one.id));
-                self.progress.sinks()[self.sink].retain(|id, _| kept.contains(id) || self.behind.contains_key(id));
+                let kept =
+                    BTreeSet::from_iter(self.progress.archive.streams().iter().map(|one| one.id));
+                self.progress.sinks()[self.sink]
+                    .retain(|id, _| kept.contains(id) || self.behind.contains_key(id));
                 self.pruned = Some(Instant::now());
             }
             Some(_) => {}

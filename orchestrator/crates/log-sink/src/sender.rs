@@ -56,7 +56,12 @@ pub(crate) struct Sender {
 }
 
 impl Sender {
-    pub(crate) fn new(sink: &Sink, options: &Options, node: &str, counters: Counters) -> anyhow::Result<Self> {
+    pub(crate) fn new(
+        sink: &Sink,
+        options: &Options,
+        node: &str,
+        counters: Counters,
+    ) -> anyhow::Result<Self> {
         let mut http = reqwest::Client::builder()
             .user_agent(concat!("orchestrator/", env!("CARGO_PKG_VERSION")))
             .default_headers(options.headers.iter().cloned().collect())
@@ -64,8 +69,7 @@ impl Sender {
             .connect_timeout(CONNECT_TIMEOUT)
             .timeout(REQUEST_TIMEOUT);
         if sink.url.scheme() == "https" {
-            let tls = pki::bundle::client(&options.authorities()?);
-            http = http.tls_backend_preconfigured(tls.context("give --log-sink-ca")?);
+            http = http.tls_backend_preconfigured(options.tls()?);
         } else {
             // reqwest wants both even for plain HTTP, also on a machine without authorities.
             let _ = rustls::crypto::ring::default_provider().install_default();
@@ -87,7 +91,11 @@ impl Sender {
     }
 
     /// Returns false if it was stopped before the sink had decided on all.
-    pub(crate) async fn deliver(&mut self, records: Vec<Record>, stop: &CancellationToken) -> anyhow::Result<bool> {
+    pub(crate) async fn deliver(
+        &mut self,
+        records: Vec<Record>,
+        stop: &CancellationToken,
+    ) -> anyhow::Result<bool> {
         let mut unsent = VecDeque::from(records);
         self.request_bytes = (self.request_bytes * 2).min(REQUEST_BYTES);
         while !unsent.is_empty() {
@@ -99,7 +107,8 @@ impl Sender {
             let count = unsent.iter().take_while(fits).count().max(1);
             let part = Vec::from_iter(unsent.drain(..count));
             let (protocol, node) = (self.sink.protocol, Arc::clone(&self.node));
-            let encoded = tokio::task::spawn_blocking(move || (encode(protocol, &part, &node), part));
+            let encoded =
+                tokio::task::spawn_blocking(move || (encode(protocol, &part, &node), part));
             let (body, part) = encoded.await?;
             let answer = tokio::select! {
                 answer = self.post(body, count) => answer,
@@ -115,23 +124,30 @@ impl Sender {
     }
 
     /// The records to send again, and how long to wait before.
-    fn settle(&mut self, part: Vec<Record>, answer: Result<Vec<Verdict>, Failure>) -> (Vec<Record>, Duration) {
+    fn settle(
+        &mut self,
+        part: Vec<Record>,
+        answer: Result<Vec<Verdict>, Failure>,
+    ) -> (Vec<Record>, Duration) {
         let is_otlp = self.sink.protocol == Protocol::Otlp;
-        let verdicts = match answer.map_err(|failure| (failure.status.map(|code| code.as_u16()), failure)) {
-            Ok(verdicts) => verdicts,
-            Err((Some(413), _)) if part.len() > 1 => {
-                self.request_bytes = part.iter().map(Record::bytes).sum::<usize>() / 2;
-                return (part, Duration::ZERO);
-            }
-            Err((Some(413), failure)) => vec![Verdict::Rejected(failure.reason)],
-            // OTLP forbids to repeat such a request.
-            Err((Some(400), failure)) if is_otlp => vec![Verdict::Rejected(failure.reason); part.len()],
-            Err((_, failure)) => {
-                // The sink that comes back may be a new one.
-                self.has_template = false;
-                return (part, self.back_off(&failure.reason).max(failure.retry_after));
-            }
-        };
+        let verdicts =
+            match answer.map_err(|failure| (failure.status.map(|code| code.as_u16()), failure)) {
+                Ok(verdicts) => verdicts,
+                Err((Some(413), _)) if part.len() > 1 => {
+                    self.request_bytes = part.iter().map(Record::bytes).sum::<usize>() / 2;
+                    return (part, Duration::ZERO);
+                }
+                Err((Some(413), failure)) => vec![Verdict::Rejected(failure.reason)],
+                // OTLP forbids to repeat such a request.
+                Err((Some(400), failure)) if is_otlp => {
+                    vec![Verdict::Rejected(failure.reason); part.len()]
+                }
+                Err((_, failure)) => {
+                    // The sink that comes back may be a new one.
+                    self.has_template = false;
+                    return (part, self.back_off(&failure.reason).max(failure.retry_after));
+                }
+            };
         let (mut again, mut delay) = (Vec::new(), None);
         for (record, verdict) in part.into_iter().zip(verdicts) {
             match verdict {
@@ -176,13 +192,15 @@ impl Sender {
         if self.sink.protocol == Protocol::DailyIndexes && !self.has_template {
             self.create_template().await?;
         }
-        let request = self.http.post(self.sink.url.clone()).header(CONTENT_ENCODING, "gzip").body(body);
+        let request =
+            self.http.post(self.sink.url.clone()).header(CONTENT_ENCODING, "gzip").body(body);
         if self.sink.protocol != Protocol::Otlp {
             let answer = exchange(request.header(CONTENT_TYPE, "application/x-ndjson")).await?;
             return Ok(bulk::verdicts(&answer, count)?);
         }
         let answer = exchange(request.header(CONTENT_TYPE, "application/x-protobuf")).await?;
-        let partial = otlp::rejected(&answer).ok_or_else(|| "the answer is not OTLP's".to_owned())?;
+        let partial =
+            otlp::rejected(&answer).ok_or_else(|| "the answer is not OTLP's".to_owned())?;
         // OTLP does not say which ones; only their number matters.
         let rejected = usize::try_from(partial.rejected_log_records).unwrap_or(count).min(count);
         let mut verdicts = vec![Verdict::Rejected(partial.error_message); rejected];
@@ -217,7 +235,8 @@ fn encode(protocol: Protocol, records: &[Record], node: &str) -> Vec<u8> {
 
 /// The body of a successful response.
 async fn exchange(request: RequestBuilder) -> Result<Vec<u8>, Failure> {
-    let describe = |error: reqwest::Error| format!("{:#}", anyhow::Error::from(error.without_url()));
+    let describe =
+        |error: reqwest::Error| format!("{:#}", anyhow::Error::from(error.without_url()));
     let mut response = request.send().await.map_err(describe)?;
     let mut body = Vec::new();
     while body.len() < ANSWER_BYTES_MAX
@@ -229,7 +248,8 @@ async fn exchange(request: RequestBuilder) -> Result<Vec<u8>, Failure> {
     if status.is_success() {
         return Ok(body);
     }
-    let seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
+    let seconds =
+        response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
     Err(Failure {
         status: Some(status),
         reason: format!("{status}: {}", String::from_utf8_lossy(&body[..body.len().min(300)])),

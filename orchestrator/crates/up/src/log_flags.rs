@@ -13,14 +13,18 @@ pub(crate) struct LogFlags {
     /// How long those logs are kept, e.g. 36h or 30d; 0 keeps none [default: 7d]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     log_retention: Option<Duration>,
+    #[command(flatten)]
+    sinks: log_sink::Options,
 }
 
 impl LogFlags {
     /// Sets their part of `options`.
-    pub(crate) fn apply(&self, options: &mut kubelet::Options) {
+    pub(crate) fn apply(&self, options: &mut kubelet::Options) -> anyhow::Result<()> {
         let retention = &mut options.log_retention;
         retention.bytes = self.log_retention_size.unwrap_or(retention.bytes);
         retention.age = self.log_retention.unwrap_or(retention.age);
+        options.log_sinks = self.sinks.clone();
+        self.sinks.check()
     }
 }
 

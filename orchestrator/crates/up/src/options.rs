@@ -79,7 +79,7 @@ impl KubeletOptions {
         options.network = self.network.build()?;
         self.pods.apply(&mut options)?;
         options.node = self.node.build()?;
-        self.logs.apply(&mut options);
+        self.logs.apply(&mut options)?;
         Ok(options)
     }
 }

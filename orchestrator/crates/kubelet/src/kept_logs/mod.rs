@@ -14,15 +14,16 @@ use std::time::Duration;
 use jiff::Timestamp;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, sleep, sleep_until};
+use tokio_util::sync::CancellationToken;
 
 use self::inotify::{Event, Inotify};
 use crate::eviction::Pressure;
 use crate::worker::run_blocking;
-use crate::{KubeletConfig, Shared};
+use crate::{KubeletConfig, Options, Shared};
 use api::Key;
 use client::Cache;
 use client::view::Namespace;
-use log_archive::{Archive, Retention, Run};
+use log_archive::{Archive, Run};
 
 /// The archive's directory, in the data directory. `down` leaves it.
 pub(crate) const DIRECTORY: &str = "logs";
@@ -38,6 +39,7 @@ const SLEEP_MAX: Duration = Duration::from_mins(10);
 /// The archive, and the means to learn of its changes.
 pub(crate) struct KeptLogs {
     pub(crate) archive: Archive,
+    pub(crate) shipped: log_sink::Metrics,
     namespaces: Cache<Namespace>,
     inotify: Inotify,
     /// Asks for a pass.
@@ -48,12 +50,18 @@ pub(crate) struct KeptLogs {
 }
 
 impl KeptLogs {
-    pub(crate) fn new(config: &KubeletConfig, retention: Retention) -> Self {
+    pub(crate) fn new(config: &KubeletConfig, options: &Options) -> Self {
         let namespaces: Cache<Namespace> = config.context.caches.get();
         let cache = namespaces.clone();
         let uid = move |name: &str| Some(cache.get(&Key::cluster(name))?.meta.uid.clone());
+        let archive =
+            Archive::new(config.data_dir.join(DIRECTORY), options.log_retention, Box::new(uid));
+        if !options.log_sinks.sinks.is_empty() {
+            archive.await_shipping();
+        }
         Self {
-            archive: Archive::new(config.data_dir.join(DIRECTORY), retention, Box::new(uid)),
+            archive,
+            shipped: log_sink::Metrics::default(),
             namespaces,
             inotify: Inotify::new(),
             due: Notify::new(),
@@ -160,4 +168,13 @@ async fn pass(shared: &Shared) -> Duration {
     logs.changed.send_replace(());
     let left = expiry.map(|at| Timestamp::now().duration_until(at).try_into().unwrap_or_default());
     left.unwrap_or(SLEEP_MAX).min(if is_polling { POLL } else { SLEEP_MAX })
+}
+
+/// Ships the logs to the sinks, if there are any, until `stop`.
+pub(crate) async fn ship(shared: &Shared, stop: &CancellationToken) {
+    let Shared { config, options, logs, .. } = shared;
+    // As a follower, so that new lines are noticed at once.
+    let _following = (!options.log_sinks.sinks.is_empty()).then(|| logs.changed());
+    let (node, dir) = (&config.node_name, config.data_dir.join("log-sinks"));
+    log_sink::run(&options.log_sinks, &logs.archive, node, &dir, &logs.shipped, stop).await;
 }

@@ -117,6 +117,7 @@ pub(crate) async fn page(shared: &Shared) -> String {
     running(&mut page, shared);
     certificates(&mut page, shared);
     shared.metrics.report(&mut page);
+    shared.logs.shipped.report(&mut page);
     shared.volumes.report(&mut page, &shared.csi).await;
     page.into_text()
 }
