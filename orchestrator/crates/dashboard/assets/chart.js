@@ -37,7 +37,6 @@ export const SHARE = { format: percent, least: 0.04 };
 /** @type {Unit} */
 export const COUNT = { format: (value) => String(Math.round(value)), least: 4 };
 
-const HEIGHT = 180;
 const PADDING = { top: 10, right: 8, bottom: 22, left: 62 };
 /** A mark further above the data than this factor is only in the legend, or it would flatten the lines. */
 const MARK_REACH = 8;
@@ -51,13 +50,16 @@ export class LineChart {
   #data = { start: 0, step: 1, lines: [] };
   /** The chosen step. @type {number | null} */
   #cursor = null;
-  #plot = svg("svg", { height: HEIGHT, "aria-hidden": true });
+  #height;
+  #plot;
   #readout = h("div", { class: "chart-readout", "aria-hidden": true });
   #legend = h("ul", "chart-legend");
   #area;
 
   /** @param {string} title @param {Unit} unit @param {AbortSignal} signal */
-  constructor(title, unit, signal) {
+  constructor(title, unit, signal, height = 180) {
+    this.#height = height;
+    this.#plot = svg("svg", { height, "aria-hidden": true });
     this.#unit = unit;
     const props = {
       class: "chart-area",
@@ -116,7 +118,7 @@ export class LineChart {
     const { start, step, lines, marks = [], at } = this.#data;
     const ticks = valueTicks(highest(lines, marks, this.#unit.least), this.#unit.binary);
     const top = ticks[ticks.length - 1];
-    const floor = HEIGHT - PADDING.bottom;
+    const floor = this.#height - PADDING.bottom;
     const x = (/** @type {number} */ index) => this.#x(index);
     const y = (/** @type {number} */ value) => floor - (value / top) * (floor - PADDING.top);
     /** @param {string} name @param {number} value */
@@ -131,7 +133,11 @@ export class LineChart {
         svg("text", { x: x(0) - 8, y: y(value) + 4, "text-anchor": "end" }, this.#unit.format(value)),
       ]),
       timeTicks(start * 1000, (start + this.#last * step) * 1000, this.#width).map(({ time, label }) =>
-        svg("text", { x: x((time / 1000 - start) / step), y: HEIGHT - 4, "text-anchor": "middle" }, label),
+        svg(
+          "text",
+          { x: x((time / 1000 - start) / step), y: this.#height - 4, "text-anchor": "middle" },
+          label,
+        ),
       ),
       marks
         .filter(({ value }) => value <= top)

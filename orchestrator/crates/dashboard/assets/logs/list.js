@@ -204,9 +204,15 @@ export class LineList {
   }
 }
 
-/** The same colour for a source on every page. @param {string} source */
-const colorOf = (source) =>
-  seriesColor([...source].reduce((hash, it) => (hash * 31 + it.charCodeAt(0)) % 9973, 0));
+/** Sources take the colours in turn, and keep theirs. @type {Map<string, string>} */
+const colors = new Map();
+
+/** @param {string} source */
+function colorOf(source) {
+  if (colors.size > 10 * MAX_ROWS) colors.clear();
+  if (!colors.has(source)) colors.set(source, seriesColor(colors.size));
+  return colors.get(source);
+}
 
 /** @param {Line} line */
 function drawDetails(line) {

@@ -165,7 +165,7 @@ function drawFilters(query, { isPast, isOnePod, containers, wrap, download }, ch
       h(
         "button",
         { type: "button", class: "button", "data-key": "follow", "aria-pressed": follows, onclick: onFollow },
-        icon(follows ? "pause" : "play"),
+        icon("arrowDown"),
         "Follow",
       ),
     iconButton("more", "Log options", more),

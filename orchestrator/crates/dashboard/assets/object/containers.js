@@ -6,7 +6,7 @@ import { counted, duration } from "../core/format.js";
 import { icon } from "../core/icons.js";
 import { objectHref } from "../core/router.js";
 import { containersOf, podSpecOf, statusesOf } from "./kinds.js";
-import { ago, card, chips, facts, lines, link, mono, muted } from "./parts.js";
+import { ago, card, chips, facts, lines, link, mono, muted, shortened } from "./parts.js";
 
 /** @import { Known } from "./subject.js" */
 
@@ -71,7 +71,9 @@ function drawContainer({ object, view, isLive }, spec, container, mayExec) {
     ),
     facts({
       Image: mono(image),
-      Command: mono([...command, ...args].map((word) => (/^\S+$/.test(word) ? word : `'${word}'`)).join(" ")),
+      Command: mono(
+        shortened([...command, ...args].map((word) => (/^\S+$/.test(word) ? word : `'${word}'`)).join(" ")),
+      ),
       Started: ago(running?.startedAt, view.at),
       Waiting: waiting?.message,
       Exit: describeExit(terminated, view.at),
@@ -147,7 +149,7 @@ function environment({ env = [], envFrom = [] }, namespace) {
   return lines([
     ...envFrom.map((/** @type {any} */ source) => [mono(`${source.prefix ?? ""}*`), origin(source)]),
     ...env.map((/** @type {any} */ { name, value = "", valueFrom }) =>
-      valueFrom ? [mono(name), origin(valueFrom)] : mono([muted(`${name}=`), value]),
+      valueFrom ? [mono(name), origin(valueFrom)] : mono([muted(`${name}=`), shortened(value)]),
     ),
   ]);
 }

@@ -43,23 +43,9 @@ export async function createPage({ root, query, namespace: chosen, at, signal })
     editor.text = text;
     pristine = editor.text;
   };
-  const first = findResource(query.get("kind") ?? "") ?? findResource("deployments.apps");
-  const kinds = [...new Set([first, ...Object.keys(TEMPLATES).map(findResource)])].filter(
-    (it) => it !== undefined,
-  );
-  const template = h(
-    "select",
-    { class: "input", "aria-label": "Template" },
-    kinds.map(({ kind }) => h("option", null, kind)),
-  );
-  template.onchange = () => load(templateOf(kinds[template.selectedIndex]));
-  const file = h("input", { type: "file", hidden: true, accept: ".yaml,.yml,.json" });
-  file.onchange = async () => file.files?.[0] && load(await file.files[0].text());
   const controls = [
     button("Review and create", review, { kind: "primary", icon: "check" }),
-    template,
-    button("Open a file", () => file.click()),
-    file,
+    ...sources(query.get("kind"), load),
   ];
   fill(
     root,
@@ -78,7 +64,7 @@ export async function createPage({ root, query, namespace: chosen, at, signal })
     ),
   );
   editor.readOnly = false;
-  if (first) load(templateOf(first));
+
   guardLeaving(signal, () => editor.text !== pristine);
 
   async function review() {
@@ -96,6 +82,26 @@ export async function createPage({ root, query, namespace: chosen, at, signal })
       editor.pointOut(messageOf(error));
     }
   }
+}
+
+/**
+ * The controls that choose a text to start from. Loads the first template at once.
+ * @param {string | null} asked the resource of that template
+ * @param {(text: string) => void} load
+ */
+function sources(asked, load) {
+  const ids = [asked ?? "", ...Object.keys(TEMPLATES)];
+  const kinds = [...new Set(ids.map(findResource))].filter((it) => it !== undefined);
+  const template = h(
+    "select",
+    { class: "input", "aria-label": "Template" },
+    kinds.map(({ kind }) => h("option", null, kind)),
+  );
+  template.onchange = () => load(templateOf(kinds[template.selectedIndex]));
+  const file = h("input", { type: "file", hidden: true, accept: ".yaml,.yml,.json" });
+  file.onchange = async () => file.files?.[0] && load(await file.files[0].text());
+  load(templateOf(kinds[0]));
+  return [template, button("Open a file", () => file.click()), file];
 }
 
 /** @param {string} text @returns {Promise<KubeObject[]>} */

@@ -13,6 +13,7 @@ import { h, patch } from "../core/dom.js";
 import { counted } from "../core/format.js";
 import { LiveList } from "../core/live.js";
 import { apiPath, withQuery } from "../core/paths.js";
+import { hasEnded } from "../core/pods.js";
 import { guardLeaving } from "../core/router.js";
 import { oncePerFrame, sleep } from "../core/timers.js";
 import { muted, table } from "./parts.js";
@@ -28,8 +29,6 @@ const RETRY_MS = 5000;
 
 /** @param {KubeObject} pod */
 const controllerOf = (pod) => pod.metadata.ownerReferences?.find((it) => it.controller);
-/** @param {KubeObject} pod */
-const hasEnded = (pod) => ["Succeeded", "Failed"].includes(pod.status?.phase);
 /** @param {KubeObject} pod */
 const stays = (pod) =>
   pod.metadata.annotations?.["kubernetes.io/config.mirror"] !== undefined ||

@@ -8,6 +8,7 @@ import { count } from "../core/format.js";
 import { LiveList } from "../core/live.js";
 import { hrefWith } from "../core/router.js";
 import { every } from "../core/timers.js";
+import { lastSeen } from "../overview/diagnose.js";
 import { ago, card, muted, table } from "./parts.js";
 
 /** @import { KubeObject } from "../core/paths.js" */
@@ -15,13 +16,6 @@ import { ago, card, muted, table } from "./parts.js";
 
 const RECENT = 5;
 const MAX_SHOWN = 500;
-
-/** @param {KubeObject} event @returns {string} */
-const lastSeen = (event) =>
-  event.series?.lastObservedTime ??
-  event.lastTimestamp ??
-  event.eventTime ??
-  event.metadata.creationTimestamp;
 
 export class Events {
   #subject;
@@ -47,7 +41,7 @@ export class Events {
     const order = (/** @type {KubeObject} */ event) => Number(event.metadata.resourceVersion);
     return [...this.#list.items.values()]
       .filter(isOwn)
-      .sort((a, b) => Date.parse(lastSeen(b)) - Date.parse(lastSeen(a)) || order(b) - order(a));
+      .sort((a, b) => lastSeen(b) - lastSeen(a) || order(b) - order(a));
   }
 
   recentCard() {
@@ -71,15 +65,11 @@ export class Events {
       return [
         status(event.reason ?? event.type, event.type === "Warning" ? "warn" : "neutral"),
         [event.message, times > 1 && muted(` ×${count(times)}`)],
-        ...(withSource ? [muted(event.source?.component ?? event.reportingComponent)] : []),
-        ago(lastSeen(event), this.#subject.view.at),
+        withSource && muted(event.source?.component ?? event.reportingComponent),
+        ago(new Date(lastSeen(event)).toJSON(), this.#subject.view.at),
       ];
     });
-    return h(
-      "div",
-      "prose-table",
-      table(["Reason", "Message", ...(withSource ? ["From"] : []), "Last seen"], rows),
-    );
+    return table(["Reason", "Message", "From", "Last seen"], rows);
   }
 }
 

@@ -90,6 +90,30 @@ export function showGraphs(panel, subject) {
   });
 }
 
+/**
+ * The last hour's CPU and memory of a pod or a node, for its overview; empty for other kinds, whose
+ * usage every node would be asked for.
+ * @param {Subject} subject
+ */
+export function smallGraphs(subject) {
+  const { resource, at, signal } = subject.view;
+  const element = h("div", "stack");
+  if (resource.id !== "pods" && resource.id !== "nodes") return element;
+  const charts = Object.entries({ CPU: CORES, Memory: BYTES }).map(([title, unit]) => ({
+    title,
+    chart: new LineChart(title, unit, signal, 104),
+  }));
+  void every(REFRESH_MS, signal, async () => {
+    const { start, step, items = [] } = await api(usagePath(subject, "1h"), { signal }).catch(() => ({}));
+    const data = chartsOf(subject, items, groupsOf(subject, items).slice(0, MAX_LINES));
+    for (const { title, chart } of charts.filter(({ title }) => data[title].lines.length > 0)) {
+      if (!chart.element.parentNode) element.append(chart.element);
+      chart.update({ start, step, at, ...data[title] });
+    }
+  });
+  return element;
+}
+
 /** @param {string} hint */
 const nothing = (hint) => h("div", "card", emptyState("No measurements", hint, { icon: "chart" }));
 

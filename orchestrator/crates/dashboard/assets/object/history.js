@@ -5,12 +5,12 @@ import { button } from "../components/button.js";
 import { emptyState, errorState, loadingState } from "../components/states.js";
 import { api, codeOf } from "../core/api.js";
 import { fill, h, patch } from "../core/dom.js";
-import { clockTime, counted, dateTime } from "../core/format.js";
+import { counted, dateTime } from "../core/format.js";
 import { icon } from "../core/icons.js";
 import { withQuery } from "../core/paths.js";
 import { hrefWith, navigate } from "../core/router.js";
 import { debounce } from "../core/timers.js";
-import { ago, muted } from "./parts.js";
+import { muted, shortened } from "./parts.js";
 import { justBefore } from "./subject.js";
 
 /** @import { Subject } from "./subject.js" */
@@ -20,7 +20,6 @@ import { justBefore } from "./subject.js";
 
 const PAGE = 50;
 const FEW_CHANGES = 6;
-const MAX_VALUE = 600;
 
 /** @param {HTMLElement} panel @param {Subject} subject */
 export async function showHistory(panel, subject) {
@@ -128,10 +127,10 @@ function drawEntry(
       ),
       isShownNow && badge("On screen", "info"),
       h("span", "spacer"),
-      h("span", "muted numeric", clockTime(time), " · ", ago(time, null)),
+      h("time", { class: "muted numeric", datetime: time }, dateTime(time)),
       h(
         "a",
-        { class: "button ghost small", href, title: `The cluster at ${dateTime(time)}` },
+        { class: "button ghost small", href },
         icon("history"),
         type === "DELETED" ? "View before" : "View then",
       ),
@@ -148,9 +147,7 @@ export function drawChange(change) {
   /** @param {"del" | "ins"} tag @param {unknown} value */
   const side = (tag, value) => {
     const text = typeof value === "string" && value ? value : JSON.stringify(value);
-    return (
-      value !== undefined && h(tag, null, text.length > MAX_VALUE ? `${text.slice(0, MAX_VALUE)}…` : text)
-    );
+    return value !== undefined && h(tag, null, shortened(text));
   };
   const arrow = change.old !== undefined && change.new !== undefined && muted(" → ");
   return [h("dt", null, change.path), h("dd", null, side("del", change.old), arrow, side("ins", change.new))];

@@ -9,8 +9,9 @@ import { containersCard } from "./containers.js";
 import { dataCard } from "./data.js";
 import { Diagnosis } from "./diagnosis.js";
 import { Events } from "./events.js";
+import { smallGraphs } from "./graphs.js";
 import { LAST_APPLIED, requirementsOf } from "./kinds.js";
-import { ago, card, chips, facts, link, mono, muted, table } from "./parts.js";
+import { ago, card, chips, facts, link, muted, shortened, table } from "./parts.js";
 import { Relations } from "./relations.js";
 import { cardsOf, factsOf } from "./summary.js";
 
@@ -24,7 +25,9 @@ const PATIENCE_MS = 200;
 /** @param {HTMLElement} panel @param {Known} subject */
 export async function showOverview(panel, subject) {
   const { resource, namespace, name, at, signal } = subject.view;
-  const [problem, main, side] = [h("div", "problem-slot"), h("div", "stack"), h("div", "stack")];
+  const [problem, main, details, metadata] = ["problem-slot", "stack", "stack", "stack"].map((name) =>
+    h("div", name),
+  );
   const redraw = oncePerFrame(signal, draw);
   const relations = new Relations(subject, redraw);
   const events = new Events(subject, redraw);
@@ -36,7 +39,7 @@ export async function showOverview(panel, subject) {
   function draw() {
     const { object } = subject;
     const [containers, tree] = [containersCard(subject, mayExec), relations.card()];
-    patch(problem, diagnosis.draw(relations.pods(), events.all()));
+    patch(problem, diagnosis.draw(relations.pods, events.all()));
     patch(
       main,
       cardsOf(resource, object, at),
@@ -45,7 +48,8 @@ export async function showOverview(panel, subject) {
       events.recentCard(),
       conditionsCard(subject),
     );
-    patch(side, detailsCard(subject), labelsCard(subject), annotationsCard(subject));
+    patch(details, detailsCard(subject));
+    patch(metadata, labelsCard(subject), annotationsCard(subject));
   }
 
   if (resource.id === "pods") {
@@ -54,6 +58,7 @@ export async function showOverview(panel, subject) {
     );
   }
   await Promise.race([Promise.all([relations.loaded, events.loaded]), sleep(PATIENCE_MS)]);
+  const side = h("div", "stack", details, smallGraphs(subject), metadata);
   fill(panel, problem, h("div", "object-columns", main, side));
   draw();
   subject.follow(redraw);
@@ -68,7 +73,7 @@ function detailsCard({ object, view: { resource, at } }) {
   const all = {
     Namespace: link("namespaces", "", namespace),
     ...factsOf(resource, object, at),
-    "API version": resource.group.includes(".") && mono(object.apiVersion),
+    "API version": resource.group.includes(".") && object.apiVersion,
     Created: ago(creationTimestamp, at),
     Finalizers: deletionTimestamp && chips(finalizers),
   };
@@ -86,10 +91,7 @@ function annotationsCard({ object }) {
   const annotations = Object.entries(object.metadata.annotations ?? {}).filter(
     ([name]) => name !== LAST_APPLIED,
   );
-  const rows = annotations.map(([name, value]) => [
-    h("dt", "muted", name),
-    h("dd", null, value.length > 400 ? `${value.slice(0, 400)}…` : value),
-  ]);
+  const rows = annotations.map(([name, value]) => [h("dt", "muted", name), h("dd", null, shortened(value))]);
   return rows.length > 0 && card("Annotations", h("dl", "card-body annotations", rows));
 }
 
@@ -106,11 +108,5 @@ function conditionsCard({ object, view }) {
       ago(lastTransitionTime, view.at),
     ];
   });
-  return (
-    rows.length > 0 &&
-    card(
-      "Conditions",
-      h("div", "prose-table conditions", table(["Condition", "Status", "Why", "Changed"], rows)),
-    )
-  );
+  return rows.length > 0 && card("Conditions", table(["Condition", "Status", "Why", "Changed"], rows));
 }

@@ -28,30 +28,32 @@ export function facts(entries) {
   );
 }
 
-/** A short table, which scrolls sideways on a narrow screen. @param {string[]} columns @param {Child[][]} rows */
+/** A short table without its empty columns. It scrolls sideways on a narrow screen. @param {string[]} columns @param {Child[][]} rows */
 export function table(columns, rows) {
+  const used = columns
+    .map((_, index) => index)
+    .filter((index) => rows.some((cells) => cells[index] || cells[index] === 0));
   const head = h(
-    "thead",
+    "tr",
     null,
+    used.map((index) => h("th", null, columns[index])),
+  );
+  const body = rows.map((cells) =>
     h(
       "tr",
       null,
-      columns.map((name) => h("th", null, name)),
+      used.map((index) => h("td", { "data-column": columns[index] }, cells[index])),
     ),
   );
-  const body = h(
-    "tbody",
-    null,
-    rows.map((cells) =>
-      h(
-        "tr",
-        null,
-        cells.map((cell) => h("td", null, cell)),
-      ),
-    ),
+  return h(
+    "div",
+    { class: "table-scroller", tabindex: 0 },
+    h("table", "table", h("thead", null, head), h("tbody", null, body)),
   );
-  return h("div", { class: "table-scroller", tabindex: 0 }, h("table", "table", head, body));
 }
+
+/** The beginning of a text that may be long. The YAML has all of it. @param {string} text */
+export const shortened = (text, length = 400) => (text.length > length ? `${text.slice(0, length)}…` : text);
 
 /** @param {string[] | undefined} texts */
 export const chips = (texts) =>

@@ -5,9 +5,10 @@ import { button } from "../components/button.js";
 import { api, codeOf } from "../core/api.js";
 import { findResource, resourceOf } from "../core/discovery.js";
 import { h } from "../core/dom.js";
-import { age, count } from "../core/format.js";
+import { age, count, counted } from "../core/format.js";
 import { LiveList } from "../core/live.js";
 import { apiPath, pathAt } from "../core/paths.js";
+import { trimPod } from "../core/pods.js";
 import { REVISION, podSelectorOf, statusesOf } from "./kinds.js";
 import { card, link, muted, table } from "./parts.js";
 import { stateOf } from "./state.js";
@@ -31,6 +32,15 @@ const BELOW = {
   "poddisruptionbudgets.policy": ["pods"],
   "networkpolicies.networking.k8s.io": ["pods"],
   nodes: ["pods"],
+  namespaces: [
+    "deployments.apps",
+    "statefulsets.apps",
+    "daemonsets.apps",
+    "cronjobs.batch",
+    "services",
+    "ingresses.networking.k8s.io",
+    "persistentvolumeclaims",
+  ],
 };
 /** What an operator is likely to make for a custom object. */
 const BELOW_CUSTOM = [
@@ -45,8 +55,14 @@ const BELOW_CUSTOM = [
   "configmaps",
   "secrets",
 ];
-/** The kinds that choose pods without owning them. */
-const SELECTING = ["services", "poddisruptionbudgets.policy", "networkpolicies.networking.k8s.io", "nodes"];
+/** The kinds that have members without owning them. */
+const GROUPING = [
+  "namespaces",
+  "services",
+  "poddisruptionbudgets.policy",
+  "networkpolicies.networking.k8s.io",
+  "nodes",
+];
 
 const MAX_DEPTH = 5;
 const FEW_CHILDREN = 10;
@@ -59,6 +75,8 @@ export class Relations {
   /** @type {[Resource, LiveList][]} */
   #lists = [];
   #limit = FEW_CHILDREN;
+  /** The pods of the last `card()`, the most urgent first. @type {KubeObject[]} */
+  pods = [];
   #subject;
   #onChange;
 
@@ -74,15 +92,18 @@ export class Relations {
     for (const id of selectsNothing ? [] : (BELOW[resource.id] ?? (isCustom ? BELOW_CUSTOM : []))) {
       const kind = findResource(id);
       // A table has the metadata without the data.
-      const options = {
-        namespace,
+      const reduced = {
+        table: id === "configmaps" || id === "secrets",
+        trim: id === "pods" ? trimPod : undefined,
+      };
+      const scope = {
+        namespace: resource.id === "namespaces" ? name : namespace,
         labelSelector,
         fieldSelector,
         at,
         signal,
-        table: id === "configmaps" || id === "secrets",
       };
-      if (kind) this.#lists.push([kind, new LiveList({ resource: kind, ...options }, onChange)]);
+      if (kind) this.#lists.push([kind, new LiveList({ resource: kind, ...scope, ...reduced }, onChange)]);
     }
     this.loaded = Promise.all([this.readOwners(), ...this.#lists.map(([, list]) => list.loaded)]);
   }
@@ -120,15 +141,17 @@ export class Relations {
       [...items.values()].map((object) => ({ resource, object, state: stateOf(resource, object) })),
     );
     const urgency = (/** @type {Member} */ { state }) => URGENCY.indexOf(state?.[1] ?? "ok");
-    const created = (/** @type {Member} */ { object }) => Date.parse(object.metadata.creationTimestamp ?? "");
-    members.sort((a, b) => urgency(a) - urgency(b) || created(b) - created(a));
+    const created = (/** @type {Member} */ { object }) => object.metadata.creationTimestamp ?? "";
+    members.sort(
+      (a, b) => urgency(a) - urgency(b) || +(created(a) < created(b)) - +(created(a) > created(b)),
+    );
     /** @type {Map<string, Member[]>} */
     const children = new Map();
     for (const member of members) {
-      const owners = SELECTING.includes(view.resource.id)
+      const owners = GROUPING.includes(view.resource.id)
         ? [own.metadata]
         : member.object.metadata.ownerReferences;
-      for (const { uid } of owners ?? []) children.get(uid)?.push(member) ?? children.set(uid, [member]);
+      for (const { uid } of owners ?? []) if (!children.get(uid)?.push(member)) children.set(uid, [member]);
     }
     return children;
   }
@@ -160,49 +183,30 @@ export class Relations {
     return { rows, omitted };
   }
 
-  /** The pods in the tree, the most urgent first. */
-  pods() {
-    return this.#walk()
-      .rows.filter(({ resource }) => resource.id === "pods")
-      .map(({ object }) => object);
-  }
-
   card() {
     const { object, view } = this.#subject;
     const { rows, omitted } = this.#walk();
-    const isSelecting = SELECTING.includes(view.resource.id) && this.#lists[0]?.[1].state === "ready";
-    if (isSelecting && rows.length === 1)
-      return card(
-        "Pods",
-        h(
-          "p",
-          "card-body muted",
-          view.resource.id === "nodes" ? "No pod runs here." : "No pod has the labels of the selector.",
-        ),
-      );
-    if (rows.length === 1) return null;
-    const shown = isSelecting
-      ? rows.filter((row) => row.resource.id === "pods").map((row) => ({ ...row, depth: 0 }))
+    this.pods = rows.filter(({ resource }) => resource.id === "pods").map(({ object }) => object);
+    const isGrouping = GROUPING.includes(view.resource.id) && this.#lists[0]?.[1].state === "ready";
+    if (!isGrouping && rows.length === 1) return null;
+    const title = !isGrouping
+      ? "Owners and children"
+      : view.resource.id === "namespaces"
+        ? "Contents"
+        : "Pods";
+    const shown = isGrouping
+      ? rows.slice(this.#owners.length + 1).map((row) => ({ ...row, depth: 0 }))
       : rows;
     const cells = shown.map((row, index) => {
-      const { metadata } = row.object;
-      const name =
-        row.object === object
-          ? h("strong", null, metadata.name)
-          : link(row.resource.id, metadata.namespace, metadata.name);
-      const prefix = isSelecting ? !view.namespace && metadata.namespace : row.resource.kind;
-      const restarts = statusesOf(row.object).reduce((sum, it) => sum + it.restartCount, 0);
-      const revision = row.resource.id === "replicasets.apps" && metadata.annotations?.[REVISION];
-      const notes = [
-        revision && `revision ${revision}`,
-        view.resource.id !== "nodes" && row.object.spec?.nodeName,
-        restarts > 0 && `${count(restarts)} restart${restarts > 1 ? "s" : ""}`,
-      ];
+      const { namespace, name, creationTimestamp } = row.object.metadata;
+      const prefix = title === "Pods" ? !view.namespace && namespace : row.resource.kind;
+      const label = row.object === object ? h("strong", null, name) : link(row.resource.id, namespace, name);
+      const notes = notesOf(row, view.resource.id !== "nodes");
       return [
-        h("span", "tree-name", guides(shown, index), muted(prefix), name),
+        h("span", "tree-name", guides(shown, index), muted(prefix), label),
         row.state && status(...row.state),
-        muted(notes.filter(Boolean).join(" · ")),
-        age(metadata.creationTimestamp, view.at),
+        muted(notes),
+        age(creationTimestamp, view.at),
       ];
     });
     const showMore = () => ((this.#limit = MANY_CHILDREN), this.#onChange());
@@ -210,12 +214,30 @@ export class Relations {
       this.#limit === FEW_CHILDREN
         ? button(`Show ${count(omitted)} more`, showMore, { kind: "ghost", small: true })
         : muted(`${count(omitted)} more are not shown`);
+    const none = h(
+      "p",
+      "card-body muted",
+      view.namespace ? "No pod has the labels of the selector." : "Nothing runs here.",
+    );
     return card(
-      isSelecting ? "Pods" : "Owners and children",
-      h("div", "tree", table(["Name", "Status", "Notes", "Age"], cells)),
+      title,
+      cells.length > 0 ? h("div", "tree", table(["Name", "Status", "Notes", "Age"], cells)) : none,
       omitted > 0 && more,
     );
   }
+}
+
+/** @param {Member} member @param {boolean} withNode */
+function notesOf({ resource, object }, withNode) {
+  const restarts =
+    resource.id === "pods" ? statusesOf(object).reduce((sum, it) => sum + it.restartCount, 0) : 0;
+  const revision = resource.id === "replicasets.apps" && object.metadata.annotations?.[REVISION];
+  const notes = [
+    revision && `revision ${revision}`,
+    withNode && object.spec?.nodeName,
+    restarts > 0 && counted(restarts, "restart"),
+  ];
+  return notes.filter(Boolean).join(" · ");
 }
 
 /** The lines that join a row to its parent and pass on to later rows. @param {{depth: number}[]} rows @param {number} index */

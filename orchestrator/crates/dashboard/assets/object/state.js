@@ -23,6 +23,10 @@ export function stateOf({ id }, object) {
   if (object.metadata.deletionTimestamp) return worded("Terminating");
   switch (id) {
     case "deployments.apps":
+      if (spec.paused) return ["Paused", "warn"];
+      return status?.replicas > (status?.updatedReplicas ?? 0)
+        ? ["Rolling out", "info"]
+        : readiness(status?.readyReplicas, spec.replicas);
     case "statefulsets.apps":
     case "replicasets.apps":
     case "replicationcontrollers":

@@ -4,7 +4,7 @@ import { meter } from "../components/badge.js";
 import { h } from "../core/dom.js";
 import { bytes, duration, parseQuantity } from "../core/format.js";
 import { requirementsOf } from "./kinds.js";
-import { ago, card, chips, lines, link, mono, muted, pairs, table } from "./parts.js";
+import { ago, card, chips, lines, link, mono, muted, pairs, shortened, table } from "./parts.js";
 
 /** @import { Child } from "../core/dom.js" */
 /** @import { KubeObject, Resource } from "../core/paths.js" */
@@ -145,6 +145,7 @@ const FACTS = {
   }),
   "rolebindings.rbac.authorization.k8s.io": binding,
   "clusterrolebindings.rbac.authorization.k8s.io": binding,
+  namespaces: () => ({}),
   secrets: ({ type, immutable }) => ({ Type: type, Immutable: immutable && "Yes" }),
   configmaps: ({ immutable }) => ({ Immutable: immutable && "Yes" }),
 };
@@ -193,7 +194,7 @@ const TABLES = {
     const rows = (spec.ports ?? []).map((/** @type {any} */ it) => [
       `${it.port}/${it.protocol}`,
       it.targetPort,
-      it.nodePort ?? muted("none"),
+      it.nodePort,
       it.name,
     ]);
     return tableCard("Ports", ["Port", "Target", "Node port", "Name"], rows);
@@ -258,17 +259,13 @@ export function cardsOf({ id }, object, at) {
 }
 
 const MAX_FIELDS = 40;
-const MAX_VALUE = 300;
 
 /** Fields by their paths, such as `tls.mode` and `hosts[0].name`. @param {[string, unknown][]} entries */
 function fields(entries) {
   const all = entries.flatMap(([name, value]) => leaves(name, value));
   const rows = all
     .slice(0, MAX_FIELDS)
-    .map(([path, text]) => [
-      h("dt", null, path),
-      h("dd", null, text.length > MAX_VALUE ? `${text.slice(0, MAX_VALUE)}…` : text),
-    ]);
+    .map(([path, text]) => [h("dt", null, path), h("dd", null, shortened(text))]);
   return [
     h("dl", "facts fields", rows),
     all.length > MAX_FIELDS && h("p", "muted fields-more", `The YAML has ${all.length - MAX_FIELDS} more.`),

@@ -108,12 +108,17 @@ export class Screen {
     };
   }
 
+  /** Whether a program such as `vi` has the whole screen. */
+  get isFullScreen() {
+    return this.#frame.alternate;
+  }
+
   focus() {
     this.#input.focus({ preventScroll: true });
   }
 
   clear() {
-    this.draw({ ...this.#frame, rows: 0, cursor: null, scrolled: 0, lines: [] });
+    this.draw({ ...this.#frame, rows: 0, cursor: null, scrolled: 0, alternate: false, lines: [] });
   }
 
   /** @param {Frame} frame */

@@ -4,7 +4,7 @@ import { button } from "../components/button.js";
 import { notice } from "../components/states.js";
 import { messageOf } from "../core/api.js";
 import { fill, h, loadStyles } from "../core/dom.js";
-import { setQuery } from "../core/router.js";
+import { guardLeaving, setQuery } from "../core/router.js";
 import { openChannel } from "../core/socket.js";
 import { Screen } from "./screen.js";
 
@@ -34,10 +34,10 @@ export function showTerminal(panel, { signal, query }, targets) {
   const command = h("input", {
     class: "input mono",
     "aria-label": "Command",
-    placeholder: "bash or sh",
+    placeholder: "Another command",
     spellcheck: "false",
   });
-  const start = button("Restart", connect, { icon: "restart" });
+  const start = button("New session", connect, { icon: "play" });
   const hint = h(
     "span",
     { id: "terminal-hint", class: "muted" },
@@ -56,6 +56,7 @@ export function showTerminal(panel, { signal, query }, targets) {
     outcome,
     screen.element,
   );
+  guardLeaving(signal, () => screen.isFullScreen && !outcome.hasChildNodes());
   // The panel has its size by the next frame.
   requestAnimationFrame(connect);
 
