@@ -81,7 +81,7 @@ async function open(address) {
     return dialog.accept();
   });
   await page.goto(address);
-  if (address.includes("#code=")) await page.getByRole("navigation").first().waitFor();
+  if (address.includes("#code=")) await page.getByRole("navigation", { name: "Main" }).waitFor();
   return { page, errors };
 }
 

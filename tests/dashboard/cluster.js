@@ -30,7 +30,7 @@ function run(program, args, input = "") {
   });
 }
 
-export const kubectl = (args, input) => run("kubectl", args, input);
+export const kubectl = (args, input) => run(process.env.KUBECTL ?? "kubectl", args, input);
 
 export const orchestrator = (args, input) => run(ORCHESTRATOR, args, input);
 
