@@ -40,6 +40,7 @@ export const COUNT = { format: (value) => String(Math.round(value)), least: 4 };
 const PADDING = { top: 10, right: 8, bottom: 22, left: 62 };
 /** A mark further above the data than this factor is only in the legend, or it would flatten the lines. */
 const MARK_REACH = 8;
+const MIN_STEPS = 20;
 
 /** @param {number} index */
 export const seriesColor = (index) => `var(--series-${(index % 6) + 1})`;
@@ -87,7 +88,7 @@ export class LineChart {
 
   /** @param {ChartData} data */
   update(data) {
-    this.#data = data;
+    this.#data = withoutEmptyStart(data);
     const { format } = this.#unit;
     const lines = data.lines.map(({ label, values }, index) => {
       // The newest step may not be measured yet. A line without the last three has ended.
@@ -195,6 +196,23 @@ export class LineChart {
   }
 }
 
+/** Lets the lines of a young pod or cluster use the whole width. @param {ChartData} data @returns {ChartData} */
+function withoutEmptyStart(data) {
+  const firsts = data.lines.map(({ values }) =>
+    Math.min(
+      values.findIndex((it) => it !== null),
+      values.length - MIN_STEPS,
+    ),
+  );
+  const skipped = Math.max(0, Math.min(...firsts));
+  const lines = data.lines.map(({ label, values, peaks }) => ({
+    label,
+    values: values.slice(skipped),
+    peaks: peaks?.slice(skipped),
+  }));
+  return lines.length > 0 ? { ...data, start: data.start + skipped * data.step, lines } : data;
+}
+
 /** @param {number} index */
 const swatch = (index) => h("span", { class: "chart-swatch", style: { color: seriesColor(index) } });
 
@@ -260,7 +278,7 @@ const DAY_MS = 86_400_000;
  * @param {number} from @param {number} to @param {number} width
  */
 export function timeTicks(from, to, width) {
-  const rough = (to - from) / Math.max(1, width / 80);
+  const rough = (to - from) / Math.max(1, width / 64);
   const step =
     TICK_SECONDS.map((it) => it * 1000).find((it) => it >= rough) ?? Math.ceil(rough / DAY_MS) * DAY_MS;
   const zone = new Date(from).getTimezoneOffset() * 60_000;

@@ -33,7 +33,11 @@ export async function searchPods(search, signal, receive) {
     all.length > MAX_SOURCES
       ? [{ type: "note", text: `Only ${MAX_SOURCES} of ${all.length} containers are read.` }]
       : [];
-  const asked = { tailLines: TAIL_LINES, sinceTime: search.sinceTime, previous: search.previous };
+  const asked = {
+    tailLines: TAIL_LINES,
+    sinceTime: !search.context && search.sinceTime,
+    previous: search.previous,
+  };
   const logs = await Promise.all(
     sources.map(async (source) => {
       const text = await apiText(logPath(source, asked), { signal }).catch((error) => {
@@ -107,12 +111,13 @@ function linesOf(source, texts) {
 }
 
 /** @param {Search} search @returns {(line: Line) => boolean} */
-function matcher({ grep, ignoreCase, level, untilTime }) {
-  const until = Date.parse(untilTime) || Infinity;
+function matcher({ grep, ignoreCase, level, sinceTime, untilTime }) {
+  const isInRange = (/** @type {number} */ time) =>
+    !(time < Date.parse(sinceTime) || time > Date.parse(untilTime));
   try {
     const pattern = new RegExp(grep, ignoreCase ? "i" : "");
     return (line) =>
-      Date.parse(line.time) <= until && rankOf(line.level) >= rankOf(level) && pattern.test(line.text);
+      isInRange(Date.parse(line.time)) && rankOf(line.level) >= rankOf(level) && pattern.test(line.text);
   } catch (error) {
     throw new ApiError({ code: 400, message: messageOf(error) });
   }

@@ -45,9 +45,15 @@ import { searchPods } from "./pods.js";
 
 /** @typedef {{type: "histogram", start: number, stepMs: number, counts: number[], errors: number[]}} Buckets */
 /** @typedef {{type: "unreachable", node: string, error: string} | {type: "note", text: string}} Gap */
-/** @typedef {Line | Buckets | Gap | {type: "end", truncated: boolean}} Result */
+/** @typedef {Line | Buckets | Gap | {type: "reachable", node: string} | {type: "end", truncated: boolean}} Result */
 
-export const PAGE_LINES = 500;
+const PAGE_LINES = 500;
+
+/** Whether a search picks single lines, so that their neighbours can be of interest. @param {URLSearchParams} query */
+export const isNarrow = (query) =>
+  query.has("grep") ||
+  query.has("level") ||
+  (query.has("until") && query.get("until") === query.get("since"));
 
 /**
  * The search that an address asks for.
@@ -67,7 +73,7 @@ export function searchOf(scope, query, at) {
     grep: query.has("regex") ? get("grep") : get("grep").replace(/[\\.+*?()|[\]{}^$]/g, "\\$&"),
     ignoreCase: query.has("grep") && !query.has("case"),
     level: get("level"),
-    context: query.has("grep") || query.has("level") ? Number(get("context")) || 0 : 0,
+    context: isNarrow(query) ? Number(get("context")) || 0 : 0,
     sinceTime: Number.isFinite(since) ? new Date(since).toISOString() : get("since"),
     untilTime,
     previous,

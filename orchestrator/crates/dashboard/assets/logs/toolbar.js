@@ -7,6 +7,7 @@ import { clockTime, parseDuration } from "../core/format.js";
 import { icon } from "../core/icons.js";
 import { currentQuery, setQuery } from "../core/router.js";
 import { debounce } from "../core/timers.js";
+import { isNarrow } from "./search.js";
 
 /** @import { Query } from "../core/paths.js" */
 
@@ -69,7 +70,7 @@ export function createToolbar(options) {
 
   /** @param {Query} changes @param {{push?: boolean}} [how] */
   function change(changes, how) {
-    setQuery({ line: null, ...changes }, how);
+    setQuery(changes, how);
     draw();
     options.search();
   }
@@ -122,7 +123,9 @@ function drawFilters(query, { isPast, isOnePod, containers, wrap, download }, ch
   };
   const [since, until] = [query.get("since") ?? "", query.get("until")];
   const from = since && (parseDuration(since) ? `${since} ago` : clockTime(since));
-  const zoomed = until ? `${from ? `${from} to` : "Until"} ${clockTime(until)}` : undefined;
+  const zoomed = until
+    ? `${since === until ? "At" : from ? `${from} to` : "Until"} ${clockTime(until)}`
+    : undefined;
   const follows = !isPast && !["paused", "until", "previous"].some((name) => query.has(name));
   const onFollow = () =>
     change(
@@ -159,7 +162,7 @@ function drawFilters(query, { isPast, isOnePod, containers, wrap, download }, ch
         .../** @type {Options} */ (containers.map((name) => [name, name])),
       ]),
     select("Level", "level", LEVELS),
-    (query.has("grep") || query.has("level")) && select("Context", "context", CONTEXTS),
+    isNarrow(query) && select("Context", "context", CONTEXTS),
     select("Time range", "since", RANGES, { until: null }, zoomed),
     !isPast &&
       h(

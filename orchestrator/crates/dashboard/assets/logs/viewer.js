@@ -104,12 +104,14 @@ export class LogViewer {
   #read(search, signal, isNews) {
     /** @type {Result[] | null} */
     let stored = [];
-    /** @type {Gap[]} */
-    const gaps = [];
+    /** By node, or by their text. @type {Map<string, Gap>} */
+    const gaps = new Map();
     return runSearch(search, signal, (results) => {
       const later = [];
       for (const result of results) {
-        if (result.type === "unreachable" || result.type === "note") gaps.push(result);
+        if (result.type === "note") gaps.set(result.text, result);
+        else if (result.type === "unreachable") gaps.set(result.node, result);
+        else if (result.type === "reachable") gaps.delete(result.node);
         else if (result.type !== "end" && stored) stored.push(result);
         else if (result.type === "line") later.push(result);
         else if (result.type === "end" && stored) {
@@ -125,7 +127,7 @@ export class LogViewer {
       }
       for (const line of later) if (!line.context) this.#histogram.add(line);
       this.#list.append(later);
-      if (results.some(({ type }) => type !== "line")) fill(this.#gaps, drawGaps(gaps, search));
+      if (results.some(({ type }) => type !== "line")) fill(this.#gaps, drawGaps([...gaps.values()], search));
     });
   }
 
@@ -150,7 +152,12 @@ export class LogViewer {
       ];
       return parts.filter(Boolean).join("/");
     };
-    return { pattern: patternOf(search), raw: query.has("raw"), focus: query.get("line"), sourceOf };
+    return {
+      pattern: patternOf(search),
+      raw: query.has("raw"),
+      focus: search.sinceTime === search.untilTime ? search.untilTime : null,
+      sourceOf,
+    };
   }
 
   async #download() {
@@ -210,10 +217,10 @@ function drawGaps(gaps, { previous }) {
       ? gap.text
       : `Node ${gap.node} did not answer, so its lines are missing: ${gap.error}`,
   );
-  const distinct = [...new Set(texts)];
-  const more = distinct.length > MAX_GAPS ? `\nAnd ${distinct.length - MAX_GAPS} more.` : "";
+
+  const more = texts.length > MAX_GAPS ? `\nAnd ${texts.length - MAX_GAPS} more.` : "";
   return [
     previous && notice("info", "These are the lines of the run before the last restart."),
-    distinct.length > 0 && notice("warn", distinct.slice(0, MAX_GAPS).join("\n"), more),
+    texts.length > 0 && notice("warn", texts.slice(0, MAX_GAPS).join("\n"), more),
   ];
 }

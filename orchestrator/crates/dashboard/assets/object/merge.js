@@ -44,7 +44,11 @@ export function merge(base, mine, theirs, conflicts, path = "") {
     return Object.fromEntries(entries.filter(([, value]) => value !== undefined));
   }
   if (isNamedList(mine) && isNamedList(theirs) && isNamedList(base ?? [])) {
-    const names = new Set([...mine, ...theirs].map(({ name }) => name));
+    const namesOf = (/** @type {{name: string}[]} */ list) => list.map(({ name }) => name);
+    // The order counts, as of init containers: it is that of the side that has changed it.
+    const names = new Set(
+      namesOf(isEqual(namesOf(base ?? []), namesOf(mine)) ? theirs.concat(mine) : mine.concat(theirs)),
+    );
     const items = [...names].map((name) => {
       const [b, m, t] = [base ?? [], mine, theirs].map((list) =>
         list.find((/** @type {any} */ item) => item.name === name),

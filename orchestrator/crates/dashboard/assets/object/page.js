@@ -155,12 +155,12 @@ const stateBadge = (state) => state && badge(...state);
 
 /** @param {MenuItem[]} actions */
 function drawActions(actions) {
-  const shown = actions.length > MAX_BUTTONS + 1 ? actions.slice(0, MAX_BUTTONS) : actions;
+  const shown = actions.slice(0, MAX_BUTTONS);
   const more = (/** @type {MouseEvent} */ event) =>
     openMenu(event.currentTarget, actions.slice(shown.length));
   return [
     ...shown.map(({ label, run, icon }) => button(label, run, { icon })),
-    shown !== actions && iconButton("more", "More actions", more),
+    actions.length > MAX_BUTTONS && iconButton("more", "More actions", more),
   ];
 }
 
