@@ -1,0 +1,85 @@
+/** A terminal in a container of BusyBox. */
+
+import assert from "node:assert/strict";
+
+import { inspect, misses, sees, test } from "./browser.js";
+import { apply, eventually, kubectl, namespace } from "./cluster.js";
+import { openTab, pod, running, script, testbox } from "./objects.js";
+
+let started;
+
+/** Opens the terminal of a pod that all tests of this file share. */
+async function openTerminal(page) {
+  started ??= namespace("terminal").then(async (ns) => {
+    await apply(pod(ns, "box", [await script("shell", "exec sleep 3600"), testbox("bare", "http")]));
+    await running(ns, "box");
+  });
+  await started;
+  await page.goto("/resources/pods/terminal/box");
+  await openTab(page, "Terminal");
+  const screen = page.getByRole("region", { name: "Terminal" });
+  await sees(screen, "/ #");
+  const run = async (command) => {
+    await page.keyboard.insertText(command);
+    await page.keyboard.press("Enter");
+  };
+  return { screen, run };
+}
+
+test("vi and top work in the terminal", async ({ page }) => {
+  const { screen, run } = await openTerminal(page);
+  const { keyboard } = page;
+  await run("vi /tmp/note");
+  await sees(screen, "/tmp/note 1/1");
+  await keyboard.type("ifirst\nthird");
+  await keyboard.press("ArrowUp");
+  await keyboard.press("End");
+  await page.evaluate(() => navigator.clipboard.writeText("\nsecond"));
+  await keyboard.press("Control+v");
+  await sees(screen, "second");
+  await keyboard.press("Escape");
+  await sees(screen, "- /tmp/note [Modified]");
+  await keyboard.type(":wq\n");
+  const note = () => kubectl("-n terminal exec box -c shell -- cat /tmp/note");
+  assert.equal(await eventually("the file is written", note), "first\nsecond\nthird\n");
+
+  await run("top");
+  await sees(screen, /PID +PPID +USER/);
+  await sees(screen, "sleep 3600");
+  await inspect(page, "terminal");
+  await keyboard.press("Control+c");
+  await run("exit 7");
+  await sees(page.getByRole("status"), /session has ended.*7/);
+});
+
+test("the terminal resizes, scrolls back, copies, composes and lets the keyboard out", async ({ page }) => {
+  const { screen, run } = await openTerminal(page);
+  const { keyboard } = page;
+  await page.setViewportSize({ width: 700, height: 600 });
+  await run("until [ $(stty size | cut -d' ' -f2) -lt 100 ]; do usleep 50000; done; echo narrow$((1+1))");
+  await sees(screen, "narrow2");
+
+  await run("seq -w 1001 1100");
+  await sees(screen, "1100");
+  await misses(screen, "narrow2");
+  await screen.hover();
+  await page.mouse.wheel(0, -5000);
+  await sees(screen, "narrow2");
+  await screen.getByText("narrow2").dblclick({ position: { x: 10, y: 8 } });
+  await keyboard.press("Control+c");
+  await sees(page, "Selection copied");
+  assert.equal(await page.evaluate(() => navigator.clipboard.readText()), "narrow2");
+
+  await keyboard.type("cat >/tmp/word\n");
+  const devtools = await page.context().newCDPSession(page);
+  await devtools.send("Input.imeSetComposition", { text: "にほ", selectionStart: 2, selectionEnd: 2 });
+  await run("日本");
+  await sees(screen, "日");
+  const word = () => kubectl("-n terminal exec box -c shell -- cat /tmp/word");
+  assert.equal(await eventually("the word is written", word), "日本\n");
+
+  await keyboard.press("Shift+Tab");
+  await page.getByRole("button", { name: "New session" }).and(page.locator(":focus")).waitFor();
+  await page.getByLabel("Container").selectOption("bare");
+  await sees(page, "Name a program of the image");
+});
