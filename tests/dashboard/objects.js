@@ -3,7 +3,13 @@
 import { busybox, eventually, get } from "./cluster.js";
 
 /** A container of the built-in image that does what `args` say. */
-export const testbox = (name, args, more) => ({ name, image: "testbox:v1", args: args.split(" "), ...more });
+export const testbox = (name, args, more) => ({
+  name,
+  image: "testbox:v1",
+  imagePullPolicy: "Never",
+  args: args.split(" "),
+  ...more,
+});
 
 /** A container that runs a shell script. */
 export const script = async (name, text, more) => ({

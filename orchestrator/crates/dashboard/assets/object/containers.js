@@ -75,7 +75,10 @@ function drawContainer({ object, view, isLive }, spec, container, mayExec) {
         shortened([...command, ...args].map((word) => (/^\S+$/.test(word) ? word : `'${word}'`)).join(" ")),
       ),
       Started: ago(running?.startedAt, view.at),
-      Waiting: waiting?.message,
+      Waiting: waiting?.message?.replace(
+        /^back-off (\S+) restarting failed container=.*/,
+        "Up to $1 before it restarts",
+      ),
       Exit: describeExit(terminated, view.at),
       "Last exit": describeExit(status?.lastState?.terminated, view.at),
       Restarts: status?.restartCount > 0 && counted(status.restartCount, "time"),

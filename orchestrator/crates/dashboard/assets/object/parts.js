@@ -86,7 +86,8 @@ export function link(kind, namespace, name) {
 
 /** `5m ago`, with the time as its tooltip. @param {string | undefined} time @param {string | null} at */
 export function ago(time, at) {
-  return time && h("time", { datetime: time, title: dateTime(time) }, `${age(time, at)} ago`);
+  const text = `${age(time, at)} ago`.replace(/^0s ago/, "just now");
+  return time && h("time", { datetime: time, title: dateTime(time) }, text);
 }
 
 /** `name: value` for each entry of a map. @param {Record<string, unknown> | undefined} map */

@@ -199,11 +199,12 @@ export class Relations {
       : rows;
     const cells = shown.map((row, index) => {
       const { namespace, name, creationTimestamp } = row.object.metadata;
-      const prefix = title === "Pods" ? !view.namespace && namespace : row.resource.kind;
+      const prefix = title !== "Pods" && row.resource.kind;
       const label = row.object === object ? h("strong", null, name) : link(row.resource.id, namespace, name);
       const notes = notesOf(row, view.resource.id !== "nodes");
       return [
         h("span", "tree-name", guides(shown, index), muted(prefix), label),
+        view.resource.id === "nodes" && namespace,
         row.state && status(...row.state),
         muted(notes),
         age(creationTimestamp, view.at),
@@ -221,7 +222,9 @@ export class Relations {
     );
     return card(
       title,
-      cells.length > 0 ? h("div", "tree", table(["Name", "Status", "Notes", "Age"], cells)) : none,
+      cells.length > 0
+        ? h("div", "tree", table(["Name", "Namespace", "Status", "Notes", "Age"], cells))
+        : none,
       omitted > 0 && more,
     );
   }
