@@ -134,7 +134,8 @@ fn changes_name_their_authors(cluster: &Cluster) {
     assert!(whole.contains(&"changed by deployment-controller".into()), "{whole:#?}");
     assert!(has_status(&whole), "{whole:#?}");
     let node = cluster.kubectl("get nodes -o name");
-    assert_eq!(report(cluster, node.trim()).pop().as_deref(), Some("created by kubelet"));
+    let created = format!("created by system:{} (kubelet)", node.trim().replace('/', ":"));
+    assert_eq!(report(cluster, node.trim()).pop(), Some(created));
 }
 
 fn a_new_namespace_shows_nothing_of_the_old(cluster: &Cluster) {

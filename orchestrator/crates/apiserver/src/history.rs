@@ -100,9 +100,10 @@ pub(crate) async fn handle(
     let kinds = server.registry.catalog().now();
     let kind = kinds.find(group, version, resource).filter(|kind| kind.served);
     let kind = kind.ok_or_else(|| {
-        let why = format!(
-            "{resource:?} have no history: they are not stored here, or their definition is gone"
-        );
+        let name = format!("{resource}.{group}");
+        let name = name.trim_end_matches('.');
+        let why =
+            format!("no history of {name}: they are not stored here, or their definition is gone");
         Status::new(404, "NotFound", why)
     })?;
     resource::check_scope(kind, &request)?;

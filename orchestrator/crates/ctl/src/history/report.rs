@@ -140,7 +140,7 @@ mod tests {
                 "job-controller",
                 "job-controller",
             ),
-            ("system:kubelet", "kubelet", "kubelet"),
+            ("system:kube-scheduler", "kube-scheduler", "kube-scheduler"),
             ("system:node:n1", "kubelet", "system:node:n1 (kubelet)"),
             (
                 "system:serviceaccount:a:kubelet",

@@ -8,6 +8,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::{Actor, key};
+use api::user::NODE_PREFIX;
 use etcd::{Entry, Txn};
 
 /// Among so many keys the deletions are shared.
@@ -96,7 +97,11 @@ impl Stamp {
 
     /// The program that wrote. A component names none, and is known by the end of its user name.
     pub(super) fn manager(&self) -> &str {
-        self.manager.as_deref().unwrap_or_else(|| self.user.rsplit(':').next().unwrap_or_default())
+        match &self.manager {
+            Some(manager) => manager,
+            None if self.user.starts_with(NODE_PREFIX) => "kubelet",
+            None => self.user.rsplit(':').next().unwrap_or_default(),
+        }
     }
 }
 
