@@ -20,6 +20,7 @@ spec:
   baseURL: https://example.com
   podCIDRs: [a, [b, 1], {max-age: 1.0, x509: null}]
 "#;
+const COLUMNS: &str = "NAME  SIZE\nmetadata.name .data.size\n";
 
 /// Descriptions show local times.
 const ZONE: (&str, &str) = ("TZ", "Asia/Kolkata");
@@ -30,7 +31,10 @@ fn get_and_describe_print_what_kubectl_prints() {
         return;
     }
     let cluster = Cluster::up("get");
-    cluster.apply(OBJECTS);
+    for (name, text) in [("objects.yaml", OBJECTS), ("widget.yaml", WIDGET), ("columns", COLUMNS)] {
+std::fs::write(cluster.dir().join(name), text).expect("the folder is ours");
+}
+cluster.apply(OBJECTS);
     cluster.kubectl("wait --for condition=Established crd/widgets.example.com");
     cluster.apply(WIDGET);
     cluster.eventually_json("job/once", "the job ends", |job| job["status"]["succeeded"] == 1);
@@ -56,20 +60,20 @@ fn tables(cluster: &Cluster) {
         "get svc --server-print=false",
         "get pods -n limited",
         "get pv -l absent",
+"get -f objects.yaml -l app --no-headers=false",
     ] {
         assert_same(cluster, args);
     }
 }
 
 fn objects(cluster: &Cluster) {
-    std::fs::write(cluster.dir().join("columns"), "NAME  SIZE\nmetadata.name .data.size\n")
-        .unwrap();
     for args in [
         "get cm,wd,deploy -o json",
         "get cm,wd,sts -o yaml --show-managed-fields",
         "get cm settings -o json",
         "get pods -n limited -o yaml",
         "get all -o name",
+"get -f widget.yaml -o yaml",
         "get --raw /version",
         r#"get pods -o jsonpath={range.items[*]}{.metadata.name}{"\t"}{..containerPort}{"\n"}{end}"#,
         r#"get pod db -o jsonpath={.spec.containers[0].env[?(@.name=="POD")]}{.spec.volumes[-2:].name}"#,
@@ -91,7 +95,7 @@ fn mistakes(cluster: &Cluster) {
         "get pod db -A",
         "get pod db -l app",
         "get pods --field-selector a=b",
-        "get pods --sort-by .absent",
+        "get pods --sort-by .absent -o name",
         "get pods --subresource status",
         "get pods,secrets --as reader",
         "get pods,svc -w",
@@ -114,6 +118,7 @@ fn descriptions(cluster: &Cluster) {
         "describe ns,quota,limits,role,rolebinding -A",
         "describe clusterrole admin system:discovery",
         "describe ep web",
+"describe -f widget.yaml --show-events=false",
         "describe nodes",
         "describe pods -n limited",
     ] {

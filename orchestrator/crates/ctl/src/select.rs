@@ -11,6 +11,8 @@
 use anyhow::{Result, bail, ensure};
 use apiclient::{Discovery, Resource, with_query};
 
+use crate::flags::GoFlag as _;
+
 /// The flags that choose among the objects of a resource.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(crate) struct Selectors {
@@ -21,7 +23,7 @@ pub(crate) struct Selectors {
     #[arg(long = "field-selector", value_name = "SELECTOR")]
     pub(crate) fields: Option<String>,
     /// Objects of all namespaces
-    #[arg(short = 'A', long)]
+    #[arg(short = 'A', long, switch())]
     pub(crate) all_namespaces: bool,
 }
 

@@ -24,6 +24,7 @@ use apiclient::{Error, Options};
 use serde_json::Value;
 
 use self::page::Page;
+use crate::flags::GoFlag as _;
 use crate::get::query::{Query, finish, report_none};
 use crate::get::reader::{self, Form, Reader};
 use crate::print::{self, text};
@@ -56,8 +57,7 @@ pub struct Args {
     #[command(flatten)]
     query: Query,
     /// Show events [default: only for a single object]
-    #[arg(long, value_name = "BOOL")]
-    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, value_name = "BOOL", optional_value("true"))]
     show_events: Option<bool>,
     #[command(flatten)]
     options: Options,
@@ -65,8 +65,8 @@ pub struct Args {
 
 impl Args {
     pub(crate) async fn run(self) -> Result<ExitCode> {
-        let (reader, targets) = self.query.open("describe", &self.options).await?;
-        let (mut objects, mut errors) = (Vec::new(), Vec::new());
+        let (reader, targets, mut errors) = self.query.open("describe", &self.options).await?;
+        let mut objects = Vec::new();
         for target in &targets {
             match reader.fetch(target, None, Form::Objects).await {
                 Ok(list) => objects.extend(reader::items(list)),

@@ -2,10 +2,10 @@
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use apiclient::{Resource, to_yaml};
-use clap::ArgAction;
 use serde_json::{Value, json};
 
 use super::reader::Form;
+use crate::flags::GoFlag as _;
 use crate::print::columns::Columns;
 use crate::print::jsonpath::{Missing, Template};
 use crate::print::table::Layout;
@@ -28,27 +28,25 @@ pub(super) struct Output {
     #[arg(long, value_name = "PATH")]
     sort_by: Option<String>,
     /// Print no line of headers
-    #[arg(long)]
+    #[arg(long, switch())]
     pub(super) no_headers: bool,
     /// Add a column with all labels
-    #[arg(long)]
+    #[arg(long, switch())]
     show_labels: bool,
     /// Add a column for each of these labels
     #[arg(short = 'L', long, value_name = "KEY,...", value_delimiter = ',')]
     label_columns: Vec<String>,
     /// Print names as TYPE/NAME
-    #[arg(long)]
+    #[arg(long, switch())]
     show_kind: bool,
     /// Keep metadata.managedFields in JSON and YAML
-    #[arg(long)]
+    #[arg(long, switch())]
     show_managed_fields: bool,
     /// With false, a field of a JSONPath template that no object has is an error
-    #[arg(long, value_name = "BOOL", default_value_t = true, action = ArgAction::Set)]
-    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, value_name = "BOOL", default_value_t = true, optional_value("true"))]
     allow_missing_template_keys: bool,
     /// With false, tables have only names and ages
-    #[arg(long, value_name = "BOOL", default_value_t = true, action = ArgAction::Set)]
-    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, value_name = "BOOL", default_value_t = true, optional_value("true"))]
     server_print: bool,
 }
 
@@ -123,17 +121,17 @@ impl Output {
         }
     }
 
-    /// `is_mixed` says that there are tables of several resources.
+    /// `namespace` asks for that column, and `is_mixed` says that there are tables of several resources.
     pub(super) fn layout(
         &self,
         resource: &Resource,
-        all_namespaces: bool,
+        namespace: bool,
         is_mixed: bool,
     ) -> Layout {
         Layout {
             no_headers: self.no_headers,
             wide: self.format.as_deref() == Some("wide"),
-            namespace: all_namespaces && resource.namespaced,
+            namespace,
             kind: (self.show_kind || is_mixed).then(|| resource.qualified_kind()),
             label_columns: self.label_columns.clone(),
             show_labels: self.show_labels,

@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 use self::format::{ObjectPrinter, Output};
 use self::query::{Query, finish};
 use self::reader::Form;
+use crate::flags::GoFlag as _;
 use crate::print::table::TablePrinter;
 use crate::print::{self, sort::sort};
 use crate::select::Target;
@@ -40,22 +41,22 @@ pub struct Args {
     #[command(flatten)]
     query: Query,
     /// Print nothing, and succeed, for an object that does not exist
-    #[arg(long)]
+    #[arg(long, switch())]
     ignore_not_found: bool,
     /// Get this subresource of the objects, e.g. status or scale
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["watch", "watch_only"])]
+    #[arg(long, value_name = "NAME")]
     subresource: Option<String>,
     /// Print the server's answer for this path, e.g. /readyz?verbose
     #[arg(long, value_name = "PATH")]
     raw: Option<String>,
     /// After listing the objects, print their changes
-    #[arg(short, long, conflicts_with = "at")]
+    #[arg(short, long, switch())]
     watch: bool,
     /// Print changes without listing first
-    #[arg(long, conflicts_with = "at")]
+    #[arg(long, switch())]
     watch_only: bool,
     /// In a watch, say whether an object was added, modified or deleted
-    #[arg(long)]
+    #[arg(long, switch())]
     output_watch_events: bool,
     #[command(flatten)]
     output: Output,
@@ -73,17 +74,21 @@ impl Args {
             watches || !self.output_watch_events,
             "--output-watch-events option can only be used with --watch or --watch-only"
         );
+        ensure!(!watches || self.query.at.is_none(), "the past cannot be watched: leave out --at");
+        ensure!(!watches || self.subresource.is_none(), "a subresource cannot be watched");
         let printer = self.output.object_printer()?;
-        let (reader, targets) = self.query.open("get", &self.options).await?;
+        let (reader, targets, mut errors) = self.query.open("get", &self.options).await?;
         ensure!(
             self.subresource.is_none() || targets.iter().all(|target| target.name.is_some()),
             "subresource cannot be used when bulk resources are specified"
         );
-        if watches {
-            return watch::run(&self, &reader, &targets, printer).await;
+        if watches && !errors.is_empty() {
+ return Ok(finish(errors));
+ }
+ if watches { return watch::run(&self, &reader, &targets, printer).await;
         }
         let form = if printer.is_some() { Form::Objects } else { self.output.table_form() };
-        let (mut answers, mut errors) = (Vec::new(), Vec::new());
+        let mut answers = Vec::new();
         for target in &targets {
             match reader.fetch(target, self.subresource.as_deref(), form).await {
                 Ok(answer) => answers.push((&target.resource, answer)),
@@ -138,10 +143,12 @@ impl Args {
         });
         let all_namespaces = self.query.selectors.all_namespaces;
         let is_mixed = answers.len() > 1;
-        let mut texts = Vec::new();
+        let (mut texts, mut namespace_column) = (Vec::new(), false);
         for (resource, table) in &mut answers {
             self.output.sort_rows(table)?;
-            let layout = self.output.layout(resource, all_namespaces, is_mixed);
+            // kubectl keeps the column for all later tables.
+            namespace_column |= all_namespaces && resource.namespaced;
+            let layout = self.output.layout(resource, namespace_column, is_mixed);
             texts.push(TablePrinter::new(layout).print(table, None));
         }
         texts.retain(|text| !text.is_empty());

@@ -1,6 +1,7 @@
 //! The arguments that `get` and `describe` share: which objects, and at what time.
 
 use std::io::Write as _;
+use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Result, ensure};
@@ -8,6 +9,7 @@ use apiclient::{Client, Discovery, Error, Options};
 
 use super::moment::Moment;
 use super::reader::Reader;
+use crate::files::Files;
 use crate::select::{Selectors, Target};
 
 #[derive(Debug, clap::Args)]
@@ -16,22 +18,24 @@ pub(crate) struct Query {
     #[arg(value_name = "TYPE[/NAME]")]
     pub(crate) args: Vec<String>,
     #[command(flatten)]
+    files: Files,
+    #[command(flatten)]
     pub(crate) selectors: Selectors,
     /// Show the objects as they were: 10m ago, at 15:04, or at 2026-01-02T15:04:05Z
     #[arg(long, value_name = "TIME", value_parser = Moment::parse)]
-    at: Option<Moment>,
+    pub(super) at: Option<Moment>,
     /// Fetch long lists in pages of this many objects; 0 fetches them whole
     #[arg(long, value_name = "N", default_value_t = 500)]
     chunk_size: u32,
 }
 
 impl Query {
-    /// Connects, and resolves the arguments of `command`.
+    /// Connects, and resolves the arguments of `command`. The errors are those of single files.
     pub(crate) async fn open(
         &self,
         command: &str,
         options: &Options,
-    ) -> Result<(Reader, Vec<Target>)> {
+    ) -> Result<(Reader, Vec<Target>, Vec<Error>)> {
         ensure!(
             !self.is_empty(),
             "You must specify the type of resource to {command}, e.g. `orchestrator {command} \
@@ -39,9 +43,25 @@ impl Query {
         );
         let reader = self.connect(options).await?;
         let discovery = Discovery::fetch(reader.client()).await?;
-        let targets =
-            self.selectors.resolve(&discovery, reader.client().namespace(), &self.args)?;
-        Ok((reader, targets))
+        let client = reader.client();
+        if self.files.is_empty() {
+            let targets = self.selectors.resolve(&discovery, client.namespace(), &self.args)?;
+            return Ok((reader, targets, Vec::new()));
+        }
+        ensure!(
+            self.args.is_empty(),
+            "when paths, URLs, or stdin is provided as input, you may not specify resource \
+             arguments as well"
+        );
+        ensure!(self.selectors.fields.is_none(), "--field-selector cannot be used with files");
+        let (mut targets, mut errors) = (Vec::new(), Vec::new());
+        for object in self.files.read(self.selectors.labels.as_deref()).await? {
+            match object.and_then(|object| object.target(&discovery, client, options)) {
+                Ok(target) => targets.push(target),
+                Err(error) => errors.push(Error::Other(format!("{error:#}"))),
+            }
+        }
+        Ok((reader, targets, errors))
     }
 
     pub(crate) async fn connect(&self, options: &Options) -> Result<Reader> {
@@ -55,12 +75,17 @@ impl Query {
 
     /// Whether there are neither arguments nor files.
     pub(crate) fn is_empty(&self) -> bool {
-        self.args.is_empty()
+ self.args.is_empty() && self.files.is_empty()
     }
 
     /// Whether the user asked for one object, and so expects no `List` around it.
     pub(crate) fn names_one(&self, targets: &[Target]) -> bool {
-        matches!(targets, [Target { name: Some(_), .. }])
+        let may_hold_many = match self.files.filenames.as_slice() {
+            [] => false,
+            [name] => name == "-" || Path::new(name).is_dir(),
+            _ => true,
+        };
+        !may_hold_many && matches!(targets, [Target { name: Some(_), .. }])
     }
 }
 

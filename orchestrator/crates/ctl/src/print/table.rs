@@ -41,7 +41,12 @@ impl TablePrinter {
             if !std::mem::replace(&mut self.has_headers, true) && !self.layout.no_headers {
                 self.writer.row(self.headers(event));
             }
-            self.writer.row(self.cells(row, event));
+            let cells = self.cells(row, event);
+            // kubectl measures cells in bytes, and before it cuts them.
+            for (column, cell) in cells.iter().enumerate() {
+                self.writer.reserve(column, cell.len());
+            }
+            self.writer.row(cells);
         }
         self.writer.flush()
     }

@@ -49,6 +49,11 @@ impl TabWriter {
         self.text.push_str(&super::escape(text));
     }
 
+    /// Makes a column of a table wide enough for a cell of this length.
+    pub(super) fn reserve(&mut self, column: usize, length: usize) {
+        self.widen(column, length + self.padding);
+    }
+
     /// Aligns and returns the text that was added since the last call.
     pub(crate) fn flush(&mut self) -> String {
         let text = std::mem::take(&mut self.text);
@@ -72,7 +77,11 @@ impl TabWriter {
 
     fn width(&mut self, column: usize, block: &[Vec<&str>]) -> usize {
         let padded = block.iter().map(|line| line[column].chars().count() + self.padding);
-        let width = padded.fold(self.width_min, usize::max);
+        self.widen(column, padded.fold(self.width_min, usize::max))
+    }
+
+    /// The width of a column whose present cells need `width`.
+    fn widen(&mut self, column: usize, width: usize) -> usize {
         let Some(widths) = &mut self.widths else { return width };
         widths.resize(widths.len().max(column + 1), 0);
         widths[column] = widths[column].max(width);
