@@ -32,9 +32,9 @@ fn get_and_describe_print_what_kubectl_prints() {
     }
     let cluster = Cluster::up("get");
     for (name, text) in [("objects.yaml", OBJECTS), ("widget.yaml", WIDGET), ("columns", COLUMNS)] {
-std::fs::write(cluster.dir().join(name), text).expect("the folder is ours");
-}
-cluster.apply(OBJECTS);
+        std::fs::write(cluster.dir().join(name), text).expect("the folder is ours");
+    }
+    cluster.apply(OBJECTS);
     cluster.kubectl("wait --for condition=Established crd/widgets.example.com");
     cluster.apply(WIDGET);
     cluster.eventually_json("job/once", "the job ends", |job| job["status"]["succeeded"] == 1);
@@ -60,7 +60,7 @@ fn tables(cluster: &Cluster) {
         "get svc --server-print=false",
         "get pods -n limited",
         "get pv -l absent",
-"get -f objects.yaml -l app --no-headers=false",
+        "get -f objects.yaml -l app --no-headers=false",
     ] {
         assert_same(cluster, args);
     }
@@ -73,7 +73,7 @@ fn objects(cluster: &Cluster) {
         "get cm settings -o json",
         "get pods -n limited -o yaml",
         "get all -o name",
-"get -f widget.yaml -o yaml",
+        "get -f widget.yaml -o yaml",
         "get --raw /version",
         r#"get pods -o jsonpath={range.items[*]}{.metadata.name}{"\t"}{..containerPort}{"\n"}{end}"#,
         r#"get pod db -o jsonpath={.spec.containers[0].env[?(@.name=="POD")]}{.spec.volumes[-2:].name}"#,
@@ -118,7 +118,7 @@ fn descriptions(cluster: &Cluster) {
         "describe ns,quota,limits,role,rolebinding -A",
         "describe clusterrole admin system:discovery",
         "describe ep web",
-"describe -f widget.yaml --show-events=false",
+        "describe -f widget.yaml --show-events=false",
         "describe nodes",
         "describe pods -n limited",
     ] {

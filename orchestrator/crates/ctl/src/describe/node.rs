@@ -58,7 +58,8 @@ pub(super) async fn node(page: &mut Page, node: &Value, reader: &Reader) -> Resu
             "  ----\t------\t-----------------\t------------------\t------\t-------",
         ],
         &status["conditions"],
-        "  {type} \t{status} \t{lastHeartbeatTime:time} \t{lastTransitionTime:time} \t{reason} \t{message}",
+        "  {type} \t{status} \t{lastHeartbeatTime:time} \t{lastTransitionTime:time} \
+         \t{reason} \t{message}",
     );
     page.line("Addresses:");
     page.each(items(&status["addresses"]), &["  {type}:\t{address}"]);
@@ -77,7 +78,7 @@ pub(super) async fn node(page: &mut Page, node: &Value, reader: &Reader) -> Resu
     page.lines(&node["spec"], &spec);
     match pods {
         Some(pods) => {
-            let allocatable = status.get("allocatable").unwrap_or(&status["capacity"]);
+            let allocatable = status.get("allocatable").unwrap_or_else(|| &status["capacity"]);
             allocation(page, &pods, &resources::read(allocatable));
         }
         None => page.line("Pods:\tnot authorized"),

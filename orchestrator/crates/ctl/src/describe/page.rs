@@ -238,7 +238,9 @@ mod tests {
     fn templates_show_fields_and_fields_stay_text() {
         let now = "2026-01-02T03:09:05Z".parse().expect("a time");
         let mut page = Page::new(now, TimeZone::fixed(jiff::tz::offset(1)));
-        let value = json!({"a": {"b": "{a.n}\x1b", "n": 0}, "t": "2026-01-02T03:04:05Z", "l": {"x": "1", "y": "2"}});
+        let value = json!({
+            "a": {"b": "{a.n}\x1b", "n": 0}, "t": "2026-01-02T03:04:05Z", "l": {"x": "1", "y": "2"},
+        });
         let templates = [
             "A:\t{a.b} {a.n?} {a.c|<unset>}",
             "Gone:\t{a.c?}",

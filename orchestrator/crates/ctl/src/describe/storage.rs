@@ -72,7 +72,8 @@ pub(super) async fn claim(page: &mut Page, claim: &Value, reader: &Reader) -> Re
             "  ----\t------\t-----------------\t------------------\t------\t-------",
         ],
         &claim["status"]["conditions"],
-        "  {type} \t{status} \t{lastProbeTime:time} \t{lastTransitionTime:time} \t{reason} \t{message}",
+        "  {type} \t{status} \t{lastProbeTime:time} \t{lastTransitionTime:time} \
+         \t{reason} \t{message}",
     );
     Ok(())
 }

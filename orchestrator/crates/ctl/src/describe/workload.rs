@@ -229,7 +229,8 @@ async fn pod_phases(page: &mut Page, owner: &Value, reader: &Reader) -> Result<(
     let [running, waiting, succeeded, failed] =
         ["Running", "Pending", "Succeeded", "Failed"].map(count);
     page.line(&format!(
-        "Pods Status:\t{running} Running / {waiting} Waiting / {succeeded} Succeeded / {failed} Failed"
+        "Pods Status:\t{running} Running / {waiting} Waiting / {succeeded} Succeeded / \
+         {failed} Failed"
     ));
     Ok(())
 }

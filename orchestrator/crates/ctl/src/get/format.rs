@@ -121,13 +121,8 @@ impl Output {
         }
     }
 
-    /// `namespace` asks for that column, and `is_mixed` says that there are tables of several resources.
-    pub(super) fn layout(
-        &self,
-        resource: &Resource,
-        namespace: bool,
-        is_mixed: bool,
-    ) -> Layout {
+    /// `namespace` asks for that column. `is_mixed` says that several resources are printed.
+    pub(super) fn layout(&self, resource: &Resource, namespace: bool, is_mixed: bool) -> Layout {
         Layout {
             no_headers: self.no_headers,
             wide: self.format.as_deref() == Some("wide"),

@@ -10,6 +10,7 @@ mod format;
 mod watch;
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use apiclient::{Client, Error, Options, Resource};
@@ -83,9 +84,10 @@ impl Args {
             "subresource cannot be used when bulk resources are specified"
         );
         if watches && !errors.is_empty() {
- return Ok(finish(errors));
- }
- if watches { return watch::run(&self, &reader, &targets, printer).await;
+            return Ok(finish(errors));
+        }
+        if watches {
+            return watch::run(&self, &reader, &targets, printer).await;
         }
         let form = if printer.is_some() { Form::Objects } else { self.output.table_form() };
         let mut answers = Vec::new();
@@ -160,6 +162,13 @@ impl Args {
         Ok(())
     }
 
+    /// Runs work that reads an endless response. `--request-timeout` is a way to end it.
+    async fn until_timeout(&self, work: impl Future<Output = Result<()>>) -> Result<ExitCode> {
+        let limit = self.options.request_timeout.filter(|limit| !limit.is_zero());
+        tokio::time::timeout(limit.unwrap_or(Duration::MAX), work).await.unwrap_or(Ok(()))?;
+        Ok(ExitCode::SUCCESS)
+    }
+
     /// Copies the body as it arrives, since the path may be that of a watch or a log.
     async fn print_raw(&self, path: &str) -> Result<ExitCode> {
         ensure!(self.query.is_empty(), "arguments may not be passed when --raw is specified");
@@ -174,10 +183,13 @@ impl Args {
         let request = http::Request::get(reader.locate(path));
         let request = request.header(http::header::ACCEPT, "application/json, */*");
         let mut body = reader.client().open(request.body(bytes::Bytes::new())?).await?;
-        while let Some(frame) = body.frame().await {
-            let frame = frame.map_err(|error| reader.client().error(&error))?;
-            print::out(&frame.into_data().unwrap_or_default())?;
-        }
-        Ok(ExitCode::SUCCESS)
+        self.until_timeout(async {
+            while let Some(frame) = body.frame().await {
+                let frame = frame.map_err(|error| reader.client().error(&error))?;
+                print::out(&frame.into_data().unwrap_or_default())?;
+            }
+            Ok(())
+        })
+        .await
     }
 }

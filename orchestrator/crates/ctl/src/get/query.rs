@@ -14,7 +14,7 @@ use crate::select::{Selectors, Target};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Query {
-    /// TYPE, TYPE NAME..., TYPE/NAME... or TYPE,TYPE. A type is e.g. pods, deploy, jobs.batch or all
+    /// TYPE, TYPE NAME..., TYPE/NAME... or TYPE,TYPE. Types are e.g. pods, deploy, jobs.batch, all
     #[arg(value_name = "TYPE[/NAME]")]
     pub(crate) args: Vec<String>,
     #[command(flatten)]
@@ -75,7 +75,7 @@ impl Query {
 
     /// Whether there are neither arguments nor files.
     pub(crate) fn is_empty(&self) -> bool {
- self.args.is_empty() && self.files.is_empty()
+        self.args.is_empty() && self.files.is_empty()
     }
 
     /// Whether the user asked for one object, and so expects no `List` around it.
@@ -96,7 +96,9 @@ pub(crate) fn report_none(namespace: Option<&str>) {
 }
 
 /// Prints the errors of those targets that failed, after the output of the others.
-pub(crate) fn finish(errors: Vec<Error>) -> ExitCode {
+pub(crate) fn finish(mut errors: Vec<Error>) -> ExitCode {
+    // A time that is gone is the same error for every resource.
+    errors.dedup_by_key(|error| error.message());
     let code = if errors.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     errors.into_iter().for_each(|error| crate::print_error(&error.into()));
     code

@@ -1,10 +1,10 @@
-//! `get --watch`: prints the objects, and then each change until the server ends the watch.
+//! `get --watch`: prints the objects, and then each change until the watch ends.
 
 use std::io::Write as _;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
-use apiclient::{Error, with_query};
+use apiclient::{Error, Lines, with_query};
 use serde_json::Value;
 
 use super::Args;
@@ -45,7 +45,7 @@ pub(super) async fn run(
     };
     // The version of one object may be older than the server can watch from. So that watch starts
     // now, with an event for the object as it is, which is news only if its version is another.
-    let (path, mut known) = match &target.name {
+    let (path, known) = match &target.name {
         None => {
             let version = text(&current["metadata"]["resourceVersion"]);
             (with_query(&target.path(), &[("resourceVersion", version)]), None)
@@ -57,11 +57,23 @@ pub(super) async fn run(
         }
     };
     let path = with_query(&path, &[("watch", "true")]);
-    let mut events = reader.client().lines(&path, form.accept()).await?;
+    let events = reader.client().lines(&path, form.accept()).await?;
     sort(args, &mut current)?;
     if !args.watch_only {
         printer.print(current, args.output_watch_events.then_some("ADDED"))?;
     }
+    args.until_timeout(follow(args, reader, form, events, printer, known)).await
+}
+
+/// Prints the events. `known` is the version of a single object that is not news.
+async fn follow(
+    args: &Args,
+    reader: &Reader,
+    form: Form,
+    mut events: Lines,
+    mut printer: Printer,
+    mut known: Option<String>,
+) -> Result<()> {
     while let Some(line) = events.next().await? {
         let mut event: Value = serde_json::from_str(&line).context("malformed watch event")?;
         let object = event.get_mut("object").map(Value::take).unwrap_or_default();
@@ -79,7 +91,7 @@ pub(super) async fn run(
         };
         printer.print(change, args.output_watch_events.then_some(kind))?;
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 impl Printer {

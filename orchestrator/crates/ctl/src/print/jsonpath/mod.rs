@@ -29,15 +29,13 @@ pub(crate) enum Missing {
     Fail,
 }
 
-#[derive(Clone)]
 enum Node {
     /// Prints the values at a path. Text is a path of one literal.
     Print(Vec<Step>),
     /// Runs the body on each value at a path.
-    Range(Vec<Step>, Vec<Node>),
+    Range(Vec<Step>, Vec<Self>),
 }
 
-#[derive(Clone)]
 enum Step {
     Literal(Value),
     Field(String),
@@ -52,9 +50,9 @@ enum Step {
         step: usize,
     },
     /// `[a,b]`
-    Union(Vec<Vec<Step>>),
+    Union(Vec<Vec<Self>>),
     /// `[?(path)]`, or `[?(path OPERATOR path)]`.
-    Filter(Vec<Step>, Option<(Operator, Vec<Step>)>),
+    Filter(Vec<Self>, Option<(Operator, Vec<Self>)>),
 }
 
 /// A comparison, as the orderings for which it holds.
