@@ -10,6 +10,7 @@ import { isError } from "./levels.js";
 
 const HEIGHT = 48;
 const AXIS = 18;
+const MAX_BAR = 32;
 /** New lines add buckets; beyond this many, neighbours are merged. */
 const MAX_BUCKETS = 160;
 
@@ -101,11 +102,12 @@ export class Histogram {
     const width = this.#area.clientWidth;
     if (!width || counts.length === 0) return;
     const [slot, highest] = [width / counts.length, Math.max(1, ...counts)];
+    const thickness = Math.min(MAX_BAR, slot * 0.8);
     /** @param {string} name @param {number[]} values */
     const bars = (name, values) => {
       const bar = (/** @type {number} */ value, /** @type {number} */ index) =>
         value
-          ? `M${index * slot} ${HEIGHT}v${-Math.max(2, (value / highest) * HEIGHT)}h${slot * 0.8}V${HEIGHT}z`
+          ? `M${(index + 0.5) * slot - thickness / 2} ${HEIGHT}v${-Math.max(2, (value / highest) * HEIGHT)}h${thickness}V${HEIGHT}z`
           : "";
       return svg("path", { class: name, d: values.map(bar).join("") });
     };
@@ -115,7 +117,7 @@ export class Histogram {
       this.#chosen &&
         svg("rect", {
           class: "histogram-chosen",
-          x: (from - 0.1) * slot,
+          x: from * slot,
           width: (to - from) * slot,
           height: HEIGHT,
         }),

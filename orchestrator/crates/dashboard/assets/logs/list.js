@@ -36,6 +36,8 @@ export class LineList {
   #waiting = [];
   #waitingCount = 0;
   #isAtEnd = true;
+  /** The restart count of the last row of each container. @type {Map<string, number>} */
+  #runs = new Map();
   /** @type {WeakMap<Element, Line>} */
   #lines = new WeakMap();
   #top = h("div", "log-top");
@@ -92,6 +94,7 @@ export class LineList {
    */
   show(lines, looks, { truncated, empty }) {
     this.#looks = looks;
+    this.#runs.clear();
     this.#rows.style.removeProperty("--source");
     fill(this.#rows);
     fill(this.#top, truncated && this.#earlier);
@@ -176,8 +179,18 @@ export class LineList {
         drawPieces(pieces, pattern),
       ),
     );
+    if (this.#beginsRun(line)) row.dataset.restart = `${line.container}: restart ${line.restartCount}`;
     this.#lines.set(row, line);
     return row;
+  }
+
+  /** @param {Line} line */
+  #beginsRun({ namespace, pod, container, restartCount = 0 }) {
+    const key = `${namespace}/${pod}/${container}`;
+    const before = this.#runs.get(key) ?? restartCount;
+    if (this.#runs.size > MAX_ROWS) this.#runs.clear();
+    this.#runs.set(key, restartCount);
+    return restartCount > before;
   }
 
   /** @param {Element} row */

@@ -24,7 +24,7 @@ export function logsPage(view) {
       hrefWith({ pod: null, owner: null, selector: null, container: null, previous: null, [name]: text }),
     );
   };
-  const where = h("span", "muted", `in ${namespace || "all namespaces"}, of deleted pods too`);
+  const where = h("span", "muted", namespace ? `in the namespace ${namespace}` : "in all namespaces");
   const form = h("form", { class: "row", onsubmit }, h("span", "muted", icon("filter")), input);
   const panel = h("div", "page-body fill");
   setTitle("Logs", namespace);

@@ -140,7 +140,7 @@ function bucketsOf(lines, count) {
   const start = times[0] ?? Date.now();
   const stepMs = Math.ceil(((times.at(-1) ?? start) - start + 1) / Math.max(1, count));
   const [counts, errors] = [Array(count).fill(0), Array(count).fill(0)];
-  lines.forEach(({ level }, index) => {
+  (count ? lines : []).forEach(({ level }, index) => {
     const bucket = Math.floor((times[index] - start) / stepMs);
     counts[bucket]++;
     if (isError(level)) errors[bucket]++;

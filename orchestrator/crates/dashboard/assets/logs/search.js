@@ -38,6 +38,7 @@ import { searchPods } from "./pods.js";
  * @property {string} container
  * @property {string} [node]
  * @property {string} [stream]
+ * @property {number} [restartCount]
  * @property {string} [level]
  * @property {boolean} [context] it is only near a match
  * @property {boolean} [gone] its pod is deleted
@@ -79,7 +80,7 @@ export function searchOf(scope, query, at) {
     previous,
     follow: !untilTime && !previous && !query.has("paused"),
     limit: PAGE_LINES,
-    histogram: 90,
+    histogram: untilTime && untilTime === get("since") ? 0 : 90,
   };
 }
 

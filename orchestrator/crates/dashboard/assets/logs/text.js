@@ -56,9 +56,14 @@ function applyCodes({ color, bold }, codes) {
   return { color, bold };
 }
 
-/** Keeps the digits of a number that is too long for JavaScript, such as an ID. @type {(key: string, value: unknown, context?: {source?: string}) => unknown} */
+/**
+ * Keeps the digits of a number that is too long for JavaScript, such as an ID, in browsers that can.
+ * @type {(key: string, value: unknown, context?: {source?: string}) => unknown}
+ */
 const keepDigits = (_, value, context) =>
-  Number.isInteger(value) && !Number.isSafeInteger(value) ? (context?.source ?? value) : value;
+  context?.source && Number.isInteger(value) && !Number.isSafeInteger(value)
+    ? /** @type {any} */ (JSON).rawJSON(context.source)
+    : value;
 
 /** The fields of a line that is a JSON object. @param {string} text @returns {Record<string, unknown> | undefined} */
 export function fieldsOf(text) {

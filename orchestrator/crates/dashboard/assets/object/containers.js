@@ -2,7 +2,7 @@
 
 import { badge } from "../components/badge.js";
 import { h } from "../core/dom.js";
-import { counted, duration } from "../core/format.js";
+import { duration } from "../core/format.js";
 import { icon } from "../core/icons.js";
 import { objectHref } from "../core/router.js";
 import { containersOf, podSpecOf, statusesOf } from "./kinds.js";
@@ -81,7 +81,7 @@ function drawContainer({ object, view, isLive }, spec, container, mayExec) {
       ),
       Exit: describeExit(terminated, view.at),
       "Last exit": describeExit(status?.lastState?.terminated, view.at),
-      Restarts: status?.restartCount > 0 && counted(status.restartCount, "time"),
+      Restarts: status?.restartCount > 0 && status.restartCount,
       Ports: chips(
         ports?.map(
           (/** @type {any} */ it) => `${it.name ? `${it.name} ` : ""}${it.containerPort}/${it.protocol}`,
