@@ -18,17 +18,12 @@ echo '{"level":"error","msg":"payment refused","order":9007199254740993,"card":{
 printf '\033[32mgreen\033[0m <img src=x onerror=alert(1)> \033]8;;javascript:alert(2)\007link\033]8;;\007\n'
 exec sleep 3600`;
 
-let started;
-
-/** Two pods that have written `SHOP`, for all tests of this file. */
-function shop() {
-  started ??= namespace("logs").then(async (ns) => {
-    const resources = { requests: { cpu: "5m", memory: "2Mi" }, limits: { memory: "32Mi" } };
-    await apply(workload(ns, "shop", 2, [await script("app", SHOP, { resources })]));
-    return { ns, pods: await running(ns, "shop", 2) };
-  });
-  return started;
-}
+/** Two pods that have written `SHOP`. They start at once, so that they are measured before it is needed. */
+const shop = namespace("logs").then(async (ns) => {
+  const resources = { requests: { cpu: "5m", memory: "2Mi" }, limits: { memory: "32Mi" } };
+  await apply(workload(ns, "shop", 2, [await script("app", SHOP, { resources })]));
+  return { ns, pods: await running(ns, "shop", 2) };
+});
 
 const linesOf = (page) => page.getByRole("log").getByRole("button", { name: /^\d\d:\d\d/ });
 const hasLines = (page, count) =>
@@ -36,7 +31,7 @@ const hasLines = (page, count) =>
 const say = (ns, name, text) => kubectl(["-n", ns, "exec", name, "--", "sh", "-c", `${text} >/proc/1/fd/1`]);
 
 test("the logs of a workload are followed, searched, zoomed and downloaded", async ({ page }) => {
-  const { ns, pods } = await shop();
+  const { ns, pods } = await shop;
   const log = page.getByRole("log");
   await page.goto(`/resources/deployments.apps/${ns}/shop?tab=logs`);
   await hasLines(page, 24);
@@ -79,7 +74,7 @@ test("the logs of a workload are followed, searched, zoomed and downloaded", asy
 });
 
 test("without the cluster's log search, the pods are read one by one", async ({ page }) => {
-  const { ns, pods } = await shop();
+  const { ns, pods } = await shop;
   // A tab of its own, in which the path of the search is one that the cluster does not have.
   const plain = await page.context().newPage();
   await plain.routeWebSocket("**/-/socket", (socket) => {
@@ -95,7 +90,7 @@ test("without the cluster's log search, the pods are read one by one", async ({ 
 });
 
 test("a flood of lines leaves the page bounded, and a deleted pod's lines stay", async ({ page }) => {
-  const { ns, pods } = await shop();
+  const { ns, pods } = await shop;
   await page.goto(`/logs?ns=${ns}`);
   await sees(page, "listening on :8080");
   await apply(
@@ -115,7 +110,10 @@ test("a flood of lines leaves the page bounded, and a deleted pod's lines stay",
 });
 
 test("graphs show usage beside requests and limits, also by keyboard", async ({ page }) => {
-  const { ns } = await shop();
+  const { ns } = await shop;
+  await eventually("a measurement", async () =>
+    /memory/.test(await kubectl(`get --raw /orchestrator/v1/usage/namespaces/${ns}/pods`)),
+  );
   await page.goto(`/resources/deployments.apps/${ns}/shop?tab=graphs`);
   const memory = page.getByRole("figure", { name: "Memory" });
   await sees(memory.getByRole("listitem").filter({ hasText: "Limit" }), "32 MiB");
