@@ -24,9 +24,7 @@ fn every_line_arrives_once_through_outages_and_kills() {
         return tests::skip(NAME, "needs OpenSearch and OTLP's messages: run tests/tools/fetch");
     };
     let otlp = format!("http://127.0.0.1:{OTLP_PORT}");
-    let flags = ["--log-sink", OPENSEARCH, "--log-sink", &otlp];
-    let rotation = ["--container-log-max-size", "64Ki", "--container-log-max-files", "100"];
-    let mut cluster = Cluster::up_with(NAME, &[flags, rotation].concat());
+    let mut cluster = Cluster::up_with(NAME, &["--log-sink", OPENSEARCH, "--log-sink", &otlp]);
     let opensearch = start_opensearch(&cluster, &home);
 
     // No sink is there yet, and this pod is gone with its namespace before one is.
