@@ -1,0 +1,135 @@
+//! The messages of a search, and how its lines are printed.
+
+use std::io::IsTerminal as _;
+
+use serde::Deserialize;
+
+use super::Args;
+use crate::print::escape;
+
+/// Red is left out, since it would look like an error.
+const COLOURS: [u8; 10] = [32, 33, 34, 35, 36, 92, 93, 94, 95, 96];
+const DIM: &str = "\x1b[2m";
+const PLAIN: &str = "\x1b[0m";
+
+/// One line of the server's answer.
+#[derive(Debug, Deserialize)]
+#[serde(tag = "type", rename_all = "lowercase")]
+pub(super) enum Message {
+    Line(Box<Line>),
+    Unreachable {
+        node: String,
+        error: String,
+    },
+    Reachable {
+        node: String,
+    },
+    End {
+        truncated: bool,
+    },
+    #[serde(other)]
+    Other,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Line {
+    time: String,
+    pub(super) node: String,
+    namespace: String,
+    pub(super) pod: String,
+    pub(super) uid: String,
+    pub(super) container: String,
+    pub(super) restart_count: u32,
+    text: String,
+    pub(super) context: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Printer {
+    is_json: bool,
+    has_prefix: bool,
+    has_namespace: bool,
+    has_time: bool,
+    has_colour: bool,
+    /// The text is printed as the container wrote it, as kubectl does.
+    is_verbatim: bool,
+}
+
+impl Printer {
+    pub(super) fn for_search(args: &Args) -> Self {
+        let no_colour = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
+        Self {
+            is_json: args.output.is_some(),
+            has_prefix: args.prefix.unwrap_or(true),
+            has_namespace: args.all_namespaces,
+            has_time: args.timestamps,
+            has_colour: std::io::stdout().is_terminal() && !no_colour,
+            is_verbatim: false,
+        }
+    }
+
+    pub(super) fn for_pod(args: &Args, has_many_containers: bool) -> Self {
+        let has_prefix = args.prefix.unwrap_or(has_many_containers && !args.all_containers);
+        Self { has_prefix, has_time: args.timestamps, is_verbatim: true, ..Self::default() }
+    }
+
+    /// Appends a line, which the server has sent as `json`.
+    pub(super) fn write(&self, out: &mut String, line: &Line, json: &str) {
+        if self.is_json {
+            return out.extend([json, "\n"]);
+        }
+        if self.has_prefix {
+            let first = if self.has_namespace { &line.namespace } else { "pod" };
+            let prefix = format!("[{first}/{}/{}]", line.pod, line.container);
+            if self.has_colour {
+                let hash =
+                    prefix.bytes().fold(0, |sum, byte| (sum * 31 + usize::from(byte)) % 9973);
+                let colour = format!("\x1b[{}m", COLOURS[hash % COLOURS.len()]);
+                out.extend([&colour, &*escape(&prefix), PLAIN, " "]);
+            } else {
+                out.extend([&*escape(&prefix), " "]);
+            }
+        }
+        if self.has_time {
+            out.extend([&*escape(&line.time), " "]);
+        }
+        if self.is_verbatim {
+            return out.extend([&line.text, "\n"]);
+        }
+        let (before, after) = if self.has_colour && line.context { (DIM, PLAIN) } else { ("", "") };
+        let text = without_colours(line.text.strip_suffix('\r').unwrap_or(&line.text));
+        out.extend([before, &escape(&text), after, "\n"]);
+    }
+}
+
+/// Many programs colour their logs, which would be unreadable once escaped.
+fn without_colours(text: &str) -> String {
+    let mut parts = text.split("\x1b[");
+    let mut plain = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let command = part.trim_start_matches(|it: char| it.is_ascii_digit() || it == ';');
+        plain.extend(command.strip_prefix('m').map_or(["\x1b[", part], |rest| ["", rest]));
+    }
+    plain
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_of_a_search_cannot_move_the_cursor() {
+        let text = "\x1b[1;31mred\x1b[0m \x1b[2Aup\rover\r".to_owned();
+        let (pod, container) = ("web".to_owned(), "app".to_owned());
+        let line = Line { pod, container, text, context: true, ..Line::default() };
+        let printed = |printer: Printer| {
+            let mut out = String::new();
+            Printer { has_prefix: true, ..printer }.write(&mut out, &line, "");
+            out
+        };
+        assert_eq!(printed(Printer::default()), "[pod/web/app] red ^[[2Aup\\rover\n");
+        let coloured = printed(Printer { has_colour: true, ..Printer::default() });
+        assert!(coloured.ends_with("m[pod/web/app]\x1b[0m \x1b[2mred ^[[2Aup\\rover\x1b[0m\n"));
+    }
+}

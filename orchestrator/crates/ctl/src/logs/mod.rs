@@ -1,0 +1,200 @@
+//! `logs`: one pod's log as kubectl prints it, or a search in the logs of all nodes.
+//!
+//! `pod` reads `pods/log`. `search` asks the API server's search, also for a pod that is gone, and
+//! `line` prints what it finds.
+
+mod line;
+mod pod;
+mod search;
+
+use std::io::Write as _;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Result, anyhow, ensure};
+use apiclient::{Client, Error, Options};
+use jiff::SignedDuration;
+
+use crate::exec::choose;
+use crate::flags::{GoFlag as _, duration};
+use crate::get::moment::Moment;
+
+const SEARCH: &str = "Search in all nodes, also in pods that are gone";
+const EXAMPLES: &str = "\
+With a pod and none of the flags of a search, this prints what kubectl does. If the pod is gone, it
+prints the log that its node has kept.
+
+Examples:
+  orchestrator logs web-0 -f
+  orchestrator logs deployment/web --all-pods -f       all its pods, and those to come
+  orchestrator logs -l app=web --level error --since 1h
+  orchestrator logs -A --grep 'request_id=7f3a' -C 3
+  orchestrator logs cronjob/backup --since 2d --until 1d -o json";
+
+/// The flags of `logs`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// A pod, or TYPE/NAME of a workload or Service [default: search the namespace]
+    #[arg(value_name = "POD", conflicts_with_all = ["selector", "all_namespaces"])]
+    pod: Option<String>,
+    /// The same as -c
+    #[arg(value_name = "CONTAINER", conflicts_with = "container")]
+    inline_container: Option<String>,
+    /// [default: that of the annotation kubectl.kubernetes.io/default-container, or the first; in a
+    /// search, all]
+    #[arg(short, long, value_name = "NAME")]
+    container: Option<String>,
+    /// Print the logs of all containers of the pod
+    #[arg(long, switch())]
+    all_containers: bool,
+    /// Go on printing new lines
+    #[arg(short, long, switch())]
+    follow: bool,
+    /// Print the log of the container's run before the latest
+    #[arg(short, long, switch())]
+    previous: bool,
+    /// Print only so many of the newest lines; -1 for all [default: all; in a search, 1000]
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    tail: Option<i64>,
+    /// Only lines since then: a duration such as 5m or 2d, or a time such as 15:04
+    #[arg(long, value_name = "TIME", value_parser = moment, conflicts_with = "since_time")]
+    since: Option<Moment>,
+    /// Only lines since a time in RFC 3339
+    #[arg(long, value_name = "TIME")]
+    since_time: Option<jiff::Timestamp>,
+    /// Begin each line with its time
+    #[arg(long, switch())]
+    timestamps: bool,
+    /// Begin each line with its pod and container [default: only in a search]
+    #[arg(long, value_name = "BOOL", optional_value("true"), hide_possible_values = true)]
+    prefix: Option<bool>,
+    /// Print at most so many bytes of each container's log
+    #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
+    limit_bytes: u64,
+    /// Go on, and exit with 0, when a container or a node cannot be read
+    #[arg(long, switch())]
+    ignore_errors: bool,
+    /// The most containers of a pod to follow at once; a search is one request
+    #[arg(long, value_name = "N", default_value_t = 5)]
+    max_log_requests: usize,
+    /// How long to wait for a workload that has no pod yet, and with -f for a container to start
+    #[arg(long, value_name = "DURATION", default_value = "20s", value_parser = duration)]
+    pod_running_timeout: Duration,
+    /// The pods with these labels, e.g. app=web
+    #[arg(short = 'l', long, value_name = "SELECTOR", help_heading = SEARCH)]
+    selector: Option<String>,
+    /// The pods of all namespaces whose logs you may read
+    #[arg(short = 'A', long, switch(), help_heading = SEARCH)]
+    all_namespaces: bool,
+    /// All pods of TYPE/NAME, not one of them
+    #[arg(long, switch(), help_heading = SEARCH)]
+    all_pods: bool,
+    /// Only lines that match this regular expression
+    #[arg(long, value_name = "REGEX", allow_hyphen_values = true, help_heading = SEARCH)]
+    grep: Option<String>,
+    /// Ignore case in --grep
+    #[arg(short, long, requires = "grep", help_heading = SEARCH)]
+    ignore_case: bool,
+    /// Only lines of this level or worse: trace, debug, info, warn, error, fatal
+    #[arg(long, value_name = "LEVEL", help_heading = SEARCH)]
+    level: Option<String>,
+    /// Also print so many lines before and after each match
+    #[arg(short = 'C', long, value_name = "N", help_heading = SEARCH)]
+    context_lines: Option<u32>,
+    /// Only lines until then, written as for --since
+    #[arg(long, value_name = "TIME", value_parser = moment, help_heading = SEARCH)]
+    until: Option<Moment>,
+    /// Print each line as a JSON object, with its time, node, pod and level
+    #[arg(short, long, value_name = "FORMAT", value_parser = ["json"], help_heading = SEARCH)]
+    output: Option<String>,
+    #[command(flatten)]
+    options: Options,
+}
+
+impl Args {
+    pub(crate) async fn run(mut self) -> Result<ExitCode> {
+        self.container =
+            self.container.or(self.inline_container.take()).filter(|it| !it.is_empty());
+        self.since = self.since.or(self.since_time.map(Moment::Instant));
+        self.check()?;
+        let client = Client::connect(&self.options).await?;
+        let Some(word) = self.pod.as_deref().filter(|_| !self.is_search()) else {
+            return search::run(&client, &self).await;
+        };
+        let (pod, count) = match choose::pod(&client, word, self.pod_running_timeout).await {
+            Ok(chosen) => chosen,
+            Err(error) => return self.without_pod(&client, word, error).await,
+        };
+        if count > 1 {
+            note(&format!("Found {count} pods, using pod/{}", pod.name()));
+        }
+        // An eviction removes the files that `pods/log` reads.
+        if pod.text("/status/reason") == Some("Evicted")
+            && let Some(code) = search::kept(&client, &self, pod.name(), pod.uid()).await?
+        {
+            return Ok(code);
+        }
+        pod::run(&client, &self, &pod).await.map(|()| ExitCode::SUCCESS)
+    }
+
+    /// Prints what the nodes have kept of `word`, or else fails as kubectl does.
+    async fn without_pod(
+        &self,
+        client: &Client,
+        word: &str,
+        error: anyhow::Error,
+    ) -> Result<ExitCode> {
+        let refusal = error.downcast_ref::<Error>().cloned();
+        if refusal.as_ref().is_none_or(|refusal| refusal.code() == Some(404))
+            && let Some(code) = search::kept(client, self, word, "").await?
+        {
+            return Ok(code);
+        }
+        Err(match refusal.filter(|refusal| refusal.code() == Some(404)) {
+            Some(missing) => anyhow!(
+                "error from server (NotFound): {} in namespace {:?}",
+                missing.message(),
+                client.namespace()
+            ),
+            None => error,
+        })
+    }
+
+    fn is_search(&self) -> bool {
+        let texts = [&self.selector, &self.grep, &self.level, &self.output];
+        self.pod.is_none()
+            || self.all_pods
+            || texts.iter().any(|text| text.is_some())
+            || self.context_lines.is_some()
+            || self.until.is_some()
+    }
+
+    fn check(&self) -> Result<()> {
+        if let Some(name) = self.container.as_ref().filter(|_| self.all_containers) {
+            anyhow::bail!(
+                "--all-containers=true should not be specified with container name {name}"
+            );
+        }
+        ensure!(self.tail.is_none_or(|it| it >= -1), "--tail must be greater than or equal to -1");
+        ensure!(!self.follow || self.until.is_none(), "--follow cannot be used with --until");
+        if self.is_search() {
+            ensure!(!self.previous, "--previous needs one pod: a search covers all runs anyway");
+            ensure!(self.limit_bytes == 0, "--limit-bytes needs one pod: limit a search by --tail");
+        }
+        Ok(())
+    }
+}
+
+/// Logs are kept for days, which Go's durations lack.
+fn moment(text: &str) -> Result<Moment, &'static str> {
+    match text.strip_suffix('d').and_then(|days| days.parse::<u16>().ok()) {
+        Some(days) => Ok(Moment::Ago(SignedDuration::from_hours(24 * i64::from(days)))),
+        None => Moment::parse(text),
+    }
+}
+
+/// Writes a line to standard error.
+fn note(text: &str) {
+    let _ = writeln!(std::io::stderr(), "{}", crate::print::escape(text));
+}

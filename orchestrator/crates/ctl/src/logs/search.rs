@@ -1,0 +1,229 @@
+//! A search in the logs of all nodes, by `/orchestrator/v1/logs`.
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+
+use anyhow::{Context as _, Result, bail};
+use api::Object;
+use apiclient::{Client, Discovery, Error, JSON, Lines, with_query};
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+
+use super::line::{Line, Message, Printer};
+use super::{Args, note};
+use crate::exec::choose;
+use crate::get::moment::Moment;
+use crate::print;
+use crate::select::{Target, split};
+
+/// The server's largest `limit`.
+const LIMIT_MAX: i64 = 1_000_000;
+const LIMIT_DEFAULT: i64 = 1000;
+/// The nodes know the pods of these kinds by their owners, also after the workload is deleted.
+const WORKLOADS: [&str; 7] = [
+    "Deployment",
+    "ReplicaSet",
+    "StatefulSet",
+    "DaemonSet",
+    "Job",
+    "CronJob",
+    "ReplicationController",
+];
+
+/// The parameter that selects the pods, and its value.
+type Pods = (&'static str, String);
+
+/// A search's answer, as it arrives.
+struct Answer {
+    lines: Lines,
+    /// A node has not answered, or only in part.
+    is_incomplete: bool,
+    /// Once all that is stored has come: whether there are older matches.
+    truncated: Option<bool>,
+}
+
+/// Prints the matches.
+pub(super) async fn run(client: &Client, args: &Args) -> Result<ExitCode> {
+    let pods = match &args.pod {
+        Some(word) => pods_of(client, word).await?,
+        None => ("labelSelector", args.selector.clone().unwrap_or_default()),
+    };
+    let limit = args.tail.map_or(LIMIT_DEFAULT, limit_of);
+    let mut answer = Answer::open(client, args, &[pods], limit, args.follow).await?;
+    let printer = Printer::for_search(args);
+    let (mut out, mut count) = (String::new(), 0);
+    loop {
+        let text = match answer.lines.buffered() {
+            Some(text) => text,
+            None => {
+                print::out(&std::mem::take(&mut out))?;
+                answer.next().await?
+            }
+        };
+        match serde_json::from_str(&text).context("the server's answer is malformed")? {
+            Message::Line(line) => {
+                count += usize::from(!line.context);
+                printer.write(&mut out, &line, &text);
+            }
+            message => {
+                print::out(&std::mem::take(&mut out))?;
+                answer.take_note(message, count);
+            }
+        }
+        if answer.truncated.is_some() && !args.follow {
+            break;
+        }
+    }
+    if count == 0 && limit > 0 && !answer.is_incomplete {
+        let place = format!(" in {} namespace", client.namespace());
+        note(&format!("No lines found{}.", if args.all_namespaces { "" } else { &place }));
+    }
+    Ok(answer.exit_code(args))
+}
+
+/// Prints what the nodes have kept of a pod or workload that has no log in the API: as kubectl
+/// would, the latest run of each container of its latest pod. `None` if there is nothing.
+pub(super) async fn kept(
+    client: &Client,
+    args: &Args,
+    word: &str,
+    uid: &str,
+) -> Result<Option<ExitCode>> {
+    let Ok(pods) = pods_of(client, word).await else { return Ok(None) };
+    // At least one line has to come, to show that there was such a pod.
+    let limit = args.tail.filter(|_| !args.previous).map_or(LIMIT_MAX, limit_of).max(1);
+    let pods = [pods, ("uid", uid.to_owned())];
+    let Ok(mut answer) = Answer::open(client, args, &pods, limit, false).await else {
+        return Ok(None);
+    };
+    let mut lines = Vec::new();
+    while answer.truncated.is_none() {
+        match serde_json::from_str(&answer.next().await?)? {
+            Message::Line(line) => lines.push(*line),
+            Message::End { truncated } if limit < LIMIT_MAX => answer.truncated = Some(truncated),
+            message => answer.take_note(message, lines.len()),
+        }
+    }
+    let mut lines = last_run(lines, args.previous);
+    let Some(last) = lines.last() else { return Ok(None) };
+    let fate = if uid.is_empty() { "is gone" } else { "was evicted" };
+    note(&format!("Pod {} {fate}; this is the log that node {} has kept.", last.pod, last.node));
+    let printer = Printer::for_pod(args, lines.iter().any(|line| line.container != last.container));
+    let tail = args.tail.and_then(|tail| usize::try_from(tail).ok()).unwrap_or(usize::MAX);
+    let mut out = String::new();
+    for line in lines.split_off(lines.len().saturating_sub(tail)) {
+        printer.write(&mut out, &line, "");
+    }
+    let bytes =
+        usize::try_from(args.limit_bytes).ok().filter(|bytes| (1..out.len()).contains(bytes));
+    print::out(&out.as_bytes()[..bytes.unwrap_or(out.len())])?;
+    Ok(Some(answer.exit_code(args)))
+}
+
+/// Of the pod that wrote last, the lines of each container's latest run, or of the one before.
+fn last_run(mut lines: Vec<Line>, previous: bool) -> Vec<Line> {
+    let uid = lines.last().map(|line| line.uid.clone());
+    lines.retain(|line| Some(&line.uid) == uid.as_ref());
+    let latest: BTreeMap<String, u32> =
+        lines.iter().map(|line| (line.container.clone(), line.restart_count)).collect();
+    lines.retain(|line| line.restart_count + u32::from(previous) == latest[&line.container]);
+    lines
+}
+
+fn limit_of(tail: i64) -> i64 {
+    if tail < 0 { LIMIT_MAX } else { tail.min(LIMIT_MAX) }
+}
+
+async fn pods_of(client: &Client, word: &str) -> Result<Pods> {
+    if !word.contains('/') {
+        return Ok(("pod", word.to_owned()));
+    }
+    let ((kind, name), discovery) = (split(word)?, Discovery::fetch(client).await?);
+    let resource = discovery.find(kind)?;
+    let owner = ("owner", format!("{}/{name}", resource.kind));
+    if resource.kind == "Pod" {
+        return Ok(("pod", name.to_owned()));
+    }
+    if WORKLOADS.contains(&resource.kind.as_str()) {
+        return Ok(owner);
+    }
+    let path = Target::named(resource, client.namespace(), name)?.path();
+    let selector =
+        Object::from_value(client.get(&path, JSON).await?).and_then(|it| choose::selector(&it));
+    Ok(selector.map_or(owner, |selector| ("labelSelector", selector)))
+}
+
+impl Answer {
+    async fn open(
+        client: &Client,
+        args: &Args,
+        pods: &[Pods],
+        limit: i64,
+        follow: bool,
+    ) -> Result<Self> {
+        let text = |value: &Option<String>| value.clone().unwrap_or_default();
+        let time = |moment: Option<Moment>| -> Result<String> {
+            let time = moment.map(|it| it.seen_from(Timestamp::now(), TimeZone::system()));
+            Ok(time.transpose()?.map(|time| time.to_string()).unwrap_or_default())
+        };
+        let others = [
+            ("namespace", if args.all_namespaces { "" } else { client.namespace() }.to_owned()),
+            ("container", text(&args.container)),
+            ("grep", text(&args.grep)),
+            ("ignoreCase", args.ignore_case.to_string()),
+            ("level", text(&args.level)),
+            ("sinceTime", time(args.since)?),
+            ("untilTime", time(args.until)?),
+            ("context", args.context_lines.unwrap_or(0).to_string()),
+            ("limit", limit.to_string()),
+            ("follow", follow.to_string()),
+        ];
+        let parameters = pods.iter().chain(&others).map(|(name, value)| (*name, value.as_str()));
+        let path = with_query("/orchestrator/v1/logs", &Vec::from_iter(parameters));
+        match client.lines(&path, "application/jsonl, application/json").await {
+            Err(error) if is_unknown_path(&error) => bail!(
+                "{} cannot search logs, which needs a current orchestrator cluster: name one pod \
+                 without the flags of a search, or use kubectl",
+                client.server()
+            ),
+            lines => Ok(Self { lines: lines?, is_incomplete: false, truncated: None }),
+        }
+    }
+
+    async fn next(&mut self) -> Result<String> {
+        self.lines.next().await?.context("the server has ended the search")
+    }
+
+    /// Handles a message that is no line, after `count` matches.
+    fn take_note(&mut self, message: Message, count: usize) {
+        match message {
+            Message::Unreachable { node, error } => {
+                self.is_incomplete = true;
+                note(&format!("Warning: lines of node {node} may be missing: {error}"));
+            }
+            Message::Reachable { node } => note(&format!("Node {node} answers again.")),
+            Message::End { truncated } => {
+                self.truncated = Some(truncated);
+                if truncated {
+                    note(&format!(
+                        "Only the newest {count} lines are shown; see older ones by --tail or --until."
+                    ));
+                }
+            }
+            Message::Line(_) | Message::Other => {}
+        }
+    }
+
+    fn exit_code(&self, args: &Args) -> ExitCode {
+        if self.is_incomplete && !args.ignore_errors {
+            ExitCode::FAILURE
+        } else {
+            ExitCode::SUCCESS
+        }
+    }
+}
+
+/// Kubernetes authorizes an unknown path before it looks for it.
+fn is_unknown_path(error: &Error) -> bool {
+    error.code() == Some(404) || (error.code() == Some(403) && error.message().contains("get path"))
+}
