@@ -15,6 +15,7 @@ mod diff;
 mod delete;
 mod compile;
 mod exec;
+mod logs;
 
 use std::io::{ErrorKind, Write as _};
 use std::process::ExitCode;
@@ -35,6 +36,8 @@ pub enum Command {
     Compile(compile::Args),
     /// Run a command in a container
     Exec(exec::Args),
+    /// Print the log of a container, or search the logs of all nodes, also of pods that are gone
+    Logs(logs::Args),
 }
 
 impl Command {
@@ -66,6 +69,7 @@ impl Command {
             Self::Delete(args) => args.run().await,
             Self::Compile(args) => args.run().await,
             Self::Exec(args) => args.run().await,
+            Self::Logs(args) => args.run().await,
         }
     }
 }

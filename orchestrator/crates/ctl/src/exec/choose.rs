@@ -82,7 +82,7 @@ pub(crate) fn container(pod: &Object, name: Option<&str>, quiet: bool) -> Result
 }
 
 /// The selector of an object's pods, unless it would select none or all.
-fn selector(object: &Object) -> Option<String> {
+pub(crate) fn selector(object: &Object) -> Option<String> {
     let selector = object.get("/spec/selector")?;
     let selector = match object.kind() {
         "Service" | "ReplicationController" => LabelSelector::from_map(selector),
