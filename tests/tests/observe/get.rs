@@ -1,5 +1,6 @@
 //! `get` and `describe` beside kubectl on one cluster: the same output, errors and exit codes.
 
+use std::path::Path;
 use std::process::{Command, Output};
 use std::time::Instant;
 
@@ -22,12 +23,16 @@ spec:
 "#;
 const COLUMNS: &str = "NAME  SIZE\nmetadata.name .data.size\n";
 
-/// Descriptions show local times.
-const ZONE: (&str, &str) = ("TZ", "Asia/Kolkata");
+/// The output of other releases differs in details.
+const KUBECTL: &str = "kubectl-1.37";
 
 #[test]
 fn get_and_describe_print_what_kubectl_prints() {
-    if !tests::root("get::get_and_describe_print_what_kubectl_prints") {
+    const TEST: &str = "get::get_and_describe_print_what_kubectl_prints";
+    if tools::theirs(KUBECTL).is_none() {
+        return tests::skip(TEST, "kubectl-1.37 is not installed");
+    }
+    if !tests::root(TEST) {
         return;
     }
     let cluster = Cluster::up("get");
@@ -35,8 +40,9 @@ fn get_and_describe_print_what_kubectl_prints() {
         std::fs::write(cluster.dir().join(name), text).expect("the folder is ours");
     }
     cluster.apply(OBJECTS);
-    cluster.kubectl("wait --for condition=Established crd/widgets.example.com");
-    cluster.apply(WIDGET);
+    eventually("widgets are served", || {
+        kubectl(&cluster, "apply -f widget.yaml").output().ok()?.status.success().then_some(())
+    });
     cluster.eventually_json("job/once", "the job ends", |job| job["status"]["succeeded"] == 1);
     cluster.eventually_json("pod/db", "db runs", |pod| pod["status"]["phase"] == "Running");
     tables(&cluster);
@@ -207,15 +213,18 @@ fn assert_same(cluster: &Cluster, args: &str) -> Ended {
 }
 
 fn ours(cluster: &Cluster, args: &str) -> Command {
-    let mut command = cluster.world.command(tools::ours("orchestrator"));
-    command.env("KUBECONFIG", cluster.kubeconfig()).args(args.split_whitespace());
-    command.envs([ZONE]).current_dir(cluster.dir());
-    command
+    command(cluster, &tools::ours("orchestrator"), args)
 }
 
 fn kubectl(cluster: &Cluster, args: &str) -> Command {
-    let mut command = cluster.kubectl_command(args);
-    command.envs([ZONE]).current_dir(cluster.dir());
+    command(cluster, &tools::required(KUBECTL), args)
+}
+
+fn command(cluster: &Cluster, program: &Path, args: &str) -> Command {
+    let mut command = cluster.world.command(program);
+    command.env("KUBECONFIG", cluster.kubeconfig()).env("HOME", cluster.dir());
+    // Descriptions show local times.
+    command.env("TZ", "Asia/Kolkata").current_dir(cluster.dir()).args(args.split_whitespace());
     command
 }
 
