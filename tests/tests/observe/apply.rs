@@ -190,6 +190,12 @@ fn both_programs_apply_alike_and_in_turns(cluster: &Cluster) {
     same(cluster, "apply -f first.yaml --dry-run=client -o yaml").ok();
     let created = twins(cluster, "apply -f first.yaml");
     assert_eq!(created, "deployment.apps/web created\nsecret/key created\n");
+    for ended in [
+        ours(cluster, "apply -f first.yaml -n theirs"),
+        theirs(cluster, "apply -f first.yaml -n ours"),
+    ] {
+        assert_eq!(ended.ok(), "deployment.apps/web unchanged\nsecret/key unchanged\n");
+    }
     for namespace in ["ours", "theirs"] {
         cluster.kubectl(&format!("-n {namespace} set env deployment/web -c a FOREIGN=stays"));
     }
@@ -198,12 +204,6 @@ fn both_programs_apply_alike_and_in_turns(cluster: &Cluster) {
     }
     assert_eq!(twins(cluster, "apply -f second.yaml").matches(" configured\n").count(), 2);
     assert_twins(cluster, "deployments,secrets");
-    for ended in [
-        ours(cluster, "apply -f second.yaml -n theirs"),
-        theirs(cluster, "apply -f second.yaml -n ours"),
-    ] {
-        assert_eq!(ended.ok(), "deployment.apps/web unchanged\nsecret/key unchanged\n");
-    }
 }
 
 fn diff_shows_what_kubectl_shows(cluster: &Cluster) {
