@@ -232,7 +232,7 @@ fn diff_shows_what_kubectl_shows(cluster: &Cluster) {
 
 fn server_side_apply_takes_over_and_reports_conflicts(cluster: &Cluster) {
     let secret =
-        |data| format!("{{apiVersion: v1, kind: Secret, metadata: {{name: key}}, data: {data}}}");
+        |data| format!("apiVersion: v1\nkind: Secret\nmetadata: {{name: key}}\ndata: {data}");
     write(cluster.dir(), "key.yaml", &secret("{same: YQ==}"));
     assert_eq!(
         twins(cluster, "apply -f key.yaml --server-side"),
@@ -344,6 +344,7 @@ fn delete_waits_and_reports_as_kubectl(cluster: &Cluster) {
     ] {
         same(cluster, args);
     }
+    ours(cluster, "delete -f toy.yaml").ok();
     let deleted = twins(cluster, "delete -f second.yaml --cascade=foreground");
     assert!(deleted.starts_with("deployment.apps \"web\" deleted from ours namespace\n"));
     assert_eq!(cluster.items("deployments,replicasets,secrets -n ours"), [Value::Null; 0]);

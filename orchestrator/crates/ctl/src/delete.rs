@@ -1,5 +1,6 @@
 //! `delete`: deletes objects by name, selector or file, and waits until they are gone.
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -89,13 +90,16 @@ struct Doomed {
     target: Target,
     /// The file that declares it.
     place: Option<String>,
+    /// Its namespace or the definition of its kind is deleted too, and may take it along first.
+    is_contained: bool,
 }
 
 impl Args {
     pub(crate) async fn run(self) -> Result<ExitCode> {
         let grace = self.grace_period()?;
         let client = Client::connect(&self.options).await?;
-        let doomed = self.find(&client).await?;
+        let mut doomed = self.find(&client).await?;
+        mark_contained(&mut doomed);
         if doomed.is_empty() {
             print::out("No resources found\n")?;
         }
@@ -124,7 +128,7 @@ impl Args {
             !self.now || given.is_none(),
             "--now and --grace-period cannot be specified together"
         );
-        match (given.or(self.now.then_some(1)), self.force) {
+        match (if self.now { Some(1) } else { given }, self.force) {
             (None | Some(0), true) => {
                 warn(
                     "Immediate deletion does not wait for confirmation that the running resource has \
@@ -159,7 +163,7 @@ impl Args {
             );
             let doomed = |declared: FileObject| {
                 let target = declared.target(&discovery, client, &self.options)?;
-                Ok(Doomed { target, place: Some(declared.place) })
+                Ok(Doomed { target, place: Some(declared.place), is_contained: false })
             };
             let objects = self.files.read(labels.as_deref()).await?;
             return Ok(objects.into_iter().map(|one| one.and_then(doomed)).collect());
@@ -181,7 +185,10 @@ impl Args {
                 Err(error) => found.push(Err(error.into())),
             }
         }
-        Ok(found.into_iter().map(|one| one.map(|target| Doomed { target, place: None })).collect())
+        Ok(found
+            .into_iter()
+            .map(|one| one.map(|target| Doomed { target, place: None, is_contained: false }))
+            .collect())
     }
 
     fn warn_of_scope(&self, doomed: &[Result<Doomed>]) {
@@ -198,7 +205,7 @@ impl Args {
         doomed: Result<Doomed>,
         grace: Option<i64>,
     ) -> Result<Option<(Target, Value)>> {
-        let Doomed { target, place } = doomed?;
+        let Doomed { target, place, is_contained } = doomed?;
         let options = json!({
             "gracePeriodSeconds": grace,
             "propagationPolicy": format!("{:?}", self.cascade),
@@ -208,7 +215,7 @@ impl Args {
             DryRun::Client => Ok(Value::Null),
             _ => client.json(Method::DELETE, &target.path(), Some(&options)).await,
         };
-        let may_be_absent = self.ignore_not_found.unwrap_or_else(|| self.selects());
+        let may_be_absent = self.ignore_not_found.unwrap_or_else(|| is_contained || self.selects());
         let answer = match (answer, place) {
             (Ok(answer), _) => answer,
             (Err(error), _) if error.code() == Some(404) && may_be_absent => return Ok(None),
@@ -232,6 +239,18 @@ impl Args {
         let from = target.namespace.as_ref().map(|name| format!(" from {name} namespace"));
         let (from, dry_run) = (from.unwrap_or_default(), self.dry_run.suffix());
         format!("{kind} \"{name}\" {force}deleted{from}{dry_run}\n")
+    }
+}
+
+fn mark_contained(doomed: &mut [Result<Doomed>]) {
+    let [namespaces, definitions] = ["Namespace", "CustomResourceDefinition"].map(|kind| {
+        let of_kind = doomed.iter().flatten().filter(|one| one.target.resource.kind == kind);
+        BTreeSet::from_iter(of_kind.filter_map(|one| one.target.name.clone()))
+    });
+    for one in doomed.iter_mut().flatten() {
+        let Target { resource, namespace, .. } = &one.target;
+        one.is_contained = namespace.as_ref().is_some_and(|name| namespaces.contains(name))
+            || definitions.contains(&format!("{}.{}", resource.plural, resource.group));
     }
 }
 

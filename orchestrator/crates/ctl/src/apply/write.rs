@@ -200,12 +200,12 @@ impl Writer<'_> {
         desired: &Desired,
         mut object: Object,
     ) -> Result<Object, Error> {
-        object.remove("/metadata/resourceVersion");
         // A patch would not set them either.
         remove_nulls(object.as_value_mut());
         if self.dry_run == DryRun::Client {
             return Ok(object);
         }
+        object.remove("/metadata/resourceVersion");
         let Target { resource, namespace, .. } = &desired.target;
         let path = self.query(&resource.path(namespace.as_deref(), None), self.manager);
         let created = self.client.json(Method::POST, &path, Some(object.as_value())).await;
