@@ -58,7 +58,7 @@ const METHODS = {
     submit: redeem,
     label: "Login link",
     type: "text",
-    hint: "The dashboard opens with a link that works once. This command prints a new one:",
+    hint: "A login link works once. For a new one, press Enter where the dashboard runs, or start it with:",
     command: "orchestrator dashboard",
   },
   token: {

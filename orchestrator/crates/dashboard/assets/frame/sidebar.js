@@ -95,7 +95,12 @@ export class Sidebar {
       this.draw();
     };
     const props = { type: "button", class: "nav-item", "data-key": title, "aria-expanded": isOpen, onclick };
-    const links = resources.map((it) => this.#link(`/resources/${it.id}`, pluralKind(it), undefined, it.id));
+    const links = resources.map((it, index) => {
+      // They are sorted by kind, so namesakes are neighbours.
+      const hasNamesake = [index - 1, index + 1].some((other) => resources[other]?.kind === it.kind);
+      const label = hasNamesake ? `${pluralKind(it)} (${it.group})` : pluralKind(it);
+      return this.#link(`/resources/${it.id}`, label, undefined, it.id);
+    });
     return h(
       "div",
       { "data-key": title },

@@ -6,7 +6,7 @@ import { gauge } from "../components/gauge.js";
 import { searchField } from "../components/search.js";
 import { emptyState, errorState, loadingState, notice } from "../components/states.js";
 import { builtIn } from "../core/discovery.js";
-import { fill, h, loadStyles, patch } from "../core/dom.js";
+import { fill, h, patch } from "../core/dom.js";
 import { age, bytes, cores, count, counted, parseQuantity } from "../core/format.js";
 import { icon } from "../core/icons.js";
 import { LiveList } from "../core/live.js";
@@ -28,11 +28,9 @@ const NODES_PER_PAGE = 20;
 /** The nodes on screen share these, and each shows at least the second number. */
 const POD_TILES = { total: 60, least: 12 };
 const ROLE = "node-role.kubernetes.io/";
-const styles = loadStyles(import.meta.resolve("./nodes.css"));
 
 /** @param {View} view */
 export async function nodesPage(view) {
-  await styles;
   await new NodesPage(view).loaded;
 }
 

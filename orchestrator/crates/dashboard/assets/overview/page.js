@@ -3,7 +3,7 @@
 import { button } from "../components/button.js";
 import { errorState, loadingState, notice } from "../components/states.js";
 import { builtIn } from "../core/discovery.js";
-import { fill, h, loadStyles, patch } from "../core/dom.js";
+import { fill, h, patch } from "../core/dom.js";
 import { count, counted, pluralKind } from "../core/format.js";
 import { icon } from "../core/icons.js";
 import { LiveList, essentials } from "../core/live.js";
@@ -25,11 +25,9 @@ const EXAMINED = ["pods", "nodes", ...WORKLOADS, "jobs.batch", "persistentvolume
 const PROBLEMS_AT_ONCE = 8;
 const MAX_PROBLEMS = 200;
 const REVIEW_MS = 5000;
-const styles = loadStyles(import.meta.resolve("./overview.css"));
 
 /** @param {View} view */
 export async function overviewPage(view) {
-  await styles;
   await new Overview(view).loaded;
 }
 

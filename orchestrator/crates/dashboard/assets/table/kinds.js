@@ -3,7 +3,7 @@
 import { searchField } from "../components/search.js";
 import { emptyState } from "../components/states.js";
 import { allResources, discover } from "../core/discovery.js";
-import { fill, h, loadStyles } from "../core/dom.js";
+import { fill, h } from "../core/dom.js";
 import { pluralKind } from "../core/format.js";
 import { icon } from "../core/icons.js";
 import { tableHref } from "../core/router.js";
@@ -13,7 +13,7 @@ import { groupResources } from "../frame/groups.js";
 
 /** @param {import("../core/router.js").View} view */
 export async function kindsPage(view) {
-  await Promise.all([loadStyles(import.meta.resolve("./table.css")), discover()]);
+  await discover();
   const body = h("div", "page-body");
   const search = searchField(view, { label: "Search kinds", placeholder: "Search kinds" }, draw);
   fill(

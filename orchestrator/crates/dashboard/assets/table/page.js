@@ -10,7 +10,7 @@ import { openMenu } from "../components/menu.js";
 import { searchField } from "../components/search.js";
 import { emptyState, errorState, loadingState } from "../components/states.js";
 import { mayI } from "../core/access.js";
-import { fill, h, loadStyles, patch } from "../core/dom.js";
+import { fill, h, patch } from "../core/dom.js";
 import { count, pluralKind } from "../core/format.js";
 import { icon } from "../core/icons.js";
 import { LiveList } from "../core/live.js";
@@ -33,14 +33,12 @@ const SELECTORS = ["selector", "fields"];
 const NARROW = matchMedia("(width < 600px)");
 const MAX_STATUS_FILTERS = 8;
 const TONE_ORDER = ["ok", "bad", "warn", "info", "neutral"];
-const styles = loadStyles(import.meta.resolve("./table.css"));
 
 /** Where the last table was scrolled to, for the Back button and the time slider. */
 let lastScroll = { table: "", top: 0 };
 
 /** @param {TableView} view */
 export async function tablePage(view) {
-  await styles;
   await new TablePage(view).loaded;
 }
 
