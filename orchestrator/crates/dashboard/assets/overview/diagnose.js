@@ -4,7 +4,7 @@
  * What is merely on its way, such as a pod that has just started and is not ready yet, is no finding.
  */
 
-import { counted, duration } from "../core/format.js";
+import { count, duration } from "../core/format.js";
 import { conditionOf } from "../core/status.js";
 
 /** @import { KubeObject } from "../core/paths.js" */
@@ -140,7 +140,8 @@ function explainExit(pod, { name, state = {}, lastState, restartCount, ready }, 
   if (state.running && (isOld || (restartCount < 2 && exit.reason !== "OOMKilled"))) return null;
 
   const subject = `${isInit ? "Init container" : "Container"} ${name}`;
-  const restarts = restartCount > 0 ? ` and has restarted ${counted(restartCount, "time")}` : "";
+  const times = restartCount === 1 ? "once" : `${count(restartCount)} times`;
+  const restarts = restartCount > 0 ? ` and has restarted ${times}` : "";
   const tone = state.running && ready ? "warn" : "bad";
   const log = { container: name, previous: !state.terminated };
   if (exit.reason === "OOMKilled") {
