@@ -9,6 +9,7 @@ import { errorState } from "./components/states.js";
 import { codeOf, session } from "./core/api.js";
 import { discover } from "./core/discovery.js";
 import { fill, h } from "./core/dom.js";
+import { setQuery } from "./core/router.js";
 import { backoff, sleep } from "./core/timers.js";
 import { showFrame } from "./frame/frame.js";
 import { loadIdentity } from "./frame/identity.js";
@@ -20,12 +21,16 @@ const root = /** @type {HTMLElement} */ (document.getElementById("app"));
 
 applyTheme();
 preloadPage(location.pathname);
+const isFirstVisit = location.hash.startsWith("#code=");
 let refusal = await logInByAddress();
 
 for (let failures = 0; ; failures++) {
   try {
     if (!session.key()) await askToLogIn(root, refusal);
     const [identity] = await Promise.all([loadIdentity(), discover()]);
+    // `orchestrator dashboard -n shop` opens on that namespace.
+    const isHome = isFirstVisit && location.pathname + location.search === "/";
+    if (isHome && identity.namespace !== "default") setQuery({ ns: identity.namespace });
     reloadOnExpiry();
     showFrame(root, identity);
     break;

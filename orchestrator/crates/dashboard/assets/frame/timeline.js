@@ -4,6 +4,7 @@
  * It is hidden for a cluster that serves no history, unless the address already has a time.
  */
 
+import { badge } from "../components/badge.js";
 import { button } from "../components/button.js";
 import { confirmDialog } from "../components/dialog.js";
 import { openMenu } from "../components/menu.js";
@@ -11,7 +12,8 @@ import { api } from "../core/api.js";
 import { h, patch } from "../core/dom.js";
 import { clockTime, dateTime, duration } from "../core/format.js";
 import { icon } from "../core/icons.js";
-import { hrefWith, navigate } from "../core/router.js";
+import { interruptions } from "../core/live.js";
+import { currentQuery, hrefWith, navigate } from "../core/router.js";
 import { debounce, every } from "../core/timers.js";
 
 const REFRESH_MS = 15_000;
@@ -103,8 +105,10 @@ export class Timeline {
   #navigate() {
     this.#isSettled = true;
     const at = this.#time === null ? null : new Date(this.#time * 1000).toISOString().replace(".000", "");
-    const shown = new URLSearchParams(location.search).get("at");
+    const shown = currentQuery().get("at");
     if (at !== shown) navigate(hrefWith({ at }), { replace: at !== null && shown !== null });
+    // The user may have chosen to stay with an unsaved edit.
+    this.show(currentQuery().get("at"));
   }
 
   #draw() {
@@ -120,7 +124,7 @@ export class Timeline {
       return patch(
         this.#state,
         h("span", "timeline-ago muted numeric", clockTime(now * 1000)),
-        h("span", "badge tone-ok", "Live"),
+        interruptions.errors.size > 0 ? badge("Offline", "neutral") : badge("Live", "ok"),
       );
     }
     patch(

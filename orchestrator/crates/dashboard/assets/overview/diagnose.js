@@ -136,13 +136,14 @@ function explainExit(pod, { name, state = {}, lastState, restartCount, ready }, 
   if (!exit) return null;
   const isInit = pod.spec.initContainers?.some((/** @type {any} */ it) => it.name === name);
   if (state.terminated?.exitCode === 0 && (isInit || restartCount === 0)) return null;
-  const isOld = elapsed(exit.finishedAt, now) > RECENT_MS;
+  const isOld = elapsed(state.running?.startedAt, now) > RECENT_MS;
   if (state.running && (isOld || (restartCount < 2 && exit.reason !== "OOMKilled"))) return null;
 
   const subject = `${isInit ? "Init container" : "Container"} ${name}`;
   const times = restartCount === 1 ? "once" : `${count(restartCount)} times`;
   const restarts = restartCount > 0 ? ` and has restarted ${times}` : "";
-  const tone = state.running && ready ? "warn" : "bad";
+  // A container in a crash loop is ready for a moment after each start.
+  const tone = ready && elapsed(state.running?.startedAt, now) > PATIENCE_MS ? "warn" : "bad";
   const log = { container: name, previous: !state.terminated };
   if (exit.reason === "OOMKilled") {
     const spec = [...pod.spec.containers, ...(pod.spec.initContainers ?? [])].find((it) => it.name === name);
