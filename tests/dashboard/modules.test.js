@@ -1,0 +1,173 @@
+/** The pure modules of tables and of the core. These need neither a browser nor a cluster. */
+
+import assert from "node:assert/strict";
+import test from "node:test";
+
+import * as format from "../../orchestrator/crates/dashboard/assets/core/format.js";
+import { apiPath, withQuery } from "../../orchestrator/crates/dashboard/assets/core/paths.js";
+import { requestsOf } from "../../orchestrator/crates/dashboard/assets/core/pods.js";
+import { podStatus, toneOf } from "../../orchestrator/crates/dashboard/assets/core/status.js";
+import { groupResources } from "../../orchestrator/crates/dashboard/assets/frame/groups.js";
+import { rank } from "../../orchestrator/crates/dashboard/assets/frame/rank.js";
+import { columnsOf } from "../../orchestrator/crates/dashboard/assets/table/columns.js";
+import { parseFilter } from "../../orchestrator/crates/dashboard/assets/table/filter.js";
+import { SortedRows } from "../../orchestrator/crates/dashboard/assets/table/rows.js";
+
+/** Checks `convert` against pairs of input and output. */
+function check(convert, ...pairs) {
+  for (const [input, output] of pairs) assert.deepEqual(convert(input), output, JSON.stringify(input));
+}
+
+test("ages are written as kubectl writes them", () => {
+  const [m, h, d] = [60, 3600, 86_400];
+  check(
+    (seconds) => format.duration(seconds * 1000),
+    [-3, "0s"],
+    [119, "119s"],
+    [2 * m, "2m"],
+    [200, "3m20s"],
+    [10 * m + 5, "10m"],
+    [179 * m, "179m"],
+    [3 * h + m, "3h1m"],
+    [47 * h, "47h"],
+    [2 * d + 3 * h, "2d3h"],
+    [400 * d, "400d"],
+    [731 * d, "2y1d"],
+  );
+  check(format.parseDuration, ["3m20s", 200_000], ["2d", 2 * d * 1000], ["<unknown>", NaN], ["", NaN]);
+});
+
+test("quantities are read and written", () => {
+  check(
+    format.parseQuantity,
+    ["250m", 0.25],
+    ["1500000n", 0.0015],
+    ["1.5Gi", 1.5 * 2 ** 30],
+    ["2k", 2000],
+    ["1e3", 1000],
+    ["1E", 1e18],
+    [4, 4],
+    ["1.2.3", NaN],
+    ["5K", NaN],
+    [undefined, NaN],
+  );
+  check(format.bytes, [0, "0 B"], [0.4, "0 B"], [1536, "1.5 KiB"], [300 * 2 ** 20, "300 MiB"]);
+  check(format.cores, [0, "0"], [0.0004, "0.4m"], [0.25, "250m"], [0.9999, "1"], [1.5, "1.5"]);
+});
+
+test("a name stays one segment of a path", () => {
+  const roles = { group: "rbac.authorization.k8s.io", version: "v1", plural: "roles", namespaced: true };
+  assert.equal(
+    apiPath(roles, "a", "b?c#d"),
+    "/apis/rbac.authorization.k8s.io/v1/namespaces/a/roles/b%3Fc%23d",
+  );
+  assert.equal(withQuery("/", { q: "a&b", none: "", off: false, zero: 0 }), "/?q=a%26b&zero=0");
+});
+
+test("a pod's status is kubectl's", () => {
+  const status = (status, metadata = {}) =>
+    podStatus({ metadata, spec: { initContainers: [{}, {}] }, status });
+  const [done, runs] = [{ terminated: { exitCode: 0, reason: "Completed" } }, { running: {} }];
+  const states = (...all) => all.map((state) => ({ state }));
+  assert.equal(status({ phase: "Running", containerStatuses: states(runs) }), "Running");
+  assert.equal(status({ phase: "Running" }, { deletionTimestamp: "2026-01-01T00:00:00Z" }), "Terminating");
+  assert.equal(status({ phase: "Failed", reason: "Evicted" }), "Evicted");
+  assert.equal(status({ initContainerStatuses: states(done, runs) }), "Init:1/2");
+  assert.equal(status({ containerStatuses: states(done, { terminated: { exitCode: 3 } }) }), "ExitCode:3");
+  check(toneOf, ["Init:CrashLoopBackOff", "bad"], ["Init:1/2", "info"], ["Ready,SchedulingDisabled", "warn"]);
+});
+
+test("a pod requests the most that runs at one time", () => {
+  const container = (cpu, memory, restartPolicy) => ({
+    restartPolicy,
+    resources: { requests: { cpu, memory } },
+  });
+  const spec = {
+    initContainers: [container("1", "10", "Always"), container("4", "1")],
+    containers: [container("1", "20"), container("1", "30"), {}],
+    overhead: { memory: "5" },
+  };
+  assert.deepEqual(requestsOf({ spec }), { cpu: 5, memory: 65 });
+});
+
+test("a search has words and label selectors", () => {
+  check(
+    (search) => parseFilter(search)("shop\nweb-1\nrunning", { app: "web", "example.com/env": "prod" }),
+    ["", true],
+    ["WEB run", true],
+    ["web db", false],
+    ["-db", true],
+    ["-web", false],
+    ["(", false],
+    ["app=web", true],
+    ["app == web", true],
+    ["app=we", false],
+    ["app!=web", false],
+    ["tier!=db", true],
+    ["app=web,example.com/env=dev", false],
+    ["example.com/env in (dev, prod) shop", true],
+    ["app notin (web)", false],
+    ["tier notin (db)", true],
+    ["!tier", true],
+    ["!app", false],
+    ["!constructor", true],
+  );
+});
+
+test("moving single rows gives the order that sorting all of them does", () => {
+  let seed = 1;
+  const random = (below) => (seed = (seed * 48_271) % 2_147_483_647) % below;
+  const items = new Map();
+  const order = { accepts: (item) => item.size !== 0, keyOf: (item) => item.size, descending: true };
+  const [moved, sorted] = [new SortedRows(items), new SortedRows(items)];
+  moved.arrange(order);
+  for (let round = 0; round < 200; round++) {
+    const changed = new Set(Array.from({ length: round % 50 === 0 ? 900 : 5 }, () => `uid-${random(500)}`));
+    for (const uid of changed) {
+      if (random(4) === 0) items.delete(uid);
+      else items.set(uid, { metadata: { name: `pod-${random(20)}` }, size: random(9) || ["", 0][random(2)] });
+    }
+    moved.update(changed);
+    sorted.arrange(order);
+    assert.deepEqual(
+      moved.rows.map((row) => row.uid),
+      sorted.rows.map((row) => row.uid),
+    );
+  }
+  assert.ok(moved.rows.length > 100);
+  assert.equal(moved.indexOf(moved.rows[77].uid), 77);
+});
+
+test("an age in a table goes on from what the server said", () => {
+  const definitions = [
+    { name: "Last Seen", type: "string" },
+    { name: "Restarts", type: "string" },
+  ];
+  const [seen, restarts] = columnsOf({ id: "events" }, definitions, { namespace: "", at: null, usage: null });
+  const item = { metadata: {}, cells: ["50s", "3 (5m ago)"], receivedAt: 1_000_000 };
+  assert.equal(seen.text(item, 1_020_000), "70s");
+  assert.equal(seen.text({ ...item, cells: ["<unknown>"] }, 0), "<unknown>");
+  assert.equal(restarts.key(item), 3);
+});
+
+test("a picker offers the closest choice first", () => {
+  const choices = [{ label: "Endpoints" }, { label: "PodTemplates" }, { label: "Pods", aliases: ["po"] }];
+  check(
+    (text) => rank([...choices, { label: "web", detail: "Pod · shop" }], text).map((it) => it.label),
+    ["po", ["Pods", "PodTemplates", "Endpoints", "web"]],
+    ["shop WEB", ["web"]],
+    ["xyz", []],
+  );
+});
+
+test("a custom kind with the name of a built-in one stays custom", () => {
+  const kind = (group, plural) => ({ group, plural, kind: plural, verbs: ["list"] });
+  const all = [
+    kind("serving.knative.dev", "services"),
+    kind("", "services"),
+    kind("gateway.networking.k8s.io", "gateways"),
+  ];
+  const of = (title) => groupResources(all).find((it) => it.title === title).resources;
+  assert.deepEqual(of("Network"), [all[1]]);
+  assert.deepEqual(of("Custom resources"), [all[2], all[0]]);
+});

@@ -1,0 +1,39 @@
+/** The overview and the page of nodes. */
+
+import assert from "node:assert/strict";
+
+import { inspect, sees, test } from "./browser.js";
+import { eventually, get, kubectl } from "./cluster.js";
+import { follow } from "./objects.js";
+import { openShop } from "./shop.js";
+
+test("the overview says what is wrong and why, until it is mended", async ({ page }) => {
+  const ns = await openShop("overview", ["cart", "checkout", "recommender", "mailer", "reviews"]);
+  await page.goto(`/?ns=${ns}`);
+  const problems = page.getByRole("region", { name: "Needs attention" }).getByRole("listitem");
+  const problem = (name) => problems.filter({ has: page.getByRole("heading", { name }) });
+
+  await sees(problem("checkout"), "exited with code 1");
+  await sees(problem("checkout"), "password authentication failed");
+  await sees(problem("checkout"), "2 pods");
+  await sees(problem("recommender"), "Insufficient memory");
+  await sees(problem("mailer"), 'secret "smtp-login" not found');
+  await sees(problem("reviews"), "can't open '/tmp/ready'");
+  await sees(page.getByRole("region", { name: "Workloads" }), "2/2");
+  assert.equal(await problem("cart").count(), 0);
+  await inspect(page, "overview");
+
+  await kubectl(`-n ${ns} delete deployment checkout recommender mailer reviews --wait=false`);
+  await sees(page, "Nothing needs attention");
+
+  const [{ metadata }] = (await get("nodes")).items;
+  await follow(page.getByRole("navigation", { name: "Main" }), "Nodes");
+  const node = page.getByRole("region", { name: metadata.name });
+  await node.getByRole("img", { name: /^Memory: \d+%/ }).waitFor();
+  const carts = node.getByRole("link", { name: /^cart-/ });
+  await eventually("the node shows both pods", async () => (await carts.count()) === 2);
+  await inspect(page, "nodes");
+  await page.getByRole("searchbox").fill("zone=nowhere");
+  await sees(page, "Nothing matches");
+  await kubectl(`delete namespace ${ns} --wait=false`);
+});
