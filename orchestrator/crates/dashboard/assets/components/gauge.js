@@ -4,6 +4,8 @@ import { h } from "../core/dom.js";
 import { bytes, cores, percent } from "../core/format.js";
 import { meter } from "./badge.js";
 
+/** @import { Child } from "../core/dom.js" */
+
 const UNITS = {
   cpu: { label: "CPU", format: cores, total: (/** @type {number} */ value) => `${cores(value)} cores` },
   memory: { label: "Memory", format: bytes, total: bytes },
@@ -11,24 +13,25 @@ const UNITS = {
 
 /**
  * @param {"cpu" | "memory"} field
- * @param {{capacity: number, used?: number, requested?: number}} amounts what is not known is left out
+ * @param {{capacity: number, used?: number, requested?: number}} amounts the capacity is 0 if not known
  */
 export function gauge(field, { capacity, used, requested }) {
   const { label, format, total } = UNITS[field];
-  const share = (used ?? requested ?? 0) / capacity;
-  const isKnown = capacity > 0 && (used ?? requested) !== undefined;
-  const left =
-    used === undefined ? requested !== undefined && `${format(requested)} requested` : `${format(used)} used`;
-  return h(
-    "div",
-    "gauge",
-    h("div", null, h("span", null, label), h("strong", null, isKnown ? percent(share) : "–")),
-    capacity > 0 && meter(label, share, (requested ?? 0) / capacity),
+  const amount = used ?? requested;
+  const verb = used === undefined ? "requested" : "used";
+  const besides =
+    used !== undefined && requested !== undefined && h("span", null, `${format(requested)} requested`);
+  /** @param {string} headline @param {Child} bar @param {string} detail */
+  const draw = (headline, bar, detail) =>
     h(
       "div",
-      "muted",
-      h("span", null, left, capacity > 0 && `${left ? " of " : ""}${total(capacity)}`),
-      used !== undefined && requested !== undefined && h("span", null, `${format(requested)} requested`),
-    ),
-  );
+      "gauge",
+      h("div", null, h("span", null, label), h("strong", null, headline)),
+      bar,
+      h("div", "muted", h("span", null, detail), besides),
+    );
+  if (amount === undefined) return draw("–", null, total(capacity));
+  if (capacity === 0) return draw(format(amount), null, verb);
+  const bar = meter(label, amount / capacity, (requested ?? 0) / capacity);
+  return draw(percent(amount / capacity), bar, `${format(amount)} ${verb} of ${total(capacity)}`);
 }

@@ -29,20 +29,30 @@ export function mayI(verb, { group, plural }, { namespace, name, subresource } =
   return answer;
 }
 
+/** @typedef {{mayList: (resource: {group: string, plural: string}) => boolean, mayCreate: boolean}} Rights */
+
+/** What is assumed until the cluster has said otherwise. @type {Rights} */
+export const ALL_RIGHTS = { mayList: () => true, mayCreate: true };
+
 /**
- * Returns a test of whether the user may list a resource in `namespace`, from one request for all of them.
+ * What the user may list in `namespace`, and whether they may create anything, from one request.
  * @param {string} namespace
- * @returns {Promise<(resource: {group: string, plural: string}) => boolean>}
+ * @returns {Promise<Rights>}
  */
-export async function listableIn(namespace) {
+export async function rightsIn(namespace) {
   const status = await review("SelfSubjectRulesReview", { namespace }).catch(() => null);
-  if (!status || status.incomplete) return () => true;
+  if (!status || status.incomplete) return ALL_RIGHTS;
   /** @type {{verbs: string[], apiGroups?: string[], resources?: string[], resourceNames?: string[]}[]} */
   const rules = status.resourceRules ?? [];
   /** @param {string[] | undefined} list @param {string} value */
   const has = (list, value) => list?.includes(value) || list?.includes("*");
   const listing = rules.filter((rule) => has(rule.verbs, "list") && !rule.resourceNames?.length);
-  return ({ group, plural }) => listing.some((it) => has(it.apiGroups, group) && has(it.resources, plural));
+  const created = rules.filter((rule) => has(rule.verbs, "create")).flatMap((rule) => rule.resources ?? []);
+  return {
+    mayList: ({ group, plural }) =>
+      listing.some((it) => has(it.apiGroups, group) && has(it.resources, plural)),
+    mayCreate: created.some((plural) => !plural.startsWith("selfsubject")),
+  };
 }
 
 /** @param {string} kind @param {object} spec */

@@ -27,7 +27,7 @@ import { withQuery } from "./paths.js";
 /** @typedef {View & {resource: Resource}} TableView */
 /** @typedef {View & {resource: Resource, name: string}} ObjectView */
 
-/** Fires `navigate` when the address needs a new view, and `query` when a view has changed its own. */
+/** Fires `navigate` when the address needs a new view. */
 export const routing = new EventTarget();
 
 /** @type {Set<() => boolean>} */
@@ -83,7 +83,6 @@ export function navigate(address, { replace = false } = {}) {
  */
 export function setQuery(changes, { push = false } = {}) {
   setAddress(hrefWith(changes), !push);
-  routing.dispatchEvent(new Event("query"));
 }
 
 /**

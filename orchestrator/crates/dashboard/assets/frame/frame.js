@@ -2,6 +2,7 @@
 
 import { iconButton } from "../components/button.js";
 import { errorState } from "../components/states.js";
+import { ALL_RIGHTS, rightsIn } from "../core/access.js";
 import { discover } from "../core/discovery.js";
 import { fill, h, patch } from "../core/dom.js";
 import { icon } from "../core/icons.js";
@@ -40,6 +41,7 @@ class Frame {
   #tools = h("div", "row");
   #view = new AbortController();
   #path = "";
+  #rights = ALL_RIGHTS;
   #identity;
   #sidebar;
   #timeline;
@@ -80,6 +82,7 @@ class Frame {
     this.#path = location.pathname;
     this.#setDrawer(false);
     this.#drawScope(view);
+    void this.#loadRights(view);
 
     const hadFocus = this.#main.contains(document.activeElement);
     const old = [...this.#main.children];
@@ -110,24 +113,24 @@ class Frame {
     try {
       route = await resolveRoute(location.pathname);
       if (view.signal.aborted) return;
-      this.#drawRoute(route, view);
+      this.#drawRoute(route);
       await route.render(view);
     } catch (error) {
       if (view.signal.aborted) return;
-      if (!route) this.#drawRoute({ section: "", crumbs: [{ label: "Not found" }] }, view);
+      if (!route) this.#drawRoute({ section: "", crumbs: [{ label: "Not found" }] });
       const failure = errorState(error, () => location.reload());
       fill(view.root, h("h1", "visually-hidden", "This page cannot be shown"), failure);
     }
   }
 
-  /** @param {Pick<Route, "section" | "crumbs">} route @param {View} view */
-  #drawRoute({ section, crumbs }, view) {
+  /** @param {Pick<Route, "section" | "crumbs">} route */
+  #drawRoute({ section, crumbs }) {
     setTitle(...crumbs.map((crumb) => crumb.label).reverse());
     const items = [{ label: this.#identity.context, href: href("/") }, ...crumbs].map(({ label, href }) =>
       h("li", null, h(href ? "a" : "span", { class: "truncate", href }, label)),
     );
     fill(this.#crumbs, items);
-    void this.#sidebar.show(section, view.namespace);
+    this.#sidebar.show(section);
   }
 
   /** @param {View} view */
@@ -146,10 +149,19 @@ class Frame {
       this.#tools,
       at && pastMark(at),
       h("button", picker, icon("namespace"), h("span", "truncate", label), icon("down")),
-      !at && h("a", create, icon("plus"), h("span", null, "Create")),
+      !at && this.#rights.mayCreate && h("a", create, icon("plus"), h("span", null, "Create")),
     );
     this.element.classList.toggle("past", at !== null);
     this.#timeline.show(at);
+  }
+
+  /** @param {View} view */
+  async #loadRights(view) {
+    const rights = await rightsIn(view.namespace || this.#identity.namespace);
+    if (view.signal.aborted) return;
+    this.#rights = rights;
+    this.#sidebar.restrict(rights);
+    this.#drawScope(view);
   }
 
   /** On a narrow screen the navigation is a drawer. @param {boolean} isOpen */

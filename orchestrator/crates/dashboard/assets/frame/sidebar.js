@@ -2,7 +2,7 @@
 
 import { iconButton } from "../components/button.js";
 import { openMenu } from "../components/menu.js";
-import { listableIn } from "../core/access.js";
+import { ALL_RIGHTS } from "../core/access.js";
 import { allResources } from "../core/discovery.js";
 import { h, patch } from "../core/dom.js";
 import { pluralKind } from "../core/format.js";
@@ -15,7 +15,7 @@ import { COMMAND_KEY } from "./shortcuts.js";
 import { themeCommands } from "./theme.js";
 
 /** @import { IconName } from "../core/icons.js" */
-/** @import { Resource } from "../core/paths.js" */
+/** @import { Rights } from "../core/access.js" */
 /** @import { Group } from "./groups.js" */
 /** @import { Identity } from "./identity.js" */
 
@@ -26,14 +26,10 @@ export class Sidebar {
   #links = h("div", "sidebar-links");
   #open = new Set(preference("groups", ["Workloads", "Network", "Custom resources"]));
   #section = "";
-  #namespace = "";
-  /** @type {(resource: Pick<Resource, "group" | "plural">) => boolean} */
-  #mayList = () => true;
-  #identity;
+  #mayList = ALL_RIGHTS.mayList;
 
   /** @param {Identity} identity */
   constructor(identity) {
-    this.#identity = identity;
     const logo = h("img", { src: "/assets/icon.svg", alt: "", width: 24, height: 24 });
     const search = { type: "button", class: "sidebar-search", onclick: () => openPalette(identity) };
     this.element = h(
@@ -46,22 +42,18 @@ export class Sidebar {
     );
   }
 
-  /**
-   * Marks the present page, and leaves out the kinds that the user may not list.
-   * @param {string} section
-   * @param {string} namespace
-   */
-  async show(section, namespace) {
+  /** Marks the present page. @param {string} section */
+  show(section) {
     this.#section = section;
     for (const { title, resources } of this.#groups()) {
       if (resources.some((it) => section === `/resources/${it.id}`)) this.#open.add(title);
     }
     this.draw();
-    const scope = namespace || this.#identity.namespace;
-    if (scope === this.#namespace) return;
-    this.#namespace = scope;
-    const mayList = await listableIn(scope);
-    if (scope === this.#namespace) this.#mayList = mayList;
+  }
+
+  /** Leaves out the kinds that the user may not list. @param {Rights} rights */
+  restrict({ mayList }) {
+    this.#mayList = mayList;
     this.draw();
   }
 

@@ -78,7 +78,7 @@ export function problemRow({ key, subject, finding, consequence, source, pods },
     h(
       "div",
       "problem-text",
-      h("p", null, [consequence?.why, why].filter(Boolean).join(" "), hint && h("span", "muted", ` ${hint}`)),
+      h("p", null, [why, consequence?.why].filter(Boolean).join(" "), hint && h("span", "muted", ` ${hint}`)),
       message && h("p", "problem-message", message),
       excerpt && h("pre", "code", excerpt),
     ),
@@ -88,9 +88,9 @@ export function problemRow({ key, subject, finding, consequence, source, pods },
 /**
  * @param {KubeObject[]} workloads
  * @param {Problem[]} problems
- * @param {string} namespace
+ * @param {import("../core/router.js").View} view
  */
-export function workloadsCard(workloads, problems, namespace) {
+export function workloadsCard(workloads, problems, { namespace, at }) {
   const tones = new Map(problems.map((it) => [it.key, it.finding.tone]));
   const rows = workloads.map((it) => workloadState(it, tones));
   /** @type {Tone[]} */

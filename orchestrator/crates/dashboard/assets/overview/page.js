@@ -107,7 +107,7 @@ class Overview {
       this.#main,
       this.#problemsCard(problems),
       this.#gaps(),
-      hasWorkloads && workloadsCard(workloads, problems, namespace),
+      hasWorkloads && workloadsCard(workloads, problems, this.#view),
     );
     patch(
       this.#side,
