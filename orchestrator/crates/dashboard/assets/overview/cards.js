@@ -100,12 +100,7 @@ export function workloadsCard(workloads, problems, { namespace, at }) {
   );
   const all = h("a", { href: tableHref(builtIn("deployments.apps")) }, "Deployments");
   if (rows.length === 0) {
-    const action = h(
-      "a",
-      { class: "button", href: href("/create", { at: null }) },
-      icon("plus"),
-      "Create one",
-    );
+    const action = !at && h("a", { class: "button", href: href("/create") }, icon("plus"), "Create one");
     const hint = "Deployments, StatefulSets and DaemonSets appear here.";
     return card("Workloads", null, emptyState("No workloads yet", hint, { icon: "workload", action }));
   }
