@@ -106,6 +106,9 @@ pub(super) async fn connect(
             .up()
             .build();
         handle.link().add(pair).execute().await.map_err(failed(name.clone()))?;
+        // A port needs no link-local address, and Chromium on this machine drops all its requests when
+        // one appears. A kernel without IPv6 has neither the setting nor the address.
+        let _ = sysctl::set(&format!("ipv6/conf/{name}/disable_ipv6"), "1");
         let index = index_of(&handle, &name)
             .await?
             .ok_or_else(|| kernel(name.clone())(io::ErrorKind::NotFound.into()))?;
