@@ -8,7 +8,7 @@ import { follow } from "./objects.js";
 import { openShop } from "./shop.js";
 
 test("the overview says what is wrong and why, until it is mended", async ({ page }) => {
-  const ns = await openShop("overview", ["cart", "checkout", "recommender", "mailer", "reviews"]);
+  const ns = await openShop("overview", { names: ["cart", "checkout", "recommender", "mailer", "reviews"] });
   await page.goto(`/?ns=${ns}`);
   const problems = page.getByRole("region", { name: "Needs attention" }).getByRole("listitem");
   const problem = (name) => problems.filter({ has: page.getByRole("heading", { name }) });

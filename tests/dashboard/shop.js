@@ -22,11 +22,11 @@ const SHOP = {
 };
 
 /** Creates the workloads that are named, or all, in a new namespace. */
-export async function openShop(namespace, names = Object.keys(SHOP)) {
+export async function openShop(namespace, { names = Object.keys(SHOP), requests = { cpu: "10m" } }) {
   await createNamespace(namespace);
   const objects = names.map(async (name) => {
     const { replicas = 1, kind, text = IDLE, ...more } = SHOP[name];
-    const resources = { requests: { cpu: "10m", memory: "32Mi" } };
+    const resources = { requests };
     return workload(namespace, name, replicas, [await script(name, text, { resources, ...more })], { kind });
   });
   await apply(...(await Promise.all(objects)));
