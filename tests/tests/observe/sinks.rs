@@ -130,7 +130,7 @@ fn write_lines(cluster: &Cluster, namespace: &str, pod: &str, count: usize, paus
 }
 
 fn wait_until_done(cluster: &Cluster, namespace: &str, pod: &str) {
-    let get = format!("-n {namespace} get pod {pod}");
+    let get = format!("pod {pod} -n {namespace}");
     cluster.eventually_json(&get, "the pod has ended", |pod| pod["status"]["phase"] == "Succeeded");
 }
 
