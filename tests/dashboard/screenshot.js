@@ -4,11 +4,32 @@
  *     NODE_PATH=TOOLS/dashboard/node_modules node tests/dashboard/screenshot.js
  */
 
+import fs from "node:fs";
 import path from "node:path";
+import zlib from "node:zlib";
 
 import { sees, test } from "./browser.js";
 import { REPOSITORY, kubectl } from "./cluster.js";
 import { openShop } from "./shop.js";
+
+/** Encodes a PNG again without row filters, which only make flat colours and text larger. */
+async function shrink(page, png) {
+  const rows = await page.evaluate(async (base64) => {
+    const bytes = Uint8Array.from(atob(base64), (char) => char.charCodeAt(0));
+    const image = await globalThis.createImageBitmap(new Blob([bytes]));
+    const canvas = new globalThis.OffscreenCanvas(image.width, image.height).getContext("2d");
+    canvas.drawImage(image, 0, 0);
+    const rgbOf = (y) => canvas.getImageData(0, y, image.width, 1).data.filter((_, index) => index % 4 < 3);
+    return Array.from({ length: image.height }, (_, y) => String.fromCharCode(0, ...rgbOf(y))).join("");
+  }, png.toString("base64"));
+  const chunk = Buffer.concat([
+    Buffer.from("IDAT"),
+    zlib.deflateSync(Buffer.from(rows, "latin1"), { level: 9 }),
+  ]);
+  const word = (value) => Buffer.from(value.toString(16).padStart(8, "0"), "hex");
+  const [header, end] = [png.subarray(0, 33), png.subarray(-12)];
+  return Buffer.concat([header, word(chunk.length - 4), chunk, word(zlib.crc32(chunk)), end]);
+}
 
 test("the screenshot of the README", async ({ page }) => {
   const ns = await openShop("shop", { requests: { cpu: "75m", memory: "384Mi" } });
@@ -18,8 +39,7 @@ test("the screenshot of the README", async ({ page }) => {
     await sees(page, text);
   }
   await sees(page.getByRole("region", { name: "Pods" }), /^CrashLoopBackOff2$/);
-  // Text on a translucent layer is smoothed in grey, not in colours, which makes a smaller file.
-  await page.locator("body").evaluate((body) => (body.style.opacity = "0.9999"));
-  await page.screenshot({ path: path.join(REPOSITORY, "orchestrator/docs/dashboard.png") });
+  const png = await shrink(page, await page.screenshot());
+  fs.writeFileSync(path.join(REPOSITORY, "orchestrator/docs/dashboard.png"), png);
   await kubectl(`delete namespace ${ns} --wait=false`);
 });
