@@ -410,7 +410,8 @@ fn only_named_files_run_programs() {
         "orchestrator/crates/up/src/signals.rs",
         "orchestrator/crates/dashboard/src/browser.rs",
     ];
-    let builds = ["orchestrator/crates/images/build.rs"];
+    let builds =
+        ["orchestrator/crates/images/build.rs", "orchestrator/crates/log-archive/examples/"];
     forbid(&["Command::new"], &["orchestrator/crates/"], &[&runners[..], &builds].concat());
 }
 
