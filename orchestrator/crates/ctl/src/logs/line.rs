@@ -43,6 +43,7 @@ pub(super) struct Line {
     pub(super) restart_count: u32,
     text: String,
     pub(super) context: bool,
+    pub(super) gone: bool,
 }
 
 #[derive(Debug, Default)]

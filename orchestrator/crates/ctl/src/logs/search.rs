@@ -106,8 +106,12 @@ pub(super) async fn kept(
     }
     let mut lines = last_run(lines, args.previous);
     let Some(last) = lines.last() else { return Ok(None) };
-    let fate = if uid.is_empty() { "is gone" } else { "was evicted" };
-    note(&format!("Pod {} {fate}; this is the log that node {} has kept.", last.pod, last.node));
+    let (pod, kept) = (&last.pod, format!("this is the log that node {} has kept", last.node));
+    note(&match (last.gone, uid) {
+        (true, _) => format!("Pod {pod} is gone; {kept}."),
+        (false, "") => format!("Using pod/{pod}, which wrote last."),
+        (false, _) => format!("Pod {pod} was evicted; {kept}."),
+    });
     let printer = Printer::for_pod(args, lines.iter().any(|line| line.container != last.container));
     let tail = args.tail.and_then(|tail| usize::try_from(tail).ok()).unwrap_or(usize::MAX);
     let mut out = String::new();
