@@ -305,7 +305,7 @@ pub async fn run_with(
             background_stop.run_until_cancelled(shared.network.maintain()),
             background_stop.run_until_cancelled(Box::pin(peers::run(&shared))),
             Box::pin(usage::run(&shared, background_stop.clone())),
-            background_stop.run_until_cancelled(Box::pin(kept_logs::run(&shared))),
+            Box::pin(kept_logs::run(&shared, background_stop.clone())),
             Box::pin(kept_logs::ship(&shared, &background_stop)),
             images::gc::run(shared.images.clone(), background_stop.clone()),
             node_pods::follow_with(

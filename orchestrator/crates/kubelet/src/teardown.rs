@@ -148,6 +148,7 @@ fn remove_pods(config: &TeardownConfig, keep: Keep) -> Vec<String> {
     }
     if keep == Keep::Nothing {
         remove(&pods, &mut failures);
+        remove(&config.data_dir.join(super::kept_logs::DIRECTORY), &mut failures);
     }
     failures.extend(
         super::csi::Root::of(&config.data_dir).unmount().err().map(|error| error.to_string()),

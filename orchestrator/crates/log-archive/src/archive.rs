@@ -110,6 +110,12 @@ impl Archive {
         Writer::halve(&self.0)
     }
 
+    /// Catches up with all files, after any call that another thread is in.
+    pub fn flush(&self) {
+        self.touch_all();
+        drop(self.refresh());
+    }
+
     /// All streams.
     pub fn streams(&self) -> Vec<Stream> {
         self.changes(0).streams

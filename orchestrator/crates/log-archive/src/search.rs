@@ -58,8 +58,8 @@ impl Archive {
     /// Searches until the limit is reached, `timeout` has passed, or the search `is_cancelled`.
     pub fn search(&self, search: &Search, timeout: Duration, is_cancelled: &AtomicBool) -> Outcome {
         let deadline = Instant::now() + timeout;
-        self.touch_all();
-        drop(self.refresh());
+        // Also the lines that inotify has yet to report.
+        self.flush();
         let (mut streams, mut queue) = (Vec::new(), Vec::new());
         let follower = {
             let catalog = self.0.catalog();

@@ -134,9 +134,13 @@ impl KeptLogs {
     }
 }
 
-/// Keeps the archive up to date; never returns.
-pub(crate) async fn run(shared: &Shared) {
-    tokio::join!(maintain(shared), shared.logs.follow_namespaces());
+/// Keeps the archive up to date until `stop`.
+pub(crate) async fn run(shared: &Shared, stop: CancellationToken) {
+    let work = async { tokio::join!(maintain(shared), shared.logs.follow_namespaces()) };
+    stop.run_until_cancelled(work).await;
+    // A pass may still be writing, and the next kubelet may start in this process.
+    let archive = shared.logs.archive.clone();
+    run_blocking(move || archive.flush()).await;
 }
 
 async fn maintain(shared: &Shared) {
