@@ -26,25 +26,29 @@ pub(crate) struct TablePrinter {
     writer: TabWriter,
     /// The latest definitions: a watch sends them only with its first event.
     columns: Vec<Value>,
-    has_headers: bool,
+    /// Whether a row with these columns was printed.
+    started: bool,
 }
 
 impl TablePrinter {
     pub(crate) fn new(layout: Layout) -> Self {
-        Self { layout, writer: TabWriter::table(), columns: Vec::new(), has_headers: false }
+        Self { layout, writer: TabWriter::table(), columns: Vec::new(), started: false }
     }
 
     /// The lines of a table. `event` is the type of a watch event, for a column of its own.
     pub(crate) fn print(&mut self, table: &Value, event: Option<&str>) -> String {
         self.define_columns(table);
         for row in items(&table["rows"]) {
-            if !std::mem::replace(&mut self.has_headers, true) && !self.layout.no_headers {
+            let is_first = !std::mem::replace(&mut self.started, true);
+            if is_first && !self.layout.no_headers {
                 self.writer.row(self.headers(event));
             }
             let cells = self.cells(row, event);
-            // kubectl measures cells in bytes, and before it cuts them.
-            for (column, cell) in cells.iter().enumerate() {
-                self.writer.reserve(column, cell.len());
+            // kubectl pads its first line for the cells below, measured in bytes and uncut.
+            if !(is_first && self.layout.no_headers) {
+                for (column, cell) in cells.iter().enumerate() {
+                    self.writer.reserve(column, cell.len());
+                }
             }
             self.writer.row(cells);
         }
@@ -55,7 +59,7 @@ impl TablePrinter {
     pub(crate) fn define_columns(&mut self, table: &Value) {
         let columns = items(&table["columnDefinitions"]);
         if !columns.is_empty() && columns != self.columns {
-            (self.columns, self.has_headers) = (columns.to_vec(), false);
+            (self.columns, self.started) = (columns.to_vec(), false);
         }
     }
 
