@@ -1,6 +1,6 @@
 //! The harness: real binaries, real clients, real namespaces.
 //!
-//! Suites live in `tests/it/`, `tests/hosts/` and `tests/machines/`. They start the `store` and
+//! Suites live in `it/`, `hosts/`, `machines/` and `observe/` of `tests/`. They start the `store` and
 //! `orchestrator` binaries that stand beside them in the target folder, drive them with the tools that
 //! `tests/tools/fetch` brought, and end only what they started. A test that needs root asks
 //! [`root`] first; without root it names itself and counts as skipped.
