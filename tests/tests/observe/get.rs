@@ -66,7 +66,7 @@ fn tables(cluster: &Cluster) {
         "get svc --server-print=false",
         "get pods -n limited",
         "get pv -l absent",
-        "get -f objects.yaml -l app --no-headers=false",
+        "get -f widget.yaml --no-headers=false",
     ] {
         assert_same(cluster, args);
     }
@@ -79,6 +79,7 @@ fn objects(cluster: &Cluster) {
         "get cm settings -o json",
         "get pods -n limited -o yaml",
         "get all -o name",
+        "get -f objects.yaml -l app -o name",
         "get -f widget.yaml -o yaml",
         "get --raw /version",
         r#"get pods -o jsonpath={range.items[*]}{.metadata.name}{"\t"}{..containerPort}{"\n"}{end}"#,
