@@ -1,8 +1,8 @@
 # Three web servers behind one address. Everything here is inside the binary: no registry is asked.
 #
-#   kubectl apply -f orchestrator/examples/hello.yaml
-#   kubectl rollout status deployment/hello
-#   curl "http://$(kubectl get service hello -o jsonpath='{.spec.clusterIP}')"
+#   orchestrator apply -f orchestrator/examples/hello.yaml
+#   orchestrator get pods
+#   curl "http://$(orchestrator get service hello -o jsonpath='{.spec.clusterIP}')"
 apiVersion: apps/v1
 kind: Deployment
 metadata:
