@@ -385,7 +385,7 @@ fn the_folder_follows_imports_and_survives_bad_programs(
     write(&cluster.data_dir(), "manifests/.lib/a.txt", "second");
     meanwhile();
     has("second");
-    let log = cluster.process.output();
+    let log = fs::read_to_string(cluster.data_dir().join("orchestrator.log")).expect("a log");
     for failure in [
         "greedy.jsonnet: its evaluation needs more than 1024 MiB",
         "nosy.jsonnet:2:1: cannot import \"../../outside.txt\": it is no file of",

@@ -33,7 +33,7 @@ fn text(program: &str) -> Result<serde_json::Value, String> {
 #[test]
 fn errors_name_line_and_column() {
     for (program, error) in [
-        ("{\n  a: 1\n  b: 2 }", "a.jsonnet:3:3: expected `for` or `,` or `}`, found `b`"),
+        ("{\n  a: 1\n  b: 2 }", "a.jsonnet:3:3: expected `,` or `}`, found `b`"),
         ("{ größe: 1 }", "a.jsonnet:1:5: unexpected character 'ö'"),
         ("['ö', x]", "a.jsonnet:1:7: unknown variable `x`"),
         ("{ a: 1 }.b", "a.jsonnet:1:1: field \"b\" does not exist"),
