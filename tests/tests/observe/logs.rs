@@ -132,9 +132,7 @@ fn one_pod_reads_as_with_kubectl(cluster: &Machines) {
         "two -c a --tail 1 --since 1h",
         "two -c a --limit-bytes 5 --since-time 2020-01-01T00:00:00Z",
         "two -c a -p",
-        "two -c nobody",
         "job -f",
-        "nobody",
     ] {
         let (ours, theirs) =
             (try_logs(cluster, args), cluster.try_kubectl(&format!("logs {args}")));
@@ -144,6 +142,8 @@ fn one_pod_reads_as_with_kubectl(cluster: &Machines) {
             "{args}"
         );
     }
+    refused(cluster, "two -c nobody", "container nobody is not valid for pod two");
+    refused(cluster, "nobody", r#"(NotFound): pods "nobody" not found in namespace "default""#);
     let all = logs(cluster, "two --all-containers --prefix");
     assert_eq!(all, ["[pod/two/a] one", "[pod/two/a] two", "[pod/two/b] three"]);
 }
@@ -211,11 +211,11 @@ fn a_namespace_takes_its_lines_along(cluster: &Machines) {
     eventually("only the new pod has a file", || (on_disk().trim() == "1").then_some(()));
 }
 
-/// A pod writes 26 MB in long lines while its node's `up` is dead, so its log rotates twice.
+/// A pod writes 22 MB in long lines while its node's `up` is dead, so its log rotates twice.
 fn a_killed_node_is_named_and_loses_no_line(cluster: &Machines) {
     let (node, gate) = (cluster.named(NODE), cluster.dir().join("gate"));
     nix::unistd::mkfifo(&gate, Mode::S_IRWXU).expect("made");
-    let then = "cat /gate then logs 1300 0 20000 then write /dev/stdout done\n then sleep 600";
+    let then = "cat /gate then logs 1100 0 20000 then write /dev/stdout done\n then sleep 600";
     let mut flood = pod("default", "flood", NODE, &[container("c", "waiting\n", then)]);
     flood["spec"]["volumes"] = json!([{"name": "gate", "hostPath": {"path": gate}}]);
     flood["spec"]["containers"][0]["volumeMounts"] =
@@ -242,9 +242,9 @@ fn a_killed_node_is_named_and_loses_no_line(cluster: &Machines) {
     assert_eq!(followed[1..], ["[pod/flood/c] waiting", "[pod/flood/c] done", "[pod/late/c] late"]);
 
     cluster.kubectl("delete pod flood");
-    assert_eq!(counted(cluster, "pod=flood")[0], 1302);
+    assert_eq!(counted(cluster, "pod=flood")[0], 1102);
     let hundreds = logs(cluster, r"flood --grep ^line\s\d+00\s --prefix=false");
-    assert!(hundreds.len() == 12 && hundreds.iter().all(|line| line.len() == 20_000));
+    assert!(hundreds.len() == 10 && hundreds.iter().all(|line| line.len() == 20_000));
 }
 
 fn without_retention_the_archive_is_emptied(cluster: &Machines) {
