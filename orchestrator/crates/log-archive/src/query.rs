@@ -11,8 +11,8 @@ use crate::block::Block;
 use crate::stream::{Line, Source, nanoseconds};
 use api::LabelSelector;
 
-/// The bound of a compiled pattern, and of its cache on each thread.
-const PATTERN_BYTES_MAX: usize = 2 << 20;
+/// The bound of a compiled pattern, and of its cache on each thread. `\w{64}` takes most of it.
+const PATTERN_BYTES_MAX: usize = 4 << 20;
 
 /// A search. An empty text selects all.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

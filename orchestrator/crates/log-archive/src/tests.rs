@@ -318,7 +318,7 @@ fn a_pattern_sees_each_line_alone() {
     for pattern in [r"\A77 ", r"(?-m)^77 .*end$", r"(?s)^77 .*", r"^77 [^x]*end\z"] {
         assert_eq!(node.grep(pattern), [77], "{pattern}");
     }
-    for pattern in ["stdout", r"end\s+5 ", "^$", "error"] {
+    for pattern in ["stdout", r"end\s+5 ", "^$", "error", r"\w{64}"] {
         assert!(node.grep(pattern).is_empty(), "{pattern}");
     }
     let count = |query| node.search(query).found.into_matches().len();
