@@ -182,6 +182,8 @@ impl Server {
             }
             Route::Version if is_read(&head.method) => return Ok(version()),
             _ if path == super::log_search::PATH => {
+                let route = super::log_search::route();
+                measured.classify(self.registry.catalog(), (&head, "get"), &route, &query);
                 let (server, request) = (Arc::clone(self), (head, &query));
                 return Box::pin(super::log_search::handle(server, peer, request, record)).await;
             }

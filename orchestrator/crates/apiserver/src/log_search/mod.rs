@@ -58,7 +58,18 @@ impl Default for Limits {
     }
 }
 
-/// Authenticates, authorizes and answers a search. The audit log shows it as `get` of `pods/log`.
+/// The audit log and the metrics show a search as a request for `pods/log`.
+pub(super) fn route() -> Route {
+    let [version, resource, subresource] = ["v1", "pods", "log"].map(str::to_owned);
+    Route::Resource(Target {
+        version,
+        resource,
+        subresource: Some(subresource),
+        ..Target::default()
+    })
+}
+
+/// Authenticates, authorizes and answers a search.
 pub(super) async fn handle(
     server: Arc<Server>,
     peer: &Peer,
@@ -73,8 +84,7 @@ pub(super) async fn handle(
         name: parameters.get("pod").unwrap_or_default(),
         ..Attributes::default()
     };
-    let route = Route::Resource(Target { version: "v1".to_owned(), ..Target::default() });
-    let actor = server.authenticate(peer, &mut head, &route, &attributes, record).await?;
+    let actor = server.authenticate(peer, &mut head, &route(), &attributes, record).await?;
     if head.method != Method::GET {
         return Err(Status::no_such_method());
     }
