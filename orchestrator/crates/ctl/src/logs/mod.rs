@@ -115,8 +115,8 @@ pub struct Args {
 impl Args {
     pub(crate) async fn run(mut self) -> Result<ExitCode> {
         self.container =
-            self.container.or(self.inline_container.take()).filter(|it| !it.is_empty());
-        self.since = self.since.or(self.since_time.map(Moment::Instant));
+            self.inline_container.take().or(self.container).filter(|it| !it.is_empty());
+        self.since = self.since_time.map(Moment::Instant).or(self.since);
         self.check()?;
         let client = Client::connect(&self.options).await?;
         let Some(word) = self.pod.as_deref().filter(|_| !self.is_search()) else {
