@@ -218,12 +218,11 @@ async fn serve(
         config.tokens,
         config.oidc,
     );
+    let history =
+        registry::history::History::new(config.registry.clone(), options.history_retention);
     let server = Arc::new(dispatch::Server {
         registry: config.registry.validated_by(guard(authorizer.clone())),
-        history: registry::history::History::new(
-            config.registry.clone(),
-            options.history_retention,
-        ),
+        history,
         kubelets,
         machines: machines.clone(),
         registrar: options.registrar,
@@ -255,10 +254,9 @@ async fn serve(
         bootstrap::run(&config.registry, &endpoint, bootstrapped, &leaving).await;
         stop.cancel();
     };
-    let store = config.registry.store();
     let compacting = server.history.compact(config.compact_every, stop.clone());
-    let monitoring =
-        stop.run_until_cancelled(server.quorum.monitor(store, options.is_store_embedded));
+    let monitoring = server.quorum.monitor(config.registry.store(), options.is_store_embedded);
+    let monitoring = stop.run_until_cancelled(monitoring);
     let renewing = stop.run_until_cancelled(connections.follow_identity(options.identities));
     let following = definitions.follow(stop.clone());
     tokio::join!(
