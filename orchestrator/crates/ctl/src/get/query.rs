@@ -4,7 +4,8 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::ExitCode;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, anyhow, ensure};
+use api::LabelSelector;
 use apiclient::{Client, Discovery, Error, Options};
 
 use super::moment::Moment;
@@ -54,9 +55,12 @@ impl Query {
              arguments as well"
         );
         ensure!(self.selectors.fields.is_none(), "--field-selector cannot be used with files");
+        let selector = LabelSelector::parse(self.selectors.labels.as_deref().unwrap_or(""))
+            .map_err(|status| anyhow!("{}", status.message))?;
         let (mut targets, mut errors) = (Vec::new(), Vec::new());
-        for object in self.files.read(self.selectors.labels.as_deref()).await? {
+        for object in self.files.read(None).await? {
             match object.and_then(|object| object.target(&discovery, client, options)) {
+                Ok(target) if is_excluded(&target, &selector, &reader).await => {}
                 Ok(target) => targets.push(target),
                 Err(error) => errors.push(Error::Other(format!("{error:#}"))),
             }
@@ -87,6 +91,15 @@ impl Query {
         };
         !may_hold_many && matches!(targets, [Target { name: Some(_), .. }])
     }
+}
+
+/// Whether `-l` rules out an object of a file. The labels that count are those in the cluster.
+async fn is_excluded(target: &Target, selector: &LabelSelector, reader: &Reader) -> bool {
+    if selector.is_everything() {
+        return false;
+    }
+    let object = reader.object(&target.path()).await;
+    object.is_ok_and(|object| !selector.matches_labels(object["metadata"].get("labels")))
 }
 
 /// Says that nothing was found, in `namespace` or anywhere.
