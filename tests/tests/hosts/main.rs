@@ -8,5 +8,4 @@ mod eviction;
 mod network;
 mod packages;
 mod pods;
-mod prometheus;
 mod runtime;
