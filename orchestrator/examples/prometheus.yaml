@@ -73,7 +73,10 @@ data:
       - job_name: kubelet
         scheme: https
         authorization: *token
-        tls_config: *authority
+        # The kubelets of joined nodes have an authority of their own, which pods are not given. To
+        # verify them, mount pki/ca.crt and pki/kubelet-ca.crt of a master as one ca_file.
+        tls_config: &kubelets
+          insecure_skip_verify: true
         kubernetes_sd_configs: &nodes
           - role: node
         relabel_configs: &kubelet
@@ -86,14 +89,14 @@ data:
         metrics_path: /metrics/cadvisor
         scheme: https
         authorization: *token
-        tls_config: *authority
+        tls_config: *kubelets
         kubernetes_sd_configs: *nodes
         relabel_configs: *kubelet
       - job_name: probes
         metrics_path: /metrics/probes
         scheme: https
         authorization: *token
-        tls_config: *authority
+        tls_config: *kubelets
         kubernetes_sd_configs: *nodes
         relabel_configs: *kubelet
 
@@ -131,7 +134,7 @@ data:
         metrics_path: /metrics/slis
         scheme: https
         authorization: *token
-        tls_config: *authority
+        tls_config: *kubelets
         kubernetes_sd_configs: *nodes
         relabel_configs: *kubelet
       - job_name: control-plane-slis

@@ -198,9 +198,9 @@ fn every_target_is_up(prometheus: &Prometheus<'_>) {
     ];
     until_none("all targets are up", || {
         let targets = &prometheus.get("targets", "")["activeTargets"];
-        let down = items(targets).filter(|target| target["health"] != "up");
-        let down = down.map(|target| format!("{} {}", target["scrapeUrl"], target["lastError"]));
-        let count = |job| items(targets).filter(|target| target["labels"]["job"] == job).count();
+        let in_health = |health| items(targets).filter(move |target| target["health"] == health);
+        let down = in_health("down").map(|it| format!("{} {}", it["scrapeUrl"], it["lastError"]));
+        let count = |job| in_health("up").filter(|target| target["labels"]["job"] == job).count();
         let miscounted = expected.into_iter().filter(|(job, number)| count(*job) != *number);
         down.chain(miscounted.map(|(job, _)| format!("{job} has {}", count(job)))).collect()
     });

@@ -13,9 +13,13 @@ fn ports_are_guarded_and_open_only_with_the_flag() {
     if !tests::root("prometheus::ports_are_guarded_and_open_only_with_the_flag") {
         return;
     }
-    let mut cluster = Cluster::up_with("metric-ports", &["--expose-metrics"]);
+    let config = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&config, "expose-metrics: true").unwrap();
+    let flags = ["--config", config.path().to_str().unwrap()];
+    let mut cluster = Cluster::up_with("metric-ports", &flags);
     let token = https_needs_a_token_with_a_role(&cluster);
     the_stores_port_serves_no_data(&cluster);
+    std::fs::write(&config, "expose-metrics: false").unwrap();
     without_the_flag_ports_and_services_go(&mut cluster);
     lone_components_serve_their_own_pages(&cluster, &token);
 }
