@@ -4,6 +4,7 @@
 //! The community's rules that read kube-state-metrics or node-exporter have no data here.
 
 mod chart;
+mod disk;
 mod ports;
 
 use std::collections::BTreeSet;
@@ -21,6 +22,7 @@ use tests::tools;
 use tests::world::{run, text};
 
 use self::chart::{Chart, items};
+use self::disk::Disk;
 
 const EXAMPLE: &str = include_str!("../../../orchestrator/examples/prometheus.yaml");
 const SERIES: &str = include_str!("prometheus/series.txt");
@@ -52,6 +54,7 @@ spec:
   containers:
   - name: app
     image: 'testbox:v1'
+    securityContext: {privileged: true}
     resources: {limits: {cpu: 500m, memory: 64Mi}}
     readinessProbe: {tcpSocket: {port: 8080}, periodSeconds: 1}
 ---
@@ -86,8 +89,10 @@ fn every_target_is_up_with_all_series_and_no_alert() {
         threads.spawn(|| import(&cluster, &program));
         Chart::render(&cluster)
     });
+    let disk = Disk::attach(&cluster);
     cluster.apply(WORKLOAD);
     let prometheus = Prometheus::deploy(&cluster, chart.as_ref());
+    disk.use_from(&cluster, "web");
     every_target_is_up(&prometheus);
     chart.iter().for_each(|chart| chart.monitors_select_what_exists(&cluster));
     ask_for_names(&cluster);
