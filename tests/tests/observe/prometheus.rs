@@ -281,7 +281,7 @@ fn no_alert_is_pending(prometheus: &Prometheus<'_>) {
         wrong.map(|rule| format!("{} {}", rule["name"], rule["lastError"])).collect()
     });
     println!("not judged: {:?}", prometheus.labels("ALERTS", "alertname"));
-    assert_eq!(prometheus.labels(r#"apiserver_request_total{code=~"5.."}"#, "code"), [].into());
+    assert_eq!(prometheus.labels(r#"apiserver_request_total{code=~"5.."} > 0"#, "code"), [].into());
 }
 
 /// The checks above can fail: a stopped node and an API without a server raise their alerts.

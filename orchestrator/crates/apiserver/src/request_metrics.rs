@@ -38,6 +38,10 @@ const EXPIRATION_BUCKETS: [u32; 14] = [
     0, 1800, 3600, 7200, 21_600, 43_200, 86_400, 172_800, 345_600, 604_800, 2_592_000, 7_776_000,
     15_552_000, 31_104_000,
 ];
+const TERMINATIONS: (&str, &str) = (
+    "apiserver_request_terminations_total",
+    "Requests that were refused for overload, or cut off at their deadline.",
+);
 /// Subresources whose requests hold a connection.
 const STREAMS: [&str; 5] = ["attach", "exec", "log", "portforward", "proxy"];
 const SUBRESOURCES: [&str; 9] = [
@@ -145,8 +149,7 @@ impl Measured<'_> {
         let Some(series) = self.series.or_else(|| self.metrics.of_no_kind(operation())) else {
             return;
         };
-        let mut codes = series.codes.iter().map(|slot| slot.get_or_init(|| (code, 0.into())));
-        if let Some((_, count)) = codes.find(|(known, _)| *known == code) {
+        if let Some(count) = series.count_of(code) {
             count.fetch_add(1, Ordering::Relaxed);
         }
         if !series.operation.is_long_running() {
@@ -160,13 +163,21 @@ impl Measured<'_> {
 impl RequestMetrics {
     pub(crate) fn new() -> Self {
         let slots = |count| std::iter::repeat_with(OnceLock::new).take(count).collect();
-        Self {
+        let this = Self {
             hasher: RandomState::new(),
             with_kind: slots(WITH_KIND),
             without_kind: slots(WITHOUT_KIND),
             certificate_seconds: Histogram::new(EXPIRATION_BUCKETS.map(f64::from)),
             api_services: Mutex::default(),
+        };
+        // The rules of the error budget add errors to slow requests, and have no result until
+        // there is a series of failed reads and one of failed writes.
+        for verb in ["GET", "POST"] {
+            if let Some(series) = this.of_no_kind(Operation { verb, ..Operation::default() }) {
+                series.count_of(StatusCode::INTERNAL_SERVER_ERROR);
+            }
         }
+        this
     }
 
     /// Begins to measure a request.
@@ -264,11 +275,6 @@ impl RequestMetrics {
     }
 }
 
-const TERMINATIONS: (&str, &str) = (
-    "apiserver_request_terminations_total",
-    "Requests that were refused for overload, or cut off at their deadline.",
-);
-
 impl Operation {
     /// Whether the request lasts as long as its client likes.
     fn is_long_running(self) -> bool {
@@ -292,6 +298,12 @@ impl Series {
             seconds: Histogram::new([0.005, 0.025].into_iter().chain(SLI_BUCKETS)),
             sli_seconds: Histogram::new(SLI_BUCKETS),
         }
+    }
+
+    /// The counter of a status code, made if need be.
+    fn count_of(&self, code: StatusCode) -> Option<&AtomicU64> {
+        let mut codes = self.codes.iter().map(|slot| slot.get_or_init(|| (code, 0.into())));
+        codes.find(|(known, _)| *known == code).map(|(_, count)| count)
     }
 
     fn resource_labels(&self) -> [(&'static str, &str); 4] {
