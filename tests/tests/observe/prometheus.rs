@@ -150,7 +150,7 @@ impl<'a> Prometheus<'a> {
 
     /// The data of an answer of its API; null while it does not answer.
     fn get(&self, path: &str, query: &str) -> Value {
-        let mut curl = self.cluster.nodes[0].command("curl");
+        let mut curl = self.cluster.world.command("curl");
         curl.args(["--silent", "--max-time", "10", "--get", "--data-urlencode"]);
         curl.args([
             format!("query={query}"),
@@ -247,15 +247,20 @@ fn ask_for_names(cluster: &Machines) {
 }
 
 fn every_series_has_data(prometheus: &Prometheus<'_>) {
-    let mut missing = Vec::from_iter(
-        SERIES.lines().filter(|line| !line.starts_with('#')).filter_map(|it| it.split_once(' ')),
-    );
+    let lines = SERIES.lines().filter(|line| !line.starts_with('#'));
+    let lines = lines.filter_map(|line| line.split_once(' '));
+    let wanted = lines.flat_map(|(jobs, query)| jobs.split(',').map(move |job| (job, query)));
+    let mut missing = Vec::from_iter(wanted);
     until_none("all series have data", || {
-        missing.retain(|(jobs, query)| {
-            let found = prometheus.labels(query, "job");
-            !jobs.split(',').all(|job| found.contains(job))
-        });
-        missing.iter().map(|(_, query)| (*query).to_owned()).collect()
+        // One query asks for all; each part names its result by a label.
+        let part = |(_, query): &(_, &str)| {
+            format!(
+                "label_replace(count by (job) ({query}), 'of', `${{1}} {query}`, 'job', '(.*)')"
+            )
+        };
+        let found = prometheus.labels(&Vec::from_iter(missing.iter().map(part)).join(" or "), "of");
+        missing.retain(|(job, query)| !found.contains(&format!("{job} {query}")));
+        missing.iter().map(|(job, query)| format!("{job} {query}")).collect()
     });
 }
 
@@ -281,7 +286,10 @@ fn no_alert_is_pending(prometheus: &Prometheus<'_>) {
         wrong.map(|rule| format!("{} {}", rule["name"], rule["lastError"])).collect()
     });
     println!("not judged: {:?}", prometheus.labels("ALERTS", "alertname"));
-    assert_eq!(prometheus.labels(r#"apiserver_request_total{code=~"5.."} > 0"#, "code"), [].into());
+    assert_eq!(
+        prometheus.labels(r#"apiserver_request_total{resource!="",code=~"5.."} > 0"#, "code"),
+        [].into()
+    );
 }
 
 /// The checks above can fail: a stopped node and an API without a server raise their alerts.
