@@ -181,7 +181,7 @@ fn until_none(what: &str, mut problems: impl FnMut() -> Vec<String>) {
     eventually(what, || {
         let now = problems();
         if now != last {
-            println!("{what}: {now:#?}");
+            eprintln!("{what}: {now:#?}");
             last = now;
         }
         std::thread::sleep(std::time::Duration::from_millis(if last.is_empty() { 0 } else { 200 }));
@@ -285,7 +285,7 @@ fn no_alert_is_pending(prometheus: &Prometheus<'_>) {
         let wrong = rules.into_iter().filter(|rule| rule["health"] != "ok" || is_raised(rule));
         wrong.map(|rule| format!("{} {}", rule["name"], rule["lastError"])).collect()
     });
-    println!("not judged: {:?}", prometheus.labels("ALERTS", "alertname"));
+    eprintln!("not judged: {:?}", prometheus.labels("ALERTS", "alertname"));
     assert_eq!(
         prometheus.labels(r#"apiserver_request_total{resource!="",code=~"5.."} > 0"#, "code"),
         [].into()
