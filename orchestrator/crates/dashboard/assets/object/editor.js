@@ -58,9 +58,14 @@ export class Editor {
     this.#input.focus({ preventScroll: true });
   }
 
-  /** Marks the line that a message names as `line N`, until the text changes. @param {string} message */
+  /** Marks the line or the unknown field that a message names, until the text changes. @param {string} message */
   pointOut(message) {
-    const line = this.#colored.children[Number(/\bline (\d+)/.exec(message)?.[1]) - 1];
+    const field = /unknown field "(?:[^"]*\.)?([^".]+)"/.exec(message)?.[1];
+    const keys = [...this.#colored.querySelectorAll(".yaml-key")].filter((key) => key.textContent === field);
+    const line =
+      keys.length === 1
+        ? keys[0].parentElement
+        : this.#colored.children[Number(/\bline (\d+)/.exec(message)?.[1]) - 1];
     line?.classList.add("faulty");
     line?.scrollIntoView({ block: "nearest" });
   }

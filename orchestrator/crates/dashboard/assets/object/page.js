@@ -121,7 +121,8 @@ function tabsFor({ view: { resource }, object, isLive }, may) {
 /** The heading, which follows the object. @param {Subject} subject */
 async function drawHeader(subject) {
   const { resource, name, at } = subject.view;
-  const header = h("header", "page-header object-header");
+  // Not a <header>: an open menu would be put there, and be lost in the next update.
+  const header = h("div", "page-header object-header");
   let latest = 0;
   const draw = async () => {
     const turn = ++latest;

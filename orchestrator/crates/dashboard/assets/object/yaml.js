@@ -116,7 +116,11 @@ class YamlTab {
 
   /** @param {unknown} error */
   #fail(error) {
-    this.#failure = messageOf(error);
+    // The API repeats the whole patch before it says what is wrong with it.
+    this.#failure = messageOf(error).replace(
+      /^.*?patch: Invalid value: ".*": (strict decoding error: )?/s,
+      "",
+    );
     this.#editor.pointOut(this.#failure);
     this.#draw();
   }
