@@ -6,24 +6,18 @@ import { inspect, sees, test } from "./browser.js";
 import { apply, eventually, get, kubectl, namespace, orchestrator } from "./cluster.js";
 import { confirm, openTab, pod, press, running, testbox, workload } from "./objects.js";
 
-/** The node of the master that the kubeconfig names, and another. */
-async function masters() {
-  const server = new URL(await kubectl("config view --minify -o jsonpath={.clusters[0].cluster.server}"));
-  const all = (await get("nodes")).items.map(({ metadata, status }) => {
-    return {
-      name: metadata.name,
-      address: status.addresses.find(({ type }) => type === "InternalIP").address,
-    };
-  });
-  const isNamed = ({ address }) => address === server.hostname;
-  return { named: all.find(isNamed), other: all.find((node) => !isNamed(node)) };
-}
+const [named, other] = (await get("nodes")).items.map(({ metadata, status }) => {
+  const { address } = status.addresses.find(({ type }) => type === "InternalIP");
+  return { name: metadata.name, url: `https://${address}:6443` };
+});
+// A local cluster's kubeconfig has an address that the masters share, which would hide the loss of one.
+await kubectl(`config set-cluster orchestrator --server=${named.url}`);
 
 const on = ({ name }) => ({ nodeSelector: { "kubernetes.io/hostname": name } });
 
 test("a drain asks before it loses a pod, and waits for a disruption budget", async ({ page }) => {
   const ns = await namespace("drain");
-  const { other: node } = await masters();
+  const node = other;
   await apply(
     workload(ns, "web", 1, [testbox("web", "http")], on(node)),
     pod(ns, "lone", [testbox("lone", "http")], on(node)),
@@ -58,7 +52,7 @@ test("a drain asks before it loses a pod, and waits for a disruption budget", as
 
 test("a table goes on updating after the loss of the kubeconfig's master", async ({ page }) => {
   const ns = await namespace("loss");
-  const { named, other } = await masters();
+
   const logging = (name, node) => pod(ns, name, [testbox(name, "logs 1 0 20 then http")], on(node));
   await apply(logging("lost", named), logging("kept", other));
   await Promise.all([running(ns, "lost"), running(ns, "kept")]);
@@ -68,7 +62,7 @@ test("a table goes on updating after the loss of the kubeconfig's master", async
 
   await orchestrator(`machine stop --power-off ${named.name}`);
   const object = { apiVersion: "v1", kind: "ConfigMap", metadata: { namespace: ns, name: "after-the-loss" } };
-  const write = `--server=https://${other.address}:6443 --request-timeout=3s apply --validate=false -f -`;
+  const write = `--server=${other.url} --request-timeout=3s apply --validate=false -f -`;
   await eventually("another master writes", () => kubectl(write, JSON.stringify(object)));
   await sees(page, "after-the-loss");
 
