@@ -49,7 +49,7 @@ test("a Deployment is scaled, restarted, rolled back, paused and deleted", async
   assert.equal(await page.getByRole("button", { name: "Scale" }).count(), 0);
 
   await page.goto(`/resources/deployments.apps/${ns}/web`);
-  await press(page, "Delete");
+  await choose(page, "More actions", "Delete");
   await confirm(page, "Delete");
   await eventually("its pods are gone", async () => (await get(`-n ${ns} pods`)).items.length === 0);
 });
