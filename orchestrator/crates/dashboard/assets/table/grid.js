@@ -39,6 +39,8 @@ export class Grid {
   #body = h("div", { class: "grid-body", role: "rowgroup" });
   /** The widest text seen in each column. Columns never narrow, so they are still under churn. @type {Map<string, number>} */
   #widths = new Map();
+  /** What each row in the document shows, by UID. @type {Map<string, string>} */
+  #drawn = new Map();
   #ruler = /** @type {CanvasRenderingContext2D} */ (h("canvas").getContext("2d"));
   /** @type {Content | null} */
   #content = null;
@@ -103,14 +105,28 @@ export class Grid {
     const first = Math.max(0, Math.floor(this.element.scrollTop / ROW_HEIGHT) - OVERSCAN);
     const visible = rows.slice(first, first + Math.ceil(innerHeight / ROW_HEIGHT) + 2 * OVERSCAN);
     this.#body.style.paddingTop = `${first * ROW_HEIGHT}px`;
+    const present = new Map([...this.#body.children].map((it) => [it.getAttribute("data-key"), it]));
+    const drawn = this.#drawn;
+    this.#drawn = new Map();
     const elements = visible.map(({ uid, item }, index) => {
-      const cells = content.columns.map((column) => this.#cell(content, column, item));
-      const links =
-        content.linkCount > 0 && h("div", { class: "grid-links", role: "cell" }, content.drawLinks(item));
-      return h("div", { role: "row", "data-key": uid, "aria-rowindex": first + index + 2 }, cells, links);
+      // Most rows look as they did, and keep their element. Links depend on the address.
+      const texts = content.columns.map((column) => column.id + column.text(item, content.now));
+      const look = [location.search, content.linkCount, item.metadata.resourceVersion, ...texts].join("\n");
+      this.#drawn.set(uid, look);
+      const element = (drawn.get(uid) === look && present.get(uid)) || this.#row(content, uid, item);
+      element.ariaRowIndex = String(first + index + 2);
+      return element;
     });
     patch(this.#body, elements);
     this.#sizeColumns(content);
+  }
+
+  /** @param {Content} content @param {string} uid @param {KubeObject} item */
+  #row(content, uid, item) {
+    const cells = content.columns.map((column) => this.#cell(content, column, item));
+    const links =
+      content.linkCount > 0 && h("div", { class: "grid-links", role: "cell" }, content.drawLinks(item));
+    return h("div", { role: "row", "data-key": uid }, cells, links);
   }
 
   /** @param {Content} content @param {Column} column @param {KubeObject} item */
