@@ -88,7 +88,9 @@ impl FromStr for Sink {
             path if path.ends_with("/_bulk") => (path, Protocol::NamedIndex),
             path if path.ends_with("/v1/logs") => (path, Protocol::Otlp),
             _ => {
-                return Err("expected no path, /INDEX/_bulk, or for OTLP /v1/logs at the end".into());
+                return Err(
+                    "expected no path, /INDEX/_bulk, or for OTLP /v1/logs at the end".into()
+                );
             }
         };
         let path = path.to_owned();
