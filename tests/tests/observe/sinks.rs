@@ -38,6 +38,9 @@ fn every_line_arrives_once_through_outages_and_kills() {
         cluster.dir().join("opensearch/data/nodes").exists().then_some(())
     });
     eventually("OpenSearch answers", || cluster.http(OPENSEARCH).ok());
+    // The node's back-off can take half of a wait.
+    let template = format!("{OPENSEARCH}/_index_template/orchestrator-logs");
+    eventually("the node has made its template", || cluster.http(&template).ok());
     has_each_line_once(&cluster, "early", 3000);
 
     // The node is killed while it ships, and again while OpenSearch does not answer.
@@ -56,8 +59,10 @@ fn every_line_arrives_once_through_outages_and_kills() {
     has_each_line_once(&cluster, "steady", 3000);
 
     // Without its positions the node sends all again, and nothing is doubled.
+    let positions = cluster.data_dir().join("log-sinks");
+    eventually("positions are saved", || positions.exists().then_some(()));
     cluster.terminate();
-    std::fs::remove_dir_all(cluster.data_dir().join("log-sinks")).expect("positions were saved");
+    std::fs::remove_dir_all(positions).expect("positions were saved");
     cluster.up_again();
     eventually("all is sent again", || {
         let page = cluster.kubectl("get --raw /api/v1/nodes/n1/proxy/metrics");
