@@ -33,7 +33,7 @@ impl Discovery {
         let abbreviated = |resource: &Resource| resource.group.starts_with(qualifier);
         let named = |resource: &Resource| {
             name == resource.plural
-                || name == resource.singular
+                || (name == resource.singular && !name.is_empty())
                 || name.eq_ignore_ascii_case(&resource.kind)
         };
         let short = |resource: &Resource| resource.short_names.iter().any(|short| short == name);
@@ -173,6 +173,7 @@ mod tests {
         }
         assert_eq!(discovery.find("pods").unwrap().subresources, ["log"]);
         assert_eq!(discovery.category("all").len(), 1);
+        assert!(discovery.find("").is_err(), "it is not the resource without a singular");
         let error = discovery.find("pods.apps").unwrap_err().to_string();
         assert_eq!(error, "the server doesn't have a resource type \"pods\"");
     }

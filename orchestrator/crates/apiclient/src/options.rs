@@ -63,9 +63,14 @@ impl Options {
         if let Some(server) = &self.server {
             config.cluster_url = server.clone();
         }
-        if let Some(token) = &self.token {
-            config.auth_info = kube::config::AuthInfo::default();
-            config.auth_info.token = Some(token.as_str().into());
+        // As in kubectl, the kubeconfig's credentials do not follow `--server` to plain HTTP, and
+        // the user whom it impersonates stays.
+        let is_plain = self.server.as_ref().is_some_and(|url| url.scheme_str() == Some("http"));
+        if is_plain || self.token.is_some() {
+            let replaced = std::mem::take(&mut config.auth_info);
+            config.auth_info.impersonate = replaced.impersonate;
+            config.auth_info.impersonate_groups = replaced.impersonate_groups;
+            config.auth_info.token = self.token.as_deref().map(Into::into);
         }
         if self.impersonate.is_some() {
             config.auth_info.impersonate.clone_from(&self.impersonate);
