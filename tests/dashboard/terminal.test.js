@@ -59,7 +59,7 @@ test("the terminal resizes, scrolls back, copies, composes and lets the keyboard
   await run("until [ $(stty size | cut -d' ' -f2) -lt 100 ]; do usleep 50000; done; echo narrow$((1+1))");
   await sees(screen, "narrow2");
 
-  await run("seq -w 1001 1100");
+  await run("seq 1001 $((1099+1))");
   await sees(screen, "1100");
   await misses(screen, "narrow2");
   await screen.hover();
@@ -70,7 +70,9 @@ test("the terminal resizes, scrolls back, copies, composes and lets the keyboard
   await sees(page, "Selection copied");
   assert.equal(await page.evaluate(() => navigator.clipboard.readText()), "narrow2");
 
-  await keyboard.type("cat >/tmp/word\n");
+  // Until the shell has read the line, the terminal does not echo.
+  await keyboard.type("echo ready$((1+1)); cat >/tmp/word\n");
+  await sees(screen, "ready2");
   const devtools = await page.context().newCDPSession(page);
   await devtools.send("Input.imeSetComposition", { text: "にほ", selectionStart: 2, selectionEnd: 2 });
   await run("日本");
