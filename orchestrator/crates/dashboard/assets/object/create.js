@@ -157,8 +157,8 @@ function provides(earlier, object, namespace) {
 
 /** @param {KubeObject} object @param {string} namespace @param {boolean} isDryRun @returns {Promise<KubeObject>} */
 async function create(object, namespace, isDryRun) {
-  // A new definition takes a moment to be served.
-  for (let attempts = isDryRun ? 1 : 10; !resourceOf(object) && attempts > 0; attempts--) {
+  // A new definition takes a moment to be served: five seconds in a Kubernetes with several masters.
+  for (let attempts = isDryRun ? 1 : 50; !resourceOf(object) && attempts > 0; attempts--) {
     await sleep(isDryRun ? 0 : 300);
     await discover();
   }
