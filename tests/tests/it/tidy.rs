@@ -409,6 +409,7 @@ fn only_named_files_run_programs() {
         "orchestrator/crates/up/src/local/machine.rs",
         "orchestrator/crates/up/src/signals.rs",
         "orchestrator/crates/dashboard/src/browser.rs",
+        "orchestrator/crates/ctl/src/diff.rs",
     ];
     let builds =
         ["orchestrator/crates/images/build.rs", "orchestrator/crates/log-archive/examples/"];
