@@ -45,8 +45,10 @@ test("the logs of a workload are followed, searched, zoomed and downloaded", asy
   await hasLines(page, 2);
   await sees(log, "order=9007199254740993");
   await page.getByLabel("Level").selectOption("All levels");
+  await hasLines(page, 25);
   await page.getByRole("searchbox", { name: "Search the logs" }).fill("POOL is");
   await hasLines(page, 2);
+  await log.locator("mark").nth(1).waitFor();
   assert.deepEqual(await log.locator("mark").allTextContents(), ["pool is", "pool is"]);
   await page.getByLabel("Context").selectOption("2");
   await hasLines(page, 10);

@@ -12,7 +12,7 @@
 //! volumes, the bundles of its containers), `kubelet/addresses.json` (pod IP allocations),
 //! `kubelet/usage-history`, `images/`, `storage/` (persistent volumes), `csi/` (sockets and mounts of
 //! drivers). Logs are where every tool looks for them, in `/var/log/pods`; `kept_logs`
-//! compresses them into `logs/`.
+//! compresses them into `kept-logs/`.
 //!
 //! The kubelet can die at any moment: pods live in their shims, and the next kubelet adopts them.
 

@@ -26,7 +26,7 @@ use client::view::Namespace;
 use log_archive::{Archive, Run};
 
 /// The archive's directory, in the data directory. `down` leaves it.
-pub(crate) const DIRECTORY: &str = "logs";
+pub(crate) const DIRECTORY: &str = "kept-logs";
 /// The least time between two passes, and so the delay of a followed line.
 const PAUSE: Duration = Duration::from_millis(100);
 /// How long new lines wait for a pass if nobody follows them.
