@@ -1,7 +1,5 @@
 /** The overview and the page of nodes. */
 
-import assert from "node:assert/strict";
-
 import { inspect, sees, test } from "./browser.js";
 import { eventually, get, kubectl } from "./cluster.js";
 import { follow } from "./objects.js";
@@ -20,7 +18,7 @@ test("the overview says what is wrong and why, until it is mended", async ({ pag
   await sees(problem("mailer"), 'secret "smtp-login" not found');
   await sees(problem("reviews"), "can't open '/tmp/ready'");
   await sees(page.getByRole("region", { name: "Workloads" }), "2/2");
-  assert.equal(await problem("cart").count(), 0);
+  await problem("cart").waitFor({ state: "detached" });
   await inspect(page, "overview");
 
   await kubectl(`-n ${ns} delete deployment checkout recommender mailer reviews --wait=false`);

@@ -103,8 +103,8 @@ test("the slider shows the cluster as it was, read-only", async ({ page }) => {
   await lists(page, "before", "kube-root-ca.crt");
   await shows(page, `at=${new Date(then * 1000).toISOString().replace(".000", "")}`);
   await sees(page.getByRole("banner"), "Read-only");
-  assert.equal(await page.getByRole("button", { name: /^Actions/ }).count(), 0);
-  assert.equal(await page.getByRole("link", { name: "Create" }).count(), 0);
+  await page.getByRole("button", { name: /^Actions/ }).first().waitFor({ state: "detached" });
+  await page.getByRole("link", { name: "Create" }).waitFor({ state: "detached" });
   await inspect(page, "past");
 
   await follow(page.getByRole("main"), "before");
