@@ -194,7 +194,7 @@ fn users_see_only_what_their_roles_allow(cluster: &Machines) {
 fn a_namespace_takes_its_lines_along(cluster: &Machines) {
     let on_disk = || {
         cluster.named(NODE).sh(&format!(
-            "grep -rlaF '\"namespace\":\"team\"' {}/logs | wc -l",
+            "grep -rlaF '\"namespace\":\"team\"' {}/kept-logs | wc -l",
             cluster.named(NODE).data_dir().display()
         ))
     };
