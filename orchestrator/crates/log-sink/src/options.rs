@@ -17,7 +17,7 @@ pub struct Options {
     /// Ship the logs of this node's pods: to Elasticsearch or OpenSearch, e.g.
     /// https://USER:PASSWORD@HOST:9200, or by OTLP, e.g. http://HOST:4318/v1/logs; may be repeated
     #[arg(long = "log-sink", value_name = "URL")]
-    #[expect(rustdoc::bare_urls, reason = "this is the text of --help")]
+    #[allow(rustdoc::bare_urls, reason = "this is the text of --help")]
     pub sinks: Vec<Sink>,
     /// A header for the requests to a single log sink, e.g. "Authorization: ApiKey KEY"; may be repeated
     #[arg(long = "log-sink-header", value_name = "NAME: VALUE", value_parser = header, requires = "sinks")]
