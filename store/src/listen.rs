@@ -4,10 +4,15 @@
 //! its first byte to its last, so its HTTP/2 state never crosses a core. One acceptor per
 //! listening socket hands each connection to the worker with the fewest. Plain and TLS sockets,
 //! and the in-process pipes of an embedded store, differ only here: what comes out is a request
-//! for [`Router`]. HTTP/2, which nearly all clients speak, is driven by [`http2`]; HTTP/1 by hyper.
+//! for [`Router`]. HTTP/2, which nearly all clients speak, is driven by [`http2`]; HTTP/1 by
+//! [`http1`].
+//!
+//! A member stops in two steps. It drains its clients first, while its peers are still served: a
+//! follower can answer a write or a linearizable read only as long as the leader's appends arrive.
 
 mod authority;
 mod gather;
+mod http1;
 mod http2;
 mod keepalive;
 mod opening;
@@ -15,21 +20,20 @@ mod pressure;
 mod resets;
 
 use std::io;
-use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use hyper_util::rt::{TokioIo, TokioTimer};
 use nix::sys::resource::{Resource, getrlimit};
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::task_tracker::{TaskTracker, TaskTrackerToken};
 
 use self::opening::Sniffed;
 use crate::limits::{
@@ -40,19 +44,18 @@ use crate::pings::watched::PingLimited;
 use crate::raft::dispatch_replies;
 use crate::rpc::{Backlog, PendingResponse, Router, Surface};
 use crate::socket::{Listener, Socket, Stream};
-use crate::tasks::Tasks;
+use crate::tasks::{Tasks, grace_period};
 use crate::tls::{PeerCertificate, Tls};
 
 /// By this deadline a client must have sent the HTTP/2 preface, or the headers of an HTTP/1
 /// request.
 const GREETING_DEADLINE: Duration = Duration::from_secs(10);
 
-/// How long an HTTP/1 connection may wait for the headers of its next request. Clients that keep
-/// connections alive send one every half minute or so.
-const HEADERS_DEADLINE: Duration = Duration::from_secs(5 * 60);
+/// How long the connections of clients may go on after their stop signal.
+const CLIENT_DRAIN_DEADLINE: Duration = Duration::from_secs(3);
 
-/// How long connections may go on after the stop signal.
-const DRAIN_DEADLINE: Duration = Duration::from_secs(3);
+/// The same for peers, which repeat a broken call at the next leader.
+const PEER_DRAIN_DEADLINE: Duration = Duration::from_secs(1);
 
 /// Accepted connections that may wait in a worker's queue.
 const QUEUED_MAX: usize = 128;
@@ -67,6 +70,8 @@ struct Accepted {
     surface: Surface,
     /// Counts against the connection limit until it is dropped.
     _permit: Option<tokio::sync::OwnedSemaphorePermit>,
+    /// Keeps [`Workers::clients_drained`] waiting until it is dropped.
+    _client: Option<TaskTrackerToken>,
 }
 
 /// The workers, and the way to hand them connections.
@@ -76,6 +81,10 @@ pub(crate) struct Workers {
     permits: Arc<Semaphore>,
     /// Further permits, reserved for peers.
     peer_permits: Arc<Semaphore>,
+    /// Counts the acceptors and connections of clients.
+    clients: TaskTracker,
+    stop_clients: CancellationToken,
+    stop_peers: CancellationToken,
 }
 
 struct Worker {
@@ -87,7 +96,7 @@ struct Worker {
 pub(crate) struct Threads(Vec<JoinHandle<()>>);
 
 impl Threads {
-    /// Waits until all connections have ended; the stop signal must have been given.
+    /// Waits until all connections have ended; both stop signals must have been given.
     pub(crate) fn join(self) {
         for thread in self.0 {
             if thread.join().is_err() {
@@ -99,10 +108,7 @@ impl Threads {
 
 impl Workers {
     /// Starts one worker per core.
-    pub(crate) fn start(
-        router: &Arc<Router>,
-        stop: &CancellationToken,
-    ) -> io::Result<(Self, Threads)> {
+    pub(crate) fn start(router: &Arc<Router>) -> io::Result<(Self, Threads)> {
         let count = std::thread::available_parallelism().map_or(1, usize::from);
         let mut workers = Vec::new();
         let mut threads = Vec::new();
@@ -110,23 +116,43 @@ impl Workers {
             let (sender, queue) = mpsc::channel(QUEUED_MAX);
             let open = Arc::new(AtomicUsize::new(0));
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            // Its own: each turn of each connection looks at it, under its lock.
-            let stop = stop.child_token();
-            let work = run_worker(queue, Arc::clone(router), Arc::clone(&open), stop);
+            let work = run_worker(queue, Arc::clone(router), Arc::clone(&open));
             let thread = std::thread::Builder::new()
                 .name(format!("client-{nth}"))
                 .spawn(move || runtime.block_on(work))?;
             workers.push(Worker { sender, open });
             threads.push(thread);
         }
-        let permits = Arc::new(Semaphore::new(connection_limit()));
-        let peer_permits = Arc::new(Semaphore::new(PEER_CONNECTIONS_RESERVED));
-        Ok((Self { workers: workers.into(), permits, peer_permits }, Threads(threads)))
+        let workers = Self {
+            workers: workers.into(),
+            permits: Arc::new(Semaphore::new(connection_limit())),
+            peer_permits: Arc::new(Semaphore::new(PEER_CONNECTIONS_RESERVED)),
+            clients: TaskTracker::new(),
+            stop_clients: router.member().stopping.clone(),
+            stop_peers: router.member().stopping_peers.clone(),
+        };
+        Ok((workers, Threads(threads)))
+    }
+
+    /// Waits, up to a deadline, until all clients have disconnected; their stop signal must have
+    /// been given.
+    pub(crate) async fn clients_drained(&self) {
+        self.clients.close();
+        if tokio::time::timeout(CLIENT_DRAIN_DEADLINE, self.clients.wait()).await.is_err() {
+            tracing::info!(count = self.clients.len(), "closing client connections by force");
+        }
+    }
+
+    fn track_client(&self, surface: Surface) -> Option<TaskTrackerToken> {
+        (surface != Surface::Peers).then(|| self.clients.token())
     }
 
     /// A connection without a socket, for a client in this process.
     pub(crate) async fn pipe(&self) -> io::Result<DuplexStream> {
         const PIPE_BYTES: usize = 256 << 10;
+        if self.stop_clients.is_cancelled() {
+            return Err(stopped());
+        }
         let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
         self.assign(Transport::Pipe(ours), Surface::Client, None).await?;
         Ok(theirs)
@@ -141,18 +167,38 @@ impl Workers {
         let worker = self.workers.iter().min_by_key(|worker| worker.open.load(Ordering::Relaxed));
         let worker = worker.expect("there is at least one core");
         worker.open.fetch_add(1, Ordering::Relaxed);
-        let incoming = Accepted { transport, surface, _permit: permit };
-        worker.sender.send(incoming).await.map_err(|_| io::Error::other("the store has stopped"))
+        let incoming =
+            Accepted { transport, surface, _permit: permit, _client: self.track_client(surface) };
+        worker.sender.send(incoming).await.map_err(|_| stopped())
     }
 
-    /// Accepts connections on a bound socket until `stop` is cancelled.
-    pub(crate) async fn accept(
-        self,
+    /// The task that accepts connections on a bound socket, until the stop signal of its surface.
+    pub(crate) fn acceptor(
+        &self,
         listener: Listener,
         tls: Option<Arc<Tls>>,
         surface: Surface,
-        stop: CancellationToken,
-    ) {
+    ) -> impl Future<Output = ()> + use<> {
+        let (workers, client) = (self.clone(), self.track_client(surface));
+        async move {
+            workers.accept(&listener, &tls, surface).await;
+            // Closing the socket resets the connections in its backlog, which may carry requests.
+            let backlog = std::iter::from_fn(|| {
+                let permit = Arc::clone(&workers.permits).try_acquire_owned().ok()?;
+                Some((listener.accept().now_or_never()?.ok()?, permit))
+            });
+            let backlog: Vec<_> = backlog.take(QUEUED_MAX).collect();
+            drop(listener);
+            for (socket, permit) in backlog {
+                let transport = Transport::Socket(socket, tls.clone());
+                drop(workers.assign(transport, surface, Some(permit)).await);
+            }
+            drop(client);
+        }
+    }
+
+    async fn accept(&self, listener: &Listener, tls: &Option<Arc<Tls>>, surface: Surface) {
+        let stop = if surface == Surface::Peers { &self.stop_peers } else { &self.stop_clients };
         loop {
             let permit = Arc::clone(&self.permits).acquire_owned();
             let reserved = Arc::clone(&self.peer_permits).acquire_owned();
@@ -180,6 +226,10 @@ impl Workers {
     }
 }
 
+fn stopped() -> io::Error {
+    io::Error::other("the store has stopped")
+}
+
 /// How many connections this process can hold. Each takes a file descriptor, and a store that
 /// cannot open its next file has to stop.
 fn connection_limit() -> usize {
@@ -188,31 +238,32 @@ fn connection_limit() -> usize {
     CONNECTIONS_MAX.min(most - FILES_RESERVED.min(most / 2))
 }
 
-/// A worker's main loop: serves each connection in a task, and drains them at shutdown.
+/// A worker's main loop: serves each connection in a task, until the peers are drained too.
 async fn run_worker(
     mut queue: mpsc::Receiver<Accepted>,
     router: Arc<Router>,
     open: Arc<AtomicUsize>,
-    stop: CancellationToken,
 ) {
     // Never stopped before the runtime: responses must arrive for as long as a request waits.
     Tasks::new().spawn("courier", dispatch_replies());
-    let tasks = Tasks::new();
+    let clients = Shutdown::new(&router.member().stopping);
+    let peers = Shutdown::new(&router.member().stopping_peers);
     loop {
         let incoming = tokio::select! {
             incoming = queue.recv() => incoming,
-            () = stop.cancelled() => None,
+            () = peers.stop.cancelled() => None,
         };
         let Some(incoming) = incoming else { break };
         let router = Arc::clone(&router);
         let guard = OpenGuard(Arc::clone(&open));
-        let (stop, streams) = (stop.clone(), tasks.clone());
-        tasks.spawn("connection", async move {
+        let side = if incoming.surface == Surface::Peers { &peers } else { &clients };
+        let shutdown = side.clone();
+        side.tasks.spawn("connection", async move {
             let _guard = guard;
-            serve(incoming, router, streams, stop).await;
+            serve(incoming, router, shutdown).await;
         });
     }
-    let _ = tokio::time::timeout(DRAIN_DEADLINE, tasks.finish()).await;
+    let _ = tokio::time::timeout(PEER_DRAIN_DEADLINE, peers.tasks.finish()).await;
 }
 
 /// Decrements a worker's count of open connections when dropped.
@@ -224,9 +275,8 @@ impl Drop for OpenGuard {
     }
 }
 
-async fn serve(incoming: Accepted, router: Arc<Router>, tasks: Tasks, stop: CancellationToken) {
+async fn serve(incoming: Accepted, router: Arc<Router>, shutdown: Shutdown) {
     let surface = incoming.surface;
-    let shutdown = Shutdown { tasks, stop };
     let counts_pings = surface.serves_grpc() && surface != Surface::Peers;
     let mut dispatcher = Dispatcher { router, surface, secure: false, peer: None, counts_pings };
     match incoming.transport {
@@ -241,10 +291,11 @@ async fn serve(incoming: Accepted, router: Arc<Router>, tasks: Tasks, stop: Canc
                 Err(error) => return tracing::warn!(%error, "a connection could not be used"),
             };
             let Some(tls) = tls else { return serve_http(socket, dispatcher, shutdown).await };
-            let Some(secured) = tls_handshake(&tls, socket, remote.as_deref(), surface).await
-            else {
-                return;
+            let secured = tokio::select! {
+                secured = tls_handshake(&tls, socket, remote.as_deref(), surface) => secured,
+                () = grace_period(&shutdown.stop) => None,
             };
+            let Some(secured) = secured else { return };
             let chain = secured.get_ref().1.peer_certificates();
             dispatcher.peer = chain.and_then(PeerCertificate::new);
             dispatcher.secure = true;
@@ -319,11 +370,19 @@ impl Dispatcher {
 }
 
 /// What a connection needs for a graceful shutdown.
+#[derive(Clone)]
 struct Shutdown {
     /// Where its streams run.
     tasks: Tasks,
     /// Cancelled when no more requests are to be accepted.
     stop: CancellationToken,
+}
+
+impl Shutdown {
+    /// Each worker has a token of its own, because every turn of a connection takes its lock.
+    fn new(stop: &CancellationToken) -> Self {
+        Self { tasks: Tasks::new(), stop: stop.child_token() }
+    }
 }
 
 /// Serves HTTP/1 or HTTP/2, as the client's first bytes decide.
@@ -343,58 +402,19 @@ async fn serve_http(
     let sniffed = tokio::select! {
         sniffed = Sniffed::read(io) => sniffed,
         () = tokio::time::sleep_until(deadline) => return log_no_request(),
-        () = shutdown.stop.cancelled() => return,
+        () = grace_period(&shutdown.stop) => return,
     };
     let ended = match sniffed {
         Ok(io) if io.is_closed() => return,
         // After the HTTP/2 preface there is no deadline: idle gRPC clients send nothing.
         Ok(io) if io.is_http2() => http2::serve(io, dispatcher, last_read, shutdown).await,
-        Ok(io) => serve_http1(io, dispatcher, deadline, shutdown.stop).await,
+        Ok(io) => http1::serve(io, dispatcher, deadline, shutdown.stop).await,
         Err(error) => Err(error),
     };
     if let Err(error) = ended {
         // Clients disconnect in mid-request all the time.
         tracing::debug!(%error, "a connection broke");
     }
-}
-
-/// A connection of HTTP/1, one request after the other.
-async fn serve_http1(
-    io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    dispatcher: Dispatcher,
-    deadline: Instant,
-    stop: CancellationToken,
-) -> io::Result<()> {
-    let has_request = Arc::new(AtomicBool::new(false));
-    let service = {
-        let has_request = Arc::clone(&has_request);
-        hyper::service::service_fn(move |request| {
-            has_request.store(true, Ordering::Relaxed);
-            dispatcher.dispatch(request, None).whole().map(Ok::<_, std::convert::Infallible>)
-        })
-    };
-    let mut builder = hyper::server::conn::http1::Builder::new();
-    builder.timer(TokioTimer::new()).header_read_timeout(HEADERS_DEADLINE);
-    let mut connection = pin!(builder.serve_connection(TokioIo::new(io), service));
-    // A client that sends no request holds a connection permit that others may need.
-    let no_request = async {
-        tokio::time::sleep_until(deadline).await;
-        if has_request.load(Ordering::Relaxed) {
-            std::future::pending().await
-        }
-    };
-    let ended = tokio::select! {
-        ended = connection.as_mut() => ended,
-        () = no_request => {
-            log_no_request();
-            return Ok(());
-        }
-        () = stop.cancelled() => {
-            connection.as_mut().graceful_shutdown();
-            connection.await
-        }
-    };
-    ended.map_err(io::Error::other)
 }
 
 fn log_no_request() {

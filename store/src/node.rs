@@ -102,7 +102,6 @@ pub struct Node {
     workers: Workers,
     threads: Threads,
     tasks: Tasks,
-    stop: CancellationToken,
     addresses: Vec<SocketAddr>,
     /// Cancelled once the member has caught up and the cluster knows it.
     ready: CancellationToken,
@@ -224,7 +223,8 @@ impl Node {
             watching: Arc::clone(&observers.watching),
             leases: Arc::clone(&observers.leases),
             ready: CancellationToken::new(),
-            stopping: stop.clone(),
+            stopping: stop.child_token(),
+            stopping_peers: stop,
             slow_reads: rpc::slow_reads(),
             catch_ups: rpc::catch_ups(),
             snapshots: rpc::snapshot::turns(),
@@ -243,7 +243,7 @@ impl Node {
                     guard.disarm();
                 }
                 let persistent = config.disk.storage == StorageKind::Disk;
-                Ok(Self { member, workers, threads, tasks, stop, addresses, ready, persistent })
+                Ok(Self { member, workers, threads, tasks, addresses, ready, persistent })
             }
             Err(error) => {
                 drop(unfinished);
@@ -295,16 +295,24 @@ impl Node {
         }
     }
 
-    /// Transfers leadership, then stops serving, Raft and storage in that order. Acknowledged
-    /// writes are already durable; within a deadline they are also spilled, so that the next start
-    /// need not replay them.
+    /// Transfers leadership, answers the requests in flight, and then stops the peer port, Raft and
+    /// storage. Acknowledged writes are already durable; within a deadline they are also spilled,
+    /// so that the next start need not replay them.
     pub fn shutdown(self) -> BoxFuture<'static, ()> {
         Box::pin(self.stop_in_order())
     }
 
     async fn stop_in_order(self) {
-        cluster::step_down(&self.member.raft).await;
-        self.stop.cancel();
+        let raft = &self.member.raft;
+        cluster::step_down(raft).await;
+        let term = raft.status().term;
+        self.member.stopping.cancel();
+        self.workers.clients_drained().await;
+        if raft.status().term != term {
+            // This member may have won an election meanwhile.
+            cluster::step_down(raft).await;
+        }
+        self.member.stopping_peers.cancel();
         self.tasks.finish().await;
         let threads = self.threads;
         let joined = tokio::task::spawn_blocking(move || threads.join()).await;
@@ -312,7 +320,7 @@ impl Node {
         if self.persistent {
             write_out(&self.member.reader).await;
         }
-        self.member.raft.shutdown().await;
+        raft.shutdown().await;
     }
 }
 
@@ -341,22 +349,23 @@ async fn serve(
         leadership.mark_changed();
     }
 
+    // Renewals need the lessor until the last one is answered.
+    let drained = &member.stopping_peers;
     tasks.spawn(
         "lease leadership",
-        Arc::clone(&leases).follow_leadership(leadership, reader.clone(), extend, stop.clone()),
+        Arc::clone(&leases).follow_leadership(leadership, reader.clone(), extend, drained.clone()),
     );
     tasks.spawn(
         "abandoned waiters",
         rpc::queue::remove_abandoned(abandoned, raft.clone(), stop.clone()),
     );
-    tasks.spawn("lease clock", leases.run_expiry(raft.clone(), stop.clone()));
+    tasks.spawn("lease clock", leases.run_expiry(raft.clone(), drained.clone()));
     tasks.spawn("compaction log", log_compactions(reader.clone(), stop.clone()));
     let compactor = Compactor::new(config.compaction);
     tasks.spawn("compaction", compact(compactor, Arc::clone(member), stop.clone()));
     let router = Router::new(Arc::clone(member), metrics, &config.listen, &config.http, slow);
-    let (workers, threads) =
-        Workers::start(&Arc::new(router), stop).map_err(StartError::Workers)?;
-    let addresses = listeners.serve(&workers, tasks, stop);
+    let (workers, threads) = Workers::start(&Arc::new(router)).map_err(StartError::Workers)?;
+    let addresses = listeners.serve(&workers, tasks);
     Ok((workers, threads, addresses, alone))
 }
 

@@ -3,9 +3,20 @@
 //! has ended. A task that panics is logged here, so that nothing dies silently.
 
 use std::future::Future;
+use std::time::Duration;
 
 use futures_util::FutureExt;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+
+/// How long a stopping member waits for a request that its client may have sent already.
+const STOP_GRACE_PERIOD: Duration = Duration::from_millis(250);
+
+/// Returns a grace period after `stop` is cancelled.
+pub(crate) async fn grace_period(stop: &CancellationToken) {
+    stop.cancelled().await;
+    tokio::time::sleep(STOP_GRACE_PERIOD).await;
+}
 
 /// A set of tasks that are waited for together.
 #[derive(Clone, Debug, Default)]

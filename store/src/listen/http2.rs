@@ -46,6 +46,7 @@ use super::resets::{RESET_STREAMS_MAX, Resets};
 use super::{Dispatcher, Shutdown};
 use crate::metered::LastRead;
 use crate::rpc::{Backlog, OutgoingChunk, PendingResponse, Reply};
+use crate::tasks::grace_period;
 
 /// Flow-control windows: watch streams and large ranges need more than the 64 KiB default.
 const STREAM_WINDOW: u32 = 1 << 20;
@@ -91,7 +92,7 @@ where
         .handshake(io);
     let mut connection: Connection<_, OutgoingChunk> = tokio::select! {
         result = handshake => result.map_err(io::Error::other)?,
-        () = stop.cancelled() => return Ok(()),
+        () = grace_period(&stop) => return Ok(()),
     };
     let waiting = FuturesUnordered::new();
     waiting.push(Waiting::Event(Box::pin(stopped(stop))));

@@ -3,8 +3,6 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use tokio_util::sync::CancellationToken;
-
 use super::StartError;
 use crate::config::{Config, StorageKind, Url};
 use crate::listen::Workers;
@@ -70,12 +68,7 @@ impl Listeners {
         Ok(Self { bound })
     }
 
-    pub(super) fn serve(
-        self,
-        workers: &Workers,
-        tasks: &Tasks,
-        stop: &CancellationToken,
-    ) -> Vec<SocketAddr> {
+    pub(super) fn serve(self, workers: &Workers, tasks: &Tasks) -> Vec<SocketAddr> {
         let mut addresses = Vec::new();
         for (listener, tls, surface) in self.bound {
             addresses.extend(listener.address());
@@ -84,7 +77,7 @@ impl Listeners {
                 let how = if tls.is_some() { "securely" } else { "insecurely" };
                 tracing::info!(address, "serving client traffic {how}");
             }
-            tasks.spawn("acceptor", workers.clone().accept(listener, tls, surface, stop.clone()));
+            tasks.spawn("acceptor", workers.acceptor(listener, tls, surface));
         }
         addresses
     }

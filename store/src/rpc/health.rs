@@ -7,9 +7,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
+use futures_util::{FutureExt as _, StreamExt as _};
 use http::{Request, Response};
+use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding;
@@ -20,6 +21,7 @@ use tower::{Service as _, service_fn};
 
 use super::router::BoxError;
 use super::status;
+use crate::raft::Unavailable;
 
 /// Has no fields: all services are listed.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -33,7 +35,11 @@ struct ListResponse {
 }
 
 /// Answers a call of the protocol.
-pub(super) async fn handle<B>(request: Request<B>, bytes_max: usize) -> Response<Body>
+pub(super) async fn handle<B>(
+    request: Request<B>,
+    bytes_max: usize,
+    stopping: CancellationToken,
+) -> Response<Body>
 where
     B: http_body::Body<Data = Bytes> + Send + 'static,
     B::Error: Into<BoxError> + Send,
@@ -46,7 +52,7 @@ where
             .send_compressed(CompressionEncoding::Gzip);
         return grpc.unary(service_fn(all), request).await;
     }
-    let mut health = HealthServer::new(HealthService)
+    let mut health = HealthServer::new(HealthService { stopping })
         .accept_compressed(CompressionEncoding::Gzip)
         .send_compressed(CompressionEncoding::Gzip);
     health.call(request).await.unwrap_or_else(|never| match never {})
@@ -66,7 +72,9 @@ fn of(service: &str) -> HealthCheckResponse {
 }
 
 #[derive(Clone, Debug)]
-struct HealthService;
+struct HealthService {
+    stopping: CancellationToken,
+}
 
 #[tonic::async_trait]
 impl Health for HealthService {
@@ -82,13 +90,15 @@ impl Health for HealthService {
 
     type WatchStream = BoxStream<'static, Result<HealthCheckResponse, Status>>;
 
-    /// Sends the serving status once, since it never changes.
+    /// Sends the serving status once, since it never changes, and ends when the member stops.
     async fn watch(
         &self,
         request: tonic::Request<HealthCheckRequest>,
     ) -> Result<tonic::Response<Self::WatchStream>, Status> {
         let now = of(&request.into_inner().service);
         let now = stream::once(std::future::ready(Ok(now)));
-        Ok(tonic::Response::new(now.chain(stream::pending()).boxed()))
+        let stopped = self.stopping.clone().cancelled_owned();
+        let stopped = stopped.map(|()| Err(status::unavailable(Unavailable::Stopped)));
+        Ok(tonic::Response::new(now.chain(stream::once(stopped)).boxed()))
     }
 }

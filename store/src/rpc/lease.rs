@@ -19,6 +19,7 @@ use crate::lessor::{Lessor, Remaining};
 use crate::limits::{LEASE_REVOKES_IN_FLIGHT_MAX, LEASE_REVOKES_PER_SECOND, LEASE_TTL_SECONDS_MAX};
 use crate::machine::auth::needs::{KeyAccess, Requirement};
 use crate::raft::{self, PeerAddress, Unavailable};
+use crate::tasks::grace_period;
 
 /// Wait before retrying while there is no leader to track leases.
 const LEADER_PAUSE: Duration = Duration::from_millis(20);
@@ -252,13 +253,21 @@ impl pb::lease_server::Lease for LeaseService {
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let (member, credentials) = (Arc::clone(&self.0), Arc::new(Credentials::of(&request)));
-        let state = (member.stopping.clone(), request.into_inner());
-        let requests = stream::try_unfold(state, |(stopping, mut requests)| async move {
-            let request = tokio::select! {
-                request = requests.message() => request?,
-                () = stopping.cancelled() => return Err(status::unavailable(Unavailable::Stopped)),
+        let state = (member.stopping.clone(), request.into_inner(), true);
+        let requests = stream::try_unfold(state, |(stopping, mut requests, is_first)| async move {
+            // Many clients open a stream for each renewal, which a stop must not fail.
+            let stopped = async {
+                match is_first {
+                    true => grace_period(&stopping).await,
+                    false => stopping.cancelled().await,
+                }
             };
-            Ok(request.map(|request| (request.id, (stopping, requests))))
+            let request = tokio::select! {
+                biased;
+                request = requests.message() => request?,
+                () = stopped => return Err(status::unavailable(Unavailable::Stopped)),
+            };
+            Ok(request.map(|request| (request.id, (stopping, requests, false))))
         });
         let responses = requests.map(move |id| {
             let (member, credentials) = (Arc::clone(&member), Arc::clone(&credentials));

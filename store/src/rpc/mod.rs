@@ -99,7 +99,10 @@ pub(crate) struct Member {
     pub(crate) abandoned_waiters: mpsc::Sender<queue::AbandonedWaiter>,
     /// Cancelled once it has caught up with a majority, for the first time since it started.
     pub(crate) ready: CancellationToken,
+    /// Cancelled when the member begins to drain its clients.
     pub(crate) stopping: CancellationToken,
+    /// Cancelled once the clients are drained: their requests need the peers until then.
+    pub(crate) stopping_peers: CancellationToken,
     pub(crate) slow_reads: Arc<Semaphore>,
     /// Reads of history for watchers that lag.
     pub(crate) catch_ups: Arc<Semaphore>,

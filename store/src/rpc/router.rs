@@ -500,7 +500,10 @@ impl Router {
             "etcdserverpb.Cluster" => self.cluster.clone().call(request).await,
             "etcdserverpb.Maintenance" => self.maintenance.clone().call(request).await,
             "etcdserverpb.Auth" => self.auth.clone().call(request).await,
-            "grpc.health.v1.Health" => Ok(health::handle(request, self.message_bytes_max).await),
+            "grpc.health.v1.Health" => {
+                let stopping = self.member.stopping.clone();
+                Ok(health::handle(request, self.message_bytes_max, stopping).await)
+            }
             "v3lockpb.Lock" => self.lock.clone().call(request).await,
             "v3electionpb.Election" => self.election.clone().call(request).await,
             _ => Ok(status::not_built(path).into_http()),

@@ -2,6 +2,7 @@
 //! all, whichever member is queried and whichever is down.
 
 mod continuity;
+mod planned_stop;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};

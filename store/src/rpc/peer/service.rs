@@ -38,7 +38,8 @@ impl pb::peer_server::Peer for PeerService {
             member.replicate(appends.filter_map(|append| async { append.ok() }).boxed());
         let responses =
             responses.map(|response| response.map(convert::appended).map_err(status::unavailable));
-        Ok(Response::new(responses.take_until(self.0.stopping.clone().cancelled_owned()).boxed()))
+        let stopped = self.0.stopping_peers.clone().cancelled_owned();
+        Ok(Response::new(responses.take_until(stopped).boxed()))
     }
 
     async fn append(
