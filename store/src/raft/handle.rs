@@ -139,7 +139,8 @@ impl Handle {
         result
     }
 
-    async fn confirm_read_index(&self) -> Result<(), Unavailable> {
+    /// One ReadIndex round, which a learner can run too.
+    pub(crate) async fn confirm_read_index(&self) -> Result<(), Unavailable> {
         let (caller, confirmed) = Caller::channel();
         send(&self.reads, caller)?;
         match timeout(self.request_timeout, confirmed).await {

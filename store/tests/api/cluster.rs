@@ -575,3 +575,19 @@ async fn each_port_serves_its_own_calls() {
     assert_eq!(refused(peer.members(proto::peer::MembersRequest {}).await).0, Code::Unimplemented);
     cluster.end().await;
 }
+
+/// Goal: a learner that follows its leader is healthy, and only `non_learner` keeps it from being
+/// ready.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_learner_is_healthy_and_not_ready() {
+    let mut cluster =
+        Cluster::start_with(1, |config| config.listen.client_urls = vec![url(0)]).await;
+    let learner = cluster.add(true).await;
+    let node = cluster.nodes[learner].as_ref().expect("it runs");
+    node.ready().await;
+    for (path, code) in [("/health", 200), ("/readyz", 503), ("/readyz?exclude=non_learner", 200)] {
+        let response = port::get(node.addresses()[0], path).await;
+        assert!(response.starts_with(&format!("HTTP/1.1 {code}")), "{path}: {response}");
+    }
+    cluster.end().await;
+}

@@ -21,7 +21,7 @@ async fn exchange(address: std::net::SocketAddr, bytes: &[u8]) -> String {
     String::from_utf8_lossy(&answer).into_owned()
 }
 
-async fn get(address: std::net::SocketAddr, path: &str) -> String {
+pub(super) async fn get(address: std::net::SocketAddr, path: &str) -> String {
     let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
     exchange(address, request.as_bytes()).await
 }
