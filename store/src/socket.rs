@@ -70,28 +70,28 @@ impl Listener {
     /// Binds the address of a URL; the error names the URL. Retries briefly while the address is in
     /// use, because its owner may be exiting, as when a server is restarted without waiting.
     pub(crate) async fn bind(url: &Url, config: &ListenConfig) -> Result<Self, String> {
+        let failed = |error: &dyn std::fmt::Display| format!("cannot listen on {url}: {error}");
+        let address = listen_address(url).await.map_err(|error| failed(&error))?;
         let began = Instant::now();
         loop {
-            match Self::bind_now(url, config) {
+            match Self::bind_now(&address, config) {
                 Err(error)
                     if error.kind() == io::ErrorKind::AddrInUse
                         && began.elapsed() < BIND_RETRY_TIMEOUT =>
                 {
                     tokio::time::sleep(BIND_RETRY_INTERVAL).await;
                 }
-                bound => {
-                    return bound.map_err(|error| format!("cannot listen on {url}: {error}"));
-                }
+                bound => return bound.map_err(|error| failed(&error)),
             }
         }
     }
 
-    fn bind_now(url: &Url, config: &ListenConfig) -> io::Result<Self> {
-        match url.place().map_err(io::Error::other)? {
+    fn bind_now(address: &ListenAddress, config: &ListenConfig) -> io::Result<Self> {
+        match address {
             ListenAddress::Tcp(address) => {
-                bind_port(address, config).map(|listener| Self::Tcp(listener, address.ip()))
+                bind_port(*address, config).map(|listener| Self::Tcp(listener, address.ip()))
             }
-            ListenAddress::Unix(path) => bind_unix(&path),
+            ListenAddress::Unix(path) => bind_unix(path),
         }
     }
 
@@ -139,6 +139,21 @@ impl Socket {
             Self::Unix(_) => "local".to_owned(),
         }
     }
+}
+
+/// The address to bind. `localhost` is resolved as its clients will resolve it, if that is possible.
+async fn listen_address(url: &Url) -> Result<ListenAddress, String> {
+    if let Some(name @ ("localhost", _)) = url.host_and_port()
+        && let Some(address) = tokio::net::lookup_host(name).await.ok().and_then(pick_loopback)
+    {
+        return Ok(ListenAddress::Tcp(address));
+    }
+    url.place()
+}
+
+/// The first loopback address, preferring IPv4 as Go does.
+fn pick_loopback(addresses: impl Iterator<Item = SocketAddr>) -> Option<SocketAddr> {
+    addresses.filter(|address| address.ip().is_loopback()).min_by_key(SocketAddr::is_ipv6)
 }
 
 async fn connect_from(to: (&str, u16), from: SocketAddr) -> io::Result<TcpStream> {
@@ -238,6 +253,17 @@ mod tests {
     /// Why a place cannot be bound.
     async fn refusal(url: &Url, config: &ListenConfig) -> String {
         Listener::bind(url, config).await.err().expect("it must not be bound")
+    }
+
+    #[test]
+    fn localhost_is_ipv6_only_where_it_has_no_ipv4_address() {
+        let pick = |found: &[&str]| {
+            let found = found.iter().map(|address| address.parse().expect("an address"));
+            pick_loopback(found).map(|address| address.to_string())
+        };
+        assert_eq!(pick(&["[::1]:1"]).as_deref(), Some("[::1]:1"));
+        assert_eq!(pick(&["[::1]:1", "127.0.0.1:1"]).as_deref(), Some("127.0.0.1:1"));
+        assert_eq!(pick(&["192.0.2.1:1"]), None);
     }
 
     #[tokio::test]
