@@ -43,7 +43,7 @@ use crate::metered::{LastRead, Metered};
 use crate::pings::watched::PingLimited;
 use crate::raft::dispatch_replies;
 use crate::rpc::{Backlog, PendingResponse, Router, Surface};
-use crate::socket::{Listener, Socket, Stream};
+use crate::socket::{Listener, Socket, Stream, peek};
 use crate::tasks::{Tasks, grace_period};
 use crate::tls::{PeerCertificate, Tls};
 
@@ -60,8 +60,33 @@ const PEER_DRAIN_DEADLINE: Duration = Duration::from_secs(1);
 /// Accepted connections that may wait in a worker's queue.
 const QUEUED_MAX: usize = 128;
 
+/// Whether the connections of a listener speak TLS.
+#[derive(Clone)]
+pub(crate) enum Security {
+    Plain,
+    Tls(Arc<Tls>),
+    /// Each client chooses: the socket is listed with both schemes.
+    Optional(Arc<Tls>),
+}
+
+impl Security {
+    /// The certificates for a connection, or `None` if it is plain.
+    async fn detect(self, socket: &Stream) -> io::Result<Option<Arc<Tls>>> {
+        /// The type of a TLS handshake record. No HTTP request begins with it.
+        const HANDSHAKE: u8 = 0x16;
+        match self {
+            Self::Plain => Ok(None),
+            Self::Tls(tls) => Ok(Some(tls)),
+            Self::Optional(tls) => {
+                let first = tokio::time::timeout(GREETING_DEADLINE, peek(socket)).await??;
+                Ok((first == Some(HANDSHAKE)).then_some(tls))
+            }
+        }
+    }
+}
+
 enum Transport {
-    Socket(Socket, Option<Arc<Tls>>),
+    Socket(Socket, Security),
     Pipe(DuplexStream),
 }
 
@@ -176,12 +201,12 @@ impl Workers {
     pub(crate) fn acceptor(
         &self,
         listener: Listener,
-        tls: Option<Arc<Tls>>,
+        security: Security,
         surface: Surface,
     ) -> impl Future<Output = ()> + use<> {
         let (workers, client) = (self.clone(), self.track_client(surface));
         async move {
-            workers.accept(&listener, &tls, surface).await;
+            workers.accept(&listener, &security, surface).await;
             // Closing the socket resets the connections in its backlog, which may carry requests.
             let backlog = std::iter::from_fn(|| {
                 let permit = Arc::clone(&workers.permits).try_acquire_owned().ok()?;
@@ -190,14 +215,14 @@ impl Workers {
             let backlog: Vec<_> = backlog.take(QUEUED_MAX).collect();
             drop(listener);
             for (socket, permit) in backlog {
-                let transport = Transport::Socket(socket, tls.clone());
+                let transport = Transport::Socket(socket, security.clone());
                 drop(workers.assign(transport, surface, Some(permit)).await);
             }
             drop(client);
         }
     }
 
-    async fn accept(&self, listener: &Listener, tls: &Option<Arc<Tls>>, surface: Surface) {
+    async fn accept(&self, listener: &Listener, security: &Security, surface: Surface) {
         let stop = if surface == Surface::Peers { &self.stop_peers } else { &self.stop_clients };
         loop {
             let permit = Arc::clone(&self.permits).acquire_owned();
@@ -213,7 +238,8 @@ impl Workers {
             };
             let assigned = match accepted {
                 Ok(socket) => {
-                    self.assign(Transport::Socket(socket, tls.clone()), surface, Some(permit)).await
+                    self.assign(Transport::Socket(socket, security.clone()), surface, Some(permit))
+                        .await
                 }
                 Err(error) => Err(error),
             };
@@ -284,12 +310,17 @@ async fn serve(incoming: Accepted, router: Arc<Router>, shutdown: Shutdown) {
             dispatcher.counts_pings = false;
             serve_http(pipe, dispatcher, shutdown).await;
         }
-        Transport::Socket(socket, tls) => {
-            let remote = tls.is_some().then(|| socket.remote());
+        Transport::Socket(socket, security) => {
+            let remote = (!matches!(security, Security::Plain)).then(|| socket.remote());
             let socket = match socket.into_stream() {
                 Ok(socket) => socket,
                 Err(error) => return tracing::warn!(%error, "a connection could not be used"),
             };
+            let detected = tokio::select! {
+                detected = security.detect(&socket) => detected,
+                () = grace_period(&shutdown.stop) => return,
+            };
+            let Ok(tls) = detected else { return log_no_request() };
             let Some(tls) = tls else { return serve_http(socket, dispatcher, shutdown).await };
             let secured = tokio::select! {
                 secured = tls_handshake(&tls, socket, remote.as_deref(), surface) => secured,

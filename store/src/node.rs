@@ -271,7 +271,8 @@ impl Node {
     }
 
     /// The ports it listens on, in the order of the configured client URLs, then the HTTP-only ones,
-    /// then the metrics and the peer URLs: what port 0 became. Sockets in the file system are not among them.
+    /// then the metrics and the peer URLs: what port 0 became. Sockets in the file system are not among them,
+    /// and a port with both schemes comes once, for its `https` URL.
     pub fn addresses(&self) -> &[SocketAddr] {
         &self.addresses
     }

@@ -3,12 +3,14 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nix::errno::Errno;
-use nix::sys::socket::{setsockopt, sockopt};
+use nix::sys::socket::{MsgFlags, recv, setsockopt, sockopt};
+use tokio::io::Interest;
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
 use tokio::time::Instant;
 use tokio_util::either::Either;
@@ -64,6 +66,19 @@ pub(crate) async fn connect(url: &Url, from: Option<IpAddr>) -> io::Result<Strea
         ListenAddress::Unix(path) => UnixStream::connect(path).await.map(Either::Right),
         ListenAddress::Tcp(address) => TcpStream::connect(address).await.map(Either::Left),
     }
+}
+
+/// Waits for the next byte, and leaves it unread. `None` at the end of the stream.
+pub(crate) async fn peek(stream: &Stream) -> io::Result<Option<u8>> {
+    let mut byte = [0];
+    let count = match stream {
+        Either::Left(stream) => stream.peek(&mut byte).await?,
+        Either::Right(stream) => {
+            let peek = || Ok(recv(stream.as_raw_fd(), &mut byte, MsgFlags::MSG_PEEK)?);
+            stream.async_io(Interest::READABLE, peek).await?
+        }
+    };
+    Ok((count > 0).then_some(byte[0]))
 }
 
 impl Listener {

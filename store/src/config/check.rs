@@ -137,19 +137,13 @@ fn listen(options: &RawOptions) -> Result<ListenConfig, ConfigError> {
     if client_urls.is_empty() {
         return Err(invalid("--listen-client-urls is empty: nobody could connect"));
     }
-    if let Some(url) = client_http_urls.iter().find(|url| client_urls.contains(url)) {
+    let is_in_both = |url: &&Url| client_urls.iter().any(|it| it == *url || it.shares_socket(url));
+    if let Some(url) = client_http_urls.iter().find(is_in_both) {
         return Err(invalid(format!(
             "{url} is in --listen-client-urls and in --listen-client-http-urls; choose one"
         )));
     }
     let places: Vec<&Url> = client_urls.iter().chain(&client_http_urls).collect();
-    let is_plain_too = |secure: &&&Url| {
-        let port = secure.host_and_port().filter(|(_, port)| secure.tls() && *port != 0);
-        port.is_some() && places.iter().any(|url| !url.tls() && url.host_and_port() == port)
-    };
-    if let Some(url) = places.iter().find(is_plain_too) {
-        return Err(invalid(format!("{url}: http and https on one port are not built yet")));
-    }
     let tls = tls::tls(options, &places)?;
     if tls.is_none() {
         let needed = "TLS key/cert (--cert-file, --key-file) must be provided for";

@@ -151,7 +151,7 @@ const LISTENING: &[Flag] = &[
         "listen-client-urls",
         "http://localhost:2379",
         Urls,
-        "Where clients connect: http, https, unix or unixs.",
+        "Where clients connect: http, https, unix or unixs. One port may have both schemes.",
     ),
     works(
         "listen-client-http-urls",

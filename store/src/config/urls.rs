@@ -101,6 +101,11 @@ impl Url {
         }
     }
 
+    /// Whether both name the same socket, whatever their schemes. Each port 0 is a new port.
+    pub(crate) fn shares_socket(&self, other: &Self) -> bool {
+        self.to == other.to && !matches!(self.to, To::Port { port: 0, .. })
+    }
+
     /// What to bind. Names are not resolved: only an IP or `localhost` can be bound.
     pub fn place(&self) -> Result<ListenAddress, String> {
         let (host, port) = match &self.to {

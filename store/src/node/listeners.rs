@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::StartError;
 use crate::config::{Config, StorageKind, Url};
-use crate::listen::Workers;
+use crate::listen::{Security, Workers};
 use crate::rpc::Surface;
 use crate::socket::Listener;
 use crate::tasks::Tasks;
@@ -13,7 +13,7 @@ use crate::tls::Tls;
 
 /// Sockets that are bound and not yet served.
 pub(super) struct Listeners {
-    bound: Vec<(Listener, Option<Arc<Tls>>, Surface)>,
+    bound: Vec<(Listener, Security, Surface)>,
 }
 
 impl Listeners {
@@ -46,39 +46,53 @@ impl Listeners {
             true => Surface::Client,
             false => Surface::Grpc,
         };
-        let clients = listen.client_urls.iter().map(|url| (url, surface));
-        let http = listen.client_http_urls.iter().map(|url| (url, Surface::Http));
-        let metrics = listen.metrics_urls.iter().map(|url| (url, Surface::Metrics));
-        let peers = listen.peer_urls.iter().map(|url| (url, Surface::Peers));
+        let clients = sockets(&listen.client_urls, surface);
+        let http = sockets(&listen.client_http_urls, Surface::Http);
+        let metrics = listen.metrics_urls.iter().map(|url| (url, false, Surface::Metrics));
+        let peers = listen.peer_urls.iter().map(|url| (url, false, Surface::Peers));
         let mut bound = Vec::new();
-        for (url, surface) in clients.chain(http).chain(metrics).chain(peers) {
+        for (url, is_shared, surface) in clients.chain(http).chain(metrics).chain(peers) {
             let tls = if surface == Surface::Peers { &peer_tls } else { &tls };
-            let tls = match (url.tls(), tls) {
-                (false, _) => None,
-                (true, Some(tls)) => Some(Arc::clone(tls)),
+            let security = match (url.tls(), tls) {
+                (false, _) => Security::Plain,
+                (true, Some(tls)) if is_shared => Security::Optional(Arc::clone(tls)),
+                (true, Some(tls)) => Security::Tls(Arc::clone(tls)),
                 (true, None) => {
                     return Err(StartError::Listen(format!("{url} needs a certificate and a key")));
                 }
             };
             let listener = Listener::bind(url, listen).await.map_err(StartError::Listen)?;
-            let secure = tls.is_some();
-            tracing::info!(%url, secure, "listening");
-            bound.push((listener, tls, surface));
+            tracing::info!(%url, secure = url.tls(), "listening");
+            bound.push((listener, security, surface));
         }
         Ok(Self { bound })
     }
 
     pub(super) fn serve(self, workers: &Workers, tasks: &Tasks) -> Vec<SocketAddr> {
         let mut addresses = Vec::new();
-        for (listener, tls, surface) in self.bound {
+        for (listener, security, surface) in self.bound {
             addresses.extend(listener.address());
             if surface.serves_clients() {
                 let address = listener.address().map(tracing::field::display);
-                let how = if tls.is_some() { "securely" } else { "insecurely" };
+                let how = match security {
+                    Security::Plain => "insecurely",
+                    Security::Tls(_) => "securely",
+                    Security::Optional(_) => "securely and insecurely",
+                };
                 tracing::info!(address, "serving client traffic {how}");
             }
-            tasks.spawn("acceptor", workers.acceptor(listener, tls, surface));
+            tasks.spawn("acceptor", workers.acceptor(listener, security, surface));
         }
         addresses
     }
+}
+
+/// One URL for each socket of a list, and whether the list names the socket with both schemes. The
+/// URL with TLS then stands for both.
+fn sockets(urls: &[Url], surface: Surface) -> impl Iterator<Item = (&Url, bool, Surface)> {
+    urls.iter().filter_map(move |url| {
+        let is_shared =
+            urls.iter().any(|other| other.tls() != url.tls() && other.shares_socket(url));
+        (url.tls() || !is_shared).then_some((url, is_shared, surface))
+    })
 }

@@ -24,7 +24,7 @@ struct Cluster {
 
 /// A port that was free a moment ago, below those that the system gives to clients, and that no other
 /// test of this process was given.
-fn free_port() -> u16 {
+pub(super) fn free_port() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let is_free = |port: &u16| std::net::TcpListener::bind(("127.0.0.1", *port)).is_ok();
     let first = 10_000 + u16::try_from(std::process::id() % 1_000).expect("below 1,000") * 9;

@@ -3,6 +3,7 @@
 
 use std::path::Path;
 
+use futures_util::TryFutureExt as _;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
@@ -129,6 +130,58 @@ async fn a_tls_listener_admits_certificates_of_its_authority() {
         .expect("a client");
     ask(secure_url.clone(), Some(tls())).await.expect_err("without a certificate");
     ask(format!("http://{secure}"), None).await.expect_err("plain text on the TLS port");
+    world.stop().await;
+}
+
+/// Goal: a socket with both schemes treats each connection by the rules of the scheme that it
+/// chose. TLS needs a certificate, which names a user; a plain client needs none, and is nobody.
+#[tokio::test]
+async fn one_socket_serves_both_schemes() {
+    let dir = tempfile::tempdir().expect("a temporary folder can be made");
+    let mut authority = authority(dir.path());
+    authority.files.client_cert_auth = true;
+    let (port, path) = (cluster::free_port(), dir.path().join("socket"));
+    let [plain, secure] = ["http", "https"].map(|scheme| format!("{scheme}://127.0.0.1:{port}"));
+    let [unix, unixs] = ["unix", "unixs"].map(|scheme| format!("{scheme}://{}", path.display()));
+    let world = World::start_with(|config| {
+        let urls = format!("{plain},{secure},{unix},{unixs}");
+        let file = format!(
+            "listen-client-urls: {urls}\nadvertise-client-urls: {plain}\n\
+             client-transport-security: {{auto-tls: true}}"
+        );
+        config.listen.client_urls = Config::from_yaml(&file).expect("valid").0.listen.client_urls;
+        config.listen.tls = Some(authority.files.clone());
+    })
+    .await;
+    let [address] = world.node.addresses() else { panic!("one port") };
+    assert!(get(*address, "/health").await.starts_with("HTTP/1.1 200"));
+    let endpoint = |url: &String| Endpoint::from_shared(url.clone()).expect("a URL");
+    let ca = Certificate::from_pem(&authority.ca);
+    let tls = ClientTlsConfig::new().ca_certificate(ca).domain_name("localhost");
+    let anonymous = endpoint(&secure).tls_config(tls.clone()).expect("TLS");
+    let certified = endpoint(&secure).tls_config(tls.identity(authority.client)).expect("TLS");
+    let over_unix = tower::service_fn(move |_: http::Uri| {
+        tokio::net::UnixStream::connect(path.clone()).map_ok(hyper_util::rt::TokioIo::new)
+    });
+    let read = async |channel: &Channel| {
+        pb::kv_client::KvClient::new(channel.clone()).range(range("a", "")).await
+    };
+    read(&anonymous.connect_lazy()).await.expect_err("TLS without a certificate");
+    let mut clients = Vec::new();
+    for (endpoint, refusal) in [
+        (endpoint(&plain), says(Code::InvalidArgument, "user name is empty")),
+        (certified, says(Code::PermissionDenied, "permission denied")),
+    ] {
+        clients.push((endpoint.connect_lazy(), refusal.clone()));
+        clients.push((endpoint.connect_with_connector_lazy(over_unix.clone()), refusal));
+    }
+    for (channel, _) in &clients {
+        read(channel).await.expect("auth is disabled");
+    }
+    world.enable_auth().await;
+    for (channel, refusal) in clients {
+        assert_eq!(refused(read(&channel).await), refusal);
+    }
     world.stop().await;
 }
 

@@ -40,11 +40,3 @@ fn clients_cannot_take_the_connections_of_peers() {
     let last = clients.last().expect("some").peek(&mut [0]).map_err(|error| error.kind());
     assert_eq!(last, Err(ErrorKind::WouldBlock), "clients have used up their connections");
 }
-
-#[test]
-fn one_port_is_not_both_plain_and_secure() {
-    let Some(mut cluster) = Members::new() else { return };
-    let port = cluster.clients[0].clone();
-    let urls = format!("--auto-tls --listen-client-urls=http://{port},https://{port}");
-    cluster.is_refused(0, &urls, "http and https on one port");
-}
