@@ -164,7 +164,7 @@ const LISTENING: &[Flag] = &[
     works("advertise-client-urls", "http://localhost:2379", Urls, "Client URLs told to clients."),
     works("socket-reuse-port", "false", Switch, "Let several processes listen on one port."),
     works("socket-reuse-address", "false", Switch, "Bind to an address that waits to be freed."),
-    works("enable-grpc-gateway", "true", Switch, "Serve JSON over HTTP under /v3/."),
+    works("enable-grpc-gateway", "true", Switch, "Serve JSON over HTTP and WebSockets under /v3/."),
     works("cors", "*", Text, "Origins that browsers may call from; empty or *: all."),
     works("host-whitelist", "*", List, "Host names taken on plain HTTP; empty or *: all."),
     works(

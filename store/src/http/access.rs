@@ -66,6 +66,15 @@ impl Access {
         headers.extend(pairs);
     }
 
+    /// Whether the page that opens a WebSocket, if any, is of a listed origin or of our own. Browsers
+    /// do not apply CORS to WebSockets, so the server must.
+    pub(super) fn allows_websocket(&self, headers: &HeaderMap) -> bool {
+        let Some(origin) = headers.get(header::ORIGIN) else { return true };
+        let parts = origin.to_str().ok().and_then(|origin| origin.split_once("://"));
+        let hosts = parts.zip(headers.get(header::HOST));
+        self.lists(origin) || hosts.is_some_and(|((_, theirs), ours)| ours == theirs)
+    }
+
     fn lists(&self, origin: &HeaderValue) -> bool {
         origin.to_str().is_ok_and(|origin| self.origins.allows(origin))
     }

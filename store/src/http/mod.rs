@@ -1,11 +1,12 @@
 //! Plain HTTP beside gRPC: access control ([`access`]), health ([`health`]), version, metrics, the
-//! member list, and under `/v3/` the JSON gateway of `rpc`.
+//! member list, and under `/v3/` the JSON gateway of `rpc`, also over a [`websocket`].
 //!
 //! Bodies and headers are etcd's to the letter, since probes and scripts compare them.
 
 mod access;
 mod health;
 mod peers;
+mod websocket;
 
 use std::sync::Arc;
 
@@ -15,6 +16,7 @@ use http_body_util::Full;
 use tonic::body::Body;
 
 pub(crate) use access::Access;
+pub(crate) use websocket::{OverWebSocket, WebSocket};
 
 use crate::rpc::{Member, Router, SERVER_VERSION, Surface};
 
@@ -78,6 +80,9 @@ where
     if clients && let Some(rest) = below_v3(path) {
         let path = rest.to_owned();
         return match router.gateway() {
+            Some(_) if websocket::is_requested(request.headers()) => {
+                websocket::accept(router, path, request)
+            }
             Some(gateway) => gateway.handle(Arc::clone(&router), &path, request).await,
             None => not_found(),
         };

@@ -42,7 +42,7 @@ use super::watch::{WatchCall, WatchCodec};
 use super::{Backlog, Member, health, status};
 use crate::config::{HttpConfig, KeepaliveConfig, ListenConfig};
 use crate::http::{self, Access};
-use crate::limits::REQUEST_BYTES_SLACK;
+use crate::limits::{JSON_BYTES_PER_WIRE_BYTE, REQUEST_BYTES_SLACK};
 use crate::metrics::{self, FastPath, METHODS, Metrics, Shape};
 use crate::raft::Unavailable;
 use crate::slow::Slow;
@@ -223,9 +223,9 @@ impl Router {
         self.gateway.as_ref()
     }
 
-    /// The largest message a service takes.
-    pub(super) fn message_bytes_max(&self) -> usize {
-        self.message_bytes_max
+    /// The largest JSON object that the gateway takes.
+    pub(crate) fn json_bytes_max(&self) -> usize {
+        self.message_bytes_max.saturating_mul(JSON_BYTES_PER_WIRE_BYTE)
     }
 
     /// Handles one request from a plain or TLS connection. Never fails or panics, since the

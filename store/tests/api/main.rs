@@ -18,6 +18,7 @@ mod released;
 mod start;
 mod stop;
 mod watch;
+mod websocket;
 
 use proto::etcdserverpb as pb;
 use store::Node;

@@ -44,7 +44,8 @@ use self::values::{BodyError, Values};
 use super::router::CallOptions;
 use super::status::GatewayError;
 use super::{Router, deadline, status};
-use crate::limits::{GATEWAY_REQUEST_DEADLINE, JSON_BYTES_PER_WIRE_BYTE, REFUSED_DEADLINE};
+use crate::http::OverWebSocket;
+use crate::limits::{GATEWAY_REQUEST_DEADLINE, REFUSED_DEADLINE};
 
 /// Request extension: the call came through the gateway, so the connection's certificate does not
 /// identify its sender.
@@ -94,7 +95,12 @@ impl Gateway {
         Self { routes, open: Arc::new(Semaphore::new(open.min(Semaphore::MAX_PERMITS))) }
     }
 
-    /// Answers a request for a path below `/v3/`.
+    /// Whether a path below `/v3/` names an RPC.
+    pub(crate) fn serves(&self, path: &str) -> bool {
+        self.routes.contains_key(path)
+    }
+
+    /// Answers a request for a path below `/v3/`. Each frame of the response is one JSON object.
     pub(crate) async fn handle<B>(
         &self,
         router: Arc<Router>,
@@ -151,11 +157,11 @@ where
     B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
 {
     let (parts, body) = request.into_parts();
-    let bytes_max = router.message_bytes_max().saturating_mul(JSON_BYTES_PER_WIRE_BYTE);
-    let mut values = Values::new(body, bytes_max);
+    let mut values = Values::new(body, router.json_bytes_max());
     let first = first(&mut values, &route.input).await;
     let first = match first {
         Ok(first) => first,
+        Err(status) if parts.extensions.get::<OverWebSocket>().is_some() => return Err(status),
         Err(status) => {
             // Whether all of it comes or not makes no difference to the response.
             let _ = tokio::time::timeout(REFUSED_DEADLINE, values.discard()).await;
