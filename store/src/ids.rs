@@ -61,7 +61,7 @@ pub(crate) fn derive(cluster: &ClusterMap, own: &[Url], token: &str) -> Ids {
     Ids { cluster: cluster_id(&members), member: founder_id(own, token) }
 }
 
-fn first_eight(hash: Sha1) -> u64 {
+pub(crate) fn first_eight(hash: Sha1) -> u64 {
     let digest = hash.finalize();
     u64::from_be_bytes(digest[..8].try_into().expect("SHA-1 gives twenty bytes"))
 }

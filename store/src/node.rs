@@ -6,6 +6,7 @@
 
 mod bootstrap;
 mod data;
+mod history;
 mod listeners;
 
 use std::collections::BTreeMap;
@@ -285,6 +286,7 @@ impl Node {
         let mut fault = self.member.reader.fault();
         tokio::select! {
             () = cluster::removed(&self.member) => rpc::REMOVED.to_owned(),
+            verdict = cluster::fence::verdict(&self.member) => verdict.to_owned(),
             stopped = self.member.raft.stopped() => match stopped {
                 raft::Stop::Asked => std::future::pending().await,
                 raft::Stop::Failed(reason) => reason,
@@ -383,6 +385,7 @@ fn start_cluster_tasks(
         tasks.spawn(what, member.stopping.clone().run_until_cancelled_owned(task).map(drop));
     };
     spawn("probes", cluster::probe(own()).boxed());
+    spawn("fence", cluster::fence::run(own()).boxed());
     if let Some(every) = config.cluster.checks.corruption {
         spawn("corruption check", corruption::periodic_check(own(), every).boxed());
     }

@@ -1,9 +1,11 @@
 //! A member's cluster duties outside Raft: discovery ([`discovery`]), bootstrap ([`join`],
 //! [`replace`]), publishing its attributes, probing peers, corruption checks ([`corruption`]),
-//! leadership transfer before shutdown, and exiting after its removal.
+//! leadership transfer before shutdown, and exiting after its removal or for a foreign history
+//! ([`fence`]).
 
 pub(crate) mod corruption;
 pub(crate) mod discovery;
+pub(crate) mod fence;
 pub(crate) mod join;
 pub(crate) mod replace;
 mod verdict;

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use super::{StartError, data};
-use crate::cluster::{corruption, discovery::discover, join, replace::replace};
+use super::{StartError, data, history};
+use crate::cluster::{corruption, discovery::discover, fence, join, replace::replace};
 use crate::config::{Config, ConfigError, Discovery, Gate, MemberConfig, StorageKind, Url};
 use crate::engine::Engine;
 use crate::fault::Fault;
@@ -13,7 +13,7 @@ use crate::image::NewCluster;
 use crate::offline::{etcd_peers, rejoin};
 use crate::raft::{self, Peer, PeerAddress};
 use crate::random::Random;
-use crate::rpc::{Dialer, PeerClient};
+use crate::rpc::{Dialer, History, PeerClient};
 use crate::wal::Wal;
 
 /// A member that is ready to start Raft.
@@ -77,7 +77,8 @@ pub(super) async fn bootstrap(
         true => identify(&mut member, discovery, &dialer, repair.as_deref(), random).await?,
         false => derive(&member),
     };
-    let (engine, wal, ids) = data::open(config, directories, ids, random.salt()).await?;
+    let data::Data { engine, wal, ids, database } =
+        data::open(config, directories, ids, random.salt()).await?;
     let kept = raft::describe(engine.applied().1)?.members;
     if !new && kept.is_empty() && wal.state().last.is_none() {
         // The first start ended before it had written who the members are.
@@ -86,8 +87,17 @@ pub(super) async fn bootstrap(
         tracing::warn!("--{flag} changes nothing: the member has its data already");
     }
     let members = first_members(&member, ids, kept, force_new);
-    let (reader, peers) =
-        (engine.reader(), PeerClient::new(ids, config.raft.election_timeout, dialer));
+    let reader = engine.reader();
+    let start = history::Start {
+        disk: database,
+        reader: reader.clone(),
+        has_log: wal.state().last.is_some(),
+        members: members.len(),
+        force_new_cluster: force_new,
+        random: u64::from_be_bytes(random.secret()),
+    };
+    let history = open_history(start).await.inspect_err(|_| wal.close())?;
+    let peers = PeerClient::new(ids, config.raft.election_timeout, dialer.with_history(history));
 
     let mut check = if repair.is_some() { PendingCheck::Repaired } else { PendingCheck::None };
     if !new && repair.is_none() && config.gates.enabled(Gate::InitialCorruptCheck) {
@@ -108,6 +118,13 @@ pub(super) async fn bootstrap(
         .installed()
         .filter(|entry| *entry > NewCluster::RESTORED.index && reader.view().members().is_empty());
     Ok(Bootstrapped { engine, wal, ids, peers, members, taken_over, check })
+}
+
+async fn open_history(start: history::Start) -> Result<History, StartError> {
+    let opened = tokio::task::spawn_blocking(|| start.open());
+    let history = opened.await.expect("opening does not panic")?;
+    let is_fenced = history.record.borrow().fenced;
+    if is_fenced { Err(refused(fence::FENCED.to_owned())) } else { Ok(history) }
 }
 
 /// Determines the ids of a member without data. `repair` are the peer URLs from its old data.

@@ -84,13 +84,22 @@ fn warn_if_open(path: &Path) {
 /// Between two attempts to open what another process holds.
 const LOCK_PAUSE: Duration = Duration::from_millis(50);
 
+/// A member's open data.
+pub(super) struct Data {
+    pub(super) engine: Engine,
+    pub(super) wal: Wal,
+    pub(super) ids: Ids,
+    /// The database's directory; `None` for a store in memory.
+    pub(super) database: Option<Arc<dyn wal::Disk>>,
+}
+
 /// Opens data and log. Another process that holds them may be about to end.
 pub(super) async fn open(
     config: &Config,
     directories: Option<Directories>,
     derived: Ids,
     salt: u32,
-) -> Result<(Engine, Wal, Ids), StartError> {
+) -> Result<Data, StartError> {
     let began = Instant::now();
     let mut is_told = false;
     loop {
@@ -115,23 +124,20 @@ async fn open_now(
     directories: Option<Directories>,
     derived: Ids,
     salt: u32,
-) -> Result<(Engine, Wal, Ids), StartError> {
+) -> Result<Data, StartError> {
     let identity = Identity { cluster: derived.cluster, member: derived.member.0 };
     let (disk, pace, segment_bytes) = (config.disk.clone(), config.pace, segment_bytes(config));
     let devices = config.devices.clone();
     let opened = tokio::task::spawn_blocking(move || {
-        let (storage, log): (_, Arc<dyn wal::Disk>) = match (&devices, directories) {
-            (Some(own), _) => (Storage::Disk(Arc::clone(&own.database)), Arc::clone(&own.log)),
-            (None, None) => (Storage::Memory, Arc::new(VolatileDisk::default())),
+        let (database, log): (_, Arc<dyn wal::Disk>) = match (&devices, directories) {
+            (Some(own), _) => (Some(Arc::clone(&own.database)), Arc::clone(&own.log)),
+            (None, None) => (None, Arc::new(VolatileDisk::default())),
             (None, Some(Directories { db, wal, .. })) => {
                 let log = open_disk(&wal, disk.fsync)?;
-                let storage = match disk.fsync {
-                    true => Storage::Directory(db),
-                    false => Storage::Disk(open_disk(&db, false)?),
-                };
-                (storage, log)
+                (Some(open_disk(&db, disk.fsync)?), log)
             }
         };
+        let storage = database.clone().map_or(Storage::Memory, Storage::Disk);
         let mut engine_config = EngineConfig::new(storage, identity);
         engine_config.cache_bytes = disk.cache_bytes;
         engine_config.compact_batch = pace.batch;
@@ -148,7 +154,7 @@ async fn open_now(
         if engine.installed().is_some() && wal.state().vote.is_none() {
             wal.submit_wait(vec![wal::Record::Vote(wal::Vote { term, node, committed: false })])?;
         }
-        Ok((engine, wal, Ids { cluster, member: MemberId(node) }))
+        Ok(Data { engine, wal, ids: Ids { cluster, member: MemberId(node) }, database })
     });
     opened.await.expect("opening does not panic")
 }

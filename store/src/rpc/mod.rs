@@ -56,7 +56,8 @@ pub(crate) use hashes::HashKvCache;
 pub(crate) use lease::{Leases, observe};
 pub use maintenance::{API_VERSION, SERVER_VERSION};
 pub(crate) use peer::{
-    ClusterInfo, Dialer, MemberInfo, PROTOCOL, PeerClient, PeerStats, SnapshotStats,
+    ClusterInfo, Dialer, History, HistoryRecord, MemberInfo, PROTOCOL, PeerClient, PeerStats,
+    SnapshotStats,
 };
 pub(crate) use router::{PendingResponse, ReceivedAt, Reply, Router, Surface};
 pub(crate) use status::REMOVED;

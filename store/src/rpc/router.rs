@@ -264,8 +264,8 @@ impl Router {
         B::Error: Into<BoxError> + Send,
     {
         let is_removed = |id| self.member.raft.is_removed(id);
-        if let Err(refused) =
-            peer::admit(&request, self.member.ids, self.member.cluster.versions, is_removed)
+        let (versions, history) = (self.member.cluster.versions, self.member.peers.history());
+        if let Err(refused) = peer::admit(&request, self.member.ids, versions, history, is_removed)
         {
             return respond_now(refused.into_http());
         }

@@ -268,16 +268,35 @@ pub(crate) enum PeerRefusal {
     Member,
     /// It is no member any more.
     Removed,
+    /// It has another history.
+    History,
+    /// It has another history and was removed, as by `--force-new-cluster`.
+    HistoryAndRemoved,
+}
+
+impl PeerRefusal {
+    fn message(self) -> &'static str {
+        match self {
+            Self::Version => "incompatible version",
+            Self::Cluster => "cluster ID mismatch",
+            Self::Member => "to field mismatch",
+            Self::Removed => REMOVED,
+            Self::History => "history mismatch",
+            Self::HistoryAndRemoved => "history mismatch, and the caller was removed",
+        }
+    }
+
+    /// The refusal that a failed call's message stands for.
+    pub(crate) fn parse(message: &str) -> Option<Self> {
+        use PeerRefusal::{Cluster, History, HistoryAndRemoved, Member, Removed, Version};
+        let all = [Version, Cluster, Member, Removed, History, HistoryAndRemoved];
+        all.into_iter().find(|refusal| refusal.message() == message)
+    }
 }
 
 /// The status for a refused peer call.
 pub(crate) fn peer(refusal: PeerRefusal) -> Status {
-    Status::failed_precondition(match refusal {
-        PeerRefusal::Version => "incompatible version",
-        PeerRefusal::Cluster => "cluster ID mismatch",
-        PeerRefusal::Member => "to field mismatch",
-        PeerRefusal::Removed => REMOVED,
-    })
+    Status::failed_precondition(refusal.message())
 }
 
 /// Why a candidate gets no vote in a cluster that was taken over from etcd.

@@ -2,6 +2,7 @@
 
 mod connections;
 mod discovery;
+mod history;
 mod moving;
 mod recovery;
 
@@ -97,7 +98,12 @@ impl Members {
     }
 
     fn is_refused(&mut self, nth: usize, extra: &str, reason: &str) {
-        let process = self.start(nth, extra);
+        self.start(nth, extra);
+        self.fails(nth, reason);
+    }
+
+    fn fails(&mut self, nth: usize, reason: &str) {
+        let process = self.running[nth].as_mut().expect("it was started");
         let (ended, output) = (process.wait(), process.output());
         assert!(ended.code() == Some(1) && output.contains(reason), "{ended}: {output}");
         self.running[nth] = None;
@@ -125,6 +131,10 @@ impl Members {
     fn header(&self, nth: usize) -> Value {
         serde_json::from_str::<Value>(&self.ctl(nth, "get none -w json")).expect("JSON")["header"]
             .take()
+    }
+
+    fn id(&self, nth: usize) -> String {
+        format!("{:x}", self.header(nth)["member_id"].as_u64().expect("a number"))
     }
 
     fn lose_disk(&self, nth: usize) {

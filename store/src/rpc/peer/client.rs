@@ -18,9 +18,9 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{ConnectError, Status};
 
-use super::super::status;
+use super::super::status::{self, PeerRefusal};
 use super::dial::{Client, Dialer, reason, sources};
-use super::{PeerStats, convert};
+use super::{History, PeerStats, convert, history};
 use crate::command::{LeaseId, Login};
 use crate::config::{Url, Versions};
 use crate::ids::Ids;
@@ -127,8 +127,9 @@ impl PeerClient {
     /// Handles a failed call: logs the reason once, and moves on to the peer's next URL if it has
     /// several.
     fn failed(&self, to: &PeerAddress, used: usize, reason: String) -> Unreachable {
-        if reason == status::REMOVED {
-            self.0.removed.send_replace(true);
+        let refusal = PeerRefusal::parse(&reason);
+        if let Some(refusal) = refusal {
+            self.refused(to.id, refusal);
         }
         let member = format!("{:x}", to.id);
         let next = self.with_link(to, |link| {
@@ -151,6 +152,19 @@ impl PeerClient {
             });
         }
         Unreachable { member: to.id, reason }
+    }
+
+    /// Records what a peer's refusal says about this member.
+    fn refused(&self, by: u64, refusal: PeerRefusal) {
+        match (refusal, &self.0.dialer.history) {
+            (PeerRefusal::Removed, _) => drop(self.0.removed.send_replace(true)),
+            (PeerRefusal::History | PeerRefusal::HistoryAndRemoved, Some(history)) => {
+                history.refusals.send_modify(|refusals| {
+                    refusals.insert(by, refusal == PeerRefusal::HistoryAndRemoved);
+                });
+            }
+            _ => {}
+        }
     }
 
     /// Makes one unary call with a timeout, and records whether the peer was reached.
@@ -185,6 +199,20 @@ impl PeerClient {
         }
     }
 
+    /// The history of a running member.
+    pub(crate) fn history(&self) -> &Arc<History> {
+        self.0.dialer.history.as_ref().expect("a member has opened its data")
+    }
+
+    /// Tells a peer with another history that this member has a quorum. The peer refuses the call,
+    /// like any other.
+    pub(crate) async fn challenge(&self, to: PeerAddress) {
+        let mut request = tonic::Request::new(pb::StatusRequest {});
+        request.metadata_mut().insert(history::CHALLENGE, 1_u32.into());
+        let call = async |mut client: Client| client.status(request).await;
+        drop(self.call(&to, self.0.time_limit, call, |_| Ok(())).await);
+    }
+
     /// The statistics of a peer.
     pub(crate) fn stats(&self, of: &PeerAddress) -> Arc<PeerStats> {
         self.with_link(of, |link| Arc::clone(&link.stats)).unwrap_or_default()
@@ -201,9 +229,10 @@ impl PeerClient {
         self.0.heartbeat_failures.load(Relaxed)
     }
 
-    /// Closes the connections to members that are gone.
+    /// Closes the connections to members that are gone, and forgets their incarnations.
     pub(crate) fn forget(&self, is_gone: impl Fn(u64) -> bool) {
         self.0.links.lock().unwrap_or_else(PoisonError::into_inner).retain(|id, _| !is_gone(*id));
+        self.history().forget(is_gone);
     }
 
     /// Records a peer's versions and round-trip time.

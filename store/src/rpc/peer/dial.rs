@@ -18,7 +18,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::transport::{Channel, Endpoint, channel::ResponseFuture};
 
-use super::PeerStats;
+use super::{History, PeerStats};
 use crate::config::{Config, Discovery, Gate, PeerTlsConfig, Url, Versions};
 use crate::ids::Ids;
 use crate::socket::{self, Stream};
@@ -41,6 +41,8 @@ pub(crate) struct Dialer {
     /// Where connections come from, if the kernel is not to choose.
     local: Option<IpAddr>,
     versions: Versions,
+    /// `None` until the member has opened its data.
+    pub(super) history: Option<Arc<History>>,
 }
 
 impl Dialer {
@@ -56,7 +58,12 @@ impl Dialer {
             .filter_map(|url| url.host()?.parse::<IpAddr>().ok())
             .find(|address| !address.is_loopback() && !address.is_unspecified())
             .filter(|_| config.gates.enabled(Gate::SetMemberLocalAddr));
-        Self { tls, domain, local, versions: config.cluster.versions }
+        Self { tls, domain, local, versions: config.cluster.versions, history: None }
+    }
+
+    /// Makes calls carry the member's history.
+    pub(crate) fn with_history(self, history: History) -> Self {
+        Self { history: Some(Arc::new(history)), ..self }
     }
 
     /// A connection, secure if the URL says so, for the protocol of this ALPN name.
@@ -93,10 +100,9 @@ impl Dialer {
             let (url, dialer) = (url.clone(), dialer.clone());
             async move { dialer.dial(&url, "h2").await.map(TokioIo::new) }
         });
-        let mut headers = http::HeaderMap::new();
-        super::address(&mut headers, self.versions, from, to);
+        let (versions, history) = (self.versions, self.history.clone());
         let channel = endpoint.connect_with_connector_lazy(connector);
-        Generated::new(Addressed { channel, headers: Arc::new(headers), stats })
+        Generated::new(Addressed { channel, versions, from, to, history, stats })
             .max_decoding_message_size(super::MESSAGE_BYTES_MAX)
     }
 }
@@ -117,7 +123,10 @@ pub(in crate::rpc) async fn secure(
 #[derive(Clone)]
 pub(super) struct Addressed {
     channel: Channel,
-    headers: Arc<http::HeaderMap>,
+    versions: Versions,
+    from: Ids,
+    to: u64,
+    history: Option<Arc<History>>,
     stats: Arc<PeerStats>,
 }
 
@@ -131,9 +140,8 @@ impl tower::Service<http::Request<Body>> for Addressed {
     }
 
     fn call(&mut self, mut request: http::Request<Body>) -> ResponseFuture {
-        for (name, value) in self.headers.iter() {
-            request.headers_mut().insert(name, value.clone());
-        }
+        let history = self.history.as_deref();
+        super::address(request.headers_mut(), self.versions, self.from, self.to, history);
         let stats = Arc::clone(&self.stats);
         self.channel.call(request.map(|body| stats.count(body, |stats| &stats.sent_bytes)))
     }

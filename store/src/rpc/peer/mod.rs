@@ -3,11 +3,12 @@
 //!
 //! As in etcd, the headers of every call name the cluster, the sender and the recipient. Addresses
 //! get reused, so a message may reach the wrong member. That member must refuse it, or it could
-//! vote in the wrong cluster.
+//! vote in the wrong cluster. The headers also identify the sender's [`history`].
 
 mod bootstrap;
 mod client;
 mod dial;
+mod history;
 mod stats;
 mod takeover;
 mod service;
@@ -20,6 +21,7 @@ pub(crate) use bootstrap::{ClusterInfo, MemberInfo};
 pub(crate) use client::PeerClient;
 pub(crate) use dial::Dialer;
 pub(super) use dial::{reason, secure};
+pub(crate) use history::{History, HistoryRecord};
 pub(super) use service::PeerService;
 pub(crate) use stats::{PeerStats, SnapshotStats};
 
@@ -39,8 +41,14 @@ const CLUSTER: &str = "store-cluster-id";
 const FROM: &str = "store-member-from";
 const TO: &str = "store-member-to";
 
-/// Marks a call as one from a member to another.
-fn address(headers: &mut HeaderMap, versions: Versions, from: Ids, to: u64) {
+/// Marks a call as one from a member to another. A process without data has no `history`.
+fn address(
+    headers: &mut HeaderMap,
+    versions: Versions,
+    from: Ids,
+    to: u64,
+    history: Option<&History>,
+) {
     let parts = [
         (PROTOCOL, versions.oldest),
         (PROTOCOL_NEWEST, versions.newest),
@@ -49,9 +57,15 @@ fn address(headers: &mut HeaderMap, versions: Versions, from: Ids, to: u64) {
         (TO, to),
     ];
     for (name, number) in parts {
-        let number = format!("{number:x}");
-        headers.insert(name, number.parse().expect("digits are ASCII"));
+        set_number(headers, name, number);
     }
+    if let Some(history) = history {
+        history.address(headers, to);
+    }
+}
+
+fn set_number(headers: &mut HeaderMap, name: &'static str, number: u64) {
+    headers.insert(name, format!("{number:x}").parse().expect("digits are ASCII"));
 }
 
 fn number(headers: &HeaderMap, name: &str) -> Option<u64> {
@@ -66,17 +80,20 @@ pub(super) fn sender(headers: &HeaderMap) -> Option<u64> {
 /// The only call that non-members may make.
 const MEMBERS: &str = "/store.peer.Peer/Members";
 
-/// Refuses a call that is not for this member, or comes from one that was removed.
+/// Refuses a call that is not for this member, or comes from one that was removed or has another
+/// history.
 pub(super) fn admit<B>(
     call: &http::Request<B>,
     me: Ids,
     versions: Versions,
+    history: &History,
     is_removed: impl Fn(u64) -> bool,
 ) -> Result<(), Status> {
     let number = |name| number(call.headers(), name);
     let is_compatible = number(PROTOCOL).is_some_and(|oldest| {
         oldest <= versions.newest && versions.oldest <= number(PROTOCOL_NEWEST).unwrap_or(oldest)
     });
+    let from = number(FROM).unwrap_or(0);
     let refusal = if !is_compatible {
         PeerRefusal::Version
     } else if call.uri().path() == MEMBERS {
@@ -85,9 +102,15 @@ pub(super) fn admit<B>(
         PeerRefusal::Cluster
     } else if number(TO) != Some(me.member.0) {
         PeerRefusal::Member
-    } else if number(FROM).is_some_and(is_removed) {
+    } else if history.is_foreign(call.headers(), from) {
+        if call.headers().contains_key(history::CHALLENGE) {
+            history.challenged.notify_one();
+        }
+        if is_removed(from) { PeerRefusal::HistoryAndRemoved } else { PeerRefusal::History }
+    } else if is_removed(from) {
         PeerRefusal::Removed
     } else {
+        history.learn(call.headers(), from);
         return Ok(());
     };
     let from = number(FROM).map(|from| format!("{from:x}"));
@@ -103,11 +126,12 @@ mod tests {
     #[test]
     fn only_calls_for_this_member_are_admitted() {
         let me = Ids { cluster: 0xfeed, member: MemberId(7) };
+        let history = History::new(HistoryRecord::default(), None);
         let call = |from, to, path| {
             let mut call = http::Request::new(());
             *call.uri_mut() = http::Uri::from_static(path);
-            address(call.headers_mut(), Versions::FIRST, from, to);
-            admit(&call, me, Versions::CURRENT, |id| id == 5)
+            address(call.headers_mut(), Versions::FIRST, from, to, None);
+            admit(&call, me, Versions::CURRENT, &history, |id| id == 5)
                 .map_err(|status| status.message().to_owned())
         };
         let (other, vote) = (Ids { member: MemberId(8), ..me }, "/store.peer.Peer/Vote");
@@ -118,7 +142,7 @@ mod tests {
         let stranger = Ids { cluster: 1, ..other };
         assert_eq!(call(stranger, 7, vote), Err("cluster ID mismatch".to_owned()));
         assert_eq!(call(stranger, 9, MEMBERS), Ok(()), "it may want to join");
-        let nobody = admit(&http::Request::new(()), me, Versions::CURRENT, |_| false);
+        let nobody = admit(&http::Request::new(()), me, Versions::CURRENT, &history, |_| false);
         let nobody = nobody.map_err(|status| status.message().to_owned());
         assert_eq!(nobody, Err("incompatible version".to_owned()));
     }

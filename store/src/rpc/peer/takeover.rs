@@ -9,7 +9,8 @@ use futures_util::future::join_all;
 use tonic::Status;
 
 use crate::raft::RequestVote;
-use crate::rpc::{Member, status};
+use crate::rpc::Member;
+use crate::rpc::status::{self, PeerRefusal};
 
 impl Member {
     /// The index of the last entry taken over from etcd, while this member has no newer entry.
@@ -24,11 +25,14 @@ impl Member {
             return Ok(());
         }
         let others = self.others();
-        let requested = others.iter().map(async |other| {
-            (other.id, self.peers.probe(other).await.ok().map(|it| it.taken_over))
+        let requested = others.iter().map(async |other| match self.peers.probe(other).await {
+            // It was restored from another backup, so its data do not count.
+            Err(error) if PeerRefusal::parse(&error.reason) == Some(PeerRefusal::History) => None,
+            probed => Some((other.id, probed.ok().map(|it| it.taken_over))),
         });
+        let members: Vec<_> = join_all(requested).await.into_iter().flatten().collect();
         let last = request.last.map_or(0, |last| last.index);
-        match blocking_member(request.vote.node, last, &join_all(requested).await) {
+        match blocking_member(request.vote.node, last, &members) {
             Some(member) => Err(status::takeover_waits(member)),
             None => Ok(()),
         }

@@ -1,0 +1,130 @@
+//! Stops a member whose history is not its cluster's.
+//!
+//! Members with different histories refuse each other's calls (`rpc/peer/history`). A member that
+//! is refused confirms by ReadIndex that it has a quorum all the same, and then *challenges* the
+//! other. The challenged member stops, unless it has a quorum of several members too. So a working
+//! majority never stops, and if neither side has a quorum, both wait for the operator.
+
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use tokio::time::{sleep, timeout};
+
+use crate::rpc::{Member, REMOVED};
+
+/// How many election timeouts a challenged member has to find its quorum.
+const ELECTIONS_MAX: u32 = 3;
+
+const FOREIGN: &str = "this member's history differs from that of the cluster's majority: it was \
+    restored alone, from another backup or with another tool or options, or one side has lost its \
+    data. `store repair --from-peers` replaces its data with theirs";
+
+/// Why a sole voter stops, and does not start again.
+pub(crate) const FENCED: &str = "this member's history differs from that of the cluster's majority: \
+    it went on alone after a lost disk, a restore or --force-new-cluster, while the others still \
+    have a quorum. To rejoin them, move its data away, then `etcdctl member remove` and `member \
+    add` it there. To keep its data instead, stop the others and start it once with \
+    --force-new-cluster";
+
+/// Keeps the history record on disk, and settles conflicts.
+pub(crate) async fn run(member: Arc<Member>) {
+    let judge = async {
+        let verdict = tokio::select! {
+            verdict = challenge(&member) => verdict,
+            verdict = answer_challenges(&member) => verdict,
+        };
+        member.peers.history().verdict.send_replace(Some(verdict));
+    };
+    tokio::join!(announce(&member), save_changes(&member), judge);
+}
+
+/// Waits until this member must stop for its history, and says why.
+pub(crate) async fn verdict(member: &Member) -> &'static str {
+    let mut verdict = member.peers.history().verdict.subscribe();
+    let found = verdict.wait_for(Option::is_some).await.ok().and_then(|verdict| *verdict);
+    found.expect("the member owns the sender")
+}
+
+/// Has the peers remember this member's incarnation as soon as it is ready.
+async fn announce(member: &Member) {
+    member.ready.cancelled().await;
+    member.peers.history().set_ready();
+    join_all(member.others().iter().map(|other| member.peers.probe(other))).await;
+}
+
+async fn save_changes(member: &Member) {
+    let mut record = member.peers.history().record.subscribe();
+    // Peers may have called already.
+    if !record.borrow().peers.is_empty() {
+        record.mark_changed();
+    }
+    while record.changed().await.is_ok() {
+        while !save(member).await {
+            sleep(member.deadline).await;
+        }
+    }
+}
+
+/// Returns whether the record was written.
+async fn save(member: &Member) -> bool {
+    let history = Arc::clone(member.peers.history());
+    let Ok(saved) = tokio::task::spawn_blocking(move || history.save()).await else { return false };
+    saved.inspect_err(|fault| tracing::warn!(%fault, "cannot save the history record")).is_ok()
+}
+
+/// Challenges the peers that refuse this member. Returns if one of them has removed it by
+/// `--force-new-cluster`, and the old cluster is indeed lost.
+async fn challenge(member: &Member) -> &'static str {
+    let refusals = &member.peers.history().refusals;
+    loop {
+        drop(refusals.subscribe().wait_for(|refusals| !refusals.is_empty()).await);
+        let refused_by = refusals.send_replace(Default::default());
+        if refused_by.values().any(|has_removed| *has_removed) && !is_serving(member).await {
+            tracing::error!("another member has gone on alone with --force-new-cluster");
+            return REMOVED;
+        }
+        let members = format!("{:x?}", refused_by.keys());
+        tracing::error!(
+            members,
+            "other members have another history: restore one backup in the same way on all \
+             members, or run `store repair --from-peers` on those that differ from the majority"
+        );
+        if member.linearize().await.is_ok() {
+            let peers = refused_by.keys().map(|id| member.raft.peer_address(*id));
+            join_all(peers.map(|peer| member.peers.challenge(peer))).await;
+        }
+        sleep(member.election_timeout).await;
+    }
+}
+
+/// Whether this member has been ready, and has a leader or soon finds one. Lost members that start
+/// again get no time for an election: the survivor has replaced them.
+async fn is_serving(member: &Member) -> bool {
+    let mut leadership = member.raft.subscribe();
+    let elected = async { drop(leadership.wait_for(|now| now.leader.is_some()).await) };
+    member.ready.is_cancelled() && timeout(member.deadline, elected).await.is_ok()
+}
+
+/// Returns when this member is challenged and has no quorum with other members.
+async fn answer_challenges(member: &Member) -> &'static str {
+    let history = member.peers.history();
+    loop {
+        history.challenged.notified().await;
+        if member.raft.is_sole_voter() {
+            history.record.send_modify(|record| record.fenced = true);
+            save(member).await;
+            return FENCED;
+        }
+        let confirmed = async {
+            while member.linearize().await.is_err() {
+                sleep(member.election_timeout).await;
+            }
+        };
+        if timeout(ELECTIONS_MAX * member.election_timeout, confirmed).await.is_err() {
+            return FOREIGN;
+        }
+        tracing::error!(
+            "two histories of this cluster have a quorum each: stop the members of one"
+        );
+    }
+}

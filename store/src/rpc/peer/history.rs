@@ -1,0 +1,180 @@
+//! Detects a peer that has the right cluster id and member id, but another history.
+//!
+//! Those ids follow from flags, so they outlive a lost disk or a restore. Raft takes two logs for
+//! equal up to an entry with the same term and index, and would silently splice two histories.
+//! So the headers of every call carry two more numbers, and a mismatch in either refuses it:
+//!
+//! - The *history id* identifies the state that the log started from (`node/history`). It separates
+//!   members that have never met, such as those restored from different backups. A member that
+//!   does not know it, like one that joins, adopts it from a peer.
+//! - The *incarnation* is drawn for each data directory, and members remember each other's. It
+//!   reveals that a member's data were replaced, even if the history ids are equal or unknown.
+//!
+//! Both are learned only from a caller that is ready. Before that a member may lose its data and
+//! start again (`cluster/join`). Older releases send neither, and are admitted.
+//!
+//! A mismatch does not say which side is wrong: `cluster/fence` decides that.
+
+mod record;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Mutex, PoisonError, Weak};
+
+use http::HeaderMap;
+use tokio::sync::{Notify, watch};
+
+pub(crate) use self::record::HistoryRecord;
+use super::{number, set_number};
+use crate::fault::Fault;
+use crate::wal::Disk;
+
+const ID: &str = "store-history-id";
+const INCARNATION_FROM: &str = "store-incarnation-from";
+/// The recipient's incarnation, as the sender remembers it.
+const INCARNATION_TO: &str = "store-incarnation-to";
+const READY: &str = "store-member-ready";
+/// The sender has confirmed a quorum since the recipient refused it.
+pub(super) const CHALLENGE: &str = "store-history-challenge";
+
+/// This member's history, and its conflicts with peers.
+pub(crate) struct History {
+    pub(crate) record: watch::Sender<HistoryRecord>,
+    /// The members that have refused a call for its history, and whether they have also removed
+    /// this member.
+    pub(crate) refusals: watch::Sender<BTreeMap<u64, bool>>,
+    /// Notified when a peer with another history reports that it has a quorum.
+    pub(crate) challenged: Notify,
+    /// Why this member must stop.
+    pub(crate) verdict: watch::Sender<Option<&'static str>>,
+    is_ready: AtomicBool,
+    /// Weak, because the disk holds the directory's lock and connections may outlive the member.
+    /// `None` for a store in memory.
+    disk: Mutex<Option<Weak<dyn Disk>>>,
+}
+
+impl History {
+    pub(crate) fn new(record: HistoryRecord, disk: Option<Weak<dyn Disk>>) -> Self {
+        Self {
+            record: watch::Sender::new(record),
+            refusals: watch::Sender::default(),
+            challenged: Notify::new(),
+            verdict: watch::Sender::default(),
+            is_ready: false.into(),
+            disk: Mutex::new(disk),
+        }
+    }
+
+    /// From now on peers remember this member's incarnation.
+    pub(crate) fn set_ready(&self) {
+        self.is_ready.store(true, Relaxed);
+    }
+
+    /// Writes the record. Blocks.
+    pub(crate) fn save(&self) -> Result<(), Fault> {
+        let disk = self.disk.lock().unwrap_or_else(PoisonError::into_inner);
+        let record = self.record.borrow().clone();
+        disk.as_ref().and_then(Weak::upgrade).map_or(Ok(()), |disk| record.write(&*disk))
+    }
+
+    /// Forgets the incarnations of members that are gone.
+    pub(crate) fn forget(&self, is_gone: impl Fn(u64) -> bool) {
+        self.record.send_if_modified(|record| {
+            record.peers.extract_if(.., |id, _| is_gone(*id)).count() > 0
+        });
+    }
+
+    /// Adds this member's history to the headers of a call.
+    pub(super) fn address(&self, headers: &mut HeaderMap, to: u64) {
+        let record = self.record.borrow();
+        for (name, number) in [
+            (ID, record.id),
+            (INCARNATION_FROM, Some(record.incarnation)),
+            (INCARNATION_TO, record.peers.get(&to).copied()),
+            (READY, self.is_ready.load(Relaxed).then_some(1)),
+        ] {
+            if let Some(number) = number {
+                set_number(headers, name, number);
+            }
+        }
+    }
+
+    /// Whether the sender of a call has another history.
+    pub(super) fn is_foreign(&self, headers: &HeaderMap, from: u64) -> bool {
+        let record = self.record.borrow();
+        let differs = |name, known: Option<u64>| {
+            number(headers, name).zip(known).is_some_and(|(sent, known)| sent != known)
+        };
+        differs(ID, record.id)
+            || differs(INCARNATION_FROM, record.peers.get(&from).copied())
+            || differs(INCARNATION_TO, Some(record.incarnation))
+    }
+
+    /// Learns the sender's incarnation and the history id from an admitted call.
+    pub(super) fn learn(&self, headers: &HeaderMap, from: u64) {
+        let incarnation = number(headers, INCARNATION_FROM);
+        let Some(incarnation) = incarnation.filter(|_| headers.contains_key(READY)) else { return };
+        self.record.send_if_modified(|record| {
+            let before = (record.id, record.peers.len());
+            record.id = record.id.or_else(|| number(headers, ID));
+            if record.peers.len() < record::PEERS_MAX {
+                record.peers.entry(from).or_insert(incarnation);
+            }
+            before != (record.id, record.peers.len())
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    type Member = (u64, History);
+
+    fn starting(member: u64, id: Option<u64>, incarnation: u64) -> Member {
+        (member, History::new(HistoryRecord { id, incarnation, ..Default::default() }, None))
+    }
+
+    fn ready(member: u64, id: Option<u64>, incarnation: u64) -> Member {
+        let member = starting(member, id, incarnation);
+        member.1.set_ready();
+        member
+    }
+
+    fn is_admitted((from, sender): &Member, (to, recipient): &Member) -> bool {
+        let mut headers = HeaderMap::new();
+        sender.address(&mut headers, *to);
+        let is_admitted = !recipient.is_foreign(&headers, *from);
+        if is_admitted {
+            recipient.learn(&headers, *from);
+        }
+        is_admitted
+    }
+
+    #[test]
+    fn a_member_that_joins_adopts_the_history_id() {
+        let (joining, odd) = (starting(1, None, 10), starting(3, Some(8), 30));
+        assert!(is_admitted(&ready(2, Some(7), 20), &joining));
+        assert!(!is_admitted(&odd, &joining) && !is_admitted(&joining, &odd));
+    }
+
+    #[test]
+    fn replaced_data_are_refused_in_both_directions() {
+        for id in [None, Some(7)] {
+            let (witness, replaced) = (ready(1, id, 10), starting(2, id, 21));
+            assert!(is_admitted(&ready(2, id, 20), &witness));
+            assert!(!is_admitted(&replaced, &witness) && !is_admitted(&witness, &replaced));
+            assert!(is_admitted(&starting(2, id, 20), &witness), "a restart");
+            assert!(!witness.1.is_foreign(&HeaderMap::new(), 2), "an older release");
+        }
+    }
+
+    #[test]
+    fn a_member_that_was_never_ready_may_start_again() {
+        let leader = ready(1, Some(7), 10);
+        for incarnation in [20, 21] {
+            let joining = starting(2, None, incarnation);
+            assert!(is_admitted(&leader, &joining) && is_admitted(&joining, &leader));
+        }
+    }
+}
