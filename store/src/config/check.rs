@@ -82,6 +82,9 @@ fn add_warnings(options: &RawOptions, config: &Config, warnings: &mut Vec<String
     for flag in tls::PEER_FLAGS.iter().filter(queried).filter(|_| config.cluster.tls.is_none()) {
         warn(format!("--{flag} changes nothing: there is no https URL for other members"));
     }
+    for url in listen.peer_urls.iter().filter(|url| !url.tls() && config.cluster.tls.is_some()) {
+        warn(format!("{url} is plain: peer certificates are not used there"));
+    }
     let cost = options.text("bcrypt-cost");
     if config.auth.bcrypt_cost.to_string() != cost {
         warn(format!("--bcrypt-cost={cost} is not within 4 and 31; 10 is used"));
