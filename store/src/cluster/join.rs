@@ -114,7 +114,7 @@ fn already_bootstrapped(ids: Ids) -> String {
 /// Whether the member with these ids has started before.
 fn is_bootstrapped(info: &ClusterInfo, derived: Ids) -> bool {
     info.cluster == derived.cluster
-        && info.members.iter().any(|member| member.id == derived.member && member.has_started)
+        && info.members.iter().any(|member| member.id == derived.member && !member.name.is_empty())
 }
 
 /// Finds this member's ids in a cluster's member list, which must match `--initial-cluster`.
@@ -158,11 +158,11 @@ mod tests {
     use crate::config::urls::parse_cluster;
 
     fn two() -> ClusterInfo {
-        let members = [(1, "http://127.0.0.1:1", true), (2, "http://127.0.0.1:2", false)];
-        let members = members.map(|(id, url, has_started)| MemberInfo {
+        let members = [(1, "http://127.0.0.1:1", "a"), (2, "http://127.0.0.1:2", "")];
+        let members = members.map(|(id, url, name)| MemberInfo {
             id: MemberId(id),
             urls: vec![url.to_owned()],
-            has_started,
+            name: name.to_owned(),
             is_learner: false,
         });
         ClusterInfo { cluster: 9, members: members.into() }

@@ -13,7 +13,7 @@ use crate::command::MemberId;
 use crate::config::{MemberConfig, Url};
 use crate::ids::Ids;
 use crate::raft::{MemberChange, PeerAddress};
-use crate::rpc::{ClusterInfo, Dialer, PeerClient};
+use crate::rpc::{ClusterInfo, Dialer, MemberInfo, PeerClient};
 
 /// How long the cluster may be without a leader, or refuse.
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -37,16 +37,18 @@ pub(crate) async fn replace(
     let urls = member.advertise_peer_urls.iter().map(Url::to_string).collect();
     let mut add = MemberChange::Add { id, urls, learner: false };
     let (began, mut last_error) = (Instant::now(), String::new());
+    let mut old_id = None;
     while began.elapsed() < DEADLINE {
         tokio::time::sleep(PAUSE).await;
         let requests = known.iter().map(|url| Box::pin(dialer.members_at(url, CALL_TIMEOUT)));
         let response = select_ok(requests.collect::<Vec<_>>()).await;
         let Ok((mut info, _)) = response.map_err(|reason| last_error = reason) else { continue };
         let me = Ids { cluster: info.cluster, member: MemberId(id) };
-        let old = info.members.iter().position(|it| it.urls.iter().any(|url| own.contains(url)));
+        let old = find_self(&info.members, &member.name, &own, old_id)?;
         let change = match old.map(|nth| info.members.remove(nth)) {
             Some(found) if found.id == me.member => return Ok(me),
             Some(old) => {
+                old_id = Some(old.id);
                 add = MemberChange::Add { id, urls: old.urls, learner: old.is_learner };
                 MemberChange::Remove(old.id.0)
             }
@@ -58,6 +60,30 @@ pub(crate) async fn replace(
         }
     }
     Err(format!("cannot repair from peers: {last_error}"))
+}
+
+/// The position of this member, by its `own` URLs. They come from flags, which may be older than a
+/// `member update`, so the name must not point elsewhere. `old_id` is what an earlier step found.
+fn find_self(
+    members: &[MemberInfo],
+    name: &str,
+    own: &[String],
+    old_id: Option<MemberId>,
+) -> Result<Option<usize>, String> {
+    let has_url = |member: &MemberInfo| member.urls.iter().any(|url| own.contains(url));
+    let exact =
+        members.iter().position(|it| has_url(it) && (it.name == name || it.name.is_empty()));
+    if exact.is_some() || old_id.is_some() {
+        return Ok(exact.or_else(|| members.iter().position(|member| Some(member.id) == old_id)));
+    }
+    match members.iter().find(|member| member.name == name) {
+        Some(named) => Err(format!(
+            "cannot repair from peers: the cluster knows {name} at {}; give that as \
+             --initial-advertise-peer-urls",
+            named.urls.join(",")
+        )),
+        None => Ok(members.iter().position(has_url)),
+    }
 }
 
 async fn at_leader(

@@ -146,14 +146,22 @@ pub(super) fn tls(options: &RawOptions, places: &[&Url]) -> Result<Option<TlsCon
     read(options, places, &CLIENTS)
 }
 
-/// TLS between members, if any of these URLs needs it.
+/// TLS between members, if there is a certificate. A member whose own URLs are all plain needs it
+/// to call others; flags that are incomplete then only cause a warning.
 pub(super) fn peer_tls(
     options: &RawOptions,
     places: &[&Url],
 ) -> Result<Option<PeerTlsConfig>, ConfigError> {
-    if !places.iter().any(|url| url.tls()) {
-        return Ok(None);
+    match read_peer_tls(options, places) {
+        Err(_) if !places.iter().any(|url| url.tls()) => Ok(None),
+        read => read,
     }
+}
+
+fn read_peer_tls(
+    options: &RawOptions,
+    places: &[&Url],
+) -> Result<Option<PeerTlsConfig>, ConfigError> {
     let Some(listener) = read(options, places, &PEERS)? else { return Ok(None) };
     let address_check = !options.switch("peer-skip-client-san-verification");
     let common_names = options.list("peer-cert-allowed-cn");

@@ -1,5 +1,6 @@
 //! What an operator does to a cluster of three processes: found it, restore it, repair it, move it.
 
+mod addresses;
 mod connections;
 mod discovery;
 mod history;

@@ -23,7 +23,8 @@ pub(crate) struct ClusterInfo {
 pub(crate) struct MemberInfo {
     pub(crate) id: MemberId,
     pub(crate) urls: Vec<String>,
-    pub(crate) has_started: bool,
+    /// Empty until it has started.
+    pub(crate) name: String,
     pub(crate) is_learner: bool,
 }
 
@@ -43,7 +44,7 @@ impl Dialer {
         let members = reported.members.into_iter().map(|member| MemberInfo {
             id: MemberId(member.id),
             urls: member.peer_urls,
-            has_started: !member.name.is_empty(),
+            name: member.name,
             is_learner: member.learner,
         });
         Ok(ClusterInfo { cluster: reported.cluster, members: members.collect() })

@@ -39,6 +39,9 @@ const HASH_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a member may take to make room for a snapshot.
 const SNAPSHOT_OFFER_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// After this many call timeouts without a success, the connections to a peer are replaced.
+const FAILING_TIMEOUTS_MAX: u32 = 2;
+
 /// Connections to all other members. Clones share them.
 #[derive(Clone)]
 pub(crate) struct PeerClient(Arc<Shared>);
@@ -58,8 +61,11 @@ struct Shared {
 /// The connections to one peer.
 struct Link {
     urls: Vec<String>,
-    /// Index of the URL in use.
-    nth: usize,
+    /// Counts reconnections. They go through the URLs in turn, and each round prefers the next
+    /// address of a name.
+    attempt: usize,
+    /// When a call last succeeded, or else when this attempt began.
+    reached_at: Instant,
     entries: Client,
     calls: Client,
     stats: Arc<PeerStats>,
@@ -110,48 +116,71 @@ impl PeerClient {
     fn connect(
         &self,
         to: &PeerAddress,
-        nth: usize,
+        attempt: usize,
         stats: Arc<PeerStats>,
     ) -> Result<Link, Unreachable> {
-        let unusable = |reason: String| Unreachable { member: to.id, reason };
-        let url = to.urls.get(nth).ok_or_else(|| unusable("its peer URLs are not known".into()))?;
-        let place = Url::parse(url).map_err(|error| unusable(format!("{url}: {error}")))?;
+        let (place, dialer) = self.route(to, attempt)?;
         // A connection is a task of the runtime that is current.
         let _runtime = self.0.runtime.enter();
-        let Shared { me, time_limit, dialer, .. } = &*self.0;
+        let Shared { me, time_limit, .. } = &*self.0;
         let client = || dialer.client(&place, *time_limit, (*me, to.id), Arc::clone(&stats));
         let (entries, calls) = (client(), client());
-        Ok(Link { urls: to.urls.clone(), nth, entries, calls, stats, last_error: None })
+        Ok(Link {
+            urls: to.urls.clone(),
+            attempt,
+            reached_at: Instant::now(),
+            entries,
+            calls,
+            stats,
+            last_error: None,
+        })
     }
 
-    /// Handles a failed call: logs the reason once, and moves on to the peer's next URL if it has
-    /// several.
-    fn failed(&self, to: &PeerAddress, used: usize, reason: String) -> Unreachable {
+    /// The URL that an attempt uses, and the dialer for it.
+    fn route(&self, to: &PeerAddress, attempt: usize) -> Result<(Url, Dialer), Unreachable> {
+        let unusable = |reason: String| Unreachable { member: to.id, reason };
+        let round = attempt.checked_div(to.urls.len());
+        let round = round.ok_or_else(|| unusable("its peer URLs are not known".into()))?;
+        let url = &to.urls[attempt % to.urls.len()];
+        let url = Url::parse(url).map_err(|error| unusable(format!("{url}: {error}")))?;
+        Ok((url, self.0.dialer.preferring(round)))
+    }
+
+    /// Handles a failed call: logs the reason once, and reconnects if the peer may be elsewhere.
+    fn failed(&self, to: &PeerAddress, attempt: usize, reason: String) -> Unreachable {
         let refusal = PeerRefusal::parse(&reason);
         if let Some(refusal) = refusal {
             self.refused(to.id, refusal);
         }
-        let member = format!("{:x}", to.id);
-        let next = self.with_link(to, |link| {
-            link.stats.sent_failures.fetch_add(1, Relaxed);
-            link.stats
-                .disconnects
-                .fetch_add(link.stats.active.swap(false, Relaxed).into(), Relaxed);
+        self.if_current(to, |link| {
+            let stats = Arc::clone(&link.stats);
+            stats.sent_failures.fetch_add(1, Relaxed);
+            stats.disconnects.fetch_add(stats.active.swap(false, Relaxed).into(), Relaxed);
             if link.last_error.as_ref() != Some(&reason) {
-                let url = link.urls.get(used);
+                let (member, url) = (format!("{:x}", to.id), &to.urls[attempt % to.urls.len()]);
                 tracing::warn!(member, url, reason, "cannot reach another member");
                 link.last_error = Some(reason.clone());
             }
-            (link.urls.len() > 1 && link.nth == used).then(|| (link.nth + 1) % link.urls.len())
+            // A connection to the wrong server never breaks, so the name would not be resolved again.
+            let may_be_elsewhere = link.urls.len() > 1
+                || matches!(refusal, Some(PeerRefusal::Cluster | PeerRefusal::Member))
+                || link.reached_at.elapsed() > FAILING_TIMEOUTS_MAX * self.0.time_limit;
+            if may_be_elsewhere
+                && link.attempt == attempt
+                && let Ok(next) = self.connect(to, attempt + 1, stats)
+            {
+                *link = Link { last_error: link.last_error.take(), ..next };
+            }
         });
-        if let Ok(Some(nth)) = next
-            && let Ok(link) = self.connect(to, nth, self.stats(to))
-        {
-            let _ = self.with_link(to, |old| {
-                *old = Link { last_error: old.last_error.take(), ..link };
-            });
-        }
         Unreachable { member: to.id, reason }
+    }
+
+    /// Records the result of a call, unless the peer's URLs have changed since it began.
+    fn if_current(&self, to: &PeerAddress, record: impl FnOnce(&mut Link)) {
+        let mut links = self.0.links.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(link) = links.get_mut(&to.id).filter(|link| link.urls == to.urls) {
+            record(link);
+        }
     }
 
     /// Records what a peer's refusal says about this member.
@@ -175,7 +204,7 @@ impl PeerClient {
         call: impl AsyncFnOnce(Client) -> Result<A, Status>,
         read: impl FnOnce(A) -> Result<R, Status>,
     ) -> Result<R, Unreachable> {
-        let (client, used) = self.with_link(to, |link| (link.calls.clone(), link.nth))?;
+        let (client, used) = self.with_link(to, |link| (link.calls.clone(), link.attempt))?;
         let response = match tokio::time::timeout(time_limit, call(client)).await {
             Ok(response) => response.and_then(read).map_err(|status| reason(&status)),
             Err(_) => Err("it does not answer in time".to_owned()),
@@ -190,13 +219,14 @@ impl PeerClient {
     }
 
     fn reached(&self, to: &PeerAddress) {
-        let last_error = self.with_link(to, |link| {
+        self.if_current(to, |link| {
             link.stats.active.store(true, Relaxed);
-            link.last_error.take()
+            link.reached_at = Instant::now();
+            if link.last_error.take().is_some() {
+                let member = format!("{:x}", to.id);
+                tracing::info!(member, "another member can be reached again");
+            }
         });
-        if let Ok(Some(_)) = last_error {
-            tracing::info!(member = format!("{:x}", to.id), "another member can be reached again");
-        }
     }
 
     /// The history of a running member.
@@ -372,7 +402,7 @@ impl Peers for PeerClient {
         to: &PeerAddress,
         appends: mpsc::Receiver<AppendEntries>,
     ) -> Result<AppendEntriesReplies, Unreachable> {
-        let (mut client, used) = self.with_link(to, |link| (link.entries.clone(), link.nth))?;
+        let (mut client, used) = self.with_link(to, |link| (link.entries.clone(), link.attempt))?;
         let requests = ReceiverStream::new(appends).map(convert::append);
         let responses = client.replicate(requests).await;
         let responses =
@@ -445,7 +475,7 @@ impl Peers for PeerClient {
         to: &PeerAddress,
         chunks: mpsc::Receiver<SnapshotChunk>,
     ) -> Result<Vote, Unreachable> {
-        let (mut client, used) = self.with_link(to, |link| (link.entries.clone(), link.nth))?;
+        let (mut client, used) = self.with_link(to, |link| (link.entries.clone(), link.attempt))?;
         let sent = client.send_snapshot(ReceiverStream::new(chunks).map(convert::snapshot_chunk));
         let response = self.stats(to).snapshots_sent.track(sent).await;
         let response = response.and_then(|response| convert::read_installed(response.into_inner()));
@@ -455,7 +485,8 @@ impl Peers for PeerClient {
     /// Uses the connection for entries, since a proposal may be as large, and sets no timeout.
     async fn propose(&self, to: &PeerAddress, term: u64, body: Bytes) -> Result<bool, Unreachable> {
         // A new member knows the leader's id before it knows its URLs.
-        let Ok((mut client, used)) = self.with_link(to, |link| (link.entries.clone(), link.nth))
+        let Ok((mut client, used)) =
+            self.with_link(to, |link| (link.entries.clone(), link.attempt))
         else {
             return Ok(false);
         };
@@ -463,8 +494,10 @@ impl Peers for PeerClient {
             Ok(response) => Ok(!response.into_inner().refused),
             Err(status) => {
                 let failed = self.failed(to, used, reason(&status));
-                // If connecting failed, the entry never left this member.
-                if sources(&status).any(|error| error.is::<ConnectError>()) {
+                // If connecting failed or the call was not admitted, the entry is in no log.
+                if sources(&status).any(|error| error.is::<ConnectError>())
+                    || PeerRefusal::parse(&failed.reason).is_some()
+                {
                     return Ok(false);
                 }
                 Err(failed)

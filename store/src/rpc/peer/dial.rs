@@ -40,6 +40,8 @@ pub(crate) struct Dialer {
     domain: Option<String>,
     /// Where connections come from, if the kernel is not to choose.
     local: Option<IpAddr>,
+    /// Which of a name's addresses is tried first, modulo their number.
+    first_address: usize,
     versions: Versions,
     /// `None` until the member has opened its data.
     pub(super) history: Option<Arc<History>>,
@@ -58,7 +60,14 @@ impl Dialer {
             .filter_map(|url| url.host()?.parse::<IpAddr>().ok())
             .find(|address| !address.is_loopback() && !address.is_unspecified())
             .filter(|_| config.gates.enabled(Gate::SetMemberLocalAddr));
-        Self { tls, domain, local, versions: config.cluster.versions, history: None }
+        Self {
+            tls,
+            domain,
+            local,
+            first_address: 0,
+            versions: config.cluster.versions,
+            history: None,
+        }
     }
 
     /// Makes calls carry the member's history.
@@ -68,7 +77,7 @@ impl Dialer {
 
     /// A connection, secure if the URL says so, for the protocol of this ALPN name.
     pub(super) async fn dial(&self, url: &Url, protocol: &str) -> io::Result<Connection> {
-        let stream = socket::connect(url, self.local).await?;
+        let stream = self.connect(url).await?;
         if !url.tls() {
             return Ok(Either::Left(stream));
         }
@@ -77,6 +86,25 @@ impl Dialer {
             to_peers(self.tls.as_ref().ok_or_else(needed)?).map_err(io::Error::other)?;
         rules.alpn_protocols = vec![protocol.into()];
         secure(stream, rules, self.domain.as_deref().or_else(|| url.host())).await
+    }
+
+    /// A dialer that starts at another of a name's addresses: the first may hang, or belong to
+    /// another server.
+    pub(super) fn preferring(&self, first_address: usize) -> Self {
+        Self { first_address, ..self.clone() }
+    }
+
+    async fn connect(&self, url: &Url) -> io::Result<Stream> {
+        if let Some(name) = url.host_and_port().filter(|_| self.first_address > 0) {
+            let addresses: Vec<_> = tokio::net::lookup_host(name).await?.collect();
+            if let Some(nth @ 1..) = self.first_address.checked_rem(addresses.len())
+                && let Ok(preferred) = Url::parse(&format!("http://{}", addresses[nth]))
+                && let Ok(stream) = socket::connect(&preferred, self.local).await
+            {
+                return Ok(stream);
+            }
+        }
+        socket::connect(url, self.local).await
     }
 
     /// A client that connects on first use, and reconnects after a failure.
