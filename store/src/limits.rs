@@ -36,9 +36,10 @@ pub const VERSION_BYTES_OVERHEAD: u64 = 256;
 /// What granting a lease counts when the quota is asked; as in etcd.
 pub const LEASE_BYTES_OVERHEAD: u64 = 64;
 
-/// When a memtable is frozen and spilled. Of memtables and what is kept of the one before there are
-/// four at a time, the largest part of a busy store's memory.
-pub const MEMTABLE_BYTES: usize = 8 * 1024 * 1024;
+/// When a memtable is frozen and spilled. A busy store has two or three at a time: the active one,
+/// one being spilled, and the events of the one before. Smaller ones cost more syncs of the run, and
+/// more copies of its index.
+pub const MEMTABLE_BYTES: usize = 4 * 1024 * 1024;
 
 /// Bytes of replaced values that the events of one revision keep in memory for watchers. Where
 /// there are more, as when a whole prefix is deleted, watchers read them from the history. More
@@ -46,7 +47,7 @@ pub const MEMTABLE_BYTES: usize = 8 * 1024 * 1024;
 pub const REPLACED_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// Frozen memtables that may wait to be spilled; beyond that, apply waits.
-pub const MEMTABLES_FROZEN_MAX: usize = 2;
+pub const MEMTABLES_FROZEN_MAX: usize = 4;
 
 /// Versions that are spilled before they are written into the database. The more, the fewer pages
 /// are rewritten for each of them when they are scattered over a large store; the fewer, the less
@@ -78,8 +79,8 @@ pub const SPILL_AGE: Duration = Duration::from_secs(5);
 /// the more of a busy store's changes share the pages that they cost.
 pub const CHECKPOINT_AGE: Duration = Duration::from_secs(120);
 
-/// How long nothing must change before everything is written out, so that an idle store starts at
-/// once.
+/// How long nothing must change before memtables are spilled and a large run is checkpointed, so that
+/// an idle store takes little memory and starts at once.
 pub const CHECKPOINT_IDLE: Duration = Duration::from_secs(1);
 
 /// How long a member that was told to stop spills what is in memory, so that the next start has

@@ -23,7 +23,10 @@ use std::{
 use redb::{BackendError, Database, StorageBackend};
 use tokio::time::Instant;
 
-use super::meta::{self, FORMAT, Identity};
+use super::{
+    meta::{self, FORMAT, Identity},
+    written_pages::WrittenPages,
+};
 use crate::{
     fault::Fault,
     histogram::Histogram,
@@ -80,6 +83,7 @@ pub(super) struct Store {
     /// The length of the file.
     bytes: Arc<AtomicU64>,
     pub(super) pace: Arc<Pace>,
+    pub(super) written: Arc<WrittenPages>,
 }
 
 impl Store {
@@ -245,8 +249,10 @@ impl DbDirectory {
 
     fn store(&self, name: &str, file: Arc<dyn File>, check: bool) -> Result<Arc<Store>, Fault> {
         let (bytes, pace) = (Arc::new(AtomicU64::new(0)), Arc::new(Pace::new(&self.syncs)));
+        let written = Arc::default();
         let file = DatabaseFile {
             file,
+            written: Arc::clone(&written),
             bytes: Arc::clone(&bytes),
             pace: Arc::clone(&pace),
             disk: Arc::clone(&self.disk),
@@ -272,7 +278,7 @@ impl DbDirectory {
                 error => Fault::io(format!("cannot open {name}"), io::Error::other(error)),
             }
         })?;
-        Ok(Arc::new(Store { database, bytes, pace }))
+        Ok(Arc::new(Store { database, bytes, pace, written }))
     }
 }
 
@@ -362,6 +368,7 @@ impl Pace {
 /// long as any file in it is open.
 struct DatabaseFile {
     file: Arc<dyn File>,
+    written: Arc<WrittenPages>,
     bytes: Arc<AtomicU64>,
     pace: Arc<Pace>,
     disk: Arc<dyn Disk>,
@@ -398,6 +405,9 @@ impl StorageBackend for DatabaseFile {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        if self.written.is_repeat(&*self.file, offset, data)? {
+            return Ok(());
+        }
         let spared = self.pace.spared.load(Ordering::Relaxed);
         if spared > 0 {
             spare_room(&*self.disk, data.len() as u64, spared)?;

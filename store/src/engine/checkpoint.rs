@@ -5,13 +5,17 @@
 //! frozen. A crash before the transaction is durable leaves the previous checkpoint, after it this
 //! one; there is nothing between. Sorted writes matter: a random one costs the database a page.
 //!
+//! A run that touches most leaves of `cur` is merged with it into a new table. Inserts would copy
+//! those leaves anyway, and leave the ones they split half empty; the merge fills every leaf, and
+//! searches for no key.
+//!
 //! The same transaction carries a slice of compaction. If there is compaction left to do and
 //! nothing to write, transactions of compaction alone follow. Removal goes in small batches with
 //! rests between them, so that it takes little of the machine at a time.
 
 use std::{ops::Bound, sync::Arc, time::Duration};
 
-use redb::WriteTransaction;
+use redb::{ReadableTableMetadata as _, WriteTransaction};
 use tokio::time::Instant;
 
 use super::{
@@ -19,13 +23,17 @@ use super::{
     base::{Base, CUR, HIST},
     compact::{self, Gathered},
     counters::Counters,
+    counts::Counts,
     memtable::Memtable,
     meta::{self, Progress, SpillState},
     record::{self, hist_key},
     run::Run,
     shared::{Retired, Shared},
 };
-use crate::{command::Revision, fault::Fault};
+use crate::{
+    command::{KeyRange, Revision},
+    fault::Fault,
+};
 
 /// A memtable that no longer changes, and the state at the time it was frozen.
 pub(super) struct Frozen {
@@ -53,9 +61,12 @@ pub(super) struct Writer {
 const ROWS_AT_ONCE: usize = 512;
 
 /// Of the time a run takes, the part of its newest versions, which are scattered, and of all of them
-/// together; the rest is the commit's, which writes most of the pages. In percent.
+/// together; the rest is the commit's, which reads every new page for its checksum. In percent.
 const CURRENT_PERCENT: usize = 55;
-const ROWS_PERCENT: usize = 75;
+const ROWS_PERCENT: usize = 80;
+
+/// Rows in a leaf of `cur`, a low estimate: an insert rewrites them all.
+const LEAF_ROWS: u64 = 6;
 
 impl Writer {
     /// Writes a run, and opens what was written for reading. Removes compacted versions on the way,
@@ -69,9 +80,15 @@ impl Writer {
     ) -> Result<Arc<Base>, Fault> {
         let written = self.last.counts.clone();
         let share = compact.then(|| run.len());
+        let before = Base::open(&self.store, self.last.revision)?;
         let base = self.commit(&spill_state, share, shared, |transaction| {
             spill_state.counts.write(transaction, Some(&written))?;
-            write_current(transaction, run, shared)?;
+            let rows = transaction.open_table(CUR)?.len()?;
+            if rows_rewritten(run, &written) * 3 >= rows * 2 {
+                merge_current(transaction, &before, run, shared)?;
+            } else {
+                update_current(transaction, run, shared)?;
+            }
             write_history(transaction, run, shared)
         })?;
         self.last = spill_state.written();
@@ -113,6 +130,7 @@ impl Writer {
         meta::write(&transaction, spill_state, progress)?;
         let written = Instant::now();
         transaction.commit()?;
+        self.store.written.clear();
         self.counters.commit.observe_time(written.elapsed());
         self.progress = progress;
         Base::open(&self.store, spill_state.revision)
@@ -150,13 +168,56 @@ impl Writer {
     }
 }
 
-fn write_current(transaction: &WriteTransaction, run: &Run, shared: &Shared) -> Result<(), Fault> {
+/// Estimates how many rows of `cur` share a leaf with a key of the run.
+fn rows_rewritten(run: &Run, counts: &Counts) -> u64 {
+    let of_bucket = |(range, live): (KeyRange, u64)| {
+        live.min(run.keys_in(&range, live.div_ceil(LEAF_ROWS)) * LEAF_ROWS)
+    };
+    counts.ranges().map(of_bucket).sum()
+}
+
+fn update_current(transaction: &WriteTransaction, run: &Run, shared: &Shared) -> Result<(), Fault> {
     let mut cur = transaction.open_table(CUR)?;
-    // Keys that were written several times make this end before its time.
-    let (mut row, mut rows, all) = (Vec::new(), 0_usize, run.len().max(1));
+    each_current(run, shared, |key, row| Ok(cur.insert(key, row).map(drop)?))
+}
+
+/// Builds `cur` anew from the run and from the checkpoint `before`.
+fn merge_current(
+    transaction: &WriteTransaction,
+    before: &Base,
+    run: &Run,
+    shared: &Shared,
+) -> Result<(), Fault> {
+    transaction.delete_table(CUR)?;
+    let mut cur = transaction.open_table(CUR)?;
+    let mut end = cur.upper_bound_mut(Bound::<&[u8]>::Unbounded)?;
+    let mut old = before.walk(&KeyRange::all())?;
+    each_current(run, shared, |key, row| {
+        while let Some((old_key, old_row)) = old.key().filter(|old| *old <= key).zip(old.row()) {
+            if old_key != key {
+                end.insert_before(old_key, old_row)?;
+            }
+            old.advance()?;
+        }
+        Ok(end.insert_before(key, row)?)
+    })?;
+    while let Some((key, row)) = old.key().zip(old.row()) {
+        end.insert_before(key, row)?;
+        old.advance()?;
+    }
+    Ok(end.close()?)
+}
+
+/// Passes the run's rows for `cur` to `write`, by key, and reports the progress.
+fn each_current(
+    run: &Run,
+    shared: &Shared,
+    mut write: impl FnMut(&[u8], &[u8]) -> Result<(), Fault>,
+) -> Result<(), Fault> {
+    let (mut row, mut rows, all) = (Vec::new(), 0_usize, run.key_count().max(1));
     run.newest(&mut |newest| {
         record::write_cur(&mut row, &newest.meta, newest.value);
-        cur.insert(newest.key, &row[..])?;
+        write(newest.key, &row)?;
         rows += 1;
         if rows.is_multiple_of(ROWS_AT_ONCE) {
             shared.check_running()?;

@@ -85,6 +85,11 @@ impl Counts {
         self.live.get(bucket).copied().map(u64::from)
     }
 
+    /// The range and the live keys of each bucket.
+    pub(super) fn ranges(&self) -> impl Iterator<Item = (KeyRange, u64)> {
+        self.live.iter().enumerate().map(|(nth, live)| (self.range_of(nth), u64::from(*live)))
+    }
+
     fn range_of(&self, bucket: usize) -> KeyRange {
         let start = self.fences[bucket].clone();
         match self.fences.get(bucket + 1) {

@@ -40,6 +40,7 @@ mod consistent_snapshot;
 mod record;
 mod recover;
 mod run;
+mod schedule;
 mod shared;
 mod snapshot;
 mod spill;
@@ -48,6 +49,7 @@ pub mod transfer;
 pub mod maintenance;
 mod view;
 mod worker;
+mod written_pages;
 
 use std::{sync::Arc, thread::JoinHandle, time::Duration};
 
@@ -57,11 +59,12 @@ use self::{
     backend::DbDirectory,
     checkpoint::Writer,
     opening::Backlog,
+    schedule::Schedule,
     shared::{Core, Shared},
     snapshot::Snapshot,
     spill::Spiller,
     tables::Tables,
-    worker::{Cadence, Worker},
+    worker::Worker,
 };
 pub use self::{
     backend::Storage,
@@ -95,7 +98,7 @@ pub struct EngineConfig {
     pub spill_age: Duration,
     /// The longest that it is not in the database, while others go on.
     pub age: Duration,
-    /// After so long without a change everything is written out.
+    /// After so long without a change everything is spilled, and a large run is checkpointed.
     pub idle: Duration,
     pub cache_bytes: usize,
     /// Versions removed by compaction in one transaction.
@@ -189,9 +192,9 @@ impl Engine {
             retired: backlog.retired,
             counters: Arc::clone(&shared.counters),
         };
-        let cadence = Cadence { age: config.age, idle: config.idle };
+        let schedule = Schedule::new(config);
         let sealed = backlog.sealed;
-        let worker = Worker::new(Arc::clone(&shared), db_dir.clone(), writer, cadence, sealed);
+        let worker = Worker::new(Arc::clone(&shared), db_dir.clone(), writer, schedule, sealed);
         let (age, next, last) = (config.spill_age, backlog.next_run, backlog.spilled);
         let spiller = Spiller::new(shared, db_dir, age, next, last);
         self.threads.push(start("checkpoint", move || worker.run())?);

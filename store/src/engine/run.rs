@@ -168,6 +168,11 @@ impl Run {
         self.by_key.version_refs().len()
     }
 
+    /// How many different keys are in it.
+    pub(super) fn key_count(&self) -> usize {
+        self.heads.len()
+    }
+
     /// Whether it should be written out before more is added.
     pub(super) fn is_full(&self, limits: RunLimits) -> bool {
         // Half of the addressable blocks: one memtable adds only a few.
@@ -253,7 +258,7 @@ impl Run {
     /// Notes the newest versions of some keys.
     fn update_heads(&mut self, newest: &[VersionRef]) {
         if !self.heads.have_room_for(newest.len()) {
-            return self.make_heads(2 * (self.heads.len() + newest.len()));
+            return self.make_heads(self.heads.len() + newest.len());
         }
         for version_ref in newest {
             let key = self.key(*version_ref);
@@ -431,6 +436,16 @@ impl Run {
             }
         }
         Ok(())
+    }
+
+    /// How many different keys of a range are in it, counted up to `max`.
+    pub(super) fn keys_in(&self, range: &KeyRange, max: u64) -> u64 {
+        let (mut cursor, mut keys) = (self.cursor(range, self.revision), 0);
+        while keys < max && cursor.key().is_some() {
+            cursor.advance();
+            keys += 1;
+        }
+        keys
     }
 
     /// Walks the keys of a range that have a version at or below a revision.

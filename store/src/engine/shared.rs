@@ -36,6 +36,7 @@ use super::{
     opening::Contents,
     recover::Open,
     run::{Run, RunLimits},
+    schedule::Phase,
     snapshot::Snapshot,
     tables::Tables,
 };
@@ -136,6 +137,8 @@ pub(super) struct Queue {
     pub(super) hold: bool,
     /// The database to write to from now on.
     pub(super) moved: Option<Arc<Store>>,
+    /// Sets this member's checkpoints apart from those of the others.
+    pub(super) phase: Phase,
 }
 
 impl Queue {
@@ -186,9 +189,18 @@ pub(super) struct Retired(Vec<Arc<dyn Any + Send + Sync>>);
 impl Retired {
     pub(super) fn push(&mut self, something: Arc<dyn Any + Send + Sync>) {
         self.0.push(something);
-        self.clear();
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether [`Self::clear`] would drop something.
+    pub(super) fn has_unused(&self) -> bool {
+        self.0.iter().any(|retired| Arc::strong_count(retired) == 1)
+    }
+
+    /// Drops the values without readers. The caller holds no lock: `apply` would wait for it.
     pub(super) fn clear(&mut self) {
         self.0.retain(|retired| Arc::strong_count(retired) > 1);
     }
@@ -236,7 +248,7 @@ impl Shared {
         // Before taking the lock: waiters read this value while they hold it.
         self.durable.send_replace(durable);
         let mut queue = self.queue();
-        *queue = Queue { open, ..Queue::default() };
+        *queue = Queue { open, phase: queue.phase, ..Queue::default() };
         self.update_fill_level(&queue);
         self.queue_changed.notify_all();
         before.tables
@@ -454,6 +466,12 @@ impl Shared {
             assert!(Arc::ptr_eq(&oldest, run), "runs are written in order");
             tables.base = base;
         });
+    }
+
+    /// Takes the log of the last spilled memtable from readers, who find it on the disk instead.
+    pub(super) fn take_recent(&self) -> Option<Arc<Log>> {
+        self.current().tables.recent.first()?;
+        Some(self.change_tables(|tables| std::mem::take(&mut tables.recent)))
     }
 
     pub(super) fn rebase(&self, base: Arc<Base>) {

@@ -20,6 +20,9 @@ use super::{
 };
 use crate::fault::Fault;
 
+/// How soon after a spill the readers of its memtable are likely to be done.
+const READERS_DONE: Duration = Duration::from_millis(2);
+
 pub(super) struct Spiller {
     shared: Arc<Shared>,
     db_dir: DbDirectory,
@@ -38,6 +41,8 @@ enum Job {
     /// A memtable, and the run that it goes into unless it begins one.
     Spill(Arc<Frozen>, Option<Box<Open>>),
     Freeze,
+    /// Drop retired memtables.
+    Free,
     Stop,
 }
 
@@ -60,6 +65,7 @@ impl Spiller {
             match self.next_job() {
                 Job::Stop => return,
                 Job::Freeze => self.shared.freeze(),
+                Job::Free => self.retired.clear(),
                 Job::Spill(frozen, into) => {
                     if let Err(fault) = self.spill(&frozen, into) {
                         return self.shared.fail(fault);
@@ -76,6 +82,9 @@ impl Spiller {
             if queue.stop || queue.failed.is_some() {
                 return Job::Stop;
             }
+            if self.retired.has_unused() {
+                return Job::Free;
+            }
             if let Some(oldest) = queue.frozen.front().cloned() {
                 if !shared.is_full(&queue) {
                     queue.spilling = true;
@@ -85,12 +94,15 @@ impl Spiller {
                 self.spilled = Instant::now();
                 return Job::Freeze;
             }
-            self.retired.clear();
-            let left = match queue.frozen.is_empty() {
+            let mut left = match queue.frozen.is_empty() {
                 true => self.age.saturating_sub(self.spilled.elapsed()),
                 // Waiting for room in a run, which is signalled.
                 false => self.age,
             };
+            if !self.retired.is_empty() {
+                // Readers do not signal their end: look again, at intervals that double.
+                left = left.min(self.spilled.elapsed().max(READERS_DONE));
+            }
             queue = shared.queue_changed.wait_timeout(queue, left).expect(HELD).0;
         }
     }

@@ -14,6 +14,7 @@ use super::{
     defragment::{self, DefragmentGuard},
     history::{self, Budget, History},
     record::HistRow,
+    schedule::Phase,
     shared::{Current, Durable, Shared},
 };
 use crate::{
@@ -61,6 +62,11 @@ impl Reader {
     /// What was counted since the start.
     pub(crate) fn counters(&self) -> &super::counters::Counters {
         &self.shared.counters
+    }
+
+    /// Names the members of the cluster, which take turns with their checkpoints.
+    pub(crate) fn stagger_checkpoints(&self, own: u64, members: impl IntoIterator<Item = u64>) {
+        self.shared.queue().phase = Phase::of(own, members);
     }
 
     /// The store as of the last entry applied.

@@ -1,10 +1,10 @@
 //! The checkpoint thread: writes runs into the database, and removes there what is compacted.
 //!
-//! A run is written when it is full, or when somebody waits for it, or when it is old, or when
-//! nothing else happens. What is compacted is removed in what time is left. A run that is being
-//! written does not grow; a second one takes the memtables meanwhile.
+//! A run is written when it is full, or when somebody waits for it, or when the [`Schedule`] says
+//! so. What is compacted is removed in what time is left. A run that is being written does not
+//! grow; a second one takes the memtables meanwhile.
 
-use std::{collections::VecDeque, sync::Arc, time::Duration};
+use std::{collections::VecDeque, sync::Arc};
 
 use tokio::time::Instant;
 
@@ -12,6 +12,7 @@ use super::{
     backend::DbDirectory,
     checkpoint::Writer,
     recover::Open,
+    schedule::{Phase, Schedule},
     shared::{HELD, Queue, Shared},
 };
 use crate::fault::Fault;
@@ -21,23 +22,16 @@ enum Job {
     Write(Box<Open>, bool),
     Compact,
     Freeze,
+    /// Drop retired runs and databases.
+    Free,
     Stop,
-}
-
-/// When a run is written that is not full.
-#[derive(Clone, Copy)]
-pub(super) struct Cadence {
-    /// The longest that a change stays outside the database while others go on.
-    pub(super) age: Duration,
-    /// After so long without a change everything is written.
-    pub(super) idle: Duration,
 }
 
 pub(super) struct Worker {
     shared: Arc<Shared>,
     db_dir: DbDirectory,
     writer: Writer,
-    cadence: Cadence,
+    schedule: Schedule,
     /// Runs that a start has found, besides the one being filled; oldest first.
     sealed: VecDeque<Open>,
     /// The open run is to be written, full or not.
@@ -48,6 +42,8 @@ pub(super) struct Worker {
     written: Instant,
     /// The last entry when there was nothing to do last.
     seen: Option<u64>,
+    /// For how many of the schedule's idle intervals that has been the last entry.
+    idle: u32,
 }
 
 impl Worker {
@@ -56,12 +52,12 @@ impl Worker {
         shared: Arc<Shared>,
         db_dir: DbDirectory,
         writer: Writer,
-        cadence: Cadence,
+        schedule: Schedule,
         sealed: VecDeque<Open>,
     ) -> Self {
         let (written, seen) = (Instant::now(), None);
         let (seal, requested) = (false, false);
-        Self { shared, db_dir, writer, cadence, sealed, seal, requested, written, seen }
+        Self { shared, db_dir, writer, schedule, sealed, seal, requested, written, seen, idle: 0 }
     }
 
     /// Works until the engine stops or the disk fails.
@@ -71,6 +67,10 @@ impl Worker {
                 Job::Stop => return,
                 Job::Freeze => {
                     self.shared.freeze();
+                    continue;
+                }
+                Job::Free => {
+                    self.writer.retired.clear();
                     continue;
                 }
                 Job::Write(open, compact) => self.write(*open, compact),
@@ -119,21 +119,21 @@ impl Worker {
             if let Some(store) = queue.moved.take() {
                 self.writer.move_to(store);
             }
+            if self.writer.retired.has_unused() {
+                return Job::Free;
+            }
             if !queue.hold
                 && let Some(job) = self.job(&mut queue)
             {
                 return job;
             }
-            self.writer.retired.clear();
             let (waited, timed_out) =
-                shared.queue_changed.wait_timeout(queue, self.cadence.idle).expect(HELD);
+                shared.queue_changed.wait_timeout(queue, self.schedule.idle).expect(HELD);
             queue = waited;
             if timed_out.timed_out() && !queue.hold && !self.seal {
+                let phase = queue.phase;
                 drop(queue);
-                if self.is_idle() {
-                    self.seal = true;
-                    return Job::Freeze;
-                }
+                self.after_idle_interval(phase);
                 queue = shared.queue();
             }
         }
@@ -142,7 +142,10 @@ impl Worker {
     /// What there is to do in the database.
     fn job(&mut self, queue: &mut Queue) -> Option<Job> {
         let is_settled = !queue.spilling && queue.frozen.is_empty();
-        let is_due = self.shared.is_full(queue) || self.seal && is_settled;
+        let is_turn = queue.open.as_ref().is_some_and(|open| {
+            self.schedule.is_turn(queue.phase, self.writer.last.sizes, open.spill_state.sizes)
+        });
+        let is_due = is_turn || self.shared.is_full(queue) || self.seal && is_settled;
         let run = self.sealed.pop_front().or_else(|| queue.open.take_if(|_| is_due));
         if let Some(open) = run {
             self.shared.set_urgent(self.requested);
@@ -165,7 +168,7 @@ impl Worker {
             return Some(Job::Freeze);
         }
         // Before what may take long.
-        if self.written.elapsed() >= self.cadence.age {
+        if self.written.elapsed() >= self.schedule.age(queue.phase) {
             (self.seal, self.written) = (true, Instant::now());
             return Some(Job::Freeze);
         }
@@ -176,10 +179,23 @@ impl Worker {
         None
     }
 
-    /// After a while with nothing to do: whether there is something to write, and nothing was
-    /// applied meanwhile.
-    fn is_idle(&mut self) -> bool {
-        let applied = self.shared.core().applied;
-        std::mem::replace(&mut self.seen, applied) == applied && applied != self.writer.last.applied
+    /// After a while with nothing to do. If nothing was applied meanwhile, frees the memtables, and
+    /// seals the run if it is large or holds up a compaction.
+    fn after_idle_interval(&mut self, phase: Phase) {
+        let core = self.shared.core();
+        let (applied, sizes, compacted) = (core.applied, core.state.sizes, core.state.compacted);
+        drop(core);
+        if std::mem::replace(&mut self.seen, applied) != applied {
+            self.idle = 0;
+            return;
+        }
+        self.idle = self.idle.saturating_add(1);
+        if let Some(log) = self.shared.take_recent() {
+            self.writer.retired.push(log);
+        }
+        self.shared.freeze();
+        let last = &self.writer.last;
+        self.seal = compacted > last.compacted
+            || self.schedule.is_due_when_idle(phase, self.idle, last.sizes, sizes);
     }
 }

@@ -3,6 +3,7 @@
 //! - `scripts`: one golden script for each behaviour, to be read as prose.
 //! - `random`: random commands by anybody against a naive model, with checkpoints, compactions,
 //!   reopenings and power cuts in between.
+//! - `checkpoints`: how many pages they write, and when an idle engine makes one.
 //! - `compaction`: a history, cut at each of its revisions.
 //! - `large`: requests that change much at once.
 //! - `readers`: views taken by other threads while all of that goes on.
@@ -12,6 +13,7 @@
 //!
 //! `random` and `crash` try the same seeds every time; `ENGINE_SEED=n` asks for others.
 
+mod checkpoints;
 mod compaction;
 mod crash;
 mod disk;

@@ -1,0 +1,78 @@
+//! What checkpoints write, counted in pages, and what an idle engine keeps.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use store::{
+    command::{Command, KeyRange, Put, RangeQuery},
+    engine::{Budget, Engine, EngineConfig, Storage},
+};
+
+use crate::{
+    disk::{Disk, healthy},
+    world::IDENTITY,
+};
+
+const KEYS: u32 = 12_000;
+
+/// Rows of either table in a full leaf, at least.
+const LEAF_ROWS: u32 = 11;
+
+fn open(disk: &Disk, idle: Duration) -> Engine {
+    let config = EngineConfig::new(Storage::Disk(Arc::new(disk.clone())), IDENTITY);
+    Engine::open(EngineConfig { cache_bytes: 1 << 20, idle, ..config }).unwrap()
+}
+
+fn put(key: u32, value: u8) -> Command {
+    let key = Bytes::copy_from_slice(&key.to_be_bytes());
+    Command::Put(Put { key, value: vec![value; 256].into(), ..Put::default() })
+}
+
+/// Goal: a checkpoint that overflows the cache writes full leaves, each once, and one of a few or of
+/// neighbouring keys leaves the others alone. Method: each page is one operation of the disk.
+#[test]
+fn a_checkpoint_writes_no_more_pages_than_its_rows_fill() {
+    let disk = healthy();
+    let mut engine = open(&disk, Duration::from_secs(3600));
+    let mut expected = vec![0; KEYS as usize];
+    let rounds = [
+        ((0..KEYS).step_by(1), 2 * KEYS / LEAF_ROWS),
+        ((5..KEYS - 5).step_by(2), (KEYS + KEYS / 2) / LEAF_ROWS),
+        ((0..KEYS).step_by(1_000), 100),
+        ((0..KEYS / 6).step_by(1), 3 * KEYS / 6 / LEAF_ROWS),
+    ];
+    for (round, (keys, pages_max)) in (0_u8..).zip(rounds) {
+        let before = disk.operations();
+        keys.clone().for_each(|key| expected[key as usize] = round);
+        let puts: Vec<_> = keys.map(|key| put(key, round)).collect();
+        engine.apply(round.into(), None, &puts).unwrap();
+        engine.checkpoint().unwrap();
+        let pages = disk.operations() - before;
+        assert!(pages <= pages_max.into(), "round {round}: {pages} of {pages_max} pages");
+    }
+    let engine = open(&disk.power_cut(), Duration::from_secs(3600));
+    let found = engine.reader().view().range(&RangeQuery::new(KeyRange::all())).unwrap();
+    assert!(found.kvs.iter().map(|kv| kv.value[0]).eq(expected));
+}
+
+/// Goal: an idle engine frees the events of its last change, and still serves them; that change
+/// alone is not worth a checkpoint, but a compaction is.
+#[tokio::test]
+async fn an_idle_engine_frees_its_memtables() {
+    let mut engine = open(&healthy(), Duration::from_millis(5));
+    let mut durable = engine.reader().durable();
+    engine.apply(0, None, &(0..100).map(|key| put(key, 0)).collect::<Vec<_>>()).unwrap();
+    let idle = async {
+        durable.wait_for(|durable| durable.written == Some(0)).await.unwrap();
+        let events = engine.apply(1, None, &[put(0, 1)]).unwrap().events;
+        while Arc::strong_count(&events[0]) > 1 {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        assert_eq!(durable.borrow().written, Some(0));
+        let (revision, budget) = (events[0].revision, Budget { revisions: 9, bytes: 1 << 20 });
+        assert_eq!(engine.reader().view().history(revision, budget).unwrap().revised, events);
+        engine.apply(2, None, &[Command::Compact(revision)]).unwrap();
+        durable.wait_for(|durable| durable.compacted == revision).await.unwrap();
+    };
+    tokio::time::timeout(Duration::from_secs(60), idle).await.unwrap();
+}
