@@ -384,6 +384,7 @@ fn start_cluster_tasks(
     let spawn = |what, task: BoxFuture<'static, ()>| {
         tasks.spawn(what, member.stopping.clone().run_until_cancelled_owned(task).map(drop));
     };
+    spawn("checkpoint turns", stagger_checkpoints(own()).boxed());
     spawn("probes", cluster::probe(own()).boxed());
     spawn("fence", cluster::fence::run(own()).boxed());
     if let Some(every) = config.cluster.checks.corruption {
@@ -418,6 +419,15 @@ fn start_cluster_tasks(
     };
     spawn("introduction", publishing.boxed());
     ready
+}
+
+/// Keeps the engine's turn for checkpoints in step with the membership.
+async fn stagger_checkpoints(member: Arc<Member>) {
+    loop {
+        let members = member.raft.members();
+        member.reader.stagger_checkpoints(member.ids.member.0, members.iter().map(|one| one.id));
+        member.raft.members_changed(&members).await;
+    }
 }
 
 /// Spills everything applied, so that the next start needs no log for it, unless that times out or

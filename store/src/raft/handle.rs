@@ -166,6 +166,11 @@ impl Handle {
         self.progress.members()
     }
 
+    /// Returns when the members are others than `known`.
+    pub(crate) async fn members_changed(&self, known: &[ClusterMember]) {
+        self.progress.wait_for_membership(|this| this.members()[..] != *known).await;
+    }
+
     /// Whether this member is the only voter.
     pub fn is_sole_voter(&self) -> bool {
         self.progress.is_sole_voter()
