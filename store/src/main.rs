@@ -6,6 +6,7 @@
 //! signals, it exits with 0. Started under the name `etcd` it prints its version as etcd does, for
 //! scripts that read it.
 
+mod allocator;
 mod manual;
 mod notify;
 
@@ -20,13 +21,8 @@ use store::Node;
 use store::config::{Config, ConfigError, LogConfig, LogOutput, Request};
 use tokio::signal::unix::{self, SignalKind};
 
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 fn main() -> ExitCode {
-    // The allocator asks for huge pages. A few threads with many sizes of blocks fill them slowly: a
-    // third of an idle store's memory was air. A kernel without the setting just uses more.
-    let _ = nix::sys::prctl::set_thp_disable(true);
+    allocator::refuse_huge_pages();
     raise_open_files();
     if let Some(code) = store::offline::dispatch(std::env::args_os()) {
         return code;
@@ -127,6 +123,7 @@ fn run(config: Config) -> Result<Signal, ExitCode> {
             tokio::select! {
                 reason = node.failed() => reason,
                 never = ready => never,
+                never = allocator::release_freed_memory() => match never {},
             }
         };
         let received = tokio::select! {

@@ -296,7 +296,7 @@ fn arrows_between_crates_point_one_way() {
 
 /// The store's modules, from the top down.
 const STORE_LAYERS: [&str; 15] = [
-    "main manual notify node",
+    "main allocator manual notify node",
     "offline",
     "listen pings metered",
     "cluster",
