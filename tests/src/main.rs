@@ -18,10 +18,11 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand, ValueEnum};
 use tests::load;
+use tests::load::client::Client;
 use tests::load::contest::{Route, Servers};
 use tests::load::disturb::Disturbance;
 use tests::load::endpoint::{Endpoint, TlsFiles};
-use tests::load::job::{Job, Kind, Outage, Setting, Target};
+use tests::load::job::{Job, Kind, Method, Outage, Setting, Target};
 use tests::load::meter::Subject;
 use tests::load::table;
 use tests::load::work::KvRequest;
@@ -36,6 +37,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// others are stopped by signal. CPU is that of the server, in user space and kernel, for each
 /// request (or row, or event), memory that of its process; bytes written are those of the whole
 /// disk. The client is a light one on one thread, since it shares the machine with the server.
+/// A job that writes ends with a checkpoint on each member of ours that `load` has started, and is
+/// charged its time, CPU and bytes.
 #[derive(Parser)]
 #[command(name = "load")]
 struct Args {
@@ -54,7 +57,7 @@ enum Command {
     /// Puts at 1, 64 and 512 clients on empty stores: ours and etcd alternately
     Puts {
         /// Alternations per number of clients
-        #[arg(long, default_value_t = 2)]
+        #[arg(long, default_value_t = 3)]
         rounds: usize,
         /// Seconds of each run
         #[arg(long, default_value_t = 5)]
@@ -88,7 +91,7 @@ enum Command {
 #[derive(clap::Args)]
 struct Comparison {
     /// Runs of each job on each server; medians are printed
-    #[arg(long, default_value_t = 2)]
+    #[arg(long, default_value_t = 3)]
     rounds: usize,
     /// Seconds of each run
     #[arg(long, default_value_t = 5)]
@@ -99,6 +102,9 @@ struct Comparison {
     /// Bytes of each value
     #[arg(long, default_value_t = 256)]
     value_size: usize,
+    /// Who sends the requests; with several, each runs the jobs that it can
+    #[arg(long, value_delimiter = ',', default_value = "light")]
+    client: Vec<Client>,
     #[command(flatten)]
     servers: Servers,
     /// A folder on the disk to use; a temporary one by default. With `--endpoint`, one on the disk
@@ -257,6 +263,14 @@ fn done(outcome: Result<(), impl std::fmt::Display>) -> ExitCode {
 }
 
 impl Comparison {
+    /// The clients that run a job. The keys are filled once, whoever reads them.
+    fn clients(&self, job: &Job) -> Vec<Client> {
+        match job.kind {
+            Kind::Fill => vec![Client::Light],
+            _ => self.client.iter().copied().filter(|client| client.suits(job)).collect(),
+        }
+    }
+
     fn setting(&self) -> Setting {
         Setting {
             keys: self.keys,
@@ -270,7 +284,9 @@ fn compare(jobs: &[Job], comparison: &Comparison) {
     let temporary = tempfile::tempdir().expect("a temporary folder can be made");
     let dir = comparison.dir.as_deref().unwrap_or_else(|| temporary.path());
     let Comparison { rounds, seconds, keys, value_size, ref servers, .. } = *comparison;
-    let table = load::compare(jobs, servers, rounds, comparison.setting(), dir);
+    let runs = jobs.iter().flat_map(|job| std::iter::repeat(job).zip(comparison.clients(job)));
+    let runs: Vec<_> = runs.collect();
+    let table = load::compare_with(&runs, servers, rounds, comparison.setting(), dir);
     println!(
         "{}, client on the same; medians of {rounds} alternating runs of {seconds} s; \
          {keys} keys × {value_size} B filled first.\n",
@@ -302,6 +318,10 @@ fn one(run: &Run) -> ExitCode {
         rate: run.rate,
         route: run.route,
     };
+    let clients = run.comparison.clients(&job);
+    if clients.is_empty() {
+        return done(Err("the Go client runs closed loops of puts and gets only"));
+    }
     let Some(url) = &run.endpoint else {
         let mut jobs = Vec::new();
         if job.kind != Kind::Fill {
@@ -318,16 +338,20 @@ fn one(run: &Run) -> ExitCode {
     let pids = run.pid.iter().copied().map(nix::unistd::Pid::from_raw).collect();
     let subject = Subject { pids, dir: run.comparison.dir.clone() };
     let target = Target { endpoint, subject };
-    match load::job::block_on(load::job::run(&job, &target, run.comparison.setting())) {
-        Err(failure) => done(Err(failure)),
-        Ok(rows) => {
-            print!("{}", table::HEAD);
-            for (suffix, figures) in rows {
-                println!("{}", table::line(&format!("{} {suffix}", job.name), url, Ok(&figures)));
-            }
-            ExitCode::SUCCESS
+    let (mut text, setting) = (table::HEAD.to_owned(), run.comparison.setting());
+    for client in clients {
+        let method = Method { client, ..Method::default() };
+        let rows = match load::job::block_on(load::job::run_with(&job, &target, setting, &method)) {
+            Ok(rows) => rows,
+            Err(failure) => return done(Err(failure)),
+        };
+        for (suffix, figures) in rows {
+            text += &table::line(&client.row(&job, suffix), url, Ok(&figures));
+            text.push('\n');
         }
     }
+    print!("{text}");
+    ExitCode::SUCCESS
 }
 
 fn kind(run: &Run) -> Kind {

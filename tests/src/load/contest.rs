@@ -1,7 +1,7 @@
 //! Those who are compared, all on the same disk: our store, etcd, and the limit.
 //!
 //! While one is measured the others are stopped by signal, so that nobody's background work falls
-//! on another's figures; it is charged when its owner runs again.
+//! on another's figures.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -129,6 +129,16 @@ impl Contestant {
         match &mut self.running {
             Running::Store(store) if store.servers.len() >= least => Ok(store),
             _ => Err(Failure::Endpoint(format!("this job needs --members {least} or more"))),
+        }
+    }
+
+    /// The members that put work off until a checkpoint, the leader first.
+    pub(super) fn checkpointed(&self) -> Result<Vec<Endpoint>, Failure> {
+        match &self.running {
+            Running::Store(store) if self.who == Who::Ours => {
+                store.servers.chunks(1).map(members::endpoint).collect()
+            }
+            _ => Ok(Vec::new()),
         }
     }
 

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use nix::unistd::Pid;
 
+use super::checkpoint;
+use super::client::{Client, KeyLoad};
 use super::contest::{Route, Who};
 use super::disturb::{Disturbance, disturb};
 use super::drive::{Shape, Tally, drive};
@@ -14,7 +16,7 @@ use super::keepalive::keep_alive;
 use super::kube;
 use super::meter::{self, Reading, Subject};
 use super::table::Figures;
-use super::work::{ADDED, DOOMED, FILL_BATCH, FILLED, Fill, Grants, Keys, KvRequest};
+use super::work::{ADDED, DOOMED, FILL_BATCH, FILLED, Fill, Grants, KvRequest};
 
 /// One job.
 #[derive(Clone, Debug)]
@@ -91,7 +93,25 @@ pub struct Target {
     pub subject: Subject,
 }
 
+/// How a job is measured.
+#[derive(Clone, Default)]
+pub struct Method {
+    /// Who sends the requests.
+    pub client: Client,
+    /// The members that a job which writes makes checkpoint at its end. That compacts their oldest
+    /// revisions.
+    pub checkpointed: Vec<Endpoint>,
+}
+
 impl Job {
+    fn writes(&self) -> bool {
+        use KvRequest::{Delete, Mixed, Put, Txn};
+        match self.kind {
+            Kind::Keys(request) => matches!(request, Put | Txn | Delete | Mixed),
+            kind => kind != Kind::KeepAlive,
+        }
+    }
+
     /// Whether the limit can do it too.
     pub fn suits(&self, who: Who) -> bool {
         let simple = matches!(
@@ -128,66 +148,76 @@ pub async fn run(
     target: &Target,
     setting: Setting,
 ) -> Result<Vec<(&'static str, Figures)>, Failure> {
-    let endpoint = &target.endpoint;
-    let shape = job.shape(setting);
-    let watch = Stopwatch::new(&target.subject);
-    let one = |figures| Ok(vec![("", figures)]);
-    match job.kind {
-        Kind::Fill => {
-            let tally = fill(endpoint, FILLED, setting.keys, setting.value_size, shape).await?;
-            one(watch.stop(&tally))
+    run_with(job, target, setting, &Method::default()).await
+}
+
+/// [`run`], by another method than the default.
+///
+/// # Errors
+/// Also when the job does not suit the client.
+pub async fn run_with(
+    job: &Job,
+    target: &Target,
+    setting: Setting,
+    method: &Method,
+) -> Result<Vec<(&'static str, Figures)>, Failure> {
+    if !method.client.suits(job) {
+        return Err(Failure::NotBuilt("this job with the Go client".to_owned()));
+    }
+    let Target { endpoint, subject } = target;
+    let (shape, Setting { keys, value_size, time }) = (job.shape(setting), setting);
+    let mut watch = Stopwatch::new(subject);
+    let mut start = || watch = Stopwatch::new(subject);
+    let (mut suffix, mut note, mut rows) = ("", String::new(), Vec::new());
+    let tally = match job.kind {
+        Kind::Fill => fill(endpoint, FILLED, keys, value_size, shape).await?,
+        Kind::Sustained => fill(endpoint, ADDED, keys.saturating_mul(4), value_size, shape).await?,
+        Kind::Keys(KvRequest::Delete) => {
+            let keys = DOOMED_MAX.min(keys);
+            prepare(endpoint, DOOMED, keys, value_size, method).await?;
+            let load = KeyLoad { keys, ..KeyLoad::new(KvRequest::Delete, shape, setting) };
+            method.client.drive(endpoint, load, start).await?
         }
-        Kind::Sustained => {
-            let keys = setting.keys.saturating_mul(4);
-            let tally = fill(endpoint, ADDED, keys, setting.value_size, shape).await?;
-            one(watch.stop(&tally))
+        Kind::Keys(request) => {
+            let load = KeyLoad { warm: WARM, ..KeyLoad::new(request, shape, setting) };
+            method.client.drive(endpoint, load, start).await?
         }
-        Kind::Keys(ask) => one(keys(job, ask, target, setting).await?),
         Kind::Fan { watchers, puts, keys } => {
-            let fan = Fan {
-                watchers,
-                puts,
-                keys,
-                connections: job.connections,
-                writers: job.clients,
-                value_size: setting.value_size,
-            };
-            let mut watch = watch;
-            let tally = fan_out(endpoint, fan, || watch = Stopwatch::new(&target.subject)).await?;
-            one(watch.stop(&tally))
+            let (connections, writers) = (job.connections, job.clients);
+            let fan = Fan { watchers, puts, keys, connections, writers, value_size };
+            fan_out(endpoint, fan, start).await?
         }
-        Kind::WatchLatency => {
-            let tally = watch_latency(endpoint, setting.time, setting.value_size).await?;
-            one(watch.stop(&tally))
-        }
-        Kind::Grant => {
-            let tally = drive(endpoint, shape, |_| Grants::new()).await?;
-            one(watch.stop(&tally))
-        }
-        Kind::KeepAlive => {
-            let tally = keep_alive(endpoint, job.clients, job.connections, setting.time).await?;
-            one(watch.stop(&tally))
-        }
+        Kind::WatchLatency => watch_latency(endpoint, time, value_size).await?,
+        Kind::Grant => drive(endpoint, shape, |_| Grants::new()).await?,
+        Kind::KeepAlive => keep_alive(endpoint, job.clients, job.connections, time).await?,
         Kind::Kubernetes => {
-            fill(endpoint, kube::PREFIX, kube::OBJECTS, kube::OBJECT_BYTES, FILLERS).await?;
-            let watch = Stopwatch::new(&target.subject);
+            prepare(endpoint, kube::PREFIX, kube::OBJECTS, kube::OBJECT_BYTES, method).await?;
+            start();
             let kube::Kubernetes { updates, pages, events } =
-                kube::kubernetes(endpoint, setting.time).await?;
-            let mut figures = watch.stop(&updates);
+                kube::kubernetes(endpoint, time).await?;
             let rate = events as f64 / updates.time.as_secs_f64();
-            figures.note = format!("{rate:.0} watch events/s; CPU is that of all three");
-            Ok(vec![("updates", figures), ("rows listed", Figures::of(&pages))])
+            note = format!("{rate:.0} watch events/s; CPU is that of all three");
+            suffix = "updates";
+            rows.push(("rows listed", Figures::of(&pages)));
+            updates
         }
         Kind::Disturb(disturbance) => {
-            let (keys, size) = (setting.keys, setting.value_size);
-            let shape = Shape { time: shape.time.max(DISTURBED), ..shape };
-            let (tally, note) = disturb(endpoint, disturbance, shape, keys, size).await?;
-            one(Figures { note, ..watch.stop(&tally) })
+            let shape = Shape { time: time.max(DISTURBED), ..shape };
+            let tally;
+            (tally, note) = disturb(endpoint, disturbance, shape, keys, value_size).await?;
+            tally
         }
         Kind::Outage(_) => {
-            Err(Failure::Endpoint("this job needs a server that this program starts".to_owned()))
+            let why = "this job needs a server that this program starts";
+            return Err(Failure::Endpoint(why.to_owned()));
         }
+    };
+    let mut figures = Figures { note, ..watch.stop(&tally) };
+    if job.writes() {
+        figures = checkpoint::charge(&method.checkpointed, subject, &tally, figures).await?;
     }
+    rows.insert(0, (suffix, figures));
+    Ok(rows)
 }
 
 /// How long puts run around a disturbance: longer than any of them should take.
@@ -199,31 +229,16 @@ const WARM: Duration = Duration::from_millis(300);
 /// Keys that one run of deletes may use up.
 const DOOMED_MAX: u64 = 300_000;
 
-async fn keys(
-    job: &Job,
-    ask: KvRequest,
-    target: &Target,
-    setting: Setting,
-) -> Result<Figures, Failure> {
-    let mut keys = setting.keys;
-    let mut shape = job.shape(setting);
-    if ask == KvRequest::Delete {
-        keys = DOOMED_MAX.min(setting.keys);
-        fill(&target.endpoint, DOOMED, keys, setting.value_size, FILLERS).await?;
-    } else {
-        let warm = Shape { time: WARM, ..shape };
-        drive(&target.endpoint, warm, |nth| {
-            Keys::new(ask, keys, setting.value_size, nth, job.connections)
-        })
-        .await?;
-    }
-    shape.connections = shape.connections.clamp(1, shape.clients.max(1));
-    let watch = Stopwatch::new(&target.subject);
-    let tally = drive(&target.endpoint, shape, |nth| {
-        Keys::new(ask, keys, setting.value_size, nth, shape.connections)
-    })
-    .await?;
-    Ok(watch.stop(&tally))
+/// Fills the keys that a job needs, and leaves no work of that to be charged to the job.
+async fn prepare(
+    endpoint: &Endpoint,
+    prefix: &str,
+    keys: u64,
+    value_size: usize,
+    method: &Method,
+) -> Result<(), Failure> {
+    fill(endpoint, prefix, keys, value_size, FILLERS).await?;
+    checkpoint::all(&method.checkpointed).await
 }
 
 /// Who fills what a job needs before it is measured.

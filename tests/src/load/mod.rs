@@ -3,8 +3,9 @@
 //! - [`wire`], [`link`]: a client that costs a fraction of a general one; [`endpoint`] is where it
 //!   connects to, [`explain`] asks again what it was refused.
 //! - [`drive`]: closed and open loops; [`work`]: requests written from templates.
+//! - [`client`], `go`: the same requests through etcd's official Go client.
 //! - [`fan`], [`keepalive`], [`kube`], [`disturb`]: loads with a shape of their own.
-//! - [`job`], [`list`]: one measurement, and all of them.
+//! - [`job`], [`list`]: one measurement, and all of them; `checkpoint`: the work that one leaves behind.
 //! - [`members`], [`outage`]: a cluster, and the jobs that kill its members.
 //! - [`contest`], [`meter`], [`table`]: who is compared, what they used, what is printed.
 //! - [`limit`]: the server that stores nothing.
@@ -16,12 +17,15 @@ pub mod failure;
 pub mod explain;
 pub mod drive;
 pub mod work;
+pub mod client;
+mod go;
 pub mod fan;
 pub mod keepalive;
 pub mod kube;
 pub mod disturb;
 pub mod meter;
 pub mod job;
+mod checkpoint;
 pub mod members;
 pub mod outage;
 pub mod list;
@@ -31,8 +35,9 @@ pub mod limit;
 
 use std::path::Path;
 
+use client::Client;
 use contest::{Contestant, Servers, Who};
-use job::{Job, Kind, Setting, Target};
+use job::{Job, Kind, Method, Outage, Setting, Target};
 use table::{Figures, Table};
 
 /// Runs jobs on servers of its own, alternately, and tells of each row as it comes.
@@ -46,17 +51,32 @@ pub fn compare(
     setting: Setting,
     dir: &Path,
 ) -> Table {
+    let jobs: Vec<_> = jobs.iter().map(|job| (job, Client::Light)).collect();
+    compare_with(&jobs, servers, rounds, setting, dir)
+}
+
+/// [`compare`], with a client for each job.
+///
+/// # Panics
+/// When a server does not start.
+pub fn compare_with(
+    jobs: &[(&Job, Client)],
+    servers: &Servers,
+    rounds: usize,
+    setting: Setting,
+    dir: &Path,
+) -> Table {
     let whos = servers.against.iter().filter(|who| servers.members == 1 || **who != Who::Limit);
     let mut contestants: Vec<Contestant> =
         whos.map(|who| Contestant::start(*who, servers, dir, setting.value_size)).collect();
     contestants.iter().for_each(Contestant::freeze);
     let mut table = Table::default();
-    for job in jobs {
+    for &(job, client) in jobs {
         let rounds = if matches!(job.kind, Kind::Fill | Kind::Sustained) { 1 } else { rounds };
         for _ in 0..rounds {
             for contestant in contestants.iter_mut().filter(|one| job.suits(one.who)) {
                 contestant.thaw();
-                for (name, outcome) in one(job, contestant, setting) {
+                for (name, outcome) in one(job, client, contestant, setting) {
                     eprintln!("{}", table::line(&name, contestant.who.name(), outcome.as_ref()));
                     table.add(&name, contestant.who, outcome);
                 }
@@ -74,23 +94,27 @@ pub fn compare(
 /// One job on one contestant: a row, or several.
 fn one(
     job: &Job,
+    client: Client,
     contestant: &mut Contestant,
     setting: Setting,
 ) -> Vec<(String, Result<Figures, String>)> {
     let rows = async {
         let endpoint = contestant.endpoint(job.route).await?;
+        let target = Target { endpoint, subject: contestant.subject() };
+        let method = Method { client, checkpointed: contestant.checkpointed()? };
         match job.kind {
+            Kind::Outage(Outage::Follower) => {
+                outage::follower(job, contestant, setting, client).await
+            }
             Kind::Outage(outage) => outage::run(job, outage, contestant, setting).await,
-            _ => job::run(job, &Target { endpoint, subject: contestant.subject() }, setting).await,
+            _ => job::run_with(job, &target, setting, &method).await,
         }
     };
     match job::block_on(rows) {
-        Err(failure) => vec![(job.name.clone(), Err(failure.to_string()))],
+        Err(failure) => vec![(client.row(job, ""), Err(failure.to_string()))],
         Ok(rows) => rows
             .into_iter()
-            .map(|(suffix, figures)| {
-                (format!("{} {suffix}", job.name).trim_end().to_owned(), Ok(figures))
-            })
+            .map(|(suffix, figures)| (client.row(job, suffix), Ok(figures)))
             .collect(),
     }
 }

@@ -2,8 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use super::checkpoint;
+use super::client::{Client, KeyLoad};
 use super::contest::Contestant;
-use super::drive::{Shape, Tally, drive};
+use super::drive::{Shape, Tally};
 use super::endpoint::Endpoint;
 use super::failure::Failure;
 use super::job::{Job, Outage, Setting, Stopwatch};
@@ -27,7 +29,7 @@ pub async fn run(
     setting: Setting,
 ) -> Result<Vec<(&'static str, Figures)>, Failure> {
     let figures = match outage {
-        Outage::Follower => return follower(contestant, job.shape(setting), setting).await,
+        Outage::Follower => return follower(job, contestant, setting, Client::Light).await,
         Outage::Boot { loaded } => boot(contestant, loaded, setting).await?,
         Outage::Failover { times } => Figures::of(&contestant.members(3)?.fail_over(times).await?),
         Outage::Transfer { times } => Figures::of(&contestant.members(2)?.transfer(times).await?),
@@ -36,31 +38,40 @@ pub async fn run(
     Ok(vec![("", Figures { rate: 0.0, ..figures })])
 }
 
-async fn puts(endpoint: &Endpoint, shape: Shape, setting: Setting) -> Result<Tally, Failure> {
-    let make =
-        |nth| Keys::new(KvRequest::Put, setting.keys, setting.value_size, nth, shape.connections);
-    drive(endpoint, shape, make).await
-}
-
-async fn follower(
+/// Puts while a follower is down, and then while it catches up.
+pub(super) async fn follower(
+    job: &Job,
     contestant: &mut Contestant,
-    shape: Shape,
     setting: Setting,
+    client: Client,
 ) -> Result<Vec<(&'static str, Figures)>, Failure> {
+    let all = contestant.checkpointed()?;
     let servers = &mut contestant.members(3)?.servers;
     let (leader, follower) =
         (members::endpoint(&servers[..1])?, members::endpoint(&servers[1..2])?);
+    let mut others = all.clone();
+    others.retain(|member| member.authority() != follower.authority());
+    let load = KeyLoad::new(KvRequest::Put, job.shape(setting), setting);
+
     servers[1].process.kill();
-    let watch = Stopwatch::new(&contestant.subject());
-    let down = puts(&leader, shape, setting).await.map(|tally| watch.stop(&tally));
+    let subject = contestant.subject();
+    let down = async {
+        let watch = Stopwatch::new(&subject);
+        let tally = client.drive(&leader, load, || ()).await?;
+        checkpoint::charge(&others, &subject, &tally, watch.stop(&tally)).await
+    };
+    let down = down.await;
 
     contestant.members(3)?.servers[1].start_again();
-    let (begin, watch) = (Instant::now(), Stopwatch::new(&contestant.subject()));
-    let load = async { puts(&leader, shape, setting).await.map(|tally| watch.stop(&tally)) };
+    let subject = contestant.subject();
+    let (begin, watch) = (Instant::now(), Stopwatch::new(&subject));
     let caught_up = async { first_answer(&follower, begin).await.map(|()| begin.elapsed()) };
-    let (figures, took) = tokio::try_join!(load, caught_up)?;
+    // CPU and bytes include all of the catching up, also where it outlasts the puts.
+    let (tally, took) = tokio::try_join!(client.drive(&leader, load, || ()), caught_up)?;
     let note = format!("has caught up after {:.1} s", took.as_secs_f64());
-    Ok(vec![("is down", down?), ("catches up", Figures { note, ..figures })])
+    let figures = Figures { note, ..watch.stop(&tally) };
+    let figures = checkpoint::charge(&all, &subject, &tally, figures).await?;
+    Ok(vec![("is down", down?), ("catches up", figures)])
 }
 
 /// Kills every member and times their return.
@@ -72,13 +83,14 @@ async fn boot(
     let servers = &mut contestant.members(1)?.servers;
     let endpoint = members::endpoint(&servers[..1])?;
     let shape = Shape { clients: 64, connections: 8, time: REST, count: u64::MAX, rate: None };
+    let puts = Client::Light.drive(&endpoint, KeyLoad::new(KvRequest::Put, shape, setting), || ());
     let kill = async {
         tokio::time::sleep(if loaded { setting.time.min(REST / 2) } else { REST }).await;
         servers.iter_mut().for_each(|server| server.process.kill());
     };
     tokio::select! {
         () = kill => {}
-        Err(failure) = puts(&endpoint, shape, setting), if loaded => return Err(failure),
+        Err(failure) = puts, if loaded => return Err(failure),
     }
     let begin = Instant::now();
     servers.iter_mut().for_each(|server| server.start_again());
@@ -87,6 +99,9 @@ async fn boot(
     tally.record(begin.elapsed());
     let subject = contestant.subject();
     let figures = Stopwatch { before: Reading::newborn(&subject), subject }.stop(&tally);
+    // The next job is not to pay for these puts.
+    contestant.members(1)?.settle().await?;
+    checkpoint::all(&contestant.checkpointed()?).await?;
     Ok(Figures { note: "first linearizable answer".to_owned(), ..figures })
 }
 

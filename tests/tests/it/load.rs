@@ -67,6 +67,22 @@ fn load_measures_changes_of_leader() {
     }
 }
 
+/// Goal: the Go client runs a job on three members, and the job is charged its checkpoint.
+#[test]
+fn load_drives_the_go_client_to_a_checkpoint() {
+    if tests::tools::theirs("go-load").is_none() {
+        return tests::skip("load", "needs go-load: run tests/tools/fetch target/tools");
+    }
+    let mut command = Command::new(env!("CARGO_BIN_EXE_load"));
+    command.args(["run", "mixed", "--client=go", "--against=ours", "--members=3", "--route=all"]);
+    command.args(["--rounds=1", "--seconds=1", "--keys=200", "--clients=3"]);
+    let printed = tests::world::run(&mut command);
+    let row = printed.lines().find(|line| line.starts_with("| mixed, Go client | ours"));
+    let row = row.filter(|row| row.contains("last checkpoint"));
+    let rate = row.and_then(|row| row.split('|').nth(3)?.trim().parse::<u64>().ok());
+    assert!(rate.is_some(), "{printed}");
+}
+
 /// Goal: every job of the Kubernetes API is answered, and every watcher gets all its events.
 #[test]
 fn load_drives_the_kubernetes_api() {
