@@ -95,6 +95,10 @@ pub const DATA_DIRECTORY_LOCK_TIMEOUT: Duration = Duration::from_secs(7);
 /// Memory for database pages; the rest is left to the page cache of the system.
 pub const CACHE_BYTES: usize = 64 * 1024 * 1024;
 
+/// The same for a member that is started as one of several: enough for the branch pages of a million
+/// keys. Reading a leaf by system call costs little beside a round of messages.
+pub(crate) const CLUSTER_CACHE_BYTES: usize = 8 * 1024 * 1024;
+
 /// Values up to this many bytes are kept inside the row of the newest state, so that a range reads
 /// neighbouring rows only; longer ones would double the cost of writing.
 pub const VALUE_INLINE_BYTES_MAX: usize = 512;

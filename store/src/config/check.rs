@@ -14,7 +14,8 @@ use super::{
     discovery, duration, invalid, logging, tls, urls,
 };
 use crate::limits::{
-    COMPACT_BATCH_VERSIONS, COMPACT_REST, QUOTA_BYTES_DEFAULT, SNAPSHOT_COUNT_DEFAULT,
+    CLUSTER_CACHE_BYTES, COMPACT_BATCH_VERSIONS, COMPACT_REST, QUOTA_BYTES_DEFAULT,
+    SNAPSHOT_COUNT_DEFAULT,
 };
 
 /// What gRPC takes for the shortest time between a client's pings when nothing is said.
@@ -34,11 +35,13 @@ pub(super) fn everything(options: &RawOptions) -> Result<Config, ConfigError> {
     let log = logging::log(options)?;
     let listen = listen(options)?;
     let cluster = cluster(options, &listen.peer_urls)?;
+    let member = member(options)?;
+    let has_peers = member.initial_cluster.len() > 1 || member.discovery.is_some();
     Ok(Config {
-        member: member(options)?,
+        member,
         listen,
         http: http(options)?,
-        disk: disk(options)?,
+        disk: disk(options, has_peers)?,
         raft: raft(options)?,
         requests: requests(options)?,
         auth: auth(options)?,
@@ -205,7 +208,7 @@ fn http(options: &RawOptions) -> Result<HttpConfig, ConfigError> {
     })
 }
 
-fn disk(options: &RawOptions) -> Result<DiskConfig, ConfigError> {
+fn disk(options: &RawOptions, has_peers: bool) -> Result<DiskConfig, ConfigError> {
     let data_dir = match options.text("data-dir") {
         "" => format!("{}.etcd", options.text("name")),
         dir => dir.to_owned(),
@@ -222,7 +225,10 @@ fn disk(options: &RawOptions) -> Result<DiskConfig, ConfigError> {
             0 => SNAPSHOT_COUNT_DEFAULT,
             count => count,
         },
-        cache_bytes: options.number("cache-bytes")?,
+        cache_bytes: match options.set("cache-bytes") {
+            None if has_peers => CLUSTER_CACHE_BYTES,
+            _ => options.number("cache-bytes")?,
+        },
         quota_bytes: match options.number::<i64>("quota-backend-bytes")? {
             0 => Some(QUOTA_BYTES_DEFAULT),
             bytes => u64::try_from(bytes).ok(),

@@ -113,7 +113,12 @@ const MEMBER: &[Flag] = &[
         Choice(&["disk", "memory"]),
         "'memory' keeps nothing and needs no directory: for tests and caches.",
     ),
-    works("cache-bytes", "67108864", Count, "Memory for pages of the checkpointed database."),
+    works(
+        "cache-bytes",
+        "67108864",
+        Count,
+        "Memory for pages of the checkpointed database. With peers in --initial-cluster, or with discovery, the default is 8388608.",
+    ),
     works("snapshot-count", "10000", Count, "Log entries between two checkpoints, at most."),
     works("quota-backend-bytes", "0", Integer, "Space quota in bytes. 0: 2 GiB; negative: none."),
     works("memory-mlock", "false", Switch, "Lock the process's memory against paging."),

@@ -42,6 +42,15 @@ fn go_syntax_is_taken() {
 }
 
 #[test]
+fn a_member_with_peers_has_a_smaller_cache_by_default() {
+    let cache = |args: &[&str]| run(args, &[]).disk.cache_bytes;
+    let peers = "--initial-cluster=default=http://localhost:2380,b=http://localhost:2381";
+    assert_eq!(cache(&[]), limits::CACHE_BYTES);
+    assert_eq!(cache(&[peers]), limits::CLUSTER_CACHE_BYTES);
+    assert_eq!(cache(&[peers, "--cache-bytes=67108864"]), 64 << 20);
+}
+
+#[test]
 fn defaults_are_etcds() {
     let config = run(&["--name", "m1"], &[]);
     assert_eq!(config.disk.data_dir, PathBuf::from("m1.etcd"));
