@@ -166,12 +166,12 @@ impl WebSocket {
     /// Calls the gateway, and returns the body of its response.
     async fn call(&self, requests: mpsc::Receiver<Bytes>) -> Body {
         let gateway = self.router.gateway().expect("accepted only where there is a gateway");
-        let mut requests = ReceiverStream::new(requests).peekable();
+        let mut requests = Box::pin(ReceiverStream::new(requests).peekable());
         if gateway.serves(&self.path) {
             // A page may open its socket long before it needs it, so the gateway's deadline for
             // the first request starts with the first message.
             tokio::select! {
-                _ = std::pin::Pin::new(&mut requests).peek() => {}
+                _ = requests.as_mut().peek() => {}
                 () = grace_period(&self.router.member().stopping) => return Body::empty(),
             }
         }
