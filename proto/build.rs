@@ -15,10 +15,10 @@ const FILES: [&str; 5] = [
 ];
 
 /// What members say to each other: no part of the API, so not among its descriptors.
-const PEER: &str = "peer/peer.proto";
+const PEER: [&str; 2] = ["peer/peer.proto", "peer/link.proto"];
 
 fn main() -> Result<(), Box<dyn Error>> {
-    for file in FILES.into_iter().chain([PEER]) {
+    for file in FILES.into_iter().chain(PEER) {
         println!("cargo::rerun-if-changed={file}");
     }
     let descriptors = protox::compile(FILES, ["."])?;
@@ -27,7 +27,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     bare.include_imports(true).include_source_info(false).open_files(FILES)?;
     let out = PathBuf::from(std::env::var_os("OUT_DIR").ok_or("cargo sets OUT_DIR")?);
     std::fs::write(out.join("descriptors.bin"), bare.encode_file_descriptor_set())?;
-    for descriptors in [descriptors, protox::compile([PEER], ["."])?] {
+    for descriptors in [descriptors, protox::compile(PEER, ["."])?] {
         tonic_prost_build::configure()
             // Keys and values stay slices of the request frame instead of copies.
             .bytes(".")

@@ -16,6 +16,7 @@ mod http1;
 mod http2;
 mod keepalive;
 mod opening;
+mod peers;
 mod pressure;
 mod resets;
 
@@ -32,6 +33,7 @@ use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
+use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::{TaskTracker, TaskTrackerToken};
 
@@ -321,7 +323,14 @@ async fn serve(incoming: Accepted, router: Arc<Router>, shutdown: Shutdown) {
                 () = grace_period(&shutdown.stop) => return,
             };
             let Ok(tls) = detected else { return log_no_request() };
-            let Some(tls) = tls else { return serve_http(socket, dispatcher, shutdown).await };
+            let Some(tls) = tls else {
+                return match surface {
+                    Surface::Peers => {
+                        peers::serve(Either::Left(socket), dispatcher, shutdown).await
+                    }
+                    _ => serve_http(socket, dispatcher, shutdown).await,
+                };
+            };
             let secured = tokio::select! {
                 secured = tls_handshake(&tls, socket, remote.as_deref(), surface) => secured,
                 () = grace_period(&shutdown.stop) => None,
@@ -333,7 +342,10 @@ async fn serve(incoming: Accepted, router: Arc<Router>, shutdown: Shutdown) {
             // Where HTTP shares the port, etcd leaves HTTP/2 over TLS to Go's server, which counts
             // no pings.
             dispatcher.counts_pings = surface == Surface::Grpc;
-            serve_http(secured, dispatcher, shutdown).await;
+            match surface {
+                Surface::Peers => peers::serve(Either::Right(secured), dispatcher, shutdown).await,
+                _ => serve_http(secured, dispatcher, shutdown).await,
+            }
         }
     }
 }

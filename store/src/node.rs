@@ -203,7 +203,8 @@ impl Node {
         let machine = raft::Applier::new(engine, applying);
         let deadline = Duration::from_secs(5) + 2 * config.raft.election_timeout;
         let raft_config = raft_config(&config, ids, members, deadline, &random);
-        let raft = raft::start(raft_config, wal, machine, peers.clone()).await?;
+        let transport = rpc::Transport::new(peers.clone(), config.raft.election_timeout);
+        let raft = raft::start(raft_config, wal, machine, transport.clone()).await?;
         // Dropping this future stops everything it has started.
         let unfinished = [stop.clone().drop_guard(), raft.stop_on_drop()];
 
@@ -216,6 +217,7 @@ impl Node {
             reader,
             raft,
             peers,
+            links: transport.links,
             taken_over,
             promotions: 0.into(),
             wal: wal_timings,
@@ -386,6 +388,7 @@ fn start_cluster_tasks(
     };
     spawn("checkpoint turns", stagger_checkpoints(own()).boxed());
     spawn("probes", cluster::probe(own()).boxed());
+    spawn("links", rpc::link::maintain(own()).boxed());
     spawn("fence", cluster::fence::run(own()).boxed());
     if let Some(every) = config.cluster.checks.corruption {
         spawn("corruption check", corruption::periodic_check(own(), every).boxed());

@@ -3,7 +3,7 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
-use std::os::fd::AsRawFd as _;
+use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -66,6 +66,16 @@ pub(crate) async fn connect(url: &Url, from: Option<IpAddr>) -> io::Result<Strea
         ListenAddress::Unix(path) => UnixStream::connect(path).await.map(Either::Right),
         ListenAddress::Tcp(address) => TcpStream::connect(address).await.map(Either::Left),
     }
+}
+
+/// Takes a stream from the runtime that has polled it so far. Works in place, for one inside TLS.
+pub(crate) fn move_to_current_runtime(stream: &mut Stream) -> io::Result<()> {
+    let socket = match stream {
+        Either::Left(stream) => Socket::Tcp(stream.as_fd().try_clone_to_owned()?.into()),
+        Either::Right(stream) => Socket::Unix(stream.as_fd().try_clone_to_owned()?.into()),
+    };
+    *stream = socket.into_stream()?;
+    Ok(())
 }
 
 /// Waits for the next byte, and leaves it unread. `None` at the end of the stream.

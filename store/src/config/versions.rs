@@ -4,6 +4,7 @@
 //! |---|---|
 //! | 1 | Raft, forwarding, snapshots, membership |
 //! | 2 | `Status`, `HashKv`, `ShareToken` |
+//! | 3 | links, between any two members that have them |
 //!
 //! Members work together if their ranges of protocols overlap. A release that adds a kind of log entry
 //! or changes snapshots raises `newest`, and uses what is new only once the cluster's protocol is that.
@@ -21,7 +22,7 @@ pub struct Versions {
 
 impl Versions {
     /// Of this release.
-    pub const CURRENT: Self = Self { oldest: 1, newest: 2, api: (3, 7) };
+    pub const CURRENT: Self = Self { oldest: 1, newest: 3, api: (3, 7) };
 
     /// Of a member that cannot be asked for them.
     pub(crate) const FIRST: Self = Self { oldest: 1, newest: 1, api: (3, 7) };
@@ -49,7 +50,7 @@ mod tests {
 
     #[test]
     fn a_cluster_speaks_what_all_members_do() {
-        let (now, next) = (Versions::CURRENT, Versions { oldest: 2, newest: 3, api: (3, 10) });
+        let (now, next) = (Versions::CURRENT, Versions { oldest: 2, newest: 4, api: (3, 10) });
         let with = |other| next.negotiate([Some(next), other].into_iter());
         assert_eq!(with(Some(now)), Versions { oldest: 2, ..now });
         assert_eq!(with(None).newest, 2);

@@ -15,8 +15,11 @@
 //! acknowledgements too, but matches replies to appends by log id: it mistakes a late reply to an
 //! entry for the reply to a newer, empty append that ends at the same entry.
 
+use super::peers::AppendEntriesReply;
+use crate::bugs::Bug;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -34,6 +37,10 @@ pub(super) struct Stamp {
 pub(super) struct Acks {
     round: AtomicU64,
     newest: watch::Sender<BTreeMap<u64, Stamp>>,
+    /// Since when each member has had entries to acknowledge, and has acknowledged none.
+    stalled: Mutex<BTreeMap<u64, Instant>>,
+    /// The newest round for which a read needs acknowledgements.
+    pub(super) wanted: watch::Sender<u64>,
 }
 
 impl Acks {
@@ -47,13 +54,31 @@ impl Acks {
         Stamp { term, round: self.round.load(Ordering::SeqCst), sent: Instant::now() }
     }
 
-    /// Records that a member replied to the message with this stamp and had no higher vote.
-    pub(super) fn record(&self, member: u64, stamp: Stamp) {
+    /// Records a member's reply to the message with this stamp. A conflict also accepts the leader's
+    /// vote.
+    pub(super) fn record_reply(&self, member: u64, mut stamp: Stamp, reply: AppendEntriesReply) {
+        if Bug::ConfirmByLateAnswer.is_seeded() {
+            stamp.round = self.round.load(Ordering::SeqCst);
+        }
+        match reply {
+            AppendEntriesReply::Matched(_) | AppendEntriesReply::Conflict(_) => {
+                self.record(member, stamp);
+            }
+            AppendEntriesReply::Higher(_) => {}
+        }
+    }
+
+    fn record(&self, member: u64, stamp: Stamp) {
         self.newest.send_modify(|newest| {
             newest.retain(|_, acked| acked.term >= stamp.term);
             let acked = newest.entry(member).or_insert(stamp);
             *acked = stamp.max(*acked);
         });
+    }
+
+    /// A member whose disk hangs still acknowledges heartbeats, so this is kept apart from them.
+    pub(super) fn stalled(&self) -> MutexGuard<'_, BTreeMap<u64, Instant>> {
+        self.stalled.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Changes with each acknowledgement.
@@ -66,16 +91,16 @@ impl Acks {
         self.newest.borrow().get(&member).copied().filter(|acked| acked.term == term)
     }
 
-    /// The newest stamp that a majority of the voters has acknowledged in a term. The leader counts if it
-    /// is one of them.
+    /// The newest stamp that a majority of the voters has acknowledged in a term. Voters that are
+    /// known to be in that term count without an acknowledgement.
     pub(super) fn of_quorum(
         &self,
         voters: impl Iterator<Item = u64>,
-        leader: u64,
+        is_in_term: impl Fn(u64) -> bool,
         term: u64,
     ) -> Option<Stamp> {
         let of =
-            |voter| if voter == leader { Some(self.stamp(term)) } else { self.of(voter, term) };
+            |voter| if is_in_term(voter) { Some(self.stamp(term)) } else { self.of(voter, term) };
         let mut acked: Vec<_> = voters.map(of).collect();
         acked.sort_unstable();
         *acked.iter().rev().nth(acked.len() / 2)?
@@ -89,7 +114,8 @@ mod tests {
     const LEADER: u64 = 1;
 
     fn confirmed(acks: &Acks, voters: &[u64], term: u64) -> Option<u64> {
-        acks.of_quorum(voters.iter().copied(), LEADER, term).map(|acked| acked.round)
+        acks.of_quorum(voters.iter().copied(), |voter| voter == LEADER, term)
+            .map(|acked| acked.round)
     }
 
     #[test]

@@ -7,7 +7,7 @@
 use super::leadership::Progress;
 use super::machine::{Machine, StateMachine};
 use super::types::Types;
-use openraft::Raft;
+use openraft::{Instant as _, Raft};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,12 +27,16 @@ pub(super) async fn watch<S: StateMachine>(
         let leading = raft.as_leader().ok().filter(|_| raft.is_leader());
         let acknowledged = match progress.is_sole_voter() {
             true => Some(Duration::ZERO),
-            false => leading
-                .as_ref()
-                .and_then(|me| Some(progress.quorum_acked(me.term())?.sent.elapsed())),
+            false => leading.as_ref().and_then(|me| {
+                // Reads bring acknowledgements too, even after a failed leadership transfer has ended
+                // openraft's heartbeats and writes.
+                let heartbeat = me.last_quorum_acked()?.elapsed();
+                Some(progress.quorum_acked(me.term(), None)?.sent.elapsed().max(heartbeat))
+            }),
         };
         // A new leader may have no acknowledgement yet.
-        if acknowledged.unwrap_or_else(|| progress.since_leader_contact()) > election_timeout {
+        let silence = acknowledged.unwrap_or_else(|| progress.since_leader_contact());
+        if silence > election_timeout {
             unconfirmed_last = progress.last();
             progress.clear_leader();
         } else if let Some(me) = &leading
@@ -41,9 +45,15 @@ pub(super) async fn watch<S: StateMachine>(
         {
             progress.record_leader_contact(me.term(), progress.me());
         }
-        if leading.is_some() && progress.has_others() {
+        if leading.is_some() && progress.has_others() && !is_paused(silence, election_timeout) {
             // An error means that openraft has shut down, and this task is about to be aborted.
             drop(raft.trigger().heartbeat().await);
         }
     }
+}
+
+/// Whether a leader that has heard no quorum for so long holds its heartbeats back. They could keep a
+/// connected majority from electing another leader. If none is elected, they resume for a while.
+fn is_paused(silence: Duration, election_timeout: Duration) -> bool {
+    !(silence.as_nanos() / election_timeout.as_nanos()).is_multiple_of(3)
 }

@@ -245,8 +245,8 @@ impl<S: StateMachine, P: Peers> Forwarder<S, P> {
             sleep(DISCONNECT_BACKOFF).await;
             // The connection may have broken because the leader's URLs have changed.
             let to = PeerAddress { id: leader, urls: self.progress.urls_of(leader) };
-            if let Ok(Some(index)) = self.peers.read_index(&to).await {
-                let is_applied = super::reads::applied(&self.raft, index).await.is_ok();
+            if let Ok(Some(read)) = self.peers.read_index_in_term(&to, term).await {
+                let is_applied = super::reads::applied(&self.raft, read.index).await.is_ok();
                 let lives = is_applied && self.progress.leadership().term == term;
                 return if lives { ProposeResult::Abandoned } else { ProposeResult::MaybeAppended };
             }

@@ -1,5 +1,6 @@
 //! The interface of Raft to the rest of the store.
 
+use super::confirm::{self, Requester};
 use super::describe::{ClusterMember, Role};
 use super::leadership::{Counts, Leadership, Progress};
 use super::members::{ChangeRequest, MemberChange, MemberChangeError, MemberRules};
@@ -29,6 +30,8 @@ pub struct Handle {
     pub(super) changes: mpsc::Sender<ChangeRequest>,
     /// Handles requests from peers while the member runs.
     pub(super) inbound: Option<Weak<dyn PeerHandler>>,
+    /// The runtime of the Raft thread.
+    pub(super) runtime: tokio::runtime::Handle,
     pub(super) progress: Arc<Progress>,
     pub(super) request_timeout: Duration,
     pub(super) stop: CancellationToken,
@@ -148,6 +151,17 @@ impl Handle {
             Ok(Err(_)) => Err(Unavailable::Stopped),
             Err(_) => Err(Unavailable::Timeout),
         }
+    }
+
+    /// The read index for a follower, if this member leads in the follower's term.
+    pub(crate) async fn read_index_for(&self, follower: Requester) -> Option<u64> {
+        confirm::read_index(&self.progress, Some(follower), self.request_timeout).await.ok()
+    }
+
+    /// The runtime of the Raft thread, for the transport's connections. Its tasks are dropped when
+    /// the member stops.
+    pub(crate) fn runtime(&self) -> &tokio::runtime::Handle {
+        &self.runtime
     }
 
     /// The handler for Raft requests from other members.

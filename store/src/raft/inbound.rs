@@ -3,7 +3,9 @@
 //! The handlers run on the threads that serve connections, and reach openraft's core by message.
 //! Only the Raft thread owns the member: once it ends, further requests are refused.
 
+use super::confirm;
 use super::forward::{ProposeResult, propose_locally};
+use super::heartbeats::Heartbeats;
 use super::leadership::Progress;
 use super::machine::{Checkpoints, Contents, Failure, Machine, StateMachine, snapshot};
 use super::members::CAUGHT_UP_BEHIND_MAX;
@@ -12,7 +14,6 @@ use super::peers::{
     SnapshotSession, TransferLeader,
 };
 use super::propose::Unavailable;
-use super::reads::leader_read_index;
 use super::snapshots::SnapshotReceiver;
 use super::types::{self, Batch, LogId, Types, from_wal, log_id, wal_id, wal_vote};
 use crate::wal::Vote;
@@ -38,6 +39,7 @@ const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) struct Inbound<S: StateMachine> {
     pub(super) raft: Raft<Types, Machine<S>>,
     pub(super) progress: Arc<Progress>,
+    pub(super) heartbeats: Heartbeats,
     pub(super) checkpoints: S::Checkpoints,
     pub(super) snapshot_receiver: Arc<SnapshotReceiver<<S::Checkpoints as Checkpoints>::Incoming>>,
     pub(super) election_timeout: Duration,
@@ -159,8 +161,10 @@ impl<S: StateMachine> PeerHandler for Inbound<S> {
         append: AppendEntries,
     ) -> BoxFuture<'_, Result<AppendEntriesReply, Unavailable>> {
         Box::pin(async move {
-            let (previous, vote) = (append.previous, append.vote);
-            let last = append.entries.last().map(|entry| entry.id).or(previous);
+            let (vote, last) = (append.vote, append.last());
+            if self.heartbeats.accept(&append) {
+                return Ok(AppendEntriesReply::Matched(last));
+            }
             let request = request(append)?;
             let appended = match self.raft.append_entries(request).await.map_err(stopped)? {
                 AppendEntriesResponse::Success => AppendEntriesReply::Matched(last),
@@ -269,11 +273,7 @@ impl<S: StateMachine> PeerHandler for Inbound<S> {
 
     fn read_index(&self) -> BoxFuture<'_, Result<Option<u64>, Unavailable>> {
         Box::pin(async move {
-            match leader_read_index(&self.raft, &self.progress, self.election_timeout).await {
-                Ok(index) => Ok(Some(index)),
-                Err(Unavailable::Stopped) => Err(Unavailable::Stopped),
-                Err(_) => Ok(None),
-            }
+            Ok(confirm::read_index(&self.progress, None, self.election_timeout).await.ok())
         })
     }
 

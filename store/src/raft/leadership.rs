@@ -11,6 +11,7 @@
 
 use super::acks::{Acks, Stamp};
 use super::describe::ClusterMember;
+use super::election::VoteSync;
 use super::forward::PendingProposals;
 use super::snapshots::SnapshotsInFlight;
 use super::types::{AppliedState, Entry, Peer, Vote};
@@ -59,6 +60,8 @@ pub(crate) struct Progress {
     me: u64,
     leadership: watch::Sender<Leadership>,
     ready: AtomicBool,
+    /// The last term in which this member was elected since it started, or zero.
+    elected: AtomicU64,
     /// This member is the only voter of the newest configuration.
     sole_voter: AtomicBool,
     purged: AtomicU64,
@@ -74,9 +77,11 @@ pub(crate) struct Progress {
     membership_applied: watch::Sender<()>,
     /// This member is a learner in the newest configuration.
     learner: AtomicBool,
-    /// The origin of `last_contact_ms`, the time of the last contact with the leader.
+    /// The origin of `last_contact_ms`, the time of the last contact with the leader; zero before
+    /// the first.
     epoch: Instant,
     last_contact_ms: AtomicU64,
+    pub(super) vote_sync: watch::Sender<VoteSync>,
     pub(super) acks: Acks,
     pub(super) pending_proposals: PendingProposals,
     pub(super) sending: Arc<SnapshotsInFlight>,
@@ -106,6 +111,7 @@ impl Progress {
             me,
             leadership: watch::Sender::default(),
             ready: AtomicBool::new(false),
+            elected: AtomicU64::new(0),
             sole_voter: AtomicBool::new(false),
             purged: AtomicU64::new(0),
             last: AtomicU64::new(0),
@@ -118,6 +124,7 @@ impl Progress {
             learner: AtomicBool::new(false),
             epoch: Instant::now(),
             last_contact_ms: AtomicU64::new(0),
+            vote_sync: watch::Sender::new(VoteSync::Done { took: Duration::ZERO }),
             acks: Acks::default(),
             pending_proposals: PendingProposals::new(me, 0),
             sending: Arc::default(),
@@ -167,15 +174,28 @@ impl Progress {
         self.applied.load(Ordering::Acquire).saturating_sub(1)
     }
 
+    pub(super) fn applied_term(&self) -> u64 {
+        self.applied_term.load(Ordering::Acquire)
+    }
+
+    /// The current term, if this member has won its election. It may have lost its quorum since.
+    pub(super) fn elected_term(&self) -> Option<u64> {
+        let elected = self.elected.load(Ordering::Acquire);
+        (elected > 0 && elected == self.leadership().term).then_some(elected)
+    }
+
     /// Committed entries that wait to be applied.
     pub(crate) fn backlog(&self) -> u64 {
         let applied = self.applied.load(Ordering::Acquire);
         self.committed.load(Ordering::Acquire).saturating_sub(applied)
     }
 
-    /// A vote is about to be saved.
+    /// A vote was saved, and no other member knows of it yet.
     pub(crate) fn voted(&self, vote: &Vote) {
         let (term, leader) = (vote.leader_id.term, vote.leader_id.voted_for);
+        if vote.committed && leader == self.me {
+            self.elected.store(term, Ordering::Release);
+        }
         self.set_leader(term, vote.committed.then_some(leader));
     }
 
@@ -191,24 +211,32 @@ impl Progress {
         }
     }
 
-    /// Time since the last contact with the leader.
+    /// The time of the last contact with a leader.
+    pub(super) fn last_leader_contact(&self) -> Option<Instant> {
+        let millis = self.last_contact_ms.load(Ordering::Relaxed);
+        (millis > 0).then(|| self.epoch + Duration::from_millis(millis))
+    }
+
+    /// Time since the last contact with a leader, or since the start.
     pub(super) fn since_leader_contact(&self) -> Duration {
-        Duration::from_millis(
-            self.now() - self.last_contact_ms.load(Ordering::Relaxed).min(self.now()),
-        )
+        self.last_leader_contact().unwrap_or(self.epoch).elapsed()
     }
 
     /// Time since the newest message that a member acknowledged to this leader was sent, if any.
+    /// Heartbeats do not count while it leaves entries unacknowledged.
     pub(super) fn since_last_ack(&self, member: u64) -> Option<Duration> {
-        self.acks.of(member, self.leadership().term).map(|acked| acked.sent.elapsed())
+        let sent = self.acks.of(member, self.leadership().term)?.sent;
+        Some(self.acks.stalled().get(&member).map_or(sent, |since| sent.min(*since)).elapsed())
     }
 
     /// The newest stamp that a majority has acknowledged to this member as the leader of a term.
-    pub(super) fn quorum_acked(&self, term: u64) -> Option<Stamp> {
+    /// This member counts without an acknowledgement, and so does the `requester` of a read index.
+    pub(super) fn quorum_acked(&self, term: u64, requester: Option<u64>) -> Option<Stamp> {
         let members = self.newest();
         let voters = members.iter().filter(|member| member.has_vote()).map(|voter| voter.id);
+        let is_in_term = |voter| voter == self.me || Some(voter) == requester;
         // In a later term the voters may be those of another leader's log.
-        self.acks.of_quorum(voters, self.me, term).filter(|_| self.leadership().term == term)
+        self.acks.of_quorum(voters, is_in_term, term).filter(|_| self.leadership().term == term)
     }
 
     fn now(&self) -> u64 {
@@ -231,7 +259,7 @@ impl Progress {
                 self.last_contact_ms.store(self.now(), Ordering::Relaxed);
                 self.counts.leader_changes.fetch_add(1, Ordering::Relaxed);
             }
-            let caught_up = self.applied_term.load(Ordering::Acquire) == term;
+            let caught_up = self.applied_term() == term;
             let ready = leader == Some(self.me) && caught_up;
             self.ready.store(ready, Ordering::Release);
             *now = Leadership { term, leader, ready };
@@ -400,6 +428,22 @@ mod tests {
             membership: StoredMembership::new(None, voters(ids)),
             ..AppliedState::default()
         }
+    }
+
+    #[test]
+    fn a_requester_counts_as_one_voter_and_only_while_the_term_lasts() {
+        let progress = Progress::new(1);
+        progress.voted(&Vote::new_committed(3, 1));
+        let is_confirmed = |requester| progress.quorum_acked(3, requester).is_some();
+        progress.configured(&voters(&[1, 2, 3, 4]), 5);
+        assert!(!is_confirmed(Some(2)));
+        progress.configured(&voters(&[1, 2, 3]), 6);
+        assert_eq!(
+            [Some(2), None, Some(1), Some(4)].map(is_confirmed),
+            [true, false, false, false]
+        );
+        progress.voted(&Vote::new(4, 3));
+        assert_eq!((is_confirmed(Some(2)), progress.elected_term()), (false, None));
     }
 
     /// Goal: a member never takes itself for the only voter, and so reads without asking, by a

@@ -7,6 +7,7 @@
 //! state that openraft asks for is kept here too, because the log's own view lags by the writes
 //! that are still queued.
 
+use super::election::VoteSync;
 use super::leadership::Progress;
 use super::types::{self, Entry, LogId, Peer, Types, Vote, from_wal, to_wal, wal_id};
 use crate::bugs::Bug;
@@ -20,11 +21,14 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::time::Instant;
 
 /// Encoded bytes of recent entries kept in memory.
-const CACHE_BYTES_MAX: usize = 8 << 20;
-/// Entries kept in memory, whatever their size.
-const CACHE_ENTRIES_MAX: usize = 4096;
+const CACHE_BYTES_MAX: usize = 2 << 20;
+/// The same while they wait to be applied.
+const UNAPPLIED_BYTES_MAX: usize = 8 << 20;
+/// Applied entries kept in memory, whatever their size.
+const CACHE_ENTRIES_MAX: usize = 1024;
 /// Bytes of entries in one message to a peer, unless its first entry is larger; as in etcd.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
 
@@ -201,11 +205,16 @@ impl LogStore {
 }
 
 impl Cache {
-    fn push(&mut self, cached: Cached, completed: u64) {
+    fn push(&mut self, cached: Cached, completed: u64, applied: u64) {
         self.bytes += cached.bytes;
         self.entries.push_back(cached);
         while self.bytes > CACHE_BYTES_MAX || self.entries.len() > CACHE_ENTRIES_MAX {
             match self.entries.front() {
+                Some(oldest)
+                    if oldest.entry.index() > applied && self.bytes <= UNAPPLIED_BYTES_MAX =>
+                {
+                    break;
+                }
                 Some(oldest) if oldest.request <= completed => self.bytes -= oldest.bytes,
                 _ => break,
             }
@@ -307,10 +316,13 @@ impl RaftLogStorage<Types> for LogStore {
         let saved = types::wal_vote(vote);
         let (sender, receiver) = tokio::sync::oneshot::channel();
         let done: Done = Box::new(move |outcome| drop(sender.send(outcome)));
+        let began = Instant::now();
+        self.progress.vote_sync.send_replace(VoteSync::Pending);
         self.wal.submit(vec![Record::Vote(saved)], Some(done));
         receiver.await.unwrap_or(Err(Fault::Closed)).map_err(io::Error::other)?;
         self.lock().state.vote = Some(saved);
         self.progress.voted(vote);
+        self.progress.vote_sync.send_replace(VoteSync::Done { took: began.elapsed() });
         Ok(())
     }
 
@@ -353,7 +365,7 @@ impl RaftLogStorage<Types> for LogStore {
             self.progress.appended(&entry);
             shared.state.last = Some(wal_id(&entry.log_id));
             shared.kept.push(entry.log_id.index, bytes);
-            shared.cache.push(Cached { entry, bytes, request }, completed);
+            shared.cache.push(Cached { entry, bytes, request }, completed, self.progress.applied());
         }
         Ok(())
     }

@@ -12,26 +12,33 @@
 //!   write-ahead log; [`machine`]: its state machine on ours, which is [`applier`].
 //! - [`propose`]: batches commands into entries; [`forward`]: forwards them to the leader;
 //!   [`replies`]: one wake-up for many replies; [`reads`]: ReadIndex for linearizable reads;
-//!   [`acks`]: the acknowledgements that confirm a leader.
-//! - [`peers`]: the messages between members; [`network`]: outgoing RPCs; [`inbound`]: incoming
-//!   RPCs; [`snapshots`]: InstallSnapshot, for a follower that needs purged entries.
+//!   [`confirm`]: the leader's side of it; [`acks`]: the acknowledgements that confirm a leader.
+//! - [`peers`]: the messages between members; [`network`]: outgoing RPCs; [`replication`]: the stream
+//!   of entries to a follower; [`coalesce`]: when its messages go out; [`inbound`]: incoming RPCs;
+//!   [`heartbeats`]: replies that wait for no disk; [`snapshots`]: InstallSnapshot, for a follower that
+//!   needs purged entries.
 //! - [`leadership`]: the current leader and indexes; [`check_quorum`]: detects a lost leader or
-//!   quorum; [`members`]: membership changes; [`run`]: the thread that runs all of it.
+//!   quorum; [`election`]: the election timer; [`members`]: membership changes; [`run`]: the thread
+//!   that runs all of it.
 //! - A write crosses threads four times: caller → Raft → WAL → Raft → caller. Each crossing costs a
 //!   client 15–30 µs, so batcher, core and apply share one thread. A sole voter has nothing to
 //!   replicate while its disk works, so there the Raft thread writes the log itself, and a write
 //!   crosses threads twice.
 //!
 //! A sole voter elects itself at once and then serves linearizable reads locally. No socket is
-//! here: connections belong to other threads ([`Peers`]).
+//! here: connections belong to the transport ([`Peers`]), which may run them on the Raft thread.
 
 mod acks;
 mod replies;
 mod applier;
 mod check_quorum;
+mod coalesce;
+mod confirm;
 mod describe;
+mod election;
 mod forward;
 mod handle;
+mod heartbeats;
 mod inbound;
 mod leadership;
 mod log_store;
@@ -42,6 +49,7 @@ mod peers;
 mod propose;
 mod reads;
 mod replay;
+mod replication;
 mod run;
 mod snapshots;
 mod types;
@@ -55,6 +63,7 @@ pub const LOG_FILTER: &str =
     "openraft=error,openraft::storage=off,openraft::core::raft_core=off,openraft::core::sm=off";
 
 pub use applier::{Applier, Observer};
+pub(crate) use confirm::Requester;
 pub use describe::{ClusterMember, ClusterState, Role, bootstrap_state, commands, describe};
 pub use handle::{Handle, Status, Stop};
 pub use leadership::Leadership;
@@ -62,8 +71,8 @@ pub use machine::{Checkpoint, Checkpoints, Failure, StateMachine};
 pub use members::{MemberChange, MemberChangeError, MemberRules};
 pub use peers::{
     AppendEntries, AppendEntriesReplies, AppendEntriesReply, NoPeers, PeerAddress, PeerHandler,
-    Peers, RequestVote, RequestVoteReply, SnapshotChunk, SnapshotSession, TransferLeader,
-    Unreachable,
+    Peers, ReadIndex, RequestVote, RequestVoteReply, SnapshotChunk, SnapshotSession,
+    TransferLeader, Unreachable,
 };
 pub use propose::Unavailable;
 pub use replay::replay;

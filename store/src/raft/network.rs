@@ -1,46 +1,36 @@
 //! openraft's network, implemented on [`Peers`]: converts its types to plain ones and back.
 //!
-//! - Each peer has one pipelined stream of entries. The task that reads the replies also drives the
-//!   stream, so both end together: openraft lends it the log reader and needs that back at once.
-//! - Only the Raft thread may poll openraft's stream of requests. On another thread it could pair an old
-//!   vote with a later leader's commit index, and a follower would apply entries that were overwritten.
-//! - Each reply is credited to the message it replies to ([`super::acks`]).
+//! - Each peer has one pipelined stream of entries ([`super::replication`]).
 //! - Heartbeats are calls of their own, for they must not wait behind megabytes of entries.
 //! - An unreachable peer is an error, never a granted vote. So every RPC is implemented here, even
 //!   those that openraft has a default for.
 
-use super::acks::Stamp;
 use super::leadership::Progress;
 use super::machine::{Checkpoints, Contents};
 use super::peers::{
-    AppendEntries, AppendEntriesReplies, AppendEntriesReply, PeerAddress, Peers, RequestVote,
-    RequestVoteReply, TransferLeader,
+    AppendEntriesReply, PeerAddress, Peers, RequestVote, RequestVoteReply, TransferLeader,
 };
+use super::replication::{Replicated, Session, outgoing};
 use super::snapshots;
-use super::types::{self, LogId, Peer, Types, Vote, log_id, to_wal, wal_id, wal_vote};
+use super::types::{self, LogId, Peer, Types, Vote, log_id, wal_id, wal_vote};
 use futures_util::{Stream, StreamExt};
+use openraft::OptionalSend;
 use openraft::alias::SnapshotOf;
 use openraft::base::{BoxFuture, BoxStream};
-use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{
     Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential,
 };
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
-    StreamAppendResult, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft::{LogIdOptionExt, OptionalSend};
-use std::collections::VecDeque;
 use std::future::Future;
 use std::marker::PhantomData;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
-use tokio_stream::wrappers::WatchStream;
-use tokio_util::sync::PollSender;
 
 /// Messages that wait for the transport, each with up to a megabyte of entries or one that is larger.
 const APPENDS_WAITING_MAX: usize = 4;
@@ -50,7 +40,7 @@ const OPENING_DEADLINE: Duration = Duration::from_secs(2);
 
 /// Wait between attempts to reach a peer that is down. Attempts are cheap, and a peer that returns
 /// should be noticed soon.
-const RETRY: Duration = Duration::from_millis(100);
+pub(super) const RETRY: Duration = Duration::from_millis(100);
 
 /// Wait before resending a failed snapshot, which is expensive to read.
 const SNAPSHOT_PAUSE: Duration = Duration::from_secs(1);
@@ -100,17 +90,6 @@ impl<P, C> Connection<P, C> {
     }
 }
 
-/// Records a member's reply to the message with this stamp. A conflict also accepts the leader's
-/// vote.
-fn record_ack(progress: &Progress, member: u64, stamp: Stamp, reply: AppendEntriesReply) {
-    match reply {
-        AppendEntriesReply::Matched(_) | AppendEntriesReply::Conflict(_) => {
-            progress.acks.record(member, stamp)
-        }
-        AppendEntriesReply::Higher(_) => {}
-    }
-}
-
 fn unreachable(error: &super::peers::Unreachable) -> RPCError<Types> {
     RPCError::Unreachable(Unreachable::new(error))
 }
@@ -123,12 +102,12 @@ impl<P: Peers, C: Checkpoints> RaftNetworkV2<Types> for Connection<P, C> {
         request: AppendEntriesRequest<Types>,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        let append = append(&request);
-        let last = append.entries.last().map(|entry| entry.id).or(append.previous);
+        let append = outgoing(&self.progress, &request);
+        let last = append.last();
         let stamp = self.progress.acks.stamp(append.vote.term);
         let appended = self.peers.append(&self.to(), append).await;
         let appended = appended.map_err(|error| unreachable(&error))?;
-        record_ack(&self.progress, self.to.id, stamp, appended);
+        self.progress.acks.record_reply(self.to.id, stamp, appended);
         match appended {
             AppendEntriesReply::Matched(upto) if upto == last => Ok(AppendEntriesResponse::Success),
             AppendEntriesReply::Matched(upto) => {
@@ -158,29 +137,19 @@ impl<P: Peers, C: Checkpoints> RaftNetworkV2<Types> for Connection<P, C> {
             let Some(first) = input.next().await else {
                 return Ok(Box::pin(futures_util::stream::empty()) as BoxStream<'s, _>);
             };
-            let (outgoing, appends) = mpsc::channel(APPENDS_WAITING_MAX);
-            let in_flight = VecDeque::from([self.progress.acks.stamp(first.vote.leader_id.term)]);
-            outgoing.try_send(append(&first)).expect("the queue is new");
-            let opened = timeout(OPENING_DEADLINE, self.peers.replicate(&self.to(), appends)).await;
-            let replies = match opened {
+            let (to, (queue, appends)) = (self.to(), mpsc::channel(APPENDS_WAITING_MAX));
+            let follower = (to.id, &mut self.matched);
+            let mut session = Session::new(&self.progress, follower, (&first, input), &queue);
+            let opened = timeout(OPENING_DEADLINE, self.peers.replicate(&to, appends)).await;
+            let mut replies = match opened {
                 Ok(replies) => replies.map_err(|error| unreachable(&error))?,
                 Err(_) => {
                     let error = Unreachable::from_string("it does not answer in time");
                     return Err(RPCError::Unreachable(error));
                 }
             };
-            let mut session = Session {
-                progress: &self.progress,
-                to: self.to.id,
-                input,
-                outgoing: Some(PollSender::new(outgoing)),
-                replies,
-                in_flight,
-                from: first.prev_log_id.map_or(0, |previous| previous.index),
-                matched: &mut self.matched,
-                abandoned: WatchStream::from_changes(self.progress.abandoned.subscribe()),
-            };
-            let replicated = futures_util::stream::poll_fn(move |context| session.poll(context));
+            let replicated =
+                futures_util::stream::poll_fn(move |context| session.poll(&mut replies, context));
             Ok(Box::pin(replicated) as BoxStream<'s, _>)
         })
     }
@@ -263,100 +232,6 @@ impl<P: Peers, C: Checkpoints> RaftNetworkV2<Types> for Connection<P, C> {
     }
 }
 
-type Replicated = Result<StreamAppendResult<Types>, RPCError<Types>>;
-
-/// One replication stream; lives as long as openraft reads its replies.
-struct Session<'a, S> {
-    progress: &'a Progress,
-    to: u64,
-    input: S,
-    /// `None` once the input or the transport has ended.
-    outgoing: Option<PollSender<AppendEntries>>,
-    replies: AppendEntriesReplies,
-    /// The stamps of the messages in flight. Each gets one reply, in this order.
-    in_flight: VecDeque<Stamp>,
-    /// The entry after which the stream began.
-    from: u64,
-    matched: &'a mut Option<u64>,
-    /// openraft purges nothing that a stream has yet to deliver, so a stream that falls behind this
-    /// index is ended.
-    abandoned: WatchStream<u64>,
-}
-
-impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Session<'_, S> {
-    /// Sends as many requests as the transport accepts, then polls for a reply.
-    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Replicated>> {
-        let end =
-            |why| Poll::Ready(Some(Err(RPCError::Unreachable(Unreachable::from_string(why)))));
-        while let Some(outgoing) = &mut self.outgoing {
-            let sent = match outgoing.poll_reserve(context) {
-                Poll::Pending => break,
-                Poll::Ready(Err(_)) => false,
-                Poll::Ready(Ok(())) => match self.input.poll_next_unpin(context) {
-                    Poll::Pending => break,
-                    Poll::Ready(None) => false,
-                    // openraft has resumed a plan from before a purge. It would send empty appends
-                    // forever; after an error it plans anew.
-                    Poll::Ready(Some(request))
-                        if self.progress.is_purged(request.prev_log_id.next_index()) =>
-                    {
-                        return end("it needs entries that are purged");
-                    }
-                    Poll::Ready(Some(request)) => {
-                        let stamp = self.progress.acks.stamp(request.vote.leader_id.term);
-                        self.in_flight.push_back(stamp);
-                        outgoing.send_item(append(&request)).is_ok()
-                    }
-                },
-            };
-            if !sent {
-                self.outgoing = None;
-            }
-        }
-        while let Poll::Ready(Some(abandoned)) = self.abandoned.poll_next_unpin(context) {
-            if self.from.max(self.matched.unwrap_or(0)) < abandoned {
-                return end("it is too far behind");
-            }
-        }
-        let reply = ready!(self.replies.poll_next_unpin(context));
-        if let Some(Ok(appended)) = reply
-            && let Some(stamp) = self.in_flight.pop_front()
-        {
-            record_ack(self.progress, self.to, stamp, appended);
-        }
-        match reply {
-            Some(Ok(AppendEntriesReply::Matched(Some(upto)))) => *self.matched = Some(upto.index),
-            // openraft would send the same again at once. The member stops at the next heartbeat.
-            Some(Ok(AppendEntriesReply::Conflict(at))) if Some(at.index) <= *self.matched => {
-                return end("it has lost entries that it has acknowledged");
-            }
-            _ => {}
-        }
-        Poll::Ready(reply.map(replicated))
-    }
-}
-
-fn replicated(reply: Result<AppendEntriesReply, super::peers::Unreachable>) -> Replicated {
-    match reply {
-        Ok(AppendEntriesReply::Matched(upto)) => Ok(Ok(upto.map(log_id))),
-        Ok(AppendEntriesReply::Conflict(at)) => Ok(Err(StreamAppendError::Conflict(log_id(at)))),
-        Ok(AppendEntriesReply::Higher(vote)) => {
-            Ok(Err(StreamAppendError::HigherVote(types::vote(vote))))
-        }
-        // The stream broke: a new one may work at once.
-        Err(error) => Err(RPCError::Network(NetworkError::new(&error))),
-    }
-}
-
-fn append(request: &AppendEntriesRequest<Types>) -> AppendEntries {
-    AppendEntries {
-        vote: wal_vote(&request.vote),
-        previous: request.prev_log_id.as_ref().map(wal_id),
-        entries: request.entries.iter().map(to_wal).collect(),
-        committed: request.leader_commit.as_ref().map(wal_id),
-    }
-}
-
 fn vote_request(request: &VoteRequest<Types>) -> RequestVote {
     RequestVote {
         vote: wal_vote(&request.vote),
@@ -368,32 +243,4 @@ fn vote_request(request: &VoteRequest<Types>) -> RequestVote {
 fn vote_response(voted: RequestVoteReply) -> VoteResponse<Types> {
     let last: Option<LogId> = voted.last.map(log_id);
     VoteResponse::new(types::vote(voted.vote), last, voted.granted)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use futures_util::stream::pending;
-
-    /// Goal: a member whose disk hangs does not make the leader keep its log forever.
-    #[test]
-    fn a_stream_that_falls_too_far_behind_ends() {
-        let (abandoned, changes) = tokio::sync::watch::channel(0);
-        let mut session = Session {
-            progress: &Progress::new(1),
-            to: 2,
-            input: pending(),
-            outgoing: None,
-            replies: pending().boxed(),
-            in_flight: VecDeque::new(),
-            from: 3,
-            matched: &mut Some(7),
-            abandoned: WatchStream::from_changes(changes),
-        };
-        let mut context = Context::from_waker(std::task::Waker::noop());
-        abandoned.send_replace(7);
-        assert!(session.poll(&mut context).is_pending());
-        abandoned.send_replace(8);
-        assert!(matches!(session.poll(&mut context), Poll::Ready(Some(Err(_)))));
-    }
 }

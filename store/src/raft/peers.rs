@@ -1,8 +1,8 @@
 //! The Raft messages between members, independent of openraft and of the transport. [`Peers`] sends
 //! them, [`PeerHandler`] receives them.
 //!
-//! The transport between the two is gRPC in production (`rpc/peer`) and an in-memory network in the
-//! simulation. It must report an unreachable peer as an error, never as a reply.
+//! The transport between the two is `rpc/peer` in production, and an in-memory network in scripted
+//! simulations. It must report an unreachable peer as an error, never as a reply.
 
 use super::machine::Failure;
 use super::propose::Unavailable;
@@ -28,6 +28,13 @@ pub struct AppendEntries {
     pub previous: Option<LogId>,
     pub entries: Vec<Entry>,
     pub committed: Option<LogId>,
+}
+
+impl AppendEntries {
+    /// The entry up to which a follower that accepts this message has the leader's log.
+    pub(crate) fn last(&self) -> Option<LogId> {
+        self.entries.last().map(|entry| entry.id).or(self.previous)
+    }
 }
 
 /// The reply to an [`AppendEntries`].
@@ -65,6 +72,14 @@ pub struct TransferLeader {
     pub vote: Vote,
     pub to: u64,
     pub last: Option<LogId>,
+}
+
+/// The leader's reply to [`Peers::read_index_in_term`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReadIndex {
+    pub index: u64,
+    /// The entry at this index is known to be committed, and to be of the requested term.
+    pub is_committed: bool,
 }
 
 /// A member's acceptance of an offered snapshot.
@@ -159,6 +174,18 @@ pub trait Peers: Clone + Send + Sync + 'static {
         &self,
         to: &PeerAddress,
     ) -> impl Future<Output = Result<Option<u64>, Unreachable>> + Send;
+
+    /// As [`Peers::read_index`], from a member that is in this term now. A transport that delivers
+    /// the term spares the leader this member's acknowledgement.
+    fn read_index_in_term(
+        &self,
+        to: &PeerAddress,
+        _term: u64,
+    ) -> impl Future<Output = Result<Option<ReadIndex>, Unreachable>> + Send {
+        async {
+            Ok(self.read_index(to).await?.map(|index| ReadIndex { index, is_committed: false }))
+        }
+    }
 }
 
 /// The replies to a stream of [`AppendEntries`].

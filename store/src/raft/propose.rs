@@ -5,6 +5,9 @@
 //! applied. Under load entries fill by themselves, and without load a command goes out alone and at
 //! once. openraft's own cost, and that of the log, is paid per entry.
 //!
+//! In a cluster an entry also costs messages, and a sync on every member. There a small entry waits
+//! for those in flight, but not longer than [`HOLD_MAX`] after the last of them.
+//!
 //! The batcher runs on the Raft thread: handing an entry to openraft and taking its response back
 //! then costs no thread switch.
 //!
@@ -12,15 +15,23 @@
 //! not and will not be applied. After that only an outcome is definite: a caller that stops waiting
 //! must treat the result as unknown.
 
+use super::coalesce::HOLD_BYTES_MAX;
 use super::forward::Reply;
 use super::replies::{Caller, ReplyBatch};
 use super::types::{Batch, Callback, Origin};
 use crate::command::Command;
 use crate::limits::{ENTRIES_IN_FLIGHT_MAX, PROPOSAL_BYTES_PER_ENTRY, PROPOSALS_PER_ENTRY_MAX};
 use crate::wal::writer::{AbortOnPanic, check_size};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::time::{Instant, sleep};
+
+/// The least time between two small entries in flight. Members that are further apart, or have
+/// slower disks, keep several in flight.
+const HOLD_MAX: Duration = Duration::from_millis(10);
 
 /// Why a request has no outcome. Nothing here is deterministic: a retry may succeed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -81,6 +92,7 @@ pub(crate) async fn batch(
     let bytes_max = usize::try_from(segment_bytes / 8).unwrap_or(usize::MAX);
     let bytes_max = bytes_max.min(PROPOSAL_BYTES_PER_ENTRY);
     let mut held: Option<Proposal> = None;
+    let mut hold = pin!(sleep(HOLD_MAX));
     loop {
         let permit = in_flight.clone().acquire_owned().await.expect("never closed");
         let first = match held.take() {
@@ -90,6 +102,18 @@ pub(crate) async fn batch(
                 None => return,
             },
         };
+        let origin = entries.origin();
+        if origin.is_some() {
+            if waiting.load(Ordering::Relaxed) < HOLD_BYTES_MAX {
+                let others = u32::try_from(ENTRIES_IN_FLIGHT_MAX - 1).expect("they are few");
+                tokio::select! {
+                    biased;
+                    _ = in_flight.acquire_many(others) => {}
+                    () = &mut hold => {}
+                }
+            }
+            hold.as_mut().reset(Instant::now() + HOLD_MAX);
+        }
         let mut pending = PendingEntry { bytes_max, ..PendingEntry::default() };
         pending.take(first);
         while pending.has_room() {
@@ -101,7 +125,7 @@ pub(crate) async fn batch(
             pending.take(next);
         }
         waiting.fetch_sub(pending.bytes, Ordering::Relaxed);
-        pending.send(&entries, permit, segment_bytes).await;
+        pending.send(&entries, origin, permit, segment_bytes).await;
     }
 }
 
@@ -143,6 +167,7 @@ impl PendingEntry {
     async fn send(
         self,
         entries: &impl EntrySink,
+        origin: Option<Origin>,
         permit: OwnedSemaphorePermit,
         segment_bytes: u64,
     ) {
@@ -150,7 +175,7 @@ impl PendingEntry {
         if waiting.is_empty() {
             return;
         }
-        let batch = Batch::new(self.commands, entries.origin());
+        let batch = Batch::new(self.commands, origin);
         let bytes = batch.body().len();
         // Only a single proposal can be too large: several are batched by their upper bounds.
         if check_size(bytes, segment_bytes).is_err() {
@@ -199,7 +224,6 @@ mod tests {
     use crate::command::Put;
     use bytes::Bytes;
     use std::task::{Context, Poll, Waker};
-    use std::time::Duration;
     use tokio::sync::watch;
     use tokio_util::sync::CancellationToken;
 
@@ -227,6 +251,7 @@ mod tests {
             reads: mpsc::channel(1).0,
             changes: mpsc::channel(1).0,
             inbound: None,
+            runtime: tokio::runtime::Handle::current(),
             progress: Arc::new(Progress::new(1)),
             request_timeout: Duration::from_secs(7),
             stop: CancellationToken::new(),

@@ -2,24 +2,26 @@
 //! see every write acknowledged before it began.
 //!
 //! Only the leader knows that index, and only once a quorum has confirmed its leadership
-//! ([`super::acks`]). One round of confirmation serves all reads that are queued when it starts;
+//! ([`super::confirm`]). One round of confirmation serves all reads that are queued when it starts;
 //! later reads wait for the next. Like writes, reads wait through a leader change, unless their
 //! deadline ends them.
 
+use super::confirm;
+use super::heartbeats::Heartbeats;
 use super::leadership::Progress;
 use super::machine::{Machine, StateMachine};
-use super::peers::{PeerAddress, Peers};
+use super::peers::{AppendEntries, PeerAddress, Peers, ReadIndex};
 use super::propose::Unavailable;
 use super::replies::{Caller, ReplyBatch};
 use super::types::Types;
 use crate::bugs::Bug;
 use crate::wal::writer::AbortOnPanic;
-use openraft::errors::{LinearizableReadError, RaftError};
-use openraft::{Raft, ReadPolicy};
+use crate::wal::{LogId, Vote};
+use openraft::Raft;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 /// Reads that may wait for one confirmation.
 pub(super) const READS_WAITING_MAX: usize = 65_536;
@@ -27,54 +29,12 @@ pub(super) const READS_WAITING_MAX: usize = 65_536;
 /// Wait after a failed round, unless the leader changes sooner.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// On the leader: gets the read index and confirms leadership with a quorum.
-pub(super) async fn leader_read_index<S: StateMachine>(
-    raft: &Raft<Types, Machine<S>>,
-    progress: &Progress,
-    election_timeout: Duration,
-) -> Result<u64, Unavailable> {
-    let round = progress.acks.next_round();
-    let (term, index) = unconfirmed_index(raft).await?;
-    if Bug::ConfirmByLateAnswer.is_seeded() {
-        return Ok(index);
-    }
-    let is_confirmed = || progress.quorum_acked(term).is_some_and(|acked| acked.round >= round);
-    let mut acks = progress.acks.subscribe();
-    let confirmed = async {
-        while !is_confirmed() {
-            // The sender lives as long as `progress`.
-            drop(acks.changed().await);
-        }
-        index
-    };
-    timeout(election_timeout, confirmed).await.map_err(|_| Unavailable::NoLeader { leader: None })
-}
-
-/// Makes openraft send heartbeats, and returns the leader's term and read index once openraft
-/// believes that a quorum has replied. That is usually true by then.
-async fn unconfirmed_index<S: StateMachine>(
-    raft: &Raft<Types, Machine<S>>,
-) -> Result<(u64, u64), Unavailable> {
-    match raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
-        Ok(linearizer) => {
-            let read = linearizer.read_log_id().log_id();
-            Ok((read.leader_id.term, read.index))
-        }
-        Err(RaftError::Fatal(_)) => Err(Unavailable::Stopped),
-        Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
-            Err(Unavailable::NoLeader { leader: forward.leader_id })
-        }
-        Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
-            Err(Unavailable::NoLeader { leader: None })
-        }
-    }
-}
-
 /// Serves the linearizable reads that need a ReadIndex round.
 pub(super) struct ReadIndexer<S: StateMachine, P> {
     pub(super) raft: Raft<Types, Machine<S>>,
     pub(super) progress: Arc<Progress>,
     pub(super) peers: P,
+    pub(super) heartbeats: Heartbeats,
     pub(super) election_timeout: Duration,
 }
 
@@ -122,19 +82,33 @@ impl<S: StateMachine, P: Peers> ReadIndexer<S, P> {
 
     /// One ReadIndex round: gets the index from the leader and waits until it is applied here.
     async fn round(&self) -> Result<(), Unavailable> {
-        let leader = self.progress.leadership().leader;
-        let index = match leader {
-            Some(leader) if leader != self.progress.me() => {
-                let to = PeerAddress { id: leader, urls: self.progress.urls_of(leader) };
-                let index = self.peers.read_index(&to).await.ok().flatten();
-                index.ok_or(Unavailable::NoLeader { leader: None })?
-            }
+        let now = self.progress.leadership();
+        let index = match now.leader {
+            Some(leader) if leader != self.progress.me() => self.ask(leader, now.term).await?,
             _ if Bug::ReadWithoutQuorum.is_seeded() && self.raft.is_leader() => {
                 self.progress.committed()
             }
-            _ => leader_read_index(&self.raft, &self.progress, self.election_timeout).await?,
+            _ => confirm::read_index(&self.progress, None, self.election_timeout).await?,
         };
-        applied(&self.raft, index).await
+        if self.progress.applied() >= index { Ok(()) } else { applied(&self.raft, index).await }
+    }
+
+    /// Gets the read index from the leader of this member's current term.
+    async fn ask(&self, leader: u64, term: u64) -> Result<u64, Unavailable> {
+        let to = PeerAddress { id: leader, urls: self.progress.urls_of(leader) };
+        let reply = self.peers.read_index_in_term(&to, term).await.ok().flatten();
+        let ReadIndex { index, is_committed } =
+            reply.ok_or(Unavailable::NoLeader { leader: None })?;
+        // The leader may be holding its commit index back. The reply says as much as a heartbeat.
+        if is_committed && index > self.progress.committed() {
+            self.heartbeats.accept(&AppendEntries {
+                vote: Vote { term, node: leader, committed: true },
+                previous: None,
+                entries: Vec::new(),
+                committed: Some(LogId { term, index }),
+            });
+        }
+        Ok(index)
     }
 }
 

@@ -6,9 +6,9 @@
 //! end of openraft. A storage error ends openraft and is reported as it is. A panic aborts the
 //! process, because shared state may be half changed.
 
-use super::check_quorum;
 use super::forward::Forwarder;
 use super::handle::{Handle, Stop};
+use super::heartbeats::Heartbeats;
 use super::inbound::Inbound;
 use super::leadership::Progress;
 use super::log_store::LogStore;
@@ -20,7 +20,7 @@ use super::propose::{self, Proposal};
 use super::reads::{READS_WAITING_MAX, ReadIndexer};
 use super::replies::Caller;
 use super::types::{Peer, Types};
-use crate::bugs::Bug;
+use super::{check_quorum, confirm, election};
 use crate::limits::PROPOSALS_WAITING_MAX;
 use crate::wal::writer::AbortOnPanic;
 use crate::wal::{self, Wal};
@@ -35,6 +35,7 @@ use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::spawn;
 use tokio_util::sync::CancellationToken;
 
 /// Changes of members that may wait: operators make them by hand, one at a time.
@@ -104,27 +105,23 @@ pub async fn start<S: StateMachine>(
     let waiting = Arc::new(AtomicUsize::new(0));
     let progress = Arc::new(Progress::new(config.id).with_first_proposal_id(config.first_request));
     let stop = CancellationToken::new();
-    let mut handle = Handle {
-        inbound: None,
-        proposals,
-        waiting: waiting.clone(),
-        reads,
-        changes,
-        progress: progress.clone(),
-        request_timeout: config.request_timeout,
-        stop: stop.clone(),
-        stopped,
-        id: config.id,
-    };
+    let (id, request_timeout) = (config.id, config.request_timeout);
     let (started, outcome) = oneshot::channel();
-    let member =
-        Member { config, wal, progress, proposed, waiting, reading, changing, stop, report };
-    let unfinished = handle.stop_on_drop();
+    let member = Member {
+        config,
+        wal,
+        progress: progress.clone(),
+        proposed,
+        waiting: waiting.clone(),
+        reading,
+        changing,
+        stop: stop.clone(),
+        report,
+    };
+    let unfinished = stop.clone().drop_guard();
     let spawned = thread::Builder::new().name("raft".into()).spawn(move || {
         let _guard = AbortOnPanic("the Raft thread");
-        // No sockets here, so none of the poller: without it the thread sleeps on a futex, and to
-        // wake it is a system call only while it does sleep.
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         match runtime {
             Ok(runtime) => {
                 let report_exit = runtime.block_on(member.run(machine, peers, started));
@@ -137,12 +134,26 @@ pub async fn start<S: StateMachine>(
         }
     });
     spawned.map_err(StartError::Thread)?;
-    let inbound = outcome.await;
-    let inbound = inbound.unwrap_or_else(|_| Err(StartError::Raft("its thread ended".to_owned())));
-    handle.inbound = Some(inbound?);
+    let ended = |_| StartError::Raft("its thread ended".to_owned());
+    let (inbound, runtime) = outcome.await.map_err(ended)??;
     unfinished.disarm();
-    Ok(handle)
+    Ok(Handle {
+        inbound: Some(inbound),
+        runtime,
+        proposals,
+        waiting,
+        reads,
+        changes,
+        progress,
+        request_timeout,
+        stop,
+        stopped,
+        id,
+    })
 }
+
+/// The parts of a [`Handle`] that the thread makes.
+type Started = (Weak<dyn PeerHandler>, tokio::runtime::Handle);
 
 /// Everything the thread owns.
 struct Member {
@@ -164,7 +175,7 @@ impl Member {
         self,
         machine: S,
         peers: impl Peers,
-        started: oneshot::Sender<Result<Weak<dyn PeerHandler>, StartError>>,
+        started: oneshot::Sender<Result<Started, StartError>>,
     ) -> Box<dyn FnOnce()> {
         let checkpoints = machine.checkpoints();
         let log = LogStore::new(self.wal.clone(), self.progress.clone());
@@ -182,13 +193,20 @@ impl Member {
             peers: peers.clone(),
             request_timeout,
         };
-        let RaftConfig { segment_bytes, election_timeout, .. } = self.config;
-        let reads =
-            ReadIndexer { raft: raft.clone(), progress: progress.clone(), peers, election_timeout };
+        let RaftConfig { segment_bytes, heartbeat, election_timeout, .. } = self.config;
+        let (heartbeats, deliver_heartbeats) = Heartbeats::new(raft.clone(), progress.clone());
+        let reads = ReadIndexer {
+            raft: raft.clone(),
+            progress: progress.clone(),
+            peers: peers.clone(),
+            heartbeats: heartbeats.clone(),
+            election_timeout,
+        };
         let snapshot_receiver = Arc::default();
         let inbound: Arc<dyn PeerHandler> = Arc::new(Inbound {
             raft: raft.clone(),
             progress: progress.clone(),
+            heartbeats,
             checkpoints: checkpoints.clone(),
             snapshot_receiver: Arc::clone(&snapshot_receiver),
             election_timeout,
@@ -201,24 +219,17 @@ impl Member {
             request_timeout,
         };
         let helpers = [
-            tokio::task::spawn(propose::batch(
-                self.proposed,
-                self.waiting,
-                forwarder,
-                segment_bytes,
-            )),
-            tokio::task::spawn(reads.run(self.reading)),
-            tokio::task::spawn(changes.run(self.changing)),
-            tokio::task::spawn(check_quorum::watch(
-                raft.clone(),
-                progress.clone(),
-                self.config.heartbeat,
-                election_timeout,
-            )),
-            tokio::task::spawn(snapshot_receiver.expire_partial()),
+            spawn(propose::batch(self.proposed, self.waiting, forwarder, segment_bytes)),
+            spawn(reads.run(self.reading)),
+            spawn(confirm::request_acks(progress.clone(), peers)),
+            spawn(changes.run(self.changing)),
+            spawn(deliver_heartbeats),
+            spawn(check_quorum::watch(raft.clone(), progress.clone(), heartbeat, election_timeout)),
+            spawn(election::run(raft.clone(), progress.clone(), election_timeout)),
+            spawn(snapshot_receiver.expire_partial()),
         ];
         // The send fails only if the caller gave up, and then it has cancelled `stop`.
-        drop(started.send(Ok(Arc::downgrade(&inbound))));
+        drop(started.send(Ok((Arc::downgrade(&inbound), tokio::runtime::Handle::current()))));
         let log = Log { wal: &self.wal, log, catch_up_entries: self.config.catch_up_entries };
         let stop = supervise(&raft, log, checkpoints, &progress, self.stop).await;
         drop(inbound);
@@ -310,16 +321,16 @@ pub(super) fn check_log_matches_state<S: StateMachine>(
 
 fn openraft_config(config: &RaftConfig) -> Result<openraft::Config, StartError> {
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    // A follower campaigns after the leader lease (the maximum below) plus a random timeout from
-    // this range. The sum starts at one election timeout.
-    let timeout = millis(config.election_timeout);
-    let (election_timeout_min, election_timeout_max) = (timeout * 3 / 10, timeout * 7 / 10);
+    // openraft's timers are off (see `election`). What is left of this range are the deadline of a
+    // vote, and the leader's lease, which must end before a follower campaigns.
+    let election_timeout_max = millis(config.election_timeout).saturating_mul(9) / 10;
+    let election_timeout_min = election_timeout_max.saturating_sub(1);
     let config = openraft::Config {
         // openraft drops a heartbeat reply that takes longer than this interval, and etcd's users
         // set theirs to about one round trip. So this is as long as allowed, and `check_quorum`
         // sends the heartbeats.
         heartbeat_interval: election_timeout_min.saturating_sub(1).max(1),
-        enable_heartbeat: false,
+        enable_tick: false,
         election_timeout_min,
         election_timeout_max,
         // A checkpoint that became durable asks for a snapshot; a count of entries never does.
@@ -328,10 +339,6 @@ fn openraft_config(config: &RaftConfig) -> Result<openraft::Config, StartError> 
         max_in_snapshot_log_to_keep: u64::MAX,
         // Our state machine is durable only as far as its last checkpoint.
         enable_leader_restore: Some(false),
-        enable_pre_vote: Some(!Bug::ForgetPreVote.is_seeded()),
-        // Without it the heartbeats of a leader that lost its majority can keep a connected
-        // majority from electing another.
-        quorum_loss_probe_interval: Some(election_timeout_max.saturating_mul(2)),
         ..openraft::Config::default()
     };
     config.validate().map_err(|error| StartError::Config(error.to_string()))

@@ -57,7 +57,7 @@ pub(crate) use lease::{Leases, observe};
 pub use maintenance::{API_VERSION, SERVER_VERSION};
 pub(crate) use peer::{
     ClusterInfo, Dialer, History, HistoryRecord, MemberInfo, PROTOCOL, PeerClient, PeerStats,
-    SnapshotStats,
+    SnapshotStats, Transport, link,
 };
 pub(crate) use router::{PendingResponse, ReceivedAt, Reply, Router, Surface};
 pub(crate) use status::REMOVED;
@@ -87,6 +87,7 @@ pub(crate) struct Member {
     pub(crate) raft: raft::Handle,
     /// The client for the other members.
     pub(crate) peers: PeerClient,
+    pub(crate) links: link::Links,
     /// The last entry of etcd's log, if the member was started with nothing but etcd's data.
     pub(crate) taken_over: Option<u64>,
     /// Learners that this member has promoted as the leader.

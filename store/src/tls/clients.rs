@@ -47,12 +47,40 @@ pub(super) fn verifier(
     let chain = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
         .build()
         .map_err(|error| unusable(ca, error))?;
-    let revoked = match &config.client_crl_file {
-        Some(file) => read::revoked(file)?,
-        None => Revoked::new(),
-    };
+    let revoked = RevocationList::read(config)?;
     let names = AllowedNames::allowed(config, rules)?;
     Ok(Arc::new(ClientVerifier { chain, algorithms, bundle, revoked, names }))
+}
+
+/// The certificates of the CRL file, if there is one.
+#[derive(Debug)]
+pub(super) struct RevocationList(Revoked);
+
+impl RevocationList {
+    pub(super) fn read(config: &TlsConfig) -> Result<Self, TlsError> {
+        Ok(Self(
+            config.client_crl_file.as_deref().map(read::revoked).transpose()?.unwrap_or_default(),
+        ))
+    }
+
+    /// Fails if a certificate of the chain is revoked.
+    pub(super) fn check(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+    ) -> Result<(), Error> {
+        if self.0.is_empty() {
+            return Ok(());
+        }
+        for certificate in std::iter::once(end_entity).chain(intermediates) {
+            let (_, parsed) = X509Certificate::from_der(certificate)
+                .map_err(|_| Error::InvalidCertificate(CertificateError::BadEncoding))?;
+            if self.0.contains(&(parsed.issuer().as_raw().to_vec(), parsed.raw_serial().to_vec())) {
+                return Err(Error::InvalidCertificate(CertificateError::Revoked));
+            }
+        }
+        Ok(())
+    }
 }
 
 /// The host names and common names that a certificate is allowed to have.
@@ -96,7 +124,7 @@ struct ClientVerifier {
     /// The accepted signature algorithms.
     algorithms: WebPkiSupportedAlgorithms,
     bundle: Vec<CertificateDer<'static>>,
-    revoked: Revoked,
+    revoked: RevocationList,
     names: AllowedNames,
 }
 
@@ -114,13 +142,6 @@ impl ClientVerifier {
         let now = asn1_time(now).ok_or(Error::FailedToGetCurrentTime)?;
         first.judge(&self.bundle, self.algorithms, now)?;
         Ok(ClientCertVerified::assertion())
-    }
-
-    fn is_revoked(&self, certificate: &CertificateDer<'_>) -> Result<bool, Error> {
-        let (_, parsed) = X509Certificate::from_der(certificate)
-            .map_err(|_| Error::InvalidCertificate(CertificateError::BadEncoding))?;
-        let issuer = parsed.issuer().as_raw().to_vec();
-        Ok(self.revoked.contains(&(issuer, parsed.raw_serial().to_vec())))
     }
 }
 
@@ -162,13 +183,7 @@ impl ClientCertVerifier for ClientVerifier {
             }
             result => result?,
         };
-        if !self.revoked.is_empty() {
-            for certificate in std::iter::once(end_entity).chain(intermediates) {
-                if self.is_revoked(certificate)? {
-                    return Err(Error::InvalidCertificate(CertificateError::Revoked));
-                }
-            }
-        }
+        self.revoked.check(end_entity, intermediates)?;
         self.names.allow(end_entity)?;
         Ok(verified)
     }

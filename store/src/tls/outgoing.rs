@@ -15,7 +15,7 @@ use rustls::{
     ClientConfig, ConfigBuilder, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
 };
 
-use super::clients::{AllowedNames, is_valid_anchor};
+use super::clients::{AllowedNames, RevocationList, is_valid_anchor};
 use super::{Pair, TlsError, provider, read, unusable, versions};
 use crate::config::{DiscoveryService, Identity, PeerTlsConfig};
 
@@ -33,7 +33,8 @@ pub(crate) fn to_peers(config: &PeerTlsConfig) -> Result<ClientConfig, TlsError>
                 let names = AllowedNames::allowed(&config.listener, &config.rules)?;
                 let chain = authorities(bundle.as_deref(), provider)?;
                 let bundle = bundle.as_deref().map(read::certificates).transpose()?;
-                Arc::new(PeerVerifier { chain, bundle: bundle.unwrap_or_default(), names })
+                let revoked = RevocationList::read(&config.listener)?;
+                Arc::new(PeerVerifier { chain, bundle: bundle.unwrap_or_default(), revoked, names })
             }
         };
     let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
@@ -93,11 +94,12 @@ fn with_client_certificate(
     Ok(client)
 }
 
-/// Accepts a peer certificate that a trusted CA has issued for an allowed name.
+/// Accepts a peer certificate that a trusted CA has issued for an allowed name, and not revoked.
 #[derive(Debug)]
 struct PeerVerifier {
     chain: Arc<WebPkiServerVerifier>,
     bundle: Vec<CertificateDer<'static>>,
+    revoked: RevocationList,
     names: AllowedNames,
 }
 
@@ -115,6 +117,7 @@ impl ServerCertVerifier for PeerVerifier {
         } else {
             self.chain.verify_server_cert(certificate, intermediates, host, stapled, now)?;
         }
+        self.revoked.check(certificate, intermediates)?;
         self.names.allow(certificate)?;
         Ok(ServerCertVerified::assertion())
     }

@@ -532,6 +532,21 @@ fn members_know_each_other() {
     shake(&bench.tls(), to(&bench.config, None)).expect("anybody is believed");
 }
 
+/// Goal: a revoked member cannot make its calls on a link that another opens to it.
+#[test]
+fn a_member_does_not_connect_to_one_that_is_revoked() {
+    let bench = Bench::new();
+    bench.renew(&bench.authority.sign("localhost", |it| it.serial_number = Some(7_u64.into())));
+    let revoking = |serial| {
+        let mut listener = bench.config.clone();
+        listener.client_crl_file = Some(bench.write("crl", &bench.authority.revoke(&[serial])));
+        to_peers(&PeerTlsConfig { listener, shown: None, rules: PeerRules::default() })
+            .expect("sound")
+    };
+    shake(&bench.tls(), revoking(8)).expect("another one is revoked");
+    assert_eq!(refused(&bench.tls(), revoking(7)), CertificateError::Revoked);
+}
+
 /// Goal: one certificate of `openssl req -x509` serves all members as theirs and as their authority.
 #[test]
 fn members_may_share_a_self_signed_certificate() {

@@ -34,6 +34,9 @@ const PREPARING: &str = "preparing";
 const SPARES_MAX: usize = 2;
 /// Zeros are written in steps of this, each synced, so that no sync has to flush a whole segment.
 const ZERO_STEP: usize = 1 << 20;
+/// Zeros in one system call. The page cache makes its folios as large as the writes, and each later
+/// write and sync of a record walks a whole folio.
+const ZERO_WRITE: usize = 32 << 10;
 /// Zeros in front of a file that has to be used before a spare is ready.
 const GROWN_START: usize = 64 << 10;
 
@@ -386,7 +389,9 @@ impl Preparation {
         while offset < self.bytes {
             let left = usize::try_from(self.bytes - offset).unwrap_or(usize::MAX);
             let step = &zeros[..zeros.len().min(left)];
-            file.write_at(offset, step)?;
+            for (at, piece) in (offset..).step_by(ZERO_WRITE).zip(step.chunks(ZERO_WRITE)) {
+                file.write_at(at, piece)?;
+            }
             file.sync()?;
             offset += step.len() as u64;
             if !pause() {

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -23,6 +23,8 @@ pub(crate) struct Slow<T> {
     /// The longest that a sync takes as a rule.
     sync_micros: u64,
     is_stalled: Arc<AtomicBool>,
+    /// What a script adds to each sync.
+    extra_millis: Arc<AtomicU64>,
 }
 
 impl Slow<MemoryDisk> {
@@ -31,6 +33,7 @@ impl Slow<MemoryDisk> {
             inner: MemoryDisk::new(random.random()),
             sync_micros: 200 << random.random_range(0..7),
             is_stalled: Arc::default(),
+            extra_millis: Arc::default(),
         })
     }
 
@@ -38,9 +41,13 @@ impl Slow<MemoryDisk> {
         self.is_stalled.store(stalled, Ordering::Relaxed);
     }
 
+    pub(crate) fn slow_down(&self, millis: u64) {
+        self.extra_millis.store(millis, Ordering::Relaxed);
+    }
+
     fn file(&self, inner: Arc<dyn File>) -> Arc<dyn File> {
-        let is_stalled = Arc::clone(&self.is_stalled);
-        Arc::new(Slow { inner, sync_micros: self.sync_micros, is_stalled })
+        let Self { sync_micros, is_stalled, extra_millis, .. } = self.clone();
+        Arc::new(Slow { inner, sync_micros, is_stalled, extra_millis })
     }
 }
 
@@ -48,7 +55,8 @@ impl<T> Slow<T> {
     fn wait(&self) {
         let is_outlier = random(|random| random.random_ratio(1, OUTLIERS));
         let longest = self.sync_micros * if is_outlier { OUTLIER_FACTOR } else { 1 };
-        sleep(Duration::from_micros(random(|random| random.random_range(1..longest))));
+        let extra = Duration::from_millis(self.extra_millis.load(Ordering::Relaxed));
+        sleep(extra + Duration::from_micros(random(|random| random.random_range(1..longest))));
         while self.is_stalled.load(Ordering::Relaxed) {
             sleep(Duration::from_millis(20));
         }

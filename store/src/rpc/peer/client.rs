@@ -2,9 +2,10 @@
 //!
 //! Each peer gets two connections: one for entries, which may saturate it, and one for calls that
 //! must not wait behind them. They connect lazily and reconnect after a failure, on the runtime
-//! that started the node, because the Raft thread has no I/O driver.
+//! that started the node.
 
 use std::collections::HashMap;
+use std::io;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -16,10 +17,12 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::either::Either;
 use tonic::{ConnectError, Status};
 
 use super::super::status::{self, PeerRefusal};
 use super::dial::{Client, Dialer, reason, sources};
+use super::link::PeerStream;
 use super::{History, PeerStats, convert, history};
 use crate::command::{LeaseId, Login};
 use crate::config::{Url, Versions};
@@ -53,13 +56,13 @@ struct Shared {
     time_limit: Duration,
     dialer: Dialer,
     heartbeat_failures: AtomicU64,
-    links: Mutex<HashMap<u64, Link>>,
+    remotes: Mutex<HashMap<u64, Remote>>,
     /// Set when a peer reports that this member was removed.
     removed: watch::Sender<bool>,
 }
 
 /// The connections to one peer.
-struct Link {
+struct Remote {
     urls: Vec<String>,
     /// Counts reconnections. They go through the URLs in turn, and each round prefers the next
     /// address of a name.
@@ -93,24 +96,24 @@ impl PeerClient {
             time_limit: election_timeout,
             dialer,
             heartbeat_failures: AtomicU64::new(0),
-            links: Mutex::default(),
+            remotes: Mutex::default(),
             removed: watch::Sender::default(),
         }))
     }
 
-    fn with_link<T>(
+    fn with_remote<T>(
         &self,
         to: &PeerAddress,
-        act: impl FnOnce(&mut Link) -> T,
+        act: impl FnOnce(&mut Remote) -> T,
     ) -> Result<T, Unreachable> {
-        let mut links = self.0.links.lock().unwrap_or_else(PoisonError::into_inner);
-        let link = match links.entry(to.id) {
-            std::collections::hash_map::Entry::Occupied(link) if link.get().urls == to.urls => {
-                link.into_mut()
+        let mut remotes = self.0.remotes.lock().unwrap_or_else(PoisonError::into_inner);
+        let remote = match remotes.entry(to.id) {
+            std::collections::hash_map::Entry::Occupied(remote) if remote.get().urls == to.urls => {
+                remote.into_mut()
             }
             other => other.insert_entry(self.connect(to, 0, Arc::default())?).into_mut(),
         };
-        Ok(act(link))
+        Ok(act(remote))
     }
 
     fn connect(
@@ -118,14 +121,14 @@ impl PeerClient {
         to: &PeerAddress,
         attempt: usize,
         stats: Arc<PeerStats>,
-    ) -> Result<Link, Unreachable> {
+    ) -> Result<Remote, Unreachable> {
         let (place, dialer) = self.route(to, attempt)?;
         // A connection is a task of the runtime that is current.
         let _runtime = self.0.runtime.enter();
         let Shared { me, time_limit, .. } = &*self.0;
         let client = || dialer.client(&place, *time_limit, (*me, to.id), Arc::clone(&stats));
         let (entries, calls) = (client(), client());
-        Ok(Link {
+        Ok(Remote {
             urls: to.urls.clone(),
             attempt,
             reached_at: Instant::now(),
@@ -152,34 +155,34 @@ impl PeerClient {
         if let Some(refusal) = refusal {
             self.refused(to.id, refusal);
         }
-        self.if_current(to, |link| {
-            let stats = Arc::clone(&link.stats);
+        self.if_current(to, |remote| {
+            let stats = Arc::clone(&remote.stats);
             stats.sent_failures.fetch_add(1, Relaxed);
             stats.disconnects.fetch_add(stats.active.swap(false, Relaxed).into(), Relaxed);
-            if link.last_error.as_ref() != Some(&reason) {
+            if remote.last_error.as_ref() != Some(&reason) {
                 let (member, url) = (format!("{:x}", to.id), &to.urls[attempt % to.urls.len()]);
                 tracing::warn!(member, url, reason, "cannot reach another member");
-                link.last_error = Some(reason.clone());
+                remote.last_error = Some(reason.clone());
             }
             // A connection to the wrong server never breaks, so the name would not be resolved again.
-            let may_be_elsewhere = link.urls.len() > 1
+            let may_be_elsewhere = remote.urls.len() > 1
                 || matches!(refusal, Some(PeerRefusal::Cluster | PeerRefusal::Member))
-                || link.reached_at.elapsed() > FAILING_TIMEOUTS_MAX * self.0.time_limit;
+                || remote.reached_at.elapsed() > FAILING_TIMEOUTS_MAX * self.0.time_limit;
             if may_be_elsewhere
-                && link.attempt == attempt
+                && remote.attempt == attempt
                 && let Ok(next) = self.connect(to, attempt + 1, stats)
             {
-                *link = Link { last_error: link.last_error.take(), ..next };
+                *remote = Remote { last_error: remote.last_error.take(), ..next };
             }
         });
         Unreachable { member: to.id, reason }
     }
 
     /// Records the result of a call, unless the peer's URLs have changed since it began.
-    fn if_current(&self, to: &PeerAddress, record: impl FnOnce(&mut Link)) {
-        let mut links = self.0.links.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(link) = links.get_mut(&to.id).filter(|link| link.urls == to.urls) {
-            record(link);
+    fn if_current(&self, to: &PeerAddress, record: impl FnOnce(&mut Remote)) {
+        let mut remotes = self.0.remotes.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(remote) = remotes.get_mut(&to.id).filter(|remote| remote.urls == to.urls) {
+            record(remote);
         }
     }
 
@@ -204,7 +207,8 @@ impl PeerClient {
         call: impl AsyncFnOnce(Client) -> Result<A, Status>,
         read: impl FnOnce(A) -> Result<R, Status>,
     ) -> Result<R, Unreachable> {
-        let (client, used) = self.with_link(to, |link| (link.calls.clone(), link.attempt))?;
+        let (client, used) =
+            self.with_remote(to, |remote| (remote.calls.clone(), remote.attempt))?;
         let response = match tokio::time::timeout(time_limit, call(client)).await {
             Ok(response) => response.and_then(read).map_err(|status| reason(&status)),
             Err(_) => Err("it does not answer in time".to_owned()),
@@ -219,10 +223,10 @@ impl PeerClient {
     }
 
     fn reached(&self, to: &PeerAddress) {
-        self.if_current(to, |link| {
-            link.stats.active.store(true, Relaxed);
-            link.reached_at = Instant::now();
-            if link.last_error.take().is_some() {
+        self.if_current(to, |remote| {
+            remote.stats.active.store(true, Relaxed);
+            remote.reached_at = Instant::now();
+            if remote.last_error.take().is_some() {
                 let member = format!("{:x}", to.id);
                 tracing::info!(member, "another member can be reached again");
             }
@@ -245,14 +249,37 @@ impl PeerClient {
 
     /// The statistics of a peer.
     pub(crate) fn stats(&self, of: &PeerAddress) -> Arc<PeerStats> {
-        self.with_link(of, |link| Arc::clone(&link.stats)).unwrap_or_default()
+        self.with_remote(of, |remote| Arc::clone(&remote.stats)).unwrap_or_default()
     }
 
     /// The statistics of a call's sender. None are kept for unknown senders.
     pub(in crate::rpc) fn stats_of_sender(&self, headers: &http::HeaderMap) -> Arc<PeerStats> {
-        let links = self.0.links.lock().unwrap_or_else(PoisonError::into_inner);
-        let link = super::sender(headers).and_then(|id| links.get(&id));
-        link.map(|link| Arc::clone(&link.stats)).unwrap_or_default()
+        let remotes = self.0.remotes.lock().unwrap_or_else(PoisonError::into_inner);
+        let remote = super::sender(headers).and_then(|id| remotes.get(&id));
+        remote.map(|remote| Arc::clone(&remote.stats)).unwrap_or_default()
+    }
+
+    /// Opens a connection for a link, to the URL that the calls use.
+    pub(super) async fn dial(&self, to: &PeerAddress) -> io::Result<PeerStream> {
+        let attempt = self.with_remote(to, |remote| remote.attempt).map_err(io::Error::other)?;
+        let (url, dialer) = self.route(to, attempt).map_err(io::Error::other)?;
+        // The other end makes calls too, so it must prove as much as on the peer port.
+        if dialer.listens_only_with_tls && !url.tls() {
+            return Err(io::Error::other("this member takes calls only over TLS"));
+        }
+        // The first byte tells the protocol; a TLS server only needs a name that it knows.
+        Ok(match dialer.dial(&url, "h2").await? {
+            Either::Left(plain) => Either::Left(plain),
+            Either::Right(secure) => Either::Right(secure.into()),
+        })
+    }
+
+    /// Counts a call on a link that has failed.
+    pub(super) fn count_failure(&self, to: &PeerAddress, is_heartbeat: bool) {
+        self.if_current(to, |remote| {
+            remote.stats.sent_failures.fetch_add(1, Relaxed);
+        });
+        self.0.heartbeat_failures.fetch_add(is_heartbeat.into(), Relaxed);
     }
 
     pub(crate) fn heartbeat_failures(&self) -> u64 {
@@ -261,7 +288,7 @@ impl PeerClient {
 
     /// Closes the connections to members that are gone, and forgets their incarnations.
     pub(crate) fn forget(&self, is_gone: impl Fn(u64) -> bool) {
-        self.0.links.lock().unwrap_or_else(PoisonError::into_inner).retain(|id, _| !is_gone(*id));
+        self.0.remotes.lock().unwrap_or_else(PoisonError::into_inner).retain(|id, _| !is_gone(*id));
         self.history().forget(is_gone);
     }
 
@@ -402,7 +429,8 @@ impl Peers for PeerClient {
         to: &PeerAddress,
         appends: mpsc::Receiver<AppendEntries>,
     ) -> Result<AppendEntriesReplies, Unreachable> {
-        let (mut client, used) = self.with_link(to, |link| (link.entries.clone(), link.attempt))?;
+        let (mut client, used) =
+            self.with_remote(to, |remote| (remote.entries.clone(), remote.attempt))?;
         let requests = ReceiverStream::new(appends).map(convert::append);
         let responses = client.replicate(requests).await;
         let responses =
@@ -475,7 +503,8 @@ impl Peers for PeerClient {
         to: &PeerAddress,
         chunks: mpsc::Receiver<SnapshotChunk>,
     ) -> Result<Vote, Unreachable> {
-        let (mut client, used) = self.with_link(to, |link| (link.entries.clone(), link.attempt))?;
+        let (mut client, used) =
+            self.with_remote(to, |remote| (remote.entries.clone(), remote.attempt))?;
         let sent = client.send_snapshot(ReceiverStream::new(chunks).map(convert::snapshot_chunk));
         let response = self.stats(to).snapshots_sent.track(sent).await;
         let response = response.and_then(|response| convert::read_installed(response.into_inner()));
@@ -486,7 +515,7 @@ impl Peers for PeerClient {
     async fn propose(&self, to: &PeerAddress, term: u64, body: Bytes) -> Result<bool, Unreachable> {
         // A new member knows the leader's id before it knows its URLs.
         let Ok((mut client, used)) =
-            self.with_link(to, |link| (link.entries.clone(), link.attempt))
+            self.with_remote(to, |remote| (remote.entries.clone(), remote.attempt))
         else {
             return Ok(false);
         };

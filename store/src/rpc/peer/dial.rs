@@ -35,6 +35,7 @@ type Connection = Either<Stream, TlsStream<Stream>>;
 #[derive(Clone)]
 pub(crate) struct Dialer {
     tls: Option<PeerTlsConfig>,
+    pub(super) listens_only_with_tls: bool,
     /// The name that peer certificates must have instead of their hosts. An attacker who forges an
     /// SRV record can get a public certificate for its target, but not for the domain.
     domain: Option<String>,
@@ -62,6 +63,7 @@ impl Dialer {
             .filter(|_| config.gates.enabled(Gate::SetMemberLocalAddr));
         Self {
             tls,
+            listens_only_with_tls: config.listen.peer_urls.iter().all(Url::tls),
             domain,
             local,
             first_address: 0,

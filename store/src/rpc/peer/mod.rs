@@ -1,5 +1,6 @@
 //! The peer protocol, gRPC on the peer URLs: [`client`] calls the other members, [`service`] serves
-//! them, [`convert`] translates between `proto/peer` and `raft::peers`.
+//! them, [`convert`] translates between `proto/peer` and `raft::peers`. Raft's own messages
+//! take a [`link`] where there is one ([`transport`]).
 //!
 //! As in etcd, the headers of every call name the cluster, the sender and the recipient. Addresses
 //! get reused, so a message may reach the wrong member. That member must refuse it, or it could
@@ -13,6 +14,8 @@ mod stats;
 mod takeover;
 mod service;
 mod convert;
+pub(crate) mod link;
+mod transport;
 
 use http::HeaderMap;
 use tonic::Status;
@@ -24,6 +27,7 @@ pub(super) use dial::{reason, secure};
 pub(crate) use history::{History, HistoryRecord};
 pub(super) use service::PeerService;
 pub(crate) use stats::{PeerStats, SnapshotStats};
+pub(crate) use transport::Transport;
 
 use super::status::{self, PeerRefusal};
 use crate::config::Versions;

@@ -13,7 +13,7 @@ use crate::command::{LeaseId, Login, Revision};
 use crate::raft::{SnapshotSession, Unavailable};
 
 /// This member's side of the peer protocol.
-pub(in crate::rpc) struct PeerService(Arc<Member>);
+pub(in crate::rpc) struct PeerService(pub(super) Arc<Member>);
 
 impl PeerService {
     pub(in crate::rpc) fn server(member: Arc<Member>) -> pb::peer_server::PeerServer<Self> {

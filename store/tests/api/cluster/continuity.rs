@@ -43,6 +43,26 @@ async fn a_release_is_rolled_out_member_by_member() {
     cluster.end().await;
 }
 
+/// Goal: members with and without links work together, whichever of them leads.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_of_protocols_2_and_3_serve_together() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.introduced().await;
+    for (nth, newest) in [(0, 2), (1, 2), (2, 2), (0, 3), (1, 3), (2, 3)] {
+        cluster.stop(nth).await;
+        cluster.configs[nth].cluster.versions.newest = newest;
+        cluster.restart(nth).await;
+        for writer in 0..3 {
+            let written = cluster.kv(writer).put(put("k", "value")).await.expect("acknowledged");
+            let get = pb::RangeRequest { key: "k".into(), ..Default::default() };
+            let read = cluster.kv((writer + 1) % 3).range(get).await.expect("answered");
+            let revision = written.into_inner().header.expect("a header").revision;
+            assert_eq!(read.into_inner().kvs[0].mod_revision, revision);
+        }
+    }
+    cluster.end().await;
+}
+
 /// Goal: a lock stays held, its lease alive, and a watch without a gap, when the leader goes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watch_lease_and_lock_outlive_the_leader() {

@@ -3,6 +3,8 @@
 use std::io::{ErrorKind, Write as _};
 use std::net::TcpStream;
 
+use tests::process::eventually;
+
 use super::{Members, READY};
 
 #[test]
@@ -16,6 +18,29 @@ fn a_member_is_reached_at_its_second_url() {
     }
     // Each has written its name to the log by then.
     cluster.wait_ready();
+}
+
+/// Method: in a cluster of two, only a link that the second member opens can carry the repair.
+#[test]
+fn a_wrong_peer_url_can_be_undone_even_after_a_restart() {
+    for (scheme, flags) in [("http:", ""), ("https:", "--peer-auto-tls")] {
+        let Some(mut cluster) = Members::new() else { return };
+        cluster.peers = cluster.peers.clone().map(|url| url.replace("http:", scheme));
+        cluster.listed = 2;
+        for url in [3, 1] {
+            cluster.start(0, flags);
+            cluster.start(1, flags);
+            cluster.wait_ready();
+            let (id, url) = (cluster.id(1), cluster.peers[url].clone());
+            let update = format!("member update {id} --peer-urls={url}");
+            eventually("the member that cannot be called has handed over", || {
+                cluster.etcdctl(0, &update).output().ok()?.status.success().then_some(())
+            });
+            cluster.ctl(0, &format!("put url {url}"));
+            assert_eq!(cluster.get(1, "url"), url);
+            cluster.running = Default::default();
+        }
+    }
 }
 
 #[test]

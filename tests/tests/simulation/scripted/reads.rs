@@ -112,28 +112,45 @@ async fn answered(member: &Channel, lease: i64, within: Duration) -> Vec<&'stati
     questions.zip(<[bool; 5]>::from(answers)).filter_map(|(it, has)| has.then_some(it)).collect()
 }
 
-/// Method: whole members. The leader is cut off right after a majority has confirmed it, so that a
-/// confirmation which lasted for some time would show.
+/// Whole members that have elected a leader and granted lease 7, and the number of that leader.
+async fn with_lease(count: usize) -> (Members, usize) {
+    let members = Members::start(count, false);
+    sleep(Duration::from_secs(5)).await;
+    for member in 1..=count {
+        let channel = connect(&members.url(member));
+        let mut client = pb::maintenance_client::MaintenanceClient::new(channel.clone());
+        let status = client.status(pb::StatusRequest {}).await.unwrap().into_inner();
+        if status.leader == status.header.unwrap().member_id {
+            let mut leases = pb::lease_client::LeaseClient::new(channel);
+            leases.lease_grant(pb::LeaseGrantRequest { ttl: 60, id: 7 }).await.unwrap();
+            return (members, member);
+        }
+    }
+    panic!("no leader");
+}
+
+/// Method: the leader is cut off right after a majority has confirmed it, so that a confirmation which
+/// lasted for some time would show.
 #[test]
 fn a_confirmation_serves_no_later_question() {
     passes(async || {
-        let members = Members::start(3, false);
-        sleep(Duration::from_secs(5)).await;
-        let mut leader = None;
-        for member in 1..=3 {
-            let channel = connect(&members.url(member));
-            let mut client = pb::maintenance_client::MaintenanceClient::new(channel.clone());
-            let status = client.status(pb::StatusRequest {}).await.unwrap().into_inner();
-            if status.leader == status.header.unwrap().member_id {
-                leader = Some((member, channel));
-            }
-        }
-        let (leader, channel) = leader.unwrap();
-        let mut leases = pb::lease_client::LeaseClient::new(channel.clone());
-        leases.lease_grant(pb::LeaseGrantRequest { ttl: 60, id: 7 }).await.unwrap();
-
+        let (members, leader) = with_lease(3).await;
+        let channel = connect(&members.url(leader));
         assert_eq!(answered(&channel, 7, Duration::from_secs(1)).await.len(), 5);
         members.lose(&Shape::Alone.links(leader, 3), Loss::All);
+        assert_eq!(answered(&channel, 7, Duration::from_secs(3)).await, [""; 0]);
+    });
+}
+
+/// Method: the leader and one follower are cut off from the others.
+#[test]
+fn the_follower_that_asks_makes_no_quorum_of_four() {
+    passes(async || {
+        let (members, leader) = with_lease(4).await;
+        let [follower, c, d] = [0, 1, 2].map(|nth| (leader + nth) % 4 + 1);
+        let channel = connect(&members.url(follower));
+        assert_eq!(answered(&channel, 7, Duration::from_secs(1)).await.len(), 5);
+        members.lose(&[(leader, c), (leader, d), (follower, c), (follower, d)], Loss::All);
         assert_eq!(answered(&channel, 7, Duration::from_secs(3)).await, [""; 0]);
     });
 }

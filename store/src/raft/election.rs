@@ -1,0 +1,88 @@
+//! The election timer.
+//!
+//! openraft's own timer takes three times from one setting: the leader's lease, the random wait
+//! after it, and the deadline of a vote. If the first two are to add up to an election timeout, a
+//! voter has too little time to sync its vote. So openraft's timer is off, and this one starts the
+//! campaigns.
+
+use super::leadership::Progress;
+use super::machine::{Machine, StateMachine};
+use super::types::Types;
+use crate::bugs::Bug;
+use crate::random::Random;
+use openraft::Raft;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until};
+
+/// The wait between campaigns grows for this many terms without a leader.
+const BACKOFF_TERMS_MAX: u64 = 4;
+
+/// The state of the last vote that this member gave to its disk.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum VoteSync {
+    Pending,
+    Done { took: Duration },
+}
+
+/// The randomized timeouts of one campaign.
+struct Timeouts {
+    election: Duration,
+    /// At least 0, below 1.
+    jitter: f64,
+}
+
+impl Timeouts {
+    /// How long a leader may be silent.
+    fn leader(&self) -> Duration {
+        self.election.mul_f64(0.4f64.mul_add(self.jitter, 1.0))
+    }
+
+    /// How long an election may take. After the candidate's vote, the voters and then the winner
+    /// sync once each. Their disks may be slower than this member's, hence the back-off.
+    fn campaign(&self, failed_terms: u64, sync: Duration) -> Duration {
+        let backoff = failed_terms.clamp(1, BACKOFF_TERMS_MAX) as f64;
+        self.election.mul_f64(0.4f64.mul_add(self.jitter, 0.3) * backoff) + 2 * sync
+    }
+}
+
+/// Campaigns whenever there is no leader. Runs until dropped.
+pub(super) async fn run<S: StateMachine>(
+    raft: Raft<Types, Machine<S>>,
+    progress: Arc<Progress>,
+    election_timeout: Duration,
+) {
+    let random = Random::from_system();
+    let draw = || Timeouts { election: election_timeout, jitter: random.fraction() };
+    let mut votes = progress.vote_sync.subscribe();
+    let (mut timeouts, mut began, mut sync) = (draw(), Instant::now(), Duration::ZERO);
+    let mut led_term = progress.leadership().term;
+    loop {
+        let now = progress.leadership();
+        if now.leader.is_some() {
+            led_term = now.term;
+        }
+        let retry = began + timeouts.campaign(now.term - led_term, sync);
+        let silent = progress.last_leader_contact().map(|contact| contact + timeouts.leader());
+        let due = silent.map_or(retry, |silent| silent.max(retry));
+        let is_syncing = matches!(*votes.borrow(), VoteSync::Pending);
+        let is_due = due <= Instant::now();
+        tokio::select! {
+            biased;
+            _ = votes.changed() => if let VoteSync::Done { took } = *votes.borrow() {
+                (began, sync) = (Instant::now(), took.min(election_timeout));
+                if took > election_timeout / 2 {
+                    tracing::warn!(?took, "slow disk: elections fail if a sync takes nearly \
+                        as long as --election-timeout");
+                }
+            },
+            () = sleep_until(due), if !is_syncing && !is_due => {}
+            () = async {}, if !is_syncing && is_due => {
+                (timeouts, began) = (draw(), Instant::now());
+                // openraft ignores this on a leader and on a learner. An error means that it has shut
+                // down, and this task is about to be aborted.
+                drop(raft.trigger().elect(!Bug::ForgetPreVote.is_seeded()).await);
+            }
+        }
+    }
+}

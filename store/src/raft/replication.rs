@@ -1,0 +1,237 @@
+//! One pipelined stream of entries from the leader to a follower.
+//!
+//! - The task that reads the replies also drives the stream, so both end together: openraft lends it
+//!   the log reader and needs that back at once.
+//! - Only the Raft thread may poll openraft's stream of requests. On another thread it could pair an old
+//!   vote with a later leader's commit index, and a follower would apply entries that were overwritten.
+//! - Each reply is credited to the message it replies to ([`super::acks`]).
+
+use super::acks::Stamp;
+use super::coalesce::{Coalescer, Due};
+use super::leadership::Progress;
+use super::peers::{self, AppendEntries, AppendEntriesReplies, AppendEntriesReply};
+use super::types::{self, Types, log_id, to_wal, wal_id, wal_vote};
+use futures_util::{Stream, StreamExt};
+use openraft::errors::{NetworkError, RPCError, Unreachable};
+use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use openraft::{EntryPayload, LogIdOptionExt};
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, Sleep, sleep};
+use tokio_stream::wrappers::WatchStream;
+use tokio_util::sync::PollSender;
+
+pub(super) type Replicated = Result<StreamAppendResult<Types>, RPCError<Types>>;
+
+/// One replication stream; lives as long as openraft reads its replies.
+pub(super) struct Session<'a, S> {
+    progress: &'a Progress,
+    to: u64,
+    /// `None` once it has ended.
+    input: Option<S>,
+    unsent: Coalescer,
+    /// Expires when the unsent append is due.
+    timer: Pin<Box<Sleep>>,
+    outgoing: PollSender<AppendEntries>,
+    /// The stamps of the messages in flight. Each gets one reply, in this order.
+    in_flight: VecDeque<Stamp>,
+    /// The entry after which the stream began.
+    from: u64,
+    matched: &'a mut Option<u64>,
+    /// openraft purges nothing that a stream has yet to deliver, so a stream that falls behind this
+    /// index is ended.
+    abandoned: WatchStream<u64>,
+}
+
+impl<'a, S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Session<'a, S> {
+    /// A stream that begins with `first` and goes on with `input`. `outgoing` must be a new queue.
+    pub(super) fn new(
+        progress: &'a Progress,
+        (to, matched): (u64, &'a mut Option<u64>),
+        (first, input): (&AppendEntriesRequest<Types>, S),
+        outgoing: &mpsc::Sender<AppendEntries>,
+    ) -> Self {
+        let mut session = Self {
+            progress,
+            to,
+            input: Some(input),
+            unsent: Coalescer::default(),
+            timer: Box::pin(sleep(Duration::ZERO)),
+            outgoing: PollSender::new(outgoing.clone()),
+            in_flight: VecDeque::new(),
+            from: first.prev_log_id.map_or(0, |previous| previous.index),
+            matched,
+            abandoned: WatchStream::from_changes(progress.abandoned.subscribe()),
+        };
+        session.push(first);
+        outgoing.try_send(session.take().expect("was pushed")).expect("the queue is new");
+        session
+    }
+
+    /// Sends what is due, then polls for a reply.
+    pub(super) fn poll(
+        &mut self,
+        replies: &mut AppendEntriesReplies,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Replicated>> {
+        let end =
+            |why| Poll::Ready(Some(Err(RPCError::Unreachable(Unreachable::from_string(why)))));
+        if let Err(why) = self.send(context) {
+            return end(why);
+        }
+        while let Poll::Ready(Some(abandoned)) = self.abandoned.poll_next_unpin(context) {
+            if self.from.max(self.matched.unwrap_or(0)) < abandoned {
+                return end("it is too far behind");
+            }
+        }
+        let reply = ready!(replies.poll_next_unpin(context));
+        if let Some(Ok(appended)) = reply
+            && let Some(stamp) = self.in_flight.pop_front()
+        {
+            self.progress.acks.record_reply(self.to, stamp, appended);
+        }
+        match reply {
+            Some(Ok(AppendEntriesReply::Matched(Some(upto)))) => {
+                *self.matched = Some(upto.index);
+                match self.unsent.matched(upto).then(Instant::now) {
+                    Some(now) => self.progress.acks.stalled().insert(self.to, now),
+                    None => self.progress.acks.stalled().remove(&self.to),
+                };
+            }
+            // openraft would send the same again at once. The member stops at the next heartbeat.
+            Some(Ok(AppendEntriesReply::Conflict(at))) if Some(at.index) <= *self.matched => {
+                return end("it has lost entries that it has acknowledged");
+            }
+            _ => {}
+        }
+        Poll::Ready(reply.map(replicated))
+    }
+
+    /// Takes requests from openraft for as long as the transport has room.
+    fn send(&mut self, context: &mut Context<'_>) -> Result<(), &'static str> {
+        while let Poll::Ready(Ok(())) = self.outgoing.poll_reserve(context) {
+            if (self.input.is_none() || self.is_due(context))
+                && let Some(append) = self.take()
+            {
+                // If the transport has ended, the replies say why.
+                drop(self.outgoing.send_item(append));
+                continue;
+            }
+            let Some(input) = &mut self.input else {
+                self.outgoing.abort_send();
+                self.outgoing.close();
+                break;
+            };
+            match input.poll_next_unpin(context) {
+                Poll::Pending => break,
+                Poll::Ready(None) => self.input = None,
+                // openraft has resumed a plan from before a purge. It would send empty appends
+                // forever; after an error it plans anew.
+                Poll::Ready(Some(request))
+                    if self.progress.is_purged(request.prev_log_id.next_index()) =>
+                {
+                    return Err("it needs entries that are purged");
+                }
+                Poll::Ready(Some(request)) => self.push(&request),
+            }
+        }
+        Ok(())
+    }
+
+    fn is_due(&mut self, context: &mut Context<'_>) -> bool {
+        match self.unsent.due() {
+            None => false,
+            Some(Due::Now) => true,
+            Some(Due::At(deadline)) => {
+                if self.timer.deadline() != deadline {
+                    self.timer.as_mut().reset(deadline);
+                }
+                self.timer.as_mut().poll(context).is_ready()
+            }
+        }
+    }
+
+    fn push(&mut self, request: &AppendEntriesRequest<Types>) {
+        let own = request.entries.iter().filter(|entry| match &entry.payload {
+            EntryPayload::Normal(batch) => batch.origin.is_some_and(|it| it.member == self.to),
+            EntryPayload::Blank | EntryPayload::Membership(_) => false,
+        });
+        let own = own.map(|entry| entry.log_id.index);
+        self.unsent.push(outgoing(self.progress, request), own, Instant::now());
+    }
+
+    fn take(&mut self) -> Option<AppendEntries> {
+        let now = Instant::now();
+        let append = self.unsent.take(now)?;
+        if !append.entries.is_empty() {
+            self.progress.acks.stalled().entry(self.to).or_insert(now);
+        }
+        self.in_flight.push_back(self.progress.acks.stamp(append.vote.term));
+        Some(append)
+    }
+}
+
+impl<S> Drop for Session<'_, S> {
+    fn drop(&mut self) {
+        self.progress.acks.stalled().remove(&self.to);
+    }
+}
+
+/// Converts a request that is about to be sent. A follower may acknowledge a write as soon as it
+/// has the commit index, so from here on no read index may be lower.
+pub(super) fn outgoing(
+    progress: &Progress,
+    request: &AppendEntriesRequest<Types>,
+) -> AppendEntries {
+    if let Some(committed) = request.leader_commit {
+        progress.commit(committed.index);
+    }
+    AppendEntries {
+        vote: wal_vote(&request.vote),
+        previous: request.prev_log_id.as_ref().map(wal_id),
+        entries: request.entries.iter().map(to_wal).collect(),
+        committed: request.leader_commit.as_ref().map(wal_id),
+    }
+}
+
+fn replicated(reply: Result<AppendEntriesReply, peers::Unreachable>) -> Replicated {
+    match reply {
+        Ok(AppendEntriesReply::Matched(upto)) => Ok(Ok(upto.map(log_id))),
+        Ok(AppendEntriesReply::Conflict(at)) => Ok(Err(StreamAppendError::Conflict(log_id(at)))),
+        Ok(AppendEntriesReply::Higher(vote)) => {
+            Ok(Err(StreamAppendError::HigherVote(types::vote(vote))))
+        }
+        // The stream broke: a new one may work at once.
+        Err(error) => Err(RPCError::Network(NetworkError::new(&error))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::stream::pending;
+
+    /// Goal: a member whose disk hangs does not make the leader keep its log forever.
+    #[tokio::test]
+    async fn a_stream_that_falls_too_far_behind_ends() {
+        let (progress, mut matched) = (Progress::new(1), Some(7));
+        let first = AppendEntriesRequest {
+            vote: types::Vote::new_committed(1, 1),
+            prev_log_id: None,
+            entries: Vec::new(),
+            leader_commit: None,
+        };
+        let (outgoing, _appends) = mpsc::channel(1);
+        let mut session =
+            Session::new(&progress, (2, &mut matched), (&first, pending()), &outgoing);
+        let mut context = Context::from_waker(std::task::Waker::noop());
+        let mut poll = || session.poll(&mut pending().boxed(), &mut context);
+        progress.abandoned.send_replace(7);
+        assert!(poll().is_pending());
+        progress.abandoned.send_replace(8);
+        assert!(matches!(poll(), Poll::Ready(Some(Err(_)))));
+    }
+}

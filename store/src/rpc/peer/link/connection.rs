@@ -1,0 +1,157 @@
+//! The life of one link: the handshake on the thread that made the connection, and all else on the
+//! Raft thread.
+
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use http::HeaderMap;
+use proto::peer::{Hello, Lane, LinkRequest, LinkResponse, frame::Body};
+use tokio::io::AsyncWriteExt as _;
+use tokio::sync::oneshot;
+use tokio::time::{MissedTickBehavior, interval};
+use tokio_rustls::TlsStream;
+use tokio_util::either::Either;
+
+use super::super::{PeerService, address, admit, sender};
+use super::LinkId;
+use super::callee::Callee;
+use super::caller::Link;
+use super::frames::{Flush, FrameReader, encode};
+use crate::rpc::Member;
+use crate::socket::{self, Stream};
+use crate::tasks::Tasks;
+
+/// A link is closed after this many keepalive intervals without a byte: two election timeouts.
+const SILENT_INTERVALS_MAX: u32 = 4;
+
+pub(crate) type PeerStream = Either<Stream, TlsStream<Stream>>;
+
+/// A connection whose ends have admitted each other.
+pub(super) struct Connection {
+    member: Arc<Member>,
+    id: LinkId,
+    stream: PeerStream,
+    reader: FrameReader,
+    keepalive: Duration,
+}
+
+impl Connection {
+    /// Exchanges hellos. `dialed` are the peer and the lane, if this member has connected.
+    pub(super) async fn handshake(
+        member: Arc<Member>,
+        mut stream: PeerStream,
+        dialed: Option<(u64, Lane)>,
+    ) -> io::Result<Self> {
+        if let Some((peer, lane)) = dialed {
+            write(&mut stream, hello(&member, peer, lane)).await?;
+        }
+        let mut reader = FrameReader::default();
+        let Some(Body::Hello(theirs)) = reader.next(&mut stream).await?.body else {
+            return Err(io::Error::other("it does not begin with a hello"));
+        };
+        let (peer, lane) = (admit_hello(&member, &theirs)?, theirs.lane());
+        match dialed {
+            None => write(&mut stream, hello(&member, peer, lane)).await?,
+            Some(wanted) if wanted == (peer, lane) => {}
+            Some(_) => return Err(io::Error::other("another member has answered")),
+        }
+        let id = LinkId { peer, lane, dialer: dialed.map_or(peer, |_| member.ids.member.0) };
+        let keepalive =
+            Duration::from_millis(keepalive_ms(&member).max(theirs.keepalive_ms).into());
+        Ok(Self { member, id, stream, reader, keepalive })
+    }
+
+    /// Moves the link to the Raft thread. The receiver completes when it is closed.
+    pub(super) fn spawn(self) -> oneshot::Receiver<()> {
+        let (open, closed) = oneshot::channel();
+        let runtime = self.member.raft.runtime().clone();
+        let _raft_thread = runtime.enter();
+        Tasks::new().spawn("link", async move {
+            let (links, id, link) = (self.member.links.clone(), self.id, Arc::default());
+            let _open = (open, links.insert(id, &link));
+            let Err(error) = self.serve(&link).await;
+            let (member, lane) = (format!("{:x}", id.peer), id.lane);
+            tracing::info!(member, ?lane, %error, "lost a link to another member");
+        });
+        closed
+    }
+
+    async fn serve(self, link: &Link) -> io::Result<std::convert::Infallible> {
+        let Self { member, id, mut stream, mut reader, keepalive } = self;
+        socket::move_to_current_runtime(match &mut stream {
+            Either::Left(plain) => plain,
+            Either::Right(secure) => secure.get_mut().0,
+        })?;
+        let (mut from, to) = tokio::io::split(stream);
+        let sent = 0.into();
+        let mut writing = pin!(link.writer.run(to, &sent));
+        let service = PeerService(Arc::clone(&member));
+        let mut callee = Callee::new(&service, id.peer, &link.writer);
+        // Ticks are counted, not time: after a pause of this process the peer is not at fault.
+        let (mut ticks, mut silent) = (interval(keepalive), 0);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        while silent < SILENT_INTERVALS_MAX {
+            tokio::select! {
+                biased;
+                _ = ticks.tick() => {
+                    link.writer.send(0, hello(&member, id.peer, id.lane), Flush::Now);
+                    silent = if reader.received == 0 { silent + 1 } else { 0 };
+                    let stats = member.peers.stats(&member.raft.peer_address(id.peer));
+                    stats.sent_bytes.fetch_add(sent.swap(0, Relaxed), Relaxed);
+                    stats.received_bytes.fetch_add(std::mem::take(&mut reader.received), Relaxed);
+                }
+                Some(()) = callee.requests.next() => {}
+                error = &mut writing => return Err(error),
+                frame = reader.next(&mut from) => {
+                    let frame = frame?;
+                    match frame.body {
+                        // The peer may have been removed meanwhile.
+                        Some(Body::Hello(hello)) => drop(admit_hello(&member, &hello)?),
+                        Some(Body::Request(LinkRequest { call: Some(call) })) => {
+                            callee.accept(frame.id, call)?;
+                        }
+                        Some(Body::Response(LinkResponse { reply: Some(reply) })) => {
+                            link.deliver(frame.id, reply);
+                        }
+                        _ => return Err(io::Error::other("it has sent an unknown kind of frame")),
+                    }
+                }
+            }
+        }
+        Err(io::ErrorKind::TimedOut.into())
+    }
+}
+
+async fn write(stream: &mut PeerStream, hello: Body) -> io::Result<()> {
+    let mut bytes = Vec::new();
+    encode(0, hello, &mut bytes);
+    stream.write_all(&bytes).await?;
+    stream.flush().await
+}
+
+fn keepalive_ms(member: &Member) -> u32 {
+    u32::try_from(member.election_timeout.as_millis().div_ceil(2)).unwrap_or(u32::MAX)
+}
+
+fn hello(member: &Member, to: u64, lane: Lane) -> Body {
+    let mut headers = HeaderMap::new();
+    address(&mut headers, member.cluster.versions, member.ids, to, Some(member.peers.history()));
+    let text = |value: &http::HeaderValue| value.to_str().expect("they are numbers").to_owned();
+    let headers = headers.iter().map(|(name, value)| (name.to_string(), text(value))).collect();
+    Body::Hello(Hello { headers, lane: lane.into(), keepalive_ms: keepalive_ms(member) })
+}
+
+/// Applies the rules of a gRPC call to a hello, and returns its sender.
+fn admit_hello(member: &Member, hello: &Hello) -> io::Result<u64> {
+    let mut call = http::Request::new(());
+    *call.headers_mut() = HeaderMap::try_from(&hello.headers).map_err(io::Error::other)?;
+    admit(&call, member.ids, member.cluster.versions, member.peers.history(), |id| {
+        member.raft.is_removed(id)
+    })
+    .map_err(io::Error::other)?;
+    sender(call.headers()).ok_or_else(|| io::Error::other("it does not name itself"))
+}
