@@ -291,16 +291,15 @@ impl Scheduler {
             self.poll();
         }
         loop {
-            let waits = self.threads.iter().filter_map(|(number, thread)| {
-                Some((*number, thread.runnable_in(&self.processes[thread.process])?))
-            });
-            let runnable = waits.clone().filter(|(_, time)| time.is_zero());
-            if let Some((next, _)) = runnable.choose(&mut self.random) {
+            let processes = &self.processes;
+            let runnable = self.threads.iter().filter(|(_, it)| it.can_run(&processes[it.process]));
+            if let Some((&next, _)) = runnable.choose(&mut self.random) {
                 (next, self.processes[0].clock).hash(&mut self.trace);
                 return (next, Arc::clone(&self.threads[&next].turn));
             }
             if std::mem::replace(&mut has_polled, true) {
-                let soonest = waits.map(|(_, time)| time).min();
+                let threads = self.threads.values();
+                let soonest = threads.filter_map(|it| it.due_in(&processes[it.process])).min();
                 self.advance(soonest.expect("deadlock: every thread waits for another") + STEP);
                 self.busy = Duration::ZERO;
             } else {
@@ -321,14 +320,14 @@ impl Scheduler {
 }
 
 impl Thread {
-    /// In how much true time it can run if nobody wakes it.
-    fn runnable_in(&self, process: &Process) -> Option<Duration> {
-        match self.wait {
-            _ if process.is_paused => None,
-            Wait::Nothing => Some(Duration::ZERO),
-            _ => Some(
-                self.deadline?.saturating_sub(process.clock).saturating_mul(100) / process.speed,
-            ),
-        }
+    fn can_run(&self, process: &Process) -> bool {
+        !process.is_paused
+            && (self.wait == Wait::Nothing || self.deadline.is_some_and(|at| at <= process.clock))
+    }
+
+    /// In how much true time its deadline comes.
+    fn due_in(&self, process: &Process) -> Option<Duration> {
+        let left = self.deadline.filter(|_| !process.is_paused)?.saturating_sub(process.clock);
+        Some(if process.speed == 100 { left } else { left.saturating_mul(100) / process.speed })
     }
 }
