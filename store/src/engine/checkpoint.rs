@@ -192,17 +192,25 @@ fn merge_current(
     let mut cur = transaction.open_table(CUR)?;
     let mut end = cur.upper_bound_mut(Bound::<&[u8]>::Unbounded)?;
     let mut old = before.walk(&KeyRange::all())?;
+    let mut rows = 0_usize;
+    let mut push = |key: &[u8], row: &[u8]| -> Result<(), Fault> {
+        rows += 1;
+        if rows.is_multiple_of(ROWS_AT_ONCE) {
+            shared.check_running()?;
+        }
+        Ok(end.insert_before(key, row)?)
+    };
     each_current(run, shared, |key, row| {
         while let Some((old_key, old_row)) = old.key().filter(|old| *old <= key).zip(old.row()) {
             if old_key != key {
-                end.insert_before(old_key, old_row)?;
+                push(old_key, old_row)?;
             }
             old.advance()?;
         }
-        Ok(end.insert_before(key, row)?)
+        push(key, row)
     })?;
     while let Some((key, row)) = old.key().zip(old.row()) {
-        end.insert_before(key, row)?;
+        push(key, row)?;
         old.advance()?;
     }
     Ok(end.close()?)
