@@ -23,8 +23,8 @@ const FOREIGN: &str = "this member's history differs from that of the cluster's 
 pub(crate) const FENCED: &str = "this member's history differs from that of the cluster's majority: \
     it went on alone after a lost disk, a restore or --force-new-cluster, while the others still \
     have a quorum. To rejoin them, move its data away, then `etcdctl member remove` and `member \
-    add` it there. To keep its data instead, stop the others and start it once with \
-    --force-new-cluster";
+    add` it there. To keep its data instead, stop the others, delete member/db/history.json \
+    and start it once with --force-new-cluster";
 
 /// Keeps the history record on disk, and settles conflicts.
 pub(crate) async fn run(member: Arc<Member>) {
@@ -116,7 +116,7 @@ async fn answer_challenges(member: &Member) -> &'static str {
             return FENCED;
         }
         let confirmed = async {
-            while member.linearize().await.is_err() {
+            while member.raft.confirm_read_index().await.is_err() {
                 sleep(member.election_timeout).await;
             }
         };

@@ -38,6 +38,10 @@ impl Start {
         let starts_over = if is_empty { self.members == 1 } else { self.force_new_cluster };
         let stored = match &self.disk {
             Some(disk) if !starts_over => HistoryRecord::read(&**disk)?,
+            // A supervisor restarts a fenced member with the same flags.
+            Some(disk) if !is_empty => {
+                HistoryRecord::read(&**disk).ok().flatten().filter(|it| it.fenced)
+            }
             _ => None,
         };
         let disk = self.disk.as_ref().map(Arc::downgrade);
@@ -46,7 +50,8 @@ impl Start {
         }
         let id = if starts_over { Some(self.random) } else { self.history_id()? };
         let record = HistoryRecord { id, incarnation: self.random, ..HistoryRecord::default() };
-        let history = History::new(record, disk);
+        let mut history = History::new(record, disk);
+        history.is_forced = self.force_new_cluster;
         history.save()?;
         Ok(history)
     }

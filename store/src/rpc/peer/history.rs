@@ -47,6 +47,9 @@ pub(crate) struct History {
     pub(crate) challenged: Notify,
     /// Why this member must stop.
     pub(crate) verdict: watch::Sender<Option<&'static str>>,
+    /// This process was started with `--force-new-cluster`. Only then can the members that it has
+    /// removed still challenge it: a restart without the flag makes their removal final.
+    pub(crate) is_forced: bool,
     is_ready: AtomicBool,
     /// Weak, because the disk holds the directory's lock and connections may outlive the member.
     /// `None` for a store in memory.
@@ -60,6 +63,7 @@ impl History {
             refusals: watch::Sender::default(),
             challenged: Notify::new(),
             verdict: watch::Sender::default(),
+            is_forced: false,
             is_ready: false.into(),
             disk: Mutex::new(disk),
         }

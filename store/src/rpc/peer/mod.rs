@@ -106,7 +106,7 @@ pub(super) fn admit<B>(
         PeerRefusal::Cluster
     } else if number(TO) != Some(me.member.0) {
         PeerRefusal::Member
-    } else if history.is_foreign(call.headers(), from) {
+    } else if history.is_foreign(call.headers(), from) && (history.is_forced || !is_removed(from)) {
         if call.headers().contains_key(history::CHALLENGE) {
             history.challenged.notify_one();
         }

@@ -128,12 +128,23 @@ fn a_forced_cluster_replaces_only_one_that_is_lost() {
     cluster.ctl(1, "put key majority");
 
     cluster.running = Default::default();
-    cluster.start(0, "--force-new-cluster").wait_for(READY, 0);
-    for nth in 1..3 {
-        cluster.start(nth, "");
-    }
-    for lost in cluster.running[1..].iter_mut().flatten() {
+    cluster.is_refused(0, "--force-new-cluster", FENCED);
+    std::fs::remove_file(cluster.record(0)).expect("it has one");
+    let exits = |cluster: &mut Members, nth: usize| {
+        let mut lost = cluster.running[nth].take().expect("it was started");
         assert!(lost.wait().success() && lost.output().contains("permanently removed"));
-    }
+    };
+    cluster.start(0, "--force-new-cluster").wait_for(READY, 0);
+    cluster.start(1, "");
+    cluster.start(2, "");
+    (1..3).for_each(|nth| exits(&mut cluster, nth));
+
+    // Once the flag is gone, not even a quorum of the lost members stops the survivor.
+    cluster.stop(0);
+    cluster.start(1, "");
+    cluster.start(2, "");
+    cluster.wait_ready();
+    cluster.start(0, "").wait_for(READY, 0);
+    (1..3).for_each(|nth| exits(&mut cluster, nth));
     assert_eq!(cluster.get(0, "key"), "");
 }
