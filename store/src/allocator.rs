@@ -23,6 +23,7 @@ pub(crate) fn refuse_huge_pages() {
 /// Returns the pages that any thread has freed to the system. mimalloc does so only in the course of
 /// later allocations, so an idle store would keep the memory of its last burst.
 pub(crate) async fn release_freed_memory() -> Infallible {
+    store::engine::set_reclaim_hook(|| mi_collect(true));
     loop {
         tokio::time::sleep(RELEASE_INTERVAL).await;
         mi_collect(true);

@@ -37,6 +37,7 @@ mod memtable;
 mod meta;
 mod opening;
 mod consistent_snapshot;
+mod reclaim;
 mod record;
 mod recover;
 mod run;
@@ -74,6 +75,7 @@ pub use self::{
     inspect::{Inspection, inspect, inspect_image},
     load::{Facts as LoadedFacts, Loader},
     meta::Identity,
+    reclaim::set_reclaim_hook,
     run::RunLimits,
     shared::Durable,
     view::{Reader, StoreSizes, View},

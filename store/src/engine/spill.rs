@@ -13,6 +13,7 @@ use super::{
     backend::DbDirectory,
     checkpoint::Frozen,
     meta::SpillState,
+    reclaim::reclaim,
     recover::Open,
     run::Run,
     shared::{HELD, Retired, Shared},
@@ -64,7 +65,10 @@ impl Spiller {
         loop {
             match self.next_job() {
                 Job::Stop => return,
-                Job::Freeze => self.shared.freeze(),
+                Job::Freeze => {
+                    self.shared.freeze();
+                    reclaim();
+                }
                 Job::Free => self.retired.clear(),
                 Job::Spill(frozen, into) => {
                     if let Err(fault) = self.spill(&frozen, into) {

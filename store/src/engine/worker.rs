@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use super::{
     backend::DbDirectory,
     checkpoint::Writer,
+    reclaim::reclaim,
     recover::Open,
     schedule::{Phase, Schedule},
     shared::{HELD, Queue, Shared},
@@ -134,6 +135,7 @@ impl Worker {
                 let phase = queue.phase;
                 drop(queue);
                 self.after_idle_interval(phase);
+                reclaim();
                 queue = shared.queue();
             }
         }
