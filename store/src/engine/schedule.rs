@@ -104,9 +104,9 @@ mod tests {
     }
 
     /// Where a member checkpoints, after a checkpoint at `last`.
-    fn turns(phase: Phase, mut last: u64, live: u64) -> Vec<u64> {
-        let mut turns = Vec::new();
-        for written in last..15_000 {
+    fn turns(phase: Phase, from: u64, live: u64) -> Vec<u64> {
+        let (mut turns, mut last) = (Vec::new(), from);
+        for written in from..15_000 {
             if SCHEDULE.is_turn(phase, sizes(last, live), sizes(written, live)) {
                 turns.push(written);
                 last = written;
