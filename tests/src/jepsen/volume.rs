@@ -42,11 +42,16 @@ impl Volume {
 
     /// Loses all that has not been synced. Nobody may use it meanwhile.
     pub(super) fn lose_power(&self) {
+        let is_full = self.ballast().exists();
         let after = self.image.with_extension("after");
         run(Command::new("cp").arg("--sparse=always").arg(&self.image).arg(&after));
         run(Command::new("umount").arg(&self.path));
         std::fs::rename(&after, &self.image).expect("both are in one folder");
         self.mount();
+        // The removal of the ballast may have been lost too.
+        if !is_full {
+            self.empty();
+        }
     }
 
     /// Lets writes wait.
