@@ -1,6 +1,6 @@
 //! The peer protocol, gRPC on the peer URLs: [`client`] calls the other members, [`service`] serves
 //! them, [`convert`] translates between `proto/peer` and `raft::peers`. Raft's own messages
-//! take a [`link`] where there is one ([`transport`]).
+//! take a [`mod@link`] where there is one ([`transport`]).
 //!
 //! As in etcd, the headers of every call name the cluster, the sender and the recipient. Addresses
 //! get reused, so a message may reach the wrong member. That member must refuse it, or it could
