@@ -84,6 +84,17 @@ pub(crate) struct ProbeResult {
     pub(crate) cannot_call_back: bool,
 }
 
+impl Remote {
+    /// Logs why a call has failed, unless the last one failed for the same reason.
+    fn log_failure(&mut self, to: &PeerAddress, attempt: usize, reason: &str) {
+        if self.last_error.as_deref() != Some(reason) {
+            let (member, url) = (format!("{:x}", to.id), &to.urls[attempt % to.urls.len()]);
+            tracing::warn!(member, url, reason, "cannot reach another member");
+            self.last_error = Some(reason.to_owned());
+        }
+    }
+}
+
 /// The leader's reply about a lease; the outer `None` if the peer does not lead.
 type LeaseTtlReply = Option<Option<Remaining>>;
 
@@ -159,11 +170,7 @@ impl PeerClient {
             let stats = Arc::clone(&remote.stats);
             stats.sent_failures.fetch_add(1, Relaxed);
             stats.disconnects.fetch_add(stats.active.swap(false, Relaxed).into(), Relaxed);
-            if remote.last_error.as_ref() != Some(&reason) {
-                let (member, url) = (format!("{:x}", to.id), &to.urls[attempt % to.urls.len()]);
-                tracing::warn!(member, url, reason, "cannot reach another member");
-                remote.last_error = Some(reason.clone());
-            }
+            remote.log_failure(to, attempt, &reason);
             // A connection to the wrong server never breaks, so the name would not be resolved again.
             let may_be_elsewhere = remote.urls.len() > 1
                 || matches!(refusal, Some(PeerRefusal::Cluster | PeerRefusal::Member))
@@ -280,6 +287,11 @@ impl PeerClient {
             remote.stats.sent_failures.fetch_add(1, Relaxed);
         });
         self.0.heartbeat_failures.fetch_add(is_heartbeat.into(), Relaxed);
+    }
+
+    /// Logs why a call on a link has failed.
+    pub(super) fn log_failure(&self, to: &PeerAddress, reason: &str) {
+        self.if_current(to, |remote| remote.log_failure(to, remote.attempt, reason));
     }
 
     pub(crate) fn heartbeat_failures(&self) -> u64 {

@@ -114,8 +114,8 @@ impl History {
             || differs(INCARNATION_TO, Some(record.incarnation))
     }
 
-    /// Learns the sender's incarnation and the history id from an admitted call.
-    pub(super) fn learn(&self, headers: &HeaderMap, from: u64) {
+    /// Records the sender's incarnation and the history id from an admitted call.
+    pub(super) fn record_sender(&self, headers: &HeaderMap, from: u64) {
         let incarnation = number(headers, INCARNATION_FROM);
         let Some(incarnation) = incarnation.filter(|_| headers.contains_key(READY)) else { return };
         self.record.send_if_modified(|record| {
@@ -150,7 +150,7 @@ mod tests {
         sender.address(&mut headers, *to);
         let is_admitted = !recipient.is_foreign(&headers, *from);
         if is_admitted {
-            recipient.learn(&headers, *from);
+            recipient.record_sender(&headers, *from);
         }
         is_admitted
     }

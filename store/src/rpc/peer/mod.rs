@@ -114,7 +114,7 @@ pub(super) fn admit<B>(
     } else if is_removed(from) {
         PeerRefusal::Removed
     } else {
-        history.learn(call.headers(), from);
+        history.record_sender(call.headers(), from);
         return Ok(());
     };
     let from = number(FROM).map(|from| format!("{from:x}"));

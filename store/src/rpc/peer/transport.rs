@@ -32,10 +32,15 @@ impl Transport {
 
     async fn call(&self, to: &PeerAddress, link: Arc<Link>, call: Call) -> Reply {
         let is_heartbeat = matches!(call, Call::Append(_));
+        let is_vote = matches!(call, Call::Vote(_) | Call::PreVote(_));
         let reply = tokio::time::timeout(self.time_limit, link.call(call)).await;
         let reply = reply.unwrap_or_else(|_| Reply::Error("it does not answer in time".to_owned()));
-        if matches!(reply, Reply::Error(_)) {
+        if let Reply::Error(reason) = &reply {
             self.grpc.count_failure(to, is_heartbeat);
+            if is_vote {
+                // The operator's only hint at why there is no leader.
+                self.grpc.log_failure(to, reason);
+            }
         }
         reply
     }
