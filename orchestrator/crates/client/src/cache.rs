@@ -19,7 +19,6 @@
 //! the previous contents, so that subscribers see an ordinary series of changes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -27,8 +26,10 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::election::Term;
+use super::indexer::{Indexer, Slot, Terms};
 use super::view::{Index, Meta, View};
-use api::Key;
+use super::visits;
+use api::{Key, LabelSelector};
 
 /// How long a waiter waits before it repeats its progress request: a request that is made while the
 /// watch is being set up is lost.
@@ -84,42 +85,43 @@ struct Inner<T> {
 
 /// The objects and the indexes over them.
 struct Objects<T> {
-    by_key: BTreeMap<Key, Arc<T>>,
-    indexes: BTreeMap<(Index, String), BTreeSet<Key>>,
+    slots: Vec<Option<Arc<T>>>,
+    indexer: Indexer,
 }
 
 impl<T: View> Objects<T> {
-    fn index(object: &T, mut each: impl FnMut((Index, String))) {
-        let meta = object.meta();
-        each((Index::Uid, meta.uid.clone()));
-        for owner in &meta.owners {
-            each((Index::Owner, owner.uid.clone()));
-        }
-        if meta.controller().is_none() {
-            each((Index::Unmanaged, meta.namespace.clone()));
-        }
-        object.index(&mut |index, value| each((index, value.to_owned())));
+    fn terms(object: &T) -> Terms {
+        let mut terms = Terms::of(object.meta());
+        object.index(&mut |index, value| terms.add(index, value));
+        terms
+    }
+
+    fn at(&self, slot: Slot) -> &Arc<T> {
+        self.slots[slot].as_ref().expect("an indexed slot holds an object")
+    }
+
+    fn get(&self, key: &Key) -> Option<&Arc<T>> {
+        self.indexer.get(key).map(|slot| self.at(slot))
     }
 
     fn insert(&mut self, key: &Key, object: &Arc<T>) -> Option<Arc<T>> {
-        let old = self.remove(key);
-        Self::index(object, |entry| {
-            self.indexes.entry(entry).or_default().insert(key.clone());
-        });
-        self.by_key.insert(key.clone(), Arc::clone(object));
-        old
+        let terms = Self::terms(object);
+        let slot = match self.indexer.get(key) {
+            Some(slot) => {
+                self.indexer.update(key, &Self::terms(self.at(slot)), &terms);
+                slot
+            }
+            None => self.indexer.insert(key, &terms),
+        };
+        if slot == self.slots.len() {
+            self.slots.push(None);
+        }
+        self.slots[slot].replace(Arc::clone(object))
     }
 
     fn remove(&mut self, key: &Key) -> Option<Arc<T>> {
-        let old = self.by_key.remove(key)?;
-        Self::index(&old, |entry| {
-            if let Some(keys) = self.indexes.get_mut(&entry) {
-                keys.remove(key);
-                if keys.is_empty() {
-                    self.indexes.remove(&entry);
-                }
-            }
-        });
+        let old = self.slots[self.indexer.get(key)?].take()?;
+        self.indexer.remove(key, &Self::terms(&old));
         Some(old)
     }
 }
@@ -141,7 +143,7 @@ fn lock<S>(mutex: &Mutex<S>) -> MutexGuard<'_, S> {
 
 impl<T: View> Default for Cache<T> {
     fn default() -> Self {
-        let objects = Objects { by_key: BTreeMap::new(), indexes: BTreeMap::new() };
+        let objects = Objects { slots: Vec::new(), indexer: Indexer::default() };
         Self {
             inner: Arc::new(Inner {
                 objects: RwLock::new(objects),
@@ -162,9 +164,18 @@ impl<T: View> Cache<T> {
         change(&mut self.inner.objects.write().unwrap_or_else(PoisonError::into_inner))
     }
 
+    fn find(&self, slots: &dyn Fn(&Indexer) -> Vec<Slot>) -> Vec<Arc<T>> {
+        self.read(|objects| {
+            let slots = slots(&objects.indexer);
+            visits::add(slots.len());
+            slots.into_iter().map(|slot| Arc::clone(objects.at(slot))).collect()
+        })
+    }
+
     /// The object of this name.
     pub fn get(&self, key: &Key) -> Option<Arc<T>> {
-        self.read(|objects| objects.by_key.get(key).cloned())
+        visits::add(1);
+        self.read(|objects| objects.get(key).cloned())
     }
 
     /// The object of this name, unless it is malformed: a controller must not act on a partial
@@ -175,17 +186,18 @@ impl<T: View> Cache<T> {
 
     /// Every object, by name.
     pub fn list(&self) -> Vec<Arc<T>> {
-        self.read(|objects| objects.by_key.values().cloned().collect())
+        self.find(&|indexer| indexer.iter().map(|(_, slot)| slot).collect())
     }
 
     /// Every object's name.
     pub fn keys(&self) -> Vec<Key> {
-        self.read(|objects| objects.by_key.keys().cloned().collect())
+        visits::add(self.len());
+        self.read(|objects| objects.indexer.iter().map(|(key, _)| Key::clone(key)).collect())
     }
 
     /// How many objects there are.
     pub fn len(&self) -> usize {
-        self.read(|objects| objects.by_key.len())
+        self.read(|objects| objects.indexer.len())
     }
 
     /// True when there is none.
@@ -195,24 +207,71 @@ impl<T: View> Cache<T> {
 
     /// Every object of a namespace, by name.
     pub fn in_namespace(&self, namespace: &str) -> Vec<Arc<T>> {
-        let first = Key::namespaced(namespace, "");
-        self.read(|objects| {
-            objects
-                .by_key
-                .range((Bound::Included(first), Bound::Unbounded))
-                .take_while(|(key, _)| key.namespace.as_deref() == Some(namespace))
-                .map(|(_, object)| Arc::clone(object))
-                .collect()
-        })
+        if namespace.is_empty() {
+            return Vec::new();
+        }
+        self.find(&|indexer| indexer.in_namespace(namespace))
     }
 
     /// Every object found by a secondary index, by name.
     pub fn by(&self, index: Index, value: &str) -> Vec<Arc<T>> {
-        self.read(|objects| {
-            let keys = objects.indexes.get(&(index, value.to_owned()));
-            let found = keys.into_iter().flatten();
-            found.filter_map(|key| objects.by_key.get(key).cloned()).collect()
-        })
+        self.find(&|indexer| indexer.find(&Terms::one(index, value)))
+    }
+
+    /// How many objects [`Cache::by`] would return, without visiting them.
+    pub fn count(&self, index: Index, value: &str) -> usize {
+        self.read(|objects| objects.indexer.count(&Terms::one(index, value)))
+    }
+
+    /// The objects of a namespace that a selector matches, by name. Only those with the rarest of the
+    /// required labels are visited. The namespace of a cluster-wide kind is empty.
+    pub fn matching(&self, namespace: &str, selector: &LabelSelector) -> Vec<Arc<T>> {
+        self.select(namespace, selector, None)
+    }
+
+    /// [`Cache::matching`] for a selector that is a map, as a Service's.
+    pub fn with_labels(&self, namespace: &str, labels: &BTreeMap<String, String>) -> Vec<Arc<T>> {
+        let selector =
+            labels.iter().fold(LabelSelector::default(), |all, (key, value)| all.and(key, value));
+        self.matching(namespace, &selector)
+    }
+
+    /// [`Cache::matching`] among the objects without a managing owner.
+    pub fn unmanaged_matching(&self, namespace: &str, selector: &LabelSelector) -> Vec<Arc<T>> {
+        let unmanaged = Terms::one(Index::Unmanaged, namespace);
+        let mut found = self.select(namespace, selector, Some(unmanaged));
+        found.retain(|object| object.meta().controller().is_none());
+        found
+    }
+
+    /// Searches the objects of `hint` instead, if they are fewer than those of any label.
+    fn select(
+        &self,
+        namespace: &str,
+        selector: &LabelSelector,
+        hint: Option<Terms>,
+    ) -> Vec<Arc<T>> {
+        let required = Terms::required(namespace, selector);
+        let mut found = self.find(&|indexer| match required
+            .iter()
+            .chain(&hint)
+            .min_by_key(|terms| indexer.count(terms))
+        {
+            Some(rarest) => indexer.find(rarest),
+            None => indexer.in_namespace(namespace),
+        });
+        found.retain(|object| selector.matches_map(&object.meta().labels));
+        found
+    }
+
+    /// Adds or replaces an object, in a cache that no informer fills, such as a test's.
+    pub fn put(&self, object: T) {
+        self.apply(vec![Event::Put(object.meta().key(), Arc::new(object))], self.revision() + 1);
+    }
+
+    /// Removes an object from a cache that no informer fills.
+    pub fn delete(&self, key: &Key) {
+        self.apply(vec![Event::Delete(key.clone())], self.revision() + 1);
     }
 
     /// The revision that the cache reflects; 0 before the first list.
@@ -250,8 +309,9 @@ impl<T: View> Cache<T> {
     pub fn subscribe(&self, subscriber: impl Fn(&Change<'_, T>) + Send + Sync + 'static) {
         let mut subscribers = lock(&self.inner.subscribers);
         let present = self.read(|objects| {
-            let pairs = objects.by_key.iter();
-            pairs.map(|(key, object)| (key.clone(), Arc::clone(object))).collect::<Vec<_>>()
+            let all = objects.indexer.iter();
+            all.map(|(key, slot)| (Arc::clone(key), Arc::clone(objects.at(slot))))
+                .collect::<Vec<_>>()
         });
         for (key, object) in &present {
             subscriber(&Change { key, old: None, new: Some(object) });
@@ -297,15 +357,15 @@ impl<T: View> Cache<T> {
         let mut events = Vec::new();
         self.read(|objects| {
             let present: BTreeSet<&Key> = listed.iter().map(|(key, _)| key).collect();
-            for key in objects.by_key.keys() {
-                if !present.contains(key) {
-                    events.push(Event::Delete(key.clone()));
+            for (key, _) in objects.indexer.iter() {
+                if !present.contains(&**key) {
+                    events.push(Event::Delete(Key::clone(key)));
                 }
             }
-            for (key, object) in &listed {
-                let known = objects.by_key.get(key);
+            for (key, object) in listed {
+                let known = objects.get(&key);
                 if known.is_none_or(|known| known.meta().revision != object.meta().revision) {
-                    events.push(Event::Put(key.clone(), Arc::clone(object)));
+                    events.push(Event::Put(key, object));
                 }
             }
         });
@@ -436,7 +496,43 @@ mod tests {
         assert_eq!(cache.by(Index::Uid, "uid-a").len(), 1);
         cache.apply(vec![Event::Delete(key)], 3);
         assert!(cache.by(Index::Owner, "y").is_empty());
-        assert!(cache.read(|objects| objects.indexes.is_empty()), "no empty set stays behind");
+        assert!(!cache.read(|objects| objects.indexer.has_terms()), "no empty set stays behind");
+    }
+
+    fn labelled(name: usize, a: usize, b: usize) -> Object {
+        let mut object = Object::default();
+        (object.meta.namespace, object.meta.name) = ("ns".to_owned(), name.to_string());
+        object.meta.labels = [("a".into(), a.to_string()), ("b".into(), b.to_string())].into();
+        object
+    }
+
+    #[test]
+    fn the_label_index_finds_what_a_scan_finds() {
+        let cache = Cache::default();
+        let names = |all: Vec<Arc<Object>>| all.iter().map(|it| it.meta.key()).collect::<Vec<_>>();
+        for step in 0..200 {
+            cache.put(labelled(step % 11, step % 3, step % 4));
+            cache.delete(&Key::namespaced("ns", (step % 29).to_string()));
+            for text in ["", "a=1", "a=1,b=2", "b in (3,0,0)", "a!=1", "b,a notin (0)", "c=1"] {
+                let selector = LabelSelector::parse(text).unwrap();
+                let mut scanned = cache.list();
+                scanned.retain(|object| selector.matches_map(&object.meta.labels));
+                assert_eq!(names(cache.matching("ns", &selector)), names(scanned), "{text}");
+                assert!(cache.matching("other", &selector).is_empty());
+            }
+        }
+        assert!(cache.read(|objects| objects.slots.len()) <= 11, "slots are reused");
+    }
+
+    #[test]
+    fn a_selector_visits_only_the_objects_of_its_rarest_label() {
+        for size in [100, 1000] {
+            let cache = Cache::default();
+            (0..size).for_each(|name| cache.put(labelled(name, 0, name / 2)));
+            let before = visits::total();
+            let found = cache.unmanaged_matching("ns", &LabelSelector::parse("a=0,b=7").unwrap());
+            assert_eq!((found.len(), visits::total() - before), (2, 2));
+        }
     }
 
     #[tokio::test]

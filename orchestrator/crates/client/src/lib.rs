@@ -25,9 +25,12 @@ pub mod queue;
 mod queue_metrics;
 pub mod rbac;
 pub mod references;
+mod indexer;
 mod informer;
 pub mod reflector;
+pub mod selectors;
 pub mod view;
+pub mod visits;
 
 pub use self::api::{Api, Error};
 pub use self::backend::Backend;

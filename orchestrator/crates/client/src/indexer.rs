@@ -1,0 +1,199 @@
+//! The indexes of a cache: from names, labels and other values to the slots that hold the objects.
+//!
+//! An object keeps its slot for life, so a change that leaves its indexed values alone touches no
+//! index. Nothing here is generic, so it is compiled once for all kinds.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use super::view::{Index, Meta};
+use api::selector::{Operator, Requirement};
+use api::{Key, LabelSelector};
+
+/// The position of an object in its cache.
+pub(super) type Slot = usize;
+
+/// The first byte of a label's term. Other terms begin with their [`Index`].
+const LABEL: u8 = 0xfe;
+/// The last byte of a term. It occurs in no UTF-8 text.
+const END: u8 = 0xff;
+
+/// The values that an object is found by, in one buffer.
+#[derive(Default, PartialEq, Eq)]
+pub(super) struct Terms(Vec<u8>);
+
+impl Terms {
+    /// The terms that objects of every kind have.
+    pub(super) fn of(meta: &Meta) -> Self {
+        let mut terms = Self(Vec::with_capacity(256));
+        terms.add(Index::Uid, &meta.uid);
+        meta.owners.iter().for_each(|owner| terms.add(Index::Owner, &owner.uid));
+        if meta.controller().is_none() {
+            terms.add(Index::Unmanaged, &meta.namespace);
+        }
+        meta.labels.iter().for_each(|(key, value)| terms.add_label(&meta.namespace, key, value));
+        terms
+    }
+
+    pub(super) fn one(index: Index, value: &str) -> Self {
+        let mut terms = Self(Vec::with_capacity(value.len() + 2));
+        terms.add(index, value);
+        terms
+    }
+
+    /// For each requirement that names its values, the terms of which a match has one.
+    pub(super) fn required(namespace: &str, selector: &LabelSelector) -> Vec<Self> {
+        let terms = |Requirement { key, operator, values }: &Requirement| {
+            let mut terms = Self::default();
+            values.iter().for_each(|value| terms.add_label(namespace, key, value));
+            matches!(operator, Operator::Equals | Operator::In).then_some(terms)
+        };
+        selector.requirements.iter().filter_map(terms).collect()
+    }
+
+    pub(super) fn add(&mut self, index: Index, value: &str) {
+        self.push(index as u8, &[value]);
+    }
+
+    fn add_label(&mut self, namespace: &str, key: &str, value: &str) {
+        self.push(LABEL, &[namespace, "/", key, "=", value]);
+    }
+
+    fn push(&mut self, tag: u8, parts: &[&str]) {
+        self.0.push(tag);
+        parts.iter().for_each(|part| self.0.extend_from_slice(part.as_bytes()));
+        self.0.push(END);
+    }
+
+    fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        self.0.split_inclusive(|byte| *byte == END)
+    }
+
+    fn sorted(&self) -> Vec<&[u8]> {
+        let mut terms: Vec<_> = self.iter().collect();
+        terms.sort_unstable();
+        terms.dedup();
+        terms
+    }
+}
+
+/// The objects that have a term. Most terms, such as uids, have one.
+enum Postings {
+    One(Arc<Key>, Slot),
+    Many(BTreeMap<Arc<Key>, Slot>),
+}
+
+impl Postings {
+    fn len(&self) -> usize {
+        match self {
+            Self::One(..) => 1,
+            Self::Many(all) => all.len(),
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Indexer {
+    by_key: BTreeMap<Arc<Key>, Slot>,
+    by_term: HashMap<Box<[u8]>, Postings>,
+    /// The slots of removed objects.
+    free: Vec<Slot>,
+}
+
+impl Indexer {
+    pub(super) fn len(&self) -> usize {
+        self.by_key.len()
+    }
+
+    pub(super) fn get(&self, key: &Key) -> Option<Slot> {
+        self.by_key.get(key).copied()
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&Arc<Key>, Slot)> {
+        self.by_key.iter().map(|(key, slot)| (key, *slot))
+    }
+
+    /// The objects of a namespace, by name. Cluster-wide objects have the empty namespace.
+    pub(super) fn in_namespace(&self, namespace: &str) -> Vec<Slot> {
+        let namespace = Some(namespace.to_owned()).filter(|it| !it.is_empty());
+        let first = Key { namespace, name: String::new() };
+        let from = self.by_key.range::<Key, _>(&first..);
+        from.take_while(|(key, _)| key.namespace == first.namespace)
+            .map(|(_, slot)| *slot)
+            .collect()
+    }
+
+    /// The objects that have any of the terms, by name.
+    pub(super) fn find(&self, terms: &Terms) -> Vec<Slot> {
+        let mut found = Vec::new();
+        let terms = terms.sorted();
+        for postings in terms.iter().filter_map(|term| self.by_term.get(*term)) {
+            match postings {
+                Postings::One(key, slot) => found.push((key, slot)),
+                Postings::Many(all) => found.extend(all),
+            }
+        }
+        if terms.len() > 1 {
+            found.sort();
+        }
+        found.into_iter().map(|(_, slot)| *slot).collect()
+    }
+
+    pub(super) fn count(&self, terms: &Terms) -> usize {
+        terms.iter().filter_map(|term| self.by_term.get(term)).map(Postings::len).sum()
+    }
+
+    /// Gives a new object the slot of a removed one, or else the next unused slot.
+    pub(super) fn insert(&mut self, key: &Key, terms: &Terms) -> Slot {
+        let slot = self.free.pop().unwrap_or(self.by_key.len());
+        let key = Arc::new(key.clone());
+        terms.sorted().into_iter().for_each(|term| self.link(term, &key, slot));
+        self.by_key.insert(key, slot);
+        slot
+    }
+
+    pub(super) fn update(&mut self, key: &Key, old: &Terms, new: &Terms) {
+        if old == new {
+            return;
+        }
+        let Some((key, &slot)) = self.by_key.get_key_value(key) else { return };
+        let (key, old, new) = (Arc::clone(key), old.sorted(), new.sorted());
+        for term in old.iter().filter(|term| new.binary_search(term).is_err()) {
+            self.unlink(term, &key);
+        }
+        for term in new.iter().filter(|term| old.binary_search(term).is_err()) {
+            self.link(term, &key, slot);
+        }
+    }
+
+    pub(super) fn remove(&mut self, key: &Key, terms: &Terms) {
+        terms.sorted().into_iter().for_each(|term| self.unlink(term, key));
+        self.free.extend(self.by_key.remove(key));
+    }
+
+    fn link(&mut self, term: &[u8], key: &Arc<Key>, slot: Slot) {
+        let key = Arc::clone(key);
+        let Some(postings) = self.by_term.get_mut(term) else {
+            self.by_term.insert(term.into(), Postings::One(key, slot));
+            return;
+        };
+        match postings {
+            Postings::One(first, at) => {
+                *postings = Postings::Many([(Arc::clone(first), *at), (key, slot)].into());
+            }
+            Postings::Many(all) => drop(all.insert(key, slot)),
+        }
+    }
+
+    fn unlink(&mut self, term: &[u8], key: &Key) {
+        match self.by_term.get_mut(term) {
+            Some(Postings::Many(all)) if all.len() > 1 => drop(all.remove(key)),
+            _ => drop(self.by_term.remove(term)),
+        }
+    }
+
+    #[cfg(test)]
+    pub(super) fn has_terms(&self) -> bool {
+        !self.by_term.is_empty()
+    }
+}
