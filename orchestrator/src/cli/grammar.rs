@@ -99,6 +99,8 @@ pub(super) enum Command {
         args: Box<Apiserver>,
         #[command(flatten)]
         history: up::options::HistoryOptions,
+        #[command(flatten)]
+        flow_control: up::options::FlowControlOptions,
     },
     /// Run the scheduler alone against a store
     #[group(skip)]

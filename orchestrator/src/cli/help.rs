@@ -15,7 +15,7 @@ Every flag can be a key of /etc/orchestrator/config.yaml, such as `api-port: 644
 const SECTIONS: [(&str, &str); 16] = [
     ("Joining a cluster", "join token token-file cluster-signing-duration"),
     ("Several machines on this one", "masters nodes"),
-    ("API server", "api-* tls-san"),
+    ("API server", "api-* tls-san enable-priority-and-fairness"),
     ("Node", "no-node node-* kubelet-port max-pods shutdown-*"),
     (
         "Network and DNS",

@@ -85,7 +85,9 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::ClusterReset(reset) => reset.run(),
         Command::SecretsEncrypt(command) => up::secrets_encrypt::run(&command),
         Command::Machine(command) => command.run(),
-        Command::Apiserver { args, history } => standalone::apiserver_with(&args, &history),
+        Command::Apiserver { args, history, flow_control } => {
+            standalone::apiserver_with_flow_control(&args, &history, &flow_control)
+        }
         Command::Scheduler { args, metrics } => standalone::scheduler_with(&args, metrics),
         Command::Controllers { args, metrics } => standalone::controllers_with(&args, metrics),
         Command::Kubelet { args, options } => standalone::kubelet_with(&args, &options),

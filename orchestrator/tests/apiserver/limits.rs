@@ -111,7 +111,7 @@ async fn bodies_beyond_a_limit_are_refused() {
     api.end().await;
 }
 
-const SILENT_WEBHOOK: &str = "
+pub(super) const SILENT_WEBHOOK: &str = "
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingWebhookConfiguration
 metadata: {name: silent}
@@ -125,10 +125,12 @@ webhooks:
 ";
 
 /// Goal: while a webhook holds all writes, users are told to come back, reads go on, and an
-/// administrator can remove the webhook.
+/// administrator can remove the webhook, also without priority and fairness.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_overloaded_server_says_429_and_can_be_mended() {
-    let Some(api) = Api::start().await else { return };
+    let mut options = apiserver::Options::default();
+    options.is_flow_control_disabled = true;
+    let Some(api) = Api::start_with_options(options, |_| ()).await else { return };
     let hook = Hook::start(|_, _| Value::Null, None).await;
     api.apply(&[], &hook.fill(SILENT_WEBHOOK)).await.succeeded();
     api.line("create rolebinding all --clusterrole=cluster-admin --user=jane").await;

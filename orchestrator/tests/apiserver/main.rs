@@ -14,6 +14,7 @@ mod custom;
 mod differential;
 mod definitions;
 mod identities;
+mod flow_control;
 mod health;
 mod hook;
 mod expressions;
@@ -67,6 +68,13 @@ impl Api {
     }
 
     async fn start_with(adjust: impl FnOnce(&mut apiserver::Config)) -> Option<Self> {
+        Self::start_with_options(apiserver::Options::default(), adjust).await
+    }
+
+    async fn start_with_options(
+        options: apiserver::Options,
+        adjust: impl FnOnce(&mut apiserver::Config),
+    ) -> Option<Self> {
         if tests::tools::theirs("kubectl").is_none() {
             tests::skip("apiserver", "needs kubectl: run tests/tools/fetch target/tools");
             return None;
@@ -80,7 +88,8 @@ impl Api {
         let stop = CancellationToken::new();
         let mut config = config(&pki, listener, &node);
         adjust(&mut config);
-        let server = tokio::spawn(apiserver::run(config, stop.clone()));
+        let guard: apiserver::Guard = Box::new(|validator| validator);
+        let server = tokio::spawn(apiserver::run_with(config, options, guard, stop.clone()));
         let api = Self { folder, address, stop, server, node };
         let admin = pki.identity(Role::Admin).expect("issued");
         api.kubeconfig("admin", &pki.ca_pem, &user_files(&admin.cert_path, &admin.key_path));

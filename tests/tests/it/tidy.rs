@@ -163,6 +163,11 @@ fn pure_folders_touch_neither_clock_nor_chance_nor_world() {
     ];
     const ORCHESTRATOR: &[&str] = &[
         "orchestrator/crates/api/src/",
+        "orchestrator/crates/apiserver/src/flow_control/borrowing.rs",
+        "orchestrator/crates/apiserver/src/flow_control/objects.rs",
+        "orchestrator/crates/apiserver/src/flow_control/queue_set.rs",
+        "orchestrator/crates/apiserver/src/flow_control/retry_after.rs",
+        "orchestrator/crates/apiserver/src/flow_control/spec.rs",
         "orchestrator/crates/client/src/queue.rs",
         "orchestrator/crates/controllers/src/cronjob/plan.rs",
         "orchestrator/crates/controllers/src/daemonset/plan.rs",

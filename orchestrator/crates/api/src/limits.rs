@@ -25,11 +25,13 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 // All requests together. Beyond these the response is 429 with `Retry-After`.
 
-/// Gets and lists in flight, as upstream.
+/// Gets and lists in flight, as upstream. With priority and fairness, the priority levels divide
+/// the sum of this and [`WRITES_MAX`] instead.
 pub const READS_MAX: usize = 400;
 /// Writes in flight, as upstream.
 pub const WRITES_MAX: usize = 200;
-/// Further requests of `system:masters`, who must be able to repair an overloaded cluster.
+/// Without priority and fairness, further requests of `system:masters`, who must be able to repair
+/// an overloaded cluster.
 pub const RESERVED_MAX: usize = 100;
 /// Watches, followed logs, streams and proxied requests.
 pub const LONG_RUNNING_MAX: usize = 10_000;

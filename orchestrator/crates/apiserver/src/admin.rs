@@ -34,13 +34,13 @@ pub(crate) async fn handle(
     handler: &dyn AdminPath,
     actor: &Actor,
     head: Parts,
-    body: Incoming,
+    mut body: Incoming,
 ) -> Result<Response<Body>, Status> {
     if !actor.is_in(user::MASTERS) {
         let (path, group) = (handler.path(), user::MASTERS);
         return Err(Status::forbidden_path(format!("{path} is for the group {group} alone")));
     }
-    let (body, _memory) = body::read(body, &server.pools).await?;
+    let (body, _memory) = body::read(&mut body, &server.pools).await?;
     let answer = handler.handle(head.method, body).await?;
     Ok(respond::value(StatusCode::OK, &answer, Encoding::JSON))
 }

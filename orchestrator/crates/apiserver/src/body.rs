@@ -21,7 +21,10 @@ const YAML_STACK_BYTES: usize = 32 << 20;
 const READ: &str = "application/json, application/yaml, application/vnd.kubernetes.protobuf";
 
 /// Reads the whole body, or refuses one that is too large. The permit accounts for its memory.
-pub(crate) async fn read(body: Incoming, pools: &Pools) -> Result<(Bytes, Option<Permit>), Status> {
+pub(crate) async fn read(
+    body: &mut Incoming,
+    pools: &Pools,
+) -> Result<(Bytes, Option<Permit>), Status> {
     let mut body = Limited::new(body, BODY_BYTES_MAX);
     let (mut bytes, mut permit) = (BytesMut::new(), None);
     while let Some(frame) = body.frame().await {

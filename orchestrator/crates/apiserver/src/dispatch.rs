@@ -1,8 +1,9 @@
 //! The handler chain of one request.
 //!
 //! Health and version need no authentication. Every other request is parsed into its attributes,
-//! authenticated, authorized, and passed to the handler of its path. `pools.rs` bounds the
-//! resources that requests use; a request that is not long-running has a deadline.
+//! authenticated, given a seat by `flow_control`, authorized, and passed to the handler of its path.
+//! `pools.rs` bounds the other resources that requests use; a request that is not long-running has
+//! a deadline.
 //!
 //! A panic in a handler is a bug that affects one request: it becomes a 500 and a line in the log,
 //! and the server goes on.
@@ -27,11 +28,12 @@ use super::audit::{Audit, AuditRecord};
 use super::authz::Authorizer;
 use super::bearer::TokenAuthenticator;
 use super::documents::DocumentCache;
+use super::flow_control::{FlowControl, RequestDigest, Ticket};
 use super::listen::Handler;
 use super::negotiate::{self, Form, Negotiated};
 use super::peer::Peer;
-use super::pools::Pools;
-use super::request_metrics::{Measured, RequestMetrics};
+use super::pools::{Permit, Pools};
+use super::request_metrics::{Measured, RequestMetrics, STREAMS};
 use super::respond::{self, Body, Encoding};
 use super::review::Review;
 use super::route::{Query, Route, Target, route};
@@ -39,6 +41,7 @@ use super::zpages::{self, ZPages};
 use super::{
     VERSION, body, describe, health, history, impersonate, options, proxy, resource, token,
 };
+use api::limits::REQUEST_TIMEOUT;
 use api::rbac::Attributes;
 use api::{FieldSelector, Status, user};
 use registry::annotations::Annotations;
@@ -59,6 +62,7 @@ pub(crate) struct Server {
     /// Precedes `stop`: the server still serves, but is no longer ready.
     pub(crate) leaving: CancellationToken,
     pub(crate) quorum: super::quorum::Quorum,
+    pub(crate) flow_control: FlowControl,
     pub(crate) pools: Pools,
     pub(crate) log_searches: super::log_search::Limits,
     pub(crate) tunnels: Arc<super::tunnels::Tunnels>,
@@ -70,6 +74,22 @@ pub(crate) struct Server {
     pub(crate) tokens: TokenAuthenticator,
     pub(crate) authorizer: Arc<Authorizer>,
     pub(crate) audit: Option<Arc<Audit>>,
+}
+
+/// What the handling of a request leaves for its response, also if it fails.
+struct Trail<'a> {
+    record: Option<AuditRecord>,
+    warnings: Warnings,
+    measured: Measured<'a>,
+    ticket: Ticket,
+}
+
+/// A request that flow control has let through.
+struct Admitted {
+    deadline: Instant,
+    /// The body and the permit for its memory. An error is reported after authorization.
+    body: Result<(Bytes, Option<Permit>), Status>,
+    has_seat: bool,
 }
 
 /// A resource request that has passed authentication and authorization.
@@ -125,16 +145,20 @@ impl Handler for Server {
         let (method, uri) = (parts.method.clone(), parts.uri.clone());
         let about = || format!("{method} {}", uri.path());
         let wishes = [ACCEPT, USER_AGENT].map(|name| parts.headers.get(name).cloned());
-        let mut measured = self.metrics.begin();
-        let (mut record, warnings) = (None, Warnings::default());
-        let handling =
-            Box::pin(self.dispatch(peer, parts, body, &mut record, &warnings, &mut measured));
+        let mut trail = Trail {
+            record: None,
+            warnings: Warnings::default(),
+            measured: self.metrics.begin(),
+            ticket: Ticket::default(),
+        };
+        let handling = Box::pin(self.dispatch(peer, parts, body, &mut trail));
         let handling =
             AssertUnwindSafe(self.quorum.guard(&method, uri.path(), handling)).catch_unwind();
         let outcome = match self.audit {
             Some(_) => Annotations::default().collect(Box::pin(handling)).await,
             None => handling.await,
         };
+        let Trail { mut record, warnings, measured, ticket } = trail;
         let outcome = outcome.unwrap_or_else(|_| {
             logging::error!(request = about(), "a request handler panicked");
             Err(Status::internal("the request handler failed"))
@@ -150,6 +174,7 @@ impl Handler for Server {
         });
         measured.record(&method, response.status());
         respond::warn(&mut response, &warnings.take());
+        let response = ticket.finish(response);
         let response =
             if method == Method::HEAD { respond::without_body(response) } else { response };
         match record {
@@ -164,23 +189,16 @@ impl Server {
         self: &Arc<Self>,
         peer: &Peer,
         mut head: Parts,
-        body: Incoming,
-        record: &mut Option<AuditRecord>,
-        warnings: &Warnings,
-        measured: &mut Measured<'_>,
+        mut body: Incoming,
+        Trail { record, warnings, measured, ticket }: &mut Trail<'_>,
     ) -> Result<Response<Body>, Status> {
         let path = head.uri.path().to_owned();
         let route = route(&path);
-        let query = Query::parse(head.uri.query().unwrap_or(""))
-            .ok_or_else(|| Status::bad_request("the query string holds a bad escape"))?;
-        if !matches!(route, Route::Resource(_)) {
-            options::timeout(&query)?;
-        }
+        let query = parse_query(&head.uri, &route)?;
         match &route {
-            Route::Health if is_read(&head.method) => {
-                return Ok(Box::pin(health::probe(self, &path, &query)).await);
+            Route::Health | Route::Version if is_read(&head.method) => {
+                return Ok(Box::pin(self.handle_public(peer, head, &route, &query, ticket)).await);
             }
-            Route::Version if is_read(&head.method) => return Ok(version()),
             _ if path == super::log_search::PATH => {
                 let route = super::log_search::route();
                 measured.classify(self.registry.catalog(), (&head, "get"), &route, &query);
@@ -197,6 +215,10 @@ impl Server {
         let selected = self.selected(&route, verb, &query);
         let attributes = request_attributes(&route, verb, &path, &selected);
         let actor = self.authenticate(peer, &mut head, &route, &attributes, record).await?;
+        let digest = RequestDigest { actor: &actor, attributes, verb, path: &path, query: &query };
+        let remote = self.aggregator.find(&route);
+        let own_body = remote.is_none().then_some(&mut body);
+        let admitted = self.admit(&route, digest, own_body, ticket).await?;
         match &route {
             Route::Tunnel => return super::tunnels::handle(self, peer, head),
             Route::History => return Box::pin(history::window(self, &actor, &head)).await,
@@ -208,7 +230,7 @@ impl Server {
         if let Some(handler) = super::admin::find(&self.admin_paths, &path) {
             return Box::pin(super::admin::handle(self, handler, &actor, head, body)).await;
         }
-        if let Some(remote) = self.aggregator.find(&route) {
+        if let Some(remote) = remote {
             proxy::add_forwarded_for(&mut head.headers, peer.address);
             return Box::pin(aggregator::handle(self, &remote, &actor, head, body)).await;
         }
@@ -236,7 +258,57 @@ impl Server {
             let permit = is_shared.then(|| self.pools.long_running_permit()).transpose()?;
             return Box::pin(resource::handle(self, request, permit)).await;
         }
-        sender.scope(self.handle_with_deadline(request, body, record)).await
+        sender.scope(self.handle_with_deadline(request, admitted, record)).await
+    }
+
+    /// Answers a health check or `/version`. These take no seat, but clients look at their headers
+    /// to learn whether flow control is on. A token is not looked up: the store may be down.
+    async fn handle_public(
+        &self,
+        peer: &Peer,
+        mut head: Parts,
+        route: &Route,
+        query: &Query,
+        ticket: &mut Ticket,
+    ) -> Response<Body> {
+        let actor = match peer.client_cert.user(UnixTime::now()) {
+            Some(sender) => {
+                let other = impersonate::resolve(&self.authorizer, sender, &mut head.headers).await;
+                other.ok().flatten().unwrap_or_else(|| sender.clone())
+            }
+            None => Actor::new(user::ANONYMOUS, &[user::UNAUTHENTICATED]),
+        };
+        let path = head.uri.path();
+        let attributes = Attributes { verb: "get", path: Some(path), ..Attributes::default() };
+        *ticket = self.flow_control.classify(&actor, &attributes);
+        if *route == Route::Health { health::probe(self, path, query).await } else { version() }
+    }
+
+    /// Reads a resource request's body, unless it is passed on, and then waits for a seat. So a slow
+    /// upload holds no seat, and no error goes to a client that is still sending and may miss it.
+    async fn admit(
+        &self,
+        route: &Route,
+        mut request: RequestDigest<'_>,
+        body: Option<&mut Incoming>,
+        ticket: &mut Ticket,
+    ) -> Result<Admitted, Status> {
+        let timeout = options::timeout(request.query).unwrap_or(REQUEST_TIMEOUT);
+        let deadline = Instant::now() + timeout;
+        let mut admitted = Admitted { deadline, body: Ok((Bytes::new(), None)), has_seat: false };
+        if *route == Route::Tunnel || STREAMS.contains(&request.attributes.subresource) {
+            return Ok(admitted);
+        }
+        if let Route::Resource(target) = route {
+            // As a request for `nodes`, every node's list of all nodes would share the Leases' level.
+            request.attributes.path = target.summaries.then_some(request.path);
+            if let Some(body) = body.filter(|_| request.verb != "watch") {
+                let read = timeout_at(deadline, body::read(body, &self.pools)).await;
+                admitted.body = read.map_err(|_| timed_out())?;
+            }
+        }
+        self.flow_control.admit(request, timeout, ticket).await?;
+        Ok(Admitted { has_seat: ticket.has_seat(), ..admitted })
     }
 
     /// Handles an authorized request whose path names no resource.
@@ -250,9 +322,11 @@ impl Server {
         let path = head.uri.path();
         match (route, verb) {
             (Route::Unknown, "get") => match path {
-                "/metrics" => Ok(self.metrics.page()),
+                "/metrics" => Ok(self.metrics.page(&self.flow_control)),
                 "/metrics/slis" => Ok(health::slis(self)),
-                _ => token::document(self, path).ok_or_else(Status::no_such_path),
+                _ => token::document(self, path)
+                    .or_else(|| self.flow_control.dump(path, query))
+                    .ok_or_else(Status::no_such_path),
             },
             (Route::Page(page), "get") => zpages::handle(self, *page, head, query),
             _ => {
@@ -268,20 +342,17 @@ impl Server {
     async fn handle_with_deadline(
         &self,
         mut request: AuthorizedRequest,
-        body: Incoming,
+        Admitted { deadline, body, has_seat }: Admitted,
         record: &mut Option<AuditRecord>,
     ) -> Result<Response<Body>, Status> {
-        let deadline = Instant::now() + options::timeout(&request.query)?;
-        let late =
-            |_| Status::timeout("Timeout: request did not complete within the allotted timeout");
+        options::timeout(&request.query)?;
+        let (body, _memory) = body?;
+        let permit = || match self.pools.inflight_permit(request.verb) {
+            Err(_) if request.actor.is_in(user::MASTERS) => self.pools.reserved_permit(),
+            permit => permit,
+        };
+        let _permit = (!has_seat).then(permit).transpose()?;
         let handling = timeout_at(deadline, async {
-            // Read the whole body before any error: a client that is still sending may never read
-            // it.
-            let (body, _memory) = body::read(body, &self.pools).await?;
-            let _permit = match self.pools.inflight_permit(request.verb) {
-                Err(_) if request.actor.is_in(user::MASTERS) => self.pools.reserved_permit()?,
-                permit => permit?,
-            };
             let bytes = body.len();
             if let Some(record) = record {
                 record.received(&request.headers, &body);
@@ -294,7 +365,7 @@ impl Server {
             };
             self.pools.run_request(bytes, handling).await
         });
-        handling.await.map_err(late)?
+        handling.await.map_err(|_| timed_out())?
     }
 
     /// The request's user, after impersonation. The audit record begins here, also if
@@ -351,6 +422,20 @@ impl Server {
         }
         Ok(())
     }
+}
+
+/// A resource request's `timeout` is checked later, since a long-running one has none.
+fn parse_query(uri: &Uri, route: &Route) -> Result<Query, Status> {
+    let query = Query::parse(uri.query().unwrap_or(""))
+        .ok_or_else(|| Status::bad_request("the query string holds a bad escape"))?;
+    if !matches!(route, Route::Resource(_)) {
+        options::timeout(&query)?;
+    }
+    Ok(query)
+}
+
+fn timed_out() -> Status {
+    Status::timeout("Timeout: request did not complete within the allotted timeout")
 }
 
 pub(super) fn is_read(method: &Method) -> bool {

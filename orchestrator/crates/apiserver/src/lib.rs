@@ -27,6 +27,7 @@ mod discovery;
 mod dispatch;
 mod documents;
 mod eviction;
+mod flow_control;
 mod health;
 mod history;
 mod identity;
@@ -135,6 +136,8 @@ pub struct Options {
     pub identities: Option<tokio::sync::watch::Receiver<Pem>>,
     /// How far the history of objects reaches back; zero: there is none.
     pub history_retention: Duration,
+    /// Turns API Priority and Fairness off: all clients share the limits on requests in flight.
+    pub is_flow_control_disabled: bool,
 }
 
 /// Why the server cannot run.
@@ -211,7 +214,7 @@ async fn serve(
     let machines = Arc::new(machines::Machines::new(&config, options.registrar.as_ref())?);
     let bootstrapped = tokio::sync::watch::Sender::new(false);
     let authorizer = Arc::new(authz::Authorizer::new(context, bootstrapped.subscribe()));
-    let zpages = zpages::ZPages::new(&config);
+    let zpages = zpages::ZPages::new(&config, &options);
     let tokens = bearer::TokenAuthenticator::new(
         config.registry.clone(),
         config.token_keys,
@@ -230,6 +233,7 @@ async fn serve(
         stop: stop.clone(),
         leaving: leaving.clone(),
         quorum: quorum::Quorum::default(),
+        flow_control: flow_control::FlowControl::new(!options.is_flow_control_disabled),
         pools: pools::Pools::new(),
         log_searches: log_search::Limits::default(),
         tunnels: tunnels::Tunnels::new(&config.registry, machines.clone()),
@@ -259,15 +263,9 @@ async fn serve(
     let monitoring = stop.run_until_cancelled(monitoring);
     let renewing = stop.run_until_cancelled(connections.follow_identity(options.identities));
     let following = definitions.follow(stop.clone());
-    tokio::join!(
-        serving,
-        bootstrapping,
-        compacting,
-        following,
-        monitoring,
-        renewing,
-        aggregator::run(&server)
-    );
+    let prioritizing = stop.run_until_cancelled(server.flow_control.run(&config.registry));
+    let following = futures_util::future::join3(following, prioritizing, aggregator::run(&server));
+    tokio::join!(serving, bootstrapping, compacting, following, monitoring, renewing);
     Ok(())
 }
 

@@ -1,11 +1,11 @@
 //! Limits on requests in flight and on their memory, for all clients together. `node_pools.rs` has
 //! those of each node.
 //!
-//! Each pool blocks one way in which a few clients could starve the others. Reads and writes have
-//! separate permits, as upstream, and so have long-running requests (watches, followed logs). A
-//! write takes its permit once its body has arrived, so a slow upload costs only memory, and the
-//! memory of all uploads is bounded too. A request that finds such a pool empty gets a 429 with
-//! `Retry-After: 1`.
+//! Each pool blocks one way in which a few clients could starve the others. Long-running requests
+//! (watches, followed logs) have permits, and so have the reads and the writes to which
+//! `flow_control` gives no seat. A write takes its seat or permit once its body has arrived, so a
+//! slow upload costs only memory, and the memory of all uploads is bounded too. A request that finds
+//! such a pool empty gets a 429 with `Retry-After: 1`.
 //!
 //! Lists and large bodies are processed a few at a time; the others wait.
 
@@ -22,6 +22,10 @@ use api::limits::{
     BODIES_KIB_MAX, DECODED_KIB_MAX, LARGE_BODIES_MAX, LARGE_BODY_BYTES, LISTS_MAX,
     LONG_RUNNING_MAX, READS_MAX, RESERVED_MAX, WRITES_MAX,
 };
+
+/// A body up to this size is bounded with its stream, like its headers, so that uploads which use
+/// up the pool keep no Lease out.
+const SMALL_BODY_BYTES: usize = 4 << 10;
 
 /// A permit from a pool, released on drop.
 pub(crate) type Permit = OwnedSemaphorePermit;
@@ -77,7 +81,7 @@ impl Pools {
     ) -> Result<(), Status> {
         let needed = bytes.div_ceil(1024);
         let missing = needed.saturating_sub(held.as_ref().map_or(0, Permit::num_permits));
-        if missing > 0 {
+        if missing > 0 && bytes > SMALL_BODY_BYTES {
             let more = take(&self.bodies, missing)?;
             match held {
                 Some(held) => held.merge(more),
@@ -117,9 +121,11 @@ impl Pools {
 
 pub(super) fn take(pool: &Arc<Semaphore>, count: usize) -> Result<Permit, Status> {
     let count = u32::try_from(count).unwrap_or(u32::MAX);
-    pool.clone()
-        .try_acquire_many_owned(count)
-        .map_err(|_| Status::too_many_requests("Too many requests, please try again later.", 1))
+    pool.clone().try_acquire_many_owned(count).map_err(|_| too_many_requests(1))
+}
+
+pub(super) fn too_many_requests(retry_after_seconds: u32) -> Status {
+    Status::too_many_requests("Too many requests, please try again later.", retry_after_seconds)
 }
 
 #[cfg(test)]
@@ -184,9 +190,10 @@ mod tests {
         let pools = Pools::new();
         let mut slow = None;
         pools.reserve_body_memory(&mut slow, 1).expect("room");
-        pools.reserve_body_memory(&mut slow, 1000).expect("room");
-        assert_eq!(slow.as_ref().map(Permit::num_permits), Some(1), "a slow upload costs little");
+        pools.reserve_body_memory(&mut slow, 5000).expect("room");
+        assert_eq!(slow.as_ref().map(Permit::num_permits), Some(5), "a slow upload costs little");
         pools.reserve_body_memory(&mut slow, BODIES_KIB_MAX << 10).expect("room");
-        assert_eq!(pools.reserve_body_memory(&mut None, 1).expect_err("full").code, 429);
+        assert_eq!(pools.reserve_body_memory(&mut None, 5000).expect_err("full").code, 429);
+        pools.reserve_body_memory(&mut None, 1000).expect("a Lease needs no room");
     }
 }

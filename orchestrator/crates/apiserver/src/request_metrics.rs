@@ -16,6 +16,7 @@ use http::request::Parts;
 use http::{Method, Response, StatusCode};
 use rustls::pki_types::UnixTime;
 
+use super::flow_control::FlowControl;
 use super::identity::ClientCert;
 use super::respond::{self, Body};
 use super::route::{Query, Route};
@@ -43,7 +44,7 @@ const TERMINATIONS: (&str, &str) = (
     "Requests that were refused for overload, or cut off at their deadline.",
 );
 /// Subresources whose requests hold a connection.
-const STREAMS: [&str; 5] = ["attach", "exec", "log", "portforward", "proxy"];
+pub(super) const STREAMS: [&str; 5] = ["attach", "exec", "log", "portforward", "proxy"];
 const SUBRESOURCES: [&str; 9] = [
     "approval",
     "binding",
@@ -207,8 +208,9 @@ impl RequestMetrics {
     }
 
     /// Answers `/metrics`.
-    pub(crate) fn page(&self) -> Response<Body> {
+    pub(crate) fn page(&self, flow_control: &FlowControl) -> Response<Body> {
         let mut page = Page::of_component();
+        flow_control.report(&mut page);
         let all = self.with_kind.iter().chain(&self.without_kind).filter_map(OnceLock::get);
         let mut deprecated = Vec::new();
         for series in all {

@@ -221,6 +221,7 @@ impl Cluster {
         options.is_store_embedded = matches!(setup.config.store, StoreConfig::Embedded(_));
         options.identities = Some(follower.identity.subscribe());
         options.history_retention = setup.options.history.retention();
+        options.is_flow_control_disabled = setup.options.flow_control.is_disabled();
         let api = apiserver::run_with(config, options, guard, stop);
         self.front.spawn("API server", &self.root, api);
 

@@ -29,6 +29,7 @@ pub mod data_dir;
 mod deprecated;
 pub mod down;
 mod exposure;
+mod flow_control_flags;
 pub mod footprint;
 mod history_flags;
 mod host;

@@ -4,6 +4,7 @@
 use std::net::Ipv4Addr;
 
 pub use crate::addons::ManifestOptions;
+pub use crate::flow_control_flags::FlowControlOptions;
 pub use crate::history_flags::HistoryOptions;
 
 /// Further flags of `up`.
@@ -36,6 +37,8 @@ pub struct UpOptions {
     pub manifests: ManifestOptions,
     #[command(flatten)]
     pub history: HistoryOptions,
+    #[command(flatten)]
+    pub flow_control: FlowControlOptions,
     #[command(flatten)]
     pub metrics: crate::monitoring::MetricsOptions,
     /// The names of the given flags that only a master uses. A node warns of them.

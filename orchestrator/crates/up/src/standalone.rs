@@ -15,7 +15,7 @@ use super::footprint::Footprint;
 use super::monitoring::{self, Job, MetricsOptions};
 use super::network::{DnsOptions, ResolverOptions};
 use super::node::{self, KubeletSetup, NodeKeys};
-use super::options::{HistoryOptions, KubeletOptions};
+use super::options::{FlowControlOptions, HistoryOptions, KubeletOptions};
 use super::ranges::{Ranges, RequestedRanges};
 use super::record::{NodeTrace, Record};
 use super::signals::{ShutdownMode, Signals};
@@ -68,8 +68,17 @@ pub fn apiserver(args: &args::Apiserver) -> anyhow::Result<()> {
     apiserver_with(args, &HistoryOptions::default())
 }
 
-/// Runs the API server alone.
+/// [`apiserver_with_flow_control`] turned on.
 pub fn apiserver_with(args: &args::Apiserver, history: &HistoryOptions) -> anyhow::Result<()> {
+    apiserver_with_flow_control(args, history, &FlowControlOptions::default())
+}
+
+/// Runs the API server alone.
+pub fn apiserver_with_flow_control(
+    args: &args::Apiserver,
+    history: &HistoryOptions,
+    flow_control: &FlowControlOptions,
+) -> anyhow::Result<()> {
     let (ranges, _) = ranges_and_footprint(&args.cidrs, &args.component.data)?;
     let address = SocketAddr::new(args.api_address, args.api_port);
     run(&args.component, Some(ranges), async |component| {
@@ -83,6 +92,7 @@ pub fn apiserver_with(args: &args::Apiserver, history: &HistoryOptions) -> anyho
         let mut options = apiserver::Options::default();
         options.registrar = Some(crate::joining::JoinOptions::default().registrar(&pki)?);
         options.history_retention = history.retention();
+        options.is_flow_control_disabled = flow_control.is_disabled();
         let api = apiserver::run_with(config, options, Box::new(|validator| validator), stop);
         component.tasks.spawn("API server", &component.tasks, api);
         Ok(())

@@ -20,7 +20,7 @@ mod device;
 mod endpoint_slice;
 pub mod endpoints;
 mod event;
-mod flow_control;
+pub mod flow_control;
 mod horizontal_pod_autoscaler;
 pub mod ingress;
 mod ingress_class;

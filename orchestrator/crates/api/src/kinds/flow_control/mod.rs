@@ -1,7 +1,10 @@
 //! `FlowSchemas` and `PriorityLevelConfigurations`: the kinds of API Priority and Fairness.
 
+pub mod bootstrap;
+
 use serde_json::Value;
 
+use self::bootstrap::{CATCH_ALL, EXEMPT, Specs};
 use super::Resource;
 use super::strategy::{
     KindStrategy, SPEC_AND_METADATA, Scheme, TableConvertor, UpdateStrategy, Validation,
@@ -13,8 +16,6 @@ use crate::table::{Layout, age, column, name, or_none};
 use crate::validate::error::{Causes, Path, integer, items, list, text};
 use crate::validate::{Limits, condition, names};
 
-const INACTIVE: &str = "requests in flight are bounded for all clients together";
-const EXEMPT: &str = "exempt";
 const VERBS: &[&str] =
     &["create", "delete", "deletecollection", "get", "list", "patch", "proxy", "update", "watch"];
 
@@ -46,10 +47,6 @@ impl UpdateStrategy for FlowSchemas {
 }
 
 impl Validation for FlowSchemas {
-    fn inactive_reason(&self) -> Option<&'static str> {
-        Some(INACTIVE)
-    }
-
     fn validate(&self, schema: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         let (path, spec) = (Path::root("spec"), &schema.as_value()["spec"]);
         number(spec, "matchingPrecedence", &path, causes, |own| match own {
@@ -71,6 +68,9 @@ impl Validation for FlowSchemas {
         }
         causes.optional_name(&spec[level], "name", &path.child(level), names::dns_subdomain);
         items(spec, "rules", &path).for_each(|(path, one)| rule(one, &path, causes));
+        if bootstrap::is_mandatory(schema.name()) {
+            fixed_spec(schema, &bootstrap::flow_schemas(), causes);
+        }
     }
 
     fn validate_status_update(&self, _: &Object, after: &Object, causes: &mut Causes) {
@@ -85,6 +85,15 @@ impl TableConvertor for FlowSchemas {
 }
 
 impl_defaults!(FlowSchemas: CreateStrategy, DeleteStrategy, Allocation);
+
+/// Validates that a mandatory object has its default spec.
+fn fixed_spec(object: &Object, defaults: &Specs, causes: &mut Causes) {
+    let (name, spec) = (object.name(), &object.as_value()["spec"]);
+    if defaults.iter().any(|(known, fixed)| *known == name && fixed != spec) {
+        let why = format!("spec of '{name}' must equal the fixed value");
+        causes.invalid(&Path::root("spec"), spec.clone(), &why);
+    }
+}
 
 fn number<'a>(
     owner: &Value,
@@ -257,10 +266,6 @@ impl UpdateStrategy for PriorityLevels {
 }
 
 impl Validation for PriorityLevels {
-    fn inactive_reason(&self) -> Option<&'static str> {
-        Some(INACTIVE)
-    }
-
     fn validate(&self, level: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         let (path, spec) = (Path::root("spec"), &level.as_value()["spec"]);
         let kind = text(spec, "type");
@@ -293,6 +298,12 @@ impl Validation for PriorityLevels {
             for side in [EXEMPT, "limited"] {
                 number(&spec[side], field, &path.child(side), causes, wrong);
             }
+        }
+        if level.name() == CATCH_ALL {
+            fixed_spec(level, &bootstrap::priority_levels(), causes);
+        } else if level.name() == EXEMPT && (kind != "Exempt" || spec.get("limited").is_some()) {
+            let why = "spec of 'exempt' except the 'spec.exempt' field must equal the fixed value";
+            causes.invalid(&path, spec.clone(), why);
         }
     }
 

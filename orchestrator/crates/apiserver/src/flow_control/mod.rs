@@ -1,0 +1,131 @@
+//! API Priority and Fairness: which request executes next when the server is busy.
+//!
+//! ```text
+//! request ─▶ flow schema ─▶ priority level: queue ─▶ seats ─▶ pacer ─▶ authorization, handler
+//! ```
+//!
+//! The first schema that matches a request names its level ([`spec`]). Each level has seats of its
+//! own, so a flood in one delays no other, and shares them fairly among flows ([`queue_set`]). Idle
+//! seats are lent ([`borrowing`]). A request that finds a free seat starts without a task switch.
+
+mod spec;
+mod queue_set;
+mod borrowing;
+mod retry_after;
+mod width;
+mod pacer;
+mod level;
+mod config;
+mod response;
+mod objects;
+mod controller;
+mod report;
+mod dump;
+#[cfg(test)]
+mod tests;
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::time::Duration;
+
+use self::config::{Config, Schema};
+use self::level::{Entry, Phase, Seat};
+use self::width::{ListSize, ListSizes};
+use super::route::Query;
+use api::Status;
+use api::rbac::Attributes;
+use registry::Actor;
+
+/// The flow control of one server.
+pub(crate) struct FlowControl {
+    is_enabled: bool,
+    /// Empty unless enabled.
+    config: RwLock<Config>,
+    flow_hasher: RandomState,
+    list_sizes: ListSizes,
+}
+
+/// What flow control needs to know of a request.
+pub(crate) struct RequestDigest<'a> {
+    pub(crate) actor: &'a Actor,
+    pub(crate) attributes: Attributes<'a>,
+    pub(crate) verb: &'static str,
+    pub(crate) path: &'a str,
+    pub(crate) query: &'a Query,
+}
+
+/// A request's schema and seats, which pass to its response.
+#[derive(Default)]
+pub(crate) struct Ticket {
+    schema: Option<Arc<Schema>>,
+    seat: Option<Seat>,
+    list_size: Option<ListSize>,
+    is_watch: bool,
+}
+
+impl Ticket {
+    pub(crate) fn has_seat(&self) -> bool {
+        self.seat.is_some()
+    }
+}
+
+impl FlowControl {
+    /// The default objects are in force until the stored ones are read.
+    pub(crate) fn new(is_enabled: bool) -> Self {
+        let mut config = Config::default();
+        if is_enabled {
+            let [levels, schemas] = objects::defaults();
+            config.update(&levels, &schemas);
+        }
+        Self {
+            is_enabled,
+            config: RwLock::new(config),
+            flow_hasher: RandomState::new(),
+            list_sizes: ListSizes::new(),
+        }
+    }
+
+    /// A ticket without a seat.
+    pub(crate) fn classify(&self, actor: &Actor, attributes: &Attributes<'_>) -> Ticket {
+        Ticket { schema: self.config().classify(actor, attributes), ..Ticket::default() }
+    }
+
+    /// Waits for seats for a quarter of the request's `timeout`, or fails with 429. Either way
+    /// `ticket` tells how the request was classified.
+    pub(crate) async fn admit(
+        &self,
+        request: RequestDigest<'_>,
+        timeout: Duration,
+        ticket: &mut Ticket,
+    ) -> Result<(), Status> {
+        let RequestDigest { actor, attributes, verb, path, query } = request;
+        *ticket = self.classify(actor, &attributes);
+        let Some(schema) = &ticket.schema else { return Ok(()) };
+        ticket.is_watch = verb == "watch";
+        ticket.list_size = self.list_sizes.of(&attributes, query);
+        let seats = ticket.list_size.as_ref().map_or(1, ListSize::seats);
+        let distinguisher = schema.spec.distinguisher(actor, &attributes);
+        let flow = self.flow_hasher.hash_one((&schema.name, distinguisher));
+        let entry = Entry {
+            schema: Arc::clone(schema),
+            distinguisher: distinguisher.to_owned(),
+            user: actor.user.clone(),
+            verb,
+            path: path.to_owned(),
+            phase: Phase::Executing,
+        };
+        let is_lease = (attributes.group, attributes.resource) == ("coordination.k8s.io", "leases")
+            && !attributes.name.is_empty();
+        let seat = schema.level.add(flow, seats, entry)?;
+        ticket.seat = Some(seat.wait(is_lease, timeout / 4).await?);
+        Ok(())
+    }
+
+    fn config(&self) -> RwLockReadGuard<'_, Config> {
+        self.config.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn config_mut(&self) -> RwLockWriteGuard<'_, Config> {
+        self.config.write().unwrap_or_else(PoisonError::into_inner)
+    }
+}

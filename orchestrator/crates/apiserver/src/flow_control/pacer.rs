@@ -1,0 +1,49 @@
+//! Keeps a flood out of the runtime's run queue.
+//!
+//! Tasks have no priorities: at each of its steps, a Lease renewal waits behind every task that is
+//! ready to run. Seats alone allow hundreds of those, and exempt requests any number. A small fixed
+//! limit would be wrong too, since a request that waits for a webhook uses no CPU.
+//!
+//! So some requests start at once, and a further one starts when one of those ends, or after a trip
+//! through the run queue, which only one makes at a time. On an idle runtime that trip takes
+//! microseconds; on a busy one the flood waits here.
+
+use std::sync::Arc;
+
+use tokio::sync::{Mutex, Semaphore};
+
+use crate::pools::Permit;
+
+/// Requests that have started. More than any limited level has seats, and far fewer than the store
+/// lets wait.
+pub(super) const STARTED_MAX: usize = 1000;
+
+/// Held until the request's response begins.
+pub(super) type Started = (Permit, Option<Permit>);
+
+pub(super) struct Pacer {
+    started: Arc<Semaphore>,
+    unpaced: Arc<Semaphore>,
+    turn: Mutex<()>,
+}
+
+impl Pacer {
+    /// A pacer that lets `unpaced` requests run without delay.
+    pub(super) fn new(unpaced: usize) -> Self {
+        let pool = |size| Arc::new(Semaphore::new(size));
+        Self { started: pool(STARTED_MAX), unpaced: pool(unpaced), turn: Mutex::new(()) }
+    }
+
+    pub(super) async fn start(&self) -> Started {
+        let started = Arc::clone(&self.started).acquire_owned().await.expect("never closed");
+        let trip = async {
+            let _turn = self.turn.lock().await;
+            tokio::task::yield_now().await;
+        };
+        tokio::select! {
+            biased;
+            unpaced = Arc::clone(&self.unpaced).acquire_owned() => (started, unpaced.ok()),
+            () = trip => (started, None),
+        }
+    }
+}

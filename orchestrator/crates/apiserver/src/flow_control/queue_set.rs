@@ -1,0 +1,210 @@
+//! The seats and queues of one priority level. Pure; times are seconds on a monotonic clock.
+//!
+//! *Shuffle sharding:* the hash of a flow picks a few queues, its hand, and a request joins the
+//! shortest. A flood fills only its own hand, and another flow is unlikely to have the same.
+//!
+//! *Fair queuing:* virtual time counts the seat-seconds that each active queue would have had if
+//! all shared the seats equally. A queue is charged for the seat-seconds that its requests use,
+//! starting from the virtual time at which it became active. The queue that would finish its next
+//! request with the lowest charge goes next. Only active queues exist in memory.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::borrowing::Demand;
+use super::spec::{Policy, Queuing};
+
+/// The duration for which a request is charged until its real one is known.
+pub(super) const ESTIMATED_SECONDS: f64 = 0.003;
+
+/// Why a request was not executed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Rejection {
+    ConcurrencyLimit,
+    QueueFull,
+    TimeOut,
+    Cancelled,
+}
+
+/// A request that waits or executes.
+pub(super) struct Request<T> {
+    pub(super) seats: usize,
+    pub(super) queue: Option<usize>,
+    pub(super) arrived: f64,
+    pub(super) started: Option<f64>,
+    virtual_arrival: f64,
+    pub(super) payload: T,
+}
+
+/// A queue with a request that waits or executes.
+#[derive(Default)]
+pub(super) struct Queue {
+    pub(super) waiting: VecDeque<usize>,
+    pub(super) seats_waiting: usize,
+    pub(super) executing: usize,
+    pub(super) seats_in_use: usize,
+    /// The virtual time at which its next request starts.
+    pub(super) virtual_start: f64,
+}
+
+/// The requests of a level, by an id that grows with each arrival.
+pub(super) struct QueueSet<T> {
+    pub(super) policy: Policy,
+    /// The seats that may be in use.
+    pub(super) limit: usize,
+    pub(super) demand: Demand,
+    requests: BTreeMap<usize, Request<T>>,
+    queues: BTreeMap<usize, Queue>,
+    seats_in_use: usize,
+    seats_waiting: usize,
+    last_id: usize,
+    now: f64,
+    virtual_now: f64,
+}
+
+impl<T> QueueSet<T> {
+    pub(super) fn new(policy: Policy, limit: usize) -> Self {
+        Self {
+            policy,
+            limit,
+            demand: Demand::default(),
+            requests: BTreeMap::new(),
+            queues: BTreeMap::new(),
+            seats_in_use: 0,
+            seats_waiting: 0,
+            last_id: 0,
+            now: 0.0,
+            virtual_now: 0.0,
+        }
+    }
+
+    pub(super) fn requests(&self) -> &BTreeMap<usize, Request<T>> {
+        &self.requests
+    }
+
+    pub(super) fn get_mut(&mut self, id: usize) -> Option<&mut Request<T>> {
+        self.requests.get_mut(&id)
+    }
+
+    pub(super) fn queues(&self) -> &BTreeMap<usize, Queue> {
+        &self.queues
+    }
+
+    pub(super) fn now(&self) -> f64 {
+        self.now
+    }
+
+    /// Sets the time for the calls that follow.
+    pub(super) fn advance(&mut self, now: f64) {
+        let elapsed = now - std::mem::replace(&mut self.now, now);
+        let demand = self.seats_in_use + self.seats_waiting;
+        self.demand.observe(demand, elapsed);
+        self.virtual_now = match self.queues.len() {
+            0 => 0.0,
+            active => self.virtual_now + elapsed * demand.min(self.limit) as f64 / active as f64,
+        };
+    }
+
+    /// Adds a request of the flow with this hash. Without queues it starts at once; otherwise it
+    /// waits for [`Self::dispatch`].
+    pub(super) fn add(&mut self, flow: u64, seats: usize, payload: T) -> Result<usize, Rejection> {
+        self.last_id += 1;
+        let (queue, started) = match self.policy {
+            Policy::Queue(queuing) => (Some(self.enqueue(queuing, flow, seats)?), None),
+            Policy::Reject if !self.fits(seats) => return Err(Rejection::ConcurrencyLimit),
+            Policy::Reject | Policy::Exempt => {
+                self.seats_in_use += seats;
+                (None, Some(self.now))
+            }
+        };
+        let (arrived, virtual_arrival) = (self.now, self.virtual_now);
+        let request = Request { seats, queue, arrived, started, virtual_arrival, payload };
+        self.requests.insert(self.last_id, request);
+        Ok(self.last_id)
+    }
+
+    /// Starts the request whose turn it is, if it fits. Narrow requests do not overtake a wide one.
+    pub(super) fn dispatch(&mut self) -> Option<&mut T> {
+        if self.seats_waiting == 0 || self.seats_in_use >= self.limit {
+            return None;
+        }
+        let heads = self.queues.values().filter_map(|queue| {
+            let id = *queue.waiting.front()?;
+            let head = &self.requests[&id];
+            // A queue earns no credit while nothing waits in it.
+            let start = queue.virtual_start.max(head.virtual_arrival);
+            Some((start + head.seats as f64 * ESTIMATED_SECONDS, id, head.seats))
+        });
+        let (finish, id, seats) = heads.min_by(|a, b| a.0.total_cmp(&b.0).then(a.1.cmp(&b.1)))?;
+        if !self.fits(seats) {
+            return None;
+        }
+        let request = self.requests.get_mut(&id)?;
+        let queue = self.queues.get_mut(&request.queue?)?;
+        request.started = Some(self.now);
+        queue.waiting.pop_front();
+        queue.virtual_start = finish;
+        queue.executing += 1;
+        queue.seats_waiting -= seats;
+        queue.seats_in_use += seats;
+        self.seats_waiting -= seats;
+        self.seats_in_use += seats;
+        Some(&mut request.payload)
+    }
+
+    /// Removes a request that has finished or waits no longer.
+    pub(super) fn remove(&mut self, id: usize) -> Option<Request<T>> {
+        let request = self.requests.remove(&id)?;
+        match request.started {
+            Some(_) => self.seats_in_use -= request.seats,
+            None => self.seats_waiting -= request.seats,
+        }
+        let Some(index) = request.queue else { return Some(request) };
+        let queue = self.queues.get_mut(&index).expect("a queue outlives its requests");
+        if let Some(started) = request.started {
+            queue.executing -= 1;
+            queue.seats_in_use -= request.seats;
+            queue.virtual_start += request.seats as f64 * (self.now - started - ESTIMATED_SECONDS);
+        } else {
+            queue.waiting.retain(|other| *other != id);
+            queue.seats_waiting -= request.seats;
+        }
+        if queue.executing == 0 && queue.waiting.is_empty() {
+            self.queues.remove(&index);
+        }
+        Some(request)
+    }
+
+    /// A request that is wider than the limit executes alone.
+    fn fits(&self, seats: usize) -> bool {
+        self.seats_in_use == 0 || self.seats_in_use + seats <= self.limit
+    }
+
+    fn enqueue(&mut self, queuing: Queuing, flow: u64, seats: usize) -> Result<usize, Rejection> {
+        let mut hand = deal(flow, queuing);
+        // Queues of equal length take turns.
+        hand.rotate_left(self.last_id % queuing.hand_size);
+        let length = |index: &usize| self.queues.get(index).map_or(0, |queue| queue.seats_waiting);
+        let index = hand.into_iter().min_by_key(length).expect("a hand has a queue");
+        let waiting = self.queues.get(&index).map_or(0, |queue| queue.waiting.len());
+        if waiting >= queuing.queue_length_limit {
+            return Err(Rejection::QueueFull);
+        }
+        let queue = self.queues.entry(index).or_default();
+        queue.waiting.push_back(self.last_id);
+        queue.seats_waiting += seats;
+        self.seats_waiting += seats;
+        Ok(index)
+    }
+}
+
+/// The hand of a flow, ascending. Each digit of the hash picks one of the remaining queues.
+pub(super) fn deal(mut flow: u64, Queuing { queues, hand_size, .. }: Queuing) -> Vec<usize> {
+    let mut hand = Vec::with_capacity(hand_size);
+    for remaining in (1..=queues as u64).rev().take(hand_size) {
+        let digit = usize::try_from(flow % remaining).expect("less than the number of queues");
+        flow /= remaining;
+        let index = hand.iter().fold(digit, |index, taken| index + usize::from(*taken <= index));
+        hand.insert(index - digit, index);
+    }
+    hand
+}
