@@ -1,8 +1,10 @@
 //! The watch cache, held against the store.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use orchestrator::registry::{Item, Match};
+use orchestrator::etcd::Txn;
+use orchestrator::registry::{Item, Match, codec, key};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -30,6 +32,16 @@ impl World {
             Err(_) => self.create(&kinds::CONFIG_MAP, object.into_value()).await,
         };
         written.resource_version().expect("a revision")
+    }
+
+    /// Stores pods, each on the node `n` followed by its number's last digit. Returns the revision.
+    async fn store_pods(&self, numbers: std::ops::Range<usize>) -> i64 {
+        let txn = numbers.fold(Txn::new(), |txn, nth| {
+            let mut pod = Object::new(&kinds::POD, &in_a(&format!("p{nth}")));
+            pod.set("/spec/nodeName", format!("n{}", nth % 10));
+            txn.put(key::object(&kinds::POD, &pod.key()), codec::encode(&pod))
+        });
+        self.registry.store().txn(txn).await.expect("stored").revision
     }
 
     /// All pages of a list, each with the count of what remains.
@@ -131,6 +143,41 @@ async fn watchers_share_events_and_a_slow_one_is_cut_off() {
     }
     assert_eq!(told(&mut slow).await.err(), Some(410));
     drop((slow, quick));
+    world.end().await;
+}
+
+/// Goal: after a restart, no node makes the server read all pods from the store for it alone.
+#[tokio::test(flavor = "multi_thread")]
+async fn nodes_wait_for_the_cache_and_list_again_if_it_begins_later() {
+    let world = World::new().await;
+    let early = world.store_pods(0..100).await;
+    world.store_pods(100..200).await;
+    let newest = world.store_pods(200..300).await;
+    let fields = FieldSelector::parse(&kinds::POD, "spec.nodeName=n1").expect("valid");
+    let selector = Selector { fields, ..Selector::default() };
+    let options = ListOptions { selector, cached: true, ..ListOptions::default() };
+    let list = async || {
+        let listing = world.registry.listing(&kinds::POD, None, &options).await;
+        let (mut listing, mut pods) = (listing.expect("a list"), Vec::new());
+        while let Some(Item::Encoded(pod)) = listing.next_item().await.expect("no error") {
+            pods.push(pod);
+        }
+        pods
+    };
+    let (one, other) = tokio::join!(list(), list());
+    assert_eq!(one.iter().zip(&other).filter(|(one, other)| Arc::ptr_eq(one, other)).count(), 30);
+
+    let restarted = Registry::new(world.registry.store().clone(), Config::default());
+    let watch = async |since| {
+        let selector = options.selector.clone();
+        let options = WatchOptions { selector, since, cached: true, ..WatchOptions::default() };
+        restarted.watch(&kinds::POD, None, options).await.expect("a watch")
+    };
+    assert_eq!(told(&mut watch(Some(early)).await).await.err(), Some(410));
+    let mut current = watch(Some(newest)).await;
+    world.store_pods(300..302).await;
+    assert_eq!(next(&mut current).await, "added p301");
+    drop((current, restarted));
     world.end().await;
 }
 

@@ -198,6 +198,7 @@ fn pure_folders_touch_neither_clock_nor_chance_nor_world() {
         "orchestrator/crates/up/src/status/objects.rs",
         "orchestrator/crates/scheduler/src/decide.rs",
         "orchestrator/crates/registry/src/cache/state.rs",
+        "orchestrator/crates/registry/src/scan.rs",
         "orchestrator/crates/registry/src/summary.rs",
         "orchestrator/crates/streams/src/channels.rs",
         "orchestrator/crates/tunnel/src/targets.rs",

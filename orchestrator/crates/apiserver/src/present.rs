@@ -1,6 +1,6 @@
 //! Objects and lists in the form a client asked for.
 
-use std::borrow::Cow;
+use std::sync::Arc;
 
 use http::{Response, StatusCode};
 use jiff::Timestamp;
@@ -83,9 +83,9 @@ impl ResponseFormat {
     }
 
     /// An item of a list in protobuf.
-    pub(crate) fn protobuf_item<'a>(&self, item: &'a Item) -> Cow<'a, [u8]> {
+    pub(crate) fn protobuf_item(&self, item: &Item) -> Arc<Vec<u8>> {
         match self.form {
-            Form::PartialProtobuf => encode::bare(&partial(item.clone().into_object())).into(),
+            Form::PartialProtobuf => encode::bare(&partial(item.clone().into_partial())).into(),
             _ => item.protobuf(),
         }
     }
@@ -102,10 +102,29 @@ impl ResponseFormat {
     pub(crate) fn protobuf_event(&self, kind: &Kind, item: Item) -> Vec<u8> {
         match self.form {
             Form::PartialProtobuf => {
-                encode::object(&partial(item.into_object())).unwrap_or_default()
+                encode::object(&partial(item.into_partial())).unwrap_or_default()
             }
             _ => encode::enveloped(&kind.api_version(), &kind.kind, &item.protobuf()),
         }
+    }
+
+    /// Answers a get. The forms that programs ask for need no tree.
+    pub(crate) fn respond(&self, kind: &Kind, item: Item) -> Response<Body> {
+        let body = match item {
+            Item::Encoded(_) if self.form == Form::Protobuf => self.protobuf_event(kind, item),
+            Item::Encoded(encoded)
+                if self.form == Form::Object && self.encoding == Encoding::JSON =>
+            {
+                let mut json = Vec::new();
+                encoded.write_json(true, &mut json);
+                json
+            }
+            item => {
+                let object = self.one(kind, item.into_object());
+                return respond::value(StatusCode::OK, &object, self.encoding);
+            }
+        };
+        respond::bytes(StatusCode::OK, self.encoding.media, body)
     }
 
     /// One object.
@@ -217,7 +236,7 @@ impl ResponseFormat {
                 self.fill_row(kind, &mut table["rows"][0]);
                 table["rows"][0].take()
             }
-            (Form::Partial | Form::PartialProtobuf, one) => partial(one.into_object()),
+            (Form::Partial | Form::PartialProtobuf, one) => partial(one.into_partial()),
             (Form::Object | Form::Protobuf | Form::Discovery, one) if typed => {
                 one.into_object().into_value()
             }

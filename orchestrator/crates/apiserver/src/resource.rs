@@ -192,8 +192,12 @@ async fn get(
             return Err(Status::too_large_revision(at_least, newest));
         }
     }
-    let object = server.registry.get_part(kind, &key(kind, request)?, part).await?;
-    Ok(respond::value(StatusCode::OK, &format.one(part.kind(kind), object), format.encoding))
+    let key = key(kind, request)?;
+    let item = match part {
+        Part::Scale => Item::Decoded(server.registry.get_part(kind, &key, part).await?),
+        _ => server.registry.get_item(kind, &key).await?,
+    };
+    Ok(format.respond(part.kind(kind), item))
 }
 
 /// The namespace a collection is limited to.

@@ -1,32 +1,53 @@
-//! An object of a list or a watch: decoded for one reader, or encoded once for all.
+//! An object on its way to a reader: as a tree, or as the text that the store has.
+//!
+//! Most readers only pass an object on. For them it stays text, which is
+//! [transcoded](super::protobuf::transcode) when a client asks for it, to that client's format.
+//! Only an object that needs a conversion, or that another server wrote, is parsed first.
 
-use std::borrow::Cow;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
-use serde::Serializer as _;
+use serde_json::Value;
 
-use super::protobuf::{encode, unset};
-use super::summary;
+use super::cache::{Compressor, Memo, RecentEncodings, Text, indexed_field};
+use super::protobuf::{encode, transcode};
+use super::scan::Projection;
+use super::{codec, summary};
 use api::selector::Selectable;
-use api::{Kind, Object};
+use api::{Kind, Object, Selector, kinds};
+use etcd::Entry;
 
-/// One object of a list or a watch.
+/// What a cached object takes besides its text: labels, selectable fields, key and index entries.
+const OVERHEAD_BYTES: usize = 768;
+
+/// The fields that show whether a stored text can be served as it is.
+const CHECKED: [&str; 3] = ["/apiVersion", "/kind", "/metadata/resourceVersion"];
+static HEAD: LazyLock<Projection> = LazyLock::new(|| Projection::new(CHECKED));
+/// Those, and all that selectors read of any built-in kind.
+static SELECTABLE: LazyLock<Projection> = LazyLock::new(|| {
+    let mut pointers = vec!["/metadata/name", "/metadata/namespace", "/metadata/labels"];
+    for kind in kinds::built_in() {
+        pointers.extend(kind.scheme().field_selectors().iter().map(|(_, pointer)| *pointer));
+    }
+    Projection::new(CHECKED.into_iter().chain(pointers))
+});
+static METADATA: LazyLock<Projection> = LazyLock::new(|| Projection::new(["/metadata"]));
+static SUMMARIZED: LazyLock<Projection> = LazyLock::new(|| Projection::new(summary::sources()));
+
+/// One object of a get, a list or a watch.
 #[derive(Debug, Clone)]
 pub enum Item {
-    /// Read from the store.
+    /// Parsed.
     Decoded(Object),
-    /// Taken from the watch cache.
+    /// Not parsed. The watch cache shares it among its readers.
     Encoded(Arc<Encoded>),
 }
 
 impl Item {
     /// The object in protobuf, without an envelope.
-    pub fn protobuf(&self) -> Cow<'_, [u8]> {
+    pub fn protobuf(&self) -> Arc<Vec<u8>> {
         match self {
             Self::Decoded(object) => encode::bare(object.as_value()).into(),
-            Self::Encoded(one) => Cow::Borrowed(
-                one.protobuf.get_or_init(|| encode::bare(one.parse().as_value())[..].into()),
-            ),
+            Self::Encoded(one) => one.transcoded(&one.protobuf, transcode::protobuf),
         }
     }
 
@@ -37,80 +58,243 @@ impl Item {
             Self::Encoded(encoded) => encoded.decode(),
         }
     }
+
+    /// The object for a reader of its metadata: other fields may be missing.
+    pub fn into_partial(self) -> Object {
+        match self {
+            Self::Decoded(object) => object,
+            Self::Encoded(encoded) => encoded.project(&METADATA),
+        }
+    }
 }
 
-/// An object serialized for clients, with the labels and fields that selectors need.
+/// An object as stored text, with what readers have derived from it.
 #[derive(Debug)]
 pub struct Encoded {
-    /// Begins with `apiVersion` and `kind`.
-    json: Box<[u8]>,
-    /// Where the other fields begin.
-    untyped: usize,
-    /// Made for the first client that wants it.
-    protobuf: OnceLock<Box<[u8]>>,
-    pub(super) selectable: Selectable,
-    /// Its `spec.nodeName`; empty for none.
-    pub(super) node: Box<str>,
     kind: Kind,
-    /// Made for the first node that wants it.
+    /// As [`codec::encode`] writes it.
+    text: Text,
+    revision: i64,
+    /// In the watch cache, the value of its kind's [`indexed_field`].
+    pub(super) indexed: Option<Box<str>>,
+    selectable: OnceLock<Selectable>,
     summary: OnceLock<Arc<Self>>,
+    /// In the watch cache, the owner of `json` and `protobuf`.
+    recent: Option<Arc<RecentEncodings>>,
+    json: Memo,
+    protobuf: Memo,
 }
 
 impl Encoded {
-    pub(super) fn new(kind: &Kind, mut object: Object) -> Arc<Self> {
-        let selectable = Selectable::of(kind, &object);
-        unset::fill(kind, &mut object);
-        let head = serde_json::json!({"apiVersion": kind.api_version(), "kind": kind.kind});
-        let mut json = head.to_string().into_bytes();
-        let untyped = json.len();
-        json.reserve(4096);
-        json.pop();
-        // Never empty: there is at least the revision.
-        let rest = object.fields().iter().filter(|(name, _)| head.get(name).is_none());
-        serde_json::Serializer::new(&mut json)
-            .collect_map(rest)
-            .expect("JSON values always encode");
-        json[untyped - 1] = b',';
-        // A copy, because an allocator need not free the spare capacity of a shrunk buffer.
-        Arc::new(Self {
-            json: json[..].into(),
-            protobuf: OnceLock::new(),
-            untyped,
-            selectable,
-            node: object.text("/spec/nodeName").unwrap_or_default().into(),
-            kind: kind.clone(),
-            summary: OnceLock::new(),
-        })
+    /// A stored object for one reader; `None` if it has to be parsed.
+    pub(super) fn stored(kind: &Kind, entry: &Entry) -> Option<Arc<Self>> {
+        let (text, _) = servable(kind, entry, &HEAD)?;
+        Some(Arc::new(Self::new(kind, Text::plain(text), entry.mod_revision)))
+    }
+
+    /// A stored object for the watch cache; `None` if it is unreadable.
+    pub(super) fn cached(
+        kind: &Kind,
+        entry: &Entry,
+        recent: &Arc<RecentEncodings>,
+        compressor: Option<&mut Compressor>,
+    ) -> Option<Arc<Self>> {
+        let revision = entry.mod_revision;
+        let rewritten;
+        let (text, object) = match servable(kind, entry, &SELECTABLE) {
+            Some(found) => found,
+            None => {
+                let mut object = codec::decode_or_skip(kind, &entry.key, &entry.value, revision)?;
+                object.set("/apiVersion", kind.api_version());
+                object.set("/kind", kind.kind.as_str());
+                rewritten = canonical(&object);
+                (rewritten.as_str(), object)
+            }
+        };
+        let text = compressor.and_then(|it| it.compress(text)).unwrap_or_else(|| Text::plain(text));
+        Some(Arc::new(Self {
+            indexed: indexed_field(kind).map(|(_, at)| object.text(at).unwrap_or_default().into()),
+            selectable: Selectable::of(kind, &object).into(),
+            recent: Some(Arc::clone(recent)),
+            ..Self::new(kind, text, revision)
+        }))
+    }
+
+    fn new(kind: &Kind, text: Text, revision: i64) -> Self {
+        let (indexed, selectable, summary, recent, json, protobuf) = Default::default();
+        let kind = kind.clone();
+        Self { kind, text, revision, indexed, selectable, summary, recent, json, protobuf }
+    }
+
+    fn derived(&self, text: Text, revision: i64) -> Arc<Self> {
+        Arc::new(Self { recent: self.recent.clone(), ..Self::new(&self.kind, text, revision) })
+    }
+
+    /// The same object with another resource version.
+    pub(super) fn at(&self, revision: i64) -> Arc<Self> {
+        self.derived(self.text.clone(), revision)
     }
 
     /// Its [summary](summary::of).
     pub(super) fn summary(&self) -> Arc<Self> {
-        Arc::clone(self.summary.get_or_init(|| Self::new(&self.kind, summary::of(&self.decode()))))
+        Arc::clone(self.summary.get_or_init(|| {
+            let summary = canonical(&summary::of(&self.project(&SUMMARIZED)));
+            self.derived(Text::plain(&summary), self.revision)
+        }))
+    }
+
+    /// Whether two objects differ in more than their resource versions.
+    pub(super) fn differs(&self, other: &Self) -> bool {
+        self.text.get() != other.text.get()
+    }
+
+    pub(super) fn matches(&self, selector: &Selector) -> bool {
+        let extract = || match self.kind.scheme().custom_resource() {
+            Some(_) => Selectable::of(&self.kind, &self.decode()),
+            None => Selectable::of(&self.kind, &self.project(&SELECTABLE)),
+        };
+        selector.is_everything() || selector.selects(self.selectable.get_or_init(extract))
     }
 
     /// Appends its JSON, with or without `apiVersion` and `kind`.
     pub fn write_json(&self, typed: bool, to: &mut Vec<u8>) {
-        // With room for the end of a watch event.
-        to.reserve(self.json.len() + 2);
+        let (json, kind) = (self.transcoded(&self.json, transcode::json), &self.kind);
+        // With room for the type, and for the end of a watch event.
+        to.reserve(json.len() + 128);
         to.push(b'{');
-        to.extend_from_slice(&self.json[if typed { 1 } else { self.untyped }..]);
+        if typed {
+            // These are DNS names, which need no escapes.
+            for text in ["\"apiVersion\":\"", &kind.api_version(), "\",\"kind\":\"", &kind.kind] {
+                to.extend_from_slice(text.as_bytes());
+            }
+            to.extend_from_slice(b"\",");
+        }
+        to.extend_from_slice(&json[1..]);
+    }
+
+    fn transcoded(&self, memo: &Memo, write: fn(&Kind, &str, i64, &mut Vec<u8>)) -> Arc<Vec<u8>> {
+        let make = || {
+            let text = self.text.get();
+            let mut to = Vec::with_capacity(text.len() + 256);
+            write(&self.kind, &text, self.revision, &mut to);
+            to
+        };
+        match &self.recent {
+            Some(recent) => recent.get_or_make(memo, make),
+            None => make().into(),
+        }
     }
 
     pub(super) fn decode(&self) -> Object {
-        let mut object = self.parse();
-        // The nulls of a built-in kind are those of `unset::fill`.
-        if self.kind.scheme().custom_resource().is_none() {
-            unset::remove_nulls(&mut object);
-        }
+        codec::decode_bytes(self.text.get().as_bytes(), self.revision)
+            .expect("the text is canonical")
+    }
+
+    fn project(&self, fields: &Projection) -> Object {
+        let mut object = fields.parse(&self.text.get()).expect("the text is canonical");
+        object.set_resource_version(self.revision);
         object
     }
 
-    fn parse(&self) -> Object {
-        serde_json::from_slice(&self.json).ok().and_then(Object::from_value).expect("encoded here")
+    /// Its approximate size in the watch cache, without its summary.
+    pub(super) fn bytes(&self) -> usize {
+        self.text.bytes() + OVERHEAD_BYTES
+    }
+}
+
+/// The text of an entry and some of its fields, if it can be served without a conversion.
+fn servable<'a>(kind: &Kind, entry: &'a Entry, fields: &Projection) -> Option<(&'a str, Object)> {
+    if kind.scheme().custom_resource().is_some() || kind.scheme().storage_kind().is_some() {
+        return None;
+    }
+    let text = std::str::from_utf8(&entry.value).ok()?;
+    let object = fields.parse(text)?;
+    let metadata = object.get("/metadata").and_then(Value::as_object)?;
+    let is_of_kind = object.kind() == kind.kind && object.api_version() == kind.api_version();
+    (is_of_kind && !metadata.contains_key("resourceVersion")).then_some((text, object))
+}
+
+fn canonical(object: &Object) -> String {
+    String::from_utf8(codec::encode(object).into()).expect("JSON is UTF-8")
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use rand::SeedableRng as _;
+    use rand::rngs::StdRng;
+
+    use super::*;
+    use crate::key;
+    use crate::protobuf::{self, unset};
+    use api::Key;
+    use api::kinds::POD;
+
+    /// An object as the store returns it.
+    pub(crate) fn entry(kind: &Kind, object: &Object, revision: i64) -> Entry {
+        Entry {
+            key: key::object(kind, &object.key()).into(),
+            value: codec::encode(object),
+            create_revision: revision,
+            mod_revision: revision,
+            version: 1,
+            lease: 0,
+        }
     }
 
-    /// Its approximate size in memory, without the protobuf form and the summary, which are smaller.
-    pub(super) fn bytes(&self) -> usize {
-        self.json.len() + 512
+    fn assert_serves(kind: &Kind, encoded: &Arc<Encoded>, mut object: Object) {
+        let item = Item::Encoded(Arc::clone(encoded));
+        assert_eq!(encoded.decode(), object);
+        assert_eq!(encoded.summary().decode(), summary::of(&object));
+        assert_eq!(item.clone().into_partial().get("/metadata"), object.get("/metadata"));
+        let selectable = Some(Selectable::of(kind, &object));
+        assert_eq!(format!("{:?}", encoded.selectable.get()), format!("{selectable:?}"));
+        let read = |bare: &[u8]| {
+            protobuf::decode(&encode::enveloped(&kind.api_version(), &kind.kind, bare))
+        };
+        assert_eq!(read(&item.protobuf()), read(&encode::bare(object.as_value())));
+
+        unset::fill(kind, &mut object);
+        let [typed, untyped] = [true, false].map(|typed| {
+            let mut json = Vec::new();
+            encoded.write_json(typed, &mut json);
+            String::from_utf8(json).expect("UTF-8")
+        });
+        assert_eq!(&serde_json::from_str::<Value>(&typed).expect("JSON"), object.as_value());
+        object.fields_mut().retain(|name, _| name != "apiVersion" && name != "kind");
+        assert_eq!(untyped, object.as_value().to_string());
+    }
+
+    /// Random objects of every kind, plain and compressed, with and without mistyped values.
+    #[test]
+    fn text_is_served_as_its_tree_would_be() {
+        let (mut random, mut compressor) = (StdRng::seed_from_u64(1), Compressor::default());
+        for kind in kinds::built_in() {
+            for round in 0..6 {
+                let mistyped = if round < 4 || kind != kind.stored() { 0.0 } else { 0.1 };
+                let object = protobuf::tests::sample(kind.stored(), &mut random, mistyped);
+                let entry = entry(kind, &object, 7);
+                assert_eq!(Encoded::stored(kind, &entry).is_some(), kind == kind.stored());
+                let compressor = (round % 2 == 0).then_some(&mut compressor);
+                let encoded = Encoded::cached(kind, &entry, &Arc::default(), compressor);
+                let object = codec::present(kind, codec::decode(&entry).expect("readable"));
+                assert_serves(kind, &encoded.expect("readable"), object);
+            }
+        }
+    }
+
+    #[test]
+    fn what_another_server_wrote_is_parsed() {
+        let mut pod = Object::new(&POD, &Key::namespaced("a", "p"));
+        pod.set_resource_version(3);
+        let with = |value: Vec<u8>| Entry { value: value.into(), ..entry(&POD, &pod, 7) };
+        let cached = |entry: &Entry| Encoded::cached(&POD, entry, &Arc::default(), None);
+        let json = pod.as_value();
+        let protobuf = encode::object(json).expect("a known kind");
+        for entry in [format!("{json}").into(), format!("{json:#}").into(), protobuf].map(with) {
+            assert!(Encoded::stored(&POD, &entry).is_none());
+            let expected = codec::decode(&entry).expect("readable");
+            assert_serves(&POD, &cached(&entry).expect("readable"), expected);
+        }
+        assert!(cached(&with(b"{\"metadata\":".to_vec())).is_none());
     }
 }

@@ -71,6 +71,11 @@ pub fn parse(kind: &Kind, key: &[u8]) -> Option<Key> {
     split(rest, kind.namespaced)
 }
 
+/// Splits the key of an object into its [`prefix`] and its name.
+pub(crate) fn split_name(key: &[u8]) -> (&[u8], &[u8]) {
+    key.split_at(key.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1))
+}
+
 fn split(rest: &str, namespaced: bool) -> Option<Key> {
     let key = match (namespaced, rest.split_once('/')) {
         (true, Some((namespace, name))) if !namespace.is_empty() => {

@@ -41,6 +41,7 @@ pub mod protobuf;
 mod quota;
 mod read;
 mod repair;
+mod scan;
 mod summary;
 pub mod token;
 mod watch;

@@ -11,15 +11,16 @@
 //! Each read is served by the watch cache if that has the revision, and else by the store.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use serde_json::json;
 
-use super::cache::Cache;
+use super::cache::{Cache, LONG, Topic};
 use super::options::{ListEnd, ListOptions, Match};
-use super::{Encoded, Item, Registry, codec, compact, key, summary};
+use super::{Encoded, Item, Registry, codec, compact, convert, key, summary};
 use api::validate::error::Path;
 use api::{Key, Kind, Object, Selector, Status};
 use etcd::{Entry, Range, RangeResponse, StoreError};
@@ -31,8 +32,8 @@ const FIRST_READ: usize = 32;
 const READ_MAX: usize = 250;
 /// Target bytes per read, estimated from the size of the previous objects.
 const READ_BYTES: usize = 512 << 10;
-/// A list of more objects is worth a watch cache.
-const LONG: i64 = 250;
+/// How long a long list waits for a filled watch cache to catch up, before it reads the store.
+const CATCH_UP: Duration = Duration::from_secs(10);
 const TOKEN_VERSION: &str = "meta.k8s.io/v1";
 /// Revision of a token that does not ask for one.
 const ANY_REVISION: i64 = -1;
@@ -104,6 +105,10 @@ pub struct Listing {
     more: bool,
     end: Option<ListEnd>,
     cache: Option<Arc<Cache>>,
+    /// The index of the watch cache that has all selected objects.
+    topic: Topic,
+    /// The list is for a client, so objects from the store need not be parsed.
+    encoded: bool,
     /// Summaries stand for the objects, also before the selector.
     summaries: bool,
 }
@@ -156,6 +161,8 @@ impl Registry {
             more: true,
             end: None,
             cache: None,
+            topic: Topic::of(kind, namespace, &options.selector),
+            encoded: options.cached,
             summaries: false,
         };
         match past {
@@ -205,12 +212,14 @@ impl Listing {
         Ok(self.next_item().await?.map(Item::into_object))
     }
 
-    /// [`Self::next`] without decoding the objects that the watch cache has encoded.
+    /// [`Self::next`] without parsing the objects that need no parsing.
     #[tasks::boxed]
     pub async fn next_item(&mut self) -> Result<Option<Item>, Status> {
         while self.end.is_none() {
             let Some(found) = self.waiting.next() else {
                 if self.more {
+                    // Reads of the watch cache never wait, and a list may take hundreds.
+                    tokio::task::yield_now().await;
                     self.read().await?;
                 } else {
                     self.end = Some(self.end_here(None, None));
@@ -238,18 +247,23 @@ impl Listing {
         self.next.clear();
         self.next.extend_from_slice(key);
         self.next.push(0);
-        match found {
-            Fetched::Cached(_, one) => {
-                let one = if self.summaries { one.summary() } else { one };
-                self.selector.selects(&one.selectable).then_some(Item::Encoded(one))
-            }
+        let encoded = match found {
+            Fetched::Cached(_, one) => one,
             Fetched::Stored(entry) => {
-                codec::decode_or_skip(&self.kind, &entry.key, &entry.value, entry.mod_revision)
-                    .map(|object| if self.summaries { summary::of(&object) } else { object })
-                    .filter(|object| self.selector.matches(object))
-                    .map(Item::Decoded)
+                match self.encoded.then(|| Encoded::stored(&self.kind, &entry)) {
+                    Some(Some(one)) => one,
+                    _ => return self.decode_selected(&entry).map(Item::Decoded),
+                }
             }
-        }
+        };
+        let one = if self.summaries { encoded.summary() } else { encoded };
+        one.matches(&self.selector).then_some(Item::Encoded(one))
+    }
+
+    fn decode_selected(&self, entry: &Entry) -> Option<Object> {
+        codec::decode_or_skip(&self.kind, &entry.key, &entry.value, entry.mod_revision)
+            .map(|object| if self.summaries { summary::of(&object) } else { object })
+            .filter(|object| self.selector.matches(object))
     }
 
     /// The list's metadata, once [`Listing::next`] has returned `None`.
@@ -283,50 +297,89 @@ impl Listing {
         self.accept_page(response.map_err(|error| codec::store_error(&error))?).await
     }
 
-    /// The first read of a list that may use the watch cache. A long list starts the cache.
+    /// The first read of a list that may use the watch cache. A long list starts the cache and
+    /// waits for it, so that the store is read once for the cache and all lists together.
     async fn read_first_cached(&mut self) -> Result<(), Status> {
+        let wants_newest = self.revision == 0;
         if let Some(cache) = self.registry.shared.caches.get(&self.kind) {
             let revision = self.registry.revision(self.revision).await;
             self.revision = revision.map_err(|error| self.refusal(&error))?;
             self.cache = cache.wait_for(self.revision).await.then_some(cache);
         }
-        self.read().await?;
-        if self.cache.is_none() && self.count > LONG && self.left > FIRST_READ {
+        if self.read_cached().await? {
+            return Ok(());
+        }
+        self.read_stored().await?;
+        if self.count <= LONG.into() || self.needed() <= FIRST_READ {
+            return Ok(());
+        }
+        // A new cache has no earlier revision, and may need a webhook that this list does not.
+        if !wants_newest || convert::webhook(&self.kind).is_some() {
             self.registry.cache(&self.kind);
+        } else if let Some(cache) = self.filled_cache().await {
+            self.revision = self.registry.newest_revision().await?;
+            self.cache = cache.wait_up_to(CATCH_UP, self.revision).await.then_some(cache);
+            self.read().await?;
         }
         Ok(())
     }
 
-    fn read_cached(&mut self) -> Option<()> {
-        let (state, end) = (self.cache.as_ref()?.state(), etcd::prefix_end(self.prefix.as_bytes()));
-        let node = self.selector.fields.required("spec.nodeName");
-        let mut rest = state.range((&self.next, &end), node, self.revision)?.peekable();
-        let (mut found, mut bytes) = (Vec::new(), 0);
-        while let Some((key, object)) = rest.next_if(|_| bytes < READ_BYTES) {
-            bytes += object.bytes();
-            found.push(Fetched::Cached(key.clone(), Arc::clone(object)));
-        }
-        self.more = rest.peek().is_some();
-        if self.selector.is_everything() && self.left <= found.len() {
-            self.count = i64::try_from(found.len() + rest.count()).unwrap_or(i64::MAX);
-        }
-        self.waiting = found.into_iter();
-        Some(())
+    /// Drops what was read, since thousands of lists may wait here.
+    async fn filled_cache(&mut self) -> Option<Arc<Cache>> {
+        (self.waiting, self.more) = (Vec::new().into_iter(), true);
+        self.registry.shared.caches.filled(&self.registry, &self.kind).await
+    }
+
+    /// The most objects that may have to be read.
+    fn needed(&self) -> usize {
+        if self.selector.is_everything() { self.left } else { usize::MAX }
     }
 
     /// Reads the next chunk.
     async fn read(&mut self) -> Result<(), Status> {
-        if self.read_cached().is_some() {
-            return Ok(());
+        if self.read_cached().await? { Ok(()) } else { self.read_stored().await }
+    }
+
+    /// Returns whether the watch cache has the revision.
+    async fn read_cached(&mut self) -> Result<bool, Status> {
+        let Some((found, more)) = self.cached_chunk() else { return Ok(false) };
+        // The page ends here. The cache would have to visit the rest to count it; the store does not.
+        if more && found.len() == self.needed() {
+            let counted =
+                self.registry.store().range(&Range { count_only: true, ..self.rest() }).await;
+            self.count = counted.map_err(|error| self.refusal(&error))?.count;
         }
-        let needed = if self.selector.is_everything() { self.left } else { usize::MAX };
-        let mut range = Range {
+        (self.waiting, self.more) = (found.into_iter(), more);
+        Ok(true)
+    }
+
+    /// The next objects in the watch cache, and whether more follow.
+    fn cached_chunk(&self) -> Option<(Vec<Fetched>, bool)> {
+        let (state, end) = (self.cache.as_ref()?.state(), etcd::prefix_end(self.prefix.as_bytes()));
+        let (mut found, mut bytes) = (Vec::new(), 0);
+        for (key, object) in state.range((&self.next, &end), &self.topic, self.revision)? {
+            if bytes >= READ_BYTES || found.len() == self.needed() {
+                return Some((found, true));
+            }
+            bytes += object.bytes();
+            found.push(Fetched::Cached(key.clone(), Arc::clone(object)));
+        }
+        Some((found, false))
+    }
+
+    /// The keys that are yet to be read.
+    fn rest(&self) -> Range {
+        Range {
             key: self.next.clone().into(),
             range_end: etcd::prefix_end(self.prefix.as_bytes()),
-            limit: i64::try_from(needed.min(self.read)).unwrap_or(i64::MAX),
             revision: self.revision,
             ..Range::default()
-        };
+        }
+    }
+
+    async fn read_stored(&mut self) -> Result<(), Status> {
+        let limit = i64::try_from(self.needed().min(self.read)).unwrap_or(i64::MAX);
+        let mut range = Range { limit, ..self.rest() };
         let response = self.registry.store().page(&mut range).await;
         let response = response.map_err(|error| self.refusal(&error))?;
         let bytes: usize = response.entries.iter().map(|entry| entry.value.len()).sum();

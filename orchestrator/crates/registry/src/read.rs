@@ -1,7 +1,7 @@
 //! Reading one object, or a whole list into memory.
 
 use super::options::{List, ListOptions};
-use super::{Registry, codec, key};
+use super::{Encoded, Item, Registry, codec, key};
 use api::{Key, Kind, Object, Status};
 use etcd::Entry;
 
@@ -11,6 +11,16 @@ impl Registry {
     pub async fn get(&self, kind: &Kind, key: &Key) -> Result<Object, Status> {
         let entry = self.entry(kind, key).await?;
         self.present(kind, codec::decode(&entry)?).await
+    }
+
+    /// [`Self::get`] for a caller that passes the object on: it is parsed only if it must be.
+    #[tasks::boxed]
+    pub async fn get_item(&self, kind: &Kind, key: &Key) -> Result<Item, Status> {
+        let entry = self.entry(kind, key).await?;
+        match Encoded::stored(kind, &entry) {
+            Some(encoded) => Ok(Item::Encoded(encoded)),
+            None => self.present(kind, codec::decode(&entry)?).await.map(Item::Decoded),
+        }
     }
 
     pub(super) async fn entry(&self, kind: &Kind, key: &Key) -> Result<Entry, Status> {

@@ -20,7 +20,13 @@ const OF_ALL: &[&str] = &[
 ];
 const OF_POD: &[&str] =
     &["/spec/nodeName", "/spec/hostNetwork", "/status/podIP", "/status/podIPs", "/status/phase"];
+const CONTAINERS: &[&str] = &["/spec/containers", "/spec/initContainers"];
 const OF_NODE: &[&str] = &["/spec/podCIDR", "/spec/podCIDRs", "/status/addresses"];
+
+/// The fields that [`of`] reads.
+pub(crate) fn sources() -> Vec<&'static str> {
+    [OF_ALL, OF_POD, OF_NODE, CONTAINERS, &["/status/conditions"]].concat()
+}
 
 /// The summary of a Pod or a Node. Of any other kind only the name and the labels are left.
 pub(crate) fn of(object: &Object) -> Object {
@@ -30,7 +36,7 @@ pub(crate) fn of(object: &Object) -> Object {
     match object.kind() {
         "Pod" => {
             keep(OF_POD);
-            for list in ["/spec/containers", "/spec/initContainers"] {
+            for list in CONTAINERS {
                 let containers = object.items(list).iter().filter(|one| one["ports"].is_array());
                 let containers =
                     containers.map(|one| only(one, &["name", "ports", "restartPolicy"]));

@@ -6,7 +6,9 @@
 //! watcher, in its last matching state but with the revision of the change.
 //!
 //! A watcher that may use the watch cache reads from it whenever the cache has its revision, and
-//! otherwise from its own watch of the store.
+//! otherwise from its own watch of the store. The exception is a watch like that of a node's pods
+//! in a large cluster: in the store, each of thousands would read the changes of all pods. It waits
+//! for the cache, and expires if the cache begins later, as upstream's does after a restart.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -14,7 +16,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::cache::{Cache, Change, Subscription, Topic};
+use super::cache::{Cache, Change, LONG, Subscription, Topic};
 use super::listing::Listing;
 use super::options::{ListOptions, WatchOptions};
 use super::{Item, Registry, codec, compact, key, summary};
@@ -24,6 +26,8 @@ use etcd::{Entry, EventKind, StoreError, WatchEvent, WatchFrom, WatchStream};
 /// How often a watcher that asked for bookmarks gets one. Changes outside its selection must not
 /// delay them: it could not resume once its revision is compacted.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
+/// How often a quiet watch of the store asks for progress, to reach the cache's history.
+const HANDOVER_INTERVAL: Duration = Duration::from_secs(1);
 /// Changes taken from the watch cache at once. A stalled watcher keeps them alive.
 const CHANGES_AT_ONCE: usize = 16;
 
@@ -81,13 +85,15 @@ enum Phase {
     Stored {
         stream: WatchStream,
         waiting: std::vec::IntoIter<WatchEvent>,
+        /// The next report of progress becomes a bookmark.
+        bookmark_due: bool,
     },
     Cached {
         subscription: Subscription,
         prefix: String,
         waiting: std::vec::IntoIter<Arc<Change>>,
     },
-    /// The watch would begin before this revision, in what the store keeps only for history.
+    /// The watch would begin before this revision, which is the first that it can have.
     Expired(i64),
     End,
 }
@@ -101,7 +107,7 @@ impl Registry {
         namespace: Option<&str>,
         options: WatchOptions,
     ) -> Result<Watch, Status> {
-        let topic = topic(kind, namespace, &options.selector);
+        let topic = Topic::of(kind, namespace, &options.selector);
         self.watch_topic(kind, namespace, topic, options).await
     }
 
@@ -135,6 +141,7 @@ impl Registry {
             options,
             topic,
         };
+        watch.wait_for_index().await;
         watch.phase = match watch.options.since {
             Some(revision) => {
                 if revision == 0 {
@@ -155,16 +162,6 @@ impl Registry {
             }
         };
         Ok(watch)
-    }
-}
-
-/// The narrowest topic that has all changes which the selector can match.
-fn topic(kind: &Kind, namespace: Option<&str>, selector: &Selector) -> Topic {
-    let (key, end) = range(kind, namespace, selector);
-    match selector.fields.required("spec.nodeName") {
-        _ if end.is_empty() => Topic::Key(key.into()),
-        Some(node) => Topic::Node(node.into()),
-        None => Topic::All,
     }
 }
 
@@ -220,9 +217,29 @@ impl Watch {
         })
     }
 
+    /// Whether the watch selects from the whole kind by a field that only the cache indexes.
+    fn needs_index(&self) -> bool {
+        self.options.cached && self.namespace.is_none() && matches!(self.topic, Topic::Field(_))
+    }
+
+    async fn wait_for_index(&mut self) {
+        if self.needs_index() {
+            self.cache = self.registry.shared.caches.filled(&self.registry, &self.kind).await;
+        }
+    }
+
+    /// The oldest revision of the cache, if the watch would cost too much without it.
+    fn oldest_indexed(&self) -> Option<i64> {
+        let state = self.cache.as_ref().filter(|_| self.needs_index())?.state();
+        state.oldest().filter(|_| state.object_count() > LONG.into())
+    }
+
     async fn changes(&self) -> Result<Phase, Status> {
         if let Some(cached) = self.cached() {
             return Ok(cached);
+        }
+        if let Some(oldest) = self.oldest_indexed() {
+            return Ok(Phase::Expired(oldest));
         }
         let first = compact::first_unexpired(self.registry.store()).await;
         let first = first.map_err(|error| watch_error(&error))?;
@@ -239,7 +256,7 @@ impl Watch {
         };
         let stream =
             self.registry.store().watch(from).await.map_err(|error| watch_error(&error))?;
-        Ok(Phase::Stored { stream, waiting: Vec::new().into_iter() })
+        Ok(Phase::Stored { stream, waiting: Vec::new().into_iter(), bookmark_due: false })
     }
 
     /// The next change. `None` after the end; an error is the last item. Cancel-safe.
@@ -290,12 +307,17 @@ impl Watch {
     }
 
     async fn step_stored(&mut self) -> Step {
+        if self.options.cached && !self.cache.as_ref().is_some_and(|cache| cache.runs()) {
+            self.cache = self.registry.shared.caches.get(&self.kind);
+        }
         if !self.has_more()
             && let Some(cached) = self.cached()
         {
             self.phase = cached;
         }
-        let Phase::Stored { stream, waiting } = &mut self.phase else { return Ok(None) };
+        let Phase::Stored { stream, waiting, bookmark_due } = &mut self.phase else {
+            return Ok(None);
+        };
         if let Some(WatchEvent { entry, prev, .. }) = waiting.as_mut_slice().first_mut() {
             self.registry
                 .convert_entries(&self.kind, prev.iter_mut().chain([entry]).collect())
@@ -308,8 +330,13 @@ impl Watch {
         }
         let batch = tokio::select! {
             batch = stream.recv() => batch,
-            () = &mut self.bookmark, if self.options.bookmarks || self.cache.is_some() => {
+            () = &mut self.bookmark, if self.options.bookmarks || self.options.cached => {
                 self.bookmark.as_mut().reset(next_bookmark(self.last_bookmark));
+                *bookmark_due = self.options.bookmarks;
+                stream.request_progress();
+                return Ok(None);
+            }
+            () = sleep(HANDOVER_INTERVAL), if self.cache.is_some() => {
                 stream.request_progress();
                 return Ok(None);
             }
@@ -317,7 +344,7 @@ impl Watch {
         match batch {
             Some(Ok(batch)) => {
                 self.revision = self.revision.max(batch.revision);
-                if batch.events.is_empty() && self.options.bookmarks {
+                if batch.events.is_empty() && std::mem::take(bookmark_due) {
                     return Ok(Some(Event::Bookmark(self.revision)));
                 }
                 *waiting = batch.events.into_iter();
@@ -330,18 +357,16 @@ impl Watch {
     }
 
     async fn step_cached(&mut self) -> Step {
-        let (Phase::Cached { subscription, prefix, waiting }, Some(cache)) =
-            (&mut self.phase, &self.cache)
-        else {
+        let Phase::Cached { subscription, prefix, waiting } = &mut self.phase else {
             unreachable!("only a cache is read as one")
         };
-        let seen =
-            waiting.find_map(|change| change.to_event(&self.kind, prefix, &self.options.selector));
+        let seen = waiting.find_map(|change| change.to_event(prefix, &self.options.selector));
         if seen.is_some() {
             return Ok(seen);
         }
         let Some((changes, reached)) = subscription.read(self.revision, CHANGES_AT_ONCE) else {
-            let Some(oldest) = cache.state().oldest() else {
+            let Some(oldest) = subscription.oldest() else {
+                Box::pin(self.wait_for_index()).await;
                 self.phase = Box::pin(self.changes()).await?;
                 return Ok(None);
             };

@@ -1,15 +1,17 @@
 //! The watch cache: one watch of the store for a kind feeds all lists and watches of clients.
 //!
-//! Each object is decoded once, encoded once, and copied from there into every response. A list is
-//! as consistent as one from the store: it reads the store's current revision, and waits until the
-//! cache's watch has reached it.
+//! Objects are kept as their stored [`text`], and what clients have asked for of late is shared
+//! ([`recent`]). A list is as consistent as one from the store: it reads the store's current
+//! revision, and waits until the cache's watch has reached it.
 //!
 //! The cache is optional. It starts with the first watch or long list of its kind, and stops when
 //! it is unused, when the store is lost, when a conversion webhook fails, or when all caches
 //! together grow too large. [`Listing`](super::Listing) and [`Watch`](super::Watch) read from the
 //! store whenever the cache cannot serve them.
 
+mod recent;
 mod state;
+mod text;
 mod topic;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,25 +24,34 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval_at, sleep, timeout};
 
+pub(super) use self::recent::{Memo, RecentEncodings};
 pub(super) use self::state::{Change, State};
+pub(super) use self::text::{Compressor, Text};
 use self::topic::Watchers;
-pub(super) use self::topic::{Subscription, Topic};
-use super::{Encoded, Registry, Shared, codec, convert, key};
+pub(super) use self::topic::{Subscription, Topic, indexed_field};
+use super::{Encoded, Registry, Shared, convert, key};
 use api::limits::CACHE_BYTES_MAX;
 use api::{Kind, Object, Selector, Status};
 use etcd::{Entry, EventKind, Range, Store, StoreError, WatchBatch, WatchFrom};
 
 /// Changes are kept, and an unused cache lives, for one to two of these.
 const PERIOD: Duration = Duration::from_secs(60);
-/// How often a reader requests progress, and how long it waits each time, before it reads the
-/// store.
-const WAITS: (usize, Duration) = (10, Duration::from_millis(100));
+/// A list of more objects is worth a watch cache, and worth waiting for it.
+pub(super) const LONG: u16 = 250;
+/// How often a waiting reader asks again.
+const POLL: Duration = Duration::from_millis(100);
+/// A cache whose objects take more compresses further ones.
+const PLAIN_BYTES_MAX: usize = 24 << 20;
 /// Pauses before a cache restarts: after it lost the store, and after it grew too large.
 const PAUSE_LOST: Duration = Duration::from_secs(1);
 const PAUSE_FULL: Duration = Duration::from_secs(600);
-/// Page sizes of the initial list: the usual one, and that for kinds with a conversion webhook.
-const PAGE: i64 = 100;
-const PAGE_CONVERTED: i64 = 16;
+/// Objects in the first page of the initial list, and in all pages that a webhook converts.
+const PAGE_MIN: i64 = 16;
+/// Other pages have at most so many objects, and about so many bytes.
+const PAGE_MAX: i64 = 500;
+const PAGE_BYTES: usize = 2 << 20;
+/// Objects that are loaded before other tasks get their turn.
+const LOADED_AT_ONCE: usize = 100;
 
 /// The caches of one registry, whose tasks end with it.
 #[derive(Debug, Default)]
@@ -75,6 +86,18 @@ impl Caches {
         self.get(kind)
     }
 
+    /// The cache of a kind once it has all objects; `None` if it fails. For readers that would
+    /// otherwise each read the whole kind from the store, as all nodes would after a restart.
+    pub(super) async fn filled(&self, registry: &Registry, kind: &Kind) -> Option<Arc<Cache>> {
+        let is_lost = || lock(&self.running).get(kind).is_some_and(|it| it.0.lost.load(Relaxed));
+        if registry.cache(kind).is_none() && is_lost() {
+            sleep(PAUSE_LOST + POLL).await;
+        }
+        let cache = registry.cache(kind)?;
+        cache.progress.clone().wait_for(|at| *at > 0).await.ok()?;
+        Some(cache)
+    }
+
     /// Records that this process wrote an object of the kind at `revision`.
     pub(super) fn note_write(&self, kind: &Kind, revision: i64) {
         if let Some((cache, _)) = lock(&self.running).get(kind) {
@@ -97,6 +120,8 @@ pub(super) struct Cache {
     /// Signalled when a reader waits for progress.
     progress_requested: Notify,
     used: AtomicBool,
+    /// It has ended because it lost the store, and may soon start again.
+    lost: AtomicBool,
     /// The revision of this process's last write of the kind.
     written: AtomicI64,
 }
@@ -127,23 +152,26 @@ impl Cache {
         selector: &Selector,
     ) -> Option<Vec<Object>> {
         let revision = self.written.load(Relaxed).max(*self.progress.borrow());
-        let state = self.state();
-        let found = state.range((from, to), None, revision)?.map(|(_, one)| one);
-        let found: Vec<_> =
-            found.filter(|one| selector.selects(&one.selectable)).cloned().collect();
+        let (state, all) = (self.state(), Topic::All);
+        let found = state.range((from, to), &all, revision)?.map(|(_, one)| one);
+        let found: Vec<_> = found.filter(|one| one.matches(selector)).cloned().collect();
         drop(state);
         Some(found.iter().map(|one| one.decode()).collect())
     }
 
     /// Waits briefly for a revision, and returns whether it was reached.
     pub(super) async fn wait_for(&self, revision: i64) -> bool {
+        self.wait_up_to(Duration::from_secs(1), revision).await
+    }
+
+    pub(super) async fn wait_up_to(&self, time: Duration, revision: i64) -> bool {
         let mut progress = self.progress.clone();
         // The store does not answer a request for progress while the watch catches up.
-        for _ in 0..WAITS.0 {
+        for _ in 0..time.as_millis() / POLL.as_millis() {
             if *progress.borrow() < revision {
                 self.progress_requested.notify_one();
             }
-            if let Ok(reached) = timeout(WAITS.1, progress.wait_for(|at| *at >= revision)).await {
+            if let Ok(reached) = timeout(POLL, progress.wait_for(|at| *at >= revision)).await {
                 return reached.is_ok();
             }
         }
@@ -158,6 +186,10 @@ struct Reflector {
     store: Store,
     cache: Arc<Cache>,
     progress: watch::Sender<i64>,
+    recent: Arc<RecentEncodings>,
+    compressor: Compressor,
+    /// The objects exceed [`PLAIN_BYTES_MAX`].
+    compresses: bool,
     /// Bytes held by all caches, and by this one.
     all_bytes: Arc<AtomicUsize>,
     bytes: usize,
@@ -184,6 +216,7 @@ impl Reflector {
             watchers: Watchers::default(),
             progress_requested: Notify::new(),
             used: AtomicBool::new(true),
+            lost: AtomicBool::new(false),
             written: AtomicI64::new(0),
         });
         Self {
@@ -191,6 +224,9 @@ impl Reflector {
             store: registry.store().clone(),
             cache,
             progress,
+            recent: Arc::default(),
+            compressor: Compressor::default(),
+            compresses: false,
             all_bytes: Arc::clone(&registry.shared.caches.bytes),
             bytes: 0,
         }
@@ -199,6 +235,7 @@ impl Reflector {
     async fn run(mut self) {
         let Err(failure) = self.follow().await else { return };
         let kind = self.cache.kind.clone();
+        self.cache.lost.store(matches!(failure, Failure::Store(_)), Relaxed);
         drop(self);
         let pause = match failure {
             Failure::Store(_) => {
@@ -215,8 +252,7 @@ impl Reflector {
     /// Returns when nobody uses the cache.
     async fn follow(&mut self) -> Result<(), Failure> {
         let all = Range::prefix(key::prefix(&self.cache.kind, None));
-        let limit = convert::webhook(&self.cache.kind).map_or(PAGE, |_| PAGE_CONVERTED);
-        let mut mark = self.load(Range { limit, ..all.clone() }).await?;
+        let mut mark = self.load(Range { limit: PAGE_MIN, ..all.clone() }).await?;
         let (key, range_end, start_revision) = (all.key, all.range_end, mark + 1);
         let from = WatchFrom { key, range_end, start_revision, ..WatchFrom::default() };
         let mut changes = self.store.watch(from).await?;
@@ -231,6 +267,8 @@ impl Reflector {
                         return Ok(());
                     }
                     self.cache.state().forget(mark);
+                    self.recent.clear();
+                    self.compressor.sweep();
                     mark = *self.progress.borrow();
                     // Bookmarks must not fall behind the compaction.
                     changes.request_progress();
@@ -239,28 +277,40 @@ impl Reflector {
         }
     }
 
+    /// Lists all objects. The store reads each page while the one before is loaded.
     async fn load(&mut self, mut range: Range) -> Result<i64, Failure> {
-        loop {
-            let mut page = self.store.page(&mut range).await?;
-            self.convert(page.entries.iter_mut().collect()).await?;
-            if range.revision == 0 {
-                range.revision = page.revision;
+        let store = self.store.clone();
+        let mut page = store.page(&mut range).await?;
+        range.revision = page.revision;
+        while let Some(last) = page.entries.last().filter(|_| page.more) {
+            range.key = [&last.key, &b"\0"[..]].concat().into();
+            if convert::webhook(&self.cache.kind).is_none() {
+                let bytes: usize = page.entries.iter().map(|entry| entry.value.len()).sum();
+                let fitting = i64::try_from(PAGE_BYTES * page.entries.len() / bytes.max(1));
+                range.limit = fitting.unwrap_or(PAGE_MAX).clamp(PAGE_MIN, PAGE_MAX);
             }
-            for entry in &page.entries {
-                if let Some(object) = self.encode(entry) {
-                    self.cache.state().load(own_key(entry), object);
-                }
-            }
-            self.count_bytes()?;
-            match page.entries.last().filter(|_| page.more) {
-                Some(last) => range.key = [&last.key, &b"\0"[..]].concat().into(),
-                None => break,
-            }
+            let (next, loaded) = tokio::join!(store.page(&mut range), self.load_page(page.entries));
+            loaded?;
+            page = next?;
         }
+        self.load_page(page.entries).await?;
         self.cache.state().advance(range.revision);
         self.cache.changed.store(range.revision, Relaxed);
         self.progress.send_replace(range.revision);
         Ok(range.revision)
+    }
+
+    async fn load_page(&mut self, mut entries: Vec<Entry>) -> Result<(), Failure> {
+        self.convert(entries.iter_mut().collect()).await?;
+        for chunk in entries.chunks(LOADED_AT_ONCE) {
+            tokio::task::yield_now().await;
+            for entry in chunk {
+                if let Some(object) = self.encode(entry) {
+                    self.cache.state().load(own_key(entry), object);
+                }
+            }
+        }
+        self.count_bytes()
     }
 
     async fn apply(&mut self, mut batch: WatchBatch) -> Result<(), Failure> {
@@ -288,17 +338,16 @@ impl Reflector {
         registry.convert_entries(&self.cache.kind, entries).await
     }
 
-    fn encode(&self, entry: &Entry) -> Option<Arc<Encoded>> {
+    fn encode(&mut self, entry: &Entry) -> Option<Arc<Encoded>> {
         let kind = &self.cache.kind;
         key::parse(kind, &entry.key)?;
-        Some(Encoded::new(
-            kind,
-            codec::decode_or_skip(kind, &entry.key, &entry.value, entry.mod_revision)?,
-        ))
+        Encoded::cached(kind, entry, &self.recent, self.compresses.then_some(&mut self.compressor))
     }
 
     fn count_bytes(&mut self) -> Result<(), Failure> {
-        let before = std::mem::replace(&mut self.bytes, self.cache.state().bytes());
+        let state = self.cache.state();
+        self.compresses = state.object_bytes() > PLAIN_BYTES_MAX;
+        let before = std::mem::replace(&mut self.bytes, state.bytes() + self.compressor.bytes());
         self.all_bytes.fetch_sub(before, Relaxed);
         let all = self.all_bytes.fetch_add(self.bytes, Relaxed) + self.bytes;
         if all > CACHE_BYTES_MAX && self.bytes > before { Err(Failure::Full) } else { Ok(()) }
@@ -307,7 +356,10 @@ impl Reflector {
 
 impl Drop for Reflector {
     fn drop(&mut self) {
+        // Closed first, so that a reader who finds the cache empty also finds that it has ended.
+        self.progress = watch::Sender::new(0);
         *self.cache.state() = State::default();
+        self.recent.clear();
         self.cache.watchers.wake_all();
         self.all_bytes.fetch_sub(self.bytes, Relaxed);
     }
@@ -332,24 +384,34 @@ mod tests {
     fn created(revision: i64, bytes: usize) -> WatchBatch {
         let mut object = Object::new(&SECRET, &Key::namespaced("a", revision.to_string()));
         object.set_annotation("fill", &"x".repeat(bytes));
-        let entry = Entry {
-            key: key::object(&SECRET, &object.key()).into(),
-            value: codec::encode(&object),
-            create_revision: revision,
-            mod_revision: revision,
-            version: 1,
-            lease: 0,
-        };
+        let entry = crate::item::tests::entry(&SECRET, &object, revision);
         WatchBatch {
             revision,
             events: vec![WatchEvent { kind: EventKind::Put, entry, prev: None }],
         }
     }
 
+    fn registry() -> Registry {
+        let unused = tonic::transport::Endpoint::from_static("http://127.0.0.1:0").connect_lazy();
+        Registry::new(Store::from_channel(unused), Default::default())
+    }
+
+    #[tokio::test]
+    async fn only_a_large_cache_compresses() {
+        let mut reflector = Reflector::new(&registry(), &SECRET);
+        let entry = created(1, 100_000).events.remove(0).entry;
+        let plain = reflector.encode(&entry).expect("readable");
+        for nth in 0..=PLAIN_BYTES_MAX / plain.bytes() {
+            reflector.cache.state().load(nth.to_string().into(), Arc::clone(&plain));
+        }
+        reflector.count_bytes().expect("there is room");
+        let compressed = reflector.encode(&entry).expect("readable");
+        assert!(compressed.bytes() < plain.bytes() / 10 && !compressed.differs(&plain));
+    }
+
     #[tokio::test]
     async fn the_cache_that_exceeds_the_limit_ends_and_frees_its_share() {
-        let unused = tonic::transport::Endpoint::from_static("http://127.0.0.1:0").connect_lazy();
-        let registry = Registry::new(Store::from_channel(unused), Default::default());
+        let registry = registry();
         let (all, of_others) = (&registry.shared.caches.bytes, CACHE_BYTES_MAX - 10_000);
         all.store(of_others, Relaxed);
         let mut reflector = Reflector::new(&registry, &SECRET);

@@ -4,6 +4,7 @@
 //! them. The changes of each watched [`Topic`] are also kept apart, so that a watcher reads no
 //! others, and does not fall out of the history while only others happen.
 
+use std::collections::btree_map::Range;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
@@ -11,9 +12,14 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 
 use super::Topic;
-use crate::{Encoded, Event, Item, summary};
+use crate::{Encoded, Event, Item, key};
+use api::Selector;
 use api::limits::HISTORY_BYTES_MAX;
-use api::{Kind, Selector};
+use etcd::prefix_end;
+
+type Objects = BTreeMap<Bytes, Arc<Encoded>>;
+/// Entries of a map, in the order of their keys.
+type Entries<'a, T> = Box<dyn Iterator<Item = (&'a Bytes, &'a T)> + 'a>;
 
 /// One change of one object.
 #[derive(Debug)]
@@ -28,26 +34,19 @@ pub(crate) struct Change {
 
 impl Change {
     /// The event, if any, for a watcher of this prefix with this selector.
-    pub(crate) fn to_event(
-        &self,
-        kind: &Kind,
-        prefix: &str,
-        selector: &Selector,
-    ) -> Option<Event<Item>> {
+    pub(crate) fn to_event(&self, prefix: &str, selector: &Selector) -> Option<Event<Item>> {
         if !self.key.starts_with(prefix.as_bytes()) {
             return None;
         }
-        let selected = |one: &&Arc<Encoded>| selector.selects(&one.selectable);
+        let selected = |one: &&Arc<Encoded>| one.matches(selector);
         let item = |one: &Arc<Encoded>| Item::Encoded(Arc::clone(one));
         match (self.old.as_ref().filter(selected), self.new.as_ref().filter(selected)) {
             (None, None) => None,
             (None, Some(new)) => Some(Event::Added(item(new))),
             (Some(_), Some(new)) => Some(Event::Modified(item(new))),
-            (Some(old), None) => Some(Event::Deleted(item(self.last.get_or_init(|| {
-                let mut last = old.decode();
-                last.set_resource_version(self.revision);
-                Encoded::new(kind, last)
-            })))),
+            (Some(old), None) => {
+                Some(Event::Deleted(item(self.last.get_or_init(|| old.at(self.revision)))))
+            }
         }
     }
 
@@ -60,31 +59,48 @@ impl Change {
     }
 
     /// The topics, other than [`Topic::All`], that the change may belong to.
-    fn topics(&self) -> BTreeSet<Topic> {
-        let nodes = self.objects().map(|one| Topic::Node(one.node.clone()));
-        nodes.chain([Topic::Key(self.key.clone()), Topic::Summaries]).collect()
+    fn topics(&self) -> impl Iterator<Item = Topic> {
+        let (prefix, name) = key::split_name(&self.key);
+        let by_key = [
+            Topic::Namespace(self.key.slice_ref(prefix)),
+            Topic::Key(self.key.clone()),
+            Topic::Name(self.key.slice_ref(name)),
+            Topic::Summaries,
+        ];
+        let [old, new] = [&self.old, &self.new].map(|one| one.as_ref()?.indexed.as_ref());
+        let values = old.into_iter().chain(new.filter(|_| old != new));
+        values.cloned().map(Topic::Field).chain(by_key)
     }
 
     /// The change as the watchers of a topic get it, if it concerns them.
     fn within(self: &Arc<Self>, topic: &Topic) -> Option<Arc<Self>> {
-        let concerns = match topic {
-            Topic::All => true,
-            Topic::Key(key) => self.key == key,
-            Topic::Node(node) => self.objects().any(|one| one.node == *node),
-            Topic::Summaries => return self.summarized(),
-        };
-        concerns.then(|| Arc::clone(self))
+        if *topic == Topic::Summaries {
+            return self.summarized();
+        }
+        self.objects().any(|one| belongs(&self.key, one, topic)).then(|| Arc::clone(self))
     }
 
     fn summarized(&self) -> Option<Arc<Self>> {
         let [old, new] = [&self.old, &self.new].map(|one| one.as_ref().map(|one| one.summary()));
         if let (Some(old), Some(new)) = (&old, &new)
-            && !summary::differ(&old.decode(), &new.decode())
+            && !old.differs(new)
         {
             return None;
         }
         let (revision, key) = (self.revision, self.key.clone());
         Some(Arc::new(Self { revision, key, old, new, last: OnceLock::new() }))
+    }
+}
+
+fn belongs(key: &Bytes, object: &Encoded, topic: &Topic) -> bool {
+    #[cfg(test)]
+    tests::visit();
+    match topic {
+        Topic::All | Topic::Summaries => true,
+        Topic::Namespace(prefix) => key::split_name(key).0 == &prefix[..],
+        Topic::Key(wanted) => key == wanted,
+        Topic::Name(name) => key::split_name(key).1 == &name[..],
+        Topic::Field(value) => object.indexed.as_ref() == Some(value),
     }
 }
 
@@ -111,13 +127,15 @@ impl History {
 /// The objects at one revision and a bounded history of changes. The default has no revision yet.
 #[derive(Debug, Default)]
 pub(crate) struct State {
-    objects: BTreeMap<Bytes, Arc<Encoded>>,
-    /// The objects that have a `spec.nodeName`, by that.
-    by_node: BTreeMap<Box<str>, BTreeMap<Bytes, Arc<Encoded>>>,
+    objects: Objects,
+    /// The objects by the value of their [indexed field](super::indexed_field).
+    by_field: BTreeMap<Box<str>, Objects>,
     object_bytes: usize,
     /// All changes up to `revision`.
     history: History,
     history_bytes: usize,
+    /// `history` by key, so that a page of a list undoes only the changes of its own keys.
+    by_key: BTreeMap<Bytes, History>,
     /// The parts of `history` that belong to watched topics.
     topics: BTreeMap<Topic, History>,
     revision: i64,
@@ -127,9 +145,9 @@ impl State {
     /// Adds an object of the first list.
     pub(super) fn load(&mut self, key: Bytes, object: Arc<Encoded>) {
         self.object_bytes += object.bytes();
-        if !object.node.is_empty() {
-            let on_node = self.by_node.entry(object.node.clone()).or_default();
-            on_node.insert(key.clone(), Arc::clone(&object));
+        if let Some(value) = &object.indexed {
+            let alike = self.by_field.entry(value.clone()).or_default();
+            alike.insert(key.clone(), Arc::clone(&object));
         }
         self.objects.insert(key, object);
     }
@@ -137,10 +155,12 @@ impl State {
     fn unload(&mut self, key: &Bytes) -> Option<Arc<Encoded>> {
         let object = self.objects.remove(key)?;
         self.object_bytes -= object.bytes();
-        if let Some(on_node) = self.by_node.get_mut(&object.node) {
-            on_node.remove(key);
-            if on_node.is_empty() {
-                self.by_node.remove(&object.node);
+        if let Some(value) = &object.indexed
+            && let Some(alike) = self.by_field.get_mut(value)
+        {
+            alike.remove(key);
+            if alike.is_empty() {
+                self.by_field.remove(value);
             }
         }
         Some(object)
@@ -167,6 +187,7 @@ impl State {
         }
         changed.insert(Topic::All);
         self.history_bytes += change.bytes();
+        self.by_key.entry(change.key.clone()).or_default().changes.push_back(Arc::clone(&change));
         self.history.changes.push_back(change);
     }
 
@@ -185,6 +206,12 @@ impl State {
             self.history.pop_if(|at| at <= until || self.history_bytes > HISTORY_BYTES_MAX)
         {
             self.history_bytes -= first.bytes();
+            if let Some(of_key) = self.by_key.get_mut(&first.key) {
+                of_key.changes.pop_front();
+                if of_key.changes.is_empty() {
+                    self.by_key.remove(&first.key);
+                }
+            }
             for topic in first.topics() {
                 if let Some(history) = self.topics.get_mut(&topic) {
                     history.pop_if(|at| at <= first.revision);
@@ -195,6 +222,14 @@ impl State {
 
     pub(super) fn bytes(&self) -> usize {
         self.object_bytes + self.history_bytes
+    }
+
+    pub(super) fn object_bytes(&self) -> usize {
+        self.object_bytes
+    }
+
+    pub(crate) fn object_count(&self) -> usize {
+        self.objects.len()
     }
 
     /// The earliest revision that can be listed and watched from, once there is one.
@@ -236,47 +271,101 @@ impl State {
         Some((changes.cloned().collect(), until.max(after)))
     }
 
-    /// The objects from one key up to another as they were at a revision, in the order of their
-    /// keys; with `node`, only those that had this `spec.nodeName`.
+    /// The objects of a topic from one key up to another as they were at a revision, in the order
+    /// of their keys.
     pub(crate) fn range<'a>(
         &'a self,
-        (from, to): (&'a [u8], &'a [u8]),
-        node: Option<&'a str>,
+        keys: (&'a [u8], &'a [u8]),
+        topic: &'a Topic,
         revision: i64,
     ) -> Option<impl Iterator<Item = (&'a Bytes, &'a Arc<Encoded>)>> {
-        let mut undone = BTreeMap::new();
-        for change in self.since(&Topic::All, revision).filter(|_| revision <= self.revision)? {
-            if (from..to).contains(&&change.key[..]) {
-                let old = change.old.as_ref();
-                let old = old.filter(|old| node.is_none_or(|node| *old.node == *node));
-                undone.entry(&change.key).or_insert(old);
+        let later = self.since(&Topic::All, revision).filter(|_| revision <= self.revision)?;
+        let (now, changed): (Entries<'a, Arc<Encoded>>, Entries<'a, History>) = match topic {
+            Topic::Field(value) => {
+                let now = self.by_field.get(value).into_iter();
+                let changed: BTreeMap<_, _> = later
+                    .filter(|it| it.within(topic).is_some() && (keys.0..keys.1).contains(&&*it.key))
+                    .filter_map(|it| self.by_key.get_key_value(&it.key))
+                    .collect();
+                (Box::new(now.flat_map(move |it| between(it, keys))), Box::new(changed.into_iter()))
             }
-        }
-        let objects = match node {
-            None | Some("") => Some(&self.objects),
-            Some(node) => self.by_node.get(node),
+            _ => (seek(&self.objects, keys, topic), seek(&self.by_key, keys, topic)),
         };
-        let keys = (Bound::Included(from), Bound::Excluded(to));
-        let now = objects.into_iter().flat_map(move |objects| objects.range::<[u8], _>(keys));
-        let (mut now, mut undone) = (now.peekable(), undone.into_iter().peekable());
+        let (mut now, mut changed) = (now.peekable(), changed.peekable());
         let merged = std::iter::from_fn(move || {
-            match undone.next_if(|(key, _)| now.peek().is_none_or(|(next, _)| key <= next)) {
-                Some((key, then)) => {
-                    now.next_if(|(next, _)| *next == key);
-                    Some(then.map(|then| (key, then)))
-                }
-                None => now.next().map(Some),
-            }
+            #[cfg(test)]
+            tests::visit();
+            let next = changed.next_if(|(key, _)| now.peek().is_none_or(|(next, _)| key <= next));
+            let Some((key, history)) = next else { return now.next().map(Some) };
+            let current = now.next_if(|(next, _)| *next == key);
+            let Some(undone) = history.since(revision)?.next() else { return Some(current) };
+            Some(undone.old.as_ref().filter(|old| belongs(key, old, topic)).map(|old| (key, old)))
         });
         Some(merged.flatten())
     }
 }
 
+/// The entries between two keys whose keys belong to a topic.
+fn seek<'a, T>(
+    map: &'a BTreeMap<Bytes, T>,
+    (from, to): (&'a [u8], &'a [u8]),
+    topic: &'a Topic,
+) -> Entries<'a, T> {
+    let get = move |key: &[u8]| map.get_key_value(key).filter(|_| from <= key && key < to);
+    match topic {
+        Topic::All | Topic::Summaries | Topic::Field(_) => Box::new(between(map, (from, to))),
+        Topic::Namespace(prefix) => {
+            let end = prefix_end(prefix);
+            Box::new(between(map, (from.max(&prefix[..]), to.min(&end[..]))))
+        }
+        Topic::Key(key) => Box::new(get(key).into_iter()),
+        // Two lookups for each namespace, and no memory for an index.
+        Topic::Name(name) => {
+            let first = move |at: &[u8]| Some(key::split_name(between(map, (at, to)).next()?.0).0);
+            let prefixes = std::iter::successors(first(from), move |last| first(&prefix_end(last)));
+            Box::new(prefixes.filter_map(move |prefix| get(&[prefix, &name[..]].concat())))
+        }
+    }
+}
+
+fn between<'a, T>(map: &'a BTreeMap<Bytes, T>, (from, to): (&[u8], &[u8])) -> Range<'a, Bytes, T> {
+    map.range::<[u8], _>((Bound::Included(from.min(to)), Bound::Excluded(to)))
+}
+
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
+    use rand::rngs::StdRng;
+    use rand::{RngExt as _, SeedableRng as _};
+
     use super::*;
-    use api::kinds::POD;
-    use api::{Key, Object};
+    use crate::item::tests::entry;
+    use api::kinds::{EVENT, POD};
+    use api::{FieldSelector, Key, Kind, Object};
+
+    const NODE: &str = "/spec/nodeName";
+    const ALL_KEYS: (&[u8], &[u8]) = (b"/", b"0");
+
+    thread_local! {
+        static VISITS: Cell<usize> = const { Cell::new(0) };
+    }
+
+    /// Counts an object or a change that is looked at.
+    pub(super) fn visit() {
+        VISITS.set(VISITS.get() + 1);
+    }
+
+    fn selector(kind: &Kind, fields: &str) -> Selector {
+        Selector {
+            fields: FieldSelector::parse(kind, fields).expect("valid"),
+            ..Selector::default()
+        }
+    }
+
+    fn topic(fields: &str) -> Topic {
+        Topic::of(&POD, None, &selector(&POD, fields))
+    }
 
     /// A state at revision 1 that indexes these topics.
     fn watching(topics: &[Topic]) -> State {
@@ -286,58 +375,119 @@ mod tests {
         state
     }
 
-    /// Writes a pod with one field at the next revision, and returns the topics to wake.
-    fn put(state: &mut State, name: &'static str, field: &str, value: &str) -> Vec<Topic> {
-        let mut pod = Object::new(&POD, &Key::namespaced("a", name));
+    /// Writes `namespace/name` with one field at the next revision, or without one deletes it.
+    /// Returns the topics to wake.
+    fn write(state: &mut State, kind: &Kind, key: &str, field: Option<(&str, &str)>) -> Vec<Topic> {
+        let (namespace, name) = key.split_once('/').expect("two parts");
+        let mut object = Object::new(kind, &Key::namespaced(namespace, name));
+        field.iter().for_each(|(field, value)| object.set(field, *value));
         let (revision, mut changed) = (state.revision + 1, BTreeSet::new());
-        pod.set(field, value);
-        pod.set_resource_version(revision);
-        state.apply(revision, name.into(), Some(Encoded::new(&POD, pod)), &mut changed);
+        let entry = entry(kind, &object, revision);
+        let new = field.and_then(|_| Encoded::cached(kind, &entry, &Arc::default(), None));
+        state.apply(revision, entry.key, new, &mut changed);
         state.advance(revision);
         changed.into_iter().filter(|topic| *topic != Topic::All).collect()
     }
 
-    const NODE: &str = "/spec/nodeName";
+    fn put(state: &mut State, key: &str, field: &str, value: &str) -> Vec<Topic> {
+        write(state, &POD, key, Some((field, value)))
+    }
 
     #[test]
     fn a_change_wakes_only_the_watchers_of_its_name_and_its_nodes() {
-        let [n1, n2] = ["n1", "n2"].map(|node| Topic::Node(node.into()));
-        let p = Topic::Key("p".into());
+        let [n1, n2] = ["spec.nodeName=n1", "spec.nodeName=n2"].map(topic);
+        let p = topic("metadata.namespace=a,metadata.name=p");
         let mut state = watching(&[n1.clone(), n2.clone(), p.clone()]);
-        assert_eq!(put(&mut state, "q", NODE, "n3"), []);
-        assert_eq!(put(&mut state, "p", NODE, "n1"), [p.clone(), n1.clone()]);
-        assert_eq!(put(&mut state, "p", NODE, "n2"), [p, n1, n2]);
+        assert_eq!(put(&mut state, "a/q", NODE, "n3"), []);
+        assert_eq!(put(&mut state, "a/p", NODE, "n1"), [p.clone(), n1.clone()]);
+        assert_eq!(put(&mut state, "a/p", NODE, "n2"), [p, n1, n2]);
+    }
+
+    #[test]
+    fn a_change_wakes_only_the_watchers_of_its_namespace() {
+        let (a, p) = (Topic::of(&POD, Some("a"), &Selector::default()), topic("metadata.name=p"));
+        let mut state = watching(&[a.clone(), p.clone()]);
+        assert_eq!(put(&mut state, "ab/q", NODE, ""), []);
+        assert_eq!(put(&mut state, "ab/p", NODE, ""), [p]);
+        assert_eq!(put(&mut state, "a/q", NODE, ""), [a]);
     }
 
     #[test]
     fn only_a_change_of_the_summary_wakes_its_watchers() {
         let mut state = watching(&[Topic::Summaries]);
-        assert_eq!(put(&mut state, "p", "/status/message", "1"), [Topic::Summaries]);
-        assert_eq!(put(&mut state, "p", "/status/message", "2"), []);
-        assert_eq!(put(&mut state, "p", "/status/podIP", "10.244.0.2"), [Topic::Summaries]);
+        assert_eq!(put(&mut state, "a/p", "/status/message", "1"), [Topic::Summaries]);
+        assert_eq!(put(&mut state, "a/p", "/status/message", "2"), []);
+        assert_eq!(put(&mut state, "a/p", "/status/podIP", "10.244.0.2"), [Topic::Summaries]);
     }
 
     #[test]
     fn a_watcher_expires_only_when_a_change_of_its_topic_is_dropped() {
-        let [n1, n2] = ["n1", "n2"].map(|node| Topic::Node(node.into()));
+        let [n1, n2] = ["spec.nodeName=n1", "spec.nodeName=n2"].map(topic);
         let mut state = watching(&[n1.clone(), n2.clone()]);
-        put(&mut state, "p", NODE, "n1");
-        put(&mut state, "q", NODE, "n2");
+        put(&mut state, "a/p", NODE, "n1");
+        put(&mut state, "a/q", NODE, "n2");
         state.forget(2);
         let read = |topic| state.changes(topic, 1, 16).map(|(changes, at)| (changes.len(), at));
         assert_eq!((read(&n1), read(&n2), read(&Topic::All)), (None, Some((1, 3)), None));
     }
 
+    /// Random writes. At each kept revision, every index yields what a filter of all objects does.
     #[test]
-    fn a_list_by_node_has_the_pods_that_were_there_at_its_revision() {
-        let mut state = watching(&[]);
-        for (name, node) in [("p", "n1"), ("q", "n2"), ("p", "n2"), ("q", "n1")] {
-            put(&mut state, name, NODE, node);
+    fn a_list_by_index_has_the_objects_that_matched_at_its_revision() {
+        let (mut random, mut state, mut past) = (StdRng::seed_from_u64(1), watching(&[]), vec![]);
+        let mut pick = |among: [&'static str; 3]| among[random.random_range(0..3)];
+        for step in 0..200 {
+            let key = format!("{}/{}", pick(["a", "a-b", "b"]), pick(["o", "p", "pp"]));
+            write(&mut state, &POD, &key, (step % 4 > 0).then_some((NODE, pick(["", "n1", "n2"]))));
+            past.push((state.revision, state.objects.clone()));
         }
-        let on_n1 = |revision| -> Vec<Bytes> {
-            let found = state.range((b"a", b"z"), Some("n1"), revision).expect("in the history");
-            found.map(|(key, _)| key.clone()).collect()
+        state.forget(past[50].0);
+        let by_key = ["metadata.name=p", "metadata.namespace=a"];
+        let both = by_key.join(",");
+        for fields in ["", "spec.nodeName=", "spec.nodeName=n1", by_key[0], by_key[1], &both] {
+            let (topic, selector) = (topic(fields), selector(&POD, fields));
+            for (revision, objects) in &past[50..] {
+                let from = key::prefix(&POD, None) + pick(["", "a/p\0", "b/p"]);
+                let keys = (from.as_bytes(), ALL_KEYS.1);
+                let found = state.range(keys, &topic, *revision).expect("in the history");
+                let expected = between(objects, keys).filter(|(_, one)| one.matches(&selector));
+                let [found, expected] = [Vec::from_iter(found), Vec::from_iter(expected)]
+                    .map(|all| Vec::from_iter(all.iter().map(|(_, one)| Arc::as_ptr(one))));
+                assert_eq!(found, expected, "{fields} from {from:?} at {revision}");
+            }
+        }
+        state.forget(state.revision);
+        assert!(state.by_key.is_empty());
+    }
+
+    /// Each of `size` values of the indexed field has three objects and a watcher. Counts the work
+    /// for a change, a bookmark, lists by field and by name, and a page at an earlier revision.
+    fn work(kind: &Kind, size: usize) -> usize {
+        let (field, pointer) = super::super::indexed_field(kind).expect("it has one");
+        let of = |fields: &str| Topic::of(kind, None, &selector(kind, fields));
+        let topics = Vec::from_iter((0..size).map(|nth| of(&format!("{field}={nth}"))));
+        let mut state = watching(&topics);
+        for nth in (0..3 * size).chain(0..3 * size) {
+            let (key, value) = (format!("a/{nth:04}"), (nth / 3).to_string());
+            write(&mut state, kind, &key, Some((pointer, &value)));
+        }
+        let before = state.revision;
+        VISITS.set(0);
+        assert_eq!(write(&mut state, kind, "a/0000", Some((pointer, "0"))), topics[..1]);
+        let (changes, bookmark) = state.changes(&topics[1], before, 16).expect("in the history");
+        assert_eq!((changes.len(), bookmark), (0, state.revision));
+        let listed = |topic: &Topic, revision| {
+            state.range(ALL_KEYS, topic, revision).expect("in the history").take(10).count()
         };
-        assert_eq!([1, 3, 4, 5].map(on_n1), [vec![], vec!["p"], vec![], vec!["q"]]);
+        assert_eq!(listed(&topics[1], before), 3);
+        assert_eq!(listed(&of("metadata.name=0007"), before), 1);
+        assert_eq!(listed(&Topic::All, before / 2), 10);
+        VISITS.get()
+    }
+
+    #[test]
+    fn changes_and_lists_cost_the_same_at_ten_times_the_size() {
+        assert_eq!(work(&POD, 10), work(&POD, 100));
+        assert_eq!(work(&EVENT, 10), work(&EVENT, 100));
     }
 }

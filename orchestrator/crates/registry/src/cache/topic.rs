@@ -10,17 +10,49 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use super::{Cache, Change, lock};
+use crate::key;
+use api::{Kind, Selector};
 
-/// The changes of a kind that can concern a watcher. Its selector may narrow them further.
+/// The field by which the cache indexes a kind, and its JSON pointer: that by which a node asks for
+/// its pods, and `kubectl describe` for an object's Events.
+pub(crate) fn indexed_field(kind: &Kind) -> Option<(&'static str, &'static str)> {
+    let mut fields = kind.scheme().field_selectors().iter().copied();
+    fields.find(|(name, _)| {
+        matches!(*name, "spec.nodeName" | "involvedObject.name" | "regarding.name")
+    })
+}
+
+/// The part of a kind that can concern a watch or a list. Its selector may narrow them further.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Topic {
     All,
-    /// Changes of the object with this key in the store.
+    /// The objects of a namespace, whose keys have this prefix.
+    Namespace(Bytes),
+    /// The object with this key in the store.
     Key(Bytes),
-    /// Changes of objects that have this `spec.nodeName` before or after.
-    Node(Box<str>),
+    /// The objects of this name in all namespaces.
+    Name(Bytes),
+    /// The objects whose [`indexed_field`] has this value, before or after a change.
+    Field(Box<str>),
     /// Changes of summaries, in which summaries stand for the objects.
     Summaries,
+}
+
+impl Topic {
+    /// The narrowest topic that has all objects which the selector can match.
+    pub(crate) fn of(kind: &Kind, namespace: Option<&str>, selector: &Selector) -> Self {
+        let name = selector.fields.required("metadata.name").filter(|name| !name.contains('/'));
+        let namespace = namespace.or_else(|| selector.fields.required("metadata.namespace"));
+        let value = indexed_field(kind).and_then(|(field, _)| selector.fields.required(field));
+        let prefix = key::prefix(kind, namespace);
+        match (name, value, namespace) {
+            (Some(name), _, None) if kind.namespaced => Self::Name(name.to_owned().into()),
+            (Some(name), _, _) => Self::Key((prefix + name).into()),
+            (None, Some(value), _) => Self::Field(value.into()),
+            (None, None, Some(_)) if kind.namespaced => Self::Namespace(prefix.into()),
+            (None, None, _) => Self::All,
+        }
+    }
 }
 
 /// For each topic that is watched: the number of its subscriptions, and what wakes them.
@@ -63,6 +95,11 @@ impl Subscription {
     pub(crate) fn read(&mut self, after: i64, count: usize) -> Option<(Vec<Arc<Change>>, i64)> {
         self.changed.mark_unchanged();
         self.cache.state().changes(&self.topic, after, count)
+    }
+
+    /// The oldest revision of the cache; `None` if it has ended.
+    pub(crate) fn oldest(&self) -> Option<i64> {
+        self.cache.state().oldest()
     }
 
     /// Resolves when the topic has changed since the last [`Self::read`], or the cache has ended.

@@ -3,7 +3,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{INLINE, Message, Rule, TABLE, Type, VARIANT, is_empty};
+use super::{Message, Rule, TABLE, Type, is_empty};
 
 /// Adds and removes zero values in an object of a built-in kind, as Go's encoder would.
 pub(crate) fn as_go_writes(object: &mut Value) {
@@ -23,7 +23,7 @@ pub(crate) fn zero(api_version: &str, kind: &str) -> Value {
 }
 
 /// Fields behind feature gates that are off by default, by message: upstream drops them.
-fn disabled(message: &str) -> &'static [&'static str] {
+pub(super) fn disabled(message: &str) -> &'static [&'static str] {
     match message.rsplit('.').next().unwrap_or(message) {
         "ClusterTrustBundleProjection"
         | "DownwardAPIVolumeFile"
@@ -55,22 +55,23 @@ fn disabled(message: &str) -> &'static [&'static str] {
     }
 }
 
-fn encode_message(message: &Message, value: &mut Value) {
-    for field in message.fields.values() {
-        if matches!(field.name, INLINE | VARIANT) {
-            descend(&field.ty, value);
-            continue;
-        }
-        let Value::Object(fields) = value else { return };
+fn encode_message(message: &'static Message, value: &mut Value) {
+    let Value::Object(fields) = value else { return };
+    if message.is_union {
+        return message.fields.iter().for_each(|variant| descend(&variant.ty, value));
+    }
+    let layout = message.layout();
+    fields.retain(|name, value| {
+        let Some(member) = layout.member(name) else { return true };
+        let field = member.field;
+        descend(&field.ty, value);
         let is_scalar = matches!(field.ty, Type::String | Type::Bytes | Type::Bool | Type::Int);
-        match fields.get_mut(field.name) {
-            Some(value) if is_scalar && field.rule == Rule::Omit && is_empty(value) => {
-                fields.remove(field.name);
-            }
-            Some(value) => descend(&field.ty, value),
-            None if matches!(field.rule, Rule::Pointer | Rule::Nullable) => {}
-            None if is_scalar && field.rule == Rule::Omit => {}
-            None => fields.extend(zero_of(&field.ty).map(|zero| (field.name.to_owned(), zero))),
+        let is_omitted = is_scalar && field.rule == Rule::Omit && is_empty(value);
+        !is_omitted && !member.disabled
+    });
+    for unset in &layout.unset {
+        if !unset.zero.is_null() && !fields.contains_key(unset.name) {
+            fields.insert(unset.name.to_owned(), unset.zero.clone());
         }
     }
 }
@@ -83,12 +84,7 @@ fn descend(ty: &Type, value: &mut Value) {
         (Type::Map(item), Value::Object(items)) => {
             items.values_mut().for_each(|one| descend(item, one))
         }
-        (Type::Message(name), value) => {
-            if let (Ok(message), Some(fields)) = (TABLE.message(name), value.as_object_mut()) {
-                disabled(name).iter().for_each(|field| drop(fields.remove(*field)));
-                encode_message(message, value);
-            }
-        }
+        (Type::Message(id), value) => encode_message(id.get(), value),
         _ => {}
     }
 }
@@ -100,7 +96,7 @@ pub(super) fn zero_of(ty: &Type) -> Option<Value> {
         Type::Bool => json!(false),
         Type::Int | Type::IntOrString => json!(0),
         Type::Quantity => json!("0"),
-        Type::Message(name) if !TABLE.message(name).ok()?.is_list => Map::new().into(),
+        Type::Message(id) if !id.get().is_list => Map::new().into(),
         _ => return None,
     };
     descend(ty, &mut zero);
@@ -109,11 +105,9 @@ pub(super) fn zero_of(ty: &Type) -> Option<Value> {
 
 /// A list without `omitempty` exists in the empty object, so that no manager owns it as a whole.
 fn add_nulls(message: &Message, zero: &mut Value) {
-    for field in message.fields.values() {
+    for field in &message.fields {
         match (&field.ty, zero.get_mut(field.name)) {
-            (Type::Message(name), Some(inner)) => {
-                TABLE.message(name).into_iter().for_each(|message| add_nulls(message, inner))
-            }
+            (Type::Message(id), Some(inner)) => add_nulls(id.get(), inner),
             (Type::List(_) | Type::Map(_), None) if field.rule == Rule::Keep => {
                 zero[field.name] = Value::Null
             }

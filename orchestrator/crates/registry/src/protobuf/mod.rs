@@ -23,31 +23,22 @@
 //! | `null` | pointer, always in JSON | kept: it was set explicitly |
 //! | `omit` | plain with `omitempty` | dropped |
 
-use std::collections::{BTreeMap, HashMap};
-use std::sync::{LazyLock, OnceLock};
-
 use base64::Engine as _;
 use serde_json::{Map, Number, Value};
 
 pub mod encode;
 pub mod unset;
+pub(crate) mod transcode;
 mod go;
+mod table;
 mod wire;
 
 pub(super) use go::{as_go_writes, zero};
+use table::{Field, INLINE, Message, Rule, TABLE, Type, VARIANT};
 use wire::{Payload, Reader};
 
 /// The first bytes of every object in this encoding; no JSON text begins with them.
 pub(super) const MAGIC: &[u8; 4] = b"k8s\0";
-
-/// The generated table, and the form of any object that has only its metadata.
-static TABLE: LazyLock<Table> = LazyLock::new(|| {
-    Table::parse(concat!(
-        include_str!("table.txt"),
-        ":meta/v1.PartialObjectMetadata meta.k8s.io/v1/PartialObjectMetadata\n",
-        "1 metadata meta/v1.ObjectMeta omit\n",
-    ))
-});
 
 /// Why a body could not be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -130,16 +121,26 @@ fn fill(
     if depth == 0 {
         return Err(Malformed::TooDeep);
     }
+    // A zero matters only if it overwrites an earlier value. Go writes many, in ascending order.
+    let mut highest = if into.is_empty() { 0 } else { u32::MAX };
     let mut reader = Reader::new(bytes);
     while let Some((number, payload)) = reader.next()? {
+        let is_first = number > highest;
+        highest = highest.max(number);
         // A field of a newer version is dropped, as every protobuf reader does.
-        let Some(field) = message.fields.get(&number) else { continue };
+        let Some(field) = message.field(number) else { continue };
         if field.name == INLINE {
-            let Type::Message(name) = &field.ty else { return Err(Malformed::Corrupt) };
-            fill(TABLE.message(name)?, payload.bytes(field.name)?, into, depth - 1)?;
+            let Type::Message(id) = &field.ty else { return Err(Malformed::Corrupt) };
+            fill(id.get(), payload.bytes(field.name)?, into, depth - 1)?;
             continue;
         }
-        put(field, payload, into, depth)?;
+        let is_zero = matches!(
+            (&field.ty, payload),
+            (Type::String, Payload::Bytes([])) | (Type::Bool | Type::Int, Payload::Varint(0))
+        );
+        if !(is_zero && is_first && field.rule == Rule::Omit) {
+            put(field, payload, into, depth)?;
+        }
     }
     Ok(())
 }
@@ -229,8 +230,8 @@ fn value(
         Type::Time => time(payload.bytes(name)?, name, false)?,
         Type::MicroTime => time(payload.bytes(name)?, name, true)?,
         Type::Json => raw_json(payload.bytes(name)?, name)?,
-        Type::Message(message) => {
-            let message = TABLE.message(message)?;
+        Type::Message(id) => {
+            let message = id.get();
             let bytes = payload.bytes(name)?;
             if message.is_list { items(bytes, name)? } else { nested(message, bytes, depth)? }
         }
@@ -241,7 +242,8 @@ fn value(
 fn nested(message: &Message, bytes: &[u8], depth: usize) -> Result<Value, Malformed> {
     let mut object = Map::new();
     fill(message, bytes, &mut object, depth - 1)?;
-    Ok(object.remove(VARIANT).unwrap_or_else(|| object.into()))
+    let variant = if message.is_union { object.remove(VARIANT) } else { None };
+    Ok(variant.unwrap_or_else(|| object.into()))
 }
 
 /// A named Go slice of strings travels as a message with one repeated field.
@@ -328,139 +330,5 @@ fn is_empty(value: &Value) -> bool {
     }
 }
 
-const LIST_META: Type = Type::Message("meta/v1.ListMeta");
-/// The name of a field whose message is part of its parent.
-const INLINE: &str = "+";
-/// The name of the fields of a union, such as "a schema or a boolean".
-const VARIANT: &str = "|";
-
-/// Every message by name, and the name of the message of each kind.
-struct Table {
-    messages: HashMap<&'static str, Message>,
-    kinds: HashMap<&'static str, &'static str>,
-}
-
-#[derive(Default)]
-struct Message {
-    /// A named slice: one repeated field that JSON shows as the list itself.
-    is_list: bool,
-    fields: BTreeMap<u32, Field>,
-    /// Made at first use.
-    unset: OnceLock<unset::Plan>,
-}
-
-struct Field {
-    name: &'static str,
-    ty: Type,
-    rule: Rule,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Rule {
-    Keep,
-    Pointer,
-    Nullable,
-    Omit,
-}
-
-enum Type {
-    String,
-    Bool,
-    Int,
-    Double,
-    Bytes,
-    Quantity,
-    IntOrString,
-    Time,
-    MicroTime,
-    Json,
-    Message(&'static str),
-    List(Box<Self>),
-    Map(Box<Self>),
-}
-
-impl Table {
-    fn parse(text: &'static str) -> Self {
-        let mut table = Self { messages: HashMap::new(), kinds: HashMap::new() };
-        let mut open = "";
-        for line in text.lines() {
-            let mut columns = line.split(' ');
-            let first = columns.next().expect("split yields at least one part");
-            if let Some(name) = first.strip_prefix(':') {
-                open = name;
-                table.messages.insert(name, Message::default());
-                table.kinds.extend(columns.map(|kind| (kind, name)));
-                continue;
-            }
-            let message = table.messages.get_mut(open).expect("a message line comes first");
-            let number = first.parse().expect("field lines start with a number");
-            let (name, ty) = (columns.next(), columns.next());
-            let (Some(name), Some(ty)) = (name, ty) else { panic!("short line: {line}") };
-            if ty == "list" {
-                message.is_list = true;
-                continue;
-            }
-            let rule = match columns.next() {
-                Some("keep") => Rule::Keep,
-                Some("said") => Rule::Pointer,
-                Some("null") => Rule::Nullable,
-                Some("omit") => Rule::Omit,
-                _ => panic!("no rule: {line}"),
-            };
-            message.fields.insert(number, Field { name, ty: Type::parse(ty), rule });
-        }
-        table
-    }
-
-    /// All lists are alike but for their items.
-    fn list_of(&self, api_version: &str, kind: &str) -> Option<Message> {
-        let item =
-            self.kinds.get(format!("{api_version}/{}", kind.strip_suffix("List")?).as_str())?;
-        let field = |name, ty| Field { name, ty, rule: Rule::Keep };
-        let items = field("items", Type::List(Box::new(Type::Message(item))));
-        let fields = [(1, field("metadata", LIST_META)), (2, items)].into();
-        Some(Message { fields, ..Message::default() })
-    }
-
-    fn message_for(&self, object: &Value) -> Option<&Message> {
-        self.message_of(object["apiVersion"].as_str()?, object["kind"].as_str()?)
-    }
-
-    fn message_of(&self, api_version: &str, kind: &str) -> Option<&Message> {
-        let exact = format!("{api_version}/{kind}");
-        let any = format!("*/{kind}");
-        let name = self.kinds.get(exact.as_str()).or_else(|| self.kinds.get(any.as_str()))?;
-        self.messages.get(name)
-    }
-
-    fn message(&self, name: &str) -> Result<&Message, Malformed> {
-        self.messages.get(name).ok_or(Malformed::Corrupt)
-    }
-}
-
-impl Type {
-    fn parse(text: &'static str) -> Self {
-        if let Some(element) = text.strip_prefix("[]") {
-            return Self::List(Box::new(Self::parse(element)));
-        }
-        if let Some(element) = text.strip_prefix("map:") {
-            return Self::Map(Box::new(Self::parse(element)));
-        }
-        match text {
-            "string" => Self::String,
-            "bool" => Self::Bool,
-            "int" => Self::Int,
-            "double" => Self::Double,
-            "bytes" => Self::Bytes,
-            "quantity" => Self::Quantity,
-            "intorstring" => Self::IntOrString,
-            "time" => Self::Time,
-            "microtime" => Self::MicroTime,
-            "json" => Self::Json,
-            message => Self::Message(message),
-        }
-    }
-}
-
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -5,9 +5,12 @@
 
 use std::path::PathBuf;
 
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::json;
 
 use super::*;
+use api::{Kind, Object};
 
 fn recorded(name: &str) -> Vec<u8> {
     std::fs::read(folder().join(format!("{name}.bin"))).expect("a recorded body")
@@ -124,4 +127,71 @@ fn message(fields: &[(u8, &[u8])]) -> Vec<u8> {
         bytes.extend_from_slice(payload);
     }
     bytes
+}
+
+#[test]
+fn objects_of_all_kinds_survive_the_trip() {
+    let mut random = StdRng::seed_from_u64(1);
+    for kind in api::kinds::built_in() {
+        let mut object = sample(kind, &mut random, 0.0).into_value();
+        let mut read = decode(&encode::object(&object).expect("a known kind")).expect("decodes");
+        // Empty structs are dropped on the way.
+        [&mut object, &mut read].into_iter().for_each(as_go_writes);
+        assert_eq!(read, object);
+    }
+}
+
+/// An object with random fields. The share `mistyped` of its values has a random type.
+pub(crate) fn sample(kind: &Kind, random: &mut StdRng, mistyped: f64) -> Object {
+    let message = TABLE.message_of_kind(kind).unwrap_or_else(|| panic!("{kind:?} is unknown"));
+    let value = Sampler { random, mistyped }.message(message, 0);
+    let mut object = Object::from_value(value).expect("an object");
+    object.set("/apiVersion", kind.api_version());
+    object.set("/kind", kind.kind.as_str());
+    object.fields_mut().retain(|name, value| name != "metadata" || value.is_object());
+    object.set("/metadata/name", "sample");
+    object
+}
+
+struct Sampler<'a> {
+    random: &'a mut StdRng,
+    mistyped: f64,
+}
+
+impl Sampler<'_> {
+    fn message(&mut self, message: &'static Message, depth: u32) -> Value {
+        let mut fields = Map::new();
+        for member in &message.layout().members {
+            if self.random.random_ratio(7 - depth, 8) {
+                fields.insert(member.field.name.into(), self.value(&member.field.ty, depth + 1));
+            }
+        }
+        fields.into()
+    }
+
+    fn value(&mut self, ty: &Type, depth: u32) -> Value {
+        let nth = self.random.random_range(0..6);
+        if self.random.random_bool(self.mistyped) {
+            return json!([null, "", 0, [], [null, {}], {"unknown": {}}])[nth].take();
+        }
+        match ty {
+            Type::String if nth == 0 => json!("é \"quoted\" \\ \n\u{1} {["),
+            Type::String | Type::Quantity => json!(format!("{nth}m")),
+            Type::Bool => json!(true),
+            Type::IntOrString if nth < 3 => json!("http"),
+            Type::Int | Type::IntOrString => json!([-1, 1, 127, 128, 300, i64::MAX])[nth].take(),
+            Type::Double => json!(1.5),
+            Type::Bytes => json!("AP8="),
+            Type::Time => json!("2026-01-02T03:04:05Z"),
+            Type::MicroTime => json!("2026-01-02T03:04:05.000006Z"),
+            Type::Json => json!({"k:{\"name\":\"a\"}": {".": {}}, "k:{\"name\":\"a-b\"}": [null]}),
+            Type::Message(id) if id.get().is_list => json!(["a", "b"]),
+            Type::Message(id) if id.get().is_union => json!({"type": "string"}),
+            Type::Message(id) => self.message(id.get(), depth),
+            Type::List(item) => (0..=nth / 4).map(|_| self.value(item, depth)).collect(),
+            Type::Map(item) => {
+                json!({"a": self.value(item, depth), "b\"": self.value(item, depth)})
+            }
+        }
+    }
 }

@@ -1,0 +1,220 @@
+//! The messages of `table.txt`, prepared for lookups by field number and by JSON name.
+
+use std::collections::HashMap;
+use std::sync::{LazyLock, OnceLock};
+
+use serde_json::Value;
+
+use super::go;
+use super::unset::Unset;
+use api::Kind;
+
+/// The generated table, and the form of any object that has only its metadata.
+pub(super) static TABLE: LazyLock<Table> = LazyLock::new(|| {
+    Table::parse(concat!(
+        include_str!("table.txt"),
+        ":meta/v1.PartialObjectMetadata meta.k8s.io/v1/PartialObjectMetadata\n",
+        "1 metadata meta/v1.ObjectMeta omit\n",
+    ))
+});
+
+/// The name of a field whose message is part of its parent.
+pub(super) const INLINE: &str = "+";
+/// The name of the fields of a union, such as "a schema or a boolean".
+pub(super) const VARIANT: &str = "|";
+
+pub(super) struct Table {
+    messages: Vec<Message>,
+    /// By `apiVersion` and `kind`.
+    kinds: HashMap<(&'static str, &'static str), MessageId>,
+    pub(super) list_meta: MessageId,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct MessageId(usize);
+
+#[derive(Default)]
+pub(super) struct Message {
+    name: &'static str,
+    /// A named slice: one repeated field that JSON shows as the list itself.
+    pub(super) is_list: bool,
+    /// All its fields are a [`VARIANT`].
+    pub(super) is_union: bool,
+    /// Sorted by number.
+    pub(super) fields: Vec<Field>,
+    layout: OnceLock<Layout>,
+}
+
+pub(super) struct Field {
+    pub(super) number: u32,
+    pub(super) name: &'static str,
+    pub(super) ty: Type,
+    pub(super) rule: Rule,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Rule {
+    Keep,
+    Pointer,
+    Nullable,
+    Omit,
+}
+
+pub(super) enum Type {
+    String,
+    Bool,
+    Int,
+    Double,
+    Bytes,
+    Quantity,
+    IntOrString,
+    Time,
+    MicroTime,
+    Json,
+    Message(MessageId),
+    List(Box<Self>),
+    Map(Box<Self>),
+}
+
+/// A message as a JSON object: its fields and those of its inlined messages, sorted by name.
+pub(super) struct Layout {
+    pub(super) members: Vec<Member>,
+    /// The fields that Go always writes.
+    pub(super) unset: Vec<Unset>,
+}
+
+pub(super) struct Member {
+    /// The first byte of its name.
+    initial: u8,
+    pub(super) field: &'static Field,
+    /// The numbers of the inlined messages around it, from the outside in.
+    pub(super) within: Vec<u32>,
+    /// Its feature gate is off.
+    pub(super) disabled: bool,
+}
+
+impl Table {
+    fn parse(text: &'static str) -> Self {
+        let names = text.lines().filter_map(|line| line.strip_prefix(':')?.split(' ').next());
+        let ids: HashMap<_, _> = names.zip((0..).map(MessageId)).collect();
+        let (mut messages, mut kinds) = (Vec::new(), HashMap::new());
+        for line in text.lines() {
+            let mut columns = line.split(' ');
+            let first = columns.next().expect("split yields at least one part");
+            if let Some(name) = first.strip_prefix(':') {
+                messages.push(Message { name, ..Message::default() });
+                kinds.extend(columns.filter_map(|kind| Some((kind.rsplit_once('/')?, ids[name]))));
+                continue;
+            }
+            let message = messages.last_mut().expect("a message line comes first");
+            let number = first.parse().expect("field lines start with a number");
+            let (name, ty) = (columns.next(), columns.next());
+            let (Some(name), Some(ty)) = (name, ty) else { panic!("short line: {line}") };
+            if ty == "list" {
+                message.is_list = true;
+                continue;
+            }
+            let rule = match columns.next() {
+                Some("keep") => Rule::Keep,
+                Some("said") => Rule::Pointer,
+                Some("null") => Rule::Nullable,
+                Some("omit") => Rule::Omit,
+                _ => panic!("no rule: {line}"),
+            };
+            message.is_union = name == VARIANT;
+            message.fields.push(Field { number, name, ty: Type::parse(ty, &ids), rule });
+        }
+        messages.iter_mut().for_each(|message| message.fields.sort_by_key(|field| field.number));
+        Self { messages, kinds, list_meta: ids["meta/v1.ListMeta"] }
+    }
+
+    /// All lists are alike but for their items.
+    pub(super) fn list_of(&self, api_version: &str, kind: &str) -> Option<Message> {
+        let item = *self.kinds.get(&(api_version, kind.strip_suffix("List")?))?;
+        let field = |number, name, ty| Field { number, name, ty, rule: Rule::Keep };
+        let items = field(2, "items", Type::List(Box::new(Type::Message(item))));
+        let fields = vec![field(1, "metadata", Type::Message(self.list_meta)), items];
+        Some(Message { fields, ..Message::default() })
+    }
+
+    pub(super) fn message_for(&self, object: &Value) -> Option<&'static Message> {
+        self.message_of(object["apiVersion"].as_str()?, object["kind"].as_str()?)
+    }
+
+    pub(super) fn message_of_kind(&self, kind: &Kind) -> Option<&'static Message> {
+        let message = self.message_of(&kind.api_version(), &kind.kind);
+        message.filter(|_| kind.scheme().custom_resource().is_none())
+    }
+
+    pub(super) fn message_of(&self, api_version: &str, kind: &str) -> Option<&'static Message> {
+        Some(self.kinds.get(&(api_version, kind)).or_else(|| self.kinds.get(&("*", kind)))?.get())
+    }
+}
+
+impl MessageId {
+    pub(super) fn get(self) -> &'static Message {
+        &TABLE.messages[self.0]
+    }
+}
+
+impl Message {
+    pub(super) fn field(&self, number: u32) -> Option<&Field> {
+        self.fields.get(self.fields.binary_search_by_key(&number, |field| field.number).ok()?)
+    }
+
+    /// Made at first use.
+    pub(super) fn layout(&'static self) -> &'static Layout {
+        self.layout.get_or_init(|| {
+            let mut members = self.members(&[]);
+            members.sort_by_key(|member| member.field.name);
+            let unset = members.iter().filter_map(|member| Unset::of(member.field)).collect();
+            Layout { members, unset }
+        })
+    }
+
+    fn members(&'static self, within: &[u32]) -> Vec<Member> {
+        let of_field = |field: &'static Field| match (field.name, &field.ty) {
+            (VARIANT, _) => Vec::new(),
+            (INLINE, Type::Message(id)) => id.get().members(&[within, &[field.number]].concat()),
+            (name, _) => vec![Member {
+                initial: name.as_bytes()[0],
+                field,
+                within: within.to_vec(),
+                disabled: go::disabled(self.name).contains(&name),
+            }],
+        };
+        self.fields.iter().flat_map(of_field).collect()
+    }
+}
+
+impl Layout {
+    pub(super) fn member(&self, name: &str) -> Option<&Member> {
+        let initial = *name.as_bytes().first()?;
+        let first = self.members.partition_point(|member| member.initial < initial);
+        self.members[first..].iter().find(|member| member.field.name == name)
+    }
+}
+
+impl Type {
+    fn parse(text: &str, ids: &HashMap<&str, MessageId>) -> Self {
+        if let Some(element) = text.strip_prefix("[]") {
+            return Self::List(Box::new(Self::parse(element, ids)));
+        }
+        if let Some(element) = text.strip_prefix("map:") {
+            return Self::Map(Box::new(Self::parse(element, ids)));
+        }
+        match text {
+            "string" => Self::String,
+            "bool" => Self::Bool,
+            "int" => Self::Int,
+            "double" => Self::Double,
+            "bytes" => Self::Bytes,
+            "quantity" => Self::Quantity,
+            "intorstring" => Self::IntOrString,
+            "time" => Self::Time,
+            "microtime" => Self::MicroTime,
+            "json" => Self::Json,
+            message => Self::Message(ids[message]),
+        }
+    }
+}
