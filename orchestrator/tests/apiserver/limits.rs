@@ -66,6 +66,8 @@ async fn long_lists_come_piece_by_piece() {
     let pki = pki(api.folder.path().join("pki"));
     let answer = tls::ask(&pki, api.address, "GET", path, "\r\n").await;
     assert!(answer.contains("transfer-encoding: chunked\r\n"), "{}", &answer[..400]);
+    let packed = tls::ask(&pki, api.address, "GET", path, "Accept-Encoding: gzip\r\n\r\n").await;
+    assert!(packed.contains("content-encoding: gzip\r\n") && packed.len() < answer.len() / 2);
     let page = list("?limit=300").await;
     assert_eq!(page["items"].as_array().map(Vec::len), Some(300));
     assert_eq!(page["metadata"]["remainingItemCount"], COUNT - 300);

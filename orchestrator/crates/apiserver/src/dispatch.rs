@@ -144,6 +144,7 @@ impl Handler for Server {
         let (parts, body) = request.into_parts();
         let (method, uri) = (parts.method.clone(), parts.uri.clone());
         let about = || format!("{method} {}", uri.path());
+        let accepts_gzip = super::gzip::is_accepted(&parts.headers);
         let wishes = [ACCEPT, USER_AGENT].map(|name| parts.headers.get(name).cloned());
         let mut trail = Trail {
             record: None,
@@ -177,10 +178,11 @@ impl Handler for Server {
         let response = ticket.finish(response);
         let response =
             if method == Method::HEAD { respond::without_body(response) } else { response };
-        match record {
+        let response = match record {
             Some(record) => record.follow(response),
             None => response,
-        }
+        };
+        if accepts_gzip { super::gzip::compress(response) } else { response }
     }
 }
 

@@ -28,6 +28,7 @@ mod dispatch;
 mod documents;
 mod eviction;
 mod flow_control;
+mod gzip;
 mod health;
 mod history;
 mod identity;

@@ -18,17 +18,17 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::dispatch::{AuthorizedRequest, Server};
-use super::options;
 use super::pools::Permit;
 use super::present::ResponseFormat;
 use super::respond::{self, Body};
+use super::{gzip, options};
 use api::limits::LIST_STALL;
 use api::{Kind, Status};
 use registry::Listing;
 use registry::protobuf::encode;
 
-/// A frame is full at so many bytes.
-const FRAME_BYTES: usize = 64 << 10;
+/// A frame is full at so many bytes, so a list of several frames is worth compressing.
+const FRAME_BYTES: usize = gzip::THRESHOLD_BYTES;
 
 /// Serves a list in the given `format`.
 pub(crate) async fn handle(
@@ -70,6 +70,7 @@ pub(crate) async fn send(
         }
     });
     let mut response = Response::new(StreamBody::new(frames.boxed()).boxed_unsync());
+    response.extensions_mut().insert(gzip::Large);
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(format.encoding.media));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
@@ -140,7 +141,7 @@ impl ListWriter {
     }
 
     /// In protobuf a list begins with its length, so the items after the first frame are read
-    /// twice, at the same revision.
+    /// twice, at the same revision. The watch cache keeps their encodings in between.
     async fn protobuf_frame(&mut self) -> Result<Bytes, Status> {
         let (mut items, first) = (self.buffer(), self.written == 0 && !self.complete);
         while !self.complete && items.len() < FRAME_BYTES {

@@ -11,6 +11,7 @@ use http_body_util::{BodyExt as _, Full};
 use serde_json::Value;
 
 use super::discovery::Document;
+use super::gzip;
 use super::negotiate::{PROTOBUF, YAML};
 use api::Status;
 use registry::protobuf;
@@ -65,7 +66,12 @@ pub(crate) fn bytes(
     media: &'static str,
     body: impl Into<Bytes>,
 ) -> Response<Body> {
+    let body: Bytes = body.into();
+    let is_large = body.len() > gzip::THRESHOLD_BYTES;
     let mut response = Response::new(full(body));
+    if is_large {
+        response.extensions_mut().insert(gzip::Large);
+    }
     *response.status_mut() = code;
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(media));
@@ -92,6 +98,7 @@ pub(crate) fn error(status: &Status, encoding: Encoding) -> Response<Body> {
 /// The head of an answer, as a `HEAD` request gets it, with the length the body would have had.
 pub(crate) fn without_body(response: Response<Body>) -> Response<Body> {
     let (mut head, body) = response.into_parts();
+    head.extensions.remove::<gzip::Large>();
     if let Some(length) = body.size_hint().exact() {
         head.headers.insert(CONTENT_LENGTH, length.into());
     }
