@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use super::filter::Evicted;
 use super::snapshot::Snapshot;
 use super::volumes::Storage;
 use api::Key;
@@ -24,13 +25,20 @@ impl<'a> AttachLimits<'a> {
     }
 
     /// Whether the pod's volumes would exceed a limit of the node.
-    pub(super) fn are_exceeded(&self, snapshot: &Snapshot, slot: usize) -> bool {
+    pub(super) fn are_exceeded(
+        &self,
+        snapshot: &Snapshot,
+        slot: usize,
+        evicted: &Evicted<'_>,
+    ) -> bool {
         if self.0.is_empty() {
             return false;
         }
         let (storage, name) = (&snapshot.storage, &snapshot.names[slot]);
         let Some(node) = storage.csi_nodes.get(&Key::cluster(name)) else { return false };
-        let used = snapshot.residents[slot].values().flat_map(|pod| volumes(storage, pod));
+        let staying =
+            snapshot.residents[slot].values().filter(|pod| !evicted.releases_claims_of(pod));
+        let used = staying.flat_map(|pod| volumes(storage, pod));
         let attachments = storage.attachments.get(name).into_iter().flat_map(|all| all.values());
         let attached = attachments.filter_map(|one| of_volume(storage, one.volume()?));
         let present: BTreeSet<Volume<'_>> = used.chain(attached).collect();

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use super::fingerprint::{Fingerprint, FingerprintMap, fingerprint};
 use client::view::{Node, Pod};
 
 /// Fewer bytes than this score nothing.
@@ -16,21 +17,22 @@ const BYTES_MAX: i64 = 1000 << 20;
 #[derive(Debug, Clone, Default)]
 pub(super) struct Images {
     /// The size of each image, by its full name, by slot.
-    of_node: BTreeMap<usize, BTreeMap<String, i64>>,
+    of_node: Vec<FingerprintMap<i64>>,
     /// How many nodes have each.
-    spread: BTreeMap<String, i64>,
+    spread: BTreeMap<Fingerprint, i64>,
 }
 
 impl Images {
     /// Replaces the images of a slot; `None` if its node is gone.
     pub(super) fn set(&mut self, slot: usize, node: Option<&Node>) {
-        let mut sizes = BTreeMap::new();
+        let mut sizes = FingerprintMap::default();
         for image in node.iter().flat_map(|node| &node.status.images) {
             let size = image.size_bytes.clamp(0, 1 << 40);
-            sizes.extend(image.names.iter().map(|name| (full_name(name), size)));
+            sizes.extend(image.names.iter().map(|name| (fingerprint(full_name(name)), size)));
         }
         sizes.keys().for_each(|name| super::snapshot::add(&mut self.spread, name, 1));
-        let before = self.of_node.insert(slot, sizes).unwrap_or_default();
+        self.of_node.resize(self.of_node.len().max(slot + 1), FingerprintMap::default());
+        let before = std::mem::replace(&mut self.of_node[slot], sizes);
         before.keys().for_each(|name| super::snapshot::add(&mut self.spread, name, -1));
     }
 
@@ -38,11 +40,13 @@ impl Images {
     pub(super) fn scorer(&self, pod: &Pod, nodes: usize) -> impl Fn(usize) -> i64 {
         let nodes = i64::try_from(nodes).unwrap_or(i64::MAX).max(1);
         let most = pod.images().map(|_| BYTES_MAX).sum::<i64>().max(BYTES_MAX);
-        let known = pod.images().filter_map(|name| self.spread.get_key_value(&full_name(name)));
+        let known = pod
+            .images()
+            .filter_map(|name| self.spread.get_key_value(&fingerprint(full_name(name))));
         let known: Vec<_> = known.collect();
         move |slot| {
             let bytes = known.iter().filter_map(|(name, spread)| {
-                Some(self.of_node.get(&slot)?.get(*name)? * **spread / nodes)
+                Some(self.of_node.get(slot)?.get(*name)? * **spread / nodes)
             });
             100 * (bytes.sum::<i64>().clamp(BYTES_MIN, most) - BYTES_MIN) / (most - BYTES_MIN)
         }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  caches of pods and nodes ──changes──▶ snapshot (what is free) and pending (who waits)
-//!                                             │ schedule_pod: one pod, all nodes, no I/O
+//!                                             │ search: filter and score, no I/O
 //!                            ┌────────────────┴───────────────┐
 //!                 bind, many in flight             report: condition and event
 //! ```
@@ -14,6 +14,10 @@
 //! A pod that fits nowhere may [preempt](preemption) others. A pod with `WaitForFirstConsumer`
 //! claims has its [volumes] bound first. In both cases it goes through another cycle afterwards.
 //!
+//! A decision costs about the same in a cluster of any size. [`counters`] follow the pods of each
+//! topology domain, the [`search`] scores a bounded number of nodes, [`results`] carry over between
+//! pods of equal shape, and an event wakes one of many equal [`pending`] pods.
+//!
 //! Each term of leadership begins with an empty state, which the caches fill. What an earlier term
 //! has assumed is thus forgotten, and what it has written is found in the objects.
 
@@ -21,12 +25,21 @@ pub mod decide;
 pub mod pending;
 pub mod snapshot;
 mod state;
+mod search;
+mod filter;
+mod score;
 mod affinity;
 mod spread;
 mod images;
 mod volumes;
 mod attach_limits;
 mod preemption;
+mod nominations;
+mod results;
+mod counters;
+mod domains;
+mod placed;
+mod fingerprint;
 mod instruments;
 mod deprecated;
 #[cfg(test)]
@@ -37,6 +50,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::StreamExt as _;
+use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -44,8 +58,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::decide::PendingReason;
 use self::instruments::{AttemptResult, Instruments};
-use self::pending::ClusterEvent;
-use self::state::{Action, State, mirror, needs_scheduling};
+use self::state::{Action, State, needs_scheduling};
 use self::volumes::Binding;
 use api::Object;
 use api::kinds::storage::SELECTED_NODE;
@@ -112,7 +125,7 @@ impl Scheduler {
         scheduler.follow(State::node_changed);
         scheduler.follow(State::pod_changed);
         scheduler.follow(State::namespace_changed);
-        scheduler.follow(|state, change, _| mirror(&mut state.snapshot.budgets, change));
+        scheduler.follow(|state, change, _| state.budget_changed(change));
         scheduler.follow(|state, change, now| {
             state.storage_changed(|all| &mut all.storage.claims, change, now)
         });
@@ -132,8 +145,11 @@ impl Scheduler {
     fn follow<T: Typed>(&self, apply: fn(&mut State, &Change<'_, T>, std::time::Instant)) {
         let (state, woken) = (Arc::clone(&self.state), Arc::clone(&self.woken));
         self.api.context().caches.get::<T>().subscribe(move |change| {
-            apply(&mut lock(&state), change, Instant::now().into_std());
-            woken.notify_one();
+            let mut state = lock(&state);
+            apply(&mut state, change, Instant::now().into_std());
+            if !state.pending.is_empty() {
+                woken.notify_one();
+            }
         });
     }
 
@@ -192,6 +208,7 @@ impl Scheduler {
         {
             self.instruments.attempted(AttemptResult::Unschedulable, began.elapsed());
         }
+        let binds_volumes = matches!(action, Action::BindVolumes(..));
         let prepared = match action {
             Action::Bind(node) => {
                 let result = self.bind(&pod, &node).await;
@@ -201,7 +218,7 @@ impl Scheduler {
                 return self.instruments.attempted(result, began.elapsed());
             }
             // A gated pod has had its `PodScheduled` condition since its creation.
-            Action::ReportFailure(_, PendingReason::Gated) => return,
+            Action::ReportFailure(_, PendingReason::Gated) | Action::Wait => return,
             Action::ReportFailure(message, _) => {
                 return self.report_failure(&pod, UNSCHEDULABLE, message, "").await;
             }
@@ -223,6 +240,9 @@ impl Scheduler {
                 };
                 self.report_failure(&pod, UNSCHEDULABLE, format!("{why} preemption: {how}"), &node)
                     .await;
+                if victims.is_empty() {
+                    return;
+                }
                 Box::pin(self.preempt(&pod, &node, &victims)).await.map(|()| why)
             }
         };
@@ -230,14 +250,18 @@ impl Scheduler {
             logging::debug!(pod = %pod.meta.key(), %error, "its node is not prepared");
         }
         // Caches that lag further have lost their watch, and every write is a compare-and-swap.
-        let _ = tokio::time::timeout(BARRIER, Box::pin(self.wait_for_caches())).await;
+        let _ = tokio::time::timeout(BARRIER, Box::pin(self.wait_for_caches(binds_volumes))).await;
         lock(&self.state).prepared(&pod, prepared.ok(), Instant::now().into_std());
     }
 
-    /// Returns once the state shows all that was written to pods, claims and volumes so far.
-    async fn wait_for_caches(&self) {
+    /// Returns once the state shows all that was written so far to pods, and if asked to claims
+    /// and volumes.
+    async fn wait_for_caches(&self, with_volumes: bool) {
         let Context { registry, caches, .. } = self.api.context();
         let Ok(revision) = registry.newest_revision().await else { return };
+        if !with_volumes {
+            return self.pods.wait_for(revision).await;
+        }
         let (claims, volumes) =
             (caches.get::<PersistentVolumeClaim>(), caches.get::<PersistentVolume>());
         tokio::join!(
@@ -274,12 +298,16 @@ impl Scheduler {
             reason: preemption::REASON,
             message: "default-scheduler: preempting to accommodate a higher priority pod",
         };
+        let mut deletes = Vec::new();
         for victim in victims.iter().filter(|victim| !victim.meta.is_deleting()) {
-            self.api.disrupt(victim, why, None).await?;
-            let message = format!("Preempted by pod {} on node {node}", pod.meta.uid);
-            self.report(&ObjectRef::to(&**victim), Severity::Normal, "Preempted", message);
+            deletes.push(async move {
+                self.api.disrupt(victim, why, None).await?;
+                let message = format!("Preempted by pod {} on node {node}", pod.meta.uid);
+                self.report(&ObjectRef::to(&**victim), Severity::Normal, "Preempted", message);
+                Ok::<(), Error>(())
+            });
         }
-        Ok(())
+        join_all(deletes).await.into_iter().collect()
     }
 
     async fn bind(&self, pod: &Pod, node: &str) -> AttemptResult {
@@ -302,7 +330,7 @@ impl Scheduler {
             _ => _ = state.snapshot.remove_pod(&pod.meta.uid),
         }
         state.pending.add_backoff(&key, now);
-        state.pending.requeue_on(ClusterEvent::Room, now);
+        state.room_freed(node, now);
         self.woken.notify_one();
         AttemptResult::Error
     }

@@ -12,12 +12,17 @@
 //! five minutes in case an event was missed. Its backoff doubles with each failed attempt, so that
 //! thousands of unschedulable pods do not starve the others. Events during a pod's flight count
 //! as if they came after it.
+//!
+//! Unschedulable pods with equal requirements form a [`Class`]. An event wakes only the first pod of
+//! a class, and each pod that leaves the class wakes the next. So one freed slot costs two attempts,
+//! however many pods wait for it.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use super::decide::PendingReason;
+use super::fingerprint::{Fingerprint, fingerprint};
 use api::Key;
 
 pub use crate::deprecated::Change;
@@ -43,6 +48,21 @@ pub enum ClusterEvent {
     Storage,
 }
 
+/// Unschedulable pods of which none fits while one does not.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Class {
+    /// The name of the only node whose changes can help them, if there is one.
+    pub(crate) node: Option<Fingerprint>,
+    pub(crate) id: Fingerprint,
+}
+
+impl Class {
+    /// The class of a pod that is like no other.
+    pub(crate) fn single(key: &Key) -> Self {
+        Self { node: None, id: fingerprint(key) }
+    }
+}
+
 type QueueOrder = (Reverse<i32>, u64);
 
 #[derive(Debug)]
@@ -57,6 +77,10 @@ struct Entry {
     /// Since when it could be scheduled, and how often it has been popped.
     since: Option<Instant>,
     pops: usize,
+    /// The class that waits for the result of this pod's next attempt.
+    tries_for: Option<Class>,
+    /// It was woken by the pod before it in that class, not by an event.
+    is_successor: bool,
 }
 
 /// By [`ClusterEvent`].
@@ -69,7 +93,7 @@ enum State {
     Active,
     InFlight,
     /// No node fits; retried at this time, or earlier after a cluster event.
-    Unschedulable(PendingReason, Instant),
+    Unschedulable(Class, Instant),
     /// Becomes active at this time.
     Backoff(Instant),
 }
@@ -80,6 +104,9 @@ pub struct SchedulingQueue {
     pods: BTreeMap<Key, Entry>,
     active: BTreeSet<(QueueOrder, Key)>,
     timers: BTreeSet<(Instant, Key)>,
+    unschedulable: BTreeMap<(Class, QueueOrder), Key>,
+    /// The classes that wait for each [`ClusterEvent`]. A class stops waiting while it is tried.
+    waiting: [BTreeSet<Class>; EVENTS.len()],
     arrivals: u64,
     events: EventCounts,
 }
@@ -94,6 +121,7 @@ impl SchedulingQueue {
         }
         let arrival = self.arrivals;
         self.arrivals += 1;
+        self.leave_class(key);
         self.detach(key);
         let entry = self.pods.entry(key.clone()).or_insert_with(|| Entry {
             order: (Reverse(priority), arrival),
@@ -103,6 +131,8 @@ impl SchedulingQueue {
             state: State::Active,
             since: None,
             pops: 0,
+            tries_for: None,
+            is_successor: false,
         });
         entry.state = State::Active;
         entry.attempts = 0;
@@ -124,6 +154,7 @@ impl SchedulingQueue {
 
     /// Removes a pod that was bound or deleted.
     pub fn remove(&mut self, key: &Key) {
+        self.leave_class(key);
         self.detach(key);
         self.pods.remove(key);
     }
@@ -140,27 +171,49 @@ impl SchedulingQueue {
         let entry = self.pods.get_mut(&key).expect("an active pod is pending");
         (entry.state, entry.seen) = (State::InFlight, Some(self.events));
         entry.pops += 1;
-        // If the pod is requeued, it goes behind the pods that have not been tried yet.
-        entry.order.1 = self.arrivals;
-        self.arrivals += 1;
         Some(key)
     }
 
     /// No node fits: parks the pod until a cluster event.
     pub fn add_unschedulable(&mut self, key: &Key, why: PendingReason, now: Instant) {
+        self.park(key, &why, Class::single(key), now);
+    }
+
+    /// Parks a pod in its class. Returns whether the attempt counts as failed: that of a successor
+    /// only shows that the pods before it have used up the room.
+    pub(crate) fn park(
+        &mut self,
+        key: &Key,
+        why: &PendingReason,
+        class: Class,
+        now: Instant,
+    ) -> bool {
         let events = self.events;
-        let Some(entry) = self.in_flight(key) else { return };
+        let Some(entry) = self.in_flight(key) else { return true };
         let has_missed = |seen: EventCounts| {
             let is_new = |event: &ClusterEvent| seen[*event as usize] != events[*event as usize];
             EVENTS.into_iter().filter(is_new).any(|event| why.may_be_resolved_by(event))
         };
         if entry.seen.is_none_or(has_missed) {
-            return self.add_backoff(key, now);
+            self.add_backoff(key, now);
+            return true;
         }
-        entry.backoff_until = Some(now + backoff(entry.attempts));
-        entry.attempts = entry.attempts.saturating_add(1);
-        entry.state = State::Unschedulable(why, now + UNSCHEDULABLE_MAX);
+        let stays = entry.tries_for.take_if(|tried| *tried == class).is_some();
+        let has_failed = !(stays && entry.is_successor);
+        if has_failed {
+            entry.backoff_until = Some(now + backoff(entry.attempts));
+            entry.attempts = entry.attempts.saturating_add(1);
+        }
+        entry.state = State::Unschedulable(class, now + UNSCHEDULABLE_MAX);
+        if !stays {
+            self.send_to_back(key);
+        }
         self.timers.insert((now + UNSCHEDULABLE_MAX, key.clone()));
+        self.unschedulable.insert((class, self.pods[key].order), key.clone());
+        for event in EVENTS.into_iter().filter(|event| why.may_be_resolved_by(*event)) {
+            self.waiting[event as usize].insert(class);
+        }
+        has_failed
     }
 
     /// The bind failed: retries the pod after a backoff.
@@ -170,17 +223,35 @@ impl SchedulingQueue {
         entry.attempts = entry.attempts.saturating_add(1);
         entry.state = State::Backoff(until);
         self.timers.insert((until, key.clone()));
+        self.send_to_back(key);
+    }
+
+    /// Puts a pod that has just failed behind the pods that have not been tried yet.
+    fn send_to_back(&mut self, key: &Key) {
+        self.leave_class(key);
+        self.pods.get_mut(key).expect("it was in flight").order.1 = self.arrivals;
+        self.arrivals += 1;
     }
 
     /// Requeues the unschedulable pods that the event may help, each after its backoff.
     pub fn requeue_on(&mut self, event: ClusterEvent, now: Instant) {
+        let classes = Vec::from_iter(self.waiting[event as usize].iter().copied());
+        self.requeue(event, classes, now);
+    }
+
+    /// Like [`Self::requeue_on`], for an event on one node.
+    pub(crate) fn requeue_on_node(&mut self, event: ClusterEvent, node: &str, now: Instant) {
+        let waiting = &self.waiting[event as usize];
+        let of = |node| waiting.range(Class { node, id: 0 }..=Class { node, id: Fingerprint::MAX });
+        let classes = of(None).chain(of(Some(fingerprint(node)))).copied().collect();
+        self.requeue(event, classes, now);
+    }
+
+    fn requeue(&mut self, event: ClusterEvent, classes: Vec<Class>, now: Instant) {
         self.events[event as usize] += 1;
-        let helped = |key: &&Key| matches!(&self.pods[*key].state, State::Unschedulable(why, _) if why.may_be_resolved_by(event));
-        let woken: Vec<Key> =
-            self.timers.iter().map(|(_, key)| key).filter(helped).cloned().collect();
-        for key in woken {
-            self.detach(&key);
-            let entry = self.pods.get_mut(&key).expect("it was found just above");
+        for class in classes {
+            self.stop_waiting(class);
+            let Some((key, entry)) = self.take_first(class, false) else { continue };
             match entry.backoff_until {
                 Some(until) if until > now => {
                     entry.state = State::Backoff(until);
@@ -189,6 +260,42 @@ impl SchedulingQueue {
                 _ => self.activate(&key),
             }
         }
+    }
+
+    /// A pod has found a node, changed or gone. If its class waits for it, the next pod is tried.
+    pub(crate) fn leave_class(&mut self, key: &Key) {
+        if let Some(class) = self.pods.get_mut(key).and_then(|entry| entry.tries_for.take())
+            && let Some((next, _)) = self.take_first(class, true)
+        {
+            self.activate(&next);
+        }
+    }
+
+    /// Retries a pod at once, unless it is in flight.
+    pub(crate) fn retry(&mut self, key: &Key) {
+        if self.pods.contains_key(key) && self.in_flight(key).is_none() {
+            self.activate(key);
+        }
+    }
+
+    /// Takes the first pod out of a class, to be tried for all. The caller gives it its new state.
+    fn take_first(&mut self, class: Class, is_successor: bool) -> Option<(Key, &mut Entry)> {
+        client::visits::add(1);
+        let key = self.first_of(class)?.clone();
+        self.detach(&key);
+        let entry = self.pods.get_mut(&key)?;
+        (entry.tries_for, entry.is_successor) = (Some(class), is_successor);
+        Some((key, entry))
+    }
+
+    fn first_of(&self, class: Class) -> Option<&Key> {
+        let ((found, _), key) =
+            self.unschedulable.range((class, (Reverse(i32::MAX), 0))..).next()?;
+        (*found == class).then_some(key)
+    }
+
+    fn stop_waiting(&mut self, class: Class) {
+        self.waiting.iter_mut().for_each(|classes| _ = classes.remove(&class));
     }
 
     /// Makes all in-flight pods active again after their binds were abandoned, and returns them.
@@ -220,20 +327,28 @@ impl SchedulingQueue {
     }
 
     fn activate(&mut self, key: &Key) {
+        self.detach(key);
         let entry = self.pods.get_mut(key).expect("only pending pods have timers");
         entry.state = State::Active;
         self.active.insert((entry.order, key.clone()));
     }
 
-    /// Removes a pod from the active set or the timers, according to its state.
+    /// Removes a pod from the active set, the timers and its class, according to its state.
     fn detach(&mut self, key: &Key) {
         let Some(entry) = self.pods.get(key) else { return };
-        match &entry.state {
+        match entry.state {
             State::Active => {
                 self.active.remove(&(entry.order, key.clone()));
             }
-            State::Unschedulable(_, at) | State::Backoff(at) => {
-                self.timers.remove(&(*at, key.clone()));
+            State::Backoff(at) => {
+                self.timers.remove(&(at, key.clone()));
+            }
+            State::Unschedulable(class, at) => {
+                self.timers.remove(&(at, key.clone()));
+                self.unschedulable.remove(&(class, entry.order));
+                if self.first_of(class).is_none() {
+                    self.stop_waiting(class);
+                }
             }
             State::InFlight => {}
         }

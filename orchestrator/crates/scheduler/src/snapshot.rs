@@ -7,15 +7,19 @@
 //!   2  –  (n3 is unknown, but two pods say they are on it)
 //! ```
 //!
-//! A pass over thousands of nodes then reads a few integer arrays sequentially. The table is
-//! updated incrementally and never rebuilt. Each placed pod is recorded by UID with its requests,
-//! so adding it twice (assumed, then confirmed) or removing it is exact, in whatever order node and
-//! pod events arrive.
+//! The table is updated incrementally and never rebuilt, and so are the counts by topology domain.
+//! Each placed pod is recorded by UID, so adding it twice (assumed, then confirmed) or removing it
+//! is exact, in whatever order node and pod events arrive.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::affinity::PlacedTerms;
+use super::counters::Counters;
+use super::domains::{Count, Domains};
 use super::images::Images;
+use super::placed::{Placed, PlacedPods, Property};
+use super::results::Journal;
 use super::volumes::Storage;
 use api::resources::ResourceList;
 use api::{Key, Quantity};
@@ -99,17 +103,6 @@ fn extended(amounts: &ResourceList) -> BTreeMap<String, i64> {
     rest.map(|(name, amount)| (name.clone(), amount.units())).collect()
 }
 
-/// A bound or assumed pod, with its node and the resources it takes.
-#[derive(Debug, Clone)]
-struct Placed {
-    pod: Arc<Pod>,
-    slot: usize,
-    requests: Requests,
-    scored: (i64, i64),
-    ports: Vec<HostPort>,
-    owner: Option<String>,
-}
-
 /// The nodes and the pods placed on them, as columns indexed by node slot.
 #[derive(Debug, Clone, Default)]
 pub struct Snapshot {
@@ -141,16 +134,18 @@ pub struct Snapshot {
     pub(super) namespaces: BTreeMap<String, BTreeMap<String, String>>,
     pub(super) storage: Storage,
     pub(super) images: Images,
-    /// The UIDs of the placed pods that still wait for their victims.
-    nominated: BTreeSet<String>,
     pub(super) budgets: BTreeMap<Key, Arc<PodDisruptionBudget>>,
-    /// The UIDs of the placed pods with pod affinity or anti-affinity.
-    with_affinity: BTreeSet<String>,
+    pub(super) placed: PlacedPods,
+    pub(super) domains: Domains,
+    pub(super) counters: Counters,
+    pub(super) terms: PlacedTerms,
+    pub(super) journal: Journal,
+    /// How many nodes exist.
+    pub(super) node_count: usize,
     /// How many placed pods have each priority.
     priorities: BTreeMap<i32, i64>,
     slots: BTreeMap<String, usize>,
     vacant: Vec<usize>,
-    placed: BTreeMap<String, Placed>,
 }
 
 impl Snapshot {
@@ -170,6 +165,8 @@ impl Snapshot {
             self.ports.push(Vec::new());
             self.owners.push(BTreeMap::new());
             self.residents.push(BTreeMap::new());
+            self.journal.push();
+            self.domains.set(self.names.len() - 1, None);
             self.names.len() - 1
         });
         name.clone_into(&mut self.names[slot]);
@@ -208,7 +205,10 @@ impl Snapshot {
             unschedulable: node.spec.unschedulable || node.meta.malformed.is_some(),
             extended: extended(&status.allocatable),
         };
-        let mut changed = !std::mem::replace(&mut self.alive[slot], true);
+        let mut changed = !self.alive[slot] || self.traits[slot] != traits;
+        if changed {
+            self.set_attributes(slot, Some(traits));
+        }
         for (column, number) in [
             &mut self.cpu.capacity,
             &mut self.memory.capacity,
@@ -221,15 +221,52 @@ impl Snapshot {
             changed |= column[slot] != number;
             column[slot] = number;
         }
-        changed |= self.traits[slot] != traits;
-        self.traits[slot] = traits;
+        if changed {
+            self.journal.record(Some(slot));
+        }
         changed
+    }
+
+    /// Replaces a node's attributes, and moves it and its pods to their new domains. `None` removes it.
+    fn set_attributes(&mut self, slot: usize, attributes: Option<NodeAttributes>) {
+        self.journal.record(Some(slot));
+        self.count_node(slot, -1);
+        self.node_count -= usize::from(self.alive[slot]);
+        self.alive[slot] = attributes.is_some();
+        self.node_count += usize::from(self.alive[slot]);
+        self.domains.set(slot, attributes.as_ref().map(|node| &node.labels));
+        self.traits[slot] = attributes.unwrap_or_default();
+        self.count_node(slot, 1);
+    }
+
+    fn count_node(&mut self, slot: usize, sign: i64) {
+        self.counters.add(self, slot, None, Count::new(sign, false));
+        let residents = self.residents[slot].keys().filter_map(|uid| self.placed.get(uid));
+        for placed in Vec::from_iter(residents.cloned()) {
+            self.count_in_domains(&placed, sign);
+        }
+    }
+
+    /// Sets the labels of a namespace, or forgets it. Returns whether they have changed.
+    pub(super) fn set_namespace(
+        &mut self,
+        name: &str,
+        labels: Option<&BTreeMap<String, String>>,
+    ) -> bool {
+        let (old, none) = (self.namespaces.remove(name).unwrap_or_default(), BTreeMap::new());
+        self.namespaces.extend(labels.map(|labels| (name.to_owned(), labels.clone())));
+        let new = labels.unwrap_or(&none);
+        if old != *new && !self.placed.with(Some(name), Property::Any).is_empty() {
+            self.journal.record(None);
+            self.counters.namespace_changed(&old, new);
+        }
+        old != *new
     }
 
     /// Forgets a node. Its pods stay counted, in case it comes back.
     pub fn remove_node(&mut self, name: &str) {
         if let Some(&slot) = self.slots.get(name) {
-            self.alive[slot] = false;
+            self.set_attributes(slot, None);
             self.images.set(slot, None);
             self.release(slot);
         }
@@ -237,36 +274,36 @@ impl Snapshot {
 
     /// Counts an assumed or bound pod on a node.
     pub fn add_pod(&mut self, pod: &Arc<Pod>, node: &str) {
-        self.remove_pod(&pod.meta.uid);
-        let slot = self.slot(node);
-        let requests = Requests::from(&pod.requests);
-        let placed = Placed {
-            pod: Arc::clone(pod),
-            slot,
-            scored: non_zero_requests(&requests),
-            requests,
-            ports: HostPort::of_pod(pod),
-            owner: pod.meta.controller().map(|owner| owner.uid.clone()),
-        };
-        self.count(&placed, 1);
-        self.ports[slot].extend(placed.ports.iter().cloned());
-        self.residents[slot].insert(pod.meta.uid.clone(), Arc::clone(pod));
-        if pod.affinity.is_about_pods() {
-            self.with_affinity.insert(pod.meta.uid.clone());
+        // Most updates are of a pod's status, and change no count.
+        if let Some(placed) = self.placed.get_mut(&pod.meta.uid)
+            && !placed.is_nominated
+            && self.names[placed.slot] == node
+            && counts_alike(&placed.pod, pod)
+            && let Some(resident) = self.residents[placed.slot].get_mut(&pod.meta.uid)
+        {
+            // The start time ranks the victims of preemption.
+            if placed.pod.started != pod.started {
+                self.journal.record(Some(placed.slot));
+            }
+            (placed.pod, *resident) = (Arc::clone(pod), Arc::clone(pod));
+        } else {
+            self.insert_pod(pod, node, false);
         }
-        self.placed.insert(pod.meta.uid.clone(), placed);
     }
 
     /// Counts a preemptor on the node that is being cleared for it.
     pub(super) fn nominate(&mut self, pod: &Arc<Pod>, node: &str) {
-        self.add_pod(pod, node);
-        self.nominated.insert(pod.meta.uid.clone());
+        self.insert_pod(pod, node, true);
     }
 
-    /// Whether a placed pod is a preemptor, which may never arrive on its node. It can keep other
-    /// pods away, but must not let one in.
-    pub(super) fn is_nominated(&self, pod: &Pod) -> bool {
-        self.nominated.contains(&pod.meta.uid)
+    fn insert_pod(&mut self, pod: &Arc<Pod>, node: &str, is_nominated: bool) {
+        self.remove_pod(&pod.meta.uid);
+        let slot = self.slot(node);
+        let placed = Placed { pod: Arc::clone(pod), slot, is_nominated };
+        self.count(&placed, 1);
+        self.ports[slot].extend(HostPort::of_pod(pod));
+        self.residents[slot].insert(pod.meta.uid.clone(), Arc::clone(pod));
+        self.placed.insert(placed);
     }
 
     /// Releases a pod's resources. Returns whether the pod was counted.
@@ -274,9 +311,7 @@ impl Snapshot {
         let Some(placed) = self.placed.remove(uid) else { return false };
         self.count(&placed, -1);
         self.residents[placed.slot].remove(uid);
-        self.with_affinity.remove(uid);
-        self.nominated.remove(uid);
-        for port in &placed.ports {
+        for port in &HostPort::of_pod(&placed.pod) {
             let ports = &mut self.ports[placed.slot];
             let at =
                 ports.iter().position(|one| one == port).expect("a placed pod's ports are listed");
@@ -287,20 +322,45 @@ impl Snapshot {
     }
 
     fn count(&mut self, placed: &Placed, sign: i64) {
-        let slot = placed.slot;
-        self.cpu.used[slot] += sign * placed.requests.cpu_milli;
-        self.memory.used[slot] += sign * placed.requests.memory;
-        self.ephemeral.used[slot] += sign * placed.requests.ephemeral;
+        let (slot, requests) = (placed.slot, Requests::from(&placed.pod.requests));
+        let scored = non_zero_requests(&requests);
+        self.journal.record(Some(slot));
+        self.count_in_domains(placed, sign);
+        self.cpu.used[slot] += sign * requests.cpu_milli;
+        self.memory.used[slot] += sign * requests.memory;
+        self.ephemeral.used[slot] += sign * requests.ephemeral;
         self.pods.used[slot] += sign;
-        self.scored[slot].0 += sign * placed.scored.0;
-        self.scored[slot].1 += sign * placed.scored.1;
+        self.scored[slot].0 += sign * scored.0;
+        self.scored[slot].1 += sign * scored.1;
         add(&mut self.priorities, &placed.pod.priority, sign);
-        for (name, amount) in &placed.requests.extended {
+        for (name, amount) in &requests.extended {
             add(&mut self.extended[slot], name, sign * amount);
         }
-        if let Some(owner) = &placed.owner {
-            add(&mut self.owners[slot], owner, sign);
+        if let Some(owner) = placed.pod.meta.controller() {
+            add(&mut self.owners[slot], &owner.uid, sign);
         }
+    }
+
+    fn count_in_domains(&mut self, Placed { pod, slot, is_nominated }: &Placed, sign: i64) {
+        client::visits::add(1);
+        let more = Count::new(sign, *is_nominated);
+        self.counters.add(self, *slot, Some(pod), more);
+        self.terms.add(&self.domains, *slot, pod, more, self.journal.generation());
+    }
+
+    /// The slot of a node that exists.
+    pub(super) fn node(&self, name: &str) -> Option<usize> {
+        self.slots.get(name).copied().filter(|slot| self.alive[*slot])
+    }
+
+    /// The name of the node on which a pod counts.
+    pub(super) fn node_of(&self, uid: &str) -> Option<&String> {
+        self.placed.get(uid).map(|placed| &self.names[placed.slot])
+    }
+
+    pub(super) fn column(&self, resource: &str) -> Option<&Column> {
+        let nth = COLUMNS.iter().position(|name| *name == resource)?;
+        Some([&self.cpu, &self.memory, &self.ephemeral, &self.pods][nth])
     }
 
     /// How much of a resource the pods of a node may request.
@@ -315,15 +375,12 @@ impl Snapshot {
 
     /// Every placed pod, with its slot.
     pub fn placed(&self) -> impl Iterator<Item = (usize, &Pod)> {
-        self.placed.values().map(|placed| (placed.slot, &*placed.pod))
+        self.placed.iter().map(|placed| (placed.slot, &*placed.pod))
     }
 
     /// The placed pods with pod affinity or anti-affinity.
     pub fn placed_with_affinity(&self) -> impl Iterator<Item = (usize, &Pod)> {
-        self.with_affinity
-            .iter()
-            .map(|uid| &self.placed[uid])
-            .map(|placed| (placed.slot, &*placed.pod))
+        self.placed().filter(|(_, pod)| pod.affinity.is_about_pods())
     }
 
     /// The lowest priority of any placed pod.
@@ -333,8 +390,22 @@ impl Snapshot {
 
     /// Slots of the nodes that exist.
     pub fn nodes(&self) -> impl Iterator<Item = usize> + '_ {
+        client::visits::add(self.names.len());
         (0..self.names.len()).filter(|&slot| self.alive[slot])
     }
+}
+
+/// Whether two versions of a pod add the same to every sum, count and index.
+fn counts_alike(old: &Pod, new: &Pod) -> bool {
+    old.meta.labels == new.meta.labels
+        && old.meta.namespace == new.meta.namespace
+        && old.meta.controller() == new.meta.controller()
+        && old.meta.is_deleting() == new.meta.is_deleting()
+        && old.requests == new.requests
+        && old.priority == new.priority
+        && old.affinity == new.affinity
+        && old.host_ports == new.host_ports
+        && old.claims == new.claims
 }
 
 /// Adds to a sum, and removes the entry if it becomes zero.

@@ -1,11 +1,13 @@
-//! Topology spread constraints: counts the matching pods in each domain. *Pure.*
+//! Topology spread constraints, from the counts of matching pods in each domain. *Pure.*
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use super::affinity::selects;
-use super::decide::{Reason, untolerated};
+use super::counters::{Counter, NodeFilter, PodSelector, Query, Subject};
+use super::decide::Reason;
+use super::domains::NODE;
+use super::filter::Evicted;
+use super::fingerprint::{Fingerprint, fingerprint, of_all};
 use super::snapshot::Snapshot;
-use api::selector::LabelSelector;
 use client::view::{Node, Pod, TopologySpreadConstraint};
 
 /// The `maxSkew` of upstream's default constraints.
@@ -13,121 +15,110 @@ const NODE_SKEW: i64 = 3;
 const ZONE_SKEW: i64 = 5;
 
 /// The hard constraints of a pod, or its soft ones.
-pub(super) struct TopologySpread<'a>(Vec<ConstraintCounts<'a>>);
+pub(super) struct TopologySpread<'a> {
+    snapshot: &'a Snapshot,
+    constraints: Vec<Constraint<'a>>,
+}
 
-struct ConstraintCounts<'a> {
-    constraint: &'a TopologySpreadConstraint,
-    /// By the value of the topology key.
-    counts: BTreeMap<&'a str, i64>,
-    /// The most matching pods that a domain may have and still take the incoming pod.
-    allowed: i64,
+struct Constraint<'a> {
+    spec: &'a TopologySpreadConstraint,
+    pods: Arc<Counter>,
+    /// How many domains are eligible.
+    domains: usize,
+    /// The matching pods of the emptiest domain.
+    minimum: i64,
+    /// How many more a domain may have and still take the incoming pod.
+    slack: i64,
 }
 
 impl<'a> TopologySpread<'a> {
     pub(super) fn new(snapshot: &'a Snapshot, pod: &'a Pod, when_unsatisfiable: &str) -> Self {
-        let constraints =
-            || pod.spread.iter().filter(|one| one.when_unsatisfiable == when_unsatisfiable);
-        let count = |constraint: &'a TopologySpreadConstraint| {
-            let term = &constraint.term;
+        let specs = || pod.spread.iter().filter(|one| one.when_unsatisfiable == when_unsatisfiable);
+        let count = |spec: &'a TopologySpreadConstraint| {
+            let mut nodes = match spec.node_affinity_policy.as_str() {
+                "Ignore" => NodeFilter::default(),
+                _ => NodeFilter::selected_by(pod),
+            };
+            nodes.keys = specs().map(|one| fingerprint(&one.term.topology_key)).collect();
+            nodes.tolerations =
+                (spec.node_taints_policy == "Honor").then(|| pod.tolerations.clone());
+            let mut selector = PodSelector::new(&spec.term, pod);
+            let slack = spec.max_skew - i64::from(selector.matches(snapshot, pod));
             // Upstream counts no pod for an empty selector.
-            let empty = term.label_selector.as_ref().is_some_and(LabelSelector::is_everything)
-                && term.match_label_keys.is_empty();
-            // With and without the nominated pods, which must not raise the minimum.
-            let (mut counts, mut certain) = (BTreeMap::<&str, i64>::new(), BTreeMap::new());
-            for slot in snapshot.nodes() {
-                let traits = &snapshot.traits[slot];
-                if constraints().all(|one| traits.labels.contains_key(&one.term.topology_key))
-                    && (constraint.node_affinity_policy == "Ignore"
-                        || pod.selects_node(&snapshot.names[slot], &traits.labels))
-                    && (constraint.node_taints_policy != "Honor"
-                        || untolerated(traits, pod).is_none())
-                {
-                    let staying = snapshot.residents[slot]
-                        .values()
-                        .filter(|other| !empty && !other.meta.is_deleting());
-                    let domain = traits.labels[&term.topology_key].as_str();
-                    let (all, sure) =
-                        (counts.entry(domain).or_default(), certain.entry(domain).or_insert(0));
-                    for other in staying.filter(|other| selects(snapshot, term, pod, other)) {
-                        *all += 1;
-                        *sure += i64::from(!snapshot.is_nominated(other));
-                    }
-                }
-            }
-            let least = certain.values().min().filter(|_| counts.len() >= constraint.min_domains);
-            let allowed = least.unwrap_or(&0) + constraint.max_skew
-                - i64::from(selects(snapshot, term, pod, pod));
-            ConstraintCounts { constraint, counts, allowed }
+            selector.labels.take_if(|labels| labels.is_everything());
+            let key = fingerprint(&spec.term.topology_key);
+            let eligible = Query { subject: Subject::Nodes, key, nodes: nodes.clone() };
+            let domains = eligible.count(snapshot).counts.occupied;
+            let pods = Query { subject: Subject::Staying(selector), key, nodes }.count(snapshot);
+            let minimum = pods.counts.minimum(domains.max(spec.min_domains));
+            Constraint { spec, pods, domains, minimum, slack }
         };
-        Self(constraints().map(count).collect())
+        Self { snapshot, constraints: specs().map(count).collect() }
     }
 
-    /// Why the pod may not go to a node with these labels.
-    pub(super) fn filter(&self, labels: &BTreeMap<String, String>) -> Option<Reason> {
-        self.0.iter().find_map(|one| match one.count(labels) {
-            None => Some(Reason::SpreadLabel),
-            Some(count) => (count > one.allowed).then_some(Reason::Spread),
+    /// Why the pod may not go to a node.
+    pub(super) fn filter(&self, slot: usize, evicted: &Evicted<'_>) -> Option<Reason> {
+        self.constraints.iter().find_map(|one| {
+            let Some(here) = one.pods.counts.at(&self.snapshot.domains, slot) else {
+                return Some(Reason::SpreadLabel);
+            };
+            let gone = evicted.counted_by(one.pods.id);
+            // Evictions may make this domain the emptiest.
+            let minimum = one.minimum.min(here.certain - gone);
+            (here.all - gone > minimum + one.slack).then_some(Reason::Spread)
         })
     }
 
-    /// The weighted count of matching pods in a node's domains; `None` if it lacks a topology key.
-    /// The weight grows with the number of domains.
-    pub(super) fn spread_count(&self, labels: &BTreeMap<String, String>) -> Option<i64> {
-        let part = |one: &ConstraintCounts<'_>| {
-            Some(weighted(one.count(labels)?, one.counts.len(), one.constraint.max_skew))
-        };
-        self.0.iter().map(part).sum::<Option<f64>>().map(round)
+    /// The counters that the filter reads.
+    pub(super) fn counters(&self) -> impl Iterator<Item = &Arc<Counter>> {
+        self.constraints.iter().map(|one| &one.pods)
+    }
+
+    /// Equal for pods that the filter treats alike.
+    pub(super) fn shape(&self) -> Fingerprint {
+        of_all(self.constraints.iter().map(|one| (one.pods.id, one.slack, one.spec.min_domains)))
+    }
+
+    /// Changes when the filter may judge an unchanged node differently.
+    pub(super) fn version(&self) -> Fingerprint {
+        of_all(self.constraints.iter().map(|one| (one.pods.counts.changed, one.minimum)))
     }
 }
 
-impl ConstraintCounts<'_> {
-    fn count(&self, labels: &BTreeMap<String, String>) -> Option<i64> {
-        let domain = labels.get(&self.constraint.term.topology_key)?;
-        Some(self.counts.get(domain.as_str()).copied().unwrap_or(0))
-    }
-}
-
-/// For a pod without constraints: the pods of its owner spread over nodes and zones.
-pub(super) struct DefaultSpread<'a> {
-    snapshot: &'a Snapshot,
-    owner: &'a str,
-    /// How many nodes are feasible.
-    nodes: usize,
-    /// The owner's pods in each zone that has a feasible node. Nodes without a zone share one.
-    zones: BTreeMap<Option<&'a str>, i64>,
-}
-
-impl<'a> DefaultSpread<'a> {
-    pub(super) fn new(snapshot: &'a Snapshot, pod: &'a Pod, feasible: &[usize]) -> Option<Self> {
-        let owner = &pod.meta.controller().filter(|_| pod.spread.is_empty())?.uid;
-        let mut zones: BTreeMap<_, _> =
-            feasible.iter().map(|slot| (zone(snapshot, *slot), 0)).collect();
-        for slot in snapshot.nodes() {
-            if let Some(count) = snapshot.owners[slot].get(owner)
-                && let Some(sum) = zones.get_mut(&zone(snapshot, slot))
-                && pod.selects_node(&snapshot.names[slot], &snapshot.traits[slot].labels)
-            {
-                *sum += count;
-            }
+/// For each feasible node, the weighted count of the pods in its domains that `pod` should keep away
+/// from; `None` if it lacks a topology key. Without constraints these are the pods of its owner, on
+/// the node and in its zone.
+pub(super) fn spread_counts(
+    snapshot: &Snapshot,
+    pod: &Pod,
+    feasible: &[usize],
+) -> Vec<Option<i64>> {
+    let weigh = |pods: Arc<Counter>, domains: usize, max_skew: i64| {
+        let weight = ((domains + 2) as f64).ln();
+        move |slot| {
+            Some(
+                pods.counts.at(&snapshot.domains, slot)?.all as f64 * weight
+                    + (max_skew - 1) as f64,
+            )
         }
-        Some(Self { snapshot, owner, nodes: feasible.len(), zones })
-    }
-
-    /// The weighted count of the owner's pods on a feasible node and in its zone.
-    pub(super) fn spread_count(&self, slot: usize) -> i64 {
-        let here = self.snapshot.owners[slot].get(self.owner).copied().unwrap_or(0);
-        let zone = zone(self.snapshot, slot);
-        let around = zone.map_or(0.0, |_| weighted(self.zones[&zone], self.zones.len(), ZONE_SKEW));
-        round(weighted(here, self.nodes, NODE_SKEW) + around)
-    }
-}
-
-fn zone(snapshot: &Snapshot, slot: usize) -> Option<&str> {
-    snapshot.traits[slot].labels.get(Node::ZONE_LABEL).map(String::as_str)
-}
-
-fn weighted(pods: i64, domains: usize, max_skew: i64) -> f64 {
-    pods as f64 * ((domains + 2) as f64).ln() + (max_skew - 1) as f64
+    };
+    let Some(owner) = pod.meta.controller().filter(|_| pod.spread.is_empty()) else {
+        let soft = TopologySpread::new(snapshot, pod, "ScheduleAnyway").constraints.into_iter();
+        let parts = Vec::from_iter(soft.map(|one| weigh(one.pods, one.domains, one.spec.max_skew)));
+        let sum = |slot: usize| parts.iter().map(|part| part(slot)).sum::<Option<f64>>();
+        return feasible.iter().map(|&slot| sum(slot).map(round)).collect();
+    };
+    let siblings = |key| {
+        let subject = Subject::OwnedBy(owner.uid.clone());
+        Query { subject, key, nodes: NodeFilter::selected_by(pod) }.count(snapshot)
+    };
+    let zone = fingerprint(Node::ZONE_LABEL);
+    let mut zones = Vec::from_iter(feasible.iter().map(|&slot| snapshot.domains.get(slot, zone)));
+    zones.sort_unstable();
+    zones.dedup();
+    let here = weigh(siblings(NODE), feasible.len(), NODE_SKEW);
+    let around = weigh(siblings(zone), zones.len(), ZONE_SKEW);
+    feasible.iter().map(|&slot| Some(round(here(slot)? + around(slot).unwrap_or(0.0)))).collect()
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "a few times a number of pods")]

@@ -1,7 +1,7 @@
 //! The scheduler's state, its event handlers, and one scheduling cycle. *Pure.*
 //!
 //! A pod that must wait on its chosen node, for victims to stop or for volumes to be bound, is
-//! *nominated*: it counts on that node for every pod of equal or lower priority.
+//! [nominated](super::nominations).
 //!
 //! While those writes are under way the pod stays in flight. So it is decided once: its next cycle
 //! sees the victims terminating or the volumes reserved, and chooses no others.
@@ -10,14 +10,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::decide::{PendingReason, schedule_pod};
-use super::pending::{ClusterEvent, SchedulingQueue};
-use super::preemption::preempt;
+use super::decide::PendingReason;
+use super::filter::CycleState;
+use super::nominations::{Nomination, Nominations};
+use super::pending::{Class, ClusterEvent, SchedulingQueue};
+use super::preemption::{Preemption, VictimSearch, unresolvable};
+use super::search::Search;
 use super::snapshot::Snapshot;
-use super::volumes::{Binding, Claims};
+use super::volumes::Binding;
 use api::Key;
 use client::Change;
-use client::view::{Namespace, Node, Pod, VolumeAttachment};
+use client::view::{Namespace, Node, Pod, PodDisruptionBudget, VolumeAttachment};
 
 /// Pods whose `schedulerName` is another are left to that scheduler.
 pub(crate) const NAME: &str = "default-scheduler";
@@ -26,24 +29,9 @@ pub(crate) const NAME: &str = "default-scheduler";
 pub(super) struct State {
     pub(super) snapshot: Snapshot,
     pub(super) pending: SchedulingQueue,
-    /// By the pod's UID.
-    nominated: BTreeMap<String, Nomination>,
-}
-
-struct Nomination {
-    pod: Arc<Pod>,
-    node: String,
-    /// It waits for victims. One that waits for volumes counts like a bound pod.
-    preempts: bool,
-}
-
-impl Nomination {
-    fn place(&self, snapshot: &mut Snapshot) {
-        match self.preempts {
-            true => snapshot.nominate(&self.pod, &self.node),
-            false => snapshot.add_pod(&self.pod, &self.node),
-        }
-    }
+    pub(super) search: Search,
+    victims: VictimSearch,
+    nominated: Nominations,
 }
 
 /// The writes that follow from a scheduling cycle.
@@ -52,62 +40,100 @@ pub(super) enum Action {
     Bind(String),
     /// The bindings that are still to be written; none if the pod only waits for them to complete.
     BindVolumes(String, Vec<Binding>),
+    /// Without victims, the pod waits for those of its last preemption.
     Preempt {
         node: String,
         victims: Vec<Arc<Pod>>,
         why: PendingReason,
     },
     ReportFailure(String, PendingReason),
+    /// The pod goes on waiting, and there is nothing new to report.
+    Wait,
 }
 
 impl State {
     /// Schedules a pod that was popped from the queue, and assumes it on the chosen node.
     pub(super) fn schedule(&mut self, pod: &Arc<Pod>, now: Instant) -> Action {
         let (key, uid) = (pod.meta.key(), &pod.meta.uid);
-        let was_nominated = self.nominated.remove(uid).map(|one| one.node);
-        let outranked = || self.nominated.values().filter(|one| one.pod.priority < pod.priority);
-        for one in outranked().map(|one| &one.pod).chain([pod]) {
-            self.snapshot.remove_pod(&one.meta.uid);
-        }
-        let action = choose_action(
-            &mut self.snapshot,
-            pod,
-            was_nominated.as_ref().unwrap_or(&pod.nominated),
-        );
-        outranked().for_each(|one| one.place(&mut self.snapshot));
-
-        let node = match &action {
-            Action::Bind(node) | Action::BindVolumes(node, _) | Action::Preempt { node, .. } => {
-                Some(node)
+        let was_nominated = self.nominated.remove(pod);
+        self.snapshot.remove_pod(uid);
+        self.nominated.count_for(&mut self.snapshot, pod.priority);
+        let (action, class) =
+            self.choose_action(pod, was_nominated.as_ref().unwrap_or(&pod.nominated));
+        let class = class.unwrap_or_else(|| Class::single(&key));
+        // The chosen node, and why the pod waits unless it stays in flight.
+        let (node, why) = match &action {
+            Action::Bind(node) => {
+                self.snapshot.add_pod(pod, node);
+                (Some(node), None)
             }
-            Action::ReportFailure(..) => None,
-        };
-        if was_nominated.is_some_and(|was| Some(&was) != node) {
-            self.pending.requeue_on(ClusterEvent::Room, now);
-        }
-        match &action {
-            Action::Bind(node) => self.snapshot.add_pod(pod, node),
             Action::BindVolumes(node, bindings) => {
-                self.nominate(pod, node, false);
-                if bindings.is_empty() {
-                    self.pending.add_unschedulable(&key, PendingReason::Volumes, now);
-                } else {
-                    self.snapshot
-                        .storage
-                        .assumed
-                        .insert(uid.clone(), (node.clone(), bindings.clone()));
+                self.nominate(pod, node, false, class);
+                if !bindings.is_empty() {
+                    let assumed = (node.clone(), bindings.clone());
+                    self.snapshot.storage.assumed.insert(uid.clone(), assumed);
                 }
+                (Some(node), bindings.is_empty().then_some(&PendingReason::Volumes))
             }
-            Action::Preempt { node, .. } => self.nominate(pod, node, true),
-            Action::ReportFailure(_, why) => self.pending.add_unschedulable(&key, why.clone(), now),
+            Action::Preempt { node, victims, why } => {
+                self.nominate(pod, node, true, class);
+                (Some(node), victims.is_empty().then_some(why))
+            }
+            Action::ReportFailure(_, why) => (None, Some(why)),
+            Action::Wait => (None, None),
+        };
+        if let Some(was) = was_nominated.filter(|was| Some(was) != node) {
+            self.room_freed(&was, now);
         }
-        action
+        let Some(why) = why else {
+            self.pending.leave_class(&key);
+            return action;
+        };
+        if self.pending.park(&key, why, class, now) { action } else { Action::Wait }
     }
 
-    fn nominate(&mut self, pod: &Arc<Pod>, node: &str, preempts: bool) {
-        let nomination = Nomination { pod: Arc::clone(pod), node: node.to_owned(), preempts };
-        nomination.place(&mut self.snapshot);
-        self.nominated.insert(pod.meta.uid.clone(), nomination);
+    /// What to do for a pod, and its class if no node passes the filters.
+    fn choose_action(&mut self, pod: &Pod, nominated: &str) -> (Action, Option<Class>) {
+        let snapshot = &self.snapshot;
+        let failure = |why: PendingReason, futile: String| match why {
+            PendingReason::Nodes { nodes: 1.., .. } | PendingReason::Claim { nodes: 1.., .. } => {
+                Action::ReportFailure(format!("{why} preemption: {futile}"), why)
+            }
+            _ => Action::ReportFailure(why.to_string(), why),
+        };
+        let cycle = match CycleState::new(snapshot, pod) {
+            Ok(cycle) => cycle,
+            Err(why) => return (failure(why, unresolvable(pod, snapshot.node_count)), None),
+        };
+        let why = match self.search.find_node(&cycle, nominated) {
+            Ok(slot) => return (bind(&cycle, slot), None),
+            Err(why) => why,
+        };
+        let preemption = self.victims.preempt(&cycle, nominated);
+        let class = cycle.class(&why, preemption.is_ok());
+        let action = match preemption {
+            Ok(Preemption { slot, victims, .. }) => {
+                Action::Preempt { node: snapshot.names[slot].clone(), victims, why }
+            }
+            Err(futile) => failure(why, futile),
+        };
+        (action, Some(class))
+    }
+
+    fn nominate(&mut self, pod: &Arc<Pod>, node: &str, preempts: bool, class: Class) {
+        let (pod, node) = (Arc::clone(pod), node.to_owned());
+        self.nominated.insert(&mut self.snapshot, Nomination { pod, node, preempts, class });
+    }
+
+    /// A pod has released resources on a node.
+    pub(super) fn room_freed(&mut self, node: &str, now: Instant) {
+        self.requeue_on_node(ClusterEvent::Room, node, now);
+    }
+
+    fn requeue_on_node(&mut self, event: ClusterEvent, node: &str, now: Instant) {
+        // The room that is kept for a nominated pod is free for no other pod of its class.
+        self.nominated.on(node).for_each(|key| self.pending.retry(key));
+        self.pending.requeue_on_node(event, node, now);
     }
 
     /// The writes that prepare a pod's node have ended, and the caches show them. `why` it waits
@@ -117,10 +143,10 @@ impl State {
         if self.snapshot.storage.assumed.remove(uid).is_some() && why.is_none() {
             self.pending.requeue_on(ClusterEvent::Storage, now);
         }
+        // Without a nomination the pod is gone or bound, and another may have its name.
+        let Some(nomination) = self.nominated.get(pod) else { return };
         match why {
-            // The pod is gone or bound, and another may have its name.
-            _ if !self.nominated.contains_key(uid) => {}
-            Some(why) => self.pending.add_unschedulable(&key, why, now),
+            Some(why) => _ = self.pending.park(&key, &why, nomination.class, now),
             None => self.pending.add_backoff(&key, now),
         }
     }
@@ -132,16 +158,19 @@ impl State {
             // Removing the emptiest topology domain may satisfy a spread constraint.
             None => self.snapshot.remove_node(&change.key.name),
         }
-        self.pending.requeue_on(ClusterEvent::Nodes, now);
+        self.requeue_on_node(ClusterEvent::Nodes, &change.key.name, now);
     }
 
     pub(super) fn namespace_changed(&mut self, change: &Change<'_, Namespace>, now: Instant) {
-        let (name, namespaces) = (&change.key.name, &mut self.snapshot.namespaces);
-        match change.new {
-            Some(namespace) => namespaces.insert(name.clone(), namespace.meta.labels.clone()),
-            None => namespaces.remove(name),
-        };
-        self.pending.requeue_on(ClusterEvent::Pods, now);
+        let labels = change.new.map(|namespace| &namespace.meta.labels);
+        if self.snapshot.set_namespace(&change.key.name, labels) {
+            self.pending.requeue_on(ClusterEvent::Pods, now);
+        }
+    }
+
+    pub(super) fn budget_changed(&mut self, change: &Change<'_, PodDisruptionBudget>) {
+        mirror(&mut self.snapshot.budgets, change);
+        self.victims.budgets_version += 1;
     }
 
     /// A claim, a volume or a class has changed; `objects` finds its table.
@@ -178,9 +207,9 @@ impl State {
             change.old.filter(|old| new.is_none_or(|new| new.meta.uid != old.meta.uid))
         {
             self.pending.remove(change.key);
-            self.nominated.remove(&old.meta.uid);
-            if self.snapshot.remove_pod(&old.meta.uid) {
-                self.pending.requeue_on(ClusterEvent::Room, now);
+            if let Some(node) = self.end_nomination(old) {
+                self.snapshot.remove_pod(&old.meta.uid);
+                self.room_freed(&node, now);
             }
         }
         let Some(pod) = new else { return };
@@ -193,15 +222,16 @@ impl State {
             }
             // The room that an earlier leader has made is kept.
             if change.old.is_none() && !pod.nominated.is_empty() {
-                self.nominate(pod, &pod.nominated, true);
+                self.nominate(pod, &pod.nominated, true, Class::single(change.key));
             }
             return;
         }
         self.pending.remove(change.key);
-        self.nominated.remove(&pod.meta.uid);
+        let is_resized = change.old.is_some_and(|old| old.requests != pod.requests);
+        let freed = self.end_nomination(pod).filter(|was| is_resized || *was != pod.node);
         self.snapshot.add_pod(pod, &pod.node);
-        if change.old.is_some_and(|old| old.requests != pod.requests) {
-            self.pending.requeue_on(ClusterEvent::Room, now);
+        if let Some(node) = freed {
+            self.room_freed(&node, now);
         }
         let same = |old: &Arc<Pod>| {
             old.node == pod.node
@@ -212,43 +242,31 @@ impl State {
             self.pending.requeue_on(ClusterEvent::Pods, now);
         }
     }
+
+    /// Ends a pod's nomination, if it has one. Returns the node on which the pod has taken room.
+    fn end_nomination(&mut self, pod: &Pod) -> Option<String> {
+        self.nominated.remove(pod).or_else(|| self.snapshot.node_of(&pod.meta.uid).cloned())
+    }
 }
 
 /// Applies a change to a table of all objects of its kind.
-pub(super) fn mirror<T>(table: &mut BTreeMap<Key, Arc<T>>, change: &Change<'_, T>) {
+fn mirror<T>(table: &mut BTreeMap<Key, Arc<T>>, change: &Change<'_, T>) {
     match change.new {
         Some(new) => table.insert(change.key.clone(), Arc::clone(new)),
         None => table.remove(change.key),
     };
 }
 
-fn choose_action(snapshot: &mut Snapshot, pod: &Pod, nominated: &str) -> Action {
-    match schedule_pod(snapshot, pod) {
-        Ok(slot) => {
-            let node = snapshot.names[slot].clone();
-            let claims = Claims::new(snapshot, pod).expect("the pod has found a node");
-            let mut bindings =
-                claims.bindings(&node, &snapshot.traits[slot].labels).expect("the node has passed");
-            if bindings.is_empty() {
-                Action::Bind(node)
-            } else {
-                bindings.retain(|binding| !snapshot.storage.shows(binding));
-                Action::BindVolumes(node, bindings)
-            }
-        }
-        Err(
-            why @ (PendingReason::Nodes { nodes: 1.., .. }
-            | PendingReason::Claim { nodes: 1.., .. }),
-        ) => match preempt(snapshot, pod, nominated) {
-            Ok(found) => Action::Preempt {
-                node: snapshot.names[found.slot].clone(),
-                victims: found.victims,
-                why,
-            },
-            Err(futile) => Action::ReportFailure(format!("{why} preemption: {futile}"), why),
-        },
-        Err(why) => Action::ReportFailure(why.to_string(), why),
+/// Binds a pod to a feasible node, or its volumes first.
+fn bind(cycle: &CycleState<'_>, slot: usize) -> Action {
+    let snapshot = cycle.snapshot;
+    let (node, labels) = (snapshot.names[slot].clone(), &snapshot.traits[slot].labels);
+    let mut bindings = cycle.claims.bindings(&node, labels).expect("the node has passed");
+    if bindings.is_empty() {
+        return Action::Bind(node);
     }
+    bindings.retain(|binding| !snapshot.storage.shows(binding));
+    Action::BindVolumes(node, bindings)
 }
 
 /// Whether the pod is unbound, active and assigned to this scheduler.

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::decide::Reason;
+use super::placed::Property;
 use super::snapshot::Snapshot;
 use api::Key;
 use client::view::{
@@ -73,8 +74,8 @@ pub(super) struct Claims<'a> {
     delayed: Vec<(&'a Arc<PersistentVolumeClaim>, &'a StorageClass, Choice<'a>)>,
     /// The volumes that are assumed for other claims.
     taken: BTreeSet<&'a Key>,
-    /// Whether another pod uses one of the `ReadWriteOncePod` claims.
-    in_use: bool,
+    /// The other pods that use one of the `ReadWriteOncePod` claims.
+    pub(super) users: Vec<&'a Pod>,
 }
 
 impl<'a> Claims<'a> {
@@ -86,7 +87,7 @@ impl<'a> Claims<'a> {
             bound: Vec::new(),
             delayed: Vec::new(),
             taken: BTreeSet::new(),
-            in_use: false,
+            users: Vec::new(),
         };
         for used in &pod.claims {
             let (claim, name) = (usable(storage, pod, used)?, &used.name);
@@ -108,12 +109,14 @@ impl<'a> Claims<'a> {
             } else {
                 return Err("pod has unbound immediate PersistentVolumeClaims".to_owned());
             }
-            let has_it = |other: &Pod| {
+            let has_it = |other: &&Pod| {
                 other.meta.namespace == pod.meta.namespace
                     && other.claims.iter().any(|one| one.name == *name)
             };
-            this.in_use |= claim.spec.access_modes == ["ReadWriteOncePod"]
-                && snapshot.placed().any(|(_, other)| has_it(other));
+            if claim.spec.access_modes == ["ReadWriteOncePod"] {
+                let others = snapshot.placed.with(Some(&pod.meta.namespace), Property::Claim(name));
+                this.users.extend(others.into_iter().map(|other| &*other.pod).filter(has_it));
+            }
         }
         this.delayed.sort_by_key(|&(claim, ..)| (claim.size(), &claim.meta.name));
         this.delayed.dedup_by_key(|&mut (claim, ..)| &claim.meta.name);
@@ -126,9 +129,6 @@ impl<'a> Claims<'a> {
         node: &str,
         labels: &BTreeMap<String, String>,
     ) -> Result<Vec<Binding>, Reason> {
-        if self.in_use {
-            return Err(Reason::ClaimInUse);
-        }
         if !self.bound.iter().all(|volume| volume.is_accessible_from(node, labels)) {
             return Err(Reason::VolumeAffinity);
         }

@@ -6,15 +6,13 @@ use std::time::{Duration, Instant};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::{decision, node, pod, requesting, snapshot};
+use super::{HOSTNAME, decision, node, pod, requesting, snapshot};
 use crate::decide::PendingReason;
 use crate::pending::ClusterEvent;
 use crate::state::{Action, State};
 use api::Key;
 use client::Change;
 use client::view::{Node, Pod};
-
-const HOSTNAME: &str = "kubernetes.io/hostname";
 
 fn read<T: DeserializeOwned>(value: Value) -> Arc<T> {
     Arc::new(serde_json::from_value(value).expect("a valid object"))
@@ -189,4 +187,18 @@ fn a_node_that_has_a_large_image_is_preferred() {
     }
     state.set_node(&node("b", json!({})));
     assert_eq!(decision(&state, &running("large")), "a", "the image was removed");
+}
+
+#[test]
+fn a_claim_for_one_pod_is_taken_over_only_by_preemption() {
+    let state = &mut cluster();
+    let [holder, second] = ["p", "q"].map(|name| consumer(state, name, "data"));
+    let claim = state.snapshot.storage.claims.values_mut().next().expect("it was made");
+    Arc::make_mut(claim).spec.access_modes = vec!["ReadWriteOncePod".into()];
+    state.snapshot.add_pod(&holder, "b");
+    assert!(binding(state, &second).contains("2 node(s) unavailable due to PersistentVolumeClaim"));
+    let action = state.schedule(&Pod { priority: 9, ..Pod::clone(&second) }.into(), Instant::now());
+    assert!(
+        matches!(action, Action::Preempt { node, victims, .. } if node == "b" && victims.len() == 1)
+    );
 }

@@ -1,0 +1,96 @@
+//! The scores that rank feasible nodes: each gives 0 to 100 and has upstream's weight. *Pure.*
+//!
+//! | score | weight | prefers |
+//! |---|---|---|
+//! | least allocated | 1 | more free cpu and memory |
+//! | balanced | 1 | cpu and memory used more alike with the pod than without |
+//! | taints | 3 | few `PreferNoSchedule` taints that are not tolerated |
+//! | node affinity | 2 | the pod's preferred terms |
+//! | spread | 2 | its soft spread constraints; without any, few pods of its owner on the node and in its zone |
+//! | pod affinity | 2 | preferred terms of the pod and of those around it |
+//! | image locality | 1 | nodes that have its images |
+//!
+//! Equal totals go to the node with fewer pods, then to the first by name.
+
+use super::filter::CycleState;
+use super::snapshot::{Requests, Snapshot, non_zero_requests};
+use super::spread::spread_counts;
+use client::view::{Effect, Pod, Taint};
+
+const WEIGHT_TAINTS: i64 = 3;
+const WEIGHT_AFFINITY: i64 = 2;
+const WEIGHT_SPREAD: i64 = 2;
+/// The highest value of one score, upstream's `MaxNodeScore`.
+const FULL: i64 = 100;
+
+/// The feasible node with the highest score.
+pub(super) fn select_host(cycle: &CycleState<'_>, feasible: &[usize]) -> Option<usize> {
+    if feasible.len() < 2 {
+        return feasible.first().copied();
+    }
+    let (snapshot, pod) = (cycle.snapshot, cycle.pod);
+    let requests = Requests::from(&pod.requests);
+    let (cpu, memory) = non_zero_requests(&requests);
+    let slots = || feasible.iter().copied();
+    let taints = Vec::from_iter(slots().map(|slot| soft_taints(snapshot, slot, pod)));
+    let node_affinity =
+        Vec::from_iter(slots().map(|slot| node_affinity_score(snapshot, slot, pod)));
+    let pod_affinity = Vec::from_iter(slots().map(|slot| cycle.affinities.score(slot)));
+    let spread = spread_counts(snapshot, pod, feasible);
+    let (taints_max, node_affinity_max) = (*taints.iter().max()?, *node_affinity.iter().max()?);
+    let spread_max = spread.iter().max()?.unwrap_or(0);
+    let pod_affinity_min = *pod_affinity.iter().min()?;
+    let pod_affinity_range = pod_affinity.iter().max()? - pod_affinity_min;
+    let image_locality = snapshot.images.scorer(pod, snapshot.node_count);
+    let total = |nth: usize, slot: usize| {
+        let used = snapshot.scored[slot];
+        let capacity = (snapshot.cpu.capacity[slot], snapshot.memory.capacity[slot]);
+        let before = (snapshot.cpu.used[slot], snapshot.memory.used[slot]);
+        let after = (before.0 + requests.cpu_milli, before.1 + requests.memory);
+        least_allocated((used.0 + cpu, used.1 + memory), capacity)
+            + (FULL / 2 + balanced(after, capacity) - balanced(before, capacity)) / 2
+            + WEIGHT_TAINTS * (FULL - normalize(taints[nth], taints_max))
+            + WEIGHT_AFFINITY * normalize(node_affinity[nth], node_affinity_max)
+            + WEIGHT_SPREAD * spread[nth].map_or(0, |own| FULL - normalize(own, spread_max))
+            + WEIGHT_AFFINITY * normalize(pod_affinity[nth] - pod_affinity_min, pod_affinity_range)
+            + image_locality(slot)
+    };
+    let rank =
+        |nth, slot: usize| (-total(nth, slot), snapshot.pods.used[slot], &snapshot.names[slot]);
+    slots().enumerate().min_by_key(|&(nth, slot)| rank(nth, slot)).map(|(_, slot)| slot)
+}
+
+/// `part` as a percentage of `whole`.
+fn normalize(part: i64, whole: i64) -> i64 {
+    if whole == 0 { 0 } else { part * FULL / whole }
+}
+
+fn soft_taints(snapshot: &Snapshot, slot: usize, pod: &Pod) -> i64 {
+    let soft = |taint: &&Taint| taint.effect == Effect::PreferNoSchedule;
+    let open = |taint: &&Taint| !pod.tolerations.iter().any(|one| one.tolerates(taint));
+    let count = snapshot.traits[slot].taints.iter().filter(soft).filter(open).count();
+    i64::try_from(count).unwrap_or(i64::MAX)
+}
+
+fn node_affinity_score(snapshot: &Snapshot, slot: usize, pod: &Pod) -> i64 {
+    let terms = pod.affinity.node_affinity.preferred.iter();
+    let (name, labels) = (&snapshot.names[slot], &snapshot.traits[slot].labels);
+    terms.filter(|term| term.preference.holds(name, labels)).map(|term| term.weight).sum()
+}
+
+/// The `LeastAllocated` score: the mean percentage of CPU and memory that would stay free.
+fn least_allocated(used: (i64, i64), capacity: (i64, i64)) -> i64 {
+    let part = |used: i64, capacity: i64| {
+        if capacity <= 0 || used > capacity { 0 } else { normalize(capacity - used, capacity) }
+    };
+    i64::midpoint(part(used.0, capacity.0), part(used.1, capacity.1))
+}
+
+/// The `BalancedAllocation` score: how evenly CPU and memory would be used, in percent.
+fn balanced(used: (i64, i64), capacity: (i64, i64)) -> i64 {
+    let part = |used: i64, capacity: i64| {
+        if capacity <= 0 { FULL } else { normalize(used, capacity).min(FULL) }
+    };
+    let apart = (part(used.0, capacity.0) - part(used.1, capacity.1)).abs();
+    FULL - apart / 2
+}
