@@ -22,6 +22,7 @@ test("a newcomer finds why a pod fails, reads its logs when it is gone, and goes
   const problem = page.getByRole("region", { name: "Problem" });
   await sees(problem, /code 3/);
   await sees(problem, "cannot open /etc/shop.conf");
+  await sees(page.getByRole("region", { name: "Why it waits" }), `orchestrator logs broken -n ${ns}`);
   await inspect(page, "pod-broken");
 
   await press(page, "Delete");

@@ -8,3 +8,4 @@ mod logs;
 mod prometheus;
 mod sinks;
 mod usage;
+mod why;

@@ -1,7 +1,8 @@
 //! The Kubernetes API as a user sees it, for the command line and the dashboard.
 //!
 //! `options` finds the user's kubeconfig, `client` makes requests with it, and `discovery` turns the
-//! words that users type into resources. Errors and YAML read as kubectl's.
+//! words that users type into resources. Errors and YAML read as kubectl's. `why` explains a pod that
+//! waits.
 
 mod client;
 mod discovery;
@@ -9,6 +10,7 @@ mod error;
 mod lines;
 mod options;
 mod resource;
+mod why;
 mod yaml;
 
 pub use client::{Client, JSON, TABLE};
@@ -18,4 +20,5 @@ pub use kube::client::Body;
 pub use lines::Lines;
 pub use options::Options;
 pub use resource::{Resource, escape, with_query};
+pub use why::{Explanation, explain_pod};
 pub use yaml::to_yaml;

@@ -8,6 +8,7 @@ mod print;
 mod get;
 mod describe;
 mod history;
+mod why;
 mod flags;
 mod files;
 mod apply;
@@ -26,6 +27,7 @@ pub enum Command {
     Get(get::Args),
     Describe(describe::Args),
     History(history::Args),
+    Why(why::Args),
     /// Create or update the objects of YAML, JSON and Jsonnet files
     Apply(apply::Args),
     /// Show what `apply` would change
@@ -64,6 +66,7 @@ impl Command {
             Self::Get(args) => args.run().await,
             Self::Describe(args) => args.run().await,
             Self::History(args) => args.run().await,
+            Self::Why(args) => args.run().await,
             Self::Apply(args) => args.run().await,
             Self::Diff(args) => args.run().await,
             Self::Delete(args) => args.run().await,

@@ -7,13 +7,14 @@
 //! | `/-/k8s/PATH` | the API |
 //! | `/-/socket` | the WebSocket of [`crate::socket`] |
 //! | `/-/yaml`, `/-/parse`, `/-/diff` | an object as YAML; the objects of a text; the difference of two texts |
+//! | `/-/why` | why a pod waits, as `orchestrator why` says it |
 //! | any other | a file of [`crate::assets`] |
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use api::Status;
-use apiclient::{Error, JSON};
+use apiclient::{Error, JSON, explain_pod};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
@@ -167,6 +168,13 @@ impl User {
                 return Ok(whole(apiclient::to_yaml(&object), "application/yaml"));
             }
             ("POST", "parse", _) => parse(&read(request.into_body(), BODY_BYTES_MAX).await?)?,
+            ("POST", "why", _) => {
+                let (pod, link) = (read_json(request, BODY_BYTES_MAX).await?, self.link());
+                let [namespace, name] =
+                    ["namespace", "name"].map(|part| pod[part].as_str().unwrap_or_default());
+                let why = link.unless_lost(explain_pod(&link.client, namespace, name)).await?;
+                json!({"waits": why.waits, "text": why.text})
+            }
             ("POST", "diff", _) => {
                 let texts = read_json(request, BODY_BYTES_MAX).await?;
                 let text = |name| texts[name].as_str().unwrap_or_default();

@@ -14,6 +14,7 @@ import { LAST_APPLIED, requirementsOf } from "./kinds.js";
 import { ago, card, chips, facts, link, muted, shortened, table } from "./parts.js";
 import { Relations } from "./relations.js";
 import { cardsOf, factsOf } from "./summary.js";
+import { followWhy } from "./why.js";
 
 /** @import { Known } from "./subject.js" */
 
@@ -32,6 +33,7 @@ export async function showOverview(panel, subject) {
   const relations = new Relations(subject, redraw);
   const events = new Events(subject, redraw);
   const diagnosis = new Diagnosis(subject, redraw);
+  const whyCard = followWhy(subject, () => events.all().length, redraw);
   /** @type {Set<string>} */
   const revealed = new Set();
   let mayExec = false;
@@ -42,6 +44,7 @@ export async function showOverview(panel, subject) {
     patch(problem, diagnosis.draw(relations.pods, events.all()));
     patch(
       main,
+      whyCard(),
       cardsOf(resource, object, at),
       dataCard(subject, revealed, redraw),
       resource.id === "pods" ? [containers, tree] : [tree, containers],

@@ -1,0 +1,225 @@
+//! Which nodes refuse a pod for their cordon, taints, labels or size, and what would change that.
+//!
+//! Each such function returns details and a remedy. Without the nodes, the remedy is a general one.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use api::quantity::Format;
+use api::resources::{PodResources, ResourceList};
+use api::selector::LabelSelector;
+use api::{Object, Quantity};
+use serde_json::{Value, json};
+
+use super::unscheduled::REQUIRED;
+use super::{Facts, LISTED_MAX, list, text};
+
+pub(super) fn cordons(pod: &Object, facts: &Facts) -> (Vec<String>, String) {
+    let wanted = NodeAffinity::of(pod);
+    let mut nodes = Vec::from_iter(facts.nodes.iter().filter(|node| is_cordoned(pod, node)));
+    nodes.sort_by_key(|node| !wanted.matches(node));
+    let details = nodes.first().map(|_| format!("Cordoned: {}.", names(&nodes)));
+    let name = nodes.first().map_or("NODE", |node| node.name());
+    (Vec::from_iter(details), format!("When its maintenance is over: kubectl uncordon {name}"))
+}
+
+pub(super) fn taints(pod: &Object, facts: &Facts) -> (Vec<String>, String) {
+    let tainted = facts.nodes.iter().filter(|node| !is_cordoned(pod, node));
+    let tainted = tainted.map(|node| (node, untolerated(pod, node)));
+    let tainted = Vec::from_iter(tainted.filter(|(_, taints)| !taints.is_empty()));
+    let mut by_taints = BTreeMap::<_, Vec<_>>::new();
+    for (node, taints) in &tainted {
+        by_taints.entry(list(taints.iter().copied().map(taint_text))).or_default().push(*node);
+    }
+    let details = by_taints.iter().map(|(taints, nodes)| format!("{taints} on {}.", names(nodes)));
+    // The cluster sets these on a node that cannot run pods, so a toleration would not help.
+    let is_sick = |taints: &[&Value]| {
+        taints.iter().any(|one| text(&one["key"]).starts_with("node.kubernetes.io/"))
+    };
+    let wanted = NodeAffinity::of(pod);
+    let best = tainted
+        .iter()
+        .min_by_key(|(node, taints)| (!wanted.matches(node), is_sick(taints), taints.len()));
+    let remedy = match best {
+        None => "Add a toleration to spec.tolerations, or have the taint removed.".to_owned(),
+        Some((node, taints)) if is_sick(taints) => {
+            format!("Repair the node; see `orchestrator describe node {}`.", node.name())
+        }
+        Some((_, taints)) => format!(
+            "Add to spec.tolerations: {}",
+            list(taints.iter().copied().map(toleration_text))
+        ),
+    };
+    (details.take(LISTED_MAX).collect(), remedy)
+}
+
+pub(super) fn labels(pod: &Object, facts: &Facts) -> (Vec<String>, String) {
+    let wanted = NodeAffinity::of(pod);
+    let mut details = vec![format!("It needs a node with {}.", wanted.to_text())];
+    let matching = Vec::from_iter(facts.nodes.iter().filter(|node| wanted.matches(node)));
+    if !matching.is_empty() {
+        details.push(format!("Matching, but refused for another reason: {}.", names(&matching)));
+    } else if !facts.nodes.is_empty() {
+        details.push("No node matches.".to_owned());
+    }
+    let remedy = if wanted.terms.is_empty() {
+        let labels = wanted.selector.to_text().replace(',', " ");
+        format!("Change spec.nodeSelector, or label a node: kubectl label node NODE {labels}")
+    } else {
+        "Make a matching node available, or relax the pod's node affinity.".to_owned()
+    };
+    (details, remedy)
+}
+
+pub(super) fn shortage(pod: &Object, facts: &Facts, resource: &str) -> (Vec<String>, String) {
+    let of = |amounts: &ResourceList| amounts.get(resource).copied().unwrap_or_default();
+    let show = |amount| amount_text(resource, amount);
+    let request = of(&PodResources::effective_of(pod).requests);
+    let mut details = vec![format!("It requests {}.", show(request))];
+    let nodes = largest_first(pod, &facts.nodes, resource);
+    let general = format!("Request less {resource}, delete other pods, or add a node.");
+    let Some(largest) = nodes.first() else { return (details, general) };
+    let size = allocatable(largest, resource);
+    if size.is_zero() {
+        return (details, format!("Add a node that offers {resource}, or remove the request."));
+    }
+    details.push(format!(
+        "The largest node open to it, {}, has {} in all.",
+        largest.name(),
+        show(size)
+    ));
+    let free = nodes.iter().filter_map(|node| {
+        Some((
+            allocatable(node, resource).minus(of(facts.requested.get(node.name())?)),
+            node.name(),
+        ))
+    });
+    let most =
+        free.filter(|(free, _)| !free.is_negative() && !free.is_zero() && *free < request).max();
+    if (1..nodes.len()).contains(&facts.requested.len()) {
+        details.push(format!(
+            "Free room was measured on {} of {} nodes.",
+            facts.requested.len(),
+            nodes.len()
+        ));
+    }
+    let other = if size < request { "add a larger node" } else { "delete other pods" };
+    let remedy = match most {
+        Some((free, node)) => {
+            format!("Request at most {}, which is free on {node}, or {other}.", show(free))
+        }
+        None if size < request => format!("Request less than {}, or {other}.", show(size)),
+        None => general,
+    };
+    (details, remedy)
+}
+
+/// The nodes whose cordon, taints and labels let the pod in, by their amount of a resource.
+pub(super) fn largest_first<'a>(
+    pod: &Object,
+    nodes: &'a [Object],
+    resource: &str,
+) -> Vec<&'a Object> {
+    let wanted = NodeAffinity::of(pod);
+    let mut open = Vec::from_iter(nodes.iter().filter(|node| {
+        !is_cordoned(pod, node) && untolerated(pod, node).is_empty() && wanted.matches(node)
+    }));
+    open.sort_by_cached_key(|node| Reverse(allocatable(node, resource)));
+    open
+}
+
+fn allocatable(node: &Object, resource: &str) -> Quantity {
+    Quantity::from_json(&node.as_value()["status"]["allocatable"][resource]).unwrap_or_default()
+}
+
+/// Bytes are rounded down to whole mebibytes.
+fn amount_text(resource: &str, amount: Quantity) -> String {
+    let is_bytes =
+        matches!(resource, "memory" | "ephemeral-storage") || resource.starts_with("hugepages-");
+    match amount.units() >> 20 {
+        mebibytes @ 1.. if is_bytes => {
+            Quantity::from_units(mebibytes << 20).to_text(Format::Binary)
+        }
+        _ => amount.to_text(Format::Decimal),
+    }
+}
+
+fn names(nodes: &[&Object]) -> String {
+    list(nodes.iter().map(|node| node.name()))
+}
+
+fn is_cordoned(pod: &Object, node: &Object) -> bool {
+    node.flag("/spec/unschedulable")
+        && !tolerates(
+            pod,
+            &json!({"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"}),
+        )
+}
+
+fn untolerated<'a>(pod: &Object, node: &'a Object) -> Vec<&'a Value> {
+    let hard = node.items("/spec/taints").iter().filter(|one| one["effect"] != "PreferNoSchedule");
+    hard.filter(|taint| !tolerates(pod, taint)).collect()
+}
+
+fn tolerates(pod: &Object, taint: &Value) -> bool {
+    pod.items("/spec/tolerations").iter().any(|one| {
+        ["key", "effect"].iter().all(|part| text(&one[part]).is_empty() || one[part] == taint[part])
+            && (one["operator"] == "Exists" || text(&one["value"]) == text(&taint["value"]))
+    })
+}
+
+fn taint_text(taint: &Value) -> String {
+    match ["key", "value", "effect"].map(|part| text(&taint[part])) {
+        [key, "", effect] => format!("{key}:{effect}"),
+        [key, value, effect] => format!("{key}={value}:{effect}"),
+    }
+}
+
+/// The YAML that tolerates a taint.
+fn toleration_text(taint: &Value) -> String {
+    match ["key", "value", "effect"].map(|part| text(&taint[part])) {
+        [key, "", effect] => format!("{{key: {key}, operator: Exists, effect: {effect}}}"),
+        [key, value, effect] => format!("{{key: {key}, value: {value:?}, effect: {effect}}}"),
+    }
+}
+
+/// A pod's node selector and required node affinity.
+struct NodeAffinity {
+    selector: LabelSelector,
+    /// Alternatives, each with its requirements on labels and on the name.
+    terms: Vec<[LabelSelector; 2]>,
+}
+
+impl NodeAffinity {
+    fn of(pod: &Object) -> Self {
+        let read = |all: &Value| {
+            LabelSelector::from_json(&json!({"matchExpressions": all})).unwrap_or_default()
+        };
+        let terms = pod.items(&format!("/spec/affinity/nodeAffinity/{REQUIRED}/nodeSelectorTerms"));
+        Self {
+            selector: LabelSelector::from_map(&pod.as_value()["spec"]["nodeSelector"]),
+            terms: terms
+                .iter()
+                .map(|term| [&term["matchExpressions"], &term["matchFields"]].map(read))
+                .collect(),
+        }
+    }
+
+    fn matches(&self, node: &Object) -> bool {
+        let holds = |[labels, name]: &[LabelSelector; 2]| {
+            !(labels.is_everything() && name.is_everything())
+                && labels.matches(node)
+                && name.requirements.iter().all(|one| one.matches(Some(node.name())))
+        };
+        self.selector.matches(node) && (self.terms.is_empty() || self.terms.iter().any(holds))
+    }
+
+    fn to_text(&self) -> String {
+        let with_selector = |term: &[LabelSelector]| {
+            let all = term.iter().chain([&self.selector]).flat_map(|one| one.requirements.clone());
+            LabelSelector { requirements: all.collect() }.to_text()
+        };
+        let terms = Vec::from_iter(self.terms.iter().map(|term| with_selector(term)));
+        if terms.is_empty() { self.selector.to_text() } else { terms.join(" or ") }
+    }
+}

@@ -1,0 +1,185 @@
+//! Pods and facts in YAML, and what is said about them.
+
+use api::{Object, resources};
+use serde_json::{Value, json};
+
+use super::{Facts, explain};
+
+fn yaml(text: &str) -> Value {
+    serde_saphyr::from_str(&format!("{{{text}}}")).expect("valid YAML")
+}
+
+fn object(name: &str, spec: &str, status: &str) -> Object {
+    let metadata = json!({"namespace": "ns", "name": name});
+    let value = json!({"metadata": metadata, "spec": yaml(spec), "status": yaml(status)});
+    Object::from_value(value).expect("an object")
+}
+
+fn refused(spec: &str, reasons: &str) -> Object {
+    let message =
+        format!("0/4 nodes are available: {reasons}. preemption: 0/4 nodes are available: 4 No.");
+    object("p", spec, &format!("conditions: [{{type: PodScheduled, message: {message:?}}}]"))
+}
+
+fn bound(status: &str) -> Object {
+    let spec = "nodeName: a, restartPolicy: Always, readinessGates: [{conditionType: balancer}], \
+        initContainers: [{name: i}], containers: [{name: c, image: app, resources: {limits: {memory: 1Gi}}}]";
+    object("p", spec, status)
+}
+
+#[track_caller]
+fn says(pod: &Object, facts: &Facts, part: &str) {
+    let text = explain(pod, facts).text;
+    assert!(text.contains(part), "{part:?} is not in:\n{text}");
+}
+
+#[test]
+fn each_reason_gets_its_nodes_and_a_remedy() {
+    let spec = "containers: [{resources: {requests: {cpu: 3}}}], tolerations: [{key: old, operator: Exists}]";
+    let pod = refused(
+        spec,
+        "2 Insufficient cpu, 1 node(s) had untolerated taint(s), 1 node(s) were unschedulable",
+    );
+    let nodes = vec![
+        object("a", "", "allocatable: {cpu: 4}"),
+        object("b", "taints: [{key: old, effect: NoExecute}]", "allocatable: {cpu: 2}"),
+        object(
+            "c",
+            "taints: [{key: team, value: ml, effect: NoSchedule}]",
+            "allocatable: {cpu: 8}",
+        ),
+        object("d", "unschedulable: true", "allocatable: {cpu: 8}"),
+    ];
+    let requested = [("a", "cpu: 3"), ("b", "cpu: 500m")]
+        .map(|(node, sum)| (node.to_owned(), resources::read(&yaml(sum))));
+    let mut facts = Facts { nodes, requested: requested.into(), ..Facts::default() };
+    let expected = r#"Pod ns/p waits for a node.
+
+2 nodes: Insufficient cpu.
+  It requests 3.
+  The largest node open to it, a, has 4 in all.
+  -> Request at most 1500m, which is free on b, or delete other pods.
+
+1 node: had untolerated taint(s).
+  team=ml:NoSchedule on c.
+  -> Add to spec.tolerations: {key: team, value: "ml", effect: NoSchedule}
+
+1 node: were unschedulable.
+  Cordoned: d.
+  -> When its maintenance is over: kubectl uncordon d
+"#;
+    assert_eq!(explain(&pod, &facts).text, expected);
+    facts.requested.remove("b");
+    says(&pod, &facts, "measured on 1 of 2 nodes");
+    facts.nodes[0] = object("a", "taints: [{key: node.kubernetes.io/not-ready}]", "");
+    facts.nodes.truncate(2);
+    says(&pod, &facts, "Request less than 2, or add a larger node.");
+    says(&pod, &facts, "Repair the node; see `orchestrator describe node a`");
+    says(
+        &refused("", "4 Insufficient example.com/gpu"),
+        &Facts::default(),
+        "Request less example.com/gpu,",
+    );
+}
+
+#[test]
+fn rules_of_the_pod_are_quoted() {
+    let term = "topologyKey: zone, labelSelector: {matchLabels: {app: db}}";
+    let required = format!("{{requiredDuringSchedulingIgnoredDuringExecution: [{{{term}}}]}}");
+    let spec = format!(
+        "nodeSelector: {{disk: ssd}}, containers: [{{ports: [{{hostPort: 80}}]}}], \
+         affinity: {{podAffinity: {required}, podAntiAffinity: {required}}}, \
+         topologySpreadConstraints: [{{{term}, whenUnsatisfiable: DoNotSchedule}}]"
+    );
+    for (reason, part) in [
+        ("match Pod's node affinity/selector", "kubectl label node NODE disk=ssd"),
+        ("have free ports for the requested pod ports", "host port 80"),
+        ("match pod affinity rules", r#"Start a pod that matches "app=db" (by zone)"#),
+        ("match pod anti-affinity rules", r#"away from the pods that match "app=db""#),
+        ("satisfy existing pods anti-affinity rules", "change this pod's labels"),
+        ("match pod topology spread constraints", "raise maxSkew"),
+        ("match pod topology spread constraints (missing required label)", "nodes with zone."),
+        ("please a plugin", "orchestrator describe pod p -n ns"),
+    ] {
+        says(&refused(&spec, &format!("4 node(s) didn't {reason}")), &Facts::default(), part);
+    }
+}
+
+#[test]
+fn a_pod_may_wait_for_something_other_than_room() {
+    let mut facts = Facts { victims: vec!["ns/low".into()], ..Facts::default() };
+    for (spec, status, part) in [
+        ("schedulingGates: [{name: quota}]", "", "scheduling gates: quota."),
+        ("schedulerName: mine", "", r#"the scheduler "mine""#),
+        ("", "nominatedNodeName: a", "on node a.\n  Still stopping: ns/low."),
+        ("", "conditions: [{type: PodScheduled, message: no nodes available}]", "Add a node"),
+        (
+            "",
+            "conditions: [{type: PodScheduled, reason: SchedulingGated, message: x}]",
+            "not reported",
+        ),
+    ] {
+        says(&object("p", spec, status), &facts, part);
+    }
+    says(&refused("", r#"persistentvolumeclaim "data" not found"#), &facts, "Create the claim");
+    let claim = object("data", "storageClassName: fast", "");
+    facts.claims = vec![(claim.clone(), Some(yaml("message: no such class")))];
+    says(&object("p", "", ""), &facts, "data has no volume.\n  no such class\n  -> Check that the");
+    facts.claims = vec![(claim, Some(yaml("reason: WaitForFirstConsumer")))];
+    says(&object("p", "", ""), &facts, "not reported");
+}
+
+#[test]
+fn containers_tell_why_they_are_not_ready() {
+    let warnings = [
+        "message: Readiness probe of another, involvedObject: {fieldPath: 'spec.containers{x}'}",
+        "message: Readiness probe got 503",
+        "message: Liveness probe got 500",
+        "message: Failed to pull image app",
+        r#"reason: FailedMount, message: 'secret "tls" not found'"#,
+    ];
+    let facts = Facts { warnings: warnings.map(yaml).into(), ..Facts::default() };
+    for (state, part) in [
+        ("waiting: {reason: ImagePullBackOff}", "the image app.\n  Failed to pull image app"),
+        ("waiting: {reason: ErrImageNeverPull}", "not on the node"),
+        (r#"waiting: {reason: Config, message: 'configmap "env" not found'}"#, "the ConfigMap env"),
+        ("waiting: {reason: ContainerCreating}", "Create the Secret tls"),
+        (
+            "waiting: {reason: CrashLoopBackOff}",
+            "code 3.\n  -> Read its log: orchestrator logs p -n ns -c c --previous",
+        ),
+        ("terminated: {reason: OOMKilled, exitCode: 137}", "limit, which is 1Gi"),
+        ("terminated: {exitCode: 137}", "Liveness probe got 500"),
+        ("terminated: {exitCode: 127}", "command is in the image"),
+        ("running: {}", "its readiness probe.\n  Readiness probe got 503"),
+    ] {
+        let last = "lastState: {terminated: {exitCode: 3}}";
+        says(
+            &bound(&format!("containerStatuses: [{{name: c, state: {{{state}}}, {last}}}]")),
+            &facts,
+            part,
+        );
+    }
+    for (status, part) in [
+        ("initContainerStatuses: [{name: i, state: {running: {}}}]", "Init container i has not"),
+        ("conditions: [{type: ContainersReady, status: 'True'}]", "not true: balancer."),
+        ("reason: UnsupportedFields", "The node refuses it"),
+        ("phase: Failed, reason: Evicted", "It was stopped: Evicted."),
+        ("phase: Succeeded", "has completed"),
+    ] {
+        says(&bound(status), &facts, part);
+    }
+}
+
+#[test]
+fn a_dead_node_outweighs_the_pods_status() {
+    let mut pod = bound("conditions: [{type: Ready, status: 'True'}]");
+    assert!(!explain(&pod, &Facts::default()).waits);
+    says(&pod, &Facts { is_node_deleted: true, ..Facts::default() }, "does not exist");
+    let nodes = vec![object("a", "", "conditions: [{type: Ready, status: Unknown}]")];
+    let facts = Facts { nodes, ..Facts::default() };
+    says(&pod, &facts, "stopped reporting");
+    pod.set("/metadata/deletionTimestamp", "2026-01-01T00:00:00Z");
+    pod.add_finalizer("example.com/keep");
+    says(&pod, &facts, "orchestrator delete node a\n\nIt has finalizers: example.com/keep.");
+}

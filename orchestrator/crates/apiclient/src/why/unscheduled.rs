@@ -1,0 +1,177 @@
+//! Why a pod has no node. The reasons are the scheduler's own, from the `PodScheduled` condition.
+
+use api::Object;
+use api::selector::LabelSelector;
+use serde_json::Value;
+
+use super::{Facts, Finding, arguments, containers, field, items, list, nodes, text};
+
+pub(super) const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+
+/// A part of a reason, and a remedy that is the same for every pod.
+const REMEDIES: [(&str, &str); 12] = [
+    ("no nodes available", "Add a node: `orchestrator token create` tells how to join one."),
+    ("Too many pods", "Delete pods, add a node, or raise --max-pods on a node."),
+    (
+        "existing pods anti-affinity",
+        "Add a node, change this pod's labels, or relax the anti-affinity of the pods that select them.",
+    ),
+    ("ReadWriteOncePod", "Stop the other pod that uses the claim, or give this one its own claim."),
+    (
+        "PersistentVolume's node affinity",
+        "Make room for the pod on the node or in the zone that has its volume.",
+    ),
+    (
+        "persistent volumes to bind",
+        "Create a PersistentVolume that fits the claim and that these nodes can reach.",
+    ),
+    ("max volume count", "Move pods with volumes off these nodes, or add a node."),
+    ("unbound immediate", "Give each claim a volume, or a storage class that provisions one."),
+    (
+        "non-existent persistentvolume",
+        "Restore the volume, or delete the claim and create it anew.",
+    ),
+    ("is being deleted", "Create the claim anew once it is gone."),
+    ("not found", "Create the claim in the pod's namespace, or correct claimName."),
+    ("ephemeral volume controller", "Wait. If it lasts, check the namespace's quota of claims."),
+];
+
+pub(super) fn findings(pod: &Object, facts: &Facts) -> Vec<Finding> {
+    if let Some(only) = gates(pod).or_else(|| preemption(pod, facts)) {
+        return vec![only];
+    }
+    let mut found = Vec::from_iter(reasons(pod).into_iter().map(|(count, reason)| {
+        let (details, remedy) = advice(pod, facts, reason);
+        let reason = reason.trim_start_matches("node(s) ");
+        let cause = match count {
+            Some(1) => format!("1 node: {reason}."),
+            Some(count) => format!("{count} nodes: {reason}."),
+            None => format!("The scheduler reports: {reason}."),
+        };
+        Finding { cause, details, remedy }
+    }));
+    let scheduler = field(pod, "/spec/schedulerName");
+    if found.is_empty() && !matches!(scheduler, "" | "default-scheduler") {
+        let cause = format!("It asks for the scheduler {scheduler:?}, which has not answered.");
+        return vec![Finding::new(
+            cause,
+            "Start that scheduler, or create the pod without spec.schedulerName.",
+        )];
+    }
+    found.extend(facts.claims.iter().filter_map(|(claim, event)| unbound(claim, event.as_ref())));
+    if found.is_empty() {
+        let remedy = "Wait a moment. If it lasts, see `orchestrator get componentstatuses`.";
+        found.push(Finding::new("The scheduler has not reported on it yet.", remedy));
+    }
+    found
+}
+
+/// The reasons in `0/3 nodes are available: 1 A, 2 B. preemption: …`, each with its number of nodes.
+pub(super) fn reasons(pod: &Object) -> Vec<(Option<usize>, &str)> {
+    let condition = pod.condition("PodScheduled").filter(|one| one["reason"] != "SchedulingGated");
+    let Some(message) = condition.and_then(|one| one["message"].as_str()) else {
+        return Vec::new();
+    };
+    let Some((_, rest)) = message.split_once(" nodes are available: ") else {
+        return vec![(None, message)];
+    };
+    let sentence = rest.split(". ").next().unwrap_or(rest).trim_end_matches('.');
+    let counted = sentence.split(", ").map(|part| {
+        let (count, reason) = part.split_once(' ')?;
+        Some((Some(count.parse().ok()?), reason))
+    });
+    counted.collect::<Option<_>>().unwrap_or_else(|| vec![(None, sentence)])
+}
+
+pub(super) fn claim_names(pod: &Object) -> Vec<String> {
+    let name = |volume: &Value| match volume.get("ephemeral") {
+        Some(_) => Some(format!("{}-{}", pod.name(), text(&volume["name"]))),
+        None => volume["persistentVolumeClaim"]["claimName"].as_str().map(str::to_owned),
+    };
+    pod.items("/spec/volumes").iter().filter_map(name).collect()
+}
+
+fn gates(pod: &Object) -> Option<Finding> {
+    let names = list(pod.items("/spec/schedulingGates").iter().map(|gate| text(&gate["name"])));
+    let remedy = format!(
+        "Wait for the controller that set them, or remove them: kubectl patch pod {} -p '{}'",
+        arguments(pod),
+        r#"{"spec":{"schedulingGates":null}}"#,
+    );
+    (!names.is_empty()).then(|| Finding::new(format!("It has scheduling gates: {names}."), remedy))
+}
+
+fn preemption(pod: &Object, facts: &Facts) -> Option<Finding> {
+    let node = pod.text("/status/nominatedNodeName").filter(|node| !node.is_empty())?;
+    let cause = format!("Pods of lower priority are being preempted for it on node {node}.");
+    let victims =
+        (!facts.victims.is_empty()).then(|| format!("Still stopping: {}.", list(&facts.victims)));
+    Some(Finding::new(cause, "Wait until their grace periods end.").with(victims))
+}
+
+/// Nothing for a claim that in turn waits for the pod's node.
+fn unbound(claim: &Object, event: Option<&Value>) -> Option<Finding> {
+    let reason = event.map_or("", |event| text(&event["reason"]));
+    if matches!(reason, "WaitForFirstConsumer" | "WaitForPodScheduled")
+        && claim.annotation(api::kinds::storage::SELECTED_NODE).is_none()
+    {
+        return None;
+    }
+    let size = field(claim, "/spec/resources/requests/storage");
+    let remedy = match field(claim, "/spec/storageClassName") {
+        "" => format!("Create a PersistentVolume of at least {size}, or name a storage class."),
+        class => format!(
+            "Check that the storage class {class:?} exists and its provisioner runs, or create a \
+             PersistentVolume of that class with at least {size}."
+        ),
+    };
+    let cause = format!("The claim {} has no volume.", claim.name());
+    Some(Finding::new(cause, remedy).with(event.map(|event| text(&event["message"]))))
+}
+
+/// The details of one of the scheduler's reasons, and its remedy.
+fn advice(pod: &Object, facts: &Facts, reason: &str) -> (Vec<String>, String) {
+    if let Some(resource) = reason.strip_prefix("Insufficient ") {
+        return nodes::shortage(pod, facts, resource);
+    }
+    let has = |part: &str| reason.contains(part);
+    let terms =
+        |side| list(pod.items(&format!("/spec/affinity/{side}/{REQUIRED}")).iter().map(term));
+    let spread = pod.items("/spec/topologySpreadConstraints").iter();
+    let spread = spread.filter(|one| one["whenUnsatisfiable"] == "DoNotSchedule");
+    let remedy = if has("were unschedulable") {
+        return nodes::cordons(pod, facts);
+    } else if has("untolerated taint") {
+        return nodes::taints(pod, facts);
+    } else if has("node affinity/selector") || has("[NodeAffinity]") {
+        return nodes::labels(pod, facts);
+    } else if has("free ports") {
+        let ports = containers(pod).flat_map(|one| items(&one["ports"]));
+        let ports = list(ports.filter_map(|port| port.get("hostPort")).map(Value::to_string));
+        format!("Stop a pod that holds host port {ports}, or use a Service in place of hostPort.")
+    } else if has("missing required label") {
+        format!("Label the nodes with {}.", list(spread.map(|one| text(&one["topologyKey"]))))
+    } else if has("topology spread") {
+        format!(
+            "Make room in the domain with the fewest pods that match {}, raise maxSkew, or set \
+             whenUnsatisfiable: ScheduleAnyway.",
+            list(spread.map(term)),
+        )
+    } else if has("match pod affinity") {
+        format!("Start a pod that matches {}, or make the rule preferred.", terms("podAffinity"))
+    } else if has("match pod anti-affinity") {
+        let terms = terms("podAntiAffinity");
+        format!("Add a node away from the pods that match {terms}, or make the rule preferred.")
+    } else if let Some((_, remedy)) = REMEDIES.iter().find(|(part, _)| has(part)) {
+        (*remedy).to_owned()
+    } else {
+        format!("See its events: orchestrator describe pod {}", arguments(pod))
+    };
+    (Vec::new(), remedy)
+}
+
+/// `"app=web" (by zone)`.
+fn term(term: &Value) -> String {
+    let selector = LabelSelector::from_json(&term["labelSelector"]).unwrap_or_default();
+    format!("{:?} (by {})", selector.to_text(), text(&term["topologyKey"]))
+}

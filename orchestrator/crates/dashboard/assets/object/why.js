@@ -1,0 +1,47 @@
+/** @file The card with the text of `orchestrator why`, for a pod that waits. */
+
+import { messageOf, request } from "../core/api.js";
+import { h } from "../core/dom.js";
+import { conditionOf } from "../core/status.js";
+import { every } from "../core/timers.js";
+import { card } from "./parts.js";
+
+/** @import { Known } from "./subject.js" */
+
+const CHECK_MS = 1000;
+/** The text also rests on nodes and claims, which this page does not watch. */
+const REFRESH_MS = 30_000;
+
+/**
+ * Keeps the text current, and returns the function that draws the card.
+ * @param {Known} subject
+ * @param {() => number} countEvents
+ * @param {() => void} onChange
+ */
+export function followWhy(subject, countEvents, onChange) {
+  const { resource, namespace, name, signal } = subject.view;
+  let text = "";
+  let asked = { version: "", at: 0 };
+
+  function mayWait() {
+    const { object, isLive } = subject;
+    return isLive && (!!object.metadata.deletionTimestamp || conditionOf(object, "Ready")?.status !== "True");
+  }
+
+  async function refresh() {
+    const version = `${subject.object.metadata.resourceVersion} ${countEvents()}`;
+    if (version === asked.version && Date.now() - asked.at < REFRESH_MS) return;
+    asked = { version, at: Date.now() };
+    text = mayWait() ? await ask().catch((error) => `No answer: ${messageOf(error)}`) : "";
+    onChange();
+  }
+
+  /** @returns {Promise<string>} */
+  async function ask() {
+    const answer = await (await request("/-/why", { body: { namespace, name }, signal })).json();
+    return answer.waits ? answer.text.trimEnd() : "";
+  }
+
+  if (resource.id === "pods") void every(CHECK_MS, signal, refresh);
+  return () => (text && mayWait() ? card("Why it waits", h("div", "card-body", h("pre", "code", text))) : null);
+}
