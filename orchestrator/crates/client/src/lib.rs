@@ -20,6 +20,7 @@ pub mod election;
 pub mod events;
 pub mod exposure;
 pub mod local_path;
+pub mod node_lease;
 pub mod node_pods;
 pub mod queue;
 mod queue_metrics;

@@ -49,8 +49,9 @@ pub async fn follow(
     stop.run_until_cancelled(deliver(&backend, node, changes)).await;
 }
 
-/// Runs until the receiver is gone.
-async fn deliver(backend: &Backend, node: String, changes: mpsc::Sender<Change>) {
+/// Follows the node's pods until the receiver is gone.
+#[tasks::boxed]
+pub async fn deliver(backend: &Backend, node: String, changes: mpsc::Sender<Change>) {
     let mut reflector = backend.reflector(&POD, Scope::Node(node));
     let mut delivered = Delivered::default();
     loop {

@@ -23,21 +23,18 @@ pub use self::options::NodeOptions;
 use super::Shared;
 use super::eviction::Pressure;
 use super::worker::run_blocking;
-use api::kinds::{LEASE, NODE};
+use api::kinds::NODE;
 use api::{Key, Object, Status, time};
+use client::node_lease::{HEARTBEAT, NodeLease, STATUS_EVERY};
 use client::view::{Node, ObjectRef};
 use client::{Severity, Source};
 use images::Image;
 use marks::Mark;
 use registry::Part;
 
-const HEARTBEAT: Duration = Duration::from_secs(10);
-const STATUS_EVERY: Duration = Duration::from_secs(300);
 /// The pause after a failed write doubles from the first to the second.
 const RETRY: Duration = Duration::from_millis(200);
 const RETRY_MAX: Duration = Duration::from_secs(1);
-const LEASE_SECONDS: i64 = 40;
-const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// Bounds of `status.images`, as upstream's.
 const IMAGES_MAX: usize = 50;
 const NAMES_PER_IMAGE_MAX: usize = 5;
@@ -71,9 +68,10 @@ pub(super) fn warn(shared: &Shared, reason: &str, message: String) {
 }
 
 async fn keep_lease(shared: &Shared) {
+    let lease = NodeLease::new(&shared.config.node_name);
     loop {
         let attempt = || async {
-            let renewed = tokio::time::timeout(HEARTBEAT, renew(shared)).await;
+            let renewed = tokio::time::timeout(HEARTBEAT, renew(shared, &lease)).await;
             renewed.unwrap_or_else(|_| Err(Status::timeout("no answer in time")))
         };
         retry("the node's lease cannot be renewed", attempt).await;
@@ -334,31 +332,10 @@ async fn node_uid(shared: &Shared) -> Result<Option<String>, Status> {
     Ok(shared.backend().find(&NODE, &key).await?.map(|node| node.uid().to_owned()))
 }
 
-async fn renew(shared: &Shared) -> Result<(), Status> {
+async fn renew(shared: &Shared, lease: &NodeLease) -> Result<(), Status> {
     // A fail-closed webhook that is down would make the node NotReady, and get its own pod evicted.
     let backend = shared.backend().without_webhooks();
-    let (actor, name) = (&shared.actor, &shared.config.node_name);
-    let key = Key::namespaced(LEASE_NAMESPACE, name.as_str());
-    let owner = node_uid(shared).await?;
-    let now = time::micros(Timestamp::now());
-    let refresh = |lease: &mut Object| {
-        if let Some(uid) = &owner {
-            let node = json!({"apiVersion": "v1", "kind": "Node", "name": name, "uid": uid});
-            lease.set("/metadata/ownerReferences", vec![node]);
-        }
-        lease.set("/spec/holderIdentity", name.as_str());
-        lease.set("/spec/leaseDurationSeconds", LEASE_SECONDS);
-        lease.set("/spec/renewTime", now.as_str());
-        Ok(())
-    };
-    match backend.modify(actor, &LEASE, &key, Part::Main, refresh).await {
-        Err(error) if error.is_not_found() => {
-            let mut lease = Object::new(&LEASE, &key);
-            refresh(&mut lease)?;
-            backend.create(actor, &LEASE, lease).await.map(drop)
-        }
-        outcome => outcome.map(drop),
-    }
+    lease.renew(&backend, &shared.actor, node_uid(shared).await?.as_deref()).await
 }
 
 #[cfg(test)]

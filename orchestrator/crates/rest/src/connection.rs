@@ -12,10 +12,12 @@ use hyper::body::Incoming;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+use super::RETRY_AFTER;
 use super::tls::SERVER_NAME;
 use api::Status;
 use tasks::Tasks;
@@ -26,6 +28,20 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const STAGGER: Duration = Duration::from_millis(200);
 /// A silent server is pinged after this time, and left if it stays silent as long again.
 const PING_AFTER: Duration = Duration::from_secs(2);
+/// The same for the clients of a [`Group`]. It is the period of client-go.
+const GROUP_PING_AFTER: Duration = Duration::from_secs(30);
+const GROUP_DIALS_MAX: usize = 32;
+
+/// Thousands of clients in one process. They connect a few at a time and allow pings more time, or
+/// they would miss their deadlines while they wait for each other's CPU time.
+#[derive(Debug, Clone)]
+pub struct Group(Arc<Semaphore>);
+
+impl Default for Group {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(GROUP_DIALS_MAX)))
+    }
+}
 
 /// A connection to a server that was ready when it was made.
 pub(super) struct Connection {
@@ -57,11 +73,12 @@ fn with_cause(error: &hyper::Error) -> String {
 pub(super) struct Dialer {
     tls: TlsConnector,
     executor: Executor,
+    group: Option<Group>,
 }
 
 impl Dialer {
-    pub(super) fn new(tls: rustls::ClientConfig, tasks: &Tasks) -> Self {
-        Self { tls: Arc::new(tls).into(), executor: Executor(tasks.clone()) }
+    pub(super) fn new(tls: rustls::ClientConfig, tasks: &Tasks, group: Option<Group>) -> Self {
+        Self { tls: Arc::new(tls).into(), executor: Executor(tasks.clone()), group }
     }
 
     pub(super) async fn dial(&self, server: &str, alpn: &[u8]) -> io::Result<TlsStream<TcpStream>> {
@@ -74,8 +91,19 @@ impl Dialer {
         timeout(CONNECT_TIMEOUT, Box::pin(dialing)).await.map_err(|_| io::ErrorKind::TimedOut)?
     }
 
-    /// Tries the servers in their order, without waiting for one that is silent.
+    /// Connects to one of the servers, when it is this client's turn in its group.
     pub(super) async fn first_ready(&self, servers: &[String]) -> Result<Connection, Status> {
+        let Some(Group(turns)) = &self.group else { return self.race(servers).await };
+        let _turn = turns.acquire().await;
+        let connected = self.race(servers).await;
+        if connected.is_err() {
+            sleep(RETRY_AFTER).await;
+        }
+        connected
+    }
+
+    /// Tries the servers in their order, without waiting for one that is silent.
+    async fn race(&self, servers: &[String]) -> Result<Connection, Status> {
         let mut attempts = FuturesUnordered::new();
         for (nth, server) in (0..).zip(servers) {
             attempts.push(async move {
@@ -100,7 +128,8 @@ impl Dialer {
         let stream = self.dial(server, b"h2").await.map_err(|error| error.to_string())?;
         let mut builder = http2::Builder::new(self.executor.clone());
         builder.timer(TokioTimer::new()).keep_alive_while_idle(true);
-        builder.keep_alive_interval(PING_AFTER).keep_alive_timeout(PING_AFTER);
+        let ping_after = if self.group.is_some() { GROUP_PING_AFTER } else { PING_AFTER };
+        builder.keep_alive_interval(ping_after).keep_alive_timeout(ping_after);
         let (sender, driver) =
             builder.handshake(TokioIo::new(stream)).await.map_err(|error| with_cause(&error))?;
         // Its failure reaches every request and response body.

@@ -21,6 +21,7 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
 use tokio_rustls::client::TlsStream;
 
+pub use self::connection::Group;
 pub use self::status::{read_json, refusal};
 pub use self::tls::{BadCredentials, SERVER_NAME, tls};
 use api::Status;
@@ -61,9 +62,23 @@ impl std::fmt::Debug for Client {
 impl Client {
     /// A client of the servers at these `HOST:PORT`s. Its connections end with `tasks`.
     pub fn new(servers: Vec<String>, tls: rustls::ClientConfig, tasks: &Tasks) -> Self {
+        Self::with_dialer(servers, Dialer::new(tls, tasks, None))
+    }
+
+    /// The same for one of many clients in a process.
+    pub fn in_group(
+        group: &Group,
+        servers: Vec<String>,
+        tls: rustls::ClientConfig,
+        tasks: &Tasks,
+    ) -> Self {
+        Self::with_dialer(servers, Dialer::new(tls, tasks, Some(group.clone())))
+    }
+
+    fn with_dialer(servers: Vec<String>, dialer: Dialer) -> Self {
         let shared = Shared {
             servers: watch::Sender::new(servers),
-            dialer: Dialer::new(tls, tasks),
+            dialer,
             state: Mutex::new(State::Idle(None)),
             shut_out: AtomicBool::new(false),
         };

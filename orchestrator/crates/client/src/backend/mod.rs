@@ -100,7 +100,8 @@ impl Backend {
         Self(Route::Store(registry))
     }
 
-    pub(crate) fn api(client: rest::Client) -> Self {
+    /// One that makes requests of the API.
+    pub fn api(client: rest::Client) -> Self {
         Self(Route::Api(Remote(client)))
     }
 
@@ -161,6 +162,27 @@ impl Backend {
             Route::Store(registry) => registry.modify(actor, kind, key, part, change).await,
             Route::Api(remote) => remote.modify(kind, key, part, &mut change).await,
         }
+    }
+
+    /// [`Self::modify`] for a caller that has `seen` the object and knows that it must change.
+    /// Through the API that takes one request instead of two, unless another has written since.
+    pub async fn modify_seen(
+        &self,
+        actor: &Actor,
+        kind: &Kind,
+        mut seen: Object,
+        part: Part,
+        mut change: impl FnMut(&mut Object) -> Result<(), Status> + Send,
+    ) -> Result<Object, Status> {
+        let key = seen.key();
+        if let Route::Api(remote) = &self.0 {
+            change(&mut seen)?;
+            match remote.update(kind, seen, part).await {
+                Err(status) if status.is_conflict() => {}
+                written => return written,
+            }
+        }
+        self.modify(actor, kind, &key, part, change).await
     }
 
     /// Sets top-level fields to numbers or strings. Unlike [`Self::modify`], it needs no permission

@@ -48,6 +48,20 @@ impl Remote {
         as_stored(kind, self.json(Method::POST, &path, object.as_value()).await?)
     }
 
+    /// Writes an object back, on the condition of its `resourceVersion`.
+    #[tasks::boxed]
+    pub(super) async fn update(
+        &self,
+        kind: &Kind,
+        mut object: Object,
+        part: Part,
+    ) -> Result<Object, Status> {
+        // They are half of the object, and the server keeps its own if none are sent.
+        object.remove("/metadata/managedFields");
+        let path = path(kind, &object.key(), part.name())?;
+        as_stored(kind, self.json(Method::PUT, &path, object.as_value()).await?)
+    }
+
     /// Reads, changes and writes back, on the condition of the `resourceVersion` that was read.
     #[tasks::boxed]
     pub(super) async fn modify<'s>(

@@ -122,6 +122,8 @@ impl Taint {
 impl Node {
     /// The label that names a node's zone.
     pub const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
+    /// Marks a node of `orchestrator simulate`, which has no machine. Its value names the simulation.
+    pub const SIMULATED_LABEL: &str = "orchestrator.local/simulated";
 
     /// Its zone, if it has one.
     pub fn zone(&self) -> Option<&str> {

@@ -41,7 +41,7 @@ pub(crate) fn configz(shared: &Shared) -> Value {
         "evictionSoftGracePeriod": grace.collect::<BTreeMap<_, _>>(),
         "kubeReserved": quantities(&node.kube_reserved),
         "maxPods": node.max_pods,
-        "nodeLeaseDurationSeconds": super::LEASE_SECONDS,
+        "nodeLeaseDurationSeconds": client::node_lease::DURATION_SECONDS,
         "nodeStatusMaxImages": super::IMAGES_MAX,
         "nodeStatusReportFrequency": duration(super::STATUS_EVERY),
         "podLogsDir": config.log_dir.display().to_string(),

@@ -1,0 +1,75 @@
+//! A node's heartbeat: its Lease in `kube-node-lease`.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use jiff::Timestamp;
+use serde_json::json;
+
+use crate::Backend;
+use api::kinds::LEASE;
+use api::{Key, Object, Status, time};
+use registry::{Actor, Part};
+
+/// How often a node renews its Lease.
+pub const HEARTBEAT: Duration = Duration::from_secs(10);
+/// How often a node writes its status although nothing has changed.
+pub const STATUS_EVERY: Duration = Duration::from_secs(300);
+/// The Lease's `leaseDurationSeconds`.
+pub const DURATION_SECONDS: i64 = 40;
+const NAMESPACE: &str = "kube-node-lease";
+
+/// The Lease of one node.
+pub struct NodeLease {
+    key: Key,
+    /// The result of the last renewal, which saves the next one a read.
+    last: Mutex<Option<Object>>,
+}
+
+impl NodeLease {
+    /// That of the node with this name.
+    pub fn new(node: &str) -> Self {
+        Self { key: Key::namespaced(NAMESPACE, node), last: Mutex::default() }
+    }
+
+    /// Renews or creates the Lease. The Node with `node_uid` becomes its owner.
+    #[tasks::boxed]
+    pub async fn renew(
+        &self,
+        backend: &Backend,
+        actor: &Actor,
+        node_uid: Option<&str>,
+    ) -> Result<(), Status> {
+        let (name, now) = (self.key.name.as_str(), time::micros(Timestamp::now()));
+        let refresh = |lease: &mut Object| {
+            if let Some(uid) = node_uid {
+                let node = json!({"apiVersion": "v1", "kind": "Node", "name": name, "uid": uid});
+                lease.set("/metadata/ownerReferences", vec![node]);
+            }
+            lease.set("/spec/holderIdentity", name);
+            lease.set("/spec/leaseDurationSeconds", DURATION_SECONDS);
+            lease.set("/spec/renewTime", now.as_str());
+            Ok(())
+        };
+        let last = self.last().take();
+        let renewed = match last {
+            Some(last) => backend.modify_seen(actor, &LEASE, last, Part::Main, refresh).await,
+            None => backend.modify(actor, &LEASE, &self.key, Part::Main, refresh).await,
+        };
+        let mut lease = match renewed {
+            Err(error) if error.is_not_found() => {
+                let mut lease = Object::new(&LEASE, &self.key);
+                refresh(&mut lease)?;
+                backend.create(actor, &LEASE, lease).await?
+            }
+            renewed => renewed?,
+        };
+        lease.remove("/metadata/managedFields");
+        *self.last() = Some(lease);
+        Ok(())
+    }
+
+    fn last(&self) -> MutexGuard<'_, Option<Object>> {
+        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
