@@ -143,6 +143,10 @@ impl Machines {
         let mut changes = self.store.watch(from).await.map_err(|it| codec::store_error(&it))?;
         while let Some(batch) = changes.recv().await {
             let batch = batch.map_err(|error| codec::store_error(&error))?;
+            // A change of the cache wakes the connection of every node.
+            if batch.events.is_empty() {
+                continue;
+            }
             self.cache.send_modify(|cache| {
                 cache.revision = batch.revision;
                 for event in &batch.events {

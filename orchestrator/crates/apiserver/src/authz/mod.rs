@@ -12,6 +12,7 @@ mod components;
 mod devices;
 mod logs;
 mod node;
+mod node_addresses;
 mod node_restriction;
 mod node_traffic;
 mod signers;
@@ -25,6 +26,7 @@ use api::rbac::{Attributes, Rule};
 use api::user::MASTERS;
 use client::Context;
 use client::rbac::{Decision, Rbac};
+use node_addresses::NodeAddresses;
 use registry::annotations::annotate;
 use registry::{Actor, Registry};
 
@@ -35,13 +37,19 @@ const CATCH_UP: Duration = Duration::from_secs(5);
 pub(crate) struct Authorizer {
     registry: Registry,
     rbac: Rbac,
+    addresses: NodeAddresses,
     /// Whether the bootstrap roles are written.
     bootstrapped: watch::Receiver<bool>,
 }
 
 impl Authorizer {
     pub(crate) fn new(context: &Context, bootstrapped: watch::Receiver<bool>) -> Self {
-        Self { registry: context.registry.clone(), rbac: Rbac::new(context), bootstrapped }
+        Self {
+            registry: context.registry.clone(),
+            rbac: Rbac::new(context),
+            addresses: NodeAddresses::new(context),
+            bootstrapped,
+        }
     }
 
     /// Whether the user may make the request.

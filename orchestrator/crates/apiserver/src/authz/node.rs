@@ -153,6 +153,11 @@ impl Authorizer {
                 let found = self.registry.find(kind, &key).await?;
                 Ok(found.is_some_and(|found| found.text("/spec/nodeName") == Some(node)))
             }
+            "pods" => {
+                let found =
+                    self.registry.store().range(&Range::key(key::pod_by_node(node, &key))).await;
+                Ok(!found.map_err(|error| codec::store_error(&error))?.entries.is_empty())
+            }
             "persistentvolumes" => {
                 let Some(volume) = self.registry.find(&PERSISTENT_VOLUME, &key).await? else {
                     return Ok(false);
@@ -240,7 +245,6 @@ fn claims(pod: &Object) -> Vec<String> {
 fn uses(pod: &Object, resource: &str, name: &str) -> bool {
     let refers_to = |reference| references::of_spec(&pod.as_value()["spec"]).contains(&reference);
     match resource {
-        "pods" => pod.name() == name,
         _ if mirror_pod::is_mirror(pod) => false,
         "resourceclaims" => ["/spec/resourceClaims", "/status/resourceClaimStatuses"]
             .iter()

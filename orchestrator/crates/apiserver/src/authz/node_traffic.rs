@@ -14,7 +14,7 @@ use api::kinds::{NAMESPACE, NODE, POD};
 use api::validate::error::text;
 use api::{Cidr, Key, Object, Status};
 use join::{Settings, Transport};
-use registry::{Attempt, ListOptions, codec};
+use registry::{Attempt, codec};
 
 /// On a namespace: the keys of the labels that mirror pods may have there, as in KEP-1314.
 const MIRROR_LABELS: &str = "node.kubernetes.io/mirror.allowed-label-keys";
@@ -74,7 +74,7 @@ impl Authorizer {
             let ip = held.find(|ip| added.contains(ip)).filter(|_| keeps_addresses(other))?;
             refusal(&ip, &format!("node {:?} has it", other.name()))
         };
-        self.find_in_other_nodes(node.name(), taken).await
+        self.find_in_other_nodes(node.name(), &added, taken).await
     }
 
     async fn of_pod_ips(
@@ -101,6 +101,9 @@ impl Authorizer {
         ip: IpAddr,
         host_network: bool,
     ) -> Result<Option<String>, Status> {
+        if self.addresses.is_in_pod_range(node, ip) {
+            return Ok(None);
+        }
         let own = self.registry.find(&NODE, &Key::cluster(node)).await?;
         if own.as_ref().is_some_and(|own| is_in_range_of(own, ip)) {
             return Ok(None);
@@ -122,7 +125,7 @@ impl Authorizer {
         let taken = |other: &Object| {
             is_in_range_of(other, ip).then(|| format!("it is in the range of {:?}", other.name()))
         };
-        self.find_in_other_nodes(node, taken).await
+        self.find_in_other_nodes(node, &[ip], taken).await
     }
 
     /// By its name a mirror pod could take the place of a StatefulSet's pod, and by its labels
@@ -156,15 +159,16 @@ impl Authorizer {
         })
     }
 
+    /// Looks at the other nodes that may have one of `ips`, as an address or in a pod range.
     async fn find_in_other_nodes(
         &self,
         own: &str,
+        ips: &[IpAddr],
         find: impl Fn(&Object) -> Option<String>,
     ) -> Result<Option<String>, Status> {
-        let all = ListOptions { cached: true, ..ListOptions::default() };
-        let mut nodes = self.registry.listing(&NODE, None, &all).await?;
-        while let Some(node) = nodes.next().await? {
-            if let Some(found) = find(&node).filter(|_| node.name() != own) {
+        for name in self.addresses.candidates(ips).await?.iter().filter(|name| *name != own) {
+            let node = self.registry.find(&NODE, &Key::cluster(name)).await?;
+            if let Some(found) = node.as_ref().and_then(&find) {
                 return Ok(Some(found));
             }
         }
@@ -213,11 +217,11 @@ fn is_in_range_of(node: &Object, ip: IpAddr) -> bool {
 }
 
 /// An IPv4 address stays one when it is written as IPv6.
-fn parse_ip(text: &str) -> Option<IpAddr> {
+pub(super) fn parse_ip(text: &str) -> Option<IpAddr> {
     text.parse().ok().map(|ip: IpAddr| ip.to_canonical())
 }
 
-fn as_v4(ip: IpAddr) -> Option<Ipv4Addr> {
+pub(super) fn as_v4(ip: IpAddr) -> Option<Ipv4Addr> {
     match ip {
         IpAddr::V4(ip) => Some(ip),
         IpAddr::V6(_) => None,
