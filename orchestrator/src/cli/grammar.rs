@@ -92,6 +92,8 @@ pub(super) enum Command {
     /// List, stop, start and enter the machines of `up --masters` and `up --nodes`
     #[command(subcommand)]
     Machine(up::local::Command),
+    /// Add nodes without containers to a running cluster, to see what fits and what it costs
+    Simulate(Box<simulate::Args>),
     /// Run the API server alone against a store
     #[group(skip)]
     Apiserver {

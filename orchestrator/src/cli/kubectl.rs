@@ -51,7 +51,7 @@ pub(super) fn explain(error: &clap::Error, words: &[OsString]) -> Option<String>
 }
 
 fn is_client(command: &str) -> bool {
-    command == "dashboard" || ctl::Command::has_subcommand(command)
+    matches!(command, "dashboard" | "simulate") || ctl::Command::has_subcommand(command)
 }
 
 #[cfg(test)]

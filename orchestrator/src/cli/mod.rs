@@ -85,6 +85,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::ClusterReset(reset) => reset.run(),
         Command::SecretsEncrypt(command) => up::secrets_encrypt::run(&command),
         Command::Machine(command) => command.run(),
+        Command::Simulate(simulate) => simulate.run(),
         Command::Apiserver { args, history, flow_control } => {
             standalone::apiserver_with_flow_control(&args, &history, &flow_control)
         }

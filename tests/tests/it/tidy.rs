@@ -203,6 +203,7 @@ fn pure_folders_touch_neither_clock_nor_chance_nor_world() {
         "orchestrator/crates/registry/src/cache/state.rs",
         "orchestrator/crates/registry/src/scan.rs",
         "orchestrator/crates/registry/src/summary.rs",
+        "orchestrator/crates/simulate/src/pod_status.rs",
         "orchestrator/crates/streams/src/channels.rs",
         "orchestrator/crates/tunnel/src/targets.rs",
     ];
@@ -257,6 +258,7 @@ const LAYERS: [&[&str]; 8] = [
         "manifests",
         "ctl",
         "dashboard",
+        "simulate",
     ],
     &[
         "client",

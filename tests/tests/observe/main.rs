@@ -6,6 +6,7 @@ mod get;
 mod history;
 mod logs;
 mod prometheus;
+mod simulate;
 mod sinks;
 mod usage;
 mod why;

@@ -25,6 +25,7 @@ use super::pools::Permit;
 use super::respond::{self, Body};
 use api::limits::LINGER;
 use api::{Object, Status};
+use client::view::Node;
 use registry::dial::{Endpoint, Tls};
 use streams::upgrade::Upgrade;
 
@@ -56,6 +57,7 @@ impl Backend {
     /// A node's kubelet. That of a joined node must show a certificate of the kubelets' authority
     /// for this very node; any other one of the cluster's authority for its address.
     pub(super) fn kubelet(server: &Server, node: &Object) -> Result<Self, Status> {
+        refuse_simulated(node)?;
         let address: IpAddr = address(node)
             .and_then(|text| text.parse().ok())
             .ok_or_else(|| Status::internal(format!("node {:?} has no address", node.name())))?;
@@ -80,6 +82,15 @@ impl Backend {
         let stream = server.registry.dialer().dial(endpoints, self.tls.as_ref()).await?;
         Ok(Box::pin(Exchange::over(stream, request)).await?)
     }
+}
+
+/// Nothing answers at the addresses of a simulated node and its pods.
+pub(super) fn refuse_simulated(node: &Object) -> Result<(), Status> {
+    if node.label(Node::SIMULATED_LABEL).is_none() {
+        return Ok(());
+    }
+    let why = "it runs no containers, and has no logs, ports or metrics";
+    Err(Status::bad_request(format!("node {:?} is simulated: {why}", node.name())))
 }
 
 /// The node's address: an internal IP before any other.

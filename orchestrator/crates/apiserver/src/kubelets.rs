@@ -16,6 +16,7 @@ use super::dispatch::Server;
 use super::respond::Body;
 use api::kinds::NODE;
 use api::{Key, Status};
+use client::view::Node;
 use registry::ListOptions;
 
 /// How many kubelets one request asks at a time.
@@ -31,13 +32,15 @@ pub(super) struct Limits {
     pub(super) bytes_max: usize,
 }
 
-/// The names of all nodes, in order.
+/// The names of all nodes that have a kubelet, in order.
 pub(super) async fn all_nodes(server: &Server) -> Result<Vec<String>, Status> {
     let cached = ListOptions { cached: true, ..ListOptions::default() };
     let mut listing = server.registry.listing(&NODE, None, &cached).await?;
     let mut names = Vec::new();
     while let Some(node) = listing.next().await? {
-        names.push(node.name().to_owned());
+        if node.label(Node::SIMULATED_LABEL).is_none() {
+            names.push(node.name().to_owned());
+        }
     }
     Ok(names)
 }

@@ -107,7 +107,7 @@ pub(super) async fn handle(
     let format = ResponseFormat::of(request, &[Form::Object, Form::Table])?;
     let subjects = subjects(server, kind, request).await?;
     let nodes: BTreeSet<String> = subjects.iter().map(|one| one.node.clone()).collect();
-    let summaries = summaries(server, Vec::from_iter(nodes)).await;
+    let summaries = summaries(server, Vec::from_iter(nodes)).await?;
     let found = subjects.iter().filter_map(|one| measure(kind, one, summaries.get(&one.node)?));
     format.computed(kind, request.target.name.as_deref(), found)
 }
@@ -156,17 +156,24 @@ async fn subjects(
     Ok(all)
 }
 
-/// The summaries of those nodes that answer.
-async fn summaries(server: &Server, nodes: Vec<String>) -> BTreeMap<String, Value> {
+/// The summaries of those nodes that answer. If all refuse, as simulated nodes do, the error says why.
+async fn summaries(server: &Server, nodes: Vec<String>) -> Result<BTreeMap<String, Value>, Status> {
+    let (asked, mut refused) = (nodes.len(), 0);
     let mut answers = kubelets::get_all(server, nodes, SUMMARY_PATH, SUMMARY_LIMITS);
     let mut summaries = BTreeMap::new();
     while let Some((node, answer)) = answers.next().await {
         match answer.and_then(|body| serde_json::from_slice(&body).map_err(Status::internal)) {
             Ok(summary) => drop(summaries.insert(node, summary)),
+            Err(refusal) if refusal.code == 400 => {
+                refused += 1;
+                if refused == asked {
+                    return Err(refusal);
+                }
+            }
             Err(error) => logging::debug!(node, %error, "no metrics"),
         }
     }
-    summaries
+    Ok(summaries)
 }
 
 fn measure(kind: &Kind, subject: &Subject, summary: &Value) -> Option<Object> {

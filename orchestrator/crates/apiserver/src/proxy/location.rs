@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use rand::seq::SliceRandom as _;
 
 use super::unavailable;
-use crate::backend::Backend;
+use crate::backend::{Backend, refuse_simulated};
 use crate::dispatch::Server;
 use crate::route::Target;
 use api::kinds::{NODE, POD, SERVICE};
@@ -50,6 +50,11 @@ pub(super) async fn find(server: &Server, target: &Target) -> Result<Backend, St
         }
         _ => return Err(Status::no_such_path()),
     };
+    if let Some(name) = &node
+        && let Some(node) = registry.find(&NODE, &Key::cluster(name)).await?
+    {
+        refuse_simulated(&node)?;
+    }
     let address = (ip, u16::try_from(port).map_err(|_| invalid())?).into();
     let tls = || Tls { connector: unverified::client().into(), name: ip.into(), verifies: false };
     Ok(Backend { endpoint: Endpoint { address, node }, tls: https.then(tls) })

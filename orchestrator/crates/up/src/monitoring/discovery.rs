@@ -101,8 +101,8 @@ impl Publisher {
         let moved = move || (0..JOBS.len()).for_each(|job| queue.add_after(job, BATCH));
         let master_moved = moved.clone();
         this.nodes.subscribe(move |change| {
-            let place = |node: &Arc<Node>| (address_of(node), is_master(node));
-            if change.old.map(place) != change.new.map(place) {
+            let place = |node: &Arc<Node>| Some((scraped_at(node)?, is_master(node)));
+            if change.old.and_then(place) != change.new.and_then(place) {
                 moved();
             }
         });
@@ -124,13 +124,18 @@ impl Publisher {
             targets.extend(addresses.filter(|ip| !self.pods.contains(*ip)).map(|ip| (ip, None)));
         }
         for node in self.nodes.list().iter().filter(|node| !job.is_of_masters || is_master(node)) {
-            targets.extend(address_of(node).map(|ip| (ip, Some(node.meta.name.clone()))));
+            targets.extend(scraped_at(node).map(|ip| (ip, Some(node.meta.name.clone()))));
         }
         if targets.len() > TARGETS_MAX {
             logging::warn!("the Service {} names only {TARGETS_MAX} nodes", job.service);
         }
         targets.into_iter().take(TARGETS_MAX).collect()
     }
+}
+
+/// A simulated node serves no metrics.
+fn scraped_at(node: &Node) -> Option<Ipv4Addr> {
+    address_of(node).filter(|_| !node.meta.labels.contains_key(Node::SIMULATED_LABEL))
 }
 
 impl Controller for Publisher {
