@@ -9,6 +9,7 @@
 //!   causes a resync, because a requeue delay may stand for a time of day.
 //! - *How many at once*: at most `WORKERS` keys, never two runs of one key.
 //! - *Again after failure*: with the back-off of the queue.
+//! - *How often*: the queue paces each key by the [`visits`] of its last run.
 //! - *The revision barrier*: a run is over only when the caches show what the run wrote. The next
 //!   run of the key thus never acts on a cache from before its own last write, which is what
 //!   Kubernetes keeps expectation counters for.
@@ -31,6 +32,7 @@ use tokio_util::sync::CancellationToken;
 use super::api::{Api, Error};
 use super::queue::{Outcome, Queue};
 use super::queue_metrics::{MeasuredQueue, Series};
+use super::visits;
 
 #[expect(deprecated, reason = "keeps the former path")]
 pub use crate::deprecated::Work;
@@ -112,8 +114,24 @@ impl<K: Ord + Clone> WorkQueue<K> {
 
     /// Asks for a run of `key`.
     pub fn add(&self, key: K) {
-        self.queue().change(now(), |queue| queue.add(key));
-        self.inner.added.notify_one();
+        let mut is_ready = false;
+        self.queue().change(now(), |queue| {
+            let depth = queue.depth();
+            queue.add(key);
+            is_ready = queue.depth() > depth;
+        });
+        // For a key that waits, runs or cools down, the loop wakes by itself.
+        if is_ready {
+            self.inner.added.notify_one();
+        }
+    }
+
+    /// Takes out the next ready key of a queue that no loop runs, such as a test's.
+    pub fn pop(&self) -> Option<K> {
+        let (mut queue, now) = (self.queue(), now());
+        let key = queue.next(now)?;
+        queue.done(key.clone(), Outcome::Settled, now, now);
+        Some(key)
     }
 
     /// Asks for a run of `key` after some time.
@@ -188,6 +206,8 @@ async fn run_workers<K: Ord + Clone + Debug>(
     let mut clock_jumps = api.context().clock_jumps();
     let mut running = FuturesUnordered::new();
     loop {
+        // Runs that write nothing never wait, and a resync has thousands of them.
+        tokio::task::coop::consume_budget().await;
         while running.len() < WORKERS {
             let began = now();
             let Some(key) = work.queue().next(began) else { break };
@@ -205,8 +225,10 @@ async fn run_workers<K: Ord + Clone + Debug>(
             () = stop.cancelled() => return,
             () = work.inner.added.notified() => {}
             () = alarm => {}
-            Some(((key, outcome), began)) = running.next(), if !running.is_empty() => {
-                work.queue().done(key, outcome, began, now());
+            Some(((key, outcome, visited), began)) = running.next(), if !running.is_empty() => {
+                let (mut queue, now) = (work.queue(), now());
+                queue.change(now, |queue| queue.cool_down(&key, began, visited));
+                queue.done(key, outcome, began, now);
             }
             Ok(()) = clock_jumps.changed() => resync.reset_immediately(),
             _ = resync.tick() => {
@@ -217,10 +239,16 @@ async fn run_workers<K: Ord + Clone + Debug>(
     }
 }
 
-/// One run and its barrier.
-async fn attempt<K: Debug>(controller: &dyn AnyController<K>, key: K, api: &Api) -> (K, Outcome) {
+/// One run and its barrier. Also returns how many objects the run visited.
+async fn attempt<K: Debug>(
+    controller: &dyn AnyController<K>,
+    key: K,
+    api: &Api,
+) -> (K, Outcome, usize) {
     let api = api.fresh();
-    let ended = AssertUnwindSafe(controller.reconcile(&key, &api)).catch_unwind().await;
+    let mut visited = 0;
+    let run = count_visits(controller.reconcile(&key, &api), &mut visited);
+    let ended = AssertUnwindSafe(run).catch_unwind().await;
     let controller = controller.name();
     if tokio::time::timeout(BARRIER, api.wait_for_caches()).await.is_err() {
         logging::warn!(controller, ?key, "the caches do not show the last writes yet");
@@ -242,5 +270,16 @@ async fn attempt<K: Debug>(controller: &dyn AnyController<K>, key: K, api: &Api)
             Outcome::Failed(now.into_std())
         }
     };
-    (key, outcome)
+    (key, outcome, visited)
+}
+
+/// Adds up the visits of one future. Between its polls, the thread's count belongs to others.
+async fn count_visits<T>(mut run: BoxFuture<'_, T>, visited: &mut usize) -> T {
+    let poll = |context: &mut std::task::Context<'_>| {
+        let before = visits::total();
+        let polled = run.poll_unpin(context);
+        *visited += visits::total().wrapping_sub(before);
+        polled
+    };
+    std::future::poll_fn(poll).await
 }

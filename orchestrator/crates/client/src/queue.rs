@@ -1,7 +1,7 @@
 //! The work queue of a controller, without clock or task.
 //!
 //! Controllers are told *which* object to look at, never what happened to it, so equal keys fold
-//! into one. The whole policy is five sets:
+//! into one:
 //!
 //! ```text
 //!             add                     next                    done
@@ -17,6 +17,9 @@
 //! - *Exclusive*: equal keys never run at the same time, so a reconcile needs no lock of its own.
 //! - *Lossless*: a change during a run is remembered and causes another run.
 //! - *Rate-limited*: each failure in a row doubles the wait of that key alone.
+//! - *Paced*: a key whose run visited many objects cools down, until it has been added or has waited
+//!   in proportion to their number. A reconcile may thus be linear in an owner's pods, and a burst
+//!   of changes still costs a constant for each.
 //!
 //! Memory is bounded by the number of distinct keys, which is the number of objects.
 
@@ -27,6 +30,13 @@ use std::time::{Duration, Instant};
 const BACKOFF_MIN: Duration = Duration::from_millis(5);
 /// The longest back-off, however often a key failed: a fault that clears should be noticed soon.
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
+/// A run that visits no more objects than this costs less than a write, and needs no cool-down.
+const VISITS_FREE: usize = 64;
+/// A cool-down ends after one change for every so many visited objects.
+const VISITS_PER_CHANGE: usize = 8;
+/// It also ends after this time for each visited object, which is many times the cost of a visit.
+const COOLDOWN_PER_VISIT: Duration = Duration::from_micros(50);
+const COOLDOWN_MAX: Duration = Duration::from_secs(30);
 
 /// How a run ended and when the next one is wanted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,10 +62,24 @@ pub struct Queue<K> {
     due: BTreeMap<K, Instant>,
     /// Keys handed out and not yet done.
     running: BTreeSet<K>,
-    /// Running keys that were added meanwhile.
-    dirty: BTreeSet<K>,
+    /// Running keys that were added meanwhile, and how often.
+    dirty: BTreeMap<K, usize>,
+    /// Keys that may not run again yet; none is in `ready`.
+    cooling: BTreeMap<K, Cooldown>,
+    /// The members of `cooling`, by the end of their cool-down.
+    cooling_until: BTreeSet<(Instant, K)>,
     /// Failures in a row of keys whose last run failed.
     failures: BTreeMap<K, u32>,
+}
+
+/// What holds a key back after an expensive run.
+#[derive(Debug)]
+struct Cooldown {
+    until: Instant,
+    /// How often the key was added since that run began.
+    changes: usize,
+    /// So many changes end the cool-down early.
+    changes_max: usize,
 }
 
 impl<K> Default for Queue<K> {
@@ -66,7 +90,9 @@ impl<K> Default for Queue<K> {
             later: BTreeSet::new(),
             due: BTreeMap::new(),
             running: BTreeSet::new(),
-            dirty: BTreeSet::new(),
+            dirty: BTreeMap::new(),
+            cooling: BTreeMap::new(),
+            cooling_until: BTreeSet::new(),
             failures: BTreeMap::new(),
         }
     }
@@ -75,10 +101,38 @@ impl<K> Default for Queue<K> {
 impl<K: Ord + Clone> Queue<K> {
     /// Asks for a run of `key` as soon as possible.
     pub fn add(&mut self, key: K) {
+        self.add_changes(key, 1);
+    }
+
+    fn add_changes(&mut self, key: K, changes: usize) {
         if self.running.contains(&key) {
-            self.dirty.insert(key);
-        } else if self.queued.insert(key.clone()) {
+            *self.dirty.entry(key).or_default() += changes;
+        } else if let Some(cooldown) = self.cooling.get_mut(&key) {
+            cooldown.changes += changes;
+            if cooldown.changes >= cooldown.changes_max {
+                self.end_cooldown(key);
+            }
+        } else if !self.queued.contains(&key) {
+            self.queued.insert(key.clone());
             self.ready.push_back(key);
+        }
+    }
+
+    /// Paces `key` by the objects that its run has visited. Call it once, before [`Self::done`].
+    pub(crate) fn cool_down(&mut self, key: &K, began: Instant, visits: usize) {
+        if visits > VISITS_FREE {
+            let wait = COOLDOWN_PER_VISIT * u32::try_from(visits).unwrap_or(u32::MAX);
+            let (until, changes_max) = (began + wait.min(COOLDOWN_MAX), visits / VISITS_PER_CHANGE);
+            self.cooling.insert(key.clone(), Cooldown { until, changes: 0, changes_max });
+            self.cooling_until.insert((until, key.clone()));
+        }
+    }
+
+    fn end_cooldown(&mut self, key: K) {
+        let (stored, cooldown) = self.cooling.remove_entry(&key).expect("the key cools down");
+        self.cooling_until.remove(&(cooldown.until, stored));
+        if cooldown.changes > 0 {
+            self.add(key);
         }
     }
 
@@ -97,6 +151,11 @@ impl<K: Ord + Clone> Queue<K> {
 
     /// The next key to run, if any. It must be handed back with [`Self::done`].
     pub fn next(&mut self, now: Instant) -> Option<K> {
+        while let Some((until, key)) = self.cooling_until.first()
+            && *until <= now
+        {
+            self.end_cooldown(key.clone());
+        }
         while let Some((at, _)) = self.later.first()
             && *at <= now
         {
@@ -130,8 +189,8 @@ impl<K: Ord + Clone> Queue<K> {
                 self.add_at(key.clone(), now + wait);
             }
         }
-        if self.dirty.remove(&key) {
-            self.add(key);
+        if let Some(changes) = self.dirty.remove(&key) {
+            self.add_changes(key, changes);
         }
     }
 
@@ -145,7 +204,7 @@ impl<K: Ord + Clone> Queue<K> {
 
     /// When [`Self::next`] should be asked again although nothing was added.
     pub fn wake_at(&self) -> Option<Instant> {
-        self.later.first().map(|(at, _)| *at)
+        self.later.first().into_iter().chain(self.cooling_until.first()).map(|(at, _)| *at).min()
     }
 
     /// How many keys are ready.
@@ -153,7 +212,7 @@ impl<K: Ord + Clone> Queue<K> {
         self.ready.len()
     }
 
-    /// True when no key is ready or running; planned keys do not count.
+    /// True when no key is ready or running; planned and cooling keys do not count.
     pub fn is_idle(&self) -> bool {
         self.ready.is_empty() && self.running.is_empty()
     }
@@ -181,6 +240,14 @@ mod tests {
 
         fn next(&mut self) -> Option<&'static str> {
             self.queue.next(self.now)
+        }
+
+        /// Runs the next key, if one is ready, and returns the objects visited.
+        fn run(&mut self, visits: usize) -> usize {
+            let Some(key) = self.next() else { return 0 };
+            self.queue.cool_down(&key, self.now, visits);
+            self.queue.done(key, Outcome::Settled);
+            visits
         }
 
         fn pass(&mut self, millis: u64) {
@@ -276,5 +343,37 @@ mod tests {
         assert_eq!(bench.next(), None);
         bench.queue.done("a", Outcome::Settled);
         assert_eq!(bench.next(), Some("a"));
+    }
+
+    #[test]
+    fn a_burst_of_changes_costs_the_same_for_each_whatever_the_size_of_the_owner() {
+        for size in [1000, 10_000] {
+            let (mut bench, mut visits) = (Bench::new(), 0);
+            for _ in 0..size {
+                bench.queue.add("a");
+                visits += bench.run(size);
+            }
+            assert_eq!(visits / size, VISITS_PER_CHANGE);
+        }
+    }
+
+    #[test]
+    fn a_cooldown_delays_only_an_expensive_key_and_loses_no_change() {
+        let mut bench = Bench::new();
+        bench.queue.add("large");
+        assert_eq!(bench.next(), Some("large"));
+        bench.queue.add("large");
+        bench.queue.cool_down(&"large", bench.now, 1000);
+        bench.queue.done("large", Outcome::Settled);
+        for _ in 0..2 {
+            bench.queue.add("small");
+            assert_eq!(bench.run(VISITS_FREE), VISITS_FREE);
+        }
+        assert_eq!(bench.next(), None);
+        assert_eq!(bench.queue.wake_at(), Some(bench.now + Duration::from_millis(50)));
+        bench.pass(50);
+        assert_eq!(bench.run(1000), 1000);
+        bench.pass(50);
+        assert_eq!((bench.next(), bench.queue.wake_at()), (None, None), "nothing has changed");
     }
 }
