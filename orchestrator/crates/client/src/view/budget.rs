@@ -29,7 +29,8 @@ pub struct BudgetSpec {
     pub min_available: Option<IntOrPercent>,
     /// Or pods that may be away.
     pub max_unavailable: Option<IntOrPercent>,
-    selector: Option<LabelSelector>,
+    /// Its pods; none without a selector.
+    pub selector: Option<LabelSelector>,
 }
 
 /// The status of a budget.

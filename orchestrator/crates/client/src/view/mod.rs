@@ -12,6 +12,7 @@ mod budget;
 mod core;
 mod cron_job;
 mod host_port;
+mod ip_address;
 mod job;
 mod meta;
 mod networking;
@@ -32,6 +33,7 @@ pub use self::core::{
 };
 pub use self::cron_job::{CronJob, CronJobStatus, Reference};
 pub use self::host_port::HostPort;
+pub use self::ip_address::IpAddress;
 pub use self::job::{
     FailurePolicy, FailureRule, Job, JobSpec, JobStatus, SuccessPolicy, SuccessRule, Uncounted,
 };
@@ -169,6 +171,7 @@ typed! {
     Ingress => INGRESS,
     IngressClass => INGRESS_CLASS,
     NetworkPolicy => NETWORK_POLICY,
+    IpAddress => IP_ADDRESS,
     Lease => LEASE,
     ReplicaSet => REPLICA_SET,
     Deployment => DEPLOYMENT,

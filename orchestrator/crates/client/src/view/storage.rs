@@ -227,7 +227,13 @@ impl PersistentVolumeClaim {
 }
 
 impl PersistentVolume {
-    fn size(&self) -> Quantity {
+    /// The name of its StorageClass; empty if it has none.
+    pub fn class(&self) -> &str {
+        self.meta.annotation(CLASS_ANNOTATION).unwrap_or(&self.spec.storage_class_name)
+    }
+
+    /// Its capacity.
+    pub fn size(&self) -> Quantity {
         Quantity::from_json(&self.spec.capacity["storage"]).unwrap_or_default()
     }
 
@@ -258,8 +264,7 @@ impl PersistentVolume {
 
     /// Why it does not satisfy a claim.
     pub fn mismatch(&self, claim: &PersistentVolumeClaim) -> Option<&'static str> {
-        let class = self.meta.annotation(CLASS_ANNOTATION).unwrap_or(&self.spec.storage_class_name);
-        let differs = class != claim.class().unwrap_or_default();
+        let differs = self.class() != claim.class().unwrap_or_default();
         self.hard_mismatch(claim).or_else(|| differs.then_some("storageClassName does not match"))
     }
 
