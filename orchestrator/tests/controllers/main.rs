@@ -6,6 +6,7 @@
 
 mod elections;
 mod pod_gc;
+mod scale;
 mod workloads;
 
 use std::sync::LazyLock;

@@ -172,6 +172,7 @@ fn pure_folders_touch_neither_clock_nor_chance_nor_world() {
         "orchestrator/crates/controllers/src/cronjob/plan.rs",
         "orchestrator/crates/controllers/src/daemonset/plan.rs",
         "orchestrator/crates/controllers/src/deployment/rollout.rs",
+        "orchestrator/crates/controllers/src/heartbeat.rs",
         "orchestrator/crates/controllers/src/job/plan.rs",
         "orchestrator/crates/controllers/src/statefulset/plan.rs",
         "orchestrator/crates/controllers/src/volume/plan.rs",

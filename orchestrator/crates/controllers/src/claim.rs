@@ -4,11 +4,12 @@
 //! that its selector matches, and *releases* its objects that no longer match, so that a user can
 //! take a pod out of a set by changing a label. A terminating object never changes its owner.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use serde_json::Value;
 
+use super::parallel;
 use api::{Kind, LabelSelector, Object, Status};
 use client::view::{Index, Meta, ObjectRef, View};
 use client::{Api, Cache, Error};
@@ -28,13 +29,29 @@ pub(super) struct Claim<T> {
     pub(super) finalizer: Option<&'static str>,
 }
 
-/// The objects that name the owner, and those without a controller in its namespace.
-pub(super) fn candidates<T: View>(cache: &Cache<T>, owner: &Meta) -> Vec<Arc<T>> {
-    let mut all = cache.by(Index::Owner, &owner.uid);
-    all.extend(cache.by(Index::Unmanaged, &owner.namespace));
-    // An object with a non-controller reference to the owner is in both lists.
-    let mut seen = BTreeSet::new();
-    all.retain(|object| seen.insert(object.meta().uid.clone()));
+/// The objects that name the owner, and the orphans of its namespace that it selects.
+pub(super) fn candidates<T: View>(
+    cache: &Cache<T>,
+    owner: &Meta,
+    selector: &LabelSelector,
+) -> Vec<Arc<T>> {
+    with_orphans(cache.by(Index::Owner, &owner.uid), cache, owner, selector)
+}
+
+/// Adds the orphans that the owner selects to some of its objects.
+pub(super) fn with_orphans<T: View>(
+    mut all: Vec<Arc<T>>,
+    cache: &Cache<T>,
+    owner: &Meta,
+    selector: &LabelSelector,
+) -> Vec<Arc<T>> {
+    let mut orphans = cache.unmanaged_matching(&owner.namespace, selector);
+    if !orphans.is_empty() {
+        // An object with a non-controller reference to the owner is in both lists.
+        let named: HashSet<&str> = all.iter().map(|one| one.meta().uid.as_str()).collect();
+        orphans.retain(|one| !named.contains(one.meta().uid.as_str()));
+    }
+    all.extend(orphans);
     all
 }
 
@@ -78,12 +95,9 @@ pub(super) async fn execute<T: View>(
             return Err(Status::modified(&owner.kind, &owner.key.name).into());
         }
     }
-    for object in &adopt {
-        change_owner(object.meta(), (owner, finalizer), kind, api, true).await?;
-    }
-    for object in &release {
-        change_owner(object.meta(), (owner, finalizer), kind, api, false).await?;
-    }
+    let owner = (owner, finalizer);
+    parallel::each(&adopt, |one| change_owner(one.meta(), owner, kind, api, true)).await?;
+    parallel::each(&release, |one| change_owner(one.meta(), owner, kind, api, false)).await?;
     owned.extend(adopt);
     Ok(owned)
 }

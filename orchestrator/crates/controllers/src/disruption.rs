@@ -8,7 +8,7 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::json;
 
-use super::{count, enqueue_object};
+use super::{count, enqueue_object, has_same_membership};
 use api::kinds::{DEPLOYMENT, REPLICA_SET};
 use api::{Key, Object, time};
 use client::condition::{Condition, set_budget_condition, set_pod_condition};
@@ -37,13 +37,19 @@ impl DisruptionController {
             WorkQueue::default(),
             Self { budgets: context.caches.get(), pods: context.caches.get() },
         );
+        let budgets = this.budgets.selecting(|budget| budget.spec.selector.clone());
         this.budgets.subscribe(enqueue_object(&work));
-        let (queue, budgets) = (work.clone(), this.budgets.clone());
+        let queue = work.clone();
         this.pods.subscribe(move |change| {
-            for budget in budgets.in_namespace(&change.latest().meta.namespace) {
-                if change.sides().any(|pod| budget.selects(&pod.meta)) {
-                    queue.add(budget.meta.key());
-                }
+            let health = |pod: &Arc<Pod>| (pod.is_ready(), pod.meta.is_deleting());
+            let both = change.old.zip(change.new);
+            let is_same = both.is_some_and(|(old, new)| has_same_membership(&old.meta, &new.meta));
+            if is_same && change.old.map(health) == change.new.map(health) {
+                return;
+            }
+            for pod in change.sides().skip(usize::from(is_same)) {
+                let selecting = budgets.matching(&pod.meta.namespace, &pod.meta.labels);
+                selecting.into_iter().for_each(|key| queue.add(key));
             }
         });
         (this, work)
@@ -61,8 +67,8 @@ impl Controller for DisruptionController {
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
         let Some(budget) = self.budgets.get_well_formed(key) else { return Ok(Next::Await) };
         self.pods.wait_for(budget.meta.revision).await;
-        let mut pods = self.pods.in_namespace(&budget.meta.namespace);
-        pods.retain(|pod| budget.selects(&pod.meta));
+        let select = |selector| self.pods.matching(&budget.meta.namespace, selector);
+        let pods = budget.spec.selector.as_ref().map(select).unwrap_or_default();
         let event = |severity, reason: &str, message: &str| {
             api.report(&ObjectRef::to(&*budget), severity, reason, message.to_owned());
         };
@@ -124,6 +130,7 @@ async fn expected_scale(pods: &[Arc<Pod>], api: &Api) -> Result<i64, Error> {
             found.int(kind.update_strategy().replicas_paths().0).unwrap_or(0),
         );
     }
+    super::count_store_reads(seen.len());
     Ok(scales.values().sum())
 }
 

@@ -14,7 +14,6 @@ use std::time::Duration;
 use jiff::Timestamp;
 use tokio::time::Instant;
 
-use super::enqueue_object;
 use super::node::{NOT_READY, UNREACHABLE};
 use api::Key;
 use client::condition::Condition;
@@ -37,7 +36,13 @@ impl TaintEvictionController {
         let work = WorkQueue::default();
         let patient_until = Term::current().map_or_else(Instant::now, |term| term.began() + grace);
         let this = Self { pods: context.caches.get(), taints: Arc::default(), patient_until };
-        this.pods.subscribe(enqueue_object(&work));
+        let (queue, taints) = (work.clone(), Arc::clone(&this.taints));
+        this.pods.subscribe(move |change| {
+            let taints = taints.lock().unwrap_or_else(PoisonError::into_inner);
+            if change.new.is_some_and(|pod| taints.contains_key(&pod.node)) {
+                queue.add(change.key.clone());
+            }
+        });
         let (queue, pods, taints) = (work.clone(), this.pods.clone(), Arc::clone(&this.taints));
         context.caches.get::<Node>().subscribe(move |change| {
             let mut taints = taints.lock().unwrap_or_else(PoisonError::into_inner);
@@ -75,7 +80,9 @@ impl Controller for TaintEvictionController {
     const NAME: &'static str = "taint-eviction-controller";
 
     fn keys(&self) -> Vec<Key> {
-        self.pods.keys()
+        let taints = self.taints.lock().unwrap_or_else(PoisonError::into_inner);
+        let pods = taints.keys().flat_map(|node| self.pods.by(Index::Node, node));
+        pods.map(|pod| pod.meta.key()).collect()
     }
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {

@@ -18,18 +18,21 @@
 //! waiting when all its blocking dependents are in turn waiting for it.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use serde_json::Value;
 
+use super::catch_up::CatchUp;
+use super::parallel;
+use api::kinds::POD;
 use api::{Key, Kind, Object};
 use client::api::uid_precondition;
 use client::every::PerKind;
-use client::view::{Meta, ObjectRef, OwnerReference};
+use client::view::{Meta, ObjectRef, OwnerReference, Pod};
 use client::{
-    AnyCache, Api, Context, Controller, Error, MetadataInformers, Next, Severity, WorkQueue,
+    AnyCache, Api, Cache, Context, Controller, Error, MetadataInformers, Next, Severity, WorkQueue,
 };
 use registry::{Part, Propagation};
 
@@ -47,6 +50,13 @@ pub(super) struct GarbageCollector {
     /// The UIDs of deleted custom resources that left dependents. Once their definition is gone
     /// too, they cannot be looked up in the store.
     deleted: Arc<Mutex<VecDeque<String>>>,
+    /// Owners that the store was found not to have, with their UIDs. One read serves all dependents.
+    absent: Mutex<BTreeSet<(Node, String)>>,
+    /// Whether the first resync has begun. Until then, owners look absent only because their caches
+    /// are still empty.
+    is_started: Arc<AtomicBool>,
+    pods: Cache<Pod>,
+    catch_up: CatchUp,
 }
 
 /// An object by its kind and its name.
@@ -58,23 +68,32 @@ impl GarbageCollector {
         let deleted = Arc::<Mutex<VecDeque<String>>>::default();
         let (queue, seen, registry) =
             (work.clone(), Arc::clone(&deleted), context.registry.clone());
+        let is_started = Arc::<AtomicBool>::default();
+        let started = Arc::clone(&is_started);
         // Kinds that expire by themselves have neither owners nor dependents.
         let collected = |kind: &Kind| !kind.delete_strategy().has_ttl();
         let kinds = MetadataInformers::follow(context, collected, move |every, kind, old, new| {
+            let has_same_owners = old
+                .zip(new)
+                .is_some_and(|(old, new)| old.uid == new.uid && old.owners == new.owners);
+            if has_same_owners && !new.is_some_and(has_gc_finalizer) {
+                return;
+            }
+            let all = every.kinds();
             if let Some(meta) = new
-                && (!meta.owners.is_empty() || has_gc_finalizer(meta))
+                && started.load(Ordering::SeqCst)
+                && (has_gc_finalizer(meta) || !has_solid_owners(&all, meta))
             {
                 queue.add((kind.clone(), meta.key()));
             }
             if let Some(meta) = new.filter(|new| {
                 is_deleting_dependents(new) && !old.is_some_and(is_deleting_dependents)
             }) {
-                let owned = dependents(&every.kinds(), &meta.uid);
+                let owned = dependents(&all, &meta.uid);
                 owned.into_iter().for_each(|(kind, meta)| queue.add((kind, meta.key())));
             }
             // Enqueue the dependents of a deleted object, and the owners that it blocked.
             let Some(old) = old else { return };
-            let all = every.kinds();
             if new.is_none_or(|new| new.uid != old.uid) {
                 let left = dependents(&all, &old.uid);
                 // The cache of a kind that is no longer served empties without any deletion.
@@ -87,16 +106,42 @@ impl GarbageCollector {
                 }
                 left.into_iter().for_each(|(kind, meta)| queue.add((kind, meta.key())));
             }
-            if new.is_none_or(|new| new.uid != old.uid || new.owners != old.owners) {
+            if !has_same_owners {
                 for owner in old.owners.iter().filter(|owner| owner.block_owner_deletion) {
-                    if let Some((kind, _)) = owner_kind(&all, owner) {
-                        queue.add((kind.clone(), key_of(kind, owner, old)));
+                    if let Some((kind, owner)) = cached_owner(&all, owner, old)
+                        && has_gc_finalizer(&owner)
+                    {
+                        queue.add((kind.clone(), owner.key()));
                     }
                 }
             }
         });
-        (Self { kinds, deleted }, work)
+        let (pods, absent, catch_up) = (context.caches.get(), Mutex::default(), CatchUp::default());
+        (Self { kinds, deleted, absent, is_started, pods, catch_up }, work)
     }
+
+    fn absent(&self) -> MutexGuard<'_, BTreeSet<(Node, String)>> {
+        self.absent.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// An owner of `meta`, if its cache has it.
+fn cached_owner<'a>(
+    kinds: &'a PerKind,
+    owner: &OwnerReference,
+    meta: &Meta,
+) -> Option<(&'a Kind, Meta)> {
+    let (kind, cache) = owner_kind(kinds, owner)?;
+    let cached = cache.meta(&key_of(kind, owner, meta))?;
+    (cached.uid == owner.uid).then_some((kind, cached))
+}
+
+/// Whether all owners exist and none is deleted in the foreground. Such an object needs no
+/// reconcile: the deletion of an owner will enqueue it.
+fn has_solid_owners(kinds: &PerKind, meta: &Meta) -> bool {
+    meta.owners.iter().all(|owner| {
+        cached_owner(kinds, owner, meta).is_some_and(|(_, owner)| !is_deleting_dependents(&owner))
+    })
 }
 
 /// Whether the object is terminating and waits for the garbage collector.
@@ -140,14 +185,21 @@ impl Controller for GarbageCollector {
     const NAME: &'static str = "generic-garbage-collector";
 
     fn keys(&self) -> Vec<Node> {
-        let mut nodes = Vec::new();
-        for (kind, cache) in self.kinds.kinds().iter() {
-            let concerned = |key: &Key| {
-                cache
-                    .meta(key)
-                    .is_some_and(|meta| !meta.owners.is_empty() || has_gc_finalizer(&meta))
-            };
-            nodes.extend(cache.keys().into_iter().filter(concerned).map(|key| (kind.clone(), key)));
+        self.is_started.store(true, Ordering::SeqCst);
+        let (all, mut nodes) = (self.kinds.kinds(), Vec::new());
+        for (kind, cache) in all.iter().filter(|(kind, _)| *kind != &*POD) {
+            let metas = cache.keys().into_iter().filter_map(|key| cache.meta(&key));
+            let due = metas.filter(|meta| has_gc_finalizer(meta) || !has_solid_owners(&all, meta));
+            nodes.extend(due.map(|meta| (kind.clone(), meta.key())));
+        }
+        // Most objects are pods, and those of one owner are neighbours by name.
+        let are_siblings = |one: &Arc<Pod>, other: &Arc<Pod>| {
+            one.meta.namespace == other.meta.namespace && one.meta.owners == other.meta.owners
+        };
+        for siblings in self.pods.list().chunk_by(are_siblings) {
+            let is_solid = has_solid_owners(&all, &siblings[0].meta);
+            let due = siblings.iter().filter(|pod| !is_solid || has_gc_finalizer(&pod.meta));
+            nodes.extend(due.map(|pod| (POD.clone(), pod.meta.key())));
         }
         nodes
     }
@@ -162,7 +214,7 @@ impl Controller for GarbageCollector {
         };
         if has_gc_finalizer(&meta) {
             // A dependent that its cache does not show yet would be collected instead of orphaned.
-            let fresh = join_all(all.values().map(|cache| cache.wait_for(meta.revision)));
+            let fresh = self.catch_up.wait_for(&all, meta.revision);
             if tokio::time::timeout(CACHES_WAIT, fresh).await.is_err() {
                 return Ok(Next::After(Duration::ZERO));
             }
@@ -305,18 +357,26 @@ impl GarbageCollector {
         if let Some(cached) = cache.meta(&key).filter(|cached| cached.uid == owner.uid) {
             return Ok(waits(cached.is_deleting(), cached.has_finalizer(FOREGROUND)));
         }
-        let live = api.get(kind, &key).await?;
-        Ok(match live.filter(|live| live.uid() == owner.uid) {
-            Some(live) => waits(live.is_deleting(), live.has_finalizer(FOREGROUND)),
-            None => OwnerState::Absent,
-        })
+        let identity = ((kind.clone(), key.clone()), owner.uid.clone());
+        if self.absent().contains(&identity) {
+            return Ok(OwnerState::Absent);
+        }
+        if let Some(live) = api.get(kind, &key).await?.filter(|live| live.uid() == owner.uid) {
+            return Ok(waits(live.is_deleting(), live.has_finalizer(FOREGROUND)));
+        }
+        let mut absent = self.absent();
+        if absent.len() >= DELETED_MAX {
+            absent.clear();
+        }
+        absent.insert(identity);
+        Ok(OwnerState::Absent)
     }
 
     /// Removes the object's reference from its dependents, then its `orphan` finalizer.
     async fn orphan(&self, kind: &Kind, meta: &Meta, api: &Api) -> Result<(), Error> {
-        for (of, owned) in dependents(&self.kinds.kinds(), &meta.uid) {
-            drop_owners(&of, &owned, std::slice::from_ref(&meta.uid), api).await?;
-        }
+        let (all, uid) =
+            (dependents(&self.kinds.kinds(), &meta.uid), std::slice::from_ref(&meta.uid));
+        parallel::each(&all, |(kind, owned)| drop_owners(kind, owned, uid, api)).await?;
         remove_finalizer(kind, meta, ORPHAN, api).await
     }
 

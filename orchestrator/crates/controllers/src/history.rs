@@ -69,6 +69,9 @@ pub(super) fn expired(
     limit: i64,
 ) -> Vec<Arc<ControllerRevision>> {
     let Ok(limit) = usize::try_from(limit) else { return Vec::new() };
+    if revisions.len() <= limit {
+        return Vec::new();
+    }
     let mut idle: Vec<_> = revisions.iter().filter(|one| !in_use(one)).cloned().collect();
     idle.truncate(idle.len().saturating_sub(limit));
     idle
@@ -81,7 +84,7 @@ impl RevisionOwner<'_> {
         cache: &Cache<ControllerRevision>,
         api: &Api,
     ) -> Result<Vec<Arc<ControllerRevision>>, Error> {
-        let all = claim::candidates(cache, self.meta);
+        let all = claim::candidates(cache, self.meta, self.selector);
         let claim = claim::classify(self.meta, self.selector, all);
         let mut all = claim::execute(claim, self.owner, &CONTROLLER_REVISION, api).await?;
         let order =

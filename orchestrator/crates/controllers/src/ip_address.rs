@@ -9,7 +9,7 @@ use api::kinds::{IP_ADDRESS, SERVICE_CIDR};
 use api::{Key, Object};
 use client::api::uid_precondition;
 use client::condition::{Condition, set_condition};
-use client::view::{Index, Service, View as _};
+use client::view::{Index, IpAddress, Service, View as _};
 use client::{AnyCache, Api, Cache, Context, Controller, Error, Next, WorkQueue};
 use registry::Part;
 
@@ -20,15 +20,15 @@ const DEFAULT_RANGE: &str = "kubernetes";
 /// Reconciles IPAddresses. The queue keys are addresses, and the name of the default ServiceCIDR.
 pub(super) struct IpAddressController {
     services: Cache<Service>,
-    addresses: Arc<dyn AnyCache>,
+    addresses: Cache<IpAddress>,
     ranges: Arc<dyn AnyCache>,
 }
 
 impl IpAddressController {
     pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
         let (caches, work) = (&context.caches, WorkQueue::default());
-        let (addresses, ranges) = (caches.any(&IP_ADDRESS), caches.any(&SERVICE_CIDR));
-        super::enqueue_changes(&*addresses, &work);
+        let (addresses, ranges) = (caches.get::<IpAddress>(), caches.any(&SERVICE_CIDR));
+        super::enqueue_changes(&addresses, &work);
         super::enqueue_changes(&*ranges, &work);
         let (services, queue) = (caches.get::<Service>(), work.clone());
         services.subscribe(move |change| {
@@ -61,7 +61,7 @@ impl Controller for IpAddressController {
             return api.modify(&SERVICE_CIDR, key, Part::Status, set).await.map(|_| Next::Await);
         }
         let service = self.services.by(Index::Address, &key.name).pop();
-        match (api.get(&IP_ADDRESS, key).await?, service) {
+        match (self.addresses.get(key), service) {
             (None, Some(service)) => {
                 let (mut address, meta) = (Object::new(&IP_ADDRESS, key), &service.meta);
                 let family = if key.name.contains(':') { "IPv6" } else { "IPv4" };
@@ -72,14 +72,13 @@ impl Controller for IpAddressController {
                 address.set("/spec/parentRef", parent);
                 api.create(&IP_ADDRESS, address.into_value()).await?;
             }
-            (Some(address), service) if address.label(MANAGED_BY) == Some(MANAGER) => {
-                let part = |name| address.text(&format!("/spec/parentRef/{name}")).unwrap_or("");
-                let parent = Key::namespaced(part("namespace"), part("name"));
-                if service.is_none_or(|service| service.meta.key() != parent) {
-                    api.delete(&IP_ADDRESS, key, &uid_precondition(address.uid())).await?;
+            (Some(address), service) => {
+                let is_ours = address.meta.labels.get(MANAGED_BY).is_some_and(|by| by == MANAGER);
+                if is_ours && service.is_none_or(|service| service.meta.key() != address.parent()) {
+                    api.delete(&IP_ADDRESS, key, &uid_precondition(&address.meta.uid)).await?;
                 }
             }
-            _ => {}
+            (None, None) => {}
         }
         Ok(Next::Await)
     }

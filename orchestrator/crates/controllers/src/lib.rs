@@ -5,6 +5,9 @@
 //! `new`, which maps cache changes to work queue keys; `reconcile`, which reads, plans and writes;
 //! and a pure `plan` with the policy. They run in the loop of [`mod@client::controller`].
 //!
+//! A change reaches the keys that it concerns through an index, never by a scan. A reconcile may
+//! visit all that its key owns: the [queue](client::queue) paces it by their number.
+//!
 //! | controller | reconciles |
 //! |---|---|
 //! | [`deployment`] | ReplicaSets of a Deployment, rolling from one template to the next |
@@ -35,6 +38,7 @@
 mod aggregation;
 mod apiserver;
 mod autoscaler;
+mod catch_up;
 mod certificates;
 mod claim;
 mod cronjob;
@@ -48,12 +52,15 @@ mod disruption;
 mod endpointslice;
 mod eviction;
 mod garbage;
+mod heartbeat;
 mod history;
 mod ip_address;
 mod job;
+mod key_index;
 mod migration;
 mod namespace;
 mod node;
+mod parallel;
 mod pod_certificates;
 mod pod_gc;
 mod pods;
@@ -62,6 +69,8 @@ mod quota;
 mod replicaset;
 mod statefulset;
 mod template;
+#[cfg(test)]
+mod tests;
 mod volume;
 mod tokens;
 mod zones;
@@ -76,7 +85,8 @@ use tokio_util::sync::CancellationToken;
 
 use api::{Key, Kind, Object};
 use client::election::Term;
-use client::view::{ReplicaSet, ReplicationController, View};
+use client::selectors::Selecting;
+use client::view::{Meta, ReplicaSet, ReplicationController, View};
 use client::{AnyCache, Change, Context, Controller, Error, WorkQueue, controller};
 use pki::Signer;
 use pki::jwt::SigningKeys;
@@ -231,25 +241,41 @@ fn enqueue_changes(cache: &dyn AnyCache, work: &WorkQueue<Key>) {
 }
 
 /// An event handler that enqueues the controller of each changed object, if it is of `kind`. For an
-/// orphan it enqueues the owners that may adopt it, as listed by `selected_by`.
+/// orphan it enqueues the owners that may adopt it, which are those of `adopters` that select it.
 fn enqueue_owner<T: View>(
     work: &WorkQueue<Key>,
     kind: &'static Kind,
-    selected_by: impl Fn(&T) -> Vec<Key> + Send + Sync + 'static,
+    adopters: Selecting,
 ) -> impl Fn(&Change<'_, T>) + Send + Sync + 'static {
     let work = work.clone();
     move |change| {
-        for object in change.sides() {
-            let meta = object.meta();
+        let [old, new] = [change.old, change.new].map(|side| side.map(|object| object.meta()));
+        let is_same = old.zip(new).is_some_and(|(old, new)| has_same_membership(old, new));
+        for meta in old.filter(|_| !is_same).into_iter().chain(new) {
             match meta.controller() {
                 Some(owner) if owner.kind == kind.kind => {
                     work.add(Key::namespaced(&meta.namespace, &owner.name));
                 }
-                Some(_) => {}
-                None => selected_by(object).into_iter().for_each(|key| work.add(key)),
+                None if !is_same => {
+                    let owners = adopters.matching(&meta.namespace, &meta.labels);
+                    owners.into_iter().for_each(|key| work.add(key));
+                }
+                _ => {}
             }
         }
     }
+}
+
+/// Whether an update leaves an object with the same owners, and matched by the same selectors.
+fn has_same_membership(old: &Meta, new: &Meta) -> bool {
+    old.uid == new.uid && old.owners == new.owners && old.labels == new.labels
+}
+
+/// Counts objects that a reconcile reads from the store towards its pacing. Each costs as much as
+/// many visits in a cache.
+fn count_store_reads(objects: usize) {
+    const VISITS_PER_READ: usize = 16;
+    client::visits::add(objects * VISITS_PER_READ);
 }
 
 fn count(number: usize) -> i64 {

@@ -5,19 +5,21 @@
 //! process saw the last heartbeat, never by comparing two machines' clocks, so no node times out
 //! before this process has watched it for 50 s. The controller is made anew for each term of its
 //! election, and a loss of quorum ends the term: heartbeats that could not be written are not missed.
+//! Nor does a lagging cache or a starved process cost a node (`heartbeat.rs`).
 //!
 //! Conditions are mirrored as taints, which the scheduler and `eviction.rs` act on: `not-ready` and
 //! `unreachable` (`NoSchedule` and `NoExecute`), pressure and cordon (`NoSchedule`). `NoExecute`
 //! taints are rate limited by the health of the zone (`zones.rs`).
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use super::heartbeat::Silence;
 use super::zones::{INTERVAL, Zones};
 use api::kinds::{NODE, POD};
 use api::{Key, Object, time};
@@ -41,13 +43,14 @@ const PRESSURES: [(&str, &str); 4] = [
     ("NetworkUnavailable", "node.kubernetes.io/network-unavailable"),
 ];
 
-/// The time of each node's last heartbeat, by this process's clock.
-type Heartbeats = Arc<Mutex<BTreeMap<String, Instant>>>;
+/// The time since each node's last heartbeat, by this process's clock.
+type Heartbeats = Arc<Mutex<BTreeMap<String, Silence>>>;
 
 /// Reconciles the conditions and taints of nodes.
 pub(super) struct NodeLifecycleController {
     nodes: Cache<Node>,
     pods: Cache<Pod>,
+    leases: Cache<Lease>,
     heartbeats: Heartbeats,
     zones: Arc<Mutex<Zones>>,
     /// The time without a heartbeat after which a node counts as unreachable.
@@ -60,6 +63,7 @@ impl NodeLifecycleController {
         let this = Self {
             nodes: context.caches.get(),
             pods: context.caches.get(),
+            leases: context.caches.get(),
             heartbeats: Heartbeats::default(),
             zones: Arc::default(),
             grace,
@@ -74,7 +78,7 @@ impl NodeLifecycleController {
             match new {
                 Some(_) if old.map(beat) == new.map(beat) => {}
                 Some(_) => {
-                    heartbeats.insert(change.key.name.clone(), Instant::now());
+                    heartbeats.insert(change.key.name.clone(), Silence::since(now(), grace));
                 }
                 None => {
                     heartbeats.remove(&change.key.name);
@@ -82,10 +86,9 @@ impl NodeLifecycleController {
             }
             queue.add(change.key.clone());
         });
-        let (queue, heartbeats, nodes) =
-            (work.clone(), Arc::clone(&this.heartbeats), this.nodes.clone());
-        let leases: Cache<Lease> = context.caches.get();
-        leases.subscribe(move |change| {
+        // A renewal needs no reconcile: each node is requeued for its next check.
+        let heartbeats = Arc::clone(&this.heartbeats);
+        this.leases.subscribe(move |change| {
             let Some(lease) = change.new.filter(|lease| lease.meta.namespace == LEASES) else {
                 return;
             };
@@ -93,19 +96,39 @@ impl NodeLifecycleController {
             if !renewed {
                 return;
             }
-            if let Some(at) =
+            if let Some(silence) =
                 heartbeats.lock().unwrap_or_else(PoisonError::into_inner).get_mut(&lease.meta.name)
             {
-                *at = Instant::now();
-            }
-            // A renewal needs a reconcile only if the node's readiness is Unknown.
-            let key = Key::cluster(&lease.meta.name);
-            if nodes.get(&key).is_some_and(|node| readiness(&node) == Readiness::Unknown) {
-                queue.add(key);
+                *silence = Silence::since(now(), grace);
             }
         });
         (this, work)
     }
+
+    fn heartbeats(&self) -> MutexGuard<'_, BTreeMap<String, Silence>> {
+        self.heartbeats.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Checks a node's silence against the store, if that is due.
+    async fn is_unreachable(&self, name: &str, api: &Api) -> Result<bool, Error> {
+        let silence = self.heartbeats().get(name).copied();
+        let Some(before) = silence.filter(|silence| silence.due <= now()) else { return Ok(false) };
+        let newest = api.context().registry.newest_revision().await?;
+        tokio::join!(self.leases.wait_for(newest), self.nodes.wait_for(newest));
+        let mut heartbeats = self.heartbeats();
+        let unbroken = heartbeats.get_mut(name).filter(|silence| **silence == before);
+        Ok(unbroken.is_some_and(|silence| silence.confirm(now(), self.grace)))
+    }
+
+    /// Requeues a node for its next check.
+    fn next_check(&self, name: &str) -> Next {
+        let due = self.heartbeats().get(name).map(|silence| silence.due);
+        due.map_or(Next::Await, |due| Next::After(due.saturating_duration_since(now())))
+    }
+}
+
+fn now() -> std::time::Instant {
+    Instant::now().into_std()
 }
 
 impl Controller for NodeLifecycleController {
@@ -118,23 +141,19 @@ impl Controller for NodeLifecycleController {
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
         let Some(node) = self.nodes.get_well_formed(key) else { return Ok(Next::Await) };
-        let heartbeats = {
-            let heartbeats = self.heartbeats.lock().unwrap_or_else(PoisonError::into_inner);
-            heartbeats.get(&key.name).copied()
-        };
-        let left = heartbeats.map_or(self.grace, |at| self.grace.saturating_sub(at.elapsed()));
-        if left.is_zero() && readiness(&node) != Readiness::Unknown {
-            self.mark_unknown(&node, api).await?;
-            // The write comes back as a change of the node, which then gets its taints.
-            return Ok(Next::Await);
-        }
-        // A live kubelet reports its pods' readiness itself, even if the node is not ready.
-        if readiness(&node) == Readiness::Unknown {
+        let next = if readiness(&node) == Readiness::Unknown {
+            // A live kubelet reports its pods' readiness itself, even if the node is not ready.
             self.mark_pods_not_ready(&node, api).await?;
-        }
+            Next::Await
+        } else if self.is_unreachable(&key.name, api).await? {
+            // The write comes back as a change of the node, which then gets its taints.
+            return self.mark_unknown(&node, api).await.map(|()| Next::Await);
+        } else {
+            self.next_check(&key.name)
+        };
         let is_down = matches!(readiness(&node), Readiness::NotReady | Readiness::Unknown);
         let evicts = is_down && self.evicts(&node);
-        let next = if is_down { next(left).sooner(Next::After(INTERVAL)) } else { next(left) };
+        let next = if is_down { next.sooner(Next::After(INTERVAL)) } else { next };
         let now = time::seconds(api.now());
         // Taints are written only when they differ from what the cache shows; the write itself then
         // decides by the stored object.
@@ -157,11 +176,6 @@ impl Controller for NodeLifecycleController {
         api.modify(&NODE, key, Part::Main, change).await?;
         Ok(next)
     }
-}
-
-/// Requeues a node for when its grace period ends.
-fn next(left: Duration) -> Next {
-    if left.is_zero() { Next::Await } else { Next::After(left + Duration::from_millis(1)) }
 }
 
 /// The status of a node's `Ready` condition.
@@ -242,15 +256,12 @@ impl NodeLifecycleController {
                 && [NOT_READY, UNREACHABLE].contains(&taint.key.as_str())
         };
         let mut zones = self.zones.lock().unwrap_or_else(PoisonError::into_inner);
-        zones.evicts(node, node.spec.taints.iter().any(is_ours), Instant::now().into_std())
+        zones.evicts(node, node.spec.taints.iter().any(is_ours), now())
     }
 
     async fn mark_unknown(&self, node: &Node, api: &Api) -> Result<(), Error> {
         let now = api.now();
         let change = |object: &mut Object| {
-            if object.uid() != node.meta.uid {
-                return Ok(());
-            }
             for kind in KUBELET_CONDITIONS {
                 let (reason, message) = if object.condition(kind).is_some() {
                     ("NodeStatusUnknown", "Kubelet stopped posting node status.")
@@ -259,9 +270,9 @@ impl NodeLifecycleController {
                 };
                 set_condition(object, Condition { kind, status: "Unknown", reason, message }, now);
             }
-            Ok(())
         };
-        api.modify(&NODE, &node.meta.key(), Part::Status, change).await?;
+        // A status that the kubelet has reported meanwhile must not be overwritten.
+        api.update(node, Part::Status, change).await?;
         let message = format!("Node {} status is now: NodeNotReady", node.meta.name);
         api.report(&ObjectRef::to(node), Severity::Normal, "NodeNotReady", message);
         Ok(())

@@ -13,8 +13,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use jiff::Timestamp;
 use tokio::time::Instant;
 
+use super::key_index::KeyIndex;
+use super::parallel;
 use api::kinds::{NODE, POD};
 use api::{Key, Object};
 use client::api::uid_precondition;
@@ -40,6 +43,8 @@ pub(super) enum Task {
 pub(super) struct PodGc {
     pods: Cache<Pod>,
     nodes: Cache<Node>,
+    /// The terminated pods, oldest first.
+    terminated: KeyIndex<Timestamp>,
     /// When each node that still has pods was first found missing.
     missing: Mutex<BTreeMap<String, Instant>>,
     quarantine: Duration,
@@ -48,11 +53,14 @@ pub(super) struct PodGc {
 impl PodGc {
     pub(super) fn new(context: &Context, quarantine: Duration) -> (Self, WorkQueue<Task>) {
         let (work, caches) = (WorkQueue::default(), &context.caches);
-        let this =
-            Self { pods: caches.get(), nodes: caches.get(), missing: Mutex::default(), quarantine };
-        let queue = work.clone();
+        let (pods, nodes) = (caches.get(), caches.get());
+        let terminated = KeyIndex::of(&pods, creation_of_terminated);
+        let this = Self { pods, nodes, terminated, missing: Mutex::default(), quarantine };
+        let (queue, nodes) = (work.clone(), this.nodes.clone());
         this.pods.subscribe(move |change| {
-            task(change.latest()).into_iter().for_each(|task| queue.add(task));
+            if let Some(task) = task(change.latest()).filter(|task| is_needed(task, &nodes)) {
+                queue.add(task);
+            }
             if change.new.is_some_and(|pod| pod.is_terminal()) {
                 queue.add_after(Task::Terminated, BATCH_PERIOD);
             }
@@ -76,7 +84,7 @@ impl PodGc {
     async fn sweep(&self, name: &str, api: &Api) -> Result<Next, Error> {
         let (key, pods) = (Key::cluster(name), || self.pods.by(Index::Node, name));
         let node = self.nodes.get(&key);
-        match self.quarantine_left(name, node.is_none() && !pods().is_empty()) {
+        match self.quarantine_left(name, node.is_none() && self.pods.count(Index::Node, name) > 0) {
             Some(left) if !left.is_zero() => return Ok(Next::After(left)),
             Some(_) if api.get(&NODE, &key).await?.is_none() => {
                 let (reason, message) = ("DeletionByPodGC", "PodGC: node no longer exists");
@@ -99,7 +107,8 @@ impl Controller for PodGc {
     const NAME: &'static str = "pod-garbage-collector";
 
     fn keys(&self) -> Vec<Task> {
-        self.pods.list().iter().filter_map(|pod| task(pod)).chain([Task::Terminated]).collect()
+        let tasks = self.pods.list().into_iter().filter_map(|pod| task(&pod));
+        tasks.filter(|task| is_needed(task, &self.nodes)).chain([Task::Terminated]).collect()
     }
 
     async fn reconcile(&self, key: &Task, api: &Api) -> Result<Next, Error> {
@@ -108,7 +117,13 @@ impl Controller for PodGc {
             Task::Unscheduled(pod) => {
                 Vec::from_iter(self.pods.get(pod).filter(|pod| task(pod).as_ref() == Some(key)))
             }
-            Task::Terminated => surplus(self.pods.list(), TERMINATED_MAX),
+            Task::Terminated => {
+                let surplus = self.terminated.all_but_last(TERMINATED_MAX).into_iter();
+                surplus
+                    .filter_map(|key| self.pods.get(&key))
+                    .filter(|pod| pod.is_terminal())
+                    .collect()
+            }
         };
         remove(pods, None, api).await.map(|()| Next::Await)
     }
@@ -123,26 +138,24 @@ fn task(pod: &Pod) -> Option<Task> {
     }
 }
 
+/// The pods of a node in service are left to its kubelet.
+fn is_needed(task: &Task, nodes: &Cache<Node>) -> bool {
+    let Task::Node(name) = task else { return true };
+    nodes.get(&Key::cluster(name)).is_none_or(|node| is_out_of_service(&node))
+}
+
 fn is_out_of_service(node: &Node) -> bool {
     node.condition("Ready").is_none_or(|ready| ready.status != "True")
         && node.spec.taints.iter().any(|taint| taint.key == OUT_OF_SERVICE)
 }
 
-/// The terminated pods, except for the newest `kept`.
-fn surplus(mut pods: Vec<Arc<Pod>>, kept: usize) -> Vec<Arc<Pod>> {
-    pods.retain(|pod| pod.is_terminal() && !pod.meta.is_deleting());
-    pods.sort_by_key(|pod| pod.meta.created);
-    pods.truncate(pods.len().saturating_sub(kept));
-    pods
+fn creation_of_terminated(pod: &Pod) -> Option<Timestamp> {
+    (pod.is_terminal() && !pod.meta.is_deleting()).then(|| pod.meta.created.unwrap_or_default())
 }
 
 /// Deletes pods. A failure for one pod does not block the others.
 async fn remove(pods: Vec<Arc<Pod>>, why: Option<Condition<'_>>, api: &Api) -> Result<(), Error> {
-    let mut outcome = Ok(());
-    for pod in pods {
-        outcome = outcome.and(fail_and_delete(&pod, why, api).await);
-    }
-    outcome
+    parallel::each(&pods, |pod| fail_and_delete(pod, why, api)).await
 }
 
 async fn fail_and_delete(pod: &Pod, why: Option<Condition<'_>>, api: &Api) -> Result<(), Error> {
@@ -165,13 +178,15 @@ mod tests {
 
     #[test]
     fn the_oldest_terminated_pods_go() {
-        let pods = [(1, "Running"), (4, "Failed"), (2, "Succeeded"), (3, "Failed")].map(
-            |(second, phase)| {
-                let mut pod = Pod { phase: phase.into(), ..Pod::default() };
-                pod.meta.created = jiff::Timestamp::from_second(second).ok();
-                Arc::new(pod)
-            },
-        );
-        assert!(matches!(&surplus(pods.to_vec(), 2)[..], [only] if Arc::ptr_eq(only, &pods[2])));
+        let pods = Cache::default();
+        let terminated = KeyIndex::of(&pods, creation_of_terminated);
+        for (name, second, phase) in
+            [("a", 1, "Running"), ("b", 4, "Failed"), ("c", 2, "Succeeded"), ("d", 3, "Failed")]
+        {
+            let mut pod = Pod { phase: phase.into(), ..Pod::default() };
+            (pod.meta.name, pod.meta.created) = (name.into(), Timestamp::from_second(second).ok());
+            pods.put(pod);
+        }
+        assert_eq!(terminated.all_but_last(2), [Key::cluster("c")]);
     }
 }

@@ -1,7 +1,7 @@
 //! Pod creation and deletion for the workload controllers, like upstream's `PodControl`.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,17 +9,22 @@ use futures_util::future::join_all;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
+use super::parallel::{self, IN_FLIGHT_MAX};
 use api::kinds::POD;
 use client::api::uid_precondition;
 use client::view::{ObjectRef, Pod};
 use client::{Api, Error, Severity};
 
-/// The most pods that one reconcile creates or deletes.
-pub(super) const BURST_REPLICAS: usize = 500;
 /// A pod that its node rejects at once is not replaced in a tight loop.
 pub(super) const POD_LIFETIME_MIN: Duration = Duration::from_secs(1);
 /// The annotation by which a user ranks pods for scale-down: lower costs go first.
 pub(super) const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
+
+/// The most pods that a reconcile creates or deletes after it has visited so many objects. With a
+/// fixed limit, the visits for each pod would grow with the size of its owner.
+pub(super) fn burst(visited: usize) -> usize {
+    (visited / 4).max(500)
+}
 
 /// A failed pod creation or deletion, with the reason for its event and condition.
 #[derive(Debug)]
@@ -61,19 +66,27 @@ pub(super) async fn slow_start<E, F: Future<Output = Result<(), E>>>(
         if good < size {
             return (done, all.into_iter().find_map(Result::err));
         }
-        batch *= 2;
+        batch = IN_FLIGHT_MAX.min(batch * 2);
     }
     (done, None)
 }
 
-/// Creates `count` pods with slow start. Returns how many were created.
+/// Creates `count` pods with slow start. Returns how many were created. That a terminating
+/// namespace refuses them is no failure.
 pub(super) async fn create(
     owner: &ObjectRef,
     count: usize,
     pod: impl Fn(usize) -> Value + Send + Sync,
     api: &Api,
 ) -> (usize, Option<PodControlError>) {
-    slow_start(count, |nth| create_one(owner, pod(nth), api)).await
+    let (created, failure) = slow_start(count, |nth| create_one(owner, pod(nth), api)).await;
+    (created, failure.filter(|failure| !is_namespace_terminating(&failure.error)))
+}
+
+fn is_namespace_terminating(error: &Error) -> bool {
+    let Error::Refused(status) = error else { return false };
+    let mut causes = status.details.iter().flat_map(|details| &details.causes);
+    causes.any(|cause| cause.reason == "NamespaceTerminating")
 }
 
 /// Creates one pod and records an event.
@@ -85,8 +98,10 @@ async fn create_one(owner: &ObjectRef, pod: Value, api: &Api) -> Result<(), PodC
             Ok(())
         }
         Err(error) => {
-            let message = format!("Error creating: {error}");
-            api.report(owner, Severity::Warning, "FailedCreate", message);
+            if !is_namespace_terminating(&error) {
+                let message = format!("Error creating: {error}");
+                api.report(owner, Severity::Warning, "FailedCreate", message);
+            }
             Err(PodControlError { reason: "FailedCreate", error })
         }
     }
@@ -98,11 +113,11 @@ pub(super) async fn delete(
     owner: &ObjectRef,
     api: &Api,
 ) -> Option<PodControlError> {
-    let all = join_all(pods.iter().map(|pod| delete_one(pod, owner, api))).await;
-    all.into_iter().find_map(Result::err)
+    let error = parallel::each(pods, |pod| delete_one(pod, owner, api)).await.err()?;
+    Some(PodControlError { reason: "FailedDelete", error })
 }
 
-async fn delete_one(pod: &Pod, owner: &ObjectRef, api: &Api) -> Result<(), PodControlError> {
+async fn delete_one(pod: &Pod, owner: &ObjectRef, api: &Api) -> Result<(), Error> {
     match api.delete(&POD, &pod.meta.key(), &uid_precondition(&pod.meta.uid)).await {
         Ok(()) => {
             let message = format!("Deleted pod: {}", pod.meta.name);
@@ -112,7 +127,7 @@ async fn delete_one(pod: &Pod, owner: &ObjectRef, api: &Api) -> Result<(), PodCo
         Err(error) => {
             let message = format!("Error deleting: {error}");
             api.report(owner, Severity::Warning, "FailedDelete", message);
-            Err(PodControlError { reason: "FailedDelete", error })
+            Err(error)
         }
     }
 }
@@ -148,19 +163,24 @@ pub(super) fn pods_to_delete(
     if surplus == 0 {
         return Vec::new();
     }
-    let mut per_node: BTreeMap<&str, i64> = BTreeMap::new();
+    let mut per_node: HashMap<&str, i64> = HashMap::new();
     for pod in live.iter().copied().chain(related).filter(|pod| pod.is_active()) {
         *per_node.entry(&pod.node).or_insert(0) += 1;
     }
-    let mut order: Vec<&Arc<Pod>> = live.to_vec();
-    order.sort_by_cached_key(|pod| deletion_rank(pod, per_node[pod.node.as_str()]));
-    order.into_iter().take(surplus).cloned().collect()
+    let ranks = live.iter().map(|pod| deletion_rank(pod, per_node[pod.node.as_str()]));
+    let mut order: Vec<_> = ranks.zip(0..live.len()).collect();
+    if surplus < order.len() {
+        order.select_nth_unstable(surplus);
+        order.truncate(surplus);
+    }
+    order.sort_unstable();
+    order.into_iter().map(|(_, nth)| Arc::clone(live[nth])).collect()
 }
 
 /// The sort key for scale-down. Deleted first are, in order of precedence: unscheduled pods, pods
 /// in an earlier phase, unready pods, lower deletion costs, pods on fuller nodes, pods ready for a
 /// shorter time, pods with more restarts, and newer pods. The name makes the order total.
-fn deletion_rank(pod: &Pod, on_its_node: i64) -> impl Ord + use<> {
+fn deletion_rank(pod: &Pod, on_its_node: i64) -> impl Ord {
     let phase = match pod.phase.as_str() {
         "Running" => 2,
         "Unknown" => 1,
@@ -173,6 +193,6 @@ fn deletion_rank(pod: &Pod, on_its_node: i64) -> impl Ord + use<> {
     (
         (placed, phase, pod.is_ready(), cost, crowded),
         (Reverse(pod.ready_since()), Reverse(pod.restarts), Reverse(pod.meta.created)),
-        Reverse(pod.meta.name.clone()),
+        Reverse(&pod.meta.name),
     )
 }

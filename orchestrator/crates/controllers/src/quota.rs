@@ -60,14 +60,23 @@ impl Controller for ResourceQuotaController {
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
         let Some(quota) = api.get(&RESOURCE_QUOTA, key).await? else { return Ok(Next::Await) };
         let mut used = Map::new();
-        for kind in self.objects.kinds().keys() {
-            for (name, amount) in api.context().registry.count_usage(&quota, kind).await? {
+        for (kind, cache) in self.objects.kinds().iter() {
+            let counted = api.context().registry.count_usage(&quota, kind).await?;
+            if !counted.is_empty() {
+                super::count_store_reads(
+                    cache.keys_in(quota.namespace().unwrap_or_default()).len(),
+                );
+            }
+            for (name, amount) in counted {
                 used.insert(name.clone(), usage::show(&name, amount).into());
             }
         }
         let hard = quota.get("/spec/hard").map(|hard| ("hard", hard.clone()));
         let used = (!used.is_empty()).then(|| ("used", used.into()));
         let status: Value = hard.into_iter().chain(used).collect();
+        if quota.get("/status") == Some(&status) {
+            return Ok(Next::Await);
+        }
         let report = |current: &mut Object| {
             if current.get("/spec") != quota.get("/spec") {
                 return Err(Status::modified(&RESOURCE_QUOTA, &key.name));

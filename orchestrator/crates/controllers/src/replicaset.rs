@@ -12,8 +12,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::pods::{
-    self, BURST_REPLICAS, POD_LIFETIME_MIN, PodControlError, available_in, pods_to_delete,
-    terminated_early,
+    self, POD_LIFETIME_MIN, PodControlError, available_in, pods_to_delete, terminated_early,
 };
 use super::{claim, count, enqueue_object, enqueue_owner};
 use api::kinds::{POD, REPLICA_SET};
@@ -59,19 +58,18 @@ impl<T: Replicated> ReplicaSetController<T> {
     pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
         let work = WorkQueue::default();
         let this = Self { sets: context.caches.get::<T>(), pods: context.caches.get() };
+        let adopters = this.sets.selecting(|one| Some(one.set().spec.selector.clone()));
         this.sets.subscribe(enqueue_object(&work));
-        let sets = this.sets.clone();
-        this.pods.subscribe(enqueue_owner(&work, T::kind(), move |pod: &Pod| {
-            let selects = |one: &Arc<T>| one.set().spec.selector.matches_map(&pod.meta.labels);
-            let all = sets.in_namespace(&pod.meta.namespace).into_iter().filter(selects);
-            all.map(|set| set.meta().key()).collect()
-        }));
+        this.pods.subscribe(enqueue_owner(&work, T::kind(), adopters));
         (this, work)
     }
 
-    /// The pods of the other sets of the same Deployment.
-    fn related(&self, set: &ReplicaSet) -> Vec<Arc<Pod>> {
-        let Some(owner) = set.meta.controller() else { return Vec::new() };
+    /// The pods of the other sets of the same Deployment, if some of `owned` must be chosen for
+    /// deletion.
+    fn related(&self, set: &ReplicaSet, owned: &[Arc<Pod>]) -> Vec<Arc<Pod>> {
+        let active = count(owned.iter().filter(|pod| pod.is_active()).count());
+        let must_choose = (1..active).contains(&set.spec.replicas);
+        let Some(owner) = set.meta.controller().filter(|_| must_choose) else { return Vec::new() };
         let mut others = self.sets.by(Index::Owner, &owner.uid);
         others.retain(|other| other.meta().uid != set.meta.uid);
         others.iter().flat_map(|other| self.pods.by(Index::Owner, &other.meta().uid)).collect()
@@ -89,11 +87,11 @@ impl<T: Replicated> Controller for ReplicaSetController<T> {
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
         let Some(object) = self.sets.get_well_formed(key) else { return Ok(Next::Await) };
         let (owner, set) = (ObjectRef::to(&*object), object.set());
-        let all = claim::candidates(&self.pods, &set.meta);
+        let all = claim::candidates(&self.pods, &set.meta, &set.spec.selector);
         let mut claim = claim::classify(&set.meta, &set.spec.selector, all);
         claim.adopt.retain(|pod| pod.is_active());
         let owned = claim::execute(claim, &owner, &POD, api).await?;
-        let plan = plan(set, &owned, &self.related(set), api.now());
+        let plan = plan(set, &owned, &self.related(set, &owned), api.now());
         let pod = |_| pods::from_template(&set.spec.template, &owner);
         let (_, pod_error) = pods::create(&owner, plan.create, pod, api).await;
         let pod_error = pod_error.or(pods::delete(&plan.delete, &owner, api).await);
@@ -145,13 +143,14 @@ fn plan(set: &ReplicaSet, pods: &[Arc<Pod>], related: &[Arc<Pod>], now: Timestam
             }
         }
     }
+    let burst = pods::burst(pods.len() + related.len());
     let is_deleting = set.meta.is_deleting();
     Plan {
-        create: if is_deleting { 0 } else { missing.saturating_sub(rejected).min(BURST_REPLICAS) },
+        create: if is_deleting { 0 } else { missing.saturating_sub(rejected).min(burst) },
         delete: if is_deleting {
             Vec::new()
         } else {
-            pods_to_delete(&live, related, surplus.min(BURST_REPLICAS))
+            pods_to_delete(&live, related, surplus.min(burst))
         },
         status,
         next,
@@ -331,5 +330,13 @@ mod tests {
         let pods = [pod("a", json!({})), pod("b", json!({"spec": {"nodeName": "n2"}}))];
         let plan = plan(&set(1), &pods, &[pod("new", json!({}))], Timestamp::UNIX_EPOCH);
         assert_eq!(plan.delete[0].meta.name, "a");
+    }
+
+    #[test]
+    fn a_large_set_takes_steps_in_proportion_to_its_size() {
+        for size in [2000, 20_000] {
+            let pods = vec![pod("one", json!({})); size];
+            assert_eq!(plan(&set(100_000), &pods, &[], Timestamp::UNIX_EPOCH).create, size / 4);
+        }
     }
 }

@@ -18,8 +18,28 @@ pub(super) const HASH_LABEL: &str = "pod-template-hash";
 /// Whether two templates are semantically equal. Ignores the hash label, the spelling of values,
 /// and defaults that one template lacks because another version stored it.
 pub(super) fn same(one: &Value, other: &Value) -> bool {
+    // Most pairs differ in an image or are copies, which shows without defaulting them.
+    if images(one).ne(images(other)) {
+        return false;
+    }
+    if one["spec"] == other["spec"] && unhashed_metadata(one) == unhashed_metadata(other) {
+        return true;
+    }
     let (one, other) = (complete(one), complete(other));
     schema::semantic_eq("io.k8s.api.core.v1.PodTemplateSpec", Some(&one), Some(&other))
+}
+
+fn images(template: &Value) -> impl Iterator<Item = &str> {
+    let containers = template["spec"]["containers"].as_array().into_iter().flatten();
+    containers.map(|container| container["image"].as_str().unwrap_or_default())
+}
+
+fn unhashed_metadata(template: &Value) -> Value {
+    let mut metadata = template["metadata"].clone();
+    if let Some(labels) = metadata.get_mut("labels").and_then(Value::as_object_mut) {
+        labels.remove(HASH_LABEL);
+    }
+    metadata
 }
 
 /// A template without its hash label and with all defaults of its pods.

@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Config;
+use super::key_index::KeyIndex;
 use api::kinds::secret::{ACCOUNT_NAME, ACCOUNT_TOKEN, ACCOUNT_UID};
 use api::kinds::{SECRET, SERVICE_ACCOUNT};
 use api::{Key, Object, Status, bytes, time};
 use client::api::uid_precondition;
+use client::view::Meta;
 use client::{AnyCache, Api, Context, Controller, Error, Next, WorkQueue};
 use registry::{Part, token};
 
@@ -29,8 +31,12 @@ pub(super) struct TokensController {
 impl TokensController {
     pub(super) fn new(context: &Context, config: Config) -> (Self, WorkQueue<Task>) {
         let (work, secrets) = (WorkQueue::default(), context.caches.any(&SECRET));
-        let queue = work.clone();
+        let by_account = KeyIndex::default();
+        let (queue, index) = (work.clone(), by_account.clone());
         secrets.subscribe_meta(Box::new(move |old, new| {
+            if let Some(secret) = new.or(old) {
+                index.replace(&secret.key(), old.and_then(account_of), new.and_then(account_of));
+            }
             if let Some(new) = new {
                 queue.add(Task::Secret(new.key()));
             } else if let Some(old) = old
@@ -40,13 +46,17 @@ impl TokensController {
                 queue.add(Task::Deleted(old.key(), name.to_owned(), uid.to_owned()));
             }
         }));
-        let (queue, all) = (work.clone(), Arc::clone(&secrets));
+        let queue = work.clone();
         context.caches.any(&SERVICE_ACCOUNT).subscribe_meta(Box::new(move |old, _| {
-            let secrets = old.into_iter().flat_map(|account| all.keys_in(&account.namespace));
+            let secrets = old.into_iter().flat_map(|account| by_account.get(&account.key()));
             secrets.for_each(|key| queue.add(Task::Secret(key)));
         }));
         (Self { secrets, config }, work)
     }
+}
+
+fn account_of(secret: &Meta) -> Option<Key> {
+    Some(Key::namespaced(&secret.namespace, secret.annotation(ACCOUNT_NAME)?))
 }
 
 impl Controller for TokensController {

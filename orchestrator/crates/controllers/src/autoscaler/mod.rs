@@ -8,10 +8,11 @@ mod replicas;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -19,12 +20,14 @@ use self::behavior::{History, WITHIN_RANGE};
 use self::metrics::{MetricsClient, Proposal};
 use self::replicas::Workload;
 use super::apiserver::Client;
+use super::parallel::IN_FLIGHT_MAX;
 use super::{Config, set_counts};
 use api::kinds::{HORIZONTAL_POD_AUTOSCALER as AUTOSCALER, POD};
 use api::selector::LabelSelector;
 use api::validate::error::text;
 use api::{Key, Kind, Object, Status, time};
 use client::condition::{Condition, set_condition};
+use client::selectors::SelectorIndex;
 use client::view::{ObjectRef, Pod};
 use client::{AnyCache, Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use registry::Part;
@@ -41,13 +44,14 @@ pub(super) struct AutoscalerController {
     client: Client,
     started: Instant,
     states: Mutex<BTreeMap<Key, AutoscalerState>>,
+    /// The selector of each autoscaler's target.
+    selectors: Mutex<SelectorIndex<Key>>,
 }
 
 #[derive(Default)]
 struct AutoscalerState {
     uid: String,
     history: History,
-    selector: Option<LabelSelector>,
 }
 
 impl AutoscalerController {
@@ -61,10 +65,12 @@ impl AutoscalerController {
             }
         }));
         let (pods, client) = (context.caches.get(), Client::new(config, Self::NAME));
-        (
-            Self { autoscalers, pods, client, started: Instant::now(), states: Mutex::default() },
-            work,
-        )
+        let (states, selectors) = (Mutex::default(), Mutex::default());
+        (Self { autoscalers, pods, client, started: Instant::now(), states, selectors }, work)
+    }
+
+    fn selectors(&self) -> MutexGuard<'_, SelectorIndex<Key>> {
+        self.selectors.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn states(&self) -> MutexGuard<'_, BTreeMap<Key, AutoscalerState>> {
@@ -83,6 +89,7 @@ impl Controller for AutoscalerController {
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
         let Some(object) = api.get(&AUTOSCALER, key).await? else {
             self.states().remove(key);
+            self.selectors().remove(key);
             return Ok(Next::Await);
         };
         let mut run = Reconciliation {
@@ -194,17 +201,13 @@ impl Reconciliation<'_> {
         }
         let selector =
             LabelSelector::parse(text).map_err(|why| ("InvalidSelector", why.message))?;
-        let mut pods = self.controller.pods.in_namespace(self.next.namespace().unwrap_or_default());
-        pods.retain(|pod| selector.matches_map(&pod.meta.labels));
-        self.with_state(|state, _| state.selector = Some(selector));
-        let selects =
-            |one: &LabelSelector| pods.iter().any(|pod| one.matches_map(&pod.meta.labels));
-        let states = self.controller.states();
-        let overlapping = states.iter().filter(|(key, one)| {
-            key.namespace.as_deref() == self.next.namespace()
-                && one.selector.as_ref().is_some_and(selects)
-        });
-        if let [(one, _), (other, _)] = overlapping.take(2).collect::<Vec<_>>()[..] {
+        let namespace = self.next.namespace().unwrap_or_default();
+        let pods = self.controller.pods.matching(namespace, &selector);
+        let mut selectors = self.controller.selectors();
+        selectors.insert(self.next.key(), namespace, selector);
+        let overlapping: BTreeSet<Key> =
+            pods.iter().flat_map(|pod| selectors.matching(namespace, &pod.meta.labels)).collect();
+        if let [one, other, ..] = &Vec::from_iter(overlapping)[..] {
             let how = format!("controlled by more than one HPA (e.g. [{one} {other}])");
             return Err(("AmbiguousSelector", format!("pods by selector {text} are {how}")));
         }
@@ -223,8 +226,10 @@ impl Reconciliation<'_> {
             self.report(Severity::Warning, reason, message);
         });
         let (Ok(selected), mut pods) = (selected, Vec::new()) else { return Ok(None) };
-        for pod in selected {
-            pods.extend(api.get(&POD, &pod.meta.key()).await?);
+        let keys: Vec<Key> = selected.iter().map(|pod| pod.meta.key()).collect();
+        for batch in keys.chunks(IN_FLIGHT_MAX) {
+            let found = try_join_all(batch.iter().map(|key| api.get(&POD, key))).await?;
+            pods.extend(found.into_iter().flatten());
         }
         let observed = scale.int("/status/replicas").unwrap_or(0);
         let workload = Workload {

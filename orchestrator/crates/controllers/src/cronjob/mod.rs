@@ -19,6 +19,7 @@ use api::kinds::{CRON_JOB, JOB};
 use api::lifecycle::Propagation;
 use api::{Key, Object, time};
 use client::api::uid_precondition;
+use client::selectors::Selecting;
 use client::view::{CronJob, CronJobStatus, Index, Job, ObjectRef, Reference};
 use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use registry::Part;
@@ -42,7 +43,7 @@ impl CronJobController {
             edits: Mutex::default(),
         };
         this.crons.subscribe(enqueue_object(&work));
-        this.jobs.subscribe(enqueue_owner(&work, &CRON_JOB, |_| Vec::new()));
+        this.jobs.subscribe(enqueue_owner(&work, &CRON_JOB, Selecting::default()));
         (this, work)
     }
 

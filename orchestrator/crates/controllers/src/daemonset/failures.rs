@@ -11,8 +11,7 @@ use client::view::Meta;
 const BACKOFF_INITIAL: SignedDuration = SignedDuration::from_secs(1);
 const BACKOFF_MAX: SignedDuration = SignedDuration::from_mins(15);
 
-/// The last failure and its backoff, by DaemonSet UID, generation and node name. Entries without a
-/// recent failure are dropped.
+/// The last failure and its backoff, by DaemonSet UID, generation and node name.
 #[derive(Debug, Default)]
 pub(super) struct FailedPodBackoff(BTreeMap<(String, i64, String), (Timestamp, SignedDuration)>);
 
@@ -27,9 +26,13 @@ impl FailedPodBackoff {
         Duration::try_from(remaining).ok().filter(|remaining| !remaining.is_zero())
     }
 
+    /// Drops the entries without a recent failure.
+    pub(super) fn expire(&mut self, now: Timestamp) {
+        self.0.retain(|_, (last, _)| now.duration_since(*last) < BACKOFF_MAX * 2);
+    }
+
     /// Records that a failed pod is being deleted, and doubles the backoff.
     pub(super) fn record(&mut self, set: &Meta, node: &str, now: Timestamp) {
-        self.0.retain(|_, (last, _)| now.duration_since(*last) < BACKOFF_MAX * 2);
         let entry = self.0.entry((set.uid.clone(), set.generation, node.to_owned()));
         let next =
             |(_, wait): &mut (Timestamp, SignedDuration)| (now, (*wait * 2).min(BACKOFF_MAX));
@@ -53,6 +56,7 @@ mod tests {
         assert_eq!(failures.remaining(&set, "m", at(2)), None);
         let edited = Meta { generation: 2, ..Meta::default() };
         assert_eq!(failures.remaining(&edited, "n", at(2)), None);
+        failures.expire(at(4000));
         failures.record(&set, "n", at(4000));
         assert_eq!(failures.remaining(&set, "n", at(4000)), Some(Duration::from_secs(1)));
     }

@@ -8,7 +8,7 @@ mod plan;
 #[cfg(test)]
 mod tests;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 
 use serde_json::{Value, json};
 
@@ -60,18 +60,16 @@ impl DaemonSetController {
             pods: context.caches.get(),
             failures: Mutex::default(),
         };
+        let adopters = this.sets.selecting(|set| Some(set.spec.selector.clone()));
         this.sets.subscribe(enqueue_object(&work));
-        this.revisions.subscribe(enqueue_owner(&work, &DAEMON_SET, |_| Vec::new()));
-        let sets = this.sets.clone();
-        this.pods.subscribe(enqueue_owner(&work, &DAEMON_SET, move |pod: &Pod| {
-            let selects = |set: &Arc<DaemonSet>| set.spec.selector.matches_map(&pod.meta.labels);
-            let all = sets.in_namespace(&pod.meta.namespace).into_iter().filter(selects);
-            all.map(|set| set.meta.key()).collect()
-        }));
+        this.revisions.subscribe(enqueue_owner(&work, &DAEMON_SET, adopters.clone()));
+        this.pods.subscribe(enqueue_owner(&work, &DAEMON_SET, adopters));
         let (queue, sets) = (work.clone(), this.sets.clone());
         this.nodes.subscribe(move |change| {
-            let traits = |node: &Arc<Node>| (node.meta.labels.clone(), node.spec.taints.clone());
-            if change.old.map(traits) != change.new.map(traits) {
+            let is_same = change.old.zip(change.new).is_some_and(|(old, new)| {
+                old.meta.labels == new.meta.labels && old.spec.taints == new.spec.taints
+            });
+            if !is_same {
                 sets.keys().into_iter().for_each(|key| queue.add(key));
             }
         });
@@ -112,7 +110,7 @@ impl Controller for DaemonSetController {
         let hash = |one: &ControllerRevision| one.meta.labels.get(HASH_LABEL).cloned();
         let present = revisions.last().and_then(|last| hash(last)).unwrap_or_default();
 
-        let all = claim::candidates(&self.pods, &set.meta);
+        let all = claim::candidates(&self.pods, &set.meta, &set.spec.selector);
         let claim = claim::classify(&set.meta, &set.spec.selector, all);
         let pods = claim::execute(claim, &owner, &POD, api).await?;
         let template = template_for(&set, &present);
@@ -144,6 +142,9 @@ impl DaemonSetController {
         owner: &ObjectRef,
         api: &Api,
     ) -> Result<(), Error> {
+        if !plan.ended.is_empty() {
+            self.failures.lock().unwrap_or_else(PoisonError::into_inner).expire(api.now());
+        }
         for pod in &plan.ended {
             let (node, failed) = (pod.target_node().unwrap_or(""), pod.phase == "Failed");
             let (severity, reason, word, what) = if failed {

@@ -15,7 +15,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::super::pods::{BURST_REPLICAS, available_in};
+use super::super::pods::{available_in, burst};
 use super::HASH_LABEL;
 use super::failures::FailedPodBackoff;
 use client::view::{DaemonSet, DaemonSetStatus, Effect, Node, Pod, Taint};
@@ -110,16 +110,18 @@ impl<'a> Planner<'a> {
         let waiting = gone.flat_map(|(_, pods)| pods).filter(|pod| pod.node.is_empty());
         plan.delete
             .extend(waiting.filter(|pod| !pod.meta.is_deleting()).map(|pod| Arc::clone(pod)));
+        let has_old_pods = || self.pods.values().flatten().any(|pod| !self.is_updated(pod));
         let rolls = self.set.spec.update_strategy.kind != "OnDelete";
-        if plan.create.is_empty() && plan.delete.is_empty() && rolls {
+        if plan.create.is_empty() && plan.delete.is_empty() && rolls && has_old_pods() {
             if self.surge(1) == 0 {
                 self.roll_without_surge(&mut plan)
             } else {
                 self.roll_with_surge(&mut plan)
             }
         }
-        plan.create.truncate(BURST_REPLICAS);
-        plan.delete.truncate(BURST_REPLICAS);
+        let burst = burst(self.nodes.len() + self.pods.len());
+        plan.create.truncate(burst);
+        plan.delete.truncate(burst);
         plan
     }
 
@@ -170,6 +172,9 @@ impl<'a> Planner<'a> {
         let pods = self.pods(node);
         if pods.is_empty() {
             plan.create.extend(fit.should_run.then(|| node.to_owned()));
+            return;
+        }
+        if fit.should_continue_running && matches!(pods, [only] if only.is_active()) {
             return;
         }
         let live = pods.iter().copied().filter(|pod| !pod.meta.is_deleting());

@@ -38,15 +38,12 @@ impl DeploymentController {
             sets: context.caches.get(),
             pods: context.caches.get(),
         };
+        let adopters = this.deployments.selecting(|one| Some(one.spec.selector.clone()));
         this.deployments.subscribe(enqueue_object(&work));
-        let deployments = this.deployments.clone();
-        this.sets.subscribe(enqueue_owner(&work, &DEPLOYMENT, move |set: &ReplicaSet| {
-            let selects = |one: &Arc<Deployment>| one.spec.selector.matches_map(&set.meta.labels);
-            let all = deployments.in_namespace(&set.meta.namespace).into_iter().filter(selects);
-            all.map(|one| one.meta.key()).collect()
-        }));
+        this.sets.subscribe(enqueue_owner(&work, &DEPLOYMENT, adopters));
         // `Recreate` waits until the last old pod is gone, which no ReplicaSet status shows.
-        let (queue, sets) = (work.clone(), this.sets.clone());
+        let (queue, sets, deployments) =
+            (work.clone(), this.sets.clone(), this.deployments.clone());
         this.pods.subscribe(move |change| {
             let Some(pod) = change.old.filter(|_| change.new.is_none()) else { return };
             let Some(owner) = pod.meta.controller().filter(|one| one.kind == REPLICA_SET.kind)
@@ -55,7 +52,10 @@ impl DeploymentController {
             };
             let set = sets.get(&Key::namespaced(&pod.meta.namespace, &owner.name));
             if let Some(owner) = set.as_ref().and_then(|set| set.meta.controller()) {
-                queue.add(Key::namespaced(&pod.meta.namespace, &owner.name));
+                let key = Key::namespaced(&pod.meta.namespace, &owner.name);
+                if deployments.get(&key).is_some_and(|one| recreates(&one)) {
+                    queue.add(key);
+                }
             }
         });
         (this, work)
@@ -68,6 +68,10 @@ impl DeploymentController {
         let old = sets.iter().filter(|set| !present(set));
         old.flat_map(|set| self.pods.by(Index::Owner, &set.meta.uid)).any(|pod| !pod.is_terminal())
     }
+}
+
+fn recreates(deployment: &Deployment) -> bool {
+    deployment.spec.strategy.kind == "Recreate"
 }
 
 impl Controller for DeploymentController {
@@ -89,14 +93,15 @@ impl Controller for DeploymentController {
             api.report(&owner, Severity::Warning, "SelectingAll", message.to_owned());
             return Ok(Next::Await);
         }
-        let all = claim::candidates(&self.sets, &deployment.meta);
+        let all = claim::candidates(&self.sets, &deployment.meta, &deployment.spec.selector);
         let claim = claim::classify(&deployment.meta, &deployment.spec.selector, all);
         let sets = claim::execute(claim, &owner, &REPLICA_SET, api).await?;
-        let plan = rollout::plan(&deployment, &sets, self.old_pods(&deployment, &sets));
+        let old_pods = recreates(&deployment) && self.old_pods(&deployment, &sets);
+        let plan = rollout::plan(&deployment, &sets, old_pods);
         let executor = Executor { deployment: &deployment, owner: &owner, api };
         executor.sets(&plan).await?;
         let (status, wake) = status::status(&deployment, &plan, api.now());
-        executor.status(&status).await?;
+        executor.status(&status, plan.revision.as_deref()).await?;
         Ok(wake.map_or(Next::Await, Next::After))
     }
 }
@@ -125,17 +130,6 @@ impl Executor<'_> {
             let options = uid_precondition(&set.meta.uid);
             self.api.delete(&REPLICA_SET, &set.meta.key(), &options).await?;
         }
-        let revision = plan.revision.as_deref();
-        if revision.is_some() && self.deployment.meta.annotation(rollout::REVISION) != revision {
-            let note = |object: &mut Object| {
-                if let Some(revision) = revision.filter(|_| object.uid() == self.owner.uid) {
-                    object.set_annotation(rollout::REVISION, revision);
-                }
-                Ok(())
-            };
-            // Written through the status subresource, because the desired state does not change.
-            self.api.modify(&DEPLOYMENT, &self.owner.key, Part::Status, note).await?;
-        }
         Ok(())
     }
 
@@ -161,7 +155,8 @@ impl Executor<'_> {
                     status::CREATE_ERROR,
                     message.clone(),
                 );
-                self.status(&status::refused(self.deployment, message, self.api.now())).await?;
+                self.status(&status::refused(self.deployment, message, self.api.now()), None)
+                    .await?;
                 Err(error)
             }
         }
@@ -211,13 +206,19 @@ impl Executor<'_> {
         self.api.report(self.owner, Severity::Normal, "ScalingReplicaSet", message);
     }
 
-    async fn status(&self, status: &DeploymentStatus) -> Result<(), Error> {
-        if *status == self.deployment.status {
+    /// Writes the status, and with it the revision annotation, which is no desired state either.
+    async fn status(&self, status: &DeploymentStatus, revision: Option<&str>) -> Result<(), Error> {
+        let annotated = self.deployment.meta.annotation(rollout::REVISION);
+        let revision = revision.filter(|_| revision != annotated);
+        if *status == self.deployment.status && revision.is_none() {
             return Ok(());
         }
         let change = |object: &mut Object| {
             if object.uid() != self.owner.uid {
                 return Ok(());
+            }
+            if let Some(revision) = revision {
+                object.set_annotation(rollout::REVISION, revision);
             }
             set_counts(
                 object,

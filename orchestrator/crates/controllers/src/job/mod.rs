@@ -10,18 +10,19 @@ mod plan;
 mod policy;
 #[cfg(test)]
 mod tests;
+mod unsettled;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
 use self::backoff::Backoff;
 use self::plan::{NewPod, Plan};
-use super::{claim, enqueue_object, enqueue_owner, pods, set_counts};
+use self::unsettled::UnsettledPods;
+use super::{claim, enqueue_object, enqueue_owner, garbage, parallel, pods, set_counts};
 use api::kinds::{JOB, POD};
 use api::lifecycle::Propagation;
 use api::{Key, Object, object, time};
@@ -46,6 +47,7 @@ const PREFIX_BYTES_MAX: usize = 58;
 pub(super) struct JobController {
     jobs: Cache<Job>,
     pods: Cache<Pod>,
+    unsettled: UnsettledPods,
     /// The UID and the backoff of each unfinished Job.
     backoffs: Mutex<BTreeMap<Key, (String, Backoff)>>,
 }
@@ -56,15 +58,13 @@ impl JobController {
         let this = Self {
             jobs: context.caches.get(),
             pods: context.caches.get(),
+            unsettled: UnsettledPods::new(context.caches.get()),
             backoffs: Mutex::default(),
         };
+        let adopters =
+            this.jobs.selecting(|job| job.end().is_none().then(|| job.spec.selector.clone()));
         this.jobs.subscribe(enqueue_object(&work));
-        let jobs = this.jobs.clone();
-        this.pods.subscribe(enqueue_owner(&work, &JOB, move |pod: &Pod| {
-            let selects = |job: &Arc<Job>| job.spec.selector.matches_map(&pod.meta.labels);
-            let all = jobs.in_namespace(&pod.meta.namespace).into_iter().filter(selects);
-            all.map(|job| job.meta.key()).collect()
-        }));
+        this.pods.subscribe(enqueue_owner(&work, &JOB, adopters));
         (this, work)
     }
 
@@ -83,6 +83,7 @@ impl Controller for JobController {
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
         let previous = self.backoffs().remove(key);
+        let unsettled = self.unsettled.for_reconcile(key);
         let Some(job) = self.jobs.get_well_formed(key) else { return Ok(Next::Await) };
         if let Some(end) = job.end() {
             return delete_after_ttl(&job, end, api).await;
@@ -91,7 +92,12 @@ impl Controller for JobController {
             return Ok(Next::Await);
         }
         let owner = ObjectRef::to(&*job);
-        let all = claim::candidates(&self.pods, &job.meta);
+        let previous = previous.filter(|(uid, _)| *uid == job.meta.uid);
+        // A backoff that is not remembered is rebuilt from all pods.
+        let all = match unsettled.filter(|_| previous.is_some()) {
+            Some(pods) => claim::with_orphans(pods, &self.pods, &job.meta, &job.spec.selector),
+            None => claim::candidates(&self.pods, &job.meta, &job.spec.selector),
+        };
         let mut claim = claim::classify(&job.meta, &job.spec.selector, all);
         claim.finalizer = Some(FINALIZER);
         let adopts = !claim.adopt.is_empty();
@@ -100,7 +106,7 @@ impl Controller for JobController {
             // Only the next reconcile sees the finalizers of the adopted pods.
             return Ok(Next::Await);
         }
-        let (_, mut backoff) = previous.filter(|(uid, _)| *uid == job.meta.uid).unwrap_or_default();
+        let (_, mut backoff) = previous.unwrap_or_default();
         let plan = plan::plan(&job, &pods, &mut backoff, api.now());
         self.backoffs().insert(key.clone(), (job.meta.uid.clone(), backoff));
         let next = plan.next.map_or(Next::Await, Next::After);
@@ -165,22 +171,7 @@ impl Executor<'_> {
 
 /// Removes the tracking finalizer from pods.
 async fn release(pods: &[Arc<Pod>], api: &Api) -> Result<(), Error> {
-    let one = |pod: &Arc<Pod>| {
-        let (key, uid) = (pod.meta.key(), pod.meta.uid.clone());
-        async move {
-            let change = |object: &mut Object| {
-                if object.uid() == uid {
-                    object.remove_finalizer(FINALIZER);
-                }
-                Ok(())
-            };
-            match api.modify(&POD, &key, Part::Main, change).await {
-                Err(Error::Refused(status)) if status.is_not_found() => Ok(()),
-                done => done.map(drop),
-            }
-        }
-    };
-    try_join_all(pods.iter().map(one)).await.map(drop)
+    parallel::each(pods, |pod| garbage::remove_finalizer(&POD, &pod.meta, FINALIZER, api)).await
 }
 
 /// The events for the conditions that change with a new status.

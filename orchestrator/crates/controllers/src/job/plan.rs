@@ -18,7 +18,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 
 use super::super::count;
-use super::super::pods::{BURST_REPLICAS, pods_to_delete};
+use super::super::pods::{burst, pods_to_delete};
 use super::backoff::{self, Backoff};
 use super::policy::{self, FailureAction};
 use super::{FAILURES, FINALIZER, IGNORED_FAILURES, INDEX};
@@ -223,12 +223,16 @@ impl<'a> PodCounts<'a> {
         }
     }
 
+    fn uncounted_uids(&self) -> BTreeSet<&String> {
+        let Uncounted { succeeded, failed } = &self.status.uncounted;
+        succeeded.iter().chain(failed).collect()
+    }
+
     fn sum_up(&mut self) {
         let waiting = &self.status.uncounted;
         // A deleted pod that was noted as failed may still succeed.
-        let new = |pod: &Pod| {
-            !waiting.failed.iter().chain(&waiting.succeeded).any(|uid| *uid == pod.meta.uid)
-        };
+        let noted = self.uncounted_uids();
+        let new = |pod: &Pod| !noted.contains(&pod.meta.uid);
         let held =
             || self.pods.iter().filter(|pod| has_tracking_finalizer(pod) && self.is_countable(pod));
         let counts = |pod: &Pod| policy::failure_action(self.job, pod) != FailureAction::Ignore;
@@ -371,7 +375,8 @@ impl<'a> PodCounts<'a> {
             return;
         }
         let stopping = if self.replaces_only_failed() { self.terminating } else { 0 };
-        let missing = usize::try_from(desired - active - stopping).unwrap_or(0).min(BURST_REPLICAS);
+        let missing =
+            usize::try_from(desired - active - stopping).unwrap_or(0).min(burst(self.pods.len()));
         if missing == 0 {
             return;
         }
@@ -416,7 +421,7 @@ impl<'a> PodCounts<'a> {
         }
         gone.extend(pods_to_delete(&left, &[], at_least.saturating_sub(gone.len())));
         if !self.job.spec.suspend {
-            gone.truncate(BURST_REPLICAS);
+            gone.truncate(burst(self.pods.len()));
         }
         gone
     }
@@ -499,11 +504,12 @@ impl<'a> PodCounts<'a> {
         let failing = end.is_some_and(|end| !end.success);
         let mut held: Vec<&Arc<Pod>> =
             self.pods.iter().filter(|pod| has_tracking_finalizer(pod)).collect();
-        held.sort_by_key(|pod| self.index(pod));
+        held.sort_by_cached_key(|pod| self.index(pod));
+        let noted = self.uncounted_uids();
         let Uncounted { succeeded, failed } = &mut plan.status.uncounted;
         for pod in held {
             let uid = &pod.meta.uid;
-            if failed.contains(uid) || succeeded.contains(uid) {
+            if noted.contains(uid) {
                 plan.release.push(Arc::clone(pod));
                 continue;
             }

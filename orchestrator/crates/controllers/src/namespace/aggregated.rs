@@ -5,18 +5,20 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use http::Method;
 use serde_json::Value;
+use tokio::sync::OnceCell;
 
 use super::remains::RemainingContent;
 use crate::apiserver::Client;
 use api::kinds::{API_SERVICE, api_service};
 use api::validate::error::{list, text};
-use api::{Status, table};
+use api::{Object, Status, table};
 use client::view::Meta;
-use client::{Api, Error, Next};
+use client::{AnyCache, Api, Context, Error, Next};
 use registry::ListOptions;
 
 /// The time that extension servers get to observe a terminating namespace, as upstream. They are
@@ -26,22 +28,54 @@ const GRACE: Duration = Duration::from_secs(5);
 const PAGE: [(&str, &str); 1] = [("limit", "500")];
 const IN_BACKGROUND: [(&str, &str); 1] = [("propagationPolicy", "Background")];
 
-/// Deletes a namespace's content in the aggregated groups, and adds what is left to `remains`. The
-/// namespace must not be finalized while this returns a requeue.
-pub(super) async fn delete_content(
-    client: &Client,
-    api: &Api,
-    namespace: &Meta,
-    remains: &mut RemainingContent,
-) -> Result<Next, Error> {
+/// A list that is read when it is first needed.
+type LazyList = Arc<OnceCell<Vec<Object>>>;
+
+/// The APIServices of extension servers, listed again only after an APIService has changed.
+pub(super) struct RemoteServices {
+    cache: Arc<dyn AnyCache>,
+    listed: Arc<Mutex<LazyList>>,
+}
+
+impl RemoteServices {
+    pub(super) fn new(context: &Context) -> Self {
+        let this = Self { cache: context.caches.any(&API_SERVICE), listed: Arc::default() };
+        let listed = Arc::clone(&this.listed);
+        this.cache.subscribe_meta(Box::new(move |_, _| {
+            *listed.lock().unwrap_or_else(PoisonError::into_inner) = LazyList::default();
+        }));
+        this
+    }
+
+    /// The APIServices as of `revision` or later.
+    pub(super) async fn as_of(&self, revision: i64, api: &Api) -> Result<Vec<Object>, Error> {
+        self.cache.wait_for(revision).await;
+        let listed = self.listed.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        listed.get_or_try_init(|| Box::pin(list_remote(api))).await.cloned()
+    }
+}
+
+async fn list_remote(api: &Api) -> Result<Vec<Object>, Error> {
     let registry = &api.context().registry;
     let mut services = registry.list(&API_SERVICE, None, &ListOptions::default()).await?.items;
     services.retain(api_service::is_remote);
     // All versions of a group serve the same objects: use the preferred version.
     services.sort_by_key(|one| Reverse(one.int("/spec/versionPriority")));
+    Ok(services)
+}
+
+/// Deletes a namespace's content in the aggregated groups, and adds what is left to `remains`. The
+/// namespace must not be finalized while this returns a requeue.
+pub(super) async fn delete_content(
+    client: &Client,
+    api: &Api,
+    services: &[Object],
+    namespace: &Meta,
+    remains: &mut RemainingContent,
+) -> Next {
     let is_early = namespace.deleted.is_some_and(|at| at > api.now() - GRACE);
     let mut seen = BTreeSet::new();
-    for service in &services {
+    for service in services {
         let spec = &service.as_value()["spec"];
         let (group, version) = (text(spec, "group"), text(spec, "version"));
         let found = match client.request(api, Method::GET, &[group, version], &[]).await {
@@ -70,7 +104,7 @@ pub(super) async fn delete_content(
         }
     }
     let holds = !services.is_empty() && (!remains.is_empty() || (is_early && !seen.is_empty()));
-    Ok(if holds { Next::After(GRACE) } else { Next::Await })
+    if holds { Next::After(GRACE) } else { Next::Await }
 }
 
 /// Whether a discovered resource is namespaced and can be deleted.

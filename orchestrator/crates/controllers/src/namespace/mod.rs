@@ -10,13 +10,15 @@ mod remains;
 
 use std::sync::Arc;
 
+use self::aggregated::RemoteServices;
 use self::remains::RemainingContent;
-use super::Config;
 use super::apiserver::Client;
+use super::catch_up::CatchUp;
+use super::{Config, parallel};
 use api::kinds::{EVENT, NAMESPACE, POD};
 use api::{Key, Kind, Object};
 use client::condition::{Condition, set_condition};
-use client::view::Namespace;
+use client::view::{Meta, Namespace, Pod};
 use client::{
     AnyCache, Api, Cache, Context, Controller, Error, MetadataInformers, Next, WorkQueue,
 };
@@ -29,6 +31,9 @@ const FINALIZER: &str = "kubernetes";
 pub(super) struct NamespaceController {
     namespaces: Cache<Namespace>,
     content: Arc<MetadataInformers>,
+    pods: Cache<Pod>,
+    catch_up: CatchUp,
+    services: RemoteServices,
     client: Client,
 }
 
@@ -48,14 +53,32 @@ impl NamespaceController {
         });
         let (queue, cached) = (work.clone(), namespaces.clone());
         let content = MetadataInformers::follow(context, is_content, move |_, _, old, new| {
+            if old.zip(new).is_some_and(|(old, new)| is_same_content(old, new)) {
+                return;
+            }
             let Some(meta) = new.or(old) else { return };
             let key = Key::cluster(&meta.namespace);
             if cached.get(&key).is_some_and(|one| one.meta.is_deleting()) {
                 queue.add(key);
             }
         });
-        (Self { namespaces, content, client: Client::new(config, Self::NAME) }, work)
+        let this = Self {
+            namespaces,
+            content,
+            pods: context.caches.get(),
+            catch_up: CatchUp::default(),
+            services: RemoteServices::new(context),
+            client: Client::new(config, Self::NAME),
+        };
+        (this, work)
     }
+}
+
+/// Whether an update of an object changes nothing for the deletion of its namespace. Labels and
+/// annotations count, because an admission policy may protect an object by them.
+fn is_same_content(old: &Meta, new: &Meta) -> bool {
+    (old.is_deleting(), &old.finalizers) == (new.is_deleting(), &new.finalizers)
+        && (&old.labels, &old.annotations) == (&new.labels, &new.annotations)
 }
 
 /// Whether the namespace is terminating and waits for this controller.
@@ -102,28 +125,39 @@ impl NamespaceController {
         // The registry admits no new object to a terminating namespace, by a compare in the same
         // transaction. So caches that have reached the namespace's revision hold all its content.
         let (name, content) = (&namespace.meta.name, self.content.kinds());
-        for cache in content.values() {
-            cache.wait_for(namespace.meta.revision).await;
+        self.pods.wait_for(namespace.meta.revision).await;
+        let pods = self.pods.in_namespace(name);
+        let has_pods = !pods.is_empty();
+        if !has_pods {
+            self.catch_up.wait_for(&content, namespace.meta.revision).await;
         }
-        let has_pods = content.get(&*POD).is_some_and(|pods| !pods.keys_in(name).is_empty());
         let (mut remains, mut outcome) = (RemainingContent::default(), Ok(()));
+        let mut live = vec![(&*POD, remains.survey(&POD, pods.iter().map(|pod| &pod.meta)))];
+        drop(pods);
         for (kind, cache) in content.iter() {
-            let keys = cache.keys_in(name);
-            for meta in keys.iter().filter_map(|key| cache.meta(key)) {
-                remains.count(&kind.plural, &kind.group, meta.finalizers);
+            if kind != &*POD {
+                let objects = cache.keys_in(name).into_iter().filter_map(|key| cache.meta(&key));
+                let keys = remains.survey(kind, objects);
+                live.extend((!has_pods).then_some((kind, keys)));
             }
-            if (!has_pods || kind == &*POD)
-                && let Err(error) = delete_each(kind, &**cache, &keys, api).await
-            {
+        }
+        live.retain(|(_, keys)| !keys.is_empty());
+        for (kind, keys) in &live {
+            if let Err(error) = delete_each(kind, &*content[*kind], keys, api).await {
                 remains.failures.push(error.to_string());
                 outcome = Err(error);
             }
         }
+        if !live.is_empty() && outcome.is_ok() {
+            // The deletions requeue the namespace, and only that run knows what remains.
+            return Ok(Next::Await);
+        }
         let next = if has_pods {
             Next::Await
         } else {
-            Box::pin(aggregated::delete_content(&self.client, api, &namespace.meta, &mut remains))
-                .await?
+            let (client, meta) = (&self.client, &namespace.meta);
+            let services = self.services.as_of(meta.revision, api).await?;
+            Box::pin(aggregated::delete_content(client, api, &services, meta, &mut remains)).await
         };
         update_conditions(namespace, &remains, api).await?;
         if has_pods || !remains.is_empty() || next != Next::Await {
@@ -194,14 +228,13 @@ pub(super) async fn delete_each(
     keys: &[Key],
     api: &Api,
 ) -> Result<(), Error> {
-    let mut outcome = Ok(());
-    for key in keys {
+    let options = &options();
+    parallel::each(keys, |key| async move {
+        // The garbage collector may have been faster.
         if cache.meta(key).is_some_and(|meta| !meta.is_deleting()) {
-            match api.delete(kind, key, &options()).await {
-                Err(Error::Refused(status)) if status.code >= 500 => return Err(status.into()),
-                done => outcome = outcome.and(done),
-            }
+            api.delete(kind, key, options).await?;
         }
-    }
-    outcome
+        Ok(())
+    })
+    .await
 }

@@ -1,7 +1,11 @@
 //! The content that blocks a terminating namespace, and the conditions that report it as upstream
 //! does.
 
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
+
+use api::{Key, Kind};
+use client::view::Meta;
 
 /// Type, status, reason and message.
 pub(super) type ConditionFields = (&'static str, &'static str, &'static str, String);
@@ -19,6 +23,21 @@ pub(super) struct RemainingContent {
 }
 
 impl RemainingContent {
+    /// Counts the objects of a kind, and returns those that are not terminating yet.
+    pub(super) fn survey(
+        &mut self,
+        kind: &Kind,
+        objects: impl Iterator<Item = impl Borrow<Meta>>,
+    ) -> Vec<Key> {
+        let mut live = Vec::new();
+        for object in objects {
+            let meta: &Meta = object.borrow();
+            self.count(&kind.plural, &kind.group, meta.finalizers.clone());
+            live.extend((!meta.is_deleting()).then(|| meta.key()));
+        }
+        live
+    }
+
     /// Counts one object.
     pub(super) fn count(&mut self, plural: &str, group: &str, finalizers: Vec<String>) {
         *self.objects.entry(format!("{plural}.{group}")).or_default() += 1;

@@ -26,6 +26,13 @@ pub(super) fn name(template: &str, pod: &str) -> String {
     format!("{template}-{pod}")
 }
 
+/// The names of the sets that a claim `<template>-<set>-<ordinal>` may belong to: the name of a
+/// template can hold dashes too.
+pub(super) fn possible_sets(claim: &str) -> impl Iterator<Item = &str> {
+    let (stem, _ordinal) = claim.rsplit_once('-').unwrap_or_default();
+    stem.match_indices('-').map(move |(dash, _)| &stem[dash + 1..])
+}
+
 /// The volume claim templates, with their names.
 pub(super) fn templates(set: &StatefulSet) -> impl Iterator<Item = (&str, &Value)> {
     let all = set.spec.volume_claim_templates.iter();
@@ -272,5 +279,12 @@ mod tests {
         for pointer in ["/spec", "/metadata/finalizers", "/metadata/ownerReferences"] {
             assert_eq!(claim.pointer(pointer), template.pointer(pointer));
         }
+    }
+
+    #[test]
+    fn a_claim_leads_back_to_its_set() {
+        let claim = name("my-data", "my-db-12");
+        assert_eq!(Vec::from_iter(possible_sets(&claim)), ["data-my-db", "my-db", "db"]);
+        assert_eq!(possible_sets("plain").count(), 0);
     }
 }

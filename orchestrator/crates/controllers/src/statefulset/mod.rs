@@ -8,14 +8,11 @@ mod plan;
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
-
-use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 
 use self::claims::Claims;
 use self::plan::{NewPod, Plan, Revisions};
-use super::{claim, enqueue_object, enqueue_owner, history, pods, set_counts};
+use super::{claim, enqueue_object, enqueue_owner, history, parallel, pods, set_counts};
 use api::kinds::{POD, STATEFUL_SET};
 use api::{Key, Object, object};
 use client::api::uid_precondition;
@@ -50,21 +47,17 @@ impl StatefulSetController {
             pods: context.caches.get(),
             claims: context.caches.get(),
         };
+        let adopters = this.sets.selecting(|set| Some(set.spec.selector.clone()));
         this.sets.subscribe(enqueue_object(&work));
-        this.revisions.subscribe(enqueue_owner(&work, &STATEFUL_SET, |_| Vec::new()));
-        let sets = this.sets.clone();
-        this.pods.subscribe(enqueue_owner(&work, &STATEFUL_SET, move |pod: &Pod| {
-            let selects = |set: &Arc<StatefulSet>| set.spec.selector.matches_map(&pod.meta.labels);
-            let all = sets.in_namespace(&pod.meta.namespace).into_iter().filter(selects);
-            all.map(|set| set.meta.key()).collect()
-        }));
+        this.revisions.subscribe(enqueue_owner(&work, &STATEFUL_SET, adopters.clone()));
+        this.pods.subscribe(enqueue_owner(&work, &STATEFUL_SET, adopters));
         // A new pod may be waiting for the deletion of its predecessor's claims.
         let (queue, sets) = (work.clone(), this.sets.clone());
         this.claims.subscribe(move |change| {
             if change.new.is_none() {
-                let all = sets.in_namespace(&change.latest().meta.namespace).into_iter();
-                let with_claims = all.filter(|set| !set.spec.volume_claim_templates.is_empty());
-                with_claims.for_each(|set| queue.add(set.meta.key()));
+                let names = claims::possible_sets(&change.key.name);
+                let keys = names.map(|name| Key::namespaced(&change.latest().meta.namespace, name));
+                keys.filter(|key| sets.get(key).is_some()).for_each(|key| queue.add(key));
             }
         });
         (this, work)
@@ -96,7 +89,7 @@ impl Controller for StatefulSetController {
         let current = revisions.iter().find(|one| one.meta.name == set.status.current_revision);
         let current = current.unwrap_or(update);
 
-        let mut all = claim::candidates(&self.pods, &set.meta);
+        let mut all = claim::candidates(&self.pods, &set.meta, &set.spec.selector);
         // Membership is by name: matching labels alone do not make a pod a member.
         all.retain(|pod| plan::ordinal(&set, &pod.meta).is_some());
         let claim = claim::classify(&set.meta, &set.spec.selector, all);
@@ -136,8 +129,8 @@ impl Executor<'_> {
     }
 
     async fn change_pods(&self, plan: &Plan) -> Result<(), Error> {
-        try_join_all(plan.delete.iter().map(|pod| self.delete(pod))).await?;
-        try_join_all(plan.label.iter().map(|pod| self.label(pod))).await?;
+        parallel::each(&plan.delete, |pod| self.delete(pod)).await?;
+        parallel::each(&plan.label, |pod| self.label(pod)).await?;
         let (_, pod_error) =
             pods::slow_start(plan.create.len(), |nth| self.create(plan.create[nth])).await;
         pod_error.map_or(Ok(()), Err)

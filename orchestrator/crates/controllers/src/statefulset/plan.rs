@@ -4,7 +4,7 @@
 //! pod that is missing or unavailable: it makes one change and waits for the result. Scale-down and
 //! rolling updates go from the highest ordinal down. With `Parallel`, no pod waits for another.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 
 use super::super::count;
-use super::super::pods::{BURST_REPLICAS, POD_LIFETIME_MIN, available_in, terminated_early};
+use super::super::pods::{POD_LIFETIME_MIN, available_in, burst, terminated_early};
 use super::{NAME_LABEL, REVISION_LABEL};
 use client::view::{Meta, Pod, StatefulSet, StatefulSetStatus};
 
@@ -94,8 +94,8 @@ pub(super) fn plan(
         members.update(&mut plan);
     }
     members.complete(&mut plan.status);
-    plan.create.truncate(BURST_REPLICAS);
-    plan.delete.truncate(BURST_REPLICAS);
+    plan.create.truncate(burst(pods.len()));
+    plan.delete.truncate(burst(pods.len()));
     plan
 }
 
@@ -169,7 +169,7 @@ impl<'a> Members<'a> {
     /// reconcile may continue.
     fn scale_up(&self, plan: &mut Plan) -> bool {
         for ordinal in self.range.clone() {
-            if plan.create.len() >= BURST_REPLICAS {
+            if plan.create.len() >= burst(self.pods.len()) {
                 return false;
             }
             let Some(pod) = self.pods.get(&ordinal) else {
@@ -246,7 +246,8 @@ impl<'a> Members<'a> {
         let next = old().filter(|pod| self.ordered || healthy(pod));
         gone.extend(next.take(room).cloned());
         // The deletion of a finished pod is already planned.
-        gone.retain(|pod| !plan.delete.iter().any(|one| Arc::ptr_eq(one, pod)));
+        let planned: BTreeSet<_> = plan.delete.iter().map(Arc::as_ptr).collect();
+        gone.retain(|pod| !planned.contains(&Arc::as_ptr(pod)));
         let of_current = gone.iter().filter(|pod| revision(pod) == self.revisions.current);
         plan.status.current_replicas -= count(of_current.count());
         plan.delete.extend(gone);

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::enqueue_object;
+use crate::key_index::KeyIndex;
+use crate::{count_store_reads, enqueue_object};
 use api::kinds::{CSI_DRIVER, NODE, VOLUME_ATTACHMENT};
 use api::{Key, Object};
 use client::api::uid_precondition;
@@ -27,15 +28,20 @@ pub(crate) struct AttachDetachController {
     volumes: Cache<PersistentVolume>,
     claims: Cache<PersistentVolumeClaim>,
     attachments: Cache<VolumeAttachment>,
+    /// The attachments by the name of their volume.
+    by_volume: KeyIndex<String>,
     pods: Cache<Pod>,
 }
 
 impl AttachDetachController {
     pub(crate) fn new(Context { caches, .. }: &Context) -> (Self, WorkQueue<Key>) {
+        let attachments: Cache<VolumeAttachment> = caches.get();
+        let by_node = KeyIndex::of(&attachments, |one| Some(one.node().to_owned()));
         let this = Self {
             volumes: caches.get(),
             claims: caches.get(),
-            attachments: caches.get(),
+            by_volume: KeyIndex::of(&attachments, |one| one.volume().map(str::to_owned)),
+            attachments,
             pods: caches.get(),
         };
         let work = WorkQueue::default();
@@ -59,10 +65,13 @@ impl AttachDetachController {
         caches.any(&CSI_DRIVER).subscribe_meta(Box::new(move |_, _| {
             volumes.keys().into_iter().for_each(|key| queue.add(key))
         }));
-        let (queue, volumes) = (work.clone(), this.volumes.clone());
+        let (queue, attachments) = (work.clone(), this.attachments.clone());
         caches.any(&NODE).subscribe_meta(Box::new(move |old, new| {
             if old.map(|one| &one.uid) != new.map(|one| &one.uid) {
-                volumes.keys().into_iter().for_each(|key| queue.add(key));
+                let keys = old.or(new).into_iter().flat_map(|node| by_node.get(&node.name));
+                for one in keys.filter_map(|key| attachments.get(&key)) {
+                    one.volume().into_iter().for_each(|name| queue.add(Key::cluster(name)));
+                }
             }
         }));
         (this, work)
@@ -98,8 +107,9 @@ impl Controller for AttachDetachController {
         let driver = api.get(&CSI_DRIVER, &Key::cluster(&csi.driver)).await?;
         let required = driver.is_none_or(|driver| driver.flag("/spec/attachRequired"));
         let mut desired = if required { self.users(&volume) } else { BTreeMap::new() };
-        let (mut present, mut next) = (self.attachments.list(), Next::Await);
-        present.retain(|one| one.volume() == Some(&key.name));
+        let (names, mut next) = (self.by_volume.get(&key.name), Next::Await);
+        let present: Vec<_> = names.iter().filter_map(|name| self.attachments.get(name)).collect();
+        count_store_reads(present.len());
         for one in &present {
             let needed = desired.remove(one.node()).is_some();
             next = next.sooner(Box::pin(sync_attachment(one, csi, needed, api)).await?);

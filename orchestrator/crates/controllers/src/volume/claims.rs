@@ -2,12 +2,14 @@
 //! it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde_json::json;
 
+use super::available::AvailableVolumes;
 use super::plan::{self, ClaimStep};
 use super::protect;
-use crate::enqueue_object;
+use crate::key_index::KeyIndex;
 use api::kinds::storage::{BIND_COMPLETED, BOUND_BY_CONTROLLER, CLAIM_PROTECTION};
 use api::kinds::{PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM};
 use api::{Key, Object, Quantity};
@@ -22,49 +24,78 @@ const PROVISIONER: [&str; 2] =
 /// Set on an expanded volume whose file system has not been resized yet.
 const PRE_RESIZE: &str = "volume.alpha.kubernetes.io/pre-resize-capacity";
 
+/// A work queue key.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Task {
+    Claim(Key),
+    /// Enqueues the unbound claims. As a key it is paced, so that many new volumes share one pass.
+    Unbound,
+}
+
 /// The claim half of the PersistentVolume controller, with PVC protection.
 pub(crate) struct ClaimController {
     claims: Cache<PersistentVolumeClaim>,
     volumes: Cache<PersistentVolume>,
     classes: Cache<StorageClass>,
     pods: Cache<Pod>,
+    unbound: KeyIndex<()>,
+    available: AvailableVolumes,
+    /// Held from the choice of an available volume until the cache shows it taken: claims that chose
+    /// at the same time would all choose the same.
+    choosing: tokio::sync::Mutex<()>,
+    work: WorkQueue<Task>,
 }
 
 impl ClaimController {
-    pub(crate) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
+    pub(crate) fn new(context: &Context) -> (Self, WorkQueue<Task>) {
         let (work, caches) = (WorkQueue::default(), &context.caches);
+        let is_unbound =
+            |claim: &PersistentVolumeClaim| (claim.status.phase != "Bound").then_some(());
         let this = Self {
             claims: caches.get(),
             volumes: caches.get(),
             classes: caches.get(),
             pods: caches.get(),
+            unbound: KeyIndex::of(&caches.get(), is_unbound),
+            available: AvailableVolumes::new(caches.get()),
+            choosing: tokio::sync::Mutex::default(),
+            work: work.clone(),
         };
-        this.claims.subscribe(enqueue_object(&work));
-        let (queue, claims) = (work.clone(), this.claims.clone());
-        let wake_unbound = move || {
-            let unbound = claims.list().into_iter().filter(|claim| claim.status.phase != "Bound");
-            unbound.for_each(|claim| queue.add(claim.meta.key()));
-        };
-        let (queue, wake) = (work.clone(), wake_unbound.clone());
+        let queue = work.clone();
+        this.claims.subscribe(move |change| queue.add(Task::Claim(change.key.clone())));
+        let queue = work.clone();
         this.volumes.subscribe(move |change| {
-            change.sides().filter_map(|volume| volume.claim()).for_each(|key| queue.add(key));
+            let claims = change.sides().filter_map(|volume| volume.claim());
+            claims.for_each(|key| queue.add(Task::Claim(key)));
             if change.new.is_some_and(|volume| volume.spec.claim_ref.is_none()) {
-                wake();
+                queue.add(Task::Unbound);
             }
         });
-        this.classes.subscribe(move |_| wake_unbound());
+        let queue = work.clone();
+        this.classes.subscribe(move |_| queue.add(Task::Unbound));
         let queue = work.clone();
         this.pods.subscribe(move |change| {
             let state = |pod: &Arc<Pod>| {
                 (pod.meta.uid.clone(), pod.meta.deleted, pod.meta.grace, pod.is_terminal())
             };
             for pod in change.sides().filter(|_| change.old.map(state) != change.new.map(state)) {
-                pod.claims
-                    .iter()
-                    .for_each(|one| queue.add(Key::namespaced(&pod.meta.namespace, &one.name)));
+                for claim in &pod.claims {
+                    queue.add(Task::Claim(Key::namespaced(&pod.meta.namespace, &claim.name)));
+                }
             }
         });
         (this, work)
+    }
+
+    /// Writes the claim into the best volume that is still available at its turn, if any.
+    async fn reserve_volume(&self, claim: &PersistentVolumeClaim, api: &Api) -> Result<(), Error> {
+        let _choosing = self.choosing.lock().await;
+        let Some(volume) = self.available.best_match(claim) else { return Ok(()) };
+        let reserve = |stored: &mut Object| claim.bind_volume(stored);
+        let written =
+            api.modify(&PERSISTENT_VOLUME, &volume.meta.key(), Part::Main, reserve).await?;
+        self.volumes.wait_for(written.resource_version().unwrap_or(0)).await;
+        Ok(())
     }
 
     /// Whether a scheduled pod uses the claim.
@@ -92,14 +123,20 @@ impl ClaimController {
 }
 
 impl Controller for ClaimController {
-    type Key = Key;
+    type Key = Task;
     const NAME: &'static str = "persistentvolume-controller";
 
-    fn keys(&self) -> Vec<Key> {
-        self.claims.keys()
+    fn keys(&self) -> Vec<Task> {
+        self.claims.keys().into_iter().map(Task::Claim).collect()
     }
 
-    async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
+    async fn reconcile(&self, task: &Task, api: &Api) -> Result<Next, Error> {
+        let Task::Claim(key) = task else {
+            let unbound = self.unbound.get(&());
+            crate::count_store_reads(unbound.len());
+            unbound.into_iter().for_each(|key| self.work.add(Task::Claim(key)));
+            return Ok(Next::Await);
+        };
         let Some(claim) = self.claims.get(key) else { return Ok(Next::Await) };
         if protect(api, &*claim, CLAIM_PROTECTION, self.in_use(&claim)).await?
             || claim.meta.is_deleting()
@@ -117,9 +154,15 @@ impl Controller for ClaimController {
         let mut users = self.users(&claim);
         users.retain(|pod| !pod.is_terminal());
         if claim.spec.volume_name.is_empty() && !claim.is_bound() {
-            let volumes = self.volumes.list();
-            execute(plan::unbound_claim(&claim, class.as_deref(), &volumes), &claim, &users, api)
-                .await?;
+            let mut volumes = self.volumes.by(Index::Claim, &key.to_string());
+            volumes.extend(self.available.best_match(&claim));
+            match plan::unbound_claim(&claim, class.as_deref(), &volumes) {
+                ClaimStep::Bind(volume) if volume.spec.claim_ref.is_none() => {
+                    self.reserve_volume(&claim, api).await?;
+                    return Ok(Next::After(Duration::ZERO));
+                }
+                step => execute(step, &claim, &users, api).await?,
+            }
         } else {
             let volume = self.volumes.get(&Key::cluster(&claim.spec.volume_name));
             execute(plan::bound_claim(&claim, volume.as_deref()), &claim, &users, api).await?;

@@ -19,7 +19,7 @@ impl EphemeralVolumeController {
         let this = Self { pods: context.caches.get(), claims: context.caches.get() };
         let queue = work.clone();
         this.pods.subscribe(move |change| {
-            if change.latest().claims.iter().any(|claim| claim.template.is_some()) {
+            if has_ephemeral_volume(change.latest()) {
                 queue.add(change.key.clone());
             }
         });
@@ -35,12 +35,17 @@ impl EphemeralVolumeController {
     }
 }
 
+fn has_ephemeral_volume(pod: &Pod) -> bool {
+    pod.claims.iter().any(|claim| claim.template.is_some())
+}
+
 impl Controller for EphemeralVolumeController {
     type Key = Key;
     const NAME: &'static str = "ephemeral-volume-controller";
 
     fn keys(&self) -> Vec<Key> {
-        self.pods.keys()
+        let pods = self.pods.list().into_iter().filter(|pod| has_ephemeral_volume(pod));
+        pods.map(|pod| pod.meta.key()).collect()
     }
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {

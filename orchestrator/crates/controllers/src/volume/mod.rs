@@ -6,6 +6,7 @@
 //! driven by annotations and phases.
 
 pub(super) mod attach;
+mod available;
 pub(super) mod claims;
 pub(super) mod ephemeral;
 pub(super) mod local_path;

@@ -1,0 +1,58 @@
+//! The pods that a Job still has to look at.
+//!
+//! A pod is *settled* once it has succeeded and lost its finalizer: the status has counted it, and
+//! no plan depends on it. Without those, a reconcile costs as much as the Job's parallelism, however
+//! many completions lie behind it.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use super::FINALIZER;
+use crate::has_same_membership;
+use crate::key_index::KeyIndex;
+use api::Key;
+use api::kinds::JOB;
+use client::Cache;
+use client::view::Pod;
+
+pub(super) struct UnsettledPods {
+    pods: Cache<Pod>,
+    by_job: KeyIndex<Key>,
+    /// Jobs that may have to release a settled pod, because its labels have changed.
+    relabelled: Arc<Mutex<BTreeSet<Key>>>,
+}
+
+impl UnsettledPods {
+    /// Call it before subscribing the work queue.
+    pub(super) fn new(pods: Cache<Pod>) -> Self {
+        let by_job = KeyIndex::of(&pods, |pod| job_of(pod).filter(|_| !is_settled(pod)));
+        let this = Self { pods, by_job, relabelled: Arc::default() };
+        let relabelled = Arc::clone(&this.relabelled);
+        this.pods.subscribe(move |change| {
+            if let Some((old, new)) = change.old.zip(change.new)
+                && is_settled(new)
+                && !has_same_membership(&old.meta, &new.meta)
+            {
+                relabelled.lock().unwrap_or_else(PoisonError::into_inner).extend(job_of(new));
+            }
+        });
+        this
+    }
+
+    /// The pods for one reconcile of a Job; `None` if it must look at all its pods.
+    pub(super) fn for_reconcile(&self, job: &Key) -> Option<Vec<Arc<Pod>>> {
+        if self.relabelled.lock().unwrap_or_else(PoisonError::into_inner).remove(job) {
+            return None;
+        }
+        Some(self.by_job.get(job).iter().filter_map(|pod| self.pods.get(pod)).collect())
+    }
+}
+
+fn is_settled(pod: &Pod) -> bool {
+    pod.phase == "Succeeded" && !pod.meta.has_finalizer(FINALIZER)
+}
+
+fn job_of(pod: &Pod) -> Option<Key> {
+    let owner = pod.meta.controller().filter(|owner| owner.kind == JOB.kind)?;
+    Some(Key::namespaced(&pod.meta.namespace, &owner.name))
+}
