@@ -227,14 +227,14 @@ impl Api {
         let Writes { revisions, unknown_outcome } = std::mem::take(&mut *self.written());
         let caches = &self.context.caches;
         for (kind, revision) in revisions {
-            if let Some(cache) = caches.running(&kind) {
+            for cache in caches.running(&kind) {
                 cache.wait_for(revision).await;
             }
         }
         if !unknown_outcome.is_empty() {
             // If those writes were applied at all, it was at or before this revision.
             let Ok(newest) = self.context.registry.newest_revision().await else { return };
-            for cache in unknown_outcome.iter().filter_map(|kind| caches.running(kind)) {
+            for cache in unknown_outcome.iter().flat_map(|kind| caches.running(kind)) {
                 cache.wait_for(newest).await;
             }
         }

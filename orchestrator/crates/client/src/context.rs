@@ -160,8 +160,8 @@ pub struct Caches {
     requested: Arc<Mutex<BTreeMap<SlotKey, Arc<dyn AnyCache>>>>,
 }
 
-/// The storage prefix of a kind, and the objects that are cached.
-type SlotKey = (String, Scope);
+/// The storage prefix of a kind, the objects that are cached, and whether in a second view.
+type SlotKey = (String, Scope, bool);
 
 struct Inner {
     backend: Backend,
@@ -252,16 +252,17 @@ impl Caches {
     pub(super) fn forget(&self, kind: &Kind, cache: &Arc<dyn AnyCache>) {
         let mut slots = self.inner.slots.lock().unwrap_or_else(PoisonError::into_inner);
         let is_this = |slot: &Slot| std::ptr::addr_eq(Arc::as_ptr(&slot.any), Arc::as_ptr(cache));
-        let key = (kind.storage.clone(), Scope::All);
+        let key = (kind.storage.clone(), Scope::All, false);
         if slots.get(&key).is_some_and(is_this) {
             slots.remove(&key).expect("found just above").stop.cancel();
         }
     }
 
-    /// The cache of a kind, if any component of this process has requested it.
-    pub(super) fn running(&self, kind: &Kind) -> Option<Arc<dyn AnyCache>> {
+    /// The caches of a kind that components of this process have requested.
+    pub(super) fn running(&self, kind: &Kind) -> Vec<Arc<dyn AnyCache>> {
         let slots = self.inner.slots.lock().unwrap_or_else(PoisonError::into_inner);
-        slots.get(&(kind.storage.clone(), Scope::All)).map(|slot| Arc::clone(&slot.any))
+        let key = |is_second| (kind.storage.clone(), Scope::All, is_second);
+        slots.range(key(false)..=key(true)).map(|(_, slot)| Arc::clone(&slot.any)).collect()
     }
 
     pub(super) fn any_of<T: View>(&self, kind: &Kind, scope: Scope) -> Arc<dyn AnyCache> {
@@ -269,7 +270,7 @@ impl Caches {
     }
 
     fn with_slot<T: View, R>(&self, kind: &Kind, scope: Scope, look: impl FnOnce(&Slot) -> R) -> R {
-        let key = (kind.storage.clone(), self.inner.backend.widen(kind, scope));
+        let key = (kind.storage.clone(), self.inner.backend.widen(kind, scope), T::IS_SECOND);
         let mut slots = self.inner.slots.lock().unwrap_or_else(PoisonError::into_inner);
         let slot = slots.entry(key.clone()).or_insert_with(|| self.start::<T>(kind, &key.1));
         let mut requested = self.requested.lock().unwrap_or_else(PoisonError::into_inner);

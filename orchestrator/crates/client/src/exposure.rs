@@ -18,7 +18,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::Cache;
-use super::view::{EndpointConditions, EndpointSlice, Index, Node, SERVICE_NAME_LABEL, Service};
+use super::view::discovery::EndpointSlice;
+use super::view::{Index, Node, SERVICE_NAME_LABEL, Service};
 use api::{Key, Object};
 
 /// Marks the Services that a cloud controller manages.
@@ -142,8 +143,8 @@ impl IngressServer {
         // ready. That tells nothing where API servers have other addresses than the proxies.
         let api = slices.get(&Key::namespaced(API_SLICE.0, API_SLICE.1));
         let serves_api = |server: &Self| {
-            let mut endpoints = api.iter().flat_map(|slice| &slice.endpoints);
-            endpoints.any(|one| one["addresses"][0] == server.address.to_string())
+            let mut endpoints = api.iter().flat_map(|slice| slice.endpoints.iter());
+            endpoints.any(|one| one.address().parse() == Ok(server.address))
         };
         let api_tells = all.iter().any(serves_api);
         for server in all.iter_mut().filter(|server| !server.node.is_empty()) {
@@ -174,7 +175,7 @@ impl IngressServer {
             address: meta.annotation(SERVER_ADDRESS)?.parse().ok()?,
             ports: slice.ports.iter().filter_map(port).collect(),
             is_shared: !slice.endpoints.is_empty(),
-            is_ready: slice.endpoints.iter().all(|one| EndpointConditions::of(one).ready),
+            is_ready: slice.endpoints.iter().all(|one| one.conditions.ready),
         })
     }
 

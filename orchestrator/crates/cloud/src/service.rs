@@ -15,9 +15,8 @@ use super::{Provider, failed};
 use api::kinds::SERVICE;
 use api::{Key, Object};
 use client::exposure::{FINALIZER, ReservedPorts, is_included, is_managed};
-use client::view::{
-    EndpointConditions, EndpointSlice, Index, Node, ObjectRef, SERVICE_NAME_LABEL, Service,
-};
+use client::view::discovery::EndpointSlice;
+use client::view::{Index, Node, ObjectRef, SERVICE_NAME_LABEL, Service};
 use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use registry::Part;
 
@@ -85,12 +84,9 @@ impl ServiceController {
             && !self.provider.checks_health()
         {
             let slices = self.slices.by(Index::Service, &service.meta.key().to_string());
-            let endpoints = slices.iter().flat_map(|slice| &slice.endpoints);
-            let serving = endpoints.filter(|one| {
-                let conditions = EndpointConditions::of(one);
-                conditions.ready || conditions.serving
-            });
-            let hosts: BTreeSet<_> = serving.filter_map(|one| one["nodeName"].as_str()).collect();
+            let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter());
+            let serving = endpoints.filter(|one| one.conditions.ready || one.conditions.serving);
+            let hosts: BTreeSet<_> = serving.map(|one| one.node_name).collect();
             let is_host = |node: &Arc<Node>| hosts.contains(node.meta.name.as_str());
             // Without endpoints it keeps an address: some programs wait for theirs before they start.
             if nodes.iter().any(is_host) {

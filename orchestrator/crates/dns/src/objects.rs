@@ -1,14 +1,16 @@
 //! The zone's view of the cluster: the caches of Services, slices, namespaces and nodes. Single
 //! objects of other kinds are watched without a cache.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError, RwLock};
 
-use super::zone::Objects;
+use super::zone::{Objects, parse_dashed};
 use api::{Key, Kind, Object};
 use client::backend::Scope;
 use client::exposure::INGRESS_SERVICE;
-use client::view::{EndpointSlice, Index, Namespace, Node, SERVICE_NAME_LABEL, Service, View as _};
+use client::view::discovery::{EndpointSlice, SliceIndex, hash};
+use client::view::{Index, Namespace, Node, SERVICE_NAME_LABEL, Service, View as _};
 use client::{Api, Cache, Context};
 
 /// The caches that DNS records are derived from.
@@ -16,19 +18,36 @@ use client::{Api, Cache, Context};
 pub(super) struct Caches {
     namespaces: Cache<Namespace>,
     nodes: Cache<Node>,
-    services: Cache<Service>,
-    slices: Cache<EndpointSlice>,
+    pub(super) services: Cache<Service>,
+    pub(super) slices: Cache<EndpointSlice>,
+    /// By [`addresses_and_hosts`].
+    index: Arc<RwLock<SliceIndex>>,
 }
 
 impl Caches {
-    pub(super) fn of(context: &Context) -> Self {
-        let caches = &context.caches;
-        Self {
-            namespaces: caches.get(),
-            nodes: caches.summaries(),
-            services: caches.get(),
-            slices: caches.get(),
-        }
+    pub(super) fn of(Context { caches, .. }: &Context) -> Self {
+        Self::new(caches.get(), caches.summaries(), caches.get(), caches.get())
+    }
+
+    pub(super) fn new(
+        namespaces: Cache<Namespace>,
+        nodes: Cache<Node>,
+        services: Cache<Service>,
+        slices: Cache<EndpointSlice>,
+    ) -> Self {
+        let this = Self { namespaces, nodes, services, slices, index: Arc::default() };
+        let index = Arc::clone(&this.index);
+        this.slices.subscribe(move |change| {
+            let mut index = index.write().unwrap_or_else(PoisonError::into_inner);
+            index.update(change.old, change.new, addresses_and_hosts);
+        });
+        this
+    }
+
+    fn find_slices(&self, terms: impl IntoIterator<Item = u64>) -> Vec<Arc<EndpointSlice>> {
+        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+        let keys = BTreeSet::from_iter(terms.into_iter().flat_map(|term| index.find(term)));
+        keys.into_iter().filter_map(|key| self.slices.get(key)).collect()
     }
 
     /// Returns once all caches are synced.
@@ -38,6 +57,18 @@ impl Caches {
         self.services.synced().await;
         self.slices.synced().await;
     }
+}
+
+/// The hashes of a slice's addresses, and of its host names together with its Service.
+fn addresses_and_hosts(slice: &EndpointSlice) -> BTreeSet<u64> {
+    let (service, mut terms) = (slice.service(), BTreeSet::new());
+    for endpoint in slice.endpoints.iter() {
+        terms.extend(endpoint.addresses.iter().flat_map(str::parse::<IpAddr>).map(hash));
+        if !endpoint.hostname.is_empty() {
+            terms.insert(hash((&service, endpoint.hostname)));
+        }
+    }
+    terms
 }
 
 impl Objects for Caches {
@@ -53,6 +84,19 @@ impl Objects for Caches {
         self.slices.by(Index::Service, &format!("{namespace}/{service}"))
     }
 
+    fn slices_with_host(
+        &self,
+        namespace: &str,
+        service: &str,
+        host: &str,
+    ) -> Vec<Arc<EndpointSlice>> {
+        let service = Some(Key::namespaced(namespace, service));
+        let by_address = parse_dashed(host).map(hash);
+        let mut found = self.find_slices(by_address.into_iter().chain([hash((&service, host))]));
+        found.retain(|slice| slice.service() == service);
+        found
+    }
+
     fn service_at(&self, address: IpAddr) -> Option<(String, String)> {
         let found = self.services.by(Index::Address, &address.to_string());
         let meta = found.first()?.meta();
@@ -60,7 +104,7 @@ impl Objects for Caches {
     }
 
     fn slices_at(&self, address: IpAddr) -> Vec<(String, String, Arc<EndpointSlice>)> {
-        let found = self.slices.by(Index::Address, &address.to_string()).into_iter();
+        let found = self.find_slices([hash(address)]).into_iter();
         let named = found.filter_map(|slice| {
             let service = slice.meta().labels.get(SERVICE_NAME_LABEL)?.clone();
             (service != INGRESS_SERVICE).then(|| (slice.meta().namespace.clone(), service, slice))

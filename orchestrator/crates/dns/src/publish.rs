@@ -19,7 +19,8 @@ use api::cluster_dns::{NAME, NAMESPACE};
 use api::kinds::endpoints::SKIP_MIRROR;
 use api::{Key, Kind, kinds};
 use client::api::{Api, Error};
-use client::view::{EndpointSlice, SERVICE_NAME_LABEL, Service, View as _};
+use client::view::discovery::EndpointSlice;
+use client::view::{SERVICE_NAME_LABEL, Service, View as _};
 use registry::{DeleteOptions, Part};
 
 /// Pause after a write that failed.

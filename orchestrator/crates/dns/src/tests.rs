@@ -1,6 +1,5 @@
 //! Table tests of the zone, and tests with whole DNS messages.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -10,71 +9,38 @@ use serde_json::{Value, json};
 
 use super::custom::Custom;
 use super::forward::Forwarder;
+use super::objects::Caches;
 use super::reply::{Reply, Responder};
-use super::zone::{Lookup, Objects, Zone};
-use client::view::{EndpointSlice, SERVICE_NAME_LABEL, Service};
+use super::zone::{Lookup, Zone};
+use client::view::{SERVICE_NAME_LABEL, View};
+use client::{Cache, visits};
 
-/// A cluster of a few objects, by namespace and name.
-#[derive(Default)]
-struct FakeCluster {
-    services: BTreeMap<(String, String), Arc<Service>>,
-    slices: Vec<(String, String, Arc<EndpointSlice>)>,
-}
-
-impl FakeCluster {
-    fn add_service(&mut self, name: &str, spec: Value) {
-        let metadata = json!({"namespace": "default", "name": name});
-        let service = json!({"metadata": metadata, "spec": spec});
-        let service = Arc::new(serde_json::from_value(service).expect("a Service"));
-        self.services.insert(("default".to_owned(), name.to_owned()), service);
+impl Caches {
+    /// A cluster with the namespace `default` and the node `n1`.
+    fn without_services() -> Self {
+        let (namespaces, nodes) = (Cache::default(), Cache::default());
+        put(&namespaces, json!({"metadata": {"name": "default"}}));
+        let addresses = json!([{"type": "InternalIP", "address": "192.0.2.11"}]);
+        put(&nodes, json!({"metadata": {"name": "n1"}, "status": {"addresses": addresses}}));
+        Self::new(namespaces, nodes, Cache::default(), Cache::default())
     }
 
-    fn add_slice(&mut self, service: &str, ports: Value, endpoints: Value) {
-        let labels = json!({SERVICE_NAME_LABEL: service});
-        let metadata = json!({"namespace": "default", "name": service, "labels": labels});
+    fn add_service(&self, name: &str, spec: Value) {
+        let metadata = json!({"namespace": "default", "name": name});
+        put(&self.services, json!({"metadata": metadata, "spec": spec}));
+    }
+
+    fn add_slice(&self, service: &str, ports: Value, endpoints: Value) {
+        let (name, labels) = (self.slices.len().to_string(), json!({SERVICE_NAME_LABEL: service}));
+        let metadata = json!({"namespace": "default", "name": name, "labels": labels});
         let slice = json!({"metadata": metadata, "addressType": "IPv4", "ports": ports,
             "endpoints": endpoints});
-        let slice = Arc::new(serde_json::from_value(slice).expect("a slice"));
-        self.slices.push(("default".to_owned(), service.to_owned(), slice));
+        put(&self.slices, slice);
     }
 }
 
-impl Objects for FakeCluster {
-    fn has_namespace(&self, name: &str) -> bool {
-        name == "default"
-    }
-
-    fn service(&self, namespace: &str, name: &str) -> Option<Arc<Service>> {
-        self.services.get(&(namespace.to_owned(), name.to_owned())).cloned()
-    }
-
-    fn slices(&self, namespace: &str, service: &str) -> Vec<Arc<EndpointSlice>> {
-        let own = self.slices.iter().filter(|(at, of, _)| at == namespace && of == service);
-        own.map(|(.., slice)| Arc::clone(slice)).collect()
-    }
-
-    fn service_at(&self, address: IpAddr) -> Option<(String, String)> {
-        let text = address.to_string();
-        self.services
-            .iter()
-            .find(|(_, one)| one.spec.cluster_ip == text)
-            .map(|(key, _)| key.clone())
-    }
-
-    fn slices_at(&self, address: IpAddr) -> Vec<(String, String, Arc<EndpointSlice>)> {
-        let text = json!(address.to_string());
-        let holds = |slice: &EndpointSlice| {
-            slice
-                .endpoints
-                .iter()
-                .any(|end| end["addresses"].as_array().is_some_and(|a| a.contains(&text)))
-        };
-        self.slices.iter().filter(|(.., slice)| holds(slice)).cloned().collect()
-    }
-
-    fn node_addresses(&self, name: &str) -> Vec<IpAddr> {
-        Vec::from_iter((name == "n1").then(|| IpAddr::from([192, 0, 2, 11])))
-    }
+fn put<T: View>(cache: &Cache<T>, object: Value) {
+    cache.put(serde_json::from_value(object).expect("a valid object"));
 }
 
 fn custom() -> Custom {
@@ -87,8 +53,8 @@ fn custom() -> Custom {
     custom
 }
 
-fn cluster() -> FakeCluster {
-    let mut fake = FakeCluster::default();
+fn cluster() -> Caches {
+    let fake = Caches::without_services();
     let http = json!({"name": "http", "protocol": "TCP", "port": 80});
     fake.add_service(
         "web",
@@ -269,7 +235,7 @@ fn own_names_and_nodes_are_known() {
     }
 }
 
-fn responder(objects: FakeCluster, servers: Vec<std::net::SocketAddr>) -> Responder<FakeCluster> {
+fn responder(objects: Caches, servers: Vec<std::net::SocketAddr>) -> Responder<Caches> {
     let (_, custom) = tokio::sync::watch::channel(Arc::default());
     let forwarder = Forwarder::new(move || servers.clone(), Arc::default());
     Responder { zone: zone(), objects, custom, forwarder }
@@ -282,7 +248,7 @@ fn question(name: &str, kind: RecordType) -> Message {
     message
 }
 
-fn now(responder: &Responder<FakeCluster>, message: &Message) -> Message {
+fn now(responder: &Responder<Caches>, message: &Message) -> Message {
     let bytes = message.to_vec().expect("a message");
     match responder.read(&bytes).expect("it is answered") {
         Reply::Ready(response) => Message::from_vec(&response.datagram()).expect("readable"),
@@ -337,7 +303,7 @@ fn odd_messages_have_their_codes() {
 /// Goal: an answer that does not fit says so, and is whole over a stream.
 #[test]
 fn long_answers_are_cut_to_what_the_client_takes() {
-    let mut fake = FakeCluster::default();
+    let fake = Caches::without_services();
     fake.add_service("many", json!({"type": "ClusterIP", "clusterIP": "None"}));
     let endpoints: Vec<Value> =
         (1..=100).map(|last| json!({"addresses": [format!("10.244.0.{last}")]})).collect();

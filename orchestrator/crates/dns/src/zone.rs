@@ -22,7 +22,8 @@ use serde_json::Value;
 
 use super::custom::{self, Custom};
 use api::Cidr;
-use client::view::{EndpointSlice, Service};
+use client::view::Service;
+use client::view::discovery::EndpointSlice;
 
 /// How long a client may keep an answer, in seconds: endpoints come and go.
 const TTL: u32 = 5;
@@ -37,6 +38,13 @@ pub(super) trait Objects {
     fn has_namespace(&self, name: &str) -> bool;
     fn service(&self, namespace: &str, name: &str) -> Option<Arc<Service>>;
     fn slices(&self, namespace: &str, service: &str) -> Vec<Arc<EndpointSlice>>;
+    /// Those slices of a Service that may have an endpoint with this host name.
+    fn slices_with_host(
+        &self,
+        namespace: &str,
+        service: &str,
+        host: &str,
+    ) -> Vec<Arc<EndpointSlice>>;
     /// Namespace and name of the Service with this address.
     fn service_at(&self, address: IpAddr) -> Option<(String, String)>;
     /// The slices with an endpoint of this address, each with namespace and name of its Service.
@@ -315,7 +323,7 @@ fn pod(text: &str, namespace: &str, objects: &impl Objects) -> Option<Entry> {
     Some(Entry::Targets(vec![Target { host, address, port: None }]))
 }
 
-fn parse_dashed(text: &str) -> Option<IpAddr> {
+pub(super) fn parse_dashed(text: &str) -> Option<IpAddr> {
     let v4 = text.replace('-', ".").parse::<Ipv4Addr>().ok().map(IpAddr::V4);
     v4.or_else(|| text.replace('-', ":").parse().ok())
 }
@@ -344,7 +352,10 @@ fn service(
             picked.map(|port| target(port.port)).collect()
         }
         _ => {
-            let slices = objects.slices(namespace, name);
+            let slices = match target_filter {
+                TargetFilter::Host(host) => objects.slices_with_host(namespace, name, host),
+                TargetFilter::All | TargetFilter::Port { .. } => objects.slices(namespace, name),
+            };
             slices.iter().flat_map(|slice| endpoints(slice, target_filter, &host)).collect()
         }
     };
@@ -388,12 +399,11 @@ fn endpoints(
 
 /// The host name and address of each endpoint whose `ready` condition is true or absent.
 fn ready(slice: &EndpointSlice) -> impl Iterator<Item = (String, IpAddr)> {
-    let ready = slice.endpoints.iter().filter(|one| one["conditions"]["ready"] != false);
+    let ready = slice.endpoints.iter().filter(|one| one.conditions.ready);
     ready.flat_map(|endpoint| {
-        let addresses = endpoint["addresses"].as_array().into_iter().flatten();
-        addresses.filter_map(|address| {
-            let address: IpAddr = address.as_str()?.parse().ok()?;
-            let host = endpoint["hostname"].as_str().filter(|host| !host.is_empty());
+        endpoint.addresses.iter().filter_map(move |address| {
+            let address: IpAddr = address.parse().ok()?;
+            let host = Some(endpoint.hostname).filter(|host| !host.is_empty());
             let dashed = || address.to_string().replace(['.', ':'], "-");
             Some((host.map_or_else(dashed, str::to_ascii_lowercase), address))
         })

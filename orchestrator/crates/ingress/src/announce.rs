@@ -7,7 +7,8 @@ use super::{Config, Options};
 use api::kinds::ENDPOINT_SLICE;
 use api::{Key, Object};
 use client::exposure::IngressServer;
-use client::view::{EndpointSlice, Node};
+use client::view::Node;
+use client::view::discovery::EndpointSlice;
 use client::{Api, Cache, Error};
 use registry::{DeleteOptions, Part};
 

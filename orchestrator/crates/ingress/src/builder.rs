@@ -15,7 +15,8 @@ use super::tls;
 use super::upstream::{Backend, Endpoint, Protocol};
 use api::kinds::SECRET;
 use api::{Key, Object, Status, bytes};
-use client::view::{EndpointSlice, Index, Ingress, Service};
+use client::view::discovery::EndpointSlice;
+use client::view::{Index, Ingress, Service};
 use client::{AnyCache, Cache, Context};
 use registry::Registry;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use client::view::{EndpointConditions, EndpointSlice};
+use client::view::discovery::EndpointSlice;
 
 /// The ready IPv4 endpoints of the TCP port of this name. If there are none, those that terminate
 /// and still serve, as the Service proxy chooses.
@@ -12,10 +12,9 @@ pub(crate) fn of_tcp_port(slices: &[Arc<EndpointSlice>], name: &str) -> BTreeSet
     let (mut ready, mut terminating) = (BTreeSet::new(), BTreeSet::new());
     for slice in slices.iter().filter(|slice| slice.address_type == "IPv4") {
         for port in port_numbers(slice, name) {
-            for endpoint in &slice.endpoints {
-                let address = endpoint["addresses"][0].as_str().map(str::parse::<Ipv4Addr>);
-                let Some(Ok(address)) = address else { continue };
-                let conditions = EndpointConditions::of(endpoint);
+            for endpoint in slice.endpoints.iter() {
+                let Ok(address) = endpoint.address().parse::<Ipv4Addr>() else { continue };
+                let conditions = endpoint.conditions;
                 if conditions.ready {
                     ready.insert((address, port).into());
                 } else if conditions.serving && conditions.terminating {
@@ -45,19 +44,20 @@ mod tests {
     fn terminating_endpoints_are_used_only_when_none_is_ready() {
         let chosen = |second: Value| {
             let stopping = json!({"ready": false, "serving": true, "terminating": true});
-            let slice = EndpointSlice {
-                address_type: "IPv4".to_owned(),
-                ports: vec![
-                    json!({"name": "web", "port": 80}),
-                    json!({"name": "web", "port": 81, "protocol": "UDP"}),
-                    json!({"name": "other", "port": 82}),
+            let slice = json!({
+                "metadata": {},
+                "addressType": "IPv4",
+                "ports": [
+                    {"name": "web", "port": 80},
+                    {"name": "web", "port": 81, "protocol": "UDP"},
+                    {"name": "other", "port": 82},
                 ],
-                endpoints: vec![
-                    json!({"addresses": ["10.0.0.1"], "conditions": stopping}),
-                    json!({"addresses": ["10.0.0.2"], "conditions": second}),
+                "endpoints": [
+                    {"addresses": ["10.0.0.1"], "conditions": stopping},
+                    {"addresses": ["10.0.0.2"], "conditions": second},
                 ],
-                ..EndpointSlice::default()
-            };
+            });
+            let slice = serde_json::from_value(slice).expect("a slice");
             let chosen = of_tcp_port(&[Arc::new(slice)], "web");
             chosen.iter().map(ToString::to_string).collect::<Vec<_>>()
         };

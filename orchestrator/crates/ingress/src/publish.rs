@@ -18,7 +18,8 @@ use api::validate::names::dns_subdomain;
 use api::{Key, Object};
 use client::api::uid_precondition;
 use client::exposure::{self, ADDRESSES_MAX, IngressServer, ReservedPorts};
-use client::view::{EndpointSlice, Ingress, Node, ObjectRef};
+use client::view::discovery::EndpointSlice;
+use client::view::{Ingress, Node, ObjectRef};
 use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue, controller};
 use registry::Part;
 

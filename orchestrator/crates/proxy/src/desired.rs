@@ -19,7 +19,8 @@ use super::view::{self, Place};
 use super::{COMPONENT, DirtySet, Options, ProxyConfig, conntrack};
 use api::{Key, cluster_dns};
 use client::exposure::{self, IngressServer, ReservedPorts};
-use client::view::{EndpointSlice, Index, Node, ObjectRef, SERVICE_NAME_LABEL, Service, View as _};
+use client::view::discovery::EndpointSlice;
+use client::view::{Index, Node, ObjectRef, SERVICE_NAME_LABEL, Service, View as _};
 use client::{Cache, Context, Severity};
 
 /// The dirty-set name of the reserved ports, and the plan's name of the way to the ingress proxies.

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 
-use client::view::{EndpointSlice, TRIGGER_TIME_ANNOTATION};
+use client::view::TRIGGER_TIME_ANNOTATION;
+use client::view::discovery::EndpointSlice;
 use client::{Cache, Change};
 use metrics::{Collect, CounterVec, HistogramVec, Page, exponential_buckets};
 

@@ -8,7 +8,8 @@ use serde_json::Value;
 
 use super::plan::{Endpoint, Protocol, Service, ServicePort, Slice};
 use api::{Cidr, Key};
-use client::view::{self as stored_view, EndpointConditions};
+use client::view as stored_view;
+use client::view::discovery::{self, EndpointConditions, EndpointSlice, Names};
 
 /// Kubernetes' default: three hours, in seconds.
 const AFFINITY: u32 = 10_800;
@@ -96,11 +97,11 @@ pub(super) fn name_server(socket: SocketAddrV4) -> Slice {
 }
 
 /// `None` for slices of other address families, and for headless ones.
-pub(super) fn slice(stored: &stored_view::EndpointSlice, here: Place<'_>) -> Option<Slice> {
+pub(super) fn slice(stored: &EndpointSlice, here: Place<'_>) -> Option<Slice> {
     if stored.address_type != "IPv4" || stored.meta.labels.contains_key(HEADLESS) {
         return None;
     }
-    let endpoints = stored.endpoints.iter().filter_map(|endpoint| one(endpoint, here));
+    let endpoints = stored.endpoints.iter().filter_map(|endpoint| one(&endpoint, here));
     Some(Slice {
         ports: stored.ports.iter().filter_map(port).collect(),
         endpoints: endpoints.collect(),
@@ -117,20 +118,19 @@ fn port(port: &Value) -> Option<ServicePort> {
 }
 
 /// Reads one endpoint. By convention only its first address is used.
-fn one(endpoint: &Value, here: Place<'_>) -> Option<Endpoint> {
-    let hint = |kind: &str, own: Option<&str>| {
-        let names = endpoint["hints"][kind].as_array().filter(|names| !names.is_empty())?;
-        Some(own.is_some_and(|own| names.iter().any(|one| one["name"] == own)))
+fn one(endpoint: &discovery::Endpoint<'_>, here: Place<'_>) -> Option<Endpoint> {
+    let hint = |names: Names<'_>, own: Option<&str>| {
+        (!names.is_empty()).then(|| names.iter().any(|name| Some(name) == own))
     };
-    let EndpointConditions { ready, serving, terminating } = EndpointConditions::of(endpoint);
+    let EndpointConditions { ready, serving, terminating } = endpoint.conditions;
     Some(Endpoint {
-        address: endpoint["addresses"][0].as_str()?.parse().ok()?,
+        address: endpoint.address().parse().ok()?,
         ready,
         serving,
         terminating,
-        local: endpoint["nodeName"].as_str() == Some(here.node),
-        for_node: hint("forNodes", Some(here.node)),
-        for_zone: hint("forZones", here.zone),
+        local: endpoint.node_name == here.node,
+        for_node: hint(endpoint.for_nodes, Some(here.node)),
+        for_zone: hint(endpoint.for_zones, here.zone),
     })
 }
 
@@ -140,12 +140,17 @@ mod tests {
 
     use super::*;
 
+    fn parse(endpoint: &Value) -> Option<Endpoint> {
+        let stored = json!({"metadata": {}, "addressType": "IPv4", "endpoints": [endpoint]});
+        slice(&serde_json::from_value(stored).expect("a slice"), Place::default())?.endpoints.pop()
+    }
+
     #[test]
     fn absent_conditions_mean_what_kubernetes_says() {
         let read = |conditions: Value| {
             let endpoint =
                 json!({"addresses": ["10.244.0.5"], "nodeName": "a", "conditions": conditions});
-            let endpoint = one(&endpoint, Place::default()).expect("readable");
+            let endpoint = parse(&endpoint).expect("readable");
             (endpoint.ready, endpoint.serving, endpoint.terminating)
         };
         assert_eq!(read(json!(null)), (true, true, false));
@@ -167,7 +172,7 @@ mod tests {
     #[test]
     fn what_cannot_be_read_is_left_out() {
         for endpoint in [json!({}), json!({"addresses": ["fd00::1"]}), json!({"addresses": []})] {
-            assert_eq!(one(&endpoint, Place::default()), None, "{endpoint}");
+            assert_eq!(parse(&endpoint), None, "{endpoint}");
         }
         assert_eq!(port(&json!({"port": 70000})), None);
         assert_eq!(port(&json!({"port": 80, "protocol": "QUIC"})), None);

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use super::cluster::{Cluster, Setup, changes};
 use api::Key;
-use client::view::EndpointSlice;
+use client::view::discovery::EndpointSlice;
 use client::{Cache, Context};
 
 /// Keeps the tunnels, with the certificate of the master's kubelet, which listens at `port`.
@@ -40,8 +40,7 @@ pub(super) fn start(
 /// The API servers of the other masters. A single one is this master's, at whatever address.
 fn others(slice: &EndpointSlice, own: IpAddr) -> Vec<String> {
     let port = slice.ports.iter().find_map(|port| u16::try_from(port["port"].as_u64()?).ok());
-    let addresses =
-        slice.endpoints.iter().filter_map(|one| one["addresses"][0].as_str()?.parse().ok());
+    let addresses = slice.endpoints.iter().filter_map(|one| one.address().parse().ok());
     let others = addresses.filter(|ip| slice.endpoints.len() > 1 && *ip != own);
     others.filter_map(|ip| Some(SocketAddr::new(ip, port?).to_string())).collect()
 }

@@ -1,4 +1,4 @@
-//! Namespaces, Services, endpoint slices, leases, and any object by its metadata alone.
+//! Namespaces, Services, leases, and any object by its metadata alone.
 
 use std::collections::BTreeMap;
 
@@ -196,70 +196,11 @@ impl View for Service {
     }
 }
 
-/// An EndpointSlice. Its lists stay JSON: they are compared whole and written whole.
-#[derive(Debug, Clone, Default, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct EndpointSlice {
-    /// Metadata.
-    #[serde(rename = "metadata")]
-    pub meta: Meta,
-    /// `IPv4`, `IPv6` or `FQDN`.
-    #[serde(default, deserialize_with = "or_default")]
-    pub address_type: String,
-    /// The endpoints.
-    #[serde(default, deserialize_with = "or_default")]
-    pub endpoints: Vec<Value>,
-    /// The ports all of them have.
-    #[serde(default, deserialize_with = "or_default")]
-    pub ports: Vec<Value>,
-}
-
-/// The conditions of one endpoint of an EndpointSlice.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct EndpointConditions {
-    /// It takes new connections.
-    pub ready: bool,
-    /// It passes its readiness probe, even while it terminates.
-    pub serving: bool,
-    /// Its pod is being deleted.
-    pub terminating: bool,
-}
-
-impl EndpointConditions {
-    /// Reads them from an endpoint, with Kubernetes' defaults for absent ones.
-    pub fn of(endpoint: &Value) -> Self {
-        let condition = |name: &str| endpoint["conditions"][name].as_bool();
-        let ready = condition("ready").unwrap_or(true);
-        let serving = condition("serving").unwrap_or(ready);
-        Self { ready, serving, terminating: condition("terminating").unwrap_or(false) }
-    }
-}
-
 /// The annotation that says when the cause of a slice's last change happened.
 pub const TRIGGER_TIME_ANNOTATION: &str = "endpoints.kubernetes.io/last-change-trigger-time";
 
 /// The label that names the Service a slice belongs to.
 pub const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
-
-impl View for EndpointSlice {
-    fn meta(&self) -> &Meta {
-        &self.meta
-    }
-
-    fn meta_mut(&mut self) -> &mut Meta {
-        &mut self.meta
-    }
-
-    fn index(&self, add: &mut dyn FnMut(Index, &str)) {
-        if let Some(service) = self.meta.labels.get(SERVICE_NAME_LABEL) {
-            add(Index::Service, &format!("{}/{service}", self.meta.namespace));
-        }
-        let addresses = self.endpoints.iter().filter_map(|one| one["addresses"].as_array());
-        for address in addresses.flatten().filter_map(Value::as_str) {
-            add(Index::Address, address);
-        }
-    }
-}
 
 /// A Lease: its holder's heartbeat.
 #[derive(Debug, Clone, Default, Deserialize)]

@@ -11,6 +11,8 @@ mod attachment;
 mod budget;
 mod core;
 mod cron_job;
+mod deprecated;
+pub mod discovery;
 mod host_port;
 mod ip_address;
 mod job;
@@ -28,8 +30,8 @@ mod workload;
 pub use self::attachment::{CsiNode, CsiVolume, VolumeAttachment};
 pub use self::budget::PodDisruptionBudget;
 pub use self::core::{
-    EndpointConditions, EndpointSlice, Lease, Namespace, Object, SERVICE_NAME_LABEL, Service,
-    ServicePort, TRIGGER_TIME_ANNOTATION, TargetPort,
+    Lease, Namespace, Object, SERVICE_NAME_LABEL, Service, ServicePort, TRIGGER_TIME_ANNOTATION,
+    TargetPort,
 };
 pub use self::cron_job::{CronJob, CronJobStatus, Reference};
 pub use self::host_port::HostPort;
@@ -66,6 +68,8 @@ use super::{AnyCache, Cache, Caches};
 use api::kinds::{self, Kind};
 use api::schema;
 
+#[expect(deprecated, reason = "keeps the released view")]
+pub use self::deprecated::EndpointSlice;
 #[expect(deprecated, reason = "keeps the former path")]
 pub use crate::deprecated::{NodeTerm, Owner, PodTerm, PreferredTerm, Share, Spread};
 
@@ -82,7 +86,7 @@ pub enum Index {
     Node,
     /// Endpoint slices by the Service they belong to.
     Service,
-    /// Services by their own address, endpoint slices by those of their endpoints.
+    /// Services by their own address.
     Address,
     /// Pods and volumes by `namespace/name` of their claims.
     Claim,
@@ -92,6 +96,10 @@ pub enum Index {
 
 /// An object as a component reads it.
 pub trait View: Default + DeserializeOwned + Send + Sync + 'static {
+    /// Its kind has another view, so this one gets a cache of its own.
+    #[doc(hidden)]
+    const IS_SECOND: bool = false;
+
     /// The object's metadata.
     fn meta(&self) -> &Meta;
 
@@ -167,7 +175,8 @@ typed! {
     CsiNode => CSI_NODE,
     Namespace => NAMESPACE,
     Service => SERVICE,
-    EndpointSlice => ENDPOINT_SLICE,
+    discovery::EndpointSlice => ENDPOINT_SLICE,
+    discovery::Endpoints => ENDPOINTS,
     Ingress => INGRESS,
     IngressClass => INGRESS_CLASS,
     NetworkPolicy => NETWORK_POLICY,

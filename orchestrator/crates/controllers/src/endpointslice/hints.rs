@@ -4,11 +4,10 @@
 //! annotation `topology-mode: Auto` takes precedence. It gives each zone a share of the endpoints
 //! by its share of the CPU, and no hints at all where a zone would be overloaded.
 
-use std::collections::BTreeMap;
-
-use serde_json::{Value, json};
+use std::collections::{BTreeMap, VecDeque};
 
 use client::exposure::is_ready;
+use client::view::discovery::{Endpoint, Names};
 use client::view::{Node, Service};
 
 /// In the order of their precedence.
@@ -53,10 +52,7 @@ impl Capacity {
 
     /// For the zones of the ready endpoints, the zone that each is to serve; or why there are no
     /// hints.
-    pub(super) fn allocate<'a>(
-        &'a self,
-        zones: &[Option<&'a str>],
-    ) -> Result<Vec<&'a str>, String> {
+    pub(super) fn allocate<'a>(&'a self, zones: &[&'a str]) -> Result<Vec<&'a str>, String> {
         let counts = format!("({} endpoints, {} zones)", zones.len(), self.by_zone.len());
         if self.unknown > 0 || self.by_zone.len() < 2 {
             return Err("Insufficient Node information: allocatable CPU or zone not specified on \
@@ -73,7 +69,7 @@ impl Capacity {
             let fair = *cpu as f64 / total * endpoints;
             let minimum = (fair * (1.0 / (1.0 + OVERLOAD_MAX))).ceil();
             least += minimum;
-            let has = zones.iter().filter(|own| **own == Some(zone)).count() as f64;
+            let has = zones.iter().filter(|own| **own == zone.as_str()).count() as f64;
             surplus.insert(zone.as_str(), has - fair.max(minimum));
         }
         if least > endpoints {
@@ -82,14 +78,15 @@ impl Capacity {
                  overload threshold {counts}"
             ));
         }
-        let served: Option<Vec<&str>> = zones.iter().copied().collect();
-        let mut served = served.ok_or("One or more endpoints do not have a zone specified")?;
-        while let Some((from, to)) = next_move(&mut surplus) {
-            if let Some(endpoint) = served.iter_mut().find(|zone| **zone == from) {
-                *endpoint = to;
-            }
+        if zones.contains(&"") {
+            return Err("One or more endpoints do not have a zone specified".to_owned());
         }
-        Ok(served)
+        let mut moves = BTreeMap::<_, VecDeque<_>>::new();
+        while let Some((from, to)) = next_move(&mut surplus) {
+            moves.entry(from).or_default().push_back(to);
+        }
+        let served = |own: &'a str| moves.get_mut(own).and_then(VecDeque::pop_front).unwrap_or(own);
+        Ok(zones.iter().copied().map(served).collect())
     }
 }
 
@@ -114,36 +111,40 @@ fn next_move<'a>(surplus: &mut BTreeMap<&'a str, f64>) -> Option<(&'a str, &'a s
 }
 
 /// Sets the hints of all endpoints of one address family.
-pub(super) fn set<'a>(
+pub(super) fn set<'a: 'b, 'b>(
     service: &Service,
-    capacity: &Capacity,
-    endpoints: impl Iterator<Item = &'a mut Value>,
+    capacity: &'a Capacity,
+    endpoints: impl Iterator<Item = &'b mut Endpoint<'a>>,
 ) {
-    let ready = endpoints.filter(|one| one["conditions"]["ready"] == true);
+    let ready = endpoints.filter(|one| one.conditions.ready);
     if is_automatic(service) {
-        let ready: Vec<&mut Value> = ready.collect();
-        let zones: Vec<_> = ready.iter().map(|one| one["zone"].as_str()).collect();
-        let served = capacity.allocate(&zones).unwrap_or_default();
-        let hints: Vec<_> =
-            served.iter().map(|zone| json!({"forZones": [{"name": zone}]})).collect();
-        return ready.into_iter().zip(hints).for_each(|(one, hints)| one["hints"] = hints);
+        let mut ready = Vec::from_iter(ready);
+        ready.sort_by_cached_key(|one| one.address());
+        let zones = Vec::from_iter(ready.iter().map(|one| one.zone));
+        for (endpoint, zone) in ready.into_iter().zip(capacity.allocate(&zones).unwrap_or_default())
+        {
+            endpoint.for_zones = Names::one(zone);
+        }
+        return;
     }
-    let kinds: &[(&str, &str)] = match service.spec.traffic_distribution.as_str() {
-        "PreferClose" | "PreferSameZone" => &[("zone", "forZones")],
-        "PreferSameNode" => &[("zone", "forZones"), ("nodeName", "forNodes")],
+    let names_node = match service.spec.traffic_distribution.as_str() {
+        "PreferClose" | "PreferSameZone" => false,
+        "PreferSameNode" => true,
         _ => return,
     };
     for endpoint in ready {
-        for (field, hint) in kinds {
-            if let Some(name) = endpoint.get(field).cloned() {
-                endpoint["hints"][hint] = json!([{"name": name}]);
-            }
+        endpoint.for_zones = Names::one(endpoint.zone);
+        if names_node {
+            endpoint.for_nodes = Names::one(endpoint.node_name);
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
+    use super::super::desired::endpoint_json;
     use super::*;
 
     fn node(zone: &str, cpu: u8) -> Node {
@@ -158,7 +159,7 @@ mod tests {
     fn zones_get_endpoints_by_their_share_of_the_cpu() {
         let mut capacity = Capacity::default();
         let allocated = |capacity: &Capacity, zones: &str| {
-            let zones: Vec<_> = zones.split(' ').map(Some).collect();
+            let zones: Vec<_> = zones.split(' ').collect();
             capacity.allocate(&zones).map(|zones| zones.join(" "))
         };
         assert!(capacity.update(None, Some(&node("a", 4))));
@@ -179,9 +180,11 @@ mod tests {
         let hinted = |distribution: &str, ready: bool| {
             let mut service = Service::default();
             service.spec.traffic_distribution = distribution.to_owned();
-            let mut one = json!({"zone": "a", "nodeName": "n", "conditions": {"ready": ready}});
-            set(&service, &Capacity::default(), [&mut one].into_iter());
-            one["hints"].clone()
+            let capacity = Capacity::default();
+            let mut one = Endpoint { zone: "a", node_name: "n", ..Endpoint::default() };
+            one.conditions.ready = ready;
+            set(&service, &capacity, [&mut one].into_iter());
+            endpoint_json(&one)["hints"].clone()
         };
         let (zones, nodes) = (json!([{"name": "a"}]), json!([{"name": "n"}]));
         assert_eq!(hinted("PreferSameZone", true), json!({"forZones": zones}));

@@ -1,120 +1,113 @@
 //! The Endpoints controller and the EndpointSlice mirroring controller. A Service with a selector
 //! gets Endpoints from its pods; without a selector, its user's Endpoints are mirrored into slices.
+//!
+//! The pods are compared with the cached digest, so Endpoints that are up to date are not read.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 use serde_json::{Value, json};
 
-use super::{
-    Action, DesiredSlice, EndpointSliceController, MANAGED_BY_LABEL, Topology, create, execute,
-    grouped, is_up_to_date, labels, report, selects,
-};
+use super::desired::{self, Labels};
+use super::tracker::{Tracker, has_pods};
+use super::{enqueue_services, is_managed_by, lock, mirror, report};
 use api::kinds::ENDPOINTS;
-use api::kinds::endpoints::SKIP_MIRROR;
-use api::validate::error::{list, text};
+use api::object::escape;
 use api::{Key, Object};
 use client::api::uid_precondition;
-use client::view::{Index, Pod, SERVICE_NAME_LABEL, Service};
-use client::{AnyCache, Api, Context, Controller, Error, Next, WorkQueue};
+use client::view::discovery::{Endpoint, EndpointSlice, Endpoints, SubsetsDigest};
+use client::view::{Index, Pod, Service};
+use client::{Api, Cache, Context, Controller, Error, Next, WorkQueue};
 use registry::Part;
 
-/// The most addresses in an Endpoints object, and in the slice that mirrors one subset.
+/// The most addresses in an Endpoints object.
 const ADDRESSES_MAX: usize = 1000;
 const OWNER_LABEL: &str = "endpoints.kubernetes.io/managed-by";
-const OVER_CAPACITY: &str = "/metadata/annotations/endpoints.kubernetes.io~1over-capacity";
-const MIRROR: &str = "endpointslicemirroring-controller.k8s.io";
-/// Marks Endpoints that serve as a leader election lock.
-const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
+const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
+/// No proxy waits for Endpoints, so they pause this many times as long as the same pods' slices.
+const PAUSE_FACTOR: usize = 2;
 
 /// Writes and mirrors the Endpoints of each Service.
 pub(crate) struct EndpointsController {
-    caches: EndpointSliceController,
-    endpoints: Arc<dyn AnyCache>,
+    tracker: Arc<Tracker<()>>,
+    endpoints: Cache<Endpoints>,
+    slices: Cache<EndpointSlice>,
     /// The UIDs of Endpoints whose Service was deleted. They are deleted too, even if a user wrote
     /// them.
     orphans: Arc<Mutex<BTreeMap<Key, String>>>,
 }
 
 impl EndpointsController {
-    pub(crate) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
-        let ((caches, work), endpoints) =
-            (EndpointSliceController::new(context), context.caches.any(&ENDPOINTS));
-        crate::enqueue_changes(&*endpoints, &work);
-        let orphans = Arc::<Mutex<BTreeMap<_, _>>>::default();
-        let (seen, present, queue) = (Arc::clone(&orphans), Arc::clone(&endpoints), work.clone());
-        caches.services.subscribe(move |change| {
+    pub(crate) fn new(Context { caches, .. }: &Context) -> (Self, WorkQueue<Key>) {
+        let tracker = Tracker::new(caches.get(), caches.get());
+        let (work, endpoints, slices) = (tracker.work.clone(), caches.get(), caches.get());
+        let this = Self { tracker, endpoints, slices, orphans: Arc::default() };
+        this.endpoints.subscribe(crate::enqueue_object(&work));
+        enqueue_services(&this.slices, mirror::MANAGER, &work);
+        let (orphans, endpoints) = (Arc::clone(&this.orphans), this.endpoints.clone());
+        let queue = work.clone();
+        this.tracker.services.subscribe(move |change| {
             if change.new.is_none()
-                && let Some(meta) = present.meta(change.key)
+                && let Some(orphan) = endpoints.get(change.key)
             {
-                seen.lock().unwrap_or_else(PoisonError::into_inner).insert(meta.key(), meta.uid);
+                lock(&orphans).insert(change.key.clone(), orphan.meta.uid.clone());
                 queue.add(change.key.clone());
             }
         });
-        (Self { caches, endpoints, orphans }, work)
+        (this, work)
     }
 
-    async fn publish(&self, service: &Service, api: &Api) -> Result<(), Error> {
-        let (key, mut pods) =
-            (service.meta.key(), self.caches.pods.in_namespace(&service.meta.namespace));
-        pods.retain(|pod| selects(service, pod));
-        if self.endpoints.meta(&key).is_none() {
-            let mut new = Object::new(&ENDPOINTS, &key);
-            fill(&mut new, service, &pods);
-            return api.create(&ENDPOINTS, new.into_value()).await.map(drop).inspect_err(|error| {
-                report(
-                    service,
-                    "FailedToCreateEndpoint",
-                    "Failed to create endpoint for service",
-                    error,
-                    api,
-                );
-            });
-        }
-        let change = |stored: &mut Object| {
-            fill(stored, service, &pods);
-            Ok(())
+    async fn publish(&self, service: &Service, pods: &[Arc<Pod>], api: &Api) -> Result<(), Error> {
+        let (key, desired) = (service.meta.key(), DesiredEndpoints::new(service, pods));
+        let (written, reason, what) = match self.endpoints.get(&key) {
+            Some(cached) if desired.matches(&cached) => return Ok(()),
+            Some(_) => {
+                let change = |stored: &mut Object| {
+                    desired.apply(stored);
+                    Ok(())
+                };
+                let written = api.modify(&ENDPOINTS, &key, Part::Main, change).await;
+                (written, "FailedToUpdateEndpoint", "Failed to update endpoint")
+            }
+            None => {
+                let mut new = Object::new(&ENDPOINTS, &key);
+                desired.apply(&mut new);
+                let written = api.create(&ENDPOINTS, new.into_value()).await;
+                (written, "FailedToCreateEndpoint", "Failed to create endpoint for service")
+            }
         };
-        api.modify(&ENDPOINTS, &key, Part::Main, change).await.map(drop).inspect_err(|error| {
-            report(service, "FailedToUpdateEndpoint", "Failed to update endpoint", error, api);
-        })
+        written.map(drop).inspect_err(|error| report(service, reason, what, error, api))
     }
 
-    /// Makes the mirrored slices of `key` match `source`, or deletes them if it is `None`.
-    async fn mirror(
+    async fn sync(
         &self,
         key: &Key,
-        source: Option<(&Service, Object)>,
+        service: Option<&Service>,
+        pods: &[Arc<Pod>],
         api: &Api,
     ) -> Result<(), Error> {
-        let mut slices = self.caches.slices.by(Index::Service, &key.to_string());
-        slices
-            .retain(|slice| slice.meta.labels.get(MANAGED_BY_LABEL).is_some_and(|by| by == MIRROR));
-        if let Some((service, endpoints)) = source {
-            let mut desired = mirrored(&endpoints);
-            desired.retain(|content| {
-                let same = slices.iter().position(|slice| is_up_to_date(slice, content));
-                same.map(|nth| slices.swap_remove(nth)).is_none()
-            });
-            for content in desired {
-                let action = match slices
-                    .iter()
-                    .position(|slice| slice.address_type == content.address_type)
-                {
-                    Some(nth) => Action::Change(slices.swap_remove(nth), content),
-                    None => {
-                        let mut slice = create(service, &content);
-                        slice["metadata"]["ownerReferences"] = json!([endpoints.as_controller()]);
-                        Action::Create(slice)
-                    }
-                };
-                execute(action, None, api).await?;
+        let mut source = None;
+        match service {
+            Some(service) if service.meta.malformed.is_some() => return Ok(()),
+            Some(service) if has_pods(service) => self.publish(service, pods, api).await?,
+            Some(service) if service.spec.selector.is_empty() => {
+                source = api.get(&ENDPOINTS, key).await?.map(|endpoints| (service, endpoints));
             }
+            Some(_) | None => {}
         }
-        for slice in slices {
-            execute(Action::Delete(slice), None, api).await?;
+        let mut slices = self.slices.by(Index::Service, &key.to_string());
+        slices.retain(|slice| is_managed_by(slice, mirror::MANAGER));
+        for action in mirror::plan(source, slices) {
+            action.execute(api).await?;
         }
         Ok(())
+    }
+
+    /// The UID of the Endpoints, if this controller has written them.
+    fn own_uid(&self, key: &Key) -> Option<String> {
+        let meta = &self.endpoints.get(key)?.meta;
+        (meta.labels.get(OWNER_LABEL)? == Self::NAME).then(|| meta.uid.clone())
     }
 }
 
@@ -123,107 +116,93 @@ impl Controller for EndpointsController {
     const NAME: &'static str = "endpoint-controller";
 
     fn keys(&self) -> Vec<Key> {
-        [self.caches.keys(), self.endpoints.keys()].concat()
+        [self.tracker.services.keys(), self.endpoints.keys()].concat()
     }
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
-        let orphan = self.orphans.lock().unwrap_or_else(PoisonError::into_inner).remove(key);
-        let (service, mut source) = (self.caches.services.get(key), None);
-        match service.as_deref() {
-            Some(service) if service.meta.malformed.is_some() => return Ok(Next::Await),
-            Some(service) if service.spec.selector.is_empty() => {
-                source = api.get(&ENDPOINTS, key).await?.map(|endpoints| (service, endpoints));
-            }
-            Some(service) if service.spec.kind == "ExternalName" => {}
-            Some(service) => self.publish(service, api).await?,
-            None => {
-                let own = self
-                    .endpoints
-                    .meta(key)
-                    .filter(|meta| meta.labels.get(OWNER_LABEL).is_some_and(|by| by == Self::NAME));
-                if let Some(uid) = own.map(|meta| meta.uid).or(orphan) {
-                    api.delete(&ENDPOINTS, key, &uid_precondition(&uid)).await?;
-                }
-            }
+        if let Err(wait) = self.tracker.begin(key, Instant::now()) {
+            return Ok(Next::After(wait));
         }
-        self.mirror(key, source, api).await?;
-        Ok(Next::Await)
-    }
-}
-
-/// Copies the address fields that Endpoints and EndpointSlices have in common.
-fn with_target(mut to: Value, from: &Value) -> Value {
-    for field in ["hostname", "nodeName", "targetRef"] {
-        if let Some(value) = from.get(field) {
-            to[field] = value.clone();
-        }
-    }
-    to
-}
-
-fn fill(endpoints: &mut Object, service: &Service, pods: &[Arc<Pod>]) {
-    let mut labels = labels(service);
-    labels.retain(|key, _| key != SERVICE_NAME_LABEL && key != MANAGED_BY_LABEL);
-    labels.insert(OWNER_LABEL.to_owned(), EndpointsController::NAME.to_owned());
-    endpoints.set("/metadata/labels", json!(labels));
-    endpoints.remove("/subsets");
-    endpoints.remove(OVER_CAPACITY);
-    let (family, mut room) =
-        (service.spec.ip_families.first().map_or("IPv4", String::as_str), ADDRESSES_MAX);
-    for (ports, members) in grouped(service, family, pods, &Topology::default()).into_values() {
-        let mut subset: BTreeMap<&str, Vec<Value>> = BTreeMap::new();
-        let (ready, mut others): (Vec<_>, Vec<_>) =
-            members.iter().partition(|(_, one)| one["conditions"]["ready"] == true);
-        others.retain(|(_, one)| one["conditions"]["terminating"] != true);
-        for (field, members) in [("addresses", ready), ("notReadyAddresses", others)] {
-            if members.len() > room {
-                endpoints.set(OVER_CAPACITY, "truncated");
-            }
-            for ((ip, _), one) in members.into_iter().take(room) {
-                subset.entry(field).or_default().push(with_target(json!({"ip": ip}), one));
-                room -= 1;
-            }
-        }
-        if subset.is_empty() || list(&ports).is_empty() != service.spec.ports.is_empty() {
-            continue;
-        }
-        for port in list(&ports).iter().filter_map(Value::as_object) {
-            let non_empty = port.clone().into_iter().filter(|(_, value)| value != "");
-            subset.entry("ports").or_default().push(non_empty.collect());
-        }
-        endpoints.add_item("/subsets", &json!(subset));
-    }
-}
-
-fn mirrored(endpoints: &Object) -> Vec<DesiredSlice> {
-    if endpoints.label(SKIP_MIRROR) == Some("true") || endpoints.annotation(LEADER).is_some() {
-        return Vec::new();
-    }
-    let labels = endpoints
-        .labels()
-        .chain([(SERVICE_NAME_LABEL, endpoints.name()), (MANAGED_BY_LABEL, MIRROR)]);
-    let labels: BTreeMap<_, _> =
-        labels.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
-    let mut contents = Vec::new();
-    for subset in endpoints.items("/subsets") {
-        let mut ports = list(&subset["ports"]).to_vec();
-        ports.iter_mut().for_each(|port| port["name"] = text(port, "name").into());
-        let mut families: BTreeMap<&'static str, Vec<Value>> = BTreeMap::new();
-        let side =
-            |field: &str, ready: bool| list(&subset[field]).iter().map(move |one| (one, ready));
-        for (one, ready) in
-            side("addresses", true).chain(side("notReadyAddresses", false)).take(ADDRESSES_MAX)
+        let orphan = lock(&self.orphans).remove(key);
+        let service = self.tracker.services.get(key);
+        let selecting = service.as_deref().filter(|service| has_pods(service));
+        let pods = selecting.map(|service| self.tracker.pods_of(service)).unwrap_or_default();
+        let synced = self.sync(key, service.as_deref(), &pods, api).await;
+        self.tracker.end(key, pods.len(), (), PAUSE_FACTOR * pods.len());
+        if service.is_none()
+            && let Some(uid) = self.own_uid(key).or(orphan)
         {
-            let family = if text(one, "ip").contains(':') { "IPv6" } else { "IPv4" };
-            let endpoint = json!({"addresses": [one["ip"]], "conditions": {"ready": ready}});
-            families.entry(family).or_default().push(with_target(endpoint, one));
+            api.delete(&ENDPOINTS, key, &uid_precondition(&uid)).await?;
         }
-        contents.extend(families.into_iter().map(|(address_type, endpoints)| DesiredSlice {
-            address_type,
-            labels: labels.clone(),
-            endpoints,
-            ports: ports.clone().into(),
-        }));
+        synced.map(|()| Next::Await)
     }
-    contents
+}
+
+/// The content that a Service's Endpoints should have.
+pub(super) struct DesiredEndpoints<'a> {
+    labels: Labels,
+    /// The ports and addresses of each.
+    subsets: Vec<(Vec<Value>, Vec<Endpoint<'a>>)>,
+    is_truncated: bool,
+}
+
+impl<'a> DesiredEndpoints<'a> {
+    pub(super) fn new(service: &Service, pods: &'a [Arc<Pod>]) -> Self {
+        let family = service.spec.ip_families.first().map_or("IPv4", String::as_str);
+        let all = pods.iter().filter_map(|pod| {
+            let endpoint = desired::endpoint(service, family, pod)?;
+            let numbers = desired::port_numbers(service, pod);
+            (numbers.is_empty() || numbers.iter().any(Option::is_some))
+                .then_some((endpoint, numbers))
+        });
+        let ready = all.clone().filter(|(one, _)| one.conditions.ready);
+        let not_ready = all.filter(|(one, _)| !one.conditions.ready && !one.conditions.terminating);
+        let (mut listed, mut groups) = (ready.chain(not_ready), BTreeMap::<_, Vec<_>>::new());
+        for (endpoint, numbers) in listed.by_ref().take(ADDRESSES_MAX) {
+            groups.entry(numbers).or_default().push(endpoint);
+        }
+        let subsets = groups.into_iter().map(|(numbers, mut addresses)| {
+            let mut ports = desired::ports(service, &numbers);
+            for port in ports.iter_mut().filter_map(Value::as_object_mut) {
+                port.retain(|_, value| *value != "");
+            }
+            addresses.sort_by_cached_key(Endpoint::address);
+            (ports, addresses)
+        });
+        Self {
+            labels: desired::labels(service, &[(OWNER_LABEL, EndpointsController::NAME)]),
+            subsets: subsets.collect(),
+            is_truncated: listed.next().is_some(),
+        }
+    }
+
+    pub(super) fn matches(&self, cached: &Endpoints) -> bool {
+        let mut digest = SubsetsDigest::default();
+        self.subsets.iter().for_each(|(ports, all)| digest.add(ports, all.iter().copied()));
+        cached.subsets == digest
+            && cached.meta.labels == self.labels
+            && cached.meta.annotation(OVER_CAPACITY) == self.is_truncated.then_some("truncated")
+    }
+
+    pub(super) fn apply(&self, endpoints: &mut Object) {
+        endpoints.set("/metadata/labels", json!(self.labels));
+        let annotation = format!("/metadata/annotations/{}", escape(OVER_CAPACITY));
+        match self.is_truncated {
+            true => endpoints.set(&annotation, "truncated"),
+            false => _ = endpoints.remove(&annotation),
+        }
+        let subsets = self.subsets.iter().map(|(ports, addresses)| {
+            let [ready, others] = [true, false].map(|ready| {
+                let side = addresses.iter().filter(|one| one.conditions.ready == ready);
+                Vec::from_iter(side.map(desired::address_json))
+            });
+            let lists =
+                [("addresses", ready), ("notReadyAddresses", others), ("ports", ports.clone())];
+            Value::from_iter(lists.into_iter().filter(|(_, list)| !list.is_empty()))
+        });
+        match self.subsets.is_empty() {
+            true => _ = endpoints.remove("/subsets"),
+            false => endpoints.set("/subsets", Value::from_iter(subsets)),
+        }
+    }
 }

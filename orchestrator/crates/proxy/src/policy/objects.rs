@@ -15,7 +15,8 @@ use crate::{DirtySet, view};
 use api::{Key, cluster_dns};
 use client::backend::Record;
 use client::reflector::Reflector;
-use client::view::{EndpointSlice, Namespace, Node, Pod};
+use client::view::discovery::EndpointSlice;
+use client::view::{Namespace, Node, Pod};
 use client::{Cache, Context};
 
 /// The dirty-set name of the built-in name server. A pod's name there is `namespace/name`.

@@ -8,7 +8,7 @@ use std::path::Path;
 use crate::cluster::changes;
 use api::{Cidr, Key};
 use client::Context;
-use client::view::EndpointSlice;
+use client::view::discovery::EndpointSlice;
 use join::Membership;
 
 /// How many masters are remembered that the Service no longer names.
@@ -52,8 +52,8 @@ pub(super) async fn follow(
 /// An address on a master's bridge is of no use before the pod network works.
 fn endpoints(slice: &EndpointSlice, pods: Cidr) -> Vec<SocketAddr> {
     let port = slice.ports.iter().find_map(|port| u16::try_from(port["port"].as_u64()?).ok());
-    let addresses = slice.endpoints.iter().map(|endpoint| &endpoint["addresses"][0]);
-    let addresses = addresses.filter_map(|address| address.as_str()?.parse::<Ipv4Addr>().ok());
+    let addresses = slice.endpoints.iter().map(|endpoint| endpoint.address());
+    let addresses = addresses.filter_map(|address| address.parse::<Ipv4Addr>().ok());
     addresses.filter(|ip| !pods.contains(*ip)).filter_map(|ip| Some((ip, port?).into())).collect()
 }
 

@@ -22,7 +22,8 @@ use api::kinds::endpoints::SKIP_MIRROR;
 use api::kinds::{ENDPOINT_SLICE, ENDPOINTS, SERVICE};
 use api::{Cidr, Key, Kind, Object};
 use client::exposure::address_of;
-use client::view::{EndpointSlice, Node, SERVICE_NAME_LABEL, Service};
+use client::view::discovery::EndpointSlice;
+use client::view::{Node, SERVICE_NAME_LABEL, Service};
 use client::{Api, Cache, Context, Controller, Error, Next, WorkQueue, controller};
 use registry::{DeleteOptions, Part};
 
@@ -118,7 +119,7 @@ impl Publisher {
     fn targets(&self, job: &Job) -> Targets {
         let mut targets = Targets::new();
         if let Some(slice) = self.slices.get(&api_servers()).filter(|_| job.is_of_masters) {
-            let addresses = slice.endpoints.iter().filter_map(|one| one["addresses"][0].as_str());
+            let addresses = slice.endpoints.iter().map(|one| one.address());
             // A master that is alone publishes the address of its bridge. It has a Node.
             let addresses = addresses.filter_map(|address| address.parse().ok());
             targets.extend(addresses.filter(|ip| !self.pods.contains(*ip)).map(|ip| (ip, None)));

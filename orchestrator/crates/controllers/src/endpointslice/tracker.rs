@@ -1,0 +1,96 @@
+//! Queues the Services whose pods have changed. Each of the two controllers has a tracker.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use serde_json::json;
+
+use super::backlog::{Backlog, Batch};
+use super::lock;
+use super::plan::SLICE_MAX;
+use api::{Key, LabelSelector};
+use client::selectors::Selecting;
+use client::view::{Pod, Service};
+use client::{Cache, WorkQueue};
+
+pub(super) struct Tracker<S> {
+    pub(super) services: Cache<Service>,
+    pub(super) pods: Cache<Pod>,
+    pub(super) work: WorkQueue<Key>,
+    selectors: Selecting,
+    backlog: Mutex<Backlog<S>>,
+    /// Until the first run every Service is queued, so the first list of pods is ignored.
+    has_run: AtomicBool,
+}
+
+impl<S: Default + Send + 'static> Tracker<S> {
+    pub(super) fn new(services: Cache<Service>, pods: Cache<Pod>) -> Arc<Self> {
+        let selectors = services.selecting(|service: &Service| {
+            has_pods(service).then(|| LabelSelector::from_map(&json!(service.spec.selector)))
+        });
+        let (work, backlog, has_run) = Default::default();
+        let this = Arc::new(Self { services, pods, work, selectors, backlog, has_run });
+        let tracker = Arc::clone(&this);
+        this.services.subscribe(move |change| {
+            tracker.forget(change.key);
+            tracker.work.add(change.key.clone());
+        });
+        let tracker = Arc::clone(&this);
+        this.pods.subscribe(move |change| {
+            if change.old.zip(change.new).is_none_or(|(old, new)| endpoints_differ(old, new)) {
+                change.sides().for_each(|pod| tracker.pod_changed(pod));
+            }
+        });
+        this
+    }
+
+    pub(super) fn pod_changed(&self, pod: &Pod) {
+        if pod.addresses.is_empty() || !self.has_run.load(Ordering::SeqCst) {
+            return;
+        }
+        for service in self.selectors.matching(&pod.meta.namespace, &pod.meta.labels) {
+            if lock(&self.backlog).add(&service, &pod.meta.name, Instant::now()) {
+                self.work.add(service);
+            }
+        }
+    }
+
+    /// Begins a run, or returns how long it has to wait. The run reads the caches only after this.
+    pub(super) fn begin(&self, service: &Key, now: Instant) -> Result<Batch<S>, Duration> {
+        self.has_run.store(true, Ordering::SeqCst);
+        lock(&self.backlog).begin(service, now)
+    }
+
+    /// Ends the run of a Service with `size` pods. See [`Backlog::pause`].
+    pub(super) fn end(&self, service: &Key, size: usize, state: S, cost: usize) {
+        match size > SLICE_MAX {
+            true => lock(&self.backlog).pause(service, state, cost, Instant::now()),
+            false => self.forget(service),
+        }
+    }
+
+    /// See [`Backlog::forget`].
+    pub(super) fn forget(&self, service: &Key) {
+        lock(&self.backlog).forget(service);
+    }
+
+    pub(super) fn pods_of(&self, service: &Service) -> Vec<Arc<Pod>> {
+        self.pods.with_labels(&service.meta.namespace, &service.spec.selector)
+    }
+}
+
+/// Whether the Service's endpoints are made from pods.
+pub(super) fn has_pods(service: &Service) -> bool {
+    !service.spec.selector.is_empty() && service.spec.kind != "ExternalName"
+}
+
+/// Ports and host name are not compared: they are fixed for a UID.
+fn endpoints_differ(old: &Pod, new: &Pod) -> bool {
+    let state = |pod: &Pod| (pod.is_ready(), pod.meta.is_deleting(), pod.is_terminal());
+    state(old) != state(new)
+        || old.addresses != new.addresses
+        || old.node != new.node
+        || old.meta.uid != new.meta.uid
+        || old.meta.labels != new.meta.labels
+}
