@@ -1,6 +1,5 @@
 //! Table tests of the zone, and tests with whole DNS messages.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use hickory_resolver::proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
@@ -123,6 +122,31 @@ fn resolve(question: &str) -> String {
         Lookup::Alias(records, target) => format!("{} then {target}", show(&records)),
         other => format!("{other:?}"),
     }
+}
+
+#[test]
+fn a_host_is_added_and_found_at_the_same_cost_among_ten_times_the_endpoints() {
+    let cost = |slices: u8| {
+        let cluster = cluster();
+        let add = |nth: u8| {
+            let (address, host) = (format!("10.244.1.{nth}"), format!("h{nth}"));
+            cluster.add_slice("db", json!([]), json!([{"addresses": [address], "hostname": host}]));
+        };
+        (1..slices).for_each(add);
+        let before = visits::total();
+        add(0);
+        for (name, kind) in [
+            ("h0.db.default.svc.cluster.local.", RecordType::A),
+            ("10-244-0-6.db.default.svc.cluster.local.", RecordType::A),
+            ("0.1.244.10.in-addr.arpa.", RecordType::PTR),
+        ] {
+            let name = Name::from_ascii(name).expect("a name");
+            let answer = zone().answer(&name, kind, &cluster, &custom());
+            assert!(matches!(answer, Lookup::Records(found, _) if found.len() == 1), "{name}");
+        }
+        visits::total() - before
+    };
+    assert_eq!(cost(200), cost(20));
 }
 
 /// Goal: the names of Kubernetes' specification, each with the types it has and no other.
