@@ -20,7 +20,7 @@ use super::{COMPONENT, DirtySet, Options, ProxyConfig, conntrack};
 use api::{Key, cluster_dns};
 use client::exposure::{self, IngressServer, ReservedPorts};
 use client::view::discovery::EndpointSlice;
-use client::view::{Index, Node, ObjectRef, SERVICE_NAME_LABEL, Service, View as _};
+use client::view::{Index, Node, ObjectRef, Service};
 use client::{Cache, Context, Severity};
 
 /// The dirty-set name of the reserved ports, and the plan's name of the way to the ingress proxies.
@@ -77,7 +77,8 @@ impl DesiredState {
                 marks.add(PORTS.to_owned());
             }
             // A slice that was moved from one Service to another concerns both.
-            change.sides().filter_map(|slice| slice_owner(slice)).for_each(|name| marks.add(name));
+            let services = change.sides().filter_map(|slice| slice.service());
+            services.for_each(|service| marks.add(service.to_string()));
         });
         let (marks, services) = (dirty.clone(), self.services.clone());
         let own = self.config.node_name.clone();
@@ -248,11 +249,6 @@ fn is_built_in_dns(service: &Service) -> bool {
     service.meta.name == cluster_dns::NAME
         && service.meta.namespace == cluster_dns::NAMESPACE
         && service.spec.selector.is_empty()
-}
-
-fn slice_owner(slice: &EndpointSlice) -> Option<String> {
-    let service = slice.meta().labels.get(SERVICE_NAME_LABEL)?;
-    Some(format!("{}/{service}", slice.meta().namespace))
 }
 
 /// The ports that a Service needs of this node.

@@ -69,6 +69,11 @@ const RETRY: Duration = Duration::from_secs(1);
 /// Pause before a port that is in use is tried again.
 const PORT_RETRY: Duration = Duration::from_secs(2);
 
+/// A Service is planned whole. After a plan of more endpoints than this, the loop pauses nine times
+/// as long as it took, so that slices which change together share the next plan.
+const LARGE_PLAN: usize = 1000;
+const PAUSE_MAX: Duration = Duration::from_millis(250);
+
 /// The proxy's configuration.
 #[derive(Debug, Clone)]
 pub struct ProxyConfig {
@@ -190,6 +195,7 @@ async fn write(
     loop {
         let (began, pending) = (Instant::now(), instruments.pending());
         let changes = desired.update(dirty.take());
+        let pause = (began.elapsed() * 9).min(PAUSE_MAX);
         changes.again.iter().for_each(|name| dirty.add(name.clone()));
         flows |= changes.flows;
         if full_sync || !changes.is_empty() {
@@ -202,6 +208,9 @@ async fn write(
         if flows && !full_sync {
             desired.clear_stale_flows().await;
             flows = false;
+        }
+        if changes.planned > LARGE_PLAN {
+            tokio::time::sleep(pause).await;
         }
         tokio::select! {
             () = stop.cancelled() => return Ok(()),

@@ -36,6 +36,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use api::Cidr;
+use client::visits;
 
 /// Transport protocols a Service can name, by their IP protocol numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -190,6 +191,8 @@ pub(super) struct Changes {
     pub(super) flows: bool,
     /// Services to replan, because a frontend that they wait for is now free.
     pub(super) again: BTreeSet<String>,
+    /// How many endpoints the planned Services have.
+    pub(super) planned: usize,
 }
 
 impl Changes {
@@ -203,6 +206,7 @@ impl Changes {
         self.remove.append(&mut other.remove);
         self.add.append(&mut other.add);
         self.flows |= other.flows;
+        self.planned += other.planned;
         self.again.append(&mut other.again);
     }
 }
@@ -215,6 +219,8 @@ pub(super) struct Plan {
     frontends: BTreeMap<Frontend, FrontendState>,
     /// The Services that wait for a frontend that another Service owns.
     waiting: BTreeMap<Frontend, BTreeSet<String>>,
+    /// The same by Service.
+    wanted: BTreeMap<String, Vec<Frontend>>,
     /// How many frontends need each of the elements that they share.
     shared: BTreeMap<Element, usize>,
     /// The valid backends for existing flows to each UDP frontend: all serving endpoints.
@@ -271,11 +277,9 @@ impl Plan {
     ) -> Changes {
         let desired = service.map(|service| desired_frontends(service, slices)).unwrap_or_default();
         let affinity = service.and_then(|service| service.affinity);
-        let mut changes = Changes::default();
-        self.waiting.retain(|_, names| {
-            names.remove(name);
-            !names.is_empty()
-        });
+        let planned = slices.iter().map(|slice| slice.endpoints.len()).sum();
+        let mut changes = Changes { planned, ..Changes::default() };
+        self.stop_waiting(name);
         let before = self.services.remove(name).unwrap_or_default();
         for frontend in before.iter().filter(|frontend| !desired.contains_key(frontend)) {
             self.replace(*frontend, FrontendState::default(), &mut changes);
@@ -288,6 +292,7 @@ impl Plan {
             // it; otherwise deleting the second would remove the first's elements.
             if !before.contains(&frontend) && self.frontends.contains_key(&frontend) {
                 self.waiting.entry(frontend).or_default().insert(name.to_owned());
+                self.wanted.entry(name.to_owned()).or_default().push(frontend);
                 continue;
             }
             let held = self.frontends.get(&frontend).map_or(&[][..], |choice| &choice.backends);
@@ -343,6 +348,16 @@ impl Plan {
         }
     }
 
+    fn stop_waiting(&mut self, name: &str) {
+        for frontend in self.wanted.remove(name).unwrap_or_default() {
+            visits::add(1);
+            if self.waiting.get_mut(&frontend).is_some_and(|all| all.remove(name) && all.is_empty())
+            {
+                self.waiting.remove(&frontend);
+            }
+        }
+    }
+
     fn replace(&mut self, frontend: Frontend, choice: FrontendState, changes: &mut Changes) {
         let before = self.frontends.remove(&frontend).unwrap_or_default();
         if before != choice {
@@ -385,6 +400,7 @@ fn shared_elements(choice: &FrontendState) -> impl Iterator<Item = Element> {
 /// The elements of a frontend.
 fn elements(frontend: Frontend, choice: &FrontendState) -> impl Iterator<Item = Element> {
     let FrontendState { backends, affinity, refusal, sources, .. } = choice;
+    visits::add(backends.len());
     let count = u32::try_from(backends.len()).expect("a store cannot hold 2^32 endpoints");
     let head = Element::Service { frontend, count, affinity: *affinity };
     let numbered = (0..).zip(backends).map(move |(index, backend)| (index, *backend));
@@ -504,10 +520,9 @@ fn assign_indexes(held: &[Backend], desired: &BTreeSet<Backend>) -> Vec<Backend>
         .collect();
     slots.extend(new.map(|backend| Some(*backend)));
     // The holes left are closed from the end: the last endpoint moves into the first hole.
-    while let Some(hole) = slots.iter().position(Option::is_none) {
-        match slots.pop().expect("there is a hole, so there is a slot") {
-            Some(last) => slots[hole] = Some(last),
-            None => continue,
+    for hole in 0..slots.len() {
+        while slots.get(hole) == Some(&None) {
+            slots.swap_remove(hole);
         }
     }
     let placed: Vec<Backend> = slots.into_iter().flatten().collect();

@@ -73,8 +73,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 use super::message::{
-    self, Attributes, Batch, DEL_ELEMENT, DEL_TABLE, EncodedBatch, F_CREATE, GET_ELEMENT,
-    GET_TABLE, NEW_CHAIN, NEW_ELEMENT, NEW_SET, NEW_TABLE,
+    self, Attributes, Batch, DEL_CHAIN, DEL_ELEMENT, DEL_TABLE, EncodedBatch, F_CREATE,
+    GET_ELEMENT, GET_TABLE, NEW_CHAIN, NEW_ELEMENT, NEW_SET, NEW_TABLE,
 };
 use super::plan::{Changes, Element, Frontend, Protocol};
 use super::rules::{
@@ -88,6 +88,9 @@ use api::Cidr;
 /// Elements per message: the attribute that holds them counts its bytes in 16 bits, and an element
 /// takes less than 100.
 pub(super) const CHUNK: usize = 400;
+
+/// A few unused dispatch chains are kept, so that a pod that comes and goes changes elements only.
+pub(super) const UNUSED_CHAINS_MAX: usize = 8;
 
 const MAP_CLIENTS: &str = "clients";
 const SET_CLOSED: &str = "closed";
@@ -154,7 +157,7 @@ pub(super) struct Writer {
     ranges: Ranges,
     /// A socket of this node that only pods and the node itself may reach.
     pub(super) private: Option<SocketAddrV4>,
-    chains: BTreeSet<DispatchChain>,
+    chains: Chains,
     sequence: u32,
 }
 
@@ -173,6 +176,12 @@ impl DispatchChain {
         Self { node_port: frontend.is_node_port(), internal: frontend.internal, count, affinity }
     }
 
+    /// The chain that an element leads to.
+    fn of(element: &Element) -> Option<Self> {
+        let Element::Service { frontend, count, affinity } = *element else { return None };
+        Some(Self::new(frontend, count, affinity))
+    }
+
     fn name(self) -> String {
         let kind = if self.node_port { 'n' } else { 'c' };
         let affinity = self.affinity.map(|seconds| format!("-{seconds}")).unwrap_or_default();
@@ -187,7 +196,7 @@ impl Writer {
             table: table.to_owned(),
             ranges,
             private: None,
-            chains: BTreeSet::new(),
+            chains: Chains::default(),
             sequence: 1,
         }
     }
@@ -199,8 +208,9 @@ impl Writer {
         batch.push(NEW_TABLE, F_CREATE, |_| {});
         declare_sets(&mut batch);
         self.declare_chains(&mut batch);
-        self.chains.clear();
-        add(&mut batch, &mut self.chains, elements);
+        self.chains = Chains::default();
+        self.chains.acquire(&mut batch, elements);
+        push_elements(&mut batch, NEW_ELEMENT, F_CREATE, elements);
         let finished = batch.finish();
         self.sequence = finished.next;
         finished
@@ -217,7 +227,9 @@ impl Writer {
     pub(super) fn change(&mut self, changes: &Changes) -> EncodedBatch {
         let mut batch = Batch::new(&self.table, self.sequence);
         push_elements(&mut batch, DEL_ELEMENT, 0, &changes.remove);
-        add(&mut batch, &mut self.chains, &changes.add);
+        self.chains.acquire(&mut batch, &changes.add);
+        push_elements(&mut batch, NEW_ELEMENT, F_CREATE, &changes.add);
+        self.chains.release(&mut batch, &changes.remove);
         let finished = batch.finish();
         self.sequence = finished.next;
         finished
@@ -339,17 +351,41 @@ fn declare_sources(batch: &mut Batch<'_>) {
     rule(batch, "sources", |rule| verdict(rule, DROP, None));
 }
 
-/// Adds elements, and the chains they lead to that are not there yet.
-fn add(batch: &mut Batch<'_>, chains: &mut BTreeSet<DispatchChain>, elements: &[Element]) {
-    for element in elements {
-        if let Element::Service { frontend, count, affinity } = *element {
-            let dispatch = DispatchChain::new(frontend, count, affinity);
-            if chains.insert(dispatch) {
-                declare_dispatch_chain(batch, dispatch);
+/// The dispatch chains in the table.
+#[derive(Debug, Default)]
+struct Chains {
+    /// With the number of elements that lead to each.
+    used: BTreeMap<DispatchChain, usize>,
+    unused: BTreeSet<DispatchChain>,
+}
+
+impl Chains {
+    /// Adds the missing chains of elements that are about to be added.
+    fn acquire(&mut self, batch: &mut Batch<'_>, added: &[Element]) {
+        for chain in added.iter().filter_map(DispatchChain::of) {
+            let uses = self.used.entry(chain).or_default();
+            *uses += 1;
+            if *uses == 1 && !self.unused.remove(&chain) {
+                declare_dispatch_chain(batch, chain);
             }
         }
     }
-    push_elements(batch, NEW_ELEMENT, F_CREATE, elements);
+
+    /// Deletes the unused chains, if these removals leave too many.
+    fn release(&mut self, batch: &mut Batch<'_>, removed: &[Element]) {
+        for chain in removed.iter().filter_map(DispatchChain::of) {
+            match self.used.remove(&chain) {
+                Some(1) => _ = self.unused.insert(chain),
+                Some(uses) => _ = self.used.insert(chain, uses - 1),
+                None => {}
+            }
+        }
+        if self.unused.len() > UNUSED_CHAINS_MAX {
+            for chain in std::mem::take(&mut self.unused) {
+                delete_chain(batch, &chain.name());
+            }
+        }
+    }
 }
 
 /// Removes the table, if it is there.
@@ -480,6 +516,11 @@ fn update_affinity(rule: &mut Attributes<'_>, operation: u32, endpoint: u32, sec
 
 pub(super) fn chain(batch: &mut Batch<'_>, name: &str) {
     batch.push(NEW_CHAIN, F_CREATE, |chain| chain.text(3, name));
+}
+
+/// Deletes a chain with its rules.
+pub(super) fn delete_chain(batch: &mut Batch<'_>, name: &str) {
+    batch.push(DEL_CHAIN, 0, |chain| chain.text(3, name));
 }
 
 pub(super) fn base_chain(batch: &mut Batch<'_>, name: &str, kind: &str, hook: u32, priority: i32) {

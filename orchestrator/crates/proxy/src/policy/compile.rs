@@ -38,10 +38,13 @@ impl Set {
     }
 }
 
-/// All policies. Sets are named by their index.
+/// All policies. A set keeps its number for as long as a policy uses it.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Rules {
-    pub(super) sets: Vec<Set>,
+    pub(super) sets: BTreeMap<usize, Set>,
+    /// The number of each set, by its definition as text.
+    numbers: BTreeMap<String, usize>,
+    next_number: usize,
     pub(super) ingress: Direction,
     pub(super) egress: Direction,
 }
@@ -77,9 +80,11 @@ pub(super) enum Port {
 }
 
 impl Rules {
-    /// `dns_namespace` are the labels of the namespace that the name server counts as part of.
-    pub(super) fn compile(policies: &[Arc<NetworkPolicy>], dns_namespace: &Labels) -> Self {
-        let mut all = Self::default();
+    /// The rules that follow these. `dns_namespace` are the labels of the namespace that the name
+    /// server counts as part of.
+    pub(super) fn compile(&self, policies: &[Arc<NetworkPolicy>], dns_namespace: &Labels) -> Self {
+        let (numbers, next_number) = (self.numbers.clone(), self.next_number);
+        let mut all = Self { numbers, next_number, ..Self::default() };
         for NetworkPolicy { meta, spec } in policies.iter().map(Arc::as_ref) {
             let (namespace, pods) = (meta.namespace.clone(), spec.pod_selector.clone());
             let subjects = all.intern(Set::Pods { namespace, pods });
@@ -101,7 +106,13 @@ impl Rules {
                 direction.allowed.append(&mut allowed);
             }
         }
+        all.numbers.retain(|_, number| all.sets.contains_key(number));
         all
+    }
+
+    /// The sets that `other` does not have.
+    pub(super) fn sets_not_in(&self, other: &Self) -> impl Iterator<Item = (&usize, &Set)> {
+        self.sets.iter().filter(|(number, _)| !other.sets.contains_key(number))
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -109,10 +120,10 @@ impl Rules {
     }
 
     fn intern(&mut self, set: Set) -> usize {
-        self.sets.iter().position(|known| *known == set).unwrap_or_else(|| {
-            self.sets.push(set);
-            self.sets.len() - 1
-        })
+        let number = *self.numbers.entry(format!("{set:?}")).or_insert(self.next_number);
+        self.next_number = self.next_number.max(number + 1);
+        self.sets.insert(number, set);
+        number
     }
 
     fn allow(&mut self, subjects: usize, rule: &PolicyRule, namespace: &str) -> Allow {
@@ -152,7 +163,7 @@ impl Rules {
         let labels = Labels::from([("k8s-app".to_owned(), cluster_dns::NAME.to_owned())]);
         let selected = allow.peers.iter().any(|peer| match peer {
             Peer::Any => true,
-            Peer::Set(set) => self.sets[*set].selects(&labels, cluster_dns::NAMESPACE, namespace),
+            Peer::Set(set) => self.sets[set].selects(&labels, cluster_dns::NAMESPACE, namespace),
             Peer::Addresses(_) => false,
         });
         let is_open = |(protocol, name): &(Protocol, &str)| {
@@ -162,7 +173,7 @@ impl Rules {
                     own == protocol && numbers.contains(&cluster_dns::PORT)
                 }
                 Port::Named(own, set) => {
-                    own == protocol && matches!(&self.sets[*set], Set::Port(own) if own == name)
+                    own == protocol && matches!(&self.sets[set], Set::Port(own) if own == name)
                 }
                 Port::NameServer(own) => own == protocol,
             })

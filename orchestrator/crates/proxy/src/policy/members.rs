@@ -6,8 +6,9 @@ use std::net::Ipv4Addr;
 use super::compile::{Labels, Rules, Set};
 use crate::plan::{Frontend, Protocol, Slice};
 use api::Cidr;
-use client::exposure;
-use client::view::{Node, Pod};
+use client::selectors::SelectorIndex;
+use client::view::{Meta, Node, Pod};
+use client::{exposure, visits};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Element {
@@ -68,27 +69,91 @@ impl Members {
     }
 }
 
-/// A pod's elements. A host-network pod has none, as it counts as the node; nor has a terminated
-/// pod, whose address was released.
-pub(super) fn of_pod(pod: &Pod, own_node: &str, namespace: &Labels, rules: &Rules) -> Vec<Element> {
-    let address = pod.addresses.iter().find_map(|address| address.parse().ok());
-    let Some(address) = address.filter(|_| !pod.host_network && !pod.is_terminal()) else {
-        return Vec::new();
-    };
-    let mut elements = vec![Element::Pod(address)];
-    elements.extend((pod.node != own_node).then_some(Element::Remote(address)));
-    for (nth, set) in rules.sets.iter().enumerate() {
-        if let Set::Port(name) = set {
-            elements.extend(pod.ports().filter(|port| port.name == *name).filter_map(|port| {
-                let protocol = Protocol::parse(Some(&port.protocol))?;
-                let port = u16::try_from(port.container_port).ok()?;
-                Some(Element::Port(nth, Frontend::new(address, protocol, port)))
-            }));
-        } else if set.selects(&pod.meta.labels, &pod.meta.namespace, namespace) {
-            elements.push(Element::Address(nth, address));
-        }
+/// The fields of a pod that policies depend on.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct PodSummary {
+    address: Ipv4Addr,
+    is_remote: bool,
+    labels: Box<[(String, String)]>,
+    named_ports: Box<[(String, Frontend)]>,
+}
+
+impl PodSummary {
+    /// `None` for a host-network pod, which counts as its node, and for a pod without an address or
+    /// whose address was released.
+    pub(super) fn of(pod: Pod, own_node: &str) -> Option<Self> {
+        let address = pod.addresses.iter().find_map(|address| address.parse().ok());
+        let address = address.filter(|_| !pod.host_network && !pod.is_terminal())?;
+        let named_ports = pod.ports().filter(|port| !port.name.is_empty()).filter_map(|port| {
+            let protocol = Protocol::parse(Some(&port.protocol))?;
+            let number = u16::try_from(port.container_port).ok()?;
+            Some((port.name.clone(), Frontend::new(address, protocol, number)))
+        });
+        let (named_ports, is_remote) = (named_ports.collect(), pod.node != own_node);
+        Some(Self {
+            address,
+            is_remote,
+            labels: pod.meta.labels.into_iter().collect(),
+            named_ports,
+        })
     }
-    elements
+}
+
+/// Rules, with indexes that find the sets of a pod.
+#[derive(Default)]
+pub(super) struct IndexedRules {
+    pub(super) rules: Rules,
+    /// Sets that span all namespaces are under the namespace "".
+    by_pod_labels: SelectorIndex<usize>,
+    by_namespace_labels: SelectorIndex<usize>,
+    by_port: BTreeMap<String, usize>,
+}
+
+impl IndexedRules {
+    /// Returns the previous rules, from which `rules` must have been compiled.
+    pub(super) fn replace(&mut self, rules: Rules) -> Rules {
+        for (number, set) in self.rules.sets_not_in(&rules) {
+            self.by_pod_labels.remove(number);
+            self.by_namespace_labels.remove(number);
+            if let Set::Port(name) = set {
+                self.by_port.remove(name);
+            }
+        }
+        for (&number, set) in rules.sets_not_in(&self.rules) {
+            match set {
+                Set::Pods { namespace, pods } => {
+                    self.by_pod_labels.insert(number, namespace, pods.clone())
+                }
+                Set::Across { namespaces, pods } if namespaces.is_everything() => {
+                    self.by_pod_labels.insert(number, "", pods.clone())
+                }
+                Set::Across { namespaces, .. } => {
+                    self.by_namespace_labels.insert(number, "", namespaces.clone())
+                }
+                Set::Port(name) => _ = self.by_port.insert(name.clone(), number),
+            }
+        }
+        std::mem::replace(&mut self.rules, rules)
+    }
+
+    /// The elements of a pod in this namespace.
+    pub(super) fn elements(&self, pod: &PodSummary, namespace: &Meta) -> Vec<Element> {
+        visits::add(1);
+        let labels = Labels::from_iter(pod.labels.iter().cloned());
+        let mut sets = self.by_namespace_labels.matching("", &namespace.labels);
+        sets.retain(|set| {
+            self.rules.sets[set].selects(&labels, &namespace.name, &namespace.labels)
+        });
+        sets.extend(self.by_pod_labels.matching(&namespace.name, &labels));
+        sets.extend(self.by_pod_labels.matching("", &labels));
+        let mut elements = vec![Element::Pod(pod.address)];
+        elements.extend(pod.is_remote.then_some(Element::Remote(pod.address)));
+        elements.extend(sets.into_iter().map(|set| Element::Address(set, pod.address)));
+        for (name, socket) in &pod.named_ports {
+            elements.extend(self.by_port.get(name).map(|set| Element::Port(*set, *socket)));
+        }
+        elements
+    }
 }
 
 /// The addresses that a node's own packets may come from: its address, and the two at the start of

@@ -5,9 +5,10 @@
 //! pods, namespaces ────── members ────────┘
 //! ```
 //!
-//! A changed policy replaces the table in one transaction. A pod that comes, goes or is relabelled
-//! changes one element in each set that selects it. Without policies there is no table, and no pod
-//! is watched. Like that of Services, the table outlives the process.
+//! A changed policy replaces the rules in one transaction, and fills only the sets that are new. A
+//! pod that comes, goes or is relabelled changes one element in each set that selects it. Without
+//! policies there is no table, and no pod is watched. Like that of Services, the table outlives the
+//! process.
 
 mod compile;
 mod members;
@@ -16,6 +17,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 
 use super::guard::{Removal, TableMonitor};
@@ -28,7 +30,7 @@ use client::backend::Scope;
 use client::view::NetworkPolicy;
 use client::{Cache, Context};
 use compile::Rules;
-use members::Members;
+use members::{Changes, Element, IndexedRules, Members};
 use objects::Objects;
 
 /// The dirty-set name for any policy change.
@@ -89,30 +91,23 @@ impl Enforcer {
     async fn write(&self, kernel: &mut Kernel) -> Result<(), KernelError> {
         let Self { policies, objects, dirty, range, options } = self;
         let mut monitor = TableMonitor::open(&kernel.table)?;
-        let (mut rules, mut members, mut stale) = (Rules::default(), Members::default(), true);
+        let (mut state, mut stale) = (State::default(), true);
         loop {
             let mut marks = dirty.take();
             stale |= marks.remove(RELISTED);
-            if marks.remove(POLICIES) || stale {
-                let now = Rules::compile(&policies.list(), &objects.labels(cluster_dns::NAMESPACE));
-                stale |= now != rules;
-                rules = now;
+            if stale {
+                (state, marks) = (State::default(), objects.all());
+                marks.insert(POLICIES.to_owned());
             }
+            let (old, changes) = state.update(marks, policies, objects);
+            let rules = &state.indexed.rules;
             if rules.is_empty() {
                 return Ok(());
             }
-            objects.expand(&mut marks);
-            if stale {
-                (members, marks) = (Members::default(), objects.all());
-            }
-            let changes = members.update(marks.into_iter().map(|name| {
-                let elements = objects.elements(&name, &rules);
-                (name, elements)
-            }));
-            if stale {
-                let is_master = options.is_master;
+            if let Some(old) = &old {
+                let (old, is_master) = ((!stale).then_some(old), options.is_master);
                 let fill = |batch: &mut Batch<'_>| {
-                    table::replace(batch, &rules, &changes, *range, is_master)
+                    table::replace(batch, old, rules, &changes, *range, is_master);
                 };
                 stale = !kernel.write(fill).await;
             } else if !changes.is_empty() {
@@ -129,6 +124,46 @@ impl Enforcer {
                 }
             }
         }
+    }
+}
+
+/// The rules and elements that the table should have.
+#[derive(Default)]
+struct State {
+    indexed: IndexedRules,
+    members: Members,
+}
+
+impl State {
+    /// Takes in the marked objects. Returns the old rules if they changed, and the changed elements.
+    fn update(
+        &mut self,
+        mut marks: BTreeSet<String>,
+        policies: &Cache<NetworkPolicy>,
+        objects: &Objects,
+    ) -> (Option<Rules>, Changes) {
+        let Self { indexed, members } = self;
+        let mut old = None;
+        if marks.remove(POLICIES) {
+            let rules = &indexed.rules;
+            let new = rules.compile(&policies.list(), &objects.labels(cluster_dns::NAMESPACE));
+            let changed = new.sets_not_in(rules).chain(rules.sets_not_in(&new));
+            marks.extend(changed.flat_map(|(_, set)| objects.namespaces_of(set)));
+            old = (new != *rules).then(|| indexed.replace(new));
+        }
+        objects.expand(&mut marks);
+        let mut changes = members.update(marks.into_iter().map(|name| {
+            let elements = objects.elements(&name, indexed);
+            (name, elements)
+        }));
+        // The elements of a deleted set go with it.
+        changes.retain(|element, _| match element {
+            Element::Address(set, _) | Element::Port(set, _) => {
+                indexed.rules.sets.contains_key(set)
+            }
+            _ => true,
+        });
+        (old, changes)
     }
 }
 

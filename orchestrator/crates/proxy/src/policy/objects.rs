@@ -8,8 +8,8 @@ use std::convert::Infallible;
 use std::net::SocketAddrV4;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use super::compile::{Labels, Rules};
-use super::members::{self, Element};
+use super::compile::{Labels, Set};
+use super::members::{self, Element, IndexedRules, PodSummary};
 use super::{POLICIES, RELISTED};
 use crate::{DirtySet, view};
 use api::{Key, cluster_dns};
@@ -25,9 +25,10 @@ const NAME_SERVER: &str = "dns";
 const NODE: &str = "node:";
 const NAMESPACE: &str = "namespace:";
 
+#[derive(Default)]
 pub(super) struct Objects {
-    pods: Mutex<BTreeMap<Key, Pod>>,
-    namespaces: Cache<Namespace>,
+    pods: Mutex<BTreeMap<Key, PodSummary>>,
+    pub(super) namespaces: Cache<Namespace>,
     slices: Cache<EndpointSlice>,
     nodes: Cache<Node>,
     own_node: String,
@@ -50,6 +51,9 @@ impl Objects {
         this.nodes.subscribe(move |change| marks.add(format!("{NODE}{}", change.key.name)));
         let marks = dirty.clone();
         this.namespaces.subscribe(move |change| {
+            if change.old.map(|old| &old.meta.labels) == change.new.map(|new| &new.meta.labels) {
+                return;
+            }
             marks.add(format!("{NAMESPACE}{}", change.key.name));
             if change.key.name == cluster_dns::NAMESPACE {
                 marks.add(POLICIES.to_owned());
@@ -68,8 +72,9 @@ impl Objects {
     /// Takes in the next list or the next changes of the pods.
     pub(super) async fn read_pods(&self, reflector: &mut Reflector, dirty: &DirtySet) {
         let parse = |record: Record| {
-            let pod = record.object().and_then(|object| object.ok()?.typed::<Pod>().ok());
-            (record.key, pod)
+            let text = record.value.as_ref().and_then(|value| registry::codec::text(value).ok());
+            let pod = text.and_then(|text| serde_json::from_slice::<Pod>(&text).ok());
+            (record.key, pod.and_then(|pod| PodSummary::of(pod, &self.own_node)))
         };
         let update = loop {
             // The reflector logs a failure, and pauses before it tries again.
@@ -83,7 +88,9 @@ impl Objects {
             dirty.add(RELISTED.to_owned());
         }
         for (key, pod) in update.items {
-            dirty.add(key.to_string());
+            if pods.get(&key) != pod.as_ref() {
+                dirty.add(key.to_string());
+            }
             match pod {
                 Some(pod) => pods.insert(key, pod),
                 None => pods.remove(&key),
@@ -101,7 +108,7 @@ impl Objects {
         }
     }
 
-    pub(super) fn pods(&self) -> MutexGuard<'_, BTreeMap<Key, Pod>> {
+    pub(super) fn pods(&self) -> MutexGuard<'_, BTreeMap<Key, PodSummary>> {
         self.pods.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -114,6 +121,16 @@ impl Objects {
             .chain(nodes)
             .chain([NAME_SERVER.to_owned()])
             .collect()
+    }
+
+    /// The dirty-set names of the namespaces whose pods a set may hold.
+    pub(super) fn namespaces_of(&self, set: &Set) -> Vec<String> {
+        let namespaces = match set {
+            Set::Pods { namespace, .. } => return vec![format!("{NAMESPACE}{namespace}")],
+            Set::Across { namespaces, .. } => self.namespaces.matching("", namespaces),
+            Set::Port(_) => self.namespaces.list(),
+        };
+        namespaces.iter().map(|namespace| format!("{NAMESPACE}{}", namespace.meta.name)).collect()
     }
 
     /// Adds the pods of the marked namespaces to the marks.
@@ -132,7 +149,7 @@ impl Objects {
         namespace.map(|namespace| namespace.meta.labels.clone()).unwrap_or_default()
     }
 
-    pub(super) fn elements(&self, name: &str, rules: &Rules) -> Vec<Element> {
+    pub(super) fn elements(&self, name: &str, rules: &IndexedRules) -> Vec<Element> {
         if name == NAME_SERVER {
             let key = Key::namespaced(cluster_dns::NAMESPACE, cluster_dns::NAME);
             let published =
@@ -143,8 +160,8 @@ impl Objects {
         let found = match name.strip_prefix(NODE) {
             Some(node) => self.nodes.get(&Key::cluster(node)).map(|node| members::of_node(&node)),
             None => self.pods().get(&view::key(name)).and_then(|pod| {
-                let namespace = self.namespaces.get(&Key::cluster(&pod.meta.namespace))?;
-                Some(members::of_pod(pod, &self.own_node, &namespace.meta.labels, rules))
+                let namespace = self.namespaces.get(&Key::cluster(name.split_once('/')?.0))?;
+                Some(rules.elements(pod, &namespace.meta))
             }),
         };
         found.unwrap_or_default()

@@ -38,7 +38,9 @@ use std::collections::BTreeMap;
 
 use super::compile::{Direction, Peer, Port, Rules, Set};
 use super::members::{Changes, Element};
-use crate::message::{Attributes, Batch, DEL_ELEMENT, F_CREATE, NEW_ELEMENT, NEW_SET, NEW_TABLE};
+use crate::message::{
+    Attributes, Batch, DEL_ELEMENT, DEL_RULE, DEL_SET, F_CREATE, NEW_ELEMENT, NEW_SET, NEW_TABLE,
+};
 use crate::rules::{
     ACCEPT, Address, DROP, EQUAL, GOTO, JUMP, KEY, between, compare, compare_address,
     compare_with_loopback, established, load_address, load_frontend, load_protocol_and_port,
@@ -46,7 +48,7 @@ use crate::rules::{
 };
 use crate::ruleset::{
     CHUNK, HOOK_FORWARD, HOOK_INPUT, HOOK_OUTPUT, TYPE_ADDRESS, TYPE_PORT, TYPE_PROTOCOL,
-    base_chain, chain, drop_table, frontend_key, set_head,
+    base_chain, chain, delete_chain, drop_table, frontend_key, set_head,
 };
 use api::Cidr;
 
@@ -57,28 +59,62 @@ const SET_NAME_SERVER: &str = "dns";
 /// After the rejects of Services without endpoints.
 const PRIORITY: i32 = 10;
 
+/// Replaces the rules, and changes the elements. The sets that `old` has too stay as they are;
+/// without `old`, the whole table is replaced.
 pub(super) fn replace(
     batch: &mut Batch<'_>,
+    old: Option<&Rules>,
     rules: &Rules,
     elements: &Changes,
     pods: Cidr,
     is_master: bool,
 ) {
-    drop_table(batch);
-    batch.push(NEW_TABLE, F_CREATE, |_| {});
-    let socket = &[TYPE_ADDRESS, TYPE_PROTOCOL, TYPE_PORT][..];
-    let fixed = [
-        (SET_PODS.into(), &[TYPE_ADDRESS; 2][..]),
-        (SET_REMOTE.into(), &socket[..1]),
-        (SET_NODES.into(), &socket[..1]),
-        (SET_NAME_SERVER.into(), socket),
-    ];
+    let (socket, none) = (&[TYPE_ADDRESS, TYPE_PROTOCOL, TYPE_PORT][..], Rules::default());
     let key = |set: &Set| if matches!(set, Set::Port(_)) { socket } else { &socket[..1] };
-    let sets = rules.sets.iter().enumerate().map(|(nth, set)| (set_name(nth), key(set)));
-    for (id, (name, key)) in (1..).zip(sets.chain(fixed)) {
+    let added = rules.sets_not_in(old.unwrap_or(&none));
+    let mut sets = Vec::from_iter(added.map(|(number, set)| (set_name(*number), key(set))));
+    if let Some(old) = old {
+        delete_chains(batch, old, is_master);
+    } else {
+        drop_table(batch);
+        batch.push(NEW_TABLE, F_CREATE, |_| {});
+        sets.extend([
+            (SET_PODS.into(), &[TYPE_ADDRESS; 2][..]),
+            (SET_REMOTE.into(), &socket[..1]),
+            (SET_NODES.into(), &socket[..1]),
+            (SET_NAME_SERVER.into(), socket),
+        ]);
+    }
+    for (id, (name, key)) in (1..).zip(sets) {
         batch.push(NEW_SET, F_CREATE, |set| set_head(set, &name, id, 0, key));
     }
     change(batch, elements);
+    for (number, _) in old.unwrap_or(&none).sets_not_in(rules) {
+        batch.push(DEL_SET, 0, |set| set.text(2, &set_name(*number)));
+    }
+    declare_chains(batch, rules, pods, is_master);
+}
+
+/// Deletes what [`declare_chains`] has added.
+fn delete_chains(batch: &mut Batch<'_>, rules: &Rules, is_master: bool) {
+    // All rules of the table go first, so that none leads to a chain.
+    batch.push(DEL_RULE, 0, |_| {});
+    for (name, direction, second_hook) in [
+        ("ingress", &rules.ingress, (!is_master).then_some("output")),
+        ("egress", &rules.egress, Some("input")),
+    ] {
+        if direction.isolated.is_empty() {
+            continue;
+        }
+        delete_chain(batch, name);
+        let hooks = second_hook.into_iter().chain(["forward"]).map(str::to_owned);
+        for suffix in hooks.chain((0..direction.allowed.len()).map(|nth| nth.to_string())) {
+            delete_chain(batch, &format!("{name}-{suffix}"));
+        }
+    }
+}
+
+fn declare_chains(batch: &mut Batch<'_>, rules: &Rules, pods: Cidr, is_master: bool) {
     if !rules.ingress.isolated.is_empty() {
         direction(batch, "ingress", &rules.ingress, [Address::Destination, Address::Source], pods);
         ingress_hooks(batch, is_master);

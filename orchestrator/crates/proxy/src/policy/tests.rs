@@ -1,34 +1,186 @@
-//! Rules and elements, without a kernel.
+//! Rules and elements.
 
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use super::compile::{Labels, Peer, Port, Rules};
-use super::members::{Changes, Element, Members, of_pod};
+use super::compile::{Labels, Peer, Port, Rules, Set};
+use super::members::{Changes, Element, PodSummary};
+use super::objects::Objects;
+use super::{POLICIES, State, table};
+use crate::message::{self, Batch};
 use crate::plan::Protocol;
+use crate::socket::Socket;
 use api::Cidr;
+use client::view::{NetworkPolicy, View};
+use client::{Cache, visits};
 
 fn egress(rules: Value) -> Rules {
     let spec = json!({"podSelector": {}, "policyTypes": ["Egress"], "egress": rules});
     let policy = serde_json::from_value(json!({"metadata": {"namespace": "a"}, "spec": spec}));
-    Rules::compile(&[std::sync::Arc::new(policy.expect("a policy"))], &Labels::new())
+    Rules::default().compile(&[std::sync::Arc::new(policy.expect("a policy"))], &Labels::new())
+}
+
+fn parse<T: View>(object: Value) -> T {
+    serde_json::from_value(object).expect("a valid object")
+}
+
+/// Each namespace has its name as the label `name`.
+#[derive(Default)]
+struct Cluster {
+    policies: Cache<NetworkPolicy>,
+    objects: Objects,
+    state: State,
+}
+
+impl Cluster {
+    fn set_pod(&mut self, name: &str, last: u8, app: &str, phase: &str) -> Changes {
+        let key = crate::view::key(name);
+        let namespace = json!({"name": key.namespace, "labels": {"name": key.namespace}});
+        self.objects.namespaces.put(parse(json!({"metadata": namespace})));
+        let pod = parse(json!({
+            "metadata": {"labels": {"app": app}},
+            "spec": {"containers": [{"name": "c", "ports": [{"name": app, "containerPort": 80}]}]},
+            "status": {"podIP": format!("10.244.0.{last}"), "phase": phase},
+        }));
+        match PodSummary::of(pod, "") {
+            Some(pod) => self.objects.pods().insert(key, pod),
+            None => self.objects.pods().remove(&key),
+        };
+        self.update(name).1
+    }
+
+    fn set_policy(
+        &mut self,
+        namespace: &str,
+        kind: &str,
+        rules: Value,
+    ) -> (Option<Rules>, Changes) {
+        let spec = json!({"podSelector": {}, "policyTypes": [kind], kind.to_lowercase(): rules});
+        let metadata = json!({"namespace": namespace, "name": "p"});
+        self.policies.put(parse(json!({"metadata": metadata, "spec": spec})));
+        self.update(POLICIES)
+    }
+
+    fn update(&mut self, mark: &str) -> (Option<Rules>, Changes) {
+        self.state.update([mark.to_owned()].into(), &self.policies, &self.objects)
+    }
+}
+
+/// An egress rule to the pods of an app: in the policy's namespace, in all, or in the named one.
+fn to_app(app: &str, namespace: Option<&str>) -> Value {
+    let namespaces = namespace.map(|name| match name {
+        "" => json!({}),
+        name => json!({"matchLabels": {"name": name}}),
+    });
+    json!([{"to": [{"podSelector": {"matchLabels": {"app": app}}, "namespaceSelector": namespaces}]}])
+}
+
+#[test]
+fn a_pod_or_a_policy_costs_the_same_among_ten_times_the_others() {
+    let cost = |pods: u8, policies: u8| {
+        let mut cluster = Cluster::default();
+        (0..pods).for_each(|nth| _ = cluster.set_pod(&format!("{nth}/p"), nth, "web", "Running"));
+        for name in (0..policies).map(|nth| nth.to_string()) {
+            cluster.set_policy(&name, "Egress", to_app("db", Some(&name)));
+        }
+        let start = visits::total();
+        assert_eq!(cluster.set_pod("0/p", 0, "db", "Running").len(), 1);
+        let between = visits::total();
+        assert_eq!(cluster.set_policy("0", "Egress", to_app("web", Some("1"))).1.len(), 1);
+        (between - start, visits::total() - between)
+    };
+    assert_eq!(cost(200, 5), cost(20, 5));
+    assert_eq!(cost(20, 50).0, cost(20, 5).0);
+}
+
+/// Goal: the changes add up to what testing every pod against every set gives.
+#[test]
+fn any_sequence_of_pods_and_policies_adds_up() {
+    let steps = prop::collection::vec((0..6_usize, 0..6_u8, 0..2_usize), 1..30);
+    let config = ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(40) };
+    proptest!(config, |(steps in steps)| {
+        let (mut cluster, mut apps, mut kernel) = (Cluster::default(), [None; 6], BTreeSet::new());
+        let namespace = |pod: u8| (pod % 3).to_string();
+        for (step, pod, app) in steps {
+            let app = ["web", "db"][app];
+            let changes = if let Some(to) = [None, Some(""), Some("1")].get(step) {
+                cluster.set_policy(&namespace(pod), "Egress", to_app(app, *to)).1
+            } else {
+                apps[usize::from(pod)] = Some(app);
+                cluster.set_pod(&format!("{}/{pod}", namespace(pod)), pod, app, "Running")
+            };
+            for (element, added) in changes {
+                let is_change = if added { kernel.insert(element) } else { kernel.remove(&element) };
+                prop_assert!(is_change);
+            }
+            for (number, set) in &cluster.state.indexed.rules.sets {
+                for (pod, app) in (0..).zip(apps) {
+                    let selected = app.is_some_and(|app| selects(set, &namespace(pod), app));
+                    let element = Element::Address(*number, [10, 244, 0, pod].into());
+                    prop_assert_eq!(kernel.contains(&element), selected);
+                }
+            }
+        }
+    });
+}
+
+fn selects(set: &Set, namespace: &str, app: &str) -> bool {
+    let label = |key: &str, value: &str| Labels::from([(key.to_owned(), value.to_owned())]);
+    set.selects(&label("app", app), namespace, &label("name", namespace))
+}
+
+/// Goal: the kernel takes each change, and then has as many chains, rules and sets as in a new table.
+#[test]
+fn rules_are_replaced_around_the_sets_that_stay() {
+    const GET_CHAINS_RULES_AND_SETS: [u16; 3] = [4, 7, 10];
+    if !::tests::root("rules_are_replaced_around_the_sets_that_stay") {
+        return;
+    }
+    let write = |name: &str, old: Option<&Rules>, new: &Rules, changes: &Changes, is_master| {
+        let (mut batch, mut socket) = (Batch::new(name, 1), Socket::open().expect("a socket"));
+        let pods = "10.244.0.0/16".parse().expect("a range");
+        table::replace(&mut batch, old, new, changes, pods, is_master);
+        socket.commit(&batch.finish()).expect("the kernel takes the rules");
+        GET_CHAINS_RULES_AND_SETS.map(|kind| {
+            let (mut count, request) = (0, message::list(message::kind(kind)));
+            let is_ours = |(kind, value): (u16, &[u8])| {
+                kind == message::TABLE_NAME && value.starts_with(name.as_bytes())
+            };
+            let each = |item: &[u8]| count += usize::from(message::attributes(item).any(is_ours));
+            socket.dump(&request, each).expect("a list");
+            count
+        })
+    };
+    crate::tests::traffic::in_namespace(move || {
+        for is_master in [false, true] {
+            let mut cluster = Cluster::default();
+            cluster.set_pod("a/p", 5, "db", "Running");
+            for (namespace, kind, rules) in [
+                ("a", "Egress", to_app("db", None)),
+                ("b", "Ingress", json!([{"ports": [{"port": "db"}]}])),
+                ("a", "Ingress", json!([])),
+                ("b", "Egress", to_app("db", Some(""))),
+            ] {
+                let (old, changes) = cluster.set_policy(namespace, kind, rules);
+                let (old, new) = (old.filter(|old| !old.is_empty()), &cluster.state.indexed.rules);
+                let changed = write("changed", old.as_ref(), new, &changes, is_master);
+                assert_eq!(changed, write("new", None, new, &changes, is_master));
+                assert!(!changed.contains(&0));
+            }
+        }
+    });
 }
 
 #[test]
 fn a_relabelled_pod_changes_one_element_however_many_rules_select_it() {
     let to = json!([{"podSelector": {"matchLabels": {"app": "db"}}}]);
-    let rules = egress((1..50).map(|port| json!({"to": to, "ports": [{"port": port}]})).collect());
-    let mut members = Members::default();
-    let mut set = |name: &str, app: &str, phase: &str| {
-        let pod = serde_json::from_value(json!({
-            "metadata": {"namespace": "a", "labels": {"app": app}},
-            "status": {"podIP": "10.244.0.5", "phase": phase},
-        }));
-        let elements = of_pod(&pod.expect("a pod"), "", &Labels::new(), &rules);
-        members.update([(name.to_owned(), elements)].into_iter())
-    };
+    let rules = (1..50).map(|port| json!({"to": to, "ports": [{"port": port}]})).collect();
+    let mut cluster = Cluster::default();
+    cluster.set_policy("a", "Egress", rules);
+    let mut set = |name: &str, app, phase| cluster.set_pod(&format!("a/{name}"), 5, app, phase);
     let selected = Element::Address(1, Ipv4Addr::new(10, 244, 0, 5));
     assert_eq!(set("old", "web", "Running").len(), 2);
     assert_eq!(set("old", "db", "Running"), [(selected, true)].into());

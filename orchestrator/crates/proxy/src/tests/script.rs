@@ -254,3 +254,22 @@ fn any_sequence_of_endpoint_sets_adds_up() {
         }
     });
 }
+
+#[test]
+fn an_endpoint_costs_the_same_among_ten_times_the_services() {
+    let cost = |services: u8| {
+        let mut plan = Plan::default();
+        let mut set = |nth: u8, endpoint: &str| {
+            let address = format!("10.96.0.{nth}");
+            // All but the first wait for the external address.
+            let words = [address.as_str(), "a/TCP/80", "outside/192.0.2.7"];
+            let service = service(&words.map(String::from)).expect("a service");
+            let slice = slice(&["a/TCP/8080", endpoint].map(String::from)).expect("a slice");
+            plan.set(&nth.to_string(), Some(&service), &[slice])
+        };
+        (0..services).for_each(|nth| _ = set(nth, "10.244.0.5"));
+        let before = client::visits::total();
+        (set(1, "10.244.0.6"), client::visits::total() - before)
+    };
+    assert_eq!(cost(200), cost(20));
+}

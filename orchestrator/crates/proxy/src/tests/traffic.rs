@@ -30,7 +30,7 @@ const VIP: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 10);
 const WAIT: Duration = Duration::from_secs(5);
 
 /// Runs the body in a network namespace of its own.
-fn in_namespace(body: impl FnOnce() + Send + 'static) {
+pub(crate) fn in_namespace(body: impl FnOnce() + Send + 'static) {
     let node = thread::spawn(|| {
         unshare(CloneFlags::CLONE_NEWNET).expect("root may unshare");
         body();
@@ -361,6 +361,32 @@ fn a_table_is_replaced_and_removed_as_a_whole() {
         let error = again.socket.commit(&gone.finish()).expect_err("there is no table");
         assert!(matches!(error, KernelError::Refused { nth: 1, errno: Errno::ENOENT }), "{error}");
         again.socket.commit(&ruleset::remove(TABLE, 3000)).expect("removing nothing is fine");
+    });
+}
+
+#[test]
+fn unused_chains_do_not_pile_up() {
+    const GET_CHAIN: u16 = 4;
+    if !::tests::root("unused_chains_do_not_pile_up") {
+        return;
+    }
+    in_namespace(|| {
+        let mut node = Node::start();
+        let mut chains_after = |name: &str, port: u16, endpoints: u8| {
+            let ports = vec![ServicePort { port, ..ServicePort::default() }];
+            let service =
+                Service { addresses: vec![VIP], ports: ports.clone(), ..Service::default() };
+            let endpoints = (0..endpoints).map(|nth| Endpoint::local([10, 244, 1, nth].into()));
+            let slice = Slice { ports, endpoints: endpoints.collect() };
+            let changes = node.plan.set(name, Some(&service), &[slice]);
+            node.commit(&changes);
+            let (mut socket, mut chains) = (Socket::open().expect("a socket"), 0);
+            socket.dump(&message::list(message::kind(GET_CHAIN)), |_| chains += 1).expect("a list");
+            chains
+        };
+        let most = chains_after("steady", 80, 3) + 1 + ruleset::UNUSED_CHAINS_MAX;
+        let sizes = (1..15).chain((0..14).rev());
+        assert_eq!(sizes.map(|size| chains_after("scaled", 81, size)).max(), Some(most));
     });
 }
 
