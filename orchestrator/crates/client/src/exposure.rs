@@ -13,6 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -63,6 +64,12 @@ pub fn address_of(node: &Node) -> Option<Ipv4Addr> {
 /// Whether a node's `Ready` condition is true.
 pub fn is_ready(node: &Node) -> bool {
     node.condition("Ready").is_some_and(|ready| ready.is_true())
+}
+
+/// How long to collect changes of nodes before addresses are chosen from all nodes again. It grows
+/// with their number, so that choosing takes the same share of the CPU in any cluster.
+pub fn batch_period(nodes: &Cache<Node>) -> Duration {
+    Duration::from_micros(200) * u32::try_from(nodes.len()).unwrap_or(u32::MAX)
 }
 
 /// The ports that a node has reserved, each named like `TCP/80`.

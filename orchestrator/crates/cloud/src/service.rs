@@ -14,9 +14,9 @@ use serde_json::{Value, json};
 use super::{Provider, failed};
 use api::kinds::SERVICE;
 use api::{Key, Object};
-use client::exposure::{FINALIZER, ReservedPorts, is_included, is_managed};
+use client::exposure::{FINALIZER, ReservedPorts, batch_period, is_included, is_managed};
 use client::view::discovery::EndpointSlice;
-use client::view::{Index, Node, ObjectRef, SERVICE_NAME_LABEL, Service};
+use client::view::{Index, Node, ObjectRef, Service};
 use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use registry::Part;
 
@@ -44,21 +44,24 @@ impl ServiceController {
                 true => lock(&keys).insert(change.key.clone()),
                 false => lock(&keys).remove(change.key),
             };
-            queue.add(change.key.clone());
-        });
-        let (queue, keys) = (work.clone(), Arc::clone(&managed));
-        nodes.subscribe(move |change| {
-            if change.old.zip(change.new).is_none_or(|(old, new)| ReservedPorts::differ(old, new)) {
-                lock(&keys).iter().for_each(|key| queue.add(key.clone()));
+            if change.sides().any(|service| service.wants_load_balancer() || is_managed(service)) {
+                queue.add(change.key.clone());
             }
         });
-        let queue = work.clone();
+        let (queue, keys, all) = (work.clone(), managed, nodes.clone());
+        nodes.subscribe(move |change| {
+            if change.old.zip(change.new).is_none_or(|(old, new)| ReservedPorts::differ(old, new)) {
+                let wait = batch_period(&all);
+                lock(&keys).iter().for_each(|key| queue.add_after(key.clone(), wait));
+            }
+        });
+        let (queue, all, known) = (work.clone(), nodes.clone(), services.clone());
         slices.subscribe(move |change| {
-            let meta = &change.latest().meta;
-            let name = meta.labels.get(SERVICE_NAME_LABEL);
-            let service = name.map(|name| Key::namespaced(&meta.namespace, name));
-            if let Some(service) = service.filter(|key| lock(&managed).contains(key)) {
-                queue.add(service);
+            let service = change.latest().service().and_then(|key| known.get(&key));
+            if let Some(service) = service.filter(|it| is_managed(it))
+                && service.spec.external_traffic_policy == "Local"
+            {
+                queue.add_after(service.meta.key(), batch_period(&all));
             }
         });
         (Self { provider, services, nodes, slices, failures: Mutex::default() }, work)

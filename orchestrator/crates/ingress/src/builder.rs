@@ -1,8 +1,9 @@
 //! Builds a routing table from the cluster's objects. Unchanged parts of the previous table are
-//! reused: compiled rules, parsed Secrets, and endpoints with their open connections.
+//! reused: compiled rules, parsed Secrets, and backends with their open connections. A changed
+//! slice needs no new table: it changes the backends of its Service in place.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
 use k8s_openapi::api::networking::v1::IngressBackend;
@@ -12,7 +13,7 @@ use super::annotations::Auth;
 use super::basic_auth::Users;
 use super::table::{Compiled, Route, Table};
 use super::tls;
-use super::upstream::{Backend, Endpoint, Protocol};
+use super::upstream::{Protocol, SharedBackend};
 use api::kinds::SECRET;
 use api::{Key, Object, Status, bytes};
 use client::view::discovery::EndpointSlice;
@@ -27,6 +28,8 @@ pub(super) type Problems = BTreeSet<(Key, &'static str, String)>;
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Reference {
     Service(Key),
+    /// The slices of this Service.
+    Slices(Key),
     Secret(Key),
 }
 
@@ -46,9 +49,8 @@ struct Parts {
     /// By uid.
     compiled: BTreeMap<String, Arc<Compiled>>,
     secrets: BTreeMap<Key, Arc<Secret>>,
-    /// By Service and port.
-    backends: BTreeMap<(Key, i64), Arc<Backend>>,
-    endpoints: BTreeMap<SocketAddr, Arc<Endpoint>>,
+    /// By Service and the name of its port.
+    backends: BTreeMap<(Key, String), Arc<SharedBackend>>,
 }
 
 impl Builder {
@@ -62,9 +64,24 @@ impl Builder {
         }
     }
 
-    /// Whether the last table depends on the object.
+    /// Whether the change of this object needs a new table.
     pub(super) fn uses(&self, object: &Reference) -> bool {
         self.last.references.contains(object)
+    }
+
+    /// Gives the backends of a Service its current endpoints.
+    pub(super) fn update_endpoints(&self, service: &Key) {
+        let from = self.last.backends.range((service.clone(), String::new())..);
+        for (name, backend) in from.take_while(|(name, _)| name.0 == *service) {
+            self.fill(name, backend);
+        }
+    }
+
+    fn fill(&self, (service, port): &(Key, String), backend: &SharedBackend) {
+        let slices = self.slices.by(Index::Service, &service.to_string());
+        let mut addresses = crate::endpoints::of_tcp_port(&slices, port);
+        addresses.retain(|address| is_routable(address.ip()));
+        backend.set_endpoints(addresses);
     }
 
     /// Builds a table. If two Ingresses conflict, the earlier one wins.
@@ -83,7 +100,7 @@ impl Builder {
             problems.extend(warnings.into_iter().map(|(reason, why)| (meta.key(), reason, why)));
             parts.compiled.insert(meta.uid.clone(), ingress);
         }
-        table.endpoints = parts.endpoints.values().cloned().collect();
+        table.backends = parts.backends.values().cloned().collect();
         self.last = parts;
         Ok((table, problems))
     }
@@ -190,7 +207,7 @@ impl Builder {
         namespace: &str,
         backend: &IngressBackend,
         parts: &mut Parts,
-    ) -> Result<Arc<Backend>, String> {
+    ) -> Result<Arc<SharedBackend>, String> {
         let named = backend.service.as_ref().ok_or("resource backends are not supported")?;
         let key = Key::namespaced(namespace, &named.name);
         parts.references.insert(Reference::Service(key.clone()));
@@ -204,19 +221,13 @@ impl Builder {
             port.protocol == "TCP" && (by_name || wanted.number.map(i64::from) == Some(port.port))
         });
         let port = port.ok_or_else(|| format!("Service {key} has no such TCP port"))?;
-        let backend = parts.backends.entry((key, port.port)).or_insert_with_key(|name| {
-            let slices = self.slices.by(Index::Service, &name.0.to_string());
-            let addresses = crate::endpoints::of_tcp_port(&slices, &port.name).into_iter();
-            let endpoints = addresses.filter(|address| is_routable(address.ip())).map(|address| {
-                let cached = self.last.endpoints.get(&address).cloned();
-                let new = || cached.unwrap_or_else(|| Arc::new(Endpoint::new(address)));
-                Arc::clone(parts.endpoints.entry(address).or_insert_with(new))
-            });
+        let protocol = port.app_protocol.as_deref().and_then(Protocol::parse);
+        let backend = parts.backends.entry((key, port.name.clone())).or_insert_with_key(|name| {
             let last = self.last.backends.get(name);
-            Arc::new(Backend {
-                endpoints: endpoints.collect(),
-                protocol: port.app_protocol.as_deref().and_then(Protocol::parse),
-                next_index: last.map(|last| Arc::clone(&last.next_index)).unwrap_or_default(),
+            last.filter(|last| last.current().protocol == protocol).cloned().unwrap_or_else(|| {
+                let backend = SharedBackend::new(protocol);
+                self.fill(name, &backend);
+                Arc::new(backend)
             })
         });
         Ok(Arc::clone(backend))

@@ -161,7 +161,7 @@ async fn proxy(
         return Err(StatusCode::PAYLOAD_TOO_LARGE);
     }
     let (backend, sticky) = choose(route, &head);
-    let protocol = protocol(options, backend, &head);
+    let protocol = protocol(options, &backend, &head);
     let upgrade = headers::upgrade(&head.headers).filter(|_| !protocol.http2);
     let upgrade = upgrade.zip(head.extensions.remove::<OnUpgrade>());
     headers::forward(&mut head.headers, host, client, options);
@@ -200,11 +200,12 @@ async fn proxy(
 }
 
 /// The backend or its canary, and the endpoint there that the client's cookie names.
-fn choose<'a>(route: &'a Route, head: &Parts) -> (&'a Backend, Option<usize>) {
-    let canary = route.canary.as_deref().filter(|canary| !canary.backend.endpoints.is_empty());
+fn choose(route: &Route, head: &Parts) -> (Arc<Backend>, Option<usize>) {
+    let canary =
+        route.canary.as_deref().filter(|canary| !canary.backend.current().endpoints.is_empty());
     let affinity = route.ingress.options.affinity.as_ref();
     if let Some(id) = affinity.and_then(|it| headers::cookie(&head.headers, &it.name)) {
-        for Route { backend, .. } in [route].into_iter().chain(canary) {
+        for backend in [route].into_iter().chain(canary).map(|route| route.backend.current()) {
             if let Some(nth) = backend.endpoints.iter().position(|endpoint| endpoint.id == id) {
                 return (backend, Some(nth));
             }
@@ -214,7 +215,7 @@ fn choose<'a>(route: &'a Route, head: &Parts) -> (&'a Backend, Option<usize>) {
         let share = canary.ingress.options.canary.as_ref();
         share.is_some_and(|share| share.takes(&head.headers, rand::random()))
     });
-    (&canary.unwrap_or(route).backend, None)
+    (canary.unwrap_or(route).backend.current(), None)
 }
 
 /// gRPC needs HTTP/2, whatever was declared.

@@ -31,7 +31,7 @@ mod upstream;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -44,7 +44,7 @@ use api::Key;
 use builder::{Builder, Problems, Reference};
 use classes::Classified;
 use client::exposure::{self, IngressServer};
-use client::view::{Ingress, Node, ObjectRef, SERVICE_NAME_LABEL, Service};
+use client::view::{Ingress, Node, ObjectRef, Service};
 use client::{Cache, Context, Controller as _, Severity};
 use publish::{Publisher, Routed};
 use server::{Scheme, Server};
@@ -99,6 +99,7 @@ pub async fn run_with(
         announcer: Announcer::new(context.api(Publisher::NAME), config, &options),
         routed,
         config,
+        balancers: Arc::default(),
         server: None,
         reported: Problems::new(),
     };
@@ -156,6 +157,8 @@ struct Proxy<'a> {
     routed: watch::Sender<Routed>,
     config: Config,
     builder: Builder,
+    /// The Services that want a load balancer.
+    balancers: Arc<Mutex<BTreeMap<Key, Arc<Service>>>>,
     server: Option<Server>,
     reported: Problems,
 }
@@ -181,6 +184,11 @@ impl Proxy<'_> {
         loop {
             let began = Instant::now();
             let changed = std::mem::take(&mut *lock(&changes.objects));
+            for object in &changed {
+                if let Some(Reference::Slices(service)) = object {
+                    self.builder.update_endpoints(service);
+                }
+            }
             let used = |object: &Reference| self.builder.uses(object);
             if !complete || changed.iter().any(|object| object.as_ref().is_none_or(used)) {
                 complete = self.update().await?;
@@ -207,7 +215,12 @@ impl Proxy<'_> {
                 nodes.add(None);
             }
         });
+        let balancers = Arc::clone(&self.balancers);
         self.builder.services.subscribe(move |change| {
+            match change.new.filter(|service| service.wants_load_balancer()) {
+                Some(service) => lock(&balancers).insert(change.key.clone(), Arc::clone(service)),
+                None => lock(&balancers).remove(change.key),
+            };
             let has_ports = change.sides().any(|service| service.wants_load_balancer());
             services.add((!has_ports).then(|| Reference::Service(change.key.clone())));
         });
@@ -215,10 +228,8 @@ impl Proxy<'_> {
             if change.sides().any(|slice| IngressServer::of(slice).is_some()) {
                 slices.add(None);
             }
-            for meta in change.sides().map(|slice| &slice.meta) {
-                if let Some(name) = meta.labels.get(SERVICE_NAME_LABEL) {
-                    slices.add(Some(Reference::Service(Key::namespaced(&meta.namespace, name))));
-                }
+            for service in change.sides().filter_map(|slice| slice.service()) {
+                slices.add(Some(Reference::Slices(service)));
             }
         });
         self.builder.secrets.subscribe_meta(Box::new(move |old, new| {
@@ -287,10 +298,10 @@ impl Proxy<'_> {
     /// controller is installed.
     fn conflicting_service(&self, port: u16) -> Option<Key> {
         let yields = self.objects.has_other();
-        let conflicting_service = self.builder.services.list().into_iter().find(|service| {
+        let balancers = lock(&self.balancers);
+        let conflicting_service = balancers.values().find(|service| {
             let mut ports = service.spec.ports.iter().filter(|one| one.protocol == "TCP");
-            service.wants_load_balancer()
-                && ports.any(|one| one.port == i64::from(port))
+            ports.any(|one| one.port == i64::from(port))
                 && service.status.address().map_or(yields, |_| self.is_at_nodes(service))
         });
         conflicting_service.map(|service| service.meta.key())

@@ -98,7 +98,7 @@ impl Publisher {
             });
             self.set_served(served.collect());
             tokio::select! {
-                () = changed.notified() => {}
+                () = changed.notified() => tokio::time::sleep(exposure::batch_period(&nodes)).await,
                 Ok(()) = routed.changed() => {}
             }
         }

@@ -88,9 +88,11 @@ impl Server {
             loop {
                 sleep(SWEEP).await;
                 let table = Arc::clone(&current.borrow());
-                for endpoint in &table.endpoints {
-                    endpoint.close_idle();
-                    tokio::task::yield_now().await;
+                for backend in &table.backends {
+                    for endpoint in &backend.current().endpoints {
+                        endpoint.close_idle();
+                        tokio::task::yield_now().await;
+                    }
                 }
             }
         });

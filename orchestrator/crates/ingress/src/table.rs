@@ -11,7 +11,7 @@ use super::basic_auth::Users;
 use super::path::Pattern;
 use super::scheme_of;
 use super::server::Scheme;
-use super::upstream::{Backend, Endpoint};
+use super::upstream::SharedBackend;
 use client::view::Ingress;
 
 /// One path of an Ingress.
@@ -69,7 +69,7 @@ impl Compiled {
 pub(super) struct Route {
     pub(super) ingress: Arc<Compiled>,
     pub(super) rule: Arc<Rule>,
-    pub(super) backend: Arc<Backend>,
+    pub(super) backend: Arc<SharedBackend>,
     pub(super) users: Option<Arc<Users>>,
     pub(super) canary: Option<Box<Self>>,
 }
@@ -80,7 +80,7 @@ pub(super) struct Table {
     routes: HashMap<String, Vec<Arc<Route>>>,
     /// `None` means the default certificate.
     certificates: HashMap<String, Option<Arc<CertifiedKey>>>,
-    pub(super) endpoints: Vec<Arc<Endpoint>>,
+    pub(super) backends: Vec<Arc<SharedBackend>>,
     pub(super) https_port: u16,
 }
 

@@ -3,6 +3,7 @@
 //! An HTTP/1 connection has no task. The request that borrows it polls it, which saves two hand-overs
 //! between tasks for each request. An endpoint's one HTTP/2 connection is shared and has a task.
 
+use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io;
@@ -43,7 +44,7 @@ pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 /// The protocol of a backend.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Protocol {
     pub(super) tls: bool,
     pub(super) http2: bool,
@@ -63,12 +64,40 @@ impl Protocol {
     }
 }
 
+/// A backend that is replaced when its endpoints change, while the routes to it stay.
+#[derive(Default)]
+pub(super) struct SharedBackend(Mutex<Arc<Backend>>);
+
+impl SharedBackend {
+    pub(super) fn new(protocol: Option<Protocol>) -> Self {
+        Self(Mutex::new(Arc::new(Backend { protocol, ..Backend::default() })))
+    }
+
+    pub(super) fn current(&self) -> Arc<Backend> {
+        Arc::clone(&lock(&self.0))
+    }
+
+    /// The endpoints that stay keep their connections.
+    pub(super) fn set_endpoints(&self, addresses: BTreeSet<SocketAddr>) {
+        let Backend { endpoints: old, protocol, next_index } = &*self.current();
+        let endpoint = |address| match old.binary_search_by_key(&address, |one| one.address) {
+            Ok(nth) => Arc::clone(&old[nth]),
+            Err(_) => Arc::new(Endpoint::new(address)),
+        };
+        let endpoints = addresses.into_iter().map(endpoint).collect();
+        let backend =
+            Backend { endpoints, protocol: *protocol, next_index: Arc::clone(next_index) };
+        *lock(&self.0) = Arc::new(backend);
+    }
+}
+
 /// A port of a Service.
 #[derive(Default)]
 pub(super) struct Backend {
+    /// By address.
     pub(super) endpoints: Vec<Arc<Endpoint>>,
     pub(super) protocol: Option<Protocol>,
-    pub(super) next_index: Arc<AtomicUsize>,
+    next_index: Arc<AtomicUsize>,
 }
 
 impl Backend {
