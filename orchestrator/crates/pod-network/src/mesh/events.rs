@@ -25,40 +25,57 @@ const ROUTE_PROTOCOL_OFFSET: usize = 5;
 const NFTABLES_HEADER_BYTES: usize = 4;
 const ELEMENTS: u16 = 3;
 
+/// Answers questions about all peers without a loop over them.
+#[derive(Default)]
+pub(super) struct PeerIndex {
+    /// How many peers have each address: as their own, as their gateway, or as their range's first.
+    addresses: BTreeMap<Ipv4Addr, isize>,
+    encapsulated: isize,
+}
+
+impl PeerIndex {
+    /// Takes in the change of one peer.
+    pub(super) fn update(&mut self, old: Option<Peer>, new: Option<Peer>) {
+        for (peer, sign) in [(old, -1), (new, 1)] {
+            let Some(peer) = peer else { continue };
+            self.encapsulated += sign * isize::from(peer.is_encapsulated);
+            for address in [peer.address, peer.gateway(), peer.pod_cidr.network()] {
+                let count = self.addresses.remove(&address).unwrap_or(0) + sign;
+                self.addresses.extend((count > 0).then_some((address, count)));
+            }
+        }
+    }
+
+    pub(super) fn has_encapsulated(&self) -> bool {
+        self.encapsulated > 0
+    }
+
+    fn has(&self, address: Ipv4Addr) -> bool {
+        self.addresses.contains_key(&address)
+    }
+}
+
 /// Whether the notification is about the route to a peer.
 pub(crate) fn is_peer_route(kind: u16, body: &[u8]) -> bool {
     matches!(kind, NEW_ROUTE | DEL_ROUTE) && body.get(ROUTE_PROTOCOL_OFFSET) == Some(&PROTOCOL)
 }
 
 /// For a notification of rtnetlink.
-pub(super) fn loses_route(
-    kind: u16,
-    body: &[u8],
-    links: &Links<'_>,
-    peers: &BTreeMap<String, Peer>,
-) -> bool {
+pub(super) fn loses_route(kind: u16, body: &[u8], links: &Links<'_>, peers: &PeerIndex) -> bool {
     let index = body.get(4..8).and_then(|index| index.try_into().ok()).map(u32::from_ne_bytes);
     let destination = || address(find(body.get(HEADER_BYTES..)?, DESTINATION)?);
     match kind {
         // Routes go with their link or their source address, and nobody is told.
         NEW_LINK | DEL_LINK => [links.device, links.underlay].contains(&index),
         NEW_ADDRESS | DEL_ADDRESS => true,
-        DEL_ROUTE if is_peer_route(kind, body) => destination()
-            .is_some_and(|lost| peers.values().any(|peer| peer.pod_cidr.network() == lost)),
-        DEL_NEIGHBOUR if index == links.device => destination().is_some_and(|lost| {
-            peers.values().any(|peer| [peer.gateway(), peer.address].contains(&lost))
-        }),
+        DEL_ROUTE if is_peer_route(kind, body) => destination().is_some_and(|it| peers.has(it)),
+        DEL_NEIGHBOUR if index == links.device => destination().is_some_and(|it| peers.has(it)),
         _ => false,
     }
 }
 
 /// For a notification of nf_tables.
-pub(super) fn loses_rule(
-    kind: u16,
-    body: &[u8],
-    filter: &Filter,
-    peers: &BTreeMap<String, Peer>,
-) -> bool {
+pub(super) fn loses_rule(kind: u16, body: &[u8], filter: &Filter, peers: &PeerIndex) -> bool {
     let body = body.get(NFTABLES_HEADER_BYTES..).unwrap_or_default();
     let table = text(body, nftables::TABLE_NAME);
     if nftables::changes_rules(kind) {
@@ -66,11 +83,37 @@ pub(super) fn loses_rule(
     }
     let elements = attributes(find(body, ELEMENTS).unwrap_or_default());
     let mut keys = elements.filter_map(|(_, element)| address(find(find(element, 1)?, 1)?));
-    nftables::deletes_element(kind)
-        && table == filter.table
-        && keys.any(|lost| peers.values().any(|peer| peer.address == lost))
+    nftables::deletes_element(kind) && table == filter.table && keys.any(|lost| peers.has(lost))
 }
 
 fn address(bytes: &[u8]) -> Option<Ipv4Addr> {
     <[u8; 4]>::try_from(bytes).ok().map(Ipv4Addr::from)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_is_known_until_its_last_peer_is_gone() {
+        let address = Ipv4Addr::new(192, 0, 2, 1);
+        let [vxlan, direct] =
+            [("10.0.1.0/24", true), ("10.0.2.0/24", false)].map(|(range, is_encapsulated)| {
+                Some(Peer {
+                    pod_cidr: range.parse().ok()?,
+                    address,
+                    is_encapsulated,
+                    is_probed: true,
+                })
+            });
+        let mut index = PeerIndex::default();
+        let mut after = |old, new| {
+            index.update(old, new);
+            (index.has(address), index.has([10, 0, 1, 1].into()), index.has_encapsulated())
+        };
+        assert_eq!(after(None, direct), (true, false, false));
+        assert_eq!(after(None, vxlan), (true, true, true));
+        assert_eq!(after(vxlan, None), (true, false, false));
+        assert_eq!(after(direct, None), (false, false, false));
+    }
 }

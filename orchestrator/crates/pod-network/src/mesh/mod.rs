@@ -32,6 +32,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use self::events::PeerIndex;
 pub(crate) use self::events::is_peer_route;
 use self::filter::Filter;
 pub(crate) use self::filter::{TABLE_PREFIX, mark_masters, remove as remove_filter};
@@ -160,6 +161,7 @@ struct Mesh<'a> {
     wanted: &'a Peers,
     /// The peers that the kernel is being given.
     peers: BTreeMap<String, Peer>,
+    index: PeerIndex,
     links: Links<'a>,
     filter: Filter,
     /// The peers whose route the kernel has refused, and why.
@@ -173,6 +175,7 @@ impl<'a> Mesh<'a> {
             network,
             wanted,
             peers: BTreeMap::new(),
+            index: PeerIndex::default(),
             links: Links::new(network, options),
             filter: Filter::new(network, options),
             refused: BTreeMap::new(),
@@ -215,7 +218,7 @@ impl<'a> Mesh<'a> {
     /// Whether the node needs the table, and the vxlan device.
     fn needs(&self) -> (bool, bool) {
         let has_plugin = self.network.has_plugin();
-        (has_plugin || !self.peers.is_empty(), self.peers.values().any(|it| it.is_encapsulated))
+        (has_plugin || !self.peers.is_empty(), self.index.has_encapsulated())
     }
 
     /// A node alone does not listen: every ARP entry of the host would wake it.
@@ -227,8 +230,8 @@ impl<'a> Mesh<'a> {
     /// Returns after a change by which entries may be lost. Cancel safe.
     async fn lost(&self, monitor: &mut Option<Monitor>) -> io::Result<()> {
         let Some(monitor) = monitor else { return std::future::pending().await };
-        let routes = |kind, body: &[u8]| events::loses_route(kind, body, &self.links, &self.peers);
-        let rules = |kind, body: &[u8]| events::loses_rule(kind, body, &self.filter, &self.peers);
+        let routes = |kind, body: &[u8]| events::loses_route(kind, body, &self.links, &self.index);
+        let rules = |kind, body: &[u8]| events::loses_rule(kind, body, &self.filter, &self.index);
         monitor.next(routes, rules).await
     }
 
@@ -241,6 +244,7 @@ impl<'a> Mesh<'a> {
                 Some(new) => self.peers.insert(name.clone(), new),
                 None => self.peers.remove(&name),
             };
+            self.index.update(old, new);
             if entries(old) != entries(new) {
                 self.refused.remove(&name);
                 changes.push((name, old));
