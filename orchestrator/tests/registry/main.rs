@@ -517,6 +517,10 @@ async fn derived_keys_are_repaired() {
     world.create(&kinds::POD, pod("p")).await;
     let options = WriteOptions::default();
     world.registry.bind(&world.actor, &in_a("p"), None, "n1", &options).await.expect("bound");
+    for unbound in ["o", "q"] {
+        world.create(&kinds::POD, pod(unbound)).await;
+    }
+    assert_eq!(world.registry.repair().await, Ok(0));
     let store = world.registry.store();
     let break_it = etcd::Txn::new()
         .delete("/orchestrator/index/pods-by-node/n1/a/p")

@@ -3,6 +3,8 @@
 //! Every write updates them in its own transaction, so this finds something only after a store was
 //! edited by hand or partly restored. It runs when an API server starts. Both sides are read at one
 //! revision, and each correction is a compare-and-swap on the key that it is based on.
+//!
+//! A pod and its copy that have the same revision were written together, so only their keys are read.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,10 +12,12 @@ use bytes::Bytes;
 
 use super::{Registry, allocate, codec, key};
 use api::{Kind, Object, Status, kinds};
-use etcd::{Entry, Range, StoreError, Txn, prefix_end};
+use etcd::{Entry, Range, StoreError, Txn};
 
 /// Entries per read.
-const CHUNK: i64 = 500;
+const CHUNK: u16 = 500;
+/// Entries per read without values.
+const KEYS_CHUNK: u16 = 20_000;
 
 /// The derived keys that the objects of a kind should have.
 struct Derived {
@@ -35,8 +39,7 @@ impl Registry {
     pub async fn repair(&self) -> Result<usize, Status> {
         let failed = |error: StoreError| codec::store_error(&error);
         let now = self.store().range(&Range::key(key::FORMAT)).await.map_err(failed)?.revision;
-        let pods = self.all(&key::prefix(&kinds::POD, None), now).await.map_err(failed)?;
-        let copies = self.all(key::pods_by_node_all(), now).await.map_err(failed)?;
+        let (pods, copies) = self.unpaired(now).await.map_err(failed)?;
         let services = self.all(&key::prefix(&kinds::SERVICE, None), now).await.map_err(failed)?;
         let mut taken = self.all(key::service_ips(), now).await.map_err(failed)?;
         taken.extend(self.all(key::node_ports(), now).await.map_err(failed)?);
@@ -51,24 +54,61 @@ impl Registry {
         Ok(corrected)
     }
 
-    async fn all(&self, prefix: &str, revision: i64) -> Result<Vec<Entry>, StoreError> {
-        let mut entries: Vec<Entry> = Vec::new();
-        loop {
-            let start = entries.last().map_or_else(
-                || Bytes::copy_from_slice(prefix.as_bytes()),
-                |last| [&last.key[..], b"\0"].concat().into(),
-            );
-            let mut range = Range {
-                key: start,
-                range_end: prefix_end(prefix.as_bytes()),
-                limit: CHUNK,
+    /// The pods that have no copy of their own revision, and the copies that have no such pod.
+    async fn unpaired(&self, revision: i64) -> Result<(Vec<Entry>, Vec<Entry>), StoreError> {
+        let keys = |prefix: String| Range { keys_only: true, revision, ..Range::prefix(prefix) };
+        let prefix = key::prefix(&kinds::POD, None);
+        let pods = self.read_in_chunks(keys(prefix.clone())).await?;
+        let copies = self.read_in_chunks(keys(key::pods_by_node_all().to_owned())).await?;
+        let mut pairs = vec![0_usize; pods.len()];
+        let originals = Vec::from_iter(copies.iter().map(|copy| {
+            let name = owner(copy);
+            let nth = pods.binary_search_by_key(&name.as_bytes(), |pod| &pod.key[prefix.len()..]);
+            nth.ok().filter(|nth| pods[*nth].mod_revision == copy.mod_revision)
+        }));
+        originals.iter().flatten().for_each(|nth| pairs[*nth] += 1);
+        let is_unpaired = |pod: usize| pairs[pod] != 1;
+        let is_stray = |copy: usize| originals[copy].is_none_or(is_unpaired);
+        let pods = self.read_values(&pods, &is_unpaired, revision).await?;
+        Ok((pods, self.read_values(&copies, &is_stray, revision).await?))
+    }
+
+    /// The entries at the wanted positions of `keys`, which are all keys of a range at `revision`.
+    async fn read_values(
+        &self,
+        keys: &[Entry],
+        is_wanted: &(dyn Fn(usize) -> bool + Sync),
+        revision: i64,
+    ) -> Result<Vec<Entry>, StoreError> {
+        let mut entries = Vec::new();
+        for start in (0..keys.len()).step_by(CHUNK.into()) {
+            let mut chunk = start..keys.len().min(start + usize::from(CHUNK));
+            let Some(first) = chunk.find(|nth| is_wanted(*nth)) else { continue };
+            let last = chunk.rfind(|nth| is_wanted(*nth)).unwrap_or(first);
+            let range = Range {
+                range_end: after(&keys[last]),
                 revision,
-                ..Range::default()
+                ..Range::key(keys[first].key.clone())
             };
+            let read = (first..).zip(self.read_in_chunks(range).await?);
+            entries.extend(read.filter(|(nth, _)| is_wanted(*nth)).map(|(_, entry)| entry));
+        }
+        Ok(entries)
+    }
+
+    async fn all(&self, prefix: &str, revision: i64) -> Result<Vec<Entry>, StoreError> {
+        self.read_in_chunks(Range { revision, ..Range::prefix(prefix.to_owned()) }).await
+    }
+
+    async fn read_in_chunks(&self, mut range: Range) -> Result<Vec<Entry>, StoreError> {
+        range.limit = i64::from(if range.keys_only { KEYS_CHUNK } else { CHUNK });
+        let mut entries = Vec::new();
+        loop {
             let response = self.store().page(&mut range).await?;
             entries.extend(response.entries);
-            if !response.more {
-                return Ok(entries);
+            match entries.last() {
+                Some(last) if response.more => range.key = after(last),
+                _ => return Ok(entries),
             }
         }
     }
@@ -97,6 +137,11 @@ impl Registry {
         }
         Ok(corrected)
     }
+}
+
+/// The first key after that of an entry.
+fn after(entry: &Entry) -> Bytes {
+    [&entry.key[..], b"\0"].concat().into()
 }
 
 /// The object that a derived key belongs to: an index entry's key names it, an allocation's value
