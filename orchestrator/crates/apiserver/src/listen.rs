@@ -10,20 +10,16 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::Bytes;
 use http::{Request, Response};
-use http_body::{Frame, SizeHint};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use nix::sys::socket::{setsockopt, sockopt};
+use nix::sys::socket::{Backlog, listen, setsockopt, sockopt};
 use rustls::pki_types::UnixTime;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -35,7 +31,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::identity::Authenticator;
 use super::machines::Machines;
-use super::peer::{ConnectionLimiter, ConnectionSlot, Peer, RequestGuard};
+use super::peer::{ConnectionLimiter, ConnectionSlot, Peer};
 use super::pools::Permit;
 use super::respond::{self, Body, Encoding};
 use super::tls::{self, Pem};
@@ -105,12 +101,18 @@ impl<H: Handler> ConnectionServer<H> {
 
     /// Serves one listener until `stop`, then until its connections are done.
     pub(crate) async fn serve(self: Arc<Self>, listener: TcpListener, stop: CancellationToken) {
+        // The default of 128 drops most SYNs of nodes that reconnect together.
+        let _ = listen(&listener, Backlog::MAXCONN);
         let mut connections = JoinSet::new();
         loop {
+            let accepting = async {
+                self.limiter.ready().await;
+                listener.accept().await
+            };
             let accepted = tokio::select! {
                 () = stop.cancelled() => break,
                 Some(_) = connections.join_next() => continue,
-                accepted = listener.accept() => accepted,
+                accepted = accepting => accepted,
             };
             let stream = match accepted {
                 Ok((stream, _)) => stream,
@@ -162,13 +164,14 @@ impl<H: Handler> ConnectionServer<H> {
         }
     }
 
-    /// Begins TLS, or tells a client that speaks plain HTTP what is wrong.
-    async fn handshake(&self, mut stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+    /// Begins TLS, or tells a client that speaks plain HTTP what is wrong. The stream is
+    /// boxed, or each future that passes it on would keep a kilobyte for it.
+    async fn handshake(&self, mut stream: TcpStream) -> io::Result<Box<TlsStream<TcpStream>>> {
         let mut first = [0];
         stream.peek(&mut first).await?;
         if !first[0].is_ascii_uppercase() {
             let acceptor = self.acceptor.borrow().clone();
-            return acceptor.accept(stream).await;
+            return Box::pin(acceptor.accept(stream)).await.map(Box::new);
         }
         let why = "Client sent an HTTP request to an HTTPS server.";
         stream.write_all(format!("HTTP/1.0 400 Bad Request\r\n\r\n{why}\n").as_bytes()).await?;
@@ -193,13 +196,13 @@ async fn serve<H: Handler>(
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(request_slot.clone());
         let (handler, peer) = (Arc::clone(&shared_handler), Arc::clone(&shared_peer));
-        async move {
+        // Boxed, or the task of a watch would keep this future's memory to its end.
+        Box::pin(async move {
             let running = peer.request();
             let (response, permit) = handle(&handler, &peer, request).await;
             // A request counts as running until its response body ends.
-            let counted = |body| GuardedBody { body, _running: (running, permit) }.boxed_unsync();
-            Ok::<_, Infallible>(response.map(counted))
-        }
+            Ok::<_, Infallible>(response.map(|body| guarded(body, (running, permit))))
+        })
     });
     let builder = builder(if peer.node().is_some() { NODE_STREAMS_MAX } else { STREAMS_MAX });
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
@@ -241,30 +244,13 @@ async fn handle(
     (handler.handle(peer, request).await, permit)
 }
 
-/// A response body that keeps its request counted as running.
-struct GuardedBody {
-    body: Body,
-    _running: (RequestGuard, Option<Permit>),
-}
-
-impl http_body::Body for GuardedBody {
-    type Data = Bytes;
-    type Error = io::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
-        Pin::new(&mut self.body).poll_frame(context)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
+/// The same body, which owns `guard`. Of the adapters only `map_err` keeps the body's length.
+fn guarded(body: Body, guard: impl Send + 'static) -> Body {
+    let owning = move |error| {
+        let _owned = &guard;
+        error
+    };
+    body.map_err(owning).boxed_unsync()
 }
 
 fn builder(streams: u32) -> auto::Builder<TokioExecutor> {
@@ -285,6 +271,7 @@ fn builder(streams: u32) -> auto::Builder<TokioExecutor> {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
     use http_body_util::Empty;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
 
@@ -306,6 +293,15 @@ mod tests {
         let served = serve(stream, peer, Arc::new(Hello), CancellationToken::new());
         let ended = tokio::time::timeout(Duration::from_secs(20), served).await;
         let _ = ended.expect("the server ends it");
+    }
+
+    #[test]
+    fn a_guard_lives_as_long_as_its_body() {
+        let guard = Arc::new(());
+        let body = guarded(respond::full("hello"), Arc::clone(&guard));
+        assert_eq!(Arc::strong_count(&guard), 2);
+        drop(body);
+        assert_eq!(Arc::strong_count(&guard), 1);
     }
 
     /// Goal: whatever a client speaks, it is cut off when it asks for nothing.

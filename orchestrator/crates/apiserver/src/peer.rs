@@ -7,6 +7,9 @@
 //! authenticated slots are taken. A node takes none of these: it has [`NODE_CONNECTIONS_MAX`] of its
 //! own, and evicts only itself.
 //!
+//! Thousands of nodes that reconnect together would evict each other's handshakes. So before the
+//! first eviction the listener pauses, for as long as nodes keep completing theirs.
+//!
 //! Any connection without a request for [`IDLE_TIMEOUT`] is closed, as upstream.
 
 use std::collections::BTreeMap;
@@ -21,6 +24,13 @@ use tokio_util::sync::CancellationToken;
 use super::identity::ClientCert;
 use super::node_pools::NodePools;
 use api::limits::{CONNECTIONS_MAX, IDLE_TIMEOUT, NODE_CONNECTIONS_MAX, UNAUTHENTICATED_MAX};
+
+/// A pause of the listener ends when no node has authenticated for this long.
+const PAUSE: Duration = Duration::from_secs(2);
+/// The least time between two pauses, so that a flood of connections delays others little.
+const PAUSE_INTERVAL: Duration = Duration::from_secs(20);
+/// How often a paused listener looks for free slots.
+const PAUSE_POLL: Duration = Duration::from_millis(10);
 
 /// The slots for authenticated and unauthenticated connections.
 #[derive(Debug)]
@@ -45,6 +55,24 @@ struct Node {
 struct Unauthenticated {
     present: BTreeMap<u64, CancellationToken>,
     last: u64,
+    /// The end of the current or last pause of the listener.
+    pause_end: Option<Instant>,
+}
+
+impl Unauthenticated {
+    /// Whether a listener that finds no free slot is to wait for one.
+    fn should_pause(&mut self, now: Instant) -> bool {
+        self.pause_end.take_if(|end| *end + PAUSE_INTERVAL <= now);
+        now < *self.pause_end.get_or_insert(now + PAUSE)
+    }
+
+    /// Frees the slot of a node that has authenticated, and extends a current pause.
+    fn remove_node(&mut self, number: u64, now: Instant) {
+        self.present.remove(&number);
+        if self.pause_end.is_some_and(|end| now < end) {
+            self.pause_end = Some(now + PAUSE);
+        }
+    }
 }
 
 impl ConnectionLimiter {
@@ -73,6 +101,18 @@ impl ConnectionLimiter {
 
     fn nodes(&self) -> MutexGuard<'_, BTreeMap<String, Node>> {
         self.nodes.lock().expect("no code panics while it holds the map")
+    }
+
+    /// Resolves when the next connection may be accepted.
+    pub(super) async fn ready(&self) {
+        while self.is_paused(Instant::now()) {
+            sleep(PAUSE_POLL).await;
+        }
+    }
+
+    fn is_paused(&self, now: Instant) -> bool {
+        let mut slots = self.unauthenticated();
+        slots.present.len() >= self.unauthenticated_max && slots.should_pause(now)
     }
 
     /// A slot for a new connection, which may evict the oldest unauthenticated one.
@@ -114,7 +154,7 @@ impl ConnectionSlot {
     }
 
     fn give_to_node(&mut self, name: &str) {
-        self.all.unauthenticated().present.remove(&self.number);
+        self.all.unauthenticated().remove_node(self.number, Instant::now());
         let mut nodes = self.all.nodes();
         let node = nodes.entry(name.to_owned()).or_default();
         node.connections.insert(self.number, self.ended.clone());
@@ -266,6 +306,26 @@ mod tests {
             0,
             "a place that was given back is used"
         );
+    }
+
+    #[test]
+    fn a_full_listener_pauses_only_while_nodes_authenticate() {
+        let (limiter, mut now) = (ConnectionLimiter::with(1, 1, IDLE_TIMEOUT), Instant::now());
+        for _ in 0..10 {
+            assert!(!limiter.is_paused(now));
+            let node = limiter.take();
+            assert!(limiter.is_paused(now));
+            now += PAUSE / 2;
+            limiter.unauthenticated().remove_node(node.number, now);
+        }
+        let _silent = limiter.take();
+        now += PAUSE;
+        assert!(!limiter.is_paused(now));
+        let node = limiter.take();
+        limiter.unauthenticated().remove_node(node.number, now);
+        let _silent = limiter.take();
+        assert!(!limiter.is_paused(now), "a node amid a flood begins no pause");
+        assert!(limiter.is_paused(now + PAUSE_INTERVAL));
     }
 
     #[test]
