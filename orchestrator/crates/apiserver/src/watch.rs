@@ -7,6 +7,7 @@
 //! which connected together do not reconnect together. A watch of a custom resource also ends when
 //! its definition changes.
 
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,6 +21,7 @@ use tokio::time::sleep;
 use tokio_tungstenite::tungstenite::Message;
 
 use super::dispatch::{AuthorizedRequest, Server};
+use super::flow_control::InitialEvents;
 use super::pools::Permit;
 use super::present::ResponseFormat;
 use super::respond::Body;
@@ -54,6 +56,9 @@ pub(crate) async fn handle(
     if let Some(name) = request.target.name.as_deref() {
         options.selector.fields = FieldSelector::name(name);
     }
+    let sends_complete = std::mem::replace(&mut options.tell_complete, true);
+    let initial = options.since.is_none().then(Arc::default);
+    let initial_events = InitialEvents(initial.as_ref().map_or_else(Weak::new, Arc::downgrade));
     let life = life(&request.query)?;
     let namespace = request.target.namespace.as_deref().filter(|_| kind.namespaced);
     let mut watch = if request.target.summaries {
@@ -72,6 +77,8 @@ pub(crate) async fn handle(
         kind: kind.clone(),
         format,
         columns_sent: false,
+        sends_complete,
+        initial,
         _slot: slot,
     };
     let frames = futures_util::stream::unfold(Box::new(writer), WatchWriter::next)
@@ -90,6 +97,7 @@ pub(crate) async fn handle(
     }
     let mut response = Response::new(body);
     *response.status_mut() = StatusCode::OK;
+    response.extensions_mut().insert(initial_events);
     let headers = response.headers_mut();
     let media = if format.is_protobuf() { PROTOBUF_STREAM } else { format.encoding.media };
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(media));
@@ -132,6 +140,10 @@ struct WatchWriter {
     kind: Kind,
     format: ResponseFormat,
     columns_sent: bool,
+    /// The client wants a bookmark after the present objects.
+    sends_complete: bool,
+    /// Keeps [`InitialEvents`] alive until the present objects are written.
+    initial: Option<Arc<()>>,
     /// The long-running permit, released with the stream.
     _slot: Option<Permit>,
 }
@@ -141,7 +153,9 @@ impl WatchWriter {
         let (mut frame, mut next) = (Vec::new(), Some(self.watch.recv_item().await?));
         while let Some(event) = next.take() {
             self.write(event, &mut frame);
-            if self.batched && frame.len() < FRAME_BYTES && self.watch.has_more() {
+            if frame.is_empty() {
+                next = Some(self.watch.recv_item().await?);
+            } else if self.batched && frame.len() < FRAME_BYTES && self.watch.has_more() {
                 frame.reserve(FRAME_BYTES + FRAME_BYTES / 4 - frame.len());
                 next = self.watch.recv_item().now_or_never().flatten();
             }
@@ -159,7 +173,10 @@ impl WatchWriter {
                 return self.write_value("BOOKMARK", &bookmark(at, false), to);
             }
             Ok(Event::Complete(at)) => {
-                return self.write_value("BOOKMARK", &bookmark(at, true), to);
+                if self.initial.take().is_some() && self.sends_complete {
+                    self.write_value("BOOKMARK", &bookmark(at, true), to);
+                }
+                return;
             }
             Err(status) => return self.write_value("ERROR", &status.to_value(), to),
         };

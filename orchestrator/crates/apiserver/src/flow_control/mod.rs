@@ -30,6 +30,7 @@ use std::time::Duration;
 
 use self::config::{Config, Schema};
 use self::level::{Entry, Phase, Seat};
+pub(crate) use self::response::InitialEvents;
 use self::width::{ListSize, ListSizes};
 use super::route::Query;
 use api::Status;

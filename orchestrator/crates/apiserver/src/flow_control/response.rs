@@ -1,17 +1,16 @@
 //! Flow control's part in a response: two headers, and the seats that a streamed body keeps.
 //!
 //! A list keeps its seats until it is written. A watch keeps them while it writes the present
-//! objects, that is until it first has no event ready.
+//! objects: until it has no event ready, and no [`InitialEvents`] remain.
 
-use std::io;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::sync::Weak;
+use std::task::Poll;
 
 use bytes::Bytes;
-use http::header::CONTENT_ENCODING;
 use http::{HeaderName, Response, StatusCode};
-use http_body::{Body as _, Frame};
-use http_body_util::BodyExt as _;
+use http_body::Body as _;
+use http_body_util::{BodyExt as _, StreamBody};
 
 use super::Ticket;
 use super::level::Seat;
@@ -20,8 +19,11 @@ use crate::respond::Body;
 
 const SCHEMA_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
 const LEVEL_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-prioritylevel-uid");
-/// The bytes of a list that one compressed byte is taken to stand for.
-const COMPRESSION_RATIO: usize = 10;
+
+/// An extension of a watch's response, whose writer drops the strong reference after the present
+/// objects. The watch of an extension server has none.
+#[derive(Clone, Default)]
+pub(crate) struct InitialEvents(pub(crate) Weak<()>);
 
 impl Ticket {
     /// Adds the headers to a response, and releases the seats or passes them to its body.
@@ -36,45 +38,31 @@ impl Ticket {
         else {
             return response;
         };
-        let is_compressed = response.headers().contains_key(CONTENT_ENCODING);
-        let ratio = if is_compressed { COMPRESSION_RATIO } else { 1 };
         if let Some(bytes) = response.body().size_hint().exact() {
-            size.record(usize::try_from(bytes).unwrap_or(usize::MAX).saturating_mul(ratio));
+            size.record(usize::try_from(bytes).unwrap_or(usize::MAX));
             return response;
         }
         seat.begin_streaming();
-        let held = Some((seat, size));
-        response.map(|body| SeatedBody { body, held, is_watch, ratio, bytes: 0 }.boxed_unsync())
+        let initial = is_watch.then(|| response.extensions_mut().remove().unwrap_or_default());
+        response.map(|body| seated(body, (seat, size), initial))
     }
 }
 
-struct SeatedBody {
-    body: Body,
-    held: Option<(Seat, ListSize)>,
-    is_watch: bool,
-    ratio: usize,
-    bytes: usize,
-}
-
-impl http_body::Body for SeatedBody {
-    type Data = Bytes;
-    type Error = io::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
-        let polled = Pin::new(&mut self.body).poll_frame(context);
+/// A body that keeps its seats to its end, or as a watch to the end of its `initial` events.
+fn seated(mut body: Body, held: (Seat, ListSize), initial: Option<InitialEvents>) -> Body {
+    let (mut held, mut bytes) = (Some(held), 0);
+    let frames = futures_util::stream::poll_fn(move |context| {
+        let polled = Pin::new(&mut body).poll_frame(context);
         match &polled {
-            Poll::Ready(Some(Ok(frame))) => self.bytes += frame.data_ref().map_or(0, Bytes::len),
-            // A task without budget only yields to others.
-            Poll::Pending if !self.is_watch || !tokio::task::coop::has_budget_remaining() => {}
+            Poll::Ready(Some(Ok(frame))) => bytes += frame.data_ref().map_or(0, Bytes::len),
+            Poll::Pending if initial.as_ref().is_none_or(|it| it.0.strong_count() > 0) => {}
             _ => {
-                if let Some((_seat, size)) = self.held.take() {
-                    size.record(self.bytes * self.ratio);
+                if let Some((_seat, size)) = held.take() {
+                    size.record(bytes);
                 }
             }
         }
         polled
-    }
+    });
+    StreamBody::new(frames).boxed_unsync()
 }

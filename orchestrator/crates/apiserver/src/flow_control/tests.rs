@@ -273,3 +273,16 @@ async fn a_watch_has_seats_by_its_size_until_it_has_started_or_stalls() {
     state.reclaim_stalled();
     assert!(state.queue_set.requests().is_empty());
 }
+
+#[tokio::test]
+async fn a_watch_keeps_its_seat_while_its_initial_list_yields() {
+    let (control, initial) = (FlowControl::new(true), Arc::new(()));
+    let frames = stream::pending::<std::io::Result<Frame<Bytes>>>();
+    let mut response = Response::new(StreamBody::new(frames).boxed_unsync());
+    response.extensions_mut().insert(InitialEvents(Arc::downgrade(&initial)));
+    let mut body = admit(&control, NODES, pods("watch")).await.finish(response).into_body();
+    let mut poll = || (body.frame().now_or_never().is_none(), seats(&control, "system"));
+    assert_eq!(poll(), (true, 1));
+    drop(initial);
+    assert_eq!(poll(), (true, 0));
+}
