@@ -4,6 +4,7 @@
 //! next request connects to another server that is ready, so a node needs no load balancer.
 
 mod connection;
+mod retry;
 mod status;
 mod tls;
 
@@ -18,7 +19,7 @@ use hyper::body::Incoming;
 use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio::sync::{Mutex, watch};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::client::TlsStream;
 
 pub use self::connection::Group;
@@ -108,16 +109,21 @@ impl Client {
     }
 
     /// Sends a request whose URI is a path with its query, and returns the response of any status
-    /// code. An error means that none came: a write may or may not have been applied.
+    /// code. An error means that none came: a write may or may not have been applied. A 429
+    /// with `Retry-After` is retried first, for up to a minute.
     #[tasks::boxed]
     pub async fn send(&self, request: Request<Bytes>) -> Result<Response<Incoming>, Status> {
-        if request.method() == Method::GET
-            && let Ok(response) = self.attempt(self.connection().await?, request.clone()).await
-            && response.status() != StatusCode::SERVICE_UNAVAILABLE
-        {
-            return Ok(response);
+        let (began, mut retries) = (Instant::now(), 0);
+        loop {
+            let response = self.send_with_failover(&request).await?;
+            let Some(pause) = retry::pause(&response, retries, began.elapsed()) else {
+                return Ok(response);
+            };
+            drop(response);
+            // Nodes that were refused together do not come back together.
+            sleep(pause.mul_f64(rand::random_range(1.0..1.25))).await;
+            retries += 1;
         }
-        self.attempt(self.connection().await?, request).await
     }
 
     /// Sends a JSON body, if any, and reads a JSON response. A refusal is an error.
@@ -137,6 +143,20 @@ impl Client {
             None => request.body(Bytes::new()),
         };
         read_json(self.send(request.map_err(Status::internal)?).await?).await
+    }
+
+    /// Repeats a failed read once, on a new connection.
+    async fn send_with_failover(
+        &self,
+        request: &Request<Bytes>,
+    ) -> Result<Response<Incoming>, Status> {
+        if request.method() == Method::GET
+            && let Ok(response) = self.attempt(self.connection().await?, request.clone()).await
+            && response.status() != StatusCode::SERVICE_UNAVAILABLE
+        {
+            return Ok(response);
+        }
+        self.attempt(self.connection().await?, request.clone()).await
     }
 
     async fn attempt(
