@@ -128,27 +128,33 @@ async fn list_then_watch_equals_list() {
 #[tokio::test(flavor = "multi_thread")]
 async fn watchers_share_events_and_a_slow_one_is_cut_off() {
     let (world, key, all) = (World::new().await, Key::namespaced("a", "x"), Selector::default());
+    let first = world.put(&in_a("gone"), "red", "").await;
+    world.delete(&kinds::CONFIG_MAP, &in_a("gone"), &DeleteOptions::default()).await;
     let before = world.put(&key, "red", "a").await;
     world.put(&key, "red", "b").await;
     let mut slow = world.watch_cached(None, &all).await;
     assert!(matches!(told(&mut slow).await, Ok(Event::Added(Item::Encoded(_)))));
     assert!(matches!(told(&mut slow).await, Ok(Event::Complete(_))));
-    // This one begins before the cache did, and changes over to it.
+    // This one begins before the cache did, which is extended for it.
     let mut quick = world.watch_cached(Some(before), &all).await;
-    assert!(matches!(told(&mut quick).await, Ok(Event::Modified(Item::Decoded(_)))));
+    assert!(matches!(told(&mut quick).await, Ok(Event::Modified(Item::Encoded(_)))));
     let large = "x".repeat(1_000_000);
     for nth in 0..19 {
         world.put(&key, &nth.to_string(), &large).await;
         assert!(matches!(told(&mut quick).await, Ok(Event::Modified(Item::Encoded(_)))));
     }
     assert_eq!(told(&mut slow).await.err(), Some(410));
-    drop((slow, quick));
+    // Now that the cache has dropped changes, a watch from before it reads from the store.
+    let gone = Selector { fields: FieldSelector::name("gone"), ..Selector::default() };
+    let mut late = world.watch_cached(Some(first), &gone).await;
+    assert!(matches!(told(&mut late).await, Ok(Event::Deleted(Item::Decoded(_)))));
+    drop((slow, quick, late));
     world.end().await;
 }
 
 /// Goal: after a restart, no node makes the server read all pods from the store for it alone.
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_wait_for_the_cache_and_list_again_if_it_begins_later() {
+async fn nodes_wait_for_the_cache_and_resume_from_before_it() {
     let world = World::new().await;
     let early = world.store_pods(0..100).await;
     world.store_pods(100..200).await;
@@ -173,7 +179,7 @@ async fn nodes_wait_for_the_cache_and_list_again_if_it_begins_later() {
         let options = WatchOptions { selector, since, cached: true, ..WatchOptions::default() };
         restarted.watch(&kinds::POD, None, options).await.expect("a watch")
     };
-    assert_eq!(told(&mut watch(Some(early)).await).await.err(), Some(410));
+    assert_eq!(next(&mut watch(Some(early)).await).await, "added p101");
     let mut current = watch(Some(newest)).await;
     world.store_pods(300..302).await;
     assert_eq!(next(&mut current).await, "added p301");

@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 
 use serde_json::Value;
 
+use super::cache::Topic;
 use super::dial::Endpoint;
 use super::{ListOptions, Registry, key};
 use api::kinds::{ENDPOINT_SLICE, SERVICE};
@@ -14,7 +15,7 @@ use api::validate::error::text;
 use api::{Key, LabelSelector, Object, Selector, Status};
 
 /// The label by which an EndpointSlice names its Service.
-const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
+pub(crate) const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 
 /// The servers behind a host name.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,13 +72,14 @@ impl Registry {
     /// The EndpointSlices of a Service, from the watch cache if it can serve them.
     #[tasks::boxed]
     pub async fn slices_of(&self, namespace: &str, service: &str) -> Result<Vec<Object>, Status> {
-        let labels = LabelSelector::default().and(SERVICE_NAME_LABEL, service);
-        let selector = Selector { labels, ..Selector::default() };
+        let topic = Topic::Field(service.into());
         let from = key::prefix(&ENDPOINT_SLICE, Some(namespace)).into_bytes();
         let cache = self.cache(&ENDPOINT_SLICE);
-        match cache.and_then(|cache| cache.selected(&from, &etcd::prefix_end(&from), &selector)) {
+        match cache.and_then(|cache| cache.selected(&from, &etcd::prefix_end(&from), &topic)) {
             Some(slices) => Ok(slices),
             None => {
+                let labels = LabelSelector::default().and(SERVICE_NAME_LABEL, service);
+                let selector = Selector { labels, ..Selector::default() };
                 let options = ListOptions { selector, ..ListOptions::default() };
                 Ok(self.list(&ENDPOINT_SLICE, Some(namespace), &options).await?.items)
             }

@@ -8,7 +8,7 @@ use std::sync::{Arc, LazyLock, OnceLock};
 
 use serde_json::Value;
 
-use super::cache::{Compressor, Memo, RecentEncodings, Text, indexed_field};
+use super::cache::{Compressor, Memo, RecentEncodings, Text, indexed_value};
 use super::protobuf::{encode, transcode};
 use super::scan::Projection;
 use super::{codec, summary};
@@ -75,7 +75,7 @@ pub struct Encoded {
     /// As [`codec::encode`] writes it.
     text: Text,
     revision: i64,
-    /// In the watch cache, the value of its kind's [`indexed_field`].
+    /// In the watch cache, its [`indexed_value`].
     pub(super) indexed: Option<Box<str>>,
     selectable: OnceLock<Selectable>,
     summary: OnceLock<Arc<Self>>,
@@ -113,7 +113,7 @@ impl Encoded {
         };
         let text = compressor.and_then(|it| it.compress(text)).unwrap_or_else(|| Text::plain(text));
         Some(Arc::new(Self {
-            indexed: indexed_field(kind).map(|(_, at)| object.text(at).unwrap_or_default().into()),
+            indexed: indexed_value(kind, &object).map(Box::from),
             selectable: Selectable::of(kind, &object).into(),
             recent: Some(Arc::clone(recent)),
             ..Self::new(kind, text, revision)

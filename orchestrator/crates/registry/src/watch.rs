@@ -5,10 +5,10 @@
 //! which the store sends along, decides: an object that stops matching is *deleted* for this
 //! watcher, in its last matching state but with the revision of the change.
 //!
-//! A watcher that may use the watch cache reads from it whenever the cache has its revision, and
-//! otherwise from its own watch of the store. The exception is a watch like that of a node's pods
-//! in a large cluster: in the store, each of thousands would read the changes of all pods. It waits
-//! for the cache, and expires if the cache begins later, as upstream's does after a restart.
+//! A watcher that may use the watch cache reads from it whenever the cache has its revision or can
+//! be extended to it, and otherwise from its own watch of the store. The exception is a watch like
+//! that of a node's pods in a large cluster: in the store, each of thousands would read the changes
+//! of all pods. It expires instead, as upstream's does.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use tokio::time::{Instant, Sleep, sleep};
 use super::cache::{Cache, Change, LONG, Subscription, Topic};
 use super::listing::Listing;
 use super::options::{ListOptions, WatchOptions};
-use super::{Item, Registry, codec, compact, key, summary};
+use super::{Item, Registry, codec, compact, convert, key, summary};
 use api::{Key, Kind, Object, Selector, Status};
 use etcd::{Entry, EventKind, StoreError, WatchEvent, WatchFrom, WatchStream};
 
@@ -141,7 +141,12 @@ impl Registry {
             options,
             topic,
         };
-        watch.wait_for_index().await;
+        // After a restart, all clients resume while the cache fills.
+        let resumes =
+            watch.revision > 0 && watch.cache.is_some() && convert::webhook(kind).is_none();
+        if resumes || watch.needs_index() {
+            watch.wait_for_cache().await;
+        }
         watch.phase = match watch.options.since {
             Some(revision) => {
                 if revision == 0 {
@@ -222,10 +227,8 @@ impl Watch {
         self.options.cached && self.namespace.is_none() && matches!(self.topic, Topic::Field(_))
     }
 
-    async fn wait_for_index(&mut self) {
-        if self.needs_index() {
-            self.cache = self.registry.shared.caches.filled(&self.registry, &self.kind).await;
-        }
+    async fn wait_for_cache(&mut self) {
+        self.cache = self.registry.shared.caches.filled(&self.registry, &self.kind).await;
     }
 
     /// The oldest revision of the cache, if the watch would cost too much without it.
@@ -238,13 +241,16 @@ impl Watch {
         if let Some(cached) = self.cached() {
             return Ok(cached);
         }
-        if let Some(oldest) = self.oldest_indexed() {
-            return Ok(Phase::Expired(oldest));
-        }
         let first = compact::first_unexpired(self.registry.store()).await;
         let first = first.map_err(|error| watch_error(&error))?;
         if self.revision < first - 1 {
             return Ok(Phase::Expired(first));
+        }
+        if let Some(cache) = &self.cache {
+            Box::pin(cache.backfill(self.registry.store(), self.revision)).await;
+        }
+        if let Some(phase) = self.cached().or_else(|| self.oldest_indexed().map(Phase::Expired)) {
+            return Ok(phase);
         }
         let (from, to) = range(&self.kind, self.namespace.as_deref(), &self.options.selector);
         let from = WatchFrom {
@@ -366,7 +372,9 @@ impl Watch {
         }
         let Some((changes, reached)) = subscription.read(self.revision, CHANGES_AT_ONCE) else {
             let Some(oldest) = subscription.oldest() else {
-                Box::pin(self.wait_for_index()).await;
+                if self.needs_index() {
+                    Box::pin(self.wait_for_cache()).await;
+                }
                 self.phase = Box::pin(self.changes()).await?;
                 return Ok(None);
             };

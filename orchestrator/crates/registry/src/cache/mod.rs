@@ -9,6 +9,7 @@
 //! together grow too large. [`Listing`](super::Listing) and [`Watch`](super::Watch) read from the
 //! store whenever the cache cannot serve them.
 
+mod backfill;
 mod recent;
 mod state;
 mod text;
@@ -28,10 +29,10 @@ pub(super) use self::recent::{Memo, RecentEncodings};
 pub(super) use self::state::{Change, State};
 pub(super) use self::text::{Compressor, Text};
 use self::topic::Watchers;
-pub(super) use self::topic::{Subscription, Topic, indexed_field};
+pub(super) use self::topic::{Subscription, Topic, indexed_value};
 use super::{Encoded, Registry, Shared, convert, key};
 use api::limits::CACHE_BYTES_MAX;
-use api::{Kind, Object, Selector, Status};
+use api::{Kind, Object, Status};
 use etcd::{Entry, EventKind, Range, Store, StoreError, WatchBatch, WatchFrom};
 
 /// Changes are kept, and an unused cache lives, for one to two of these.
@@ -119,6 +120,8 @@ pub(super) struct Cache {
     watchers: Watchers,
     /// Signalled when a reader waits for progress.
     progress_requested: Notify,
+    /// Locked during a [`Self::backfill`].
+    has_backfill_failed: tokio::sync::Mutex<bool>,
     used: AtomicBool,
     /// It has ended because it lost the store, and may soon start again.
     lost: AtomicBool,
@@ -141,20 +144,15 @@ impl Cache {
 
     /// The objects in a key range; `None` while the cache has not seen this process's last write.
     pub(super) fn latest(&self, from: &[u8], to: &[u8]) -> Option<Vec<Object>> {
-        self.selected(from, to, &Selector::default())
+        self.selected(from, to, &Topic::All)
     }
 
-    /// Those of [`Self::latest`] that a selector matches.
-    pub(super) fn selected(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        selector: &Selector,
-    ) -> Option<Vec<Object>> {
+    /// Those of [`Self::latest`] that belong to a topic.
+    pub(super) fn selected(&self, from: &[u8], to: &[u8], topic: &Topic) -> Option<Vec<Object>> {
         let revision = self.written.load(Relaxed).max(*self.progress.borrow());
-        let (state, all) = (self.state(), Topic::All);
-        let found = state.range((from, to), &all, revision)?.map(|(_, one)| one);
-        let found: Vec<_> = found.filter(|one| one.matches(selector)).cloned().collect();
+        let state = self.state();
+        let found = state.range((from, to), topic, revision)?;
+        let found: Vec<_> = found.map(|(_, one)| Arc::clone(one)).collect();
         drop(state);
         Some(found.iter().map(|one| one.decode()).collect())
     }
@@ -215,6 +213,7 @@ impl Reflector {
             changed: AtomicI64::new(0),
             watchers: Watchers::default(),
             progress_requested: Notify::new(),
+            has_backfill_failed: false.into(),
             used: AtomicBool::new(true),
             lost: AtomicBool::new(false),
             written: AtomicI64::new(0),

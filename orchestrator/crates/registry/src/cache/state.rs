@@ -4,6 +4,7 @@
 //! them. The changes of each watched [`Topic`] are also kept apart, so that a watcher reads no
 //! others, and does not fall out of the history while only others happen.
 
+use std::borrow::Borrow;
 use std::collections::btree_map::Range;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -33,6 +34,15 @@ pub(crate) struct Change {
 }
 
 impl Change {
+    pub(super) fn new(
+        revision: i64,
+        key: Bytes,
+        old: Option<Arc<Encoded>>,
+        new: Option<Arc<Encoded>>,
+    ) -> Self {
+        Self { revision, key, old, new, last: OnceLock::new() }
+    }
+
     /// The event, if any, for a watcher of this prefix with this selector.
     pub(crate) fn to_event(&self, prefix: &str, selector: &Selector) -> Option<Event<Item>> {
         if !self.key.starts_with(prefix.as_bytes()) {
@@ -54,7 +64,7 @@ impl Change {
         self.old.iter().chain(&self.new)
     }
 
-    fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         self.objects().map(|one| one.bytes()).sum()
     }
 
@@ -67,9 +77,13 @@ impl Change {
             Topic::Name(self.key.slice_ref(name)),
             Topic::Summaries,
         ];
-        let [old, new] = [&self.old, &self.new].map(|one| one.as_ref()?.indexed.as_ref());
-        let values = old.into_iter().chain(new.filter(|_| old != new));
-        values.cloned().map(Topic::Field).chain(by_key)
+        self.values().map(|value| Topic::Field(value.into())).chain(by_key)
+    }
+
+    /// The distinct indexed values before and after the change.
+    fn values(&self) -> impl Iterator<Item = &str> {
+        let [old, new] = [&self.old, &self.new].map(|one| one.as_ref()?.indexed.as_deref());
+        old.into_iter().chain(new.filter(|_| old != new))
     }
 
     /// The change as the watchers of a topic get it, if it concerns them.
@@ -87,8 +101,7 @@ impl Change {
         {
             return None;
         }
-        let (revision, key) = (self.revision, self.key.clone());
-        Some(Arc::new(Self { revision, key, old, new, last: OnceLock::new() }))
+        Some(Arc::new(Self::new(self.revision, self.key.clone(), old, new)))
     }
 }
 
@@ -128,7 +141,7 @@ impl History {
 #[derive(Debug, Default)]
 pub(crate) struct State {
     objects: Objects,
-    /// The objects by the value of their [indexed field](super::indexed_field).
+    /// The objects by their [indexed value](super::indexed_value).
     by_field: BTreeMap<Box<str>, Objects>,
     object_bytes: usize,
     /// All changes up to `revision`.
@@ -136,6 +149,10 @@ pub(crate) struct State {
     history_bytes: usize,
     /// `history` by key, so that a page of a list undoes only the changes of its own keys.
     by_key: BTreeMap<Bytes, History>,
+    /// `history` by indexed value, so that a node's list or new watch reads only its own changes.
+    by_value: BTreeMap<Box<str>, History>,
+    /// A change has left `history`, which therefore takes no earlier ones.
+    has_dropped: bool,
     /// The parts of `history` that belong to watched topics.
     topics: BTreeMap<Topic, History>,
     revision: i64,
@@ -176,7 +193,7 @@ impl State {
     ) {
         let old = self.unload(&key);
         new.iter().for_each(|new| self.load(key.clone(), Arc::clone(new)));
-        let change = Arc::new(Change { revision, key, old, new, last: OnceLock::new() });
+        let change = Arc::new(Change::new(revision, key, old, new));
         for topic in change.topics() {
             if let Some(history) = self.topics.get_mut(&topic)
                 && let Some(change) = change.within(&topic)
@@ -186,7 +203,31 @@ impl State {
             }
         }
         changed.insert(Topic::All);
+        self.record(change);
+    }
+
+    /// The revision up to which [`Self::prepend`] takes changes, if it takes any.
+    pub(super) fn extensible_from(&self) -> Option<i64> {
+        self.oldest().filter(|_| !self.has_dropped)
+    }
+
+    /// Extends the history by all changes between a revision and [`Self::extensible_from`].
+    pub(super) fn prepend(&mut self, after: i64, earlier: Vec<Change>) {
+        if self.extensible_from().is_none() {
+            return;
+        }
+        let later = std::mem::take(&mut self.history.changes);
+        (self.by_key, self.by_value, self.history_bytes) = Default::default();
+        self.history.oldest = after;
+        earlier.into_iter().map(Arc::new).chain(later).for_each(|change| self.record(change));
+        self.forget(0);
+    }
+
+    fn record(&mut self, change: Arc<Change>) {
         self.history_bytes += change.bytes();
+        for value in change.values() {
+            self.by_value.entry(value.into()).or_default().changes.push_back(Arc::clone(&change));
+        }
         self.by_key.entry(change.key.clone()).or_default().changes.push_back(Arc::clone(&change));
         self.history.changes.push_back(change);
     }
@@ -206,12 +247,9 @@ impl State {
             self.history.pop_if(|at| at <= until || self.history_bytes > HISTORY_BYTES_MAX)
         {
             self.history_bytes -= first.bytes();
-            if let Some(of_key) = self.by_key.get_mut(&first.key) {
-                of_key.changes.pop_front();
-                if of_key.changes.is_empty() {
-                    self.by_key.remove(&first.key);
-                }
-            }
+            self.has_dropped = true;
+            pop_first(&mut self.by_key, &first.key);
+            first.values().for_each(|value| pop_first(&mut self.by_value, value));
             for topic in first.topics() {
                 if let Some(history) = self.topics.get_mut(&topic) {
                     history.pop_if(|at| at <= first.revision);
@@ -243,10 +281,21 @@ impl State {
         history.since(revision)
     }
 
+    /// At least the changes of a topic after a revision, whether or not it is watched.
+    fn candidates(&self, topic: &Topic, after: i64) -> Option<impl Iterator<Item = &Arc<Change>>> {
+        self.oldest().filter(|oldest| *oldest <= after)?;
+        let history = match topic {
+            Topic::Key(key) => self.by_key.get(key),
+            Topic::Field(value) => self.by_value.get(value),
+            _ => Some(&self.history),
+        };
+        Some(history.and_then(|history| history.since(after)).into_iter().flatten())
+    }
+
     /// Keeps the changes of a topic after a revision apart. `None` if some are already dropped.
     pub(super) fn index(&mut self, topic: &Topic, after: i64) -> Option<()> {
         if self.since(topic, after).is_none() {
-            let changes = self.since(&Topic::All, after)?.filter_map(|one| one.within(topic));
+            let changes = self.candidates(topic, after)?.filter_map(|one| one.within(topic));
             let history = History { changes: changes.collect(), oldest: after.min(self.revision) };
             self.topics.insert(topic.clone(), history);
         }
@@ -279,12 +328,12 @@ impl State {
         topic: &'a Topic,
         revision: i64,
     ) -> Option<impl Iterator<Item = (&'a Bytes, &'a Arc<Encoded>)>> {
-        let later = self.since(&Topic::All, revision).filter(|_| revision <= self.revision)?;
+        let later = self.candidates(topic, revision).filter(|_| revision <= self.revision)?;
         let (now, changed): (Entries<'a, Arc<Encoded>>, Entries<'a, History>) = match topic {
             Topic::Field(value) => {
                 let now = self.by_field.get(value).into_iter();
                 let changed: BTreeMap<_, _> = later
-                    .filter(|it| it.within(topic).is_some() && (keys.0..keys.1).contains(&&*it.key))
+                    .filter(|it| (keys.0..keys.1).contains(&&*it.key))
                     .filter_map(|it| self.by_key.get_key_value(&it.key))
                     .collect();
                 (Box::new(now.flat_map(move |it| between(it, keys))), Box::new(changed.into_iter()))
@@ -302,6 +351,15 @@ impl State {
             Some(undone.old.as_ref().filter(|old| belongs(key, old, topic)).map(|old| (key, old)))
         });
         Some(merged.flatten())
+    }
+}
+
+/// Drops the first change of one of several histories, and the history with its last.
+fn pop_first<K: Borrow<Q> + Ord, Q: Ord + ?Sized>(histories: &mut BTreeMap<K, History>, key: &Q) {
+    let Some(history) = histories.get_mut(key) else { return };
+    history.changes.pop_front();
+    if history.changes.is_empty() {
+        histories.remove(key);
     }
 }
 
@@ -341,7 +399,7 @@ mod tests {
 
     use super::*;
     use crate::item::tests::entry;
-    use api::kinds::{EVENT, POD};
+    use api::kinds::{ENDPOINT_SLICE, EVENT, POD};
     use api::{FieldSelector, Key, Kind, Object};
 
     const NODE: &str = "/spec/nodeName";
@@ -457,13 +515,67 @@ mod tests {
             }
         }
         state.forget(state.revision);
-        assert!(state.by_key.is_empty());
+        assert!(state.by_key.is_empty() && state.by_value.is_empty());
+    }
+
+    /// Random writes. A state that is loaded late and extended twice equals one that saw them all.
+    #[test]
+    fn an_extended_history_serves_as_one_that_was_kept() {
+        let (mut random, mut kept) = (StdRng::seed_from_u64(1), watching(&[]));
+        let mut pick = |among: [&'static str; 3]| among[random.random_range(0..3)];
+        for step in 0..59 {
+            let node = (step % 4 > 0).then_some((NODE, pick(["", "n1", "n2"])));
+            write(&mut kept, &POD, pick(["a/p", "a/q", "b/p"]), node);
+        }
+        let mut late = State::default();
+        kept.objects.iter().for_each(|(key, one)| late.load(key.clone(), Arc::clone(one)));
+        late.advance(60);
+        let serve = |state: &mut State, topic: &Topic, at| {
+            state.index(topic, at)?;
+            let changes = state.changes(topic, at, 100)?.0.into_iter().map(|it| it.revision);
+            let objects = state.range(ALL_KEYS, topic, at)?.map(|(_, one)| Arc::as_ptr(one));
+            Some((Vec::from_iter(changes), Vec::from_iter(objects)))
+        };
+        let topics = ["", "spec.nodeName=n1", "metadata.namespace=a,metadata.name=p"].map(topic);
+        for after in [40, 20] {
+            let copy = |it: &Arc<Change>| {
+                Change::new(it.revision, it.key.clone(), it.old.clone(), it.new.clone())
+            };
+            let earlier = kept.history.since(after).expect("kept").take(20).map(copy);
+            late.prepend(after, earlier.collect());
+            for topic in &topics {
+                assert_eq!(serve(&mut late, topic, after), serve(&mut kept, topic, after));
+                assert_eq!(serve(&mut late, topic, after - 1), None);
+            }
+        }
+        late.forget(60);
+        late.prepend(1, Vec::new());
+        assert_eq!((late.oldest(), late.history_bytes), (Some(60), 0));
+    }
+
+    #[test]
+    fn slices_are_found_by_their_service() {
+        let (mut state, kind) = (watching(&[]), &*ENDPOINT_SLICE);
+        for (namespace, service) in [("a", "web"), ("a", "db"), ("b", "web")] {
+            let mut slice = Object::new(kind, &Key::namespaced(namespace, service));
+            let labels = serde_json::json!({"kubernetes.io/service-name": service});
+            slice.set("/metadata/labels", labels);
+            let entry = entry(kind, &slice, 1);
+            let slice = Encoded::cached(kind, &entry, &Arc::default(), None);
+            state.load(entry.key, slice.expect("readable"));
+        }
+        let (from, web) = (key::prefix(kind, Some("a")).into_bytes(), Topic::Field("web".into()));
+        let to = prefix_end(&from);
+        let found = state.range((&from, &to), &web, 1).expect("the current revision");
+        let found = Vec::from_iter(found.map(|(_, one)| one.decode().key()));
+        assert_eq!(found, [Key::namespaced("a", "web")]);
     }
 
     /// Each of `size` values of the indexed field has three objects and a watcher. Counts the work
-    /// for a change, a bookmark, lists by field and by name, and a page at an earlier revision.
+    /// for a change, a bookmark, lists by field and by name, a page at an earlier revision, and
+    /// watches that resume.
     fn work(kind: &Kind, size: usize) -> usize {
-        let (field, pointer) = super::super::indexed_field(kind).expect("it has one");
+        let (field, pointer) = super::super::topic::indexed_field(kind).expect("it has one");
         let of = |fields: &str| Topic::of(kind, None, &selector(kind, fields));
         let topics = Vec::from_iter((0..size).map(|nth| of(&format!("{field}={nth}"))));
         let mut state = watching(&topics);
@@ -482,6 +594,10 @@ mod tests {
         assert_eq!(listed(&topics[1], before), 3);
         assert_eq!(listed(&of("metadata.name=0007"), before), 1);
         assert_eq!(listed(&Topic::All, before / 2), 10);
+        for resumed in [&topics[2], &of("metadata.namespace=a,metadata.name=0007")] {
+            state.drop_index(resumed);
+            state.index(resumed, 1).expect("in the history");
+        }
         VISITS.get()
     }
 

@@ -10,16 +10,27 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use super::{Cache, Change, lock};
+use crate::endpoints::SERVICE_NAME_LABEL;
 use crate::key;
-use api::{Kind, Selector};
+use api::kinds::ENDPOINT_SLICE;
+use api::{Kind, Object, Selector};
 
 /// The field by which the cache indexes a kind, and its JSON pointer: that by which a node asks for
 /// its pods, and `kubectl describe` for an object's Events.
-pub(crate) fn indexed_field(kind: &Kind) -> Option<(&'static str, &'static str)> {
+pub(super) fn indexed_field(kind: &Kind) -> Option<(&'static str, &'static str)> {
     let mut fields = kind.scheme().field_selectors().iter().copied();
     fields.find(|(name, _)| {
         matches!(*name, "spec.nodeName" | "involvedObject.name" | "regarding.name")
     })
+}
+
+/// The value by which the cache indexes an object: its [`indexed_field`], or the Service of an
+/// EndpointSlice.
+pub(crate) fn indexed_value<'a>(kind: &Kind, object: &'a Object) -> Option<&'a str> {
+    if kind == &*ENDPOINT_SLICE {
+        return object.label(SERVICE_NAME_LABEL);
+    }
+    indexed_field(kind).map(|(_, pointer)| object.text(pointer).unwrap_or_default())
 }
 
 /// The part of a kind that can concern a watch or a list. Its selector may narrow them further.
@@ -32,7 +43,7 @@ pub(crate) enum Topic {
     Key(Bytes),
     /// The objects of this name in all namespaces.
     Name(Bytes),
-    /// The objects whose [`indexed_field`] has this value, before or after a change.
+    /// The objects with this [`indexed_value`], before or after a change.
     Field(Box<str>),
     /// Changes of summaries, in which summaries stand for the objects.
     Summaries,
