@@ -176,10 +176,10 @@ impl<'a> CycleState<'a> {
         let snapshot = self.snapshot;
         if self.pod.claims.is_empty() {
             None
-        } else if self.attach_limits.are_exceeded(snapshot, slot, evicted) {
-            Some(Reason::Insufficient(attach_limits::RESOURCE.to_owned()))
         } else if !self.claims.users.iter().all(|other| evicted.releases_claims_of(other)) {
             Some(Reason::ClaimInUse)
+        } else if self.attach_limits.are_exceeded(snapshot, slot, evicted) {
+            Some(Reason::Insufficient(attach_limits::RESOURCE.to_owned()))
         } else {
             self.claims.bindings(&snapshot.names[slot], &snapshot.traits[slot].labels).err()
         }

@@ -32,6 +32,7 @@ mod affinity;
 mod spread;
 mod images;
 mod volumes;
+mod volume_index;
 mod attach_limits;
 mod preemption;
 mod nominations;
@@ -126,12 +127,8 @@ impl Scheduler {
         scheduler.follow(State::pod_changed);
         scheduler.follow(State::namespace_changed);
         scheduler.follow(|state, change, _| state.budget_changed(change));
-        scheduler.follow(|state, change, now| {
-            state.storage_changed(|all| &mut all.storage.claims, change, now)
-        });
-        scheduler.follow(|state, change, now| {
-            state.storage_changed(|all| &mut all.storage.volumes, change, now)
-        });
+        scheduler.follow(State::claim_changed);
+        scheduler.follow(State::volume_changed);
         scheduler.follow(|state, change, now| {
             state.storage_changed(|all| &mut all.storage.classes, change, now)
         });
@@ -159,7 +156,7 @@ impl Scheduler {
         }
         let mut actions = FuturesUnordered::new();
         loop {
-            while actions.len() < IN_FLIGHT_MAX {
+            while actions.len() < IN_FLIGHT_MAX && !stop.is_cancelled() {
                 let Some((action, attempt)) = self.next_action() else { break };
                 actions.push(self.execute(action, attempt));
                 // Starts the new action, and drops the finished actions.

@@ -44,7 +44,7 @@ pub enum ClusterEvent {
     Room,
     /// A pod was placed, or labels changed.
     Pods,
-    /// A claim, a volume or a class changed.
+    /// A volume without a claim, a class, or the attachments that a node allows changed.
     Storage,
 }
 
@@ -81,6 +81,8 @@ struct Entry {
     tries_for: Option<Class>,
     /// It was woken by the pod before it in that class, not by an event.
     is_successor: bool,
+    /// Room was freed on its nominated node during its flight.
+    skips_backoff: bool,
 }
 
 /// By [`ClusterEvent`].
@@ -133,6 +135,7 @@ impl SchedulingQueue {
             pops: 0,
             tries_for: None,
             is_successor: false,
+            skips_backoff: false,
         });
         entry.state = State::Active;
         entry.attempts = 0;
@@ -171,6 +174,7 @@ impl SchedulingQueue {
         let entry = self.pods.get_mut(&key).expect("an active pod is pending");
         (entry.state, entry.seen) = (State::InFlight, Some(self.events));
         entry.pops += 1;
+        entry.skips_backoff = false;
         Some(key)
     }
 
@@ -190,6 +194,10 @@ impl SchedulingQueue {
     ) -> bool {
         let events = self.events;
         let Some(entry) = self.in_flight(key) else { return true };
+        if entry.skips_backoff {
+            self.activate(key);
+            return true;
+        }
         let has_missed = |seen: EventCounts| {
             let is_new = |event: &ClusterEvent| seen[*event as usize] != events[*event as usize];
             EVENTS.into_iter().filter(is_new).any(|event| why.may_be_resolved_by(event))
@@ -251,41 +259,63 @@ impl SchedulingQueue {
         self.events[event as usize] += 1;
         for class in classes {
             self.stop_waiting(class);
-            let Some((key, entry)) = self.take_first(class, false) else { continue };
-            match entry.backoff_until {
-                Some(until) if until > now => {
-                    entry.state = State::Backoff(until);
-                    self.timers.insert((until, key));
-                }
-                _ => self.activate(&key),
+            if let Some(key) = self.take_first(class, false) {
+                self.activate_after_backoff(key, now);
             }
+        }
+    }
+
+    /// Like [`Self::requeue_on`], for an event that can help only this pod.
+    pub(crate) fn requeue_pod(&mut self, key: &Key, now: Instant) {
+        let Some(entry) = self.pods.get_mut(key) else { return };
+        match entry.state {
+            State::InFlight => entry.seen = None,
+            State::Unschedulable(..) => {
+                self.detach(key);
+                self.activate_after_backoff(key.clone(), now);
+            }
+            State::Active | State::Backoff(_) => {}
+        }
+    }
+
+    /// Gives a detached pod its new state.
+    fn activate_after_backoff(&mut self, key: Key, now: Instant) {
+        let entry = self.pods.get_mut(&key).expect("it was unschedulable");
+        match entry.backoff_until {
+            Some(until) if until > now => {
+                entry.state = State::Backoff(until);
+                self.timers.insert((until, key));
+            }
+            _ => self.activate(&key),
         }
     }
 
     /// A pod has found a node, changed or gone. If its class waits for it, the next pod is tried.
     pub(crate) fn leave_class(&mut self, key: &Key) {
         if let Some(class) = self.pods.get_mut(key).and_then(|entry| entry.tries_for.take())
-            && let Some((next, _)) = self.take_first(class, true)
+            && let Some(next) = self.take_first(class, true)
         {
             self.activate(&next);
         }
     }
 
-    /// Retries a pod at once, unless it is in flight.
+    /// Retries a pod at once, or when its flight ends.
     pub(crate) fn retry(&mut self, key: &Key) {
-        if self.pods.contains_key(key) && self.in_flight(key).is_none() {
+        if let Some(entry) = self.in_flight(key) {
+            entry.skips_backoff = true;
+        } else if self.pods.contains_key(key) {
             self.activate(key);
         }
     }
 
     /// Takes the first pod out of a class, to be tried for all. The caller gives it its new state.
-    fn take_first(&mut self, class: Class, is_successor: bool) -> Option<(Key, &mut Entry)> {
+    fn take_first(&mut self, class: Class, is_successor: bool) -> Option<Key> {
         client::visits::add(1);
         let key = self.first_of(class)?.clone();
         self.detach(&key);
         let entry = self.pods.get_mut(&key)?;
         (entry.tries_for, entry.is_successor) = (Some(class), is_successor);
-        Some((key, entry))
+        Some(key)
     }
 
     fn first_of(&self, class: Class) -> Option<&Key> {

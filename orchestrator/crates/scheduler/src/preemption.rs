@@ -19,7 +19,6 @@ use super::filter::{CycleState, Evicted, Rejection};
 use super::fingerprint::fingerprint;
 use super::results::ResultsByShape;
 use super::snapshot::Snapshot;
-use api::Key;
 use client::view::Pod;
 
 /// The reason in a victim's `DisruptionTarget` condition.
@@ -209,13 +208,10 @@ fn protected_first<'a>(snapshot: &Snapshot, pods: Vec<&'a Arc<Pod>>) -> Vec<(&'a
     let (mut left, mut marked) = (BTreeMap::new(), Vec::new());
     for pod in pods {
         let mut protected = false;
-        let first = Key::namespaced(&pod.meta.namespace, "");
-        let budgets = snapshot.budgets.range(&first..);
-        for (key, budget) in budgets.take_while(|(key, _)| key.namespace == first.namespace) {
+        for key in snapshot.budget_selectors.matching(&pod.meta.namespace, &pod.meta.labels) {
+            let budget = &snapshot.budgets[&key];
             // A granted eviction is already subtracted from the budget.
-            if budget.selects(&pod.meta)
-                && !budget.status.disrupted_pods.contains_key(&pod.meta.name)
-            {
+            if !budget.status.disrupted_pods.contains_key(&pod.meta.name) {
                 let allowed = left.entry(key).or_insert(budget.status.disruptions_allowed);
                 *allowed -= 1;
                 protected |= *allowed < 0;

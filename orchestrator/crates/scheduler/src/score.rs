@@ -39,6 +39,8 @@ pub(super) fn select_host(cycle: &CycleState<'_>, feasible: &[usize]) -> Option<
     let spread = spread_counts(snapshot, pod, feasible);
     let (taints_max, node_affinity_max) = (*taints.iter().max()?, *node_affinity.iter().max()?);
     let spread_max = spread.iter().max()?.unwrap_or(0);
+    // The least crowded node gets the full score, however many pods it has.
+    let spread_top = FULL + normalize(*spread.iter().flatten().min().unwrap_or(&0), spread_max);
     let pod_affinity_min = *pod_affinity.iter().min()?;
     let pod_affinity_range = pod_affinity.iter().max()? - pod_affinity_min;
     let image_locality = snapshot.images.scorer(pod, snapshot.node_count);
@@ -51,7 +53,7 @@ pub(super) fn select_host(cycle: &CycleState<'_>, feasible: &[usize]) -> Option<
             + (FULL / 2 + balanced(after, capacity) - balanced(before, capacity)) / 2
             + WEIGHT_TAINTS * (FULL - normalize(taints[nth], taints_max))
             + WEIGHT_AFFINITY * normalize(node_affinity[nth], node_affinity_max)
-            + WEIGHT_SPREAD * spread[nth].map_or(0, |own| FULL - normalize(own, spread_max))
+            + WEIGHT_SPREAD * spread[nth].map_or(0, |own| spread_top - normalize(own, spread_max))
             + WEIGHT_AFFINITY * normalize(pod_affinity[nth] - pod_affinity_min, pod_affinity_range)
             + image_locality(slot)
     };

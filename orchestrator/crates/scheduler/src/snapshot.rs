@@ -23,6 +23,7 @@ use super::results::Journal;
 use super::volumes::Storage;
 use api::resources::ResourceList;
 use api::{Key, Quantity};
+use client::selectors::SelectorIndex;
 pub(super) use client::view::HostPort;
 use client::view::{Node, Pod, PodDisruptionBudget, Taint};
 
@@ -135,6 +136,7 @@ pub struct Snapshot {
     pub(super) storage: Storage,
     pub(super) images: Images,
     pub(super) budgets: BTreeMap<Key, Arc<PodDisruptionBudget>>,
+    pub(super) budget_selectors: SelectorIndex<Key>,
     pub(super) placed: PlacedPods,
     pub(super) domains: Domains,
     pub(super) counters: Counters,

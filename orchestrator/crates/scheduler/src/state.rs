@@ -6,7 +6,7 @@
 //! While those writes are under way the pod stays in flight. So it is decided once: its next cycle
 //! sees the victims terminating or the volumes reserved, and chooses no others.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -20,7 +20,10 @@ use super::snapshot::Snapshot;
 use super::volumes::Binding;
 use api::Key;
 use client::Change;
-use client::view::{Namespace, Node, Pod, PodDisruptionBudget, VolumeAttachment};
+use client::view::{
+    Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, PodDisruptionBudget,
+    VolumeAttachment,
+};
 
 /// Pods whose `schedulerName` is another are left to that scheduler.
 pub(crate) const NAME: &str = "default-scheduler";
@@ -32,6 +35,8 @@ pub(super) struct State {
     pub(super) search: Search,
     victims: VictimSearch,
     nominated: Nominations,
+    /// Each claim of a pending pod, with that pod.
+    consumers: BTreeSet<(Key, Key)>,
 }
 
 /// The writes that follow from a scheduling cycle.
@@ -170,10 +175,42 @@ impl State {
 
     pub(super) fn budget_changed(&mut self, change: &Change<'_, PodDisruptionBudget>) {
         mirror(&mut self.snapshot.budgets, change);
+        let (index, namespace) =
+            (&mut self.snapshot.budget_selectors, &change.latest().meta.namespace);
+        match change.new.and_then(|budget| budget.spec.selector.clone()) {
+            Some(selector) => index.insert(change.key.clone(), namespace, selector),
+            None => index.remove(change.key),
+        }
         self.victims.budgets_version += 1;
     }
 
-    /// A claim, a volume or a class has changed; `objects` finds its table.
+    pub(super) fn claim_changed(
+        &mut self,
+        change: &Change<'_, PersistentVolumeClaim>,
+        now: Instant,
+    ) {
+        mirror(&mut self.snapshot.storage.claims, change);
+        self.requeue_consumers(change.key, now);
+    }
+
+    pub(super) fn volume_changed(&mut self, change: &Change<'_, PersistentVolume>, now: Instant) {
+        self.snapshot.storage.volumes.set(change.key, change.new);
+        for claim in change.sides().filter_map(|volume| volume.claim()) {
+            self.requeue_consumers(&claim, now);
+        }
+        if change.new.is_some_and(|volume| volume.spec.claim_ref.is_none()) {
+            self.pending.requeue_on(ClusterEvent::Storage, now);
+        }
+    }
+
+    fn requeue_consumers(&mut self, claim: &Key, now: Instant) {
+        let from = self.consumers.range((claim.clone(), Key::cluster(""))..);
+        for (_, pod) in from.take_while(|(other, _)| other == claim) {
+            self.pending.requeue_pod(pod, now);
+        }
+    }
+
+    /// A class or a CSINode has changed; `objects` finds its table.
     pub(super) fn storage_changed<T>(
         &mut self,
         objects: fn(&mut Snapshot) -> &mut BTreeMap<Key, Arc<T>>,
@@ -200,6 +237,8 @@ impl State {
     }
 
     pub(super) fn pod_changed(&mut self, change: &Change<'_, Pod>, now: Instant) {
+        claim_uses(change.old).for_each(|entry| _ = self.consumers.remove(&entry));
+        self.consumers.extend(claim_uses(change.new));
         let counts =
             |pod: &&Arc<Pod>| needs_scheduling(pod) || !(pod.node.is_empty() || pod.is_terminal());
         let new = change.new.filter(counts);
@@ -255,6 +294,15 @@ fn mirror<T>(table: &mut BTreeMap<Key, Arc<T>>, change: &Change<'_, T>) {
         Some(new) => table.insert(change.key.clone(), Arc::clone(new)),
         None => table.remove(change.key),
     };
+}
+
+/// A pod's entries in [`State::consumers`].
+fn claim_uses(pod: Option<&Arc<Pod>>) -> impl Iterator<Item = (Key, Key)> {
+    pod.into_iter().filter(|pod| needs_scheduling(pod)).flat_map(|pod| {
+        pod.claims
+            .iter()
+            .map(|used| (Key::namespaced(&pod.meta.namespace, &used.name), pod.meta.key()))
+    })
 }
 
 /// Binds a pod to a feasible node, or its volumes first.

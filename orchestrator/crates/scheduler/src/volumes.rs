@@ -9,6 +9,7 @@ use std::sync::Arc;
 use super::decide::Reason;
 use super::placed::Property;
 use super::snapshot::Snapshot;
+use super::volume_index::VolumeIndex;
 use api::Key;
 use client::view::{
     ClaimUse, CsiNode, PersistentVolume, PersistentVolumeClaim, Pod, StorageClass, VolumeAttachment,
@@ -18,7 +19,7 @@ use client::view::{
 #[derive(Debug, Clone, Default)]
 pub(super) struct Storage {
     pub(super) claims: BTreeMap<Key, Arc<PersistentVolumeClaim>>,
-    pub(super) volumes: BTreeMap<Key, Arc<PersistentVolume>>,
+    pub(super) volumes: VolumeIndex,
     pub(super) classes: BTreeMap<Key, Arc<StorageClass>>,
     pub(super) csi_nodes: BTreeMap<Key, Arc<CsiNode>>,
     /// By the name of their node.
@@ -48,7 +49,7 @@ impl Storage {
         let volume = match (claim.selected_node(), assumed) {
             (Some(node), _) | (None, Some((node, (_, None)))) => return Choice::Node(node),
             (None, Some((_, (_, Some(volume))))) => self.volumes.get(volume),
-            (None, None) => claim.reserved(self.volumes.values()),
+            (None, None) => self.volumes.reserved_for(claim),
         };
         volume.map_or(Choice::Open, Choice::Volume)
     }
@@ -134,19 +135,16 @@ impl<'a> Claims<'a> {
         }
         let mut bindings: Vec<Binding> = Vec::new();
         for (claim, class, choice) in &self.delayed {
-            let volumes = &self.storage.volumes;
-            let free = volumes
-                .iter()
-                .filter(|(key, _)| !self.taken.contains(key))
-                .filter(|(key, _)| bindings.iter().all(|(_, taken)| taken.as_ref() != Some(key)));
-            let free = free
-                .map(|(_, volume)| volume)
-                .filter(|volume| volume.is_accessible_from(node, labels));
+            let is_usable = |key: &Key, volume: &PersistentVolume| {
+                volume.is_accessible_from(node, labels)
+                    && !self.taken.contains(key)
+                    && bindings.iter().all(|(_, taken)| taken.as_ref() != Some(key))
+            };
             let volume = match *choice {
                 Choice::Node(selected) if selected == node => None,
                 Choice::Node(_) => return Err(Reason::NoVolume),
                 Choice::Volume(volume) => Some(volume),
-                Choice::Open => claim.best_match(free),
+                Choice::Open => self.storage.volumes.best_match(claim, is_usable),
             };
             if !volume.map_or_else(
                 || class.provisions_for(labels),

@@ -11,12 +11,14 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use super::naive::Naive;
+use super::placing::read;
 use super::{HOSTNAME, node, pod, requesting};
 use crate::search::Search;
 use crate::state::{Action, State};
+use crate::volume_index::VolumeIndex;
 use api::Key;
 use client::Change;
-use client::view::{Node, Pod};
+use client::view::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 
 const NODES: u64 = 8;
 /// So few feasible nodes are scored that searches stop early.
@@ -294,4 +296,38 @@ fn it_decides_as_the_naive_scheduler_does() {
         preemptions = cluster.preemptions;
     }
     assert!(preemptions > 20, "only {preemptions} preemptions were compared");
+}
+
+/// An object that reads as a volume and as a claim.
+fn random_storage(dice: &mut Dice) -> Value {
+    let modes = &["ReadWriteOnce", "ReadWriteMany"][..dice.pick(&[1, 2])];
+    let size = json!({"storage": format!("{}Gi", 1 + dice.roll(4))});
+    let claim = json!({"namespace": "ns", "name": dice.roll(20).to_string()});
+    json!({
+        "metadata": {"name": dice.roll(20).to_string(), "namespace": "ns"},
+        "spec": {
+            "storageClassName": dice.pick(&["a", "b"]), "accessModes": modes, "capacity": size,
+            "resources": {"requests": size}, "claimRef": dice.one_in(3).then_some(claim),
+        },
+        "status": {"phase": dice.pick(&["Available", "Available", "Pending"])},
+    })
+}
+
+#[test]
+fn the_index_finds_the_volumes_that_a_scan_finds() {
+    let (dice, mut index, mut all, mut matches) =
+        (&mut Dice(7), VolumeIndex::default(), BTreeMap::new(), 0);
+    for _ in 0..500 {
+        let volume: Arc<PersistentVolume> = read(random_storage(dice));
+        let (key, new) = (Key::cluster(&volume.meta.name), (!dice.one_in(5)).then_some(volume));
+        index.set(&key, new.as_ref());
+        all.insert(key, new);
+        let claim: Arc<PersistentVolumeClaim> = read(random_storage(dice));
+        let best = claim.best_match(all.values().flatten()).map(Arc::as_ptr);
+        assert_eq!(index.best_match(&claim, |_, _| true).map(Arc::as_ptr), best);
+        let is_reserved = claim.reserved(all.values().flatten()).is_some();
+        assert_eq!(index.reserved_for(&claim).is_some(), is_reserved);
+        matches += usize::from(is_reserved && best.is_some());
+    }
+    assert!(matches > 0);
 }

@@ -6,9 +6,12 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
+use super::placing::read;
 use super::{HOSTNAME, node, pod, requesting};
+use crate::decide::PendingReason;
 use crate::state::{Action, State};
 use api::Key;
+use api::kinds::storage::{BIND_COMPLETED, SELECTED_NODE};
 use client::view::{Node, Pod};
 use client::{Change, visits};
 
@@ -81,9 +84,33 @@ impl Cluster {
                     victims.iter().for_each(|victim| self.terminate(victim));
                     self.state.prepared(&pod, Some(why), self.now);
                 }
+                Action::BindVolumes(node, bindings) if !bindings.is_empty() => {
+                    self.put_claim(&bindings[0].0.meta.name, SELECTED_NODE, &node);
+                    self.state.prepared(&pod, Some(PendingReason::Volumes), self.now);
+                }
                 _ => {}
             }
         }
+    }
+
+    /// Sets a claim of the class `late` with one annotation. Once bound, its volume has its name.
+    fn put_claim(&mut self, name: &str, annotation: &str, value: &str) {
+        let volume = if annotation == BIND_COMPLETED { name } else { "" };
+        let metadata = json!({
+            "namespace": "ns", "name": name, "uid": name, "annotations": {annotation: value},
+        });
+        let spec = json!({"storageClassName": "late", "volumeName": volume});
+        let (key, claim) =
+            (&Key::namespaced("ns", name), read(json!({"metadata": metadata, "spec": spec})));
+        self.state.claim_changed(&Change { key, old: None, new: Some(&claim) }, self.now);
+    }
+
+    fn put_volume_of(&mut self, claim: &str) {
+        let spec =
+            json!({"storageClassName": "late", "claimRef": {"namespace": "ns", "name": claim}});
+        let (key, volume) =
+            (&Key::cluster(claim), read(json!({"metadata": {"name": claim}, "spec": spec})));
+        self.state.volume_changed(&Change { key, old: None, new: Some(&volume) }, self.now);
     }
 
     fn terminate(&mut self, victim: &Arc<Pod>) {
@@ -217,6 +244,35 @@ fn a_backlog_runs_in_order_through_one_free_node() {
         for name in (0..nodes / 5).map(|nth| format!("web-{nth}")) {
             assert_eq!(cluster.pods[&name].node, "7");
             cluster.delete(&name);
+        }
+    });
+}
+
+#[test]
+fn pods_whose_volumes_are_provisioned_one_by_one() {
+    check(|cluster, nodes| {
+        let class = read(json!({"volumeBindingMode": "WaitForFirstConsumer"}));
+        cluster.state.snapshot.storage.classes.insert(Key::cluster("late"), class);
+        cluster.state.search = crate::search::Search::new(5);
+        let names = Vec::from_iter((0..nodes / 10).map(|nth| nth.to_string()));
+        for name in &names {
+            cluster.put_volume_of(&format!("old-{name}"));
+            cluster.put_claim(name, "", "");
+        }
+        cluster.create(names.len(), |nth| {
+json!({"spec": {"volumes": [{"persistentVolumeClaim": {"claimName": names[nth]}}]}})
+});
+        for (nth, name) in names.iter().enumerate() {
+            // Either cache may show the binding first.
+            for is_claim in [nth % 2 == 0, nth % 2 != 0] {
+                match is_claim {
+                    true => cluster.put_claim(name, BIND_COMPLETED, "yes"),
+                    false => cluster.put_volume_of(name),
+                }
+                cluster.now += Duration::from_millis(500);
+                cluster.schedule();
+            }
+            assert_eq!(cluster.bound.len(), nth + 1);
         }
     });
 }

@@ -287,6 +287,7 @@ impl Naive {
         let spread =
             Vec::from_iter(feasible.iter().map(|name| self.spread_count(name, pod, &feasible)));
         let spread_max = spread.iter().flatten().copied().max().unwrap_or(0);
+        let spread_min = spread.iter().flatten().copied().min().unwrap_or(0);
         let most =
             |part: fn(&(i64, i64, i64, i64)) -> i64| parts.iter().map(part).max().unwrap_or(0);
         let (lowest, highest) = (-most(|one| -one.3), most(|one| one.3));
@@ -297,7 +298,9 @@ impl Naive {
                     + 3 * (100 - share(part.1, most(|one| one.1)))
                     + 2 * share(part.2, most(|one| one.2))
                     + 2 * share(part.3 - lowest, highest - lowest)
-                    + 2 * spread.map_or(0, |own| 100 - share(own, spread_max));
+                    + 2 * spread.map_or(0, |own| {
+                        100 + share(spread_min, spread_max) - share(own, spread_max)
+                    });
                 (score, Reverse(self.on(name).count()), Reverse(**name))
             });
         if let Some((name, _)) = best {

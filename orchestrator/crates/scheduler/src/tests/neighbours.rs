@@ -91,7 +91,8 @@ fn full_node() -> State {
 fn protect(state: &mut State, app: &str) {
     let spec = json!({"selector": {"matchLabels": {"app": app}}});
     let budget = serde_json::from_value(json!({"metadata": {"namespace": "ns"}, "spec": spec}));
-    state.snapshot.budgets.insert(Key::namespaced("ns", app), Arc::new(budget.expect("a budget")));
+    let (key, budget) = (&Key::namespaced("ns", app), Arc::new(budget.expect("a budget")));
+    state.budget_changed(&client::Change { key, old: None, new: Some(&budget) });
 }
 
 fn outcome(state: &mut State, pod: Pod) -> String {

@@ -14,7 +14,7 @@ use api::Key;
 use client::Change;
 use client::view::{Node, Pod};
 
-fn read<T: DeserializeOwned>(value: Value) -> Arc<T> {
+pub(super) fn read<T: DeserializeOwned>(value: Value) -> Arc<T> {
     Arc::new(serde_json::from_value(value).expect("a valid object"))
 }
 
@@ -40,7 +40,7 @@ fn add_volume(state: &mut State, name: &str) {
     let spec = json!({"storageClassName": "late", "csi": {"driver": "disk", "volumeHandle": name}});
     let volume =
         json!({"metadata": {"name": name}, "spec": spec, "status": {"phase": "Available"}});
-    state.snapshot.storage.volumes.insert(Key::cluster(name), read(volume));
+    state.snapshot.storage.volumes.set(&Key::cluster(name), Some(&read(volume)));
 }
 
 /// The node, and the volume unless one is to be provisioned.
@@ -201,4 +201,30 @@ fn a_claim_for_one_pod_is_taken_over_only_by_preemption() {
     assert!(
         matches!(action, Action::Preempt { node, victims, .. } if node == "b" && victims.len() == 1)
     );
+}
+
+#[test]
+fn a_preemptor_whose_victim_goes_during_its_writes_has_no_backoff() {
+    let ((mut state, preemptor), now) = (crowded(), Instant::now());
+    arrives(&mut state, &preemptor);
+    let key = state.pending.pop(now);
+    let Action::Preempt { node, why, .. } = state.schedule(&preemptor, now) else {
+        panic!("no victim")
+    };
+    state.room_freed(&node, now);
+    assert_eq!(state.pending.pop(now), None);
+    state.prepared(&preemptor, Some(why), now);
+    assert_eq!(state.pending.pop(now), key);
+}
+
+#[test]
+fn a_soft_constraint_prefers_a_crowded_zone_to_a_node_without_one() {
+    let zoned = node("b", json!({"metadata": {"labels": {Node::ZONE_LABEL: "x"}}}));
+    let rule = json!({
+        "topologyKey": Node::ZONE_LABEL, "maxSkew": 1, "whenUnsatisfiable": "ScheduleAnyway",
+        "labelSelector": {"matchLabels": {"app": "web"}},
+    });
+    let first = pod("p", json!({"metadata": {"labels": {"app": "web"}}}));
+    let second = pod("q", json!({"spec": {"topologySpreadConstraints": [rule]}}));
+    assert_eq!(decision(&snapshot(&[node("a", json!({})), zoned], &[(&first, "b")]), &second), "b");
 }
