@@ -1,7 +1,7 @@
 //! From policies to rules over sets of pods. Pure, and independent of which pods there are.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
+use std::collections::BTreeMap;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
 use k8s_openapi::api::networking::v1::{IPBlock, NetworkPolicyPort};
@@ -9,10 +9,15 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use crate::plan::Protocol;
 use api::cluster_dns;
-use api::{Cidr, LabelSelector};
+use api::{Cidr, Key, LabelSelector};
 use client::view::{NetworkPolicy, PolicyRule};
 
+/// The most policies in one [`Group`].
+pub(super) const GROUP_MAX: usize = 32;
+
 pub(super) type Labels = BTreeMap<String, String>;
+/// Policies as they are now; `None` for a deleted one.
+pub(super) type ChangedPolicies = BTreeMap<Key, Option<Arc<NetworkPolicy>>>;
 
 /// The definition of an nf_tables set. Policies with equal selectors share a set.
 #[derive(Debug, PartialEq, Eq)]
@@ -39,26 +44,107 @@ impl Set {
 }
 
 /// All policies. A set keeps its number for as long as a policy uses it.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub(super) struct Rules {
     pub(super) sets: BTreeMap<usize, Set>,
     /// The number of each set, by its definition as text.
     numbers: BTreeMap<String, usize>,
+    /// How often the policies name each set.
+    uses: BTreeMap<usize, usize>,
     next_number: usize,
     pub(super) ingress: Direction,
     pub(super) egress: Direction,
 }
 
-#[derive(Debug, Default, PartialEq, Eq)]
+/// Policies whose chains are written together.
+pub(super) type Group = BTreeMap<Key, Policy>;
+
+/// The policies that isolate pods in one direction.
+#[derive(Debug, Default)]
 pub(super) struct Direction {
-    pub(super) isolated: BTreeSet<usize>,
+    /// Some may be empty.
+    pub(super) groups: Vec<Group>,
+    group_of: BTreeMap<Key, usize>,
+}
+
+impl Direction {
+    pub(super) fn is_used(&self) -> bool {
+        !self.group_of.is_empty()
+    }
+
+    /// Adds, replaces or removes a policy, and returns the old one.
+    fn set(&mut self, key: &Key, new: Option<Policy>, diff: &mut DirectionDiff) -> Option<Policy> {
+        let own = self.group_of.remove(key);
+        let nth = own.or_else(|| new.is_some().then(|| self.group_with_room()))?;
+        let group = &mut self.groups[nth];
+        if group.get(key) != new.as_ref() {
+            let rules =
+                (!group.is_empty()).then(|| group.values().map(|one| one.allowed.len()).sum());
+            diff.groups.entry(nth).or_insert(rules);
+        }
+        let Some(new) = new else { return group.remove(key) };
+        self.group_of.insert(key.clone(), nth);
+        group.insert(key.clone(), new)
+    }
+
+    fn group_with_room(&mut self) -> usize {
+        self.groups.iter().position(|group| group.len() < GROUP_MAX).unwrap_or_else(|| {
+            self.groups.push(Group::new());
+            self.groups.len() - 1
+        })
+    }
+}
+
+/// What an update has changed in the [`Rules`].
+#[derive(Debug, Default)]
+pub(super) struct Diff {
+    pub(super) added_sets: Range<usize>,
+    pub(super) removed_sets: Vec<(usize, Set)>,
+    pub(super) ingress: DirectionDiff,
+    pub(super) egress: DirectionDiff,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct DirectionDiff {
+    pub(super) was_used: bool,
+    /// The changed groups, each with its former number of [`Allow`]s; `None` if it had no policy.
+    pub(super) groups: BTreeMap<usize, Option<usize>>,
+}
+
+impl Diff {
+    pub(super) fn is_empty(&self) -> bool {
+        self.ingress.groups.is_empty() && self.egress.groups.is_empty()
+    }
+}
+
+/// One direction of a NetworkPolicy.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Policy {
+    /// The set of the pods that it isolates.
+    pub(super) subjects: usize,
     pub(super) allowed: Vec<Allow>,
 }
 
-/// Connections between the `subjects` and any of the peers, to any of the ports.
+impl Policy {
+    fn sets(&self) -> Vec<usize> {
+        let mut sets = vec![self.subjects];
+        for Allow { peers, ports } in &self.allowed {
+            sets.extend(peers.iter().filter_map(|peer| match peer {
+                Peer::Set(set) => Some(*set),
+                _ => None,
+            }));
+            sets.extend(ports.iter().filter_map(|port| match port {
+                Port::Named(_, set) => Some(*set),
+                _ => None,
+            }));
+        }
+        sets
+    }
+}
+
+/// Connections between a policy's subjects and any of the peers, to any of the ports.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Allow {
-    pub(super) subjects: usize,
     pub(super) peers: Vec<Peer>,
     pub(super) ports: Vec<Port>,
 }
@@ -80,43 +166,62 @@ pub(super) enum Port {
 }
 
 impl Rules {
-    /// The rules that follow these. `dns_namespace` are the labels of the namespace that the name
-    /// server counts as part of.
-    pub(super) fn compile(&self, policies: &[Arc<NetworkPolicy>], dns_namespace: &Labels) -> Self {
-        let (numbers, next_number) = (self.numbers.clone(), self.next_number);
-        let mut all = Self { numbers, next_number, ..Self::default() };
-        for NetworkPolicy { meta, spec } in policies.iter().map(Arc::as_ref) {
-            let (namespace, pods) = (meta.namespace.clone(), spec.pod_selector.clone());
-            let subjects = all.intern(Set::Pods { namespace, pods });
-            for (name, rules) in [("Ingress", &spec.ingress), ("Egress", &spec.egress)] {
-                if !spec.policy_types.iter().any(|one| one == name) {
-                    continue;
-                }
-                let mut allowed = Vec::new();
-                // Skip the rules of a malformed policy: a partly parsed rule would allow too much.
-                for rule in rules.iter().filter(|_| meta.malformed.is_none()) {
-                    let allow = all.allow(subjects, rule, &meta.namespace);
-                    if name == "Egress" {
-                        allowed.extend(all.name_server(&allow, dns_namespace));
-                    }
-                    allowed.push(allow);
-                }
-                let direction = if name == "Egress" { &mut all.egress } else { &mut all.ingress };
-                direction.isolated.insert(subjects);
-                direction.allowed.append(&mut allowed);
-            }
+    /// `dns_namespace` are the labels of the namespace that the name server counts as part of.
+    pub(super) fn update(&mut self, changed: &ChangedPolicies, dns_namespace: &Labels) -> Diff {
+        let (mut diff, mut replaced, first) = (Diff::default(), Vec::new(), self.next_number);
+        diff.ingress.was_used = self.ingress.is_used();
+        diff.egress.was_used = self.egress.is_used();
+        for (key, policy) in changed {
+            client::visits::add(1);
+            let [ingress, egress] = ["Ingress", "Egress"]
+                .map(|direction| self.compile(policy.as_ref()?, direction, dns_namespace));
+            replaced.extend(self.ingress.set(key, ingress, &mut diff.ingress));
+            replaced.extend(self.egress.set(key, egress, &mut diff.egress));
         }
-        all.numbers.retain(|_, number| all.sets.contains_key(number));
-        all
+        diff.added_sets = first..self.next_number;
+        // Sets are released last, so that one which passes to another policy stays.
+        diff.removed_sets =
+            replaced.iter().flat_map(Policy::sets).filter_map(|set| self.release(set)).collect();
+        diff
     }
 
-    /// The sets that `other` does not have.
-    pub(super) fn sets_not_in(&self, other: &Self) -> impl Iterator<Item = (&usize, &Set)> {
-        self.sets.iter().filter(|(number, _)| !other.sets.contains_key(number))
+    fn compile(
+        &mut self,
+        NetworkPolicy { meta, spec }: &NetworkPolicy,
+        direction: &str,
+        dns_namespace: &Labels,
+    ) -> Option<Policy> {
+        if !spec.policy_types.iter().any(|one| one == direction) {
+            return None;
+        }
+        let (namespace, pods) = (meta.namespace.clone(), spec.pod_selector.clone());
+        let (subjects, mut allowed) = (self.intern(Set::Pods { namespace, pods }), Vec::new());
+        let is_egress = direction == "Egress";
+        let rules = if is_egress { &spec.egress } else { &spec.ingress };
+        // Skip the rules of a malformed policy: a partly parsed rule would allow too much.
+        for rule in rules.iter().filter(|_| meta.malformed.is_none()) {
+            let allow = self.allow(rule, &meta.namespace);
+            if is_egress {
+                allowed.extend(self.name_server(&allow, dns_namespace));
+            }
+            allowed.push(allow);
+        }
+        let policy = Policy { subjects, allowed };
+        for set in policy.sets() {
+            *self.uses.entry(set).or_default() += 1;
+        }
+        Some(policy)
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.sets.is_empty()
+    /// Ends one use of a set. After the last, removes the set and returns it.
+    fn release(&mut self, number: usize) -> Option<(usize, Set)> {
+        if let uses @ 2.. = self.uses.remove(&number)? {
+            self.uses.insert(number, uses - 1);
+            return None;
+        }
+        let set = self.sets.remove(&number)?;
+        self.numbers.remove(&format!("{set:?}"));
+        Some((number, set))
     }
 
     fn intern(&mut self, set: Set) -> usize {
@@ -126,7 +231,7 @@ impl Rules {
         number
     }
 
-    fn allow(&mut self, subjects: usize, rule: &PolicyRule, namespace: &str) -> Allow {
+    fn allow(&mut self, rule: &PolicyRule, namespace: &str) -> Allow {
         let mut peers = Vec::from_iter(rule.peers.is_empty().then_some(Peer::Any));
         for peer in &rule.peers {
             if let Some(block) = &peer.ip_block {
@@ -141,7 +246,7 @@ impl Rules {
         }
         let ports = rule.ports.iter().filter_map(|port| self.port(port));
         let ports = ports.chain(rule.ports.is_empty().then_some(Port::Any)).collect();
-        Allow { subjects, peers, ports }
+        Allow { peers, ports }
     }
 
     fn port(&mut self, port: &NetworkPolicyPort) -> Option<Port> {
@@ -184,7 +289,7 @@ impl Rules {
         // 53.
         let blocks = allow.peers.iter().filter(|peer| matches!(peer, Peer::Addresses(_)));
         let peers = if selected { vec![Peer::Any] } else { blocks.cloned().collect() };
-        let allow = Allow { subjects: allow.subjects, peers, ports };
+        let allow = Allow { peers, ports };
         (!allow.peers.is_empty() && !allow.ports.is_empty()).then_some(allow)
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use super::compile::{Labels, Rules, Set};
+use super::compile::{ChangedPolicies, Diff, Labels, Rules, Set};
 use crate::plan::{Frontend, Protocol, Slice};
 use api::Cidr;
 use client::selectors::SelectorIndex;
@@ -110,16 +110,17 @@ pub(super) struct IndexedRules {
 }
 
 impl IndexedRules {
-    /// Returns the previous rules, from which `rules` must have been compiled.
-    pub(super) fn replace(&mut self, rules: Rules) -> Rules {
-        for (number, set) in self.rules.sets_not_in(&rules) {
+    /// [`Rules::update`], which the indexes follow.
+    pub(super) fn update(&mut self, changed: &ChangedPolicies, dns_namespace: &Labels) -> Diff {
+        let diff = self.rules.update(changed, dns_namespace);
+        for (number, set) in &diff.removed_sets {
             self.by_pod_labels.remove(number);
             self.by_namespace_labels.remove(number);
             if let Set::Port(name) = set {
                 self.by_port.remove(name);
             }
         }
-        for (&number, set) in rules.sets_not_in(&self.rules) {
+        for (&number, set) in self.rules.sets.range(diff.added_sets.clone()) {
             match set {
                 Set::Pods { namespace, pods } => {
                     self.by_pod_labels.insert(number, namespace, pods.clone())
@@ -133,7 +134,7 @@ impl IndexedRules {
                 Set::Port(name) => _ = self.by_port.insert(name.clone(), number),
             }
         }
-        std::mem::replace(&mut self.rules, rules)
+        diff
     }
 
     /// The elements of a pod in this namespace.

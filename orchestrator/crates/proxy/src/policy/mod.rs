@@ -5,10 +5,10 @@
 //! pods, namespaces ────── members ────────┘
 //! ```
 //!
-//! A changed policy replaces the rules in one transaction, and fills only the sets that are new. A
-//! pod that comes, goes or is relabelled changes one element in each set that selects it. Without
-//! policies there is no table, and no pod is watched. Like that of Services, the table outlives the
-//! process.
+//! A changed policy rewrites the chains of its group in one transaction, and fills only the sets
+//! that are new. A pod that comes, goes or is relabelled changes one element in each set that
+//! selects it. Without policies there is no table, and no pod is watched. Like that of Services,
+//! the table outlives the process.
 
 mod compile;
 mod members;
@@ -23,17 +23,19 @@ use std::convert::Infallible;
 use super::guard::{Removal, TableMonitor};
 use super::message::{self, Batch, EncodedBatch, GET_TABLE};
 use super::socket::Socket;
-use super::{DirtySet, KernelError, Options, ProxyConfig, RETRY, commit, ruleset};
+use super::{DirtySet, KernelError, Options, ProxyConfig, RETRY, commit, ruleset, view};
 use api::kinds::POD;
 use api::{Cidr, cluster_dns};
 use client::backend::Scope;
 use client::view::NetworkPolicy;
 use client::{Cache, Context};
-use compile::Rules;
+use compile::Diff;
 use members::{Changes, Element, IndexedRules, Members};
 use objects::Objects;
 
-/// The dirty-set name for any policy change.
+/// Begins the dirty-set name of a policy.
+const POLICY: &str = "policy:";
+/// The dirty-set name of all policies.
 const POLICIES: &str = "policies";
 /// The dirty-set name for a new list of all pods.
 const RELISTED: &str = "relisted";
@@ -52,7 +54,7 @@ pub(super) async fn enforce(
 ) -> Result<Infallible, KernelError> {
     let (policies, dirty) = (context.caches.get::<NetworkPolicy>(), DirtySet::default());
     let marks = dirty.clone();
-    policies.subscribe(move |_| marks.add(POLICIES.to_owned()));
+    policies.subscribe(move |change| marks.add(format!("{POLICY}{}", change.key)));
     let objects = Objects::follow(context, config.node_name, options.name_server, &dirty).await;
     policies.synced().await;
     let enforcer = Enforcer { policies, objects, dirty, range: config.cluster_cidr, options };
@@ -99,19 +101,25 @@ impl Enforcer {
                 (state, marks) = (State::default(), objects.all());
                 marks.insert(POLICIES.to_owned());
             }
-            let (old, changes) = state.update(marks, policies, objects);
-            let rules = &state.indexed.rules;
-            if rules.is_empty() {
+            if policies.is_empty() {
                 return Ok(());
             }
-            if let Some(old) = &old {
-                let (old, is_master) = ((!stale).then_some(old), options.is_master);
+            let (diff, changes) = state.update(marks, policies, objects);
+            if stale || !diff.is_empty() || !changes.is_empty() {
                 let fill = |batch: &mut Batch<'_>| {
-                    table::replace(batch, old, rules, &changes, *range, is_master);
+                    if stale {
+                        table::reset(batch);
+                    }
+                    table::update(
+                        batch,
+                        &state.indexed.rules,
+                        &diff,
+                        &changes,
+                        *range,
+                        options.is_master,
+                    );
                 };
                 stale = !kernel.write(fill).await;
-            } else if !changes.is_empty() {
-                stale = !kernel.write(|batch| table::change(batch, &changes)).await;
             }
             tokio::select! {
                 () = dirty.wait(), if !stale => {}
@@ -135,22 +143,22 @@ struct State {
 }
 
 impl State {
-    /// Takes in the marked objects. Returns the old rules if they changed, and the changed elements.
+    /// Takes in the marked objects. Returns the changes of the rules and of the elements.
     fn update(
         &mut self,
         mut marks: BTreeSet<String>,
         policies: &Cache<NetworkPolicy>,
         objects: &Objects,
-    ) -> (Option<Rules>, Changes) {
+    ) -> (Diff, Changes) {
         let Self { indexed, members } = self;
-        let mut old = None;
-        if marks.remove(POLICIES) {
-            let rules = &indexed.rules;
-            let new = rules.compile(&policies.list(), &objects.labels(cluster_dns::NAMESPACE));
-            let changed = new.sets_not_in(rules).chain(rules.sets_not_in(&new));
-            marks.extend(changed.flat_map(|(_, set)| objects.namespaces_of(set)));
-            old = (new != *rules).then(|| indexed.replace(new));
-        }
+        let mut keys = if marks.remove(POLICIES) { policies.keys() } else { Vec::new() };
+        let marked = marks.extract_if(.., |mark| mark.starts_with(POLICY));
+        keys.extend(marked.map(|mark| view::key(&mark[POLICY.len()..])));
+        let changed = keys.iter().map(|key| (key.clone(), policies.get(key))).collect();
+        let diff = indexed.update(&changed, &objects.labels(cluster_dns::NAMESPACE));
+        let added = diff.added_sets.clone().map(|number| &indexed.rules.sets[&number]);
+        let sets = added.chain(diff.removed_sets.iter().map(|(_, set)| set));
+        marks.extend(sets.flat_map(|set| objects.namespaces_of(set)));
         objects.expand(&mut marks);
         let mut changes = members.update(marks.into_iter().map(|name| {
             let elements = objects.elements(&name, indexed);
@@ -163,7 +171,7 @@ impl State {
             }
             _ => true,
         });
-        (old, changes)
+        (diff, changes)
     }
 }
 

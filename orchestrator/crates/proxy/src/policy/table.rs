@@ -17,12 +17,15 @@
 //!   chain ingress {
 //!     ct state established,related accept
 //!     ip saddr . ip daddr @pods accept                         a pod reaches itself
-//!     ip daddr @s0 ip saddr @s1 jump ingress-0                 for each peer of each rule
-//!     ip daddr @s0 drop                                        for each isolated set
+//!     jump ingress-0-allow                                     for each group of policies
+//!     jump ingress-0-isolate                                   then again for each group
 //!     ip daddr . ip daddr @pods accept
 //!     ip daddr @nodes accept
 //!     ip daddr 10.244.0.0/16 drop }                            a pod that is not known yet
-//!   chain ingress-0 { tcp dport 8000-8080 accept }
+//!   chain ingress-0-allow {
+//!     ip daddr @s0 ip saddr @s1 jump ingress-0-0 }             for each peer of each rule
+//!   chain ingress-0-isolate { ip daddr @s0 drop }              for each isolated set
+//!   chain ingress-0-0 { tcp dport 8000-8080 accept }
 //!   chain egress { the same, with the addresses exchanged }
 //! }
 //! ```
@@ -34,9 +37,9 @@
 //!
 //! A node always reaches its own pods. A master reaches all, for its API server and ingress proxy.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::compile::{Direction, Peer, Port, Rules, Set};
+use super::compile::{Diff, Direction, DirectionDiff, Group, Peer, Port, Rules, Set};
 use super::members::{Changes, Element};
 use crate::message::{
     Attributes, Batch, DEL_ELEMENT, DEL_RULE, DEL_SET, F_CREATE, NEW_ELEMENT, NEW_SET, NEW_TABLE,
@@ -58,75 +61,107 @@ const SET_NODES: &str = "nodes";
 const SET_NAME_SERVER: &str = "dns";
 /// After the rejects of Services without endpoints.
 const PRIORITY: i32 = 10;
+const SOCKET_KEY: &[u32] = &[TYPE_ADDRESS, TYPE_PROTOCOL, TYPE_PORT];
+const ADDRESS_KEY: &[u32] = &[TYPE_ADDRESS];
+const FIXED_SETS: [(&str, &[u32]); 4] = [
+    (SET_PODS, &[TYPE_ADDRESS; 2]),
+    (SET_REMOTE, ADDRESS_KEY),
+    (SET_NODES, ADDRESS_KEY),
+    (SET_NAME_SERVER, SOCKET_KEY),
+];
+/// The chains of a group, in the order in which a packet passes them.
+const STAGES: [&str; 2] = ["allow", "isolate"];
 
-/// Replaces the rules, and changes the elements. The sets that `old` has too stay as they are;
-/// without `old`, the whole table is replaced.
-pub(super) fn replace(
+/// Replaces the table with one that has no policy.
+pub(super) fn reset(batch: &mut Batch<'_>) {
+    drop_table(batch);
+    batch.push(NEW_TABLE, F_CREATE, |_| {});
+    for (id, (name, key)) in (1..).zip(FIXED_SETS) {
+        batch.push(NEW_SET, F_CREATE, |set| set_head(set, name, id, 0, key));
+    }
+}
+
+/// Writes the changes of rules and elements. A hook stays in place while its direction is used.
+pub(super) fn update(
     batch: &mut Batch<'_>,
-    old: Option<&Rules>,
     rules: &Rules,
+    diff: &Diff,
     elements: &Changes,
     pods: Cidr,
     is_master: bool,
 ) {
-    let (socket, none) = (&[TYPE_ADDRESS, TYPE_PROTOCOL, TYPE_PORT][..], Rules::default());
-    let key = |set: &Set| if matches!(set, Set::Port(_)) { socket } else { &socket[..1] };
-    let added = rules.sets_not_in(old.unwrap_or(&none));
-    let mut sets = Vec::from_iter(added.map(|(number, set)| (set_name(*number), key(set))));
-    if let Some(old) = old {
-        delete_chains(batch, old, is_master);
-    } else {
-        drop_table(batch);
-        batch.push(NEW_TABLE, F_CREATE, |_| {});
-        sets.extend([
-            (SET_PODS.into(), &[TYPE_ADDRESS; 2][..]),
-            (SET_REMOTE.into(), &socket[..1]),
-            (SET_NODES.into(), &socket[..1]),
-            (SET_NAME_SERVER.into(), socket),
-        ]);
-    }
-    for (id, (name, key)) in (1..).zip(sets) {
-        batch.push(NEW_SET, F_CREATE, |set| set_head(set, &name, id, 0, key));
+    for (id, number) in (1..).skip(FIXED_SETS.len()).zip(diff.added_sets.clone()) {
+        let key =
+            if matches!(rules.sets[&number], Set::Port(_)) { SOCKET_KEY } else { ADDRESS_KEY };
+        batch.push(NEW_SET, F_CREATE, |set| set_head(set, &set_name(number), id, 0, key));
     }
     change(batch, elements);
-    for (number, _) in old.unwrap_or(&none).sets_not_in(rules) {
+    let (source, destination) = (Address::Source, Address::Destination);
+    update_direction(batch, "ingress", &rules.ingress, &diff.ingress, [destination, source], pods);
+    match (diff.ingress.was_used, rules.ingress.is_used()) {
+        (false, true) => ingress_hooks(batch, is_master),
+        (true, false) => delete_direction(batch, "ingress", (!is_master).then_some("output")),
+        _ => {}
+    }
+    update_direction(batch, "egress", &rules.egress, &diff.egress, [source, destination], pods);
+    match (diff.egress.was_used, rules.egress.is_used()) {
+        (false, true) => egress_hooks(batch),
+        (true, false) => delete_direction(batch, "egress", Some("input")),
+        _ => {}
+    }
+    for (number, _) in &diff.removed_sets {
         batch.push(DEL_SET, 0, |set| set.text(2, &set_name(*number)));
     }
-    declare_chains(batch, rules, pods, is_master);
 }
 
-/// Deletes what [`declare_chains`] has added.
-fn delete_chains(batch: &mut Batch<'_>, rules: &Rules, is_master: bool) {
-    // All rules of the table go first, so that none leads to a chain.
-    batch.push(DEL_RULE, 0, |_| {});
-    for (name, direction, second_hook) in [
-        ("ingress", &rules.ingress, (!is_master).then_some("output")),
-        ("egress", &rules.egress, Some("input")),
-    ] {
-        if direction.isolated.is_empty() {
-            continue;
+/// Rewrites the chains of the changed groups, and the direction's chain, which leads to them.
+fn update_direction(
+    batch: &mut Batch<'_>,
+    name: &str,
+    rules: &Direction,
+    diff: &DirectionDiff,
+    addresses: [Address; 2],
+    pods: Cidr,
+) {
+    if diff.groups.is_empty() {
+        return;
+    }
+    if diff.was_used {
+        batch.push(DEL_RULE, 0, |rules| rules.text(2, name));
+    } else {
+        chain(batch, name);
+    }
+    for (&nth, &allows) in &diff.groups {
+        let prefix = format!("{name}-{nth}");
+        if let Some(allows) = allows {
+            // A chain can go only when no rule leads to it.
+            let ports = (0..allows).map(|allow| allow.to_string());
+            for suffix in STAGES.map(str::to_owned).into_iter().chain(ports) {
+                delete_chain(batch, &format!("{prefix}-{suffix}"));
+            }
         }
-        delete_chain(batch, name);
-        let hooks = second_hook.into_iter().chain(["forward"]).map(str::to_owned);
-        for suffix in hooks.chain((0..direction.allowed.len()).map(|nth| nth.to_string())) {
-            delete_chain(batch, &format!("{name}-{suffix}"));
+        if !rules.groups[nth].is_empty() {
+            declare_group(batch, &prefix, &rules.groups[nth], addresses);
         }
+    }
+    if rules.is_used() {
+        fill_direction(batch, name, rules, addresses, pods);
     }
 }
 
-fn declare_chains(batch: &mut Batch<'_>, rules: &Rules, pods: Cidr, is_master: bool) {
-    if !rules.ingress.isolated.is_empty() {
-        direction(batch, "ingress", &rules.ingress, [Address::Destination, Address::Source], pods);
-        ingress_hooks(batch, is_master);
+fn delete_direction(batch: &mut Batch<'_>, name: &str, second_hook: Option<&str>) {
+    for hook in second_hook.into_iter().chain(["forward"]) {
+        delete_chain(batch, &format!("{name}-{hook}"));
     }
-    if !rules.egress.isolated.is_empty() {
-        direction(batch, "egress", &rules.egress, [Address::Source, Address::Destination], pods);
-        base_chain(batch, "egress-forward", "filter", HOOK_FORWARD, PRIORITY);
-        rule(batch, "egress-forward", |rule| verdict(rule, GOTO, Some("egress")));
-        base_chain(batch, "egress-input", "filter", HOOK_INPUT, PRIORITY);
-        verdict_rule(batch, "egress-input", ACCEPT, |rule| compare_with_loopback(rule, EQUAL));
-        rule(batch, "egress-input", |rule| verdict(rule, GOTO, Some("egress")));
-    }
+    delete_chain(batch, name);
+}
+
+fn egress_hooks(batch: &mut Batch<'_>) {
+    base_chain(batch, "egress-forward", "filter", HOOK_FORWARD, PRIORITY);
+    rule(batch, "egress-forward", |rule| verdict(rule, GOTO, Some("egress")));
+    base_chain(batch, "egress-input", "filter", HOOK_INPUT, PRIORITY);
+    verdict_rule(batch, "egress-input", ACCEPT, |rule| compare_with_loopback(rule, EQUAL));
+    rule(batch, "egress-input", |rule| verdict(rule, GOTO, Some("egress")));
 }
 
 fn ingress_hooks(batch: &mut Batch<'_>, is_master: bool) {
@@ -150,7 +185,7 @@ fn ingress_hooks(batch: &mut Batch<'_>, is_master: bool) {
     }
 }
 
-pub(super) fn change(batch: &mut Batch<'_>, changes: &Changes) {
+fn change(batch: &mut Batch<'_>, changes: &Changes) {
     let mut keys: BTreeMap<(bool, String), Vec<Vec<u8>>> = BTreeMap::new();
     for (element, present) in changes {
         let (set, key) = match *element {
@@ -180,32 +215,49 @@ pub(super) fn change(batch: &mut Batch<'_>, changes: &Changes) {
     }
 }
 
-fn direction(
+fn declare_group(
+    batch: &mut Batch<'_>,
+    prefix: &str,
+    group: &Group,
+    [subject, other]: [Address; 2],
+) {
+    let [allowing, isolating] = STAGES.map(|stage| format!("{prefix}-{stage}"));
+    chain(batch, &allowing);
+    let allowed =
+        group.values().flat_map(|one| one.allowed.iter().map(|allow| (one.subjects, allow)));
+    for (nth, (subjects, allow)) in allowed.enumerate() {
+        let ports = format!("{prefix}-{nth}");
+        chain(batch, &ports);
+        for port in &allow.ports {
+            verdict_rule(batch, &ports, ACCEPT, |rule| match_port(rule, port));
+        }
+        for peer in &allow.peers {
+            rule(batch, &allowing, |rule| {
+                in_set(rule, &[subject], &set_name(subjects));
+                match_peer(rule, other, peer);
+                verdict(rule, JUMP, Some(&ports));
+            });
+        }
+    }
+    chain(batch, &isolating);
+    for set in BTreeSet::from_iter(group.values().map(|one| one.subjects)) {
+        verdict_rule(batch, &isolating, DROP, |rule| in_set(rule, &[subject], &set_name(set)));
+    }
+}
+
+fn fill_direction(
     batch: &mut Batch<'_>,
     name: &str,
     rules: &Direction,
     [subject, other]: [Address; 2],
     pods: Cidr,
 ) {
-    chain(batch, name);
     verdict_rule(batch, name, ACCEPT, established);
     verdict_rule(batch, name, ACCEPT, |rule| in_set(rule, &[subject, other], SET_PODS));
-    for (nth, allow) in rules.allowed.iter().enumerate() {
-        let ports = format!("{name}-{nth}");
-        chain(batch, &ports);
-        for port in &allow.ports {
-            verdict_rule(batch, &ports, ACCEPT, |rule| match_port(rule, port));
+    for stage in STAGES {
+        for (nth, _) in rules.groups.iter().enumerate().filter(|(_, group)| !group.is_empty()) {
+            rule(batch, name, |rule| verdict(rule, JUMP, Some(&format!("{name}-{nth}-{stage}"))));
         }
-        for peer in &allow.peers {
-            rule(batch, name, |rule| {
-                in_set(rule, &[subject], &set_name(allow.subjects));
-                match_peer(rule, other, peer);
-                verdict(rule, JUMP, Some(&ports));
-            });
-        }
-    }
-    for set in &rules.isolated {
-        verdict_rule(batch, name, DROP, |rule| in_set(rule, &[subject], &set_name(*set)));
     }
     verdict_rule(batch, name, ACCEPT, |rule| in_set(rule, &[subject, subject], SET_PODS));
     verdict_rule(batch, name, ACCEPT, |rule| in_set(rule, &[subject], SET_NODES));

@@ -1,26 +1,30 @@
 //! Rules and elements.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, UdpSocket};
+use std::sync::Arc;
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use super::compile::{Labels, Peer, Port, Rules, Set};
+use super::compile::{Allow, Diff, GROUP_MAX, Labels, Peer, Port, Rules, Set};
 use super::members::{Changes, Element, PodSummary};
 use super::objects::Objects;
-use super::{POLICIES, State, table};
-use crate::message::{self, Batch};
+use super::{POLICIES, POLICY, State, table};
+use crate::message::{self, Batch, EncodedBatch};
 use crate::plan::Protocol;
 use crate::socket::Socket;
-use api::Cidr;
+use crate::tests::traffic::{in_namespace, ip};
+use api::{Cidr, Key};
 use client::view::{NetworkPolicy, View};
 use client::{Cache, visits};
 
-fn egress(rules: Value) -> Rules {
+fn egress(rules: Value) -> Vec<Allow> {
     let spec = json!({"podSelector": {}, "policyTypes": ["Egress"], "egress": rules});
-    let policy = serde_json::from_value(json!({"metadata": {"namespace": "a"}, "spec": spec}));
-    Rules::default().compile(&[std::sync::Arc::new(policy.expect("a policy"))], &Labels::new())
+    let policy = Arc::new(parse(json!({"metadata": {"namespace": "a"}, "spec": spec})));
+    let mut all = Rules::default();
+    all.update(&[(Key::namespaced("a", "p"), Some(policy))].into(), &Labels::new());
+    all.egress.groups.remove(0).into_values().flat_map(|policy| policy.allowed).collect()
 }
 
 fn parse<T: View>(object: Value) -> T {
@@ -45,28 +49,49 @@ impl Cluster {
             "spec": {"containers": [{"name": "c", "ports": [{"name": app, "containerPort": 80}]}]},
             "status": {"podIP": format!("10.244.0.{last}"), "phase": phase},
         }));
-        match PodSummary::of(pod, "") {
+        match PodSummary::of(pod, "another") {
             Some(pod) => self.objects.pods().insert(key, pod),
             None => self.objects.pods().remove(&key),
         };
         self.update(name).1
     }
 
-    fn set_policy(
-        &mut self,
-        namespace: &str,
-        kind: &str,
-        rules: Value,
-    ) -> (Option<Rules>, Changes) {
-        let spec = json!({"podSelector": {}, "policyTypes": [kind], kind.to_lowercase(): rules});
-        let metadata = json!({"namespace": namespace, "name": "p"});
-        self.policies.put(parse(json!({"metadata": metadata, "spec": spec})));
-        self.update(POLICIES)
+    fn set_policy(&mut self, namespace: &str, kind: &str, rules: Value) -> (Diff, Changes) {
+        self.set_named(&Key::namespaced(namespace, "p"), kind, Some(rules))
     }
 
-    fn update(&mut self, mark: &str) -> (Option<Rules>, Changes) {
+    fn set_named(&mut self, key: &Key, kind: &str, rules: Option<Value>) -> (Diff, Changes) {
+        let spec = json!({"podSelector": {}, "policyTypes": [kind], kind.to_lowercase(): rules});
+        let metadata = json!({"namespace": key.namespace, "name": key.name});
+        match rules {
+            Some(_) => self.policies.put(parse(json!({"metadata": metadata, "spec": spec}))),
+            None => self.policies.delete(key),
+        }
+        self.update(&format!("{POLICY}{key}"))
+    }
+
+    fn update(&mut self, mark: &str) -> (Diff, Changes) {
         self.state.update([mark.to_owned()].into(), &self.policies, &self.objects)
     }
+}
+
+/// The transaction for an update. The first one makes the table.
+fn encode(
+    name: &str,
+    state: &State,
+    (diff, changes): &(Diff, Changes),
+    is_master: bool,
+) -> EncodedBatch {
+    let (mut batch, pods) = (Batch::new(name, 1), "10.244.0.0/16".parse().expect("a range"));
+    if diff.added_sets.start == 0 {
+        table::reset(&mut batch);
+    }
+    table::update(&mut batch, &state.indexed.rules, diff, changes, pods, is_master);
+    batch.finish()
+}
+
+fn commit(batch: &EncodedBatch) {
+    Socket::open().and_then(|mut socket| socket.commit(batch)).expect("the kernel takes the rules");
 }
 
 /// An egress rule to the pods of an app: in the policy's namespace, in all, or in the named one.
@@ -93,7 +118,49 @@ fn a_pod_or_a_policy_costs_the_same_among_ten_times_the_others() {
         (between - start, visits::total() - between)
     };
     assert_eq!(cost(200, 5), cost(20, 5));
-    assert_eq!(cost(20, 50).0, cost(20, 5).0);
+    assert_eq!(cost(20, 50), cost(20, 5));
+}
+
+#[test]
+fn a_policy_rewrites_only_the_chains_of_its_group() {
+    let [few, many] = [GROUP_MAX, 10 * GROUP_MAX].map(|policies| {
+        let mut cluster = Cluster::default();
+        for nth in 0..policies {
+            cluster.set_policy(&nth.to_string(), "Egress", to_app("db", None));
+        }
+        assert!(cluster.update(POLICIES).0.is_empty());
+        let update = cluster.set_policy("0", "Egress", to_app("web", None));
+        encode("t", &cluster.state, &update, false).next
+    });
+    assert_eq!(many - few, 2 * 9, "two jumps for each other group");
+}
+
+/// Policy `n` opens port `n`. The kernel refuses to send a datagram that the output hook drops.
+#[test]
+fn the_policies_of_all_groups_add_up_in_the_kernel() {
+    if !::tests::root("the_policies_of_all_groups_add_up_in_the_kernel") {
+        return;
+    }
+    in_namespace(|| {
+        ip("link set lo up");
+        ip("addr add 10.244.0.5/32 dev lo");
+        let (mut cluster, mut open) = (Cluster::default(), BTreeSet::new());
+        cluster.set_pod("a/p", 5, "db", "Running");
+        cluster.state = State::default();
+        let last = u16::try_from(GROUP_MAX + 2).expect("a port");
+        let socket = UdpSocket::bind("127.0.0.1:0").expect("a socket");
+        for port in (1..=last).chain([3, 3]).chain(1..=last).chain([7]) {
+            let is_added = !open.remove(&port) && open.insert(port);
+            let rules = is_added.then(|| json!([{"ports": [{"port": port, "protocol": "UDP"}]}]));
+            let update =
+                cluster.set_named(&Key::namespaced("a", port.to_string()), "Ingress", rules);
+            commit(&encode("t", &cluster.state, &update, false));
+            for to in 1..=last {
+                let is_sent = socket.send_to(b"", ("10.244.0.5", to)).is_ok();
+                assert_eq!(is_sent, open.is_empty() || open.contains(&to), "{to} of {open:?}");
+            }
+        }
+    });
 }
 
 /// Goal: the changes add up to what testing every pod against every set gives.
@@ -139,11 +206,9 @@ fn rules_are_replaced_around_the_sets_that_stay() {
     if !::tests::root("rules_are_replaced_around_the_sets_that_stay") {
         return;
     }
-    let write = |name: &str, old: Option<&Rules>, new: &Rules, changes: &Changes, is_master| {
-        let (mut batch, mut socket) = (Batch::new(name, 1), Socket::open().expect("a socket"));
-        let pods = "10.244.0.0/16".parse().expect("a range");
-        table::replace(&mut batch, old, new, changes, pods, is_master);
-        socket.commit(&batch.finish()).expect("the kernel takes the rules");
+    let write = |name: &str, state: &State, update: &(Diff, Changes), is_master| {
+        commit(&encode(name, state, update, is_master));
+        let mut socket = Socket::open().expect("a socket");
         GET_CHAINS_RULES_AND_SETS.map(|kind| {
             let (mut count, request) = (0, message::list(message::kind(kind)));
             let is_ours = |(kind, value): (u16, &[u8])| {
@@ -154,7 +219,7 @@ fn rules_are_replaced_around_the_sets_that_stay() {
             count
         })
     };
-    crate::tests::traffic::in_namespace(move || {
+    in_namespace(move || {
         for is_master in [false, true] {
             let mut cluster = Cluster::default();
             cluster.set_pod("a/p", 5, "db", "Running");
@@ -163,11 +228,15 @@ fn rules_are_replaced_around_the_sets_that_stay() {
                 ("b", "Ingress", json!([{"ports": [{"port": "db"}]}])),
                 ("a", "Ingress", json!([])),
                 ("b", "Egress", to_app("db", Some(""))),
+                ("a", "Egress", to_app("db", Some(""))),
+                ("b", "Egress", json!([])),
             ] {
-                let (old, changes) = cluster.set_policy(namespace, kind, rules);
-                let (old, new) = (old.filter(|old| !old.is_empty()), &cluster.state.indexed.rules);
-                let changed = write("changed", old.as_ref(), new, &changes, is_master);
-                assert_eq!(changed, write("new", None, new, &changes, is_master));
+                let update = cluster.set_policy(namespace, kind, rules);
+                let changed = write("changed", &cluster.state, &update, is_master);
+                let mut new = State::default();
+                let all =
+                    new.update([POLICIES.to_owned()].into(), &cluster.policies, &cluster.objects);
+                assert_eq!(changed, write("new", &new, &all, is_master));
                 assert!(!changed.contains(&0));
             }
         }
@@ -182,7 +251,7 @@ fn a_relabelled_pod_changes_one_element_however_many_rules_select_it() {
     cluster.set_policy("a", "Egress", rules);
     let mut set = |name: &str, app, phase| cluster.set_pod(&format!("a/{name}"), 5, app, phase);
     let selected = Element::Address(1, Ipv4Addr::new(10, 244, 0, 5));
-    assert_eq!(set("old", "web", "Running").len(), 2);
+    assert_eq!(set("old", "web", "Running").len(), 3);
     assert_eq!(set("old", "db", "Running"), [(selected, true)].into());
     assert_eq!(set("new", "web", "Running"), Changes::new(), "the address is taken over");
     assert_eq!(set("old", "db", "Succeeded"), [(selected, false)].into());
@@ -205,7 +274,7 @@ fn the_name_server_is_allowed_where_coredns_would_be() {
         (json!([{"podSelector": {}}]), json!([]), false),
     ] {
         let rules = egress(json!([{"to": to, "ports": ports}]));
-        let mut open = rules.egress.allowed.iter().flat_map(|allow| &allow.ports);
+        let mut open = rules.iter().flat_map(|allow| &allow.ports);
         assert_eq!(open.any(|it| *it == Port::NameServer(Protocol::Udp)), allowed, "{to} {ports}");
     }
 }
@@ -213,7 +282,7 @@ fn the_name_server_is_allowed_where_coredns_would_be() {
 #[test]
 fn an_ipv6_block_allows_nothing() {
     let rules = egress(json!([{"to": [{"ipBlock": {"cidr": "::/0"}}]}]));
-    assert_eq!(rules.egress.allowed[0].peers, []);
+    assert_eq!(rules[0].peers, []);
 }
 
 #[test]
@@ -227,7 +296,7 @@ fn a_block_holds_exactly_what_no_exception_does() {
         for address in (0..256_u32).flat_map(|top| [top << 24, (top << 24) | 0xff_ffff]) {
             let holds = |peer: &Peer| matches!(peer, Peer::Addresses(it) if it.contains(&address));
             let excepted = holes.iter().any(|hole| hole.contains(address.into()));
-            prop_assert_ne!(rules.egress.allowed[0].peers.iter().any(holds), excepted);
+            prop_assert_ne!(rules[0].peers.iter().any(holds), excepted);
         }
     });
 }

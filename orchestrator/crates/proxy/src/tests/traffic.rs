@@ -40,7 +40,7 @@ pub(crate) fn in_namespace(body: impl FnOnce() + Send + 'static) {
     }
 }
 
-fn ip(words: &str) {
+pub(crate) fn ip(words: &str) {
     let output = Command::new("ip").args(words.split(' ')).output().expect("iproute2 is there");
     assert!(output.status.success(), "ip {words}: {}", String::from_utf8_lossy(&output.stderr));
 }
