@@ -109,33 +109,46 @@ pub async fn register_master(
         return Ok(bound.pod_cidr);
     }
     let decide = |state: &State| state.master_range(name, &key, cluster, preferred).map(with_range);
-    Ok(bind(registry, name, &decide).await?.pod_cidr)
+    Ok(bind(registry, name, None, &decide).await?.0.pod_cidr)
 }
 
 /// Writes the binding that `decide` chooses for `name`. A master's binding under another name ends.
+///
+/// The first attempt uses the `known` state, if there is one. Returns the state after the write.
 pub(crate) async fn bind(
     registry: &Registry,
     name: &str,
+    mut known: Option<State>,
     decide: &(dyn Fn(&State) -> Result<Binding, Status> + Sync),
-) -> Result<Binding, Status> {
+) -> Result<(Binding, State), Status> {
     for _ in 0..ATTEMPTS_MAX {
-        let (state, revision) = State::read(registry).await?;
+        let mut state = match known.take() {
+            Some(state) => state,
+            None => State::read(registry).await?,
+        };
         let binding = decide(&state)?;
         if state.bindings.get(name) == Some(&binding) {
-            return Ok(binding);
+            return Ok((binding, state));
         }
         let value = serde_json::to_vec(&binding).map_err(Status::internal)?;
         let mut txn = Txn::new()
-            .when_none_after(key::MACHINES, revision)
+            .when_none_after(key::MACHINES, state.revision)
             .put(store_key(binding.role, name), value);
         if state.bindings.values().all(|other| other.pod_cidr != binding.pod_cidr) {
             txn = txn.put(key::LAST_POD_RANGE, binding.pod_cidr.to_string());
+            state.last_range = Some(binding.pod_cidr);
         }
         if let Some((former, _)) = state.master_with(&binding.key).filter(|it| it.0 != name) {
             txn = txn.delete(key::master_binding(former)).delete(key::master_version(former));
+            let former = former.clone();
+            state.bindings.remove(&former);
         }
         match registry.store().txn(txn).await {
-            Ok(done) if done.succeeded => return Ok(binding),
+            Ok(done) if done.succeeded => {
+                state.bindings.insert(name.to_owned(), binding.clone());
+                state.revision = done.revision;
+                return Ok((binding, state));
+            }
             // The next attempt reads whether a write without an answer was made.
             Ok(_) | Err(StoreError::Unknown(_)) => {}
             Err(error) => return Err(store_error(error)),
@@ -151,10 +164,12 @@ pub(crate) struct State {
     /// All Nodes, with the IPv4 range that each declares.
     pub(crate) nodes: BTreeMap<String, Option<Cidr>>,
     last_range: Option<Cidr>,
+    /// `bindings` has all that were written up to this revision.
+    revision: i64,
 }
 
 impl State {
-    async fn read(registry: &Registry) -> Result<(Self, i64), Status> {
+    async fn read(registry: &Registry) -> Result<Self, Status> {
         let (bindings, revision) = bindings_at(registry.store()).await?;
         let last = registry.store().get(key::LAST_POD_RANGE).await.map_err(store_error)?;
         let last_range = last.and_then(|last| std::str::from_utf8(&last.value).ok()?.parse().ok());
@@ -165,7 +180,12 @@ impl State {
             let range = declared.chain(node.text("/spec/podCIDR")).find_map(Cidr::lenient);
             nodes.insert(node.name().to_owned(), range);
         }
-        Ok((Self { bindings, nodes, last_range }, revision))
+        Ok(Self { bindings, nodes, last_range, revision })
+    }
+
+    /// Whether a binding or a Node has this name.
+    pub(crate) fn has(&self, name: &str) -> bool {
+        self.bindings.contains_key(name) || self.nodes.contains_key(name)
     }
 
     fn master_with(&self, key: &Fingerprint) -> Option<(&String, &Binding)> {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
 
@@ -30,7 +30,8 @@ pub struct Registrar {
     /// Of the certificates of nodes.
     life: time::Duration,
     /// Joins through one master take turns: otherwise all but one would lose the compare.
-    turn: tokio::sync::Mutex<()>,
+    /// It holds the state after the last join, and when the read of that state began.
+    turn: tokio::sync::Mutex<Option<(Instant, State)>>,
 }
 
 impl Registrar {
@@ -68,14 +69,23 @@ impl Registrar {
         check(registry, request).await?;
         let settings = settings(registry).await?;
         let (name, fingerprint) = (&request.name, key.fingerprint());
-        let _turn = self.turn.lock().await;
+        let arrived = Instant::now();
+        let mut turn = self.turn.lock().await;
         // A join that stopped before it made the Node is finished first, whoever asks: deleting
         // that Node is the only way to free the name.
         if let Some((bound, _)) = Binding::read(registry.store(), name).await? {
             create_node(registry, name, &bound).await?;
         }
         let decide = |state: &State| decide(state, request, &fingerprint, settings.cluster_cidr);
-        let bound = binding::bind(registry, name, &decide).await?;
+        // Machines that join together share one read of all Nodes and bindings. It began after
+        // they arrived, so it misses nothing that was done before they asked.
+        let is_new = registry.find(&NODE, &Key::cluster(name)).await?.is_none();
+        let shared =
+            turn.take().filter(|(read, state)| *read > arrived && is_new && !state.has(name));
+        let (read, known) = shared.unzip();
+        let read = read.unwrap_or_else(Instant::now);
+        let (bound, state) = binding::bind(registry, name, known, &decide).await?;
+        *turn = Some((read, state));
         create_node(registry, name, &bound).await?;
         logging::info!(name, role = %bound.role, token = token.id(), "a machine joins");
         self.grant(registry, request, key, &bound, settings).await
