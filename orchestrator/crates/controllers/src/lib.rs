@@ -57,6 +57,7 @@ mod history;
 mod ip_address;
 mod job;
 mod key_index;
+mod memo;
 mod migration;
 mod namespace;
 mod node;

@@ -1,15 +1,26 @@
 //! Computes the status of ResourceQuotas. It is only a report: the `registry` crate enforces
 //! quotas.
+//!
+//! A recount goes through the caches, and reads from the store only the objects whose usage may have
+//! changed.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use jiff::Timestamp;
 use serde_json::{Map, Value};
 
-use api::kinds::{PERSISTENT_VOLUME_CLAIM, RESOURCE_QUOTA, SERVICE, usage};
-use api::{Key, Object, Status};
+use super::count;
+use super::memo::Memo;
+use api::kinds::{PERSISTENT_VOLUME_CLAIM, POD, RESOURCE_QUOTA, SERVICE, usage};
+use api::resources::{self, ResourceList};
+use api::{Key, Kind, Object, Quantity, Status};
 use client::view::Pod;
-use client::{AnyCache, Api, Context, Controller, Error, MetadataInformers, Next, WorkQueue};
+use client::view::discovery::hash;
+use client::{
+    AnyCache, Api, Cache, Context, Controller, Error, MetadataInformers, Next, WorkQueue,
+};
 use registry::Part;
 
 /// Changes within this time are counted together.
@@ -19,6 +30,16 @@ const BATCH_PERIOD: Duration = Duration::from_millis(200);
 pub(super) struct ResourceQuotaController {
     quotas: Arc<dyn AnyCache>,
     objects: Arc<MetadataInformers>,
+    pods: Cache<Pod>,
+    usages: Mutex<BTreeMap<Key, Usages>>,
+}
+
+/// What each object uses of one quota.
+#[derive(Default)]
+struct Usages {
+    /// The quota's spec, whose scopes decide which objects count.
+    spec: Value,
+    by_kind: BTreeMap<Kind, Memo<ResourceList>>,
 }
 
 impl ResourceQuotaController {
@@ -28,6 +49,12 @@ impl ResourceQuotaController {
         let recount = move |namespace: &str| {
             all.keys_in(namespace).into_iter().for_each(|key| queue.add_after(key, BATCH_PERIOD));
         };
+        let queue = work.clone();
+        quotas.subscribe_meta(Box::new(move |old, new| {
+            if let (Some(deleted), None) = (old, new) {
+                queue.add(deleted.key());
+            }
+        }));
         let of_pods = recount.clone();
         context.caches.get::<Pod>().subscribe(move |change| {
             let ended = |pod: &Arc<Pod>| pod.is_terminal();
@@ -39,14 +66,84 @@ impl ResourceQuotaController {
         });
         let objects =
             MetadataInformers::follow(context, usage::is_counted, move |_, kind, old, new| {
-                let by_spec =
-                    [&*RESOURCE_QUOTA, &*SERVICE, &*PERSISTENT_VOLUME_CLAIM].contains(&kind);
+                let by_spec = kind == &*RESOURCE_QUOTA || counts_by_spec(kind);
                 if let Some(meta) = if by_spec { new.or(old) } else { new.xor(old) } {
                     recount(&meta.namespace);
                 }
             });
-        (Self { quotas, objects }, work)
+        (Self { quotas, objects, pods: context.caches.get(), usages: Mutex::default() }, work)
     }
+
+    fn usages(&self) -> MutexGuard<'_, BTreeMap<Key, Usages>> {
+        self.usages.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The used amount of each resource that the quota limits.
+    async fn recount(
+        &self,
+        quota: &Object,
+        usages: &mut Usages,
+        api: &Api,
+    ) -> Result<ResourceList, Error> {
+        let (namespace, now) = (quota.namespace().unwrap_or_default(), api.now());
+        let (hard, mut used) = (resources::read(&usages.spec["hard"]), ResourceList::new());
+        for (kind, cache) in self.objects.kinds().iter() {
+            let names =
+                Vec::from_iter(hard.keys().filter(|name| usage::matches_resource(name, kind)));
+            if names.is_empty() {
+                continue;
+            }
+            if kind != &*POD && !counts_by_spec(kind) {
+                // No scope matches such a kind, so one object stands for all.
+                let in_scope = usage::in_scope(quota, kind, &Object::new(kind, &quota.key()));
+                let objects = if in_scope { count(cache.keys_in(namespace).len()) } else { 0 };
+                used.extend(
+                    names.into_iter().map(|name| (name.clone(), Quantity::from_units(objects))),
+                );
+                continue;
+            }
+            // The registry raises `status.used` after a creation, which must not be taken back.
+            cache.wait_for(quota.resource_version().unwrap_or(0)).await;
+            let derive = |object: &Object| match usage::in_scope(quota, kind, object) {
+                true => usage::of(kind, object, now),
+                false => ResourceList::new(),
+            };
+            let memo = usages.by_kind.entry(kind.clone()).or_default();
+            if kind == &*POD {
+                let pods = self.pods.in_namespace(namespace);
+                let all =
+                    Vec::from_iter(pods.iter().map(|pod| (usage_version(pod, now), &pod.meta)));
+                memo.refresh(kind, &all, &derive, api).await?;
+            } else {
+                let metas = Vec::from_iter(
+                    cache.keys_in(namespace).iter().filter_map(|key| cache.meta(key)),
+                );
+                let all = Vec::from_iter(
+                    metas.iter().map(|meta| (hash((&meta.uid, meta.revision)), meta)),
+                );
+                memo.refresh(kind, &all, &derive, api).await?;
+            }
+            for name in names {
+                let amounts = memo.values().filter_map(|usage| usage.get(name).copied());
+                used.insert(name.clone(), amounts.fold(Quantity::ZERO, Quantity::plus));
+            }
+        }
+        Ok(used)
+    }
+}
+
+/// Whether any update of such an object may change its usage.
+fn counts_by_spec(kind: &Kind) -> bool {
+    [&*SERVICE, &*PERSISTENT_VOLUME_CLAIM].contains(&kind)
+}
+
+/// A hash that changes whenever the pod's usage may: with its spec, its end, its status after a
+/// resize, and with the time once its deletion is overdue.
+fn usage_version(pod: &Pod, now: Timestamp) -> u64 {
+    let meta = &pod.meta;
+    let resized = (meta.generation > 1).then_some(meta.revision);
+    let overdue = meta.deleted.is_some_and(|at| at < now).then(|| now.as_second());
+    hash((&meta.uid, meta.generation, pod.is_terminal(), resized, overdue))
 }
 
 impl Controller for ResourceQuotaController {
@@ -58,19 +155,17 @@ impl Controller for ResourceQuotaController {
     }
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
+        let known = self.usages().remove(key);
         let Some(quota) = api.get(&RESOURCE_QUOTA, key).await? else { return Ok(Next::Await) };
-        let mut used = Map::new();
-        for (kind, cache) in self.objects.kinds().iter() {
-            let counted = api.context().registry.count_usage(&quota, kind).await?;
-            if !counted.is_empty() {
-                super::count_store_reads(
-                    cache.keys_in(quota.namespace().unwrap_or_default()).len(),
-                );
-            }
-            for (name, amount) in counted {
-                used.insert(name.clone(), usage::show(&name, amount).into());
-            }
-        }
+        let spec = &quota.as_value()["spec"];
+        let mut usages = known.filter(|known| known.spec == *spec).unwrap_or_default();
+        usages.spec = spec.clone();
+        let used = Box::pin(self.recount(&quota, &mut usages, api)).await;
+        self.usages().insert(key.clone(), usages);
+        let used: Map<String, Value> = used?
+            .iter()
+            .map(|(name, amount)| (name.clone(), usage::show(name, *amount).into()))
+            .collect();
         let hard = quota.get("/spec/hard").map(|hard| ("hard", hard.clone()));
         let used = (!used.is_empty()).then(|| ("used", used.into()));
         let status: Value = hard.into_iter().chain(used).collect();

@@ -12,7 +12,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -20,7 +19,7 @@ use self::behavior::{History, WITHIN_RANGE};
 use self::metrics::{MetricsClient, Proposal};
 use self::replicas::Workload;
 use super::apiserver::Client;
-use super::parallel::IN_FLIGHT_MAX;
+use super::memo::Memo;
 use super::{Config, set_counts};
 use api::kinds::{HORIZONTAL_POD_AUTOSCALER as AUTOSCALER, POD};
 use api::selector::LabelSelector;
@@ -28,6 +27,7 @@ use api::validate::error::text;
 use api::{Key, Kind, Object, Status, time};
 use client::condition::{Condition, set_condition};
 use client::selectors::SelectorIndex;
+use client::view::discovery::hash;
 use client::view::{ObjectRef, Pod};
 use client::{AnyCache, Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use registry::Part;
@@ -52,6 +52,8 @@ pub(super) struct AutoscalerController {
 struct AutoscalerState {
     uid: String,
     history: History,
+    /// The resources of the target's pods.
+    resources: Memo<Object>,
 }
 
 impl AutoscalerController {
@@ -214,6 +216,21 @@ impl Reconciliation<'_> {
         Ok(pods)
     }
 
+    /// Each pod with the resources of its containers, which the cache does not hold.
+    async fn with_resources(
+        &self,
+        pods: &[Arc<Pod>],
+    ) -> Result<Vec<(Arc<Pod>, Arc<Object>)>, Error> {
+        let version = |pod: &Pod| hash((&pod.meta.uid, pod.meta.generation));
+        let all = Vec::from_iter(pods.iter().map(|pod| (version(pod), &pod.meta)));
+        let mut memo = self.with_state(|state, _| std::mem::take(&mut state.resources));
+        memo.refresh(&POD, &all, &replicas::resources_only, self.api).await?;
+        let pair = |pod: &Arc<Pod>| Some((Arc::clone(pod), Arc::clone(memo.get(version(pod))?)));
+        let pods = pods.iter().filter_map(pair).collect();
+        self.with_state(|state, _| state.resources = memo);
+        Ok(pods)
+    }
+
     /// The largest proposal. While a metric cannot be read, the others may only scale up.
     async fn compute_replicas(
         &mut self,
@@ -225,12 +242,8 @@ impl Reconciliation<'_> {
             self.set_condition(ACTIVE, false, (reason, &message));
             self.report(Severity::Warning, reason, message);
         });
-        let (Ok(selected), mut pods) = (selected, Vec::new()) else { return Ok(None) };
-        let keys: Vec<Key> = selected.iter().map(|pod| pod.meta.key()).collect();
-        for batch in keys.chunks(IN_FLIGHT_MAX) {
-            let found = try_join_all(batch.iter().map(|key| api.get(&POD, key))).await?;
-            pods.extend(found.into_iter().flatten());
-        }
+        let Ok(selected) = selected else { return Ok(None) };
+        let pods = self.with_resources(&selected).await?;
         let observed = scale.int("/status/replicas").unwrap_or(0);
         let workload = Workload {
             current,

@@ -2,15 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
 use jiff::{SignedDuration, Timestamp};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::count;
 use api::resources::PodResources;
 use api::validate::error::text;
-use api::{Object, Quantity, time};
+use api::{Object, Quantity};
+use client::view::Pod;
 
 /// For this long after a pod starts, its CPU usage from before it was ready is ignored.
 const CPU_INITIALIZATION: SignedDuration = SignedDuration::from_mins(5);
@@ -24,7 +26,8 @@ pub(super) struct Workload {
     pub(super) current: i64,
     /// `status.replicas`.
     pub(super) observed: i64,
-    pub(super) pods: Vec<Object>,
+    /// Each pod with its [`resources_only`].
+    pub(super) pods: Vec<(Arc<Pod>, Arc<Object>)>,
     /// The range of usage-to-target ratios that causes no scaling.
     pub(super) tolerance: RangeInclusive<f64>,
     pub(super) now: Timestamp,
@@ -113,10 +116,10 @@ impl Workload {
     fn group(&self, readings: &PodMetrics, goal: MetricTarget<'_>) -> anyhow::Result<[Sum; 3]> {
         ensure!(!self.pods.is_empty(), NO_PODS);
         let [mut ready, mut unready, mut missing] = [Sum::default(); 3];
-        for pod in self.pods.iter().filter(|pod| !pod.is_deleting()) {
-            let (group, value) = match (pod.text("/status/phase"), readings.get(pod.name())) {
-                (Some("Failed"), _) => continue,
-                (Some("Pending"), _) => (&mut unready, 0),
+        for (pod, resources) in self.pods.iter().filter(|(pod, _)| !pod.meta.is_deleting()) {
+            let (group, value) = match (pod.phase.as_str(), readings.get(&pod.meta.name)) {
+                ("Failed", _) => continue,
+                ("Pending", _) => (&mut unready, 0),
                 (_, None) => (&mut missing, 0),
                 (_, Some(PodMetric { cpu_since: Some(since), .. }))
                     if self.is_starting(pod, *since).unwrap_or(true) =>
@@ -128,7 +131,7 @@ impl Workload {
             let requests = match goal {
                 MetricTarget::Average(_) => 100,
                 MetricTarget::Utilization { resource, container, .. } => {
-                    request(pod, resource, container)?
+                    request(&pod.meta.name, resources, resource, container)?
                 }
             };
             *group = group.plus(Sum { pods: 1, value: value.into(), requests: requests.into() });
@@ -136,11 +139,9 @@ impl Workload {
         Ok([ready, unready, missing])
     }
 
-    fn is_starting(&self, pod: &Object, measured_since: Timestamp) -> Option<bool> {
-        let (ready, started) =
-            (pod.condition("Ready")?, time::parse(pod.text("/status/startTime")?)?);
-        let (unready, turned) =
-            (ready["status"] == "False", time::parse(text(ready, "lastTransitionTime"))?);
+    fn is_starting(&self, pod: &Pod, measured_since: Timestamp) -> Option<bool> {
+        let (ready, started) = (pod.condition("Ready")?, pod.started?);
+        let (unready, turned) = (ready.status == "False", ready.transition?);
         Some(if self.now.duration_since(started) < CPU_INITIALIZATION {
             unready || measured_since < turned
         } else {
@@ -159,11 +160,8 @@ impl Workload {
             return Ok(self.current);
         }
         ensure!(!self.pods.is_empty(), "unable to calculate ready pods: {NO_PODS}");
-        let is_ready = |pod: &&Object| {
-            pod.text("/status/phase") == Some("Running")
-                && pod.condition("Ready").is_some_and(|one| one["status"] == "True")
-        };
-        Ok(ceil(ratio * count(self.pods.iter().filter(is_ready).count()) as f64))
+        let ready = self.pods.iter().filter(|(pod, _)| pod.phase == "Running" && pod.is_ready());
+        Ok(ceil(ratio * count(ready.count()) as f64))
     }
 
     /// The replica count for an `AverageValue` target, and the current value per pod.
@@ -177,8 +175,21 @@ impl Workload {
     }
 }
 
-fn request(pod: &Object, resource: &str, container: &str) -> anyhow::Result<i64> {
-    let name = pod.name();
+/// A pod reduced to the fields that its requests follow from, so that replicas are equal.
+pub(super) fn resources_only(pod: &Object) -> Object {
+    let pick = |from: &Value, fields: &[&str]| -> Value {
+        fields.iter().filter_map(|field| Some((*field, from.get(*field)?.clone()))).collect()
+    };
+    let mut spec = pick(&pod.as_value()["spec"], &["resources", "overhead"]);
+    for list in ["containers", "initContainers"] {
+        let containers = pod.items(&format!("/spec/{list}")).iter();
+        spec[list] =
+            containers.map(|one| pick(one, &["name", "resources", "restartPolicy"])).collect();
+    }
+    Object::from_value(json!({"spec": spec})).expect("it is a JSON object")
+}
+
+fn request(name: &str, pod: &Object, resource: &str, container: &str) -> anyhow::Result<i64> {
     if container.is_empty() && pod.get("/spec/resources/requests").is_some() {
         let request = PodResources::of(pod).requests().remove(resource).map(Quantity::milli);
         return request

@@ -1,10 +1,12 @@
 //! Table tests of the autoscaler's arithmetic.
 
+use std::sync::Arc;
+
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::behavior::{History, tolerance};
-use super::replicas::{MetricTarget, PodMetric, PodMetrics, Workload};
+use super::replicas::{MetricTarget, PodMetric, PodMetrics, Workload, resources_only};
 use api::Object;
 
 /// Pods that request one CPU each. Each word is a pod's usage; a leading `!` marks an unready pod,
@@ -13,14 +15,16 @@ fn workload(words: &str) -> (Workload, PodMetrics) {
     let (now, mut pods, mut readings) = (Timestamp::UNIX_EPOCH, Vec::new(), PodMetrics::new());
     for (nth, word) in words.split_whitespace().enumerate() {
         let (ready, at) = (if word.starts_with('!') { "False" } else { "True" }, now.to_string());
-        pods.extend(Object::from_value(json!({
+        let pod = Object::from_value(json!({
             "metadata": {"name": nth.to_string()},
             "spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": "1"}}}]},
             "status": {
                 "phase": "Running", "startTime": at,
                 "conditions": [{"type": "Ready", "status": ready, "lastTransitionTime": at}],
             },
-        })));
+        }))
+        .expect("an object");
+        pods.push((Arc::new(pod.typed().expect("a pod")), Arc::new(resources_only(&pod))));
         if let Ok(value) = word.trim_start_matches('!').parse() {
             readings.insert(nth.to_string(), PodMetric { value, cpu_since: Some(now) });
         }
