@@ -10,10 +10,11 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::parallel::{self, IN_FLIGHT_MAX};
+use crate::has_same_membership;
 use api::kinds::POD;
 use client::api::uid_precondition;
 use client::view::{ObjectRef, Pod};
-use client::{Api, Error, Severity};
+use client::{Api, Change, Error, Severity};
 
 /// A pod that its node rejects at once is not replaced in a tight loop.
 pub(super) const POD_LIFETIME_MIN: Duration = Duration::from_secs(1);
@@ -24,6 +25,27 @@ pub(super) const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-co
 /// fixed limit, the visits for each pod would grow with the size of its owner.
 pub(super) fn burst(visited: usize) -> usize {
     (visited / 4).max(500)
+}
+
+/// Calls an event handler only for the changes that a set of pods acts on or counts. A binding, an
+/// address or a container's state is not worth a pass over all pods of the set.
+pub(super) fn on_lifecycle_change(
+    handler: impl Fn(&Change<'_, Pod>) + Send + Sync + 'static,
+) -> impl Fn(&Change<'_, Pod>) + Send + Sync + 'static {
+    let state = |pod: &Pod| {
+        (pod.is_ready(), pod.ready_since(), pod.meta.is_deleting(), pod.meta.malformed.is_some())
+    };
+    move |change| {
+        let is_same = change.old.zip(change.new).is_some_and(|(old, new)| {
+            old.phase == new.phase
+                && state(old) == state(new)
+                && old.target_node().is_none_or(|node| new.target_node() == Some(node))
+                && has_same_membership(&old.meta, &new.meta)
+        });
+        if !is_same {
+            handler(change);
+        }
+    }
 }
 
 /// A failed pod creation or deletion, with the reason for its event and condition.
@@ -83,7 +105,7 @@ pub(super) async fn create(
     (created, failure.filter(|failure| !is_namespace_terminating(&failure.error)))
 }
 
-fn is_namespace_terminating(error: &Error) -> bool {
+pub(super) fn is_namespace_terminating(error: &Error) -> bool {
     let Error::Refused(status) = error else { return false };
     let mut causes = status.details.iter().flat_map(|details| &details.causes);
     causes.any(|cause| cause.reason == "NamespaceTerminating")

@@ -60,7 +60,7 @@ impl<T: Replicated> ReplicaSetController<T> {
         let this = Self { sets: context.caches.get::<T>(), pods: context.caches.get() };
         let adopters = this.sets.selecting(|one| Some(one.set().spec.selector.clone()));
         this.sets.subscribe(enqueue_object(&work));
-        this.pods.subscribe(enqueue_owner(&work, T::kind(), adopters));
+        this.pods.subscribe(pods::on_lifecycle_change(enqueue_owner(&work, T::kind(), adopters)));
         (this, work)
     }
 

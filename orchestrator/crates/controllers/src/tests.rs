@@ -7,9 +7,10 @@ use futures_util::FutureExt as _;
 use serde_json::{Value, json};
 
 use super::*;
+use client::view::discovery::Endpoints;
 use client::view::{
     ControllerRevision, DaemonSet, Deployment, Job, Lease, Node, PersistentVolume,
-    PersistentVolumeClaim, Pod, PodDisruptionBudget, StatefulSet, Typed, VolumeAttachment,
+    PersistentVolumeClaim, Pod, PodDisruptionBudget, Service, StatefulSet, Typed, VolumeAttachment,
 };
 use client::visits;
 use registry::Registry;
@@ -210,4 +211,30 @@ async fn a_silent_node_is_not_judged_by_the_caches_alone() {
     let (controller, _) = node::NodeLifecycleController::new(&context, Duration::ZERO);
     let (key, api) = (Key::cluster("app0"), context.api("test"));
     assert!(controller.reconcile(&key, &api).await.is_err(), "the first check asks the store");
+}
+
+#[tokio::test]
+async fn a_set_is_synced_for_the_readiness_of_a_pod_but_not_for_its_address() {
+    let cluster = Cluster::new(1);
+    let (_, work) = replicaset::ReplicaSetController::<ReplicaSet>::new(&cluster.context);
+    while work.pop().is_some() {}
+    let mut addressed = pod("app0", "False");
+    addressed["status"]["podIP"] = "10.0.0.1".into();
+    cluster.put::<Pod>("app0", addressed);
+    assert_eq!(work.pop(), None);
+    cluster.put::<Pod>("app0", pod("app0", "True"));
+    assert_eq!(work.pop(), Some(Key::namespaced("ns", "app0")));
+}
+
+#[tokio::test]
+async fn the_deletion_of_a_users_endpoints_is_retried() {
+    let cluster = Cluster::new(0);
+    let (controller, _) = endpointslice::legacy::EndpointsController::new(&cluster.context);
+    cluster.put::<Service>("db", json!({}));
+    cluster.put::<Endpoints>("db", json!({}));
+    cluster.delete::<Service>("db");
+    let (key, api) = (Key::namespaced("ns", "db"), cluster.context.api("test"));
+    for _ in 0..2 {
+        assert!(controller.reconcile(&key, &api).await.is_err(), "it asks the absent store");
+    }
 }

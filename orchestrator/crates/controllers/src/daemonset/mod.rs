@@ -63,7 +63,7 @@ impl DaemonSetController {
         let adopters = this.sets.selecting(|set| Some(set.spec.selector.clone()));
         this.sets.subscribe(enqueue_object(&work));
         this.revisions.subscribe(enqueue_owner(&work, &DAEMON_SET, adopters.clone()));
-        this.pods.subscribe(enqueue_owner(&work, &DAEMON_SET, adopters));
+        this.pods.subscribe(pods::on_lifecycle_change(enqueue_owner(&work, &DAEMON_SET, adopters)));
         let (queue, sets) = (work.clone(), this.sets.clone());
         this.nodes.subscribe(move |change| {
             let is_same = change.old.zip(change.new).is_some_and(|(old, new)| {

@@ -147,6 +147,7 @@ impl Executor<'_> {
                 self.handle_name_collision(name).await?;
                 Err(status.into())
             }
+            Err(error) if crate::pods::is_namespace_terminating(&error) => Err(error),
             Err(error) => {
                 let message = format!("Failed to create new replica set \"{name}\": {error}");
                 self.api.report(

@@ -132,7 +132,12 @@ impl Controller for EndpointsController {
         if service.is_none()
             && let Some(uid) = self.own_uid(key).or(orphan)
         {
-            api.delete(&ENDPOINTS, key, &uid_precondition(&uid)).await?;
+            let deleted = api.delete(&ENDPOINTS, key, &uid_precondition(&uid)).await;
+            // A conflict means that they were replaced. After any other failure the retry needs the UID.
+            if deleted.as_ref().is_err_and(|error| !error.is_routine()) {
+                lock(&self.orphans).entry(key.clone()).or_insert(uid);
+            }
+            deleted?;
         }
         synced.map(|()| Next::Await)
     }

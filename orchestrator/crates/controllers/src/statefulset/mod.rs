@@ -50,7 +50,11 @@ impl StatefulSetController {
         let adopters = this.sets.selecting(|set| Some(set.spec.selector.clone()));
         this.sets.subscribe(enqueue_object(&work));
         this.revisions.subscribe(enqueue_owner(&work, &STATEFUL_SET, adopters.clone()));
-        this.pods.subscribe(enqueue_owner(&work, &STATEFUL_SET, adopters));
+        this.pods.subscribe(pods::on_lifecycle_change(enqueue_owner(
+            &work,
+            &STATEFUL_SET,
+            adopters,
+        )));
         // A new pod may be waiting for the deletion of its predecessor's claims.
         let (queue, sets) = (work.clone(), this.sets.clone());
         this.claims.subscribe(move |change| {
