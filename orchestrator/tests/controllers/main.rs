@@ -4,8 +4,11 @@
 //! Every test waits for a state, never for an event, and fails with what it waited for. Nothing
 //! listens on a port and all data are in a directory that goes with the test.
 
+mod deletion;
 mod elections;
+mod nodes;
 mod pod_gc;
+mod quota;
 mod scale;
 mod workloads;
 
@@ -333,32 +336,6 @@ async fn a_deployment_lives_from_roll_out_to_removal() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn owners_take_along_what_their_deletion_says() {
-    let cluster = Cluster::start(1).await;
-    cluster.create(&DEPLOYMENT, deployment(2, "a:1")).await;
-    cluster.rolled_out(2).await;
-    cluster.delete(&DEPLOYMENT, &web(), Propagation::Orphan).await;
-    cluster.until("the deployment is gone", &DEPLOYMENT, <[_]>::is_empty).await;
-    let sets = cluster.list(&REPLICA_SET).await;
-    assert!(sets.iter().all(|set| set.owner_references().count() == 0), "the set is free");
-    assert_eq!(cluster.list(&POD).await.len(), 2);
-
-    // A new deployment adopts it; deleted in foreground it outlives its pods.
-    cluster.create(&DEPLOYMENT, deployment(2, "a:1")).await;
-    cluster
-        .until("the set is adopted", &REPLICA_SET, |sets| {
-            sets.len() == 1 && sets[0].controller().is_some()
-        })
-        .await;
-    cluster.rolled_out(2).await;
-    cluster.delete(&DEPLOYMENT, &web(), Propagation::Foreground).await;
-    cluster.until("the deployment is gone", &DEPLOYMENT, <[_]>::is_empty).await;
-    assert!(cluster.list(&REPLICA_SET).await.is_empty(), "it waited for what it owned");
-    assert!(cluster.list(&POD).await.is_empty(), "and for what that owned");
-    cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_service_finds_its_pods_and_loses_them_before_they_stop() {
     let cluster = Cluster::start(1).await;
     cluster
@@ -389,41 +366,6 @@ async fn a_service_finds_its_pods_and_loses_them_before_they_stop() {
     cluster.until("one endpoint", &ENDPOINT_SLICE, |slices| endpoints(slices).len() == 1).await;
     cluster.delete(&SERVICE, &web(), Propagation::Background).await;
     cluster.until("the slice is gone", &ENDPOINT_SLICE, <[_]>::is_empty).await;
-    cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_namespace_has_its_defaults_and_goes_with_all_it_holds() {
-    let cluster = Cluster::start(1).await;
-    let account = Key::namespaced("default", "default");
-    cluster.until("a service account", &SERVICE_ACCOUNT, |all| all.len() == 1).await;
-    cluster.delete(&SERVICE_ACCOUNT, &account, Propagation::Background).await;
-    cluster.until("it comes back", &SERVICE_ACCOUNT, |all| all.len() == 1).await;
-
-    cluster.create(&NAMESPACE, json!({"metadata": {"name": "team"}})).await;
-    let mut object = deployment(2, "a:1");
-    object["metadata"]["namespace"] = "team".into();
-    cluster.create(&DEPLOYMENT, object).await;
-    let team = |kind: &'static Kind| {
-        let registry = cluster.registry.clone();
-        async move {
-            let all = registry.list(kind, Some("team"), &ListOptions::default()).await;
-            all.expect("the list is read").items.len()
-        }
-    };
-    let start = Instant::now();
-    while team(&POD).await < 2 {
-        assert!(start.elapsed() < TIMEOUT, "the pods of the namespace are made");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    cluster.delete(&NAMESPACE, &Key::cluster("team"), Propagation::Background).await;
-    while cluster.get(&NAMESPACE, &Key::cluster("team")).await.is_some() {
-        assert!(start.elapsed() < 2 * TIMEOUT, "the namespace ends");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    for kind in [&POD, &REPLICA_SET, &DEPLOYMENT, &SERVICE_ACCOUNT, &EVENT] {
-        assert_eq!(team(kind).await, 0, "{}", kind.kind);
-    }
     cluster.stop().await;
 }
 
@@ -524,126 +466,6 @@ async fn what_cannot_be_read_is_counted_told_of_and_goes_with_its_namespace() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_pod_without_a_place_says_why_and_gets_the_first_that_comes() {
-    let cluster = Cluster::start(0).await;
-    cluster
-        .create(
-            &POD,
-            json!({
-                "metadata": {"name": "p", "namespace": "default"},
-                "spec": {"containers": [{"name": "c", "image": "a:1"}]},
-            }),
-        )
-        .await;
-    let has_message = |pods: &[Object], text: &str| {
-        pods.iter().any(|pod| {
-            pod.condition("PodScheduled").is_some_and(|one| {
-                one["reason"] == "Unschedulable" && one["message"].as_str() == Some(text)
-            })
-        })
-    };
-    cluster
-        .until("the pod says why", &POD, |pods| {
-            has_message(pods, "no nodes available to schedule pods")
-        })
-        .await;
-    cluster
-        .until("an event says why", &EVENT, |events| {
-            events.iter().any(|event| event.text("/reason") == Some("FailedScheduling"))
-        })
-        .await;
-    cluster.add_node("n0").await;
-    cluster
-        .until("the pod runs", &POD, |pods| {
-            pods.iter().any(|pod| pod.text("/status/phase") == Some("Running"))
-        })
-        .await;
-    cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pods_leave_a_node_they_do_not_endure() {
-    let cluster = Cluster::start(2).await;
-    cluster.create(&DEPLOYMENT, deployment(4, "a:1")).await;
-    cluster.rolled_out(4).await;
-    let taint = json!([{"key": "fire", "effect": "NoExecute"}]);
-    cluster
-        .modify(&NODE, &Key::cluster("n0"), Part::Main, |node| {
-            node.set("/spec/taints", taint.clone());
-        })
-        .await;
-    cluster
-        .until("all pods run on the other node", &POD, |pods| {
-            pods.len() == 4
-                && pods.iter().all(|pod| {
-                    pod.text("/spec/nodeName") == Some("n1")
-                        && pod.text("/status/phase") == Some("Running")
-                })
-        })
-        .await;
-    cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_silent_node_is_out_until_it_speaks_again() {
-    let grace_periods =
-        GracePeriods { silent_node: Duration::from_millis(400), ..GracePeriods::default() };
-    let cluster = Cluster::start_with(1, grace_periods).await;
-    cluster.create(&DEPLOYMENT, deployment(1, "a:1")).await;
-    let n0 = Key::cluster("n0");
-    let taints = |node: &Object| -> Vec<String> {
-        let key = |taint: &Value| taint["key"].as_str().unwrap_or_default().to_owned();
-        node.items("/spec/taints").iter().map(key).collect()
-    };
-    cluster
-        .until_node("it is unreachable, and as the only node keeps its pods", &n0, |node| {
-            node.condition("Ready").is_some_and(|one| one["status"] == "Unknown")
-                && taints(node) == ["node.kubernetes.io/unreachable"]
-        })
-        .await;
-    cluster
-        .until("its pod is out of service and still there", &POD, |pods| {
-            pods.len() == 1 && pods[0].condition("Ready").is_none_or(|one| one["status"] == "False")
-        })
-        .await;
-    let lease = json!({"metadata": {"name": "n0", "namespace": "kube-node-lease"}});
-    cluster.create(&LEASE, lease).await;
-    let heartbeat = async {
-        for second in 0.. {
-            let at = format!("2026-01-01T00:{:02}:{:02}.000000Z", second / 60, second % 60);
-            let lease = Key::namespaced("kube-node-lease", "n0");
-            let renew = |lease: &mut Object| lease.set("/spec/renewTime", at.as_str());
-            cluster.modify(&LEASE, &lease, Part::Main, renew).await;
-            let ready = json!({"type": "Ready", "status": "True"});
-            let report = |node: &mut Object| node.set_condition(ready.clone());
-            cluster.modify(&NODE, &n0, Part::Status, report).await;
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    tokio::select! {
-        () = heartbeat => {}
-        () = cluster.until_node("it is back", &n0, |node| taints(node).is_empty()) => {}
-    }
-    cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pods_of_a_node_that_is_gone_are_forgotten() {
-    let grace_periods =
-        GracePeriods { missing_node: Duration::from_millis(100), ..GracePeriods::default() };
-    let cluster = Cluster::start_with(2, grace_periods).await;
-    cluster.create(&DEPLOYMENT, deployment(4, "a:1")).await;
-    cluster.rolled_out(4).await;
-    cluster.delete(&NODE, &Key::cluster("n0"), Propagation::Background).await;
-    cluster
-        .until("all pods are on the node that is left", &POD, |pods| {
-            pods.len() == 4 && pods.iter().all(|pod| pod.text("/spec/nodeName") == Some("n1"))
-        })
-        .await;
-    cluster.stop().await;
-}
-
 /// Candidates of one election lead one after the other, and the next as soon as one resigns.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_leads_at_a_time() {
@@ -728,46 +550,5 @@ async fn figures() {
         per_second(placed),
         per_second(start.elapsed()),
     );
-    cluster.stop().await;
-}
-
-/// Goal: no object outlives the definition of its kind, and nobody waits for one that cannot come.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_definition_takes_its_objects_along() {
-    let cluster = Cluster::start(0).await;
-    let definitions = custom::Definitions::read(&cluster.registry, true).await.expect("a store");
-    tokio::spawn(definitions.follow(cluster.tasks.token()));
-    let schema = json!({"openAPIV3Schema": {"type": "object"}});
-    let definition = json!({
-        "metadata": {"name": "cats.example.com"},
-        "spec": {
-            "group": "example.com", "scope": "Namespaced",
-            "names": {"plural": "cats", "kind": "Cat"},
-            "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}],
-        },
-    });
-    cluster.create(&CUSTOM_RESOURCE_DEFINITION, definition).await;
-    let key = Key::cluster("cats.example.com");
-    let established = kinds::custom::is_established;
-    cluster.until_one("it is served", &CUSTOM_RESOURCE_DEFINITION, &key, established).await;
-    let served = cluster.registry.catalog().now();
-    let cats = served.of("example.com/v1", "Cat").expect("the kind is served");
-    let cat = json!({"metadata": {"name": "tom", "namespace": "default"}});
-    let cat = Object::from_value(cat).expect("an object");
-    let (actor, options) = (Cluster::actor(), WriteOptions::default());
-    cluster.registry.create(&actor, cats, cat, &options).await.expect("a valid object");
-    let seen = cluster.context.caches.any(cats);
-
-    cluster.delete(&CUSTOM_RESOURCE_DEFINITION, &key, Propagation::Background).await;
-    let start = Instant::now();
-    while cluster.get(&CUSTOM_RESOURCE_DEFINITION, &key).await.is_some() {
-        assert!(start.elapsed() < TIMEOUT, "the definition stays");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    let left = cluster.registry.list(cats, None, &ListOptions::default()).await;
-    assert!(left.expect("the list is read").items.is_empty());
-    let end = tokio::time::timeout(TIMEOUT, seen.wait_for(i64::MAX)).await;
-    end.expect("the cache of a kind that is gone holds up nobody");
-    assert!(seen.keys().is_empty());
     cluster.stop().await;
 }

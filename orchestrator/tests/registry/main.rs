@@ -5,8 +5,10 @@
 
 mod apply;
 mod cache;
+mod deletion;
 mod endpoints;
 mod history;
+mod reads;
 
 use std::time::Duration;
 
@@ -279,194 +281,6 @@ async fn parts_keep_to_themselves() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bound_pod_is_copied_for_its_node_until_it_is_gone() {
-    let world = World::new().await;
-    world.create(&kinds::POD, pod("p")).await;
-    let (key, options) = (in_a("p"), WriteOptions::default());
-    let copies = || world.keys("/orchestrator/index/pods-by-node/");
-    assert_eq!(copies().await, Vec::<String>::new());
-
-    let bound = world.registry.bind(&world.actor, &key, None, "n1", &options).await.expect("bound");
-    assert_eq!(
-        bound.condition("PodScheduled").map(|one| one["status"].clone()),
-        Some(json!("True"))
-    );
-    assert_eq!(copies().await, ["/orchestrator/index/pods-by-node/n1/a/p"]);
-    let twice = world.registry.bind(&world.actor, &key, None, "n2", &options).await;
-    assert_eq!(
-        twice.expect_err("once").message,
-        "Operation cannot be fulfilled on pods/binding \"p\": pod p is already assigned to node \
-         \"n1\""
-    );
-
-    let edit = |pod: &mut Object| {
-        pod.set("/status/phase", "Running");
-        Ok(())
-    };
-    let running = world.registry.modify(&world.actor, &kinds::POD, &key, Part::Status, edit).await;
-    let running = running.expect("reported");
-    let path = "/orchestrator/index/pods-by-node/n1/a/p";
-    let copy = world.registry.store().get(path).await.expect("read").expect("there");
-    assert_eq!(Some(copy.mod_revision), running.resource_version());
-
-    let first = world.delete(&kinds::POD, &key, &DeleteOptions::default()).await;
-    assert!(matches!(first, Deleted::Waiting(ref pod) if pod.is_deleting()));
-    assert_eq!(copies().await.len(), 1);
-    let end = DeleteOptions {
-        grace_period_seconds: Some(0),
-        preconditions: Preconditions {
-            uid: Some(running.uid().to_owned()),
-            ..Preconditions::default()
-        },
-        ..DeleteOptions::default()
-    };
-    assert!(matches!(world.delete(&kinds::POD, &key, &end).await, Deleted::Gone(_)));
-    assert_eq!(copies().await, Vec::<String>::new());
-    assert!(world.registry.get(&kinds::POD, &key).await.expect_err("gone").is_not_found());
-    world.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn finalizers_hold_an_object_until_they_are_off() {
-    let world = World::new().await;
-    world.create(&kinds::CONFIG_MAP, config_map("c")).await;
-    let key = in_a("c");
-    let foreground =
-        DeleteOptions { propagation: Some(Propagation::Foreground), ..DeleteOptions::default() };
-    let held = world.delete(&kinds::CONFIG_MAP, &key, &foreground).await.into_object();
-    assert!(held.has_finalizer("foregroundDeletion"));
-
-    let add = |object: &mut Object| {
-        object.add_finalizer("example.com/late");
-        Ok(())
-    };
-    let late = world.registry.modify(&world.actor, &kinds::CONFIG_MAP, &key, Part::Main, add).await;
-    assert_eq!(late.expect_err("too late").code, 422);
-    let off = |object: &mut Object| {
-        object.remove_finalizer("foregroundDeletion");
-        Ok(())
-    };
-    world
-        .registry
-        .modify(&world.actor, &kinds::CONFIG_MAP, &key, Part::Main, off)
-        .await
-        .expect("taken off");
-    assert!(world.registry.get(&kinds::CONFIG_MAP, &key).await.is_err(), "gone with the last one");
-    world.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_namespace_ends_in_steps_and_takes_nothing_new() {
-    let world = World::new().await;
-    let key = Key::cluster("a");
-    world.create(&kinds::CONFIG_MAP, config_map("before")).await;
-    let ending = world.delete(&kinds::NAMESPACE, &key, &DeleteOptions::default()).await;
-    let ending = ending.into_object();
-    assert_eq!(ending.text("/status/phase"), Some("Terminating"));
-    assert_eq!(
-        world.try_create(&kinds::CONFIG_MAP, config_map("late")).await,
-        Err("403 configmaps \"late\" is forbidden: unable to create new content in namespace a \
-             because it is being terminated"
-            .into())
-    );
-    let mut done = ending;
-    done.set("/spec/finalizers", json!([]));
-    world.update(&kinds::NAMESPACE, Part::Finalize, done).await.expect("finalized");
-    assert!(world.registry.get(&kinds::NAMESPACE, &key).await.is_err());
-    world.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lists_come_in_consistent_pages() {
-    let world = World::new().await;
-    for nth in 0..7 {
-        let mut value = config_map(&format!("c{nth}"));
-        value["metadata"]["labels"] = json!({"odd": (nth % 2 == 1).to_string()});
-        world.create(&kinds::CONFIG_MAP, value).await;
-    }
-    let names = |items: &[Object]| -> Vec<String> {
-        items.iter().map(|object| object.name().to_owned()).collect()
-    };
-    let registry = &world.registry;
-    let list = |options: ListOptions| async move {
-        registry.list(&kinds::CONFIG_MAP, Some("a"), &options).await
-    };
-    let page = list(ListOptions { limit: 3, ..ListOptions::default() }).await.expect("a page");
-    assert_eq!(names(&page.items), ["c0", "c1", "c2"]);
-    assert_eq!(page.end.remaining, Some(4));
-    // What is deleted meanwhile is still in the list that was begun.
-    world.delete(&kinds::CONFIG_MAP, &in_a("c4"), &DeleteOptions::default()).await;
-    let rest =
-        ListOptions { continue_token: page.end.continue_token.clone(), ..ListOptions::default() };
-    let rest_page = list(rest.clone()).await.expect("the rest");
-    assert_eq!(names(&rest_page.items), ["c3", "c4", "c5", "c6"]);
-    assert_eq!(rest_page.end.resource_version, page.end.resource_version);
-
-    let labels = LabelSelector::parse("odd=true").expect("valid");
-    let selector = Selector { labels, ..Selector::default() };
-    let odd = list(ListOptions { selector, limit: 2, ..ListOptions::default() }).await;
-    let odd = odd.expect("a page");
-    assert_eq!((names(&odd.items), odd.end.remaining), (vec!["c1".into(), "c3".into()], None));
-    let fields = FieldSelector::name("c5");
-    let selector = Selector { fields, ..Selector::default() };
-    let one = list(ListOptions { selector, ..ListOptions::default() }).await.expect("a page");
-    assert_eq!(names(&one.items), ["c5"]);
-
-    let newest = rest_page.end.resource_version + 1;
-    world.registry.store().compact(newest).await.expect("compacted");
-    let expired = list(rest).await.expect_err("history is gone");
-    assert_eq!((expired.code, expired.reason), (410, "Expired"));
-    let fresh = expired.continue_token.expect("a token to go on with");
-    let later = list(ListOptions { continue_token: Some(fresh), ..ListOptions::default() }).await;
-    assert_eq!(names(&later.expect("inconsistent, as told").items), ["c3", "c5", "c6"]);
-    let future = ListOptions { resource_version: "999999".into(), ..ListOptions::default() };
-    assert_eq!(list(future).await.expect_err("not yet").code, 504);
-    world.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn watches_tell_of_coming_changing_and_going() {
-    let world = World::new().await;
-    world.create(&kinds::POD, pod("old")).await;
-    let labels = LabelSelector::parse("app=web").expect("valid");
-    let selector = Selector { labels, ..Selector::default() };
-    let options = WatchOptions { selector, ..WatchOptions::default() };
-    let mut watch = world.registry.watch(&kinds::POD, Some("a"), options).await.expect("a watch");
-    assert_eq!(next(&mut watch).await, "added old");
-    world.create(&kinds::POD, pod("new")).await;
-    assert_eq!(next(&mut watch).await, "added new");
-    let key = in_a("new");
-    let relabel = |value: &'static str| {
-        let edit = move |pod: &mut Object| {
-            pod.set_label("app", value);
-            Ok(())
-        };
-        world.registry.modify(&world.actor, &kinds::POD, &key, Part::Main, edit)
-    };
-    relabel("db").await.expect("relabelled");
-    assert_eq!(next(&mut watch).await, "deleted new");
-    relabel("web").await.expect("relabelled");
-    assert_eq!(next(&mut watch).await, "added new");
-    let since = world.registry.get(&kinds::POD, &key).await.expect("there").resource_version();
-    world.delete(&kinds::POD, &key, &DeleteOptions::default()).await;
-    assert_eq!(next(&mut watch).await, "modified new");
-    assert_eq!(next(&mut watch).await, "deleted new");
-
-    let resumed = WatchOptions { since, ..WatchOptions::default() };
-    let mut resumed = world.registry.watch(&kinds::POD, None, resumed).await.expect("a watch");
-    assert_eq!(next(&mut resumed).await, "modified new");
-    assert_eq!(next(&mut resumed).await, "deleted new");
-    let last = world.create(&kinds::POD, pod("last")).await;
-    assert_eq!(next(&mut resumed).await, "added last");
-    world.registry.store().compact(last.resource_version().expect("set")).await.expect("compacted");
-    let ancient = WatchOptions { since: Some(1), ..WatchOptions::default() };
-    let mut ancient = world.registry.watch(&kinds::POD, None, ancient).await.expect("a stream");
-    assert_eq!(next(&mut ancient).await, "error 410 Expired");
-    assert_eq!(next(&mut ancient).await, "end");
-    world.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn services_get_addresses_nobody_else_has() {
     let service_cidr = "10.96.0.0/29".parse().expect("valid");
     let world = World::with(Config { service_cidr, ..Config::default() }).await;
@@ -605,38 +419,6 @@ async fn names_are_generated_and_dry_runs_write_nothing() {
     world.end().await;
 }
 
-/// Goal: watchers that read nothing stop neither writes nor other watchers. More is told to them than
-/// the store keeps for one connection and than its flow control lets through.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sleeping_watchers_hold_up_nobody() {
-    const SLEEPERS: usize = 20;
-    const WRITES: usize = 20;
-    let world = World::new().await;
-    let made = world.create(&kinds::CONFIG_MAP, config_map("c")).await;
-    let options = || WatchOptions { since: made.resource_version(), ..WatchOptions::default() };
-    let watch = || world.registry.watch(&kinds::CONFIG_MAP, Some("a"), options());
-    let sleepers = futures_util::future::try_join_all((0..SLEEPERS).map(|_| watch())).await;
-    let mut sleepers = sleepers.expect("watches");
-    let mut reader = watch().await.expect("a watch");
-    let key = in_a("c");
-    for nth in 0..WRITES {
-        let fill = |config: &mut Object| {
-            config.set("/data/fill", nth.to_string().repeat(100_000));
-            Ok(())
-        };
-        let written =
-            world.registry.modify(&world.actor, &kinds::CONFIG_MAP, &key, Part::Main, fill);
-        tokio::time::timeout(DEADLINE, written).await.expect("in time").expect("written");
-        assert_eq!(next(&mut reader).await, "modified c");
-    }
-    let mut cut_off = 0;
-    for sleeper in &mut sleepers {
-        cut_off += usize::from(sleeper.recv().await.is_none());
-    }
-    assert!(cut_off > 0, "what waits for them is bounded");
-    world.end().await;
-}
-
 /// A Deployment as kube-apiserver stores it: `kubectl create deployment` sends the same bytes.
 const DEPLOYMENT: &[u8] =
     include_bytes!("../../crates/registry/src/protobuf/recorded/deployment.bin");
@@ -677,30 +459,5 @@ async fn a_store_of_kube_apiserver_is_taken_over_unless_it_is_in_use() {
 
     store.txn(txn().put("/orchestrator/format", "9")).await.expect("marked");
     assert!(matches!(claim(store).await, Err(ClaimError::Format(ref found)) if found == "9"));
-    world.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn history_is_compacted_one_interval_behind() {
-    let world = World::new().await;
-    let first = world.create(&kinds::CONFIG_MAP, config_map("c")).await;
-    let cancel = CancellationToken::new();
-    let store = world.registry.store().clone();
-    let compactor = tokio::spawn(compact::run(store, Duration::from_millis(20), cancel.clone()));
-    let since = first.resource_version();
-    let expired = async {
-        loop {
-            let options = WatchOptions { since: Some(1), ..WatchOptions::default() };
-            let mut watch =
-                world.registry.watch(&kinds::CONFIG_MAP, None, options).await.expect("a stream");
-            if next(&mut watch).await == "error 410 Expired" {
-                return;
-            }
-        }
-    };
-    tokio::time::timeout(DEADLINE, expired).await.expect("compacted in time");
-    assert!(since.is_some());
-    cancel.cancel();
-    compactor.await.expect("ends when cancelled");
     world.end().await;
 }
