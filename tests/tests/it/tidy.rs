@@ -162,6 +162,7 @@ const PURE_IN_ORCHESTRATOR: &[&str] = &[
     "orchestrator/crates/client/src/queue.rs",
     "orchestrator/crates/controllers/src/cronjob/plan.rs",
     "orchestrator/crates/controllers/src/daemonset/plan.rs",
+    "orchestrator/crates/controllers/src/daemonset/verdict.rs",
     "orchestrator/crates/controllers/src/deployment/rollout.rs",
     "orchestrator/crates/controllers/src/endpointslice/backlog.rs",
     "orchestrator/crates/controllers/src/endpointslice/desired.rs",

@@ -84,6 +84,8 @@ impl Cluster {
         self.put::<Job>(app, workload(app));
         self.put::<PodDisruptionBudget>(app, workload(app));
         self.put::<Pod>(app, pod(app, "False"));
+        let daemon = json!({"metadata": owned_by_daemon_set(), "spec": {"nodeName": app}});
+        self.put::<Pod>(&format!("agent-{app}"), daemon);
         self.put::<Pod>(&format!("bare-{app}"), json!({"spec": {"nodeName": app}}));
         self.put::<PersistentVolume>(app, json!({"status": {"phase": "Available"}}));
         self.put::<PersistentVolumeClaim>(&format!("data-{app}-0"), claim("Bound"));
@@ -93,9 +95,7 @@ impl Cluster {
 
     /// With its revision, so that a reconcile gets as far as the nodes.
     fn add_daemon_set(&self) {
-        let owner = json!({"apiVersion": "apps/v1", "kind": "DaemonSet", "name": "agent",
-                           "uid": "DaemonSet-agent", "controller": true});
-        let metadata = json!({"labels": {"app": "agent"}, "ownerReferences": [owner]});
+        let metadata = owned_by_daemon_set();
         self.put::<DaemonSet>("agent", workload("agent"));
         self.put::<ControllerRevision>(
             "agent",
@@ -109,6 +109,12 @@ impl Cluster {
         let runs: usize = self.controllers.iter().map(|run| run()).sum();
         runs + visits::total() - before
     }
+}
+
+fn owned_by_daemon_set() -> Value {
+    let owner = json!({"apiVersion": "apps/v1", "kind": "DaemonSet", "name": "agent",
+                       "uid": "DaemonSet-agent", "controller": true});
+    json!({"labels": {"app": "agent", "controller-revision-hash": "h"}, "ownerReferences": [owner]})
 }
 
 fn workload(app: &str) -> Value {
@@ -160,8 +166,11 @@ async fn one_change_costs_the_same_in_a_cluster_ten_times_the_size() {
     check("an orphan", |it| it.put::<Pod>("new", json!({"metadata": {"labels": {"app": "app3"}}})));
     check("a deleted owner", |it| it.delete::<ReplicaSet>("app4"));
     check("a node's report", |it| it.put::<Node>("app5", node(1)));
-    // A new or deleted node costs a DaemonSet a pass over all nodes, which the queue paces.
-    check("a deleted DaemonSet", |it| it.delete::<DaemonSet>("agent"));
+    // The first reconcile of a DaemonSet judges all nodes.
+    for cluster in [&small, &large] {
+        cluster.work(Cluster::add_daemon_set);
+    }
+    check("a deleted daemon pod", |it| it.delete::<Pod>("agent-app8"));
     check("a deleted node", |it| it.delete::<Node>("app6"));
     check("a deleted claim", |it| it.delete::<PersistentVolumeClaim>("data-app7-0"));
     check("a new claim", |it| it.put::<PersistentVolumeClaim>("new", claim("Pending")));

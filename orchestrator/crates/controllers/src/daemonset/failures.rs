@@ -26,6 +26,11 @@ impl FailedPodBackoff {
         Duration::try_from(remaining).ok().filter(|remaining| !remaining.is_zero())
     }
 
+    /// Whether a failure is recorded for the node.
+    pub(super) fn contains(&self, set: &Meta, node: &str) -> bool {
+        self.0.contains_key(&(set.uid.clone(), set.generation, node.to_owned()))
+    }
+
     /// Drops the entries without a recent failure.
     pub(super) fn expire(&mut self, now: Timestamp) {
         self.0.retain(|_, (last, _)| now.duration_since(*last) < BACKOFF_MAX * 2);

@@ -1,19 +1,24 @@
 //! The DaemonSet controller: runs one pod of each DaemonSet on every eligible node.
 //!
-//! The scheduler binds these pods like any other; node affinity pins each to its node. [`plan`]
-//! holds the policy, and [`failures`] the backoff for pods that keep failing.
+//! The scheduler binds these pods like any other; node affinity pins each to its node.
+//! [`verdict`] decides for one node, [`plan`] for the whole set, and [`tracker`] finds the nodes to
+//! judge again. [`failures`] holds the backoff for pods that keep failing.
 
 mod failures;
 mod plan;
 #[cfg(test)]
 mod tests;
+mod tracker;
+mod verdict;
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use serde_json::{Value, json};
 
 use self::failures::FailedPodBackoff;
-use self::plan::{Plan, Planner};
+use self::plan::Plan;
+use self::tracker::{Tracker, may_change_fit};
+use self::verdict::Policy;
 use super::{claim, enqueue_object, enqueue_owner, history, pods, set_counts};
 use api::kinds::{DAEMON_SET, POD};
 use api::{Key, Object, object};
@@ -45,31 +50,28 @@ const HOST_NETWORK_TOLERATION: (&str, &str) =
 pub(super) struct DaemonSetController {
     sets: Cache<DaemonSet>,
     revisions: Cache<ControllerRevision>,
-    nodes: Cache<Node>,
-    pods: Cache<Pod>,
+    tracker: Tracker,
     failures: Mutex<FailedPodBackoff>,
 }
 
 impl DaemonSetController {
     pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
         let work = WorkQueue::default();
+        let caches = &context.caches;
+        let (sets, nodes, pods) = (caches.get(), caches.get::<Node>(), caches.get::<Pod>());
         let this = Self {
-            sets: context.caches.get(),
-            revisions: context.caches.get(),
-            nodes: context.caches.get(),
-            pods: context.caches.get(),
+            tracker: Tracker::new(&sets, &nodes, &pods),
+            sets,
+            revisions: caches.get(),
             failures: Mutex::default(),
         };
         let adopters = this.sets.selecting(|set| Some(set.spec.selector.clone()));
         this.sets.subscribe(enqueue_object(&work));
         this.revisions.subscribe(enqueue_owner(&work, &DAEMON_SET, adopters.clone()));
-        this.pods.subscribe(pods::on_lifecycle_change(enqueue_owner(&work, &DAEMON_SET, adopters)));
+        pods.subscribe(pods::on_lifecycle_change(enqueue_owner(&work, &DAEMON_SET, adopters)));
         let (queue, sets) = (work.clone(), this.sets.clone());
-        this.nodes.subscribe(move |change| {
-            let is_same = change.old.zip(change.new).is_some_and(|(old, new)| {
-                old.meta.labels == new.meta.labels && old.spec.taints == new.spec.taints
-            });
-            if !is_same {
+        nodes.subscribe(move |change| {
+            if may_change_fit(change) {
                 sets.keys().into_iter().for_each(|key| queue.add(key));
             }
         });
@@ -82,6 +84,7 @@ impl Controller for DaemonSetController {
     const NAME: &'static str = "daemonset-controller";
 
     fn keys(&self) -> Vec<Key> {
+        self.tracker.resync();
         self.sets.keys()
     }
 
@@ -110,46 +113,42 @@ impl Controller for DaemonSetController {
         let hash = |one: &ControllerRevision| one.meta.labels.get(HASH_LABEL).cloned();
         let present = revisions.last().and_then(|last| hash(last)).unwrap_or_default();
 
-        let all = claim::candidates(&self.pods, &set.meta, &set.spec.selector);
-        let claim = claim::classify(&set.meta, &set.spec.selector, all);
-        let pods = claim::execute(claim, &owner, &POD, api).await?;
         let template = template_for(&set, &present);
-        let (nodes, now) = (self.nodes.list(), api.now());
         let plan = {
-            let failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
-            Planner::new(&set, &present, &template, &nodes, &pods, now).plan(&failures)
+            let failures = lock(&self.failures);
+            self.tracker.plan(&Policy::new(&set, &present, &template, &failures, api.now()))
         };
-        let next = plan.next.map_or(Next::Await, Next::After);
-        self.execute(plan, &set, &template, &owner, api).await?;
+        self.execute(&plan, &set, &template, &owner, api).await?;
 
         let used = |one: &ControllerRevision| {
             let hash = hash(one);
-            hash.as_ref() == Some(&present)
-                || pods.iter().any(|pod| pod.meta.labels.get(HASH_LABEL) == hash.as_ref())
+            hash.as_ref() == Some(&present) || plan.hashes.contains(&hash)
         };
         let limit = set.spec.revision_history_limit;
         history::delete(&history::expired(&revisions, used, limit), api).await?;
-        Ok(next)
+        Ok(plan.next.map_or(Next::Await, Next::After))
     }
 }
 
 impl DaemonSetController {
     async fn execute(
         &self,
-        plan: Plan,
+        plan: &Plan,
         set: &DaemonSet,
         template: &Value,
         owner: &ObjectRef,
         api: &Api,
     ) -> Result<(), Error> {
+        let (adopt, release) = (plan.adopt.clone(), plan.release.clone());
+        let claim = claim::Claim { owned: Vec::new(), adopt, release, finalizer: None };
+        claim::execute(claim, owner, &POD, api).await?;
         if !plan.ended.is_empty() {
-            self.failures.lock().unwrap_or_else(PoisonError::into_inner).expire(api.now());
+            lock(&self.failures).expire(api.now());
         }
         for pod in &plan.ended {
             let (node, failed) = (pod.target_node().unwrap_or(""), pod.phase == "Failed");
             let (severity, reason, word, what) = if failed {
-                let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
-                failures.record(&set.meta, node, api.now());
+                lock(&self.failures).record(&set.meta, node, api.now());
                 (Severity::Warning, "FailedDaemonPod", "failed", "kill")
             } else {
                 (Severity::Normal, "SucceededDaemonPod", "succeeded", "delete")
@@ -176,6 +175,10 @@ impl DaemonSetController {
         }
         pod_error.map_or(Ok(()), |pod_error| Err(pod_error.error))
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn fill_status(object: &mut Object, status: &DaemonSetStatus) {

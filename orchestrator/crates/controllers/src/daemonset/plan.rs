@@ -1,4 +1,4 @@
-//! Plans one reconcile of a DaemonSet, without I/O.
+//! Plans one reconcile of a DaemonSet from the verdicts of its nodes, without I/O.
 //!
 //! First, missing pods are created and surplus pods deleted on each node. Once every node has its
 //! pod, a rolling update replaces the pods of old templates in one of two ways:
@@ -8,276 +8,139 @@
 //! maxSurge         a new pod comes    ──▶ it is available    ──▶ the old one goes
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use serde_json::{Value, json};
 
-use super::super::pods::{available_in, burst};
-use super::HASH_LABEL;
-use super::failures::FailedPodBackoff;
-use client::view::{DaemonSet, DaemonSetStatus, Effect, Node, Pod, Taint};
-
-type MaybePod<'a> = Option<&'a Arc<Pod>>;
+use super::verdict::{Action, COUNTS, Count, Policy, Verdict};
+use crate::pods::burst;
+use client::view::{DaemonSet, DaemonSetStatus, Pod};
 
 /// The actions of one reconcile.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
+    /// Orphans to adopt. The other actions count on them.
+    pub(super) adopt: Vec<Arc<Pod>>,
+    /// Pods to release.
+    pub(super) release: Vec<Arc<Pod>>,
     /// Nodes to create a pod on.
     pub(super) create: Vec<String>,
     /// Pods to delete.
     pub(super) delete: Vec<Arc<Pod>>,
     /// The pods in `delete` that have failed or succeeded.
     pub(super) ended: Vec<Arc<Pod>>,
+    /// The hash labels of the set's pods, whose revisions must stay.
+    pub(super) hashes: BTreeSet<Option<String>>,
     /// The new status.
     pub(super) status: DaemonSetStatus,
     /// The requeue delay, if any.
     pub(super) next: Option<Duration>,
 }
 
-/// Whether a daemon pod should run on a node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Fit {
-    /// A pod may be created there.
-    should_run: bool,
-    /// An existing pod may stay there.
-    should_continue_running: bool,
+pub(super) type PodsByNode = BTreeMap<String, Vec<Arc<Pod>>>;
+
+/// The verdicts of all nodes, summed and indexed so that a plan visits only the nodes it acts on.
+#[derive(Default)]
+pub(super) struct Verdicts {
+    counts: BTreeMap<String, [bool; COUNTS]>,
+    sums: [i64; COUNTS],
+    actions: BTreeMap<Action, PodsByNode>,
+    due: BTreeMap<String, Timestamp>,
+    /// `due`, ordered by time.
+    timers: BTreeSet<(Timestamp, String)>,
 }
 
-/// Plans from a snapshot of a DaemonSet, the nodes and the set's pods.
-pub(super) struct Planner<'a> {
-    set: &'a DaemonSet,
-    hash: &'a str,
-    nodes: BTreeMap<&'a str, Fit>,
-    /// Pods by node; the pod to keep comes first.
-    pods: BTreeMap<&'a str, Vec<&'a Arc<Pod>>>,
-    now: Timestamp,
-}
-
-/// Checks a pod of the template against a node's name, labels and taints.
-fn fit(model: &Pod, node: &Node) -> Fit {
-    let other = !model.node.is_empty() && model.node != node.meta.name;
-    if other || !model.selects_node(&node.meta.name, &node.meta.labels) {
-        return Fit { should_run: false, should_continue_running: false };
-    }
-    let tolerated = |taint: &Taint| model.tolerations.iter().any(|one| one.tolerates(taint));
-    let has_untolerated = |effects: &[Effect]| {
-        let mut taints = node.spec.taints.iter();
-        taints.any(|taint| effects.contains(&taint.effect) && !tolerated(taint))
-    };
-    let should_continue_running = !has_untolerated(&[Effect::NoExecute]);
-    Fit {
-        should_run: should_continue_running && !has_untolerated(&[Effect::NoSchedule]),
-        should_continue_running,
-    }
-}
-
-impl<'a> Planner<'a> {
-    pub(super) fn new(
-        set: &'a DaemonSet,
-        hash: &'a str,
-        template: &Value,
-        nodes: &'a [Arc<Node>],
-        all: &'a [Arc<Pod>],
-        now: Timestamp,
-    ) -> Self {
-        let model = json!({"metadata": {}, "spec": template["spec"]});
-        let model: Pod = serde_json::from_value(model).unwrap_or_default();
-        let nodes = nodes.iter().map(|node| (node.meta.name.as_str(), fit(&model, node)));
-        let mut pods: BTreeMap<&str, Vec<&Arc<Pod>>> = BTreeMap::new();
-        for pod in all.iter().filter(|pod| !(pod.is_terminal() && pod.meta.is_deleting())) {
-            if let Some(node) = pod.target_node() {
-                pods.entry(node).or_default().push(pod);
-            }
+impl Verdicts {
+    /// Replaces the verdict of a node. An empty verdict takes no memory.
+    pub(super) fn replace(&mut self, node: &str, Verdict { counts, actions, due }: Verdict) {
+        let before = if counts.contains(&true) {
+            self.counts.insert(node.to_owned(), counts)
+        } else {
+            self.counts.remove(node)
+        };
+        for ((sum, new), old) in self.sums.iter_mut().zip(counts).zip(before.unwrap_or_default()) {
+            *sum += i64::from(new) - i64::from(old);
         }
-        for pods in pods.values_mut() {
-            pods.sort_by_key(|pod| (pod.node.is_empty(), pod.meta.created, pod.meta.name.clone()));
+        for nodes in self.actions.values_mut() {
+            nodes.remove(node);
         }
-        Self { set, hash, nodes: nodes.collect(), pods, now }
+        for (action, pod) in actions {
+            self.actions.entry(action).or_default().entry(node.to_owned()).or_default().extend(pod);
+        }
+        if let Some((node, at)) = self.due.remove_entry(node) {
+            self.timers.remove(&(at, node));
+        }
+        if let Some(at) = due {
+            self.due.insert(node.to_owned(), at);
+            self.timers.insert((at, node.to_owned()));
+        }
     }
 
-    /// Plans one reconcile.
-    pub(super) fn plan(&self, failures: &FailedPodBackoff) -> Plan {
-        let mut plan = Plan::default();
-        self.status(&mut plan);
-        for (node, fit) in &self.nodes {
-            self.sync_node(node, *fit, failures, &mut plan);
+    /// The nodes to judge again even if neither they nor their pods have changed.
+    pub(super) fn expired(&self, now: Timestamp) -> impl Iterator<Item = String> {
+        let due = self.timers.iter().take_while(move |(at, _)| *at <= now);
+        due.map(|(_, node)| node.clone()).chain(self.nodes(Action::JudgeAgain))
+    }
+
+    /// Plans one reconcile in a cluster of so many nodes. The caller adds `adopt` and `hashes`.
+    pub(super) fn plan(&self, policy: &Policy<'_>, nodes: usize) -> Plan {
+        let burst = burst(nodes + usize::try_from(self.sum(Count::Occupied)).unwrap_or(0));
+        let delete = self.pods(Action::Delete).chain(self.pods(Action::DeleteUnschedulable));
+        let mut plan = Plan {
+            release: self.pods(Action::Release).collect(),
+            create: self.nodes(Action::Create).take(burst).collect(),
+            delete: delete.take(burst).collect(),
+            ended: self.pods(Action::ReportEnded).collect(),
+            status: self.status(policy.set),
+            next: self.timers.first().map(|(at, _)| at.duration_since(policy.now).unsigned_abs()),
+            ..Plan::default()
+        };
+        let is_settled = plan.create.is_empty() && plan.delete.is_empty();
+        if is_settled && policy.rolls() && self.sum(Count::Outdated) > 0 {
+            self.roll(policy, burst, &mut plan);
         }
-        // No other controller deletes an unscheduled pod whose target node is gone.
-        let gone = self.pods.iter().filter(|(node, _)| !self.nodes.contains_key(*node));
-        let waiting = gone.flat_map(|(_, pods)| pods).filter(|pod| pod.node.is_empty());
-        plan.delete
-            .extend(waiting.filter(|pod| !pod.meta.is_deleting()).map(|pod| Arc::clone(pod)));
-        let has_old_pods = || self.pods.values().flatten().any(|pod| !self.is_updated(pod));
-        let rolls = self.set.spec.update_strategy.kind != "OnDelete";
-        if plan.create.is_empty() && plan.delete.is_empty() && rolls && has_old_pods() {
-            if self.surge(1) == 0 {
-                self.roll_without_surge(&mut plan)
-            } else {
-                self.roll_with_surge(&mut plan)
-            }
-        }
-        let burst = burst(self.nodes.len() + self.pods.len());
-        plan.create.truncate(burst);
-        plan.delete.truncate(burst);
         plan
     }
 
-    fn pods(&self, node: &str) -> &[&'a Arc<Pod>] {
-        self.pods.get(node).map_or(&[], Vec::as_slice)
-    }
-
-    fn is_available(&self, pod: &Pod) -> bool {
-        pod.is_ready() && available_in(pod, self.set.spec.min_ready_seconds, self.now).is_none()
-    }
-
-    fn is_updated(&self, pod: &Pod) -> bool {
-        pod.meta.labels.get(HASH_LABEL).is_some_and(|hash| hash == self.hash)
-    }
-
-    /// `maxSurge` as a number of pods.
-    fn surge(&self, nodes: i64) -> i64 {
-        let strategy = &self.set.spec.update_strategy;
-        let most = strategy.rolling_update.max_surge.as_ref();
-        most.filter(|_| strategy.kind != "OnDelete").map_or(0, |most| most.of(nodes, true))
-    }
-
-    fn status(&self, plan: &mut Plan) {
-        let status = &mut plan.status;
-        status.observed_generation = self.set.meta.generation;
-        status.collision_count = self.set.status.collision_count;
-        for (node, fit) in &self.nodes {
-            let first = self.pods(node).first();
-            if !fit.should_run {
-                status.number_misscheduled += i64::from(first.is_some());
-                continue;
-            }
-            status.desired_number_scheduled += 1;
-            let Some(pod) = first else { continue };
-            status.current_number_scheduled += 1;
-            status.updated_number_scheduled += i64::from(self.is_updated(pod));
-            status.number_ready += i64::from(pod.is_ready());
-            status.number_available += i64::from(self.is_available(pod));
-        }
-        status.number_unavailable = status.desired_number_scheduled - status.number_available;
-        let ready = self.pods.values().flatten().filter(|pod| pod.is_ready());
-        let least = self.set.spec.min_ready_seconds;
-        plan.next = ready.filter_map(|pod| available_in(pod, least, self.now)).min();
-    }
-
-    /// Creates a node's missing pod and deletes its surplus pods.
-    fn sync_node(&self, node: &str, fit: Fit, failures: &FailedPodBackoff, plan: &mut Plan) {
-        let pods = self.pods(node);
-        if pods.is_empty() {
-            plan.create.extend(fit.should_run.then(|| node.to_owned()));
-            return;
-        }
-        if fit.should_continue_running && matches!(pods, [only] if only.is_active()) {
-            return;
-        }
-        let live = pods.iter().copied().filter(|pod| !pod.meta.is_deleting());
-        if !fit.should_continue_running {
-            plan.delete.extend(live.cloned());
-            return;
-        }
-        let (ended, running): (Vec<_>, Vec<_>) = live.partition(|pod| pod.is_terminal());
-        let wait = failures.remaining(&self.set.meta, node, self.now);
-        for pod in ended {
-            if let Some(wait) = wait.filter(|_| pod.phase == "Failed") {
-                plan.next = Some(plan.next.map_or(wait, |next| next.min(wait)));
-                continue;
-            }
-            plan.ended.push(Arc::clone(pod));
-            plan.delete.push(Arc::clone(pod));
-        }
-        if self.surge(1) == 0 {
-            plan.delete.extend(running.into_iter().skip(1).cloned());
-        } else if running.is_empty() {
-            plan.create.extend((fit.should_run && wait.is_none()).then(|| node.to_owned()));
+    fn roll(&self, policy: &Policy<'_>, burst: usize, plan: &mut Plan) {
+        let desired = self.sum(Count::Desired);
+        let room = |most: i64| usize::try_from(most - self.sum(Count::Updating)).unwrap_or(0);
+        let available = if policy.surges() {
+            let replaced = self.nodes(Action::Replace).take(room(policy.max_surge(desired)));
+            plan.create.extend(self.nodes(Action::CreateNew).chain(replaced).take(burst));
+            let spare = usize::try_from(self.sum(Count::Serving) - desired).unwrap_or(0);
+            self.pods(Action::DeleteMisscheduled).take(spare)
         } else {
-            self.sync_surging_node(&running, plan);
+            self.pods(Action::Replace).take(room(policy.max_unavailable(desired)))
+        };
+        plan.delete.extend(self.pods(Action::DeleteOld).chain(available).take(burst));
+    }
+
+    fn status(&self, set: &DaemonSet) -> DaemonSetStatus {
+        DaemonSetStatus {
+            desired_number_scheduled: self.sum(Count::Desired),
+            current_number_scheduled: self.sum(Count::Current),
+            updated_number_scheduled: self.sum(Count::Updated),
+            number_ready: self.sum(Count::Ready),
+            number_available: self.sum(Count::Available),
+            number_unavailable: self.sum(Count::Desired) - self.sum(Count::Available),
+            number_misscheduled: self.sum(Count::Misscheduled),
+            observed_generation: set.meta.generation,
+            collision_count: set.status.collision_count,
         }
     }
 
-    /// During a surge a node may run two pods: a new pod that is not yet available, and an old pod
-    /// that is still ready.
-    fn sync_surging_node(&self, running: &[&Arc<Pod>], plan: &mut Plan) {
-        let all = running.iter().copied();
-        let (new, old): (Vec<_>, Vec<_>) = all.partition(|pod| self.is_updated(pod));
-        plan.delete.extend(new.iter().skip(1).chain(old.iter().skip(1)).copied().cloned());
-        if let (Some(new), Some(old)) = (new.first(), old.first())
-            && (!old.is_ready() || self.is_available(new))
-        {
-            plan.delete.push(Arc::clone(old));
-        }
+    fn sum(&self, count: Count) -> i64 {
+        self.sums[count as usize]
     }
 
-    /// A node's updated pod and its old pod; `None` if it has several of either.
-    fn pair(&self, node: &str) -> Option<(MaybePod<'a>, MaybePod<'a>)> {
-        let live = self.pods(node).iter().copied().filter(|pod| !pod.meta.is_deleting());
-        let (new, old): (Vec<_>, Vec<_>) = live.partition(|pod| self.is_updated(pod));
-        (new.len() <= 1 && old.len() <= 1).then(|| (new.first().copied(), old.first().copied()))
+    fn nodes(&self, action: Action) -> impl Iterator<Item = String> {
+        self.actions.get(&action).into_iter().flat_map(BTreeMap::keys).cloned()
     }
 
-    /// Nodes that have a pod or should.
-    fn relevant_nodes(&self) -> impl Iterator<Item = &'a str> {
-        let wanting = self
-            .nodes
-            .iter()
-            .filter(|(node, fit)| fit.should_run && !self.pods.contains_key(*node));
-        self.pods.keys().copied().chain(wanting.map(|(node, _)| *node))
-    }
-
-    /// Deletes old pods within `maxUnavailable`. Old pods that are already unavailable are deleted
-    /// regardless.
-    fn roll_without_surge(&self, plan: &mut Plan) {
-        let desired = plan.status.desired_number_scheduled;
-        let most = self.set.spec.update_strategy.rolling_update.max_unavailable.as_ref();
-        let most = most.map_or(1, |most| most.of(desired, true)).max(1);
-        let (mut unavailable, mut candidates) = (0, Vec::new());
-        for node in self.relevant_nodes() {
-            match self.pair(node) {
-                Some((None, Some(old))) if self.is_available(old) => candidates.push(old),
-                Some((None, Some(old))) => {
-                    plan.delete.push(Arc::clone(old));
-                    unavailable += 1;
-                }
-                Some((Some(new), None)) if self.is_available(new) => {}
-                _ => unavailable += 1,
-            }
-        }
-        let room = usize::try_from(most - unavailable).unwrap_or(0);
-        plan.delete.extend(candidates.into_iter().take(room).cloned());
-    }
-
-    /// Creates new pods beside old pods, and deletes an old pod once its replacement is available.
-    fn roll_with_surge(&self, plan: &mut Plan) {
-        let (mut surging, mut available) = (0, 0);
-        let (mut candidates, mut misscheduled) = (Vec::new(), Vec::new());
-        for node in self.relevant_nodes() {
-            let Some((new, old)) = self.pair(node) else {
-                surging += 1;
-                continue;
-            };
-            available += i64::from(old.or(new).is_some_and(|pod| self.is_available(pod)));
-            let Some(old) = old else { continue };
-            let fits = self.nodes.get(node).is_some_and(|fit| fit.should_run);
-            match (new, self.is_available(old)) {
-                (Some(new), _) if self.is_available(new) => plan.delete.push(Arc::clone(old)),
-                (Some(_), _) => surging += 1,
-                (None, false) if fits => plan.create.push(node.to_owned()),
-                (None, false) => plan.delete.push(Arc::clone(old)),
-                (None, true) if fits => candidates.push(node.to_owned()),
-                (None, true) => misscheduled.push(old),
-            }
-        }
-        // A misscheduled pod stays until enough other pods are available.
-        let spare = usize::try_from(available - plan.status.desired_number_scheduled).unwrap_or(0);
-        plan.delete.extend(misscheduled.into_iter().take(spare).cloned());
-        let most = self.surge(plan.status.desired_number_scheduled);
-        let room = usize::try_from(most - surging).unwrap_or(0);
-        plan.create.extend(candidates.into_iter().take(room));
+    fn pods(&self, action: Action) -> impl Iterator<Item = Arc<Pod>> {
+        self.actions.get(&action).into_iter().flat_map(BTreeMap::values).flatten().cloned()
     }
 }

@@ -1,4 +1,8 @@
-//! Tests of DaemonSet planning against simulated nodes and pods.
+//! Tests of DaemonSet planning against simulated nodes and pods. Every plan is also compared with
+//! that of a full pass.
+
+mod full_pass;
+mod incremental;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,9 +12,46 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::failures::FailedPodBackoff;
-use super::plan::{Plan, Planner};
+use super::plan::Plan;
+use super::tracker::Tracker;
+use super::verdict::Policy;
 use super::{HASH_LABEL, pod_for, template_for};
-use client::view::{DaemonSet, Node, ObjectRef, Pod};
+use crate::claim;
+use client::view::{DaemonSet, Node, ObjectRef, Pod, View};
+use client::{Cache, visits};
+
+/// A cache, and the objects that it was last given.
+struct Informer<T> {
+    cache: Cache<T>,
+    seen: BTreeMap<String, Value>,
+}
+
+impl<T: View> Informer<T> {
+    fn new(cache: Cache<T>) -> Self {
+        Self { cache, seen: BTreeMap::new() }
+    }
+
+    /// Applies the differences to the cache.
+    fn sync(&mut self, objects: &BTreeMap<String, Value>) {
+        let view = |one: Value| serde_json::from_value::<T>(one).expect("a valid object");
+        self.seen.retain(|name, old| {
+            if !objects.contains_key(name) {
+                self.cache.delete(&view(old.take()).meta().key());
+            }
+            objects.contains_key(name)
+        });
+        for (name, object) in objects {
+            if self.seen.get(name) != Some(object) {
+                self.seen.insert(name.clone(), object.clone());
+                self.cache.put(view(object.clone()));
+            }
+        }
+    }
+}
+
+fn names(pods: &[Arc<Pod>]) -> Vec<String> {
+    pods.iter().map(|pod| pod.meta.name.clone()).collect()
+}
 
 /// A set, nodes, pods, and a clock.
 struct World {
@@ -20,7 +61,11 @@ struct World {
     pods: BTreeMap<String, Value>,
     failures: FailedPodBackoff,
     born: usize,
-    second: i64,
+    millisecond: i64,
+    informers: (Informer<Node>, Informer<Pod>),
+    tracker: Tracker,
+    /// The objects that the tracker has visited.
+    visits: usize,
 }
 
 impl World {
@@ -30,6 +75,7 @@ impl World {
         json_patch::merge(&mut spec, more);
         let metadata = json!({"name": "d", "namespace": "ns", "uid": "u"});
         let node = |nth| (format!("n{nth}"), json!({"metadata": {"name": format!("n{nth}")}}));
+        let informers = (Informer::new(Cache::default()), Informer::new(Cache::default()));
         Self {
             set: json!({"metadata": metadata, "spec": spec}),
             hash: "h1".into(),
@@ -37,7 +83,10 @@ impl World {
             pods: BTreeMap::new(),
             failures: FailedPodBackoff::default(),
             born: 0,
-            second: 1000,
+            millisecond: 1_000_000_000,
+            tracker: Tracker::new(&Cache::default(), &informers.0.cache, &informers.1.cache),
+            informers,
+            visits: 0,
         }
     }
 
@@ -48,47 +97,99 @@ impl World {
     }
 
     fn now(&self) -> Timestamp {
-        Timestamp::from_second(self.second).expect("a valid time")
+        Timestamp::from_millisecond(self.millisecond).expect("a valid time")
     }
 
-    fn plan(&self) -> Plan {
-        let set: DaemonSet = serde_json::from_value(self.set.clone()).expect("a valid set");
+    fn set(&self) -> DaemonSet {
+        serde_json::from_value(self.set.clone()).expect("a valid set")
+    }
+
+    fn sync_caches(&mut self) {
+        self.informers.0.sync(&self.nodes);
+        self.informers.1.sync(&self.pods);
+    }
+
+    fn plan(&mut self) -> Plan {
+        let (set, before) = (self.set(), visits::total());
+        self.sync_caches();
         let template = template_for(&set, &self.hash);
-        let nodes = self.nodes.values().cloned();
-        let nodes: Vec<Arc<Node>> =
-            nodes.map(|one| Arc::new(serde_json::from_value(one).expect("a valid node"))).collect();
-        let pods: Vec<Arc<Pod>> = self.views();
-        Planner::new(&set, &self.hash, &template, &nodes, &pods, self.now()).plan(&self.failures)
+        let policy = Policy::new(&set, &self.hash, &template, &self.failures, self.now());
+        let plan = self.tracker.plan(&policy);
+        self.visits += visits::total() - before;
+        let summary = |plan: &Plan| {
+            let mut pods =
+                [&plan.release, &plan.adopt, &plan.delete, &plan.ended].map(|it| names(it));
+            pods[0].sort();
+            // The full pass rounds the wait for `minReadySeconds` up to whole seconds.
+            let next = plan.next.map(|next| next.as_millis().div_ceil(1000));
+            (plan.create.clone(), pods, plan.hashes.clone(), plan.status.clone(), next)
+        };
+        assert_eq!(summary(&plan), summary(&self.full_pass(&set, &template)), "{}", self.set);
+        plan
     }
 
-    fn views(&self) -> Vec<Arc<Pod>> {
-        let pods = self.pods.values().cloned();
-        pods.map(|one| Arc::new(serde_json::from_value(one).expect("a valid pod"))).collect()
+    fn full_pass(&self, set: &DaemonSet, template: &Value) -> Plan {
+        let all = claim::candidates(&self.informers.1.cache, &set.meta, &set.spec.selector);
+        let claim = claim::classify(&set.meta, &set.spec.selector, all);
+        let (nodes, pods) =
+            (self.informers.0.cache.list(), [claim.owned, claim.adopt.clone()].concat());
+        let planner = full_pass::Planner::new(set, &self.hash, template, &nodes, &pods, self.now());
+        let hashes = pods.iter().map(|pod| pod.meta.labels.get(HASH_LABEL).cloned()).collect();
+        Plan { adopt: claim.adopt, release: claim.release, hashes, ..planner.plan(&self.failures) }
+    }
+
+    fn views(&mut self) -> Vec<Arc<Pod>> {
+        self.sync_caches();
+        self.informers.1.cache.list()
     }
 
     /// One reconcile. Returns the nodes that got a pod, and the deleted pods.
     fn run(&mut self) -> (Vec<String>, Vec<String>) {
-        let (plan, now) = (self.plan(), self.now());
-        let set: DaemonSet = serde_json::from_value(self.set.clone()).expect("a valid set");
-        let template = template_for(&set, &self.hash);
+        let plan = self.plan();
+        self.execute(&plan, || true);
+        (plan.create, names(&plan.delete))
+    }
+
+    /// Makes those writes of a plan that succeed.
+    fn execute(&mut self, plan: &Plan, mut succeeds: impl FnMut() -> bool) {
+        let (set, now) = (self.set(), self.now());
+        let owners = json!([ObjectRef::to(&set).controller_reference()]);
+        for (pods, owners) in [(&plan.adopt, owners), (&plan.release, Value::Null)] {
+            for pod in pods {
+                if !succeeds() {
+                    return;
+                }
+                self.patch(&pod.meta.name, &json!({"metadata": {"ownerReferences": owners}}));
+            }
+        }
         for pod in plan.ended.iter().filter(|pod| pod.phase == "Failed") {
             self.failures.record(&set.meta, pod.target_node().expect("it has a node"), now);
         }
-        for node in &plan.create {
-            let mut pod = pod_for(&template, &ObjectRef::to(&set), node);
-            self.born += 1;
-            let name = format!("p{}", self.born);
-            pod["metadata"]["name"] = name.as_str().into();
-            pod["metadata"]["creationTimestamp"] = now.to_string().into();
-            pod["status"] = json!({"phase": "Pending"});
-            self.pods.insert(name, pod);
+        plan.create.iter().filter(|_| succeeds()).for_each(|node| self.create(node));
+        for pod in plan.delete.iter().filter(|_| succeeds()) {
+            self.patch(
+                &pod.meta.name,
+                &json!({"metadata": {"deletionTimestamp": now.to_string()}}),
+            );
         }
-        let deleted: Vec<String> = plan.delete.iter().map(|pod| pod.meta.name.clone()).collect();
-        for name in &deleted {
-            self.pods.get_mut(name).expect("it is there")["metadata"]["deletionTimestamp"] =
-                now.to_string().into();
+    }
+
+    fn create(&mut self, node: &str) {
+        let set = self.set();
+        let mut pod = pod_for(&template_for(&set, &self.hash), &ObjectRef::to(&set), node);
+        self.born += 1;
+        let name = format!("p{}", self.born);
+        pod["metadata"]["name"] = name.as_str().into();
+        pod["metadata"]["uid"] = name.as_str().into();
+        pod["metadata"]["creationTimestamp"] = self.now().to_string().into();
+        pod["status"] = json!({"phase": "Pending"});
+        self.pods.insert(name, pod);
+    }
+
+    fn patch(&mut self, pod: &str, patch: &Value) {
+        if let Some(pod) = self.pods.get_mut(pod) {
+            json_patch::merge(pod, patch);
         }
-        (plan.create, deleted)
     }
 
     /// Removes the terminating pods.
@@ -102,7 +203,7 @@ impl World {
         let views = self.views();
         for pod in views.iter().filter(|pod| !pod.is_ready() && !pod.is_terminal()) {
             let raw = self.pods.get_mut(&pod.meta.name).expect("it is there");
-            raw["spec"]["nodeName"] = pod.target_node().expect("it has a node").into();
+            raw["spec"]["nodeName"] = pod.target_node().unwrap_or("n1").into();
             let ready = json!({"type": "Ready", "status": "True", "lastTransitionTime": now});
             raw["status"] = json!({"phase": "Running", "conditions": [ready]});
         }
@@ -120,7 +221,7 @@ impl World {
         panic!("no end: {:?}", self.pods.keys());
     }
 
-    fn live(&self) -> usize {
+    fn live(&mut self) -> usize {
         let live = self.views().into_iter().filter(|pod| pod.is_ready() && !pod.meta.is_deleting());
         live.count()
     }
@@ -181,7 +282,7 @@ fn a_failed_pod_is_replaced_later_and_later() {
     let plan = world.plan();
     assert!(plan.delete.is_empty() && plan.create.is_empty());
     assert_eq!(plan.next, Some(Duration::from_secs(1)));
-    world.second += 1;
+    world.millisecond += 1000;
     assert_eq!(world.run().1, ["p2"]);
 }
 
@@ -204,10 +305,10 @@ fn an_update_takes_no_more_than_it_may() {
             world.run();
             least = least.min(world.live());
             world.stop();
-            if world.second % 2 == 0 {
+            if world.millisecond % 2000 == 0 {
                 world.start();
             }
-            world.second += 1;
+            world.millisecond += 1000;
         }
         assert_eq!(least, 5 - count);
         let hash = |pod: &Value| pod["metadata"]["labels"][HASH_LABEL] == "h2";
