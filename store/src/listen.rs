@@ -21,8 +21,8 @@ mod pressure;
 mod resets;
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -36,6 +36,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::{TaskTracker, TaskTrackerToken};
+use tonic::{Status, body::Body};
 
 use self::opening::Sniffed;
 use crate::limits::{
@@ -105,6 +106,8 @@ struct Accepted {
 #[derive(Clone)]
 pub(crate) struct Workers {
     workers: Arc<[Worker]>,
+    /// Weak, so that a client of a stopped store does not keep its files open.
+    router: Weak<Router>,
     permits: Arc<Semaphore>,
     /// Further permits, reserved for peers.
     peer_permits: Arc<Semaphore>,
@@ -152,6 +155,7 @@ impl Workers {
         }
         let workers = Self {
             workers: workers.into(),
+            router: Arc::downgrade(router),
             permits: Arc::new(Semaphore::new(connection_limit())),
             peer_permits: Arc::new(Semaphore::new(PEER_CONNECTIONS_RESERVED)),
             clients: TaskTracker::new(),
@@ -183,6 +187,18 @@ impl Workers {
         let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
         self.assign(Transport::Pipe(ours), Surface::Client, None).await?;
         Ok(theirs)
+    }
+
+    /// Answers a unary call in the caller's task. It is drained as a client's connection is.
+    pub(crate) async fn call(&self, request: http::Request<Body>) -> http::Response<Body> {
+        let _client = self.clients.token();
+        let Some(router) = self.router.upgrade().filter(|_| !self.stop_clients.is_cancelled())
+        else {
+            return Status::unavailable("etcdserver: server stopped").into_http();
+        };
+        let response = router.route(request, Surface::Client, false, None).whole();
+        let response = self.stop_peers.run_until_cancelled(response).await;
+        response.unwrap_or_else(|| Status::unavailable(stopped().to_string()).into_http())
     }
 
     async fn assign(

@@ -20,6 +20,7 @@ use futures_util::future::{BoxFuture, FutureExt as _};
 use hyper_util::rt::TokioIo;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
+use tonic::body::Body;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use self::bootstrap::{Bootstrapped, PendingCheck};
@@ -271,6 +272,24 @@ impl Node {
                 async move { workers.pipe().await.map(TokioIo::new) }
             },
         ))
+    }
+
+    /// A function that answers unary gRPC calls in the caller's task, without the HTTP/2 and the
+    /// changes of thread of [`Node::connect`]. A stream would keep a stopped store's files open.
+    pub fn unary_handler(
+        &self,
+    ) -> impl Fn(http::Request<Body>) -> BoxFuture<'static, http::Response<Body>> + use<> {
+        let workers = Arc::new(self.workers.clone());
+        move |request| Self::call(Arc::clone(&workers), request)
+    }
+
+    /// Not inlined, or the caller's crate would compile the router again.
+    #[inline(never)]
+    fn call(
+        workers: Arc<Workers>,
+        request: http::Request<Body>,
+    ) -> BoxFuture<'static, http::Response<Body>> {
+        Box::pin(async move { workers.call(request).await })
     }
 
     /// The ports it listens on, in the order of the configured client URLs, then the HTTP-only ones,

@@ -182,14 +182,21 @@ impl Kv {
         if !is_serializable(&txn) {
             self.member.linearize().await.map_err(status::unavailable)?;
         }
-        let reader = self.member.reader.clone();
+        let (reader, is_cheap) = (self.member.reader.clone(), reads_single_keys(&txn));
         let ask = move || {
             let view = reader.view();
             caller.may(&view, &txn)?;
             Ok::<_, Error>((view.revision(), view.txn(&txn)?))
         };
-        let (revision, response) =
-            self.member.slow_read(backlog, ask).await?.map_err(read_error)?;
+        let read = if is_cheap {
+            if let Some(backlog) = backlog {
+                backlog.some_room().await;
+            }
+            ask()
+        } else {
+            self.member.slow_read(backlog, ask).await?
+        };
+        let (revision, response) = read.map_err(read_error)?;
         Ok(Response::new(convert::txn_response(response, self.member.header(revision))))
     }
 
@@ -239,6 +246,13 @@ fn is_serializable(txn: &Txn) -> bool {
     let mut steps = txn.success.iter().chain(&txn.failure).peekable();
     let has_steps = steps.peek().is_some();
     has_steps && steps.all(|step| matches!(step, Op::Range(query) if query.serializable))
+}
+
+/// Whether a transaction is only a batch of gets, and so is sure to be short.
+fn reads_single_keys(txn: &Txn) -> bool {
+    let is_get = |step: &Op| matches!(step, Op::Range(it) if matches!(it.range, KeyRange::Key(_)));
+    let is_short = i64::try_from(txn.success.len()).is_ok_and(|rows| rows <= CHEAP_READ_ROWS_MAX);
+    txn.compares.is_empty() && is_short && txn.success.iter().all(is_get)
 }
 
 /// Whether a read is sure to be short.
