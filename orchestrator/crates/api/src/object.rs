@@ -124,12 +124,12 @@ impl Object {
     /// The value at a JSON pointer such as `/spec/nodeName`.
     pub fn get(&self, pointer: &str) -> Option<&Value> {
         // serde_json's own walk allocates twice for each step, and this is the hottest path there is.
-        if pointer.contains('~') || !pointer.starts_with('/') {
+        if !pointer.starts_with('/') {
             return self.0.pointer(pointer);
         }
-        pointer[1..].split('/').try_fold(&self.0, |value, step| match value {
+        steps(pointer).try_fold(&self.0, |value, step| match value {
             Value::Array(items) => items.get(step.parse::<usize>().ok()?),
-            other => other.get(step),
+            other => other.get(&*step),
         })
     }
 
@@ -162,9 +162,9 @@ impl Object {
     /// Removes and returns the value at a JSON pointer.
     pub fn remove(&mut self, pointer: &str) -> Option<Value> {
         let (parent, last) = pointer.rsplit_once('/')?;
-        let parent = parent.split('/').skip(1).try_fold(&mut self.0, |value, step| match value {
+        let parent = steps(parent).try_fold(&mut self.0, |value, step| match value {
             Value::Array(items) => items.get_mut(step.parse::<usize>().ok()?),
-            other => other.get_mut(&*unescape(step)),
+            other => other.get_mut(&*step),
         });
         parent?.as_object_mut()?.remove(&*unescape(last))
     }
@@ -193,6 +193,7 @@ impl Object {
     /// Copies a field from `source`, or removes it if `source` lacks it.
     pub fn copy(&mut self, source: &Self, pointer: &str) {
         match source.get(pointer) {
+            Some(value) if self.get(pointer) == Some(value) => {}
             Some(value) => self.set(pointer, value.clone()),
             None => drop(self.remove(pointer)),
         }
@@ -390,6 +391,18 @@ pub fn escape(step: &str) -> String {
     step.replace('~', "~0").replace('/', "~1")
 }
 
+/// The steps of a JSON pointer. They are so short that a plain loop is faster than `str::split`.
+fn steps(mut pointer: &str) -> impl Iterator<Item = Cow<'_, str>> {
+    std::iter::from_fn(move || {
+        let (rest, mut is_escaped) = (pointer.strip_prefix('/')?, false);
+        let end =
+            rest.bytes().inspect(|byte| is_escaped |= *byte == b'~').position(|it| it == b'/');
+        let step;
+        (step, pointer) = rest.split_at(end.unwrap_or(rest.len()));
+        Some(if is_escaped { unescape(step) } else { step.into() })
+    })
+}
+
 fn unescape(step: &str) -> Cow<'_, str> {
     if step.contains('~') { step.replace("~1", "/").replace("~0", "~").into() } else { step.into() }
 }
@@ -397,7 +410,7 @@ fn unescape(step: &str) -> Cow<'_, str> {
 /// Sets the value at a JSON pointer within `root`; see [`Object::set`].
 pub fn set(root: &mut Value, pointer: &str, value: Value) {
     let mut at = root;
-    for step in pointer.split('/').skip(1).map(unescape) {
+    for step in steps(pointer) {
         at = match at {
             Value::Array(items) => {
                 let index: usize = step.parse().expect("a step into a list is a number");

@@ -180,16 +180,16 @@ pub fn merge(kind: &Kind, part: Part, current: &Object, desired: Object) -> Obje
 
 fn keep_server_fields(next: &mut Object, current: &Object) {
     for field in [
-        "name",
-        "namespace",
-        "uid",
-        "creationTimestamp",
-        "deletionTimestamp",
-        "deletionGracePeriodSeconds",
-        "generation",
-        "resourceVersion",
+        "/metadata/name",
+        "/metadata/namespace",
+        "/metadata/uid",
+        "/metadata/creationTimestamp",
+        "/metadata/deletionTimestamp",
+        "/metadata/deletionGracePeriodSeconds",
+        "/metadata/generation",
+        "/metadata/resourceVersion",
     ] {
-        next.copy(current, &format!("/metadata/{field}"));
+        next.copy(current, field);
     }
     next.remove("/metadata/selfLink");
 }

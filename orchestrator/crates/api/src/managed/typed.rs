@@ -4,10 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::set::{self, FieldSet};
-use super::topology::Type;
+use super::topology::{Child, Type};
 
 /// How two values differ.
 #[derive(Debug, Default)]
@@ -16,6 +16,15 @@ pub struct Comparison {
     pub changed: FieldSet,
     /// Present only in the old value.
     pub removed: FieldSet,
+}
+
+impl Comparison {
+    fn insert(&mut self, element: String, below: Self) {
+        if !below.removed.is_empty() {
+            self.removed.insert(element.clone(), below.removed);
+        }
+        self.changed.insert(element, below.changed);
+    }
 }
 
 impl Type<'_> {
@@ -62,14 +71,46 @@ impl Type<'_> {
     }
 
     fn compare_present(self, old: Option<&Value>, new: Option<&Value>) -> Comparison {
-        let mut found = Comparison::default();
-        if old == new {
-            return found;
+        match (old, new) {
+            _ if old == new => Comparison::default(),
+            (None, Some(new)) => Comparison { changed: self.paths(new), ..Comparison::default() },
+            (Some(old), None) => Comparison { removed: self.paths(old), ..Comparison::default() },
+            (Some(Value::Object(old)), Some(Value::Object(new))) if self.is_granular() => {
+                self.compare_fields(old, new)
+            }
+            _ => self.compare_parts(old.unwrap_or_default(), new.unwrap_or_default()),
         }
+    }
+
+    /// The paths of a value and of all its parts.
+    fn paths(self, value: &Value) -> FieldSet {
+        let whole = || FieldSet { member: true, ..FieldSet::default() };
+        let mut set = whole();
+        for Child { element, of, value, .. } in self.children(value).into_iter().flatten() {
+            let below = set.children.entry(element);
+            below.and_modify(|twice| *twice = whole()).or_insert_with(|| of.paths(value));
+        }
+        set
+    }
+
+    /// Compares two granular maps. Equal fields, which most are, cost no allocation.
+    fn compare_fields(self, old: &Map<String, Value>, new: &Map<String, Value>) -> Comparison {
+        let mut found = Comparison::default();
+        let of_old = old.iter().map(|(name, value)| (name, Some(value), new.get(name)));
+        let added = new.iter().filter(|(name, _)| !old.contains_key(*name));
+        let all = of_old.chain(added.map(|(name, value)| (name, None, Some(value))));
+        for (name, old, new) in all.filter(|(_, old, new)| old != new) {
+            found.insert(set::field(name), self.field(name).0.compare_present(old, new));
+        }
+        found
+    }
+
+    /// Compares any two values that differ.
+    fn compare_parts(self, old: &Value, new: &Value) -> Comparison {
+        let mut found = Comparison::default();
         let mut parts: BTreeMap<String, (Self, [Vec<&Value>; 2])> = BTreeMap::new();
         let mut atomic = false;
-        for (side, value) in [old, new].into_iter().enumerate() {
-            let Some(value) = value.filter(|value| !value.is_null()) else { continue };
+        for (side, value) in [old, new].into_iter().enumerate().filter(|(_, it)| !it.is_null()) {
             let children = self.children(value);
             atomic |= children.is_none();
             for child in children.into_iter().flatten() {
@@ -78,22 +119,13 @@ impl Type<'_> {
                 part.1[side].push(child.value);
             }
         }
-        match (old, new) {
-            (None, _) => found.changed.member = true,
-            (_, None) => found.removed.member = true,
-            (Some(old), Some(new)) => {
-                let same_number = (old.is_f64() || new.is_f64()) && old.as_f64() == new.as_f64();
-                found.changed.member = (atomic || parts.is_empty()) && !same_number;
-            }
-        }
+        let same_number = (old.is_f64() || new.is_f64()) && old.as_f64() == new.as_f64();
+        found.changed.member = (atomic || parts.is_empty()) && !same_number;
         for (element, (of, [old, new])) in parts {
             let mut below = of.compare_present(only(&old), only(&new));
             below.changed.member |= new.len() > 1 && old != new;
             below.removed.member |= old.len() > 1 && new.len() <= 1;
-            if !below.removed.is_empty() {
-                found.removed.insert(element.clone(), below.removed);
-            }
-            found.changed.insert(element, below.changed);
+            found.insert(element, below);
         }
         found
     }
