@@ -7,18 +7,6 @@
 
 use std::process::ExitCode;
 
-#[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
-
-/// jemalloc's options. Most threads are idle most of the time, and what they hoard stays resident: so
-/// there is one arena for each core and not four, and a thread caches small blocks only.
-// SAFETY: jemalloc declares this symbol weakly, as a pointer to a C string, for programs to define.
-#[expect(unsafe_code, reason = "jemalloc reads its options before `main`")]
-#[unsafe(export_name = "_rjem_malloc_conf")]
-static OPTIONS: &u8 =
-    &c"narenas_ratio:1,tcache_max:1024,cache_oblivious:false,max_background_threads:1"
-        .to_bytes_with_nul()[0];
-
 fn main() -> ExitCode {
     let mut args = std::env::args_os();
     let is_shim = args.nth(1).is_some_and(|role| role == "shim");
@@ -28,7 +16,6 @@ fn main() -> ExitCode {
     if is_shim {
         return orchestrator::cli::shim(args.collect());
     }
-    // Gives freed memory back while nothing allocates. If it cannot start, more stays resident.
-    let _ = tikv_jemalloc_ctl::background_thread::write(true);
+    allocator::release_in_background();
     orchestrator::cli::main()
 }

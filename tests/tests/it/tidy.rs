@@ -282,7 +282,7 @@ const LAYERS: [&[&str]; 8] = [
     ],
     &["registry", "images", "cgroupfs", "kubeconfig", "object-files", "log-archive"],
     &["etcd", "pki", "rest", "metrics"],
-    &["api", "tasks"],
+    &["allocator", "api", "tasks"],
     &["logging"],
 ];
 
