@@ -213,7 +213,8 @@ fn config(pki: &Pki, listener: TcpListener, node: &store::Node) -> apiserver::Co
         Pem { certificates: identity.cert_pem, key: identity.key_pem }
     };
     let jane = Actor::new("jane", &["dev"]);
-    let registry = Registry::new(Store::from_channel(node.connect()), registry::Config::default());
+    let store = Store::embedded(node.connect(), node.unary_handler());
+    let registry = Registry::new(store, registry::Config::default());
     apiserver::Config {
         advertise: listener.local_addr().expect("a bound socket"),
         listeners: vec![listener],

@@ -24,6 +24,7 @@ use tonic::codegen::http::{Request, Response};
 use tonic::codegen::{Service, StdError};
 use tonic::transport::{Channel, Endpoint};
 
+const FREQUENT: [&str; 2] = ["/etcdserverpb.KV/Txn", "/etcdserverpb.KV/Range"];
 const PROBE_EVERY: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause between two probes that follow failures.
@@ -34,6 +35,22 @@ const PROBE_PAUSE: Duration = Duration::from_millis(100);
 pub(super) enum Connection {
     One(Channel),
     Several(Arc<Failover>),
+    /// A store in this process: the most frequent calls go to its handler.
+    Embedded(Channel, UnaryHandler),
+}
+
+/// Answers unary gRPC calls without a connection.
+#[derive(Clone)]
+pub(super) struct UnaryHandler(
+    pub(super) Arc<dyn Fn(Request<Body>) -> PendingResponse + Send + Sync>,
+);
+
+pub(super) type PendingResponse = BoxFuture<'static, Response<Body>>;
+
+impl std::fmt::Debug for UnaryHandler {
+    fn fmt(&self, to: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        to.debug_struct("UnaryHandler").finish_non_exhaustive()
+    }
 }
 
 #[derive(Debug)]
@@ -83,7 +100,14 @@ impl Service<Request<Body>> for Connection {
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         match self {
-            Self::One(channel) => send(channel.clone(), request).boxed(),
+            Self::Embedded(_, handler) if FREQUENT.contains(&request.uri().path()) => {
+                let response = handler.0(request);
+                // A read is often ready at once: a loop of them must not keep its thread.
+                tokio::task::coop::cooperative(response).map(Ok).boxed()
+            }
+            Self::One(channel) | Self::Embedded(channel, _) => {
+                send(channel.clone(), request).boxed()
+            }
             Self::Several(failover) => Arc::clone(failover).send(request).boxed(),
         }
     }

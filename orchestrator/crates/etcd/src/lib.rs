@@ -37,9 +37,11 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use tonic::body::Body;
+use tonic::codegen::http::Request;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
-use self::connection::Connection;
+use self::connection::{Connection, PendingResponse, UnaryHandler};
 use self::error::CallKind;
 pub use self::error::StoreError;
 pub use self::fence::Fence;
@@ -204,6 +206,14 @@ impl Store {
     /// A handle on the store at the other end of `channel`.
     pub fn from_channel(channel: Channel) -> Self {
         Self::over(Connection::One(channel))
+    }
+
+    /// [`Self::from_channel`] for a store in this process, whose `handler` answers unary gRPC calls.
+    pub fn embedded(
+        channel: Channel,
+        handler: impl Fn(Request<Body>) -> PendingResponse + Send + Sync + 'static,
+    ) -> Self {
+        Self::over(Connection::Embedded(channel, UnaryHandler(Arc::new(handler))))
     }
 
     fn over(channel: Connection) -> Self {

@@ -24,7 +24,7 @@ use etcd::{Entry, Range, Store, StoreError, Txn};
 pub const INTERVAL_DEFAULT: Duration = Duration::from_secs(300);
 /// How often the store's size is looked at. The busiest cluster writes 200 MB in that time.
 const SIZE_INTERVAL: Duration = Duration::from_secs(10);
-/// The quota of a store that reports none: etcd's default.
+/// The quota of a store that reports none: etcd's default. A larger one gives history no more room.
 const QUOTA_DEFAULT: i64 = 2 << 30;
 /// Fewer expired revisions than this are not worth halving.
 const REVISIONS_FEW: i64 = 256;
@@ -121,7 +121,11 @@ async fn tick(store: &Store, clock: Clock, ticks_kept: i64) -> Result<Clock, Sto
 /// quota, and all of them above a half.
 async fn bound_size(store: &Store) -> Result<(), StoreError> {
     let status = store.status().await?;
-    let quota = if status.db_size_quota > 0 { status.db_size_quota } else { QUOTA_DEFAULT };
+    let quota = if status.db_size_quota > 0 {
+        status.db_size_quota.min(QUOTA_DEFAULT)
+    } else {
+        QUOTA_DEFAULT
+    };
     let bytes = status.db_size_in_use;
     if bytes <= quota / 4 {
         return Ok(());
@@ -134,7 +138,7 @@ async fn bound_size(store: &Store) -> Result<(), StoreError> {
         store.compact(unexpired - kept).await?;
         logging::info!(
             bytes,
-            quota,
+            limit = quota / 4,
             "the store is large, so history is shorter than its retention"
         );
     }

@@ -23,6 +23,8 @@ const REACH_TIMEOUT: Duration = Duration::from_secs(10);
 const WATCH_RETRY: Duration = Duration::from_secs(1);
 /// The embedded store's page cache. History fills any size in time, and the kernel caches the file too.
 const CACHE_BYTES: usize = 4 << 20;
+/// The most that etcd recommends. Its default of 2 GiB holds no 150,000 pods while they change.
+const QUOTA_BYTES: u64 = 8 << 30;
 
 /// How the embedded store meets the other masters' members.
 #[derive(Debug)]
@@ -143,6 +145,7 @@ async fn embed(
         config.member.initial_cluster.insert(name.clone(), urls(url)?);
     }
     config.disk.cache_bytes = CACHE_BYTES;
+    config.disk.quota_bytes = Some(QUOTA_BYTES);
     let node = store::Node::start(config).await.map_err(|error| match error {
         // The other members cannot be reached, or have changed meanwhile.
         store::StartError::Cluster(why) if !peering.initial_cluster.is_empty() => {
@@ -159,7 +162,8 @@ async fn embed(
         cert: files(cert),
         key: files(key),
     };
-    Ok(Backend { store: Store::from_channel(node.connect()), access, embedded: Some(node) })
+    let store = Store::embedded(node.connect(), node.unary_handler());
+    Ok(Backend { store, access, embedded: Some(node) })
 }
 
 /// Connects to a running store and waits for its first response, so that a wrong address or

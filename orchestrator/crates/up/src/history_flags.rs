@@ -8,8 +8,8 @@ const RETENTION_DEFAULT: Duration = Duration::from_secs(3600);
 #[derive(Debug, Clone, Default, clap::Args)]
 #[non_exhaustive]
 pub struct HistoryOptions {
-    /// How far `get --at` and `history` reach back; less while the store holds over a quarter of
-    /// its quota. 0 turns history off. Give all masters the same [default: 1h]
+    /// How far `get --at` and `history` reach back; less while the store holds over 512 MiB or a
+    /// quarter of its quota. 0 turns history off. Give all masters the same [default: 1h]
     #[arg(long, value_name = "DURATION", value_parser = retention)]
     history_retention: Option<Duration>,
 }
