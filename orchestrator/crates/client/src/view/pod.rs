@@ -539,6 +539,21 @@ impl From<Raw> for Pod {
             finished,
             failures,
         }
+        .shrunk()
+    }
+}
+
+impl Pod {
+    /// Frees the spare capacity that parsing leaves, since a cache holds very many pods.
+    fn shrunk(mut self) -> Self {
+        self.meta.owners.shrink_to_fit();
+        self.tolerations.shrink_to_fit();
+        self.claims.shrink_to_fit();
+        self.containers.shrink_to_fit();
+        self.containers.iter_mut().for_each(|container| container.ports.shrink_to_fit());
+        self.conditions.shrink_to_fit();
+        self.addresses.shrink_to_fit();
+        self
     }
 }
 
