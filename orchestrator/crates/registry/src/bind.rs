@@ -8,6 +8,7 @@ use super::{Registry, codec};
 use api::validate::error::{Causes, Path};
 use api::validate::{meta, names};
 use api::{Key, Object, Status, kinds, time};
+use etcd::Entry;
 
 /// Writers that race for one pod; the kubelet does not touch it before it is bound.
 const ATTEMPTS_MAX: usize = 16;
@@ -43,8 +44,23 @@ impl Registry {
             Box::pin(self.admit_subresource(actor, &kinds::POD, pod, "binding", binding, options))
                 .await?;
         validate(&binding)?;
+        let (guess, entry) = self.guess_entry(&kinds::POD, pod).await?;
+        let result = self.bind_from(actor, pod, entry, &binding, options).await;
+        match self.check_guess(&kinds::POD, pod, guess, result.as_ref()).await? {
+            Some(current) => self.bind_from(actor, pod, current, &binding, options).await,
+            None => result,
+        }
+    }
+
+    async fn bind_from(
+        &self,
+        actor: &Actor,
+        pod: &Key,
+        mut entry: Entry,
+        binding: &Object,
+        options: &WriteOptions,
+    ) -> Result<Object, Status> {
         let node = binding.text("/target/name").unwrap_or("");
-        let mut entry = self.entry(&kinds::POD, pod).await?;
         for _ in 0..ATTEMPTS_MAX {
             let current = codec::decode(&entry)?;
             check(&current, binding.text("/metadata/uid"))?;

@@ -19,7 +19,7 @@ pub use crate::deprecated::sight;
 
 /// Encodes an object for the store.
 pub fn encode(object: &Object) -> Bytes {
-    let mut bytes = Vec::with_capacity(1024);
+    let mut bytes = Vec::with_capacity(4096);
     let fields = object.fields().iter().map(|(name, value)| (name, Stored(name, value)));
     let encoded = serde_json::Serializer::new(&mut bytes).collect_map(fields);
     encoded.expect("JSON values always encode");

@@ -122,7 +122,13 @@ impl Registry {
         let response = self.send(change, begun, &path, value.as_ref()).await;
         self.shared.hooks.note_write(change.kind);
         let outcome = match response {
-            Ok(response) if response.succeeded => Ok(Outcome::Done(response.revision)),
+            Ok(response) if response.succeeded => {
+                match value.filter(|_| change.lease == 0) {
+                    Some(value) => self.shared.last_written.put(path, &value, response.revision),
+                    None => drop(self.shared.last_written.take(&path)),
+                }
+                Ok(Outcome::Done(response.revision))
+            }
             Ok(response) => {
                 let found = response.entry(0).cloned();
                 let revision = found.as_ref().map_or(0, |entry| entry.mod_revision);

@@ -11,7 +11,7 @@ use api::{Key, Kind, Object, Status};
 use etcd::Entry;
 
 /// Objects of a collection that are deleted at once.
-const AT_ONCE: usize = 16;
+const AT_ONCE: usize = 64;
 
 impl Registry {
     /// Deletes an object, or marks it as being deleted.
@@ -23,8 +23,24 @@ impl Registry {
         key: &Key,
         options: &DeleteOptions,
     ) -> Result<Deleted, Status> {
+        let (guess, entry) = self.guess_entry(kind.stored(), key).await?;
+        let result = self.delete_from(actor, kind, key, entry, options).await;
+        let object = result.as_ref().map(|(Deleted::Waiting(it) | Deleted::Gone(it))| it);
+        match self.check_guess(kind.stored(), key, guess, object).await? {
+            Some(current) => self.delete_from(actor, kind, key, current, options).await,
+            None => result,
+        }
+    }
+
+    async fn delete_from(
+        &self,
+        actor: &Actor,
+        kind: &Kind,
+        key: &Key,
+        mut entry: Entry,
+        options: &DeleteOptions,
+    ) -> Result<Deleted, Status> {
         let (own, kind) = (kind, kind.stored());
-        let mut entry = self.entry(kind, key).await?;
         for _ in 0..ATTEMPTS_MAX {
             let current = match codec::decode(&entry) {
                 Err(_) if options.ignore_read_error => bare(kind, key, &entry),
@@ -46,8 +62,7 @@ impl Registry {
             self.validate_admission(&attempt).await?;
             let write = Write { registry: self, actor, kind: own, part: Part::Main, options: &how };
             Box::pin(write.admit_delete(key, &current, options)).await?;
-            let deletion = lifecycle::before_delete(kind, &current, options, super::now())?;
-            let after = match &deletion {
+            let after = match lifecycle::before_delete(kind, &current, options, super::now())? {
                 Deletion::Wait => return Ok(Deleted::Waiting(self.present(own, current).await?)),
                 Deletion::Mark(marked) => Some(marked),
                 Deletion::Remove => None,
@@ -58,7 +73,7 @@ impl Registry {
                 logging::debug!(kind = kind.kind, %key, user = actor.user, "deleted");
                 return Ok(Deleted::Gone(gone));
             }
-            let mut change = Change::new(kind, key, Some(&current), after).by(actor, None);
+            let mut change = Change::new(kind, key, Some(&current), after.as_ref()).by(actor, None);
             match after {
                 // An Event keeps its lease when it is marked for deletion.
                 Some(_) => change.lease = entry.lease,
@@ -72,15 +87,16 @@ impl Registry {
             match done {
                 Outcome::Done(revision) => {
                     logging::debug!(kind = kind.kind, %key, user = actor.user, "deleted");
-                    let mut object = after.unwrap_or(&current).clone();
+                    let (is_gone, mut object) = (after.is_none(), after.unwrap_or(current));
                     object.set_resource_version(revision);
-                    if after.is_none() && kind.delete_strategy().supports_graceful_delete() {
+                    if is_gone && kind.delete_strategy().supports_graceful_delete() {
                         lifecycle::mark_as_deleting(&mut object, 0, super::now());
                     }
                     let object = self.present(own, object).await?;
-                    return Ok(match after {
-                        Some(_) => Deleted::Waiting(object),
-                        None => Deleted::Gone(object),
+                    return Ok(if is_gone {
+                        Deleted::Gone(object)
+                    } else {
+                        Deleted::Waiting(object)
                     });
                 }
                 Outcome::Changed(Some(newer)) => entry = newer,

@@ -46,6 +46,7 @@ mod summary;
 pub mod token;
 mod watch;
 mod write;
+mod written;
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -86,6 +87,7 @@ struct Shared {
     clients: outbound::Clients,
     dialer: dial::Dialer,
     caches: cache::Caches,
+    last_written: written::LastWritten,
     namespaces: Mutex<admission::ActiveNamespaces>,
     quota_namespaces: quota::QuotaNamespaces,
     components: components::Local,
@@ -108,6 +110,7 @@ impl Registry {
                 dialer: dial::Dialer::default(),
                 quota_namespaces: quota::QuotaNamespaces::default(),
                 components: Mutex::default(),
+                last_written: written::LastWritten::default(),
                 store,
                 config,
                 catalog,

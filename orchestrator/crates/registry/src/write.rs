@@ -176,9 +176,23 @@ impl Write<'_> {
     /// Reads, changes and writes, retrying on conflict: upstream's `GuaranteedUpdate`.
     #[tasks::boxed]
     async fn change<'s>(&self, key: &'s Key, mut source: Source<'s>) -> Result<Object, Status> {
+        let (registry, kind) = (self.registry, self.kind.stored());
+        let (guess, entry) = registry.guess_entry(kind, key).await?;
+        let result = self.change_from(key, entry, &mut source).await;
+        match registry.check_guess(kind, key, guess, result.as_ref()).await? {
+            Some(current) => self.change_from(key, current, &mut source).await,
+            None => result,
+        }
+    }
+
+    async fn change_from(
+        &self,
+        key: &Key,
+        mut entry: Entry,
+        source: &mut Source<'_>,
+    ) -> Result<Object, Status> {
         let Self { registry, actor, part, .. } = *self;
         let (hub, kind) = (self.kind.hub(), self.kind.stored());
-        let mut entry = registry.entry(kind, key).await?;
         for _ in 0..ATTEMPTS_MAX {
             let mut stored = codec::decode(&entry)?;
             let current = if hub.scheme().custom_resource().is_some() {
@@ -194,7 +208,7 @@ impl Write<'_> {
                 // Refused before its patch runs, whose errors can quote any field of the pod.
                 Box::pin(self.validate_admission(Some(&current), &current)).await?;
             }
-            let mut next = self.next(&current, &mut source).await?;
+            let mut next = self.next(&current, source).await?;
             if matches!(source, Source::Modify(_)) && next == *current {
                 // A component that changes nothing makes no request, so no webhook is called.
                 return self.as_sent(&next).await;

@@ -30,7 +30,10 @@ impl Registry {
         else {
             return Ok(());
         };
-        let Some(node) = self.find(&NODE, &Key::cluster(name)).await? else { return Ok(()) };
+        let node = match self.get_labels(&NODE, &Key::cluster(name)).await {
+            Err(status) if status.is_not_found() => return Ok(()),
+            found => found?,
+        };
         for label in ["topology.kubernetes.io/zone", "topology.kubernetes.io/region"] {
             node.label(label).into_iter().for_each(|value| pod.set_label(label, value));
         }
