@@ -67,9 +67,9 @@ impl FieldSelector {
         Ok(Self { terms })
     }
 
-    /// Whether every term holds for an object with these [`values`].
-    pub(super) fn matches_values(&self, values: &[Box<str>]) -> bool {
-        self.terms.iter().all(|term| (*values[term.nth] == term.value) == term.equal)
+    /// Whether every term holds for an object, given the nth of its [`values`].
+    pub(super) fn matches_values<'a>(&self, value: impl Fn(usize) -> Option<&'a str>) -> bool {
+        self.terms.iter().all(|term| (value(term.nth) == Some(term.value.as_str())) == term.equal)
     }
 
     /// Whether every term holds.
@@ -92,8 +92,8 @@ fn selectable(kind: &Kind) -> impl Iterator<Item = (&str, &str)> {
 }
 
 /// An object's value for each selectable field.
-pub(super) fn values(kind: &Kind, object: &Object) -> Box<[Box<str>]> {
-    selectable(kind).map(|(_, pointer)| field_value(object, pointer).into()).collect()
+pub(super) fn values(kind: &Kind, object: &Object) -> Vec<String> {
+    selectable(kind).map(|(_, pointer)| field_value(object, pointer)).collect()
 }
 
 /// A field as text, the way selectors compare it.
