@@ -5,10 +5,11 @@
 //! have seen those writes (the revision barrier, see `controller.rs`).
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use jiff::Timestamp;
 use serde_json::Value;
+use tokio::sync::Semaphore;
 
 use super::condition::{Condition, set_pod_condition};
 use super::context::Context;
@@ -19,6 +20,10 @@ use registry::{Actor, DeleteOptions, ListOptions, Part, WriteOptions};
 
 #[expect(deprecated, reason = "keeps the former path")]
 pub use crate::deprecated::exactly;
+
+/// Creates and deletes that all workers of a controller have in flight. A master's own writes pass no
+/// flow control, so this is what keeps its batches from delaying nodes' Leases and users.
+const IN_FLIGHT_MAX: usize = 96;
 
 /// Why a run of a controller failed.
 #[derive(Debug, thiserror::Error)]
@@ -61,17 +66,20 @@ pub struct Api {
     component: &'static str,
     actor: Actor,
     written: Mutex<Writes>,
+    in_flight: Arc<Semaphore>,
 }
 
 impl Api {
     pub(super) fn new(context: Context, component: &'static str) -> Self {
         let actor = Actor::component(component);
-        Self { context, component, actor, written: Mutex::default() }
+        let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
+        Self { context, component, actor, written: Mutex::default(), in_flight }
     }
 
     /// A copy with no writes recorded.
     pub(super) fn fresh(&self) -> Self {
-        Self::new(self.context.clone(), self.component)
+        let in_flight = Arc::clone(&self.in_flight);
+        Self { in_flight, ..Self::new(self.context.clone(), self.component) }
     }
 
     /// The component's context.
@@ -99,6 +107,7 @@ impl Api {
     pub async fn create(&self, kind: &Kind, object: Value) -> Result<Object, Error> {
         let object = Object::from_value(object)
             .ok_or_else(|| Error::Malformed("an object to create is not a JSON object".into()))?;
+        let _permit = self.in_flight.acquire().await;
         let result = self.context.backend().create(&self.actor, kind, object).await;
         self.record_write(kind, result)
     }
@@ -166,6 +175,7 @@ impl Api {
         key: &Key,
         options: &DeleteOptions,
     ) -> Result<(), Error> {
+        let _permit = self.in_flight.acquire().await;
         let deleted = self.context.backend().delete(&self.actor, kind, key, options).await;
         match self.record_write(kind, deleted) {
             Err(Error::Refused(status)) if status.is_not_found() => Ok(()),
