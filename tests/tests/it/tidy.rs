@@ -261,6 +261,7 @@ const LAYERS: [&[&str]; 8] = [
         "ctl",
         "dashboard",
         "simulate",
+        "federation",
     ],
     &[
         "client",

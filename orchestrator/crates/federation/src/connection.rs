@@ -1,0 +1,184 @@
+//! Requests to one cluster, with objects of any kind.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{ACCEPT, CONTENT_TYPE};
+use http::{Method, Request};
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt as _, Limited};
+use serde_json::{Value, json};
+
+use crate::Error;
+use crate::names::FIELD_MANAGER;
+use api::Object;
+use apiclient::{Discovery, JSON, with_query};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// The largest response that is read whole, and the longest line of a watch.
+pub(crate) const RESPONSE_BYTES_MAX: usize = 256 << 20;
+const PAGE_ITEMS: &str = "100";
+
+pub(crate) type Body = UnsyncBoxBody<Bytes, Error>;
+
+/// The API of one cluster. Cheap to clone; clones share their connections.
+#[derive(Clone)]
+pub enum Api {
+    /// Any Kubernetes, with any credential that a kubeconfig can hold.
+    Kubeconfig(apiclient::Client),
+    /// The hub as a member reaches it: by one connection, whose pings notice a broken link.
+    Hub(rest::Client),
+}
+
+impl Api {
+    /// The object at `path`, if it exists.
+    #[tasks::boxed]
+    pub async fn get(&self, path: &str) -> Result<Option<Object>, Error> {
+        found(self.request(Method::GET, path, JSON, None).await)
+    }
+
+    /// All objects at `path`, which may have selectors in its query.
+    #[tasks::boxed]
+    pub async fn list(&self, path: &str) -> Result<Vec<Object>, Error> {
+        let mut objects = Vec::new();
+        self.list_each(path, &mut |object| objects.push(object)).await?;
+        Ok(objects)
+    }
+
+    /// Lists page by page, and returns the list's `resourceVersion`.
+    pub(crate) async fn list_each(
+        &self,
+        path: &str,
+        each: &mut (dyn FnMut(Object) + Send),
+    ) -> Result<String, Error> {
+        let mut next = String::new();
+        loop {
+            let path = with_query(path, &[("limit", PAGE_ITEMS), ("continue", &next)]);
+            let mut page = self.request(Method::GET, &path, JSON, None).await?;
+            if let Some(Value::Array(items)) = page.remove("/items") {
+                for mut item in items.into_iter().filter_map(Object::from_value) {
+                    // The items of a built-in kind do not name it.
+                    if item.kind().is_empty() {
+                        item.set("/apiVersion", page.api_version());
+                        item.set("/kind", page.kind().strip_suffix("List"));
+                    }
+                    each(item);
+                }
+            }
+            page.text("/metadata/continue").unwrap_or_default().clone_into(&mut next);
+            if next.is_empty() {
+                return Ok(page.text("/metadata/resourceVersion").unwrap_or_default().to_owned());
+            }
+        }
+    }
+
+    /// `path` is that of the list.
+    #[tasks::boxed]
+    pub async fn create(&self, path: &str, object: &Value) -> Result<Object, Error> {
+        self.request(Method::POST, &managed(path), JSON, Some(object)).await
+    }
+
+    #[tasks::boxed]
+    pub async fn update(&self, path: &str, object: &Value) -> Result<Object, Error> {
+        self.request(Method::PUT, &managed(path), JSON, Some(object)).await
+    }
+
+    /// Server-side apply, which takes over conflicting fields.
+    #[tasks::boxed]
+    pub async fn apply(&self, path: &str, object: &Value) -> Result<Object, Error> {
+        let path = with_query(&managed(path), &[("force", "true")]);
+        self.request(Method::PATCH, &path, "application/apply-patch+yaml", Some(object)).await
+    }
+
+    /// A JSON merge patch.
+    #[tasks::boxed]
+    pub async fn merge(&self, path: &str, patch: &Value) -> Result<Object, Error> {
+        let media = "application/merge-patch+json";
+        self.request(Method::PATCH, &managed(path), media, Some(patch)).await
+    }
+
+    /// Deletes an object and its dependents, with `uid` only that object. It need not exist.
+    #[tasks::boxed]
+    pub async fn delete(&self, path: &str, uid: Option<&str>) -> Result<(), Error> {
+        let mut options = json!({"propagationPolicy": "Background"});
+        if let Some(uid) = uid {
+            options["preconditions"] = json!({"uid": uid});
+        }
+        found(self.request(Method::DELETE, path, JSON, Some(&options)).await).map(drop)
+    }
+
+    /// The resources that the cluster serves.
+    #[tasks::boxed]
+    pub async fn discovery(&self) -> Result<Discovery, Error> {
+        match self {
+            Self::Kubeconfig(client) => in_time(Discovery::fetch(client)).await,
+            Self::Hub(_) => Err(other("a member does not discover the hub's resources")),
+        }
+    }
+
+    /// Any request whose response is one object. `media` is the type of the body.
+    #[tasks::boxed]
+    pub async fn request(
+        &self,
+        method: Method,
+        path: &str,
+        media: &str,
+        body: Option<&Value>,
+    ) -> Result<Object, Error> {
+        let body = in_time(read(self.open(method, path, media, body).await?)).await?;
+        let object = serde_json::from_slice(&body).ok().and_then(Object::from_value);
+        object.ok_or_else(|| other(format!("the response to {path} is no JSON object")))
+    }
+
+    /// The body of a successful response, as it arrives.
+    pub(crate) async fn open(
+        &self,
+        method: Method,
+        path: &str,
+        media: &str,
+        body: Option<&Value>,
+    ) -> Result<Body, Error> {
+        let body = Bytes::from(body.map(Value::to_string).unwrap_or_default());
+        let request = Request::builder().method(method).uri(path).header(ACCEPT, JSON);
+        let request = request.header(CONTENT_TYPE, media).body(body).map_err(other)?;
+        let response = match self {
+            Self::Kubeconfig(client) => {
+                in_time(client.send(request)).await?.map(|body| body.map_err(other).boxed_unsync())
+            }
+            Self::Hub(client) => {
+                client.send(request).await?.map(|body| body.map_err(other).boxed_unsync())
+            }
+        };
+        let (head, body) = response.into_parts();
+        if head.status.is_success() {
+            return Ok(body);
+        }
+        Err(Error::of_response(head.status, &in_time(read(body)).await?))
+    }
+}
+
+/// Turns `NotFound` into `None`.
+pub(crate) fn found<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+    match result {
+        Err(error) if error.code() == Some(404) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// An error that is not the server's.
+pub(crate) fn other(error: impl ToString) -> Error {
+    Error::Other(error.to_string())
+}
+
+fn managed(path: &str) -> String {
+    with_query(path, &[("fieldManager", FIELD_MANAGER)])
+}
+
+async fn read(body: Body) -> Result<Bytes, Error> {
+    Ok(Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(other)?.to_bytes())
+}
+
+async fn in_time<T>(request: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    let response = tokio::time::timeout(REQUEST_TIMEOUT, request).await;
+    response.map_err(|_| other(format!("no response within {REQUEST_TIMEOUT:?}")))?
+}

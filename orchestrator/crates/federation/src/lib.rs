@@ -1,0 +1,19 @@
+//! Several clusters, managed as one.
+//!
+//! The [`hub`] is an API server that holds what is to run, and runs none of it. The [`agent`] of each
+//! member pulls its share from one namespace of the hub. Both are ordinary clients of the Kubernetes
+//! API, so any conformant cluster can be a member, and all their kinds are custom resources.
+
+pub mod agent;
+pub mod hub;
+pub mod names;
+
+mod cache;
+mod connection;
+mod controller;
+mod crds;
+mod member;
+mod reflector;
+
+pub use self::connection::Api;
+pub use apiclient::Error;
