@@ -106,6 +106,12 @@ impl Custom {
         found.map(|(name, _)| name.clone()).collect()
     }
 
+    /// Whether the name has an entry, or a forwarder for a domain within `zone`.
+    pub(super) fn overrides(&self, name: &Name, zone: &Name) -> bool {
+        let mut within = ancestors(name).take_while(|above| zone.zone_of(above));
+        self.entry(name).is_some() || within.any(|above| self.forwarders.contains_key(&above))
+    }
+
     /// The servers of the longest domain that holds `name`.
     pub(super) fn forwarders(&self, name: &Name) -> Option<&[SocketAddr]> {
         ancestors(name).find_map(|zone| self.forwarders.get(&zone)).map(Vec::as_slice)

@@ -13,6 +13,9 @@ use client::view::discovery::{EndpointSlice, SliceIndex, hash};
 use client::view::{Index, Namespace, Node, SERVICE_NAME_LABEL, Service, View as _};
 use client::{Api, Cache, Context};
 
+/// On the Service and the slices that stand for a ServiceImport: its name.
+const IMPORT_LABEL: &str = "multicluster.kubernetes.io/service-name";
+
 /// The caches that DNS records are derived from.
 #[derive(Clone)]
 pub(super) struct Caches {
@@ -80,6 +83,11 @@ impl Objects for Caches {
         self.services.get(&Key::namespaced(namespace, name))
     }
 
+    fn imported_service(&self, namespace: &str, name: &str) -> Option<Arc<Service>> {
+        let labels = [(IMPORT_LABEL.to_owned(), name.to_owned())].into();
+        self.services.with_labels(namespace, &labels).pop()
+    }
+
     fn slices(&self, namespace: &str, service: &str) -> Vec<Arc<EndpointSlice>> {
         self.slices.by(Index::Service, &format!("{namespace}/{service}"))
     }
@@ -105,6 +113,8 @@ impl Objects for Caches {
 
     fn slices_at(&self, address: IpAddr) -> Vec<(String, String, Arc<EndpointSlice>)> {
         let found = self.find_slices([hash(address)]).into_iter();
+        // An export does not change the reverse name of a pod.
+        let found = found.filter(|slice| !slice.meta().labels.contains_key(IMPORT_LABEL));
         let named = found.filter_map(|slice| {
             let service = slice.meta().labels.get(SERVICE_NAME_LABEL)?.clone();
             (service != INGRESS_SERVICE).then(|| (slice.meta().namespace.clone(), service, slice))

@@ -95,9 +95,7 @@ impl<O: Objects> Responder<O> {
                 if answer == Lookup::NoName {
                     message.metadata.response_code = ResponseCode::NXDomain;
                 }
-                if self.zone.holds(query.name()) {
-                    message.authorities = vec![self.zone.authority()];
-                }
+                message.authorities.extend(self.zone.authority(query.name()));
                 return Reply::Ready(response);
             }
             Lookup::Alias(aliases, target) => {

@@ -36,6 +36,23 @@ impl Caches {
             "endpoints": endpoints});
         put(&self.slices, slice);
     }
+
+    /// An import with one endpoint `db-0` in each of two clusters, of which `eu` is this one.
+    fn add_import(&self, name: &str, address: &str) {
+        let (derived, ports) = (format!("derived-{name}"), json!([{"name": "http", "port": 80}]));
+        let labels = json!({"multicluster.kubernetes.io/service-name": name});
+        let mut metadata = json!({"namespace": "default", "name": derived, "labels": labels});
+        let spec = json!({"clusterIP": address, "ports": ports});
+        put(&self.services, json!({"metadata": metadata, "spec": spec}));
+        metadata["labels"][SERVICE_NAME_LABEL] = json!(derived);
+        for (cluster, address) in [("eu", "10.244.0.5"), ("us", "10.245.0.5")] {
+            metadata["name"] = json!(format!("{derived}-{cluster}"));
+            metadata["labels"]["multicluster.kubernetes.io/source-cluster"] = json!(cluster);
+            let slice = json!({"metadata": metadata, "addressType": "IPv4", "ports": ports,
+                "endpoints": [{"addresses": [address], "hostname": "db-0"}]});
+            put(&self.slices, slice);
+        }
+    }
 }
 
 fn put<T: View>(cache: &Cache<T>, object: Value) {
@@ -92,6 +109,8 @@ fn cluster() -> Caches {
         json!({"type": "ExternalName", "externalName": "loop.default.svc.cluster.local"}),
     );
     fake.add_service("address", json!({"type": "ExternalName", "externalName": "192.0.2.1"}));
+    fake.add_import("web", "10.96.8.8");
+    fake.add_import("db", "None");
     fake
 }
 
@@ -147,6 +166,43 @@ fn a_host_is_added_and_found_at_the_same_cost_among_ten_times_the_endpoints() {
         visits::total() - before
     };
     assert_eq!(cost(200), cost(20));
+}
+
+#[test]
+fn imports_have_names_in_the_cluster_set() {
+    for (question, answer) in [
+        ("web.default.svc.clusterset.local. A", "A 10.96.8.8"),
+        ("web.default.svc.clusterset.local. AAAA", "NoData"),
+        (
+            "_http._tcp.web.default.svc.clusterset.local. SRV",
+            "SRV 0 100 80 web.default.svc.clusterset.local. + A 10.96.8.8",
+        ),
+        ("db-0.us.web.default.svc.clusterset.local. A", "NoName"),
+        ("db.default.svc.clusterset.local. A", "A 10.244.0.5, A 10.245.0.5"),
+        ("db-0.us.db.default.svc.clusterset.local. A", "A 10.245.0.5"),
+        ("db-0.db.default.svc.clusterset.local. A", "NoName"),
+        ("us.db.default.svc.clusterset.local. A", "NoName"),
+        (
+            "db.default.svc.clusterset.local. SRV",
+            "SRV 0 50 80 db-0.eu.db.default.svc.clusterset.local., \
+             SRV 0 50 80 db-0.us.db.default.svc.clusterset.local. + A 10.244.0.5, A 10.245.0.5",
+        ),
+        ("portless.default.svc.clusterset.local. A", "NoName"),
+        ("default.svc.clusterset.local. A", "NoData"),
+        ("dns-version.clusterset.local. TXT", "TXT 1.0.0"),
+    ] {
+        assert_eq!(resolve(question), answer, "{question}");
+    }
+}
+
+#[test]
+fn names_of_the_cluster_set_are_forwarded_only_to_a_server_for_that_domain() {
+    let name = Name::from_ascii("nobody.default.svc.clusterset.local.").expect("a name");
+    for (domain, expected) in [(".", Lookup::NoName), ("clusterset.local", Lookup::Elsewhere)] {
+        let mut custom = Custom::default();
+        custom.add_forwarder(domain, "192.0.2.53", "cluster.local").expect("valid");
+        assert_eq!(zone().answer(&name, RecordType::A, &cluster(), &custom), expected);
+    }
 }
 
 /// Goal: the names of Kubernetes' specification, each with the types it has and no other.

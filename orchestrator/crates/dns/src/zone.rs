@@ -7,7 +7,10 @@
 //! | `_port._protocol.service.namespace.svc` | the same addresses, and their port as SRV |
 //! | `10-244-0-7.namespace.pod` | the address that the name says |
 //!
-//! Outside that domain, it answers for the [`Custom`] names and for the names of nodes.
+//! Below `clusterset.local`, the same names of Services stand for ServiceImports (KEP-1645). There
+//! only a headless one has names for its endpoints: `host.cluster.service.namespace.svc`.
+//!
+//! Outside these domains, it answers for the [`Custom`] names and for the names of nodes.
 //!
 //! A name that exists without a record of the queried type gives NODATA. With NXDOMAIN, resolvers
 //! would assume that the other types are absent too.
@@ -30,6 +33,10 @@ const TTL: u32 = 5;
 /// The TTL of the `dns-version` record, which never changes.
 const VERSION_TTL: u32 = 28_800;
 const VERSION: &str = "1.1.0";
+const CLUSTER_SET_DOMAIN: &str = "clusterset.local.";
+const CLUSTER_SET_VERSION: &str = "1.0.0";
+/// On an imported slice: the cluster of its endpoints.
+const SOURCE_CLUSTER_LABEL: &str = "multicluster.kubernetes.io/source-cluster";
 /// The longest chain of ExternalName Services; a longer chain counts as a loop.
 const ALIASES_MAX: usize = 8;
 
@@ -37,6 +44,8 @@ const ALIASES_MAX: usize = 8;
 pub(super) trait Objects {
     fn has_namespace(&self, name: &str) -> bool;
     fn service(&self, namespace: &str, name: &str) -> Option<Arc<Service>>;
+    /// The Service that has the address and the slices of a ServiceImport.
+    fn imported_service(&self, namespace: &str, name: &str) -> Option<Arc<Service>>;
     fn slices(&self, namespace: &str, service: &str) -> Vec<Arc<EndpointSlice>>;
     /// Those slices of a Service that may have an endpoint with this host name.
     fn slices_with_host(
@@ -72,6 +81,7 @@ pub(super) enum Lookup {
 #[derive(Debug, Clone)]
 pub(super) struct Zone {
     domain: Name,
+    cluster_set: Name,
     /// The pod and Service ranges, whose reverse lookups are never forwarded.
     ranges: [Cidr; 2],
     /// The name server's own address.
@@ -82,7 +92,7 @@ pub(super) struct Zone {
 enum Entry {
     /// The name only has names below it.
     Parent,
-    Version,
+    Version(&'static str),
     Targets(Vec<Target>),
     /// An external name.
     Alias(String),
@@ -102,11 +112,20 @@ struct Target {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum TargetFilter<'a> {
     All,
-    Host(&'a str),
-    Port { name: &'a str, protocol: &'a str },
+    /// A host name, and for an import its cluster.
+    Host(&'a str, Option<&'a str>),
+    Port {
+        name: &'a str,
+        protocol: &'a str,
+    },
 }
 
-impl TargetFilter<'_> {
+impl<'a> TargetFilter<'a> {
+    /// For the labels `_name._protocol`.
+    fn port(name: &'a str, protocol: &'a str) -> Option<Self> {
+        Some(Self::Port { name: name.strip_prefix('_')?, protocol: protocol.strip_prefix('_')? })
+    }
+
     fn has_port(self, name: Option<&str>, protocol: Option<&str>) -> bool {
         let Self::Port { name: wanted, protocol: by } = self else { return true };
         name.unwrap_or_default().eq_ignore_ascii_case(wanted)
@@ -117,12 +136,19 @@ impl TargetFilter<'_> {
 impl Zone {
     /// The zone `domain`, served at `server`.
     pub(super) fn new(domain: Name, ranges: [Cidr; 2], server: Ipv4Addr) -> Self {
-        Self { domain, ranges, server }
+        let cluster_set = Name::from_ascii(CLUSTER_SET_DOMAIN).expect("a valid name");
+        Self { domain, cluster_set, ranges, server }
     }
 
-    /// Whether the name lies in the cluster's domain.
-    pub(super) fn holds(&self, name: &Name) -> bool {
-        self.domain.zone_of(name)
+    /// The cluster's domain or the cluster set's, if the name lies in one.
+    fn domain_of(&self, name: &Name) -> Option<&Name> {
+        [&self.domain, &self.cluster_set].into_iter().find(|domain| domain.zone_of(name))
+    }
+
+    /// [`Self::domain_of`], unless the administrator has the name answered otherwise, as by another
+    /// implementation of multi-cluster Services.
+    fn served_domain(&self, name: &Name, custom: &Custom) -> Option<&Name> {
+        self.domain_of(name).filter(|it| **it == self.domain || !custom.overrides(name, it))
     }
 
     /// Answers one question.
@@ -160,33 +186,36 @@ impl Zone {
         Lookup::Records(aliases, Vec::new())
     }
 
-    /// The zone's SOA record, which accompanies every negative response.
-    pub(super) fn authority(&self) -> Record {
+    /// The SOA record of the name's domain, which accompanies every negative response.
+    pub(super) fn authority(&self, name: &Name) -> Option<Record> {
         let (primary, mail) =
             (self.name_in_zone(&["ns", "dns"]), self.name_in_zone(&["hostmaster"]));
         let soa = SOA::new(primary, mail, 1, 7200, 1800, 86_400, TTL);
-        record(&self.domain, TTL, RData::SOA(soa))
+        Some(record(self.domain_of(name)?, TTL, RData::SOA(soa)))
     }
 
     /// Whether the name is answered here.
     fn is_own(&self, name: &Name, objects: &impl Objects, custom: &Custom) -> bool {
-        self.holds(name) || outside(name, objects, custom).is_some()
+        self.served_domain(name, custom).is_some() || outside(name, objects, custom).is_some()
     }
 
     fn find(&self, name: &Name, objects: &impl Objects, custom: &Custom) -> Option<Entry> {
-        if !self.holds(name) {
+        let Some(domain) = self.served_domain(name, custom) else {
             return outside(name, objects, custom);
-        }
-        let own = name.iter().count() - self.domain.iter().count();
+        };
+        let own = name.iter().count() - domain.iter().count();
         let labels: Vec<String> = name
             .iter()
             .take(own)
             .map(|label| String::from_utf8_lossy(label).to_ascii_lowercase())
             .collect();
         let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
+        if *domain != self.domain {
+            return in_cluster_set(&labels, objects);
+        }
         match labels[..] {
             [] | ["dns" | "svc" | "pod"] => Some(Entry::Parent),
-            ["dns-version"] => Some(Entry::Version),
+            ["dns-version"] => Some(Entry::Version(VERSION)),
             ["ns", "dns"] => {
                 let host = vec!["ns".to_owned(), "dns".to_owned()];
                 Some(Entry::Targets(vec![Target { host, address: self.server.into(), port: None }]))
@@ -195,13 +224,10 @@ impl Zone {
             [address, namespace, "pod"] => pod(address, namespace, objects),
             [name, namespace, "svc"] => service(name, namespace, TargetFilter::All, objects),
             [host, name, namespace, "svc"] => {
-                service(name, namespace, TargetFilter::Host(host), objects)
+                service(name, namespace, TargetFilter::Host(host, None), objects)
             }
             [port, protocol, name, namespace, "svc"] => {
-                let (name_of_port, protocol) =
-                    (port.strip_prefix('_')?, protocol.strip_prefix('_')?);
-                let target_filter = TargetFilter::Port { name: name_of_port, protocol };
-                service(name, namespace, target_filter, objects)
+                service(name, namespace, TargetFilter::port(port, protocol)?, objects)
             }
             _ => None,
         }
@@ -226,14 +252,14 @@ impl Zone {
             (Entry::Targets(targets), RecordType::SRV) => {
                 (before, extra) = self.srv_records(name, targets);
             }
-            (Entry::Version, RecordType::TXT) => {
-                let text = TXT::try_from(VERSION.to_owned()).expect("a short text");
+            (Entry::Version(version), RecordType::TXT) => {
+                let text = TXT::try_from((*version).to_owned()).expect("a short text");
                 before.push(record(name, VERSION_TTL, RData::TXT(text)));
             }
-            (Entry::Parent, RecordType::SOA) if *name == self.domain => {
-                before.push(self.authority());
+            (Entry::Parent, RecordType::SOA) if self.domain_of(name) == Some(name) => {
+                before.extend(self.authority(name));
             }
-            (Entry::Parent, RecordType::NS) if *name == self.domain => {
+            (Entry::Parent, RecordType::NS) if self.domain_of(name) == Some(name) => {
                 let server = self.name_in_zone(&["ns", "dns"]);
                 extra.push(record(&server, TTL, address(self.server.into())));
                 before.push(record(name, TTL, RData::NS(NS(server))));
@@ -249,9 +275,9 @@ impl Zone {
             targets.iter().filter_map(|target| Some((target, target.port?))).collect();
         let weight = 100 / u16::try_from(with_port.len().clamp(1, 100)).unwrap_or(100);
         let (mut records, mut addresses) = (Vec::new(), BTreeSet::new());
+        let domain = self.domain_of(name).unwrap_or(&self.domain);
         for (target, port) in with_port {
-            let host =
-                self.name_in_zone(&target.host.iter().map(String::as_str).collect::<Vec<_>>());
+            let host = name_in(domain, &target.host.iter().map(String::as_str).collect::<Vec<_>>());
             let data = RData::SRV(SRV::new(0, weight, port, host.clone()));
             records.push(record(name, TTL, data));
             addresses.insert((host, target.address));
@@ -298,11 +324,35 @@ impl Zone {
     }
 
     fn name_in_zone(&self, labels: &[&str]) -> Name {
-        let name = Name::from_labels(labels.iter().map(|label| label.as_bytes()));
-        let name = name.and_then(|name| name.append_domain(&self.domain));
-        // Object names are valid DNS labels, so this fails only if the whole name is too long.
-        name.unwrap_or_else(|_| self.domain.clone())
+        name_in(&self.domain, labels)
     }
+}
+
+fn name_in(domain: &Name, labels: &[&str]) -> Name {
+    let name = Name::from_labels(labels.iter().map(|label| label.as_bytes()));
+    let name = name.and_then(|name| name.append_domain(domain));
+    // Object names are valid DNS labels, so this fails only if the whole name is too long.
+    name.unwrap_or_else(|_| domain.clone())
+}
+
+/// The entry with these labels below `clusterset.local`.
+fn in_cluster_set(labels: &[&str], objects: &impl Objects) -> Option<Entry> {
+    let (name, namespace, target_filter) = match *labels {
+        [] | ["svc"] => return Some(Entry::Parent),
+        ["dns-version"] => return Some(Entry::Version(CLUSTER_SET_VERSION)),
+        [namespace, "svc"] => return objects.has_namespace(namespace).then_some(Entry::Parent),
+        [name, namespace, "svc"] => (name, namespace, TargetFilter::All),
+        [first, second, name, namespace, "svc"] => {
+            let host = TargetFilter::Host(first, Some(second));
+            (name, namespace, TargetFilter::port(first, second).unwrap_or(host))
+        }
+        _ => return None,
+    };
+    let service = objects.imported_service(namespace, name)?;
+    if matches!(target_filter, TargetFilter::Host(..)) && service.spec.cluster_ip != "None" {
+        return None;
+    }
+    targets(&service, Some(name), target_filter, objects)
 }
 
 /// A custom name, or else the name of a node.
@@ -341,9 +391,20 @@ fn service(
             target_filter == TargetFilter::All && spec.external_name.parse::<IpAddr>().is_err();
         return is_name.then(|| Entry::Alias(spec.external_name.clone()));
     }
-    let host = [name, namespace, "svc"].map(str::to_owned).to_vec();
+    targets(&service, None, target_filter, objects)
+}
+
+/// The addresses of a Service: under its own name, or under that of the `import` that it stands for.
+fn targets(
+    service: &Service,
+    import: Option<&str>,
+    target_filter: TargetFilter<'_>,
+    objects: &impl Objects,
+) -> Option<Entry> {
+    let (spec, namespace, name) = (&service.spec, &*service.meta.namespace, &*service.meta.name);
+    let host = [import.unwrap_or(name), namespace, "svc"].map(str::to_owned).to_vec();
     let targets: Vec<Target> = match spec.cluster_ip.parse::<IpAddr>() {
-        Ok(address) if !matches!(target_filter, TargetFilter::Host(_)) => {
+        Ok(address) if !matches!(target_filter, TargetFilter::Host(..)) => {
             let picked = spec.ports.iter().filter(|port| {
                 let protocol = Some(port.protocol.as_str()).filter(|text| !text.is_empty());
                 target_filter.has_port(Some(&port.name), protocol)
@@ -353,10 +414,14 @@ fn service(
         }
         _ => {
             let slices = match target_filter {
-                TargetFilter::Host(host) => objects.slices_with_host(namespace, name, host),
+                TargetFilter::Host(host, _) => objects.slices_with_host(namespace, name, host),
                 TargetFilter::All | TargetFilter::Port { .. } => objects.slices(namespace, name),
             };
-            slices.iter().flat_map(|slice| endpoints(slice, target_filter, &host)).collect()
+            let of_slice = |slice: &Arc<EndpointSlice>| {
+                let cluster = import.and_then(|_| slice.meta.labels.get(SOURCE_CLUSTER_LABEL));
+                endpoints(slice, target_filter, cluster.map(String::as_str), &host)
+            };
+            slices.iter().flat_map(of_slice).collect()
         }
     };
     (!targets.is_empty()).then_some(Entry::Targets(targets))
@@ -370,6 +435,7 @@ fn number(port: i64) -> Option<u16> {
 fn endpoints(
     slice: &EndpointSlice,
     target_filter: TargetFilter<'_>,
+    cluster: Option<&str>,
     service: &[String],
 ) -> Vec<Target> {
     let text = |port: &Value, field: &str| port[field].as_str().map(str::to_owned);
@@ -386,12 +452,13 @@ fn endpoints(
     let portless = slice.ports.is_empty() && !matches!(target_filter, TargetFilter::Port { .. });
     let ports = if portless { vec![None] } else { ports };
     let picked = ready(slice).filter(|(host, _)| match target_filter {
-        TargetFilter::Host(wanted) => host == wanted,
+        TargetFilter::Host(wanted, of) => host == wanted && of == cluster,
         TargetFilter::All | TargetFilter::Port { .. } => true,
     });
     picked
         .flat_map(|(host, address)| {
-            let host: Vec<String> = std::iter::once(host).chain(service.iter().cloned()).collect();
+            let own = std::iter::once(host).chain(cluster.map(str::to_owned));
+            let host: Vec<String> = own.chain(service.iter().cloned()).collect();
             ports.iter().map(move |port| Target { host: host.clone(), address, port: *port })
         })
         .collect()
