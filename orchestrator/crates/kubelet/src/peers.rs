@@ -1,24 +1,30 @@
 //! The other nodes, for the pod network, and the condition that names those out of reach.
 //!
 //! A node announces by a label how it connects its pods. One without the label, such as a kubelet
-//! that runs alone, gets a direct route and no probes.
+//! that runs alone, gets a direct route and no probes. The nodes of other clusters come from a
+//! ConfigMap, which exists while this cluster is a member of a federation.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
+use tokio::sync::watch;
+
 use super::Shared;
-use api::kinds::NODE;
+use api::kinds::{CONFIG_MAP, NODE};
 use api::{Cidr, Key, Object};
+use client::backend::Scope;
 use client::condition::{Condition, set_condition};
 use client::exposure::{address_of, is_ready};
 use client::view::Node;
-use pod_network::{MeshOptions, Options, Peer, Peers, Prober, Report};
+use pod_network::{ClusterSet, MeshOptions, Options, Peer, Peers, Prober, Report};
 use registry::Part;
 
 const LABEL: &str = "orchestrator.local/pod-network";
 const VXLAN: &str = "vxlan";
 /// No controller taints or evicts for it: the fault may as well be at the other end.
 const CONDITION: &str = "PeersUnreachable";
+/// The same for the nodes of other clusters.
+const CLUSTER_SET_CONDITION: &str = "ClusterSetUnreachable";
 
 /// The label that this node must have.
 pub(super) fn label(options: &Options) -> Option<(&'static str, &'static str)> {
@@ -56,7 +62,56 @@ pub(super) async fn run(shared: &Shared) {
     });
     // While no master answers, the routes of the last run stay.
     nodes.synced().await;
-    tokio::join!(shared.network.connect_peers(options, &peers), report(shared, options, &peers));
+    tokio::join!(
+        shared.network.connect_peers(options, &peers),
+        report(shared, CONDITION, options, &peers),
+        connect_clusters(shared, options.address)
+    );
+}
+
+/// Connects this node to those of the federation's other clusters. Never returns.
+async fn connect_clusters(shared: &Shared, address: Ipv4Addr) {
+    let (sender, mut current) = watch::channel(None);
+    let connect = async |set: Option<ClusterSet>| {
+        // Until the ConfigMap has been read, the routes of the last run stay.
+        let Some(set) = set else { return std::future::pending().await };
+        let (options, peers) =
+            (shared.network.cluster_set_options(address, &set), Peers::default());
+        tokio::join!(
+            shared.network.connect_clusters(&options, &set, &peers),
+            report(shared, CLUSTER_SET_CONDITION, &options, &peers),
+        );
+    };
+    let follow = async {
+        loop {
+            let set = current.borrow_and_update().clone();
+            tokio::select! {
+                () = Box::pin(connect(set)) => {}
+                _ = current.changed() => {}
+            }
+        }
+    };
+    tokio::join!(follow, read_cluster_set(shared, &sender));
+}
+
+/// Keeps `current` as the ConfigMap has it. Never returns.
+async fn read_cluster_set(shared: &Shared, current: &watch::Sender<Option<ClusterSet>>) {
+    let key = ClusterSet::config_map();
+    let mut reflector = shared.backend().reflector(&CONFIG_MAP, Scope::Named(key.clone()));
+    loop {
+        // The reflector logs a failure, and pauses before it tries again.
+        let Ok(update) = reflector.next(|record| record.object()?.ok()).await else { continue };
+        if !update.is_list && update.items.is_empty() {
+            continue;
+        }
+        let map = update.items.last().and_then(Option::as_ref);
+        let text = map.and_then(|map| map.get("/data")?[ClusterSet::DATA_KEY].as_str());
+        match serde_json::from_str::<ClusterSet>(text.unwrap_or("{}")) {
+            Ok(set) if current.borrow().as_ref() == Some(&set) => {}
+            Ok(set) => _ = current.send_replace(Some(set)),
+            Err(error) => logging::warn!(%error, "the ConfigMap {key} is ignored"),
+        }
+    }
 }
 
 /// This node, as far as it decides which others are its peers.
@@ -87,8 +142,8 @@ impl OwnNode {
     }
 }
 
-/// Keeps the condition. A node that has never had a fault does not have it.
-async fn report(shared: &Shared, options: &MeshOptions, peers: &Peers) {
+/// Keeps a condition. A node that has never had a fault does not have it.
+async fn report(shared: &Shared, kind: &'static str, options: &MeshOptions, peers: &Peers) {
     if shared.network.has_plugin() {
         return;
     }
@@ -99,8 +154,7 @@ async fn report(shared: &Shared, options: &MeshOptions, peers: &Peers) {
     loop {
         let report = prober.next().await;
         let node = shared.nodes.get(&key);
-        let is_shown =
-            node.is_some_and(|node| node.condition(CONDITION).is_some_and(|it| it.is_true()));
+        let is_shown = node.is_some_and(|node| node.condition(kind).is_some_and(|it| it.is_true()));
         if report == written && is_shown == report.is_some() {
             continue;
         }
@@ -111,7 +165,7 @@ async fn report(shared: &Shared, options: &MeshOptions, peers: &Peers) {
             }
         };
         let set = |node: &mut Object| {
-            set_condition(node, Condition { kind: CONDITION, status, reason, message }, api.now());
+            set_condition(node, Condition { kind, status, reason, message }, api.now());
             Ok(())
         };
         if let Err(error) = api.modify(&NODE, &key, Part::Status, set).await {

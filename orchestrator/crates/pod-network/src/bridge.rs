@@ -84,9 +84,9 @@ pub(crate) fn host_links(links: &[LinkMessage]) -> Vec<String> {
     names.map(str::to_owned).collect()
 }
 
-/// True also of a bridge's vxlan device.
+/// True also of a bridge's vxlan devices.
 pub(crate) fn is_cluster_bridge(name: &str) -> bool {
-    name == SHARED_BRIDGE || name.starts_with("orch-") || name == mesh::device_name(SHARED_BRIDGE)
+    name.starts_with("orch-") || name.split('-').next() == Some(SHARED_BRIDGE)
 }
 
 async fn configure(

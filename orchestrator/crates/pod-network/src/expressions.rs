@@ -6,6 +6,7 @@
 use std::net::Ipv4Addr;
 
 use crate::netlink::{attribute, nested, string, word};
+use crate::nftables::FAMILY_IPV4;
 use crate::ruleset::{MARK, Side};
 use api::Cidr;
 
@@ -18,6 +19,10 @@ pub(crate) const META_OUT_NAME: u32 = 7;
 const META_PROTOCOL: u32 = 16;
 pub(crate) const NETWORK_HEADER: u32 = 1;
 const TRANSPORT_HEADER: u32 = 2;
+/// After the headers of UDP, vxlan and Ethernet, which ends with the type.
+const INNER_PACKET_OFFSET: u32 = 8 + 8 + 14;
+const ETHER_TYPE_IPV4: [u8; 2] = [8, 0];
+const SOURCE_NAT: u32 = 0;
 const CONNECTION_STATUS: u32 = 2;
 const STATUS_DNAT: u32 = 1 << 5;
 const REGISTER: u32 = 1;
@@ -47,9 +52,20 @@ pub(crate) fn address(which: Address, address: Ipv4Addr) -> Vec<u8> {
 }
 
 pub(crate) fn in_range(which: Address, range: Cidr) -> Vec<u8> {
+    [load_address(which), compare_range(range)].concat()
+}
+
+/// Whether a vxlan packet carries an IPv4 packet with an address in the range.
+pub(crate) fn carries(which: Address, range: Cidr) -> Vec<u8> {
+    let is_ipv4 = transport_bytes(INNER_PACKET_OFFSET - 2, &ETHER_TYPE_IPV4);
+    let address = payload(TRANSPORT_HEADER, INNER_PACKET_OFFSET + which as u32, 4);
+    [is_ipv4, address, compare_range(range)].concat()
+}
+
+fn compare_range(range: Cidr) -> Vec<u8> {
     let mask = !(u32::from(range.network()) ^ u32::from(range.last()));
     let masked = bitwise(mask.to_be_bytes(), [0; 4]);
-    [load_address(which), masked, compare(&range.network().octets(), true)].concat()
+    [masked, compare(&range.network().octets(), true)].concat()
 }
 
 /// Whether the address is in a set of the table, or is not.
@@ -100,6 +116,12 @@ pub(crate) fn set_mark() -> Vec<u8> {
 
 pub(crate) fn masquerade() -> Vec<u8> {
     expression("masq", &[])
+}
+
+/// `snat to ip saddr`
+pub(crate) fn keep_source() -> Vec<u8> {
+    let nat = [word(1, SOURCE_NAT), word(2, FAMILY_IPV4.into()), word(3, REGISTER)];
+    [load_address(Address::Source), expression("nat", &nat)].concat()
 }
 
 pub(crate) fn notrack() -> Vec<u8> {

@@ -52,6 +52,7 @@ use tokio::sync::watch;
 
 pub use cni::{CniOptions, plugin_address};
 pub use ipam::Pool;
+pub use mesh::cluster_set::{ClusterNetwork, ClusterSet};
 pub use mesh::{MeshOptions, Peer, Peers, Prober, Report, Vxlan};
 pub use preflight::{Finding, preflight};
 pub use routes::{Route, route_via};
@@ -297,13 +298,14 @@ pub async fn release(folder: &Path) -> Vec<NetworkError> {
     failures
 }
 
-/// Removes the bridge, the interfaces of its pods, its vxlan device, and what the host's firewall
+/// Removes the bridge, the interfaces of its pods, its vxlan devices, and what the host's firewall
 /// and forwarding have for them. Not an error if there are none. Where the bridge is shared, `uids`
 /// tell which pods are ours.
 #[tasks::boxed]
 pub async fn remove(bridge: &str, uids: &[String]) -> Result<(), NetworkError> {
     link::remove_bridge(bridge, uids).await?;
-    mesh::remove_device(bridge).await?;
+    mesh::remove_device(&mesh::device_name(bridge)).await?;
+    mesh::cluster_set::remove(bridge).await?;
     let links = link::with_netlink(async |handle| link::all(&handle).await).await?;
     // The last cluster turns forwarding off.
     let is_last = !links.iter().filter_map(link::name_of).any(bridge::is_cluster_bridge);
@@ -336,7 +338,8 @@ pub fn masquerade(table: &str, bridge: &str) -> Result<(), NetworkError> {
     batch.commit().map_err(kernel("masquerading"))
 }
 
-/// The IPv4 routes of the main table.
+/// The IPv4 routes of the main table, but for those to other members of a federation: they claim
+/// no range on this machine.
 #[tasks::boxed]
 pub async fn list_routes() -> Result<Vec<Route>, NetworkError> {
     routes::all().await

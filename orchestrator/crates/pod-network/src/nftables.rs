@@ -80,8 +80,8 @@ pub(crate) const HOOK_PREROUTING: u32 = 0;
 pub(crate) const HOOK_INPUT: u32 = 1;
 pub(crate) const HOOK_FORWARD: u32 = 2;
 pub(crate) const HOOK_OUTPUT: u32 = 3;
-const HOOK_POSTROUTING: u32 = 4;
-const PRIORITY_SOURCE_NAT: i32 = 100;
+pub(crate) const HOOK_POSTROUTING: u32 = 4;
+pub(crate) const PRIORITY_SOURCE_NAT: i32 = 100;
 
 const RESPONSE_TIMEOUT_S: i64 = 10;
 const DATAGRAM_BYTES: usize = 64 << 10;
@@ -258,18 +258,19 @@ impl<'a> Batch<'a> {
         self.push(NEW_TABLE, F_CREATE, &[]);
     }
 
-    /// A chain of the type `filter`, which accepts by default.
-    pub(crate) fn add_base_chain(&mut self, name: &str, hook: u32, priority: i32) {
-        self.add_hooked_chain(name, "filter", hook, priority);
+    pub(crate) fn add_chain(&mut self, name: &str) {
+        self.push(NEW_CHAIN, F_CREATE, &[string(CHAIN_NAME, name)]);
     }
 
-    fn add_hooked_chain(&mut self, name: &str, kind: &str, hook: u32, priority: i32) {
+    /// A chain that accepts by default: of the type `nat` after routing, else of the type `filter`.
+    pub(crate) fn add_base_chain(&mut self, name: &str, hook: u32, priority: i32) {
+        let kind = if hook == HOOK_POSTROUTING { "nat" } else { "filter" };
         let hook = nested(CHAIN_HOOK, &[word(1, hook), word(2, priority.cast_unsigned())]);
         let chain = [string(CHAIN_NAME, name), hook, string(CHAIN_TYPE, kind)];
         self.push(NEW_CHAIN, F_CREATE, &chain);
     }
 
-    /// The only set of its transaction.
+    /// The kernel demands an id, but rules and elements refer to the set by its name.
     pub(crate) fn add_address_set(&mut self, name: &str) {
         let key = [word(SET_KEY_TYPE, TYPE_ADDRESS), word(SET_KEY_LENGTH, 4)].concat();
         self.push(NEW_SET, F_CREATE, &[string(SET_NAME, name), key, word(SET_ID, 1)]);
@@ -302,7 +303,7 @@ impl<'a> Batch<'a> {
             let rule = [arrives.clone(), is::in_range(which, loopback), is::drop()];
             self.add_rule("arriving", None, &rule.concat());
         }
-        self.add_hooked_chain("leaving", "nat", HOOK_POSTROUTING, PRIORITY_SOURCE_NAT);
+        self.add_base_chain("leaving", HOOK_POSTROUTING, PRIORITY_SOURCE_NAT);
         let rule = [arrives, is::link(Side::Out, bridge, false), is::masquerade()];
         self.add_rule("leaving", None, &rule.concat());
     }
@@ -311,7 +312,7 @@ impl<'a> Batch<'a> {
     /// another link among the `targets`, unless it has our mark.
     pub(crate) fn isolate(&mut self, [from, to]: [&str; 2], [sources, targets]: [&[&str]; 2]) {
         self.add_table();
-        self.push(NEW_CHAIN, F_CREATE, &[string(CHAIN_NAME, to)]);
+        self.add_chain(to);
         self.add_base_chain(from, HOOK_FORWARD, 0);
         for link in sources {
             // Bridged packets pass this hook too, with the bridge on both sides.
@@ -369,6 +370,10 @@ fn dump(kind: u8, family: u8, filter: &[u8], each: impl FnMut(u8, &[u8])) -> io:
 /// response. Blocks until the end of a dump, an acknowledgement or an error.
 fn exchange(request: &[u8], mut each: impl FnMut(u8, &[u8])) -> io::Result<()> {
     let fd = open()?;
+    if request.len() > DATAGRAM_BYTES {
+        // A transaction is one datagram. If the buffer cannot grow, `send` reports it.
+        let _ = setsockopt(&fd, sockopt::SndBufForce, &request.len());
+    }
     send(fd.as_raw_fd(), request, MsgFlags::empty())?;
     let mut buffer = vec![0; DATAGRAM_BYTES];
     loop {

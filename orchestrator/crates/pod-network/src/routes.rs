@@ -5,12 +5,13 @@ use std::net::Ipv4Addr;
 use futures_util::TryStreamExt;
 use rtnetlink::packet_route::link::{LinkAttribute, LinkMessage};
 use rtnetlink::packet_route::route::{
-    RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteScope, RouteType,
+    RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
 };
 use rtnetlink::{Handle, RouteMessageBuilder};
 
 use super::NetworkError;
 use super::link::{self, failed, is, name_of, with_netlink};
+use super::mesh::leads_to_cluster;
 use api::Cidr;
 
 /// A route of the node's main table.
@@ -27,17 +28,26 @@ pub struct Route {
 /// Adds the `unreachable` route for a range of the cluster. Its metric is above that of any real
 /// route to the same range, which therefore wins.
 pub(super) async fn refuse(range: Cidr, metric: u32) -> Result<(), NetworkError> {
+    with_netlink(async |handle| refuse_as(&handle, range, metric, RouteProtocol::Static).await)
+        .await
+}
+
+/// [`refuse`] with a protocol number.
+pub(super) async fn refuse_as(
+    handle: &Handle,
+    range: Cidr,
+    metric: u32,
+    protocol: RouteProtocol,
+) -> Result<(), NetworkError> {
     let route = RouteMessageBuilder::<Ipv4Addr>::new()
         .destination_prefix(range.network(), range.prefix_length())
         .kind(RouteType::Unreachable)
         .scope(RouteScope::Universe)
+        .protocol(protocol)
         .priority(metric)
         .build();
-    with_netlink(async |handle| {
-        let added = handle.route().add(route).replace().execute().await;
-        added.map_err(failed(format!("unreachable route {range}")))
-    })
-    .await
+    let added = handle.route().add(route).replace().execute().await;
+    added.map_err(failed(format!("unreachable route {range}")))
 }
 
 /// Routes a range through a gateway.
@@ -55,11 +65,12 @@ pub async fn route_via(range: Cidr, gateway: Ipv4Addr, metric: u32) -> Result<()
     .await
 }
 
-/// The IPv4 routes of the main table.
+/// The IPv4 routes of the main table, but for those to other members of a federation.
 pub(super) async fn all() -> Result<Vec<Route>, NetworkError> {
     with_netlink(async |handle| {
         let links = link::all(&handle).await?;
-        Ok(list(&handle, &links).await?.into_iter().map(|(_, read)| read).collect())
+        let routes = list(&handle, &links).await?.into_iter();
+        Ok(routes.filter(|(route, _)| !leads_to_cluster(route)).map(|(_, read)| read).collect())
     })
     .await
 }

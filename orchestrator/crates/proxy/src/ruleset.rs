@@ -27,8 +27,9 @@
 //!     before each of these two, the same for ip saddr 10.244.0.0/16 with the internal map }
 //!   chain output { type nat hook output priority -100
 //!     the same, with the internal maps for every source }
+//!   chain hairpins { type nat hook postrouting priority srcnat - 2
+//!     ip saddr . ip daddr @hairpin masquerade }
 //!   chain postrouting { type nat hook postrouting priority srcnat
-//!     ip saddr . ip daddr @hairpin masquerade
 //!     ip saddr 127.0.0.0/8 oif != lo masquerade
 //!     ip saddr 10.244.0.0/16 ip daddr != 10.244.0.0/16 oif != lo masquerade
 //!     ct status dnat ip saddr != 10.244.0.0/16 ip daddr @remote oif != lo masquerade }
@@ -310,8 +311,10 @@ impl Writer {
     }
 
     fn declare_masquerade(&self, batch: &mut Batch<'_>) {
+        // Between the two chains, the pod network exempts a federation's pods from masquerading.
+        base_chain(batch, "hairpins", "nat", HOOK_POSTROUTING, 98);
         base_chain(batch, "postrouting", "nat", HOOK_POSTROUTING, 100);
-        rule(batch, "postrouting", |rule| {
+        rule(batch, "hairpins", |rule| {
             load_address(rule, Address::Source, KEY);
             load_address(rule, Address::Destination, KEY + 1);
             lookup(rule, SET_HAIRPIN, KEY, None);

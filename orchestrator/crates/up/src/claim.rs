@@ -62,7 +62,8 @@ pub(super) async fn claim(
         anyhow::bail!("{}", overlap.message);
     }
     // Remove the routes of ranges that this cluster no longer uses.
-    pod_network::remove_routes(|route| is_stale(route, ranges, footprint)).await?;
+    let stale = Vec::from_iter(routes.iter().filter(|route| is_stale(route, ranges, footprint)));
+    pod_network::remove_routes(|route| stale.contains(&route)).await?;
     pod_network::claim(ranges.cluster, footprint.metric).await?;
     let service = proxy::install_service_route(ranges.service, footprint.metric).await;
     service.context("cannot set the route of the Service range")?;

@@ -37,9 +37,10 @@ fn rule(node: &str, attributes: &Attributes<'_>) -> Rule {
             attributes.node == node,
             "can only list/watch pods with spec.nodeName field selector",
         ),
-        // The settings of the name server, which runs on every node.
+        // The settings of every node's name server, and its routes to other clusters.
         ("", "configmaps", "get" | "list" | "watch")
-            if (attributes.namespace, attributes.name) == ("kube-system", "cluster-dns") =>
+            if attributes.namespace == "kube-system"
+                && matches!(attributes.name, "cluster-dns" | "cluster-set") =>
         {
             Rule::Allowed
         }

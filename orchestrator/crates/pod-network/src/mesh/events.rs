@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 
 use super::Peer;
 use super::filter::Filter;
-use super::links::{Links, PROTOCOL};
+use super::links::{CLUSTER_SET_PROTOCOL, Links, PROTOCOL};
 use crate::netlink::{attributes, find, text};
 use crate::{firewalld, nftables};
 
@@ -62,7 +62,7 @@ pub(crate) fn is_peer_route(kind: u16, body: &[u8]) -> bool {
 
 /// For a notification of rtnetlink.
 pub(super) fn loses_route(kind: u16, body: &[u8], links: &Links<'_>, peers: &PeerIndex) -> bool {
-    let index = body.get(4..8).and_then(|index| index.try_into().ok()).map(u32::from_ne_bytes);
+    let index = link_index(body);
     let destination = || address(find(body.get(HEADER_BYTES..)?, DESTINATION)?);
     match kind {
         // Routes go with their link or their source address, and nobody is told.
@@ -84,6 +84,29 @@ pub(super) fn loses_rule(kind: u16, body: &[u8], filter: &Filter, peers: &PeerIn
     let elements = attributes(find(body, ELEMENTS).unwrap_or_default());
     let mut keys = elements.filter_map(|(_, element)| address(find(find(element, 1)?, 1)?));
     nftables::deletes_element(kind) && table == filter.table && keys.any(|lost| peers.has(lost))
+}
+
+/// Whether a notification of rtnetlink may change the routes to other clusters, which yield to all
+/// other routes of the host.
+pub(super) fn concerns_clusters(kind: u16, body: &[u8], links: &Links<'_>) -> bool {
+    match kind {
+        NEW_LINK | DEL_LINK => [links.device, links.underlay].contains(&link_index(body)),
+        NEW_ADDRESS | DEL_ADDRESS | DEL_ROUTE => true,
+        NEW_ROUTE => body.get(ROUTE_PROTOCOL_OFFSET) != Some(&CLUSTER_SET_PROTOCOL.into()),
+        DEL_NEIGHBOUR => link_index(body) == links.device,
+        _ => false,
+    }
+}
+
+/// Whether a notification of nf_tables may tell of a loss in this table.
+pub(super) fn changes_table(kind: u16, body: &[u8], filter: &Filter) -> bool {
+    let body = body.get(NFTABLES_HEADER_BYTES..).unwrap_or_default();
+    (nftables::changes_rules(kind) || nftables::deletes_element(kind))
+        && text(body, nftables::TABLE_NAME) == filter.table
+}
+
+fn link_index(body: &[u8]) -> Option<u32> {
+    body.get(4..8).and_then(|index| index.try_into().ok()).map(u32::from_ne_bytes)
 }
 
 fn address(bytes: &[u8]) -> Option<Ipv4Addr> {

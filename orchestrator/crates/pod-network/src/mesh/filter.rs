@@ -27,7 +27,7 @@
 //! Another table cannot name our set. With the mark, one rule in each of the firewall's chains
 //! serves any number of nodes, and opens no port to others. All calls block.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::Ipv4Addr;
 
@@ -38,21 +38,24 @@ use crate::ruleset::Side;
 use crate::{Network, NetworkError, kernel};
 
 pub(crate) const TABLE_PREFIX: &str = "peers-";
-const NODES: &str = "nodes";
-const RAW: i32 = -300;
-const MANGLE: i32 = -150;
+pub(super) const NODES: &str = "nodes";
+pub(super) const RAW: i32 = -300;
+pub(super) const MANGLE: i32 = -150;
 /// The 24 bits of the identifier follow the UDP header and four bytes of flags.
 const VNI_OFFSET: u32 = 12;
 
 /// The expressions of one rule.
-type Rule = Vec<u8>;
+pub(super) type Rule = Vec<u8>;
+/// A name, a hook with its priority, and rules. A chain without a hook precedes those that use it.
+type Chain = (&'static str, Option<(u32, i32)>, Vec<Rule>);
+/// The sets of a table, by name.
+pub(super) type AddressSets = BTreeMap<String, BTreeSet<Ipv4Addr>>;
 
 /// The table of one node.
 #[derive(Debug, Clone)]
 pub(super) struct Filter {
     pub(super) table: String,
-    /// The name, hook, priority and rules of each.
-    chains: [(&'static str, u32, i32, Vec<Rule>); 4],
+    pub(super) chains: Vec<Chain>,
 }
 
 impl Filter {
@@ -65,9 +68,7 @@ impl Filter {
         let to_node = &is::in_set(Address::Destination, NODES, true);
         let from_pod = &is::in_range(Address::Source, cluster);
         let to_pod = &is::in_range(Address::Destination, cluster);
-        if let Some(Vxlan { port, vni }) = options.vxlan {
-            let vni = is::transport_bytes(VNI_OFFSET, &vni.to_be_bytes()[1..]);
-            let vxlan = &[is::to_port(UDP, port), vni].concat();
+        if let Some(vxlan) = &options.vxlan.map(is_vxlan) {
             let to_own = &is::address(Address::Destination, options.address);
             let from_stranger = &is::in_set(Address::Source, NODES, false);
             received.push(rule(&[vxlan, &is::link(Side::In, bridge, true), drop]));
@@ -92,32 +93,31 @@ impl Filter {
             routed.extend([from_pod, to_pod].map(|end| rule(&[end, mark])));
         }
         sent.extend([to_pod, to_node].map(|end| rule(&[end, mark])));
-        let chains = [
-            ("received", nftables::HOOK_PREROUTING, RAW, received),
-            ("delivered", nftables::HOOK_INPUT, MANGLE, delivered),
-            ("routed", nftables::HOOK_FORWARD, MANGLE, routed),
-            ("sent", nftables::HOOK_OUTPUT, RAW, sent),
+        let chains = vec![
+            ("received", Some((nftables::HOOK_PREROUTING, RAW)), received),
+            ("delivered", Some((nftables::HOOK_INPUT, MANGLE)), delivered),
+            ("routed", Some((nftables::HOOK_FORWARD, MANGLE)), routed),
+            ("sent", Some((nftables::HOOK_OUTPUT, RAW)), sent),
         ];
         Self { table: format!("{TABLE_PREFIX}{bridge}"), chains }
     }
 
-    /// Adds the `nodes`. Replaces the whole table, in one step, if it lacks a rule or `afresh` is set.
-    pub(super) fn ensure(
-        &self,
-        nodes: &BTreeSet<Ipv4Addr>,
-        afresh: bool,
-    ) -> Result<(), NetworkError> {
+    /// Fills the `sets`. Replaces the whole table, in one step, if it lacks a rule or `afresh` is set.
+    pub(super) fn ensure(&self, sets: &AddressSets, afresh: bool) -> Result<(), NetworkError> {
         let mut batch = Batch::new(FAMILY_IPV4, &self.table);
         if afresh || !self.is_whole().map_err(kernel(&self.table))? {
             batch.delete_table();
             batch.add_table();
-            batch.add_address_set(NODES);
-            for (name, hook, priority, rules) in &self.chains {
-                batch.add_base_chain(name, *hook, *priority);
+            sets.keys().for_each(|name| batch.add_address_set(name));
+            for (name, hook, rules) in &self.chains {
+                match *hook {
+                    Some((hook, priority)) => batch.add_base_chain(name, hook, priority),
+                    None => batch.add_chain(name),
+                }
                 rules.iter().for_each(|rule| batch.add_rule(name, None, rule));
             }
         }
-        batch.add_addresses(NODES, nodes);
+        sets.iter().for_each(|(name, addresses)| batch.add_addresses(name, addresses));
         batch.commit().map_err(kernel(&self.table))
     }
 
@@ -138,6 +138,11 @@ impl Filter {
         batch.add_addresses(NODES, new);
         batch.commit().map_err(kernel(&self.table))
     }
+}
+
+/// Whether a packet is for the vxlan device with these settings.
+pub(super) fn is_vxlan(Vxlan { port, vni }: Vxlan) -> Vec<u8> {
+    [is::to_port(UDP, port), is::transport_bytes(VNI_OFFSET, &vni.to_be_bytes()[1..])].concat()
 }
 
 /// Makes a further table that marks TCP from and to `port` of these masters, or removes it if there
@@ -167,9 +172,9 @@ pub(crate) fn mark_masters(
     batch.commit().map_err(kernel(&name))
 }
 
-/// Removes the table of a bridge, if there is one.
-pub(crate) fn remove(bridge: &str) -> Result<(), NetworkError> {
-    remove_table(&format!("{TABLE_PREFIX}{bridge}"))
+/// Removes the table that is named after a link, if there is one.
+pub(crate) fn remove(link: &str) -> Result<(), NetworkError> {
+    remove_table(&format!("{TABLE_PREFIX}{link}"))
 }
 
 fn remove_table(name: &str) -> Result<(), NetworkError> {

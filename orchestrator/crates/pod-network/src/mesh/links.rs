@@ -10,11 +10,13 @@ use rtnetlink::packet_route::address::AddressAttribute;
 use rtnetlink::packet_route::link::{
     InfoData, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
 };
-use rtnetlink::packet_route::neighbour::NeighbourFlags;
-use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteMetric, RouteProtocol};
+use rtnetlink::packet_route::neighbour::{NeighbourAttribute, NeighbourFlags};
+use rtnetlink::packet_route::route::{
+    RouteAttribute, RouteMessage, RouteMetric, RouteProtocol, RouteType,
+};
 use rtnetlink::{Handle, LinkUnspec, LinkVxlan, NeighbourAddRequest, RouteMessageBuilder};
 
-use super::{MeshOptions, Peer, Vxlan};
+use super::{MeshOptions, Peer, Vxlan, cluster_set};
 use crate::bridge::{self, DEFAULT_MTU, mtu_of};
 use crate::link::{self, failed, hardware_address, is, name_of, with_netlink};
 use crate::{
@@ -24,6 +26,8 @@ use api::Cidr;
 
 /// The protocol number of the routes to peers; the route of the Service range has 201.
 pub(super) const PROTOCOL: u8 = 202;
+/// That of the routes to other clusters.
+pub(super) const CLUSTER_SET_PROTOCOL: RouteProtocol = RouteProtocol::Other(203);
 /// The headers of IPv4, UDP, vxlan and the inner Ethernet frame.
 const VXLAN_OVERHEAD: u32 = 50;
 
@@ -32,10 +36,18 @@ pub(crate) fn device_name(bridge: &str) -> String {
     format!("{bridge}{VXLAN_SUFFIX}")
 }
 
+/// Whether a cluster has made the route for another member of its federation.
+pub(crate) fn leads_to_cluster(route: &RouteMessage) -> bool {
+    route.header.protocol == CLUSTER_SET_PROTOCOL
+}
+
 /// Writes the entries, and knows the links that they depend on.
 pub(super) struct Links<'a> {
     network: &'a Network,
     options: &'a MeshOptions,
+    protocol: RouteProtocol,
+    /// The name of the vxlan device.
+    name: String,
     /// The index of the vxlan device.
     pub(super) device: Option<u32>,
     /// The index of the link with the node's address.
@@ -44,7 +56,15 @@ pub(super) struct Links<'a> {
 
 impl<'a> Links<'a> {
     pub(super) fn new(network: &'a Network, options: &'a MeshOptions) -> Self {
-        Self { network, options, device: None, underlay: None }
+        let (protocol, name) =
+            (RouteProtocol::Other(PROTOCOL), device_name(&network.config.bridge));
+        Self { network, options, protocol, name, device: None, underlay: None }
+    }
+
+    /// For the nodes of other clusters.
+    pub(super) fn to_clusters(network: &'a Network, options: &'a MeshOptions) -> Self {
+        let name = cluster_set::device_name(&network.config.bridge);
+        Self { protocol: CLUSTER_SET_PROTOCOL, name, ..Self::new(network, options) }
     }
 
     /// Makes or removes the device, and removes the routes to other nodes than those of `ranges`.
@@ -54,23 +74,11 @@ impl<'a> Links<'a> {
         needs_device: bool,
         ranges: &BTreeSet<Cidr>,
     ) -> Result<u32, NetworkError> {
-        let (network, options) = (self.network, self.options);
+        let vxlan = self.options.vxlan.filter(|_| needs_device);
         with_netlink(async |handle| {
             let links = link::all(&handle).await?;
             let routes = routes::list(&handle, &links).await?;
-            self.underlay = link_with(&handle, options.address).await?;
-            let mtu = mtu(options, network.options.mtu, self.underlay, &routes, &links);
-            let name = device_name(&network.config.bridge);
-            let vxlan = options.vxlan.filter(|_| needs_device);
-            let mut device = links.iter().find(|link| name_of(link) == Some(&name));
-            let fits = |device| vxlan.is_some_and(|vxlan| has(device, vxlan, options.address));
-            if let Some(unfit) = device.take_if(|device| !fits(*device)) {
-                link::delete(&handle, unfit.header.index, &name).await?;
-            }
-            self.device = match vxlan {
-                Some(vxlan) => Some(self.ensure_device(&handle, device, vxlan, mtu).await?),
-                None => None,
-            };
+            let mtu = self.sync_device(&handle, vxlan, &routes, &links).await?;
             for (message, route) in routes {
                 if self.leads_to_node(&route) && !ranges.contains(&route.range) {
                     let deleted = handle.route().del(message).execute().await;
@@ -80,6 +88,31 @@ impl<'a> Links<'a> {
             Ok(mtu)
         })
         .await
+    }
+
+    /// Makes the device with these settings, or removes it. Returns the largest packet that should
+    /// reach a peer.
+    pub(super) async fn sync_device(
+        &mut self,
+        handle: &Handle,
+        vxlan: Option<Vxlan>,
+        routes: &[(RouteMessage, Route)],
+        links: &[LinkMessage],
+    ) -> Result<u32, NetworkError> {
+        let (network, options) = (self.network, self.options);
+        self.underlay = link_with(handle, options.address).await?;
+        let mtu = mtu(options, network.options.mtu, self.underlay, routes, links);
+        let name = self.name.as_str();
+        let mut device = links.iter().find(|link| name_of(link) == Some(name));
+        let fits = |device| vxlan.is_some_and(|vxlan| has(device, vxlan, options.address));
+        if let Some(unfit) = device.take_if(|device| !fits(*device)) {
+            link::delete(handle, unfit.header.index, name).await?;
+        }
+        self.device = match vxlan {
+            Some(vxlan) => Some(self.ensure_device(handle, device, vxlan, mtu).await?),
+            None => None,
+        };
+        Ok(mtu)
     }
 
     /// True also of the routes that the cloud controller of an earlier version made.
@@ -99,7 +132,7 @@ impl<'a> Links<'a> {
         mtu: u32,
     ) -> Result<u32, NetworkError> {
         let (config, gateway) = (&self.network.config, self.network.gateway());
-        let name = device_name(&config.bridge);
+        let name = self.name.clone();
         if present.is_none() {
             let device = LinkVxlan::new(&name, vni).port(port).local(self.options.address);
             let device = device.learning(false).address(hardware_address(gateway)).build();
@@ -122,13 +155,23 @@ impl<'a> Links<'a> {
         Ok(index)
     }
 
-    /// Writes a peer's entries, the route last.
-    pub(super) async fn add(&self, handle: &Handle, peer: &Peer) -> Result<(), NetworkError> {
+    /// Writes a peer's entries, the route last. `remote` is its device, if that differs from ours.
+    pub(super) async fn add(
+        &self,
+        handle: &Handle,
+        peer: &Peer,
+        remote: Option<Vxlan>,
+    ) -> Result<(), NetworkError> {
         let Peer { pod_cidr, address, .. } = *peer;
         let route = self.route_to(peer).pref_source(self.network.gateway());
         let (route, context) = match self.device.filter(|_| peer.is_encapsulated) {
             Some(device) => {
-                for entry in entries(handle, device, peer) {
+                let [mut forwarding, neighbour] = entries(handle, device, peer);
+                if let Some(Vxlan { port, vni }) = remote {
+                    let settings = [NeighbourAttribute::Port(port), NeighbourAttribute::Vni(vni)];
+                    forwarding.message_mut().attributes.extend(settings);
+                }
+                for entry in [forwarding, neighbour] {
                     let added = entry.replace().execute().await;
                     added.map_err(failed(format!("vxlan entry for {address}")))?;
                 }
@@ -150,7 +193,7 @@ impl<'a> Links<'a> {
         with_netlink(async |handle| {
             for peer in peers {
                 let context = || format!("removing the route {}", peer.pod_cidr);
-                let route = self.route_to(peer).build();
+                let route = self.route_to(peer).kind(RouteType::Unspec).build();
                 unless_gone(handle.route().del(route).execute().await, context)?;
                 let Some(device) = self.device else { continue };
                 for mut entry in entries(&handle, device, peer) {
@@ -166,7 +209,7 @@ impl<'a> Links<'a> {
     fn route_to(&self, peer: &Peer) -> RouteMessageBuilder<Ipv4Addr> {
         RouteMessageBuilder::<Ipv4Addr>::new()
             .destination_prefix(peer.pod_cidr.network(), peer.pod_cidr.prefix_length())
-            .protocol(RouteProtocol::Other(PROTOCOL))
+            .protocol(self.protocol)
             .priority(self.network.config.metric)
     }
 }
@@ -246,13 +289,12 @@ pub(crate) async fn pod_mtu(
     Ok(Some(mtu(options, None, link_with(handle, options.address).await?, routes, links)))
 }
 
-/// Removes the vxlan device of a bridge, with its entries. Not an error if there is none.
-pub(crate) async fn remove_device(bridge: &str) -> Result<(), NetworkError> {
-    let name = device_name(bridge);
+/// Removes a vxlan device, with its entries. Not an error if there is none.
+pub(crate) async fn remove_device(name: &str) -> Result<(), NetworkError> {
     with_netlink(async |handle| {
         // The kernel refuses to look up a name that is too long for a link.
-        match link::all(&handle).await?.iter().find(|link| name_of(link) == Some(&name)) {
-            Some(device) => link::delete(&handle, device.header.index, &name).await,
+        match link::all(&handle).await?.iter().find(|link| name_of(link) == Some(name)) {
+            Some(device) => link::delete(&handle, device.header.index, name).await,
             None => Ok(()),
         }
     })

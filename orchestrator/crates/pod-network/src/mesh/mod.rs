@@ -13,8 +13,10 @@
 //! A peer that comes, goes or moves costs its own entries. All are written again only when the
 //! kernel reports that some may be lost (`events`). The vxlan device with its port (`links`), and
 //! the table that guards it (`filter`), exist only while there is a peer. They outlive the process,
-//! as the pods do. `probe` finds the peers that are out of reach all the same.
+//! as the pods do. `probe` finds the peers that are out of reach all the same. `cluster_set`
+//! leads to the nodes of other clusters.
 
+pub(crate) mod cluster_set;
 mod events;
 mod filter;
 mod links;
@@ -37,7 +39,7 @@ pub(crate) use self::events::is_peer_route;
 use self::filter::Filter;
 pub(crate) use self::filter::{TABLE_PREFIX, mark_masters, remove as remove_filter};
 use self::links::Links;
-pub(crate) use self::links::{device_name, pod_mtu, remove_device};
+pub(crate) use self::links::{device_name, leads_to_cluster, pod_mtu, remove_device};
 pub use self::probe::{Prober, Report};
 use crate::link::with_netlink;
 use crate::monitor::Monitor;
@@ -279,7 +281,8 @@ impl<'a> Mesh<'a> {
         // The port is guarded before it opens, and until it has closed.
         if needs_table {
             let addresses = self.peers.values().map(|peer| peer.address).collect();
-            blocking(move || filter.ensure(&addresses, afresh)).await?;
+            let sets = [(filter::NODES.to_owned(), addresses)].into();
+            blocking(move || filter.ensure(&sets, afresh)).await?;
         }
         if !self.network.has_plugin() {
             let ranges = self.peers.values().map(|peer| peer.pod_cidr).collect();
@@ -299,7 +302,7 @@ impl<'a> Mesh<'a> {
             with_netlink(async |handle| {
                 for name in names {
                     let Some(peer) = peers.get(&name) else { continue };
-                    match links.add(&handle, peer).await {
+                    match links.add(&handle, peer, None).await {
                         Ok(()) => refused.remove(&name),
                         Err(error) => refused.insert(name, error.to_string()),
                     };
