@@ -30,7 +30,8 @@ pub(crate) struct Agent {
 impl Agent {
     /// Runs the member's controllers until it is dropped.
     pub(crate) async fn run(&self) {
-        let controllers: Vec<BoxFuture<'_, ()>> = vec![];
+        let controllers: Vec<BoxFuture<'_, ()>> =
+            vec![Box::pin(crate::services::member::run(self))];
         join_all(controllers).await;
     }
 }

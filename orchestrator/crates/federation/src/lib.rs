@@ -14,6 +14,7 @@ mod controller;
 mod crds;
 mod member;
 mod reflector;
+mod services;
 
 pub use self::connection::Api;
 pub use apiclient::Error;

@@ -1,0 +1,115 @@
+//! Sends exported Services to the hub, and keeps the conditions of their ServiceExports.
+
+use serde_json::json;
+
+use super::{Shared, WORKERS, enqueue_by_hub_name, set_condition, write_status};
+use crate::cache::Cache;
+use crate::connection::found;
+use crate::controller::{Reconciled, WorkQueue};
+use crate::services::plan::export::{Progress, conditions, export, restrict};
+use crate::services::plan::model::{Cause, Export, digest};
+use crate::services::{EXPORTED_SERVICE, SERVICE_EXPORT, network_key, spec, write_spec};
+use crate::{Api, Error};
+use api::{Key, Object};
+
+const NO_RANGE: &str =
+    "the agent does not know this cluster's pod range; start it with --cluster-cidr";
+
+struct Exporter<'a> {
+    shared: &'a Shared<'a>,
+    /// The ServiceExports.
+    requests: Cache<Object>,
+    /// The digests of what the hub has.
+    sent: Cache<String>,
+}
+
+/// Runs until it is dropped.
+pub(super) async fn run(shared: &Shared<'_>) {
+    let agent = shared.agent;
+    let digested = |object| Some(digest(&json!(spec::<Export>(object))));
+    let this = &Exporter {
+        shared,
+        requests: Cache::new(&agent.local, SERVICE_EXPORT.list_path(None), Some),
+        sent: Cache::new(&agent.hub, EXPORTED_SERVICE.list_path(Some(&agent.namespace)), digested),
+    };
+    let queue = WorkQueue::default();
+    this.subscribe(&queue);
+    let reconcile = async {
+        tokio::join!(this.requests.synced(), this.sent.synced());
+        tokio::join!(shared.admissions.synced(), shared.imports.synced());
+        queue.run("service-export", WORKERS, |key| Box::pin(this.reconcile(key))).await;
+    };
+    tokio::join!(this.requests.run(), this.sent.run(), reconcile);
+}
+
+/// Marks the ServiceExports of a cluster that has left.
+pub(super) async fn reset(local: &Api) -> Result<(), Error> {
+    let ready = ("Ready", false, Cause::new("Pending", "this cluster is in no federation"));
+    for old in found(local.list(&SERVICE_EXPORT.list_path(None)).await)?.unwrap_or_default() {
+        let mut new = old.clone();
+        new.remove("/status");
+        set_condition(&mut new, &ready);
+        write_status(local, SERVICE_EXPORT, &old, &new).await?;
+    }
+    Ok(())
+}
+
+impl Exporter<'_> {
+    fn subscribe(&self, queue: &WorkQueue<Key>) {
+        enqueue_by_hub_name(&self.sent, queue);
+        enqueue_by_hub_name(&self.shared.imports, queue);
+        let queue = queue.clone();
+        let enqueue = move |key: &Key| queue.add(key.clone());
+        self.shared.services.on_change(enqueue.clone());
+        let (requests, enqueue_request) = (self.requests.clone(), enqueue.clone());
+        self.requests.on_change(move |key, _, _| enqueue_request(key));
+        self.shared.admissions.on_change(move |_, old, new| {
+            if old.map(|it| &it.refusal) != new.map(|it| &it.refusal) {
+                requests.all().iter().for_each(|(key, _)| enqueue(key));
+            }
+        });
+    }
+
+    async fn reconcile(&self, key: Key) -> Reconciled {
+        let (agent, hub_key) = (self.shared.agent, self.shared.hub_key(&key));
+        let Some(request) = self.requests.get(&key).filter(|it| !it.is_deleting()) else {
+            return self.send(&hub_key, None).await;
+        };
+        let (export, progress) = self.plan(&request).await;
+        let sent = self.send(&hub_key, export).await;
+        let import = self.shared.imports.get(&hub_key);
+        let import = import.filter(|import| import.clusters.contains_key(&agent.name));
+        let mut updated = (*request).clone();
+        for condition in conditions(progress, import.as_deref()) {
+            set_condition(&mut updated, &condition);
+        }
+        sent.and(write_status(&agent.local, SERVICE_EXPORT, &request, &updated).await)
+    }
+
+    async fn plan(&self, request: &Object) -> (Option<Export>, Progress) {
+        let Shared { agent, admissions, services, .. } = self.shared;
+        let (service, slices) = services.get(&request.key()).await;
+        let refusal =
+            admissions.get(&network_key(&agent.namespace)).and_then(|it| it.refusal.clone());
+        match (export(request, service.as_deref(), &slices), agent.network, refusal) {
+            (Err(cause), ..) => (None, Progress::Invalid(cause)),
+            (_, None, _) => (None, Progress::Refused(NO_RANGE.to_owned())),
+            (.., Some(why)) => (None, Progress::Refused(why)),
+            (Ok(mut export), Some(network), None) => {
+                let message = restrict(&mut export.backends, network.cluster_cidr);
+                (Some(export), Progress::Sent(message))
+            }
+        }
+    }
+
+    async fn send(&self, key: &Key, export: Option<Export>) -> Reconciled {
+        let (hub, spec) = (&self.shared.agent.hub, export.map(|export| json!(export)));
+        if self.sent.get(key).as_deref() == spec.as_ref().map(digest).as_ref() {
+            return Ok(None);
+        }
+        match spec {
+            Some(spec) => write_spec(hub, EXPORTED_SERVICE, key, &spec).await,
+            None => hub.delete(&EXPORTED_SERVICE.path(key), None).await.map(|()| None),
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! Reports the member's ranges and nodes to the hub, and passes those of the others on to its nodes.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use super::Shared;
+use crate::agent::{Agent, PodNetwork};
+use crate::cache::Cache;
+use crate::controller::{Reconciled, WorkQueue};
+use crate::names::NODE;
+use crate::services::{CONFIG_MAP, EXPORTED_NETWORK, network_key, spec, write_spec};
+use api::{Cidr, Object};
+use apiclient::with_query;
+use pod_network::{ClusterNetwork, ClusterSet};
+
+/// The nodes get this long to add a cluster's routes before its endpoints come, and to drop its
+/// endpoints before its routes go. Otherwise packets for its pods would take the default route.
+const NODES_FOLLOW: Duration = Duration::from_secs(1);
+/// Changes of nodes are collected for this long.
+const NODE_BATCH: Duration = Duration::from_millis(200);
+
+/// By cluster.
+pub(super) type PodRanges = BTreeMap<String, Cidr>;
+
+/// Runs until it is dropped.
+pub(super) async fn run(shared: &Shared<'_>) {
+    tokio::join!(keep_report(shared.agent), keep_config_map(shared));
+}
+
+async fn keep_report(agent: &Agent) {
+    let nodes = &Cache::new(&agent.local, NODE.list_path(None), |node| range_and_address(&node));
+    let reports = &Cache::new(&agent.hub, EXPORTED_NETWORK.list_path(Some(&agent.namespace)), spec);
+    let queue = WorkQueue::default();
+    let (for_nodes, for_reports) = (queue.clone(), queue.clone());
+    nodes.on_change(move |_, _, _| for_nodes.add_after((), NODE_BATCH));
+    reports.on_change(move |_, _, _| for_reports.add(()));
+    queue.add(());
+    let reconcile = queue.run("network-export", 1, |()| Box::pin(report(agent, nodes, reports)));
+    tokio::join!(nodes.run(), reports.run(), reconcile);
+}
+
+fn range_and_address(node: &Object) -> Option<(Cidr, Ipv4Addr)> {
+    let mut ranges = node.items("/spec/podCIDRs").iter().filter_map(Value::as_str);
+    let mut internal =
+        node.items("/status/addresses").iter().filter(|it| it["type"] == "InternalIP");
+    let address = internal.find_map(|it| it["address"].as_str()?.parse().ok())?;
+    Some((ranges.find_map(|range| range.parse().ok())?, address))
+}
+
+async fn report(
+    agent: &Agent,
+    nodes: &Cache<(Cidr, Ipv4Addr)>,
+    reports: &Cache<ClusterNetwork>,
+) -> Reconciled {
+    tokio::join!(nodes.synced(), reports.synced());
+    let key = network_key(&agent.namespace);
+    let wanted = agent.network.map(|PodNetwork { cluster_cidr, service_cidr, vxlan_port }| {
+        let nodes = nodes.all().into_iter().map(|(_, node)| *node).collect();
+        ClusterNetwork { cluster_cidr, service_cidr, vxlan_port, nodes }
+    });
+    if reports.get(&key).as_deref() == wanted.as_ref() {
+        return Ok(None);
+    }
+    match wanted {
+        Some(wanted) => write_spec(&agent.hub, EXPORTED_NETWORK, &key, &json!(wanted)).await,
+        None => agent.hub.delete(&EXPORTED_NETWORK.path(&key), None).await.map(|()| None),
+    }
+}
+
+async fn keep_config_map(shared: &Shared<'_>) {
+    let key = ClusterSet::config_map();
+    let named = format!("metadata.name={}", key.name);
+    let path = CONFIG_MAP.list_path(key.namespace.as_deref());
+    let maps =
+        &Cache::new(&shared.agent.local, with_query(&path, &[("fieldSelector", &named)]), |map| {
+            serde_json::from_str(map.get("/data")?[ClusterSet::DATA_KEY].as_str()?).ok()
+        });
+    let queue = WorkQueue::default();
+    let (for_maps, for_admissions) = (queue.clone(), queue.clone());
+    maps.on_change(move |_, _, _| for_maps.add(()));
+    shared.admissions.on_change(move |_, _, _| for_admissions.add(()));
+    queue.add(());
+    tokio::join!(maps.run(), queue.run("network-import", 1, |()| Box::pin(connect(shared, maps))));
+}
+
+async fn connect(shared: &Shared<'_>, maps: &Cache<ClusterSet>) -> Reconciled {
+    maps.synced().await;
+    let Some(wanted) = wanted(shared) else { return Ok(None) };
+    let key = ClusterSet::config_map();
+    let present = maps.get(&key).unwrap_or_default();
+    let (before, after) = (pod_ranges(&present), pod_ranges(&wanted));
+    let mut kept = before.clone();
+    kept.retain(|name, range| after.get(name) == Some(range));
+    if kept != before {
+        publish(shared, &kept);
+        sleep(NODES_FOLLOW).await;
+    }
+    if *present != wanted {
+        let fields = json!({"data": {ClusterSet::DATA_KEY: json!(wanted).to_string()}});
+        shared.agent.local.apply(&CONFIG_MAP.path(&key), &CONFIG_MAP.object(&key, fields)).await?;
+    }
+    if kept != after {
+        sleep(NODES_FOLLOW).await;
+    }
+    publish(shared, &after);
+    Ok(None)
+}
+
+/// `None` until the hub has judged the member's present range.
+fn wanted(shared: &Shared<'_>) -> Option<ClusterSet> {
+    let Some(network) = shared.agent.network else { return Some(ClusterSet::default()) };
+    let mut clusters =
+        shared.admissions.get(&network_key(&shared.agent.namespace))?.clusters.clone();
+    let own = clusters.remove(&shared.agent.name);
+    own.is_none_or(|own| own.cluster_cidr == network.cluster_cidr)
+        .then_some(ClusterSet { vxlan_port: network.vxlan_port, clusters })
+}
+
+fn pod_ranges(set: &ClusterSet) -> PodRanges {
+    set.clusters.iter().map(|(name, network)| (name.clone(), network.cluster_cidr)).collect()
+}
+
+fn publish(shared: &Shared<'_>, ranges: &PodRanges) {
+    shared.routed.send_if_modified(|old| old.replace(ranges.clone()).as_ref() != Some(ranges));
+}
