@@ -31,7 +31,7 @@ impl Agent {
     /// Runs the member's controllers until it is dropped.
     pub(crate) async fn run(&self) {
         let controllers: Vec<BoxFuture<'_, ()>> =
-            vec![Box::pin(crate::services::member::run(self))];
+            vec![Box::pin(crate::work::run(self)), Box::pin(crate::services::member::run(self))];
         join_all(controllers).await;
     }
 }

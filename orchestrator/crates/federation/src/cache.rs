@@ -71,6 +71,10 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
         _ = self.0.synced.subscribe().wait_for(|synced| *synced).await;
     }
 
+    pub(crate) fn is_synced(&self) -> bool {
+        *self.0.synced.borrow()
+    }
+
     pub(crate) fn get(&self, key: &Key) -> Option<Arc<T>> {
         lock(&self.0.objects).get(key).cloned()
     }
@@ -78,6 +82,13 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
     /// In the order of their keys.
     pub(crate) fn all(&self) -> Vec<(Key, Arc<T>)> {
         lock(&self.0.objects).iter().map(|(key, it)| (key.clone(), Arc::clone(it))).collect()
+    }
+
+    /// Visits no object that has a namespace.
+    pub(crate) fn cluster_scoped(&self) -> Vec<(Key, Arc<T>)> {
+        let objects = lock(&self.0.objects);
+        let within = objects.iter().take_while(|(key, _)| key.namespace.is_none());
+        within.map(|(key, it)| (key.clone(), Arc::clone(it))).collect()
     }
 
     /// Visits no object of another namespace.

@@ -97,6 +97,12 @@ impl Api {
         self.request(Method::PATCH, &managed(path), media, Some(patch)).await
     }
 
+    /// A JSON patch, which unlike a merge patch can replace a map.
+    pub(crate) async fn json_patch(&self, path: &str, patch: &Value) -> Result<Object, Error> {
+        self.request(Method::PATCH, &managed(path), "application/json-patch+json", Some(patch))
+            .await
+    }
+
     /// Deletes an object and its dependents, with `uid` only that object. It need not exist.
     #[tasks::boxed]
     pub async fn delete(&self, path: &str, uid: Option<&str>) -> Result<(), Error> {

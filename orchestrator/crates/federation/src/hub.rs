@@ -8,7 +8,7 @@ use crate::names::{CLUSTER_PROFILE, SYSTEM_NAMESPACE};
 use crate::{Api, crds};
 
 /// The kinds that a hub serves.
-const CRDS: &[&str] = &[crate::services::HUB_CRDS];
+const CRDS: &[&str] = &[crate::placement::CRDS, crate::services::HUB_CRDS];
 
 /// What the hub's controllers share.
 #[derive(Clone)]
@@ -28,7 +28,8 @@ pub async fn run(api: Api) {
     let hub = Hub { members: Cache::new(&api, profiles, |profile| Member::of(&profile)), api };
     let controllers = async {
         hub.members.synced().await;
-        let controllers: Vec<BoxFuture<'_, ()>> = vec![Box::pin(crate::services::hub::run(&hub))];
+        let controllers: Vec<BoxFuture<'_, ()>> =
+            vec![Box::pin(crate::placement::run(&hub)), Box::pin(crate::services::hub::run(&hub))];
         join_all(controllers).await;
     };
     tokio::join!(hub.members.run(), controllers);

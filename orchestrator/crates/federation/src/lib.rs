@@ -13,8 +13,11 @@ mod connection;
 mod controller;
 mod crds;
 mod member;
+mod placement;
 mod reflector;
 mod services;
+mod watches;
+mod work;
 
 pub use self::connection::Api;
 pub use apiclient::Error;

@@ -1,0 +1,190 @@
+//! The hub's side of placement.
+//!
+//! ```text
+//!   template ── PropagationPolicy ──▶ a Work in each member's namespace ──▶ copy in the member
+//!   its status ◀────── added up ───── their statuses ◀────────────────────── its status
+//! ```
+//!
+//! The unit of work is one template. All decisions are recorded in its Works, so a restarted hub
+//! decides the same and writes nothing.
+
+mod plan;
+mod templates;
+mod write;
+mod overview;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use jiff::Timestamp;
+
+pub(crate) use self::overview::overview;
+use self::plan::{ADMIN_NAMESPACE, Index, Input, Policy, Template};
+use self::templates::{Lookup, Templates};
+use crate::cache::{Cache, lock};
+use crate::connection::other;
+use crate::controller::{Reconciled, WorkQueue};
+use crate::hub::Hub;
+use crate::member::Member;
+use crate::names::{API_VERSION, Kind, WORK, member_of_namespace};
+use crate::work::model::Work;
+use crate::work::resource::ObjectId;
+use api::Key;
+
+pub(crate) const CRDS: &str = include_str!("crds.yaml");
+
+const POLICY: Kind = Kind::new(API_VERSION, "PropagationPolicy", "propagationpolicies");
+const WORKERS: usize = 16;
+/// How often a template checks whether the caches have caught up.
+const CACHE_POLL: Duration = Duration::from_secs(1);
+/// How long it waits for its own write: a new list does not show one that was deleted meanwhile.
+const WRITE_WAIT: Duration = Duration::from_secs(30);
+/// A dependency outlasts its last dependent by this time, in case that is only being replaced.
+const RELEASE_DELAY: Duration = Duration::from_secs(2);
+
+struct Placer {
+    hub: Hub,
+    queue: WorkQueue<ObjectId>,
+    templates: Arc<Templates>,
+    /// An unreadable policy stops placement in its namespace: to skip it would delete its copies.
+    policies: Cache<Result<Arc<Policy>, String>>,
+    index: Mutex<Index>,
+    /// The highest `resourceVersion` of a Work in `index`.
+    indexed_version: AtomicI64,
+    /// The `resourceVersion` and time of a template's last write of a Work, until it is indexed.
+    written: Mutex<BTreeMap<ObjectId, (i64, Instant)>>,
+    /// Hashes of a template's present warnings that have an event.
+    warned: Mutex<BTreeMap<ObjectId, BTreeSet<u64>>>,
+    connected_since: Mutex<Option<Timestamp>>,
+}
+
+/// Runs until it is dropped.
+pub(crate) async fn run(hub: &Hub) {
+    let queue = WorkQueue::default();
+    let placer = Arc::new(Placer {
+        hub: hub.clone(),
+        templates: Templates::new(&hub.api, queue.clone()),
+        queue,
+        policies: Cache::new(&hub.api, POLICY.list_path(None), |policy| {
+            Some(Policy::of(&policy).map(Arc::new))
+        }),
+        index: Mutex::default(),
+        indexed_version: AtomicI64::new(0),
+        written: Mutex::default(),
+        warned: Mutex::default(),
+        connected_since: Mutex::default(),
+    });
+    let works = Cache::new(&hub.api, WORK.list_path(None), |work| {
+        Some((Arc::new(Work::of(&work)?), work.resource_version()?))
+    });
+    let this = Arc::clone(&placer);
+    works.on_change(move |key, old, new| {
+        let Some((work, version)) = new.or(old) else { return };
+        this.work_changed(key, &work.spec.object, new.map(|_| work));
+        this.indexed_version.fetch_max(*version, Ordering::Release);
+    });
+    let templates = Arc::clone(&placer.templates);
+    placer.policies.on_change(move |key, _, _| {
+        templates.enqueue_for_policies(key.namespace.as_deref().unwrap_or_default());
+    });
+    let this = Arc::downgrade(&placer);
+    hub.members.on_change(move |key, old, new| {
+        // Free capacity matters only when replicas are added.
+        let [before, after] = [old, new].map(|it| it.map(|it| (&it.labels, it.unhealthy_since)));
+        if let Some(this) = this.upgrade().filter(|_| before != after) {
+            this.member_changed(&key.name, old, new);
+        }
+    });
+    let place = async {
+        tokio::join!(works.synced(), placer.policies.synced());
+        placer.queue.run("placement", WORKERS, |id| Box::pin(placer.reconcile(id))).await;
+    };
+    tokio::join!(works.run(), placer.policies.run(), placer.templates.run(), place);
+}
+
+impl Placer {
+    fn work_changed(&self, key: &Key, id: &ObjectId, work: Option<&Arc<Work>>) {
+        let Some(member) = key.namespace.as_deref().and_then(member_of_namespace) else { return };
+        let changes = lock(&self.index).set(id, member, work);
+        changes.required.into_iter().for_each(|id| self.queue.add(id));
+        changes.released.into_iter().for_each(|id| self.queue.add_after(id, RELEASE_DELAY));
+        self.queue.add(id.clone());
+    }
+
+    fn member_changed(&self, name: &str, old: Option<&Member>, new: Option<&Member>) {
+        let before = *lock(&self.connected_since);
+        let since = plan::connected_since(before, &self.members(), Timestamp::now());
+        *lock(&self.connected_since) = since;
+        let concerned = self.policies.all().into_iter().filter(|(_, policy)| {
+            let selects = |it| policy.as_deref().is_ok_and(|policy| policy.selects(it));
+            since != before || old.into_iter().chain(new).any(selects)
+        });
+        for namespace in BTreeSet::from_iter(concerned.filter_map(|(key, _)| key.namespace)) {
+            self.templates.enqueue_for_policies(&namespace);
+        }
+        lock(&self.index).placed_in(name).into_iter().for_each(|id| self.queue.add(id));
+    }
+
+    async fn reconcile(&self, id: ObjectId) -> Reconciled {
+        let template = match self.templates.get(&id) {
+            _ if self.awaits_own_write(&id) => return Ok(Some(CACHE_POLL)),
+            Lookup::Found(template) => Some(template),
+            Lookup::Unknown if !lock(&self.index).works(&id).is_empty() => {
+                return Ok(Some(CACHE_POLL));
+            }
+            Lookup::Unknown => return Ok(None),
+            Lookup::Absent => None,
+        };
+        let input = self.input(id, template).map_err(other)?;
+        let plan = plan::plan(&input);
+        // A member that cannot be written to holds up neither the others nor the status.
+        let works = self.write_works(&input, &plan.actions).await;
+        let status = self.write_status(&input, plan.status.as_ref()).await;
+        let warnings = self.write_warnings(&input, &plan.warnings).await;
+        works.and(status).and(warnings)?;
+        Ok(plan.again_at.map(|at| at.duration_since(input.now).unsigned_abs()))
+    }
+
+    fn awaits_own_write(&self, id: &ObjectId) -> bool {
+        let (mut written, indexed) =
+            (lock(&self.written), self.indexed_version.load(Ordering::Acquire));
+        let waits =
+            written.get(id).is_some_and(|(it, at)| *it > indexed && at.elapsed() < WRITE_WAIT);
+        if !waits {
+            written.remove(id);
+        }
+        waits
+    }
+
+    fn input(&self, id: ObjectId, template: Option<Arc<Template>>) -> Result<Input, String> {
+        let own = template.as_ref().and_then(|it| it.policy_namespace.as_deref());
+        let namespaces = own.into_iter().chain(id.namespace.is_empty().then_some(ADMIN_NAMESPACE));
+        let policies = namespaces.flat_map(|namespace| self.policies.in_namespace(namespace));
+        let policies: Vec<_> = policies.map(|(_, it)| (*it).clone()).collect::<Result<_, _>>()?;
+        let index = lock(&self.index);
+        let mut required_in = BTreeMap::new();
+        for (member, policy) in index.dependents(&id) {
+            let (namespace, name) = policy.split_once('/').unwrap_or_default();
+            let policy = self.policies.get(&Key::namespaced(namespace, name));
+            let policy = policy.map(|it| (*it).clone()).transpose()?;
+            let first: &mut Option<_> = required_in.entry(member).or_default();
+            *first = first.take().or(policy);
+        }
+        Ok(Input {
+            policy: template.as_ref().and_then(|template| Policy::choose(&policies, template)),
+            required_in,
+            members: self.members(),
+            works: index.works(&id),
+            connected_since: *lock(&self.connected_since),
+            now: Timestamp::now(),
+            template,
+            id,
+        })
+    }
+
+    fn members(&self) -> Vec<Arc<Member>> {
+        self.hub.members.all().into_iter().map(|(_, member)| member).collect()
+    }
+}

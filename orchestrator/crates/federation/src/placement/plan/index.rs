@@ -1,0 +1,71 @@
+//! The Works of the hub by their template, and by the objects that they depend on.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::work::model::Work;
+use crate::work::resource::ObjectId;
+
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct Index {
+    /// By template and member.
+    works: BTreeMap<(ObjectId, String), Arc<Work>>,
+    /// The number of Works by dependency, member and policy.
+    dependents: BTreeMap<(ObjectId, String, String), usize>,
+}
+
+/// The dependencies that a change of a Work concerns.
+#[derive(Debug, Default)]
+pub(crate) struct Changes {
+    pub(crate) required: Vec<ObjectId>,
+    pub(crate) released: Vec<ObjectId>,
+}
+
+impl Index {
+    pub(crate) fn set(&mut self, id: &ObjectId, member: &str, new: Option<&Arc<Work>>) -> Changes {
+        let (key, mut changes) = ((id.clone(), member.to_owned()), Changes::default());
+        let old = match new {
+            Some(new) => self.works.insert(key, Arc::clone(new)),
+            None => self.works.remove(&key),
+        };
+        let keys = |work: &Arc<Work>| {
+            let key = |id: &ObjectId| (id.clone(), member.to_owned(), work.spec.policy.clone());
+            Vec::from_iter(work.spec.all_dependencies().map(key))
+        };
+        for key in new.into_iter().flat_map(keys) {
+            let count = self.dependents.entry(key.clone()).or_default();
+            *count += 1;
+            if *count == 1 {
+                changes.required.push(key.0);
+            }
+        }
+        for key in old.iter().flat_map(keys) {
+            let count = self.dependents.get_mut(&key).expect("it was counted with its Work");
+            *count -= 1;
+            if *count == 0 {
+                self.dependents.remove(&key);
+                changes.released.push(key.0);
+            }
+        }
+        changes
+    }
+
+    /// By member.
+    pub(crate) fn works(&self, id: &ObjectId) -> BTreeMap<String, Arc<Work>> {
+        let from = self.works.range((id.clone(), String::new())..);
+        let works = from.take_while(|(key, _)| key.0 == *id);
+        works.map(|(key, work)| (key.1.clone(), Arc::clone(work))).collect()
+    }
+
+    /// The members and policies of the Works that depend on an object.
+    pub(crate) fn dependents(&self, id: &ObjectId) -> Vec<(String, String)> {
+        let from = self.dependents.range((id.clone(), String::new(), String::new())..);
+        let dependents = from.take_while(|(key, _)| key.0 == *id);
+        dependents.map(|(key, _)| (key.1.clone(), key.2.clone())).collect()
+    }
+
+    /// The templates that have a Work in a member.
+    pub(crate) fn placed_in(&self, member: &str) -> Vec<ObjectId> {
+        self.works.keys().filter(|key| key.1 == member).map(|key| key.0.clone()).collect()
+    }
+}

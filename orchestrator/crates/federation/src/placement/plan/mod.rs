@@ -1,0 +1,267 @@
+//! The pure core of placement: from one template, its policy, the members and its Works, to the
+//! writes that are due.
+
+mod policy;
+mod template;
+mod divide;
+mod status;
+mod index;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use jiff::{SignedDuration, Timestamp};
+use serde_json::Value;
+
+use self::divide::{Part, divide, is_healthy};
+pub(super) use self::index::Index;
+pub(super) use self::policy::{ADMIN_NAMESPACE, Policy};
+use self::status::CopyStatus;
+pub(super) use self::template::Template;
+use crate::member::Member;
+use crate::work::model::{Phase, Report, Spec, Work};
+use crate::work::resource::{CLAIMS, ObjectId, hash};
+use api::Object;
+
+/// Bounds the Work of a workload that changes again and again and never becomes ready.
+const FORMER_DEPENDENCIES_MAX: usize = 256;
+
+#[derive(Default)]
+pub(super) struct Input {
+    pub(super) id: ObjectId,
+    /// `None` if it has been deleted.
+    pub(super) template: Option<Arc<Template>>,
+    pub(super) policy: Option<Arc<Policy>>,
+    /// The members in which another object depends on it, each with the policy of that object.
+    /// Where that policy has been deleted, the copy stays as it is until the object has gone.
+    pub(super) required_in: BTreeMap<String, Option<Arc<Policy>>>,
+    pub(super) members: Vec<Arc<Member>>,
+    /// By member. Those of a former member are left alone.
+    pub(super) works: BTreeMap<String, Arc<Work>>,
+    /// Since when the hub has heard from at least half of the members; `None` while it does not.
+    pub(super) connected_since: Option<Timestamp>,
+    pub(super) now: Timestamp,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    /// Each with its member.
+    pub(super) actions: Vec<(String, Action)>,
+    pub(super) status: Option<Value>,
+    /// The reasons and messages of events about the template.
+    pub(super) warnings: Vec<(&'static str, String)>,
+    /// The next eviction.
+    pub(super) again_at: Option<Timestamp>,
+    /// By digest, so that equal copies share one.
+    manifests: BTreeMap<String, Arc<Object>>,
+}
+
+#[derive(Debug)]
+pub(super) enum Action {
+    /// Creates or replaces a Work. An order to delete has no manifest.
+    Write(Box<Spec>, Option<Arc<Object>>),
+    /// Removes the Work of a deleted copy.
+    Remove,
+}
+
+/// What one member is to have.
+#[derive(Clone, Copy)]
+struct Target<'a> {
+    template: &'a Template,
+    policy: &'a Policy,
+    /// `None` unless replicas are divided.
+    part: Option<Part>,
+}
+
+pub(super) fn plan(input: &Input) -> Plan {
+    let (mut plan, mut copies, targets) = (Plan::default(), Vec::new(), input.targets());
+    let mut absent = input.divided_replicas().unwrap_or(0);
+    for member in &input.members {
+        let work = input.works.get(&member.name).map(|work| &**work);
+        let target = targets.get(member.name.as_str());
+        let copy = match (target, work) {
+            // The copy of a deleted template goes before that of its namesake comes.
+            (_, Some(work)) if !input.is_of_template(work) => {
+                plan.withdraw(member, work);
+                target.map(|target| target.pending(None))
+            }
+            (Some(target), work) => Some(plan.deliver(member, target, work)),
+            (None, Some(work))
+                if !input.holds_data() && !input.required_in.contains_key(&member.name) =>
+            {
+                plan.withdraw(member, work);
+                None
+            }
+            (None, _) => None,
+        };
+        if is_healthy(member) {
+            copies.extend(copy);
+            absent -= target.and_then(|target| target.part).map_or(0, |part| part.share);
+        }
+    }
+    let Some(template) = &input.template else { return plan };
+    if let Some(policy) = &input.policy
+        && !input.members.iter().any(|member| policy.selects(member))
+    {
+        plan.warnings.push(("NoMember", format!("the policy {} selects no member", policy.name)));
+    }
+    if !targets.is_empty() || !input.works.is_empty() || input.policy.is_some() {
+        plan.status = status::aggregate(template, &copies, absent);
+    }
+    let evictions = input.members.iter().filter_map(|member| input.eviction(member));
+    plan.again_at = evictions.filter(|at| *at > input.now).min();
+    plan
+}
+
+/// The next [`Input::connected_since`]. If most members are silent, the fault is likely the hub's.
+pub(super) fn connected_since(
+    before: Option<Timestamp>,
+    members: &[Arc<Member>],
+    now: Timestamp,
+) -> Option<Timestamp> {
+    let healthy = members.iter().filter(|member| is_healthy(member)).count();
+    (healthy * 2 >= members.len()).then(|| before.unwrap_or(now))
+}
+
+impl Input {
+    fn targets(&self) -> BTreeMap<&str, Target<'_>> {
+        let mut targets = BTreeMap::new();
+        let Some(template) = &self.template else { return targets };
+        for (member, policy) in &self.required_in {
+            let Some(policy) = policy else { continue };
+            targets.insert(member.as_str(), Target { template, policy, part: None });
+        }
+        let Some(policy) = &self.policy else { return targets };
+        if let Some(total) = self.divided_replicas() {
+            for (member, part) in divide(self, template, policy, total) {
+                targets.insert(&member.name, Target { template, policy, part: Some(part) });
+            }
+            return targets;
+        }
+        for member in self.members.iter().filter(|member| policy.selects(member)) {
+            if !template.is_finished || self.active_work(member).is_some() {
+                targets.insert(&member.name, Target { template, policy, part: None });
+            }
+        }
+        targets
+    }
+
+    fn divided_replicas(&self) -> Option<i64> {
+        self.policy.as_ref().filter(|policy| policy.divides())?;
+        self.template.as_ref()?.replicas
+    }
+
+    /// When a silent member loses its share. After an outage of the hub the toleration starts anew.
+    fn eviction(&self, member: &Member) -> Option<Timestamp> {
+        let since = member.unhealthy_since?.max(self.connected_since?);
+        let toleration = self.policy.as_ref()?.failover.as_ref()?.toleration_seconds;
+        since.checked_add(SignedDuration::from_secs(toleration.into())).ok()
+    }
+
+    fn active_work(&self, member: &Member) -> Option<&Arc<Work>> {
+        self.works.get(&member.name).filter(|work| self.is_of_template(work) && !work.spec.delete)
+    }
+
+    fn is_of_template(&self, work: &Work) -> bool {
+        self.template.as_ref().is_some_and(|template| template.uid == work.spec.template_uid)
+    }
+
+    /// Such a copy is deleted only with its template, never by a change of policy or labels.
+    fn holds_data(&self) -> bool {
+        matches!(self.id.resource.as_str(), CLAIMS | "persistentvolumes")
+    }
+}
+
+impl Target<'_> {
+    /// A copy whose order is yet to be written.
+    fn pending(&self, work: Option<&Work>) -> CopyStatus {
+        let desired = self.part.map(|part| part.share).or(self.template.replicas);
+        let none = Report::default();
+        CopyStatus::new(Phase::Pending, desired, work.map_or(&none, |work| &work.report))
+    }
+
+    fn reported(&self, work: &Work) -> CopyStatus {
+        let desired = match self.part {
+            Some(part) if part.replicas > part.share => Some(part.share),
+            // An autoscaler may have changed them.
+            _ if work.phase().is_observed() => work.report.replicas,
+            _ => work.spec.replicas,
+        };
+        CopyStatus::new(work.phase(), desired, &work.report)
+    }
+
+    /// The order for a manifest, in place of the one in `work`.
+    fn spec(&self, manifest: &Object, digest: String, work: Option<&Work>) -> Spec {
+        let Self { template, policy, part } = self;
+        let is_same = |work: &Work| work.spec.digest == digest && !work.spec.delete;
+        let dependencies = template.dependencies(manifest);
+        // Old pods use the old ConfigMaps until the rollout has ended.
+        let rolling = work.filter(|work| !is_same(work) || work.phase() < Phase::Ready);
+        let former = rolling.into_iter().flat_map(|work| work.spec.all_dependencies());
+        let former = former.filter(|it| !dependencies.contains(it)).take(FORMER_DEPENDENCIES_MAX);
+        Spec {
+            object: template.id.clone(),
+            version: template.resource.version.clone(),
+            kind: template.resource.kind.clone(),
+            template_uid: template.uid.clone(),
+            policy: policy.name.clone(),
+            revision: work.map_or(1, |work| work.spec.revision + i64::from(!is_same(work))),
+            replicas: template.replicas.and_then(|_| manifest.int("/spec/replicas")),
+            share: part.map(|part| part.share),
+            former_dependencies: BTreeSet::from_iter(former.cloned()),
+            dependencies,
+            digest,
+            delete: false,
+        }
+    }
+}
+
+impl Plan {
+    /// Brings a member's Work up to date. The digest shows without a manifest that it is.
+    fn deliver(&mut self, member: &Member, target: &Target<'_>, work: Option<&Work>) -> CopyStatus {
+        let Target { template, policy, part } = *target;
+        let patch = Value::from(policy.patch(template, member));
+        let replicas = part.map(|part| part.replicas);
+        let inputs = format!("{} {} {patch}", template.manifest_hash, Value::from(replicas));
+        let digest = format!("{:016x}", hash(&[&inputs]));
+        let current = work.filter(|work| work.spec.digest == digest && !work.spec.delete);
+        let is_settled = current.is_some_and(|work| {
+            (&work.spec.policy, work.spec.share) == (&policy.name, part.map(|part| part.share))
+                && (work.spec.former_dependencies.is_empty() || work.phase() < Phase::Ready)
+        });
+        if !is_settled {
+            let known = self.manifests.get(&digest).cloned();
+            match known.map_or_else(|| template.render(patch, replicas).map(Arc::new), Ok) {
+                Ok(manifest) => {
+                    self.manifests.insert(digest.clone(), Arc::clone(&manifest));
+                    let spec = Box::new(target.spec(&manifest, digest, work));
+                    self.actions.push((member.name.clone(), Action::Write(spec, Some(manifest))));
+                }
+                Err(why) => self.warn("OverrideFailed", member, &why),
+            }
+        }
+        let Some(work) = current else { return target.pending(work) };
+        match work.phase() {
+            Phase::Conflict => self.warn("Conflict", member, &work.report.message),
+            Phase::Rejected => self.warn("Rejected", member, &work.report.message),
+            _ => {}
+        }
+        target.reported(work)
+    }
+
+    /// Orders the deletion of a copy, and removes the Work once the member has confirmed it.
+    fn withdraw(&mut self, member: &Member, work: &Work) {
+        if !work.spec.delete {
+            let spec = Spec { delete: true, revision: work.spec.revision + 1, ..work.spec.clone() };
+            self.actions.push((member.name.clone(), Action::Write(Box::new(spec), None)));
+        } else if work.phase() == Phase::Deleted {
+            self.actions.push((member.name.clone(), Action::Remove));
+        }
+    }
+
+    fn warn(&mut self, reason: &'static str, member: &Member, why: &str) {
+        self.warnings.push((reason, format!("{}: {why}", member.name)));
+    }
+}

@@ -1,0 +1,373 @@
+//! Plans, carried out on Works in memory with members that report when they are told to.
+
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+use serde_json::json;
+
+use super::divide::apportion;
+use super::*;
+use crate::member::Capacity;
+use crate::work::resource::Resource;
+
+const ALL: [&str; 3] = ["ap", "eu", "us"];
+
+fn object(value: Value) -> Object {
+    Object::from_value(value).expect("an object")
+}
+
+fn template(kind: &str, fields: &Value) -> Option<Arc<Template>> {
+    let resource = Resource::built_in().find(|it| it.kind == kind).expect("a built-in kind");
+    let mut value =
+        json!({"metadata": {"namespace": "a", "name": "web", "uid": "1", "generation": 1}});
+    json_patch::merge(&mut value, fields);
+    Template::of(&Arc::new(resource), object(value)).map(Arc::new)
+}
+
+fn named_policy(namespace: &str, name: &str, spec: &Value) -> Arc<Policy> {
+    let policy = json!({"metadata": {"namespace": namespace, "name": name}, "spec": spec});
+    Arc::new(Policy::of(&object(policy)).expect("a policy"))
+}
+
+fn policy(spec: &Value) -> Option<Arc<Policy>> {
+    Some(named_policy("a", "p", spec))
+}
+
+fn divided(mut spec: Value) -> Value {
+    spec["placement"]["replicaScheduling"] = "Divided".into();
+    spec
+}
+
+impl Input {
+    fn with(kind: &str, spec: &Value, policy_spec: &Value) -> Self {
+        let template = template(kind, &json!({"spec": spec}));
+        let mut input = Self {
+            id: template.as_ref().expect("a template").id.clone(),
+            template,
+            policy: policy(policy_spec),
+            members: ALL.map(|it| Arc::new(Member { name: it.into(), ..Member::default() })).into(),
+            ..Self::default()
+        };
+        input.settle();
+        input
+    }
+
+    fn running(replicas: i64, policy: &Value) -> Self {
+        let mut input = Self::with("Deployment", &json!({"replicas": replicas}), policy);
+        input.ready(&ALL);
+        input
+    }
+
+    /// Carries out plans until one writes nothing, and returns the orders.
+    fn settle(&mut self) -> String {
+        self.connected_since = connected_since(self.connected_since, &self.members, self.now);
+        for round in 0.. {
+            assert!(round < 5, "the plans do not settle");
+            let Plan { actions, status, .. } = plan(self);
+            if actions.is_empty() && status.is_none() {
+                break;
+            }
+            if let Some((template, status)) = self.template.as_mut().zip(status) {
+                Arc::make_mut(template).status = status.into();
+            }
+            for (member, action) in actions {
+                match action {
+                    Action::Write(spec, _) => {
+                        Arc::make_mut(self.works.entry(member).or_default()).spec = *spec
+                    }
+                    Action::Remove => drop(self.works.remove(&member)),
+                }
+            }
+        }
+        let orders = self.works.iter().map(|(member, work)| match work.spec.replicas {
+            _ if work.spec.delete => format!("{member}=delete"),
+            Some(replicas) => format!("{member}={replicas}"),
+            None => member.clone(),
+        });
+        Vec::from_iter(orders).join(" ")
+    }
+
+    fn update(&mut self, spec: &Value) -> String {
+        let old = self.template.take().expect("a template");
+        let fields = json!({"metadata": {"generation": old.generation + 1}, "spec": spec, "status": old.status});
+        self.template = template(&old.resource.kind, &fields);
+        self.settle()
+    }
+
+    fn report(&mut self, member: &str, status: &Value) -> String {
+        let work = Arc::make_mut(self.works.get_mut(member).expect("a Work"));
+        let spec = json!({"replicas": work.spec.replicas});
+        let copy = object(json!({"metadata": {"generation": 7}, "spec": spec, "status": status}));
+        work.report = Report::of_copy(&work.spec, &copy);
+        if work.spec.delete {
+            work.report = Report::new(&work.spec, Phase::Deleted);
+        }
+        self.settle()
+    }
+
+    fn ready(&mut self, members: &[&str]) -> String {
+        for member in members {
+            let Some(work) = self.works.get(*member) else { continue };
+            self.report(member, &pods(work.spec.replicas.unwrap_or(0)));
+        }
+        self.settle()
+    }
+
+    /// Makes these members silent and all others healthy, and lets time pass.
+    fn silence(&mut self, silent: &[&str], seconds: i64) -> String {
+        for member in self.members.iter_mut().map(Arc::make_mut) {
+            let since = member.unhealthy_since.unwrap_or(self.now);
+            member.unhealthy_since = silent.contains(&member.name.as_str()).then_some(since);
+        }
+        self.settle();
+        self.now += SignedDuration::from_secs(seconds);
+        self.settle()
+    }
+
+    fn status(&self) -> Object {
+        self.template.as_ref().expect("a template").status.parse()
+    }
+
+    /// The observed generation, and all, updated and available replicas.
+    fn counts(&self) -> [i64; 4] {
+        ["/observedGeneration", "/replicas", "/updatedReplicas", "/availableReplicas"]
+            .map(|field| self.status().int(field).unwrap_or(0))
+    }
+}
+
+fn pods(count: i64) -> Value {
+    json!({"observedGeneration": 7, "replicas": count, "updatedReplicas": count, "availableReplicas": count})
+}
+
+#[test]
+fn apportioning_equals_handing_out_one_by_one() {
+    let mut rng = StdRng::seed_from_u64(1);
+    for _ in 0..100 {
+        let mut weights = vec![rng.random_range(1..50)];
+        weights.extend((0..rng.random_range(0..6)).map(|_| rng.random_range(0..9_i64)));
+        let mut shares = vec![0; weights.len()];
+        for total in 0..60 {
+            assert_eq!(apportion(total, &weights), shares, "{total} by {weights:?}");
+            let claim = |of: usize, against: usize| weights[of] * (2 * shares[against] + 1);
+            let next = (0..weights.len()).min_by(|a, b| claim(*b, *a).cmp(&claim(*a, *b)));
+            shares[next.expect("a member")] += 1;
+        }
+        assert_eq!(apportion(weights.iter().sum(), &weights), weights);
+    }
+    assert_eq!(apportion(2_000_000_000, &[i32::MAX.into(); 2]), [1_000_000_000; 2]);
+    assert!(apportion(2_000_000_000, &[]).is_empty());
+}
+
+#[test]
+fn replicas_follow_the_weights_and_scaling_deletes_nothing() {
+    let mut hub =
+        Input::running(9, &divided(json!({"placement": {"weights": {"eu": 2, "ap": 0}}})));
+    assert_eq!((hub.settle().as_str(), hub.counts()), ("eu=6 us=3", [1, 9, 9, 9]));
+    assert_eq!(hub.update(&json!({"replicas": 3})), "eu=2 us=1");
+    assert_eq!(hub.update(&json!({"replicas": 0})), "eu=0 us=0");
+    assert_eq!(Input::running(0, &divided(json!({}))).counts(), [1, 0, 0, 0]);
+}
+
+#[test]
+fn free_capacity_places_new_replicas_and_moves_none() {
+    let by_capacity = divided(json!({"placement": {"dynamicWeight": "AvailableReplicas"}}));
+    let mut hub = Input::running(0, &by_capacity);
+    let mut scale = |replicas: i64, cores: [i64; 3]| {
+        for (member, cores) in hub.members.iter_mut().zip(cores) {
+            Arc::make_mut(member).free =
+                Capacity { cpu_millis: cores * 1000, memory_bytes: 0, pods: 99 };
+        }
+        let pod = json!({"containers": [{"resources": {"requests": {"cpu": "500m"}}}]});
+        hub.update(&json!({"replicas": replicas, "template": {"spec": pod}}));
+        hub.ready(&ALL)
+    };
+    assert_eq!(scale(8, [0, 6, 2]), "ap=0 eu=6 us=2");
+    assert_eq!(scale(8, [9, 0, 0]), "ap=0 eu=6 us=2");
+    assert_eq!(scale(10, [9, 0, 0]), "ap=2 eu=6 us=2");
+    assert_eq!(scale(5, [9, 0, 0]), "ap=1 eu=3 us=1");
+}
+
+#[test]
+fn replicas_are_added_before_they_are_removed() {
+    let only = |name: &str| divided(json!({"placement": {"clusterNames": [name]}}));
+    let mut hub = Input::running(4, &only("eu"));
+    hub.policy = policy(&only("typo"));
+    assert_eq!((hub.settle().as_str(), plan(&hub).warnings[0].0), ("eu=4", "NoMember"));
+    hub.policy = policy(&only("us"));
+    assert_eq!(hub.settle(), "eu=4 us=4");
+    assert_eq!(hub.report("us", &pods(3)), "eu=1 us=4");
+    assert_eq!(hub.ready(&["us"]), "eu=delete us=4");
+    assert_eq!(hub.ready(&["eu"]), "us=4");
+}
+
+#[test]
+fn silence_moves_nothing_unless_the_policy_asks() {
+    let mut hub = Input::running(9, &divided(json!({})));
+    assert_eq!(hub.silence(&["ap"], 9999), "ap=3 eu=3 us=3");
+    assert_eq!(hub.counts(), [1, 6, 6, 6]);
+    assert_eq!(hub.update(&json!({"replicas": 3})), "ap=1 eu=1 us=1");
+    assert_eq!(hub.update(&json!({"replicas": 9})), "ap=1 eu=4 us=4");
+    assert_eq!(hub.silence(&ALL, 9999), "ap=1 eu=4 us=4");
+}
+
+#[test]
+fn failover_adds_first_and_stops_when_most_members_are_silent() {
+    let mut hub = Input::running(6, &divided(json!({"failover": {"tolerationSeconds": 60}})));
+    assert_eq!(hub.silence(&["ap", "eu"], 9999), "ap=2 eu=2 us=2");
+    assert_eq!(hub.silence(&["ap"], 59), "ap=2 eu=2 us=2");
+    assert_eq!(plan(&hub).again_at, Some(hub.now + SignedDuration::from_secs(1)));
+    assert_eq!(hub.silence(&["ap"], 1), "ap=2 eu=3 us=3");
+    assert_eq!(hub.ready(&["eu", "us"]), "ap=0 eu=3 us=3");
+    assert_eq!(hub.counts(), [1, 6, 6, 6]);
+    assert_eq!(hub.silence(&["ap", "eu"], 9999), "ap=0 eu=3 us=3");
+    assert_eq!(hub.silence(&[], 0), "ap=2 eu=3 us=3", "its old report proves nothing");
+    assert_eq!(hub.ready(&["ap"]), "ap=2 eu=2 us=2");
+}
+
+#[test]
+fn a_rollout_ends_only_when_it_has_ended_in_every_member() {
+    let mut hub = Input::running(2, &json!({}));
+    assert_eq!((hub.settle().as_str(), hub.counts()), ("ap=2 eu=2 us=2", [1, 2, 2, 2]));
+    hub.update(&json!({"replicas": 2, "minReadySeconds": 1}));
+    assert_eq!(hub.counts(), [1, 2, 0, 2]);
+    hub.ready(&["ap", "eu"]);
+    let mut unseen = pods(2);
+    unseen["observedGeneration"] = 6.into();
+    hub.report("us", &unseen);
+    assert_eq!(hub.counts(), [1, 2, 1, 2]);
+    hub.report("us", &pods(3));
+    assert_eq!(hub.counts(), [2, 3, 2, 2]);
+    hub.report("eu", &pods(1));
+    assert_eq!(hub.counts(), [2, 2, 1, 1], "a surplus hides no lack");
+    let stuck = json!([{"type": "Progressing", "status": "False"}]);
+    hub.report("us", &json!({"observedGeneration": 7, "conditions": stuck}));
+    assert_eq!(hub.status().get("/conditions"), Some(&stuck));
+    hub.ready(&ALL);
+    assert_eq!(hub.counts(), [2, 2, 2, 2]);
+}
+
+#[test]
+fn a_job_completes_with_its_last_copy_and_fails_with_its_first() {
+    let ended = |how: &str, at: &str| json!({"startTime": "1", "completionTime": at, "conditions": [{"type": how, "status": "True"}]});
+    for (last, end) in [("Complete", Some("5")), ("Failed", None)] {
+        let mut hub = Input::with("Job", &json!({}), &json!({}));
+        hub.report("ap", &ended("Complete", "5"));
+        hub.report("eu", &ended("Complete", "3"));
+        hub.report("us", &json!({"active": 1}));
+        assert_eq!(
+            hub.status().into_value(),
+            json!({"active": 1, "startTime": "1", "conditions": []})
+        );
+        hub.report("us", &ended(last, "4"));
+        assert_eq!(hub.status().text("/conditions/0/type"), Some(last));
+        assert_eq!(
+            (hub.status().text("/completionTime"), hub.status().int("/active")),
+            (end, None)
+        );
+        hub.members.push(Arc::new(Member { name: "late".into(), ..Member::default() }));
+        assert_eq!(hub.update(&json!({})), "ap eu us");
+    }
+}
+
+#[test]
+fn a_recreated_template_replaces_its_copies() {
+    let mut hub = Input::with("Job", &json!({}), &json!({}));
+    hub.template = template("Job", &json!({"metadata": {"uid": "2"}}));
+    assert_eq!(hub.settle(), "ap=delete eu=delete us=delete");
+    assert_eq!(hub.ready(&["eu"]), "ap=delete eu us=delete");
+}
+
+#[test]
+fn a_claim_is_deleted_only_with_its_template_and_never_from_a_former_member() {
+    let mut hub = Input::with("PersistentVolumeClaim", &json!({}), &json!({}));
+    hub.policy = None;
+    assert_eq!(hub.settle(), "ap eu us");
+    hub.template = None;
+    hub.members.pop();
+    assert_eq!(hub.settle(), "ap=delete eu=delete us");
+}
+
+#[test]
+fn old_dependencies_stay_until_the_rollout_has_ended() {
+    let mounting = |name: &str| json!({"replicas": 1, "template": {"spec": {"volumes": [{"configMap": {"name": name}}]}}});
+    let names = |hub: &Input, member: &str| {
+        Vec::from_iter(hub.works[member].spec.all_dependencies().map(|it| it.name.clone()))
+    };
+    let mut hub = Input::with("Deployment", &mounting("v1"), &json!({}));
+    hub.ready(&ALL);
+    hub.update(&mounting("v2"));
+    hub.ready(&["eu"]);
+    assert_eq!(names(&hub, "us"), ["v1", "v2"]);
+    assert_eq!((names(&hub, "eu"), hub.works["eu"].phase()), (vec!["v2".into()], Phase::Ready));
+}
+
+#[test]
+fn an_override_reaches_its_members_and_a_broken_one_changes_nothing() {
+    let replacing = |path: &str| json!({"overrides": [{"clusterNames": ["eu"], "patch": [{"op": "replace", "path": path, "value": 5}]}]});
+    let mut hub = Input::running(1, &replacing("/spec/replicas"));
+    assert_eq!((hub.settle().as_str(), hub.counts()), ("ap=1 eu=5 us=1", [1, 1, 1, 1]));
+    for path in ["/spec/no/such", "/metadata/name", "/metadata/labels"] {
+        hub.policy = policy(&replacing(path));
+        assert_eq!(hub.settle(), "ap=1 eu=5 us=1");
+        assert_eq!(plan(&hub).warnings[0].0, "OverrideFailed");
+    }
+    let role = template("ClusterRole", &json!({"metadata": {"namespace": null}})).expect("a role");
+    assert!(named_policy("a", "p", &replacing("/rules")).patch(&role, &hub.members[1]).is_empty());
+}
+
+#[test]
+fn the_closest_policy_wins() {
+    let web = template("Deployment", &json!({"metadata": {"labels": {"a": "b"}}})).expect("one");
+    let mut policies = Vec::new();
+    for (namespace, name, selector, winner) in [
+        (ADMIN_NAMESPACE, "0", json!({"kind": "Deployment"}), None),
+        ("a", "1", json!({"apiVersion": "v1", "name": "web"}), None),
+        ("a", "2", json!({}), Some("a/2")),
+        ("a", "3", json!({"apiVersion": "apps/v1", "kind": "Deployment"}), Some("a/3")),
+        ("a", "4", json!({"labelSelector": {"matchLabels": {"a": "b"}}}), Some("a/4")),
+        ("a", "5", json!({"name": "web"}), Some("a/5")),
+        ("a", "6", json!({"name": "web"}), Some("a/5")),
+    ] {
+        policies.push(named_policy(namespace, name, &json!({"resourceSelectors": [selector]})));
+        assert_eq!(Policy::choose(&policies, &web).as_ref().map(|it| it.name.as_str()), winner);
+    }
+}
+
+#[test]
+fn the_hubs_credentials_do_not_travel() {
+    assert!(template("Secret", &json!({"type": "bootstrap.kubernetes.io/token"})).is_none());
+    assert!(template("Secret", &json!({"metadata": {"namespace": "federation-system"}})).is_none());
+    let token = json!({"type": "kubernetes.io/service-account-token", "data": {"token": "eA=="}});
+    let manifest = template("Secret", &token).expect("a template").manifest.parse();
+    assert_eq!(manifest.get("/data"), Some(&json!({})));
+}
+
+#[test]
+fn the_index_equals_a_scan_of_all_works() {
+    let (mut rng, mut index, mut works) =
+        (StdRng::seed_from_u64(2), Index::default(), BTreeMap::new());
+    let id = |nth: usize| ObjectId::new("secrets", None, ALL[nth]);
+    for _ in 0..500 {
+        let [owner, member, policy, one, other, keep] = [(); 6].map(|()| rng.random_range(0..3));
+        let (dependencies, former_dependencies) = ([id(one)].into(), [id(other)].into());
+        let spec = Spec {
+            policy: ALL[policy].into(),
+            dependencies,
+            former_dependencies,
+            ..Spec::default()
+        };
+        let work = (keep > 0).then(|| Arc::new(Work { spec, ..Work::default() }));
+        let before = index.dependents(&id(0));
+        let changes = index.set(&id(owner), ALL[member], work.as_ref());
+        assert_eq!(index.works(&id(owner)).get(ALL[member]), work.as_ref());
+        works.insert((owner, ALL[member]), work);
+        let scanned = BTreeSet::from_iter(works.iter().filter_map(|((_, member), work)| {
+            let spec = &work.as_ref()?.spec;
+            spec.all_dependencies()
+                .any(|it| *it == id(0))
+                .then(|| (member.to_string(), spec.policy.clone()))
+        }));
+        assert_eq!(index.dependents(&id(0)), Vec::from_iter(scanned));
+        let is_announced = changes.required.contains(&id(0)) || changes.released.contains(&id(0));
+        assert_eq!(is_announced, before != index.dependents(&id(0)));
+    }
+}

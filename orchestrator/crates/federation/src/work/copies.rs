@@ -1,0 +1,109 @@
+//! The hub's objects in a member: a watch for each kind in use, their creation, and their removal.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, Weak};
+
+use serde_json::json;
+
+use super::decide::MANAGED_LABEL;
+use super::model::Spec;
+use super::resource::{ObjectId, Resource, list_path};
+use crate::cache::{Cache, lock};
+use crate::connection::found;
+use crate::controller::WorkQueue;
+use crate::names::{CRD, NAMESPACE};
+use crate::watches::{WatchGuard, Watches};
+use crate::{Api, Error};
+use api::{Key, Object};
+use apiclient::with_query;
+
+pub(super) struct Copies {
+    api: Api,
+    /// Gets the name of the Work of each copy that changes.
+    changed: WorkQueue<String>,
+    watches: Watches,
+    by_path: Mutex<BTreeMap<String, Weak<KindWatch>>>,
+}
+
+/// The watch of one kind, which ends when the last Work of that kind drops it.
+pub(super) struct KindWatch {
+    resource_versions: Cache<String>,
+    _guard: WatchGuard,
+}
+
+impl KindWatch {
+    pub(super) fn is_synced(&self) -> bool {
+        self.resource_versions.is_synced()
+    }
+}
+
+impl Copies {
+    pub(super) fn new(api: &Api, changed: WorkQueue<String>) -> Self {
+        Self { api: api.clone(), changed, watches: Watches::default(), by_path: Mutex::default() }
+    }
+
+    pub(super) async fn run(&self) {
+        self.watches.run().await;
+    }
+
+    pub(super) fn watch(&self, spec: &Spec) -> Arc<KindWatch> {
+        let path = copies_path(&spec.object.resource, &spec.version);
+        let mut by_path = lock(&self.by_path);
+        if let Some(watch) = by_path.get(&path).and_then(Weak::upgrade) {
+            return watch;
+        }
+        let cache = Cache::new(&self.api, path.clone(), |copy| {
+            copy.text("/metadata/resourceVersion").map(str::to_owned)
+        });
+        let (changed, resource) = (self.changed.clone(), spec.object.resource.clone());
+        cache.on_change(move |key, _, _| {
+            changed.add(ObjectId::new(&resource, key.namespace.as_deref(), &key.name).work_name());
+        });
+        let watch = Arc::new(KindWatch {
+            resource_versions: cache.clone(),
+            _guard: self.watches.start(Box::pin(async move { cache.run().await })),
+        });
+        by_path.retain(|_, watch| watch.strong_count() > 0);
+        by_path.insert(path, Arc::downgrade(&watch));
+        watch
+    }
+
+    /// Applies `config`, and creates its namespace if that is missing.
+    pub(super) async fn apply(&self, spec: &Spec, config: &Object) -> Result<Object, Error> {
+        let path = spec.object.path(&spec.version);
+        match self.api.apply(&path, config.as_value()).await {
+            Err(error) if error.code() == Some(404) && !spec.object.namespace.is_empty() => {}
+            result => return result,
+        }
+        let labels = json!({"metadata": {"labels": {MANAGED_LABEL: "true"}}});
+        let namespace = NAMESPACE.object(&Key::cluster(&spec.object.namespace), labels);
+        match self.api.create(&NAMESPACE.list_path(None), &namespace).await {
+            Err(error) if error.code() != Some(409) => Err(error),
+            _ => self.api.apply(&path, config.as_value()).await,
+        }
+    }
+}
+
+/// Deletes all that a hub has placed in the member, except namespaces and CRDs. The agent must have
+/// stopped.
+pub(crate) async fn delete_all(member: &Api) -> Result<(), Error> {
+    // Custom objects go first, while their operators still run.
+    let mut resources = Vec::new();
+    let mut add = |crd: Object| resources.extend(Resource::of_crd(&crd));
+    member.list_each(&CRD.list_path(None), &mut add).await?;
+    resources.extend(Resource::built_in());
+    for Resource { name, version, .. } in resources {
+        for copy in found(member.list(&copies_path(&name, &version)).await)?.unwrap_or_default() {
+            let id = ObjectId::new(&name, copy.namespace(), copy.name());
+            if !id.contains_objects() {
+                member.delete(&id.path(&version), Some(copy.uid())).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn copies_path(resource: &str, version: &str) -> String {
+    let selector = format!("{MANAGED_LABEL}=true");
+    with_query(&list_path(resource, version, ""), &[("labelSelector", &selector)])
+}

@@ -1,0 +1,140 @@
+//! What the agent does about a Work, given the member's object of that name.
+
+use super::model::{JsonText, Phase, Report, Spec};
+use super::resource::hash;
+use api::Object;
+
+/// With the value `true`, it marks an object as the hub's. No other is ever changed or deleted.
+pub(super) const MANAGED_LABEL: &str = "federation.orchestrator.local/managed";
+/// The template that an object is a copy of. An order to delete another's copy does not reach it.
+const TEMPLATE_UID: &str = "federation.orchestrator.local/template-uid";
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    Apply,
+    Delete,
+    /// Leave the member as it is.
+    Report(Report),
+}
+
+/// `last` is the latest report on this Work.
+pub(super) fn decide(spec: &Spec, last: &Report, live: Option<&Object>) -> Step {
+    let report = |phase| Step::Report(Report::new(spec, phase));
+    if spec.delete {
+        let is_copy = |live: &&Object| {
+            is_managed(live) && live.annotation(TEMPLATE_UID) == Some(&spec.template_uid)
+        };
+        return match live.filter(is_copy).filter(|_| !spec.object.contains_objects()) {
+            None => report(Phase::Deleted),
+            Some(live) if live.is_deleting() => report(Phase::Deleting),
+            Some(_) => Step::Delete,
+        };
+    }
+    match live {
+        _ if spec.object.runs_once() && last.phase.is_finished() => {
+            Step::Report(Report { observed_revision: spec.revision, ..last.clone() })
+        }
+        Some(live) if !is_managed(live) => {
+            let message = format!(
+                "the member has a {} of this name; delete it there, or hand it over with the \
+                 label {MANAGED_LABEL}=true",
+                spec.kind
+            );
+            Step::Report(Report { message, ..Report::new(spec, Phase::Conflict) })
+        }
+        Some(live) if live.is_deleting() => report(Phase::Deleting),
+        _ => Step::Apply,
+    }
+}
+
+/// The body of a server-side apply, which fails unless the object is still `live`.
+pub(super) fn configuration(
+    spec: &Spec,
+    manifest: &JsonText,
+    live: Option<&Object>,
+    is_autoscaled: bool,
+) -> Object {
+    let mut config = manifest.parse();
+    config.set_label(MANAGED_LABEL, "true");
+    config.set_annotation(TEMPLATE_UID, &spec.template_uid);
+    // An apply that creates ignores the version, and no object that exists has this one.
+    config.set("/metadata/resourceVersion", "1");
+    if let Some(live) = live {
+        config.copy(live, "/metadata/resourceVersion");
+        // An autoscaler scales neither to zero nor from it.
+        if is_autoscaled && [live, &config].iter().all(|it| it.int("/spec/replicas") > Some(0)) {
+            config.copy(live, "/spec/replicas");
+        }
+    }
+    config
+}
+
+/// A hash of all that an apply can change in a copy.
+pub(super) fn fingerprint(copy: &Object) -> u64 {
+    let mut copy = copy.clone();
+    for field in ["/status", "/metadata/resourceVersion", "/metadata/managedFields"] {
+        copy.remove(field);
+    }
+    hash(&[&copy.as_value().to_string()])
+}
+
+fn is_managed(object: &Object) -> bool {
+    object.label(MANAGED_LABEL) == Some("true")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::work::resource::{CRDS, JOBS, ObjectId};
+
+    fn order(resource: &str, delete: bool) -> Spec {
+        let object = ObjectId::new(resource, None, "a");
+        Spec { object, delete, template_uid: "1".into(), revision: 2, ..Spec::default() }
+    }
+
+    fn copy(replicas: i64, live: Option<&Object>, is_autoscaled: bool) -> Object {
+        let manifest = json!({"spec": {"replicas": replicas}}).into();
+        configuration(&order("secrets", false), &manifest, live, is_autoscaled)
+    }
+
+    #[test]
+    fn only_the_copy_of_the_template_is_changed_or_deleted() {
+        let step = |resource, delete, live: &Object| match decide(
+            &order(resource, delete),
+            &Report::default(),
+            Some(live),
+        ) {
+            Step::Report(report) => format!("{:?}", report.phase),
+            step => format!("{step:?}"),
+        };
+        let both = |live: &Object| [false, true].map(|delete| step("secrets", delete, live));
+        let mut live = copy(1, None, false);
+        assert_eq!(both(&live), ["Apply", "Delete"]);
+        assert_eq!([CRDS, "namespaces"].map(|it| step(it, true, &live)), ["Deleted"; 2]);
+        live.set_annotation(TEMPLATE_UID, "unknown to a restored hub");
+        assert_eq!(both(&live), ["Apply", "Deleted"]);
+        live = copy(1, None, false);
+        live.remove("/metadata/labels");
+        assert_eq!(both(&live), ["Conflict", "Deleted"]);
+    }
+
+    #[test]
+    fn a_finished_job_does_not_run_again() {
+        let (spec, last) = (order(JOBS, false), |phase| Report { phase, ..Report::default() });
+        assert_eq!(decide(&spec, &last(Phase::Progressing), None), Step::Apply);
+        let complete = Step::Report(Report::new(&spec, Phase::Complete));
+        assert_eq!(decide(&spec, &last(Phase::Complete), None), complete);
+    }
+
+    #[test]
+    fn an_autoscaler_keeps_its_replicas_except_at_zero() {
+        for (ordered, live, is_autoscaled, applied) in
+            [(2, 5, true, 5), (2, 5, false, 2), (0, 5, true, 0), (2, 0, true, 2)]
+        {
+            let config = copy(ordered, Some(&copy(live, None, false)), is_autoscaled);
+            assert_eq!(config.int("/spec/replicas"), Some(applied));
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! The `Work`: the hub's order to one member about one object, and the member's report on it.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::resource::{CLAIMS, DAEMON_SETS, JOBS, ObjectId};
+use api::Object;
+
+/// A Work without its manifest.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Work {
+    pub(crate) uid: String,
+    pub(crate) spec: Spec,
+    pub(crate) report: Report,
+}
+
+/// The fields are described in `placement/crds.yaml`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Spec {
+    pub(crate) object: ObjectId,
+    pub(crate) version: String,
+    pub(crate) kind: String,
+    pub(crate) template_uid: String,
+    pub(crate) policy: String,
+    pub(crate) revision: i64,
+    pub(crate) digest: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) replicas: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) share: Option<i64>,
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) dependencies: BTreeSet<ObjectId>,
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) former_dependencies: BTreeSet<ObjectId>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) delete: bool,
+}
+
+/// A Work's status.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Report {
+    pub(crate) observed_revision: i64,
+    pub(crate) phase: Phase,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(crate) message: String,
+    pub(crate) generation: i64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) replicas: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) available_replicas: Option<i64>,
+    #[serde(skip_serializing_if = "JsonText::is_empty")]
+    pub(crate) object_status: JsonText,
+}
+
+/// How far a copy has come, the worst first.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Phase {
+    /// The member has an object of its own under the name.
+    Conflict,
+    /// The member's API server has refused the write.
+    Rejected,
+    Deleting,
+    Deleted,
+    /// The agent, or the member's controller of the kind, has not seen the manifest yet.
+    #[default]
+    Pending,
+    Failed,
+    Progressing,
+    Ready,
+    Complete,
+}
+
+/// JSON that is cached as text, which takes a tenth of the memory of a tree.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "Value", into = "Value")]
+pub(crate) struct JsonText(Box<str>);
+
+impl Work {
+    pub(crate) fn of(work: &Object) -> Option<Self> {
+        let spec = Spec::deserialize(work.get("/spec")?).ok()?;
+        let report = Report::deserialize(&work.as_value()["status"]).unwrap_or_default();
+        let is_named_right = work.name() == spec.object.work_name();
+        is_named_right.then(|| Self { uid: work.uid().to_owned(), spec, report })
+    }
+
+    /// The phase under the present order.
+    pub(crate) fn phase(&self) -> Phase {
+        match (self.report.observed_revision == self.spec.revision, self.spec.delete) {
+            (true, _) => self.report.phase,
+            (false, true) => Phase::Deleting,
+            (false, false) => Phase::Pending,
+        }
+    }
+}
+
+impl Spec {
+    pub(crate) fn all_dependencies(&self) -> impl Iterator<Item = &ObjectId> {
+        self.dependencies.union(&self.former_dependencies)
+    }
+}
+
+impl Report {
+    pub(crate) fn new(spec: &Spec, phase: Phase) -> Self {
+        Self { observed_revision: spec.revision, phase, ..Self::default() }
+    }
+
+    /// The report on a copy to which the manifest has been applied.
+    pub(crate) fn of_copy(spec: &Spec, copy: &Object) -> Self {
+        let counts = Counts::of(&spec.object, copy);
+        Self {
+            generation: copy.generation(),
+            replicas: counts.map(|it| it.desired),
+            available_replicas: counts.map(|it| it.available),
+            object_status: JsonText::from(copy.as_value()["status"].clone()),
+            ..Self::new(spec, Phase::of(&spec.object, copy))
+        }
+    }
+}
+
+impl Phase {
+    /// Whether the copy's status is about the present manifest.
+    pub(crate) fn is_observed(self) -> bool {
+        self > Self::Pending
+    }
+
+    /// Whether a Job or Pod has ended.
+    pub(crate) fn is_finished(self) -> bool {
+        matches!(self, Self::Failed | Self::Complete)
+    }
+
+    pub(crate) fn of(id: &ObjectId, copy: &Object) -> Self {
+        let is = |name: &str, status: &str| {
+            copy.condition(name).is_some_and(|condition| condition["status"] == status)
+        };
+        let ready_if = |ready: bool| if ready { Self::Ready } else { Self::Progressing };
+        let counts = Counts::of(id, copy);
+        let observed = copy.int("/status/observedGeneration").or_else(|| counts.map(|_| 0));
+        let is_stuck = is("Stalled", "True") || (counts.is_some() && is("Progressing", "False"));
+        match (id.resource.as_str(), copy.text("/status/phase"), counts) {
+            // The containers of a deleted pod end too, and that is no result.
+            _ if copy.is_deleting() => Self::Deleting,
+            ("pods", Some("Succeeded"), _) => Self::Complete,
+            ("pods", Some("Failed"), _) => Self::Failed,
+            (JOBS, ..) if is("Complete", "True") => Self::Complete,
+            (JOBS, ..) if is("Failed", "True") => Self::Failed,
+            (JOBS, ..) => Self::Progressing,
+            _ if observed.is_some_and(|observed| observed < copy.generation()) => Self::Pending,
+            ("pods", ..) => ready_if(is("Ready", "True")),
+            (CLAIMS, phase, _) => ready_if(phase == Some("Bound")),
+            _ if is_stuck => Self::Failed,
+            (.., Some(it)) => ready_if([it.current, it.updated, it.available] == [it.desired; 3]),
+            _ => ready_if(
+                !is("Reconciling", "True") && !is("Ready", "False") && !is("Ready", "Unknown"),
+            ),
+        }
+    }
+}
+
+/// The pods of a workload.
+#[derive(Clone, Copy)]
+struct Counts {
+    desired: i64,
+    current: i64,
+    updated: i64,
+    available: i64,
+}
+
+impl Counts {
+    fn of(id: &ObjectId, copy: &Object) -> Option<Self> {
+        let status = |field: &str| copy.as_value()["status"][field].as_i64().unwrap_or(0);
+        if id.resource == DAEMON_SETS {
+            return Some(Self {
+                desired: status("desiredNumberScheduled"),
+                current: status("currentNumberScheduled"),
+                updated: status("updatedNumberScheduled"),
+                available: status("numberAvailable"),
+            });
+        }
+        let rolls = matches!(id.resource.as_str(), "deployments.apps" | "statefulsets.apps");
+        id.has_replicas().then(|| Self {
+            desired: copy.int("/spec/replicas").unwrap_or(1),
+            current: status("replicas"),
+            updated: status(if rolls { "updatedReplicas" } else { "replicas" }),
+            available: status("availableReplicas"),
+        })
+    }
+}
+
+impl JsonText {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    /// Anything but a JSON object reads as an empty one.
+    pub(crate) fn parse(&self) -> Object {
+        let fields = serde_json::from_str(&self.0).unwrap_or_default();
+        Object::from_value(Value::Object(fields)).expect("made as an object")
+    }
+}
+
+impl From<Value> for JsonText {
+    fn from(value: Value) -> Self {
+        if value.is_object() { Self(value.to_string().into()) } else { Self::default() }
+    }
+}
+
+impl From<JsonText> for Value {
+    fn from(text: JsonText) -> Self {
+        text.parse().into_value()
+    }
+}
