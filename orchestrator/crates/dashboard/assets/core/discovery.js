@@ -41,6 +41,11 @@ function toResource(group, version, entry) {
 
 export const allResources = () => [...byId.values()];
 
+export const WORKS = "works.federation.orchestrator.local";
+
+/** Whether the cluster is the hub of a federation, which has no nodes and runs no pods. */
+export const isHub = () => byId.has(WORKS);
+
 /**
  * Finds a resource by its ID (`deployments.apps`), or else by its plural or a short name.
  * @param {string} name

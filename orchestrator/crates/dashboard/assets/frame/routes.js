@@ -1,7 +1,7 @@
 /** @file Which page an address shows. */
 
 import { ApiError } from "../core/api.js";
-import { discover, findResource } from "../core/discovery.js";
+import { discover, findResource, isHub } from "../core/discovery.js";
 import { pluralKind } from "../core/format.js";
 import { href, tableHref } from "../core/router.js";
 
@@ -22,6 +22,10 @@ const PAGES = {
   "/create": { title: "Create", load: async () => (await import("../object/create.js")).createPage },
   "/resources": { title: "All kinds", load: async () => (await import("../table/kinds.js")).kindsPage },
 };
+const HUB_OVERVIEW = {
+  title: "Overview",
+  load: async () => (await import("../federation/page.js")).federationPage,
+};
 const loadTable = async () => (await import("../table/page.js")).tablePage;
 const loadObject = async () => (await import("../object/page.js")).objectPage;
 
@@ -38,7 +42,7 @@ export function preloadPage(path) {
  * @returns {Promise<Route>}
  */
 export async function resolveRoute(path) {
-  const page = PAGES[path];
+  const page = path === "/" && isHub() ? HUB_OVERVIEW : PAGES[path];
   if (page) {
     return {
       section: path,

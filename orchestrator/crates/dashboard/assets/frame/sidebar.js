@@ -3,7 +3,7 @@
 import { iconButton } from "../components/button.js";
 import { openMenu } from "../components/menu.js";
 import { ALL_RIGHTS } from "../core/access.js";
-import { allResources } from "../core/discovery.js";
+import { allResources, isHub } from "../core/discovery.js";
 import { h, patch } from "../core/dom.js";
 import { pluralKind } from "../core/format.js";
 import { icon } from "../core/icons.js";
@@ -61,8 +61,8 @@ export class Sidebar {
     patch(
       this.#links,
       this.#link("/", "Overview", "overview"),
-      this.#mayList({ group: "", plural: "nodes" }) && this.#link("/nodes", "Nodes", "node"),
-      this.#link("/logs", "Logs", "logs"),
+      !isHub() && this.#mayList({ group: "", plural: "nodes" }) && this.#link("/nodes", "Nodes", "node"),
+      !isHub() && this.#link("/logs", "Logs", "logs"),
       this.#link("/resources/events", "Events", "events"),
       h("hr"),
       this.#groups().map((group) => this.#group(group)),
