@@ -92,6 +92,9 @@ pub(super) enum Command {
     /// List, stop, start and enter the machines of `up --masters` and `up --nodes`
     #[command(subcommand)]
     Machine(up::local::Command),
+    /// Manage several clusters as one: start a hub, join clusters to it, see what runs where
+    #[command(subcommand, after_help = super::federation::AFTER_HELP)]
+    Federation(super::federation::Command),
     /// Add nodes without containers to a running cluster, to see what fits and what it costs
     Simulate(Box<simulate::Args>),
     /// Run the API server alone against a store

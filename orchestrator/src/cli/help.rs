@@ -12,9 +12,10 @@ No flag is needed: `sudo orchestrator up` starts a cluster and makes it kubectl'
 Every flag can be a key of /etc/orchestrator/config.yaml, such as `api-port: 6444`.";
 
 /// Each heading, and its flags in their order. Flags that are not named here come first.
-const SECTIONS: [(&str, &str); 16] = [
+const SECTIONS: [(&str, &str); 17] = [
     ("Joining a cluster", "join token token-file cluster-signing-duration"),
     ("Several machines on this one", "masters nodes"),
+    ("Hub of a federation", "member-grace-period"),
     ("API server", "api-* tls-san enable-priority-and-fairness"),
     ("Node", "no-node node-* kubelet-port max-pods shutdown-*"),
     (

@@ -8,6 +8,7 @@
 pub mod args;
 mod deprecated;
 pub mod env;
+mod federation;
 mod grammar;
 mod help;
 pub mod image;
@@ -85,6 +86,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::ClusterReset(reset) => reset.run(),
         Command::SecretsEncrypt(command) => up::secrets_encrypt::run(&command),
         Command::Machine(command) => command.run(),
+        Command::Federation(command) => command.run(),
         Command::Simulate(simulate) => simulate.run(),
         Command::Apiserver { args, history, flow_control } => {
             standalone::apiserver_with_flow_control(&args, &history, &flow_control)

@@ -1,6 +1,7 @@
 //! A cluster of many machines.
 
 mod failover;
+mod federation;
 mod jepsen;
 mod join;
 mod local;

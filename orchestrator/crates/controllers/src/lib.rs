@@ -133,10 +133,25 @@ pub async fn run_with(
     config: Config,
     grace_periods: GracePeriods,
 ) -> Result<(), Error> {
+    lead(&context, &|| all(&context, &config, grace_periods)).await
+}
+
+/// Runs the controllers of a federation's hub, whose objects are templates: none makes a pod,
+/// binds a volume or writes the status of a workload.
+#[tasks::boxed]
+pub async fn run_for_hub(context: Context, config: Config) -> Result<(), Error> {
+    let ttl = || vec![runner(&context, job::JobController::ttl_only)];
+    lead(&context, &|| [of_api(&context, &config), ttl()].concat()).await
+}
+
+async fn lead(
+    context: &Context,
+    controllers: &(dyn Fn() -> Vec<Arc<dyn Drive>> + Sync),
+) -> Result<(), Error> {
     // Each term has new controllers, as a new process would: one that stands by queues nothing.
     let work = |term: CancellationToken| {
         let mut running = JoinSet::new();
-        for one in all(&context, &config, grace_periods) {
+        for one in controllers() {
             running.spawn(Term::inherit(one.drive(term.clone())));
         }
         async move {
@@ -148,7 +163,15 @@ pub async fn run_with(
 }
 
 fn all(context: &Context, config: &Config, grace_periods: GracePeriods) -> Vec<Arc<dyn Drive>> {
-    let root_ca = config.root_ca.clone();
+    [of_workloads(context, config, grace_periods), of_api(context, config)].concat()
+}
+
+/// The controllers of pods, and of the nodes, volumes and Services that pods use.
+fn of_workloads(
+    context: &Context,
+    config: &Config,
+    grace_periods: GracePeriods,
+) -> Vec<Arc<dyn Drive>> {
     let GracePeriods { silent_node, missing_node } = grace_periods;
     vec![
         runner(context, deployment::DeploymentController::new),
@@ -167,6 +190,21 @@ fn all(context: &Context, config: &Config, grace_periods: GracePeriods) -> Vec<A
         runner(context, job::orphans::OrphanPodController::new),
         runner(context, endpointslice::EndpointSliceController::new),
         runner(context, ip_address::IpAddressController::new),
+        runner(context, disruption::DisruptionController::new),
+        runner(context, disruption::StaleDisruptionController::new),
+        runner(context, endpointslice::legacy::EndpointsController::new),
+        runner(context, quota::ResourceQuotaController::new),
+        runner(context, |context| node::NodeLifecycleController::new(context, silent_node)),
+        runner(context, |context| eviction::TaintEvictionController::new(context, silent_node)),
+        runner(context, |context| pod_gc::PodGc::new(context, missing_node)),
+        runner(context, pod_certificates::Cleaner::new),
+    ]
+}
+
+/// The controllers that keep the API itself in order.
+fn of_api(context: &Context, config: &Config) -> Vec<Arc<dyn Drive>> {
+    let root_ca = config.root_ca.clone();
+    vec![
         runner(context, |context| namespace::NamespaceController::new(context, config.clone())),
         runner(context, |context| defaults::NamespaceDefaultsController::new(context, root_ca)),
         runner(context, |context| tokens::TokensController::new(context, config.clone())),
@@ -174,16 +212,8 @@ fn all(context: &Context, config: &Config, grace_periods: GracePeriods) -> Vec<A
         runner(context, |context| {
             certificates::CertificateController::new(context, config.signer.clone())
         }),
-        runner(context, disruption::DisruptionController::new),
-        runner(context, disruption::StaleDisruptionController::new),
-        runner(context, endpointslice::legacy::EndpointsController::new),
-        runner(context, quota::ResourceQuotaController::new),
         runner(context, garbage::GarbageCollector::new),
         runner(context, custom::CrdFinalizer::new),
-        runner(context, |context| node::NodeLifecycleController::new(context, silent_node)),
-        runner(context, |context| eviction::TaintEvictionController::new(context, silent_node)),
-        runner(context, |context| pod_gc::PodGc::new(context, missing_node)),
-        runner(context, pod_certificates::Cleaner::new),
         runner(context, policy_status::PolicyStatusController::new),
         runner(context, migration::MigrationController::new),
     ]

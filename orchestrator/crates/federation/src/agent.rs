@@ -3,6 +3,7 @@
 use futures_util::future::{BoxFuture, join_all};
 
 use crate::Api;
+pub use crate::membership::session::run;
 use api::Cidr;
 
 /// The addresses of a member's pods and Services.

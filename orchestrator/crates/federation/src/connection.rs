@@ -1,9 +1,10 @@
 //! Requests to one cluster, with objects of any kind.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{ACCEPT, CONTENT_TYPE};
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
 use http::{Method, Request};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Limited};
@@ -28,9 +29,27 @@ pub enum Api {
     Kubeconfig(apiclient::Client),
     /// The hub as a member reaches it: by one connection, whose pings notice a broken link.
     Hub(rest::Client),
+    /// The hub, for a cluster that has only a token.
+    Joining(rest::Client, join::BootstrapToken),
 }
 
 impl Api {
+    /// The API server of an orchestrator at `address`. `authority` is PEM.
+    pub fn with_identity(
+        address: SocketAddr,
+        authority: &str,
+        identity: &pki::Identity,
+    ) -> Result<Self, Error> {
+        let mut config = kube::Config::new(format!("https://{address}").parse().map_err(other)?);
+        let roots = api::x509::blocks(authority.as_bytes()).map_err(other)?;
+        config.root_cert = Some(roots.into_iter().map(|root| root.contents).collect());
+        config.tls_server_name = Some(rest::SERVER_NAME.to_owned());
+        let encode = |pem: &str| api::bytes::encode(pem.as_bytes());
+        config.auth_info.client_certificate_data = Some(encode(&identity.cert_pem));
+        config.auth_info.client_key_data = Some(encode(&identity.key_pem).into());
+        apiclient::Client::new(config, address.to_string()).map(Self::Kubeconfig)
+    }
+
     /// The object at `path`, if it exists.
     #[tasks::boxed]
     pub async fn get(&self, path: &str) -> Result<Option<Object>, Error> {
@@ -118,7 +137,9 @@ impl Api {
     pub async fn discovery(&self) -> Result<Discovery, Error> {
         match self {
             Self::Kubeconfig(client) => in_time(Discovery::fetch(client)).await,
-            Self::Hub(_) => Err(other("a member does not discover the hub's resources")),
+            Self::Hub(_) | Self::Joining(..) => {
+                Err(other("a member does not discover the hub's resources"))
+            }
         }
     }
 
@@ -145,13 +166,16 @@ impl Api {
         body: Option<&Value>,
     ) -> Result<Body, Error> {
         let body = Bytes::from(body.map(Value::to_string).unwrap_or_default());
-        let request = Request::builder().method(method).uri(path).header(ACCEPT, JSON);
+        let mut request = Request::builder().method(method).uri(path).header(ACCEPT, JSON);
+        if let Self::Joining(_, token) = self {
+            request = request.header(AUTHORIZATION, format!("Bearer {}", token.reveal()));
+        }
         let request = request.header(CONTENT_TYPE, media).body(body).map_err(other)?;
         let response = match self {
             Self::Kubeconfig(client) => {
                 in_time(client.send(request)).await?.map(|body| body.map_err(other).boxed_unsync())
             }
-            Self::Hub(client) => {
+            Self::Hub(client) | Self::Joining(client, _) => {
                 client.send(request).await?.map(|body| body.map_err(other).boxed_unsync())
             }
         };

@@ -17,11 +17,13 @@ pub(crate) async fn install(api: &Api, yaml: &'static str) {
     }
 }
 
+/// Whether hub or agent has written the object.
+pub(crate) fn is_ours(object: &Object) -> bool {
+    object.items("/metadata/managedFields").iter().any(|entry| entry["manager"] == FIELD_MANAGER)
+}
+
 async fn establish(api: &Api, crd: &Object) -> Result<(), Error> {
     let path = CRD.path(&crd.key());
-    let is_ours = |crd: &Object| {
-        crd.items("/metadata/managedFields").iter().any(|entry| entry["manager"] == FIELD_MANAGER)
-    };
     let present = match api.get(&path).await? {
         Some(present) if !is_ours(&present) => present,
         _ => api.apply(&path, crd.as_value()).await?,

@@ -5,6 +5,7 @@
 //! API, so any conformant cluster can be a member, and all their kinds are custom resources.
 
 pub mod agent;
+pub mod commands;
 pub mod hub;
 pub mod names;
 
@@ -14,6 +15,8 @@ mod controller;
 mod crds;
 mod member;
 mod placement;
+mod membership;
+mod protection;
 mod reflector;
 mod services;
 mod watches;

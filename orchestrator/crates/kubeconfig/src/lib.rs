@@ -92,9 +92,14 @@ pub fn locate(flag: Option<&Path>, caller: &Caller) -> Result<Target, Error> {
 
 /// Adds the cluster and makes it the current one. Returns the name of its context.
 pub fn add(target: &Target, entry: &Entry) -> Result<String, Error> {
+    add_as(target, entry, merge::NAME)
+}
+
+/// [`add`] under `name`, with a number added if another cluster has that name.
+pub fn add_as(target: &Target, entry: &Entry, name: &str) -> Result<String, Error> {
     let path = real_path(&target.path)?;
     let before = read(&path)?;
-    let (text, context) = merge::with(before.as_deref(), entry)
+    let (text, context) = merge::with(before.as_deref(), entry, name)
         .map_err(|source| Error::Content { path: target.path.clone(), source })?;
     if before.as_deref() != Some(&text) {
         write(&path, &text, target.owner)?;

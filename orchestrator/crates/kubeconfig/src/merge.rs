@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value, json};
 
 /// What the cluster is called, unless the name is taken.
-const NAME: &str = "orchestrator";
+pub(super) const NAME: &str = "orchestrator";
 /// Names tried before giving up: `orchestrator`, `orchestrator-2`, …
 const NAMES_MAX: usize = 100;
 
@@ -31,9 +31,13 @@ pub enum MergeError {
 }
 
 /// The text with the cluster in it and current, and the name it has there.
-pub(super) fn with(before: Option<&str>, entry: &Entry) -> Result<(String, String), MergeError> {
+pub(super) fn with(
+    before: Option<&str>,
+    entry: &Entry,
+    name: &str,
+) -> Result<(String, String), MergeError> {
     let mut root = parse(before.unwrap_or_default())?;
-    let name = free_name(&root, entry)?;
+    let name = free_name(&root, entry, name)?;
     root.entry("apiVersion").or_insert_with(|| "v1".into());
     root.entry("kind").or_insert_with(|| "Config".into());
     root.entry("preferences").or_insert_with(|| json!({}));
@@ -137,10 +141,10 @@ fn first_line(error: &impl ToString) -> String {
 
 /// A name nobody else uses. The cluster keeps the name it has, also when its authority was made anew
 /// at the same address.
-fn free_name(root: &Map<String, Value>, entry: &Entry) -> Result<String, MergeError> {
+fn free_name(root: &Map<String, Value>, entry: &Entry, base: &str) -> Result<String, MergeError> {
     let names = (1..=NAMES_MAX).map(|nth| match nth {
-        1 => NAME.to_owned(),
-        _ => format!("{NAME}-{nth}"),
+        1 => base.to_owned(),
+        _ => format!("{base}-{nth}"),
     });
     let mut free = names.filter(|name| {
         if find(root, "clusters", name).is_none() {

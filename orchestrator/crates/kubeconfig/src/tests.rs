@@ -50,7 +50,7 @@ fn named(root: &Value, list: &str, name: &str) -> Option<Value> {
 
 #[test]
 fn a_first_file_has_all_kubectl_needs() {
-    let (text, name) = merge::with(None, &entry("ca")).expect("merged");
+    let (text, name) = merge::with(None, &entry("ca"), merge::NAME).expect("merged");
     assert_eq!(name, "orchestrator");
     let root = yaml(&text);
     assert_eq!(root["apiVersion"], "v1");
@@ -68,7 +68,7 @@ fn a_first_file_has_all_kubectl_needs() {
 /// Goal: whatever else is in the file survives both ways, down to texts that look like numbers.
 #[test]
 fn foreign_entries_survive_coming_and_going() {
-    let (text, name) = merge::with(Some(FOREIGN), &entry("ca")).expect("merged");
+    let (text, name) = merge::with(Some(FOREIGN), &entry("ca"), merge::NAME).expect("merged");
     let (before, after) = (yaml(FOREIGN), yaml(&text));
     for list in ["clusters", "users", "contexts"] {
         assert_eq!(after[list][0], before[list][0], "{list}");
@@ -85,13 +85,13 @@ fn foreign_entries_survive_coming_and_going() {
 
 #[test]
 fn a_second_start_changes_nothing_and_keeps_the_namespace() {
-    let (first, _) = merge::with(Some(FOREIGN), &entry("ca")).expect("merged");
-    let (second, _) = merge::with(Some(&first), &entry("ca")).expect("merged");
+    let (first, _) = merge::with(Some(FOREIGN), &entry("ca"), merge::NAME).expect("merged");
+    let (second, _) = merge::with(Some(&first), &entry("ca"), merge::NAME).expect("merged");
     assert_eq!(first, second);
     let chosen =
         first.replace("    user: orchestrator", "    user: orchestrator\n    namespace: mine");
     assert_ne!(first, chosen, "the text has the line this test edits");
-    let (third, _) = merge::with(Some(&chosen), &entry("ca")).expect("merged");
+    let (third, _) = merge::with(Some(&chosen), &entry("ca"), merge::NAME).expect("merged");
     let context = named(&yaml(&third), "contexts", "orchestrator").expect("a context");
     assert_eq!(context["context"]["namespace"], "mine");
 }
@@ -99,13 +99,13 @@ fn a_second_start_changes_nothing_and_keeps_the_namespace() {
 /// Goal: a name is only reused for the same cluster: its authority, or its address after a purge.
 #[test]
 fn a_taken_name_is_not_overwritten() {
-    let (first, _) = merge::with(None, &entry("one")).expect("merged");
-    let (_, name) = merge::with(Some(&first), &entry("two")).expect("merged");
+    let (first, _) = merge::with(None, &entry("one"), merge::NAME).expect("merged");
+    let (_, name) = merge::with(Some(&first), &entry("two"), merge::NAME).expect("merged");
     assert_eq!(name, "orchestrator", "a purged cluster's entry at the same address is stale");
 
     let mut elsewhere = entry("two");
     elsewhere.server = "https://127.0.0.1:7443".into();
-    let (both, name) = merge::with(Some(&first), &elsewhere).expect("merged");
+    let (both, name) = merge::with(Some(&first), &elsewhere, merge::NAME).expect("merged");
     assert_eq!(name, "orchestrator-2");
     let root = yaml(&both);
     assert!(named(&root, "clusters", "orchestrator").is_some());
@@ -122,7 +122,8 @@ fn a_text_that_is_no_kubeconfig_is_left_alone() {
         ("- a\n- b\n", "it is not a mapping"),
         ("clusters: {a: 1}\n", "clusters is not a list"),
     ] {
-        let error = merge::with(Some(text), &entry("ca")).expect_err("refused").to_string();
+        let error =
+            merge::with(Some(text), &entry("ca"), merge::NAME).expect_err("refused").to_string();
         assert!(error.starts_with(says), "{text:?}: {error}");
     }
 }

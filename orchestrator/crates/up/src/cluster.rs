@@ -24,7 +24,7 @@ use super::progress::Progress;
 use super::ranges::Ranges;
 use super::settings::Follower;
 use super::signals::{ShutdownMode, Signals};
-use super::{host, monitoring, vip};
+use super::{federating, host, monitoring, vip};
 use api::{Key, user};
 use apiserver::{Pem, StaticToken};
 use client::view::{Namespace, View};
@@ -56,6 +56,8 @@ pub(super) struct Setup<'a> {
     pub(super) node_ip: IpAddr,
     /// Answers the other masters about the store's members.
     pub(super) members: Arc<super::members::Service>,
+    /// Whether the cluster is the hub of a federation.
+    pub(super) is_hub: bool,
 }
 
 impl Setup<'_> {
@@ -168,10 +170,17 @@ impl Cluster {
         };
         let stage = (&self.control, &self.root);
         let of = |job| setup.options.metrics.expose(job, &context, setup.data_dir, stage);
-        self.control.spawn("scheduler", &self.root, scheduler::run(of(&monitoring::SCHEDULER)?));
-        let grace_periods = setup.options.controllers.grace_periods();
-        let controllers =
-            controllers::run_with(of(&monitoring::CONTROLLERS)?, control, grace_periods);
+        let controllers = if setup.is_hub {
+            controllers::run_for_hub(of(&monitoring::CONTROLLERS)?, control)
+        } else {
+            self.control.spawn(
+                "scheduler",
+                &self.root,
+                scheduler::run(of(&monitoring::SCHEDULER)?),
+            );
+            let grace_periods = setup.options.controllers.grace_periods();
+            controllers::run_with(of(&monitoring::CONTROLLERS)?, control, grace_periods)
+        };
         self.control.spawn("controllers", &self.root, controllers);
         // The node's heartbeat is an object in this namespace, which the API server makes.
         let namespaces: Cache<Namespace> = context.caches.get();
@@ -182,6 +191,11 @@ impl Cluster {
         monitoring::start_discovery(setup, &context, &self.control, &self.root);
         super::addons::start(setup, &context, &self.control, &self.root)?;
 
+        let api = listeners.api.local_addr()?;
+        if setup.is_hub {
+            return Box::pin(federating::start_hub(setup, api, &context, stage)).await;
+        }
+        federating::start_agent(setup, api, &context, stage)?;
         if let Some(listener) = &listeners.kubelet {
             super::exposure::start(setup, &context, &self.control, &self.root);
             let edge = Context::new(registry.clone(), &self.edge, &self.root);

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use anyhow::Context as _;
 
 pub(crate) use self::masters::StoreFirewall;
+pub(crate) use self::transport::DEFAULT_VXLAN_PORT;
 pub use self::transport::TransportOptions;
 use api::validate::names::dns_subdomain;
 

@@ -4,6 +4,7 @@
 use std::net::Ipv4Addr;
 
 pub use crate::addons::ManifestOptions;
+pub use crate::federating::HubOptions;
 pub use crate::flow_control_flags::FlowControlOptions;
 pub use crate::history_flags::HistoryOptions;
 
@@ -41,6 +42,8 @@ pub struct UpOptions {
     pub flow_control: FlowControlOptions,
     #[command(flatten)]
     pub metrics: crate::monitoring::MetricsOptions,
+    #[command(flatten)]
+    pub hub: HubOptions,
     /// The names of the given flags that only a master uses. A node warns of them.
     #[arg(skip)]
     pub given_for_masters: Vec<String>,

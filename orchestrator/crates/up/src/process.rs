@@ -20,7 +20,8 @@ use super::ranges::Ranges;
 use super::record::{KubeconfigEntry, NodeTrace, Record};
 use super::signals::{ShutdownMode, Signals};
 use super::{
-    LOG_FILE, check, claim, host, node_name, notify, secrets_encrypt, settings, shared_keys, stall,
+    LOG_FILE, check, claim, federating, host, node_name, notify, secrets_encrypt, settings,
+    shared_keys, stall,
 };
 use api::Cidr;
 use etcd::Store;
@@ -63,6 +64,8 @@ pub(super) struct Process<'a> {
     was_ready: bool,
     /// Whether this process has ever reached the store.
     had_store: bool,
+    /// Whether the store is that of a federation's hub.
+    is_hub: bool,
 }
 
 /// What one run of the parts stands on.
@@ -132,6 +135,7 @@ impl<'a> Process<'a> {
             has_context: false,
             was_ready: false,
             had_store: false,
+            is_hub: false,
         })
     }
 
@@ -283,6 +287,7 @@ impl<'a> Process<'a> {
             advertise,
             node_ip,
             members: Arc::new(members::Service::new(&backend.store, member)),
+            is_hub: self.is_hub,
         };
         let cluster = Cluster::new(config.node.is_some());
         let (log, is_ready) = (data_dir.join(LOG_FILE), Cell::new(false));
@@ -296,7 +301,7 @@ impl<'a> Process<'a> {
             if std::mem::replace(&mut self.was_ready, true) {
                 progress.print(&format!("The cluster is ready again after {}.", progress.total()));
             } else {
-                print_ready(progress, &kubeconfig, config.node.is_some());
+                print_ready(progress, &kubeconfig, &setup);
             }
             std::future::pending().await
         };
@@ -324,6 +329,7 @@ impl<'a> Process<'a> {
 
     /// Registers this master in the store, and records its pod range and the cluster's settings.
     async fn register(&mut self, store: &Store, pki: &Pki) -> anyhow::Result<Membership> {
+        self.is_hub = federating::resolve(store, self.config, &self.options.hub).await?;
         let settings = settings::resolve(store, self.config, self.options, self.ranges).await?;
         let registry =
             registry::Registry::new(store.clone(), super::cluster::registry_config(self.ranges));
@@ -412,7 +418,11 @@ impl<'a> Process<'a> {
             return Ok(written.clone());
         }
         let target = target?;
-        let context = kubeconfig::add(&target, &entry)?;
+        let context = if self.is_hub {
+            kubeconfig::add_as(&target, &entry, federation::hub::CONTEXT)?
+        } else {
+            kubeconfig::add(&target, &entry)?
+        };
         Ok(KubeconfigEntry { path: target.path, context })
     }
 
@@ -481,12 +491,21 @@ async fn choose_ranges(
     claim::claim(config.ranges, before, footprint).await
 }
 
-fn print_ready(progress: &Progress, kubeconfig: &KubeconfigEntry, with_node: bool) {
+fn print_ready(progress: &Progress, kubeconfig: &KubeconfigEntry, setup: &Setup<'_>) {
     let KubeconfigEntry { path, context } = kubeconfig;
     if notify::is_service() {
         let (total, path) = (progress.total(), path.display());
         return progress
             .print(&format!("The cluster is ready after {total}; its kubeconfig is {path}."));
+    }
+    if setup.is_hub {
+        let (total, path) = (progress.total(), path.display());
+        return progress.print(&format!(
+            "The hub is ready after {total}; context \"{context}\" in {path} is current.\n  \
+             orchestrator federation token     lets clusters join\n  \
+             orchestrator federation status    the members, and what runs where\n\
+             Ctrl-C stops this process; the members go on without it."
+        ));
     }
     progress
         .print(&format!("The cluster is ready after {}. In a second terminal:", progress.total()));
@@ -496,7 +515,7 @@ fn print_ready(progress: &Progress, kubeconfig: &KubeconfigEntry, with_node: boo
     ));
     progress.print("  orchestrator dashboard    the cluster in a browser");
     progress.print("  orchestrator env          variables for etcdctl");
-    progress.print(if with_node {
+    progress.print(if setup.config.node.is_some() {
         "Ctrl-C stops the pods and this process; pressed twice, the pods stay."
     } else {
         "Ctrl-C stops this process."

@@ -16,6 +16,7 @@ use super::record::Record;
 use super::{host, secrets_encrypt, status};
 use api::kinds::SECRET;
 use api::time::human;
+use federation::commands::parse_ttl;
 use join::{BootstrapToken, Membership, Role, TOKEN_NAMESPACE, Token, TokenInfo};
 use registry::{Actor, DeleteOptions, ListOptions, Registry, WriteOptions};
 
@@ -33,7 +34,7 @@ pub enum Command {
         #[arg(long)]
         master: bool,
         /// How long machines can join with it; 0 for ever
-        #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = ttl)]
+        #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse_ttl)]
         ttl: Duration,
         /// A note that `token ls` shows
         #[arg(long, value_name = "TEXT")]
@@ -168,11 +169,4 @@ async fn revoke(registry: &Registry, tokens: &[String]) -> anyhow::Result<()> {
     }
     ensure!(unknown.is_empty(), "no such token: {}; `token ls` lists them", unknown.join(", "));
     Ok(())
-}
-
-fn ttl(text: &str) -> Result<Duration, &'static str> {
-    const TEN_YEARS: f64 = 87_600.0 * 3600.0;
-    let is_valid = |seconds: &f64| *seconds == 0.0 || (1.0..=TEN_YEARS).contains(seconds);
-    let seconds = api::time::duration_seconds(text).filter(is_valid);
-    seconds.map(Duration::from_secs_f64).ok_or("expected 0, or a duration from 1s to 87600h")
 }

@@ -105,7 +105,10 @@ pub(super) fn parse(words: &[OsString], default_file: &Path) -> Result<(Args, So
     // `snapshot restore` writes the file that it is given.
     let is_restored = named.is_some_and(|file| !file.exists())
         && levels.iter().any(|level| level.command.get_name() == "restore");
-    if !is_restored && levels.iter().any(|level| flag(level.command, DATA_DIR).is_some()) {
+    // The default file is that of the machine's ordinary cluster, beside which a hub may run.
+    let is_hub = named.is_none() && matches.subcommand_name() == Some("federation");
+    if !is_restored && !is_hub && levels.iter().any(|level| flag(level.command, DATA_DIR).is_some())
+    {
         let data_dir = levels.iter().find_map(Level::given_data_dir);
         let loaded = load(up, named, default_file, data_dir).map_err(Failure::Settings)?;
         let (mut settings, note) = loaded;

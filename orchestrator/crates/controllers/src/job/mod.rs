@@ -50,6 +50,7 @@ pub(super) struct JobController {
     unsettled: UnsettledPods,
     /// The UID and the backoff of each unfinished Job.
     backoffs: Mutex<BTreeMap<Key, (String, Backoff)>>,
+    runs_jobs: bool,
 }
 
 impl JobController {
@@ -60,12 +61,19 @@ impl JobController {
             pods: context.caches.get(),
             unsettled: UnsettledPods::new(context.caches.get()),
             backoffs: Mutex::default(),
+            runs_jobs: true,
         };
         let adopters =
             this.jobs.selecting(|job| job.end().is_none().then(|| job.spec.selector.clone()));
         this.jobs.subscribe(enqueue_object(&work));
         this.pods.subscribe(enqueue_owner(&work, &JOB, adopters));
         (this, work)
+    }
+
+    /// One that only deletes finished Jobs after their TTL.
+    pub(super) fn ttl_only(context: &Context) -> (Self, WorkQueue<Key>) {
+        let (this, work) = Self::new(context);
+        (Self { runs_jobs: false, ..this }, work)
     }
 
     fn backoffs(&self) -> MutexGuard<'_, BTreeMap<Key, (String, Backoff)>> {
@@ -88,7 +96,7 @@ impl Controller for JobController {
         if let Some(end) = job.end() {
             return delete_after_ttl(&job, end, api).await;
         }
-        if job.is_managed_elsewhere() {
+        if !self.runs_jobs || job.is_managed_elsewhere() {
             return Ok(Next::Await);
         }
         let owner = ObjectRef::to(&*job);

@@ -10,9 +10,10 @@ const OF_CLUSTER: [&str; 5] = ["masters", "nodes", "config", "data-dir", "kubeco
 const OF_ONE_MACHINE: [&str; 6] =
     ["node-name", "node-ip", "api-address", "join", "token", "token-file"];
 /// Flags of the control plane, and settings that nodes learn when they join.
-const OF_MASTERS: [&str; 23] = [
+const OF_MASTERS: [&str; 24] = [
     "api-*",
     "node-monitor-*",
+    "member-grace-period",
     "tls-san",
     "enable-priority-and-fairness",
     "oidc-*",

@@ -7,7 +7,7 @@ use join::{Membership, Transport};
 use pod_network::{CniOptions, MeshOptions, Vxlan};
 
 /// Linux's own default, which flannel and k3s use.
-const DEFAULT_VXLAN_PORT: u16 = 8472;
+pub(crate) const DEFAULT_VXLAN_PORT: u16 = 8472;
 
 /// Flags of the network between nodes. The first three are settings of the cluster.
 #[derive(Debug, Clone, Default, clap::Args)]

@@ -1,0 +1,96 @@
+//! `orchestrator federation leave` on a member, and `remove` on the hub.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+
+use super::{Target, print, wait_for};
+use crate::member::Member;
+use crate::membership::credential::{Credential, REQUESTED, STOPPED};
+use crate::membership::{parse_name, properties};
+use crate::names::{CLUSTER_PROFILE, member_namespace};
+use crate::{Error, services, work};
+use api::Object;
+use tasks::Tasks;
+
+/// An agent that has not answered by then is taken not to run.
+const AGENT_TIMEOUT: Duration = Duration::from_secs(10);
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Debug, clap::Args)]
+pub struct Leave {
+    /// Also delete what the hub has placed in this cluster, except namespaces and CRDs
+    #[arg(long)]
+    delete_objects: bool,
+    #[command(flatten)]
+    target: Target,
+}
+
+impl Leave {
+    /// The credential goes last, so that an interrupted command can be repeated.
+    pub(super) async fn run(self) -> anyhow::Result<()> {
+        let local = self.target.connect().await?;
+        let credential = Credential::read(&local).await?.context(
+            "this cluster is no member of a federation; --context or --kubeconfig names another",
+        )?;
+        let name = &credential.name;
+        Credential::set_leaving(&local, REQUESTED).await?;
+        wait_for(&local, &Credential::path(), AGENT_TIMEOUT, has_agent_stopped).await;
+        if let Err(error) = tell_hub(&credential).await {
+            print(&format!(
+                "warning: the hub was not told: {}; run `orchestrator federation remove {name}` there",
+                error.message()
+            ));
+        }
+        services::member::remove(&local).await?;
+        if self.delete_objects {
+            work::delete_all(&local).await?;
+        }
+        properties::withdraw(&local).await?;
+        local.delete(&Credential::path(), None).await?;
+        let fate = if self.delete_objects { "is deleted" } else { "stays" };
+        print(&format!("{name} has left the federation. What the hub had placed in it {fate}."));
+        Ok(())
+    }
+}
+
+fn has_agent_stopped(secret: Option<Object>) -> bool {
+    secret.is_none_or(|secret| Credential::of(&secret).leaving.as_deref() == Some(STOPPED))
+}
+
+async fn tell_hub(credential: &Credential) -> Result<(), Error> {
+    if !credential.has_joined() {
+        return Ok(());
+    }
+    let profile = CLUSTER_PROFILE.path(&Member::key(&credential.name));
+    match credential.connect(&Tasks::new())?.delete(&profile, None).await {
+        // The hub has removed it already.
+        Err(error) if error.code() == Some(403) => Ok(()),
+        deleted => deleted,
+    }
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Remove {
+    /// The member
+    #[arg(value_parser = parse_name)]
+    name: String,
+    #[command(flatten)]
+    target: Target,
+}
+
+impl Remove {
+    pub(super) async fn run(self) -> anyhow::Result<()> {
+        let (hub, name) = (self.target.hub().await?, &self.name);
+        let path = CLUSTER_PROFILE.path(&Member::key(name));
+        ensure!(hub.get(&path).await?.is_some(), "no member is named {name}");
+        hub.delete(&path, None).await?;
+        ensure!(
+            wait_for(&hub, &path, REMOVAL_TIMEOUT, |profile| profile.is_none()).await,
+            "{name} is still being removed; see the namespace {}",
+            member_namespace(name)
+        );
+        print(&format!("{name} is removed, and keeps its objects."));
+        Ok(())
+    }
+}

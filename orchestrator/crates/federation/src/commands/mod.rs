@@ -1,0 +1,123 @@
+//! The sub-commands of `orchestrator federation` that are clients of a hub or of a member.
+
+mod agent;
+mod join;
+mod leave;
+mod status;
+mod token;
+
+use std::io::Write as _;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use tokio::time::{sleep, timeout};
+
+pub use self::token::parse_ttl;
+use crate::hub::CONTEXT;
+use crate::membership::access::CLUSTER_SET_LABEL;
+use crate::names::{NAMESPACE, SYSTEM_NAMESPACE};
+use crate::{Api, Error};
+use api::{Key, Object};
+
+const POLL: Duration = Duration::from_millis(50);
+
+#[derive(Debug, clap::Subcommand)]
+#[non_exhaustive]
+pub enum Command {
+    /// On the hub: make a token with which clusters join; it is printed alone
+    Token(token::Args),
+    /// On a cluster: become a member of a hub
+    Join(join::Args),
+    /// Show the members, their health and capacity, and what runs where
+    Status(Target),
+    /// On a member: leave the federation
+    Leave(leave::Leave),
+    /// On the hub: remove a member, which keeps its objects
+    Remove(leave::Remove),
+    /// Run the agent for a member that is another Kubernetes; `up` runs it by itself
+    Agent(agent::Args),
+}
+
+impl Command {
+    pub fn run(self) -> anyhow::Result<()> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        runtime.block_on(Box::pin(async {
+            match self {
+                Self::Token(token) => token.run().await,
+                Self::Join(join) => join.run().await,
+                Self::Status(target) => status::run(&target).await,
+                Self::Leave(leave) => leave.run().await,
+                Self::Remove(remove) => remove.run().await,
+                Self::Agent(agent) => agent.run().await,
+            }
+        }))
+    }
+}
+
+/// The cluster that a command is for.
+#[derive(Debug, Clone, clap::Args)]
+pub struct Target {
+    /// [default: the files in $KUBECONFIG, ~/.kube/config, or that of the systemd service]
+    #[arg(long, value_name = "FILE")]
+    kubeconfig: Option<PathBuf>,
+    /// A context of the kubeconfig [default: the current one; orchestrator-hub if that is no hub
+    /// and the command needs one]
+    #[arg(long, value_name = "NAME")]
+    context: Option<String>,
+}
+
+impl Target {
+    async fn connect(&self) -> Result<Api, Error> {
+        let Self { kubeconfig, context } = self.clone();
+        let options = apiclient::Options { kubeconfig, context, ..apiclient::Options::default() };
+        let (config, context) = apiclient::Client::settings(&options).await?;
+        apiclient::Client::new(config, context).map(Api::Kubeconfig)
+    }
+
+    async fn hub(&self) -> anyhow::Result<Api> {
+        self.find_hub().await?.context(
+            "this cluster is no hub; name one with --context or --kubeconfig, or start one with \
+             `orchestrator federation up`",
+        )
+    }
+
+    /// Each `up` makes its own context the current one, so the hub's often is not.
+    async fn find_hub(&self) -> Result<Option<Api>, Error> {
+        let if_hub = async |api: Api| Ok(is_hub(&api).await?.then_some(api));
+        let chosen = async { if_hub(self.connect().await?).await }.await;
+        let usual = Self { context: Some(CONTEXT.to_owned()), ..self.clone() };
+        if self.context.is_none()
+            && !matches!(chosen, Ok(Some(_)))
+            && let Ok(api) = usual.connect().await
+        {
+            return if_hub(api).await;
+        }
+        chosen
+    }
+}
+
+async fn is_hub(api: &Api) -> Result<bool, Error> {
+    let namespace = api.get(&NAMESPACE.path(&Key::cluster(SYSTEM_NAMESPACE))).await?;
+    Ok(namespace.is_some_and(|namespace| namespace.label(CLUSTER_SET_LABEL).is_some()))
+}
+
+/// Whether the object at `path`, or its absence, satisfies `is_done` within `limit`.
+async fn wait_for(
+    api: &Api,
+    path: &str,
+    limit: Duration,
+    is_done: fn(Option<Object>) -> bool,
+) -> bool {
+    let polling = async {
+        while !api.get(path).await.is_ok_and(is_done) {
+            sleep(POLL).await;
+        }
+    };
+    timeout(limit, polling).await.is_ok()
+}
+
+/// A closed pipe must not end a command halfway.
+fn print(text: &str) {
+    _ = writeln!(std::io::stdout(), "{text}");
+}

@@ -1,0 +1,148 @@
+//! What a member's schedulable nodes offer, and what their pods leave of it.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
+use std::sync::Mutex;
+
+use tokio::sync::watch;
+
+use crate::Api;
+use crate::cache::{Cache, lock};
+use crate::member::Capacity;
+use crate::names::NODE;
+use crate::reflector::{self, Sink};
+use api::quantity::Format;
+use api::resources::{self, PodResources, ResourceList};
+use api::{Key, Object, Quantity};
+use apiclient::with_query;
+
+const RUNNING_PODS: &str = "spec.nodeName!=,status.phase!=Succeeded,status.phase!=Failed";
+
+pub(super) struct Tracker {
+    api: Api,
+    nodes: Cache<Capacity>,
+    pods: Pods,
+}
+
+impl Tracker {
+    pub(super) fn new(api: &Api) -> Self {
+        let nodes = Cache::new(api, NODE.list_path(None), |node| allocatable(&node));
+        Self { api: api.clone(), nodes, pods: Pods::default() }
+    }
+
+    pub(super) async fn run(&self) {
+        let pods = with_query("/api/v1/pods", &[("fieldSelector", RUNNING_PODS)]);
+        tokio::join!(self.nodes.run(), reflector::run(&self.api, &pods, &self.pods));
+    }
+
+    pub(super) async fn synced(&self) {
+        self.nodes.synced().await;
+        _ = self.pods.synced.subscribe().wait_for(|synced| *synced).await;
+    }
+
+    /// The properties of the member's ClusterProfile.
+    pub(super) fn report(&self) -> BTreeMap<String, String> {
+        self.pods.report(self.nodes.all().iter().map(|(key, it)| (hash(&key.name), **it)).collect())
+    }
+}
+
+/// `None` for a node that takes no pod without a toleration.
+fn allocatable(node: &Object) -> Option<Capacity> {
+    let is_open = node.condition("Ready")?["status"] == "True"
+        && !node.flag("/spec/unschedulable")
+        && node.items("/spec/taints").iter().all(|taint| taint["effect"] == "PreferNoSchedule");
+    is_open.then_some(amounts(&resources::read(node.get("/status/allocatable")?)))
+}
+
+fn amounts(list: &ResourceList) -> Capacity {
+    let [cpu_millis, memory_bytes, pods] =
+        ["cpu", "memory", "pods"].map(|name| resources::scalar(list, name));
+    Capacity { cpu_millis, memory_bytes, pods }
+}
+
+#[derive(Default)]
+struct Pods {
+    /// The node and the requests of each pod. Names are kept as hashes, to save memory.
+    requests: Mutex<HashMap<u64, (u64, Capacity)>>,
+    synced: watch::Sender<bool>,
+}
+
+impl Pods {
+    fn report(&self, nodes: HashMap<u64, Capacity>) -> BTreeMap<String, String> {
+        let mut free = nodes.clone();
+        for (node, requests) in lock(&self.requests).values() {
+            if let Some(left) = free.get_mut(node) {
+                *left = combine(*left, *requests, |left, taken| left.saturating_sub(taken).max(0));
+            }
+        }
+        let mut report = BTreeMap::from([("nodes".to_owned(), nodes.len().to_string())]);
+        for (which, nodes) in [("allocatable", nodes), ("free", free)] {
+            let add = |sum, node| combine(sum, node, i64::saturating_add);
+            let sum = nodes.into_values().fold(Capacity::default(), add);
+            let texts = [
+                ("cpu", Quantity::from_milli(sum.cpu_millis).to_text(Format::Decimal)),
+                ("memory", Quantity::from_units(sum.memory_bytes).to_text(Format::Binary)),
+                ("pods", sum.pods.to_string()),
+            ];
+            report.extend(texts.map(|(resource, text)| (format!("{which}-{resource}"), text)));
+        }
+        report
+    }
+}
+
+impl Sink for Pods {
+    fn put(&self, pod: Object) {
+        let node = hash(pod.text("/spec/nodeName").unwrap_or_default());
+        let requests = Capacity { pods: 1, ..amounts(&PodResources::of(&pod).requests()) };
+        lock(&self.requests).insert(hash(pod.key()), (node, requests));
+    }
+
+    fn remove(&self, key: &Key) {
+        lock(&self.requests).remove(&hash(key));
+    }
+
+    fn listed(&self, keys: &BTreeSet<Key>) {
+        let listed: HashSet<u64> = keys.iter().map(hash).collect();
+        lock(&self.requests).retain(|pod, _| listed.contains(pod));
+        self.synced.send_replace(true);
+    }
+}
+
+fn combine(one: Capacity, other: Capacity, by: fn(i64, i64) -> i64) -> Capacity {
+    Capacity {
+        cpu_millis: by(one.cpu_millis, other.cpu_millis),
+        memory_bytes: by(one.memory_bytes, other.memory_bytes),
+        pods: by(one.pods, other.pods),
+    }
+}
+
+fn hash(name: impl Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn pods_take_only_from_their_own_node() {
+        let pods = Pods::default();
+        for (name, node, cpu) in [("a", "one", "3"), ("b", "two", "500m"), ("c", "cordoned", "1")] {
+            let containers = json!([{"resources": {"requests": {"cpu": cpu, "memory": "1Gi"}}}]);
+            let spec = json!({"nodeName": node, "containers": containers});
+            pods.put(
+                Object::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap(),
+            );
+        }
+        let node = Capacity { cpu_millis: 2000, memory_bytes: 4 << 30, pods: 10 };
+        let free = || {
+            let report = pods.report([(hash("one"), node), (hash("two"), node)].into());
+            ["free-cpu", "free-memory", "free-pods"].map(|name| report[name].clone())
+        };
+        assert_eq!(free(), ["1500m", "6Gi", "18"]);
+        pods.listed(&[Key::cluster("b")].into());
+        assert_eq!(free(), ["3500m", "7Gi", "19"]);
+    }
+}

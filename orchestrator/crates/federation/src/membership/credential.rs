@@ -1,0 +1,115 @@
+//! What a member knows of its hub. It is kept in a Secret, so every master of the member has it.
+
+use std::collections::BTreeMap;
+
+use jiff::{SignedDuration, Timestamp};
+use serde_json::{Value, json};
+
+use super::certificate;
+use crate::connection::other;
+use crate::names::{SECRET, SYSTEM_NAMESPACE};
+use crate::{Api, Error};
+use api::{Key, Object, bytes, time, x509};
+use tasks::Tasks;
+
+/// On the Secret while the member leaves: [`REQUESTED`], then the agent's answer [`STOPPED`].
+const LEAVING_ANNOTATION: &str = "federation.orchestrator.local/leaving";
+pub(crate) const REQUESTED: &str = "requested";
+pub(crate) const STOPPED: &str = "agent-stopped";
+/// Keeps a wrong clock from causing a flood of requests.
+const RENEWAL_PAUSE_MIN: SignedDuration = SignedDuration::from_secs(10);
+
+/// Certificates and key are PEM.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(crate) struct Credential {
+    pub(crate) name: String,
+    /// `HOST:PORT`.
+    pub(crate) server: String,
+    pub(crate) authority: String,
+    pub(crate) key: String,
+    /// Empty until the hub has admitted the key.
+    pub(crate) certificate: String,
+    pub(crate) renew_at: Timestamp,
+    pub(crate) leaving: Option<String>,
+}
+
+impl Credential {
+    pub(crate) fn secret_key() -> Key {
+        Key::namespaced(SYSTEM_NAMESPACE, "hub")
+    }
+
+    pub(crate) fn path() -> String {
+        SECRET.path(&Self::secret_key())
+    }
+
+    pub(crate) async fn read(local: &Api) -> Result<Option<Self>, Error> {
+        Ok(local.get(&Self::path()).await?.as_ref().map(Self::of))
+    }
+
+    pub(crate) async fn set_leaving(local: &Api, step: &str) -> Result<Object, Error> {
+        let patch = json!({"metadata": {"annotations": {LEAVING_ANNOTATION: step}}});
+        local.merge(&Self::path(), &patch).await
+    }
+
+    pub(crate) fn of(secret: &Object) -> Self {
+        let data = |key: &str| {
+            let value = bytes::decode(secret.text(&format!("/data/{key}")).unwrap_or_default());
+            String::from_utf8_lossy(&value.unwrap_or_default()).into_owned()
+        };
+        Self {
+            name: data("name"),
+            server: data("server"),
+            authority: data("ca.crt"),
+            key: data("tls.key"),
+            certificate: data("tls.crt"),
+            renew_at: time::parse(&data("renew-at")).unwrap_or_default(),
+            leaving: secret.annotation(LEAVING_ANNOTATION).map(str::to_owned),
+        }
+    }
+
+    pub(crate) fn to_secret(&self) -> Value {
+        let data = [
+            ("name", &self.name),
+            ("server", &self.server),
+            ("ca.crt", &self.authority),
+            ("tls.key", &self.key),
+            ("tls.crt", &self.certificate),
+            ("renew-at", &time::seconds(self.renew_at)),
+        ];
+        let data = Value::from_iter(data.map(|(key, text)| (key, bytes::encode(text.as_bytes()))));
+        SECRET.object(&Self::secret_key(), json!({"data": data}))
+    }
+
+    pub(crate) fn has_joined(&self) -> bool {
+        !self.certificate.is_empty()
+    }
+
+    /// The hub, with the member's rights. Its connection ends with `tasks`.
+    pub(crate) fn connect(&self, tasks: &Tasks) -> Result<Api, Error> {
+        let tls = rest::tls(&self.authority, &self.certificate, &self.key).map_err(other)?;
+        Ok(Api::Hub(rest::Client::new(vec![self.server.clone()], tls, tasks)))
+    }
+
+    /// Gets a new certificate, to be renewed after half of its life, and stores it in the Secret.
+    pub(crate) async fn renew(
+        &self,
+        hub: &Api,
+        local: &Api,
+        labels: &BTreeMap<String, String>,
+    ) -> Result<Self, Error> {
+        let authority = certificate::authority(hub).await?;
+        let certificate = certificate::obtain(hub, &self.name, &self.key, labels).await?;
+        let end = expiry(&certificate).ok_or_else(|| other("the certificate cannot be read"))?;
+        let now = Timestamp::now();
+        let renew_at = now + (end.duration_since(now) / 2).max(RENEWAL_PAUSE_MIN);
+        let renewed = Self { authority, certificate, renew_at, ..self.clone() };
+        local.merge(&Self::path(), &renewed.to_secret()).await?;
+        Ok(renewed)
+    }
+}
+
+fn expiry(certificate: &str) -> Option<Timestamp> {
+    let blocks = x509::blocks(certificate.as_bytes()).ok()?;
+    let end = x509::certificate(&blocks.first()?.contents)?.validity().not_after;
+    Timestamp::from_second(end.timestamp()).ok()
+}

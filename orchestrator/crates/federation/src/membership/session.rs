@@ -1,0 +1,149 @@
+//! Runs a member's controllers while it has a credential, and keeps its Lease and certificate fresh.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use serde_json::json;
+use tokio::sync::{Notify, watch};
+use tokio::time::{sleep, timeout};
+
+use super::capacity::Tracker;
+use super::credential::{Credential, REQUESTED, STOPPED};
+use super::{REPORT_ANNOTATION, lease_key};
+use crate::agent::{Agent, PodNetwork};
+use crate::cache::Cache;
+use crate::names::{LEASE, NAMESPACE, SECRET, SYSTEM_NAMESPACE, member_namespace};
+use crate::{Api, Error};
+use api::Key;
+use apiclient::with_query;
+use tasks::Tasks;
+
+const HEARTBEAT_RETRY: Duration = Duration::from_secs(1);
+/// A large cluster lists its pods for longer, and renews its Lease without a report meanwhile.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+const RENEWAL_CHECK: Duration = Duration::from_secs(10);
+
+/// Runs the agent of the cluster `local` whenever that is a member, until it is dropped.
+#[tasks::boxed]
+pub async fn run(local: Api, network: Option<PodNetwork>) {
+    let key = Credential::secret_key();
+    let selector = format!("metadata.name={}", key.name);
+    let path =
+        with_query(&SECRET.list_path(Some(SYSTEM_NAMESPACE)), &[("fieldSelector", &selector)]);
+    let secrets = Cache::new(&local, path, |secret| Some(Credential::of(&secret)));
+    let changed = Arc::new(Notify::new());
+    let notify = Arc::clone(&changed);
+    secrets.on_change(move |_, _, _| notify.notify_one());
+    let sessions = async {
+        loop {
+            let session = async {
+                if let Some(credential) = secrets.get(&key)
+                    && let Err(error) = Box::pin(serve(&local, network, &credential)).await
+                {
+                    logging::error!(secret = %key, %error, "the federation's agent cannot run");
+                }
+                std::future::pending().await
+            };
+            tokio::select! {
+                () = changed.notified() => {}
+                () = session => {}
+            }
+        }
+    };
+    tokio::join!(secrets.run(), sessions);
+}
+
+async fn serve(
+    local: &Api,
+    network: Option<PodNetwork>,
+    credential: &Credential,
+) -> Result<(), Error> {
+    if credential.leaving.as_deref() == Some(REQUESTED) {
+        Credential::set_leaving(local, STOPPED).await?;
+    }
+    if credential.leaving.is_some() || !credential.has_joined() {
+        return Ok(());
+    }
+    let tasks = Tasks::new();
+    let _disconnect = tasks.token().drop_guard();
+    let (name, hub) = (credential.name.clone(), credential.connect(&tasks)?);
+    logging::info!(name, hub = credential.server, "this cluster is a member of a federation");
+    let namespace = member_namespace(&name);
+    let agent = Agent { name, namespace, hub, local: local.clone(), network };
+    let (capacity, (refusals, mut is_refused)) = (Tracker::new(local), watch::channel(false));
+    // A watch outlasts its permission, and would show a removed member its successor's objects.
+    let controllers = async {
+        while is_refused.wait_for(|refused| !refused).await.is_ok() {
+            tokio::select! {
+                () = async { _ = is_refused.wait_for(|refused| *refused).await } => {}
+                () = agent.run() => {}
+            }
+        }
+    };
+    tokio::join!(
+        controllers,
+        capacity.run(),
+        send_heartbeats(&agent, &capacity, &refusals),
+        renew_certificate(&agent, credential),
+    );
+    Ok(())
+}
+
+async fn send_heartbeats(agent: &Agent, capacity: &Tracker, is_refused: &watch::Sender<bool>) {
+    let mut last_failure = None;
+    loop {
+        let result = heartbeat(agent, capacity).await;
+        let failure = result.as_ref().err().map(Error::code);
+        is_refused.send_replace(matches!(failure, Some(Some(401 | 403))));
+        if std::mem::replace(&mut last_failure, failure) != failure {
+            match &result {
+                Ok(_) => logging::info!("the Lease on the hub is renewed again"),
+                Err(error) => logging::warn!("cannot renew the Lease: {}", explain(error)),
+            }
+        }
+        sleep(result.unwrap_or(HEARTBEAT_RETRY)).await;
+    }
+}
+
+/// The error of a member's request to its hub, with the remedy.
+pub(crate) fn explain(error: &Error) -> String {
+    let cause = match error.code() {
+        Some(401) => "this cluster's certificate has expired",
+        Some(403) => "the hub has removed this cluster, or does not know it",
+        _ => return error.message(),
+    };
+    format!("{cause}; run `orchestrator federation join` again, or `orchestrator federation leave`")
+}
+
+/// Renews the Lease if the member's own API works, and returns the time until the next renewal.
+async fn heartbeat(agent: &Agent, capacity: &Tracker) -> Result<Duration, Error> {
+    let own = |error| Error::Other(format!("this cluster's own API fails: {error}"));
+    // Unlike the version, an object needs the cluster's store.
+    agent.local.get(&NAMESPACE.path(&Key::cluster(SYSTEM_NAMESPACE))).await.map_err(own)?;
+    let version = agent.local.get("/version").await.map_err(own)?;
+    let version = version.as_ref().and_then(|it| it.text("/gitVersion")).unwrap_or_default();
+    let mut patch = json!({"spec": {"renewTime": api::time::micros(Timestamp::now())}});
+    if timeout(REPORT_TIMEOUT, capacity.synced()).await.is_ok() {
+        let mut report = capacity.report();
+        report.insert("version".to_owned(), version.to_owned());
+        patch["metadata"]["annotations"][REPORT_ANNOTATION] = json!(report).to_string().into();
+    }
+    let lease = agent.hub.merge(&LEASE.path(&lease_key(&agent.name)), &patch).await?;
+    let seconds = lease.int("/spec/leaseDurationSeconds").unwrap_or_default().clamp(1, 40);
+    Ok(Duration::from_secs(seconds.unsigned_abs()) / 4)
+}
+
+/// Success changes the Secret, which starts a new session.
+async fn renew_certificate(agent: &Agent, credential: &Credential) {
+    loop {
+        if credential.renew_at <= Timestamp::now() {
+            match credential.renew(&agent.hub, &agent.local, &BTreeMap::new()).await {
+                Ok(_) => return,
+                Err(error) => logging::warn!("cannot renew the certificate: {}", explain(&error)),
+            }
+        }
+        sleep(RENEWAL_CHECK).await;
+    }
+}

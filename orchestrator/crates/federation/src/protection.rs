@@ -1,0 +1,36 @@
+//! Lets deleted claims and volumes go from the hub.
+//!
+//! The API server gives each a finalizer that protects it while it is in use. On a hub none is, and
+//! the volume controllers, which would remove the finalizer, do not run.
+
+use crate::Api;
+use crate::cache::Cache;
+use crate::controller::{Reconciled, WorkQueue};
+use crate::names::Kind;
+use api::Object;
+use api::kinds::storage::{CLAIM_PROTECTION, VOLUME_PROTECTION};
+
+const CLAIM: Kind = Kind::new("v1", "PersistentVolumeClaim", "persistentvolumeclaims");
+const VOLUME: Kind = Kind::new("v1", "PersistentVolume", "persistentvolumes");
+
+pub(crate) async fn run(api: &Api) {
+    tokio::join!(follow(api, CLAIM, CLAIM_PROTECTION), follow(api, VOLUME, VOLUME_PROTECTION));
+}
+
+async fn follow(api: &Api, kind: Kind, finalizer: &str) {
+    let deleting = Cache::new(api, kind.list_path(None), |it| it.is_deleting().then_some(()));
+    let queue = WorkQueue::default();
+    let changes = queue.clone();
+    deleting.on_change(move |key, _, _| changes.add(kind.path(key)));
+    let controller = queue.run("protection", 4, |path| Box::pin(release(api, path, finalizer)));
+    tokio::join!(deleting.run(), controller);
+}
+
+async fn release(api: &Api, path: String, finalizer: &str) -> Reconciled {
+    if let Some(mut object) = api.get(&path).await?.filter(Object::is_deleting)
+        && object.remove_finalizer(finalizer)
+    {
+        api.update(&path, object.as_value()).await?;
+    }
+    Ok(None)
+}
