@@ -12,6 +12,7 @@ use futures_util::future::BoxFuture;
 
 use super::cluster::{Setup, wait_until};
 use super::config::Config;
+use super::record::Record;
 use api::Key;
 use client::Context;
 use client::view::Namespace;
@@ -24,8 +25,8 @@ use tasks::Tasks;
 
 /// Exists in the store of a hub.
 const HUB_KEY: &str = "/orchestrator/federation-hub";
-/// Repeats that in the data directory, so that a node is refused before it changes the machine.
-const HUB_FILE: &str = "federation-hub";
+/// Repeats that in the data directory, so that a mistake is refused before anything changes.
+pub(super) const HUB_FILE: &str = "federation-hub";
 const GRACE_PERIOD: Duration = Duration::from_secs(40);
 
 /// Flags of a hub.
@@ -40,10 +41,16 @@ pub struct HubOptions {
     member_grace_period: Option<Duration>,
 }
 
-/// Refuses to start a node in the data directory of a hub.
-pub(super) fn check(config: &Config) -> anyhow::Result<()> {
+/// Refuses a node in the data directory of a hub, and a hub in that of an ordinary cluster.
+pub(super) fn check(config: &Config, options: &HubOptions) -> anyhow::Result<()> {
+    let is_hub = config.data_dir.join(HUB_FILE).exists();
     ensure!(
-        config.node.is_none() || !config.data_dir.join(HUB_FILE).exists(),
+        is_hub || !options.is_required || Record::read(&config.data_dir)?.is_none(),
+        "{} holds an ordinary cluster, which cannot become a hub; choose another --data-dir",
+        config.data_dir.display()
+    );
+    ensure!(
+        config.node.is_none() || !is_hub,
         "{} holds the hub of a federation, which runs no pods; start it with `orchestrator \
          federation up`, or with --no-node",
         config.data_dir.display()
@@ -64,14 +71,13 @@ pub(super) async fn resolve(
         let namespaces = Range { count_only: true, ..Range::prefix(registry::key::NAMESPACES) };
         ensure!(
             store.range(&namespaces).await?.count == 0,
-            "{} holds an ordinary cluster, which cannot become a hub; choose another --data-dir",
-            config.data_dir.display()
+            "the store holds an ordinary cluster, which cannot become a hub"
         );
         store.txn(Txn::new().put(HUB_KEY, "")).await?;
     }
     let file = config.data_dir.join(HUB_FILE);
     std::fs::write(&file, "").with_context(|| format!("cannot write {}", file.display()))?;
-    check(config).map(|()| true)
+    check(config, options).map(|()| true)
 }
 
 /// Starts the hub's controllers, and returns when clusters can join.

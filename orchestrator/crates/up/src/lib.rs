@@ -108,7 +108,7 @@ pub fn run_with(args: args::Up, options: &UpOptions) -> anyhow::Result<()> {
     let mut progress = Progress::new();
     let data = DataDir::open(&config.data_dir)?;
     snapshot::finish_restore(data.path())?;
-    federating::check(&config)?;
+    federating::check(&config, &options.hub)?;
     config.node_name = node_name::resolve(named.as_deref(), data.path(), &host_name)?;
     oom::protect();
     logging::to_file(&data.path().join(LOG_FILE), &backend::log_level(&config.log_level))?;

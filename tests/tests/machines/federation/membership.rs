@@ -28,9 +28,9 @@ fn members_join_reach_only_their_share_and_leave() {
     });
 
     let as_eu = with_credential_of(&federation, eu);
-    as_eu.kubectl("get lease member -n federation-member-eu");
+    as_eu.kubectl("get works -n federation-member-eu");
     for forbidden in [
-        "get lease member -n federation-member-us",
+        "get works -n federation-member-us",
         "get deployments -n default",
         "get secrets -n federation-member-eu",
         "label clusterprofile eu -n federation-system tier=prod",
@@ -46,12 +46,14 @@ fn members_join_reach_only_their_share_and_leave() {
     assert!(us.items("clusterproperties").is_empty());
     refuses(&mut us.federation_command(&["status"]), "neither a hub nor a member");
     hub.federation(&["remove", "eu"]);
-    refuses(&mut eu.federation_command(&["status"]), "the hub has removed this cluster");
+    let removed = "the hub has removed this cluster";
+    refuses(&mut eu.federation_command(&["status"]), removed);
+    eventually("the agent pauses", || eu.machine.log().contains(removed).then_some(()));
     hub.eventually_items("clusterprofiles -A", "no member is left", <[_]>::is_empty);
 
     // The name is free again, and its old certificate opens nothing.
     federation.join(&Cluster { name: "eu".to_owned(), ..us }, &[]);
-    refuses(&mut as_eu.kubectl_command("get lease member -n federation-member-eu"), "Forbidden");
+    refuses(&mut as_eu.kubectl_command("get works -n federation-member-eu"), "Forbidden");
 }
 
 fn mistaken_joins_are_refused(hub: &Cluster, eu: &Cluster, us: &Cluster) {

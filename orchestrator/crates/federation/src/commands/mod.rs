@@ -84,8 +84,12 @@ impl Target {
 
     /// Each `up` makes its own context the current one, so the hub's often is not.
     async fn find_hub(&self) -> Result<Option<Api>, Error> {
-        let if_hub = async |api: Api| Ok(is_hub(&api).await?.then_some(api));
-        let chosen = async { if_hub(self.connect().await?).await }.await;
+        let if_hub = async |api: Api| is_hub(&api).await.map(|is_hub| is_hub.then_some(api));
+        let chosen = match self.connect().await {
+            // A cluster that does not answer may be the hub that is meant.
+            Ok(api) => Ok(if_hub(api).await?),
+            Err(error) => Err(error),
+        };
         let usual = Self { context: Some(CONTEXT.to_owned()), ..self.clone() };
         if self.context.is_none()
             && !matches!(chosen, Ok(Some(_)))

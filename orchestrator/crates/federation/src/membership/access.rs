@@ -39,7 +39,7 @@ pub(crate) async fn install(api: &Api) -> Result<(), Error> {
         rule(GROUP, "works/status", "patch update", None),
         rule(GROUP, "importedservices", "get list watch delete", None),
         rule(GROUP, "exportedservices exportednetworks", "*", None),
-        rule("coordination.k8s.io", "leases", "get patch", None),
+        rule("coordination.k8s.io", "leases", "get list watch patch", None),
     ];
     apply(api, CLUSTER_ROLE, &Key::cluster(MEMBER_ROLE), json!({"rules": rules})).await?;
     let joiner = Key::cluster(JOINER_ROLE);

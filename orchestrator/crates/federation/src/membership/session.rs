@@ -33,9 +33,7 @@ pub async fn run(local: Api, network: Option<PodNetwork>) {
     let path =
         with_query(&SECRET.list_path(Some(SYSTEM_NAMESPACE)), &[("fieldSelector", &selector)]);
     let secrets = Cache::new(&local, path, |secret| Some(Credential::of(&secret)));
-    let changed = Arc::new(Notify::new());
-    let notify = Arc::clone(&changed);
-    secrets.on_change(move |_, _, _| notify.notify_one());
+    let changed = changes(&secrets);
     let sessions = async {
         loop {
             let session = async {
@@ -53,6 +51,13 @@ pub async fn run(local: Api, network: Option<PodNetwork>) {
         }
     };
     tokio::join!(secrets.run(), sessions);
+}
+
+fn changes<T: PartialEq + Send + Sync + 'static>(cache: &Cache<T>) -> Arc<Notify> {
+    let changed = Arc::new(Notify::new());
+    let notify = Arc::clone(&changed);
+    cache.on_change(move |_, _, _| notify.notify_one());
+    changed
 }
 
 async fn serve(
@@ -82,16 +87,25 @@ async fn serve(
             }
         }
     };
+    // The Lease goes when the member is removed, and a heartbeat then finds that out at once.
+    let leases = Cache::new(&agent.hub, LEASE.list_path(Some(&agent.namespace)), |_| Some(()));
+    let wake = changes(&leases);
     tokio::join!(
         controllers,
+        leases.run(),
         capacity.run(),
-        send_heartbeats(&agent, &capacity, &refusals),
+        send_heartbeats(&agent, &capacity, &wake, &refusals),
         renew_certificate(&agent, credential),
     );
     Ok(())
 }
 
-async fn send_heartbeats(agent: &Agent, capacity: &Tracker, is_refused: &watch::Sender<bool>) {
+async fn send_heartbeats(
+    agent: &Agent,
+    capacity: &Tracker,
+    wake: &Notify,
+    is_refused: &watch::Sender<bool>,
+) {
     let mut last_failure = None;
     loop {
         let result = heartbeat(agent, capacity).await;
@@ -103,7 +117,7 @@ async fn send_heartbeats(agent: &Agent, capacity: &Tracker, is_refused: &watch::
                 Err(error) => logging::warn!("cannot renew the Lease: {}", explain(error)),
             }
         }
-        sleep(result.unwrap_or(HEARTBEAT_RETRY)).await;
+        _ = timeout(result.unwrap_or(HEARTBEAT_RETRY), wake.notified()).await;
     }
 }
 

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `data/pki/` | authorities, token keys and the encryption keys |
 //! | `data/cluster.json` | the address ranges |
+//! | `data/federation-hub` | the mark of a federation's hub |
 //! | `data/node-name`, `data/machine/`, `data/membership.json` | the name, key and pod range of the master that saved it |
 //! | `data/manifests/`, `data/pod-manifests/` | the default folders of manifests and of static pods |
 //! | `etc/config.yaml`, `etc/config.yaml.d/`, `etc/registries.yaml` | the settings, wherever this machine has them |
@@ -14,6 +15,7 @@ use std::{fs, io};
 use anyhow::{Context as _, ensure};
 
 use super::args::Settings;
+use crate::federating::HUB_FILE;
 use crate::maintenance::PKI;
 use backup::folder::Included;
 
@@ -29,8 +31,8 @@ const MEMBERSHIP: &str = "membership.json";
 /// What tells one master of a cluster from another.
 pub(super) const IDENTITY: [&str; 3] = [NODE_NAME, MACHINE, MEMBERSHIP];
 /// What is included of the data directory, if it is there.
-pub(super) const OF_DATA_DIR: [&str; 7] =
-    [PKI, "cluster.json", NODE_NAME, MACHINE, MEMBERSHIP, MANIFESTS, POD_MANIFESTS];
+pub(super) const OF_DATA_DIR: [&str; 8] =
+    [PKI, "cluster.json", HUB_FILE, NODE_NAME, MACHINE, MEMBERSHIP, MANIFESTS, POD_MANIFESTS];
 /// Ends a loop of symbolic links.
 const DEPTH_MAX: usize = 32;
 
