@@ -34,8 +34,8 @@ class Cluster:
     def run(self, *command: str | Path) -> None:
         subprocess.run([*self.enter, *command], check=True, stdout=subprocess.DEVNULL)
 
-    def up(self, *flags: str) -> None:
-        self.process = self.start(self.log, self.orchestrator, "up", self.kubeconfig, *flags, self.data)
+    def up(self, *flags: str, command: str = "up") -> None:
+        self.process = self.start(self.log, self.orchestrator, *command.split(), self.kubeconfig, *flags, self.data)
         deadline = time.monotonic() + 120
         while "is ready" not in self.log.read_text():
             if self.process.poll() is not None or time.monotonic() > deadline:

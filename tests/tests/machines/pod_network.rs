@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use nix::sched::{CloneFlags, setns};
 use serde_json::{Value, json};
-use tests::machines::{Machine, Machines};
+use tests::machines::{Kubectl, Machine, Machines};
 use tests::process::eventually;
 use tests::world::{run, text};
 
@@ -19,7 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const LARGE: usize = 64 << 10;
 const CONDITION: &str = "PeersUnreachable";
 /// A firewall that refuses all but the test's own kubectl and the join.
-const FIREWALL: &str = "
+pub(crate) const FIREWALL: &str = "
     for chain in INPUT OUTPUT FORWARD; do
         iptables-nft -A $chain -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT
     done
@@ -29,28 +29,33 @@ const FIREWALL: &str = "
 
 /// A pod or a machine: a process in its network namespace, and its address in the pod range.
 #[derive(Debug, Clone, Copy)]
-struct End {
+pub(crate) struct End {
     pid: i32,
-    address: Ipv4Addr,
+    pub(crate) address: Ipv4Addr,
 }
 
 impl End {
     fn of_pod(cluster: &Machines, name: &str) -> Self {
+        Self::of_pod_in(cluster, cluster, name)
+    }
+
+    /// For any cluster on these machines.
+    pub(crate) fn of_pod_in(machines: &Machines, cluster: &Kubectl, name: &str) -> Self {
         let runs = |pod: &Value| pod["status"]["phase"] == "Running";
         let pod = cluster.eventually_json(&format!("pod {name}"), "the pod runs", runs);
-        let pids = cluster.pids_of(pod["metadata"]["uid"].as_str().expect("a uid"));
+        let pids = machines.pids_of(pod["metadata"]["uid"].as_str().expect("a uid"));
         let address = pod["status"]["podIP"].as_str().and_then(|ip| ip.parse().ok());
         Self { pid: *pids.last().expect("a process"), address: address.expect("an address") }
     }
 
     /// The machine of a pod, which has the first address of that pod's range.
-    fn of_host(machine: &Machine, pod: Self) -> Self {
+    pub(crate) fn of_host(machine: &Machine, pod: Self) -> Self {
         let [a, b, c, _] = pod.address.octets();
         Self { pid: machine.pid().expect("`up` runs").as_raw(), address: [a, b, c, 1].into() }
     }
 
     /// Runs `open` in the namespace. A socket stays in the namespace that it was opened in.
-    fn within<T: Send>(self, open: impl FnOnce() -> T + Send) -> T {
+    pub(crate) fn within<T: Send>(self, open: impl FnOnce() -> T + Send) -> T {
         let enter = || {
             let namespace = std::fs::File::open(format!("/proc/{}/ns/net", self.pid));
             setns(namespace.expect("the process runs"), CloneFlags::CLONE_NEWNET).expect("as root");
@@ -82,7 +87,7 @@ impl End {
         Ok(())
     }
 
-    fn reaches(self, to: Self, when: &str) {
+    pub(crate) fn reaches(self, to: Self, when: &str) {
         let what = format!("{} reaches {} {when}", self.address, to.address);
         eventually(&what, || {
             // A route that is missing fails at once.
@@ -214,7 +219,13 @@ fn vxlan_is_accepted_only_from_nodes(two: &Two<'_>) {
 }
 
 /// A UDP datagram between two pods, as a node would encapsulate it.
-fn vxlan_frame(vni: u32, from: Ipv4Addr, to: Ipv4Addr, port: u16, payload: [u8; 4]) -> Vec<u8> {
+pub(crate) fn vxlan_frame(
+    vni: u32,
+    from: Ipv4Addr,
+    to: Ipv4Addr,
+    port: u16,
+    payload: [u8; 4],
+) -> Vec<u8> {
     let [a, b, c, _] = to.octets();
     let vxlan = [[8, 0, 0, 0], (vni << 8).to_be_bytes()].concat();
     let ethernet = [0x0a, 0x58, a, b, c, 1, 2, 0, 0, 0, 0, 1, 8, 0];
