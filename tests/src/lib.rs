@@ -6,6 +6,7 @@
 //! [`root`] first; without root it names itself and counts as skipped.
 
 pub mod authority;
+pub mod browser;
 pub mod cluster;
 pub mod differential;
 pub mod jepsen;

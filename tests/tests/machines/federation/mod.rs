@@ -3,6 +3,7 @@
 //! The first member is that local cluster itself. Its master is moved out of `Machines::masters`.
 
 mod membership;
+mod placement;
 mod services;
 
 use std::ops::Deref;
