@@ -43,7 +43,7 @@ class FederationPage {
     const profiles = { ...view, namespace: "federation-system", resource: builtIn(PROFILES) };
     this.#profiles = new LiveList(profiles, redraw);
     this.#works = new LiveList({ ...view, namespace: "", resource: builtIn(WORKS), trim: trimWork }, redraw);
-    const texts = { label: "Search objects", placeholder: "Search by name, kind or member" };
+    const texts = { label: "Search objects", placeholder: "Name, kind or member" };
     this.#search = searchField(view, texts, redraw);
     const title = h("div", "page-title", h("h1", null, "Federation"));
     fill(view.root, h("div", "page-header", title, this.#search.element), this.#body);
