@@ -7,15 +7,19 @@ mod placement;
 mod services;
 
 use std::ops::Deref;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tests::machines::{Kubectl, Machine, Machines};
 use tests::world::run;
+
+/// One federation runs at a time: two would starve each other on a small machine.
+static RUNNING: Mutex<()> = Mutex::new(());
 
 struct Federation {
     hub: Cluster,
     members: Vec<Cluster>,
     machines: Machines,
+    _running: MutexGuard<'static, ()>,
 }
 
 /// The hub or a member. It is a [`Kubectl`] from the host, which reaches no machine that is cut off.
@@ -28,6 +32,7 @@ struct Cluster {
 impl Federation {
     /// Starts a hub with `hub_flags`, and members with disjoint ranges that have joined it.
     fn up(test: &str, names: &[&str], hub_flags: &[&str]) -> Self {
+        let running = RUNNING.lock().unwrap_or_else(PoisonError::into_inner);
         let mut machines = Machines::up(test, 1, 0, &[]);
         let hub = Cluster::new(&machines, "hub", machines.add("hub"));
         hub.spawn_hub(hub_flags);
@@ -40,7 +45,7 @@ impl Federation {
             member.machine.spawn(&mut member.machine.up_command(&[&pods, &services]));
             members.push(member);
         }
-        let federation = Self { hub, members, machines };
+        let federation = Self { hub, members, machines, _running: running };
         federation.hub.machine.wait_ready();
         std::thread::scope(|scope| {
             for member in &federation.members {
