@@ -8,10 +8,11 @@ use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
 use http::{Method, Request};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Limited};
+use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::Error;
 use crate::names::FIELD_MANAGER;
+use crate::{Error, embedded};
 use api::Object;
 use apiclient::{Discovery, JSON, with_query};
 
@@ -73,20 +74,11 @@ impl Api {
         let mut next = String::new();
         loop {
             let path = with_query(path, &[("limit", PAGE_ITEMS), ("continue", &next)]);
-            let mut page = self.request(Method::GET, &path, JSON, None).await?;
-            if let Some(Value::Array(items)) = page.remove("/items") {
-                for mut item in items.into_iter().filter_map(Object::from_value) {
-                    // The items of a built-in kind do not name it.
-                    if item.kind().is_empty() {
-                        item.set("/apiVersion", page.api_version());
-                        item.set("/kind", page.kind().strip_suffix("List"));
-                    }
-                    each(item);
-                }
-            }
-            page.text("/metadata/continue").unwrap_or_default().clone_into(&mut next);
+            let body = in_time(read(self.open(Method::GET, &path, JSON, None).await?)).await?;
+            let page = read_page(&body, each)?;
+            page["continue"].as_str().unwrap_or_default().clone_into(&mut next);
             if next.is_empty() {
-                return Ok(page.text("/metadata/resourceVersion").unwrap_or_default().to_owned());
+                return Ok(page["resourceVersion"].as_str().unwrap_or_default().to_owned());
             }
         }
     }
@@ -187,6 +179,29 @@ impl Api {
     }
 }
 
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Page {
+    api_version: String,
+    kind: String,
+    metadata: Value,
+}
+
+/// Passes on the items of one page of a list, and returns the page's `metadata`.
+fn read_page(body: &[u8], each: &mut dyn FnMut(Object)) -> Result<Value, Error> {
+    let page: Page = serde_json::from_slice(body).map_err(other)?;
+    for item in embedded::children(embedded::field(body, "items").unwrap_or_default())? {
+        let mut item = embedded::object(item)?;
+        // The items of a built-in kind do not name it.
+        if item.kind().is_empty() {
+            item.set("/apiVersion", page.api_version.as_str());
+            item.set("/kind", page.kind.strip_suffix("List"));
+        }
+        each(item);
+    }
+    Ok(page.metadata)
+}
+
 /// Turns `NotFound` into `None`.
 pub(crate) fn found<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
     match result {
@@ -211,4 +226,20 @@ async fn read(body: Body) -> Result<Bytes, Error> {
 async fn in_time<T>(request: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     let response = tokio::time::timeout(REQUEST_TIMEOUT, request).await;
     response.map_err(|_| other(format!("no response within {REQUEST_TIMEOUT:?}")))?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_may_hold_the_deepest_object() {
+        let deep = (0..127).fold(json!(1), |inner, _| json!({"a": inner}));
+        let page = json!({"kind": "PodList", "metadata": {"continue": "x"}, "items": [deep, {}]});
+        let mut kinds = Vec::new();
+        let metadata =
+            read_page(page.to_string().as_bytes(), &mut |it| kinds.push(it.kind().to_owned()));
+        assert_eq!(metadata.unwrap(), page["metadata"]);
+        assert_eq!(kinds, ["Pod", "Pod"]);
+    }
 }

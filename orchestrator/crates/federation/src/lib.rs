@@ -13,6 +13,7 @@ mod cache;
 mod connection;
 mod controller;
 mod crds;
+mod embedded;
 mod member;
 mod placement;
 mod membership;

@@ -8,11 +8,10 @@ use std::time::Duration;
 
 use http::Method;
 use http_body_util::BodyExt as _;
-use serde_json::Value;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::connection::{RESPONSE_BYTES_MAX, other};
-use crate::{Api, Error};
+use crate::{Api, Error, embedded};
 use api::{Key, Object};
 use apiclient::{JSON, with_query};
 
@@ -89,15 +88,34 @@ async fn watch(api: &Api, path: &str, sink: &dyn Sink, version: &mut String) -> 
 
 /// Passes on one watch event, and returns its `resourceVersion`.
 fn deliver(line: &[u8], sink: &dyn Sink) -> Result<String, Error> {
-    let mut event: Value = serde_json::from_slice(line).map_err(other)?;
-    let object = event.get_mut("object").map(Value::take).and_then(Object::from_value);
-    let object = object.ok_or_else(|| other("a watch event has no object"))?;
+    let (change, object) = parse_event(line)?;
     let version = object.text("/metadata/resourceVersion").unwrap_or_default().to_owned();
-    match event["type"].as_str() {
-        Some("ADDED" | "MODIFIED") => sink.put(object),
-        Some("DELETED") => sink.remove(&object.key()),
-        Some("BOOKMARK") => {}
+    match change.as_str() {
+        "ADDED" | "MODIFIED" => sink.put(object),
+        "DELETED" => sink.remove(&object.key()),
+        "BOOKMARK" => {}
         _ => return Err(Error::Status(Box::new(object.into_value()))),
     }
     Ok(version)
+}
+
+/// The type and the object of a watch event.
+fn parse_event(line: &[u8]) -> Result<(String, Object), Error> {
+    let change = serde_json::from_slice(embedded::field(line, "type")?).map_err(other)?;
+    Ok((change, embedded::object(embedded::field(line, "object")?)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_event_may_hold_the_deepest_object() {
+        let deep = (0..127).fold(json!(1), |inner, _| json!({"a": inner}));
+        let line = format!("{}\n", json!({"type": "ADDED", "object": deep}));
+        let (change, object) = parse_event(line.as_bytes()).unwrap();
+        assert_eq!((change.as_str(), object.into_value()), ("ADDED", deep));
+    }
 }

@@ -67,7 +67,14 @@ impl Args {
             (credential.connect(&tasks)?, CLUSTER_PROFILE.path(&Member::key(name)));
         let deadline = Instant::now() + AGENT_TIMEOUT;
         if wait_for(&hub, &profile, AGENT_TIMEOUT, is_healthy).await {
-            while !warn_of_ranges(&hub, name).await? && Instant::now() < deadline {
+            while !warn_of_ranges(&hub, name).await? {
+                if Instant::now() >= deadline {
+                    print(
+                        "It shares no Services until the hub knows its pod range. \
+                         `orchestrator federation agent` reports that only with --cluster-cidr.",
+                    );
+                    break;
+                }
                 sleep(POLL).await;
             }
         } else {

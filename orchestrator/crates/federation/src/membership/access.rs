@@ -2,19 +2,21 @@
 
 use std::time::Duration;
 
+use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::token::JOINERS;
 use super::{KEY_ANNOTATION, MEMBERS, USER_PREFIX, lease_key, user};
 use crate::cache::Cache;
+use crate::connection::found;
 use crate::controller::{Reconciled, WorkQueue};
 use crate::member::Member;
 use crate::names::{
-    CLUSTER_PROFILE, GROUP, Kind, LEASE, NAMESPACE, SYSTEM_NAMESPACE, member_namespace,
-    member_of_namespace,
+    API_VERSION, CLUSTER_PROFILE, GROUP, Kind, LEASE, NAMESPACE, SYSTEM_NAMESPACE,
+    member_namespace, member_of_namespace,
 };
 use crate::{Api, Error};
-use api::Key;
+use api::{Key, Object};
 
 const RBAC: &str = "rbac.authorization.k8s.io/v1";
 const CLUSTER_ROLE: Kind = Kind::new(RBAC, "ClusterRole", "clusterroles");
@@ -28,7 +30,14 @@ const JOINER_ROLE: &str = "system:federation:joiner";
 /// Marks the namespace of a cluster set's ClusterProfiles, and so a hub.
 pub(crate) const CLUSTER_SET_LABEL: &str = "multicluster.x-k8s.io/clusterset";
 const FINALIZER: &str = "federation.orchestrator.local/member";
-const REMOVAL_POLL: Duration = Duration::from_millis(250);
+const REMOVAL_POLL_MIN: Duration = Duration::from_millis(250);
+const REMOVAL_POLL_MAX: Duration = Duration::from_secs(30);
+/// The kinds to which [`MEMBER_ROLE`] lets a member add finalizers.
+const WRITABLE: [Kind; 3] = [
+    LEASE,
+    Kind::new(API_VERSION, "ExportedService", "exportedservices"),
+    Kind::new(API_VERSION, "ExportedNetwork", "exportednetworks"),
+];
 
 /// Applies what all members share.
 pub(crate) async fn install(api: &Api) -> Result<(), Error> {
@@ -123,7 +132,27 @@ async fn revoke(api: &Api, name: &str) -> Reconciled {
     if !namespace.is_deleting() {
         api.delete(&path, None).await?;
     }
-    Ok(Some(REMOVAL_POLL))
+    clear_finalizers(api, namespace.name()).await?;
+    Ok(Some(removal_poll(namespace.deletion_timestamp(), Timestamp::now())))
+}
+
+/// Keeps a member from holding up the deletion of its namespace.
+async fn clear_finalizers(api: &Api, namespace: &str) -> Result<(), Error> {
+    for kind in WRITABLE {
+        let mut held = Vec::new();
+        let mut add = |it: Object| held.extend(it.finalizers().next().map(|_| it.key()));
+        api.list_each(&kind.list_path(Some(namespace)), &mut add).await?;
+        for key in held {
+            found(api.merge(&kind.path(&key), &json!({"metadata": {"finalizers": null}})).await)?;
+        }
+    }
+    Ok(())
+}
+
+/// The pause grows with the time for which the namespace has been terminating.
+fn removal_poll(deleted: Option<Timestamp>, now: Timestamp) -> Duration {
+    let age = now.duration_since(deleted.unwrap_or(now)).unsigned_abs();
+    (age / 10).clamp(REMOVAL_POLL_MIN, REMOVAL_POLL_MAX)
 }
 
 /// The ClusterRole with which a member renews its certificate and leaves, and its binding.
@@ -161,4 +190,19 @@ fn binding(role: &str, kind: &str, subject: &str) -> Value {
 
 async fn apply(api: &Api, kind: Kind, key: &Key, fields: Value) -> Result<(), Error> {
     api.apply(&kind.path(key), &kind.object(key, fields)).await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_removal_that_lasts_is_checked_less_often() {
+        let poll =
+            |age| removal_poll(Some(Timestamp::UNIX_EPOCH), Timestamp::from_second(age).unwrap());
+        assert_eq!(
+            [1, 20, 9999].map(poll),
+            [REMOVAL_POLL_MIN, Duration::from_secs(2), REMOVAL_POLL_MAX]
+        );
+    }
 }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, Weak};
 
 use serde_json::json;
 
-use super::decide::MANAGED_LABEL;
+use super::decide::{MANAGED_LABEL, is_placed};
 use super::model::Spec;
 use super::resource::{ObjectId, Resource, list_path};
 use crate::cache::{Cache, lock};
@@ -95,7 +95,7 @@ pub(crate) async fn delete_all(member: &Api) -> Result<(), Error> {
     for Resource { name, version, .. } in resources {
         for copy in found(member.list(&copies_path(&name, &version)).await)?.unwrap_or_default() {
             let id = ObjectId::new(&name, copy.namespace(), copy.name());
-            if !id.contains_objects() {
+            if is_placed(&copy) && !id.contains_objects() {
                 member.delete(&id.path(&version), Some(copy.uid())).await?;
             }
         }

@@ -2,6 +2,7 @@
 
 use super::model::{JsonText, Phase, Report, Spec};
 use super::resource::hash;
+use crate::crds::is_ours;
 use api::Object;
 
 /// With the value `true`, it marks an object as the hub's. No other is ever changed or deleted.
@@ -78,6 +79,11 @@ pub(super) fn fingerprint(copy: &Object) -> u64 {
     hash(&[&copy.as_value().to_string()])
 }
 
+/// Whether the agent has applied the object. Operators pass labels and annotations on to their own.
+pub(super) fn is_placed(object: &Object) -> bool {
+    is_managed(object) && object.annotation(TEMPLATE_UID).is_some() && is_ours(object)
+}
+
 fn is_managed(object: &Object) -> bool {
     object.label(MANAGED_LABEL) == Some("true")
 }
@@ -97,6 +103,17 @@ mod tests {
     fn copy(replicas: i64, live: Option<&Object>, is_autoscaled: bool) -> Object {
         let manifest = json!({"spec": {"replicas": replicas}}).into();
         configuration(&order("secrets", false), &manifest, live, is_autoscaled)
+    }
+
+    #[test]
+    fn an_inherited_label_does_not_make_a_copy() {
+        let mut live = copy(1, None, false);
+        for (manager, expected) in [("operator", false), (crate::names::FIELD_MANAGER, true)] {
+            live.set("/metadata/managedFields", json!([{"manager": manager}]));
+            assert_eq!(is_placed(&live), expected);
+        }
+        live.remove("/metadata/annotations");
+        assert!(!is_placed(&live));
     }
 
     #[test]

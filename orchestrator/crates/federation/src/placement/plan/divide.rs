@@ -33,7 +33,10 @@ pub(super) fn divide<'a>(
     let covered = input.members.iter().filter_map(|member| {
         let (work, share) = (input.active_work(member)?, share_of(member)?);
         let available = work.report.available_replicas.filter(|_| work.phase().is_observed());
-        Some(if is_healthy(member) { share.min(available?) } else { share })
+        // An autoscaler may want fewer than the share, and then no more will come.
+        let is_complete =
+            work.spec.replicas >= Some(share) && available >= work.report.replicas.max(Some(1));
+        Some(if is_healthy(member) && !is_complete { share.min(available?) } else { share })
     });
     let mut lacking = total - covered.sum::<i64>();
     let mut parts = Vec::new();

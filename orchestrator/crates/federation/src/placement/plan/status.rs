@@ -25,7 +25,6 @@ const PROGRESS_COUNTS: &[&str] = &[
     "/availableReplicas",
 ];
 const DAEMON_COUNTS: &[&str] = &[
-    "/desiredNumberScheduled",
     "/currentNumberScheduled",
     "/updatedNumberScheduled",
     "/numberReady",
@@ -69,7 +68,7 @@ pub(super) fn aggregate(template: &Template, copies: &[CopyStatus], absent: i64)
     let mut status = worst.map_or_else(|| old.clone(), |copy| translated(template, copy));
     match template.id.resource.as_str() {
         _ if template.id.has_replicas() => replicas(template, copies, absent, &mut status),
-        DAEMON_SETS => add_up(copies, &mut status, DAEMON_COUNTS),
+        DAEMON_SETS => daemon_set(copies, &mut status),
         "poddisruptionbudgets.policy" => add_up(copies, &mut status, BUDGET_COUNTS),
         "horizontalpodautoscalers.autoscaling" => add_up(copies, &mut status, AUTOSCALER_COUNTS),
         JOBS => status = job(&old, worst?, copies),
@@ -80,7 +79,8 @@ pub(super) fn aggregate(template: &Template, copies: &[CopyStatus], absent: i64)
             status = translated(template, best.filter(|it| it.phase.is_observed())?);
         }
         "services" | "ingresses.networking.k8s.io" if worst.is_some() || copies.is_empty() => {
-            status.remove("/loadBalancer/ingress");
+            // A member may have reported any JSON here.
+            status.set("/loadBalancer", json!({}));
             for address in copies.iter().flat_map(|it| it.status.items("/loadBalancer/ingress")) {
                 status.add_item("/loadBalancer/ingress", address);
             }
@@ -127,6 +127,14 @@ fn replicas(template: &Template, copies: &[CopyStatus], absent: i64, status: &mu
     for field in PROGRESS_COUNTS {
         set(field, copies.iter().map(|it| it.count(field).min(it.desired)).sum(), 0);
     }
+}
+
+/// An unobserved copy, or the lack of any, counts as a missing pod: 0 of 0 would end a rollout.
+fn daemon_set(copies: &[CopyStatus], status: &mut Object) {
+    const DESIRED: &str = "/desiredNumberScheduled";
+    add_up(copies, status, DAEMON_COUNTS);
+    let desired = copies.iter().map(|it| it.count(DESIRED).max(i64::from(!it.phase.is_observed())));
+    set_count(status, DESIRED, if copies.is_empty() { 1 } else { desired.sum() });
 }
 
 /// A Job has completed when all copies have, and failed when one has. Its counters may not fall.

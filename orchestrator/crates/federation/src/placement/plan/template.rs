@@ -15,6 +15,7 @@ use api::validate::error::{list, text};
 use client::references::{self, Reference};
 
 const METADATA_MAPS: [&str; 2] = ["/metadata/labels", "/metadata/annotations"];
+const WHEN_SCALED: &str = "/spec/persistentVolumeClaimRetentionPolicy/whenScaled";
 /// Annotations that each cluster keeps for itself.
 const LOCAL_ANNOTATIONS: [&str; 4] = [
     "deployment.kubernetes.io/revision",
@@ -74,7 +75,7 @@ impl Template {
             plain.set("/spec/replicas", replicas);
             fixed.push("/spec/replicas");
         }
-        let patched = patch::apply("", &plain, &Patch::Json(patch)).map_err(|status| {
+        let mut patched = patch::apply("", &plain, &Patch::Json(patch)).map_err(|status| {
             let why = status.message.split_once(": ").map(|(_, why)| why);
             why.unwrap_or(&status.message).to_owned()
         })?;
@@ -84,6 +85,10 @@ impl Template {
         let mut maps = METADATA_MAPS.iter().filter_map(|field| patched.get(field));
         if !maps.all(Value::is_object) {
             return Err("labels and annotations must be maps".to_owned());
+        }
+        // Divided replicas also fall when they move, and that must delete no volume.
+        if replicas.is_some() && patched.text(WHEN_SCALED) == Some("Delete") {
+            patched.set(WHEN_SCALED, "Retain");
         }
         Ok(patched)
     }

@@ -269,6 +269,51 @@ fn a_job_completes_with_its_last_copy_and_fails_with_its_first() {
 }
 
 #[test]
+fn a_malformed_load_balancer_status_is_ignored() {
+    let mut hub = Input::with("Service", &json!({}), &json!({}));
+    let good = json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}});
+    hub.report("ap", &json!({"loadBalancer": []}));
+    hub.report("eu", &good);
+    hub.report("us", &good);
+    assert_eq!(hub.status().text("/loadBalancer/ingress/0/ip"), Some("192.0.2.1"));
+}
+
+#[test]
+fn a_divided_stateful_set_keeps_its_claims_when_scaled() {
+    let spec = json!({"persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete"}});
+    let set = template("StatefulSet", &json!({"spec": spec})).expect("a template");
+    for (part, expected) in [(Some(0), "Retain"), (None, "Delete")] {
+        let copy = set.render(json!([]), part).expect("a manifest");
+        assert_eq!(
+            copy.text("/spec/persistentVolumeClaimRetentionPolicy/whenScaled"),
+            Some(expected)
+        );
+    }
+}
+
+#[test]
+fn an_autoscaler_that_wants_less_than_its_share_holds_up_no_drain() {
+    let weights = |us: i64| divided(json!({"placement": {"weights": {"ap": 0, "us": us}}}));
+    let mut hub = Input::running(6, &weights(1));
+    hub.policy = policy(&weights(0));
+    assert_eq!(hub.settle(), "eu=6 us=3");
+    assert_eq!(hub.report("eu", &pods(3)), "eu=6 us=3");
+    Arc::make_mut(hub.works.get_mut("eu").expect("a Work")).report.replicas = Some(3);
+    assert_eq!(hub.settle(), "eu=6 us=0");
+}
+
+#[test]
+fn a_daemon_set_is_not_rolled_out_while_copies_are_missing() {
+    let mut hub = Input::with("DaemonSet", &json!({}), &json!({}));
+    let desired = |hub: &Input| hub.status().int("/desiredNumberScheduled");
+    hub.report("ap", &json!({"observedGeneration": 7}));
+    hub.report("eu", &json!({"observedGeneration": 7, "desiredNumberScheduled": 4}));
+    assert_eq!(desired(&hub), Some(5));
+    hub.silence(&ALL, 1);
+    assert_eq!(desired(&hub), Some(1));
+}
+
+#[test]
 fn a_recreated_template_replaces_its_copies() {
     let mut hub = Input::with("Job", &json!({}), &json!({}));
     hub.template = template("Job", &json!({"metadata": {"uid": "2"}}));
