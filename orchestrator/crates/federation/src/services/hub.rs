@@ -2,15 +2,15 @@
 //! the namespace of each member. Of what it has written it keeps only digests.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use super::plan::export::problem;
-use super::plan::merge::{Source, merge};
-use super::plan::model::{Export, Import, digest};
+use super::plan::merge::{Quota, Source, merge};
+use super::plan::model::{Export, Import, digest, service_key};
 use super::plan::ranges::{Admission, Claim, Networks, Ranges, admit, ranges_of};
 use super::{
     EXPORTED_NETWORK, EXPORTED_SERVICE, IMPORTED_NETWORK, IMPORTED_SERVICE, network_key, spec,
@@ -43,6 +43,8 @@ struct Controller<'a> {
     /// The digest, and the ranges that the member was admitted with.
     admissions: Cache<(String, Option<Ranges>)>,
     exports: Cache<Export>,
+    /// By member.
+    counted: Arc<Mutex<BTreeMap<String, Quota>>>,
     /// The digest.
     imports: Cache<String>,
     /// By member. It is ahead of `admissions`.
@@ -52,14 +54,14 @@ struct Controller<'a> {
 /// Runs until it is dropped.
 pub(crate) async fn run(hub: &Hub) {
     let api = &hub.api;
-    let valid = |object| spec(object).filter(|export| problem(export).is_none());
     let digested = |object| Some(digest(&json!(spec::<Import>(object)?)));
     let this = &Controller {
         hub,
         queue: WorkQueue::default(),
         networks: Cache::new(api, EXPORTED_NETWORK.list_path(None), spec),
         admissions: Cache::new(api, IMPORTED_NETWORK.list_path(None), read_admission),
-        exports: Cache::new(api, EXPORTED_SERVICE.list_path(None), valid),
+        exports: Cache::new(api, EXPORTED_SERVICE.list_path(None), read_export),
+        counted: Arc::default(),
         imports: Cache::new(api, IMPORTED_SERVICE.list_path(None), digested),
         admitted: Mutex::default(),
     };
@@ -79,6 +81,12 @@ fn member_of(key: &Key) -> Option<&str> {
     member_of_namespace(key.namespace.as_deref()?)
 }
 
+fn read_export(object: Object) -> Option<Export> {
+    service_key(object.name())?;
+    let created = object.text("/metadata/creationTimestamp")?.to_owned();
+    Some(Export { created, ..spec(object)? }).filter(|export| problem(export).is_none())
+}
+
 fn read_admission(object: Object) -> Option<(String, Option<Ranges>)> {
     let (key, admission) = (object.key(), spec::<Admission>(object)?);
     Some((digest(&json!(admission)), admission.clusters.get(member_of(&key)?).map(ranges_of)))
@@ -90,8 +98,14 @@ impl Controller<'_> {
         self.networks.on_change(move |_, _, _| queue.add_after(Task::Networks, NETWORK_BATCH));
         let queue = self.queue.clone();
         self.admissions.on_change(move |_, _, _| queue.add_after(Task::Networks, NETWORK_BATCH));
-        let queue = self.queue.clone();
-        self.exports.on_change(move |key, _, _| queue.add(Task::Service(key.name.clone())));
+        let (queue, counted) = (self.queue.clone(), Arc::clone(&self.counted));
+        self.exports.on_change(move |key, _, new| {
+            let (mut counted, Some(member)) = (lock(&counted), member_of(key)) else { return };
+            let mut quota = counted.remove(member).unwrap_or_default();
+            let next = quota.update(&key.name, new.is_some());
+            counted.extend((!quota.accepted.is_empty()).then(|| (member.to_owned(), quota)));
+            next.into_iter().chain([key.name.clone()]).for_each(|it| queue.add(Task::Service(it)));
+        });
         let queue = self.queue.clone();
         self.imports.on_change(move |key, _, _| queue.add(Task::Service(key.name.clone())));
         let (queue, exports) = (self.queue.clone(), self.exports.clone());
@@ -158,7 +172,9 @@ impl Controller<'_> {
                 others.push(key);
                 continue;
             };
-            exports.extend(self.exports.get(&key).map(|export| (member, pods, export)));
+            if lock(&self.counted).get(&member.name).is_some_and(|it| it.accepted.contains(name)) {
+                exports.extend(self.exports.get(&key).map(|export| (member, pods, export)));
+            }
             connected.push(key);
         }
         let sources = exports.iter().map(|(member, pods, export)| Source {

@@ -132,8 +132,15 @@ impl Importer<'_> {
             return Ok(None);
         }
         let import = self.localize(&key, (*import).clone()).await;
-        let owner = self.write_import(&key, &import).await?;
-        let written = self.write_slices(&import, &owner).await;
+        // If this cluster refuses a change of the Service, its endpoints still stay current.
+        let (owner, written) = match self.write_import(&key, &import).await {
+            Ok(owner) => (owner, Ok(())),
+            Err(error) => match parse_all(&self.imports.of(&key)).pop() {
+                Some(owner) => (owner, Err(error)),
+                None => return Err(error),
+            },
+        };
+        let written = written.and(self.write_slices(&import, &owner).await);
         let ready = match &written {
             Ok(_) => Cause::new("Ready", "the endpoints are imported"),
             Err(error) => Cause::new("Pending", error.message()),

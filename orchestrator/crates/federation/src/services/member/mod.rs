@@ -13,16 +13,17 @@ use self::local::LocalServices;
 use super::plan::export::Condition;
 use super::plan::model::{Cause, Import, hub_name, service_key};
 use super::plan::ranges::Admission;
-use super::{CONFIG_MAP, IMPORTED_NETWORK, IMPORTED_SERVICE, MEMBER_CRDS, spec};
+use super::{
+    IMPORTED_NETWORK, IMPORTED_SERVICE, MEMBER_CRDS, SERVICE_EXPORT, SERVICE_IMPORT, spec,
+};
 use crate::agent::Agent;
 use crate::cache::Cache;
-use crate::connection::found;
-use crate::controller::{Reconciled, WorkQueue};
+use crate::connection::{found, other};
+use crate::controller::{Reconciled, WorkQueue, retry};
 use crate::names::Kind;
 use crate::{Api, Error, crds};
 use api::{Cidr, Key, Object};
 use client::condition::{self, set_pod_condition};
-use pod_network::ClusterSet;
 
 const WORKERS: usize = 4;
 
@@ -40,6 +41,7 @@ struct Shared<'a> {
 /// Runs until it is dropped.
 pub(crate) async fn run(agent: &Agent) {
     crds::install(&agent.local, MEMBER_CRDS).await;
+    retry("share Services", || Box::pin(check_version(&agent.local))).await;
     let namespace = Some(agent.namespace.as_str());
     let shared = Shared {
         agent,
@@ -58,10 +60,21 @@ pub(crate) async fn run(agent: &Agent) {
     );
 }
 
+/// CRDs that somebody else has installed may be older.
+async fn check_version(local: &Api) -> Result<(), Error> {
+    for kind in [SERVICE_EXPORT, SERVICE_IMPORT] {
+        if local.get(&format!("{}?limit=1", kind.list_path(None))).await?.is_none() {
+            let Kind { plural, api_version, .. } = kind;
+            return Err(other(format!("the CRD of {plural} lacks {api_version}; upgrade it")));
+        }
+    }
+    Ok(())
+}
+
 /// Removes the imports of a cluster that has left, and then its routes to the others.
 pub(crate) async fn remove(local: &Api) -> Result<(), Error> {
     imports::remove(local, None).await?;
-    local.delete(&CONFIG_MAP.path(&ClusterSet::config_map()), None).await?;
+    network::remove(local).await?;
     exports::reset(local).await
 }
 

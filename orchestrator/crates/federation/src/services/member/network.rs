@@ -10,9 +10,11 @@ use tokio::time::sleep;
 use super::Shared;
 use crate::agent::{Agent, PodNetwork};
 use crate::cache::Cache;
+use crate::connection::other;
 use crate::controller::{Reconciled, WorkQueue};
-use crate::names::NODE;
+use crate::names::{FIELD_MANAGER, NODE};
 use crate::services::{CONFIG_MAP, EXPORTED_NETWORK, network_key, spec, write_spec};
+use crate::{Api, Error};
 use api::{Cidr, Object};
 use apiclient::with_query;
 use pod_network::{ClusterNetwork, ClusterSet};
@@ -22,6 +24,7 @@ use pod_network::{ClusterNetwork, ClusterSet};
 const NODES_FOLLOW: Duration = Duration::from_secs(1);
 /// Changes of nodes are collected for this long.
 const NODE_BATCH: Duration = Duration::from_millis(200);
+const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 
 /// By cluster.
 pub(super) type PodRanges = BTreeMap<String, Cidr>;
@@ -29,6 +32,19 @@ pub(super) type PodRanges = BTreeMap<String, Cidr>;
 /// Runs until it is dropped.
 pub(super) async fn run(shared: &Shared<'_>) {
     tokio::join!(keep_report(shared.agent), keep_config_map(shared));
+}
+
+/// Deletes the ConfigMap, if the agent has made it.
+pub(super) async fn remove(local: &Api) -> Result<(), Error> {
+    let path = CONFIG_MAP.path(&ClusterSet::config_map());
+    match local.get(&path).await?.filter(is_ours) {
+        Some(map) => local.delete(&path, Some(map.uid())).await,
+        None => Ok(()),
+    }
+}
+
+fn is_ours(map: &Object) -> bool {
+    map.label(MANAGED_BY) == Some(FIELD_MANAGER)
 }
 
 async fn keep_report(agent: &Agent) {
@@ -100,7 +116,11 @@ async fn connect(shared: &Shared<'_>, maps: &Cache<ClusterSet>) -> Reconciled {
         sleep(NODES_FOLLOW).await;
     }
     if *present != wanted {
-        let fields = json!({"data": {ClusterSet::DATA_KEY: json!(wanted).to_string()}});
+        if shared.agent.local.get(&CONFIG_MAP.path(&key)).await?.is_some_and(|it| !is_ours(&it)) {
+            return Err(other(format!("the ConfigMap {key} is this cluster's own; rename it")));
+        }
+        let fields = json!({"metadata": {"labels": {MANAGED_BY: FIELD_MANAGER}},
+            "data": {ClusterSet::DATA_KEY: json!(wanted).to_string()}});
         shared.agent.local.apply(&CONFIG_MAP.path(&key), &CONFIG_MAP.object(&key, fields)).await?;
     }
     if kept != after {

@@ -8,10 +8,15 @@ use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::model::{
-    Backends, Cause, EXPORTED_ENDPOINTS_MAX, Endpoint, Export, Import, Port, Properties, Subset,
+    Backends, Cause, EXPORTED_ENDPOINTS_MAX, Endpoint, Export, Import, PORTS_MAX, Port, Properties,
+    SUBSETS_MAX, Subset,
 };
 use api::validate::names;
 use api::{Cidr, Object};
+
+/// Half of what an object may have, which leaves room for the agent's own.
+const METADATA_BYTES_MAX: usize = 128 << 10;
+const AFFINITY_SECONDS_MAX: u64 = 86_400;
 
 /// What can be exported of a Service.
 #[derive(Debug, PartialEq, Eq)]
@@ -103,7 +108,7 @@ pub(crate) fn export(
     }
     let map = |pointer| request.get(pointer).and_then(|it| BTreeMap::deserialize(it).ok());
     let export = Export {
-        created: request.text("/metadata/creationTimestamp").unwrap_or_default().to_owned(),
+        created: String::new(),
         properties: Properties {
             labels: map("/spec/exportedLabels").unwrap_or_default(),
             annotations: map("/spec/exportedAnnotations").unwrap_or_default(),
@@ -128,6 +133,31 @@ pub(crate) fn problem(Export { properties, backends, .. }: &Export) -> Option<St
     keys.find_map(|key| first(key, names::qualified_name(key)))
         .or_else(|| properties.labels.values().find_map(|it| first(it, names::label_value(it))))
         .or_else(|| backends.ports.iter().find_map(of_port))
+        .or_else(|| out_of_bounds(properties, backends).map(str::to_owned))
+}
+
+fn out_of_bounds(
+    properties: &Properties,
+    Backends { ports, subsets }: &Backends,
+) -> Option<&'static str> {
+    let metadata = properties.labels.iter().chain(&properties.annotations);
+    let bytes: usize = metadata.map(|(key, value)| key.len() + value.len()).sum();
+    let seconds = properties.affinity_seconds.unwrap_or(1);
+    let policy = properties.internal_traffic_policy.as_deref().unwrap_or("Cluster");
+    let distribution = properties.traffic_distribution.as_deref().unwrap_or("PreferClose");
+    let rules = [
+        (properties.headless || !ports.is_empty(), "the Service has no port"),
+        (ports.len() <= PORTS_MAX, "the Service has too many ports"),
+        (subsets.len() <= SUBSETS_MAX, "the endpoints have too many different target ports"),
+        (bytes <= METADATA_BYTES_MAX, "the exported labels and annotations are too large"),
+        ((1..=AFFINITY_SECONDS_MAX).contains(&seconds), "the session affinity is out of range"),
+        (matches!(policy, "Cluster" | "Local"), "the internalTrafficPolicy is unknown"),
+        (
+            matches!(distribution, "PreferClose" | "PreferSameZone" | "PreferSameNode"),
+            "the trafficDistribution is unknown",
+        ),
+    ];
+    rules.into_iter().find(|(holds, _)| !holds).map(|(_, problem)| problem)
 }
 
 /// Leaves the endpoints that other clusters can use. Returns the message of the condition `Ready`.

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use super::model::{Cause, EXPORTED_ENDPOINTS_MAX, Export, IMPORTED_ENDPOINTS_MAX, Import, Port};
+use super::model::{
+    Cause, EXPORTED_ENDPOINTS_MAX, EXPORTS_PER_MEMBER_MAX, Export, IMPORTED_ENDPOINTS_MAX, Import,
+    Port,
+};
 use super::ranges::fair_share;
 use api::Cidr;
 
@@ -12,6 +15,32 @@ pub(crate) struct Source<'a> {
     pub(crate) cluster_cidr: Cidr,
     pub(crate) is_healthy: bool,
     pub(crate) export: &'a Export,
+}
+
+/// The names of one member's exports.
+#[derive(Default)]
+pub(crate) struct Quota {
+    pub(crate) accepted: BTreeSet<String>,
+    /// Those beyond the limit.
+    waiting: BTreeSet<String>,
+}
+
+impl Quota {
+    /// Notes whether an export exists. Returns the one that is newly accepted.
+    pub(crate) fn update(&mut self, name: &str, exists: bool) -> Option<String> {
+        if !exists {
+            self.accepted.remove(name);
+            self.waiting.remove(name);
+        } else if !self.accepted.contains(name) {
+            self.waiting.insert(name.to_owned());
+        }
+        if self.accepted.len() == EXPORTS_PER_MEMBER_MAX {
+            return None;
+        }
+        let next = self.waiting.pop_first()?;
+        self.accepted.insert(next.clone());
+        Some(next)
+    }
 }
 
 /// The import that every admitted member gets.

@@ -8,17 +8,24 @@ use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 use api::Key;
+use api::validate::names::dns_label;
 
 /// The most endpoints that a cluster exports for one Service: as many as an EndpointSlice holds.
 pub(crate) const EXPORTED_ENDPOINTS_MAX: usize = 1000;
 /// The most endpoints of all clusters together, so that an ImportedService fits one request.
 pub(crate) const IMPORTED_ENDPOINTS_MAX: usize = 5000;
+/// The most ports of one export, and the most subsets, each of which becomes an EndpointSlice.
+pub(crate) const PORTS_MAX: usize = 100;
+pub(crate) const SUBSETS_MAX: usize = 32;
+/// Each export takes an address in every member.
+pub(crate) const EXPORTS_PER_MEMBER_MAX: usize = 1000;
 
 /// The spec of an ExportedService: one cluster's Service.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Export {
-    /// The `creationTimestamp` of the ServiceExport.
+    /// The `creationTimestamp` on the hub, which a member cannot backdate.
+    #[serde(skip)]
     pub(crate) created: String,
     pub(crate) properties: Properties,
     pub(crate) backends: Backends,
@@ -146,7 +153,11 @@ pub(crate) fn hub_name(service: &Key) -> String {
 
 /// The reverse of [`hub_name`].
 pub(crate) fn service_key(hub_name: &str) -> Option<Key> {
-    hub_name.rsplit_once('.').map(|(name, namespace)| Key::namespaced(namespace, name))
+    let (name, namespace) = hub_name.split_once('.')?;
+    [name, namespace]
+        .iter()
+        .all(|it| dns_label(it).is_empty())
+        .then(|| Key::namespaced(namespace, name))
 }
 
 /// Stands for a value in comparisons and names: 16 hexadecimal digits.

@@ -92,6 +92,9 @@ pub(super) fn fair_share(mut sizes: Vec<usize>, mut total: usize) -> usize {
 }
 
 fn refusal(new: &ClusterNetwork, checks_nodes: bool, admitted: &Networks) -> Option<String> {
+    if let Some(port) = new.vxlan_port.filter(|port| *port < 1024) {
+        return Some(format!("UDP port {port} is reserved; to share Services, raise --vxlan-port"));
+    }
     let pods = new.cluster_cidr;
     let is_private = PRIVATE.iter().flat_map(|it| it.parse()).any(|it| is_within(pods, it));
     let problem = if is_private && pods.prefix_length() <= PREFIX_MAX {

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::export::{self, Service};
 use super::import;
-use super::merge::{Source, merge};
+use super::merge::{Quota, Source, merge};
 use super::model::{Cause, Export, Import};
 use super::ranges::{Claim, admit, fair_share, ranges_of};
 use api::{Key, Object};
@@ -27,10 +27,12 @@ fn try_export(request: Value, spec: &Value, endpoints: Value) -> Result<Export, 
 
 /// The export of a Service with one endpoint, as the hub reads it.
 fn exported(year: u16, spec: &Value, address: &str) -> Export {
-    let request = json!({"metadata": {"creationTimestamp": format!("{year}-01-01T00:00:00Z")}});
     let endpoints = json!([{"addresses": [address], "nodeName": "n1", "zone": "z"}]);
-    let export = try_export(request, spec, endpoints).expect("valid");
-    serde_json::from_value(json!(export)).expect("it reads back")
+    let export = try_export(json!({}), spec, endpoints).expect("valid");
+    Export {
+        created: year.to_string(),
+        ..serde_json::from_value(json!(export)).expect("it reads back")
+    }
 }
 
 /// `eu` has 10.1.0.0/16 and is healthy; `us` has 10.2.0.0/16.
@@ -70,12 +72,14 @@ fn ports_are_united_and_each_leads_to_the_clusters_that_have_it() {
 #[test]
 fn the_oldest_export_wins_and_every_difference_is_named() {
     let affinity = json!({"clientIP": {"timeoutSeconds": 10}});
-    let us = json!({"clusterIP": "None", "sessionAffinityConfig": affinity});
-    let (eu, us) = (exported(2021, &json!({}), "10.1.0.2"), exported(2020, &us, "10.2.0.2"));
+    let ports = [port("http", 80)];
+    let us = json!({"clusterIP": "None", "ports": ports, "sessionAffinityConfig": affinity});
+    let (eu, us) =
+        (exported(2021, &json!({"ports": ports}), "10.1.0.2"), exported(2020, &us, "10.2.0.2"));
     let import = merged(&eu, &us, true);
     let key = Key::namespaced("default", "web");
     let derived = import::derived_service(&key, &import, None);
-    let expected = json!({"type": "Headless", "ports": [], "ipFamilies": ["IPv4"],
+    let expected = json!({"type": "Headless", "ports": ports, "ipFamilies": ["IPv4"],
         "sessionAffinity": "ClientIP", "sessionAffinityConfig": affinity});
     assert_eq!(import::service_import(&key, &import, &derived).get("/spec"), Some(&expected));
     assert_eq!(import.conflict.expect("a conflict").reason, "SessionAffinityConflict,TypeConflict");
@@ -111,7 +115,10 @@ fn what_cannot_be_imported_is_not_exported() {
     for (request, spec, reason) in [
         (json!({}), json!({"type": "ExternalName"}), "InvalidServiceType"),
         (json!({}), json!({"ipFamilies": ["IPv6"]}), "InvalidServiceType"),
-        (json!({"exportedLabels": {"a": "b c"}}), json!({}), "Invalid"),
+        (json!({"exportedLabels": {"a": "b c"}}), json!({"clusterIP": "None"}), "Invalid"),
+        (json!({}), json!({"ports": []}), "Invalid"),
+        (json!({}), json!({"ports": vec![port("a", 80); 101]}), "Invalid"),
+        (json!({}), json!({"clusterIP": "None", "trafficDistribution": "Far"}), "Invalid"),
         (json!({}), json!({"ports": [port("A B", 80)]}), "Invalid"),
     ] {
         let refused = try_export(json!({"spec": request}), &spec, json!([]));
@@ -125,8 +132,9 @@ fn of_too_many_endpoints_the_ready_ones_are_kept() {
         let conditions = json!({"ready": nth >= 300, "serving": nth >= 50, "terminating": true});
         json!({"addresses": [format!("10.1.{}.{}", nth / 250, nth % 250)], "conditions": conditions})
     });
-    let mut backends =
-        try_export(json!({}), &json!({}), endpoints.collect()).expect("valid").backends;
+    let mut backends = try_export(json!({}), &json!({"clusterIP": "None"}), endpoints.collect())
+        .expect("valid")
+        .backends;
     assert_eq!(backends.endpoints().count(), 1150);
     let message = export::restrict(&mut backends, "10.1.0.0/16".parse().expect("a range"));
     assert!(message.contains("only 1000 endpoints"), "{message}");
@@ -147,6 +155,14 @@ fn defaults_are_no_difference_but_a_withdrawn_field_is() {
     present.remove("/spec/ports");
     assert!(import::is_current(present.as_value(), wanted.as_value()));
     assert!(!import::is_current(present.as_value(), plain.as_value()));
+}
+
+#[test]
+fn an_export_beyond_the_limit_waits_until_another_goes() {
+    let mut quota = Quota::default();
+    assert_eq!((0..=1000).filter_map(|nth| quota.update(&nth.to_string(), true)).count(), 1000);
+    assert_eq!(quota.update("7", true), None);
+    assert_eq!(quota.update("7", false).as_deref(), Some("1000"));
 }
 
 fn claim(member: &str, [pods, services]: [&str; 2], nodes: Value, is_admitted: bool) -> Claim {

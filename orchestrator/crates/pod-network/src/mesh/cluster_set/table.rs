@@ -18,10 +18,12 @@
 //!     ip saddr @nodes-0, that carries a packet from 10.245.0.0/16: mark accept
 //!     drop }
 //!   chain routed { hook forward priority mangle
-//!     udp dport 8472 ip daddr @nodes iifname orch-… drop }     masquerading would make it a node's
+//!     ip daddr @nodes iifname orch-… goto forged }
+//!   chain forged { that cluster's VXLAN drop }    masquerading would make it a node's
 //!   chain sent { hook output priority raw
-//!     udp dport 8472 ip daddr @nodes notrack mark
-//!     probes, and oifname orch-…-c: mark }
+//!     probes, and oifname orch-…-c: mark
+//!     ip daddr @nodes goto wrapped }
+//!   chain wrapped { that cluster's VXLAN notrack mark accept }
 //!   chain leaving { type nat hook postrouting priority srcnat - 1
 //!     ip saddr 10.244.0.0/16 ip daddr 10.245.0.0/16 snat to ip saddr
 //!     ip saddr 10.244.0.0/16 ip daddr 10.244.0.0/16 snat to ip saddr } }
@@ -33,7 +35,6 @@
 //! range does the same to the proxy of another cluster on this machine, which would take our pods
 //! for outside clients of the endpoints that it has imported from us.
 
-use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use super::device_name;
@@ -55,21 +56,24 @@ pub(super) fn table(
     let mut chains = Vec::new();
     let mut sets = AddressSets::new();
     if let Some(vxlan) = options.vxlan {
-        let mut senders = Vec::new();
-        for (nth, (_, cluster, _)) in set.encapsulated().enumerate() {
+        let [mut senders, mut forged, mut wrapped] = [const { Vec::<Rule>::new() }; 3];
+        for (nth, (_, cluster, theirs)) in set.encapsulated().enumerate() {
             let name = format!("{NODES}-{nth}");
             let from_node = is::in_set(Address::Source, &name, true);
             let from_pod = is::carries(Address::Source, cluster.cluster_cidr);
             senders.push([from_node, from_pod, is::set_mark(), is::accept()].concat());
+            forged.push([is_vxlan(theirs), is::drop()].concat());
+            wrapped.push([is_vxlan(theirs), is::notrack(), is::set_mark(), is::accept()].concat());
             sets.entry(NODES.to_owned()).or_default().extend(cluster.nodes.values());
             sets.entry(name).or_default().extend(cluster.nodes.values());
         }
         senders.push(is::drop());
-        let ports = set.encapsulated().map(|(.., vxlan)| vxlan.port).collect();
         let [received, delivered] = inbound(&network.config, options.address, &is_vxlan(vxlan));
-        let [routed, sent] = outbound(bridge, &ports);
+        let [routed, sent] = outbound(bridge);
         chains.extend([
             ("senders", None, senders),
+            ("forged", None, forged),
+            ("wrapped", None, wrapped),
             ("received", Some((nftables::HOOK_PREROUTING, RAW)), received),
             ("delivered", Some((nftables::HOOK_INPUT, MANGLE)), delivered),
             ("routed", Some((nftables::HOOK_FORWARD, MANGLE)), routed),
@@ -107,16 +111,14 @@ fn inbound(config: &NetworkConfig, own: Ipv4Addr, vxlan: &[u8]) -> [Vec<Rule>; 2
     [received, delivered]
 }
 
-/// The rules of `routed` and `sent`, for clusters that take vxlan at these ports.
-fn outbound(bridge: &str, ports: &BTreeSet<u16>) -> [Vec<Rule>; 2] {
-    let to_node =
-        |port| [is::to_port(UDP, port), is::in_set(Address::Destination, NODES, true)].concat();
-    let (mut routed, mut sent) = (Vec::new(), Vec::new());
-    for port in ports {
-        routed.push([to_node(*port), is::link(Side::In, bridge, true), is::drop()].concat());
-        sent.push([to_node(*port), is::notrack(), is::set_mark()].concat());
-    }
-    let allowed = [to_node(probe::PORT), is::link(Side::Out, &device_name(bridge), true)];
-    sent.extend(allowed.map(|packets| [packets, is::set_mark()].concat()));
+/// The rules of `routed` and `sent`.
+fn outbound(bridge: &str) -> [Vec<Rule>; 2] {
+    let to_node = || is::in_set(Address::Destination, NODES, true);
+    let routed = vec![[to_node(), is::link(Side::In, bridge, true), is::goto("forged")].concat()];
+    let sent = vec![
+        [is::link(Side::Out, &device_name(bridge), true), is::set_mark()].concat(),
+        [is::to_port(UDP, probe::PORT), to_node(), is::set_mark()].concat(),
+        [to_node(), is::goto("wrapped")].concat(),
+    ];
     [routed, sent]
 }
