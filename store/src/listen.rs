@@ -36,7 +36,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::{TaskTracker, TaskTrackerToken};
-use tonic::{Status, body::Body};
+use tonic::body::Body;
 
 use self::opening::Sniffed;
 use crate::limits::{
@@ -44,8 +44,8 @@ use crate::limits::{
 };
 use crate::metered::{LastRead, Metered};
 use crate::pings::watched::PingLimited;
-use crate::raft::dispatch_replies;
-use crate::rpc::{Backlog, PendingResponse, Router, Surface};
+use crate::raft::{Unavailable, dispatch_replies};
+use crate::rpc::{Backlog, PendingResponse, Router, Surface, status};
 use crate::socket::{Listener, Socket, Stream, peek};
 use crate::tasks::{Tasks, grace_period};
 use crate::tls::{PeerCertificate, Tls};
@@ -194,11 +194,11 @@ impl Workers {
         let _client = self.clients.token();
         let Some(router) = self.router.upgrade().filter(|_| !self.stop_clients.is_cancelled())
         else {
-            return Status::unavailable("etcdserver: server stopped").into_http();
+            return status::unavailable(Unavailable::Stopped).into_http();
         };
         let response = router.route(request, Surface::Client, false, None).whole();
         let response = self.stop_peers.run_until_cancelled(response).await;
-        response.unwrap_or_else(|| Status::unavailable(stopped().to_string()).into_http())
+        response.unwrap_or_else(|| status::unavailable(Unavailable::Unknown).into_http())
     }
 
     async fn assign(
