@@ -134,7 +134,7 @@ impl<'a> Policy<'a> {
         verdict.count(Count::Misscheduled, !fit.should_run && node.is_some());
         verdict.count(Count::Occupied, true);
         verdict.count(Count::Outdated, pods.iter().any(|pod| !self.is_updated(pod)));
-        pods.iter().for_each(|pod| self.await_availability(pod, &mut verdict));
+        pods.iter().for_each(|pod| self.note_availability(pod, &mut verdict));
 
         pods.retain(|pod| !pod.meta.is_deleting());
         let live = pods.iter().copied();
@@ -185,7 +185,7 @@ impl<'a> Policy<'a> {
         pods.iter().copied().partition(|pod| self.is_updated(pod))
     }
 
-    fn await_availability(&self, pod: &Pod, verdict: &mut Verdict) {
+    fn note_availability(&self, pod: &Pod, verdict: &mut Verdict) {
         let seconds = self.set.spec.min_ready_seconds;
         if seconds <= 0 || !pod.is_ready() {
             return;
