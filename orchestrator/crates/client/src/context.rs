@@ -1,7 +1,7 @@
 //! The dependencies of a component, and the caches that all components of a process share.
 
 use std::any::Any;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -57,6 +57,7 @@ impl Context {
                 tasks: tasks.clone(),
                 root: root.clone(),
                 slots: Mutex::default(),
+                metadata_only: Mutex::default(),
             }),
             requested: Arc::default(),
         };
@@ -169,6 +170,7 @@ struct Inner {
     tasks: Tasks,
     root: Tasks,
     slots: Mutex<BTreeMap<SlotKey, Slot>>,
+    metadata_only: Mutex<BTreeSet<Kind>>,
 }
 
 /// One cache, both as its concrete type and as an [`AnyCache`].
@@ -226,7 +228,7 @@ impl Caches {
     }
 
     fn scoped<T: Typed>(&self, scope: Scope) -> Cache<T> {
-        self.with_slot::<T, _>(T::kind(), scope, |slot| {
+        self.with_slot::<T, _>(T::kind(), scope, T::IS_SECOND, |slot| {
             let cache = slot.typed.downcast_ref::<Cache<T>>();
             cache.expect("a kind's cache always has the kind's own view").clone()
         })
@@ -234,8 +236,23 @@ impl Caches {
 
     /// The cache of any kind, by metadata alone.
     pub fn any(&self, kind: &Kind) -> Arc<dyn AnyCache> {
+        if self.inner.metadata_only.lock().unwrap_or_else(PoisonError::into_inner).contains(kind) {
+            return self.with_slot::<view::Object, _>(kind, Scope::All, true, |slot| {
+                Arc::clone(&slot.any)
+            });
+        }
         // A kind with a view has one cache for typed and untyped access, whichever comes first.
         view::cache(self, kind.stored(), Scope::All)
+    }
+
+    /// Has [`Self::any`] keep only the metadata of a kind whose view no component of this process
+    /// reads. One that reads it after all gets a second cache.
+    pub fn keep_only_metadata(&self, kind: &Kind) {
+        self.inner
+            .metadata_only
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(kind.clone());
     }
 
     /// Returns once every kind that the component has requested so far has been listed, and
@@ -266,11 +283,17 @@ impl Caches {
     }
 
     pub(super) fn any_of<T: View>(&self, kind: &Kind, scope: Scope) -> Arc<dyn AnyCache> {
-        self.with_slot::<T, _>(kind, scope, |slot| Arc::clone(&slot.any))
+        self.with_slot::<T, _>(kind, scope, T::IS_SECOND, |slot| Arc::clone(&slot.any))
     }
 
-    fn with_slot<T: View, R>(&self, kind: &Kind, scope: Scope, look: impl FnOnce(&Slot) -> R) -> R {
-        let key = (kind.storage.clone(), self.inner.backend.widen(kind, scope), T::IS_SECOND);
+    fn with_slot<T: View, R>(
+        &self,
+        kind: &Kind,
+        scope: Scope,
+        is_second: bool,
+        look: impl FnOnce(&Slot) -> R,
+    ) -> R {
+        let key = (kind.storage.clone(), self.inner.backend.widen(kind, scope), is_second);
         let mut slots = self.inner.slots.lock().unwrap_or_else(PoisonError::into_inner);
         let slot = slots.entry(key.clone()).or_insert_with(|| self.start::<T>(kind, &key.1));
         let mut requested = self.requested.lock().unwrap_or_else(PoisonError::into_inner);

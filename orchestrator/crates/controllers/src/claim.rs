@@ -4,16 +4,22 @@
 //! that its selector matches, and *releases* its objects that no longer match, so that a user can
 //! take a pod out of a set by changing a label. A terminating object never changes its owner.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde_json::Value;
 
 use super::parallel;
+use super::summaries::Delta;
+use api::kinds::POD;
 use api::{Kind, LabelSelector, Object, Status};
-use client::view::{Index, Meta, ObjectRef, View};
-use client::{Api, Cache, Error};
+use client::view::{Index, Meta, ObjectRef, Pod, View};
+use client::{Api, Cache, Error, Next};
 use registry::Part;
+
+/// The changed pods requeue their owner. This is for a write that has changed nothing.
+const RECHECK: Duration = Duration::from_secs(1);
 
 /// An owner's candidate objects, grouped by the action they need.
 #[derive(Debug)]
@@ -63,20 +69,82 @@ pub(super) fn classify<T: View>(
 ) -> Claim<T> {
     let mut claim =
         Claim { owned: Vec::new(), adopt: Vec::new(), release: Vec::new(), finalizer: None };
-    // A copy in another namespace may still name the owner.
-    for object in all.into_iter().filter(|one| one.meta().namespace == owner.namespace) {
-        let meta = object.meta();
-        let selected = selector.matches_map(&meta.labels);
-        let stays = owner.is_deleting() || meta.is_deleting();
-        match meta.controller() {
-            Some(manager) if manager.uid != owner.uid => {}
-            Some(_) if selected || stays => claim.owned.push(object),
-            Some(_) => claim.release.push(object),
-            None if selected && !stays => claim.adopt.push(object),
-            None => {}
+    for object in all {
+        match action(owner, selector, object.meta()) {
+            Action::Keep => claim.owned.push(object),
+            Action::Adopt => claim.adopt.push(object),
+            Action::Release => claim.release.push(object),
+            Action::Ignore => {}
         }
     }
     claim
+}
+
+enum Action {
+    Keep,
+    Adopt,
+    Release,
+    Ignore,
+}
+
+fn action(owner: &Meta, selector: &LabelSelector, object: &Meta) -> Action {
+    let selected = selector.matches_map(&object.labels);
+    let stays = owner.is_deleting() || object.is_deleting();
+    match object.controller() {
+        // A copy in another namespace may still name the owner.
+        _ if object.namespace != owner.namespace => Action::Ignore,
+        Some(manager) if manager.uid != owner.uid => Action::Ignore,
+        Some(_) if selected || stays => Action::Keep,
+        Some(_) => Action::Release,
+        None if selected && !stays => Action::Adopt,
+        None => Action::Ignore,
+    }
+}
+
+/// The pods that an owner has to adopt and to release, as part of a [summary](crate::summaries).
+#[derive(Default)]
+pub(super) struct OwnerChanges {
+    adopt: BTreeMap<String, Arc<Pod>>,
+    release: BTreeMap<String, Arc<Pod>>,
+}
+
+impl OwnerChanges {
+    /// Returns whether the owner controls the pod and keeps it.
+    pub(super) fn count(
+        &mut self,
+        owner: &Meta,
+        selector: &LabelSelector,
+        delta: Delta,
+        pod: &Arc<Pod>,
+    ) -> bool {
+        match action(owner, selector, &pod.meta) {
+            Action::Keep => return true,
+            Action::Adopt => delta.apply(&mut self.adopt, pod.meta.name.clone(), pod),
+            Action::Release => delta.apply(&mut self.release, pod.meta.name.clone(), pod),
+            Action::Ignore => {}
+        }
+        false
+    }
+
+    /// `None` if there is nothing to do.
+    pub(super) fn claim(&self) -> Option<Claim<Pod>> {
+        if self.adopt.is_empty() && self.release.is_empty() {
+            return None;
+        }
+        let [adopt, release] =
+            [&self.adopt, &self.release].map(|it| it.values().cloned().collect());
+        Some(Claim { owned: Vec::new(), adopt, release, finalizer: None })
+    }
+}
+
+/// A reconcile that only adopts and releases. The next one finds the result in the cache.
+pub(super) async fn reconcile(
+    claim: Claim<Pod>,
+    owner: &ObjectRef,
+    api: &Api,
+) -> Result<Next, Error> {
+    execute(claim, owner, &POD, api).await?;
+    Ok(Next::After(RECHECK))
 }
 
 /// Adopts and releases, and returns the owner's objects. The owner is read from the store before it

@@ -5,8 +5,9 @@
 //! `new`, which maps cache changes to work queue keys; `reconcile`, which reads, plans and writes;
 //! and a pure `plan` with the policy. They run in the loop of [`mod@client::controller`].
 //!
-//! A change reaches the keys that it concerns through an index, never by a scan. A reconcile may
-//! visit all that its key owns: the [queue](client::queue) paces it by their number.
+//! A change reaches the keys that it concerns through an index, never by a scan. The controllers of
+//! pod sets then visit only the changed pods. Others may visit all that their key owns: the
+//! [queue](client::queue) paces them by that number.
 //!
 //! | controller | reconciles |
 //! |---|---|
@@ -40,11 +41,14 @@ mod apiserver;
 mod autoscaler;
 mod catch_up;
 mod certificates;
+#[cfg(test)]
+mod churn;
 mod claim;
 mod cronjob;
 mod custom;
 mod daemonset;
 mod defaults;
+mod deletion_order;
 mod deployment;
 #[cfg(test)]
 mod dice;
@@ -69,6 +73,7 @@ mod policy_status;
 mod quota;
 mod replicaset;
 mod statefulset;
+mod summaries;
 mod template;
 #[cfg(test)]
 mod tests;
@@ -77,13 +82,14 @@ mod tokens;
 mod zones;
 mod deprecated;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use api::kinds::{CRON_JOB, DAEMON_SET, DEPLOYMENT, REPLICA_SET, STATEFUL_SET};
 use api::{Key, Kind, Object};
 use client::election::Term;
 use client::selectors::Selecting;
@@ -141,6 +147,9 @@ pub async fn run_with(
 /// binds a volume or writes the status of a workload.
 #[tasks::boxed]
 pub async fn run_for_hub(context: Context, config: Config) -> Result<(), Error> {
+    for kind in [&*DEPLOYMENT, &*REPLICA_SET, &*STATEFUL_SET, &*DAEMON_SET, &*CRON_JOB] {
+        context.caches.keep_only_metadata(kind);
+    }
     let ttl = || vec![runner(&context, job::JobController::ttl_only)];
     lead(&context, &|| [of_api(&context, &config), ttl()].concat()).await
 }
@@ -307,6 +316,10 @@ fn has_same_membership(old: &Meta, new: &Meta) -> bool {
 fn count_store_reads(objects: usize) {
     const VISITS_PER_READ: usize = 16;
     client::visits::add(objects * VISITS_PER_READ);
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn count(number: usize) -> i64 {

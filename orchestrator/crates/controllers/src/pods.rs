@@ -1,7 +1,5 @@
 //! Pod creation and deletion for the workload controllers, like upstream's `PodControl`.
 
-use std::cmp::Reverse;
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,8 +16,6 @@ use client::{Api, Change, Error, Severity};
 
 /// A pod that its node rejects at once is not replaced in a tight loop.
 pub(super) const POD_LIFETIME_MIN: Duration = Duration::from_secs(1);
-/// The annotation by which a user ranks pods for scale-down: lower costs go first.
-pub(super) const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 
 /// The most pods that a reconcile creates or deletes after it has visited so many objects. With a
 /// fixed limit, the visits for each pod would grow with the size of its owner.
@@ -174,47 +170,4 @@ pub(super) fn terminated_early(pod: &Pod, now: Timestamp) -> bool {
             .meta
             .created
             .is_some_and(|at| now.duration_since(at).unsigned_abs() < POD_LIFETIME_MIN)
-}
-
-/// The `surplus` pods of lowest [`deletion_rank`]. `related` pods count towards the pods per node.
-pub(super) fn pods_to_delete(
-    live: &[&Arc<Pod>],
-    related: &[Arc<Pod>],
-    surplus: usize,
-) -> Vec<Arc<Pod>> {
-    if surplus == 0 {
-        return Vec::new();
-    }
-    let mut per_node: HashMap<&str, i64> = HashMap::new();
-    for pod in live.iter().copied().chain(related).filter(|pod| pod.is_active()) {
-        *per_node.entry(&pod.node).or_insert(0) += 1;
-    }
-    let ranks = live.iter().map(|pod| deletion_rank(pod, per_node[pod.node.as_str()]));
-    let mut order: Vec<_> = ranks.zip(0..live.len()).collect();
-    if surplus < order.len() {
-        order.select_nth_unstable(surplus);
-        order.truncate(surplus);
-    }
-    order.sort_unstable();
-    order.into_iter().map(|(_, nth)| Arc::clone(live[nth])).collect()
-}
-
-/// The sort key for scale-down. Deleted first are, in order of precedence: unscheduled pods, pods
-/// in an earlier phase, unready pods, lower deletion costs, pods on fuller nodes, pods ready for a
-/// shorter time, pods with more restarts, and newer pods. The name makes the order total.
-fn deletion_rank(pod: &Pod, on_its_node: i64) -> impl Ord {
-    let phase = match pod.phase.as_str() {
-        "Running" => 2,
-        "Unknown" => 1,
-        _ => 0,
-    };
-    let cost: i64 =
-        pod.meta.annotation(DELETION_COST).and_then(|text| text.parse().ok()).unwrap_or(0);
-    let placed = !pod.node.is_empty();
-    let crowded = Reverse(if placed { on_its_node } else { 0 });
-    (
-        (placed, phase, pod.is_ready(), cost, crowded),
-        (Reverse(pod.ready_since()), Reverse(pod.restarts), Reverse(pod.meta.created)),
-        Reverse(&pod.meta.name),
-    )
 }

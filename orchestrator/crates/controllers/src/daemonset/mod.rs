@@ -11,7 +11,7 @@ mod tests;
 mod tracker;
 mod verdict;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use serde_json::{Value, json};
 
@@ -19,7 +19,7 @@ use self::failures::FailedPodBackoff;
 use self::plan::Plan;
 use self::tracker::{Tracker, may_change_fit};
 use self::verdict::Policy;
-use super::{claim, enqueue_object, enqueue_owner, history, pods, set_counts};
+use super::{claim, enqueue_object, enqueue_owner, history, lock, pods, set_counts};
 use api::kinds::{DAEMON_SET, POD};
 use api::{Key, Object, object};
 use client::view::{
@@ -175,10 +175,6 @@ impl DaemonSetController {
         }
         pod_error.map_or(Ok(()), |pod_error| Err(pod_error.error))
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn fill_status(object: &mut Object, status: &DaemonSetStatus) {

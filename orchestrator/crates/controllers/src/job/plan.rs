@@ -18,7 +18,8 @@ use std::time::Duration;
 use jiff::Timestamp;
 
 use super::super::count;
-use super::super::pods::{burst, pods_to_delete};
+use super::super::deletion_order::pods_to_delete;
+use super::super::pods::burst;
 use super::backoff::{self, Backoff};
 use super::policy::{self, FailureAction};
 use super::{FAILURES, FINALIZER, IGNORED_FAILURES, INDEX};
@@ -412,14 +413,14 @@ impl<'a> PodCounts<'a> {
             }
             for (index, pods) in by_index {
                 let spare = pods.len() - usize::from(index.is_some());
-                let spare = pods_to_delete(&pods, &[], spare);
+                let spare = pods_to_delete(&pods, spare);
                 left.extend(
                     pods.into_iter().filter(|pod| !spare.iter().any(|one| Arc::ptr_eq(one, pod))),
                 );
                 gone.extend(spare);
             }
         }
-        gone.extend(pods_to_delete(&left, &[], at_least.saturating_sub(gone.len())));
+        gone.extend(pods_to_delete(&left, at_least.saturating_sub(gone.len())));
         if !self.job.spec.suspend {
             gone.truncate(burst(self.pods.len()));
         }

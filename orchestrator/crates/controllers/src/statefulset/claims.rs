@@ -14,7 +14,7 @@ use std::sync::Arc;
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 
-use super::plan::{is_in_range, ordinal};
+use super::plan::is_in_range;
 use api::kinds::{PERSISTENT_VOLUME_CLAIM, POD, STATEFUL_SET};
 use api::{Key, Kind, Object};
 use client::view::{Meta, ObjectRef, OwnerReference, PersistentVolumeClaim, Pod, StatefulSet};
@@ -92,7 +92,7 @@ impl Claims<'_> {
 
     /// Updates the owners of the pods' claims, and creates the missing claims of pending pods.
     pub(super) async fn sync(&self, pods: &[Arc<Pod>]) -> Result<(), Error> {
-        for pod in pods.iter().filter(|pod| ordinal(self.set, &pod.meta).is_some()) {
+        for pod in pods {
             if pod.phase == "Pending" && !pod.meta.is_deleting() && is_in_range(self.set, &pod.meta)
             {
                 self.create(&pod.meta.name).await?;

@@ -4,14 +4,19 @@
 //! policy, and [`claims`] manages the PersistentVolumeClaims.
 
 mod claims;
+mod members;
 mod plan;
 #[cfg(test)]
 mod tests;
 
+use std::sync::Arc;
+
 use serde_json::{Value, json};
 
 use self::claims::Claims;
+use self::members::Members;
 use self::plan::{NewPod, Plan, Revisions};
+use super::summaries::Summaries;
 use super::{claim, enqueue_object, enqueue_owner, history, parallel, pods, set_counts};
 use api::kinds::{POD, STATEFUL_SET};
 use api::{Key, Object, object};
@@ -34,34 +39,43 @@ const INDEX_LABEL: &str = "apps.kubernetes.io/pod-index";
 pub(super) struct StatefulSetController {
     sets: Cache<StatefulSet>,
     revisions: Cache<ControllerRevision>,
-    pods: Cache<Pod>,
+    members: Arc<Summaries<Members>>,
     claims: Cache<PersistentVolumeClaim>,
 }
 
 impl StatefulSetController {
     pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
         let work = WorkQueue::default();
+        let (sets, pods) = (context.caches.get::<StatefulSet>(), context.caches.get::<Pod>());
+        let adopters = sets.selecting(|set| Some(set.spec.selector.clone()));
         let this = Self {
-            sets: context.caches.get(),
+            sets,
             revisions: context.caches.get(),
-            pods: context.caches.get(),
+            members: Arc::new(Summaries::new(&pods, &STATEFUL_SET, adopters.clone())),
             claims: context.caches.get(),
         };
-        let adopters = this.sets.selecting(|set| Some(set.spec.selector.clone()));
         this.sets.subscribe(enqueue_object(&work));
         this.revisions.subscribe(enqueue_owner(&work, &STATEFUL_SET, adopters.clone()));
-        this.pods.subscribe(pods::on_lifecycle_change(enqueue_owner(
-            &work,
-            &STATEFUL_SET,
-            adopters,
-        )));
-        // A new pod may be waiting for the deletion of its predecessor's claims.
-        let (queue, sets) = (work.clone(), this.sets.clone());
+        pods.subscribe(pods::on_lifecycle_change(enqueue_owner(&work, &STATEFUL_SET, adopters)));
+        // A new pod may be waiting for the deletion of its predecessor's claims, and a pending one
+        // needs a deleted claim again.
+        let (queue, sets, members) = (work.clone(), this.sets.clone(), Arc::clone(&this.members));
         this.claims.subscribe(move |change| {
-            if change.new.is_none() {
-                let names = claims::possible_sets(&change.key.name);
-                let keys = names.map(|name| Key::namespaced(&change.latest().meta.namespace, name));
-                keys.filter(|key| sets.get(key).is_some()).for_each(|key| queue.add(key));
+            let [old, new] = [change.old, change.new].map(|it| it.map(|it| &it.meta.owners));
+            if old == new {
+                return;
+            }
+            let namespace = &change.latest().meta.namespace;
+            let (_, ordinal) = change.key.name.rsplit_once('-').unwrap_or_default();
+            let names = claims::possible_sets(&change.key.name);
+            for set in names.map(|name| Key::namespaced(namespace, name)) {
+                if sets.get(&set).is_some() {
+                    members.touch(
+                        &set,
+                        &Key::namespaced(namespace, format!("{}-{ordinal}", set.name)),
+                    );
+                    queue.add(set);
+                }
             }
         });
         (this, work)
@@ -73,12 +87,16 @@ impl Controller for StatefulSetController {
     const NAME: &'static str = "statefulset-controller";
 
     fn keys(&self) -> Vec<Key> {
+        self.members.resync();
         self.sets.keys()
     }
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
         let set = self.sets.get_well_formed(key);
-        let Some(set) = set.filter(|set| !set.meta.is_deleting()) else { return Ok(Next::Await) };
+        let Some(set) = set.filter(|set| !set.meta.is_deleting()) else {
+            self.members.forget(key);
+            return Ok(Next::Await);
+        };
         let owner = ObjectRef::to(&*set);
         let revisions = history::RevisionOwner {
             meta: &set.meta,
@@ -93,21 +111,20 @@ impl Controller for StatefulSetController {
         let current = revisions.iter().find(|one| one.meta.name == set.status.current_revision);
         let current = current.unwrap_or(update);
 
-        let mut all = claim::candidates(&self.pods, &set.meta, &set.spec.selector);
-        // Membership is by name: matching labels alone do not make a pod a member.
-        all.retain(|pod| plan::ordinal(&set, &pod.meta).is_some());
-        let claim = claim::classify(&set.meta, &set.spec.selector, all);
-        let pods = claim::execute(claim, &owner, &POD, api).await?;
         let names = Revisions { current: &current.meta.name, update: &update.meta.name };
-        let plan = plan::plan(&set, names, &pods, api.now());
+        let plan = plan::plan(&set, names, &self.members, api.now());
+        if let Some(claim) = plan.claim {
+            return claim::reconcile(claim, &owner, api).await;
+        }
         let next = plan.next.map_or(Next::Await, Next::After);
         let claims = Claims { set: &set, owner: &owner, cache: &self.claims, api };
-        claims.sync(&pods).await?;
-        Executor { set: &set, owner: &owner, current, update, claims, api }.execute(plan).await?;
+        // After a failure, the next plan has to name the same pods again.
+        claims.sync(&plan.changed).await.inspect_err(|_| self.members.forget(key))?;
+        Executor { set: &set, owner: &owner, current, update, claims, api }.execute(&plan).await?;
 
         let used = |one: &ControllerRevision| {
             [names.current, names.update].contains(&one.meta.name.as_str())
-                || pods.iter().any(|pod| plan::revision(pod) == one.meta.name)
+                || plan.revisions.contains(&one.meta.name)
         };
         let limit = set.spec.revision_history_limit;
         history::delete(&history::expired(&revisions, used, limit), api).await?;
@@ -126,8 +143,8 @@ struct Executor<'a> {
 }
 
 impl Executor<'_> {
-    async fn execute(&self, plan: Plan) -> Result<(), Error> {
-        let done = self.change_pods(&plan).await;
+    async fn execute(&self, plan: &Plan) -> Result<(), Error> {
+        let done = self.change_pods(plan).await;
         self.write_status(&plan.status).await?;
         done
     }

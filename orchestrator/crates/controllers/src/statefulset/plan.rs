@@ -1,10 +1,10 @@
 //! Plans one reconcile of a StatefulSet, without I/O.
 //!
-//! With `OrderedReady`, the default, a reconcile walks the ordinals upwards and stops at the first
-//! pod that is missing or unavailable: it makes one change and waits for the result. Scale-down and
+//! With `OrderedReady`, the default, a reconcile attends to the lowest ordinal whose
+//! pod is missing or unavailable: it makes one change and waits for the result. Scale-down and
 //! rolling updates go from the highest ordinal down. With `Parallel`, no pod waits for another.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,13 +12,23 @@ use std::time::Duration;
 use jiff::Timestamp;
 
 use super::super::count;
-use super::super::pods::{POD_LIFETIME_MIN, available_in, burst, terminated_early};
-use super::{NAME_LABEL, REVISION_LABEL};
+use super::super::pods::{POD_LIFETIME_MIN, burst, terminated_early};
+use super::REVISION_LABEL;
+use super::members::{ByOrdinal, Group, Members};
+use crate::claim::Claim;
+use crate::summaries::{Query, Summaries};
+use client::view::discovery::hash;
 use client::view::{Meta, Pod, StatefulSet, StatefulSetStatus};
 
 /// The actions of one reconcile.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
+    /// Pods to adopt or release. If there are any, the plan has nothing else.
+    pub(super) claim: Option<Claim<Pod>>,
+    /// The pods whose volume claims may need a change.
+    pub(super) changed: Vec<Arc<Pod>>,
+    /// The names of the revisions that have pods.
+    pub(super) revisions: BTreeSet<String>,
     /// Pods to create.
     pub(super) create: Vec<NewPod>,
     /// Pods to delete.
@@ -55,7 +65,7 @@ pub(super) fn ordinal(set: &StatefulSet, pod: &Meta) -> Option<i64> {
 }
 
 /// The ordinals of the desired replicas.
-fn range(set: &StatefulSet) -> Range<i64> {
+pub(super) fn range(set: &StatefulSet) -> Range<i64> {
     let start = set.spec.ordinals.start;
     start..start + set.spec.replicas
 }
@@ -70,71 +80,64 @@ pub(super) fn revision(pod: &Pod) -> &str {
     pod.meta.labels.get(REVISION_LABEL).map_or("", String::as_str)
 }
 
-/// Plans one reconcile. `pods` are the set's own.
+/// Plans one reconcile.
 pub(super) fn plan(
     set: &StatefulSet,
     revisions: Revisions<'_>,
-    pods: &[Arc<Pod>],
+    summaries: &Summaries<Members>,
     now: Timestamp,
 ) -> Plan {
-    let members = pods.iter().filter_map(|pod| Some((ordinal(set, &pod.meta)?, pod)));
-    let members = Members {
-        set,
-        revisions,
-        range: range(set),
-        ordered: set.spec.pod_management_policy != "Parallel",
-        pods: members.collect(),
+    let query = Query {
+        set: &set.meta,
+        selector: &set.spec.selector,
+        related: &[],
+        version: hash((set.meta.generation, revisions.update)),
+        count: &|all: &mut Members, delta, pod, at| {
+            all.count((set, revisions.update), delta, pod, at)
+        },
         now,
     };
-    let mut plan = Plan { status: members.status(), ..Plan::default() };
-    let ready = pods.iter().filter(|pod| pod.is_ready());
-    plan.next = ready.filter_map(|pod| available_in(pod, set.spec.min_ready_seconds, now)).min();
-    let settled = members.scale_up(&mut plan) && members.scale_down(&mut plan);
-    if settled && set.spec.update_strategy.kind != "OnDelete" {
-        members.update(&mut plan);
-    }
-    members.complete(&mut plan.status);
-    plan.create.truncate(burst(pods.len()));
-    plan.delete.truncate(burst(pods.len()));
-    plan
+    let (plan, next) = summaries.read(&query, |members| {
+        if let claim @ Some(_) = members.owner_changes.claim() {
+            return Plan { claim, ..Plan::default() };
+        }
+        let changed = std::mem::take(&mut members.changed).into_values().collect();
+        let ordered = set.spec.pod_management_policy != "Parallel";
+        let planner = Planner { set, revisions, range: range(set), ordered, members, now };
+        Plan { changed, revisions: members.revisions.keys().cloned().collect(), ..planner.plan() }
+    });
+    Plan { next: plan.next.into_iter().chain(next).min(), ..plan }
 }
 
-struct Members<'a> {
+struct Planner<'a> {
     set: &'a StatefulSet,
     revisions: Revisions<'a>,
     /// The ordinals of the desired replicas.
     range: Range<i64>,
     /// Whether the pod management policy is `OrderedReady`.
     ordered: bool,
-    pods: BTreeMap<i64, &'a Arc<Pod>>,
+    members: &'a Members,
     now: Timestamp,
 }
 
-impl<'a> Members<'a> {
-    fn is_ready(pod: &Pod) -> bool {
-        pod.phase == "Running" && pod.is_ready()
-    }
-
-    fn is_available(&self, pod: &Pod) -> bool {
-        let least = self.set.spec.min_ready_seconds;
-        Self::is_ready(pod) && available_in(pod, least, self.now).is_none()
-    }
-
-    /// Available and not terminating.
-    fn is_healthy(&self, pod: &Pod) -> bool {
-        self.is_available(pod) && !pod.meta.is_deleting()
+impl<'a> Planner<'a> {
+    fn plan(&self) -> Plan {
+        let mut plan = Plan { status: self.status(), ..Plan::default() };
+        let settled = self.scale_up(&mut plan) && self.scale_down(&mut plan);
+        if settled && self.set.spec.update_strategy.kind != "OnDelete" {
+            self.update(&mut plan);
+        }
+        self.complete(&mut plan.status);
+        plan.delete.truncate(burst(self.members.len()));
+        plan
     }
 
     fn status(&self) -> StatefulSetStatus {
-        let all = || self.pods.values();
-        let of = |name: &'a str| {
-            let mine = move |pod: &&&Arc<Pod>| revision(pod) == name && !pod.meta.is_deleting();
-            count(all().filter(mine).count())
-        };
+        let of = |name: &str| self.members.revisions.get(name).map_or(0, |it| it.not_terminating);
         StatefulSetStatus {
-            replicas: count(self.pods.len()),
-            ready_replicas: count(all().filter(|pod| Self::is_ready(pod)).count()),
-            available_replicas: count(all().filter(|pod| self.is_available(pod)).count()),
+            replicas: count(self.members.len()),
+            ready_replicas: self.members.ready,
+            available_replicas: self.members.available,
             current_replicas: of(self.revisions.current),
             updated_replicas: of(self.revisions.update),
             current_revision: self.revisions.current.to_owned(),
@@ -168,58 +171,38 @@ impl<'a> Members<'a> {
     /// Creates missing pods and deletes finished pods, in ascending order. Returns whether the
     /// reconcile may continue.
     fn scale_up(&self, plan: &mut Plan) -> bool {
-        for ordinal in self.range.clone() {
-            if plan.create.len() >= burst(self.pods.len()) {
-                return false;
-            }
-            let Some(pod) = self.pods.get(&ordinal) else {
-                plan.create.push(NewPod { ordinal, is_updated: self.is_updated(ordinal) });
-                if self.ordered {
-                    return false;
-                }
-                continue;
-            };
-            if pod.is_terminal() {
-                if terminated_early(pod, self.now) {
-                    plan.next = plan.next.into_iter().chain([POD_LIFETIME_MIN]).min();
-                } else {
-                    // The replacement is created once the name is free.
-                    plan.delete.extend((!pod.meta.is_deleting()).then(|| Arc::clone(pod)));
-                }
-                if self.ordered {
-                    return false;
-                }
-                continue;
-            }
-            if self.ordered && !self.is_healthy(pod) {
-                return false;
-            }
-            if pod.meta.labels.get(NAME_LABEL) != Some(&pod.meta.name) {
-                plan.label.push(Arc::clone(pod));
+        let (members, most) = (self.members, burst(self.members.len()));
+        let missing = || members.missing(self.range.clone());
+        let unhealthy = members.replicas.unhealthy.keys().next().copied();
+        let awaited = missing().take(1).chain(unhealthy).min().filter(|_| self.ordered);
+        let last = awaited.unwrap_or(i64::MAX);
+        let new = |ordinal| NewPod { ordinal, is_updated: self.is_updated(ordinal) };
+        plan.create.extend(missing().take_while(|it| *it <= last).take(most).map(new));
+        plan.label.extend(members.unlabelled.range(..last).map(|(_, pod)| Arc::clone(pod)));
+        for (_, pod) in members.ended.range(..=last) {
+            if terminated_early(pod, self.now) {
+                plan.next = Some(POD_LIFETIME_MIN);
+            } else {
+                // The replacement is created once the name is free.
+                plan.delete.push(Arc::clone(pod));
             }
         }
-        true
+        awaited.is_none() && plan.create.len() < most
     }
 
     /// Deletes the pods outside the desired range, in descending order. Returns whether the
     /// reconcile may continue.
     fn scale_down(&self, plan: &mut Plan) -> bool {
-        let condemned = || self.pods.iter().filter(|(ordinal, _)| !self.range.contains(ordinal));
+        let Group { all, unhealthy, not_terminating } = &self.members.condemned;
+        let Some(last) = all.keys().next_back().filter(|_| self.ordered) else {
+            plan.delete.extend(not_terminating.values().rev().cloned());
+            return true;
+        };
         // Only the lowest unhealthy pod may be deleted: the others might be its only peers.
-        let first_unhealthy = condemned().map(|(_, pod)| *pod).find(|pod| !self.is_healthy(pod));
-        for (_, pod) in condemned().rev() {
-            if self.ordered {
-                let may = self.is_healthy(pod)
-                    || first_unhealthy
-                        .is_some_and(|first_unhealthy| Arc::ptr_eq(first_unhealthy, pod));
-                if may && !pod.meta.is_deleting() {
-                    plan.delete.push(Arc::clone(pod));
-                }
-                return false;
-            }
-            plan.delete.extend((!pod.meta.is_deleting()).then(|| Arc::clone(pod)));
+        if !unhealthy.contains_key(last) || unhealthy.len() == 1 {
+            plan.delete.extend(not_terminating.get(last).cloned());
         }
-        true
+        false
     }
 
     /// Deletes pods of old revisions in descending order, within `maxUnavailable`.
@@ -228,23 +211,13 @@ impl<'a> Members<'a> {
         let desired = self.set.spec.replicas;
         let most =
             rolling.max_unavailable.as_ref().map_or(1, |most| most.of(desired, false)).max(1);
-        let slots = || self.range.clone().rev().map(|ordinal| self.pods.get(&ordinal));
-        let healthy = |pod: &Arc<Pod>| self.is_healthy(pod);
-        let missing = slots().filter(|pod| !pod.is_some_and(|pod| healthy(pod))).count();
+        let Members { replicas, old_healthy, old_unhealthy, .. } = self.members;
+        let unavailable = desired - count(replicas.all.len() - replicas.unhealthy.len());
+        let room = usize::try_from(most - unavailable).unwrap_or(0);
         let from = self.range.start + rolling.partition.unwrap_or(0);
-        let old = || {
-            let above = self.pods.range(from.min(self.range.end)..self.range.end).rev();
-            let live = above.map(|(_, pod)| *pod).filter(|pod| !pod.meta.is_deleting());
-            live.filter(|pod| revision(pod) != self.revisions.update)
-        };
-        let mut gone: Vec<Arc<Pod>> = Vec::new();
-        if !self.ordered {
-            // Deleting an unhealthy pod costs no availability.
-            gone.extend(old().filter(|pod| !healthy(pod)).cloned());
-        }
-        let room = usize::try_from(most - count(missing)).unwrap_or(0);
-        let next = old().filter(|pod| self.ordered || healthy(pod));
-        gone.extend(next.take(room).cloned());
+        let above = |pods: &'a ByOrdinal| pods.range(from..).rev().map(|(_, pod)| Arc::clone(pod));
+        // Deleting an unhealthy pod costs no availability.
+        let mut gone = Vec::from_iter(above(old_unhealthy).chain(above(old_healthy).take(room)));
         // The deletion of a finished pod is already planned.
         let planned: BTreeSet<_> = plan.delete.iter().map(Arc::as_ptr).collect();
         gone.retain(|pod| !planned.contains(&Arc::as_ptr(pod)));

@@ -1,16 +1,20 @@
 //! StatefulSets played against a model of pods that start, are ready and stop.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::super::dice::Dice;
+use super::members::Members;
 use super::plan::{self, Plan, Revisions};
 use super::{REVISION_LABEL, fill_status, pod_for};
+use crate::churn::{change_one, healthy_pod};
+use crate::summaries::{KEPT_MIN, Summaries};
 use api::Object;
+use api::kinds::STATEFUL_SET;
 use client::view::{ControllerRevision, ObjectRef, Pod, StatefulSet};
+use client::{Cache, visits};
 
 /// A set, its pods, and a clock.
 struct World {
@@ -46,12 +50,18 @@ impl World {
 
     fn plan(&self) -> Plan {
         let set = self.set();
-        let pods = self.pods.values().cloned();
-        let pods: Vec<Arc<Pod>> =
-            pods.map(|one| Arc::new(serde_json::from_value(one).expect("a valid pod"))).collect();
+        let pods = Cache::default();
+        for pod in self.pods.values() {
+            pods.put(serde_json::from_value(pod.clone()).expect("a valid pod"));
+        }
         let known = &set.status.current_revision;
         let current = if known.is_empty() { &self.update } else { known };
-        plan::plan(&set, Revisions { current, update: &self.update }, &pods, self.now())
+        plan::plan(
+            &set,
+            Revisions { current, update: &self.update },
+            &summaries(&set, &pods),
+            self.now(),
+        )
     }
 
     /// One reconcile. Returns the created and the deleted pods.
@@ -306,5 +316,54 @@ fn each_ordinal_has_one_pod_whatever_happens() {
         world.settle();
         let desired = usize::try_from(world.set().spec.replicas).expect("a small number");
         assert_eq!(world.revisions(), vec![world.update.as_str(); desired], "seed {seed}");
+    }
+}
+
+fn summaries(set: &StatefulSet, pods: &Cache<Pod>) -> Summaries<Members> {
+    let sets = Cache::default();
+    sets.put(set.clone());
+    Summaries::new(pods, &STATEFUL_SET, sets.selecting(|set| Some(set.spec.selector.clone())))
+}
+
+/// A set of `size` healthy pods of the revision `r1`.
+fn running(size: usize) -> (StatefulSet, Cache<Pod>) {
+    let spec =
+        json!({"minReadySeconds": 2, "selector": {"matchLabels": {"a": null, "app": "web"}}});
+    let (set, pods) = (World::new(crate::count(size), &spec).set(), Cache::default());
+    (0..size).for_each(|nth| pods.put(healthy_pod(&ObjectRef::to(&set), nth)));
+    (set, pods)
+}
+
+#[test]
+fn a_kept_summary_gives_the_plans_of_a_new_one() {
+    let (mut set, pods) = running(KEPT_MIN + 4);
+    let (kept, new, mut dice) = (summaries(&set, &pods), summaries(&set, &pods), Dice::new(1));
+    for step in 0..1000 {
+        let now = Timestamp::from_second(step / 2).expect("a valid time");
+        (0..dice.roll(3)).for_each(|_| change_one(&pods, &ObjectRef::to(&set), now, &mut dice));
+        if dice.roll(30) == 0 {
+            set.meta.generation += 1;
+            set.spec.ordinals.start = crate::count(dice.roll(3));
+            set.spec.replicas = crate::count(KEPT_MIN + 1 + dice.roll(4));
+            set.spec.pod_management_policy = ["OrderedReady", "Parallel"][dice.roll(2)].into();
+        }
+        let names = Revisions { current: "r1", update: if step % 200 < 100 { "r1" } else { "r2" } };
+        new.resync();
+        let plan = |it| Plan { changed: Vec::new(), ..plan::plan(&set, names, it, now) };
+        assert_eq!(format!("{:?}", plan(&kept)), format!("{:?}", plan(&new)), "step {step}");
+    }
+}
+
+#[test]
+fn a_step_of_an_update_visits_only_the_changed_pods() {
+    for size in [100, 1000] {
+        let ((set, pods), names) = (running(size), Revisions { current: "r1", update: "r2" });
+        let summaries = summaries(&set, &pods);
+        let plan = || plan::plan(&set, names, &summaries, Timestamp::UNIX_EPOCH);
+        pods.delete(&plan().delete[0].meta.key());
+        summaries.touch(&set.meta.key(), &api::Key::namespaced("ns", "db-7"));
+        let (before, plan) = (visits::total(), plan());
+        assert_eq!(plan.create[0].ordinal, crate::count(size - 1));
+        assert_eq!((plan.changed.len(), visits::total() - before), (1, 2));
     }
 }

@@ -1,0 +1,149 @@
+//! The ReplicaSet controller: keeps the desired number of active pods. It also serves
+//! ReplicationControllers, which differ only in their selector.
+//!
+//! A pod is active while it is neither terminal nor terminating. Missing pods are created, and the
+//! least valuable surplus pods deleted. A reconcile starts only when the caches show its own last
+//! writes, so it never creates a pod twice: this revision barrier replaces upstream's expectations.
+
+mod plan;
+#[cfg(test)]
+mod tests;
+
+use serde_json::json;
+
+use self::plan::Planner;
+use super::pods::{self, PodControlError};
+use super::{claim, enqueue_object, enqueue_owner};
+use api::kinds::REPLICA_SET;
+use api::{Key, Object, time};
+use client::view::{
+    Index, ObjectRef, Pod, ReplicaSet, ReplicaSetStatus, ReplicationController, Typed,
+};
+use client::{Api, Cache, Context, Controller, Error, Next, WorkQueue};
+use registry::Part;
+
+/// A ReplicaSet or a ReplicationController.
+pub(super) trait Replicated: Typed {
+    /// Name of its controller in logs and events.
+    const CONTROLLER: &'static str;
+
+    /// The object viewed as a ReplicaSet.
+    fn set(&self) -> &ReplicaSet;
+}
+
+impl Replicated for ReplicaSet {
+    const CONTROLLER: &'static str = "replicaset-controller";
+
+    fn set(&self) -> &ReplicaSet {
+        self
+    }
+}
+
+impl Replicated for ReplicationController {
+    const CONTROLLER: &'static str = "replication-controller";
+
+    fn set(&self) -> &ReplicaSet {
+        &self.0
+    }
+}
+
+/// Reconciles ReplicaSets or ReplicationControllers.
+pub(super) struct ReplicaSetController<T> {
+    sets: Cache<T>,
+    planner: Planner,
+}
+
+impl<T: Replicated> ReplicaSetController<T> {
+    pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
+        let work = WorkQueue::default();
+        let (sets, pods) = (context.caches.get::<T>(), context.caches.get::<Pod>());
+        let adopters = sets.selecting(|one| Some(one.set().spec.selector.clone()));
+        let planner = Planner::new(&pods, T::kind(), &adopters);
+        sets.subscribe(enqueue_object(&work));
+        pods.subscribe(pods::on_lifecycle_change(enqueue_owner(&work, T::kind(), adopters)));
+        (Self { sets, planner }, work)
+    }
+}
+
+impl<T: Replicated> Controller for ReplicaSetController<T> {
+    type Key = Key;
+    const NAME: &'static str = T::CONTROLLER;
+
+    fn keys(&self) -> Vec<Key> {
+        self.planner.resync();
+        self.sets.keys()
+    }
+
+    async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
+        let Some(object) = self.sets.get_well_formed(key) else {
+            self.planner.forget(key);
+            return Ok(Next::Await);
+        };
+        let (owner, set) = (ObjectRef::to(&*object), object.set());
+        let siblings = set.meta.controller().map(|owner| self.sets.by(Index::Owner, &owner.uid));
+        let mut related = Vec::from_iter(siblings.iter().flatten().map(|one| one.meta()));
+        related.retain(|one| one.uid != set.meta.uid && one.namespace == set.meta.namespace);
+        let plan = self.planner.plan(set, &related, api.now());
+        if let Some(claim) = plan.claim {
+            return claim::reconcile(claim, &owner, api).await;
+        }
+        let pod = |_| pods::from_template(&set.spec.template, &owner);
+        let (_, pod_error) = pods::create(&owner, plan.create, pod, api).await;
+        let pod_error = pod_error.or(pods::delete(&plan.delete, &owner, api).await);
+        write_status(set, &owner, plan.status, pod_error.as_ref(), api).await?;
+        match pod_error {
+            Some(PodControlError { error, .. }) => Err(error),
+            None => Ok(plan.next.map_or(Next::Await, Next::After)),
+        }
+    }
+}
+
+async fn write_status(
+    set: &ReplicaSet,
+    owner: &ObjectRef,
+    status: ReplicaSetStatus,
+    pod_error: Option<&PodControlError>,
+    api: &Api,
+) -> Result<(), Error> {
+    let failing = status.conditions.iter().any(|one| one.kind == "ReplicaFailure");
+    if status == set.status && failing == pod_error.is_some() {
+        return Ok(());
+    }
+    let now = time::seconds(api.now());
+    let change = |object: &mut Object| {
+        if object.uid() != set.meta.uid {
+            return Ok(());
+        }
+        super::set_counts(
+            object,
+            &[
+                ("replicas", status.replicas),
+                ("fullyLabeledReplicas", status.fully_labeled_replicas),
+                ("readyReplicas", status.ready_replicas),
+                ("availableReplicas", status.available_replicas),
+            ],
+        );
+        if owner.kind == *REPLICA_SET {
+            object.set("/status/terminatingReplicas", status.terminating_replicas);
+        }
+        object.set("/status/replicas", status.replicas);
+        object.set("/status/observedGeneration", status.observed_generation);
+        match pod_error {
+            Some(PodControlError { reason, error }) if !failing => object.set_condition(json!({
+                "type": "ReplicaFailure", "status": "True", "lastTransitionTime": now,
+                "reason": reason, "message": error.to_string(),
+            })),
+            None if failing => {
+                let mut all = object.items("/status/conditions").to_vec();
+                all.retain(|one| one["type"] != "ReplicaFailure");
+                object.set("/status/conditions", all);
+            }
+            _ => {}
+        }
+        Ok(())
+    };
+    match api.modify(&owner.kind, &owner.key, Part::Status, change).await {
+        Err(Error::Refused(status)) if status.is_not_found() => Ok(()),
+        done => done.map(drop),
+    }
+}

@@ -1,0 +1,147 @@
+//! Plans one reconcile of a ReplicaSet from the caches, without I/O.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use serde_json::Value;
+
+use crate::claim::{Claim, OwnerChanges};
+use crate::deletion_order::DeletionOrder;
+use crate::pods::{POD_LIFETIME_MIN, available_in, burst, terminated_early};
+use crate::summaries::{Delta, Query, Summaries};
+use api::{Key, Kind};
+use client::Cache;
+use client::selectors::Selecting;
+use client::view::discovery::hash;
+use client::view::{Meta, Pod, ReplicaSet, ReplicaSetStatus};
+
+/// The actions of one reconcile.
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    /// Pods to adopt or release. If there are any, the rest of the plan has to wait.
+    pub(super) claim: Option<Claim<Pod>>,
+    pub(super) create: usize,
+    pub(super) delete: Vec<Arc<Pod>>,
+    pub(super) status: ReplicaSetStatus,
+    /// The requeue delay, if any.
+    pub(super) next: Option<Duration>,
+}
+
+pub(super) struct Planner {
+    counts: Summaries<Counts>,
+    /// Only for sets that scale down.
+    orders: Summaries<DeletionOrder>,
+}
+
+#[derive(Default)]
+struct Counts {
+    status: ReplicaSetStatus,
+    /// Pods that have ended and are too young to be replaced.
+    rejected: i64,
+    owner_changes: OwnerChanges,
+}
+
+impl Planner {
+    pub(super) fn new(pods: &Cache<Pod>, kind: &'static Kind, adopters: &Selecting) -> Self {
+        Self {
+            counts: Summaries::new(pods, kind, adopters.clone()),
+            orders: Summaries::new(pods, kind, adopters.clone()),
+        }
+    }
+
+    pub(super) fn forget(&self, set: &Key) {
+        self.counts.forget(set);
+        self.orders.forget(set);
+    }
+
+    pub(super) fn resync(&self) {
+        self.counts.resync();
+        self.orders.resync();
+    }
+
+    /// `related` are the other sets of the same Deployment.
+    pub(super) fn plan(&self, set: &ReplicaSet, related: &[&Meta], now: Timestamp) -> Plan {
+        let (meta, spec) = (&set.meta, &set.spec);
+        let query = Query {
+            set: meta,
+            selector: &spec.selector,
+            related: &[],
+            version: hash((meta.is_deleting(), spec.min_ready_seconds, template_labels(set))),
+            count: &|counts: &mut Counts, delta, pod, at| counts.count(set, delta, pod, at),
+            now,
+        };
+        let ((claim, mut status, rejected), next) = self.counts.read(&query, |counts| {
+            (counts.owner_changes.claim(), counts.status.clone(), counts.rejected)
+        });
+        status.observed_generation = meta.generation;
+        status.conditions.clone_from(&set.status.conditions);
+        let active = status.replicas;
+        let most = if meta.is_deleting() { 0 } else { burst(usize::try_from(active).unwrap_or(0)) };
+        let step = |pods: i64| usize::try_from(pods).unwrap_or(0).min(most);
+        let delete = match step(active - spec.replicas) {
+            0 => Vec::new(),
+            surplus if spec.replicas == 0 => self.pods_to_delete(set, &[], surplus, now),
+            surplus => self.pods_to_delete(set, related, surplus, now),
+        };
+        if active == 0 {
+            self.orders.forget(&meta.key());
+        }
+        Plan { claim, create: step(spec.replicas - active - rejected), delete, status, next }
+    }
+
+    fn pods_to_delete(
+        &self,
+        set: &ReplicaSet,
+        related: &[&Meta],
+        surplus: usize,
+        now: Timestamp,
+    ) -> Vec<Arc<Pod>> {
+        let (set, selector) = (&set.meta, &set.spec.selector);
+        let count = |order: &mut DeletionOrder, delta, pod: &Arc<Pod>, _| {
+            let is_of = |set: &Meta| pod.meta.is_controlled_by(&set.uid);
+            let is_own = is_of(set) && selector.matches_map(&pod.meta.labels);
+            if pod.is_active() && (is_own || related.iter().copied().any(is_of)) {
+                order.count(delta, pod, is_own);
+            }
+            None
+        };
+        let query = Query { set, selector, related, version: 0, count: &count, now };
+        self.orders.read(&query, |order| order.first(surplus)).0
+    }
+}
+
+impl Counts {
+    fn count(
+        &mut self,
+        set: &ReplicaSet,
+        delta: Delta,
+        pod: &Arc<Pod>,
+        at: Timestamp,
+    ) -> Option<Duration> {
+        let is_ended_orphan = pod.is_terminal() && pod.meta.controller().is_none();
+        if is_ended_orphan || !self.owner_changes.count(&set.meta, &set.spec.selector, delta, pod) {
+            return None;
+        }
+        let status = &mut self.status;
+        if !pod.is_active() {
+            status.terminating_replicas += delta.of(!pod.is_terminal());
+            let is_rejected = terminated_early(pod, at);
+            self.rejected += delta.of(is_rejected);
+            return is_rejected.then_some(POD_LIFETIME_MIN);
+        }
+        let mut labels = template_labels(set).as_object().into_iter().flatten();
+        let has_all = labels
+            .all(|(name, value)| pod.meta.labels.get(name).map(String::as_str) == value.as_str());
+        let wait = available_in(pod, set.spec.min_ready_seconds, at).filter(|_| pod.is_ready());
+        status.replicas += delta.of(true);
+        status.fully_labeled_replicas += delta.of(has_all);
+        status.ready_replicas += delta.of(pod.is_ready());
+        status.available_replicas += delta.of(pod.is_ready() && wait.is_none());
+        wait
+    }
+}
+
+fn template_labels(set: &ReplicaSet) -> &Value {
+    &set.spec.template["metadata"]["labels"]
+}
