@@ -19,6 +19,7 @@ impl Caches {
     fn without_services() -> Self {
         let (namespaces, nodes) = (Cache::default(), Cache::default());
         put(&namespaces, json!({"metadata": {"name": "default"}}));
+        put(&namespaces, json!({"metadata": {"name": "federation-system"}}));
         let addresses = json!([{"type": "InternalIP", "address": "192.0.2.11"}]);
         put(&nodes, json!({"metadata": {"name": "n1"}, "status": {"addresses": addresses}}));
         Self::new(namespaces, nodes, Cache::default(), Cache::default())
@@ -203,6 +204,13 @@ fn names_of_the_cluster_set_are_forwarded_only_to_a_server_for_that_domain() {
         custom.add_forwarder(domain, "192.0.2.53", "cluster.local").expect("valid");
         assert_eq!(zone().answer(&name, RecordType::A, &cluster(), &custom), expected);
     }
+}
+
+#[test]
+fn outside_a_federation_names_of_the_cluster_set_are_forwarded() {
+    let name = Name::from_ascii("web.default.svc.clusterset.local.").expect("a name");
+    let alone = Caches::new(Cache::default(), Cache::default(), Cache::default(), Cache::default());
+    assert_eq!(zone().answer(&name, RecordType::A, &alone, &Custom::default()), Lookup::Elsewhere);
 }
 
 /// Goal: the names of Kubernetes' specification, each with the types it has and no other.

@@ -34,6 +34,8 @@ const TTL: u32 = 5;
 const VERSION_TTL: u32 = 28_800;
 const VERSION: &str = "1.1.0";
 const CLUSTER_SET_DOMAIN: &str = "clusterset.local.";
+/// A cluster gets this namespace when it joins a federation.
+const FEDERATION_NAMESPACE: &str = "federation-system";
 const CLUSTER_SET_VERSION: &str = "1.0.0";
 /// On an imported slice: the cluster of its endpoints.
 const SOURCE_CLUSTER_LABEL: &str = "multicluster.kubernetes.io/source-cluster";
@@ -145,10 +147,13 @@ impl Zone {
         [&self.domain, &self.cluster_set].into_iter().find(|domain| domain.zone_of(name))
     }
 
-    /// [`Self::domain_of`], unless the administrator has the name answered otherwise, as by another
-    /// implementation of multi-cluster Services.
-    fn served_domain(&self, name: &Name, custom: &Custom) -> Option<&Name> {
-        self.domain_of(name).filter(|it| **it == self.domain || !custom.overrides(name, it))
+    /// [`Self::domain_of`], if that is served here. Another implementation of multi-cluster Services
+    /// may have the cluster set's: outside a federation, or if the administrator says so.
+    fn served_domain(&self, name: &Name, objects: &impl Objects, custom: &Custom) -> Option<&Name> {
+        self.domain_of(name).filter(|it| {
+            **it == self.domain
+                || (objects.has_namespace(FEDERATION_NAMESPACE) && !custom.overrides(name, it))
+        })
     }
 
     /// Answers one question.
@@ -196,11 +201,12 @@ impl Zone {
 
     /// Whether the name is answered here.
     fn is_own(&self, name: &Name, objects: &impl Objects, custom: &Custom) -> bool {
-        self.served_domain(name, custom).is_some() || outside(name, objects, custom).is_some()
+        self.served_domain(name, objects, custom).is_some()
+            || outside(name, objects, custom).is_some()
     }
 
     fn find(&self, name: &Name, objects: &impl Objects, custom: &Custom) -> Option<Entry> {
-        let Some(domain) = self.served_domain(name, custom) else {
+        let Some(domain) = self.served_domain(name, objects, custom) else {
             return outside(name, objects, custom);
         };
         let own = name.iter().count() - domain.iter().count();
