@@ -227,10 +227,10 @@ impl Store {
     }
 
     /// A handle on the same store whose values below `prefix` pass through `transformer`, in place
-    /// of an earlier one.
+    /// of an earlier one for that prefix.
     #[must_use]
     pub fn with_transformer(&self, prefix: String, transformer: Arc<dyn Transformer>) -> Self {
-        Self { transform: Transform::new(prefix.into(), transformer), ..self.clone() }
+        Self { transform: self.transform.with(prefix.into(), transformer), ..self.clone() }
     }
 
     /// A handle on the same store that reads and writes values in their stored form.

@@ -1,8 +1,8 @@
-//! Transforms the values below one prefix on their way to and from the store, as encryption at rest
-//! does.
+//! Transforms the values below some prefixes on their way to and from the store, as encryption at
+//! rest does.
 //!
 //! Every put, read and watch event of a [`Store`](super::Store) passes here, so no reader can
-//! forget it. Other keys cost one comparison of their prefix. Compares are not transformed:
+//! forget it. Other keys cost a comparison with each prefix. Compares are not transformed:
 //! [`Txn::when_value`](super::Txn::when_value) sees the stored bytes.
 
 use std::sync::Arc;
@@ -23,18 +23,17 @@ pub trait Transformer: std::fmt::Debug + Send + Sync {
     fn transform_from_storage(&self, key: &[u8], stored: Bytes) -> Result<Bytes, String>;
 }
 
-/// A transformer and the prefix that it applies to, or nothing.
+/// Transformers, each with the prefix that it applies to. The last that applies is used.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Transform(Option<Arc<(Bytes, Arc<dyn Transformer>)>>);
+pub(super) struct Transform(Arc<[(Bytes, Arc<dyn Transformer>)]>);
 
 impl Transform {
-    pub(super) fn new(prefix: Bytes, transformer: Arc<dyn Transformer>) -> Self {
-        Self(Some(Arc::new((prefix, transformer))))
+    pub(super) fn with(&self, prefix: Bytes, transformer: Arc<dyn Transformer>) -> Self {
+        Self(self.0.iter().cloned().chain([(prefix, transformer)]).collect())
     }
 
     fn of(&self, key: &[u8]) -> Option<&dyn Transformer> {
-        let (prefix, transformer) = self.0.as_deref()?;
-        key.starts_with(prefix).then_some(&**transformer)
+        self.0.iter().rfind(|(prefix, _)| key.starts_with(prefix)).map(|(_, it)| &**it)
     }
 
     /// Gives the puts of a transaction their stored form.

@@ -60,6 +60,11 @@ pub fn prefix(kind: &Kind, namespace: Option<&str>) -> String {
     }
 }
 
+/// Prefix of all objects of a custom resource, whose definition need not exist.
+pub fn custom_prefix(group: &str, plural: &str) -> String {
+    format!("{REGISTRY}{group}/{plural}/")
+}
+
 /// Key of one object.
 pub fn object(kind: &Kind, key: &Key) -> String {
     format!("{}{}", prefix(kind, key.namespace.as_deref()), key.name)

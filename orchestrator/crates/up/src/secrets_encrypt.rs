@@ -55,13 +55,26 @@ fn prefix() -> String {
     registry::key::prefix(&api::kinds::SECRET, None)
 }
 
+/// Where Secrets are stored. A federation's hub has copies of them in its Works.
+fn encrypted_prefixes() -> Vec<String> {
+    let works =
+        registry::key::custom_prefix(federation::names::GROUP, federation::names::WORK.plural);
+    vec![prefix(), works]
+}
+
+fn encrypting(store: &Store, keys: KeyFile) -> Store {
+    let keys: Arc<dyn etcd::Transformer> = Arc::new(keys);
+    let add = |store: Store, prefix| store.with_transformer(prefix, Arc::clone(&keys));
+    encrypted_prefixes().into_iter().fold(store.clone(), add)
+}
+
 fn secrets<'a>(store: &Store, keys: &'a KeyFile) -> Values<'a> {
-    Values::new(store, prefix(), keys)
+    Values::new(store, encrypted_prefixes(), keys)
 }
 
 /// The handle for components: it encrypts and decrypts Secrets with the data directory's keys.
 pub(super) fn with_keys(store: &Store, data_dir: &Path) -> Store {
-    store.with_transformer(prefix(), Arc::new(key_file(data_dir)))
+    encrypting(store, key_file(data_dir))
 }
 
 /// How the Secrets of a store are stored, by the keys in `data_dir`.
@@ -135,7 +148,7 @@ pub(super) async fn start(
         }
     }
     // `file` has its keys loaded, so they outlive a file that is removed by mistake.
-    Ok(store.with_transformer(prefix(), Arc::new(file)))
+    Ok(encrypting(store, file))
 }
 
 fn state(keys: &Keys) -> String {

@@ -1,4 +1,4 @@
-//! Encryption at rest of the values below one prefix, and the rotation of its keys.
+//! Encryption at rest of the values below some prefixes, and the rotation of its keys.
 //!
 //! The key file is the only state that processes share. A [`KeyFile`] reads it again before each
 //! write, and when a value does not decrypt, so a command can change the keys while `up` runs.
@@ -185,24 +185,24 @@ pub struct Census {
     pub first_error: Option<anyhow::Error>,
 }
 
-/// The values below one prefix, in their stored form.
+/// The values below some prefixes, in their stored form.
 #[derive(Debug)]
 pub struct Values<'a> {
     store: Store,
-    prefix: String,
+    prefixes: Vec<String>,
     keys: &'a KeyFile,
 }
 
 impl<'a> Values<'a> {
-    /// The values of `store` below `prefix`.
-    pub fn new(store: &Store, prefix: String, keys: &'a KeyFile) -> Self {
-        Self { store: store.without_transformer(), prefix, keys }
+    /// The values of `store` below `prefixes`, of which there is at least one.
+    pub fn new(store: &Store, prefixes: Vec<String>, keys: &'a KeyFile) -> Self {
+        Self { store: store.without_transformer(), prefixes, keys }
     }
 
     /// Decrypts every value, and counts.
     #[tasks::boxed]
     pub async fn census(&self) -> anyhow::Result<Census> {
-        let (mut census, mut rest) = (Census::default(), Some(self.all()));
+        let (mut census, mut rest) = (Census::default(), self.all());
         while let Some(page) = self.next_page(&mut rest).await? {
             for Entry { key, value, mod_revision, .. } in page {
                 match self.keys.decrypt(&key, &value) {
@@ -223,7 +223,7 @@ impl<'a> Values<'a> {
     pub async fn change(&self, mut keys: Keys) -> anyhow::Result<usize> {
         self.keys.begin(&keys)?;
         let rewritten = self.rewrite_all(&keys).await?;
-        let now = self.store.range(&Range::key(self.prefix.clone())).await?.revision;
+        let now = self.store.range(&Range::key(self.prefixes[0].clone())).await?.revision;
         self.store.purge_history(now).await.context("cannot remove the store's history")?;
         keys.retire();
         self.keys.write(&keys)?;
@@ -236,7 +236,7 @@ impl<'a> Values<'a> {
     async fn rewrite_all(&self, keys: &Keys) -> anyhow::Result<usize> {
         let (wanted, mut rewritten) = (keys.form(), 0);
         for _ in 0..PASSES_MAX {
-            let (mut found, mut rest) = (false, Some(self.all()));
+            let (mut found, mut rest) = (false, self.all());
             while let Some(page) = self.next_page(&mut rest).await? {
                 for entry in page.into_iter().filter(|entry| Form::of(&entry.value) != wanted) {
                     let Some(value) = self.keys.decrypt(&entry.key, &entry.value)? else {
@@ -261,17 +261,17 @@ impl<'a> Values<'a> {
         )
     }
 
-    fn all(&self) -> Range {
-        Range { limit: PAGE, ..Range::prefix(self.prefix.clone()) }
+    fn all(&self) -> Vec<Range> {
+        self.prefixes.iter().map(|it| Range { limit: PAGE, ..Range::prefix(it.clone()) }).collect()
     }
 
     /// Takes the next page off `rest`. Each is read at the newest revision, so that a compaction
     /// cannot end the scan.
-    async fn next_page(&self, rest: &mut Option<Range>) -> anyhow::Result<Option<Vec<Entry>>> {
-        let Some(mut range) = rest.take() else { return Ok(None) };
+    async fn next_page(&self, rest: &mut Vec<Range>) -> anyhow::Result<Option<Vec<Entry>>> {
+        let Some(mut range) = rest.pop() else { return Ok(None) };
         let page = self.store.page(&mut range).await?;
         if let Some(last) = page.entries.last().filter(|_| page.more) {
-            *rest = Some(Range { key: [&last.key, &b"\0"[..]].concat().into(), ..range });
+            rest.push(Range { key: [&last.key, &b"\0"[..]].concat().into(), ..range });
         }
         Ok(Some(page.entries))
     }
