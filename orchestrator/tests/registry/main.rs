@@ -9,6 +9,7 @@ mod deletion;
 mod endpoints;
 mod history;
 mod reads;
+mod usage;
 mod written;
 
 use std::time::Duration;

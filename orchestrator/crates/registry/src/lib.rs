@@ -39,6 +39,7 @@ mod options;
 mod ownership;
 pub mod protobuf;
 mod quota;
+mod usage;
 mod read;
 mod repair;
 mod scan;
@@ -90,6 +91,7 @@ struct Shared {
     last_written: written::LastWritten,
     namespaces: Mutex<admission::ActiveNamespaces>,
     quota_namespaces: quota::QuotaNamespaces,
+    usage_counts: usage::UsageCounts,
     components: components::Local,
     event_lease: tokio::sync::Mutex<Option<leases::SharedLease>>,
     /// False once the API server of this process has turned history off.
@@ -109,6 +111,7 @@ impl Registry {
                 clients: Mutex::default(),
                 dialer: dial::Dialer::default(),
                 quota_namespaces: quota::QuotaNamespaces::default(),
+                usage_counts: usage::UsageCounts::default(),
                 components: Mutex::default(),
                 last_written: written::LastWritten::default(),
                 store,

@@ -163,26 +163,6 @@ impl Registry {
         let all = key::prefix(&RESOURCE_QUOTA, Some(namespace));
         Ok(Charge { txn: txn.when_none_after(&all, quotas.end.resource_version), seen, reports })
     }
-
-    /// Counts the usage of a kind's stored objects, for each resource of that kind that the quota
-    /// limits.
-    #[tasks::boxed]
-    pub async fn count_usage(&self, quota: &Object, kind: &Kind) -> Result<ResourceList, Status> {
-        let names = hard(quota).into_keys().filter(|name| usage::matches_resource(name, kind));
-        let mut used: ResourceList = names.map(|name| (name, Quantity::ZERO)).collect();
-        if used.is_empty() {
-            return Ok(used);
-        }
-        let mut objects = self.listing(kind, quota.namespace(), &ListOptions::default()).await?;
-        while let Some(object) = objects.next().await? {
-            if usage::in_scope(quota, kind, &object) {
-                let mut own = usage::of(kind, &object, super::now());
-                own.retain(|name, _| used.contains_key(name));
-                resources::add(&mut used, &own);
-            }
-        }
-        Ok(used)
-    }
 }
 
 /// What a change costs its quotas.

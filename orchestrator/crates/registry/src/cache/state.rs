@@ -27,8 +27,8 @@ type Entries<'a, T> = Box<dyn Iterator<Item = (&'a Bytes, &'a T)> + 'a>;
 pub(crate) struct Change {
     revision: i64,
     key: Bytes,
-    old: Option<Arc<Encoded>>,
-    new: Option<Arc<Encoded>>,
+    pub(crate) old: Option<Arc<Encoded>>,
+    pub(crate) new: Option<Arc<Encoded>>,
     /// The old object with the revision of the change, for watchers that get a `DELETED` event.
     last: OnceLock<Arc<Encoded>>,
 }
@@ -292,11 +292,22 @@ impl State {
         Some(history.and_then(|history| history.since(after)).into_iter().flatten())
     }
 
+    /// All changes of a topic after a revision, whether or not it is watched, and the revision they
+    /// reach. `None` if some are already dropped.
+    pub(crate) fn find_changes(
+        &self,
+        topic: &Topic,
+        after: i64,
+    ) -> Option<(Vec<Arc<Change>>, i64)> {
+        let changes = self.candidates(topic, after)?.filter_map(|one| one.within(topic));
+        Some((changes.collect(), self.revision.max(after)))
+    }
+
     /// Keeps the changes of a topic after a revision apart. `None` if some are already dropped.
     pub(super) fn index(&mut self, topic: &Topic, after: i64) -> Option<()> {
         if self.since(topic, after).is_none() {
-            let changes = self.candidates(topic, after)?.filter_map(|one| one.within(topic));
-            let history = History { changes: changes.collect(), oldest: after.min(self.revision) };
+            let (changes, _) = self.find_changes(topic, after)?;
+            let history = History { changes: changes.into(), oldest: after.min(self.revision) };
             self.topics.insert(topic.clone(), history);
         }
         Some(())

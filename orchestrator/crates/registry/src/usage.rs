@@ -1,0 +1,142 @@
+//! Counts what the stored objects use of a ResourceQuota.
+//!
+//! A quota that is nearly full is counted for every write. So the count of many objects is kept,
+//! and brought up to date with the changes that the watch cache has seen since.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use jiff::Timestamp;
+
+use super::cache::{LONG, Topic};
+use super::{Item, ListOptions, Registry, key};
+use api::kinds::usage;
+use api::resources::{self, ResourceList};
+use api::{Key, Kind, Object, Quantity, Status};
+
+/// Counts that are kept.
+const COUNTS_MAX: usize = 1024;
+
+/// By quota and counted kind.
+#[derive(Debug, Default)]
+pub(super) struct UsageCounts(Mutex<BTreeMap<(Key, Kind), Count>>);
+
+/// The usage of one kind's objects at a revision.
+#[derive(Debug)]
+struct Count {
+    quota: Object,
+    revision: i64,
+    /// Of the objects that are not terminating, for each resource that the quota limits.
+    used: ResourceList,
+    /// By name. What they use depends on the time.
+    terminating: BTreeMap<String, Item>,
+}
+
+impl Registry {
+    /// Counts the usage of a kind's stored objects, for each resource of that kind that the quota
+    /// limits.
+    #[tasks::boxed]
+    pub async fn count_usage(&self, quota: &Object, kind: &Kind) -> Result<ResourceList, Status> {
+        let (counts, id) = (&self.shared.usage_counts, (quota.key(), kind.clone()));
+        let kept = counts.all().remove(&id);
+        if let Some(mut count) = kept.filter(|it| it.quota.get("/spec") == quota.get("/spec"))
+            && self.catch_up(&mut count, kind).await.is_some()
+        {
+            return Ok(counts.keep(id, count));
+        }
+        let mut count = Count::new(quota, kind);
+        if count.used.is_empty() {
+            return Ok(count.used);
+        }
+        let options = ListOptions { cached: true, ..ListOptions::default() };
+        let (mut listing, mut objects) =
+            (self.listing(kind, quota.namespace(), &options).await?, 0);
+        while let Some(item) = listing.next_item().await? {
+            count.add(kind, item);
+            objects += 1;
+        }
+        count.revision = listing.revision();
+        let is_worth_keeping = objects > usize::from(LONG) && count.is_exact();
+        Ok(if is_worth_keeping { counts.keep(id, count) } else { count.total(kind, super::now()) })
+    }
+
+    /// Applies all changes up to the store's newest revision. `None` if the watch cache lacks some.
+    async fn catch_up(&self, count: &mut Count, kind: &Kind) -> Option<()> {
+        let cache = self.shared.caches.get(kind)?;
+        cache.wait_for(self.newest_revision().await.ok()?).await.then_some(())?;
+        let namespace = Topic::Namespace(key::prefix(kind, Some(count.quota.namespace()?)).into());
+        let (changes, revision) = cache.state().find_changes(&namespace, count.revision)?;
+        for change in changes {
+            change.old.iter().for_each(|old| count.remove(kind, &old.decode()));
+            change.new.iter().for_each(|new| count.add(kind, Item::Encoded(Arc::clone(new))));
+            count.is_exact().then_some(())?;
+        }
+        count.revision = revision;
+        Some(())
+    }
+}
+
+impl UsageCounts {
+    fn all(&self) -> MutexGuard<'_, BTreeMap<(Key, Kind), Count>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the count's total.
+    fn keep(&self, id: (Key, Kind), count: Count) -> ResourceList {
+        let (total, mut all) = (count.total(&id.1, super::now()), self.all());
+        if all.len() >= COUNTS_MAX {
+            all.clear();
+        }
+        all.insert(id, count);
+        total
+    }
+}
+
+impl Count {
+    fn new(quota: &Object, kind: &Kind) -> Self {
+        let names = resources::read(&quota.as_value()["spec"]["hard"]).into_keys();
+        let names = names.filter(|name| usage::matches_resource(name, kind));
+        let used = names.map(|name| (name, Quantity::ZERO)).collect();
+        Self { quota: quota.clone(), revision: 0, used, terminating: BTreeMap::new() }
+    }
+
+    fn add(&mut self, kind: &Kind, item: Item) {
+        let object = item.clone().into_object();
+        if object.is_deleting() {
+            self.terminating.insert(object.name().to_owned(), item);
+        } else {
+            let own = self.usage_of(kind, &object, super::now());
+            resources::add(&mut self.used, &own);
+        }
+    }
+
+    fn remove(&mut self, kind: &Kind, object: &Object) {
+        if self.terminating.remove(object.name()).is_none() {
+            for (name, amount) in self.usage_of(kind, object, super::now()) {
+                self.used.entry(name).and_modify(|used| *used = used.minus(amount));
+            }
+        }
+    }
+
+    /// Whether no sum has saturated, after which a subtraction would be wrong.
+    fn is_exact(&self) -> bool {
+        self.used.values().all(|used| used.plus(Quantity::from_units(1)) != *used)
+    }
+
+    fn total(&self, kind: &Kind, now: Timestamp) -> ResourceList {
+        let mut used = self.used.clone();
+        for item in self.terminating.values() {
+            resources::add(&mut used, &self.usage_of(kind, &item.clone().into_object(), now));
+        }
+        used
+    }
+
+    fn usage_of(&self, kind: &Kind, object: &Object, now: Timestamp) -> ResourceList {
+        if !usage::in_scope(&self.quota, kind, object) {
+            return ResourceList::new();
+        }
+        let mut own = usage::of(kind, object, now);
+        own.retain(|name, _| self.used.contains_key(name));
+        own
+    }
+}
