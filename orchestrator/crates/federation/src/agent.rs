@@ -19,6 +19,8 @@ pub struct PodNetwork {
 #[derive(Clone)]
 pub(crate) struct Agent {
     pub(crate) name: String,
+    /// The id of the federation.
+    pub(crate) cluster_set: String,
     /// The member's namespace on the hub.
     pub(crate) namespace: String,
     pub(crate) hub: Api,

@@ -117,7 +117,18 @@ impl Api {
     /// Deletes an object and its dependents, with `uid` only that object. It need not exist.
     #[tasks::boxed]
     pub async fn delete(&self, path: &str, uid: Option<&str>) -> Result<(), Error> {
-        let mut options = json!({"propagationPolicy": "Background"});
+        self.delete_with(path, uid, "Background").await
+    }
+
+    /// [`Self::delete`] with a propagation policy.
+    #[tasks::boxed]
+    pub(crate) async fn delete_with(
+        &self,
+        path: &str,
+        uid: Option<&str>,
+        propagation: &str,
+    ) -> Result<(), Error> {
+        let mut options = json!({"propagationPolicy": propagation});
         if let Some(uid) = uid {
             options["preconditions"] = json!({"uid": uid});
         }

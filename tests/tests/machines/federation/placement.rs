@@ -50,13 +50,15 @@ fn objects_run_where_the_policy_says_through_outages() {
     if !tests::root(TEST) {
         return;
     }
-    let federation = Federation::up("placement", &["eu", "us", "ap"], &[]);
+    let federation = Federation::up("placement", &["eu", "us", "ap"], &["--secrets-encryption"]);
     std::thread::scope(|scope| {
         scope.spawn(|| a_chart_lives_through_the_hub(&federation));
         replicas_are_divided_and_dependencies_follow(&federation);
         the_dashboard_shows_it(&federation);
         a_rejected_change_is_reported_and_retried(&federation);
         replicas_follow_the_labels(&federation);
+        an_orphaning_deletion_leaves_the_pods(&federation);
+        encryption_covers_the_secrets_in_works(&federation);
     });
     members_outlive_the_hub_and_a_restore_prunes_nothing(&federation);
     replicas_fail_over_and_come_back(&federation);
@@ -116,6 +118,26 @@ fn replicas_follow_the_labels(federation: &Federation) {
     wait_for_replicas(hub, &[(eu, 2), (ap, 1)]);
     assert_eq!(us.kubectl("get deployment/web configmap/settings --ignore-not-found"), "");
     assert_eq!(us.json("secret login")["data"], json!({"own": "MQ=="}));
+}
+
+fn an_orphaning_deletion_leaves_the_pods(federation: &Federation) {
+    let (hub, [eu, ..]) = clusters(federation);
+    hub.kubectl("create deployment parent --image=testbox:v1 -- testbox sleep 600");
+    let sets = "replicasets -l app=parent";
+    eu.eventually_items(sets, "it has a ReplicaSet", |all| all.len() == 1);
+    hub.kubectl("delete deployment parent --cascade=orphan");
+    eu.eventually_items("deployments -l app=parent", "the copy is gone", <[_]>::is_empty);
+    assert_eq!(eu.items(sets)[0]["metadata"]["ownerReferences"], Value::Null);
+}
+
+fn encryption_covers_the_secrets_in_works(federation: &Federation) {
+    let is_on_disk = |text: &str| {
+        let mut grep = Command::new("grep");
+        grep.args(["-rqF", text]).arg(federation.hub.machine.data_dir());
+        grep.status().unwrap().success()
+    };
+    assert!(is_on_disk(r#""greeting":"hi""#));
+    assert!(!is_on_disk(r#""hubs":"MQ==""#));
 }
 
 fn members_outlive_the_hub_and_a_restore_prunes_nothing(federation: &Federation) {

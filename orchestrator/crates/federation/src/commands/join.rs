@@ -58,7 +58,7 @@ impl Args {
         let credential = self.prepare(&local, &token.pin).await?;
         let credential =
             credential.renew(&hub, &local, &self.label.iter().cloned().collect()).await?;
-        let cluster_set = &token.pin.to_string()[..16];
+        let cluster_set = &credential.cluster_set();
         let published = timeout(CRD_TIMEOUT, properties::publish(&local, name, cluster_set)).await;
         published.context("cannot install the CRD of ClusterProperty")??;
         print(&format!("{name} has joined the federation at https://{server}."));

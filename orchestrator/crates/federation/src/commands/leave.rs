@@ -44,7 +44,7 @@ impl Leave {
         }
         services::member::remove(&local).await?;
         if self.delete_objects {
-            work::delete_all(&local).await?;
+            work::delete_all(&local, &credential.cluster_set()).await?;
         }
         properties::withdraw(&local).await?;
         local.delete(&Credential::path(), None).await?;

@@ -10,6 +10,7 @@ use crate::connection::other;
 use crate::names::{SECRET, SYSTEM_NAMESPACE};
 use crate::{Api, Error};
 use api::{Key, Object, bytes, time, x509};
+use pki::machine::Fingerprint;
 use tasks::Tasks;
 
 /// On the Secret while the member leaves: [`REQUESTED`], then the agent's answer [`STOPPED`].
@@ -65,6 +66,12 @@ impl Credential {
             renew_at: time::parse(&data("renew-at")).unwrap_or_default(),
             leaving: secret.annotation(LEAVING_ANNOTATION).map(str::to_owned),
         }
+    }
+
+    /// The id of the federation, which lasts as long as the hub's authority.
+    pub(crate) fn cluster_set(&self) -> String {
+        let pin = Fingerprint::of_pem(&self.authority).map(|it| it.to_string());
+        pin.unwrap_or_default().chars().take(16).collect()
     }
 
     pub(crate) fn to_secret(&self) -> Value {

@@ -76,7 +76,14 @@ async fn serve(
     let (name, hub) = (credential.name.clone(), credential.connect(&tasks)?);
     logging::info!(name, hub = credential.server, "this cluster is a member of a federation");
     let namespace = member_namespace(&name);
-    let agent = Agent { name, namespace, hub, local: local.clone(), network };
+    let agent = Agent {
+        name,
+        cluster_set: credential.cluster_set(),
+        namespace,
+        hub,
+        local: local.clone(),
+        network,
+    };
     let (capacity, (refusals, mut is_refused)) = (Tracker::new(local), watch::channel(false));
     // A watch outlasts its permission, and would show a removed member its successor's objects.
     let controllers = async {

@@ -175,6 +175,7 @@ spec:
                 items: {type: string}
               manifest: {type: object, x-kubernetes-preserve-unknown-fields: true}
               delete: {type: boolean, description: Orders the deletion of the copy. Deleting the Work does not.}
+              orphan: {type: boolean, description: The deletion leaves the objects that the copy owns.}
           status:
             type: object
             x-kubernetes-map-type: atomic

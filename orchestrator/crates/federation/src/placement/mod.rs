@@ -144,6 +144,10 @@ impl Placer {
         let status = self.write_status(&input, plan.status.as_ref()).await;
         let warnings = self.write_warnings(&input, &plan.warnings).await;
         works.and(status).and(warnings)?;
+        let present = input.template.as_ref().map(|template| &template.uid);
+        if let Some(uid) = input.orphaned.as_ref().filter(|uid| present != Some(uid)) {
+            self.templates.forget_orphaned(&input.id, uid);
+        }
         Ok(plan.again_at.map(|at| at.duration_since(input.now).unsigned_abs()))
     }
 
@@ -174,6 +178,7 @@ impl Placer {
         }
         Ok(Input {
             policy: template.as_ref().and_then(|template| Policy::choose(&policies, template)),
+            orphaned: self.templates.orphaned(&id),
             required_in,
             members: self.members(),
             works: index.works(&id),

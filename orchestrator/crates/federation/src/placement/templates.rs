@@ -21,6 +21,8 @@ pub(super) struct Templates {
     watches: Watches,
     by_resource: Mutex<BTreeMap<String, Watched>>,
     crds: Cache<Option<Resource>>,
+    /// The UIDs of templates that were deleted with the policy `Orphan`, until their Works say so.
+    orphaned: Arc<Mutex<BTreeMap<ObjectId, String>>>,
 }
 
 pub(super) enum Lookup {
@@ -37,6 +39,7 @@ impl Templates {
             changed,
             watches: Watches::default(),
             by_resource: Mutex::default(),
+            orphaned: Arc::default(),
             crds: Cache::new(api, CRD.list_path(None), |crd| Some(Resource::of_crd(&crd))),
         });
         for resource in Resource::built_in() {
@@ -66,6 +69,18 @@ impl Templates {
         template.map_or(if is_synced { Lookup::Absent } else { Lookup::Unknown }, Lookup::Found)
     }
 
+    /// Call it after [`Self::get`], or a deletion may be seen without its policy.
+    pub(super) fn orphaned(&self, id: &ObjectId) -> Option<String> {
+        lock(&self.orphaned).get(id).cloned()
+    }
+
+    pub(super) fn forget_orphaned(&self, id: &ObjectId, uid: &str) {
+        let mut orphaned = lock(&self.orphaned);
+        if orphaned.get(id).is_some_and(|known| known == uid) {
+            orphaned.remove(id);
+        }
+    }
+
     /// Enqueues the templates that a policy in `namespace` may select.
     pub(super) fn enqueue_for_policies(&self, namespace: &str) {
         for (cache, _) in lock(&self.by_resource).values().flatten() {
@@ -77,7 +92,15 @@ impl Templates {
     fn watch(&self, resource: &Resource) -> (Cache<Template>, WatchGuard) {
         let (resource, changed) = (Arc::new(resource.clone()), self.changed.clone());
         let path = list_path(&resource.name, &resource.version, "");
-        let cache = Cache::new(&self.api, path, move |object| Template::of(&resource, object));
+        let (orphaned, queue) = (Arc::clone(&self.orphaned), changed.clone());
+        let cache = Cache::new(&self.api, path, move |object| {
+            if object.is_deleting() && object.has_finalizer("orphan") {
+                let id = ObjectId::new(&resource.name, object.namespace(), object.name());
+                lock(&orphaned).insert(id.clone(), object.uid().to_owned());
+                queue.add(id);
+            }
+            Template::of(&resource, object)
+        });
         cache.on_change(move |_, old, new| {
             new.or(old).into_iter().for_each(|template| changed.add(template.id.clone()));
         });

@@ -84,9 +84,9 @@ impl Copies {
     }
 }
 
-/// Deletes all that a hub has placed in the member, except namespaces and CRDs. The agent must have
-/// stopped.
-pub(crate) async fn delete_all(member: &Api) -> Result<(), Error> {
+/// Deletes all that the hub has placed in the member, except namespaces and CRDs. The agent must
+/// have stopped.
+pub(crate) async fn delete_all(member: &Api, cluster_set: &str) -> Result<(), Error> {
     // Custom objects go first, while their operators still run.
     let mut resources = Vec::new();
     let mut add = |crd: Object| resources.extend(Resource::of_crd(&crd));
@@ -95,7 +95,7 @@ pub(crate) async fn delete_all(member: &Api) -> Result<(), Error> {
     for Resource { name, version, .. } in resources {
         for copy in found(member.list(&copies_path(&name, &version)).await)?.unwrap_or_default() {
             let id = ObjectId::new(&name, copy.namespace(), copy.name());
-            if is_placed(&copy) && !id.contains_objects() {
+            if is_placed(&copy, cluster_set) && !id.contains_objects() {
                 member.delete(&id.path(&version), Some(copy.uid())).await?;
             }
         }

@@ -9,6 +9,8 @@ use api::Object;
 pub(super) const MANAGED_LABEL: &str = "federation.orchestrator.local/managed";
 /// The template that an object is a copy of. An order to delete another's copy does not reach it.
 const TEMPLATE_UID: &str = "federation.orchestrator.local/template-uid";
+/// The federation that has placed an object. To any other, the object is the member's own.
+const CLUSTER_SET: &str = "federation.orchestrator.local/cluster-set";
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step {
@@ -19,7 +21,7 @@ pub(super) enum Step {
 }
 
 /// `last` is the latest report on this Work.
-pub(super) fn decide(spec: &Spec, last: &Report, live: Option<&Object>) -> Step {
+pub(super) fn decide(cluster_set: &str, spec: &Spec, last: &Report, live: Option<&Object>) -> Step {
     let report = |phase| Step::Report(Report::new(spec, phase));
     if spec.delete {
         let is_copy = |live: &&Object| {
@@ -43,6 +45,14 @@ pub(super) fn decide(spec: &Spec, last: &Report, live: Option<&Object>) -> Step 
             );
             Step::Report(Report { message, ..Report::new(spec, Phase::Conflict) })
         }
+        Some(live) if is_of_another(live, cluster_set) => {
+            let message = format!(
+                "the member has kept a {} of this name from another federation; delete it there, \
+                 or hand it over by removing its annotation {CLUSTER_SET}",
+                spec.kind
+            );
+            Step::Report(Report { message, ..Report::new(spec, Phase::Conflict) })
+        }
         Some(live) if live.is_deleting() => report(Phase::Deleting),
         _ => Step::Apply,
     }
@@ -50,6 +60,7 @@ pub(super) fn decide(spec: &Spec, last: &Report, live: Option<&Object>) -> Step 
 
 /// The body of a server-side apply, which fails unless the object is still `live`.
 pub(super) fn configuration(
+    cluster_set: &str,
     spec: &Spec,
     manifest: &JsonText,
     live: Option<&Object>,
@@ -57,6 +68,7 @@ pub(super) fn configuration(
 ) -> Object {
     let mut config = manifest.parse();
     config.set_label(MANAGED_LABEL, "true");
+    config.set_annotation(CLUSTER_SET, cluster_set);
     config.set_annotation(TEMPLATE_UID, &spec.template_uid);
     // An apply that creates ignores the version, and no object that exists has this one.
     config.set("/metadata/resourceVersion", "1");
@@ -80,8 +92,15 @@ pub(super) fn fingerprint(copy: &Object) -> u64 {
 }
 
 /// Whether the agent has applied the object. Operators pass labels and annotations on to their own.
-pub(super) fn is_placed(object: &Object) -> bool {
-    is_managed(object) && object.annotation(TEMPLATE_UID).is_some() && is_ours(object)
+pub(super) fn is_placed(object: &Object, cluster_set: &str) -> bool {
+    is_managed(object)
+        && object.annotation(TEMPLATE_UID).is_some()
+        && is_ours(object)
+        && !is_of_another(object, cluster_set)
+}
+
+fn is_of_another(object: &Object, cluster_set: &str) -> bool {
+    object.annotation(CLUSTER_SET).is_some_and(|own| own != cluster_set)
 }
 
 fn is_managed(object: &Object) -> bool {
@@ -102,7 +121,7 @@ mod tests {
 
     fn copy(replicas: i64, live: Option<&Object>, is_autoscaled: bool) -> Object {
         let manifest = json!({"spec": {"replicas": replicas}}).into();
-        configuration(&order("secrets", false), &manifest, live, is_autoscaled)
+        configuration("ours", &order("secrets", false), &manifest, live, is_autoscaled)
     }
 
     #[test]
@@ -110,15 +129,17 @@ mod tests {
         let mut live = copy(1, None, false);
         for (manager, expected) in [("operator", false), (crate::names::FIELD_MANAGER, true)] {
             live.set("/metadata/managedFields", json!([{"manager": manager}]));
-            assert_eq!(is_placed(&live), expected);
+            assert_eq!(is_placed(&live, "ours"), expected);
         }
+        assert!(!is_placed(&live, "a later federation"));
         live.remove("/metadata/annotations");
-        assert!(!is_placed(&live));
+        assert!(!is_placed(&live, "ours"));
     }
 
     #[test]
     fn only_the_copy_of_the_template_is_changed_or_deleted() {
         let step = |resource, delete, live: &Object| match decide(
+            "ours",
             &order(resource, delete),
             &Report::default(),
             Some(live),
@@ -132,6 +153,8 @@ mod tests {
         assert_eq!([CRDS, "namespaces"].map(|it| step(it, true, &live)), ["Deleted"; 2]);
         live.set_annotation(TEMPLATE_UID, "unknown to a restored hub");
         assert_eq!(both(&live), ["Apply", "Deleted"]);
+        live.set_annotation(CLUSTER_SET, "an earlier federation");
+        assert_eq!(both(&live), ["Conflict", "Deleted"]);
         live = copy(1, None, false);
         live.remove("/metadata/labels");
         assert_eq!(both(&live), ["Conflict", "Deleted"]);
@@ -140,9 +163,9 @@ mod tests {
     #[test]
     fn a_finished_job_does_not_run_again() {
         let (spec, last) = (order(JOBS, false), |phase| Report { phase, ..Report::default() });
-        assert_eq!(decide(&spec, &last(Phase::Progressing), None), Step::Apply);
+        assert_eq!(decide("ours", &spec, &last(Phase::Progressing), None), Step::Apply);
         let complete = Step::Report(Report::new(&spec, Phase::Complete));
-        assert_eq!(decide(&spec, &last(Phase::Complete), None), complete);
+        assert_eq!(decide("ours", &spec, &last(Phase::Complete), None), complete);
     }
 
     #[test]

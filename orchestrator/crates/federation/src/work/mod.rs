@@ -184,10 +184,11 @@ impl Applier<'_> {
         let was_watched = progress.watch.as_ref().is_some_and(|watch| watch.is_synced());
         let path = spec.object.path(&spec.version);
         let live = local.get(&path).await?;
-        let again = match decide(spec, &progress.report, live.as_ref()) {
+        let again = match decide(&self.agent.cluster_set, spec, &progress.report, live.as_ref()) {
             Step::Apply => self.apply(progress, live).await?,
             Step::Delete => {
-                local.delete(&path, live.as_ref().map(Object::uid)).await?;
+                let propagation = if spec.orphan { "Orphan" } else { "Background" };
+                local.delete_with(&path, live.as_ref().map(Object::uid), propagation).await?;
                 Some(Duration::ZERO)
             }
             Step::Report(report) => {
@@ -219,7 +220,13 @@ impl Applier<'_> {
         if pause.is_some() {
             return Ok(pause);
         }
-        let config = configuration(spec, &order.manifest, live.as_ref(), is_autoscaled);
+        let config = configuration(
+            &self.agent.cluster_set,
+            spec,
+            &order.manifest,
+            live.as_ref(),
+            is_autoscaled,
+        );
         let copy = self.copies.apply(spec, &config).await?;
         if progress.applied.is_some() && live.as_ref().and_then(state) != state(&copy) {
             progress.repaired = Some(Instant::now());

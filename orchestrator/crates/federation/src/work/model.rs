@@ -37,6 +37,8 @@ pub(crate) struct Spec {
     pub(crate) former_dependencies: BTreeSet<ObjectId>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) delete: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) orphan: bool,
 }
 
 /// A Work's status.

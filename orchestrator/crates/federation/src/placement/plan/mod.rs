@@ -33,6 +33,8 @@ pub(super) struct Input {
     pub(super) id: ObjectId,
     /// `None` if it has been deleted.
     pub(super) template: Option<Arc<Template>>,
+    /// The UID of a template of this name that was deleted with the policy `Orphan`.
+    pub(super) orphaned: Option<String>,
     pub(super) policy: Option<Arc<Policy>>,
     /// The members in which another object depends on it, each with the policy of that object.
     /// Where that policy has been deleted, the copy stays as it is until the object has gone.
@@ -84,14 +86,14 @@ pub(super) fn plan(input: &Input) -> Plan {
         let copy = match (target, work) {
             // The copy of a deleted template goes before that of its namesake comes.
             (_, Some(work)) if !input.is_of_template(work) => {
-                plan.withdraw(member, work);
+                plan.withdraw(input, member, work);
                 target.map(|target| target.pending(None))
             }
             (Some(target), work) => Some(plan.deliver(member, target, work)),
             (None, Some(work))
                 if !input.holds_data() && !input.required_in.contains_key(&member.name) =>
             {
-                plan.withdraw(member, work);
+                plan.withdraw(input, member, work);
                 None
             }
             (None, _) => None,
@@ -214,6 +216,7 @@ impl Target<'_> {
             dependencies,
             digest,
             delete: false,
+            orphan: false,
         }
     }
 }
@@ -252,9 +255,15 @@ impl Plan {
     }
 
     /// Orders the deletion of a copy, and removes the Work once the member has confirmed it.
-    fn withdraw(&mut self, member: &Member, work: &Work) {
+    fn withdraw(&mut self, input: &Input, member: &Member, work: &Work) {
         if !work.spec.delete {
-            let spec = Spec { delete: true, revision: work.spec.revision + 1, ..work.spec.clone() };
+            let orphan = input.orphaned.as_ref() == Some(&work.spec.template_uid);
+            let spec = Spec {
+                delete: true,
+                orphan,
+                revision: work.spec.revision + 1,
+                ..work.spec.clone()
+            };
             self.actions.push((member.name.clone(), Action::Write(Box::new(spec), None)));
         } else if work.phase() == Phase::Deleted {
             self.actions.push((member.name.clone(), Action::Remove));
