@@ -30,7 +30,7 @@ async fn the_count_of_many_pods_follows_the_writes_of_another_process() {
     }
     world.delete(&kinds::POD, &in_a("bound"), &DeleteOptions::default()).await;
     assert_eq!(count(&[]).await, [259, 260], "a terminating pod counts");
-    let at_once = DeleteOptions { grace_seconds: Some(0), ..DeleteOptions::default() };
+    let at_once = DeleteOptions { grace_period_seconds: Some(0), ..DeleteOptions::default() };
     world.delete(&kinds::POD, &in_a("bound"), &at_once).await;
     assert_eq!(count(&[]).await, [258, 259]);
     assert_eq!(count(&["NotBestEffort"]).await, [0, 0]);

@@ -39,6 +39,8 @@ struct Age {
 pub(super) struct DeletionOrder {
     nodes: BTreeMap<String, OnNode>,
     firsts: BTreeSet<(Rank, String)>,
+    /// The number of own pods.
+    pub(super) own: i64,
 }
 
 #[derive(Default)]
@@ -57,6 +59,7 @@ impl DeletionOrder {
             self.firsts.remove(&first);
         }
         node.all += delta.of(true);
+        self.own += delta.of(is_own);
         if is_own {
             delta.apply(&mut node.own, (Worth::of(pod), Age::of(pod)), pod);
         }

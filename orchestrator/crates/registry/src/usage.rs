@@ -4,18 +4,18 @@
 //! and brought up to date with the changes that the watch cache has seen since.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use jiff::Timestamp;
 
 use super::cache::{LONG, Topic};
-use super::{Item, ListOptions, Registry, key};
+use super::{ListOptions, Registry, key};
 use api::kinds::usage;
 use api::resources::{self, ResourceList};
 use api::{Key, Kind, Object, Quantity, Status};
 
 /// Counts that are kept.
-const COUNTS_MAX: usize = 1024;
+const COUNTS_MAX: usize = 256;
 
 /// By quota and counted kind.
 #[derive(Debug, Default)]
@@ -26,10 +26,19 @@ pub(super) struct UsageCounts(Mutex<BTreeMap<(Key, Kind), Count>>);
 struct Count {
     quota: Object,
     revision: i64,
+    objects: usize,
     /// Of the objects that are not terminating, for each resource that the quota limits.
     used: ResourceList,
-    /// By name. What they use depends on the time.
-    terminating: BTreeMap<String, Item>,
+    /// By name.
+    terminating: BTreeMap<String, Terminating>,
+}
+
+/// What a terminating object uses up to the second in which its grace period ends, and after it.
+#[derive(Debug)]
+struct Terminating {
+    deadline: i64,
+    before: ResourceList,
+    after: ResourceList,
 }
 
 impl Registry {
@@ -48,27 +57,28 @@ impl Registry {
         if count.used.is_empty() {
             return Ok(count.used);
         }
-        let options = ListOptions { cached: true, ..ListOptions::default() };
-        let (mut listing, mut objects) =
-            (self.listing(kind, quota.namespace(), &options).await?, 0);
-        while let Some(item) = listing.next_item().await? {
-            count.add(kind, item);
-            objects += 1;
+        let options = ListOptions::default();
+        let mut listing = self.listing(kind, quota.namespace(), &options).await?;
+        while let Some(object) = listing.next().await? {
+            count.add(kind, &object);
         }
         count.revision = listing.revision();
-        let is_worth_keeping = objects > usize::from(LONG) && count.is_exact();
-        Ok(if is_worth_keeping { counts.keep(id, count) } else { count.total(kind, super::now()) })
+        let is_kept = count.objects > LONG.into() && count.is_exact() && self.cache(kind).is_some();
+        Ok(if is_kept { counts.keep(id, count) } else { count.total() })
     }
 
-    /// Applies all changes up to the store's newest revision. `None` if the watch cache lacks some.
+    /// Applies all changes up to the store's newest revision. `None` if the watch cache lacks some,
+    /// or if a new count is cheaper.
     async fn catch_up(&self, count: &mut Count, kind: &Kind) -> Option<()> {
         let cache = self.shared.caches.get(kind)?;
+        cache.state().oldest().filter(|oldest| *oldest <= count.revision)?;
         cache.wait_for(self.newest_revision().await.ok()?).await.then_some(())?;
         let namespace = Topic::Namespace(key::prefix(kind, Some(count.quota.namespace()?)).into());
         let (changes, revision) = cache.state().find_changes(&namespace, count.revision)?;
+        (2 * changes.len() < count.objects).then_some(())?;
         for change in changes {
             change.old.iter().for_each(|old| count.remove(kind, &old.decode()));
-            change.new.iter().for_each(|new| count.add(kind, Item::Encoded(Arc::clone(new))));
+            change.new.iter().for_each(|new| count.add(kind, &new.decode()));
             count.is_exact().then_some(())?;
         }
         count.revision = revision;
@@ -83,7 +93,7 @@ impl UsageCounts {
 
     /// Returns the count's total.
     fn keep(&self, id: (Key, Kind), count: Count) -> ResourceList {
-        let (total, mut all) = (count.total(&id.1, super::now()), self.all());
+        let (total, mut all) = (count.total(), self.all());
         if all.len() >= COUNTS_MAX {
             all.clear();
         }
@@ -97,20 +107,26 @@ impl Count {
         let names = resources::read(&quota.as_value()["spec"]["hard"]).into_keys();
         let names = names.filter(|name| usage::matches_resource(name, kind));
         let used = names.map(|name| (name, Quantity::ZERO)).collect();
-        Self { quota: quota.clone(), revision: 0, used, terminating: BTreeMap::new() }
+        Self { quota: quota.clone(), revision: 0, objects: 0, used, terminating: BTreeMap::new() }
     }
 
-    fn add(&mut self, kind: &Kind, item: Item) {
-        let object = item.clone().into_object();
-        if object.is_deleting() {
-            self.terminating.insert(object.name().to_owned(), item);
+    fn add(&mut self, kind: &Kind, object: &Object) {
+        self.objects += 1;
+        if let Some(deleted) = object.deletion_timestamp() {
+            let grace = object.int("/metadata/deletionGracePeriodSeconds").unwrap_or(0);
+            let deadline = deleted.as_second().saturating_add(grace);
+            let [before, after] =
+                [Timestamp::MIN, Timestamp::MAX].map(|at| self.usage_of(kind, object, at));
+            self.terminating
+                .insert(object.name().to_owned(), Terminating { deadline, before, after });
         } else {
-            let own = self.usage_of(kind, &object, super::now());
+            let own = self.usage_of(kind, object, super::now());
             resources::add(&mut self.used, &own);
         }
     }
 
     fn remove(&mut self, kind: &Kind, object: &Object) {
+        self.objects = self.objects.saturating_sub(1);
         if self.terminating.remove(object.name()).is_none() {
             for (name, amount) in self.usage_of(kind, object, super::now()) {
                 self.used.entry(name).and_modify(|used| *used = used.minus(amount));
@@ -123,10 +139,10 @@ impl Count {
         self.used.values().all(|used| used.plus(Quantity::from_units(1)) != *used)
     }
 
-    fn total(&self, kind: &Kind, now: Timestamp) -> ResourceList {
-        let mut used = self.used.clone();
-        for item in self.terminating.values() {
-            resources::add(&mut used, &self.usage_of(kind, &item.clone().into_object(), now));
+    fn total(&self) -> ResourceList {
+        let (mut used, now) = (self.used.clone(), super::now().as_second());
+        for Terminating { deadline, before, after } in self.terminating.values() {
+            resources::add(&mut used, if now > *deadline { after } else { before });
         }
         used
     }

@@ -97,7 +97,7 @@ impl Planner {
         surplus: usize,
         now: Timestamp,
     ) -> Vec<Arc<Pod>> {
-        let (set, selector) = (&set.meta, &set.spec.selector);
+        let (set, selector, desired) = (&set.meta, &set.spec.selector, set.spec.replicas);
         let count = |order: &mut DeletionOrder, delta, pod: &Arc<Pod>, _| {
             let is_of = |set: &Meta| pod.meta.is_controlled_by(&set.uid);
             let is_own = is_of(set) && selector.matches_map(&pod.meta.labels);
@@ -107,7 +107,9 @@ impl Planner {
             None
         };
         let query = Query { set, selector, related, version: 0, count: &count, now };
-        self.orders.read(&query, |order| order.first(surplus)).0
+        // A pod may have gone since `surplus` was counted.
+        let left = |order: &DeletionOrder| usize::try_from(order.own - desired).unwrap_or(0);
+        self.orders.read(&query, |order| order.first(surplus.min(left(order)))).0
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, Weak};
 
 use serde_json::json;
 
-use super::decide::{MANAGED_LABEL, is_placed};
+use super::decide::{CLUSTER_SET, MANAGED_LABEL, is_placed};
 use super::model::Spec;
 use super::resource::{ObjectId, Resource, list_path};
 use crate::cache::{Cache, lock};
@@ -95,7 +95,14 @@ pub(crate) async fn delete_all(member: &Api, cluster_set: &str) -> Result<(), Er
     for Resource { name, version, .. } in resources {
         for copy in found(member.list(&copies_path(&name, &version)).await)?.unwrap_or_default() {
             let id = ObjectId::new(&name, copy.namespace(), copy.name());
-            if is_placed(&copy, cluster_set) && !id.contains_objects() {
+            if !is_placed(&copy, cluster_set) {
+                continue;
+            }
+            if id.contains_objects() {
+                // It was to go, so the next federation may take it.
+                let patch = json!({"metadata": {"annotations": {CLUSTER_SET: null}}});
+                found(member.merge(&id.path(&version), &patch).await)?;
+            } else {
                 member.delete(&id.path(&version), Some(copy.uid())).await?;
             }
         }

@@ -10,7 +10,7 @@ pub(super) const MANAGED_LABEL: &str = "federation.orchestrator.local/managed";
 /// The template that an object is a copy of. An order to delete another's copy does not reach it.
 const TEMPLATE_UID: &str = "federation.orchestrator.local/template-uid";
 /// The federation that has placed an object. To any other, the object is the member's own.
-const CLUSTER_SET: &str = "federation.orchestrator.local/cluster-set";
+pub(super) const CLUSTER_SET: &str = "federation.orchestrator.local/cluster-set";
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step {
