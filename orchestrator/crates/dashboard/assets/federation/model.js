@@ -97,7 +97,7 @@ function copyOf({ metadata, report }, { name, isHealthy }) {
   const { phase = "Pending", replicas, availableReplicas, message } = isHealthy ? report : { phase: "Unknown" };
   let text = phase === "Ready" ? name : `${name} ${phase}`;
   if (replicas !== undefined && ["Ready", "Progressing"].includes(phase)) {
-    text = `${name} ${availableReplicas}/${replicas}`;
+    text = `${name} ${availableReplicas ?? 0}/${replicas}`;
   }
   return { work: metadata, member: name, text, tone: TONES[phase] ?? "info", message };
 }

@@ -63,10 +63,12 @@ class FederationPage {
       all.length > 0
         ? emptyState("Nothing matches", "No placed object passes the filter.")
         : emptyState("Nothing is placed", "A PropagationPolicy sends objects to the members.");
+    // Without the members, no Work is shown.
+    const awaited = ["loading", "failed"].includes(this.#profiles.state) ? this.#profiles : this.#works;
     patch(
       this.#body,
       this.#card("Members", this.#profiles, members, memberCells, noMembers),
-      this.#card("What runs where", this.#works, placed, placementCells, noObjects),
+      this.#card("What runs where", awaited, placed, placementCells, noObjects),
     );
   }
 
