@@ -70,6 +70,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
@@ -82,6 +83,7 @@ pub use self::tls::{BadTls, Pem};
 use api::Status;
 use client::Context;
 use pki::jwt::SigningKeys;
+use registry::custom::Definitions;
 use registry::{ClaimError, Registry};
 use tasks::{Failure, Tasks};
 
@@ -205,7 +207,7 @@ async fn serve(
     leaving: CancellationToken,
 ) -> Result<(), Error> {
     let opened = leaving.run_until_cancelled(Box::pin(open(&config.registry))).await;
-    let Some(definitions) = opened.transpose()? else { return Ok(()) };
+    let Some((definitions, repairing)) = opened.transpose()? else { return Ok(()) };
     // Follows `leaving`, once clients have had time to move.
     let stop = CancellationToken::new();
     let endpoint = bootstrap::Endpoint::new(&config.registry, config.advertise, &options);
@@ -261,7 +263,7 @@ async fn serve(
     };
     let compacting = server.history.compact(config.compact_every, stop.clone());
     let monitoring = server.quorum.monitor(config.registry.store(), options.is_store_embedded);
-    let monitoring = stop.run_until_cancelled(monitoring);
+    let monitoring = stop.run_until_cancelled(futures_util::future::join(monitoring, repairing));
     let renewing = stop.run_until_cancelled(connections.follow_identity(options.identities));
     let following = definitions.follow(stop.clone());
     let prioritizing = stop.run_until_cancelled(server.flow_control.run(&config.registry));
@@ -270,9 +272,9 @@ async fn serve(
     Ok(())
 }
 
-/// Checks the store, and reads the kinds that it defines.
-async fn open(registry: &Registry) -> Result<registry::custom::Definitions, Error> {
+/// Checks the store. Returns the kinds that it defines, and the rest of its repair.
+async fn open(registry: &Registry) -> Result<(Definitions, BoxFuture<'static, ()>), Error> {
     registry::claim(registry.store()).await?;
-    registry.repair().await?;
-    Ok(registry::custom::Definitions::read(registry, true).await?)
+    let repairing = registry.repair_at_start().await?;
+    Ok((Definitions::read(registry, true).await?, repairing))
 }

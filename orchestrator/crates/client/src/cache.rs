@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 use super::election::Term;
 use super::indexer::{Indexer, Slot, Terms};
 use super::view::{Index, Meta, View};
-use super::visits;
+use super::{bulk, visits};
 use api::{Key, LabelSelector};
 
 /// How long a waiter waits before it repeats its progress request: a request that is made while the
@@ -307,6 +307,10 @@ impl<T: View> Cache<T> {
     /// Calls `subscriber` for every object there is and then for every change, in order. It must be
     /// quick and must not subscribe itself. Within a [`Term`], it is dropped after that term.
     pub fn subscribe(&self, subscriber: impl Fn(&Change<'_, T>) + Send + Sync + 'static) {
+        bulk::run(self.len(), Box::new(|| self.add_subscriber(Box::new(subscriber))));
+    }
+
+    fn add_subscriber(&self, subscriber: Subscriber<T>) {
         let mut subscribers = lock(&self.inner.subscribers);
         let present = self.read(|objects| {
             let all = objects.indexer.iter();
@@ -317,7 +321,7 @@ impl<T: View> Cache<T> {
             subscriber(&Change { key, old: None, new: Some(object) });
         }
         subscribers.retain(is_wanted);
-        subscribers.push((Box::new(subscriber), Term::current().map(|term| term.ended)));
+        subscribers.push((subscriber, Term::current().map(|term| term.ended)));
     }
 
     /// Notifies when a caller waits for a revision beyond the cache's.

@@ -8,9 +8,10 @@ use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
 use super::backend::{Failure, Record};
+use super::bulk;
 use super::cache::{Cache, Event};
 use super::events::{Recorder, Severity};
-use super::reflector::Reflector;
+use super::reflector::{Reflector, Update};
 use super::view::{Meta, ObjectRef, View, read};
 use api::Key;
 use api::kinds::Kind;
@@ -44,18 +45,22 @@ impl<T: View> Informer<T> {
         let mut reflector = reflector.with_progress_on(self.cache.progress_requested());
         loop {
             match reflector.next(|record| self.event(record)).await {
-                Ok(list) if list.is_list => {
-                    let objects = list.items.into_iter().filter_map(|event| match event {
-                        Event::Put(key, object) => Some((key, object)),
-                        Event::Delete(_) => None,
-                    });
-                    self.cache.replace(objects.collect(), list.revision);
-                }
-                Ok(changes) => self.cache.apply(changes.items, changes.revision),
+                Ok(update) => bulk::run(update.items.len(), Box::new(|| self.apply(update))),
                 Err(failure) if failure.permanent => return Err(failure),
                 Err(_) => {}
             }
         }
+    }
+
+    fn apply(&self, update: Update<Event<T>>) {
+        if !update.is_list {
+            return self.cache.apply(update.items, update.revision);
+        }
+        let objects = update.items.into_iter().filter_map(|event| match event {
+            Event::Put(key, object) => Some((key, object)),
+            Event::Delete(_) => None,
+        });
+        self.cache.replace(objects.collect(), update.revision);
     }
 
     fn event(&self, record: Record) -> Event<T> {

@@ -8,6 +8,7 @@
 
 pub mod api;
 pub mod backend;
+mod bulk;
 pub mod cache;
 pub mod clock;
 pub mod condition;

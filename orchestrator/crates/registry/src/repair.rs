@@ -7,6 +7,8 @@
 //! A pod and its copy that have the same revision were written together, so only their keys are read.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::Pin;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -18,6 +20,13 @@ use etcd::{Entry, Range, StoreError, Txn};
 const CHUNK: u16 = 500;
 /// Entries per read without values.
 const KEYS_CHUNK: u16 = 20_000;
+/// With more bound pods, a server does not wait for the check of their index.
+const PODS_AT_START_MAX: i64 = 10_000;
+/// By then the caches are filled and the nodes are back.
+const DEFERRAL: Duration = Duration::from_secs(120);
+
+/// The rest of a repair.
+type Deferred = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// The derived keys that the objects of a kind should have.
 struct Derived {
@@ -37,21 +46,42 @@ impl Registry {
     /// Makes the derived keys agree with the objects. Returns the number of corrections.
     #[tasks::boxed]
     pub async fn repair(&self) -> Result<usize, Status> {
-        let failed = |error: StoreError| codec::store_error(&error);
-        let now = self.store().range(&Range::key(key::FORMAT)).await.map_err(failed)?.revision;
-        let (pods, copies) = self.unpaired(now).await.map_err(failed)?;
+        Ok(self.repair_allocations().await? + self.repair_pod_index().await?)
+    }
+
+    /// [`Self::repair`] for a server that starts. A large index of pods takes many seconds to check,
+    /// so that is left to the returned future, which the server runs while it serves.
+    #[tasks::boxed]
+    pub async fn repair_at_start(&self) -> Result<Deferred, Status> {
+        let index = Range { count_only: true, ..Range::prefix(key::pods_by_node_all().to_owned()) };
+        if self.store().range(&index).await.map_err(failed)?.count <= PODS_AT_START_MAX {
+            self.repair().await?;
+            return Ok(Box::pin(async {}) as Deferred);
+        }
+        self.repair_allocations().await?;
+        let registry = self.clone();
+        Ok(Box::pin(async move {
+            loop {
+                tokio::time::sleep(DEFERRAL).await;
+                let Err(error) = registry.repair_pod_index().await else { return };
+                logging::warn!(%error, "the index of pods by node could not be checked");
+            }
+        }))
+    }
+
+    #[tasks::boxed]
+    async fn repair_allocations(&self) -> Result<usize, Status> {
+        let now = self.newest_revision().await?;
         let services = self.all(&key::prefix(&kinds::SERVICE, None), now).await.map_err(failed)?;
         let mut taken = self.all(key::service_ips(), now).await.map_err(failed)?;
         taken.extend(self.all(key::node_ports(), now).await.map_err(failed)?);
+        self.reconcile(Derived::of(&kinds::SERVICE, &services), taken).await.map_err(failed)
+    }
 
-        let mut corrected =
-            self.reconcile(Derived::of(&kinds::POD, &pods), copies).await.map_err(failed)?;
-        corrected +=
-            self.reconcile(Derived::of(&kinds::SERVICE, &services), taken).await.map_err(failed)?;
-        if corrected > 0 {
-            logging::warn!(corrected, "derived keys did not agree with the objects");
-        }
-        Ok(corrected)
+    #[tasks::boxed]
+    async fn repair_pod_index(&self) -> Result<usize, Status> {
+        let (pods, copies) = self.unpaired(self.newest_revision().await?).await.map_err(failed)?;
+        self.reconcile(Derived::of(&kinds::POD, &pods), copies).await.map_err(failed)
     }
 
     /// The pods that have no copy of their own revision, and the copies that have no such pod.
@@ -135,8 +165,15 @@ impl Registry {
             self.store().txn(txn.put(path, origin.value)).await?;
             corrected += 1;
         }
+        if corrected > 0 {
+            logging::warn!(corrected, "derived keys did not agree with the objects");
+        }
         Ok(corrected)
     }
+}
+
+fn failed(error: StoreError) -> Status {
+    codec::store_error(&error)
 }
 
 /// The first key after that of an entry.

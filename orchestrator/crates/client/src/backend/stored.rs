@@ -1,6 +1,7 @@
 //! Lists and watches as ranges of keys in the store.
 
 use super::{Record, Scope, Sink};
+use crate::bulk;
 use api::Kind;
 use api::kinds::POD;
 use etcd::{Entry, EventKind, Range, Store, StoreError, WatchFrom, WatchStream};
@@ -65,7 +66,9 @@ pub(super) async fn list(
             range.revision = page.revision;
         }
         let last = page.entries.last().filter(|_| page.more).map(|entry| entry.key.clone());
-        page.entries.into_iter().for_each(|entry| keys.deliver(entry, EventKind::Put, sink));
+        let entries = page.entries.into_iter();
+        let deliver = |entry| keys.deliver(entry, EventKind::Put, sink);
+        bulk::run(entries.len(), Box::new(|| entries.for_each(deliver)));
         match last {
             // The smallest key after the last one.
             Some(last) => range.key = [&last[..], &[0]].concat().into(),
