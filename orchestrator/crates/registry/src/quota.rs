@@ -20,7 +20,7 @@ use super::{ListOptions, Registry, codec, key};
 use api::kinds::{POD, RESOURCE_QUOTA, usage};
 use api::quantity::Format;
 use api::resources::{self, ResourceList};
-use api::{Kind, Object, Quantity, Status};
+use api::{Object, Quantity, Status};
 use etcd::Txn;
 
 /// Rounds that a write may lose to other processes.
