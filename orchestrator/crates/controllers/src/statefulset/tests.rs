@@ -13,6 +13,7 @@ use crate::churn::{change_one, healthy_pod};
 use crate::summaries::{KEPT_MIN, Summaries};
 use api::Object;
 use api::kinds::STATEFUL_SET;
+use client::selectors::Selecting;
 use client::view::{ControllerRevision, ObjectRef, Pod, StatefulSet};
 use client::{Cache, visits};
 
@@ -23,6 +24,10 @@ struct World {
     update: String,
     pods: BTreeMap<String, Value>,
     second: i64,
+    cache: Cache<Pod>,
+    /// The pods as `cache` has them.
+    cached: BTreeMap<String, Value>,
+    summaries: Summaries<Members>,
 }
 
 impl World {
@@ -37,7 +42,9 @@ impl World {
         json_patch::merge(&mut spec, more);
         let metadata = json!({"name": "db", "namespace": "ns", "uid": "u"});
         let set = json!({"metadata": metadata, "spec": spec, "status": {}});
-        Self { set, update: "r1".into(), pods: BTreeMap::new(), second: 1000 }
+        let (pods, cached, cache) = (BTreeMap::new(), BTreeMap::new(), Cache::default());
+        let summaries = Summaries::new(&cache, &STATEFUL_SET, Selecting::default());
+        Self { set, update: "r1".into(), pods, second: 1000, cache, cached, summaries }
     }
 
     fn now(&self) -> Timestamp {
@@ -48,20 +55,20 @@ impl World {
         serde_json::from_value(self.set.clone()).expect("a valid set")
     }
 
-    fn plan(&self) -> Plan {
+    fn plan(&mut self) -> Plan {
         let set = self.set();
-        let pods = Cache::default();
-        for pod in self.pods.values() {
-            pods.put(serde_json::from_value(pod.clone()).expect("a valid pod"));
+        for (name, _) in self.cached.extract_if(.., |name, pod| self.pods.get(name) != Some(pod)) {
+            self.cache.delete(&api::Key::namespaced("ns", name));
+        }
+        for (name, pod) in &self.pods {
+            self.cached.entry(name.clone()).or_insert_with(|| {
+                self.cache.put(serde_json::from_value(pod.clone()).expect("a valid pod"));
+                pod.clone()
+            });
         }
         let known = &set.status.current_revision;
         let current = if known.is_empty() { &self.update } else { known };
-        plan::plan(
-            &set,
-            Revisions { current, update: &self.update },
-            &summaries(&set, &pods),
-            self.now(),
-        )
+        plan::plan(&set, Revisions { current, update: &self.update }, &self.summaries, self.now())
     }
 
     /// One reconcile. Returns the created and the deleted pods.
