@@ -20,6 +20,7 @@ pub mod controller;
 pub mod election;
 pub mod events;
 pub mod exposure;
+pub mod key_index;
 pub mod local_path;
 pub mod node_lease;
 pub mod node_pods;

@@ -60,7 +60,6 @@ mod heartbeat;
 mod history;
 mod ip_address;
 mod job;
-mod key_index;
 mod memo;
 mod migration;
 mod namespace;

@@ -16,12 +16,12 @@ use std::time::Duration;
 use jiff::Timestamp;
 use tokio::time::Instant;
 
-use super::key_index::KeyIndex;
 use super::parallel;
 use api::kinds::{NODE, POD};
 use api::{Key, Object};
 use client::api::uid_precondition;
 use client::condition::{Condition, set_pod_condition};
+use client::key_index::KeyIndex;
 use client::view::{Index, Node, Pod};
 use client::{Api, Cache, Context, Controller, Error, Next, WorkQueue};
 use registry::Part;

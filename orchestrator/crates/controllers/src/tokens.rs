@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Config;
-use super::key_index::KeyIndex;
 use api::kinds::secret::{ACCOUNT_NAME, ACCOUNT_TOKEN, ACCOUNT_UID};
 use api::kinds::{SECRET, SERVICE_ACCOUNT};
 use api::{Key, Object, Status, bytes, time};
 use client::api::uid_precondition;
+use client::key_index::KeyIndex;
 use client::view::Meta;
 use client::{AnyCache, Api, Context, Controller, Error, Next, WorkQueue};
 use registry::{Part, token};

@@ -9,10 +9,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use super::FINALIZER;
 use crate::has_same_membership;
-use crate::key_index::KeyIndex;
 use api::Key;
 use api::kinds::JOB;
 use client::Cache;
+use client::key_index::KeyIndex;
 use client::view::Pod;
 
 pub(super) struct UnsettledPods {

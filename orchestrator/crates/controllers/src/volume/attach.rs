@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::key_index::KeyIndex;
 use crate::{count_store_reads, enqueue_object};
 use api::kinds::{CSI_DRIVER, NODE, VOLUME_ATTACHMENT};
 use api::{Key, Object};
 use client::api::uid_precondition;
+use client::key_index::KeyIndex;
 use client::view::{
     CsiVolume, Index, ObjectRef, PersistentVolume, PersistentVolumeClaim, Pod, VolumeAttachment,
 };

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use crate::key_index::KeyIndex;
 use api::Quantity;
 use client::Cache;
+use client::key_index::KeyIndex;
 use client::view::{PersistentVolume, PersistentVolumeClaim};
 
 /// A volume's class, number of access modes, and size.
@@ -48,7 +48,7 @@ impl AvailableVolumes {
     }
 }
 
-fn rank(volume: &PersistentVolume) -> Option<Rank> {
+pub(super) fn rank(volume: &PersistentVolume) -> Option<Rank> {
     let is_available = volume.spec.claim_ref.is_none() && volume.status.phase == "Available";
     is_available.then(|| (volume.class().to_owned(), volume.spec.access_modes.len(), volume.size()))
 }

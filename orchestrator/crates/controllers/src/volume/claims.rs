@@ -1,7 +1,7 @@
 //! Binds each PersistentVolumeClaim or hands it to a provisioner, and protects it while a pod uses
 //! it.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde_json::json;
@@ -9,11 +9,13 @@ use serde_json::json;
 use super::available::AvailableVolumes;
 use super::plan::{self, ClaimStep};
 use super::protect;
-use crate::key_index::KeyIndex;
+use super::waiting::WaitingClaims;
+use crate::lock;
 use api::kinds::storage::{BIND_COMPLETED, BOUND_BY_CONTROLLER, CLAIM_PROTECTION};
 use api::kinds::{PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM};
 use api::{Key, Object, Quantity};
 use client::condition::{Condition, set_condition};
+use client::key_index::KeyIndex;
 use client::view::{Index, ObjectRef, PersistentVolume, PersistentVolumeClaim, Pod, StorageClass};
 use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use registry::Part;
@@ -28,8 +30,25 @@ const PRE_RESIZE: &str = "volume.alpha.kubernetes.io/pre-resize-capacity";
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Task {
     Claim(Key),
-    /// Enqueues the unbound claims. As a key it is paced, so that many new volumes share one pass.
-    Unbound,
+    /// Offers this volume to a waiting claim.
+    Offer(Key),
+}
+
+/// The object that an unbound claim names.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Named {
+    Volume(String),
+    /// Empty if it names none, and may get the default class.
+    Class(String),
+}
+
+impl Named {
+    fn by(claim: &PersistentVolumeClaim) -> Option<Self> {
+        (claim.status.phase != "Bound").then(|| match claim.spec.volume_name.as_str() {
+            "" => Self::Class(claim.class().unwrap_or_default().to_owned()),
+            name => Self::Volume(name.to_owned()),
+        })
+    }
 }
 
 /// The claim half of the PersistentVolume controller, with PVC protection.
@@ -38,7 +57,7 @@ pub(crate) struct ClaimController {
     volumes: Cache<PersistentVolume>,
     classes: Cache<StorageClass>,
     pods: Cache<Pod>,
-    unbound: KeyIndex<()>,
+    waiting: Mutex<WaitingClaims>,
     available: AvailableVolumes,
     /// Held from the choice of an available volume until the cache shows it taken: claims that chose
     /// at the same time would all choose the same.
@@ -49,14 +68,13 @@ pub(crate) struct ClaimController {
 impl ClaimController {
     pub(crate) fn new(context: &Context) -> (Self, WorkQueue<Task>) {
         let (work, caches) = (WorkQueue::default(), &context.caches);
-        let is_unbound =
-            |claim: &PersistentVolumeClaim| (claim.status.phase != "Bound").then_some(());
+        let unbound = KeyIndex::of(&caches.get(), Named::by);
         let this = Self {
             claims: caches.get(),
             volumes: caches.get(),
             classes: caches.get(),
             pods: caches.get(),
-            unbound: KeyIndex::of(&caches.get(), is_unbound),
+            waiting: Mutex::default(),
             available: AvailableVolumes::new(caches.get()),
             choosing: tokio::sync::Mutex::default(),
             work: work.clone(),
@@ -64,15 +82,22 @@ impl ClaimController {
         let queue = work.clone();
         this.claims.subscribe(move |change| queue.add(Task::Claim(change.key.clone())));
         let queue = work.clone();
+        let wake = move |named| {
+            unbound.get(&named).into_iter().for_each(|key| queue.add(Task::Claim(key)))
+        };
+        let (queue, wake_for_volume) = (work.clone(), wake.clone());
         this.volumes.subscribe(move |change| {
             let claims = change.sides().filter_map(|volume| volume.claim());
             claims.for_each(|key| queue.add(Task::Claim(key)));
             if change.new.is_some_and(|volume| volume.spec.claim_ref.is_none()) {
-                queue.add(Task::Unbound);
+                wake_for_volume(Named::Volume(change.key.name.clone()));
+                queue.add(Task::Offer(change.key.clone()));
             }
         });
-        let queue = work.clone();
-        this.classes.subscribe(move |_| queue.add(Task::Unbound));
+        this.classes.subscribe(move |change| {
+            wake(Named::Class(change.key.name.clone()));
+            wake(Named::Class(String::new()));
+        });
         let queue = work.clone();
         this.pods.subscribe(move |change| {
             let state = |pod: &Arc<Pod>| {
@@ -131,12 +156,24 @@ impl Controller for ClaimController {
     }
 
     async fn reconcile(&self, task: &Task, api: &Api) -> Result<Next, Error> {
-        let Task::Claim(key) = task else {
-            let unbound = self.unbound.get(&());
-            crate::count_store_reads(unbound.len());
-            unbound.into_iter().for_each(|key| self.work.add(Task::Claim(key)));
-            return Ok(Next::Await);
-        };
+        match task {
+            Task::Offer(key) => {
+                let claim = self.volumes.get(key).and_then(|it| lock(&self.waiting).offer(&it));
+                claim.into_iter().for_each(|key| self.work.add(Task::Claim(key)));
+                Ok(Next::Await)
+            }
+            Task::Claim(key) => {
+                let offered = lock(&self.waiting).begin_sync(key);
+                let synced = self.sync(key, api).await;
+                offered.into_iter().for_each(|volume| self.work.add(Task::Offer(volume)));
+                synced
+            }
+        }
+    }
+}
+
+impl ClaimController {
+    async fn sync(&self, key: &Key, api: &Api) -> Result<Next, Error> {
         let Some(claim) = self.claims.get(key) else { return Ok(Next::Await) };
         if protect(api, &*claim, CLAIM_PROTECTION, self.in_use(&claim)).await?
             || claim.meta.is_deleting()
@@ -154,9 +191,17 @@ impl Controller for ClaimController {
         let mut users = self.users(&claim);
         users.retain(|pod| !pod.is_terminal());
         if claim.spec.volume_name.is_empty() && !claim.is_bound() {
+            // It waits before it looks, so that it misses no volume that comes in between.
+            if !class.as_deref().is_some_and(StorageClass::waits_for_consumer) {
+                lock(&self.waiting).insert(&claim);
+            }
             let mut volumes = self.volumes.by(Index::Claim, &key.to_string());
             volumes.extend(self.available.best_match(&claim));
-            match plan::unbound_claim(&claim, class.as_deref(), &volumes) {
+            let step = plan::unbound_claim(&claim, class.as_deref(), &volumes);
+            if matches!(step, ClaimStep::Bind(_)) {
+                lock(&self.waiting).remove(key);
+            }
+            match step {
                 ClaimStep::Bind(volume) if volume.spec.claim_ref.is_none() => {
                     self.reserve_volume(&claim, api).await?;
                     return Ok(Next::After(Duration::ZERO));

@@ -12,6 +12,7 @@ pub(super) mod ephemeral;
 pub(super) mod local_path;
 mod plan;
 pub(super) mod volumes;
+mod waiting;
 
 use api::Object;
 use client::view::Typed;
