@@ -1,61 +1,100 @@
 //! ClusterRole aggregation: a role with an `aggregationRule` gets the rules of the roles it
 //! selects.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::Mutex;
 
 use serde_json::json;
 
+use crate::lock;
+use api::Key;
 use api::rbac::Rule;
+use client::selectors::SelectorIndex;
 use client::view::rbac::ClusterRole;
 use client::{Api, Cache, Context, Controller, Error, Next, WorkQueue};
 use registry::Part;
 
-/// Aggregates ClusterRoles. Any role may feed any other, so all share one queue key.
+/// Aggregates ClusterRoles.
 pub(super) struct AggregationController {
     roles: Cache<ClusterRole>,
 }
 
 impl AggregationController {
-    pub(super) fn new(context: &Context) -> (Self, WorkQueue<()>) {
-        let (work, roles) = (WorkQueue::default(), context.caches.get::<ClusterRole>());
-        let queue = work.clone();
-        roles.subscribe(move |_| queue.add(()));
+    pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
+        Self::of(context.caches.get())
+    }
+
+    fn of(roles: Cache<ClusterRole>) -> (Self, WorkQueue<Key>) {
+        let work = WorkQueue::default();
+        let (queue, index) = (work.clone(), Mutex::new(SelectorIndex::default()));
+        roles.subscribe(move |change| {
+            let mut index = lock(&index);
+            let [old, new] = [change.old, change.new].map(|role| {
+                let rule = role.and_then(|role| role.aggregation_rule.as_ref());
+                rule.into_iter().flat_map(|rule| &rule.cluster_role_selectors).enumerate()
+            });
+            old.for_each(|(nth, _)| index.remove(&(change.key.clone(), nth)));
+            new.for_each(|(nth, it)| index.insert((change.key.clone(), nth), "", it.clone()));
+            let selecting = change.sides().flat_map(|role| index.matching("", &role.meta.labels));
+            selecting.for_each(|(key, _)| queue.add(key));
+            queue.add(change.key.clone());
+        });
         (Self { roles }, work)
+    }
+
+    /// The desired rules of a role, if they differ from its current rules. Order is ignored: roles
+    /// that select each other would never agree on it.
+    fn plan(&self, role: &ClusterRole) -> Option<Vec<Rule>> {
+        let selectors = role.aggregation_rule.as_ref()?.cluster_role_selectors.iter();
+        let mut selected = Vec::from_iter(selectors.flat_map(|it| self.roles.matching("", it)));
+        selected
+            .retain(|other| other.meta.name != role.meta.name && other.meta.malformed.is_none());
+        let (rules, mut distinct) =
+            (selected.iter().flat_map(|other| &other.rules), BTreeSet::new());
+        let rules = rules.filter(|rule| distinct.insert(*rule)).cloned().collect();
+        (distinct != role.rules.iter().collect()).then_some(rules)
     }
 }
 
 impl Controller for AggregationController {
-    type Key = ();
+    type Key = Key;
     const NAME: &'static str = "clusterrole-aggregation-controller";
 
-    fn keys(&self) -> Vec<()> {
-        vec![()]
+    fn keys(&self) -> Vec<Key> {
+        self.roles.keys()
     }
 
-    async fn reconcile(&self, (): &(), api: &Api) -> Result<Next, Error> {
-        let mut all = self.roles.list();
-        all.retain(|role| role.meta.malformed.is_none());
-        let mut outcome = Ok(Next::Await);
-        for role in &all {
-            let Some(rules) = plan(role, &all) else { continue };
-            let written =
-                api.update(&**role, Part::Main, |role| role.set("/rules", json!(rules))).await;
-            outcome = written.and(outcome);
+    async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
+        if let Some(role) = self.roles.get_well_formed(key)
+            && let Some(rules) = self.plan(&role)
+        {
+            api.update(&*role, Part::Main, |role| role.set("/rules", json!(rules))).await?;
         }
-        outcome
+        Ok(Next::Await)
     }
 }
 
-/// The desired rules of a role, if they differ from its current rules. Order is ignored: roles that
-/// select each other would never agree on it.
-fn plan<'a>(role: &ClusterRole, all: &'a [Arc<ClusterRole>]) -> Option<Vec<&'a Rule>> {
-    let mut rules = Vec::new();
-    for selector in &role.aggregation_rule.as_ref()?.cluster_role_selectors {
-        let others = all.iter().filter(|other| other.meta.name != role.meta.name);
-        let selected = others.filter(|other| selector.matches_map(&other.meta.labels));
-        rules.extend(selected.flat_map(|other| &other.rules));
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_role_reaches_only_those_that_select_it() {
+        let costs = [100, 1000].map(|size| {
+            let (controller, work) = AggregationController::of(Cache::default());
+            let put = |role| controller.roles.put(serde_json::from_value(role).expect("a role"));
+            for name in (0..size).map(|nth| nth.to_string()) {
+                let rule = json!({"clusterRoleSelectors": [{"matchLabels": {"to": name}}]});
+                put(json!({"metadata": {"name": name}, "aggregationRule": rule}));
+            }
+            while work.pop().is_some() {}
+            let before = client::visits::total();
+            put(json!({"metadata": {"name": "a", "labels": {"to": "7"}}, "rules": [{"verbs": ["get"]}]}));
+            let queued = std::iter::from_fn(|| controller.roles.get(&work.pop()?));
+            let changed = queued.filter(|role| controller.plan(role).is_some());
+            assert_eq!(Vec::from_iter(changed.map(|role| role.meta.name.clone())), ["7"]);
+            client::visits::total() - before
+        });
+        assert_eq!(costs[0], costs[1]);
     }
-    let mut distinct = std::collections::BTreeSet::new();
-    rules.retain(|rule| distinct.insert(*rule));
-    (distinct != role.rules.iter().collect()).then_some(rules)
 }
