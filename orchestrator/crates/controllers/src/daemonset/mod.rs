@@ -85,6 +85,7 @@ impl Controller for DaemonSetController {
 
     fn keys(&self) -> Vec<Key> {
         self.tracker.resync();
+        lock(&self.failures).expire(jiff::Timestamp::now());
         self.sets.keys()
     }
 
@@ -142,9 +143,6 @@ impl DaemonSetController {
         let (adopt, release) = (plan.adopt.clone(), plan.release.clone());
         let claim = claim::Claim { owned: Vec::new(), adopt, release, finalizer: None };
         claim::execute(claim, owner, &POD, api).await?;
-        if !plan.ended.is_empty() {
-            lock(&self.failures).expire(api.now());
-        }
         for pod in &plan.ended {
             let (node, failed) = (pod.target_node().unwrap_or(""), pod.phase == "Failed");
             let (severity, reason, word, what) = if failed {
