@@ -66,6 +66,10 @@ impl PlacedPods {
         self.resolve(self.uids(namespace, property))
     }
 
+    pub(super) fn has_any_in(&self, namespace: &str) -> bool {
+        self.uids(Some(namespace), Property::Any).next().is_some()
+    }
+
     /// A superset of the pods that a selector matches: those that meet its rarest requirement.
     pub(super) fn candidates(
         &self,

@@ -18,7 +18,7 @@ use super::affinity::PlacedTerms;
 use super::counters::Counters;
 use super::domains::{Count, Domains};
 use super::images::Images;
-use super::placed::{Placed, PlacedPods, Property};
+use super::placed::{Placed, PlacedPods};
 use super::results::Journal;
 use super::volumes::Storage;
 use api::resources::ResourceList;
@@ -258,7 +258,7 @@ impl Snapshot {
         let (old, none) = (self.namespaces.remove(name).unwrap_or_default(), BTreeMap::new());
         self.namespaces.extend(labels.map(|labels| (name.to_owned(), labels.clone())));
         let new = labels.unwrap_or(&none);
-        if old != *new && !self.placed.with(Some(name), Property::Any).is_empty() {
+        if old != *new && self.placed.has_any_in(name) {
             self.journal.record(None);
             self.counters.namespace_changed(&old, new);
         }
