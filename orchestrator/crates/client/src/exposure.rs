@@ -66,8 +66,8 @@ pub fn is_ready(node: &Node) -> bool {
     node.condition("Ready").is_some_and(|ready| ready.is_true())
 }
 
-/// How long to collect changes of nodes before addresses are chosen from all nodes again. It grows
-/// with their number, so that choosing takes the same share of the CPU in any cluster.
+/// How long to collect changes of nodes before addresses are published again. It grows with their
+/// number: every node answers for a new port, and every node is sent each new status.
 pub fn batch_period(nodes: &Cache<Node>) -> Duration {
     Duration::from_micros(200) * u32::try_from(nodes.len()).unwrap_or(u32::MAX)
 }

@@ -4,10 +4,13 @@
 //! controllers `service`, `node` and `route` call it and write the results into objects. [`Local`]
 //! is the provider for machines outside any cloud.
 
+mod exposed_nodes;
 mod local;
 mod node;
 mod route;
 mod service;
+#[cfg(test)]
+mod tests;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -32,7 +35,7 @@ pub trait Provider: Send + Sync {
 
     /// Creates or updates the load balancer that leads to `nodes`, and returns its addresses. After
     /// an error of the kind `AddrInUse` or `AddrNotAvailable` the Service has none; after `WouldBlock`
-    /// its status stays as it is until a node changes.
+    /// its status stays as it is. In all three cases the call is repeated.
     fn ensure_load_balancer<'a>(
         &'a self,
         service: &'a Service,
@@ -43,6 +46,18 @@ pub trait Provider: Send + Sync {
     /// nodes with endpoints under the external traffic policy `Local`.
     fn checks_health(&self) -> bool {
         true
+    }
+
+    /// Tells of each node at the beginning of a term, and then of each change that matters to load
+    /// balancers; `node` is `None` once it is deleted. Returns the Services whose load balancers may
+    /// change with it, or `None` for all.
+    fn update_node(&self, _name: &str, _node: Option<&Arc<Node>>) -> Option<Vec<Key>> {
+        None
+    }
+
+    /// The nodes that decide the addresses of a Service, by name, or `None` if it needs all.
+    fn candidate_nodes(&self, _service: &Service) -> Option<Vec<Arc<Node>>> {
+        None
     }
 
     /// This process begins to lead. What it remembers of load balancers may be out of date.
@@ -62,7 +77,7 @@ pub trait Provider: Send + Sync {
     /// Routes a node's pod range to that node. Returns false if it needs no route.
     fn ensure_route<'a>(&'a self, node: &'a str, pods: Cidr, via: Ipv4Addr) -> Call<'a, bool>;
 
-    /// Deletes one of [`Provider::routes`].
+    /// Deletes the route to a pod range, if it is one of [`Provider::routes`].
     fn delete_route(&self, pods: Cidr) -> Call<'_, ()>;
 }
 
@@ -83,7 +98,8 @@ pub async fn run(
     cluster_cidr: Cidr,
 ) -> Result<(), Error> {
     let routes = async {
-        let routes = route::RouteController::new(&context, Arc::clone(&provider), cluster_cidr);
+        let routes =
+            route::RouteController::new(context.caches.get(), Arc::clone(&provider), cluster_cidr);
         if context.token().run_until_cancelled(context.caches.synced()).await.is_some() {
             drive(&context, routes, context.token()).await;
         }
@@ -99,7 +115,13 @@ async fn lead(
     term: CancellationToken,
 ) -> Result<(), Error> {
     provider.begin_term();
-    let services = service::ServiceController::new(context, Arc::clone(provider));
+    let caches = &context.caches;
+    let services = service::ServiceController::new(
+        caches.get(),
+        caches.get(),
+        caches.get(),
+        Arc::clone(provider),
+    );
     let nodes = node::NodeController::new(context, Arc::clone(provider));
     if term.run_until_cancelled(context.caches.synced()).await.is_some() {
         services.0.restore().await;

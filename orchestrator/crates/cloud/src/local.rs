@@ -10,14 +10,58 @@ use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use super::exposed_nodes::{ExposedNodes, is_ours, port_name};
 use super::{Call, Instance, Provider};
 use api::{Cidr, Key};
-use client::exposure::{self, ADDRESSES_MAX, PROVIDER, ReservedPorts};
-use client::view::{Node, Service, ServicePort};
+use client::exposure::{self, ADDRESSES_MAX, PROVIDER};
+use client::view::{Node, Service};
 use pod_network::Route;
 
-/// The Service that has each port.
-type Ports = BTreeMap<String, Key>;
+/// The load balancers, and the nodes that they can lead to.
+#[derive(Default)]
+struct State {
+    /// The Service that has each port.
+    owners: BTreeMap<String, Key>,
+    balancers: BTreeMap<Key, LoadBalancer>,
+    nodes: ExposedNodes,
+}
+
+struct LoadBalancer {
+    ports: Vec<String>,
+    /// The node that filled its list of addresses. Nodes with later names change nothing.
+    last_node: Option<String>,
+}
+
+impl State {
+    fn release(&mut self, service: &Key) {
+        for port in self.balancers.remove(service).into_iter().flat_map(|one| one.ports) {
+            self.owners.remove(&port);
+        }
+    }
+
+    /// Gives the Service its ports, unless another Service or a program has one of them.
+    fn ensure(&mut self, service: &Service, nodes: &[Arc<Node>]) -> io::Result<Vec<IpAddr>> {
+        let key = service.meta.key();
+        self.release(&key);
+        for port in &service.spec.ports {
+            if let Some(owner) = self.owners.get(&port_name(port)) {
+                let why = format!("{} port {}: Service {owner} has it", port.protocol, port.port);
+                return Err(io::Error::new(ErrorKind::AddrInUse, why));
+            }
+        }
+        let found = addresses(service, nodes, &self.nodes);
+        if found.as_ref().err().is_none_or(|error| error.kind() == ErrorKind::WouldBlock) {
+            let last = found.as_ref().ok().and_then(|all| all.get(ADDRESSES_MAX - 1));
+            // A node with an endpoint displaces all nodes without one, whatever its name.
+            let last = last.filter(|_| service.spec.external_traffic_policy != "Local");
+            let last_node = last.map(|(node, _)| (*node).to_owned());
+            let ports = Vec::from_iter(service.spec.ports.iter().map(port_name));
+            self.owners.extend(ports.iter().map(|port| (port.clone(), key.clone())));
+            self.balancers.insert(key, LoadBalancer { ports, last_node });
+        }
+        Ok(found?.into_iter().map(|(_, address)| address).collect())
+    }
+}
 
 /// The [`Provider`] that uses the nodes' own addresses, and this machine's routing table.
 pub struct Local {
@@ -26,13 +70,13 @@ pub struct Local {
     /// The route metric that identifies this cluster's routes.
     metric: u32,
     has_routes: bool,
-    ports: Mutex<Ports>,
+    state: Mutex<State>,
 }
 
 impl Local {
     /// The provider of this machine, which is `node` at `address`.
     pub fn new(node: &str, address: IpAddr, metric: u32) -> Self {
-        Self { node: node.to_owned(), address, metric, has_routes: true, ports: Mutex::default() }
+        Self { node: node.to_owned(), address, metric, has_routes: true, state: Mutex::default() }
     }
 
     /// The same, making routes only if `has_routes`: `up` has a pod network that makes them.
@@ -40,26 +84,8 @@ impl Local {
         Self { has_routes, ..self }
     }
 
-    fn ports(&self) -> MutexGuard<'_, Ports> {
-        self.ports.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn release(&self, service: &Key) {
-        self.ports().retain(|_, owner| owner != service);
-    }
-
-    /// Gives the Service its ports, unless another has one of them.
-    fn claim(&self, service: &Service) -> io::Result<()> {
-        let (key, mut ports) = (service.meta.key(), self.ports());
-        ports.retain(|_, owner| *owner != key);
-        for port in &service.spec.ports {
-            let owner = ports.entry(name(port)).or_insert_with(|| key.clone());
-            if *owner != key {
-                let why = format!("{} port {}: Service {owner} has it", port.protocol, port.port);
-                return Err(io::Error::new(ErrorKind::AddrInUse, why));
-            }
-        }
-        Ok(())
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether this provider added the route. The cluster's other routes reject, or use loopback.
@@ -68,17 +94,12 @@ impl Local {
     }
 }
 
-fn name(port: &ServicePort) -> String {
-    ReservedPorts::name(&port.protocol, port.port)
-}
-
-/// Whether no other provider has claimed the node.
-fn is_ours(node: &Node) -> bool {
-    exposure::provider_of(node).is_none_or(|provider| provider == PROVIDER)
-}
-
-/// The addresses of the ready nodes that have reserved all ports of the Service.
-fn addresses(service: &Service, nodes: &[Arc<Node>]) -> io::Result<Vec<IpAddr>> {
+/// The names and addresses of the ready nodes that have reserved all ports of the Service.
+fn addresses<'a>(
+    service: &Service,
+    nodes: &'a [Arc<Node>],
+    exposed: &ExposedNodes,
+) -> io::Result<Vec<(&'a str, IpAddr)>> {
     let unavailable = |why: &str| Err(io::Error::new(ErrorKind::AddrNotAvailable, why));
     let nodes = nodes.iter().filter(|node| is_ours(node));
     if nodes.clone().next().is_none() {
@@ -93,10 +114,10 @@ fn addresses(service: &Service, nodes: &[Arc<Node>]) -> io::Result<Vec<IpAddr>> 
     let published = service.status.load_balancer["ingress"].as_array();
     let (mut addresses, mut refusal, mut is_waiting) = (Vec::new(), None, false);
     for (node, address) in nodes.into_iter().filter(|(node, _)| exposure::is_ready(node)) {
-        let (reserved, mut ports) = (ReservedPorts::of(node), service.spec.ports.iter());
-        let refused = |port| Some((port, reserved.refused.get(&name(port))?));
-        if ports.clone().all(|port| reserved.load_balancers.contains(&name(port))) {
-            addresses.push(IpAddr::from(address));
+        let (reserved, mut ports) = (exposed.reserved_ports(node), service.spec.ports.iter());
+        let refused = |port| Some((port, reserved.refused.get(&port_name(port))?));
+        if ports.clone().all(|port| reserved.load_balancers.contains(&port_name(port))) {
+            addresses.push((node.meta.name.as_str(), IpAddr::from(address)));
         } else if let Some((port, why)) = ports.find_map(refused) {
             refusal = Some(format!("{} port {} of {address}: {why}", port.protocol, port.port));
         } else if published.into_iter().flatten().any(|one| one["ip"] == address.to_string()) {
@@ -135,11 +156,18 @@ impl Provider for Local {
         service: &'a Service,
         nodes: &'a [Arc<Node>],
     ) -> Call<'a, Vec<IpAddr>> {
-        let ensured = self.claim(service).and_then(|()| addresses(service, nodes));
-        if ensured.as_ref().is_err_and(|error| error.kind() != ErrorKind::WouldBlock) {
-            self.release(&service.meta.key());
-        }
-        Box::pin(ready(ensured))
+        Box::pin(ready(self.state().ensure(service, nodes)))
+    }
+
+    fn update_node(&self, name: &str, node: Option<&Arc<Node>>) -> Option<Vec<Key>> {
+        let State { owners, balancers, nodes } = &mut *self.state();
+        let ports = nodes.update(name, node);
+        let reaches = |key: &&Key| balancers[*key].last_node.as_deref().is_none_or(|it| name <= it);
+        Some(ports.iter().filter_map(|port| owners.get(port)).filter(reaches).cloned().collect())
+    }
+
+    fn candidate_nodes(&self, service: &Service) -> Option<Vec<Arc<Node>>> {
+        Some(self.state().nodes.candidates(service))
     }
 
     fn checks_health(&self) -> bool {
@@ -147,11 +175,11 @@ impl Provider for Local {
     }
 
     fn begin_term(&self) {
-        self.ports().clear();
+        *self.state() = State::default();
     }
 
     fn delete_load_balancer<'a>(&'a self, service: &'a Key) -> Call<'a, ()> {
-        self.release(service);
+        self.state().release(service);
         Box::pin(ready(Ok(())))
     }
 
@@ -182,10 +210,7 @@ impl Provider for Local {
 
     fn delete_route(&self, pods: Cidr) -> Call<'_, ()> {
         Box::pin(async move {
-            let removed = pod_network::remove_routes(|route| {
-                self.is_node_route(route) && route.range == pods
-            });
-            removed.await.map_err(io::Error::other)
+            pod_network::remove_route_via(pods, self.metric).await.map_err(io::Error::other)
         })
     }
 }
@@ -216,8 +241,9 @@ mod tests {
             node(3, "True", &json!({})),
             node(4, "True", &json!({"refused": {"TCP/80": "in use"}})),
         ];
-        let outcome =
-            |service: &Service, nodes: &[_]| addresses(service, nodes).map_err(|it| it.kind());
+        let outcome = |service: &Service, nodes: &[_]| {
+            State::default().ensure(service, nodes).map_err(|it| it.kind())
+        };
         assert_eq!(outcome(&service, &nodes), Ok(vec![IpAddr::from([192, 0, 2, 1])]));
         assert_eq!(outcome(&service, &nodes[1..]), Err(ErrorKind::WouldBlock));
         assert_eq!(outcome(&service, &nodes[3..]), Err(ErrorKind::AddrInUse));

@@ -1,6 +1,5 @@
 //! Keeps a route to the pod range of each node, unless the pod network has its own.
 
-use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
@@ -10,14 +9,15 @@ use super::{Provider, failed};
 use api::kinds::NODE;
 use api::{Cidr, Key, Object};
 use client::condition::{Condition, set_condition};
-use client::exposure::batch_period;
+use client::key_index::KeyIndex;
 use client::view::{Node, ObjectRef};
-use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
+use client::{Api, Cache, Controller, Error, Next, Severity, WorkQueue};
 use registry::Part;
 
 pub(super) struct RouteController {
     provider: Arc<dyn Provider>,
     nodes: Cache<Node>,
+    by_range: KeyIndex<Cidr>,
     cluster: Cidr,
     /// Keeps the deletion of a range's route apart from its creation for another node.
     writing: RwLock<()>,
@@ -27,28 +27,30 @@ pub(super) struct RouteController {
 pub(super) enum Item {
     /// The route of this node.
     Node(Key),
-    /// The routes that no node has.
+    /// The route to a range that a node had.
+    Range(Cidr),
+    /// All routes that no node has, at the start and at each resync.
     Stale,
 }
 
 impl RouteController {
     pub(super) fn new(
-        context: &Context,
+        nodes: Cache<Node>,
         provider: Arc<dyn Provider>,
         cluster: Cidr,
     ) -> (Self, WorkQueue<Item>) {
-        let (nodes, work) = (context.caches.get::<Node>(), WorkQueue::default());
-        let (queue, all, has_routes) = (work.clone(), nodes.clone(), provider.has_routes());
+        let (by_range, work) = (KeyIndex::default(), WorkQueue::default());
+        let (queue, index, has_routes) = (work.clone(), by_range.clone(), provider.has_routes());
         nodes.subscribe(move |change| {
-            let of = |node: &Arc<Node>| route(node, cluster);
-            if has_routes && change.old.and_then(of) != change.new.and_then(of) {
+            let [old, new] = [change.old, change.new].map(|node| route(node?, cluster));
+            if has_routes && old != new {
+                let [old, new] = [old, new].map(|route| Some(route?.0));
+                index.replace(change.key, old, new);
                 queue.add(Item::Node(change.key.clone()));
-                if change.old.and_then(of).is_some() {
-                    queue.add_after(Item::Stale, batch_period(&all));
-                }
+                old.into_iter().for_each(|pods| queue.add(Item::Range(pods)));
             }
         });
-        (Self { provider, nodes, cluster, writing: RwLock::default() }, work)
+        (Self { provider, nodes, by_range, cluster, writing: RwLock::default() }, work)
     }
 
     async fn ensure(&self, key: &Key, api: &Api) -> Result<(), Error> {
@@ -76,13 +78,9 @@ impl RouteController {
         ensured.map(drop).map_err(failed)
     }
 
-    async fn delete_stale(&self) -> Result<(), Error> {
+    async fn delete_if_stale(&self, pods: Cidr) -> Result<(), Error> {
         let _alone = self.writing.write().await;
-        let mut stale = BTreeSet::from_iter(self.provider.routes().await.map_err(failed)?);
-        for (pods, _) in self.nodes.list().iter().filter_map(|node| route(node, self.cluster)) {
-            stale.remove(&pods);
-        }
-        for pods in stale {
+        if self.by_range.first(&pods, 1).is_empty() {
             self.provider.delete_route(pods).await.map_err(failed)?;
         }
         Ok(())
@@ -111,7 +109,12 @@ impl Controller for RouteController {
     async fn reconcile(&self, item: &Item, api: &Api) -> Result<Next, Error> {
         match item {
             Item::Node(key) => self.ensure(key, api).await?,
-            Item::Stale => self.delete_stale().await?,
+            Item::Range(pods) => self.delete_if_stale(*pods).await?,
+            Item::Stale => {
+                for pods in self.provider.routes().await.map_err(failed)? {
+                    self.delete_if_stale(pods).await?;
+                }
+            }
         }
         Ok(Next::Await)
     }

@@ -20,7 +20,7 @@ use client::view::{Index, Node, ObjectRef, Service};
 use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use registry::Part;
 
-/// The polling interval for a port or address in use: no event signals that it became free.
+/// The polling interval of a Service that waits: no event signals that a port has become free.
 const RETRY: Duration = Duration::from_secs(2);
 
 pub(super) struct ServiceController {
@@ -33,10 +33,13 @@ pub(super) struct ServiceController {
 }
 
 impl ServiceController {
-    pub(super) fn new(context: &Context, provider: Arc<dyn Provider>) -> (Self, WorkQueue<Key>) {
-        let (services, nodes) = (context.caches.get::<Service>(), context.caches.get::<Node>());
+    pub(super) fn new(
+        services: Cache<Service>,
+        nodes: Cache<Node>,
+        slices: Cache<EndpointSlice>,
+        provider: Arc<dyn Provider>,
+    ) -> (Self, WorkQueue<Key>) {
         let work = WorkQueue::default();
-        let slices = context.caches.get::<EndpointSlice>();
         let managed = Arc::new(Mutex::new(BTreeSet::new()));
         let (queue, keys) = (work.clone(), Arc::clone(&managed));
         services.subscribe(move |change| {
@@ -48,11 +51,13 @@ impl ServiceController {
                 queue.add(change.key.clone());
             }
         });
-        let (queue, keys, all) = (work.clone(), managed, nodes.clone());
+        let (queue, all, cloud) = (work.clone(), nodes.clone(), Arc::clone(&provider));
         nodes.subscribe(move |change| {
             if change.old.zip(change.new).is_none_or(|(old, new)| ReservedPorts::differ(old, new)) {
                 let wait = batch_period(&all);
-                lock(&keys).iter().for_each(|key| queue.add_after(key.clone(), wait));
+                let affected = cloud.update_node(&change.key.name, change.new);
+                let affected = affected.unwrap_or_else(|| lock(&managed).iter().cloned().collect());
+                affected.into_iter().for_each(|key| queue.add_after(key, wait));
             }
         });
         let (queue, all, known) = (work.clone(), nodes.clone(), services.clone());
@@ -78,9 +83,7 @@ impl ServiceController {
     }
 
     /// The nodes that the Service's load balancer may lead to.
-    fn nodes(&self, service: &Service) -> Vec<Arc<Node>> {
-        let mut nodes = self.nodes.list();
-        nodes.retain(|node| is_included(node));
+    pub(super) fn nodes(&self, service: &Service) -> Vec<Arc<Node>> {
         let spec = &service.spec;
         if spec.external_traffic_policy == "Local"
             && spec.load_balancer_ip.is_empty()
@@ -90,12 +93,15 @@ impl ServiceController {
             let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter());
             let serving = endpoints.filter(|one| one.conditions.ready || one.conditions.serving);
             let hosts: BTreeSet<_> = serving.map(|one| one.node_name).collect();
-            let is_host = |node: &Arc<Node>| hosts.contains(node.meta.name.as_str());
+            let hosts = hosts.into_iter().filter_map(|name| self.nodes.get(&Key::cluster(name)));
+            let hosts = Vec::from_iter(hosts.filter(|node| is_included(node)));
             // Without endpoints it keeps an address: some programs wait for theirs before they start.
-            if nodes.iter().any(is_host) {
-                nodes.retain(is_host);
+            if !hosts.is_empty() {
+                return hosts;
             }
         }
+        let mut nodes = self.provider.candidate_nodes(service).unwrap_or_else(|| self.nodes.list());
+        nodes.retain(|node| is_included(node));
         nodes
     }
 
@@ -112,7 +118,7 @@ impl ServiceController {
         let about = ObjectRef::to(service);
         let ensured = self.provider.ensure_load_balancer(service, &self.nodes(service)).await;
         if ensured.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
-            return Ok(Next::Await);
+            return Ok(Next::After(RETRY));
         }
         let failure = ensured.as_ref().err().map(ToString::to_string);
         if self.record_failure(service.meta.key(), failure.clone()) != failure

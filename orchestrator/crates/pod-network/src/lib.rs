@@ -55,7 +55,7 @@ pub use ipam::Pool;
 pub use mesh::cluster_set::{ClusterNetwork, ClusterSet};
 pub use mesh::{MeshOptions, Peer, Peers, Prober, Report, Vxlan};
 pub use preflight::{Finding, preflight};
-pub use routes::{Route, route_via};
+pub use routes::{Route, remove_route_via, route_via};
 
 use api::{Cidr, Object};
 use cni::Cni;

@@ -65,6 +65,21 @@ pub async fn route_via(range: Cidr, gateway: Ipv4Addr, metric: u32) -> Result<()
     .await
 }
 
+/// Removes the route of [`route_via`], if there is one.
+#[tasks::boxed]
+pub async fn remove_route_via(range: Cidr, metric: u32) -> Result<(), NetworkError> {
+    let route = RouteMessageBuilder::<Ipv4Addr>::new()
+        .destination_prefix(range.network(), range.prefix_length())
+        .protocol(RouteProtocol::Unspec)
+        .priority(metric)
+        .build();
+    with_netlink(async |handle| match handle.route().del(route).execute().await {
+        Err(error) if is(&error, nix::Error::ESRCH) => Ok(()),
+        removed => removed.map_err(failed(format!("route {range}"))),
+    })
+    .await
+}
+
 /// The IPv4 routes of the main table, but for those to other members of a federation.
 pub(super) async fn all() -> Result<Vec<Route>, NetworkError> {
     with_netlink(async |handle| {

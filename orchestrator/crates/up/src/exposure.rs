@@ -5,9 +5,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
-use super::cluster::{Setup, wait_until};
+use super::cluster::Setup;
 use crate::args;
 use client::Context;
 use client::view::Node;
@@ -65,9 +65,14 @@ pub(super) fn start_for_other_nodes(
         (!setup.config.exposure.no_cloud_controller).then(|| Arc::new(local.with_routes(false)));
     let (context, range) = (context.separate(), setup.ranges.cluster);
     tasks.spawn("exposure", root, async move {
-        let nodes = context.caches.get::<Node>();
-        let has_node = || nodes.list().iter().any(|node| !node.spec.pod_cidr.is_empty());
-        if context.token().run_until_cancelled(wait_until(&nodes, has_node)).await.is_none() {
+        let has_node = Arc::new(Notify::new());
+        let found = Arc::clone(&has_node);
+        context.caches.get::<Node>().subscribe(move |change| {
+            if change.new.is_some_and(|node| !node.spec.pod_cidr.is_empty()) {
+                found.notify_one();
+            }
+        });
+        if context.token().run_until_cancelled(has_node.notified()).await.is_none() {
             return Ok(());
         }
         let cloud = async {
