@@ -3,6 +3,8 @@
 //! A cache takes seconds to load 100,000 pods. On two cores, two such loads would keep requests and
 //! the renewal of the process's lease waiting.
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// So many objects take some milliseconds.
@@ -10,8 +12,21 @@ const MANY: usize = 250;
 
 /// Runs `work`. If it is about many objects, another thread takes over this one's tasks.
 pub(crate) fn run(objects: usize, work: Box<dyn FnOnce() + '_>) {
+    if objects > MANY { block(work) } else { work() }
+}
+
+/// Takes a lock that may be held during such work. A panic of its holder is ignored.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    let mut guard = mutex.try_lock().ok();
+    if guard.is_none() {
+        block(Box::new(|| guard = Some(mutex.lock().unwrap_or_else(PoisonError::into_inner))));
+    }
+    guard.expect("it is locked")
+}
+
+fn block(work: Box<dyn FnOnce() + '_>) {
     let has_threads = |runtime: Handle| runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
-    if objects > MANY && Handle::try_current().is_ok_and(has_threads) {
+    if Handle::try_current().is_ok_and(has_threads) {
         tokio::task::block_in_place(work);
     } else {
         work();

@@ -19,7 +19,7 @@
 //! the previous contents, so that subscribers see an ordinary series of changes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
@@ -134,11 +134,6 @@ pub(super) enum Event<T> {
 
 fn is_wanted<T>((_, until): &Subscription<T>) -> bool {
     !until.as_ref().is_some_and(CancellationToken::is_cancelled)
-}
-
-fn lock<S>(mutex: &Mutex<S>) -> MutexGuard<'_, S> {
-    // A panic of a subscriber leaves the list of subscribers itself intact.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl<T: View> Default for Cache<T> {
@@ -307,19 +302,22 @@ impl<T: View> Cache<T> {
     /// Calls `subscriber` for every object there is and then for every change, in order. It must be
     /// quick and must not subscribe itself. Within a [`Term`], it is dropped after that term.
     pub fn subscribe(&self, subscriber: impl Fn(&Change<'_, T>) + Send + Sync + 'static) {
-        bulk::run(self.len(), Box::new(|| self.add_subscriber(Box::new(subscriber))));
+        self.add_subscriber(Box::new(subscriber));
     }
 
     fn add_subscriber(&self, subscriber: Subscriber<T>) {
-        let mut subscribers = lock(&self.inner.subscribers);
+        let mut subscribers = bulk::lock(&self.inner.subscribers);
         let present = self.read(|objects| {
             let all = objects.indexer.iter();
             all.map(|(key, slot)| (Arc::clone(key), Arc::clone(objects.at(slot))))
                 .collect::<Vec<_>>()
         });
-        for (key, object) in &present {
-            subscriber(&Change { key, old: None, new: Some(object) });
-        }
+        let replay = || {
+            for (key, object) in &present {
+                subscriber(&Change { key, old: None, new: Some(object) });
+            }
+        };
+        bulk::run(present.len(), Box::new(replay));
         subscribers.retain(is_wanted);
         subscribers.push((subscriber, Term::current().map(|term| term.ended)));
     }
@@ -331,7 +329,7 @@ impl<T: View> Cache<T> {
 
     /// Applies events that bring the cache to `revision`.
     pub(super) fn apply(&self, events: Vec<Event<T>>, revision: i64) {
-        let mut subscribers = lock(&self.inner.subscribers);
+        let mut subscribers = bulk::lock(&self.inner.subscribers);
         subscribers.retain(is_wanted);
         for event in events {
             match event {

@@ -45,7 +45,10 @@ impl<T: View> Informer<T> {
         let mut reflector = reflector.with_progress_on(self.cache.progress_requested());
         loop {
             match reflector.next(|record| self.event(record)).await {
-                Ok(update) => bulk::run(update.items.len(), Box::new(|| self.apply(update))),
+                Ok(update) => {
+                    let replaced = if update.is_list { self.cache.len() } else { 0 };
+                    bulk::run(update.items.len() + replaced, Box::new(|| self.apply(update)));
+                }
                 Err(failure) if failure.permanent => return Err(failure),
                 Err(_) => {}
             }

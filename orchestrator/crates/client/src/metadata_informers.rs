@@ -65,7 +65,7 @@ impl MetadataInformers {
         // Caches are shared: an instance with an older catalog must not stop a cache that another
         // has just started.
         static SYNC_LOCK: Mutex<()> = Mutex::new(());
-        let _guard = SYNC_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = super::bulk::lock(&SYNC_LOCK);
         let (caches, before) = (&self.context.caches, self.kinds());
         let served = self.context.registry.catalog().now();
         let stored = served.iter().filter(|kind| kind.stored() == *kind && (self.filter)(kind));
