@@ -1,7 +1,7 @@
 //! The kernel's notifications about links, addresses, routes, forwarding and packet filters.
 //!
 //! A notification only says that it is time to look again. Those that pods and peers cause by coming
-//! and going are skipped, and so are those about set elements, which Services and policies cause.
+//! and going are skipped, and so are those about set elements and the tables of Services and policies.
 
 use std::io;
 
@@ -25,6 +25,9 @@ const NEW_SETTING: u16 = 80;
 const DEL_SETTING: u16 = 81;
 const SETTING_HEADER_BYTES: usize = 4;
 const SETTING_RP_FILTER: u16 = 3;
+const NFTABLES_HEADER_BYTES: usize = 4;
+/// The prefixes of the tables of Services and of policies.
+const PROXY_TABLES: [&str; 2] = ["orchestrator", "policy-orchestrator"];
 
 /// Listens in the network namespace of the thread that opened it.
 pub(crate) struct Monitor {
@@ -55,7 +58,7 @@ impl Monitor {
 
     /// Returns after a change that may concern the bridge or the firewall. Cancel safe.
     pub(crate) async fn changed(&mut self) -> io::Result<()> {
-        self.next(concerns_host, |kind, _: &[u8]| nftables::changes_rules(kind)).await
+        self.next(concerns_host, concerns_firewall).await
     }
 
     /// Returns after a notification that matters, by its type and body. Cancel safe.
@@ -90,6 +93,12 @@ async fn next(socket: &mut TokioSocket, matters: impl Fn(u16, &[u8]) -> bool) ->
             Err(error) => return Err(error),
         }
     }
+}
+
+fn concerns_firewall(kind: u16, body: &[u8]) -> bool {
+    let table =
+        || text(body.get(NFTABLES_HEADER_BYTES..).unwrap_or_default(), nftables::TABLE_NAME);
+    nftables::changes_rules(kind) && !PROXY_TABLES.iter().any(|prefix| table().starts_with(prefix))
 }
 
 fn concerns_host(kind: u16, body: &[u8]) -> bool {

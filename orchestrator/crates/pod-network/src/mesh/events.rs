@@ -10,6 +10,7 @@ use super::filter::Filter;
 use super::links::{CLUSTER_SET_PROTOCOL, Links, PROTOCOL};
 use crate::netlink::{attributes, find, text};
 use crate::{firewalld, nftables};
+use api::Cidr;
 
 const NEW_LINK: u16 = 16;
 const DEL_LINK: u16 = 17;
@@ -63,13 +64,12 @@ pub(crate) fn is_peer_route(kind: u16, body: &[u8]) -> bool {
 /// For a notification of rtnetlink.
 pub(super) fn loses_route(kind: u16, body: &[u8], links: &Links<'_>, peers: &PeerIndex) -> bool {
     let index = link_index(body);
-    let destination = || address(find(body.get(HEADER_BYTES..)?, DESTINATION)?);
     match kind {
         // Routes go with their link or their source address, and nobody is told.
         NEW_LINK | DEL_LINK => [links.device, links.underlay].contains(&index),
         NEW_ADDRESS | DEL_ADDRESS => true,
-        DEL_ROUTE if is_peer_route(kind, body) => destination().is_some_and(|it| peers.has(it)),
-        DEL_NEIGHBOUR if index == links.device => destination().is_some_and(|it| peers.has(it)),
+        DEL_ROUTE if is_peer_route(kind, body) => destination(body).is_some_and(|it| peers.has(it)),
+        DEL_NEIGHBOUR if index == links.device => destination(body).is_some_and(|it| peers.has(it)),
         _ => false,
     }
 }
@@ -87,9 +87,10 @@ pub(super) fn loses_rule(kind: u16, body: &[u8], filter: &Filter, peers: &PeerIn
 }
 
 /// Whether a notification of rtnetlink may change the routes to other clusters, which yield to all
-/// other routes of the host.
-pub(super) fn concerns_clusters(kind: u16, body: &[u8], links: &Links<'_>) -> bool {
+/// other routes of the host. Those to the peers in the `own` range overlap no other cluster.
+pub(super) fn concerns_clusters(kind: u16, body: &[u8], links: &Links<'_>, own: Cidr) -> bool {
     match kind {
+        _ if is_peer_route(kind, body) => !destination(body).is_some_and(|it| own.contains(it)),
         NEW_LINK | DEL_LINK => [links.device, links.underlay].contains(&link_index(body)),
         NEW_ADDRESS | DEL_ADDRESS | DEL_ROUTE => true,
         NEW_ROUTE => body.get(ROUTE_PROTOCOL_OFFSET) != Some(&CLUSTER_SET_PROTOCOL.into()),
@@ -103,6 +104,10 @@ pub(super) fn changes_table(kind: u16, body: &[u8], filter: &Filter) -> bool {
     let body = body.get(NFTABLES_HEADER_BYTES..).unwrap_or_default();
     (nftables::changes_rules(kind) || nftables::deletes_element(kind))
         && text(body, nftables::TABLE_NAME) == filter.table
+}
+
+fn destination(body: &[u8]) -> Option<Ipv4Addr> {
+    address(find(body.get(HEADER_BYTES..)?, DESTINATION)?)
 }
 
 fn link_index(body: &[u8]) -> Option<u32> {

@@ -109,13 +109,14 @@ impl ClusterMesh<'_> {
         }
         let failed = || kernel("watching the host's network");
         let mut monitor = Monitor::with_neighbours().map_err(failed())?;
-        let mut afresh = true;
+        let (own, mut afresh) = (self.network.config.cluster_cidr, true);
         loop {
             let (filter, sets) = self.table.clone();
             write_table(move || filter.ensure(&sets, afresh)).await?;
             self.sync_routes().await?;
             afresh = false;
-            let routes = |kind, body: &[u8]| events::concerns_clusters(kind, body, &self.links);
+            let routes =
+                |kind, body: &[u8]| events::concerns_clusters(kind, body, &self.links, own);
             let rules = |kind, body: &[u8]| events::changes_table(kind, body, &self.table.0);
             monitor.next(routes, rules).await.map_err(failed())?;
             let rest = async { while monitor.next(routes, rules).await.is_ok() {} };
