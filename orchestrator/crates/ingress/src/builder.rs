@@ -1,166 +1,178 @@
-//! Builds a routing table from the cluster's objects. Unchanged parts of the previous table are
-//! reused: compiled rules, parsed Secrets, and backends with their open connections. A changed
-//! slice needs no new table: it changes the backends of its Service in place.
+//! Keeps the routing table in step with the cluster's objects. A change rebuilds the entries of the
+//! Ingresses that name the object. A changed slice rebuilds none: it changes its backends in place.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
-use k8s_openapi::api::networking::v1::IngressBackend;
-use rustls::sign::CertifiedKey;
+use tokio::sync::watch;
 
-use super::annotations::Auth;
-use super::basic_auth::Users;
-use super::table::{Compiled, Route, Table};
+use super::backends::Backends;
+use super::changes::{Changed, Changes};
+use super::classes::{Classified, class_of};
+use super::compiled::Compiled;
+use super::secrets::Secrets;
+use super::table::{Entry, Route, Table};
 use super::tls;
-use super::upstream::{Protocol, SharedBackend};
-use api::kinds::SECRET;
-use api::{Key, Object, Status, bytes};
-use client::view::discovery::EndpointSlice;
-use client::view::{Index, Ingress, Service};
-use client::{AnyCache, Cache, Context};
-use registry::Registry;
-
-/// Warnings: the Ingress, a reason and a message.
-pub(super) type Problems = BTreeSet<(Key, &'static str, String)>;
-
-/// An object that an Ingress names.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Reference {
-    Service(Key),
-    /// The slices of this Service.
-    Slices(Key),
-    Secret(Key),
-}
+use api::kinds::ingress::DEFAULT_ANNOTATION;
+use api::{Key, Status};
+use client::key_index::KeyIndex;
+use client::view::Ingress;
 
 pub(super) struct Builder {
-    pub(super) services: Cache<Service>,
-    pub(super) slices: Cache<EndpointSlice>,
-    /// Metadata only: contents are read when an Ingress names them.
-    pub(super) secrets: Arc<dyn AnyCache>,
-    registry: Registry,
-    last: Parts,
-}
-
-/// The reusable parts of one table.
-#[derive(Default)]
-struct Parts {
-    references: BTreeSet<Reference>,
-    /// By uid.
-    compiled: BTreeMap<String, Arc<Compiled>>,
-    secrets: BTreeMap<Key, Arc<Secret>>,
-    /// By Service and the name of its port.
-    backends: BTreeMap<(Key, String), Arc<SharedBackend>>,
+    pub(super) table: watch::Sender<Table>,
+    objects: Classified,
+    backends: Backends,
+    secrets: Secrets,
+    /// All Ingresses, by the class that they name.
+    by_class: KeyIndex<Option<String>>,
+    /// The Ingresses in the table, by the Services and Secrets that they name.
+    by_reference: KeyIndex<Changed>,
+    /// The Ingresses whose entries are out of date.
+    dirty: BTreeSet<Key>,
+    /// The Services and Secrets that no Ingress may name any more.
+    maybe_unused: BTreeSet<Changed>,
 }
 
 impl Builder {
-    pub(super) fn new(context: &Context) -> Self {
+    pub(super) fn new(
+        objects: Classified,
+        backends: Backends,
+        secrets: Secrets,
+        https_port: u16,
+    ) -> Self {
+        let mut table = Table::default();
+        table.https_port = https_port;
         Self {
-            services: context.caches.get(),
-            slices: context.caches.get(),
-            secrets: context.caches.any(&SECRET),
-            registry: context.registry.clone(),
-            last: Parts::default(),
+            table: watch::Sender::new(table),
+            by_class: KeyIndex::of(&objects.ingresses, |it| Some(class_of(it).map(str::to_owned))),
+            by_reference: KeyIndex::default(),
+            dirty: BTreeSet::new(),
+            maybe_unused: BTreeSet::new(),
+            objects,
+            backends,
+            secrets,
         }
     }
 
-    /// Whether the change of this object needs a new table.
-    pub(super) fn uses(&self, object: &Reference) -> bool {
-        self.last.references.contains(object)
+    /// Has the caches report their changes.
+    pub(super) fn subscribe(&self, changes: &Changes) {
+        let [ingresses, classes, services, slices, secrets] = [(); 5].map(|()| changes.clone());
+        self.objects.ingresses.subscribe(move |change| {
+            if change.old.zip(change.new).is_none_or(|(old, new)| !routes_alike(old, new)) {
+                ingresses.add(Changed::Ingress(change.key.clone()));
+            }
+        });
+        self.objects.classes.subscribe(move |change| {
+            classes.add(Changed::Class(Some(change.key.name.clone())));
+            if change.sides().any(|it| it.meta.annotation(DEFAULT_ANNOTATION) == Some("true")) {
+                classes.add(Changed::Class(None));
+            }
+        });
+        self.backends.services.subscribe(move |it| services.add(Changed::Service(it.key.clone())));
+        self.backends.slices.subscribe(move |change| {
+            for service in change.sides().filter_map(|slice| slice.service()) {
+                slices.add(Changed::Slices(service));
+            }
+        });
+        self.secrets.cache.subscribe_meta(Box::new(move |old, new| {
+            new.or(old).into_iter().for_each(|meta| secrets.add(Changed::Secret(meta.key())));
+        }));
     }
 
-    /// Gives the backends of a Service its current endpoints.
-    pub(super) fn update_endpoints(&self, service: &Key) {
-        let from = self.last.backends.range((service.clone(), String::new())..);
-        for (name, backend) in from.take_while(|(name, _)| name.0 == *service) {
-            self.fill(name, backend);
+    /// Marks the Ingresses that a change concerns.
+    pub(super) fn note(&mut self, object: &Changed) {
+        match object {
+            Changed::Ingress(key) => _ = self.dirty.insert(key.clone()),
+            Changed::Class(name) => self.dirty.extend(self.by_class.get(name)),
+            Changed::Service(_) | Changed::Secret(_) => {
+                self.dirty.extend(self.by_reference.get(object))
+            }
+            Changed::Slices(service) => self.backends.update_endpoints(service),
+            Changed::NodeAddress(_) | Changed::OwnNode => {}
         }
     }
 
-    fn fill(&self, (service, port): &(Key, String), backend: &SharedBackend) {
-        let slices = self.slices.by(Index::Service, &service.to_string());
-        let mut addresses = crate::endpoints::of_tcp_port(&slices, port);
-        addresses.retain(|address| is_routable(address.ip()));
-        backend.set_endpoints(addresses);
-    }
-
-    /// Builds a table. If two Ingresses conflict, the earlier one wins.
-    pub(super) async fn build(
-        &mut self,
-        ingresses: &[Arc<Ingress>],
-    ) -> Result<(Table, Problems), Status> {
-        let (mut parts, mut table) = (Parts::default(), Table::default());
-        let mut problems = Problems::new();
-        let mut all: Vec<_> = ingresses.iter().map(|ingress| self.compile(ingress)).collect();
-        all.sort_by_key(|ingress| ingress.options.canary.is_some());
-        for ingress in all {
-            let meta = &ingress.source.meta;
-            let mut warnings = self.add_routes(&ingress, &mut parts, &mut table).await?;
-            warnings.extend(self.add_certificates(&ingress, &mut parts, &mut table).await?);
-            problems.extend(warnings.into_iter().map(|(reason, why)| (meta.key(), reason, why)));
-            parts.compiled.insert(meta.uid.clone(), ingress);
+    /// Rebuilds the marked Ingresses, and returns those whose entries or warnings may have changed.
+    ///
+    /// It changes all or none: while one is missing, a less guarded rule would take its requests.
+    pub(super) async fn update(&mut self) -> Result<BTreeSet<Key>, Status> {
+        let compiled =
+            BTreeMap::from_iter(self.dirty.iter().map(|it| (it.clone(), self.compile(it))));
+        for secret in Vec::from_iter(compiled.values().flatten().flat_map(|it| secrets_of(it))) {
+            self.secrets.refresh(&secret).await?;
+            self.maybe_unused.insert(Changed::Secret(secret));
         }
-        table.backends = parts.backends.values().cloned().collect();
-        self.last = parts;
-        Ok((table, problems))
+        self.dirty.clear();
+        let (mut entries, mut affected) = (Vec::new(), BTreeSet::new());
+        for (key, ingress) in compiled {
+            let old = references(self.table.borrow().get(&key).map(|old| &*old.ingress));
+            self.maybe_unused.extend(old.iter().cloned());
+            self.by_reference.replace(&key, old, references(ingress.as_deref()));
+            entries.push((key, ingress.map(|ingress| self.entry(ingress))));
+        }
+        if !entries.is_empty() {
+            self.table.send_modify(|table| affected = table.update(entries));
+        }
+        for object in std::mem::take(&mut self.maybe_unused) {
+            match &object {
+                _ if !self.by_reference.first(&object, 1).is_empty() => {}
+                Changed::Service(key) => self.backends.forget(key),
+                Changed::Secret(key) => self.secrets.forget(key),
+                _ => {}
+            }
+        }
+        Ok(affected)
     }
 
-    fn compile(&self, ingress: &Arc<Ingress>) -> Arc<Compiled> {
-        let cached = self.last.compiled.get(&ingress.meta.uid);
-        let cached = cached.filter(|cached| Arc::ptr_eq(&cached.source, ingress));
-        cached.cloned().unwrap_or_else(|| Arc::new(Compiled::new(Arc::clone(ingress))))
+    fn compile(&self, key: &Key) -> Option<Arc<Compiled>> {
+        let ingress = self.objects.ours(key)?;
+        let known = self.table.borrow().get(key).map(|entry| Arc::clone(&entry.ingress));
+        let known = known.filter(|known| routes_alike(&known.source, &ingress));
+        Some(known.unwrap_or_else(|| Arc::new(Compiled::new(ingress))))
     }
 
-    async fn add_routes(
-        &self,
-        ingress: &Arc<Compiled>,
-        parts: &mut Parts,
-        table: &mut Table,
-    ) -> Result<Vec<(&'static str, String)>, Status> {
+    fn entry(&mut self, ingress: Arc<Compiled>) -> Entry {
+        let mut entry = Entry::new(ingress);
+        self.add_routes(&mut entry);
+        self.add_certificates(&mut entry);
+        entry
+    }
+
+    fn add_routes(&mut self, Entry { ingress, routes, warnings, .. }: &mut Entry) {
         let namespace = &ingress.source.meta.namespace;
         let (mut users, mut error) = (None, ingress.error.clone());
-        if let Some(auth) = &ingress.options.auth {
-            let name = auth.secret.strip_prefix(&format!("{namespace}/")).unwrap_or(&auth.secret);
-            let secret = self.secret(Key::namespaced(namespace, name), parts).await?;
-            match secret.map_or_else(not_found, |secret| secret.users(auth)) {
+        if let Some((auth, name)) = ingress.options.auth.as_ref().zip(auth_secret(ingress)) {
+            match self.secrets.get(namespace, name).and_then(|secret| secret.users(auth)) {
                 Ok(found) => users = Some(found),
                 Err(why) => error = Some(format!("Secret {name:?}: {why}")),
             }
         }
         let ignored = |name| ("AnnotationIgnored", format!("annotation {name} has no effect"));
-        let mut warnings: Vec<_> = ingress.options.ignored.iter().map(ignored).collect();
+        warnings.extend(ingress.options.ignored.iter().map(ignored));
         for rule in &ingress.rules {
             let backend = match &error {
                 Some(why) => Err(why.clone()),
-                None => self.backend(namespace, &rule.backend, parts),
+                None => self.backends.get(namespace, &rule.backend),
             };
             let backend = backend.unwrap_or_else(|why| {
                 warnings.push(("Unavailable", format!("Requests are answered with 503: {why}")));
                 Arc::default()
             });
             let (ingress, rule) = (Arc::clone(ingress), Arc::clone(rule));
-            let route = Route { ingress, rule, backend, users: users.clone(), canary: None };
-            warnings.extend(table.add(route).err().map(|why| ("RuleIgnored", why)));
+            routes.push(Route { ingress, rule, backend, users: users.clone(), canary: None });
         }
         if ingress.rules.is_empty() {
             warnings.extend(error.map(|why| ("RuleIgnored", why)));
         }
-        Ok(warnings)
     }
 
-    async fn add_certificates(
-        &self,
-        ingress: &Compiled,
-        parts: &mut Parts,
-        table: &mut Table,
-    ) -> Result<Vec<(&'static str, String)>, Status> {
-        let (Ingress { meta, spec, .. }, mut warnings) = (&*ingress.source, Vec::new());
-        let mut certificates = Vec::new();
+    fn add_certificates(&self, Entry { ingress, listed, implied, warnings, .. }: &mut Entry) {
+        let (Ingress { meta, spec, .. }, mut certificates) = (&*ingress.source, Vec::new());
+        let mut of_rules = BTreeSet::from_iter(ingress.rules.iter().map(|rule| &rule.host));
         for tls in spec.tls.as_deref().unwrap_or_default() {
             let mut certificate = None;
             if let Some(name) = &tls.secret_name {
-                let secret = self.secret(Key::namespaced(&meta.namespace, name), parts).await?;
-                match secret.map_or_else(not_found, |secret| secret.certificate()) {
+                match self.secrets.get(&meta.namespace, name).and_then(|it| it.certificate()) {
                     Ok(found) => certificate = Some(found),
                     Err(why) => {
                         warnings.push(("DefaultCertificate", format!("Secret {name:?}: {why}")));
@@ -169,107 +181,41 @@ impl Builder {
             }
             let mut hosts: Vec<_> = tls.hosts.iter().flatten().collect();
             if hosts.is_empty() {
-                hosts.extend(ingress.rules.iter().map(|rule| &rule.host));
+                hosts.extend(&of_rules);
             }
-            hosts.into_iter().for_each(|host| table.add_tls_host(host, certificate.clone()));
+            listed.extend(hosts.into_iter().map(|host| (host.clone(), certificate.clone())));
             certificates.extend(certificate);
         }
-        // A host that no entry lists takes a certificate that is valid for it.
-        for host in ingress.rules.iter().map(|rule| &rule.host) {
-            if !table.has_tls(host, &ingress.source)
-                && let Some(valid) = certificates.iter().find(|one| tls::is_valid_for(one, host))
-            {
-                table.add_tls_host(host, Some(Arc::clone(valid)));
-            }
+        listed.iter().for_each(|(host, _)| _ = of_rules.remove(host));
+        for host in of_rules {
+            let valid = certificates.iter().find(|one| tls::is_valid_for(one, host));
+            implied.extend(valid.map(|valid| (host.clone(), Arc::clone(valid))));
         }
-        Ok(warnings)
-    }
-
-    async fn secret(&self, key: Key, parts: &mut Parts) -> Result<Option<Arc<Secret>>, Status> {
-        parts.references.insert(Reference::Secret(key.clone()));
-        let meta = self.secrets.meta(&key).filter(|meta| meta.malformed.is_none());
-        let Some(meta) = meta else { return Ok(None) };
-        let cached = parts.secrets.get(&key).or_else(|| self.last.secrets.get(&key));
-        let cached =
-            cached.filter(|cached| cached.object.resource_version() >= Some(meta.revision));
-        let secret = match cached.cloned() {
-            Some(cached) => Some(cached),
-            None => self.registry.find(&SECRET, &key).await?.map(|object| {
-                Arc::new(Secret { object, certificate: OnceLock::new(), users: Default::default() })
-            }),
-        };
-        parts.secrets.extend(secret.clone().map(|secret| (key, secret)));
-        Ok(secret)
-    }
-
-    fn backend(
-        &self,
-        namespace: &str,
-        backend: &IngressBackend,
-        parts: &mut Parts,
-    ) -> Result<Arc<SharedBackend>, String> {
-        let named = backend.service.as_ref().ok_or("resource backends are not supported")?;
-        let key = Key::namespaced(namespace, &named.name);
-        parts.references.insert(Reference::Service(key.clone()));
-        let service = self.services.get(&key).ok_or_else(|| format!("Service {key} not found"))?;
-        if service.spec.kind == "ExternalName" {
-            return Err(format!("Service {key} is an ExternalName, which is not supported"));
-        }
-        let wanted = named.port.clone().unwrap_or_default();
-        let port = service.spec.ports.iter().find(|port| {
-            let by_name = !port.name.is_empty() && wanted.name.as_ref() == Some(&port.name);
-            port.protocol == "TCP" && (by_name || wanted.number.map(i64::from) == Some(port.port))
-        });
-        let port = port.ok_or_else(|| format!("Service {key} has no such TCP port"))?;
-        let protocol = port.app_protocol.as_deref().and_then(Protocol::parse);
-        let backend = parts.backends.entry((key, port.name.clone())).or_insert_with_key(|name| {
-            let last = self.last.backends.get(name);
-            last.filter(|last| last.current().protocol == protocol).cloned().unwrap_or_else(|| {
-                let backend = SharedBackend::new(protocol);
-                self.fill(name, &backend);
-                Arc::new(backend)
-            })
-        });
-        Ok(Arc::clone(backend))
     }
 }
 
-/// The proxy runs in the node's network: a slice must not expose what only the node may reach.
-fn is_routable(address: IpAddr) -> bool {
-    api::kinds::endpoints::validate_endpoint_ip(address).is_none()
+/// Whether two versions differ at most in what routing ignores, such as the status.
+fn routes_alike(old: &Ingress, new: &Ingress) -> bool {
+    let [old, new] = [old, new]
+        .map(|Ingress { meta, spec, .. }| (&meta.uid, &meta.annotations, &meta.malformed, spec));
+    old == new
 }
 
-fn not_found<T>() -> Result<T, String> {
-    Err("not found".to_owned())
+fn auth_secret(ingress: &Compiled) -> Option<&str> {
+    let name = &ingress.options.auth.as_ref()?.secret;
+    Some(name.strip_prefix(&format!("{}/", ingress.source.meta.namespace)).unwrap_or(name))
 }
 
-/// A Secret, parsed once for each use.
-struct Secret {
-    object: Object,
-    certificate: OnceLock<Result<Arc<CertifiedKey>, String>>,
-    /// Parsed as an htpasswd file, and as an `auth-map`.
-    users: [OnceLock<Result<Arc<Users>, String>>; 2],
+fn secrets_of(ingress: &Compiled) -> impl Iterator<Item = Key> {
+    let Ingress { meta, spec, .. } = &*ingress.source;
+    let of_tls = spec.tls.iter().flatten().filter_map(|tls| tls.secret_name.as_deref());
+    of_tls.chain(auth_secret(ingress)).map(|name| Key::namespaced(&meta.namespace, name))
 }
 
-impl Secret {
-    fn text(&self, key: &str) -> Result<String, String> {
-        let encoded = self.object.as_value()["data"][key].as_str();
-        let text = encoded.and_then(|text| String::from_utf8(bytes::decode(text).ok()?).ok());
-        text.ok_or_else(|| format!("no text under the key {key}"))
-    }
-
-    fn certificate(&self) -> Result<Arc<CertifiedKey>, String> {
-        let parse = || tls::certificate(&self.text("tls.crt")?, &self.text("tls.key")?);
-        self.certificate.get_or_init(parse).clone()
-    }
-
-    fn users(&self, auth: &Auth) -> Result<Arc<Users>, String> {
-        let parse = || {
-            let entries = self.object.as_value()["data"].as_object().into_iter().flatten();
-            let lines = entries.map(|(name, _)| Ok(format!("{name}:{}\n", self.text(name)?)));
-            let file = if auth.map { lines.collect() } else { self.text("auth") };
-            Users::parse(&file?).map(Arc::new)
-        };
-        self.users[usize::from(auth.map)].get_or_init(parse).clone()
-    }
+/// The Services and Secrets that an Ingress names.
+fn references(ingress: Option<&Compiled>) -> BTreeSet<Changed> {
+    let Some(ingress) = ingress else { return BTreeSet::new() };
+    let services = ingress.rules.iter().filter_map(|rule| rule.backend.service.as_ref());
+    let services = services.map(|it| Key::namespaced(&ingress.source.meta.namespace, &it.name));
+    services.map(Changed::Service).chain(secrets_of(ingress).map(Changed::Secret)).collect()
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use api::Key;
 use api::kinds::ingress::{CLASS_ANNOTATION, DEFAULT_ANNOTATION};
 use client::view::{Ingress, IngressClass};
 use client::{Cache, Context};
@@ -9,6 +10,7 @@ use client::{Cache, Context};
 pub(super) const CONTROLLER: &str = "orchestrator.local/ingress";
 
 /// The Ingresses of the cluster, and their classes.
+#[derive(Clone, Default)]
 pub(super) struct Classified {
     pub(super) ingresses: Cache<Ingress>,
     pub(super) classes: Cache<IngressClass>,
@@ -19,19 +21,18 @@ impl Classified {
         Self { ingresses: context.caches.get(), classes: context.caches.get() }
     }
 
-    /// The Ingresses of our classes, oldest first.
-    pub(super) fn ours(&self) -> Vec<Arc<Ingress>> {
-        let (mut classes, mut ingresses) = (self.classes.list(), self.ingresses.list());
-        classes.retain(|class| is_ours(class));
-        ingresses.retain(|ingress| {
-            let takes = |class: &Arc<IngressClass>| match class_of(ingress) {
-                Some(name) => class.meta.name == name,
-                None => class.meta.annotation(DEFAULT_ANNOTATION) == Some("true"),
-            };
-            ingress.meta.malformed.is_none() && classes.iter().any(takes)
-        });
-        ingresses.sort_by_key(|ingress| ingress.meta.created);
-        ingresses
+    /// The Ingress of this name, if it is of one of our classes.
+    pub(super) fn ours(&self, key: &Key) -> Option<Arc<Ingress>> {
+        let ingress = self.ingresses.get_well_formed(key)?;
+        let is_taken = match class_of(&ingress) {
+            Some(name) => {
+                self.classes.get(&Key::cluster(name)).is_some_and(|class| is_ours(&class))
+            }
+            None => self.classes.list().iter().any(|class| {
+                is_ours(class) && class.meta.annotation(DEFAULT_ANNOTATION) == Some("true")
+            }),
+        };
+        is_taken.then_some(ingress)
     }
 
     /// Whether another ingress controller is installed.

@@ -10,6 +10,7 @@ use http::{Method, Request, Response, StatusCode, Version};
 use http_body::Body as _;
 use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
+use tokio::sync::watch;
 
 use super::annotations::Options;
 use super::body::{RequestBody, ResponseBody};
@@ -24,18 +25,26 @@ const ACME: &[u8] = b"/.well-known/acme-challenge/";
 
 type Reply = Response<ResponseBody>;
 
-pub(super) async fn handle(
-    table: Arc<Table>,
+/// Routes a request, and returns the future of its response.
+pub(super) fn handle(
+    table: &watch::Receiver<Table>,
     client: Arc<Client>,
     request: Request<Incoming>,
-) -> Reply {
+) -> impl Future<Output = Reply> + use<> {
     let (mut head, body) = request.into_parts();
-    let Routed { route, host, redirect } = match find(&table, &client, &mut head) {
+    respond(find(table, &client, &mut head), client, head, body)
+}
+
+async fn respond(
+    routed: Result<Routed, StatusCode>,
+    client: Arc<Client>,
+    mut head: Parts,
+    body: Incoming,
+) -> Reply {
+    let Routed { route, host, redirect } = match routed {
         Ok(routed) => routed,
         Err(status) => return plain(status),
     };
-    // A slow request must not keep an old table alive.
-    drop(table);
     let options = &route.ingress.options;
     let origin = options.cors.as_ref().and_then(|cors| cors.origin(&head.headers));
     let mut response = if let Some((status, location)) = redirect {
@@ -68,7 +77,11 @@ struct Routed {
 }
 
 /// Finds the route, and gives the request the target that its backend is to see.
-fn find(table: &Table, client: &Client, head: &mut Parts) -> Result<Routed, StatusCode> {
+fn find(
+    table: &watch::Receiver<Table>,
+    client: &Client,
+    head: &mut Parts,
+) -> Result<Routed, StatusCode> {
     const BAD: StatusCode = StatusCode::BAD_REQUEST;
     if head.method == Method::CONNECT {
         return Err(StatusCode::METHOD_NOT_ALLOWED);
@@ -76,7 +89,8 @@ fn find(table: &Table, client: &Client, head: &mut Parts) -> Result<Routed, Stat
     let host = host(head).ok_or(BAD)?;
     let name = host_name(&host).ok_or(BAD)?;
     let path = Normalized::new(head.uri.path()).ok_or(BAD)?;
-    let route = table.route(&name, &path.bytes).ok_or(StatusCode::NOT_FOUND)?;
+    let routes = table.borrow().routes(&name);
+    let route = routes.find(&path.bytes).ok_or(StatusCode::NOT_FOUND)?;
     let options = &route.ingress.options;
     if !options.admits(client.address) {
         return Err(StatusCode::FORBIDDEN);
@@ -84,10 +98,10 @@ fn find(table: &Table, client: &Client, head: &mut Parts) -> Result<Routed, Stat
     let target = head.uri.path_and_query().ok_or(BAD)?;
     let to_https = client.scheme == Scheme::Http
         && (options.force_ssl_redirect
-            || options.ssl_redirect && table.has_tls(&name, &route.ingress.source))
+            || options.ssl_redirect && table.borrow().has_tls(&name, &route.ingress.source))
         && !path.bytes.starts_with(ACME);
     let redirect = if to_https {
-        let location = match table.https_port {
+        let location = match table.borrow().https_port {
             443 => format!("https://{name}{target}"),
             port => format!("https://{name}:{port}{target}"),
         };
@@ -126,7 +140,7 @@ fn find(table: &Table, client: &Client, head: &mut Parts) -> Result<Routed, Stat
         None => target.clone(),
     };
     head.uri = target.into();
-    Ok(Routed { route: Arc::clone(route), host, redirect })
+    Ok(Routed { route, host, redirect })
 }
 
 fn host(head: &Parts) -> Option<HeaderValue> {

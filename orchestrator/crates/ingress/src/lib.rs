@@ -6,24 +6,30 @@
 //!                             client ──▶ server ──▶ forward ──▶ upstream ──▶ pod
 //! ```
 //!
-//! A change makes a new routing table, which the next request uses; connections on both sides stay.
+//! A change replaces the routes of the Ingresses that it concerns; connections on both sides stay.
 //! Ports are bound only while an Ingress is ours, and the proxy's threads start with the first one.
 //!
 //! Every master runs a proxy, and `announce`s where it listens. The other nodes have no TLS keys:
 //! their Service proxies forward the ports to the masters. One elected master `publish`es.
 
+mod addresses;
 mod annotations;
 mod announce;
+mod backends;
 mod basic_auth;
 mod body;
 mod builder;
+mod changes;
 mod classes;
+mod compiled;
 mod cors;
 mod endpoints;
 mod forward;
 mod headers;
+mod load_balancers;
 mod path;
 mod publish;
+mod secrets;
 mod server;
 mod table;
 mod tls;
@@ -34,22 +40,28 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::oneshot;
 
 use announce::Announcer;
 use api::Key;
-use builder::{Builder, Problems, Reference};
+use api::kinds::SECRET;
+use backends::Backends;
+use builder::Builder;
+use changes::{Changed, Changes};
 use classes::Classified;
-use client::exposure::{self, IngressServer};
-use client::view::{Ingress, Node, ObjectRef, Service};
+use client::exposure::IngressServer;
+use client::view::{Ingress, Node, ObjectRef};
 use client::{Cache, Context, Controller as _, Severity};
-use publish::{Publisher, Routed};
+use load_balancers::LoadBalancers;
+use publish::Publisher;
+use secrets::Secrets;
 use server::{Scheme, Server};
+use table::Warning;
 
-/// Bounds of the delay between two table builds, which batches the changes in between.
+/// Bounds of the delay between two updates, which batches the changes in between.
 const BATCH: Duration = Duration::from_millis(20);
 const BATCH_MAX: Duration = Duration::from_millis(200);
 /// Pause before a port in use, or a Secret that could not be read, is tried again.
@@ -90,25 +102,30 @@ pub async fn run_with(
     options: Options,
     bound: oneshot::Sender<()>,
 ) -> io::Result<()> {
-    let (routed, published) = watch::channel(Routed::new());
+    let (caches, routed) = (&context.caches, Cache::default());
+    let backends = Backends::new(caches.get(), caches.get());
+    let secrets = Secrets::new(caches.any(&SECRET), context.registry.clone());
+    let objects = Classified::new(&context);
     let mut proxy = Proxy {
-        builder: Builder::new(&context),
+        builder: Builder::new(objects.clone(), backends, secrets, config.https_port),
         context: &context,
-        objects: Classified::new(&context),
-        nodes: context.caches.get(),
+        objects,
+        nodes: caches.get(),
         announcer: Announcer::new(context.api(Publisher::NAME), config, &options),
-        routed,
+        routed: routed.clone(),
+        unpublished: BTreeSet::new(),
         config,
-        balancers: Arc::default(),
+        balancers: LoadBalancers::new(caches.get(), &caches.get(), config),
         server: None,
-        reported: Problems::new(),
+        port_failures: Vec::new(),
+        reported: BTreeMap::new(),
     };
     let stop = context.token();
     if stop.run_until_cancelled(context.caches.synced()).await.is_none() {
         return Ok(());
     }
     let publishing = context.lead(Publisher::NAME, |term| {
-        let run = Box::pin(Publisher::run(&context, published.clone(), term));
+        let run = Box::pin(Publisher::run(&context, routed.clone(), term));
         async {
             run.await;
             Ok(())
@@ -139,13 +156,13 @@ pub async fn withdraw_with(
     options: Options,
 ) -> Result<(), client::Error> {
     let announcer = Announcer::new(context.api(Publisher::NAME), config, &options);
-    let publisher = Publisher::new(context);
+    let objects = Classified::new(context);
     context.caches.synced().await;
     announcer.announce(&announcer.server).await?;
     if announcer.has_others() {
         return Ok(());
     }
-    publisher.withdraw(config.advertise, &context.api(Publisher::NAME)).await
+    publish::withdraw(&objects, config.advertise, &context.api(Publisher::NAME)).await
 }
 
 /// Keeps the routing table and the listeners in sync with the objects.
@@ -154,135 +171,107 @@ struct Proxy<'a> {
     objects: Classified,
     nodes: Cache<Node>,
     announcer: Announcer,
-    routed: watch::Sender<Routed>,
+    /// The Ingresses in the table, for the publisher. They are added once the ports are announced.
+    routed: Cache<Ingress>,
+    /// The Ingresses for which `routed` is out of date.
+    unpublished: BTreeSet<Key>,
     config: Config,
     builder: Builder,
-    /// The Services that want a load balancer.
-    balancers: Arc<Mutex<BTreeMap<Key, Arc<Service>>>>,
+    balancers: LoadBalancers,
     server: Option<Server>,
-    reported: Problems,
-}
-
-/// The objects that changed since the last build. `None` forces a rebuild.
-#[derive(Default)]
-struct Changes {
-    objects: Mutex<BTreeSet<Option<Reference>>>,
-    added: Notify,
-}
-
-impl Changes {
-    fn add(&self, object: Option<Reference>) {
-        lock(&self.objects).insert(object);
-        self.added.notify_one();
-    }
+    port_failures: Vec<Warning>,
+    reported: BTreeMap<Key, BTreeSet<Warning>>,
 }
 
 impl Proxy<'_> {
     async fn follow(&mut self, bound: oneshot::Sender<()>) -> io::Result<()> {
         let (changes, mut bound) = (self.subscribe(), Some(bound));
-        let mut complete = false;
         loop {
             let began = Instant::now();
-            let changed = std::mem::take(&mut *lock(&changes.objects));
-            for object in &changed {
-                if let Some(Reference::Slices(service)) = object {
-                    self.builder.update_endpoints(service);
-                }
+            for object in changes.take() {
+                self.builder.note(&object);
+                self.balancers.note(&object);
             }
-            let used = |object: &Reference| self.builder.uses(object);
-            if !complete || changed.iter().any(|object| object.as_ref().is_none_or(used)) {
-                complete = self.update().await?;
-                drop(bound.take());
-            }
-            // A large table must leave CPU to the writes that change it.
+            let complete = self.update().await?;
+            drop(bound.take());
             tokio::time::sleep((began.elapsed() * 9).clamp(BATCH, BATCH_MAX)).await;
             tokio::select! {
-                () = changes.added.notified() => {}
+                () = changes.added() => {}
                 () = tokio::time::sleep(RETRY), if !complete => {}
             }
         }
     }
 
-    fn subscribe(&self) -> Arc<Changes> {
-        let changes = Arc::new(Changes::default());
-        let [ingresses, classes, nodes, services, slices, secrets] =
-            [(); 6].map(|()| changes.clone());
-        self.objects.ingresses.subscribe(move |_| ingresses.add(None));
-        self.objects.classes.subscribe(move |_| classes.add(None));
-        let own = self.announcer.server.node.clone();
+    fn subscribe(&self) -> Changes {
+        let changes = Changes::default();
+        self.builder.subscribe(&changes);
+        let (nodes, own) = (changes.clone(), self.announcer.server.node.clone());
         self.nodes.subscribe(move |change| {
+            let [old, new] = [change.old, change.new].map(|node| load_balancers::address_of(node?));
+            if old != new {
+                old.into_iter().chain(new).for_each(|ip| nodes.add(Changed::NodeAddress(ip)));
+            }
             if change.old.is_none() && change.key.name == own {
-                nodes.add(None);
+                nodes.add(Changed::OwnNode);
             }
         });
-        let balancers = Arc::clone(&self.balancers);
-        self.builder.services.subscribe(move |change| {
-            match change.new.filter(|service| service.wants_load_balancer()) {
-                Some(service) => lock(&balancers).insert(change.key.clone(), Arc::clone(service)),
-                None => lock(&balancers).remove(change.key),
-            };
-            let has_ports = change.sides().any(|service| service.wants_load_balancer());
-            services.add((!has_ports).then(|| Reference::Service(change.key.clone())));
-        });
-        self.builder.slices.subscribe(move |change| {
-            if change.sides().any(|slice| IngressServer::of(slice).is_some()) {
-                slices.add(None);
-            }
-            for service in change.sides().filter_map(|slice| slice.service()) {
-                slices.add(Some(Reference::Slices(service)));
-            }
-        });
-        self.builder.secrets.subscribe_meta(Box::new(move |old, new| {
-            secrets.add(new.or(old).map(|meta| Reference::Secret(meta.key())));
-        }));
         changes
     }
 
     /// Returns false if something has to be tried again.
     async fn update(&mut self) -> io::Result<bool> {
-        let ingresses = self.objects.ours();
-        if self.server.is_none() && !ingresses.is_empty() {
-            self.server = Some(Server::start()?);
-        }
-        let Config { listen, http_port, https_port, .. } = self.config;
-        let ports = [(Scheme::Http, http_port), (Scheme::Https, https_port)];
-        let ports = ports.map(|(scheme, port)| (scheme, port, self.conflicting_service(port)));
-        let mut announced = self.announcer.server.clone();
-        let Some(server) = &mut self.server else { return Ok(self.announce(&announced).await) };
-        let (table, mut problems) = match self.builder.build(&ingresses).await {
-            Ok(built) => built,
+        let mut affected = match self.builder.update().await {
+            Ok(affected) => affected,
             Err(error) => {
                 logging::warn!(%error, "cannot read the Secret of an Ingress");
                 return Ok(false);
             }
         };
-        server.set_table(table, https_port);
-        let mut failures = Vec::new();
-        for (scheme, port, conflicting_service) in ports {
-            let failure = if ingresses.is_empty() || conflicting_service.is_some() {
+        self.unpublished.extend(affected.iter().cloned());
+        let (announced, failures) = self.listen()?;
+        if failures != self.port_failures {
+            affected.extend(self.builder.table.borrow().keys().cloned());
+            self.port_failures = failures;
+        }
+        affected.into_iter().for_each(|key| self.report(key));
+        if !self.announce(&announced).await {
+            return Ok(false);
+        }
+        for key in std::mem::take(&mut self.unpublished) {
+            match self.builder.table.borrow().get(&key) {
+                Some(entry) => self.routed.put(Ingress::clone(&entry.ingress.source)),
+                None => self.routed.delete(&key),
+            }
+        }
+        Ok(self.port_failures.is_empty())
+    }
+
+    /// Opens or closes the ports. Returns what to announce, and why a port is missing from that.
+    fn listen(&mut self) -> io::Result<(IngressServer, Vec<Warning>)> {
+        let is_needed = self.builder.table.borrow().keys().next().is_some();
+        if self.server.is_none() && is_needed {
+            self.server = Some(Server::start(self.builder.table.subscribe())?);
+        }
+        let (mut announced, mut failures) = (self.announcer.server.clone(), Vec::new());
+        let Some(server) = &mut self.server else { return Ok((announced, failures)) };
+        let Config { listen, http_port, https_port, .. } = self.config;
+        for (scheme, port) in [(Scheme::Http, http_port), (Scheme::Https, https_port)] {
+            let conflicting = self.balancers.conflicting(port, self.objects.has_other());
+            let failure = if !is_needed || conflicting.is_some() {
                 server.close(scheme);
-                conflicting_service.map(|service| format!("it is left to Service {service}"))
+                conflicting.map(|service| format!("it is left to Service {service}"))
             } else {
                 server.listen(scheme, (listen, port).into()).err().map(|error| error.to_string())
             };
             announced
                 .ports
                 .extend(server.listens(scheme).then(|| (scheme.name().to_owned(), port)));
-            let flag = format!("choose another with --ingress-{}-port", scheme.name());
-            failures.extend(failure.map(|why| format!("Cannot use port {port} ({flag}): {why}")));
+            if let Some(why) = failure.filter(|_| is_needed) {
+                let flag = format!("choose another with --ingress-{}-port", scheme.name());
+                failures.push(("PortInUse", format!("Cannot use port {port} ({flag}): {why}")));
+            }
         }
-        let mut routed = Routed::new();
-        for ingress in &ingresses {
-            let key = ingress.meta.key();
-            problems.extend(failures.iter().map(|why| (key.clone(), "PortInUse", why.clone())));
-            routed.insert(key, scheme_of(ingress));
-        }
-        self.report(problems);
-        if !self.announce(&announced).await {
-            return Ok(false);
-        }
-        self.routed.send_replace(routed);
-        Ok(failures.is_empty() || ingresses.is_empty())
+        Ok((announced, failures))
     }
 
     /// Returns false if it has to be tried again.
@@ -294,36 +283,18 @@ impl Proxy<'_> {
         announced.is_ok()
     }
 
-    /// The LoadBalancer Service that holds the port, or waits for it while another ingress
-    /// controller is installed.
-    fn conflicting_service(&self, port: u16) -> Option<Key> {
-        let yields = self.objects.has_other();
-        let balancers = lock(&self.balancers);
-        let conflicting_service = balancers.values().find(|service| {
-            let mut ports = service.spec.ports.iter().filter(|one| one.protocol == "TCP");
-            ports.any(|one| one.port == i64::from(port))
-                && service.status.address().map_or(yields, |_| self.is_at_nodes(service))
-        });
-        conflicting_service.map(|service| service.meta.key())
-    }
-
-    /// Whether a load balancer has the address of a node, and not one of its own.
-    fn is_at_nodes(&self, service: &Service) -> bool {
-        let address = service.status.address().and_then(|text| text.parse::<IpAddr>().ok());
-        let has_it = |node: &Arc<Node>| exposure::address_of(node).map(IpAddr::from) == address;
-        address.is_some()
-            && (address == Some(self.config.advertise) || self.nodes.list().iter().any(has_it))
-    }
-
-    /// Records an event for each problem that is new.
-    fn report(&mut self, problems: Problems) {
-        for (key, reason, message) in problems.difference(&self.reported) {
-            if let Some(ingress) = self.objects.ingresses.get(key) {
-                let (events, about) = (&self.context.events, ObjectRef::to(&*ingress));
-                events.report(Publisher::NAME, &about, Severity::Warning, reason, message.clone());
-            }
+    /// Records an event for each warning that is new.
+    fn report(&mut self, key: Key) {
+        let reported = self.reported.remove(&key).unwrap_or_default();
+        let table = self.builder.table.borrow();
+        let Some(entry) = table.get(&key) else { return };
+        let mut warnings = table.warnings(entry);
+        warnings.extend(self.port_failures.iter().cloned());
+        for (reason, message) in warnings.difference(&reported) {
+            let (events, about) = (&self.context.events, ObjectRef::to(&*entry.ingress.source));
+            events.report(Publisher::NAME, &about, Severity::Warning, reason, message.clone());
         }
-        self.reported = problems;
+        self.reported.insert(key, warnings);
     }
 }
 

@@ -53,6 +53,9 @@ impl<'a> Normalized<'a> {
     }
 }
 
+/// Whether a path is exact, its length, and its text.
+pub(super) type Precedence = (bool, usize, String);
+
 /// The path of a rule.
 #[derive(Debug)]
 pub(super) struct Pattern {
@@ -92,8 +95,8 @@ impl Pattern {
     }
 
     /// Higher values are tried first; equal values mean the same path.
-    pub(super) fn precedence(&self) -> (bool, usize, &str) {
-        (matches!(self.kind, Kind::Exact), self.text.len(), &self.text)
+    pub(super) fn precedence(&self) -> Precedence {
+        (matches!(self.kind, Kind::Exact), self.text.len(), self.text.clone())
     }
 
     pub(super) fn matches(&self, path: &[u8]) -> bool {

@@ -6,20 +6,18 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 
 use serde_json::{Value, json};
-use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
+use super::addresses::Addresses;
 use super::classes::{CONTROLLER, Classified, class_of, is_ours};
-use super::lock;
 use super::server::Scheme;
+use super::{lock, scheme_of};
 use api::kinds::INGRESS_CLASS;
 use api::kinds::ingress::DEFAULT_ANNOTATION;
 use api::validate::names::dns_subdomain;
 use api::{Key, Object};
 use client::api::uid_precondition;
-use client::exposure::{self, ADDRESSES_MAX, IngressServer, ReservedPorts};
-use client::view::discovery::EndpointSlice;
-use client::view::{Ingress, Node, ObjectRef};
+use client::view::{Ingress, ObjectRef};
 use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue, controller};
 use registry::Part;
 
@@ -31,107 +29,82 @@ const LAST_DEFAULT: &str = "orchestrator.local/last-default";
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Item {
     Class,
+    Addresses,
     Status(Key),
 }
-
-/// The Ingresses in the routing table, each with the scheme that it needs.
-pub(super) type Routed = BTreeMap<Key, Scheme>;
 
 pub(super) struct Publisher {
     objects: Classified,
     work: WorkQueue<Item>,
-    /// The addresses that each Ingress should have. The status of unlisted Ingresses is left alone.
-    served: Mutex<BTreeMap<Key, Arc<[IpAddr]>>>,
+    /// The scheme that each Ingress of the routing table needs, and `None` for one that has left the
+    /// table and is to lose its addresses. The status of other Ingresses is left alone.
+    served: Arc<Mutex<BTreeMap<Key, Option<Scheme>>>>,
+    addresses: Addresses,
+    published: Mutex<BTreeMap<Scheme, Vec<IpAddr>>>,
 }
 
 impl Publisher {
-    pub(super) fn new(context: &Context) -> Self {
-        Self {
+    /// Publishes the `routed` Ingresses for one term of leadership.
+    pub(super) async fn run(context: &Context, routed: Cache<Ingress>, term: CancellationToken) {
+        let this = Self {
             objects: Classified::new(context),
             work: WorkQueue::default(),
-            served: Mutex::default(),
-        }
-    }
-
-    /// Publishes for one term of leadership.
-    pub(super) async fn run(
-        context: &Context,
-        routed: watch::Receiver<Routed>,
-        term: CancellationToken,
-    ) {
-        let (this, api) = (Self::new(context), context.api(Self::NAME));
-        let (classes, statuses) = (this.work.clone(), this.work.clone());
+            served: Arc::default(),
+            addresses: Addresses::new(context.caches.get(), context.caches.get()),
+            published: Mutex::default(),
+        };
+        let [classes, statuses, routes] = [(); 3].map(|()| this.work.clone());
         this.objects.classes.subscribe(move |_| classes.add(Item::Class));
         this.objects
             .ingresses
             .subscribe(move |change| statuses.add(Item::Status(change.key.clone())));
+        let served = Arc::clone(&this.served);
+        routed.subscribe(move |change| {
+            lock(&served).insert(change.key.clone(), change.new.map(|it| scheme_of(it)));
+            routes.add(Item::Status(change.key.clone()));
+        });
+        let work = this.work.clone();
+        this.addresses.subscribe(move |wait| work.add_after(Item::Addresses, wait));
         if term.run_until_cancelled(context.caches.synced()).await.is_some() {
-            tokio::select! {
-                () = controller::run(&this, &this.work, &api, term) => {}
-                () = this.follow_addresses(context, routed) => {}
+            controller::run(&this, &this.work, &context.api(Self::NAME), term).await;
+        }
+    }
+
+    /// Chooses the addresses anew, and queues the Ingresses for which they have changed.
+    fn update_addresses(&self) {
+        for scheme in [Scheme::Http, Scheme::Https] {
+            let (mut published, now) = (lock(&self.published), self.addresses.of(scheme));
+            if published.insert(scheme, now.clone()) != Some(now) {
+                for (key, _) in lock(&self.served).iter().filter(|(_, it)| **it == Some(scheme)) {
+                    self.work.add(Item::Status(key.clone()));
+                }
             }
         }
     }
 
-    async fn follow_addresses(&self, context: &Context, mut routed: watch::Receiver<Routed>) {
-        let (slices, nodes) = (context.caches.get::<EndpointSlice>(), context.caches.get::<Node>());
-        let changed = Arc::new(Notify::new());
-        let (of_slices, of_nodes) = (Arc::clone(&changed), Arc::clone(&changed));
-        slices.subscribe(move |change| {
-            if change.sides().any(|slice| IngressServer::depend_on(slice)) {
-                of_slices.notify_one();
-            }
-        });
-        nodes.subscribe(move |change| {
-            if change.old.zip(change.new).is_none_or(|(old, new)| ReservedPorts::differ(old, new)) {
-                of_nodes.notify_one();
-            }
-        });
-        loop {
-            let now = routed.borrow_and_update().clone();
-            let servers = IngressServer::all(&slices, &nodes);
-            let mut known = BTreeMap::new();
-            let served = now.into_iter().map(|(key, scheme)| {
-                let found =
-                    known.entry(scheme).or_insert_with(|| addresses(scheme, &servers, &nodes));
-                (key, Arc::clone(found))
-            });
-            self.set_served(served.collect());
-            tokio::select! {
-                () = changed.notified() => tokio::time::sleep(exposure::batch_period(&nodes)).await,
-                Ok(()) = routed.changed() => {}
-            }
+    async fn publish(&self, key: &Key, api: &Api) -> Result<(), Error> {
+        let (ingress, served) =
+            (self.objects.ingresses.get(key), lock(&self.served).get(key).copied());
+        if let Some(ingress) = &ingress {
+            self.report_missing_class(ingress, api);
         }
+        if let Some((ingress, scheme)) = ingress.zip(served) {
+            let wanted = scheme.map(|scheme| self.addresses_of(scheme)).unwrap_or_default();
+            write_status(&ingress, &wanted, api).await?;
+        }
+        let mut all = lock(&self.served);
+        if served == Some(None) && all.get(key) == Some(&None) {
+            all.remove(key);
+        }
+        Ok(())
     }
 
-    /// Sets the list of our Ingresses. One that has left it loses its addresses.
-    fn set_served(&self, mut now: BTreeMap<Key, Arc<[IpAddr]>>) {
-        let mut served = lock(&self.served);
-        for key in served.keys() {
-            now.entry(key.clone()).or_default();
+    /// The first proxy does not wait for a batch of changes.
+    fn addresses_of(&self, scheme: Scheme) -> Vec<IpAddr> {
+        if lock(&self.published).get(&scheme).is_none_or(Vec::is_empty) {
+            self.update_addresses();
         }
-        for (key, _) in now.iter().filter(|(key, is)| served.get(key) != Some(is)) {
-            self.work.add(Item::Status(key.clone()));
-        }
-        *served = now;
-    }
-
-    /// Removes the class, and the status that names `address`.
-    pub(super) async fn withdraw(&self, address: IpAddr, api: &Api) -> Result<(), Error> {
-        for ingress in self.objects.ours() {
-            let mut points =
-                ingress.status.load_balancer["ingress"].as_array().into_iter().flatten();
-            if points.any(|one| one["ip"] == address.to_string()) {
-                write_status(&ingress, &[], api).await?;
-            }
-        }
-        let key = Key::cluster(CLASS);
-        match self.objects.classes.get(&key).filter(|class| is_ours(class)) {
-            Some(class) => {
-                api.delete(&INGRESS_CLASS, &key, &uid_precondition(&class.meta.uid)).await
-            }
-            None => Ok(()),
-        }
+        lock(&self.published)[&scheme].clone()
     }
 
     /// Tells the author of an Ingress whose class does not exist how to have it served.
@@ -177,27 +150,23 @@ impl Publisher {
     }
 }
 
-/// The addresses of the proxies that listen for a scheme, then those of the nodes that lead to them.
-/// While no proxy is ready, as during the restart of the only one, all of them count.
-fn addresses(scheme: Scheme, servers: &[IngressServer], nodes: &Cache<Node>) -> Arc<[IpAddr]> {
-    let mut servers: Vec<_> =
-        servers.iter().filter(|one| one.ports.contains_key(scheme.name())).collect();
-    if servers.iter().any(|one| one.is_ready) {
-        servers.retain(|one| one.is_ready);
+/// Removes the class, and the status that names `address`.
+pub(super) async fn withdraw(
+    objects: &Classified,
+    address: IpAddr,
+    api: &Api,
+) -> Result<(), Error> {
+    for ingress in objects.ingresses.keys().iter().filter_map(|key| objects.ours(key)) {
+        let mut points = ingress.status.load_balancer["ingress"].as_array().into_iter().flatten();
+        if points.any(|one| one["ip"] == address.to_string()) {
+            write_status(&ingress, &[], api).await?;
+        }
     }
-    let ports: Vec<_> =
-        servers.iter().map(|one| ReservedPorts::name("TCP", one.ports[scheme.name()])).collect();
-    let forwards = |node: &Arc<Node>| {
-        let reserved = ReservedPorts::of(node).ingress;
-        exposure::is_ready(node) && ports.iter().any(|port| reserved.contains(port))
-    };
-    let others = nodes.list().into_iter().filter(forwards);
-    let others = others.filter_map(|node| exposure::address_of(&node).map(IpAddr::from));
-    let mut all = Vec::new();
-    for address in servers.iter().map(|one| one.address).chain(others).take(ADDRESSES_MAX) {
-        all.extend((!all.contains(&address)).then_some(address));
+    let key = Key::cluster(CLASS);
+    match objects.classes.get(&key).filter(|class| is_ours(class)) {
+        Some(class) => api.delete(&INGRESS_CLASS, &key, &uid_precondition(&class.meta.uid)).await,
+        None => Ok(()),
     }
-    all.into()
 }
 
 async fn write_status(ingress: &Ingress, addresses: &[IpAddr], api: &Api) -> Result<(), Error> {
@@ -219,19 +188,10 @@ impl Controller for Publisher {
     }
 
     async fn reconcile(&self, item: &Item, api: &Api) -> Result<Next, Error> {
-        let Item::Status(key) = item else {
-            return self.write_class(api).await.map(|()| Next::Await);
-        };
-        if let Some(ingress) = self.objects.ingresses.get(key) {
-            self.report_missing_class(&ingress, api);
-        }
-        let Some(wanted) = lock(&self.served).get(key).cloned() else { return Ok(Next::Await) };
-        if let Some(ingress) = self.objects.ingresses.get(key) {
-            write_status(&ingress, &wanted, api).await?;
-        }
-        let mut served = lock(&self.served);
-        if wanted.is_empty() && served.get(key) == Some(&wanted) {
-            served.remove(key);
+        match item {
+            Item::Class => self.write_class(api).await?,
+            Item::Addresses => self.update_addresses(),
+            Item::Status(key) => self.publish(key, api).await?,
         }
         Ok(Next::Await)
     }

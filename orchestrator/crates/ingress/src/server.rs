@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use http::HeaderValue;
 use hyper::service::service_fn;
 use hyper::upgrade::{OnUpgrade, Upgraded};
@@ -73,22 +74,22 @@ pub(super) struct Client {
 /// The listeners and their runtime. Dropping the server closes all connections.
 pub(super) struct Server {
     runtime: Option<Runtime>,
-    table: watch::Sender<Arc<Table>>,
+    table: watch::Receiver<Table>,
     acceptor: TlsAcceptor,
     listeners: BTreeMap<Scheme, DropGuard>,
 }
 
 impl Server {
-    pub(super) fn start() -> io::Result<Self> {
-        let (table, current) = watch::channel(Arc::<Table>::default());
+    pub(super) fn start(table: watch::Receiver<Table>) -> io::Result<Self> {
+        let current = table.clone();
         let acceptor = tls::acceptor(current.clone())?;
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         let runtime = builder.thread_name("ingress").enable_all().build()?;
         runtime.spawn(async move {
             loop {
                 sleep(SWEEP).await;
-                let table = Arc::clone(&current.borrow());
-                for backend in &table.backends {
+                let backends = current.borrow().backends();
+                for backend in backends {
                     for endpoint in &backend.current().endpoints {
                         endpoint.close_idle();
                         tokio::task::yield_now().await;
@@ -97,11 +98,6 @@ impl Server {
             }
         });
         Ok(Self { runtime: Some(runtime), table, acceptor, listeners: BTreeMap::new() })
-    }
-
-    pub(super) fn set_table(&self, mut table: Table, https_port: u16) {
-        table.https_port = https_port;
-        self.table.send_replace(Arc::new(table));
     }
 
     pub(super) fn listens(&self, scheme: Scheme) -> bool {
@@ -122,7 +118,7 @@ impl Server {
         let listener = Listener {
             scheme,
             port: address.port(),
-            table: self.table.subscribe(),
+            table: self.table.clone(),
             acceptor: self.acceptor.clone(),
             closed: closed.clone(),
         };
@@ -158,7 +154,7 @@ pub(super) fn socket(address: SocketAddr) -> io::Result<TcpSocket> {
 struct Listener {
     scheme: Scheme,
     port: u16,
-    table: watch::Receiver<Arc<Table>>,
+    table: watch::Receiver<Table>,
     acceptor: TlsAcceptor,
     closed: CancellationToken,
 }
@@ -213,8 +209,8 @@ impl Listener {
         let references_when_idle = Arc::strong_count(client);
         let service = service_fn(move |request| {
             shared.active.store(true, Ordering::Relaxed);
-            let (table, client) = (Arc::clone(&table.borrow()), Arc::clone(&shared));
-            async move { Ok::<_, Infallible>(forward::handle(table, client, request).await) }
+            let response = forward::handle(&table, Arc::clone(&shared), request);
+            response.map(Ok::<_, Infallible>)
         });
         let mut builder = auto::Builder::new(TokioExecutor::new());
         builder.http1().header_read_timeout(None).max_buf_size(HEADER_BYTES_MAX as usize);

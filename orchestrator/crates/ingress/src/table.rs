@@ -1,71 +1,28 @@
 //! The routing table: maps a host and a path to a backend, and a host to a certificate. Pure.
+//!
+//! It keeps the rules that have lost a conflict too. So an Ingress is added or removed alone, and
+//! the order of changes makes no difference.
 
-use std::collections::HashMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::{Arc, OnceLock};
 
-use k8s_openapi::api::networking::v1::IngressBackend;
 use rustls::sign::CertifiedKey;
 
-use super::annotations::Options;
 use super::basic_auth::Users;
-use super::path::Pattern;
+use super::compiled::{Compiled, Rule};
+use super::path::Precedence;
 use super::scheme_of;
 use super::server::Scheme;
 use super::upstream::SharedBackend;
+use api::Key;
 use client::view::Ingress;
+use client::visits;
 
-/// One path of an Ingress.
-pub(super) struct Rule {
-    /// Empty for any host.
-    pub(super) host: String,
-    pub(super) path: Pattern,
-    pub(super) backend: IngressBackend,
-}
-
-/// An Ingress with its annotations and regular expressions compiled.
-pub(super) struct Compiled {
-    pub(super) source: Arc<Ingress>,
-    pub(super) options: Options,
-    pub(super) rules: Vec<Arc<Rule>>,
-    /// Why it answers 503.
-    pub(super) error: Option<String>,
-}
-
-impl Compiled {
-    pub(super) fn new(source: Arc<Ingress>) -> Self {
-        let (options, mut error) = match Options::parse(&source.meta.annotations) {
-            Ok(options) => (options, None),
-            // Its paths must still match, or a less guarded rule would take their requests.
-            Err(why) => (Options::matching_only(&source.meta.annotations), Some(why)),
-        };
-        let (mut rules, mut hosts) = (Vec::new(), Vec::new());
-        let mut add = |host: &str, path, backend: &IngressBackend| {
-            rules.push(Arc::new(Rule { host: host.to_owned(), path, backend: backend.clone() }));
-        };
-        for rule in source.spec.rules.iter().flatten() {
-            let host = rule.host.as_deref().unwrap_or_default();
-            if !hosts.contains(&host) {
-                hosts.push(host);
-            }
-            for path in rule.http.iter().flat_map(|http| &http.paths) {
-                let text = path.path.as_deref().unwrap_or_default();
-                match Pattern::new(text, &path.path_type, options.is_regex(text)) {
-                    Ok(pattern) => add(host, pattern, &path.backend),
-                    Err(why) => error = Some(why),
-                }
-            }
-        }
-        if hosts.is_empty() {
-            hosts.push("");
-        }
-        if let Some(backend) = &source.spec.default_backend {
-            hosts.into_iter().for_each(|host| add(host, Pattern::any(), backend));
-        }
-        Self { source, options, rules, error }
-    }
-}
+/// The reason and the message of an event.
+pub(super) type Warning = (&'static str, String);
 
 /// A rule with its references resolved.
+#[derive(Clone)]
 pub(super) struct Route {
     pub(super) ingress: Arc<Compiled>,
     pub(super) rule: Arc<Rule>,
@@ -74,66 +31,238 @@ pub(super) struct Route {
     pub(super) canary: Option<Box<Self>>,
 }
 
-/// Routes and certificates by host. A wildcard host is keyed without its `*`.
+/// The routes for a host. They are matched without the table's lock: an expression may take long.
+pub(super) struct Routes([Option<Arc<[Arc<Route>]>>; 3]);
+
+impl Routes {
+    pub(super) fn find(&self, path: &[u8]) -> Option<Arc<Route>> {
+        let mut routes = self.0.iter().flatten().flat_map(|routes| routes.iter());
+        routes.find(|route| route.rule.path.matches(path)).cloned()
+    }
+}
+
+/// What one Ingress adds to the table.
+pub(super) struct Entry {
+    pub(super) ingress: Arc<Compiled>,
+    pub(super) routes: Vec<Route>,
+    /// The hosts that it lists for TLS. `None` means the default certificate.
+    pub(super) listed: Vec<(String, Option<Arc<CertifiedKey>>)>,
+    /// The hosts of its rules for which one of its certificates is valid.
+    pub(super) implied: Vec<(String, Arc<CertifiedKey>)>,
+    /// Those that do not depend on other Ingresses.
+    pub(super) warnings: Vec<Warning>,
+    rank: Arc<Rank>,
+}
+
+/// In a conflict, the Ingress with the lower rank wins.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    is_canary: bool,
+    created: Option<i64>,
+    key: Key,
+}
+
+impl Entry {
+    pub(super) fn new(ingress: Arc<Compiled>) -> Self {
+        let (meta, is_canary) = (&ingress.source.meta, ingress.options.canary.is_some());
+        let created = meta.created.map(|time| time.as_second());
+        let rank = Arc::new(Rank { is_canary, created, key: meta.key() });
+        let (routes, listed, implied, warnings) = Default::default();
+        Self { ingress, routes, listed, implied, warnings, rank }
+    }
+
+    fn claims(&self) -> impl Iterator<Item = (Claim, &Route)> {
+        self.routes.iter().enumerate().map(|(nth, route)| ((Arc::clone(&self.rank), nth), route))
+    }
+
+    fn hosts(&self) -> impl Iterator<Item = &String> {
+        let listed = self.listed.iter().map(|(host, _)| host);
+        self.routes.iter().map(|route| &route.rule.host).chain(listed)
+    }
+}
+
+/// An Ingress, and the number of one of its routes.
+type Claim = (Arc<Rank>, usize);
+
+/// All rules with one host and path.
+#[derive(Default)]
+struct Path {
+    claims: BTreeSet<Claim>,
+    /// The winner, and its canary.
+    chosen: [Option<Claim>; 2],
+    route: Option<Arc<Route>>,
+}
+
+impl Path {
+    /// Returns whether other rules than before are chosen.
+    fn choose(&mut self, entries: &BTreeMap<Key, Entry>) -> bool {
+        let winner = self.claims.first().filter(|(rank, _)| !rank.is_canary);
+        let canary = winner.and_then(|(winner, _)| {
+            let canaries = self.claims.iter().rev().take_while(|(rank, _)| rank.is_canary);
+            canaries.filter(|(rank, _)| rank.key.namespace == winner.key.namespace).last()
+        });
+        let chosen = [winner.cloned(), canary.cloned()];
+        let route = |(rank, nth): &Claim| entries[&rank.key].routes[*nth].clone();
+        let canary = canary.map(route).map(Box::new);
+        self.route = winner.map(|winner| Arc::new(Route { canary, ..route(winner) }));
+        std::mem::replace(&mut self.chosen, chosen) != self.chosen
+    }
+}
+
+#[derive(Default)]
+struct Host {
+    paths: BTreeMap<Precedence, Path>,
+    /// The routes of `paths` in the order in which they are tried, made for the first request.
+    routes: OnceLock<Arc<[Arc<Route>]>>,
+    /// The Ingresses that list it for TLS.
+    listed: BTreeSet<Arc<Rank>>,
+    /// Of those that list it.
+    certificates: BTreeMap<Arc<Rank>, Arc<CertifiedKey>>,
+    /// Of those that only have a rule for it.
+    implied: BTreeMap<Arc<Rank>, Arc<CertifiedKey>>,
+}
+
 #[derive(Default)]
 pub(super) struct Table {
-    routes: HashMap<String, Vec<Arc<Route>>>,
-    /// `None` means the default certificate.
-    certificates: HashMap<String, Option<Arc<CertifiedKey>>>,
-    pub(super) backends: Vec<Arc<SharedBackend>>,
+    entries: BTreeMap<Key, Entry>,
+    hosts: HashMap<String, Host>,
     pub(super) https_port: u16,
 }
 
 impl Table {
-    /// Adds a route, unless an earlier one has its host and path. Canaries must come last.
-    pub(super) fn add(&mut self, route: Route) -> Result<(), String> {
-        let rule = Arc::clone(&route.rule);
-        let routes = self.routes.entry(rule.host.trim_start_matches('*').to_owned()).or_default();
-        let own = rule.path.precedence();
-        let position = routes.binary_search_by(|other| own.cmp(&other.rule.path.precedence()));
-        let name = || format!("host {:?} and path {:?}", rule.host, rule.path.text);
-        match (position, route.ingress.options.canary.is_some()) {
-            (Err(nth), false) => routes.insert(nth, Arc::new(route)),
-            (Err(_), true) => return Err(format!("no other Ingress has {}", name())),
-            (Ok(nth), canary) => {
-                let first = Arc::get_mut(&mut routes[nth]).expect("the table is not in use yet");
-                let owner = &first.ingress.source.meta;
-                let same_namespace = owner.namespace == route.ingress.source.meta.namespace;
-                if !canary || !same_namespace || first.canary.is_some() {
-                    return Err(format!(
-                        "{} is already defined in ingress {}",
-                        name(),
-                        owner.key()
-                    ));
-                }
-                first.canary = Some(Box::new(route));
+    /// Adds, replaces or removes Ingresses. Returns those whose warnings may have changed.
+    pub(super) fn update(&mut self, changes: Vec<(Key, Option<Entry>)>) -> BTreeSet<Key> {
+        let (mut affected, mut paths, mut left) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
+        for (key, new) in changes {
+            let old = self.entries.remove(&key);
+            old.iter().for_each(|old| self.unlink(old));
+            new.iter().for_each(|new| self.link(new));
+            let rules = old.iter().chain(&new).flat_map(|it| &it.routes).map(|route| &route.rule);
+            paths.extend(rules.map(|it| (host_key(&it.host).to_owned(), it.path.precedence())));
+            left.extend(old);
+            self.entries.extend(new.map(|new| (key.clone(), new)));
+            affected.insert(key);
+        }
+        for (host, precedence) in paths {
+            let host = self.hosts.get_mut(&host).expect("it was linked");
+            let path = host.paths.get_mut(&precedence).expect("it was linked");
+            host.routes.take();
+            if path.claims.is_empty() {
+                host.paths.remove(&precedence);
+            } else if path.choose(&self.entries) {
+                affected.extend(path.claims.iter().map(|(rank, _)| rank.key.clone()));
             }
         }
-        Ok(())
+        for name in left.iter().flat_map(Entry::hosts).map(|host| host_key(host)) {
+            if self.hosts.get(name).is_some_and(|it| it.paths.is_empty() && it.listed.is_empty()) {
+                self.hosts.remove(name);
+            }
+        }
+        visits::add(affected.len());
+        affected
     }
 
-    /// Enables TLS for a host. The first certificate given for it wins.
-    pub(super) fn add_tls_host(&mut self, host: &str, certificate: Option<Arc<CertifiedKey>>) {
-        let known = self.certificates.entry(host.trim_start_matches('*').to_owned()).or_default();
-        *known = known.take().or(certificate);
+    fn host(&mut self, name: &str) -> &mut Host {
+        self.hosts.entry(host_key(name).to_owned()).or_default()
     }
 
-    pub(super) fn route(&self, host: &str, path: &[u8]) -> Option<&Arc<Route>> {
-        let mut routes = names(host).filter_map(|name| self.routes.get(name)).flatten();
-        routes.find(|route| route.rule.path.matches(path))
+    fn path(&mut self, rule: &Rule) -> &mut Path {
+        self.host(&rule.host).paths.entry(rule.path.precedence()).or_default()
+    }
+
+    fn link(&mut self, entry: &Entry) {
+        let rank = || Arc::clone(&entry.rank);
+        for (claim, route) in entry.claims() {
+            self.path(&route.rule).claims.insert(claim);
+        }
+        // Backwards, so that the first certificate for a host stays.
+        for (name, certificate) in entry.listed.iter().rev() {
+            let host = self.host(name);
+            host.listed.insert(rank());
+            host.certificates.extend(certificate.clone().map(|it| (rank(), it)));
+        }
+        for (name, certificate) in &entry.implied {
+            self.host(name).implied.insert(rank(), Arc::clone(certificate));
+        }
+    }
+
+    fn unlink(&mut self, entry: &Entry) {
+        for (claim, route) in entry.claims() {
+            self.path(&route.rule).claims.remove(&claim);
+        }
+        for name in entry.hosts() {
+            let host = self.host(name);
+            host.listed.remove(&entry.rank);
+            host.certificates.remove(&entry.rank);
+            host.implied.remove(&entry.rank);
+        }
+    }
+
+    pub(super) fn get(&self, key: &Key) -> Option<&Entry> {
+        self.entries.get(key)
+    }
+
+    pub(super) fn keys(&self) -> impl Iterator<Item = &Key> {
+        self.entries.keys().inspect(|_| visits::add(1))
+    }
+
+    /// Each backend once.
+    pub(super) fn backends(&self) -> Vec<Arc<SharedBackend>> {
+        let routes = self.entries.values().flat_map(|entry| &entry.routes);
+        let mut all = Vec::from_iter(routes.map(|route| Arc::clone(&route.backend)));
+        all.sort_by_key(Arc::as_ptr);
+        all.dedup_by_key(|backend| Arc::as_ptr(backend));
+        all
+    }
+
+    /// The warnings of one of the table's entries, with the conflicts that it has lost.
+    pub(super) fn warnings(&self, entry: &Entry) -> BTreeSet<Warning> {
+        let conflicts = entry.claims().filter_map(|(claim, Route { rule, .. })| {
+            let chosen = &self.hosts[host_key(&rule.host)].paths[&rule.path.precedence()].chosen;
+            let name = format!("host {:?} and path {:?}", rule.host, rule.path.text);
+            (!chosen.contains(&Some(claim))).then(|| match &chosen[0] {
+                Some((owner, _)) => format!("{name} is already defined in ingress {}", owner.key),
+                None => format!("no other Ingress has {name}"),
+            })
+        });
+        conflicts.map(|why| ("RuleIgnored", why)).chain(entry.warnings.iter().cloned()).collect()
+    }
+
+    pub(super) fn routes(&self, host: &str) -> Routes {
+        let mut lists = names(host).filter_map(|name| self.hosts.get(name)).map(|host| {
+            let list = || host.paths.values().rev().filter_map(|one| one.route.clone()).collect();
+            Arc::clone(host.routes.get_or_init(list))
+        });
+        Routes(std::array::from_fn(|_| lists.next()))
     }
 
     /// Whether a host is meant for HTTPS. A wildcard says nothing about an Ingress without TLS.
     pub(super) fn has_tls(&self, host: &str, ingress: &Ingress) -> bool {
         let counts = |name: &&str| *name == host || scheme_of(ingress) == Scheme::Https;
-        names(host)
-            .filter(counts)
-            .any(|name| !name.is_empty() && self.certificates.contains_key(name))
+        names(host).filter(counts).any(|name| self.first_listed(name).is_some())
+            || self.implied_certificate(host).is_some()
     }
 
     pub(super) fn certificate(&self, host: &str) -> Option<Arc<CertifiedKey>> {
-        names(host).find_map(|name| self.certificates.get(name)?.clone())
+        let listed = |name| self.hosts.get(name)?.certificates.values().next();
+        self.implied_certificate(host).or_else(|| names(host).find_map(listed)).cloned()
     }
+
+    fn first_listed(&self, name: &str) -> Option<&Arc<Rank>> {
+        self.hosts.get(name).filter(|_| !name.is_empty())?.listed.first()
+    }
+
+    /// It counts only if neither its Ingress nor an older one lists the host or its wildcard.
+    fn implied_certificate(&self, host: &str) -> Option<&Arc<CertifiedKey>> {
+        let (rank, certificate) = self.hosts.get(host)?.implied.first_key_value()?;
+        let mut listed = names(host).filter_map(|name| self.first_listed(name));
+        listed.all(|other| rank < other).then_some(certificate)
+    }
+}
+
+/// A wildcard host is keyed without its `*`.
+fn host_key(host: &str) -> &str {
+    host.trim_start_matches('*')
 }
 
 /// The host itself, the wildcard that covers it, and any host.

@@ -30,7 +30,7 @@ pub(super) fn certificate(chain: &str, key: &str) -> Result<Arc<CertifiedKey>, S
     pair.map(Arc::new).map_err(|error| error.to_string())
 }
 
-pub(super) fn acceptor(table: watch::Receiver<Arc<Table>>) -> io::Result<TlsAcceptor> {
+pub(super) fn acceptor(table: watch::Receiver<Table>) -> io::Result<TlsAcceptor> {
     let made = rcgen::generate_simple_self_signed(["ingress.local".to_owned()]);
     let made = made.map_err(io::Error::other)?;
     let default = certificate(&made.cert.pem(), &made.signing_key.serialize_pem());
@@ -46,7 +46,7 @@ pub(super) fn acceptor(table: watch::Receiver<Arc<Table>>) -> io::Result<TlsAcce
 }
 
 struct Resolver {
-    table: watch::Receiver<Arc<Table>>,
+    table: watch::Receiver<Table>,
     default: Arc<CertifiedKey>,
 }
 

@@ -1,13 +1,16 @@
 //! Routing, annotations and passwords, without sockets.
 
+mod changes;
+
 use std::sync::Arc;
 
 use http::HeaderMap;
 use serde_json::{Value, json};
 
 use super::basic_auth::Users;
+use super::compiled::Compiled;
 use super::path::{Normalized, Pattern};
-use super::table::{Compiled, Route, Table};
+use super::table::{Entry, Route, Table};
 use api::bytes;
 
 fn compile(annotations: &[(&str, &str)], host: &str, kind: &str, path: &str) -> Arc<Compiled> {
@@ -23,9 +26,14 @@ fn compile(annotations: &[(&str, &str)], host: &str, kind: &str, path: &str) -> 
     Arc::new(Compiled::new(Arc::new(ingress.expect("an Ingress"))))
 }
 
-fn route(ingress: Arc<Compiled>) -> Route {
-    let rule = Arc::clone(&ingress.rules[0]);
-    Route { ingress, rule, backend: Arc::default(), users: None, canary: None }
+/// Adds an Ingress, and returns its number of warnings.
+fn add(table: &mut Table, ingress: Arc<Compiled>, tls_hosts: &[&str]) -> usize {
+    let (key, rule) = (ingress.source.meta.key(), Arc::clone(&ingress.rules[0]));
+    let mut entry = Entry::new(Arc::clone(&ingress));
+    entry.routes.push(Route { ingress, rule, backend: Arc::default(), users: None, canary: None });
+    entry.listed.extend(tls_hosts.iter().map(|host| (host.to_string(), None)));
+    table.update(vec![(key.clone(), Some(entry))]);
+    table.warnings(table.get(&key).expect("it is added")).len()
 }
 
 #[test]
@@ -39,9 +47,9 @@ fn the_most_specific_host_and_path_win() {
         ("*.test", "ImplementationSpecific", "/w"),
         ("", "Prefix", "/any"),
     ] {
-        table.add(route(compile(&[], host, kind, path))).expect("no conflict");
+        assert_eq!(add(&mut table, compile(&[], host, kind, path), &[]), 0);
     }
-    assert!(table.add(route(compile(&[], "a.test", "Prefix", "/aaa/"))).is_err());
+    assert_eq!(add(&mut table, compile(&[], "a.test", "Prefix", "/aaa/"), &[]), 1);
     for (host, path, wanted) in [
         ("a.test", "/aaa", "a.test Exact /aaa"),
         ("a.test", "/aaa/", "a.test Prefix /aaa"),
@@ -53,8 +61,12 @@ fn the_most_specific_host_and_path_win() {
         ("c.b.test", "/w", ""),
         ("test", "/w", ""),
     ] {
-        let found = table.route(host, &Normalized::new(path).expect("a path").bytes);
-        assert_eq!(found.map_or("", |it| &it.ingress.source.meta.name), wanted, "{host}{path}");
+        let found = table.routes(host).find(&Normalized::new(path).expect("a path").bytes);
+        assert_eq!(
+            found.as_ref().map_or("", |it| &it.ingress.source.meta.name),
+            wanted,
+            "{host}{path}"
+        );
     }
     for path in ["*", "/..", "/a/%2e%2e/../b", "/%00"] {
         assert!(Normalized::new(path).is_none(), "{path}");
@@ -110,9 +122,9 @@ fn annotations_change_no_more_than_they_say() {
 #[test]
 fn the_wildcard_certificate_of_another_ingress_redirects_nothing() {
     let (mut table, plain) = (Table::default(), compile(&[], "b.test", "Prefix", "/"));
-    table.add_tls_host("*.test", None);
+    add(&mut table, compile(&[], "*.test", "Prefix", "/tls"), &["*.test"]);
     assert!(!table.has_tls("b.test", &plain.source));
-    table.add_tls_host("b.test", None);
+    add(&mut table, compile(&[], "b.test", "Prefix", "/tls"), &["b.test"]);
     assert!(table.has_tls("b.test", &plain.source));
 }
 
@@ -153,4 +165,23 @@ async fn every_hash_of_htpasswd_is_checked() {
         }
     }
     assert!(Users::parse("ann:plain").is_err());
+}
+
+#[test]
+fn an_unlisted_host_takes_a_valid_certificate_unless_an_older_ingress_lists_it() {
+    let [implied, listed] = [(); 2].map(|()| {
+        let made = rcgen::generate_simple_self_signed(["a.test".to_owned()]).expect("a key");
+        crate::tls::certificate(&made.cert.pem(), &made.signing_key.serialize_pem()).expect("valid")
+    });
+    let (mut table, ingress) = (Table::default(), compile(&[], "a.test", "Prefix", "/2"));
+    let mut entry = Entry::new(Arc::clone(&ingress));
+    entry.implied.push(("a.test".to_owned(), Arc::clone(&implied)));
+    table.update(vec![(ingress.source.meta.key(), Some(entry))]);
+    assert!(table.has_tls("a.test", &ingress.source));
+    for (path, winner) in [("/3", &implied), ("/1", &listed)] {
+        let mut entry = Entry::new(compile(&[], "a.test", "Prefix", path));
+        entry.listed.push(("*.test".to_owned(), Some(Arc::clone(&listed))));
+        table.update(vec![(entry.ingress.source.meta.key(), Some(entry))]);
+        assert!(Arc::ptr_eq(&table.certificate("a.test").expect("one"), winner), "{path}");
+    }
 }

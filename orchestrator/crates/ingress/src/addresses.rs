@@ -1,0 +1,65 @@
+//! Chooses the addresses in the status of Ingresses.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use super::server::Scheme;
+use client::Cache;
+use client::exposure::{self, ADDRESSES_MAX, IngressServer, ReservedPorts};
+use client::key_index::KeyIndex;
+use client::view::Node;
+use client::view::discovery::EndpointSlice;
+
+pub(super) struct Addresses {
+    slices: Cache<EndpointSlice>,
+    nodes: Cache<Node>,
+    /// The ready nodes, by the ports that they forward to the proxies.
+    forwarding: KeyIndex<String>,
+}
+
+impl Addresses {
+    pub(super) fn new(slices: Cache<EndpointSlice>, nodes: Cache<Node>) -> Self {
+        Self { slices, nodes, forwarding: KeyIndex::default() }
+    }
+
+    /// Follows the proxies and the nodes. `changed` is told how long to wait for further changes.
+    pub(super) fn subscribe(&self, changed: impl Fn(Duration) + Clone + Send + Sync + 'static) {
+        let of_slices = changed.clone();
+        self.slices.subscribe(move |change| {
+            if change.sides().any(|slice| IngressServer::depend_on(slice)) {
+                of_slices(Duration::ZERO);
+            }
+        });
+        let (nodes, forwarding) = (self.nodes.clone(), self.forwarding.clone());
+        self.nodes.subscribe(move |change| {
+            if change.old.zip(change.new).is_none_or(|(old, new)| ReservedPorts::differ(old, new)) {
+                let [old, new] = [change.old, change.new].map(|node| {
+                    let ready = node.filter(|node| exposure::is_ready(node));
+                    ready.map(|node| ReservedPorts::of(node).ingress).unwrap_or_default()
+                });
+                forwarding.replace(change.key, old, new);
+                changed(exposure::batch_period(&nodes));
+            }
+        });
+    }
+
+    /// The addresses of the proxies that listen for a scheme, then those of the nodes that lead to
+    /// them. While no proxy is ready, as during the restart of the only one, all of them count.
+    pub(super) fn of(&self, scheme: Scheme) -> Vec<IpAddr> {
+        let mut servers = IngressServer::all(&self.slices, &self.nodes);
+        servers.retain(|one| one.ports.contains_key(scheme.name()));
+        if servers.iter().any(|one| one.is_ready) {
+            servers.retain(|one| one.is_ready);
+        }
+        let ports = servers.iter().map(|one| ReservedPorts::name("TCP", one.ports[scheme.name()]));
+        let nodes = ports.flat_map(|port| self.forwarding.first(&port, ADDRESSES_MAX));
+        let nodes = BTreeSet::from_iter(nodes).into_iter().filter_map(|key| self.nodes.get(&key));
+        let others = nodes.filter_map(|node| exposure::address_of(&node).map(IpAddr::from));
+        let mut all = Vec::new();
+        for address in servers.iter().map(|one| one.address).chain(others).take(ADDRESSES_MAX) {
+            all.extend((!all.contains(&address)).then_some(address));
+        }
+        all
+    }
+}

@@ -1,0 +1,84 @@
+//! Finds the LoadBalancer Services to which the proxy has to leave a port.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use super::Config;
+use super::changes::Changed;
+use api::Key;
+use client::key_index::KeyIndex;
+use client::view::{Node, Service};
+use client::{Cache, exposure};
+
+pub(super) struct LoadBalancers {
+    config: Config,
+    services: Cache<Service>,
+    services_by_address: KeyIndex<IpAddr>,
+    nodes_by_address: KeyIndex<IpAddr>,
+    /// The Services that have or want one of the proxy's ports.
+    claims: BTreeSet<(u16, Claim, Key)>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Claim {
+    /// It has the address of a node, and not one of its own.
+    Holds,
+    /// It has no address yet.
+    Waits,
+}
+
+impl LoadBalancers {
+    pub(super) fn new(services: Cache<Service>, nodes: &Cache<Node>, config: Config) -> Self {
+        Self {
+            config,
+            services_by_address: KeyIndex::of(&services, |it| it.status.address()?.parse().ok()),
+            nodes_by_address: KeyIndex::of(nodes, address_of),
+            services,
+            claims: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn note(&mut self, object: &Changed) {
+        match object {
+            Changed::Service(key) => self.update(key),
+            Changed::NodeAddress(address) => {
+                self.services_by_address.get(address).iter().for_each(|key| self.update(key));
+            }
+            _ => {}
+        }
+    }
+
+    /// The Service that holds the port or, if the proxy `yields`, waits for it.
+    pub(super) fn conflicting(&self, port: u16, yields: bool) -> Option<&Key> {
+        let mut claims = self.claims.range((port, Claim::Holds, Key::cluster(""))..);
+        let (found, claim, key) = claims.next()?;
+        (*found == port && (yields || *claim == Claim::Holds)).then_some(key)
+    }
+
+    fn update(&mut self, key: &Key) {
+        let service = self.services.get(key).filter(|service| service.wants_load_balancer());
+        for port in [self.config.http_port, self.config.https_port] {
+            for claim in [Claim::Holds, Claim::Waits] {
+                self.claims.remove(&(port, claim, key.clone()));
+            }
+            let claim = service.as_ref().and_then(|service| self.claim(service, port));
+            self.claims.extend(claim.map(|claim| (port, claim, key.clone())));
+        }
+    }
+
+    fn claim(&self, service: &Service, port: u16) -> Option<Claim> {
+        service
+            .spec
+            .ports
+            .iter()
+            .find(|one| one.protocol == "TCP" && one.port == i64::from(port))?;
+        let Some(address) = service.status.address() else { return Some(Claim::Waits) };
+        let address: IpAddr = address.parse().ok()?;
+        let is_at_node = !self.nodes_by_address.first(&address, 1).is_empty();
+        (is_at_node || address == self.config.advertise).then_some(Claim::Holds)
+    }
+}
+
+pub(super) fn address_of(node: &Node) -> Option<IpAddr> {
+    exposure::address_of(node).map(IpAddr::from)
+}

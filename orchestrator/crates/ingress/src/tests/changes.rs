@@ -1,0 +1,202 @@
+//! What the change of one object does to the routing table, and at what cost.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+use serde_json::{Value, json};
+
+use crate::Config;
+use crate::addresses::Addresses;
+use crate::backends::Backends;
+use crate::builder::Builder;
+use crate::changes::{Changed, Changes};
+use crate::classes::{CONTROLLER, Classified};
+use crate::load_balancers::LoadBalancers;
+use crate::secrets::Secrets;
+use crate::server::Scheme;
+use crate::table::{Route, Warning};
+use api::{Key, Object};
+use client::exposure::{ADDRESSES_MAX, IngressServer};
+use client::view::{self, Ingress, IngressClass, Node, Service, View};
+use client::{Cache, visits};
+use registry::Registry;
+
+const HOSTS: [&str; 3] = ["a.test", "*.test", ""];
+
+struct Follower {
+    builder: Builder,
+    changes: Changes,
+    warnings: BTreeMap<Key, BTreeSet<Warning>>,
+}
+
+impl Follower {
+    fn new(objects: &Classified, services: &Cache<Service>) -> Self {
+        let registry = Registry::new(etcd::Store::absent(), registry::Config::default());
+        let secrets = Secrets::new(Arc::new(Cache::<view::Object>::default()), registry);
+        let backends = Backends::new(services.clone(), Cache::default());
+        let (builder, changes) =
+            (Builder::new(objects.clone(), backends, secrets, 443), Changes::default());
+        builder.subscribe(&changes);
+        Self { builder, changes, warnings: BTreeMap::new() }
+    }
+
+    /// Returns the number of visits.
+    async fn update(&mut self) -> usize {
+        let before = visits::total();
+        self.changes.take().iter().for_each(|object| self.builder.note(object));
+        for key in self.builder.update().await.expect("no Secret is read") {
+            let table = self.builder.table.borrow();
+            self.warnings.remove(&key);
+            self.warnings.extend(table.get(&key).map(|entry| (key, table.warnings(entry))));
+        }
+        visits::total() - before
+    }
+
+    /// The Ingress that answers a request, its canary, and whether the host has TLS.
+    fn answer(&self, host: &str, path: &str) -> Option<(String, Option<String>, bool)> {
+        let table = self.builder.table.borrow();
+        let route = table.routes(host).find(path.as_bytes())?;
+        let name = |route: &Route| route.ingress.source.meta.name.clone();
+        Some((
+            name(&route),
+            route.canary.as_deref().map(name),
+            table.has_tls(host, &route.ingress.source),
+        ))
+    }
+}
+
+fn parse<T: View>(object: &Value) -> T {
+    serde_json::from_str(&object.to_string()).expect("valid")
+}
+
+fn key(nth: usize) -> Key {
+    Key::namespaced("ns", nth.to_string())
+}
+
+fn class() -> IngressClass {
+    parse(&json!({"metadata": {"name": "ours"}, "spec": {"controller": CONTROLLER}}))
+}
+
+/// Its path and its Service have one number.
+fn ingress(nth: usize, host: &str, path: usize) -> Ingress {
+    let backend = json!({"service": {"name": path.to_string(), "port": {"number": 80}}});
+    let paths = json!([{"path": format!("/{path}"), "pathType": "Prefix", "backend": backend}]);
+    parse(&json!({
+        "metadata": {"namespace": "ns", "name": nth.to_string()},
+        "spec": {"ingressClassName": "ours", "rules": [{"host": host, "http": {"paths": paths}}]},
+    }))
+}
+
+fn canary(mut ingress: Ingress) -> Ingress {
+    ingress.meta.annotations =
+        [("nginx.ingress.kubernetes.io/canary".into(), "true".into())].into();
+    ingress
+}
+
+fn service(nth: usize) -> Service {
+    parse(&json!({
+        "metadata": {"namespace": "ns", "name": nth.to_string()},
+        "spec": {"type": "LoadBalancer", "ports": [{"protocol": "TCP", "port": 80}]},
+        "status": {"loadBalancer": {"ingress": [{"ip": address(1, nth)}]}},
+    }))
+}
+
+fn address(network: u8, nth: usize) -> String {
+    format!("10.{network}.{}.{}", nth / 256, nth % 256)
+}
+
+fn node(address: &str) -> Node {
+    let annotations = json!({"orchestrator.local/reserved-ports": r#"{"ingress":["TCP/80"]}"#});
+    parse(&json!({"metadata": {"name": address, "annotations": annotations}, "status": {
+        "addresses": [{"type": "InternalIP", "address": address}],
+        "conditions": [{"type": "Ready", "status": "True"}],
+    }}))
+}
+
+#[tokio::test]
+async fn a_change_visits_as_much_among_ten_times_the_ingresses() {
+    let mut costs = Vec::new();
+    for size in [100, 1000] {
+        let (objects, services) = (Classified::default(), Cache::default());
+        let mut follower = Follower::new(&objects, &services);
+        objects.classes.put(class());
+        (0..size).for_each(|nth| objects.ingresses.put(ingress(nth, "a.test", nth)));
+        follower.update().await;
+        objects.ingresses.put(Ingress { status: service(0).status, ..ingress(1, "a.test", 1) });
+        assert_eq!(follower.update().await, 0, "only its status has changed");
+
+        services.put(service(2));
+        objects.ingresses.put(ingress(3, "a.test", 2));
+        objects.ingresses.put(canary(ingress(1, "a.test", 2)));
+        let cost = follower.update().await;
+        assert_eq!([1, 2, 3].map(|nth| follower.warnings[&key(nth)].len()), [0, 0, 1]);
+        objects.ingresses.delete(&key(2));
+        costs.push(cost + follower.update().await);
+        assert_eq!(follower.answer("a.test", "/2"), Some(("3".into(), Some("1".into()), false)));
+    }
+    assert_eq!(costs[0], costs[1]);
+}
+
+#[tokio::test]
+async fn a_table_that_follows_changes_equals_a_new_one() {
+    let (objects, services) = (Classified::default(), Cache::default());
+    let (mut follower, mut rng) = (Follower::new(&objects, &services), StdRng::seed_from_u64(1));
+    for step in 0..600 {
+        let [nth, host, tls, path] = [10, 3, 8, 2].map(|count| rng.random_range(0..count));
+        let mut ingress = ingress(nth, HOSTS[host], path);
+        let tls = HOSTS.get(tls).map(|host| json!([{"hosts": [host]}]).to_string());
+        ingress.spec.tls = tls.map(|tls| serde_json::from_str(&tls).expect("valid"));
+        match rng.random_range(0..30) {
+            0 => objects.classes.delete(&Key::cluster("ours")),
+            1..5 => objects.classes.put(class()),
+            5..7 => services.delete(&key(path)),
+            7..10 => services.put(service(path)),
+            10..14 => objects.ingresses.delete(&key(nth)),
+            14..20 => objects.ingresses.put(canary(ingress)),
+            _ => objects.ingresses.put(ingress),
+        }
+        if rng.random_bool(0.4) {
+            let mut new = Follower::new(&objects, &services);
+            tokio::join!(follower.update(), new.update());
+            assert_eq!(follower.warnings, new.warnings, "step {step}");
+            for host in ["a.test", "b.test", "other"] {
+                let answers = |it: &Follower| ["/0", "/1"].map(|path| it.answer(host, path));
+                assert_eq!(answers(&follower), answers(&new), "step {step}, {host}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_new_node_visits_as_much_among_ten_times_the_nodes_and_load_balancers() {
+    let costs = [150, 1500].map(|size| {
+        let (services, nodes, slices) = (Cache::default(), Cache::default(), Cache::default());
+        let advertise = [192, 0, 2, 1].into();
+        let mut server = IngressServer::new("", advertise, true);
+        server.ports.insert("http".to_owned(), 80);
+        let mut slice = Object::new(&api::kinds::ENDPOINT_SLICE, &IngressServer::key("proxy"));
+        server.write(&mut slice);
+        slices.put(parse(slice.as_value()));
+        let config = Config { listen: advertise, advertise, http_port: 80, https_port: 443 };
+        let mut balancers = LoadBalancers::new(services.clone(), &nodes, config);
+        let addresses = Addresses::new(slices, nodes.clone());
+        addresses.subscribe(drop);
+        for nth in 0..size {
+            nodes.put(node(&address(2, nth)));
+            services.put(service(nth));
+            balancers.note(&Changed::Service(key(nth)));
+        }
+        assert_eq!(balancers.conflicting(80, true), None, "they have addresses of their own");
+
+        let (before, ip) = (visits::total(), [10, 1, 0, 7].into());
+        nodes.put(node("10.1.0.7"));
+        balancers.note(&Changed::NodeAddress(ip));
+        assert_eq!([80, 443].map(|it| balancers.conflicting(it, false)), [Some(&key(7)), None]);
+        let published = addresses.of(Scheme::Http);
+        assert_eq!((&published[..2], published.len()), (&[advertise, ip][..], ADDRESSES_MAX));
+        visits::total() - before
+    });
+    assert_eq!(costs[0], costs[1]);
+}
