@@ -1,6 +1,6 @@
 //! From policies to rules over sets of pods. Pure, and independent of which pods there are.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
@@ -65,6 +65,7 @@ pub(super) struct Direction {
     /// Some may be empty.
     pub(super) groups: Vec<Group>,
     group_of: BTreeMap<Key, usize>,
+    with_room: BTreeSet<usize>,
 }
 
 impl Direction {
@@ -82,13 +83,20 @@ impl Direction {
                 (!group.is_empty()).then(|| group.values().map(|one| one.allowed.len()).sum());
             diff.groups.entry(nth).or_insert(rules);
         }
-        let Some(new) = new else { return group.remove(key) };
-        self.group_of.insert(key.clone(), nth);
-        group.insert(key.clone(), new)
+        let old = group.remove(key);
+        if let Some(new) = new {
+            self.group_of.insert(key.clone(), nth);
+            group.insert(key.clone(), new);
+        }
+        match group.len() < GROUP_MAX {
+            true => self.with_room.insert(nth),
+            false => self.with_room.remove(&nth),
+        };
+        old
     }
 
     fn group_with_room(&mut self) -> usize {
-        self.groups.iter().position(|group| group.len() < GROUP_MAX).unwrap_or_else(|| {
+        self.with_room.first().copied().unwrap_or_else(|| {
             self.groups.push(Group::new());
             self.groups.len() - 1
         })

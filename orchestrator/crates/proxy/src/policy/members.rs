@@ -1,6 +1,6 @@
 //! Which elements each pod puts into the sets. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use super::compile::{ChangedPolicies, Diff, Labels, Rules, Set};
@@ -74,8 +74,8 @@ impl Members {
 pub(super) struct PodSummary {
     address: Ipv4Addr,
     is_remote: bool,
-    labels: Box<[(String, String)]>,
-    named_ports: Box<[(String, Frontend)]>,
+    pub(super) labels: Box<[(String, String)]>,
+    pub(super) named_ports: Box<[(String, Frontend)]>,
 }
 
 impl PodSummary {
@@ -107,6 +107,8 @@ pub(super) struct IndexedRules {
     by_pod_labels: SelectorIndex<usize>,
     by_namespace_labels: SelectorIndex<usize>,
     by_port: BTreeMap<String, usize>,
+    /// Each label by which a set selects namespaces, with that set.
+    namespace_labels: BTreeSet<(String, usize)>,
 }
 
 impl IndexedRules {
@@ -116,11 +118,13 @@ impl IndexedRules {
         for (number, set) in &diff.removed_sets {
             self.by_pod_labels.remove(number);
             self.by_namespace_labels.remove(number);
+            namespace_labels(*number, set).for_each(|it| _ = self.namespace_labels.remove(&it));
             if let Set::Port(name) = set {
                 self.by_port.remove(name);
             }
         }
         for (&number, set) in self.rules.sets.range(diff.added_sets.clone()) {
+            self.namespace_labels.extend(namespace_labels(number, set));
             match set {
                 Set::Pods { namespace, pods } => {
                     self.by_pod_labels.insert(number, namespace, pods.clone())
@@ -135,6 +139,10 @@ impl IndexedRules {
             }
         }
         diff
+    }
+
+    pub(super) fn selects_namespaces_by(&self, label: &str) -> bool {
+        self.namespace_labels.range((label.to_owned(), 0)..).next().is_some_and(|it| it.0 == label)
     }
 
     /// The elements of a pod in this namespace.
@@ -155,6 +163,14 @@ impl IndexedRules {
         }
         elements
     }
+}
+
+fn namespace_labels(number: usize, set: &Set) -> impl Iterator<Item = (String, usize)> {
+    let requirements = match set {
+        Set::Across { namespaces, .. } => &namespaces.requirements[..],
+        Set::Pods { .. } | Set::Port(_) => &[],
+    };
+    requirements.iter().map(move |one| (one.key.clone(), number))
 }
 
 /// The addresses that a node's own packets may come from: its address, and the two at the start of

@@ -13,6 +13,7 @@
 mod compile;
 mod members;
 mod objects;
+mod pods;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -32,6 +33,7 @@ use client::{Cache, Context};
 use compile::Diff;
 use members::{Changes, Element, IndexedRules, Members};
 use objects::Objects;
+use pods::Pods;
 
 /// Begins the dirty-set name of a policy.
 const POLICY: &str = "policy:";
@@ -76,7 +78,7 @@ pub(super) async fn enforce(
             ended = enforcer.write(&mut kernel) => ended?,
             never = objects.follow_pods(pods, dirty) => match never {},
         }
-        objects.pods().clear();
+        *objects.pods() = Pods::default();
     }
 }
 
@@ -151,6 +153,7 @@ impl State {
         objects: &Objects,
     ) -> (Diff, Changes) {
         let Self { indexed, members } = self;
+        objects.expand(&mut marks, indexed);
         let mut keys = if marks.remove(POLICIES) { policies.keys() } else { Vec::new() };
         let marked = marks.extract_if(.., |mark| mark.starts_with(POLICY));
         keys.extend(marked.map(|mark| view::key(&mark[POLICY.len()..])));
@@ -158,8 +161,7 @@ impl State {
         let diff = indexed.update(&changed, &objects.labels(cluster_dns::NAMESPACE));
         let added = diff.added_sets.clone().map(|number| &indexed.rules.sets[&number]);
         let sets = added.chain(diff.removed_sets.iter().map(|(_, set)| set));
-        marks.extend(sets.flat_map(|set| objects.namespaces_of(set)));
-        objects.expand(&mut marks);
+        marks.extend(sets.flat_map(|set| objects.pods_of(set)));
         let mut changes = members.update(marks.into_iter().map(|name| {
             let elements = objects.elements(&name, indexed);
             (name, elements)

@@ -3,16 +3,17 @@
 //! Pods are followed without a cache, and only while there is a policy: they are by far the most
 //! that a node has to watch.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::net::SocketAddrV4;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::compile::{Labels, Set};
 use super::members::{self, Element, IndexedRules, PodSummary};
+use super::pods::Pods;
 use super::{POLICIES, RELISTED};
 use crate::{DirtySet, view};
-use api::{Key, cluster_dns};
+use api::{Key, LabelSelector, cluster_dns};
 use client::backend::Record;
 use client::reflector::Reflector;
 use client::view::discovery::EndpointSlice;
@@ -24,10 +25,12 @@ const NAME_SERVER: &str = "dns";
 /// Begin the dirty-set names of a node and of a namespace.
 const NODE: &str = "node:";
 const NAMESPACE: &str = "namespace:";
+/// Begins `namespace/key` for a label of a namespace that has changed.
+const LABEL: &str = "label:";
 
 #[derive(Default)]
 pub(super) struct Objects {
-    pods: Mutex<BTreeMap<Key, PodSummary>>,
+    pods: Mutex<Pods>,
     pub(super) namespaces: Cache<Namespace>,
     slices: Cache<EndpointSlice>,
     nodes: Cache<Node>,
@@ -49,16 +52,7 @@ impl Objects {
             Self { pods: Mutex::default(), namespaces, slices, nodes, own_node, own_name_server };
         let marks = dirty.clone();
         this.nodes.subscribe(move |change| marks.add(format!("{NODE}{}", change.key.name)));
-        let marks = dirty.clone();
-        this.namespaces.subscribe(move |change| {
-            if change.old.map(|old| &old.meta.labels) == change.new.map(|new| &new.meta.labels) {
-                return;
-            }
-            marks.add(format!("{NAMESPACE}{}", change.key.name));
-            if change.key.name == cluster_dns::NAMESPACE {
-                marks.add(POLICIES.to_owned());
-            }
-        });
+        this.follow_namespaces(dirty.clone());
         let marks = dirty.clone();
         this.slices.subscribe(move |change| {
             if change.key.name == cluster_dns::NAME {
@@ -67,6 +61,19 @@ impl Objects {
         });
         tokio::join!(this.namespaces.synced(), this.slices.synced(), this.nodes.synced());
         this
+    }
+
+    pub(super) fn follow_namespaces(&self, marks: DirtySet) {
+        self.namespaces.subscribe(move |change| {
+            let name = &change.key.name;
+            let Some((old, new)) = change.old.zip(change.new) else {
+                return marks.add(format!("{NAMESPACE}{name}"));
+            };
+            let (old, new) = (&old.meta.labels, &new.meta.labels);
+            for key in old.keys().chain(new.keys()).filter(|key| old.get(*key) != new.get(*key)) {
+                marks.add(format!("{LABEL}{name}/{key}"));
+            }
+        });
     }
 
     /// Takes in the next list or the next changes of the pods.
@@ -84,17 +91,14 @@ impl Objects {
         };
         let mut pods = self.pods();
         if update.is_list {
-            pods.clear();
+            *pods = Pods::default();
             dirty.add(RELISTED.to_owned());
         }
         for (key, pod) in update.items {
             if pods.get(&key) != pod.as_ref() {
                 dirty.add(key.to_string());
+                pods.set(key, pod);
             }
-            match pod {
-                Some(pod) => pods.insert(key, pod),
-                None => pods.remove(&key),
-            };
         }
     }
 
@@ -108,7 +112,7 @@ impl Objects {
         }
     }
 
-    pub(super) fn pods(&self) -> MutexGuard<'_, BTreeMap<Key, PodSummary>> {
+    pub(super) fn pods(&self) -> MutexGuard<'_, Pods> {
         self.pods.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -123,25 +127,36 @@ impl Objects {
             .collect()
     }
 
-    /// The dirty-set names of the namespaces whose pods a set may hold.
-    pub(super) fn namespaces_of(&self, set: &Set) -> Vec<String> {
-        let namespaces = match set {
-            Set::Pods { namespace, .. } => return vec![format!("{NAMESPACE}{namespace}")],
-            Set::Across { namespaces, .. } => self.namespaces.matching("", namespaces),
-            Set::Port(_) => self.namespaces.list(),
+    /// The dirty-set names of at least the pods that a set holds.
+    pub(super) fn pods_of(&self, set: &Set) -> Vec<String> {
+        let all = self.pods();
+        let keys = match set {
+            Set::Pods { namespace, pods } => all.candidates(Some(namespace), pods),
+            Set::Across { namespaces, pods } if namespaces.is_everything() => {
+                all.candidates(None, pods)
+            }
+            Set::Across { namespaces, pods } => {
+                let namespaces = self.namespaces.matching("", namespaces).into_iter();
+                namespaces.flat_map(|it| all.candidates(Some(&it.meta.name), pods)).collect()
+            }
+            Set::Port(name) => all.with_port(name),
         };
-        namespaces.iter().map(|namespace| format!("{NAMESPACE}{}", namespace.meta.name)).collect()
+        keys.into_iter().map(Key::to_string).collect()
     }
 
-    /// Adds the pods of the marked namespaces to the marks.
-    pub(super) fn expand(&self, marks: &mut BTreeSet<String>) {
-        let (pods, mut more) = (self.pods(), Vec::new());
-        for namespace in marks.iter().filter_map(|mark| mark.strip_prefix(NAMESPACE)) {
-            let keys = pods.range(Key::namespaced(namespace, "")..).map(|(key, _)| key);
-            let within = keys.take_while(|key| key.namespace.as_deref() == Some(namespace));
-            more.extend(within.map(Key::to_string));
+    /// Marks what depends on the marked namespaces, but for labels by which no rule selects.
+    pub(super) fn expand(&self, marks: &mut BTreeSet<String>, rules: &IndexedRules) {
+        let namespaces = marks.iter().filter_map(|mark| {
+            let label = mark.strip_prefix(LABEL).and_then(|label| label.split_once('/'));
+            let used = label.filter(|(_, key)| rules.selects_namespaces_by(key));
+            mark.strip_prefix(NAMESPACE).or_else(|| Some(used?.0)).map(str::to_owned)
+        });
+        let pods = self.pods();
+        for namespace in BTreeSet::from_iter(namespaces) {
+            let within = pods.candidates(Some(&namespace), &LabelSelector::default());
+            marks.extend(within.into_iter().map(Key::to_string));
+            marks.extend((namespace == cluster_dns::NAMESPACE).then(|| POLICIES.to_owned()));
         }
-        marks.extend(more);
     }
 
     pub(super) fn labels(&self, namespace: &str) -> Labels {

@@ -114,7 +114,7 @@ pub(super) fn update(
     }
 }
 
-/// Rewrites the chains of the changed groups, and the direction's chain, which leads to them.
+/// Rewrites the chains of the changed groups, and the direction's chain if a group comes or goes.
 fn update_direction(
     batch: &mut Batch<'_>,
     name: &str,
@@ -123,30 +123,34 @@ fn update_direction(
     addresses: [Address; 2],
     pods: Cidr,
 ) {
-    if diff.groups.is_empty() {
-        return;
-    }
-    if diff.was_used {
-        batch.push(DEL_RULE, 0, |rules| rules.text(2, name));
-    } else {
-        chain(batch, name);
+    let has_other_groups =
+        diff.groups.iter().any(|(&nth, old)| old.is_none() != rules.groups[nth].is_empty());
+    if has_other_groups {
+        if diff.was_used { flush(batch, name) } else { chain(batch, name) }
     }
     for (&nth, &allows) in &diff.groups {
-        let prefix = format!("{name}-{nth}");
-        if let Some(allows) = allows {
-            // A chain can go only when no rule leads to it.
-            let ports = (0..allows).map(|allow| allow.to_string());
-            for suffix in STAGES.map(str::to_owned).into_iter().chain(ports) {
-                delete_chain(batch, &format!("{prefix}-{suffix}"));
+        let (prefix, group) = (format!("{name}-{nth}"), &rules.groups[nth]);
+        for stage in STAGES.map(|stage| format!("{prefix}-{stage}")) {
+            match (allows, group.is_empty()) {
+                (None, true) => {}
+                (None, false) => chain(batch, &stage),
+                (Some(_), false) => flush(batch, &stage),
+                (Some(_), true) => delete_chain(batch, &stage),
             }
         }
-        if !rules.groups[nth].is_empty() {
-            declare_group(batch, &prefix, &rules.groups[nth], addresses);
+        // A chain can go only when no rule leads to it.
+        for allow in 0..allows.unwrap_or(0) {
+            delete_chain(batch, &format!("{prefix}-{allow}"));
         }
+        fill_group(batch, &prefix, group, addresses);
     }
-    if rules.is_used() {
+    if has_other_groups && rules.is_used() {
         fill_direction(batch, name, rules, addresses, pods);
     }
+}
+
+fn flush(batch: &mut Batch<'_>, chain: &str) {
+    batch.push(DEL_RULE, 0, |rules| rules.text(2, chain));
 }
 
 fn delete_direction(batch: &mut Batch<'_>, name: &str, second_hook: Option<&str>) {
@@ -215,14 +219,8 @@ fn change(batch: &mut Batch<'_>, changes: &Changes) {
     }
 }
 
-fn declare_group(
-    batch: &mut Batch<'_>,
-    prefix: &str,
-    group: &Group,
-    [subject, other]: [Address; 2],
-) {
+fn fill_group(batch: &mut Batch<'_>, prefix: &str, group: &Group, [subject, other]: [Address; 2]) {
     let [allowing, isolating] = STAGES.map(|stage| format!("{prefix}-{stage}"));
-    chain(batch, &allowing);
     let allowed =
         group.values().flat_map(|one| one.allowed.iter().map(|allow| (one.subjects, allow)));
     for (nth, (subjects, allow)) in allowed.enumerate() {
@@ -239,7 +237,6 @@ fn declare_group(
             });
         }
     }
-    chain(batch, &isolating);
     for set in BTreeSet::from_iter(group.values().map(|one| one.subjects)) {
         verdict_rule(batch, &isolating, DROP, |rule| in_set(rule, &[subject], &set_name(set)));
     }

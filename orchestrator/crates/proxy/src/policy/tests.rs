@@ -49,10 +49,7 @@ impl Cluster {
             "spec": {"containers": [{"name": "c", "ports": [{"name": app, "containerPort": 80}]}]},
             "status": {"podIP": format!("10.244.0.{last}"), "phase": phase},
         }));
-        match PodSummary::of(pod, "another") {
-            Some(pod) => self.objects.pods().insert(key, pod),
-            None => self.objects.pods().remove(&key),
-        };
+        self.objects.pods().set(key, PodSummary::of(pod, "another"));
         self.update(name).1
     }
 
@@ -122,6 +119,33 @@ fn a_pod_or_a_policy_costs_the_same_among_ten_times_the_others() {
 }
 
 #[test]
+fn a_selector_visits_only_its_pods_and_an_unused_label_of_a_namespace_none() {
+    let costs = [20, 200].map(|pods| {
+        let (mut cluster, dirty) = (Cluster::default(), crate::DirtySet::default());
+        (1..pods).for_each(|nth| _ = cluster.set_pod(&format!("a/{nth}"), nth, "web", "Running"));
+        cluster.set_pod("a/0", 0, "db", "Running");
+        cluster.set_policy("a", "Egress", json!([]));
+        cluster.objects.follow_namespaces(dirty.clone());
+        dirty.take();
+        let before = visits::total();
+        let to_apps = [None, Some(""), Some("a")].map(|namespace| to_app("db", namespace));
+        for rules in [json!([{"ports": [{"port": "db"}]}])].into_iter().chain(to_apps) {
+            assert_eq!(cluster.set_policy("a", "Egress", rules).1.len(), 1);
+        }
+        let mut relabel = |labels: Value| {
+            let Cluster { policies, objects, state } = &mut cluster;
+            objects.namespaces.put(parse(json!({"metadata": {"name": "a", "labels": labels}})));
+            Vec::from_iter(state.update(dirty.take(), policies, objects).1.into_values())
+        };
+        assert!(relabel(json!({"name": "a", "example.com/team": "x"})).is_empty());
+        let cost = visits::total() - before;
+        assert_eq!([relabel(json!({})), relabel(json!({"name": "a"}))], [[false], [true]]);
+        cost
+    });
+    assert_eq!(costs[0], costs[1]);
+}
+
+#[test]
 fn a_policy_rewrites_only_the_chains_of_its_group() {
     let [few, many] = [GROUP_MAX, 10 * GROUP_MAX].map(|policies| {
         let mut cluster = Cluster::default();
@@ -132,7 +156,7 @@ fn a_policy_rewrites_only_the_chains_of_its_group() {
         let update = cluster.set_policy("0", "Egress", to_app("web", None));
         encode("t", &cluster.state, &update, false).next
     });
-    assert_eq!(many - few, 2 * 9, "two jumps for each other group");
+    assert_eq!(many, few);
 }
 
 /// Policy `n` opens port `n`. The kernel refuses to send a datagram that the output hook drops.
