@@ -170,9 +170,9 @@ impl DesiredState {
             exposure::provider_of(node) == Some(exposure::PROVIDER) && exposure::is_included(node)
         };
         let address = address.filter(|_| node.is_some_and(has_balancers));
-        let reserved = self.reservations.sync(address, &IngressPorts { taken, forwarded });
-        self.to_ingress = to_ingress(&servers, &reserved);
-        self.reserved.send_replace(reserved);
+        let ingress = IngressPorts { taken, forwarded };
+        self.reserved.send_modify(|report| self.reservations.sync(address, &ingress, report));
+        self.to_ingress = to_ingress(&servers, &self.reserved.borrow());
     }
 
     fn report_health(&mut self, name: &str, slices: &[plan::Slice]) {

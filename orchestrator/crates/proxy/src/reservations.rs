@@ -4,6 +4,7 @@
 //! Each port is reserved with a socket that is never read. So the cluster cannot take a port from a
 //! program or another cluster, nor lose its port to them.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::io;
@@ -18,7 +19,7 @@ use api::kinds::NODE;
 use api::{Key, Object};
 use client::exposure::ReservedPorts;
 use client::view::Node;
-use client::{Api, Cache};
+use client::{Api, Cache, visits};
 use registry::Part;
 
 pub(super) type Port = (Protocol, u16);
@@ -27,7 +28,22 @@ pub(super) type Port = (Protocol, u16);
 pub(super) struct Reservations {
     /// The ports of each load balancer, by its Service.
     wanted: BTreeMap<String, Vec<Port>>,
-    sockets: BTreeMap<Frontend, Option<OwnedFd>>,
+    /// The Services whose ports have changed or were refused.
+    pending: BTreeSet<String>,
+    /// The sockets of each Service that has got its ports.
+    granted: BTreeMap<String, Vec<Frontend>>,
+    /// The sockets of load balancers. Several Services may ask for one port.
+    sockets: BTreeMap<Frontend, Shared>,
+    forwarded: BTreeMap<u16, Option<OwnedFd>>,
+    address: Option<Ipv4Addr>,
+    /// The ports of the ingress proxies.
+    taken: BTreeSet<u16>,
+}
+
+#[derive(Debug)]
+struct Shared {
+    _socket: Option<OwnedFd>,
+    users: usize,
 }
 
 /// The TCP ports of the cluster's ingress proxies.
@@ -42,61 +58,89 @@ pub(super) struct IngressPorts {
 impl Reservations {
     /// Sets the ports that a Service needs, and returns whether they have changed.
     pub(super) fn want(&mut self, service: &str, ports: Vec<Port>) -> bool {
-        if ports.is_empty() {
-            return self.wanted.remove(service).is_some();
-        }
-        self.wanted.insert(service.to_owned(), ports.clone()) != Some(ports)
+        let has_changed = match ports.is_empty() {
+            true => self.wanted.remove(service).is_some(),
+            false => self.wanted.insert(service.to_owned(), ports.clone()) != Some(ports),
+        };
+        self.pending.extend(has_changed.then(|| service.to_owned()));
+        has_changed
     }
 
-    /// Opens and closes sockets. A load balancer gets all its ports at `address`, or none.
+    /// Opens and closes sockets, and updates the `report` of the last sync. A load balancer gets all
+    /// its ports at `address`, or none.
     pub(super) fn sync(
         &mut self,
         address: Option<Ipv4Addr>,
         ingress: &IngressPorts,
-    ) -> ReservedPorts {
-        let everywhere = |port: &u16| Frontend::new(Ipv4Addr::UNSPECIFIED, Protocol::Tcp, *port);
-        let forwarded: Vec<Frontend> = ingress.forwarded.iter().map(everywhere).collect();
-        let at = |ports: &Vec<Port>| {
-            let socket = |&(protocol, port): &Port| Some(Frontend::new(address?, protocol, port));
-            ports.iter().filter_map(socket).collect::<Vec<_>>()
-        };
-        let balancers: Vec<Vec<Frontend>> = self.wanted.values().map(at).collect();
-        let is_taken =
-            |one: &Frontend| one.protocol == Protocol::Tcp && ingress.taken.contains(&one.port);
-        // Close first: a port may pass from a load balancer to the ingress proxies, or back.
-        let free = balancers.iter().flatten().filter(|one| !is_taken(one));
-        let needed: BTreeSet<&Frontend> = free.chain(&forwarded).collect();
-        self.sockets.retain(|socket, _| needed.contains(socket));
+        report: &mut ReservedPorts,
+    ) {
+        if address != self.address || ingress.taken != self.taken {
+            (self.address, self.taken) = (address, ingress.taken.clone());
+            self.pending.extend(self.wanted.keys().cloned());
+        }
+        report.refused.clear();
+        // In this order, a port can pass from the ingress proxies to a load balancer, and back.
+        self.forwarded.retain(|port, _| ingress.forwarded.contains(port));
+        self.sync_load_balancers(report);
+        report.ingress.clear();
+        for &port in &ingress.forwarded {
+            let socket = Frontend::new(Ipv4Addr::UNSPECIFIED, Protocol::Tcp, port);
+            match self.forwarded.remove(&port).map_or_else(|| bind(socket), Ok) {
+                Ok(held) => {
+                    self.forwarded.insert(port, held);
+                    report.ingress.insert(name(&socket));
+                }
+                Err(why) => {
+                    _ = report.refused.entry(name(&socket)).or_insert_with(|| why.to_string())
+                }
+            }
+        }
+    }
 
-        let (mut report, mut held) = (ReservedPorts::default(), BTreeSet::new());
-        for socket in forwarded {
-            match self.open(socket) {
-                Ok(()) => _ = report.ingress.insert(name(&socket)),
-                Err(why) => _ = report.refused.insert(name(&socket), why),
+    /// Sockets are released last, so that a port which is still wanted is never free.
+    fn sync_load_balancers(&mut self, report: &mut ReservedPorts) {
+        let (mut released, mut granted) = (Vec::new(), Vec::new());
+        visits::add(self.pending.len());
+        for service in std::mem::take(&mut self.pending) {
+            released.extend(self.granted.remove(&service).into_iter().flatten());
+            let Some((address, ports)) = self.address.zip(self.wanted.get(&service)) else {
+                continue;
+            };
+            let at = |&(protocol, port): &Port| Frontend::new(address, protocol, port);
+            let sockets = Vec::from_iter(ports.iter().map(at));
+            let mut numbered = sockets.iter().enumerate();
+            if let Some((nth, why)) =
+                numbered.find_map(|(nth, it)| Some((nth, self.open(*it).err()?)))
+            {
+                report.refused.insert(name(&sockets[nth]), why);
+                released.extend(&sockets[..nth]);
+                self.pending.insert(service);
+            } else {
+                granted.extend(sockets.iter().map(name));
+                self.granted.insert(service, sockets);
             }
-            held.insert(socket);
         }
-        for sockets in balancers {
-            let refusal = sockets.iter().find_map(|socket| {
-                let why = match is_taken(socket) {
-                    true => "Address already in use by the ingress controller".to_owned(),
-                    false => self.open(*socket).err()?,
-                };
-                Some((name(socket), why))
-            });
-            if refusal.is_none() {
-                report.load_balancers.extend(sockets.iter().map(name));
-                held.extend(sockets);
+        for socket in released {
+            let shared = self.sockets.get_mut(&socket).expect("it was opened");
+            shared.users -= 1;
+            if shared.users == 0 {
+                self.sockets.remove(&socket);
+                report.load_balancers.remove(&name(&socket));
             }
-            report.refused.extend(refusal);
         }
-        self.sockets.retain(|socket, _| held.contains(socket));
-        report
+        report.load_balancers.extend(granted);
     }
 
     fn open(&mut self, socket: Frontend) -> Result<(), String> {
-        if let std::collections::btree_map::Entry::Vacant(entry) = self.sockets.entry(socket) {
-            entry.insert(bind(socket).map_err(|error| error.to_string())?);
+        if socket.protocol == Protocol::Tcp && self.taken.contains(&socket.port) {
+            return Err("Address already in use by the ingress controller".to_owned());
+        }
+        match self.sockets.entry(socket) {
+            Entry::Occupied(entry) => entry.into_mut().users += 1,
+            Entry::Vacant(entry) => {
+                let bound = bind(socket).map_err(|error| error.to_string())?;
+                entry.insert(Shared { _socket: bound, users: 1 });
+            }
         }
         Ok(())
     }
@@ -157,17 +201,39 @@ mod tests {
         let ((listener, used), (_, free)) = (program(), program());
         let (mut reservations, ingress) = (Reservations::default(), IngressPorts::default());
         assert!(reservations.want("a/web", vec![(Protocol::Tcp, free), (Protocol::Tcp, used)]));
-        let report = reservations.sync(HERE, &ingress);
+        let mut report = ReservedPorts::default();
+        reservations.sync(HERE, &ingress, &mut report);
         assert!(report.load_balancers.is_empty() && reservations.sockets.is_empty());
         assert!(report.refused[&format!("TCP/{used}")].contains("in use"), "{report:?}");
 
         drop(listener);
-        assert_eq!(reservations.sync(HERE, &ingress).load_balancers.len(), 2);
+        reservations.sync(HERE, &ingress, &mut report);
+        assert_eq!((report.load_balancers.len(), report.refused.len()), (2, 0));
         assert!(TcpListener::bind(("127.0.0.1", free)).is_err(), "no program can take it");
 
         let ingress = IngressPorts { taken: [free].into(), ..ingress };
-        let report = reservations.sync(HERE, &ingress);
+        reservations.sync(HERE, &ingress, &mut report);
         assert!(report.refused[&format!("TCP/{free}")].contains("ingress controller"));
-        assert!(reservations.sockets.is_empty());
+        assert!(report.load_balancers.is_empty() && reservations.sockets.is_empty());
+    }
+
+    #[test]
+    fn a_change_visits_one_load_balancer_and_a_port_stays_until_its_last_goes() {
+        for size in [100, 1000] {
+            let (mut reservations, mut report) =
+                (Reservations::default(), ReservedPorts::default());
+            let mut change = |address, service: &str, port: Option<u16>| {
+                let before = visits::total();
+                reservations.want(service, Vec::from_iter(port.map(|it| (Protocol::Sctp, it))));
+                reservations.sync(address, &IngressPorts::default(), &mut report);
+                (visits::total() - before, report.load_balancers.contains("SCTP/7"))
+            };
+            (0..size).for_each(|port| _ = change(HERE, &port.to_string(), Some(port)));
+            let moved = Some(Ipv4Addr::new(127, 0, 0, 2));
+            assert_eq!(change(moved, "7", Some(7)), (size.into(), true));
+            assert_eq!(change(moved, "twin", Some(7)), (1, true));
+            assert_eq!(change(moved, "7", None), (1, true));
+            assert_eq!(change(moved, "twin", Some(8)), (1, false));
+        }
     }
 }
