@@ -10,10 +10,11 @@ use std::collections::BTreeSet;
 use super::{Registry, codec, key};
 use api::claim::{AllocationRequest, Claim, Pool};
 use api::{Kind, Object, Status};
-use etcd::Range;
+use etcd::{Range, Txn};
 
-/// Random tries before all allocated values are listed.
-const RANDOM_TRIES: usize = 8;
+/// How many random values each read tries before all allocated values are listed. Even in a range
+/// that is 98 % full, that list is read for one allocation in a thousand.
+const RANDOM_TRIES: [usize; 6] = [1, 7, 32, 100, 100, 100];
 
 /// The claims that a write must acquire and release.
 #[derive(Debug)]
@@ -132,12 +133,14 @@ impl Registry {
         if first > last {
             return Ok(None);
         }
-        for _ in 0..RANDOM_TRIES {
-            let n = rand::random_range(first..=last);
-            let Some(path) = path(n) else { continue };
-            let found = self.store().get(path).await.map_err(|error| codec::store_error(&error))?;
-            if found.is_none() {
-                return Ok(Some(n));
+        for count in RANDOM_TRIES {
+            let tries = (0..count).map(|_| rand::random_range(first..=last));
+            let (tries, paths): (Vec<_>, Vec<_>) =
+                tries.filter_map(|n| Some((n, path(n)?))).unzip();
+            let txn = paths.into_iter().fold(Txn::new(), |txn, path| txn.read(&Range::key(path)));
+            let found = self.store().txn(txn).await.map_err(|error| codec::store_error(&error))?;
+            if let Some(nth) = found.reads.iter().position(Vec::is_empty) {
+                return Ok(Some(tries[nth]));
             }
         }
         let range = Range { keys_only: true, ..Range::prefix(prefix.to_owned()) };
