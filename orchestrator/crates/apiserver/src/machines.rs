@@ -5,6 +5,7 @@
 //! only if the store does not answer. It is closed, with its watches and tunnel, when the binding ends.
 
 use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -32,7 +33,7 @@ pub(crate) fn has_joined(user: &Actor) -> bool {
 /// A cache of all bindings.
 pub(crate) struct Machines {
     store: Store,
-    cache: watch::Sender<Cache>,
+    cache: Mutex<Cache>,
     /// Trusts the kubelets' authority alone.
     kubelets: Option<TlsConnector>,
 }
@@ -42,6 +43,32 @@ struct Cache {
     /// 0 before the first list.
     revision: i64,
     bindings: BTreeMap<String, Binding>,
+    /// Wakes the open connections of each node.
+    connections: BTreeMap<String, watch::Sender<()>>,
+}
+
+impl Cache {
+    fn set(&mut self, name: &str, binding: Option<Binding>) {
+        match binding {
+            Some(binding) => self.bindings.insert(name.to_owned(), binding),
+            None => self.bindings.remove(name),
+        };
+        if let Some(connections) = self.connections.get(name) {
+            connections.send_replace(());
+        }
+    }
+}
+
+/// Removes a node from [`Cache::connections`] with its last connection.
+struct Connected<'a>(&'a Machines, &'a str);
+
+impl Drop for Connected<'_> {
+    fn drop(&mut self) {
+        let connections = &mut self.0.cache().connections;
+        if connections.get(self.1).is_some_and(watch::Sender::is_closed) {
+            connections.remove(self.1);
+        }
+    }
 }
 
 /// The certificate of a node's open connection.
@@ -63,16 +90,16 @@ impl Machines {
     pub(crate) fn new(config: &Config, registrar: Option<&Registrar>) -> Result<Self, BadTls> {
         let connector = |it: &Registrar| tls::kubelets(&config.kubelet_client, it.kubelet_ca_pem());
         let kubelets = registrar.map(connector).transpose()?;
-        Ok(Self {
-            store: config.registry.store().clone(),
-            cache: watch::Sender::default(),
-            kubelets,
-        })
+        Ok(Self { store: config.registry.store().clone(), cache: Mutex::default(), kubelets })
+    }
+
+    fn cache(&self) -> MutexGuard<'_, Cache> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// How to connect to the kubelet of a joined node; `None` for any other node.
     pub(crate) fn kubelet_tls(&self, node: &str) -> Option<(TlsConnector, ServerName<'static>)> {
-        let cache = self.cache.borrow();
+        let cache = self.cache();
         let binding = cache.bindings.get(node).filter(|binding| binding.role == Role::Node)?;
         Some((self.kubelets.clone()?, binding.key.server_name().try_into().ok()?))
     }
@@ -98,7 +125,7 @@ impl Machines {
             tokio::time::timeout(READ_TIMEOUT, Binding::read(&self.store, name)).await
         else {
             // Not a 401, which a node takes for final.
-            let cache = self.cache.borrow();
+            let cache = self.cache();
             let is_valid = cache.revision > 0 && node.is_valid(cache.bindings.get(name));
             let unknown = || Status::unavailable("the node's binding cannot be read");
             return is_valid.then_some(Some(node)).ok_or_else(unknown);
@@ -117,8 +144,13 @@ impl Machines {
         let is_revoked = |cache: &Cache| {
             cache.revision >= node.bound_at && !node.is_valid(cache.bindings.get(&node.name))
         };
-        // The sender is part of `self`, so there is no error.
-        let _ = self.cache.subscribe().wait_for(is_revoked).await;
+        // Declared first, so that it is dropped after the receiver.
+        let _connected = Connected(self, &node.name);
+        let mut changes =
+            self.cache().connections.entry(node.name.clone()).or_default().subscribe();
+        while !is_revoked(&self.cache()) {
+            changes.changed().await.expect("a sender stays while it has a receiver");
+        }
     }
 
     /// Keeps the cache up to date until `stop`.
@@ -133,7 +165,11 @@ impl Machines {
 
     async fn follow(&self) -> Result<(), Status> {
         let (bindings, revision) = join::bindings_at(&self.store).await?;
-        self.cache.send_replace(Cache { revision, bindings });
+        {
+            let cache = &mut *self.cache();
+            (cache.revision, cache.bindings) = (revision, bindings);
+            cache.connections.values().for_each(|connections| connections.send_replace(()));
+        }
         let from = WatchFrom {
             key: key::MACHINES.into(),
             range_end: prefix_end(key::MACHINES.as_bytes()),
@@ -143,22 +179,52 @@ impl Machines {
         let mut changes = self.store.watch(from).await.map_err(|it| codec::store_error(&it))?;
         while let Some(batch) = changes.recv().await {
             let batch = batch.map_err(|error| codec::store_error(&error))?;
-            // A change of the cache wakes the connection of every node.
-            if batch.events.is_empty() {
-                continue;
-            }
-            self.cache.send_modify(|cache| {
+            let mut cache = self.cache();
+            for event in &batch.events {
                 cache.revision = batch.revision;
-                for event in &batch.events {
-                    if let Some(name) = key::parse_binding(&event.entry.key) {
-                        cache.bindings.remove(name);
-                    }
-                    if event.kind == EventKind::Put {
-                        cache.bindings.extend(Binding::decode(&event.entry));
-                    }
-                }
-            });
+                let Some(name) = key::parse_binding(&event.entry.key) else { continue };
+                let bound = Binding::decode(&event.entry).filter(|_| event.kind == EventKind::Put);
+                cache.set(name, bound.map(|(_, binding)| binding));
+            }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::future::poll_fn;
+
+    use futures_util::stream::FuturesUnordered;
+    use futures_util::{FutureExt as _, StreamExt as _};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_changed_binding_wakes_only_the_connections_of_its_node() {
+        let key = |digit: &str| Fingerprint::try_from(digit.repeat(64)).expect("a fingerprint");
+        let pod_cidr = "10.244.0.0/24".parse().expect("a range");
+        let other = Binding { role: Role::Node, key: key("b"), client_key: key("b"), pod_cidr };
+        for size in [100, 1000] {
+            let machines =
+                Machines { store: Store::absent(), cache: Mutex::default(), kubelets: None };
+            let polls = &Cell::new(0);
+            let mut open = FuturesUnordered::from_iter((0..size).map(|nth| {
+                let name = (nth / 2).to_string();
+                let node = NodeCredential { name, key: key("a"), has_joined: false, bound_at: 0 };
+                let mut revoked = Box::pin(machines.revoked(Some(node)));
+                poll_fn(move |cx| {
+                    polls.set(polls.get() + 1);
+                    revoked.poll_unpin(cx)
+                })
+            }));
+            let mut ended = || std::iter::from_fn(|| open.next().now_or_never()?).count();
+            assert_eq!((ended(), polls.take()), (0, size));
+            machines.cache().set("7", Some(other.clone()));
+            assert_eq!((ended(), polls.take()), (2, 2));
+            drop(open);
+            assert!(machines.cache().connections.is_empty());
+        }
     }
 }
