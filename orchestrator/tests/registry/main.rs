@@ -8,6 +8,7 @@ mod cache;
 mod deletion;
 mod endpoints;
 mod history;
+mod joining;
 mod reads;
 mod usage;
 mod written;

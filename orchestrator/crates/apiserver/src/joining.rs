@@ -51,7 +51,8 @@ pub(super) async fn handle(
         let token = bearer::token(&head.headers).and_then(BootstrapToken::parse);
         let token = token.ok_or_else(Status::unauthorized)?;
         let user = Actor::new(&format!("system:bootstrap:{}", token.id()), &[]);
-        (user, registrar.join(registry, &request, key, &token).await)
+        let declared = std::pin::pin!(server.authorizer.addresses.declared_ranges());
+        (user, registrar.join(registry, &request, key, &token, declared).await)
     } else {
         let user = Actor::new(&format!("{NODE_PREFIX}{}", request.name), &[NODES]);
         (user, registrar.renew(registry, &request, key).await)

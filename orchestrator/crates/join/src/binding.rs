@@ -1,8 +1,8 @@
 //! Bindings: which key a machine's name belongs to, and which pod range.
 //!
 //! A node's binding lasts until its Node is deleted: the registry removes both in one transaction.
-//! A master's lasts until [`forget`]. A binding is written only if no other was written since all
-//! were read, so no name and no range is given twice, however many masters admit machines.
+//! A master's lasts until [`forget`]. A binding is written only if no other was written since the
+//! choice, so no name and no range is given twice, however many masters admit machines.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Role, Settings, credentials, pod_ranges};
 use api::kinds::NODE;
-use api::{Cidr, Status};
+use api::{Cidr, Key, Object, Status};
 use etcd::{Entry, Range, Store, StoreError, Txn};
 use pki::Pki;
 use pki::machine::Fingerprint;
@@ -19,6 +19,15 @@ use registry::{ListOptions, Registry, codec, key};
 
 /// An attempt fails only because another machine was bound meanwhile.
 const ATTEMPTS_MAX: usize = 100;
+
+/// Tells whether any Node declares a pod range that overlaps this one.
+pub type IsDeclared<'a> = Box<dyn Fn(Cidr) -> bool + Send + Sync + 'a>;
+
+/// The IPv4 pod ranges that a Node declares.
+pub fn declared_ranges(node: &Object) -> impl Iterator<Item = Cidr> {
+    let declared = node.items("/spec/podCIDRs").iter().filter_map(|one| one.as_str());
+    declared.chain(node.text("/spec/podCIDR")).filter_map(Cidr::lenient)
+}
 
 /// What a machine's name is bound to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,119 +105,161 @@ pub async fn register_master(
     let client_key = Fingerprint::of_pem(&certificate).unwrap_or_else(|| key.clone());
     let settings = Settings::read(registry.store()).await.map_err(store_error)?;
     let cluster = settings.map_or(preferred, |settings| settings.cluster_cidr);
-    let with_range = |pod_cidr| Binding {
-        role: Role::Master,
-        key: key.clone(),
-        client_key: client_key.clone(),
-        pod_cidr,
-    };
     if let Some((bound, _)) = Binding::read(registry.store(), name).await?
-        && bound == with_range(bound.pod_cidr)
+        && (bound.role, &bound.key, &bound.client_key) == (Role::Master, &key, &client_key)
         && pod_ranges::is_part_of(bound.pod_cidr, cluster)
     {
         return Ok(bound.pod_cidr);
     }
-    let decide = |state: &State| state.master_range(name, &key, cluster, preferred).map(with_range);
-    Ok(bind(registry, name, None, &decide).await?.0.pod_cidr)
-}
-
-/// Writes the binding that `decide` chooses for `name`. A master's binding under another name ends.
-///
-/// The first attempt uses the `known` state, if there is one. Returns the state after the write.
-pub(crate) async fn bind(
-    registry: &Registry,
-    name: &str,
-    mut known: Option<State>,
-    decide: &(dyn Fn(&State) -> Result<Binding, Status> + Sync),
-) -> Result<(Binding, State), Status> {
-    for _ in 0..ATTEMPTS_MAX {
-        let mut state = match known.take() {
-            Some(state) => state,
-            None => State::read(registry).await?,
-        };
-        let binding = decide(&state)?;
-        if state.bindings.get(name) == Some(&binding) {
-            return Ok((binding, state));
-        }
-        let value = serde_json::to_vec(&binding).map_err(Status::internal)?;
-        let mut txn = Txn::new()
-            .when_none_after(key::MACHINES, state.revision)
-            .put(store_key(binding.role, name), value);
-        if state.bindings.values().all(|other| other.pod_cidr != binding.pod_cidr) {
-            txn = txn.put(key::LAST_POD_RANGE, binding.pod_cidr.to_string());
-            state.last_range = Some(binding.pod_cidr);
-        }
-        if let Some((former, _)) = state.master_with(&binding.key).filter(|it| it.0 != name) {
-            txn = txn.delete(key::master_binding(former)).delete(key::master_version(former));
-            let former = former.clone();
-            state.bindings.remove(&former);
-        }
-        match registry.store().txn(txn).await {
-            Ok(done) if done.succeeded => {
-                state.bindings.insert(name.to_owned(), binding.clone());
-                state.revision = done.revision;
-                return Ok((binding, state));
-            }
-            // The next attempt reads whether a write without an answer was made.
-            Ok(_) | Err(StoreError::Unknown(_)) => {}
-            Err(error) => return Err(store_error(error)),
-        }
+    // It has no cache of the Nodes yet.
+    let mut nodes = registry.listing(&NODE, None, &ListOptions::default()).await?;
+    let mut declared = Vec::new();
+    while let Some(node) = nodes.next().await? {
+        declared.extend(declared_ranges(&node).filter(|_| node.name() != name));
     }
-    Err(Status::too_many_requests("too many machines are joining at once", 1))
+    let machine = Machine {
+        name,
+        role: Role::Master,
+        key: key.clone(),
+        client_key,
+        cluster,
+        preferred: Some(preferred),
+        is_declared: Box::new(|range| declared.iter().any(|one| one.overlaps(range))),
+    };
+    let decide = |state: &State| state.master_range(name, &key, cluster, preferred);
+    Ok(machine.bind(registry.store(), &decide).await?.pod_cidr)
 }
 
-/// The names and pod ranges in use.
+/// A machine that is to be bound.
+pub(crate) struct Machine<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) role: Role,
+    pub(crate) key: Fingerprint,
+    pub(crate) client_key: Fingerprint,
+    pub(crate) cluster: Cidr,
+    pub(crate) preferred: Option<Cidr>,
+    pub(crate) is_declared: IsDeclared<'a>,
+}
+
+/// Which pod range a machine gets.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Decision {
+    /// Nothing is written.
+    AlreadyBound(Binding),
+    Range(Cidr),
+    FreeRange,
+}
+
+impl Machine<'_> {
+    /// Writes the binding, unless `decide` refuses. A master's binding under another name ends.
+    pub(crate) async fn bind(
+        &self,
+        store: &Store,
+        decide: &(dyn Fn(&State) -> Result<Decision, Status> + Sync),
+    ) -> Result<Binding, Status> {
+        for _ in 0..ATTEMPTS_MAX {
+            let state = State::read(store, self.name).await?;
+            let pod_cidr = match decide(&state)? {
+                Decision::AlreadyBound(binding) => return Ok(binding),
+                Decision::Range(range) => range,
+                Decision::FreeRange => self.free_range(store, &state).await?,
+            };
+            let (key, client_key) = (self.key.clone(), self.client_key.clone());
+            let binding = Binding { role: self.role, key, client_key, pod_cidr };
+            match store.txn(state.transaction(self.name, &binding)?).await {
+                Ok(done) if done.succeeded => return Ok(binding),
+                // The next attempt reads whether a write without an answer was made.
+                Ok(_) | Err(StoreError::Unknown(_)) => {}
+                Err(error) => return Err(store_error(error)),
+            }
+        }
+        Err(Status::too_many_requests("too many machines are joining at once", 1))
+    }
+
+    /// A range that no name is bound to and no Node declares.
+    async fn free_range(&self, store: &Store, state: &State) -> Result<Cidr, Status> {
+        for range in pod_ranges::candidates(self.cluster, self.preferred, state.last_range) {
+            if !(state.has_range(range)
+                || (self.is_declared)(range)
+                || is_bound(store, range).await?)
+            {
+                return Ok(range);
+            }
+        }
+        Err(Status::forbidden_path(format!(
+            "every /24 of the pod range {} is given to a machine; retire one with \
+             `orchestrator node remove`",
+            self.cluster
+        )))
+    }
+}
+
+/// Whether the name that was last given the range still has it. Its Node may not be made yet.
+async fn is_bound(store: &Store, range: Cidr) -> Result<bool, Status> {
+    let owner = store.get(key::pod_range(range)).await.map_err(store_error)?;
+    let Some(owner) = owner else { return Ok(false) };
+    let bound = Binding::read(store, &String::from_utf8_lossy(&owner.value)).await?;
+    Ok(bound.is_some_and(|(bound, _)| bound.pod_cidr == range))
+}
+
+/// What the binding of one name depends on, at one revision.
 #[derive(Debug, Default)]
 pub(crate) struct State {
+    /// Those of the masters, and that of the name.
     pub(crate) bindings: BTreeMap<String, Binding>,
-    /// All Nodes, with the IPv4 range that each declares.
-    pub(crate) nodes: BTreeMap<String, Option<Cidr>>,
+    /// Whether a Node has the name.
+    pub(crate) has_node: bool,
+    /// Whether no machine at all is bound.
+    pub(crate) is_first: bool,
     last_range: Option<Cidr>,
-    /// `bindings` has all that were written up to this revision.
     revision: i64,
 }
 
 impl State {
-    async fn read(registry: &Registry) -> Result<Self, Status> {
-        let (bindings, revision) = bindings_at(registry.store()).await?;
-        let last = registry.store().get(key::LAST_POD_RANGE).await.map_err(store_error)?;
-        let last_range = last.and_then(|last| std::str::from_utf8(&last.value).ok()?.parse().ok());
-        let mut listing = registry.listing(&NODE, None, &ListOptions::default()).await?;
-        let mut nodes = BTreeMap::new();
-        while let Some(node) = listing.next().await? {
-            let declared = node.items("/spec/podCIDRs").iter().filter_map(|one| one.as_str());
-            let range = declared.chain(node.text("/spec/podCIDR")).find_map(Cidr::lenient);
-            nodes.insert(node.name().to_owned(), range);
-        }
-        Ok(Self { bindings, nodes, last_range, revision })
+    async fn read(store: &Store, name: &str) -> Result<Self, Status> {
+        let txn = Txn::new()
+            .read(&Range::prefix(key::master_binding("")))
+            .read(&Range::key(key::node_binding(name)))
+            .read(&Range::key(key::LAST_POD_RANGE))
+            .read(&Range::key(key::object(&NODE, &Key::cluster(name))));
+        let read = store.txn(txn).await.map_err(store_error)?;
+        let bound = read.reads.iter().take(2).flatten().filter_map(Binding::decode);
+        let bound = BTreeMap::from_iter(bound);
+        let last = read.entry(2).and_then(|last| std::str::from_utf8(&last.value).ok());
+        Ok(Self {
+            // Nodes can outlast the bindings of all masters.
+            is_first: bound.is_empty() && bindings(store).await?.is_empty(),
+            bindings: bound,
+            has_node: read.entry(3).is_some(),
+            last_range: last.and_then(|last| last.parse().ok()),
+            revision: read.revision,
+        })
     }
 
-    /// Whether a binding or a Node has this name.
-    pub(crate) fn has(&self, name: &str) -> bool {
-        self.bindings.contains_key(name) || self.nodes.contains_key(name)
+    /// Writes a binding unless another was written since. Every binding is a master's or takes a
+    /// new range, so the bindings of the nodes need not be compared.
+    fn transaction(&self, name: &str, binding: &Binding) -> Result<Txn, Status> {
+        let value = serde_json::to_vec(binding).map_err(Status::internal)?;
+        let mut txn = Txn::new()
+            .when_none_after(&key::master_binding(""), self.revision)
+            .when_none_after(key::LAST_POD_RANGE, self.revision)
+            .put(store_key(binding.role, name), value)
+            .put(key::pod_range(binding.pod_cidr), name.to_owned());
+        if !self.has_range(binding.pod_cidr) {
+            txn = txn.put(key::LAST_POD_RANGE, binding.pod_cidr.to_string());
+        }
+        if let Some((former, _)) = self.master_with(&binding.key).filter(|it| it.0 != name) {
+            txn = txn.delete(key::master_binding(former)).delete(key::master_version(former));
+        }
+        Ok(txn)
+    }
+
+    fn has_range(&self, range: Cidr) -> bool {
+        self.bindings.values().any(|bound| bound.pod_cidr.overlaps(range))
     }
 
     fn master_with(&self, key: &Fingerprint) -> Option<(&String, &Binding)> {
         self.bindings.iter().find(|(_, bound)| bound.role == Role::Master && bound.key == *key)
-    }
-
-    /// A range for `name` that no other name is bound to and no other Node declares.
-    pub(crate) fn free_range(
-        &self,
-        name: &str,
-        cluster: Cidr,
-        preferred: Option<Cidr>,
-    ) -> Result<Cidr, Status> {
-        let bound = self.bindings.iter().map(|(name, bound)| (name, bound.pod_cidr));
-        let declared = self.nodes.iter().filter_map(|(name, range)| Some((name, (*range)?)));
-        let taken = bound.chain(declared).filter(|(other, _)| *other != name);
-        let taken = Vec::from_iter(taken.map(|(_, range)| range));
-        pod_ranges::choose(cluster, &taken, preferred, self.last_range).ok_or_else(|| {
-            Status::forbidden_path(format!(
-                "every /24 of the pod range {cluster} is given to a machine; retire one with \
-                 `orchestrator node remove`"
-            ))
-        })
     }
 
     fn master_range(
@@ -217,18 +268,20 @@ impl State {
         key: &Fingerprint,
         cluster: Cidr,
         preferred: Cidr,
-    ) -> Result<Cidr, Status> {
+    ) -> Result<Decision, Status> {
         let own = self.bindings.get(name).or_else(|| Some(self.master_with(key)?.1));
         match own {
             Some(Binding { role: Role::Node, .. }) => Err(Status::forbidden_path(format!(
                 "a node has joined under the name {name}; choose another with --node-name"
             ))),
-            Some(own) if pod_ranges::is_part_of(own.pod_cidr, cluster) => Ok(own.pod_cidr),
-            // Under an earlier release the Nodes of this machine's earlier names declare its range.
-            _ if self.bindings.is_empty() && pod_ranges::is_part_of(preferred, cluster) => {
-                Ok(preferred)
+            Some(own) if pod_ranges::is_part_of(own.pod_cidr, cluster) => {
+                Ok(Decision::Range(own.pod_cidr))
             }
-            _ => self.free_range(name, cluster, Some(preferred)),
+            // Under an earlier release the Nodes of this machine's earlier names declare its range.
+            _ if self.is_first && pod_ranges::is_part_of(preferred, cluster) => {
+                Ok(Decision::Range(preferred))
+            }
+            _ => Ok(Decision::FreeRange),
         }
     }
 }
@@ -259,19 +312,21 @@ mod tests {
     #[test]
     fn a_master_keeps_its_range_while_that_is_part_of_the_cluster() {
         let (cluster, first) = (range("10.244.0.0/16"), range("10.244.0.0/24"));
-        let mut state = State::default();
-        state.nodes.insert("earlier-name".into(), Some(first));
-        assert_eq!(state.master_range("a", &key("a"), cluster, first), Ok(first));
+        let mut state = State { is_first: true, ..State::default() };
+        assert_eq!(state.master_range("a", &key("a"), cluster, first), Ok(Decision::Range(first)));
 
         let bound =
             |role, pod_cidr| Binding { role, key: key("a"), client_key: key("c"), pod_cidr };
         state.bindings.insert("a".into(), bound(Role::Master, first));
         state.bindings.insert("n".into(), bound(Role::Node, range("10.244.1.0/24")));
-        state.nodes.insert("fake".into(), Some(range("10.244.2.0/23")));
-        assert_eq!(state.master_range("renamed", &key("a"), cluster, first), Ok(first));
-        assert_eq!(state.master_range("b", &key("b"), cluster, first), Ok(range("10.244.4.0/24")));
+        state.is_first = false;
+        assert_eq!(
+            state.master_range("renamed", &key("a"), cluster, first),
+            Ok(Decision::Range(first))
+        );
+        assert_eq!(state.master_range("b", &key("b"), cluster, first), Ok(Decision::FreeRange));
         assert!(state.master_range("n", &key("b"), cluster, first).is_err());
         let moved = range("10.9.0.0/16");
-        assert_eq!(state.master_range("a", &key("a"), moved, first), Ok(range("10.9.0.0/24")));
+        assert_eq!(state.master_range("a", &key("a"), moved, first), Ok(Decision::FreeRange));
     }
 }

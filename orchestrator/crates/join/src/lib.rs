@@ -23,7 +23,9 @@ mod settings;
 mod token;
 pub mod version;
 
-pub use binding::{Binding, bindings, bindings_at, forget, masters, register_master};
+pub use binding::{
+    Binding, IsDeclared, bindings, bindings_at, declared_ranges, forget, masters, register_master,
+};
 pub use credentials::{Credentials, MACHINE_FOLDER, authority, finish_join};
 pub use machine::{Error, join, locate, renew};
 pub use membership::{Membership, Role};

@@ -11,22 +11,21 @@ pub(crate) fn is_part_of(range: Cidr, cluster: Cidr) -> bool {
     range.prefix_length() == PREFIX && cluster.contains(range.network())
 }
 
-/// `preferred` if it is free, else the first free part after `last`. Parts are given in turn, as by
+/// The parts to try: `preferred`, then those after `last`. Parts are given in turn, as by
 /// upstream's allocator, because the pods of a deleted node may hold their addresses for a while.
-pub(crate) fn choose(
+pub(crate) fn candidates(
     cluster: Cidr,
-    taken: &[Cidr],
     preferred: Option<Cidr>,
     last: Option<Cidr>,
-) -> Option<Cidr> {
+) -> impl Iterator<Item = Cidr> {
     let count = cluster.size() / SIZE;
     let offset = |range: Cidr| u32::from(range.network()) - u32::from(cluster.network());
     let last = last.filter(|last| is_part_of(*last, cluster));
     let start = last.map_or(0, |last| u64::from(offset(last)) / SIZE + 1);
-    let part = |nth: u64| format!("{}/{PREFIX}", cluster.nth(nth % count * SIZE)?).parse().ok();
+    let part =
+        move |nth: u64| format!("{}/{PREFIX}", cluster.nth(nth % count * SIZE)?).parse().ok();
     let preferred = preferred.filter(|range| is_part_of(*range, cluster));
-    let mut candidates = preferred.into_iter().chain((start..start + count).filter_map(part));
-    candidates.find(|range| !taken.iter().any(|taken| taken.overlaps(*range)))
+    preferred.into_iter().chain((start..start + count).filter_map(part))
 }
 
 #[cfg(test)]
@@ -47,7 +46,8 @@ mod tests {
             (&[0, 1, 2, 3], Some(2), Some(3), None),
         ] {
             let taken = Vec::from_iter(taken.iter().copied().map(part));
-            let found = choose(cluster, &taken, preferred.map(part), last.map(part));
+            let found = candidates(cluster, preferred.map(part), last.map(part))
+                .find(|it| !taken.contains(it));
             assert_eq!(found, chosen.map(part), "{taken:?} {preferred:?} {last:?}");
         }
     }

@@ -6,18 +6,19 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::pin::Pin;
+use std::time::Duration;
 
 use jiff::Timestamp;
 
-use crate::binding::{self, Binding, State};
+use crate::binding::{Binding, Decision, IsDeclared, Machine, State};
 use crate::protocol::{ENCRYPTION_KEYS, Grant, Request};
 use crate::token::secret_key;
 use crate::{BootstrapToken, Role, Settings, version};
 use api::kinds::{ENDPOINT_SLICE, NODE, SECRET};
 use api::{Cidr, Key, Object, Status};
 use pki::Pki;
-use pki::machine::{Fingerprint, NodeIssuer, PublicKey};
+use pki::machine::{NodeIssuer, PublicKey};
 use registry::{Actor, Registry, WriteOptions, codec};
 
 /// Addresses in one serving certificate.
@@ -30,8 +31,7 @@ pub struct Registrar {
     /// Of the certificates of nodes.
     life: time::Duration,
     /// Joins through one master take turns: otherwise all but one would lose the compare.
-    /// It holds the state after the last join, and when the read of that state began.
-    turn: tokio::sync::Mutex<Option<(Instant, State)>>,
+    turn: tokio::sync::Mutex<()>,
 }
 
 impl Registrar {
@@ -52,7 +52,7 @@ impl Registrar {
         self.issuer.kubelet_ca_pem()
     }
 
-    /// Binds the name to `key` if `token` allows it.
+    /// Binds the name to `key` if `token` allows it. Only then is `declared` awaited.
     #[tasks::boxed]
     pub async fn join(
         &self,
@@ -60,6 +60,7 @@ impl Registrar {
         request: &Request,
         key: &PublicKey,
         token: &BootstrapToken,
+        declared: Pin<&mut (dyn Future<Output = Result<IsDeclared<'static>, Status>> + Send)>,
     ) -> Result<Grant, Status> {
         // No webhook takes part: its pods may be waiting for this machine.
         let registry = &registry.admitted();
@@ -68,24 +69,23 @@ impl Registrar {
         checked.map_err(|why| Status { message: why, ..Status::unauthorized() })?;
         check(registry, request).await?;
         let settings = settings(registry).await?;
-        let (name, fingerprint) = (&request.name, key.fingerprint());
-        let arrived = Instant::now();
-        let mut turn = self.turn.lock().await;
+        let name = &request.name;
+        let machine = Machine {
+            name,
+            role: request.role,
+            key: key.fingerprint(),
+            client_key: key.fingerprint(),
+            cluster: settings.cluster_cidr,
+            preferred: request.preferred_pod_cidr,
+            is_declared: declared.await?,
+        };
+        let _turn = self.turn.lock().await;
         // A join that stopped before it made the Node is finished first, whoever asks: deleting
         // that Node is the only way to free the name.
         if let Some((bound, _)) = Binding::read(registry.store(), name).await? {
             create_node(registry, name, &bound).await?;
         }
-        let decide = |state: &State| decide(state, request, &fingerprint, settings.cluster_cidr);
-        // Machines that join together share one read of all Nodes and bindings. It began after
-        // they arrived, so it misses nothing that was done before they asked.
-        let is_new = registry.find(&NODE, &Key::cluster(name)).await?.is_none();
-        let shared =
-            turn.take().filter(|(read, state)| *read > arrived && is_new && !state.has(name));
-        let (read, known) = shared.unzip();
-        let read = read.unwrap_or_else(Instant::now);
-        let (bound, state) = binding::bind(registry, name, known, &decide).await?;
-        *turn = Some((read, state));
+        let bound = machine.bind(registry.store(), &|state| decide(state, &machine)).await?;
         create_node(registry, name, &bound).await?;
         logging::info!(name, role = %bound.role, token = token.id(), "a machine joins");
         self.grant(registry, request, key, &bound, settings).await
@@ -163,33 +163,25 @@ async fn check(registry: &Registry, request: &Request) -> Result<(), Status> {
     })
 }
 
-/// The binding that a joining machine gets.
-fn decide(
-    state: &State,
-    request: &Request,
-    key: &Fingerprint,
-    cluster: Cidr,
-) -> Result<Binding, Status> {
-    let Request { name, role, preferred_pod_cidr, .. } = request;
+/// Whether a joining machine may have its name.
+fn decide(state: &State, machine: &Machine<'_>) -> Result<Decision, Status> {
+    let Machine { name, role, key, .. } = machine;
     let in_use = |holder, remedy| {
         Err(Status::forbidden_path(format!(
             "the name {name} belongs to another {holder}; choose one with --node-name, or, if that \
              machine is gone, run `{remedy} {name}`"
         )))
     };
-    match state.bindings.get(name) {
-        Some(bound) if bound.key == *key && bound.role == *role => Ok(bound.clone()),
+    match state.bindings.get(*name) {
+        Some(bound) if bound.key == *key && bound.role == *role => {
+            Ok(Decision::AlreadyBound(bound.clone()))
+        }
         Some(bound) if bound.role == Role::Master => in_use("master", "orchestrator node remove"),
         Some(_) => in_use("node", "kubectl delete node"),
-        None if state.nodes.contains_key(name) => in_use("node", "kubectl delete node"),
+        None if state.has_node => in_use("node", "kubectl delete node"),
         // It is about to take the first range.
-        None if state.bindings.is_empty() => Err(starting()),
-        None => Ok(Binding {
-            role: *role,
-            key: key.clone(),
-            client_key: key.clone(),
-            pod_cidr: state.free_range(name, cluster, *preferred_pod_cidr)?,
-        }),
+        None if state.is_first => Err(starting()),
+        None => Ok(Decision::FreeRange),
     }
 }
 

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `/orchestrator/format` | names the format of the store; see `claim.rs` |
 //! | `/orchestrator/index/pods-by-node/<node>/<namespace>/<name>` | a copy of each bound pod, so that a node watches only its own |
-//! | `/orchestrator/allocated/…` | service addresses and node ports in use, one key each |
+//! | `/orchestrator/allocated/…` | service addresses, node ports and pod ranges, one key each |
 //! | `/orchestrator/machines/{nodes,masters}/<name>` | the key and the pod range of a machine; a node's goes with its Node |
 //! | `/orchestrator/quota-usage/<namespace>/<name>` | an upper bound of what is used of a quota; see `quota.rs` |
 //! | `/orchestrator/elections/<component>/<identity>` | a candidate of a leader election |
@@ -122,6 +122,11 @@ pub fn node_binding(name: &str) -> String {
 /// Key of the binding of a master's name.
 pub fn master_binding(name: &str) -> String {
     format!("{MACHINES}masters/{name}")
+}
+
+/// Key of the name that a pod range was last given to. That name's binding may have ended since.
+pub fn pod_range(range: api::Cidr) -> String {
+    format!("/orchestrator/allocated/pod-ranges/{range}")
 }
 
 /// The name in the key of either binding.

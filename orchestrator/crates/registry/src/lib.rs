@@ -175,6 +175,14 @@ impl Registry {
         }
     }
 
+    /// One stored object, if a list would show it: an unreadable one is logged and left out.
+    #[tasks::boxed]
+    pub async fn find_readable(&self, kind: &Kind, key: &Key) -> Result<Option<Object>, Status> {
+        let entry = self.store().get(key::object(kind, key)).await;
+        let entry = entry.map_err(|error| codec::store_error(&error))?;
+        Ok(entry.and_then(|it| codec::decode_or_skip(kind, &it.key, &it.value, it.mod_revision)))
+    }
+
     /// The revision of the store's last write.
     #[tasks::boxed]
     pub async fn newest_revision(&self) -> Result<i64, Status> {

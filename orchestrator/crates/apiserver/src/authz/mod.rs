@@ -37,7 +37,7 @@ const CATCH_UP: Duration = Duration::from_secs(5);
 pub(crate) struct Authorizer {
     registry: Registry,
     rbac: Rbac,
-    addresses: NodeAddresses,
+    pub(crate) addresses: NodeAddresses,
     /// Whether the bootstrap roles are written.
     bootstrapped: watch::Receiver<bool>,
 }

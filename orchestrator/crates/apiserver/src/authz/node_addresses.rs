@@ -1,19 +1,20 @@
-//! An index of the Nodes by their addresses and pod ranges, so that the check of one node's write
-//! does not read all others.
+//! An index of the Nodes by their addresses and pod ranges, so that neither the check of one node's
+//! write nor the join of a machine reads all others.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use super::CATCH_UP;
 use super::node_traffic::{as_v4, parse_ip};
+use api::kinds::NODE;
 use api::validate::error::text;
 use api::{Cidr, Key, Status};
 use client::view::Node;
 use client::{Cache, Context};
 
-/// Follows the Nodes from the first time that a node declares an address.
-pub(super) struct NodeAddresses {
+/// Follows the Nodes from the first time that a machine joins or declares an address.
+pub(crate) struct NodeAddresses {
     context: Context,
     nodes: OnceLock<Cache<Node>>,
     index: Arc<Mutex<Index>>,
@@ -33,23 +34,44 @@ impl NodeAddresses {
 
     /// At least the nodes that now have one of `ips`, as an address or in a pod range.
     pub(super) async fn candidates(&self, ips: &[IpAddr]) -> Result<BTreeSet<String>, Status> {
+        self.catch_up().await?;
+        let index = lock(&self.index);
+        Ok(ips.iter().flat_map(|ip| index.candidates(*ip)).cloned().collect())
+    }
+
+    /// A test for the pod ranges that Nodes declare. It knows at least the Nodes that exist now.
+    pub(crate) async fn declared_ranges(&self) -> Result<join::IsDeclared<'static>, Status> {
+        self.catch_up().await?;
+        let (index, mut others) = (Arc::clone(&self.index), Vec::new());
+        let unknown = Vec::from_iter(lock(&index).with(Claim::Unknown).cloned());
+        for name in unknown {
+            let node = self.context.registry.find_readable(&NODE, &Key::cluster(name)).await?;
+            others.extend(node.iter().flat_map(join::declared_ranges));
+        }
+        Ok(Box::new(move |range| {
+            lock(&index).overlaps(range) || others.iter().any(|other| other.overlaps(range))
+        }))
+    }
+
+    async fn catch_up(&self) -> Result<(), Status> {
         let newest = self.context.registry.newest_revision().await?;
         let caught_up = tokio::time::timeout(CATCH_UP, self.nodes().wait_for(newest)).await;
-        caught_up.map_err(|_| Status::unavailable("the nodes cannot be read"))?;
-        let index = self.index.lock().unwrap_or_else(PoisonError::into_inner);
-        Ok(ips.iter().flat_map(|ip| index.candidates(*ip)).cloned().collect())
+        caught_up.map_err(|_| Status::unavailable("the nodes cannot be read"))
     }
 
     fn nodes(&self) -> &Cache<Node> {
         self.nodes.get_or_init(|| {
             let (nodes, index) = (self.context.caches.get::<Node>(), Arc::clone(&self.index));
             nodes.subscribe(move |change| {
-                let mut index = index.lock().unwrap_or_else(PoisonError::into_inner);
-                index.replace(change.old.map(AsRef::as_ref), change.new.map(AsRef::as_ref));
+                lock(&index).replace(change.old.map(AsRef::as_ref), change.new.map(AsRef::as_ref));
             });
             nodes
         })
     }
+}
+
+fn lock(index: &Mutex<Index>) -> MutexGuard<'_, Index> {
+    index.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -93,9 +115,19 @@ impl Index {
 
     fn candidates(&self, ip: IpAddr) -> impl Iterator<Item = &String> {
         let ranges = (0..=32).filter_map(move |length| Some(Claim::range(as_v4(ip)?, length)));
-        ranges.chain([Claim::Address(ip), Claim::Unknown]).flat_map(|claim| {
-            let entries = self.0.range((claim, String::new())..);
-            entries.take_while(move |(other, _)| *other == claim).map(|(_, name)| name)
+        ranges.chain([Claim::Address(ip), Claim::Unknown]).flat_map(|claim| self.with(claim))
+    }
+
+    fn with(&self, claim: Claim) -> impl Iterator<Item = &String> {
+        let entries = self.0.range((claim, String::new())..);
+        entries.take_while(move |(other, _)| *other == claim).map(|(_, name)| name)
+    }
+
+    /// Whether a node's pod range has an address of `range`: one lookup for each prefix length.
+    fn overlaps(&self, range: Cidr) -> bool {
+        (0..=32).any(|length| {
+            let [first, last] = [range.network(), range.last()].map(|ip| Claim::range(ip, length));
+            self.0.range((first, String::new())..).next().is_some_and(|(found, _)| *found <= last)
         })
     }
 }
@@ -135,6 +167,9 @@ mod tests {
             });
             let scanned = BTreeSet::from_iter(scanned.map(|node| &node.meta.name));
             assert_eq!(BTreeSet::from_iter(index.candidates(asked.into())), scanned);
+            let asked = Cidr::lenient(&format!("{asked}/30")).expect("a range");
+            let mut ranges = nodes.values().filter_map(|node| Cidr::lenient(&node.spec.pod_cidr));
+            assert_eq!(index.overlaps(asked), ranges.any(|range| range.overlaps(asked)));
         }
     }
 }

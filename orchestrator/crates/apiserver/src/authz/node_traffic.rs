@@ -6,8 +6,6 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use serde_json::Value;
-
 use super::Authorizer;
 use crate::machines::has_joined;
 use api::kinds::{NAMESPACE, NODE, POD};
@@ -211,9 +209,7 @@ fn pod_ips(pod: &Object) -> impl Iterator<Item = &str> {
 }
 
 fn is_in_range_of(node: &Object, ip: IpAddr) -> bool {
-    let declared = node.items("/spec/podCIDRs").iter().filter_map(Value::as_str);
-    let mut ranges = declared.chain(node.text("/spec/podCIDR")).filter_map(Cidr::lenient);
-    as_v4(ip).is_some_and(|ip| ranges.any(|range| range.contains(ip)))
+    as_v4(ip).is_some_and(|ip| join::declared_ranges(node).any(|range| range.contains(ip)))
 }
 
 /// An IPv4 address stays one when it is written as IPv6.
