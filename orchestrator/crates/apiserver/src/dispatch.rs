@@ -56,6 +56,7 @@ pub(crate) struct Server {
     pub(crate) kubelets: TlsConnector,
     pub(crate) machines: Arc<super::machines::Machines>,
     pub(crate) registrar: Option<join::Registrar>,
+    pub(crate) budgets: super::eviction::Budgets,
     pub(crate) admin_paths: Vec<Arc<dyn super::AdminPath>>,
     /// Ends watches and followed logs when the server stops.
     pub(crate) stop: CancellationToken,

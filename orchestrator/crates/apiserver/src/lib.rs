@@ -232,6 +232,7 @@ async fn serve(
         kubelets,
         machines: machines.clone(),
         registrar: options.registrar,
+        budgets: eviction::Budgets::new(context),
         admin_paths: options.admin_paths,
         stop: stop.clone(),
         leaving: leaving.clone(),

@@ -142,8 +142,7 @@ impl Review {
         match self {
             Self::TokenRequest => token::issue(server, &request, &kind, &mut object).await?,
             Self::Eviction => {
-                Box::pin(eviction::evict(&server.registry, &request, &object, options.dry_run))
-                    .await?;
+                Box::pin(eviction::evict(server, &request, &object, options.dry_run)).await?;
                 *object.as_value_mut() = success(201);
             }
             Self::Binding => {
