@@ -135,16 +135,15 @@ impl<'a> Claims<'a> {
         }
         let mut bindings: Vec<Binding> = Vec::new();
         for (claim, class, choice) in &self.delayed {
-            let is_usable = |key: &Key, volume: &PersistentVolume| {
-                volume.is_accessible_from(node, labels)
-                    && !self.taken.contains(key)
+            let is_free = |key: &Key| {
+                !self.taken.contains(key)
                     && bindings.iter().all(|(_, taken)| taken.as_ref() != Some(key))
             };
             let volume = match *choice {
                 Choice::Node(selected) if selected == node => None,
                 Choice::Node(_) => return Err(Reason::NoVolume),
                 Choice::Volume(volume) => Some(volume),
-                Choice::Open => self.storage.volumes.best_match(claim, is_usable),
+                Choice::Open => self.storage.volumes.best_match(claim, node, labels, is_free),
             };
             if !volume.map_or_else(
                 || class.provisions_for(labels),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::pod::NodeSelector;
+use super::pod::{NodeSelector, NodeSelectorTerm};
 use super::{Index, Meta, View, or_default};
 use api::kinds::PERSISTENT_VOLUME;
 use api::kinds::storage::{BIND_COMPLETED, BOUND_BY_CONTROLLER, CLASS_ANNOTATION, SELECTED_NODE};
@@ -255,6 +255,11 @@ impl PersistentVolume {
         let taken = claim.filter(|claim| self.is_for(claim)).map(|claim| &claim.spec.volume_name);
         self.spec.claim_ref.as_ref().is_some_and(|reference| !reference.uid.is_empty())
             && taken.is_none_or(|name| !name.is_empty() && *name != self.meta.name)
+    }
+
+    /// The terms of which a node must satisfy one to mount it; `None` if every node can.
+    pub fn node_terms(&self) -> Option<&[NodeSelectorTerm]> {
+        Some(&self.spec.node_affinity.required.as_ref()?.node_selector_terms)
     }
 
     /// Whether a node can mount it.

@@ -318,16 +318,46 @@ fn the_index_finds_the_volumes_that_a_scan_finds() {
     let (dice, mut index, mut all, mut matches) =
         (&mut Dice(7), VolumeIndex::default(), BTreeMap::new(), 0);
     for _ in 0..500 {
-        let volume: Arc<PersistentVolume> = read(random_storage(dice));
+        let mut volume = random_storage(dice);
+        if !dice.one_in(4) {
+            let terms = [(); 2].map(|()| {
+                let (list, key) = if dice.one_in(2) { ("matchFields", "metadata.name") } else { ("matchExpressions", "host") };
+                json!({list: [{"key": key, "operator": dice.pick(&["In", "In", "NotIn"]), "values": [dice.pick(&["a", "b", "c"])]}]})
+            });
+            volume["spec"]["nodeAffinity"] = json!({"required": {"nodeSelectorTerms": terms}});
+        }
+        let volume: Arc<PersistentVolume> = read(volume);
         let (key, new) = (Key::cluster(&volume.meta.name), (!dice.one_in(5)).then_some(volume));
         index.set(&key, new.as_ref());
         all.insert(key, new);
         let claim: Arc<PersistentVolumeClaim> = read(random_storage(dice));
-        let best = claim.best_match(all.values().flatten()).map(Arc::as_ptr);
-        assert_eq!(index.best_match(&claim, |_, _| true).map(Arc::as_ptr), best);
+        let labels = BTreeMap::from([("host".to_owned(), "b".to_owned())]);
+        let accessible = all.values().flatten().filter(|one| one.is_accessible_from("a", &labels));
+        let best = claim.best_match(accessible).map(Arc::as_ptr);
+        assert_eq!(index.best_match(&claim, "a", &labels, |_| true).map(Arc::as_ptr), best);
         let is_reserved = claim.reserved(all.values().flatten()).is_some();
         assert_eq!(index.reserved_for(&claim).is_some(), is_reserved);
         matches += usize::from(is_reserved && best.is_some());
     }
     assert!(matches > 0);
+}
+
+#[test]
+fn a_claim_visits_no_local_volume_of_another_node() {
+    for size in [100, 1000] {
+        let mut index = VolumeIndex::default();
+        for name in (0..size).map(|nth| nth.to_string()) {
+            let term =
+                json!({"matchExpressions": [{"key": "host", "operator": "In", "values": [name]}]});
+            let spec = json!({"nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}});
+            let volume =
+                json!({"metadata": {"name": name}, "spec": spec, "status": {"phase": "Available"}});
+            index.set(&Key::cluster(name), Some(&read(volume)));
+        }
+        let (labels, before) =
+            ([("host".to_owned(), "99".to_owned())].into(), client::visits::total());
+        let found = index.best_match(&PersistentVolumeClaim::default(), "n", &labels, |_| true);
+        assert_eq!(found.expect("its own").meta.name, "99");
+        assert_eq!(client::visits::total() - before, 1);
+    }
 }
