@@ -10,6 +10,9 @@ use client::view::{PersistentVolume, PersistentVolumeClaim};
 /// A volume's class, number of access modes, and size.
 type Rank = (String, usize, Quantity);
 
+/// After so many unsuitable volumes, a claim with a selector looks among those that it selects.
+const SKIPPED_MAX: usize = 4;
+
 /// Finds the best volume for a claim, without visiting those that are bound, too small, or of
 /// another class.
 pub(super) struct AvailableVolumes {
@@ -29,6 +32,7 @@ impl AvailableVolumes {
     ) -> Option<Arc<PersistentVolume>> {
         let (wanted_class, wanted_size) = (claim.class().unwrap_or_default(), claim.size());
         let (mut found, mut resume_at) = (None, Some(0));
+        let (selector, mut skipped) = (claim.spec.selector.as_ref(), 0);
         while let Some(modes) = resume_at.take() {
             let first = (wanted_class.to_owned(), modes, wanted_size);
             self.by_rank.walk(first, |(class, modes, size), key| {
@@ -41,10 +45,14 @@ impl AvailableVolumes {
                     return false;
                 }
                 found = self.volumes.get(key).filter(|one| claim.best_match([one]).is_some());
-                found.is_none()
+                skipped += usize::from(found.is_none() && selector.is_some());
+                found.is_none() && skipped < SKIPPED_MAX
             });
         }
-        found
+        match selector.filter(|_| skipped == SKIPPED_MAX) {
+            Some(selector) => claim.best_match(&self.volumes.matching("", selector)).cloned(),
+            None => found,
+        }
     }
 }
 
@@ -86,5 +94,22 @@ mod tests {
             matches += usize::from(scanned.is_some());
         }
         assert!((100..300).contains(&matches), "{matches}");
+    }
+
+    #[test]
+    fn a_selector_finds_its_volume_with_as_many_visits_among_ten_times_the_others() {
+        let costs = [100, 1000].map(|count| {
+            let available = AvailableVolumes::new(Cache::default());
+            for name in (0..count).map(|nth| nth.to_string()) {
+                let meta = json!({"name": name, "labels": {"disk": name}});
+                let volume = json!({"metadata": meta, "status": {"phase": "Available"}});
+                available.volumes.put(from_value(volume).expect("a volume"));
+            }
+            let (mut claim, before) = (PersistentVolumeClaim::default(), client::visits::total());
+            claim.spec.selector = api::LabelSelector::parse("disk=99").ok();
+            assert_eq!(available.best_match(&claim).expect("one").meta.name, "99");
+            client::visits::total() - before
+        });
+        assert_eq!(costs[0], costs[1]);
     }
 }

@@ -9,25 +9,40 @@ use std::sync::Arc;
 
 use api::{Key, Quantity};
 use client::key_index::KeyIndex;
+use client::selectors::SelectorIndex;
 use client::view::{PersistentVolume, PersistentVolumeClaim};
 
 #[derive(Default)]
 pub(super) struct WaitingClaims {
     claims: BTreeMap<Key, Arc<PersistentVolumeClaim>>,
-    by_class_and_size: KeyIndex<(String, Reverse<Quantity>)>,
+    /// Claims of one class with equal selectors form a group. The class stands for the namespace.
+    groups: SelectorIndex<String>,
+    /// The number of claims in each group.
+    counts: BTreeMap<String, usize>,
+    by_group_and_size: KeyIndex<(String, Reverse<Quantity>)>,
     /// The volumes that each claim was woken for.
     offers: BTreeMap<Key, Vec<Key>>,
 }
 
 impl WaitingClaims {
     pub(super) fn insert(&mut self, claim: &Arc<PersistentVolumeClaim>) {
-        let key = claim.meta.key();
-        let old = self.claims.insert(key.clone(), Arc::clone(claim));
-        self.by_class_and_size.replace(&key, old.as_deref().map(rank), Some(rank(claim)));
+        let (key, rank) = (claim.meta.key(), rank(claim));
+        self.remove(&key);
+        let selector = claim.spec.selector.clone().unwrap_or_default();
+        self.groups.insert(rank.0.clone(), claim.class().unwrap_or_default(), selector);
+        self.by_group_and_size.replace(&key, None, Some(rank));
+        self.claims.insert(key, Arc::clone(claim));
+        *self.counts.entry(group_of(claim)).or_default() += 1;
     }
 
     pub(super) fn remove(&mut self, key: &Key) {
-        self.by_class_and_size.replace(key, self.claims.remove(key).as_deref().map(rank), None);
+        let Some(claim) = self.claims.remove(key) else { return };
+        self.by_group_and_size.replace(key, Some(rank(&claim)), None);
+        let group = group_of(&claim);
+        match self.counts.remove(&group) {
+            Some(count @ 2..) => _ = self.counts.insert(group, count - 1),
+            _ => self.groups.remove(&group),
+        }
     }
 
     /// Removes a claim, and returns the volumes to offer again after its sync.
@@ -39,12 +54,16 @@ impl WaitingClaims {
     /// Removes and returns the largest claim that a volume fits. It must then be synced.
     pub(super) fn offer(&mut self, volume: &Arc<PersistentVolume>) -> Option<Key> {
         let (class, _, size) = super::available::rank(volume)?;
-        let mut found = None;
-        self.by_class_and_size.walk((class.clone(), Reverse(size)), |(of_claim, _), key| {
-            found = self.claims[key].best_match([volume]).map(|_| key.clone());
-            found.is_none() && *of_claim == class
-        });
-        let key = found?;
+        let fitting =
+            self.groups.matching(&class, &volume.meta.labels).into_iter().filter_map(|group| {
+                let mut found = None;
+                self.by_group_and_size.walk((group.clone(), Reverse(size)), |(own, size), key| {
+                    found = self.claims[key].best_match([volume]).map(|_| (*size, key.clone()));
+                    found.is_none() && *own == group
+                });
+                found
+            });
+        let (_, key) = fitting.min()?;
         self.remove(&key);
         self.offers.entry(key.clone()).or_default().push(volume.meta.key());
         Some(key)
@@ -52,7 +71,11 @@ impl WaitingClaims {
 }
 
 fn rank(claim: &PersistentVolumeClaim) -> (String, Reverse<Quantity>) {
-    (claim.class().unwrap_or_default().to_owned(), Reverse(claim.size()))
+    (group_of(claim), Reverse(claim.size()))
+}
+
+fn group_of(claim: &PersistentVolumeClaim) -> String {
+    format!("{}/{:?}", claim.class().unwrap_or_default(), claim.spec.selector)
 }
 
 #[cfg(test)]
@@ -75,6 +98,10 @@ mod tests {
         for count in [100, 1000] {
             let mut waiting = WaitingClaims::default();
             for nth in 0..count {
+                let mut selective = object::<PersistentVolumeClaim>(&format!("c{nth}"), "b", "3Gi");
+                let selector = api::LabelSelector::parse(&format!("disk={nth}")).ok();
+                Arc::get_mut(&mut selective).expect("new").spec.selector = selector;
+                waiting.insert(&selective);
                 waiting.insert(&object(&format!("a{nth}"), "b", "1Gi"));
                 waiting.insert(&object(&format!("b{nth}"), "b", "2Gi"));
             }
@@ -86,7 +113,15 @@ mod tests {
                 assert_eq!(claim.name, name);
                 assert_eq!(waiting.begin_sync(&claim), [Key::cluster("large")]);
             }
-            assert_eq!(client::visits::total(), before);
+            let mut labelled = object::<PersistentVolume>("labelled", "b", "3Gi");
+            Arc::get_mut(&mut labelled).expect("new").meta.labels =
+                [("disk".into(), "7".into())].into();
+            assert_eq!(waiting.offer(&labelled).expect("it fits").name, "c7");
+            assert_eq!(
+                client::visits::total() - before,
+                5,
+                "one for each group that selects a volume"
+            );
         }
     }
 }
