@@ -98,7 +98,7 @@ fn find(
     let target = head.uri.path_and_query().ok_or(BAD)?;
     let to_https = client.scheme == Scheme::Http
         && (options.force_ssl_redirect
-            || options.ssl_redirect && table.borrow().has_tls(&name, &route.ingress.source))
+            || options.ssl_redirect && routes.has_tls(&route.ingress.source))
         && !path.bytes.starts_with(ACME);
     let redirect = if to_https {
         let location = match table.borrow().https_port {

@@ -32,11 +32,22 @@ pub(super) struct Route {
 }
 
 /// The routes for a host. They are matched without the table's lock: an expression may take long.
-pub(super) struct Routes([Option<Arc<[Arc<Route>]>>; 3]);
+#[derive(Default)]
+pub(super) struct Routes {
+    /// Of the host itself, its wildcard, and any host.
+    lists: [Option<Arc<[Arc<Route>]>>; 3],
+    has_own_tls: bool,
+    has_wildcard_tls: bool,
+}
 
 impl Routes {
+    /// Whether the host is meant for HTTPS. A wildcard says nothing about an Ingress without TLS.
+    pub(super) fn has_tls(&self, ingress: &Ingress) -> bool {
+        self.has_own_tls || self.has_wildcard_tls && scheme_of(ingress) == Scheme::Https
+    }
+
     pub(super) fn find(&self, path: &[u8]) -> Option<Arc<Route>> {
-        let mut routes = self.0.iter().flatten().flat_map(|routes| routes.iter());
+        let mut routes = self.lists.iter().flatten().flat_map(|routes| routes.iter());
         routes.find(|route| route.rule.path.matches(path)).cloned()
     }
 }
@@ -229,18 +240,19 @@ impl Table {
     }
 
     pub(super) fn routes(&self, host: &str) -> Routes {
-        let mut lists = names(host).filter_map(|name| self.hosts.get(name)).map(|host| {
-            let list = || host.paths.values().rev().filter_map(|one| one.route.clone()).collect();
-            Arc::clone(host.routes.get_or_init(list))
-        });
-        Routes(std::array::from_fn(|_| lists.next()))
-    }
-
-    /// Whether a host is meant for HTTPS. A wildcard says nothing about an Ingress without TLS.
-    pub(super) fn has_tls(&self, host: &str, ingress: &Ingress) -> bool {
-        let counts = |name: &&str| *name == host || scheme_of(ingress) == Scheme::Https;
-        names(host).filter(counts).any(|name| self.first_listed(name).is_some())
-            || self.implied_certificate(host).is_some()
+        let mut routes = Routes::default();
+        for (name, list) in names(host).zip(&mut routes.lists) {
+            let Some(found) = self.hosts.get(name) else { continue };
+            let make = || found.paths.values().rev().filter_map(|one| one.route.clone()).collect();
+            *list = Some(Arc::clone(found.routes.get_or_init(make)));
+            let is_listed = !name.is_empty() && !found.listed.is_empty();
+            if name == host {
+                routes.has_own_tls = is_listed || self.implied_certificate(host).is_some();
+            } else {
+                routes.has_wildcard_tls |= is_listed;
+            }
+        }
+        routes
     }
 
     pub(super) fn certificate(&self, host: &str) -> Option<Arc<CertifiedKey>> {

@@ -62,7 +62,7 @@ impl Follower {
         Some((
             name(&route),
             route.canary.as_deref().map(name),
-            table.has_tls(host, &route.ingress.source),
+            table.routes(host).has_tls(&route.ingress.source),
         ))
     }
 }

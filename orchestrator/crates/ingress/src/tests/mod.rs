@@ -123,9 +123,9 @@ fn annotations_change_no_more_than_they_say() {
 fn the_wildcard_certificate_of_another_ingress_redirects_nothing() {
     let (mut table, plain) = (Table::default(), compile(&[], "b.test", "Prefix", "/"));
     add(&mut table, compile(&[], "*.test", "Prefix", "/tls"), &["*.test"]);
-    assert!(!table.has_tls("b.test", &plain.source));
+    assert!(!table.routes("b.test").has_tls(&plain.source));
     add(&mut table, compile(&[], "b.test", "Prefix", "/tls"), &["b.test"]);
-    assert!(table.has_tls("b.test", &plain.source));
+    assert!(table.routes("b.test").has_tls(&plain.source));
 }
 
 #[test]
@@ -177,7 +177,7 @@ fn an_unlisted_host_takes_a_valid_certificate_unless_an_older_ingress_lists_it()
     let mut entry = Entry::new(Arc::clone(&ingress));
     entry.implied.push(("a.test".to_owned(), Arc::clone(&implied)));
     table.update(vec![(ingress.source.meta.key(), Some(entry))]);
-    assert!(table.has_tls("a.test", &ingress.source));
+    assert!(table.routes("a.test").has_tls(&ingress.source));
     for (path, winner) in [("/3", &implied), ("/1", &listed)] {
         let mut entry = Entry::new(compile(&[], "a.test", "Prefix", path));
         entry.listed.push(("*.test".to_owned(), Some(Arc::clone(&listed))));
