@@ -85,6 +85,22 @@ impl<K: Ord + Clone> SelectorIndex<K> {
     }
 }
 
+/// The objects that meet a selector's rarest requirement, from an index that finds those
+/// `with_label`. `None` if the selector names no label value.
+pub fn rarest<'a, I: Iterator + Clone>(
+    selector: &'a LabelSelector,
+    with_label: impl Fn(&'a str, &'a str) -> I + Copy,
+) -> Option<Vec<I::Item>> {
+    let indexed = selector.requirements.iter();
+    let indexed = indexed.filter(|one| matches!(one.operator, Operator::Equals | Operator::In));
+    let lists = indexed.map(|one| one.values.iter().flat_map(move |it| with_label(&one.key, it)));
+    let lists = Vec::from_iter(lists);
+    // Reading the lists in step finds the shortest without reading the others to their ends.
+    let mut rests = lists.clone();
+    let shortest = (0..rests.len()).cycle().find(|nth| rests[*nth].next().is_none())?;
+    Some(lists[shortest].clone().collect())
+}
+
 /// The selectors of a cache's objects, which the cache keeps current.
 #[derive(Debug, Clone, Default)]
 pub struct Selecting(Arc<RwLock<SelectorIndex<Key>>>);

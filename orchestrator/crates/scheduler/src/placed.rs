@@ -5,7 +5,8 @@ use std::hash::Hash;
 use std::sync::Arc;
 
 use super::fingerprint::{Fingerprint, fingerprint};
-use api::selector::{LabelSelector, Operator};
+use api::selector::LabelSelector;
+use client::selectors::rarest;
 use client::view::Pod;
 use client::visits;
 
@@ -76,22 +77,9 @@ impl PlacedPods {
         namespace: Option<&str>,
         selector: &LabelSelector,
     ) -> Vec<&Placed> {
-        let indexed = selector.requirements.iter();
-        let indexed = indexed.filter(|one| matches!(one.operator, Operator::Equals | Operator::In));
-        let lists = Vec::from_iter(indexed.map(|one| {
-            one.values
-                .iter()
-                .flat_map(move |value| self.uids(namespace, Property::Label(&one.key, value)))
-        }));
-        if lists.is_empty() {
-            return self.with(namespace, Property::Any);
-        }
-        // Reading the lists in step finds the shortest without reading the others to their ends.
-        let mut rests = lists.clone();
-        loop {
-            if let Some(shortest) = rests.iter_mut().position(|rest| rest.next().is_none()) {
-                return self.resolve(lists[shortest].clone());
-            }
+        match rarest(selector, |key, value| self.uids(namespace, Property::Label(key, value))) {
+            Some(uids) => self.resolve(uids.into_iter()),
+            None => self.with(namespace, Property::Any),
         }
     }
 

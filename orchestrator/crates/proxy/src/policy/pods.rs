@@ -7,8 +7,8 @@ use std::hash::{BuildHasher as _, Hash, RandomState};
 use std::sync::Arc;
 
 use super::members::PodSummary;
-use api::selector::Operator;
 use api::{Key, LabelSelector};
+use client::selectors::rarest;
 
 #[derive(Default)]
 pub(super) struct Pods {
@@ -54,23 +54,12 @@ impl Pods {
         namespace: Option<&str>,
         selector: &LabelSelector,
     ) -> Vec<&Key> {
-        let required = selector.requirements.iter();
-        let required =
-            required.filter(|one| matches!(one.operator, Operator::Equals | Operator::In));
-        let lists = Vec::from_iter(required.map(|one| {
-            one.values.iter().flat_map(|value| self.with(&Term::Label(&one.key, value), namespace))
-        }));
-        if lists.is_empty() {
+        let labelled =
+            rarest(selector, |key, value| self.with(&Term::Label(key, value), namespace));
+        labelled.unwrap_or_else(|| {
             let keys = self.by_key.range(first_of(namespace)..).map(|(key, _)| &**key);
-            return keys.take_while(|key| is_in(key, namespace)).collect();
-        }
-        // All lists advance together, so none is read beyond the length of the shortest.
-        let mut cursors = lists.clone();
-        loop {
-            if let Some(shortest) = cursors.iter_mut().position(|list| list.next().is_none()) {
-                return lists[shortest].clone().collect();
-            }
-        }
+            keys.take_while(|key| is_in(key, namespace)).collect()
+        })
     }
 
     fn with<'a, 'n>(
