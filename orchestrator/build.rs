@@ -33,7 +33,7 @@ fn main() {
     println!("cargo::rerun-if-env-changed=ORCHESTRATOR_PORTABLE");
     let portable = std::env::var_os("ORCHESTRATOR_PORTABLE").is_some();
     for option in if portable { &[FOLD][..] } else { &[FOLD, PACK] } {
-        if variable("PROFILE") == "release" && works(option) {
+        if variable("DEBUG") == "false" && works(option) {
             println!("cargo::rustc-link-arg-bins={option}");
         }
     }

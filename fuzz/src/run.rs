@@ -15,6 +15,7 @@
 //! instead of unwinding.
 
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
+use std::io::Write as _;
 use std::panic;
 use std::process::ExitCode;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -31,7 +32,7 @@ pub struct Target {
 }
 
 /// How long all targets together are run without being told otherwise: for those who work on them.
-/// `tests/run` asks for minutes.
+/// `tests/run --all` asks for minutes.
 const SECONDS: u64 = 20;
 /// How long a target runs before the next one has its turn.
 const SLICE: Duration = Duration::from_millis(300);
@@ -193,22 +194,34 @@ fn number(variable: &str) -> Option<u64> {
 }
 
 /// A test program of its own: `cargo test -p fuzz -- NAME` runs the targets whose names hold `NAME`.
+///
+/// It takes libtest's `--list`, `--ignored` and `--exact`. With those a runner starts each target in
+/// a process of its own, and the target gets the time that it would have had among all.
 #[must_use]
-pub fn main(targets: &[Target]) -> ExitCode {
-    let wanted: Vec<_> = std::env::args().skip(1).filter(|arg| !arg.starts_with('-')).collect();
-    let listed = std::env::args().any(|arg| arg == "--list");
+pub fn main(all: &[Target]) -> ExitCode {
+    let args = Vec::from_iter(std::env::args().skip(1));
+    let has = |flag: &str| args.iter().any(|arg| arg == flag);
+    let wanted = Vec::from_iter(args.iter().filter(|arg| !arg.starts_with('-') && *arg != "terse"));
     let is_wanted = |target: &Target| {
         let name = format!("fuzz::{}", target.name);
-        !listed && (wanted.is_empty() || wanted.iter().any(|part| name.contains(part.as_str())))
+        let fits = |part: &&String| name == **part || !has("--exact") && name.contains(*part);
+        !has("--ignored") && (wanted.is_empty() || wanted.iter().any(fits))
     };
-    let targets: Vec<_> = targets.iter().copied().filter(is_wanted).collect();
-    if targets.is_empty() {
+    let targets: Vec<_> = all.iter().copied().filter(is_wanted).collect();
+    if has("--list") {
+        for target in &targets {
+            let _ = writeln!(std::io::stdout(), "fuzz::{}: test", target.name);
+        }
+    }
+    if has("--list") || targets.is_empty() {
         return ExitCode::SUCCESS;
     }
     let cores = thread::available_parallelism().map_or(1, usize::from);
     let chance = RandomState::new().build_hasher().finish();
+    let total = Duration::from_secs(number("FUZZ_SECONDS").unwrap_or(SECONDS));
+    let share = cores.min(all.len()) as f64 / all.len() as f64;
     let plan = Plan {
-        total: Duration::from_secs(number("FUZZ_SECONDS").unwrap_or(SECONDS)),
+        total: if has("--exact") { total.mul_f64(share) } else { total },
         first: number("FUZZ_SEED").unwrap_or(chance),
         workers: cores.min(targets.len()),
         patience: PATIENCE,

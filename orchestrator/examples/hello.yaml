@@ -2,7 +2,7 @@
 #
 #   orchestrator apply -f orchestrator/examples/hello.yaml
 #   orchestrator get pods
-#   curl "http://$(orchestrator get service hello -o jsonpath='{.spec.clusterIP}')"
+#   curl --retry 5 --retry-connrefused "http://$(orchestrator get service hello -o jsonpath='{.spec.clusterIP}')"
 apiVersion: apps/v1
 kind: Deployment
 metadata:

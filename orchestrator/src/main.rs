@@ -7,6 +7,12 @@
 
 use std::process::ExitCode;
 
+/// Read here and not in the library, so that a new commit compiles only this file again.
+const COMMIT: &str = git_version::git_version!(
+    args = ["--always", "--abbrev=8", "--exclude=*"],
+    fallback = "unknown"
+);
+
 fn main() -> ExitCode {
     let mut args = std::env::args_os();
     let is_shim = args.nth(1).is_some_and(|role| role == "shim");
@@ -17,5 +23,5 @@ fn main() -> ExitCode {
         return orchestrator::cli::shim(args.collect());
     }
     allocator::release_in_background();
-    orchestrator::cli::main()
+    orchestrator::cli::main_of_commit(COMMIT)
 }

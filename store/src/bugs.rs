@@ -1,6 +1,6 @@
 //! Seeded bugs: mistakes that the simulation switches on, one at a time, to show that it finds them.
 //!
-//! They exist only with the cargo feature `seeded-bugs`, which nothing but a dev-dependency asks for.
+//! They exist only with the cargo feature `seeded-bugs`, which nothing but the simulation asks for.
 //! Without it [`Bug::is_seeded`] is the constant `false`, and the compiler drops the code behind it.
 
 /// A mistake that a replicated store could make.

@@ -1,4 +1,4 @@
-//! The commands in the Raft log, and their results.
+//! The commands in the Raft log, and their results. Pure.
 //!
 //! Every change of the store is a [`Command`], committed by Raft, written to the log in the
 //! encoding of [`encode`], and applied by `machine` in log order. A command holds all that applying

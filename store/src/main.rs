@@ -21,6 +21,12 @@ use store::Node;
 use store::config::{Config, ConfigError, LogConfig, LogOutput, Request};
 use tokio::signal::unix::{self, SignalKind};
 
+/// Read here and not in the library, so that a new commit compiles only this file again.
+const COMMIT: &str = git_version::git_version!(
+    args = ["--always", "--abbrev=8", "--exclude=*"],
+    fallback = "unknown"
+);
+
 fn main() -> ExitCode {
     allocator::refuse_huge_pages();
     raise_open_files();
@@ -194,13 +200,14 @@ fn lock_memory() -> Result<(), LockError> {
     mlockall(MlockAllFlags::MCL_CURRENT | MlockAllFlags::MCL_FUTURE).map_err(LockError)
 }
 
-/// Four lines, the first of which scripts read. Under etcd's name all four begin as etcd's do.
+/// Scripts read the first line. Under etcd's name there are four, which begin as etcd's do.
 fn version(as_etcd: bool) -> String {
     let (api, own) = (store::SERVER_VERSION, env!("CARGO_PKG_VERSION"));
     let (os, arch) = (std::env::consts::OS, std::env::consts::ARCH);
     if !as_etcd {
         return format!(
-            "etcd Version: {api}\nstore Version: {own}\nLanguage: Rust\nOS/Arch: {os}/{arch}\n"
+            "etcd Version: {api}\nstore Version: {own}\nLanguage: Rust\nOS/Arch: {os}/{arch}\n\
+             Git SHA: {COMMIT}\n"
         );
     }
     let arch = match arch {
@@ -209,7 +216,8 @@ fn version(as_etcd: bool) -> String {
         other => other,
     };
     format!(
-        "etcd Version: {api}\nGit SHA: store-{own}\nGo Version: none (Rust)\nGo OS/Arch: {os}/{arch}\n"
+        "etcd Version: {api}\nGit SHA: store-{own}-{COMMIT}\nGo Version: none (Rust)\n\
+         Go OS/Arch: {os}/{arch}\n"
     )
 }
 

@@ -1,6 +1,6 @@
 //! The harness: real binaries, real clients, real namespaces.
 //!
-//! Suites live in `it/`, `hosts/`, `machines/` and `observe/` of `tests/`. They start the `store` and
+//! The suites are in `tests/store` and `tests/cluster`. They start the `store` and
 //! `orchestrator` binaries that stand beside them in the target folder, drive them with the tools that
 //! `tests/tools/fetch` brought, and end only what they started. A test that needs root asks
 //! [`root`] first; without root it names itself and counts as skipped.
@@ -15,6 +15,7 @@ pub mod load;
 pub mod machines;
 pub mod measure;
 pub mod http;
+mod ports;
 pub mod process;
 pub mod server;
 pub mod tools;
@@ -32,13 +33,16 @@ pub fn root(test: &str) -> bool {
     root
 }
 
-/// Records `test` as skipped, with the reason.
+/// Records `test`, or a check of it, as skipped, with the reason.
+///
+/// # Panics
+/// When the record cannot be written: the test would count as passed.
 pub fn skip(test: &str, reason: &str) {
     eprintln!("SKIPPED {test}: {reason}");
-    if let Some(path) = std::env::var_os("TESTS_SKIPPED")
-        && let Ok(mut file) = std::fs::OpenOptions::new().append(true).create(true).open(path)
-    {
-        // The list is a courtesy to the reader; a test does not fail for want of it.
-        let _ = writeln!(file, "{test}: {reason}");
+    if let Some(path) = std::env::var_os("TESTS_SKIPPED") {
+        // One write, because tests run side by side.
+        let line = format!("{test}: {reason}\n");
+        let file = std::fs::OpenOptions::new().append(true).create(true).open(path);
+        file.and_then(|mut file| file.write_all(line.as_bytes())).expect("the list is writable");
     }
 }

@@ -12,6 +12,9 @@ use nix::unistd::Pid;
 /// How long a test waits for something that a healthy machine does in well under a second.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 
+/// The pause between two looks at a child's log or status.
+const PROCESS_POLL: Duration = Duration::from_millis(5);
+
 /// A running child.
 pub struct Process {
     child: Child,
@@ -55,7 +58,7 @@ impl Process {
     /// # Panics
     /// When the process ends or patience does.
     pub fn wait_for(&mut self, text: &str, from: usize) {
-        let deadline = Instant::now() + PATIENCE;
+        let start = Instant::now();
         loop {
             if self.output().get(from..).is_some_and(|tail| tail.contains(text)) {
                 return;
@@ -63,8 +66,8 @@ impl Process {
             if let Some(status) = self.ended() {
                 panic!("ended with {status} before saying {text:?}:\n{}", self.output());
             }
-            assert!(Instant::now() < deadline, "never said {text:?}:\n{}", self.output());
-            std::thread::sleep(Duration::from_millis(2));
+            assert!(start.elapsed() < PATIENCE, "never said {text:?}:\n{}", self.output());
+            std::thread::sleep(PROCESS_POLL);
         }
     }
 
@@ -78,13 +81,13 @@ impl Process {
     /// # Panics
     /// When patience ends first.
     pub fn wait(&mut self) -> ExitStatus {
-        let deadline = Instant::now() + PATIENCE;
+        let start = Instant::now();
         loop {
             if let Some(status) = self.ended() {
                 return status;
             }
-            assert!(Instant::now() < deadline, "does not end:\n{}", self.output());
-            std::thread::sleep(Duration::from_millis(2));
+            assert!(start.elapsed() < PATIENCE, "does not end:\n{}", self.output());
+            std::thread::sleep(PROCESS_POLL);
         }
     }
 
@@ -108,18 +111,24 @@ impl Drop for Process {
     }
 }
 
+/// The pause between two looks at something that has been awaited since `start`. A look may start a
+/// `kubectl`, so the pause grows: it adds at most a quarter to the wait.
+pub fn poll_interval(start: Instant) -> Duration {
+    (start.elapsed() / 4).clamp(Duration::from_millis(2), Duration::from_millis(250))
+}
+
 /// Waits for a level condition.
 ///
 /// # Panics
 /// With `what` when patience ends first.
 pub fn eventually<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let start = Instant::now();
     loop {
         if let Some(value) = condition() {
             return value;
         }
-        assert!(Instant::now() < deadline, "never happened: {what}");
-        std::thread::sleep(Duration::from_millis(10));
+        assert!(start.elapsed() < PATIENCE, "never happened: {what}");
+        std::thread::sleep(poll_interval(start));
     }
 }
 

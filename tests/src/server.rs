@@ -1,10 +1,9 @@
 //! Members on the loopback interface: our `store`, or a real etcd to compare it with.
 
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::atomic::{AtomicU16, Ordering};
 
+pub use crate::ports::free_port;
 use crate::process::Process;
 use crate::tools;
 
@@ -28,25 +27,6 @@ pub struct Server {
     program: Program,
     peer_port: u16,
     extra: Vec<String>,
-}
-
-/// Ports are handed out below the range that the kernel gives to outgoing connections.
-static NEXT_PORT: AtomicU16 = AtomicU16::new(0);
-
-/// A loopback port that nobody listens on.
-///
-/// # Panics
-/// When none is free.
-pub fn free_port() -> u16 {
-    let start = u16::try_from(std::process::id() % 8000).expect("below 8000") + 20_000;
-    for _ in 0..4000 {
-        let port = start.wrapping_add(NEXT_PORT.fetch_add(1, Ordering::Relaxed)) % 32_000;
-        let port = if port < 20_000 { port % 12_000 + 20_000 } else { port };
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
-            return port;
-        }
-    }
-    panic!("no free port between 20000 and 32000");
 }
 
 impl Server {

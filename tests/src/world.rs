@@ -65,3 +65,11 @@ pub fn text(output: &Output) -> String {
         String::from_utf8_lossy(&output.stderr)
     )
 }
+
+/// Asserts that a program's output holds `needle`, and no panic.
+#[track_caller]
+pub fn assert_error(output: &Output, needle: &str) {
+    let text = text(output);
+    assert!(text.contains(needle), "{needle:?} is not in:\n{text}");
+    assert!(!text.contains("panicked"), "a panic is not an error message:\n{text}");
+}

@@ -33,6 +33,16 @@ use up::standalone;
 
 /// Runs the sub-command named by the process's arguments.
 pub fn main() -> ExitCode {
+    main_with_version(env!("CARGO_PKG_VERSION"))
+}
+
+/// [`main`] for this package's binary, whose version names the commit that it was built from.
+#[doc(hidden)]
+pub fn main_of_commit(commit: &str) -> ExitCode {
+    main_with_version(&format!("{} ({commit})", env!("CARGO_PKG_VERSION")))
+}
+
+fn main_with_version(version: &str) -> ExitCode {
     if init::is_needed() {
         return init::run().inspect_err(print_error).unwrap_or(ExitCode::FAILURE);
     }
@@ -45,7 +55,11 @@ pub fn main() -> ExitCode {
     }
     let (args, sources) = match settings::parse(&words, settings::DEFAULT_FILE.as_ref()) {
         Ok(parsed) => parsed,
-        // Help and version are "errors" of the parser too: it knows where each is printed.
+        // Version and help are "errors" of the parser too.
+        Err(Failure::Usage(error)) if error.kind() == clap::error::ErrorKind::DisplayVersion => {
+            let _ = print_version(version);
+            return ExitCode::SUCCESS;
+        }
         Err(Failure::Usage(error)) if !error.use_stderr() => {
             let _ = error.print();
             return ExitCode::SUCCESS;
@@ -59,6 +73,7 @@ pub fn main() -> ExitCode {
     {
         let _ = writeln!(std::io::stdout(), "{note}");
     }
+    let run = |command| run(command, version);
     local::run(args.command, &sources.matches, &words, run).unwrap_or_else(|error| {
         print_error(&anyhow::Error::msg(sources.annotate(format!("{error:#}"))));
         ExitCode::FAILURE
@@ -70,7 +85,7 @@ pub fn shim(args: Vec<OsString>) -> ExitCode {
     shim::main(args)
 }
 
-fn run(command: Command) -> anyhow::Result<ExitCode> {
+fn run(command: Command, version: &str) -> anyhow::Result<ExitCode> {
     let done = match command {
         Command::Up { args, options, .. } => up::run_with(*args, &options),
         Command::Down { args, options } => up::down::run_with(&args, &options),
@@ -104,13 +119,13 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Service(service) => service.run(),
         Command::Completion(completion) => completion.run(),
         Command::Man(man) => man.run(),
-        Command::Version => version(),
+        Command::Version => print_version(version),
     };
     done.map(|()| ExitCode::SUCCESS)
 }
 
-fn version() -> anyhow::Result<()> {
-    writeln!(std::io::stdout(), "orchestrator {}", env!("CARGO_PKG_VERSION"))?;
+fn print_version(version: &str) -> anyhow::Result<()> {
+    writeln!(std::io::stdout(), "orchestrator {version}")?;
     Ok(())
 }
 

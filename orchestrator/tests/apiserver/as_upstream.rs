@@ -1,4 +1,4 @@
-//! What clients count on, and the recorded answers of `tests/apidiff` do not hold.
+//! What clients count on, and the recorded answers of `tests/suites/apidiff` do not hold.
 
 use std::process::Stdio;
 

@@ -6,7 +6,7 @@
 //! - [`stream`]: one client's call, its watchers and its bounded outbox.
 //! - [`hub`]: tracks synced and lagging (unsynced) watchers, and dispatches events to them.
 //!
-//! This folder is pure: no clock, no tasks, no sockets. `rpc/watch.rs` is the shell that moves
+//! Pure: no clock, no tasks, no sockets. `rpc/watch.rs` is the shell that moves
 //! requests in and messages out.
 
 mod group;

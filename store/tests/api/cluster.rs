@@ -5,11 +5,11 @@ mod continuity;
 mod planned_stop;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use store::config::urls::Url;
 
+use super::ports::free_port;
 use super::*;
 
 /// How long anything may take that needs an election.
@@ -20,18 +20,6 @@ struct Cluster {
     nodes: Vec<Option<Node>>,
     configs: Vec<Config>,
     dir: tempfile::TempDir,
-}
-
-/// A port that was free a moment ago, below those that the system gives to clients, and that no other
-/// test of this process was given.
-pub(super) fn free_port() -> u16 {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let is_free = |port: &u16| std::net::TcpListener::bind(("127.0.0.1", *port)).is_ok();
-    let first = 10_000 + u16::try_from(std::process::id() % 1_000).expect("below 1,000") * 9;
-    (0..1_000)
-        .map(|_| first + NEXT.fetch_add(1, Ordering::Relaxed))
-        .find(is_free)
-        .expect("one of many ports is free")
 }
 
 fn url(port: u16) -> Url {

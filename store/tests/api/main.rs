@@ -12,6 +12,8 @@ mod lease;
 mod members;
 mod names;
 mod port;
+#[path = "../../../tests/src/ports.rs"]
+mod ports;
 mod process;
 mod queue;
 mod released;

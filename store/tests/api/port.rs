@@ -140,7 +140,7 @@ async fn one_socket_serves_both_schemes() {
     let dir = tempfile::tempdir().expect("a temporary folder can be made");
     let mut authority = authority(dir.path());
     authority.files.client_cert_auth = true;
-    let (port, path) = (cluster::free_port(), dir.path().join("socket"));
+    let (port, path) = (ports::free_port(), dir.path().join("socket"));
     let [plain, secure] = ["http", "https"].map(|scheme| format!("{scheme}://127.0.0.1:{port}"));
     let [unix, unixs] = ["unix", "unixs"].map(|scheme| format!("{scheme}://{}", path.display()));
     let world = World::start_with(|config| {

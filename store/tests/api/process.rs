@@ -16,13 +16,6 @@ impl Drop for Process {
     }
 }
 
-/// A port that was free a moment ago, below those that the system gives to clients.
-fn free_port() -> u16 {
-    let is_free = |port: &u16| std::net::TcpListener::bind(("127.0.0.1", *port)).is_ok();
-    let first = 20_000 + u16::try_from(std::process::id() % 10_000).expect("below 10,000");
-    (first..32_000).find(is_free).expect("one of many ports is free")
-}
-
 async fn connected(address: &str) -> Channel {
     let endpoint = tonic::transport::Endpoint::from_shared(address.to_owned()).expect("a URL");
     for _ in 0..200 {
@@ -39,7 +32,7 @@ async fn connected(address: &str) -> Channel {
 #[tokio::test]
 async fn connections_leave_files_for_the_data() {
     let dir = tempfile::tempdir().expect("a temporary folder can be made");
-    let port = free_port();
+    let port = crate::ports::free_port();
     let url = format!("http://127.0.0.1:{port}");
     let mut command = Command::new("sh");
     command.args(["-c", "ulimit -n 200 && exec \"$@\"", "sh", env!("CARGO_BIN_EXE_store")]);

@@ -1,4 +1,4 @@
-# What the commands of the transcripts may use. tests/tests/it/transcripts.rs explains their format.
+# What the commands of the transcripts may use. tests/cluster/e2e/transcripts.rs explains their format.
 exec 2>&1
 set -o pipefail
 unset "${!XDG_@}" {http,https,all}_proxy {HTTP,HTTPS,ALL}_PROXY

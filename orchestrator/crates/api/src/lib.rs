@@ -1,5 +1,5 @@
 //! The object model: what kinds there are, what their objects must look like and how they are
-//! changed, selected and shown.
+//! changed, selected and shown. Pure.
 //!
 //! Everything here is a function of its arguments. The current time is passed in, nothing is read
 //! or sent, and the same input always gives the same answer.

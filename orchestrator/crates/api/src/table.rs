@@ -95,7 +95,7 @@ pub fn render(
 
 /// A kind's `columnDefinitions`, with upstream's format and description where it has none itself.
 fn definitions(kind: &Kind) -> Vec<Value> {
-    /// Kind, column, format and description, as `tests/apidiff` has recorded them. The lines for
+    /// Kind, column, format and description, as `tests/suites/apidiff` has recorded them. The lines for
     /// any kind, `*`, come last.
     const DESCRIBED: &str = include_str!("columns.jsonl");
     let own = if kind.scheme().custom_resource().is_some() { "*" } else { &kind.kind };

@@ -1,4 +1,4 @@
-//! When a scheduled snapshot is due, and which ones retention removes. The time is an argument.
+//! When a scheduled snapshot is due, and which ones retention removes. The time is an argument. Pure.
 //!
 //! The [`Ledger`] outlives the process. It has the time of the last snapshot, so that times missed
 //! while the machine was off or asleep are made up for, by one snapshot. It also names the

@@ -1,4 +1,4 @@
-//! The work queue of a controller, without clock or task.
+//! The work queue of a controller, without clock or task. Pure.
 //!
 //! Controllers are told *which* object to look at, never what happened to it, so equal keys fold
 //! into one:

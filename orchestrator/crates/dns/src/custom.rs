@@ -1,4 +1,4 @@
-//! The administrator's own names and forwarders, and their notation. No sockets, no clock.
+//! The administrator's own names and forwarders, and their notation. No sockets, no clock. Pure.
 //!
 //! | key of the ConfigMap | a line | flag |
 //! |---|---|---|

@@ -1,4 +1,4 @@
-//! The cluster's DNS zone, per the Kubernetes DNS specification 1.1. No sockets, no clock.
+//! The cluster's DNS zone, per the Kubernetes DNS specification 1.1. No sockets, no clock. Pure.
 //!
 //! | name, below the cluster's domain | stands for |
 //! |---|---|

@@ -1,4 +1,5 @@
 //! The documents that describe an image: indexes, manifests and the layers' part of a configuration.
+//! Pure.
 //!
 //! OCI's and Docker's differ in their media types only, so one reading serves both. An index names a
 //! manifest per platform; [`choose`] takes the best one for a machine, as containerd does.

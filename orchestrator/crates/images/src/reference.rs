@@ -1,4 +1,4 @@
-//! Image names: what people type, and the one full form the store keys by.
+//! Image names: what people type, and the one full form the store keys by. Pure.
 //!
 //! `testbox` means `docker.io/library/testbox:latest`, as everywhere in the container world. The
 //! grammar and its completion are those of Docker's `distribution/reference`. A name with a digest

@@ -1,4 +1,4 @@
-//! The bulk API of Elasticsearch and OpenSearch.
+//! The bulk API of Elasticsearch and OpenSearch. Pure.
 
 use serde_json::{Map, Value, json};
 

@@ -1,4 +1,4 @@
-//! OpenTelemetry's protocol for logs, as protobuf over HTTP.
+//! OpenTelemetry's protocol for logs, as protobuf over HTTP. Pure.
 //!
 //! The messages have only the fields that we use, and a `oneof` is the one choice that we make.
 

@@ -1,5 +1,5 @@
 //! The contents of each certificate, and whether the copy on disk is still valid. No files, no
-//! clock.
+//! clock. Pure.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! Which map elements a set of Services needs. No sockets, no clock, no hash order.
+//! Which map elements a set of Services needs. No sockets, no clock, no hash order. Pure.
 //!
 //! A Service port is one key `(address, protocol, port)`. With `n` endpoints it needs one element in
 //! the verdict map, which sends it to the chain that draws a number below `n`, and one element per

@@ -25,10 +25,10 @@ fn every_rpc_has_a_path() {
 }
 
 /// Goal: what the gateway answers was compared with etcd, path by path. Method: each path is asked in
-/// a script whose answers were recorded from etcd (`tests/tests/it/gateway`).
+/// a script whose answers were recorded from etcd (`tests/store/e2e/gateway`).
 #[test]
 fn every_path_is_compared_with_etcd() {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/tests/it/gateway");
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/store/e2e/gateway");
     let scripts = std::fs::read_dir(folder).expect("the scripts are in the repository");
     let mut requested = BTreeSet::new();
     for script in scripts {

@@ -1,4 +1,4 @@
-//! Why a pod that has a node is not ready, has failed, or does not go.
+//! Why a pod that has a node is not ready, has failed, or does not go. Pure.
 
 use api::Object;
 use serde_json::Value;

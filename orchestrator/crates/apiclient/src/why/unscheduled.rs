@@ -1,4 +1,4 @@
-//! Why a pod has no node. The reasons are the scheduler's own, from the `PodScheduled` condition.
+//! Why a pod has no node. The reasons are the scheduler's own, from the `PodScheduled` condition. Pure.
 
 use api::Object;
 use api::selector::LabelSelector;

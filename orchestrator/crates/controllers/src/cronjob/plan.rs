@@ -1,4 +1,4 @@
-//! Plans one reconcile of a CronJob, without I/O.
+//! Plans one reconcile of a CronJob, without I/O. Pure.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

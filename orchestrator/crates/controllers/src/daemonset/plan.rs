@@ -1,4 +1,4 @@
-//! Plans one reconcile of a DaemonSet from the verdicts of its nodes, without I/O.
+//! Plans one reconcile of a DaemonSet from the verdicts of its nodes, without I/O. Pure.
 //!
 //! First, missing pods are created and surplus pods deleted on each node. Once every node has its
 //! pod, a rolling update replaces the pods of old templates in one of two ways:

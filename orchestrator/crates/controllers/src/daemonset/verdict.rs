@@ -1,4 +1,4 @@
-//! Decides what one node needs of a DaemonSet, without I/O and without a look at other nodes.
+//! Decides what one node needs of a DaemonSet, without I/O and without a look at other nodes. Pure.
 
 use std::sync::Arc;
 use std::time::Duration;

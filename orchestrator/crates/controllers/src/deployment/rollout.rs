@@ -1,5 +1,5 @@
 //! Plans one reconcile of a Deployment from its ReplicaSets, without I/O. The rules are those of
-//! Kubernetes, which users and tools rely on.
+//! Kubernetes, which users and tools rely on. Pure.
 //!
 //! ```text
 //! paused ─────────────▶ scale only

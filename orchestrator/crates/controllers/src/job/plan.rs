@@ -1,4 +1,4 @@
-//! Plans one reconcile of a Job, without I/O.
+//! Plans one reconcile of a Job, without I/O. Pure.
 //!
 //! Every pod carries a finalizer until it is counted, so that none can vanish before. Counting takes
 //! two writes, between which a crash may fall at any moment:

@@ -1,4 +1,4 @@
-//! Plans one reconcile of a ReplicaSet from the caches, without I/O.
+//! Plans one reconcile of a ReplicaSet from the caches, without I/O. Pure.
 
 use std::sync::Arc;
 use std::time::Duration;

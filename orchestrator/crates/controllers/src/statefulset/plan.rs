@@ -1,4 +1,4 @@
-//! Plans one reconcile of a StatefulSet, without I/O.
+//! Plans one reconcile of a StatefulSet, without I/O. Pure.
 //!
 //! With `OrderedReady`, the default, a reconcile attends to the lowest ordinal whose
 //! pod is missing or unavailable: it makes one change and waits for the result. Scale-down and

@@ -1,4 +1,4 @@
-//! What the agent does about a Work, given the member's object of that name.
+//! What the agent does about a Work, given the member's object of that name. Pure.
 
 use super::model::{JsonText, Phase, Report, Spec};
 use super::resource::hash;

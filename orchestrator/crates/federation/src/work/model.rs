@@ -1,4 +1,4 @@
-//! The `Work`: the hub's order to one member about one object, and the member's report on it.
+//! The `Work`: the hub's order to one member about one object, and the member's report on it. Pure.
 
 use std::collections::BTreeSet;
 

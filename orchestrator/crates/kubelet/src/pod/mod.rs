@@ -1,4 +1,4 @@
-//! The pure decisions about one pod, from its spec to running containers and their status. The I/O
+//! The decisions about one pod, from its spec to running containers and their status. Pure: the I/O
 //! is in `worker`.
 //!
 //! ```text

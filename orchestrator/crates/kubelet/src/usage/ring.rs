@@ -1,4 +1,4 @@
-//! A bounded run of evenly spaced values.
+//! A bounded run of evenly spaced values. Pure.
 //!
 //! Time is counted in slots: the seconds since 1970, divided by the step. A ring holds only the
 //! slots from its first value to its last, so a short-lived container costs a few bytes.

@@ -1,5 +1,5 @@
 //! Computes the files of a ConfigMap, Secret, downward API or projected volume, without writing
-//! them.
+//! them. Pure.
 
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};

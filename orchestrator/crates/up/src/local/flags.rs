@@ -1,4 +1,4 @@
-//! Which flags of `up` reach which machine. No I/O.
+//! Which flags of `up` reach which machine. No I/O. Pure.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The list of the store's members, and the decisions that follow from it. No I/O.
+//! The list of the store's members, and the decisions that follow from it. No I/O. Pure.
 
 use std::net::SocketAddr;
 

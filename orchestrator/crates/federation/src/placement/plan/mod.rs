@@ -1,5 +1,5 @@
-//! The pure core of placement: from one template, its policy, the members and its Works, to the
-//! writes that are due.
+//! The core of placement: from one template, its policy, the members and its Works, to the
+//! writes that are due. Pure.
 
 mod policy;
 mod template;

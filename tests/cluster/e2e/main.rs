@@ -1,0 +1,14 @@
+//! A cluster on one machine, driven by `kubectl`, Helm and client libraries.
+
+mod access;
+mod bad_input;
+mod hello;
+mod neighbours;
+mod network;
+mod registry;
+mod services;
+mod streams;
+mod transcripts;
+mod upgrade;
+mod volumes;
+mod workloads;

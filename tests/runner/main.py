@@ -1,0 +1,236 @@
+"""`tests/run`: installs what the chosen tests need, builds them, runs them and reports."""
+
+import argparse
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import system
+import times
+from nextest import Build
+from suites import ALL, DEFAULT, EMULATED, SEEDED_BUGS, SHORT, Suite
+
+TOP = Path(__file__).resolve().parents[2]
+TARGET = Path(os.environ.get("CARGO_TARGET_DIR", TOP / "target")).resolve()
+TOOLS = TARGET / "tools"
+SKIPPED = TARGET / "skipped.txt"
+TIMES = TARGET / "times.txt"
+
+CANNOT_RUN_HERE = 3
+# No package registry has the chart that this check needs, so CI may go without.
+MAY_BE_SKIPPED = "prometheus::alerts:"
+
+
+def parse_arguments() -> argparse.Namespace:
+    def listed(suites: tuple[Suite, ...]) -> str:
+        return "\n".join(f"  {suite.name:<20}{suite.summary}" for suite in suites)
+
+    parser = argparse.ArgumentParser(
+        prog="tests/run",
+        usage="tests/run [OPTION...] [FILTER...] [-- HARNESS_OPTION...]",
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+        description="Installs what the tests need and runs them. Run it as root, best in a virtual\n"
+        "machine: without root, the tests that need it are skipped and listed.",
+        epilog=f"suites that --all adds:\n{listed(ALL)}\n\nand --long, in QEMU:\n{listed(EMULATED)}"
+        "\n\nenvironment:\n"
+        "  CI=true             a skipped test fails the run\n"
+        "  FUZZ_SECONDS        how long to fuzz, all targets together\n"
+        "  FUZZ_SEED           the first seed (fuzz/README.md)",
+    )
+    add = parser.add_argument
+    add("filters", nargs="*", metavar="FILTER", help="a part of a test's name, or an executable")
+    add("--all", action="store_true", help="add heavy peers, tests of tools, and long fuzzing")
+    add("--long", action="store_true", help="as --all, and add the suites that run in QEMU")
+    names = [suite.name for suite in (*ALL, *EMULATED)]
+    for option, text in (("--with", "add a suite"), ("--only", "run a suite and not the default")):
+        add(option, action="append", default=[], choices=names, metavar="SUITE", help=text)
+    add(
+        "--profile",
+        default="release",
+        help="cargo's profile: `release` (the default), `checked` for assertions and overflow "
+        "checks in the binaries too, or `dev` for quick rebuilds",
+    )
+    words = sys.argv[1:]
+    end = words.index("--") if "--" in words else len(words)
+    arguments = parser.parse_intermixed_args(words[:end])
+    arguments.harness = words[end + 1 :]
+    # These names were filters before there were suites.
+    for word, name in (("cgroup2", "cgroup2"), ("debian", "debian"), ("apidiff", "tools")):
+        if word in arguments.filters:
+            arguments.filters.remove(word)
+            arguments.only.append(name)
+    return arguments
+
+
+def chosen_suites(arguments: argparse.Namespace) -> list[Suite]:
+    """The suites that run whole."""
+    names = arguments.only + vars(arguments)["with"]
+    suites = [suite for suite in (*ALL, *EMULATED) if suite.name in names]
+    if arguments.filters or arguments.only:
+        return suites
+    wide = (*ALL, *EMULATED) if arguments.long else ALL if arguments.all else ()
+    return [DEFAULT, *wide, *(suite for suite in suites if suite not in wide)]
+
+
+def filterset(text: str, *, exact: bool) -> str:
+    """The tests that have `text` in their name, or whose executable it names."""
+    pattern = re.sub(r"[^\w:]", lambda found: f"\\u{{{ord(found[0]):x}}}", text)
+    if exact:
+        return f"test(={pattern})"
+    return f"test(~{pattern}) | binary_id(={pattern}) | binary_id(#*::{pattern})"
+
+
+def union(filtersets: list[str]) -> str:
+    return " | ".join(f"({one})" for one in filtersets) or "none()"
+
+
+def fetch(tools: list[str]) -> None:
+    subprocess.run(["tests/tools/fetch", TOOLS, *tools], check=True)
+
+
+@dataclass
+class Run:
+    arguments: argparse.Namespace
+    suites: list[Suite]
+    steps: times.Steps = field(default_factory=times.Steps)
+    commands: int = 0
+    failed: int = 0
+
+    def __post_init__(self) -> None:
+        harness: list[str] = self.arguments.harness
+        exact = "--exact" in harness
+        self.filters = {text: filterset(text, exact=exact) for text in self.arguments.filters}
+        self.tests = union([*self.filters.values(), *(suite.tests for suite in self.suites)])
+        # nextest takes libtest's options after `--`, except this one.
+        threads = re.compile(r"--test-threads[= ]\d+")
+        self.options = " ".join(threads.findall(shlex.join(harness))).split()
+        self.harness = shlex.split(threads.sub("", shlex.join(harness)))
+
+    def compile(self) -> list[tuple[Build, str]]:
+        """Returns each build with the filterset of the tests that it is to run."""
+        nextest, profile = TOOLS / "cargo-nextest", self.arguments.profile
+        # The seeded bugs are a feature of the store, which a release must not get.
+        apart = profile == "release"
+        main = Build(nextest, profile, ["--bins", "--tests"], seeded_bugs=not apart)
+        main.compile()
+        builds = [(main, self.tests)]
+        unmatched = [one for one in self.filters.values() if not main.count(one, self.harness)]
+        if apart and (SEEDED_BUGS in self.suites or may_name_seeded_bugs(self.filters, unmatched)):
+            bugs = Build(nextest, profile, ["--test=simulation"], seeded_bugs=True)
+            bugs.compile()
+            builds.append((bugs, f"({self.tests}) & test(/^bugs::/)"))
+            unmatched = [one for one in unmatched if not bugs.count(one, self.harness)]
+        for text, one in self.filters.items():
+            if one in unmatched:
+                sys.exit(f"tests/run: no test matches {text!r}")
+        return builds
+
+    def install(self, main: Build) -> None:
+        suites = [DEFAULT, *self.suites]
+        if self.filters:
+            named = union(list(self.filters.values()))
+            peers = [suite for suite in ALL if suite.tools]
+            suites += [one for one in peers if main.count(f"({one.tests}) & ({named})", [])]
+        system.install(package for suite in suites for package in suite.packages.split())
+        fetch([tool for suite in suites for tool in suite.tools.split()])
+
+    def test(self, build: Build, tests: str) -> None:
+        variables = dict(SHORT)
+        for suite in ALL if self.arguments.all or self.arguments.long else self.suites:
+            variables |= suite.environment
+        variables = {name: os.environ.get(name, value) for name, value in variables.items()}
+        self.failed += build.run(tests, [*self.options, "--", *self.harness], variables)
+
+    def command(self, suite: Suite, command: str, main: Build) -> None:
+        folder = "debug" if main.profile == "dev" else main.profile
+        variables = {"CARGO_OPTIONS": " ".join(main.cargo_options()), "BINARIES": TARGET / folder}
+        self.commands += 1
+        if suite in EMULATED and not (system.is_root() and os.uname().machine == "x86_64"):
+            code = CANNOT_RUN_HERE
+        else:
+            environment = {**main.environment, **{k: str(v) for k, v in variables.items()}}
+            code = subprocess.run(command, shell=True, env=environment).returncode
+        if code == CANNOT_RUN_HERE and suite in EMULATED:
+            with SKIPPED.open("a") as skipped:
+                print(f"{suite.name}: needs root, x86-64 and Debian's kernel", file=skipped)
+        elif code != 0:
+            print(f"FAILED: {command}")
+            self.failed += 1
+
+    def execute(self) -> None:
+        with self.steps.step("the test runner"):
+            system.install(system.INDISPENSABLE)
+            fetch(["cargo-nextest"])
+        with self.steps.step("building"):
+            builds = self.compile()
+        main = builds[0][0]
+        with self.steps.step("packages, clients and peers"):
+            self.install(main)
+        if shutil.disk_usage(os.environ.get("TMPDIR", "/tmp")).free < 3 << 30:
+            print("tests/run: under 3 GiB are free for temporary files; nodes will evict pods")
+        for build, tests in builds:
+            if build.count(tests, self.harness):
+                with self.steps.step("testing" if build is main else "testing with seeded bugs"):
+                    self.test(build, tests)
+        for suite in self.suites:
+            for command in suite.commands:
+                with self.steps.step(command):
+                    self.command(suite, command, main)
+
+    def report(self) -> bool:
+        """Prints times and counts, and returns whether the run has passed."""
+        tests = times.of_tests(TIMES)
+        times.report(self.steps.times, tests)
+        skips = SKIPPED.read_text().splitlines()
+        if skips:
+            print("\nskipped:", *sorted(set(skips)), sep="\n  ")
+        if DEFAULT in self.suites and (left := [one for one in ALL if one not in self.suites]):
+            print("\nleft to --all:", *(suite.name for suite in left))
+        # To its harness, a test that skips itself has passed.
+        passed = len(tests) + self.commands - self.failed - len(skips)
+        print(f"\n{passed} passed, {self.failed} failed, {len(skips)} skipped")
+        if os.environ.get("CI") == "true" and any(not s.startswith(MAY_BE_SKIPPED) for s in skips):
+            print("tests/run: with CI=true a skipped test fails the run", file=sys.stderr)
+            return False
+        return self.failed == 0
+
+
+def may_name_seeded_bugs(filters: dict[str, str], unmatched: list[str]) -> bool:
+    """Whether a filter that the first build has no test for is worth the second build."""
+    source = (TOP / "tests/store/simulation/bugs.rs").read_text()
+    names = [f"bugs::{name}" for name in re.findall(r"#\[test\]\nfn (\w+)", source)]
+    return any(text in name for text, one in filters.items() if one in unmatched for name in names)
+
+
+def main() -> int:
+    arguments = parse_arguments()
+    sys.stdout = os.fdopen(sys.stdout.fileno(), "w", buffering=1, closefd=False)
+    os.chdir(TOP)
+    TARGET.mkdir(parents=True, exist_ok=True)
+    for record in (SKIPPED, TIMES):
+        record.write_text("")
+    os.environ.update(
+        CARGO_TARGET_DIR=str(TARGET),
+        PATH=f"{TOOLS / 'path'}:{os.environ['PATH']}:/usr/sbin:/sbin",
+        TESTS_TOOLS=str(TOOLS),
+        TESTS_SKIPPED=str(SKIPPED),
+        TESTS_TIMES=str(TIMES),
+    )
+    run = Run(arguments, chosen_suites(arguments))
+    try:
+        run.execute()
+    except subprocess.CalledProcessError as error:
+        program = error.cmd if isinstance(error.cmd, str) else error.cmd[0]
+        sys.exit(f"tests/run: {program} has failed with exit code {error.returncode}")
+    except KeyboardInterrupt:
+        return 130
+    return 0 if run.report() else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,53 @@
+"""Builds the tests with cargo, and lists and runs them with cargo-nextest."""
+
+import json
+import os
+import subprocess
+from collections.abc import Mapping
+from pathlib import Path
+from xml.etree import ElementTree
+
+HERE = Path(__file__).resolve().parent
+# Where nextest.toml has it written.
+REPORT = HERE.parents[1] / "target/nextest/default/junit.xml"
+TESTS_FAILED = 100
+
+
+class Build:
+    """The binaries and test executables of one profile and one set of features."""
+
+    def __init__(self, nextest: Path, profile: str, targets: list[str], *, seeded_bugs: bool):
+        self.nextest, self.profile, self.targets = nextest, profile, targets
+        # Always the whole workspace: another selection has other features, and is compiled anew.
+        self.selection = ["--locked", "--workspace"]
+        if not seeded_bugs:
+            self.selection.append("--no-default-features")
+        self.environment = {**os.environ, "RUSTC_WRAPPER": str(HERE / "rustc-wrapper")}
+
+    def cargo_options(self) -> list[str]:
+        return [*self.selection, f"--profile={self.profile}"]
+
+    def compile(self) -> None:
+        command = ["cargo", "build", *self.cargo_options(), *self.targets]
+        subprocess.run(command, env=self.environment, check=True)
+
+    def command(self, action: str, tests: str) -> list[str]:
+        options = [f"--config-file={HERE / 'nextest.toml'}", f"--cargo-profile={self.profile}"]
+        options += ["--cargo-quiet", *self.selection, *self.targets, f"--filterset={tests}"]
+        return [str(self.nextest), "nextest", action, *options]
+
+    def count(self, tests: str, harness: list[str]) -> int:
+        command = [*self.command("list", tests), "--message-format=json", "--", *harness]
+        listing = json.loads(subprocess.check_output(command, env=self.environment))
+        cases = [suite["testcases"].values() for suite in listing["rust-suites"].values()]
+        return sum(case["filter-match"]["status"] == "matches" for own in cases for case in own)
+
+    def run(self, tests: str, options: list[str], variables: Mapping[str, str]) -> int:
+        """Runs the tests of a filterset, and returns how many have failed."""
+        runner = f"--config=target.'cfg(all())'.runner=['{HERE / 'timed'}']"
+        command = [*self.command("run", tests), runner, *options]
+        code = subprocess.run(command, env={**self.environment, **variables}).returncode
+        if code not in (0, TESTS_FAILED):
+            raise subprocess.CalledProcessError(code, "cargo-nextest")
+        report = ElementTree.parse(REPORT).getroot()
+        return int(report.attrib["failures"]) + int(report.attrib["errors"]) if code else 0

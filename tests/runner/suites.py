@@ -1,0 +1,157 @@
+"""What `tests/run` runs by default, what `--all` and `--long` add, and what each part needs."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+
+@dataclass(frozen=True)
+class Suite:
+    name: str
+    summary: str
+    # A filterset of cargo-nextest.
+    tests: str = "none()"
+    # Set if the default runs the same tests, for a shorter time: how to run them in full.
+    environment: Mapping[str, str] = field(default_factory=dict)
+    # Checks that are not tests of a Rust executable; each counts as one test.
+    commands: tuple[str, ...] = ()
+    # Names for tests/tools/fetch, and for apt; both in addition to those of the default.
+    tools: str = ""
+    packages: str = ""
+    # A change below one of these prefixes concerns the suite.
+    paths: tuple[str, ...] = ()
+    # What it adds to a run on two cores, with the installation of its tools.
+    minutes: float = 0
+
+
+CRATES = "orchestrator/crates/"
+API = (f"{CRATES}api/", f"{CRATES}apiserver/", f"{CRATES}registry/", f"{CRATES}streams/")
+RAFT = ("store/src/raft/", "store/src/wal/", "store/src/cluster/", "store/src/engine/")
+MACHINE = ("store/src/machine/", "store/src/watch/", "store/src/rpc/", "store/src/command")
+
+SEEDED_BUGS = Suite(
+    "seeded-bugs",
+    "the simulation finds the bugs that are seeded in the store",
+    tests="binary(=simulation) & test(/^bugs::/)",
+    paths=("store/src/bugs.rs", "tests/store/simulation/", "tests/src/jepsen/check/"),
+    minutes=2,
+)
+
+ALL = (
+    Suite(
+        "etcd-clients",
+        "etcd's clients for Python, Node and Rust",
+        tests="binary(=store-e2e) & test(/^clients::/)",
+        tools="python node rust-session",
+        packages="protobuf-compiler libprotobuf-dev",
+        paths=("store/src/rpc/", "store/src/listen/", "proto/", "tests/clients/"),
+        minutes=2,
+    ),
+    Suite(
+        "kubernetes-clients",
+        "Kubernetes' clients for Python, Node and Rust; controller-runtime",
+        tests="test(/^transcripts::(python|node|rust|controller_runtime)$/)",
+        tools="kube-python kube-node kube-rust kube-operator",
+        paths=(*API, "tests/clients/kubernetes/"),
+        minutes=3,
+    ),
+    Suite(
+        "old-clients",
+        "kubectl 1.17 and 1.29, and Helm 3",
+        tests="test(/^transcripts::(oldest_kubectl|older_kubectl|helm_3)$/)",
+        tools="kubectl-1.17 kubectl-1.29 helm-3",
+        paths=(*API, "tests/clients/kubernetes/"),
+        minutes=2,
+    ),
+    Suite(
+        "java-ansible",
+        "two Java clients, Ansible and KubeSpawner",
+        tests="binary(=hosts) & test(/^clients::/)",
+        tools="kube-java kube-tools",
+        packages="maven default-jdk-headless",
+        paths=(*API, "tests/clients/kubernetes/", "tests/cluster/hosts/clients.rs"),
+        minutes=2,
+    ),
+    Suite(
+        "opensearch",
+        "logs are shipped to OpenSearch and by OTLP",
+        tests="test(=sinks::every_line_arrives_once_through_outages_and_kills)",
+        tools="opensearch otlp",
+        packages="default-jdk-headless",
+        paths=(f"{CRATES}log-sink/", f"{CRATES}log-archive/", "tests/cluster/observe/sinks.rs"),
+        minutes=2,
+    ),
+    Suite(
+        "packages",
+        "the .deb, .rpm, tarball and image of each program",
+        tests="binary(=hosts) & test(/^packages::(container|contents)::/)",
+        packages="rpm binutils skopeo systemd",
+        paths=("orchestrator/packaging/", "tests/cluster/hosts/packages"),
+        minutes=2,
+    ),
+    Suite(
+        "jepsen",
+        "faults of five members, and of disks and clocks; the checkers of a cluster",
+        tests="test(/^jepsen::(five_members|three_members_survive_their|a_cluster_that_runs|each_)/)",
+        paths=(*RAFT, "tests/src/jepsen/"),
+        minutes=2,
+    ),
+    SEEDED_BUGS,
+    Suite(
+        "differential",
+        "25 random sessions beside etcd instead of 5",
+        tests="test(=differential::differential)",
+        environment={"DIFFERENTIAL_SESSIONS": "25"},
+        paths=(*MACHINE, "tests/src/differential/"),
+        minutes=1,
+    ),
+    Suite(
+        "fuzz",
+        "300 seconds of fuzzing instead of 20",
+        tests="binary_id(=fuzz::fuzz)",
+        environment={"FUZZ_SECONDS": "300"},
+        paths=("fuzz/",),
+        minutes=4,
+    ),
+    Suite(
+        "tools",
+        "the benchmark `load`, the comparison `apidiff`, and the examples in Rust's documentation",
+        tests="binary(=store-e2e) & test(/^load::/)",
+        commands=(
+            "python3 -B tests/suites/apidiff/test_run.py",
+            "cargo test --quiet --doc $CARGO_OPTIONS",
+        ),
+        tools="go-load",
+        paths=("tests/src/load/", "tests/src/api_load/", "tests/suites/apidiff/", "store/src/lib.rs"),
+        minutes=2,
+    ),
+)
+
+# These boot a machine in QEMU. Exit code 3 says that this machine cannot.
+EMULATED = (
+    Suite(
+        "cgroup2",
+        "the node on cgroup v2",
+        commands=("tests/tools/cgroup2 shim:: devices:: statuses_say",),
+        packages="qemu-system-x86 cpio",
+    ),
+    Suite(
+        "debian",
+        "the packages on a real Debian",
+        commands=('python3 -B tests/tools/debian --binaries "$BINARIES" run',),
+        packages="qemu-system-x86 mmdebstrap openssh-client debian-archive-keyring binutils",
+    ),
+)
+
+DEFAULT = Suite(
+    "default",
+    "every component, with real processes, containers, kubectl and etcdctl",
+    tests="not ({})".format(" | ".join(f"({suite.tests})" for suite in ALL if not suite.environment)),
+    commands=("python3 -B -m unittest discover --quiet --start-directory tests/runner",),
+    tools="kubectl kubectl-1.37 helm-4 etcd-3.4 etcd-3.7 docker-registry prometheus weed "
+    "csi-driver dashboard",
+    packages="busybox-static ca-certificates chromium containernetworking-plugins curl dpkg "
+    "e2fsprogs faketime fonts-inter gcc git iproute2 iptables jsonnet make nftables openssl "
+    "skopeo systemd util-linux",
+)
+# What the default sets in place of a suite's `environment`.
+SHORT = {"DIFFERENTIAL_SESSIONS": "5", "FUZZ_SECONDS": "20"}

@@ -1,0 +1,76 @@
+"""The system packages that the tests need, and their installation with apt."""
+
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterable
+from pathlib import Path
+
+# A program or a file that shows each package to be installed.
+EVIDENCE = {
+    "binutils": "objdump",
+    "busybox-static": "/usr/share/doc/busybox-static",
+    "ca-certificates": "update-ca-certificates",
+    "chromium": "chromium",
+    "containernetworking-plugins": "/usr/lib/cni/bridge",
+    "cpio": "cpio",
+    "curl": "curl",
+    "debian-archive-keyring": "/usr/share/keyrings/debian-archive-keyring.gpg",
+    "default-jdk-headless": "javac",
+    "dpkg": "dpkg-deb",
+    "e2fsprogs": "mkfs.ext4",
+    "faketime": "faketime",
+    "fonts-inter": "/usr/share/fonts/opentype/inter",
+    "gcc": "cc",
+    "git": "git",
+    "iproute2": "ip",
+    "iptables": "iptables-legacy",
+    "jsonnet": "jsonnet",
+    "libprotobuf-dev": "/usr/include/google/protobuf/descriptor.proto",
+    "make": "make",
+    "maven": "mvn",
+    "mmdebstrap": "mmdebstrap",
+    "nftables": "nft",
+    "openssh-client": "ssh",
+    "openssl": "openssl",
+    "protobuf-compiler": "protoc",
+    "qemu-system-x86": "qemu-system-x86_64",
+    "rpm": "rpmbuild",
+    "skopeo": "skopeo",
+    "systemd": "systemd-analyze",
+    "util-linux": "nsenter",
+}
+# Without root, the tests that need any other package are skipped.
+INDISPENSABLE = frozenset({"curl", "gcc", "git", "make", "openssl"})
+
+
+def is_root() -> bool:
+    return os.geteuid() == 0
+
+
+def is_installed(package: str) -> bool:
+    evidence = EVIDENCE[package]
+    return Path(evidence).exists() if evidence.startswith("/") else bool(shutil.which(evidence))
+
+
+def install(packages: Iterable[str]) -> None:
+    """Installs those that are missing; without root, names them."""
+    missing = sorted({package for package in packages if not is_installed(package)})
+    if not is_root():
+        if needed := " ".join(sorted(INDISPENSABLE.intersection(missing))):
+            sys.exit(f"tests/run: packages are missing (as root: apt-get install {needed})")
+        if missing:
+            print("not installed, for want of root:", *missing)
+        return
+    # tests/tools/fetch downloads packages too, so it needs the lists in any case.
+    if missing or not any(Path("/var/lib/apt/lists").glob("*Packages*")):
+        subprocess.run(["apt-get", "update", "-qq"], check=bool(missing))
+    if missing:
+        print("installing", *missing)
+        subprocess.run(
+            ["apt-get", "install", "-y", "-qq", "--no-install-recommends", *missing],
+            env={**os.environ, "DEBIAN_FRONTEND": "noninteractive"},
+            stdout=subprocess.DEVNULL,
+            check=True,
+        )
