@@ -130,18 +130,22 @@ class Run:
                 sys.exit(f"tests/run: no test matches {text!r}")
         return builds
 
+    def widened(self) -> list[Suite]:
+        """The suites whose environment holds, also for the tests that a filter names."""
+        return list(ALL) if self.arguments.all or self.arguments.long else self.suites
+
     def install(self, main: Build) -> None:
-        suites = [DEFAULT, *self.suites]
+        suites = [DEFAULT, *self.suites, *(one for one in self.widened() if one.environment)]
         if self.filters:
             named = union(list(self.filters.values()))
             peers = [suite for suite in ALL if suite.tools]
-            suites += [one for one in peers if main.count(f"({one.tests}) & ({named})", [])]
+            suites += [one for one in peers if main.count(f"({one.own}) & ({named})", [])]
         system.install(package for suite in suites for package in suite.packages.split())
         fetch([tool for suite in suites for tool in suite.tools.split()])
 
     def test(self, build: Build, tests: str) -> None:
         variables = dict(SHORT)
-        for suite in ALL if self.arguments.all or self.arguments.long else self.suites:
+        for suite in self.widened():
             variables |= suite.environment
         variables = {name: os.environ.get(name, value) for name, value in variables.items()}
         self.failed += build.run(tests, [*self.options, "--", *self.harness], variables)

@@ -8,9 +8,10 @@ from dataclasses import dataclass, field
 class Suite:
     name: str
     summary: str
-    # A filterset of cargo-nextest.
-    tests: str = "none()"
-    # Set if the default runs the same tests, for a shorter time: how to run them in full.
+    # Filtersets of cargo-nextest: the tests that the default leaves to this suite, and those that
+    # it runs too, but with SHORT in place of `environment`.
+    own: str = "none()"
+    shared: str = "none()"
     environment: Mapping[str, str] = field(default_factory=dict)
     # Checks that are not tests of a Rust executable; each counts as one test.
     commands: tuple[str, ...] = ()
@@ -22,6 +23,10 @@ class Suite:
     # What it adds to a run on two cores, with the installation of its tools.
     minutes: float = 0
 
+    @property
+    def tests(self) -> str:
+        return f"({self.own}) | ({self.shared})"
+
 
 CRATES = "orchestrator/crates/"
 API = (f"{CRATES}api/", f"{CRATES}apiserver/", f"{CRATES}registry/", f"{CRATES}streams/")
@@ -31,7 +36,7 @@ MACHINE = ("store/src/machine/", "store/src/watch/", "store/src/rpc/", "store/sr
 SEEDED_BUGS = Suite(
     "seeded-bugs",
     "the simulation finds the bugs that are seeded in the store",
-    tests="binary(=simulation) & test(/^bugs::/)",
+    own="binary(=simulation) & test(/^bugs::/)",
     paths=("store/src/bugs.rs", "tests/store/simulation/", "tests/src/jepsen/check/"),
     minutes=2,
 )
@@ -40,7 +45,7 @@ ALL = (
     Suite(
         "etcd-clients",
         "etcd's clients for Python, Node and Rust",
-        tests="binary(=store-e2e) & test(/^clients::/)",
+        own="binary(=store-e2e) & test(/^clients::/)",
         tools="python node rust-session",
         packages="protobuf-compiler libprotobuf-dev",
         paths=("store/src/rpc/", "store/src/listen/", "proto/", "tests/clients/"),
@@ -49,23 +54,25 @@ ALL = (
     Suite(
         "kubernetes-clients",
         "Kubernetes' clients for Python, Node and Rust; controller-runtime",
-        tests="test(/^transcripts::(python|node|rust|controller_runtime)$/)",
+        own="test(/^transcripts::(python|node|rust|controller_runtime)$/)",
         tools="kube-python kube-node kube-rust kube-operator",
         paths=(*API, "tests/clients/kubernetes/"),
         minutes=3,
     ),
     Suite(
-        "old-clients",
-        "kubectl 1.17 and 1.29, and Helm 3",
-        tests="test(/^transcripts::(oldest_kubectl|older_kubectl|helm_3)$/)",
-        tools="kubectl-1.17 kubectl-1.29 helm-3",
-        paths=(*API, "tests/clients/kubernetes/"),
-        minutes=2,
+        "client-versions",
+        "kubectl 1.17 and 1.37, and Helm 3",
+        own="test(/^transcripts::(oldest_kubectl|newest_kubectl|helm_3)$/)",
+        shared="binary(=observe) & test(/^(apply|get)::/)",
+        environment={"TESTS_KUBECTL": "kubectl-1.37"},
+        tools="kubectl-1.17 kubectl-1.37 helm-3",
+        paths=(*API, f"{CRATES}ctl/", "tests/clients/kubernetes/"),
+        minutes=3,
     ),
     Suite(
         "java-ansible",
         "two Java clients, Ansible and KubeSpawner",
-        tests="binary(=hosts) & test(/^clients::/)",
+        own="binary(=hosts) & test(/^clients::/)",
         tools="kube-java kube-tools",
         packages="maven default-jdk-headless",
         paths=(*API, "tests/clients/kubernetes/", "tests/cluster/hosts/clients.rs"),
@@ -74,7 +81,7 @@ ALL = (
     Suite(
         "opensearch",
         "logs are shipped to OpenSearch and by OTLP",
-        tests="test(=sinks::every_line_arrives_once_through_outages_and_kills)",
+        own="test(=sinks::every_line_arrives_once_through_outages_and_kills)",
         tools="opensearch otlp",
         packages="default-jdk-headless",
         paths=(f"{CRATES}log-sink/", f"{CRATES}log-archive/", "tests/cluster/observe/sinks.rs"),
@@ -83,7 +90,7 @@ ALL = (
     Suite(
         "packages",
         "the .deb, .rpm, tarball and image of each program",
-        tests="binary(=hosts) & test(/^packages::(container|contents)::/)",
+        own="binary(=hosts) & test(/^packages::(container|contents)::/)",
         packages="rpm binutils skopeo systemd",
         paths=("orchestrator/packaging/", "tests/cluster/hosts/packages"),
         minutes=2,
@@ -91,7 +98,7 @@ ALL = (
     Suite(
         "jepsen",
         "faults of five members, and of disks and clocks; the checkers of a cluster",
-        tests="test(/^jepsen::(five_members|three_members_survive_their|a_cluster_that_runs|each_)/)",
+        own="test(/^jepsen::(five_members|three_members_survive_their|a_cluster_that_runs|each_)/)",
         paths=(*RAFT, "tests/src/jepsen/"),
         minutes=2,
     ),
@@ -99,7 +106,7 @@ ALL = (
     Suite(
         "differential",
         "25 random sessions beside etcd instead of 5",
-        tests="test(=differential::differential)",
+        shared="test(=differential::differential)",
         environment={"DIFFERENTIAL_SESSIONS": "25"},
         paths=(*MACHINE, "tests/src/differential/"),
         minutes=1,
@@ -107,7 +114,7 @@ ALL = (
     Suite(
         "fuzz",
         "300 seconds of fuzzing instead of 20",
-        tests="binary_id(=fuzz::fuzz)",
+        shared="binary_id(=fuzz::fuzz)",
         environment={"FUZZ_SECONDS": "300"},
         paths=("fuzz/",),
         minutes=4,
@@ -115,7 +122,7 @@ ALL = (
     Suite(
         "tools",
         "the benchmark `load`, the comparison `apidiff`, and the examples in Rust's documentation",
-        tests="binary(=store-e2e) & test(/^load::/)",
+        own="binary(=store-e2e) & test(/^load::/)",
         commands=(
             "python3 -B tests/suites/apidiff/test_run.py",
             "cargo test --quiet --doc $CARGO_OPTIONS",
@@ -145,13 +152,13 @@ EMULATED = (
 DEFAULT = Suite(
     "default",
     "every component, with real processes, containers, kubectl and etcdctl",
-    tests="not ({})".format(" | ".join(f"({suite.tests})" for suite in ALL if not suite.environment)),
+    own="not ({})".format(" | ".join(f"({suite.own})" for suite in ALL)),
     commands=("python3 -B -m unittest discover --quiet --start-directory tests/runner",),
-    tools="kubectl kubectl-1.37 helm-4 etcd-3.4 etcd-3.7 docker-registry prometheus weed "
+    tools="kubectl kubectl-1.29 kubectl-1.34 helm-4 etcd-3.4 etcd-3.7 docker-registry prometheus weed "
     "csi-driver dashboard",
     packages="busybox-static ca-certificates chromium containernetworking-plugins curl dpkg "
     "e2fsprogs faketime fonts-inter gcc git iproute2 iptables jsonnet make nftables openssl "
     "skopeo systemd util-linux",
 )
 # What the default sets in place of a suite's `environment`.
-SHORT = {"DIFFERENTIAL_SESSIONS": "5", "FUZZ_SECONDS": "20"}
+SHORT = {"DIFFERENTIAL_SESSIONS": "5", "FUZZ_SECONDS": "20", "TESTS_KUBECTL": "kubectl-1.34"}

@@ -1,7 +1,7 @@
 //! `load`: measurements by command. Each prints figures and ratios; none asserts.
 //!
 //! ```sh
-//! cargo build --profile dist -p store -p tests --bins
+//! RUSTFLAGS= cargo build --profile dist -p store -p tests --bins
 //! target/dist/load all --rounds 3 --seconds 5      # the table of store/docs/performance.md
 //! target/dist/load api                             # that of orchestrator/docs/performance.md
 //! target/dist/load run put --endpoint http://127.0.0.1:2379 --clients 64 --connections 8

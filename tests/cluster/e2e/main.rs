@@ -10,5 +10,6 @@ mod services;
 mod streams;
 mod transcripts;
 mod upgrade;
+mod version;
 mod volumes;
 mod workloads;

@@ -24,13 +24,12 @@ spec:
 const COLUMNS: &str = "NAME  SIZE\nmetadata.name .data.size\n";
 
 /// The output of other releases differs in details.
-const KUBECTL: &str = "kubectl-1.37";
 
 #[test]
 fn get_and_describe_print_what_kubectl_prints() {
     const TEST: &str = "get::get_and_describe_print_what_kubectl_prints";
-    if tools::theirs(KUBECTL).is_none() {
-        return tests::skip(TEST, "kubectl-1.37 is not installed");
+    if tools::theirs(&crate::reference_kubectl()).is_none() {
+        return tests::skip(TEST, &format!("needs {}", crate::reference_kubectl()));
     }
     if !tests::root(TEST) {
         return;
@@ -218,7 +217,7 @@ fn ours(cluster: &Cluster, args: &str) -> Command {
 }
 
 fn kubectl(cluster: &Cluster, args: &str) -> Command {
-    command(cluster, &tools::required(KUBECTL), args)
+    command(cluster, &tools::required(&crate::reference_kubectl()), args)
 }
 
 fn command(cluster: &Cluster, program: &Path, args: &str) -> Command {

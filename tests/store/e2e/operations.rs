@@ -288,7 +288,10 @@ fn versions_are_told_in_the_callers_format() {
     assert!(parts.len() == 3 && parts.iter().all(Result::is_ok), "{as_etcd}");
     let own = version("store");
     assert!(own.lines().next().is_some_and(|line| line.starts_with("etcd Version: ")), "{own}");
-    assert!(own.contains("store Version: "), "{own}");
+    assert!(own.contains(concat!("store Version: ", env!("CARGO_PKG_VERSION"))), "{own}");
+    let commit = own.lines().find_map(|line| line.strip_prefix("Git SHA: ")).expect("a commit");
+    assert!(commit.len() >= 8 && commit.chars().all(|c| c.is_ascii_hexdigit()), "{own}");
+    assert!(as_etcd.contains(commit), "{as_etcd}");
     let help = fine(&Command::new(tools::ours("store")).arg("-h").output().expect("run"));
     assert!(help.contains("--listen-client-urls 'http://localhost:2379'"), "{help}");
 }
