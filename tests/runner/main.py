@@ -12,7 +12,8 @@ from pathlib import Path
 
 import system
 import times
-from nextest import Build
+from nextest import Build, filterset, union
+from options import chosen_suites, parse_arguments
 from suites import ALL, DEFAULT, EMULATED, SEEDED_BUGS, SHORT, Suite
 
 TOP = Path(__file__).resolve().parents[2]
@@ -26,69 +27,6 @@ CANNOT_RUN_HERE = 3
 MAY_BE_SKIPPED = "prometheus::alerts:"
 
 
-def parse_arguments() -> argparse.Namespace:
-    def listed(suites: tuple[Suite, ...]) -> str:
-        return "\n".join(f"  {suite.name:<20}{suite.summary}" for suite in suites)
-
-    parser = argparse.ArgumentParser(
-        prog="tests/run",
-        usage="tests/run [OPTION...] [FILTER...] [-- HARNESS_OPTION...]",
-        formatter_class=argparse.RawDescriptionHelpFormatter,
-        description="Installs what the tests need and runs them. Run it as root, best in a virtual\n"
-        "machine: without root, the tests that need it are skipped and listed.",
-        epilog=f"suites that --all adds:\n{listed(ALL)}\n\nand --long, in QEMU:\n{listed(EMULATED)}"
-        "\n\nenvironment:\n"
-        "  CI=true             a skipped test fails the run\n"
-        "  FUZZ_SECONDS        how long to fuzz, all targets together\n"
-        "  FUZZ_SEED           the first seed (fuzz/README.md)",
-    )
-    add = parser.add_argument
-    add("filters", nargs="*", metavar="FILTER", help="a part of a test's name, or an executable")
-    add("--all", action="store_true", help="add heavy peers, tests of tools, and long fuzzing")
-    add("--long", action="store_true", help="as --all, and add the suites that run in QEMU")
-    names = [suite.name for suite in (*ALL, *EMULATED)]
-    for option, text in (("--with", "add a suite"), ("--only", "run a suite and not the default")):
-        add(option, action="append", default=[], choices=names, metavar="SUITE", help=text)
-    add(
-        "--profile",
-        default="release",
-        help="cargo's profile: `release` (the default), `checked` for assertions and overflow "
-        "checks in the binaries too, or `dev` for quick rebuilds",
-    )
-    words = sys.argv[1:]
-    end = words.index("--") if "--" in words else len(words)
-    arguments = parser.parse_intermixed_args(words[:end])
-    arguments.harness = words[end + 1 :]
-    # These names were filters before there were suites.
-    for word, name in (("cgroup2", "cgroup2"), ("debian", "debian"), ("apidiff", "tools")):
-        if word in arguments.filters:
-            arguments.filters.remove(word)
-            arguments.only.append(name)
-    return arguments
-
-
-def chosen_suites(arguments: argparse.Namespace) -> list[Suite]:
-    """The suites that run whole."""
-    names = arguments.only + vars(arguments)["with"]
-    suites = [suite for suite in (*ALL, *EMULATED) if suite.name in names]
-    if arguments.filters or arguments.only:
-        return suites
-    wide = (*ALL, *EMULATED) if arguments.long else ALL if arguments.all else ()
-    return [DEFAULT, *wide, *(suite for suite in suites if suite not in wide)]
-
-
-def filterset(text: str, *, exact: bool) -> str:
-    """The tests that have `text` in their name, or whose executable it names."""
-    pattern = re.sub(r"[^\w:]", lambda found: f"\\u{{{ord(found[0]):x}}}", text)
-    if exact:
-        return f"test(={pattern})"
-    return f"test(~{pattern}) | binary_id(={pattern}) | binary_id(#*::{pattern})"
-
-
-def union(filtersets: list[str]) -> str:
-    return " | ".join(f"({one})" for one in filtersets) or "none()"
-
-
 def fetch(tools: list[str]) -> None:
     subprocess.run(["tests/tools/fetch", TOOLS, *tools], check=True)
 
@@ -98,18 +36,19 @@ class Run:
     arguments: argparse.Namespace
     suites: list[Suite]
     steps: times.Steps = field(default_factory=times.Steps)
+    # The filterset of each FILTER.
+    filters: dict[str, str] = field(default_factory=dict)
     commands: int = 0
     failed: int = 0
 
     def __post_init__(self) -> None:
-        harness: list[str] = self.arguments.harness
-        exact = "--exact" in harness
-        self.filters = {text: filterset(text, exact=exact) for text in self.arguments.filters}
-        self.tests = union([*self.filters.values(), *(suite.tests for suite in self.suites)])
-        # nextest takes libtest's options after `--`, except this one.
-        threads = re.compile(r"--test-threads[= ]\d+")
-        self.options = " ".join(threads.findall(shlex.join(harness))).split()
-        self.harness = shlex.split(threads.sub("", shlex.join(harness)))
+        # nextest takes libtest's options after `--`, except this one. Many tests mostly wait.
+        harness, threads = (
+            shlex.join(self.arguments.harness),
+            re.compile(r"--test-threads[= ](\d+)"),
+        )
+        self.threads = (threads.findall(harness) or [len(os.sched_getaffinity(0)) * 3 // 2])[-1]
+        self.harness = shlex.split(threads.sub("", harness))
 
     def compile(self) -> list[tuple[Build, str]]:
         """Returns each build with the filterset of the tests that it is to run."""
@@ -118,24 +57,27 @@ class Run:
         apart = profile == "release"
         main = Build(nextest, profile, ["--bins", "--tests"], seeded_bugs=not apart)
         main.compile()
-        builds = [(main, self.tests)]
-        unmatched = [one for one in self.filters.values() if not main.count(one, self.harness)]
-        if apart and (SEEDED_BUGS in self.suites or may_name_seeded_bugs(self.filters, unmatched)):
+        for text in self.arguments.filters:
+            exact = "--exact" in self.harness
+            self.filters[text] = filterset(text, main.executables(), exact=exact)
+        tests = union([*self.filters.values(), *(suite.tests for suite in self.suites)])
+        builds = [(main, tests)]
+        unmatched = [
+            text for text, one in self.filters.items() if not main.count(one, self.harness)
+        ]
+        if apart and (SEEDED_BUGS in self.suites or any(map(names_a_seeded_bug, unmatched))):
             bugs = Build(nextest, profile, ["--test=simulation"], seeded_bugs=True)
             bugs.compile()
-            builds.append((bugs, f"({self.tests}) & test(/^bugs::/)"))
-            unmatched = [one for one in unmatched if not bugs.count(one, self.harness)]
-        for text, one in self.filters.items():
-            if one in unmatched:
-                sys.exit(f"tests/run: no test matches {text!r}")
+            wanted = [self.filters[text] for text in unmatched]
+            wanted += ["all()"] if SEEDED_BUGS in self.suites else []
+            builds.append((bugs, f"({union(wanted)}) & ({SEEDED_BUGS.own})"))
+            unmatched = [text for text in unmatched if not bugs.count(self.filters[text], [])]
+        if unmatched:
+            sys.exit(f"tests/run: no test matches {', '.join(map(repr, unmatched))}")
         return builds
 
-    def widened(self) -> list[Suite]:
-        """The suites whose environment holds, also for the tests that a filter names."""
-        return list(ALL) if self.arguments.all or self.arguments.long else self.suites
-
     def install(self, main: Build) -> None:
-        suites = [DEFAULT, *self.suites, *(one for one in self.widened() if one.environment)]
+        suites = [DEFAULT, *self.suites]
         if self.filters:
             named = union(list(self.filters.values()))
             peers = [suite for suite in ALL if suite.tools]
@@ -145,10 +87,12 @@ class Run:
 
     def test(self, build: Build, tests: str) -> None:
         variables = dict(SHORT)
-        for suite in self.widened():
+        for suite in ALL if self.arguments.all or self.arguments.long else self.suites:
             variables |= suite.environment
         variables = {name: os.environ.get(name, value) for name, value in variables.items()}
-        self.failed += build.run(tests, [*self.options, "--", *self.harness], variables)
+        self.failed += build.run(
+            tests, [f"--test-threads={self.threads}", "--", *self.harness], variables
+        )
 
     def command(self, suite: Suite, command: str, main: Build) -> None:
         folder = "debug" if main.profile == "dev" else main.profile
@@ -204,11 +148,10 @@ class Run:
         return self.failed == 0
 
 
-def may_name_seeded_bugs(filters: dict[str, str], unmatched: list[str]) -> bool:
-    """Whether a filter that the first build has no test for is worth the second build."""
+def names_a_seeded_bug(text: str) -> bool:
+    """Whether a filter is worth the second build, which takes minutes."""
     source = (TOP / "tests/store/simulation/bugs.rs").read_text()
-    names = [f"bugs::{name}" for name in re.findall(r"#\[test\]\nfn (\w+)", source)]
-    return any(text in name for text, one in filters.items() if one in unmatched for name in names)
+    return any(text in f"bugs::{name}" for name in re.findall(r"#\[test\]\nfn (\w+)", source))
 
 
 def main() -> int:

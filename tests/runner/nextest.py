@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import subprocess
 from collections.abc import Mapping
 from pathlib import Path
@@ -11,6 +12,19 @@ HERE = Path(__file__).resolve().parent
 # Where nextest.toml has it written.
 REPORT = HERE.parents[1] / "target/nextest/default/junit.xml"
 TESTS_FAILED = 100
+
+
+def filterset(text: str, executables: list[str], *, exact: bool) -> str:
+    """The tests that have `text` in their name, or whose executable it names."""
+    pattern = re.sub(r"[^\w:]", lambda found: f"\\u{{{ord(found[0]):x}}}", text)
+    if exact:
+        return f"test(={pattern})"
+    named = [one for one in executables if text in (one, one.rpartition("::")[2])]
+    return union([f"test(~{pattern})", *(f"binary_id(={one})" for one in named)])
+
+
+def union(filtersets: list[str]) -> str:
+    return " | ".join(f"({one})" for one in filtersets) or "none()"
 
 
 class Build:
@@ -35,6 +49,12 @@ class Build:
         options = [f"--config-file={HERE / 'nextest.toml'}", f"--cargo-profile={self.profile}"]
         options += ["--cargo-quiet", *self.selection, *self.targets, f"--filterset={tests}"]
         return [str(self.nextest), "nextest", action, *options]
+
+    def executables(self) -> list[str]:
+        """Their ids: a crate's name, or that with `::` and the name of a test target."""
+        command = [*self.command("list", "all()"), "--list-type=binaries-only", "-Tjson"]
+        listing = json.loads(subprocess.check_output(command, env=self.environment))
+        return list(listing["rust-binaries"])
 
     def count(self, tests: str, harness: list[str]) -> int:
         command = [*self.command("list", tests), "--message-format=json", "--", *harness]

@@ -9,7 +9,7 @@ class Suite:
     name: str
     summary: str
     # Filtersets of cargo-nextest: the tests that the default leaves to this suite, and those that
-    # it runs too, but with SHORT in place of `environment`.
+    # the default runs too, with SHORT in place of `environment`.
     own: str = "none()"
     shared: str = "none()"
     environment: Mapping[str, str] = field(default_factory=dict)
@@ -36,7 +36,7 @@ MACHINE = ("store/src/machine/", "store/src/watch/", "store/src/rpc/", "store/sr
 SEEDED_BUGS = Suite(
     "seeded-bugs",
     "the simulation finds the bugs that are seeded in the store",
-    own="binary(=simulation) & test(/^bugs::/)",
+    own="test(/^bugs::/)",
     paths=("store/src/bugs.rs", "tests/store/simulation/", "tests/src/jepsen/check/"),
     minutes=2,
 )
@@ -60,14 +60,12 @@ ALL = (
         minutes=3,
     ),
     Suite(
-        "client-versions",
-        "kubectl 1.17 and 1.37, and Helm 3",
-        own="test(/^transcripts::(oldest_kubectl|newest_kubectl|helm_3)$/)",
-        shared="binary(=observe) & test(/^(apply|get)::/)",
-        environment={"TESTS_KUBECTL": "kubectl-1.37"},
-        tools="kubectl-1.17 kubectl-1.37 helm-3",
-        paths=(*API, f"{CRATES}ctl/", "tests/clients/kubernetes/"),
-        minutes=3,
+        "old-clients",
+        "kubectl 1.17 and 1.29, and Helm 3",
+        own="test(/^transcripts::(oldest_kubectl|older_kubectl|helm_3)$/)",
+        tools="kubectl-1.17 kubectl-1.29 helm-3",
+        paths=(*API, "tests/clients/kubernetes/"),
+        minutes=2,
     ),
     Suite(
         "java-ansible",
@@ -128,7 +126,12 @@ ALL = (
             "cargo test --quiet --doc $CARGO_OPTIONS",
         ),
         tools="go-load",
-        paths=("tests/src/load/", "tests/src/api_load/", "tests/suites/apidiff/", "store/src/lib.rs"),
+        paths=(
+            "tests/src/load/",
+            "tests/src/api_load/",
+            "tests/suites/apidiff/",
+            "store/src/lib.rs",
+        ),
         minutes=2,
     ),
 )
@@ -154,11 +157,11 @@ DEFAULT = Suite(
     "every component, with real processes, containers, kubectl and etcdctl",
     own="not ({})".format(" | ".join(f"({suite.own})" for suite in ALL)),
     commands=("python3 -B -m unittest discover --quiet --start-directory tests/runner",),
-    tools="kubectl kubectl-1.29 kubectl-1.34 helm-4 etcd-3.4 etcd-3.7 docker-registry prometheus weed "
-    "csi-driver dashboard",
+    tools="kubectl kubectl-1.37 helm-4 etcd-3.4 etcd-3.7 docker-registry "
+    "prometheus weed csi-driver dashboard",
     packages="busybox-static ca-certificates chromium containernetworking-plugins curl dpkg "
     "e2fsprogs faketime fonts-inter gcc git iproute2 iptables jsonnet make nftables openssl "
     "skopeo systemd util-linux",
 )
 # What the default sets in place of a suite's `environment`.
-SHORT = {"DIFFERENTIAL_SESSIONS": "5", "FUZZ_SECONDS": "20", "TESTS_KUBECTL": "kubectl-1.34"}
+SHORT = {"DIFFERENTIAL_SESSIONS": "5", "FUZZ_SECONDS": "20"}

@@ -12,6 +12,7 @@ mod lease;
 mod members;
 mod names;
 mod port;
+#[expect(unreachable_pub, reason = "the crate `tests` exports it")]
 #[path = "../../../tests/src/ports.rs"]
 mod ports;
 mod process;

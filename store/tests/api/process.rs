@@ -32,7 +32,7 @@ async fn connected(address: &str) -> Channel {
 #[tokio::test]
 async fn connections_leave_files_for_the_data() {
     let dir = tempfile::tempdir().expect("a temporary folder can be made");
-    let port = crate::ports::free_port();
+    let port = ports::free_port();
     let url = format!("http://127.0.0.1:{port}");
     let mut command = Command::new("sh");
     command.args(["-c", "ulimit -n 200 && exec \"$@\"", "sh", env!("CARGO_BIN_EXE_store")]);

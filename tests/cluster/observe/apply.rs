@@ -18,6 +18,7 @@ use tests::tools;
 
 const HELLO: &str = include_str!("../../../orchestrator/examples/hello.jsonnet");
 /// The output of other releases differs in details.
+const KUBECTL: &str = "kubectl-1.37";
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 const FIRST: &str = "
@@ -118,7 +119,7 @@ fn ours(cluster: &Cluster, args: &str) -> Ended {
 }
 
 fn theirs(cluster: &Cluster, args: &str) -> Ended {
-    let mut kubectl = cluster.world.command(tools::required(&crate::reference_kubectl()));
+    let mut kubectl = cluster.world.command(tools::required(KUBECTL));
     kubectl.env("KUBECONFIG", cluster.kubeconfig()).env("HOME", cluster.dir());
     kubectl.env_remove("KUBECTL_EXTERNAL_DIFF").args(args.split_whitespace());
     run(kubectl.current_dir(cluster.dir()))
@@ -164,8 +165,8 @@ fn assert_twins(cluster: &Cluster, objects: &str) {
 #[test]
 fn objects_are_applied_compared_entered_and_deleted_as_by_kubectl() {
     const TEST: &str = "apply::objects_are_applied_compared_entered_and_deleted_as_by_kubectl";
-    if tools::theirs(&crate::reference_kubectl()).is_none() {
-        return tests::skip(TEST, &format!("needs {}", crate::reference_kubectl()));
+    if tools::theirs(KUBECTL).is_none() {
+        return tests::skip(TEST, "kubectl-1.37 is not installed");
     }
     if !tests::root(TEST) {
         return;

@@ -24,12 +24,13 @@ spec:
 const COLUMNS: &str = "NAME  SIZE\nmetadata.name .data.size\n";
 
 /// The output of other releases differs in details.
+const KUBECTL: &str = "kubectl-1.37";
 
 #[test]
 fn get_and_describe_print_what_kubectl_prints() {
     const TEST: &str = "get::get_and_describe_print_what_kubectl_prints";
-    if tools::theirs(&crate::reference_kubectl()).is_none() {
-        return tests::skip(TEST, &format!("needs {}", crate::reference_kubectl()));
+    if tools::theirs(KUBECTL).is_none() {
+        return tests::skip(TEST, "kubectl-1.37 is not installed");
     }
     if !tests::root(TEST) {
         return;
@@ -217,7 +218,7 @@ fn ours(cluster: &Cluster, args: &str) -> Command {
 }
 
 fn kubectl(cluster: &Cluster, args: &str) -> Command {
-    command(cluster, &tools::required(&crate::reference_kubectl()), args)
+    command(cluster, &tools::required(KUBECTL), args)
 }
 
 fn command(cluster: &Cluster, program: &Path, args: &str) -> Command {

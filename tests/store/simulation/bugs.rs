@@ -8,6 +8,8 @@ use tests::jepsen::plan::Kind;
 use tests::jepsen::run::Options;
 use tests::jepsen::work::Workload;
 
+use crate::scripted::reads::read_after_late_answers;
+use crate::scripted::{SEEDS, findings};
 use crate::{is_child, scenario, spawn};
 
 /// As a rule the first or second seed finds a bug; any change of the store makes them other runs.
@@ -90,4 +92,16 @@ fn apply_twice() {
 #[test]
 fn forget_pre_vote() {
     is_found(Bug::ForgetPreVote, &[Kind::Partition], Workload::Register, "raises its term");
+}
+
+#[test]
+fn the_five_steps_find_the_seeded_bug() {
+    let seeded = async || {
+        Bug::ConfirmByLateAnswer.seed();
+        read_after_late_answers().await;
+    };
+    if let Some(findings) = findings(seeded) {
+        let stale = findings.iter().filter(|finding| finding.contains("a stale read"));
+        assert_eq!(stale.count() as u64, SEEDS, "{findings:#?}");
+    }
 }

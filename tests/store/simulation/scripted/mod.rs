@@ -2,7 +2,7 @@
 
 mod cluster;
 mod transport;
-mod reads;
+pub(crate) mod reads;
 mod snapshots;
 mod disks;
 
@@ -13,14 +13,14 @@ use tokio::time::{Instant, sleep};
 use crate::{child_seed, scenario, spawn};
 
 /// A script fixes the order of messages. These seeds vary the threads, the disks and who leads.
-const SEEDS: u64 = 3;
+pub(crate) const SEEDS: u64 = 3;
 
 /// The processes that a script may start.
 const MEMBERS_MAX: usize = 4;
 
 /// Runs a script once for each seed, each in a child, and returns what went wrong in them. In a child
 /// it runs the script and returns nothing.
-fn findings(script: impl AsyncFnOnce() + Send) -> Option<Vec<String>> {
+pub(crate) fn findings(script: impl AsyncFnOnce() + Send) -> Option<Vec<String>> {
     let Some(seed) = child_seed() else {
         return Some((0..SEEDS).flat_map(|seed| spawn(seed).findings).collect());
     };

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use proto::etcdserverpb as pb;
-use store::bugs::Bug;
 use tests::jepsen::client::connect;
 use tests::jepsen::cluster::Cluster as _;
 use tests::jepsen::network::Loss;
@@ -13,14 +12,14 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use super::transport::{Fault, Transport};
-use super::{SEEDS, cluster, findings, passes, until};
+use super::{cluster, passes, until};
 use crate::members::Members;
 
 /// Long enough for whatever needs no other member, and well below an election timeout.
 const MOMENT: Duration = Duration::from_millis(50);
 
 /// No packet is lost, no clock is wrong and nobody is paused: answers to one entry are merely late.
-async fn read_after_late_answers() {
+pub(crate) async fn read_after_late_answers() {
     let transport = Transport::default();
     let [leader, a, b] = cluster::start(&transport).await;
 
@@ -63,18 +62,6 @@ async fn read_after_late_answers() {
 #[test]
 fn late_answers_confirm_no_read() {
     passes(read_after_late_answers);
-}
-
-#[test]
-fn the_five_steps_find_the_seeded_bug() {
-    let seeded = async || {
-        Bug::ConfirmByLateAnswer.seed();
-        read_after_late_answers().await;
-    };
-    if let Some(findings) = findings(seeded) {
-        let stale = findings.iter().filter(|finding| finding.contains("a stale read"));
-        assert_eq!(stale.count() as u64, SEEDS, "{findings:#?}");
-    }
 }
 
 /// Asks a member everything that needs a confirmed leader, all at once, and returns what it has answered
