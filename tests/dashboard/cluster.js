@@ -13,7 +13,7 @@ export const PATIENCE = 30_000;
 
 export const REPOSITORY = fileURLToPath(new URL("../..", import.meta.url));
 
-export const ORCHESTRATOR = process.env.ORCHESTRATOR ?? path.join(REPOSITORY, "target/debug/orchestrator");
+export const ORCHESTRATOR = process.env.ORCHESTRATOR ?? path.join(REPOSITORY, "target/release/orchestrator");
 
 /** A folder that is removed when the tests end. */
 export const scratch = fs.mkdtempSync(path.join(os.tmpdir(), "dashboard-"));

@@ -43,12 +43,11 @@ class Run:
 
     def __post_init__(self) -> None:
         # nextest takes libtest's options after `--`, except this one. Many tests mostly wait.
-        harness, threads = (
-            shlex.join(self.arguments.harness),
-            re.compile(r"--test-threads[= ](\d+)"),
-        )
-        self.threads = (threads.findall(harness) or [len(os.sched_getaffinity(0)) * 3 // 2])[-1]
-        self.harness = shlex.split(threads.sub("", harness))
+        option = re.compile(r"--test-threads[= ](\d+)")
+        harness = shlex.join(self.arguments.harness)
+        given = option.search(harness)
+        self.threads = int(given[1]) if given else len(os.sched_getaffinity(0)) * 3 // 2
+        self.harness = shlex.split(option.sub("", harness))
 
     def compile(self) -> list[tuple[Build, str]]:
         """Returns each build with the filterset of the tests that it is to run."""

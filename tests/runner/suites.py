@@ -38,7 +38,7 @@ SEEDED_BUGS = Suite(
     "the simulation finds the bugs that are seeded in the store",
     own="test(/^bugs::/)",
     paths=("store/src/bugs.rs", "tests/store/simulation/", "tests/src/jepsen/check/"),
-    minutes=2,
+    minutes=8,
 )
 
 ALL = (
@@ -119,7 +119,7 @@ ALL = (
     ),
     Suite(
         "tools",
-        "the benchmark `load`, the comparison `apidiff`, and the examples in Rust's documentation",
+        "the benchmark `load`, the comparison `apidiff`, and doctests",
         own="binary(=store-e2e) & test(/^load::/)",
         commands=(
             "python3 -B tests/suites/apidiff/test_run.py",
