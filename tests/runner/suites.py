@@ -38,7 +38,7 @@ SEEDED_BUGS = Suite(
     "the simulation finds the bugs that are seeded in the store",
     own="test(/^bugs::/)",
     paths=("store/src/bugs.rs", "tests/store/simulation/", "tests/src/jepsen/check/"),
-    minutes=8,
+    minutes=7,
 )
 
 ALL = (
@@ -49,7 +49,7 @@ ALL = (
         tools="python node rust-session",
         packages="protobuf-compiler libprotobuf-dev",
         paths=("store/src/rpc/", "store/src/listen/", "proto/", "tests/clients/"),
-        minutes=2,
+        minutes=1.5,
     ),
     Suite(
         "kubernetes-clients",
@@ -61,11 +61,19 @@ ALL = (
     ),
     Suite(
         "old-clients",
-        "kubectl 1.17 and 1.29, and Helm 3",
-        own="test(/^transcripts::(oldest_kubectl|older_kubectl|helm_3)$/)",
-        tools="kubectl-1.17 kubectl-1.29 helm-3",
+        "kubectl 1.17 and Helm 3",
+        own="test(/^transcripts::(oldest_kubectl|helm_3)$/)",
+        tools="kubectl-1.17 helm-3",
         paths=(*API, "tests/clients/kubernetes/"),
-        minutes=2,
+        minutes=0.5,
+    ),
+    Suite(
+        "newest-kubectl",
+        "kubectl 1.37, built from source; our `get` and `apply` beside it",
+        own="test(/^(transcripts::newest_kubectl|apply::objects_are|get::get_and_describe)/)",
+        tools="kubectl-1.37",
+        paths=(*API, f"{CRATES}ctl/", f"{CRATES}apiclient/", "tests/cluster/observe/"),
+        minutes=2.5,
     ),
     Suite(
         "java-ansible",
@@ -74,7 +82,7 @@ ALL = (
         tools="kube-java kube-tools",
         packages="maven default-jdk-headless",
         paths=(*API, "tests/clients/kubernetes/", "tests/cluster/hosts/clients.rs"),
-        minutes=2,
+        minutes=1,
     ),
     Suite(
         "opensearch",
@@ -83,7 +91,7 @@ ALL = (
         tools="opensearch otlp",
         packages="default-jdk-headless",
         paths=(f"{CRATES}log-sink/", f"{CRATES}log-archive/", "tests/cluster/observe/sinks.rs"),
-        minutes=2,
+        minutes=0.5,
     ),
     Suite(
         "packages",
@@ -91,14 +99,14 @@ ALL = (
         own="binary(=hosts) & test(/^packages::(container|contents)::/)",
         packages="rpm binutils skopeo systemd",
         paths=("orchestrator/packaging/", "tests/cluster/hosts/packages"),
-        minutes=2,
+        minutes=0.5,
     ),
     Suite(
         "jepsen",
         "faults of five members, and of disks and clocks; the checkers of a cluster",
         own="test(/^jepsen::(five_members|three_members_survive_their|a_cluster_that_runs|each_)/)",
         paths=(*RAFT, "tests/src/jepsen/"),
-        minutes=2,
+        minutes=1,
     ),
     SEEDED_BUGS,
     Suite(
@@ -107,7 +115,7 @@ ALL = (
         shared="test(=differential::differential)",
         environment={"DIFFERENTIAL_SESSIONS": "25"},
         paths=(*MACHINE, "tests/src/differential/"),
-        minutes=1,
+        minutes=1.5,
     ),
     Suite(
         "fuzz",
@@ -115,7 +123,7 @@ ALL = (
         shared="binary_id(=fuzz::fuzz)",
         environment={"FUZZ_SECONDS": "300"},
         paths=("fuzz/",),
-        minutes=4,
+        minutes=3,
     ),
     Suite(
         "tools",
@@ -132,7 +140,7 @@ ALL = (
             "tests/suites/apidiff/",
             "store/src/lib.rs",
         ),
-        minutes=2,
+        minutes=1,
     ),
 )
 
@@ -157,7 +165,7 @@ DEFAULT = Suite(
     "every component, with real processes, containers, kubectl and etcdctl",
     own="not ({})".format(" | ".join(f"({suite.own})" for suite in ALL)),
     commands=("python3 -B -m unittest discover --quiet --start-directory tests/runner",),
-    tools="kubectl kubectl-1.37 helm-4 etcd-3.4 etcd-3.7 docker-registry "
+    tools="kubectl kubectl-1.29 helm-4 etcd-3.4 etcd-3.7 docker-registry "
     "prometheus weed csi-driver dashboard",
     packages="busybox-static ca-certificates chromium containernetworking-plugins curl dpkg "
     "e2fsprogs faketime fonts-inter gcc git iproute2 iptables jsonnet make nftables openssl "
