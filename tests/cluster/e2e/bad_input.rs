@@ -40,12 +40,12 @@ fn a_wrong_certificate_for_the_store_is_told_in_one_line() {
     let file = |name: &str| dir.path().join(name).display().to_string();
     let (ours, ca) = (Authority::new(&dir.path().join("ours.pem")), file("ours.pem"));
     let (theirs, their_ca) = (Authority::new(&dir.path().join("theirs.pem")), file("theirs.pem"));
-    for (authority, name) in [(&ours, "server"), (&ours, "client"), (&theirs, "stranger")] {
+    for (authority, name) in [(&ours, "server"), (&ours, "client"), (&theirs, "foreign")] {
         authority.sign(&dir.path().join(name), |_| ());
     }
     let pair = |name: &str| (file(&format!("{name}.pem")), file(&format!("{name}.key")));
     let ((server_cert, server_key), (cert, key)) = (pair("server"), pair("client"));
-    let (their_cert, their_key) = pair("stranger");
+    let (their_cert, their_key) = pair("foreign");
     let endpoint = format!("https://127.0.0.1:{}", free_port());
     let mut command = Command::new(tools::ours("store"));
     command.args([
