@@ -29,7 +29,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use nix::sys::resource::{Resource, getrlimit};
-use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
+use tokio::io::DuplexStream;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
@@ -46,7 +46,7 @@ use crate::metered::{LastRead, Metered};
 use crate::pings::watched::PingLimited;
 use crate::raft::{Unavailable, dispatch_replies};
 use crate::rpc::{Backlog, PendingResponse, Router, Surface, status};
-use crate::socket::{Listener, Socket, Stream, peek};
+use crate::socket::{Io, Listener, Socket, Stream, peek};
 use crate::tasks::{Tasks, grace_period};
 use crate::tls::{PeerCertificate, Tls};
 
@@ -326,7 +326,7 @@ async fn serve(incoming: Accepted, router: Arc<Router>, shutdown: Shutdown) {
     match incoming.transport {
         Transport::Pipe(pipe) => {
             dispatcher.counts_pings = false;
-            serve_http(pipe, dispatcher, shutdown).await;
+            serve_http(Box::new(pipe), dispatcher, shutdown).await;
         }
         Transport::Socket(socket, security) => {
             let remote = (!matches!(security, Security::Plain)).then(|| socket.remote());
@@ -344,7 +344,7 @@ async fn serve(incoming: Accepted, router: Arc<Router>, shutdown: Shutdown) {
                     Surface::Peers => {
                         peers::serve(Either::Left(socket), dispatcher, shutdown).await
                     }
-                    _ => serve_http(socket, dispatcher, shutdown).await,
+                    _ => serve_http(Box::new(socket), dispatcher, shutdown).await,
                 };
             };
             let secured = tokio::select! {
@@ -360,7 +360,7 @@ async fn serve(incoming: Accepted, router: Arc<Router>, shutdown: Shutdown) {
             dispatcher.counts_pings = surface == Surface::Grpc;
             match surface {
                 Surface::Peers => peers::serve(Either::Right(secured), dispatcher, shutdown).await,
-                _ => serve_http(secured, dispatcher, shutdown).await,
+                _ => serve_http(Box::new(secured), dispatcher, shutdown).await,
             }
         }
     }
@@ -445,11 +445,7 @@ impl Shutdown {
 }
 
 /// Serves HTTP/1 or HTTP/2, as the client's first bytes decide.
-async fn serve_http(
-    io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    dispatcher: Dispatcher,
-    shutdown: Shutdown,
-) {
+async fn serve_http(io: Box<dyn Io>, dispatcher: Dispatcher, shutdown: Shutdown) {
     let last_read = LastRead::new();
     // What members send each other is not client traffic.
     let metrics =

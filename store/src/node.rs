@@ -17,11 +17,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt as _};
-use hyper_util::rt::TokioIo;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
-use tonic::transport::{Channel, Endpoint, Uri};
+use tonic::transport::{Channel, Endpoint};
 
 use self::bootstrap::{Bootstrapped, PendingCheck};
 use self::listeners::Listeners;
@@ -266,12 +265,10 @@ impl Node {
     /// A client in this process: gRPC over a pipe instead of a socket.
     pub fn connect(&self) -> Channel {
         let workers = self.workers.clone();
-        Endpoint::from_static("http://in-process").connect_with_connector_lazy(tower::service_fn(
-            move |_: Uri| {
-                let workers = workers.clone();
-                async move { workers.pipe().await.map(TokioIo::new) }
-            },
-        ))
+        rpc::channel::lazy(&Endpoint::from_static("http://in-process"), move || {
+            let workers = workers.clone();
+            async move { workers.pipe().await }
+        })
     }
 
     /// A function that answers unary gRPC calls in the caller's task, without the HTTP/2 and the

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::sys::socket::{MsgFlags, recv, setsockopt, sockopt};
-use tokio::io::Interest;
+use tokio::io::{AsyncRead, AsyncWrite, Interest};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
 use tokio::time::Instant;
 use tokio_util::either::Either;
@@ -51,6 +51,11 @@ pub(crate) enum Socket {
 
 /// One connection, on the runtime that serves it.
 pub(crate) type Stream = Either<TcpStream, UnixStream>;
+
+/// Any connection: plain, TLS or a pipe. HTTP runs on a boxed one, so that it is compiled only once.
+pub(crate) trait Io: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> Io for T {}
 
 /// Connects to what another server listens on.
 pub(crate) async fn connect(url: &Url, from: Option<IpAddr>) -> io::Result<Stream> {

@@ -6,6 +6,7 @@ use std::future::Future;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -36,8 +37,12 @@ impl Tasks {
         what: &'static str,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
+        self.spawn_boxed(what, Box::pin(task));
+    }
+
+    /// Not generic, so that tokio's task is compiled once.
+    fn spawn_boxed(&self, what: &'static str, task: BoxFuture<'static, ()>) {
         let guard = PanicGuard { what };
-        // Not an async block: it would hold the task twice, and most tasks are single requests.
         self.tracker.spawn(task.map(move |()| drop(guard)));
     }
 

@@ -11,7 +11,6 @@ mod websocket;
 use std::sync::Arc;
 
 use ::http::{HeaderValue, Method, Request, Response, StatusCode, header};
-use bytes::Bytes;
 use http_body_util::Full;
 use tonic::body::Body;
 
@@ -21,15 +20,12 @@ pub(crate) use websocket::{OverWebSocket, WebSocket};
 use crate::rpc::{Member, Router, SERVER_VERSION, Surface};
 
 /// Answers a request that is not gRPC.
-pub(crate) async fn handle<B>(
+pub(crate) async fn handle(
     router: Arc<Router>,
-    request: Request<B>,
+    request: Request<Body>,
     surface: Surface,
     secure: bool,
-) -> Response<Body>
-where
-    B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
-{
+) -> Response<Body> {
     if surface == Surface::Peers {
         return peers::handle(&router, &request.into_parts().0).await;
     }
@@ -56,10 +52,7 @@ where
     response
 }
 
-async fn serve<B>(router: Arc<Router>, request: Request<B>, surface: Surface) -> Response<Body>
-where
-    B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
-{
+async fn serve(router: Arc<Router>, request: Request<Body>, surface: Surface) -> Response<Body> {
     if surface == Surface::Grpc {
         return not_found();
     }
@@ -140,7 +133,7 @@ fn clean_path(path: &str) -> String {
 }
 
 /// Sends a client to another path. It repeats its method and its body there.
-fn redirect<B>(request: &Request<B>, path: &str) -> Response<Body> {
+fn redirect(request: &Request<Body>, path: &str) -> Response<Body> {
     let place = match request.uri().query() {
         Some(query) => format!("{path}?{query}"),
         None => path.to_owned(),

@@ -30,8 +30,10 @@ pub(super) fn serve(
         let stream = match stream {
             Either::Left(plain) if first == link::FIRST_BYTE => Either::Left(plain),
             Either::Right(secure) if first == link::FIRST_BYTE => Either::Right(secure.into()),
-            Either::Left(plain) => return serve_http(plain, dispatcher, shutdown).await,
-            Either::Right(secure) => return serve_http(secure, dispatcher, shutdown).await,
+            Either::Left(plain) => return serve_http(Box::new(plain), dispatcher, shutdown).await,
+            Either::Right(secure) => {
+                return serve_http(Box::new(secure), dispatcher, shutdown).await;
+            }
         };
         shutdown.stop.run_until_cancelled(link::accept(dispatcher.router.member(), stream)).await;
     })

@@ -1,14 +1,12 @@
 //! A client of the cluster that serves as discovery service (`cluster/discovery`).
 
-use std::io;
-
-use hyper_util::rt::TokioIo;
 use proto::etcdserverpb as pb;
 use tokio_util::either::Either;
 use tonic::Request;
 use tonic::metadata::MetadataMap;
 use tonic::transport::{Channel, Endpoint};
 
+use super::channel;
 use super::peer::{reason, secure};
 use crate::config::{DiscoveryService, Url};
 use crate::{socket, tls};
@@ -23,20 +21,19 @@ impl DiscoveryClient {
     pub(crate) async fn connect(service: &DiscoveryService, url: &Url) -> Result<Self, String> {
         let rules = url.tls().then(|| tls::to_discovery(service)).transpose();
         let (url, rules) = (url.clone(), rules.map_err(|error| error.to_string())?);
-        let connector = tower::service_fn(move |_: http::Uri| {
+        let endpoint = Endpoint::from_static("http://discovery")
+            .connect_timeout(service.dial_timeout)
+            .timeout(service.request_timeout);
+        let channel = channel::lazy(&endpoint, move || {
             let (url, rules) = (url.clone(), rules.clone());
             async move {
                 let stream = socket::connect(&url, None).await?;
-                io::Result::Ok(TokioIo::new(match rules {
-                    Some(rules) => secure(stream, rules, url.host()).await?,
-                    None => Either::Left(stream),
-                }))
+                match rules {
+                    Some(rules) => secure(stream, rules, url.host()).await,
+                    None => Ok(Either::Left(stream)),
+                }
             }
         });
-        let channel = Endpoint::from_static("http://discovery")
-            .connect_timeout(service.dial_timeout)
-            .timeout(service.request_timeout)
-            .connect_with_connector_lazy(connector);
         let mut credentials = MetadataMap::new();
         if let Some((name, password)) = service.login.clone() {
             let mut auth = pb::auth_client::AuthClient::new(channel.clone());

@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt as _, StreamExt as _};
 use http::{Request, Response};
@@ -19,7 +18,6 @@ use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use tower::{Service as _, service_fn};
 
-use super::router::BoxError;
 use super::status;
 use crate::raft::Unavailable;
 
@@ -35,15 +33,11 @@ struct ListResponse {
 }
 
 /// Answers a call of the protocol.
-pub(super) async fn handle<B>(
-    request: Request<B>,
+pub(super) async fn handle(
+    request: Request<Body>,
     bytes_max: usize,
     stopping: CancellationToken,
-) -> Response<Body>
-where
-    B: http_body::Body<Data = Bytes> + Send + 'static,
-    B::Error: Into<BoxError> + Send,
-{
+) -> Response<Body> {
     if request.uri().path().ends_with("/List") {
         let all = |_: tonic::Request<ListRequest>| std::future::ready(Ok(everything()));
         let mut grpc = tonic::server::Grpc::new(proto::Codec::default())

@@ -12,6 +12,7 @@
 mod auth;
 mod authorise;
 mod backlog;
+pub(crate) mod channel;
 mod cluster;
 pub(crate) mod convert;
 mod counted;

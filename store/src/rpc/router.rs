@@ -253,7 +253,7 @@ impl Router {
         caught(panicked, move || match grpc {
             true if surface == Surface::Peers => router.peer_call(request),
             true => router.call(request, backlog),
-            false => router.page(request, surface, secure, backlog),
+            false => router.page(request.map(Body::new), surface, secure, backlog),
         })
     }
 
@@ -278,17 +278,13 @@ impl Router {
     }
 
     /// Answers what is not gRPC.
-    fn page<B>(
+    fn page(
         self: Arc<Self>,
-        mut request: ::http::Request<B>,
+        mut request: ::http::Request<Body>,
         surface: Surface,
         secure: bool,
         backlog: Option<&Backlog>,
-    ) -> PendingResponse
-    where
-        B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
-        B::Error: Into<BoxError> + Send,
-    {
+    ) -> PendingResponse {
         if let Some(backlog) = backlog {
             request.extensions_mut().insert(backlog.clone());
         }
@@ -378,7 +374,7 @@ impl Router {
             Some(quick) if unary::is_plain(&request) => {
                 self.fast_path(quick, call, request, backlog)
             }
-            _ => self.via_tonic(call, request, backlog),
+            _ => self.via_tonic(call, request.map(Body::new), backlog),
         }
     }
 
@@ -420,17 +416,13 @@ impl Router {
         }
     }
 
-    /// Any method, by tonic.
-    fn via_tonic<B>(
+    /// Any method, by tonic. The body is boxed, or every method would be compiled for each type of body.
+    fn via_tonic(
         self: Arc<Self>,
         call: Call,
-        mut request: ::http::Request<B>,
+        mut request: ::http::Request<Body>,
         backlog: Option<&Backlog>,
-    ) -> PendingResponse
-    where
-        B: http_body::Body<Data = Bytes> + Send + 'static,
-        B::Error: Into<BoxError> + Send,
-    {
+    ) -> PendingResponse {
         if let Some(backlog) = backlog {
             request.extensions_mut().insert(backlog.clone());
         }
@@ -479,11 +471,7 @@ impl Router {
         status::handler_panicked()
     }
 
-    async fn dispatch<B>(&self, request: ::http::Request<B>) -> ::http::Response<Body>
-    where
-        B: http_body::Body<Data = Bytes> + Send + 'static,
-        B::Error: Into<BoxError> + Send,
-    {
+    async fn dispatch(&self, request: ::http::Request<Body>) -> ::http::Response<Body> {
         let path = request.uri().path();
         let service = split(path).map_or("", |(service, _)| service);
         let responded = match service {

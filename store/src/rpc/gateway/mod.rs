@@ -31,7 +31,7 @@ use futures_util::{Stream, StreamExt, stream};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, Request, Response, header};
 use http_body::Frame;
-use http_body_util::{Empty, Full, StreamBody};
+use http_body_util::{Full, StreamBody};
 use prost_reflect::{DescriptorPool, MessageDescriptor};
 use proto::Raw;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -101,15 +101,12 @@ impl Gateway {
     }
 
     /// Answers a request for a path below `/v3/`. Each frame of the response is one JSON object.
-    pub(crate) async fn handle<B>(
+    pub(crate) async fn handle(
         &self,
         router: Arc<Router>,
         path: &str,
-        request: Request<B>,
-    ) -> Response<Body>
-    where
-        B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
-    {
+        request: Request<Body>,
+    ) -> Response<Body> {
         let Some(route) = self.routes.get(path) else {
             return error(&status::gateway(GatewayError::NotFound), false);
         };
@@ -122,17 +119,11 @@ impl Gateway {
             Err(status) => return error(&status, false),
         };
         let limits = Limits { deadline, open: Arc::clone(&self.open) };
-        let called = match form_handling {
-            FormHandling::Empty => {
-                let (parts, _) = request.into_parts();
-                let request = Request::from_parts(parts, Empty::<Bytes>::new());
-                call(router, route, request, limits).await
-            }
-            FormHandling::AsSent | FormHandling::WrongMethod => {
-                call(router, route, request, limits).await
-            }
+        let request = match form_handling {
+            FormHandling::Empty => request.map(|_| Body::empty()),
+            FormHandling::AsSent | FormHandling::WrongMethod => request,
         };
-        match called {
+        match call(router, route, request, limits).await {
             Ok(response) => response,
             Err(status) => error(&status, route.streams_out),
         }
@@ -147,15 +138,12 @@ struct Limits {
 }
 
 /// Makes the call and waits for the first message.
-async fn call<B>(
+async fn call(
     router: Arc<Router>,
     route: &Route,
-    request: Request<B>,
+    request: Request<Body>,
     limits: Limits,
-) -> Result<Response<Body>, Status>
-where
-    B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
-{
+) -> Result<Response<Body>, Status> {
     let (parts, body) = request.into_parts();
     let mut values = Values::new(body, router.json_bytes_max());
     let first = first(&mut values, &route.input).await;
@@ -207,13 +195,10 @@ where
 }
 
 /// The first message; `None` if there is nothing in the body.
-async fn first<B>(
-    values: &mut Values<B>,
+async fn first(
+    values: &mut Values<Body>,
     input: &MessageDescriptor,
-) -> Result<Option<Bytes>, Status>
-where
-    B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
-{
+) -> Result<Option<Bytes>, Status> {
     let json = tokio::time::timeout(GATEWAY_REQUEST_DEADLINE, values.next()).await;
     let json = json.map_err(|_| status::gateway(GatewayError::RequestTimeout))?;
     json.map_err(broken)?.map(|json| message(input, &json)).transpose()
@@ -221,10 +206,7 @@ where
 
 /// The messages after the first. What cannot be read ends them: by then the response has begun, and
 /// a service goes on without its client's requests or ends as it sees fit.
-fn rest<B>(values: Values<B>, input: MessageDescriptor) -> impl Stream<Item = Bytes> + Send
-where
-    B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
-{
+fn rest(values: Values<Body>, input: MessageDescriptor) -> impl Stream<Item = Bytes> + Send {
     stream::unfold(values, move |mut values| {
         let input = input.clone();
         async move {

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use hyper_util::rt::TokioIo;
 use proto::peer::peer_client::PeerClient as Generated;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
@@ -21,6 +20,7 @@ use tonic::transport::{Channel, Endpoint, channel::ResponseFuture};
 use super::{History, PeerStats};
 use crate::config::{Config, Discovery, Gate, PeerTlsConfig, Url, Versions};
 use crate::ids::Ids;
+use crate::rpc::channel;
 use crate::socket::{self, Stream};
 use crate::tls::{explain, to_peers};
 
@@ -126,12 +126,11 @@ impl Dialer {
             .initial_stream_window_size(WINDOW_BYTES)
             .initial_connection_window_size(WINDOW_BYTES);
         let (url, dialer) = (url.clone(), self.clone());
-        let connector = tower::service_fn(move |_: http::Uri| {
+        let channel = channel::lazy(&endpoint, move || {
             let (url, dialer) = (url.clone(), dialer.clone());
-            async move { dialer.dial(&url, "h2").await.map(TokioIo::new) }
+            async move { dialer.dial(&url, "h2").await }
         });
         let (versions, history) = (self.versions, self.history.clone());
-        let channel = endpoint.connect_with_connector_lazy(connector);
         Generated::new(Addressed { channel, versions, from, to, history, stats })
             .max_decoding_message_size(super::MESSAGE_BYTES_MAX)
     }
