@@ -284,19 +284,12 @@ impl<T: View> Cache<T> {
     /// kind's write, this takes until the next bookmark; [`Caches::as_of`](crate::Caches::as_of)
     /// does not wait for it.
     pub async fn wait_for(&self, revision: i64) {
-        let mut seen = self.inner.revision.subscribe();
-        while *seen.borrow_and_update() < revision {
-            self.inner.progress_requested.notify_one();
-            // An error would mean that the sender is gone, but `self` holds it; a time-out means
-            // that the request was lost: both ask again.
-            let _ = tokio::time::timeout(PROGRESS_RETRY, seen.changed()).await;
-        }
+        wait_for(self.revisions(), &self.inner.progress_requested, revision).await;
     }
 
     /// Returns once the first list has been read.
     pub async fn synced(&self) {
-        let mut seen = self.inner.revision.subscribe();
-        seen.wait_for(|revision| *revision > 0).await.expect("the cache holds the sender");
+        synced(self.revisions()).await;
     }
 
     /// Calls `subscriber` for every object there is and then for every change, in order. It must be
@@ -375,6 +368,19 @@ impl<T: View> Cache<T> {
     }
 }
 
+async fn wait_for(mut seen: watch::Receiver<i64>, progress_requested: &Notify, revision: i64) {
+    while *seen.borrow_and_update() < revision {
+        progress_requested.notify_one();
+        // An error would mean that the sender is gone, but the cache holds it; a time-out means
+        // that the request was lost: both ask again.
+        let _ = tokio::time::timeout(PROGRESS_RETRY, seen.changed()).await;
+    }
+}
+
+async fn synced(mut seen: watch::Receiver<i64>) {
+    seen.wait_for(|revision| *revision > 0).await.expect("the cache holds the sender");
+}
+
 /// A cache of whatever kind, for components that care only for metadata.
 pub trait AnyCache: Send + Sync {
     /// Metadata of the object of this name.
@@ -430,7 +436,7 @@ impl<T: View> AnyCache for Cache<T> {
     }
 
     fn wait_for(&self, revision: i64) -> BoxFuture<'_> {
-        Box::pin(Self::wait_for(self, revision))
+        Box::pin(wait_for(self.revisions(), &self.inner.progress_requested, revision))
     }
 
     fn revisions(&self) -> watch::Receiver<i64> {
@@ -438,7 +444,7 @@ impl<T: View> AnyCache for Cache<T> {
     }
 
     fn synced(&self) -> BoxFuture<'_> {
-        Box::pin(Self::synced(self))
+        Box::pin(synced(self.revisions()))
     }
 }
 

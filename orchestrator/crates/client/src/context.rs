@@ -14,7 +14,8 @@ use super::cache::{AnyCache, Cache};
 use super::clock;
 use super::election::{Election, Term};
 use super::events::Recorder;
-use super::informer::{self, Informer};
+use super::informer::{self, AnyInformer, Informer};
+use super::reflector::Reflector;
 use super::view::{self, Typed, View};
 use api::{Key, Kind, Status};
 use etcd::Store;
@@ -174,6 +175,7 @@ struct Inner {
 }
 
 /// One cache, both as its concrete type and as an [`AnyCache`].
+#[derive(Clone)]
 struct Slot {
     typed: Arc<dyn Any + Send + Sync>,
     any: Arc<dyn AnyCache>,
@@ -228,18 +230,15 @@ impl Caches {
     }
 
     fn scoped<T: Typed>(&self, scope: Scope) -> Cache<T> {
-        self.with_slot::<T, _>(T::kind(), scope, T::IS_SECOND, |slot| {
-            let cache = slot.typed.downcast_ref::<Cache<T>>();
-            cache.expect("a kind's cache always has the kind's own view").clone()
-        })
+        let slot = self.slot(T::kind(), scope, T::IS_SECOND, Self::start::<T>);
+        let cache = slot.typed.downcast_ref::<Cache<T>>();
+        cache.expect("a kind's cache always has the kind's own view").clone()
     }
 
     /// The cache of any kind, by metadata alone.
     pub fn any(&self, kind: &Kind) -> Arc<dyn AnyCache> {
         if self.inner.metadata_only.lock().unwrap_or_else(PoisonError::into_inner).contains(kind) {
-            return self.with_slot::<view::Object, _>(kind, Scope::All, true, |slot| {
-                Arc::clone(&slot.any)
-            });
+            return self.slot(kind, Scope::All, true, Self::start::<view::Object>).any;
         }
         // A kind with a view has one cache for typed and untyped access, whichever comes first.
         view::cache(self, kind.stored(), Scope::All)
@@ -283,34 +282,45 @@ impl Caches {
     }
 
     pub(super) fn any_of<T: View>(&self, kind: &Kind, scope: Scope) -> Arc<dyn AnyCache> {
-        self.with_slot::<T, _>(kind, scope, T::IS_SECOND, |slot| Arc::clone(&slot.any))
+        self.slot(kind, scope, T::IS_SECOND, Self::start::<T>).any
     }
 
-    fn with_slot<T: View, R>(
+    /// The slot of a cache, which `start` fills on the first request.
+    fn slot(
         &self,
         kind: &Kind,
         scope: Scope,
         is_second: bool,
-        look: impl FnOnce(&Slot) -> R,
-    ) -> R {
+        start: fn(&Self, &Kind, &Scope) -> Slot,
+    ) -> Slot {
         let key = (kind.storage.clone(), self.inner.backend.widen(kind, scope), is_second);
         let mut slots = self.inner.slots.lock().unwrap_or_else(PoisonError::into_inner);
-        let slot = slots.entry(key.clone()).or_insert_with(|| self.start::<T>(kind, &key.1));
+        let slot = slots.entry(key.clone()).or_insert_with(|| start(self, kind, &key.1));
         let mut requested = self.requested.lock().unwrap_or_else(PoisonError::into_inner);
         requested.insert(key, Arc::clone(&slot.any));
-        drop(requested);
-        look(slot)
+        slot.clone()
     }
 
     fn start<T: View>(&self, kind: &Kind, scope: &Scope) -> Slot {
-        let Inner { backend, events, tasks, root, .. } = &*self.inner;
         let cache = Cache::<T>::default();
-        let informer =
-            Informer { kind: kind.clone(), cache: cache.clone(), events: events.clone() };
-        let (end, stop) = (tasks.token(), tasks.token().child_token());
-        let run = informer.run(backend.reflector(kind, scope.clone()), stop.clone(), end);
-        tasks.spawn_until(stop.clone(), "reflector", root, run);
+        let informer = Informer::new(kind.clone(), cache.clone(), self.inner.events.clone());
+        let reflector = self.inner.backend.reflector(kind, scope.clone());
+        let reflector = reflector.with_progress_on(cache.progress_requested());
+        let stop = self.spawn_informer(Box::new(informer), reflector);
         Slot { typed: Arc::new(cache.clone()), any: Arc::new(cache), stop }
+    }
+
+    /// Returns the token that stops it.
+    fn spawn_informer(
+        &self,
+        informer: Box<dyn AnyInformer>,
+        reflector: Reflector,
+    ) -> CancellationToken {
+        let Inner { tasks, root, .. } = &*self.inner;
+        let stop = tasks.token().child_token();
+        let run = informer::run(informer, reflector, stop.clone(), tasks.token());
+        tasks.spawn_until(stop.clone(), "reflector", root, run);
+        stop
     }
 }
 

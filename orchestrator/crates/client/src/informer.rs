@@ -11,7 +11,7 @@ use super::backend::{Failure, Record};
 use super::bulk;
 use super::cache::{Cache, Event};
 use super::events::{Recorder, Severity};
-use super::reflector::{Reflector, Update};
+use super::reflector::Reflector;
 use super::view::{Meta, ObjectRef, View, read};
 use api::Key;
 use api::kinds::Kind;
@@ -19,79 +19,110 @@ use registry::codec;
 
 /// One kind of object, and the cache that shows it.
 pub(super) struct Informer<T> {
-    pub(super) kind: Kind,
-    pub(super) cache: Cache<T>,
+    kind: Kind,
+    cache: Cache<T>,
     /// For Events about malformed objects.
-    pub(super) events: Recorder,
+    events: Recorder,
+    /// The part of an update that has been read so far.
+    pending: Vec<Event<T>>,
+}
+
+/// An [`Informer`] as a trait object, so that its loop is compiled once and not for each view.
+pub(super) trait AnyInformer: Send {
+    /// Parses one record of an update.
+    fn push(&mut self, record: Record);
+    /// Forgets the records of an update that has broken off.
+    fn discard(&mut self);
+    /// Applies the records of a whole update to the cache.
+    fn apply(&mut self, is_list: bool, revision: i64);
+}
+
+/// Runs until `stop`. If `end` is not cancelled too, the process continues and the kind is no
+/// longer served: the cache is emptied, and every waiter for a revision is released.
+pub(super) async fn run(
+    mut informer: Box<dyn AnyInformer>,
+    reflector: Reflector,
+    stop: CancellationToken,
+    end: CancellationToken,
+) -> Result<(), Failure> {
+    let ended = stop.run_until_cancelled(Box::pin(follow(&mut *informer, reflector))).await;
+    if ended.is_none() && !end.is_cancelled() {
+        informer.discard();
+        informer.apply(true, i64::MAX);
+    }
+    ended.unwrap_or(Ok(()))
+}
+
+async fn follow(informer: &mut dyn AnyInformer, mut reflector: Reflector) -> Result<(), Failure> {
+    loop {
+        match reflector.next(|record| informer.push(record)).await {
+            Ok(update) => informer.apply(update.is_list, update.revision),
+            Err(failure) if failure.permanent => return Err(failure),
+            Err(_) => informer.discard(),
+        }
+    }
+}
+
+impl<T: View> AnyInformer for Informer<T> {
+    fn push(&mut self, record: Record) {
+        self.pending.push(self.event(record));
+    }
+
+    fn discard(&mut self) {
+        self.pending = Vec::new();
+    }
+
+    fn apply(&mut self, is_list: bool, revision: i64) {
+        let events = std::mem::take(&mut self.pending);
+        if is_list {
+            bulk::run(events.len() + self.cache.len(), Box::new(|| self.replace(events, revision)));
+        } else {
+            bulk::run(events.len(), Box::new(|| self.cache.apply(events, revision)));
+        }
+    }
 }
 
 impl<T: View> Informer<T> {
-    /// Runs until `stop`. If `end` is not cancelled too, the process continues and the kind is no
-    /// longer served: the cache is emptied, and every waiter for a revision is released.
-    pub(super) async fn run(
-        self,
-        reflector: Reflector,
-        stop: CancellationToken,
-        end: CancellationToken,
-    ) -> Result<(), Failure> {
-        let ended = stop.run_until_cancelled(Box::pin(self.follow(reflector))).await;
-        if ended.is_none() && !end.is_cancelled() {
-            self.cache.replace(Vec::new(), i64::MAX);
-        }
-        ended.unwrap_or(Ok(()))
+    pub(super) fn new(kind: Kind, cache: Cache<T>, events: Recorder) -> Self {
+        Self { kind, cache, events, pending: Vec::new() }
     }
 
-    async fn follow(&self, reflector: Reflector) -> Result<(), Failure> {
-        let mut reflector = reflector.with_progress_on(self.cache.progress_requested());
-        loop {
-            match reflector.next(|record| self.event(record)).await {
-                Ok(update) => {
-                    let replaced = if update.is_list { self.cache.len() } else { 0 };
-                    bulk::run(update.items.len() + replaced, Box::new(|| self.apply(update)));
-                }
-                Err(failure) if failure.permanent => return Err(failure),
-                Err(_) => {}
-            }
-        }
-    }
-
-    fn apply(&self, update: Update<Event<T>>) {
-        if !update.is_list {
-            return self.cache.apply(update.items, update.revision);
-        }
-        let objects = update.items.into_iter().filter_map(|event| match event {
+    fn replace(&self, listed: Vec<Event<T>>, revision: i64) {
+        let objects = listed.into_iter().filter_map(|event| match event {
             Event::Put(key, object) => Some((key, object)),
             Event::Delete(_) => None,
         });
-        self.cache.replace(objects.collect(), update.revision);
+        self.cache.replace(objects.collect(), revision);
     }
 
     fn event(&self, record: Record) -> Event<T> {
         let Some(object) = parse::<T>(&self.kind, &record) else {
             return Event::Delete(record.key);
         };
-        if let Some(why) = &object.meta().malformed {
-            self.report_malformed(&record.key, object.meta(), why);
+        if object.meta().malformed.is_some() {
+            let known = self.cache.get(&record.key);
+            let known = known.as_deref().map(View::meta);
+            report_malformed(&self.events, &self.kind, &record.key, object.meta(), known);
         }
         Event::Put(record.key, object)
     }
+}
 
-    /// Reports a malformed object once, and not again with each of its changes.
-    fn report_malformed(&self, name: &Key, meta: &Meta, why: &str) {
-        let known = self.cache.get(name).filter(|known| known.meta().uid == meta.uid);
-        if known.is_some_and(|known| known.meta().malformed.as_deref() == Some(why)) {
-            return;
-        }
-        logging::error!(kind = self.kind.kind, %name, why, "a stored object cannot be read whole");
-        let about = ObjectRef {
-            kind: self.kind.clone(),
-            key: name.clone(),
-            uid: meta.uid.clone(),
-            revision: meta.revision,
-        };
-        let message = format!("The stored object cannot be read whole: {why}");
-        self.events.report("reflector", &about, Severity::Warning, "Malformed", message);
+/// Reports a malformed object once, and not again with each of its changes.
+fn report_malformed(events: &Recorder, kind: &Kind, name: &Key, meta: &Meta, known: Option<&Meta>) {
+    let Some(why) = &meta.malformed else { return };
+    if known.is_some_and(|known| known.uid == meta.uid && known.malformed == meta.malformed) {
+        return;
     }
+    logging::error!(kind = kind.kind, %name, why, "a stored object cannot be read whole");
+    let about = ObjectRef {
+        kind: kind.clone(),
+        key: name.clone(),
+        uid: meta.uid.clone(),
+        revision: meta.revision,
+    };
+    let message = format!("The stored object cannot be read whole: {why}");
+    events.report("reflector", &about, Severity::Warning, "Malformed", message);
 }
 
 /// The view of a record's object; `None` if it was deleted.

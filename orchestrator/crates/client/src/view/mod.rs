@@ -113,20 +113,22 @@ pub trait View: Default + DeserializeOwned + Send + Sync + 'static {
 /// Parses a stored object. A malformed object is still returned, so that a controller that counts
 /// objects does not take it for missing.
 pub(super) fn read<T: View>(kind: &Kind, stored: &[u8]) -> T {
-    match serde_json::from_slice(stored) {
-        Ok(object) => object,
-        Err(error) => {
-            let mut value: Value = serde_json::from_slice(stored).unwrap_or_default();
-            let why = schema::salvage(&kind.definition, &mut value);
-            let bare = json!({"metadata": value["metadata"]});
-            // From text again: reading a `Value` would compile every view a second time.
-            let again = |value: &Value| serde_json::from_slice::<T>(value.to_string().as_bytes());
-            let read = again(&value).or_else(|_| again(&bare));
-            let mut object = read.unwrap_or_default();
-            object.meta_mut().malformed = Some(why.unwrap_or_else(|| error.to_string()));
-            object
-        }
-    }
+    serde_json::from_slice(stored).unwrap_or_else(|error| {
+        let (why, texts) = salvage(kind, stored, &error);
+        let read = texts.iter().find_map(|text| serde_json::from_slice(text.as_bytes()).ok());
+        let mut object: T = read.unwrap_or_default();
+        object.meta_mut().malformed = Some(why);
+        object
+    })
+}
+
+/// Why a stored object is malformed, and what to read instead: its well-typed fields, or else its
+/// metadata. These are texts, because reading a `Value` would compile every view a second time.
+fn salvage(kind: &Kind, stored: &[u8], error: &serde_json::Error) -> (String, [String; 2]) {
+    let mut value: Value = serde_json::from_slice(stored).unwrap_or_default();
+    let why = schema::salvage(&kind.definition, &mut value).unwrap_or_else(|| error.to_string());
+    let bare = json!({"metadata": value["metadata"]});
+    (why, [value.to_string(), bare.to_string()])
 }
 
 /// The view of one particular kind.
