@@ -1,11 +1,7 @@
 //! The store of a machine that has none.
 
-use std::io;
-
-use hyper_util::rt::TokioIo;
-use tonic::transport::Endpoint;
-
 use super::Store;
+use super::connection::Connection;
 
 /// The error of every call.
 pub(super) const MESSAGE: &str = "this machine has joined as a node and has no access to the store";
@@ -13,9 +9,7 @@ pub(super) const MESSAGE: &str = "this machine has joined as a node and has no a
 impl Store {
     /// A handle whose every call fails at once, for a node that may use only the Kubernetes API.
     pub fn absent() -> Self {
-        let refuse = |_| async { Err::<TokioIo<tokio::io::Empty>, _>(io::Error::other(MESSAGE)) };
-        let nowhere = Endpoint::from_static("http://store.invalid");
-        Self::from_channel(nowhere.connect_with_connector_lazy(tower::service_fn(refuse)))
+        Self::over(Connection::Absent)
     }
 }
 

@@ -37,6 +37,8 @@ pub(super) enum Connection {
     Several(Arc<Failover>),
     /// A store in this process: the most frequent calls go to its handler.
     Embedded(Channel, UnaryHandler),
+    /// No store: every call fails.
+    Absent,
 }
 
 /// Answers unary gRPC calls without a connection.
@@ -109,6 +111,10 @@ impl Service<Request<Body>> for Connection {
                 send(channel.clone(), request).boxed()
             }
             Self::Several(failover) => Arc::clone(failover).send(request).boxed(),
+            Self::Absent => {
+                let refusal = tonic::Status::unavailable(super::absent::MESSAGE);
+                std::future::ready(Err(refusal.into())).boxed()
+            }
         }
     }
 }

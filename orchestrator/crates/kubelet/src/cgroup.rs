@@ -39,9 +39,6 @@ pub(super) fn below_shared_root(uid: &str) -> Vec<String> {
 
 /// Creates a pod's cgroup, the parent of its containers' cgroups, sets its limits and updates the
 /// weight of its QoS class.
-///
-/// Pods start concurrently and share the upper cgroups. On v2, libcontainer fails if another
-/// process creates a directory between its check and its own `mkdir`.
 pub fn create(cgroup: &str, limits: &PodLimits) -> io::Result<()> {
     if is_v2() {
         cgroupfs::create_v2(cgroup)?;

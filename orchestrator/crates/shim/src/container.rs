@@ -148,7 +148,7 @@ fn start_init(pod: &Path, bundle: &Path, request: &StartRequest) -> io::Result<L
         let runtime = pod.join("runtime");
         std::fs::create_dir_all(&runtime).map_err(|error| error.to_string())?;
         let executor = PodExecutor::new(&request.spec, request.seccomp.as_deref(), None)?;
-        let mut container = connect(builder(&request.id).with_executor(executor), theirs)
+        let (mut container, _) = connect(builder(&request.id).with_executor(executor), theirs)
             .validate_id()
             .and_then(|builder| builder.with_root_path(&runtime))
             .and_then(|builder| {
@@ -198,7 +198,7 @@ pub(super) fn exec(
                 tenant.with_detach(true).as_sibling(true).build()
             });
         let _ = std::fs::remove_file(&file);
-        started.map(|pid| pid.as_raw()).map_err(|error| chain(&error))
+        started.map(|(pid, _)| pid.as_raw()).map_err(|error| chain(&error))
     })?;
     Ok(Launched { io, helper })
 }

@@ -188,7 +188,6 @@ fn process(
         },
         "oomScoreAdj": oom_score(input),
     });
-    // Left out when false: libcontainer treats the field's presence as true.
     if no_new_privileges {
         process["noNewPrivileges"] = json!(true);
     }
@@ -335,10 +334,11 @@ fn mounts(input: &SpecInput<'_>) -> Vec<Value> {
     mounts
 }
 
+/// It names no propagation, and so keeps the one that a volume was staged with.
 fn bind(source: &str, target: &str, access: &str) -> Value {
     json!({
         "destination": target, "type": "bind", "source": source,
-        "options": ["rbind", "rprivate", access],
+        "options": ["rbind", access],
     })
 }
 
