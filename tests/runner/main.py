@@ -58,7 +58,7 @@ class Run:
         main.compile()
         for text in self.arguments.filters:
             exact = "--exact" in self.harness
-            self.filters[text] = filterset(text, main.executables(), exact=exact)
+            self.filters[text] = filterset(text, main.executables, exact=exact)
         tests = union([*self.filters.values(), *(suite.tests for suite in self.suites)])
         builds = [(main, tests)]
         unmatched = [
@@ -102,9 +102,9 @@ class Run:
         else:
             environment = {**main.environment, **{k: str(v) for k, v in variables.items()}}
             code = subprocess.run(command, shell=True, env=environment).returncode
-        if code == CANNOT_RUN_HERE and suite in EMULATED:
+        if code == CANNOT_RUN_HERE and suite.needs:
             with SKIPPED.open("a") as skipped:
-                print(f"{suite.name}: needs root, x86-64 and Debian's kernel", file=skipped)
+                print(f"{suite.name}: needs {suite.needs}", file=skipped)
         elif code != 0:
             print(f"FAILED: {command}")
             self.failed += 1

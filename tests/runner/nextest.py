@@ -5,6 +5,7 @@ import os
 import re
 import subprocess
 from collections.abc import Mapping
+from functools import cached_property
 from pathlib import Path
 from xml.etree import ElementTree
 
@@ -50,6 +51,7 @@ class Build:
         options += ["--cargo-quiet", *self.selection, *self.targets, f"--filterset={tests}"]
         return [str(self.nextest), "nextest", action, *options]
 
+    @cached_property
     def executables(self) -> list[str]:
         """Their ids: a crate's name, or that with `::` and the name of a test target."""
         command = [*self.command("list", "all()"), "--list-type=binaries-only", "-Tjson"]

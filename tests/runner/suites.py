@@ -15,6 +15,8 @@ class Suite:
     environment: Mapping[str, str] = field(default_factory=dict)
     # Checks that are not tests of a Rust executable; each counts as one test.
     commands: tuple[str, ...] = ()
+    # What a machine lacks if one of them exits with 3. It then counts as skipped.
+    needs: str = ""
     # Names for tests/tools/fetch, and for apt; both in addition to those of the default.
     tools: str = ""
     packages: str = ""
@@ -142,20 +144,32 @@ ALL = (
         ),
         minutes=1,
     ),
+    Suite(
+        "arm64",
+        "the workspace compiles for ARM64",
+        commands=("tests/tools/arm64",),
+        needs="Rust's standard library and a C compiler for ARM64",
+        packages="gcc-aarch64-linux-gnu libc6-dev-arm64-cross",
+        paths=("Cargo.lock", f"{CRATES}shim/", f"{CRATES}kubelet/", f"{CRATES}pod-network/"),
+        minutes=3.5,
+    ),
 )
 
-# These boot a machine in QEMU. Exit code 3 says that this machine cannot.
+# These boot a machine in QEMU.
+QEMU = "root, x86-64 and Debian's kernel"
 EMULATED = (
     Suite(
         "cgroup2",
         "the node on cgroup v2",
         commands=("tests/tools/cgroup2 shim:: devices:: statuses_say",),
+        needs=QEMU,
         packages="qemu-system-x86 cpio",
     ),
     Suite(
         "debian",
         "the packages on a real Debian",
         commands=('python3 -B tests/tools/debian --binaries "$BINARIES" run',),
+        needs=QEMU,
         packages="qemu-system-x86 mmdebstrap openssh-client debian-archive-keyring binutils",
     ),
 )
