@@ -40,7 +40,7 @@ SEEDED_BUGS = Suite(
     "the simulation finds the bugs that are seeded in the store",
     own="test(/^bugs::/)",
     paths=("store/src/bugs.rs", "tests/store/simulation/", "tests/src/jepsen/check/"),
-    minutes=7,
+    minutes=4,
 )
 
 ALL = (
