@@ -258,7 +258,7 @@ const LAYERS: [&[&str]; 8] = [
     &["registry", "images", "cgroupfs", "kubeconfig", "object-files", "log-archive"],
     &["etcd", "pki", "rest", "metrics"],
     &["allocator", "api", "tasks"],
-    &["logging"],
+    &["base", "logging"],
 ];
 
 #[test]

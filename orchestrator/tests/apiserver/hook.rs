@@ -87,6 +87,7 @@ fn tls(authority: Option<&str>) -> (tokio_rustls::TlsAcceptor, String) {
         roots.add_parsable_certificates(CertificateDer::from_pem_slice(pem.as_bytes()));
         WebPkiClientVerifier::builder(roots.into()).build().expect("an authority")
     });
+    #[expect(deprecated, reason = "ring is the only provider")]
     let config = rustls::ServerConfig::builder().with_client_cert_verifier(clients);
     let config = config.with_single_cert(
         vec![certificate.der().clone()],

@@ -67,6 +67,7 @@ async fn a_node_joins_by_a_token_and_touches_only_its_own() {
 async fn provide(listener: TcpListener, pki: Pki, issuer: String, own: Pem) {
     let certificate = CertificateDer::from_pem_slice(own.certificates.as_bytes()).expect("PEM");
     let key = PrivateKeyDer::from_pem_slice(own.key.as_bytes()).expect("PEM");
+    #[expect(deprecated, reason = "ring is the only provider")]
     let config = rustls::ServerConfig::builder()
         .with_no_client_auth()
         .with_single_cert(vec![certificate], key);

@@ -27,7 +27,7 @@ fn roots(pki: &Pki) -> Arc<RootCertStore> {
 
 /// A kubelet's end: clients must show a certificate of the cluster.
 pub(super) fn acceptor(pki: &Pki) -> TlsAcceptor {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = base::tls::provider();
     let clients =
         rustls::server::WebPkiClientVerifier::builder_with_provider(roots(pki), provider.clone());
     let (chain, key) = parts(&pki.identity(Role::KubeletServer).expect("issued"));
@@ -43,7 +43,7 @@ pub(super) fn acceptor(pki: &Pki) -> TlsAcceptor {
 /// A connection as the admin.
 pub(super) async fn connect(pki: &Pki, address: SocketAddr) -> TlsStream<TcpStream> {
     let (chain, key) = parts(&pki.identity(Role::Admin).expect("issued"));
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = base::tls::provider();
     let config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("versions")

@@ -302,7 +302,7 @@ async fn get(port: u16, pki: &Pki, cert: &str, key: &str, path: &str) -> (u16, S
         .collect::<Result<_, _>>()
         .expect("certificates");
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).expect("a key");
-    let provider = std::sync::Arc::new(rustls::crypto::ring::default_provider());
+    let provider = base::tls::provider();
     let config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("versions")

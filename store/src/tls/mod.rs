@@ -240,6 +240,7 @@ fn build(config: &TlsConfig, rules: &PeerRules, source: &Source) -> Result<Serve
 /// ring, with the chosen cipher suites. As in Go, a list that names no suite of TLS 1.3 leaves all
 /// of those in place: they are all good, and cannot be chosen there.
 fn provider(suites: &[u16]) -> CryptoProvider {
+    #[expect(deprecated, reason = "ring has no post-quantum algorithms")]
     let mut provider = rustls::crypto::ring::default_provider();
     if suites.is_empty() {
         return provider;

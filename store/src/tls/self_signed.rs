@@ -39,7 +39,7 @@ pub(super) fn in_folder(
     let files = (folder.join("cert.pem"), folder.join("key.pem"));
     if files.0.exists() && files.1.exists() {
         let found = Pair::read(&files.0, &files.1).and_then(|pair| {
-            let provider = rustls::crypto::ring::default_provider();
+            let provider = crate::tls::provider(&[]);
             pair.certified(&provider).map_err(|error| unusable(&files.0, error))
         });
         let Err(error) = found else { return Ok(files) };

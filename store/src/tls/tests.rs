@@ -156,7 +156,7 @@ impl Bench {
 fn client(ca: &CertificateDer<'static>, shown: Option<Shown>) -> ClientConfig {
     let mut roots = RootCertStore::empty();
     roots.add(ca.clone()).expect("a CA");
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(provider(&[]));
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .expect("versions")

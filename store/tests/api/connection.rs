@@ -335,6 +335,7 @@ async fn slow_readers_get_large_answers_whole_over_tls() {
     let mut roots = rustls::RootCertStore::empty();
     let ca = CertificateDer::from_pem_slice(authority.ca.as_bytes()).expect("a certificate");
     roots.add(ca).expect("an authority");
+    #[expect(deprecated, reason = "ring is the only provider")]
     let mut tls =
         rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
     tls.alpn_protocols = vec![b"h2".to_vec()];

@@ -287,6 +287,7 @@ fn start_webhook(cluster: &Machines) -> String {
     let identity =
         rcgen::generate_simple_self_signed(["web.default.svc".to_owned()]).expect("signed");
     let key = PrivateKeyDer::Pkcs8(identity.signing_key.serialize_der().into());
+    #[expect(deprecated, reason = "ring is the only provider")]
     let tls = ServerConfig::builder().with_no_client_auth();
     let tls =
         Arc::new(tls.with_single_cert(vec![identity.cert.der().clone()], key).expect("they fit"));

@@ -134,6 +134,7 @@ fn client_config(files: &TlsFiles) -> Result<ClientConfig, Failure> {
     for certificate in certificates(cacert)? {
         roots.add(certificate).map_err(|error| wrong(cacert, &error))?;
     }
+    #[expect(deprecated, reason = "ring is the only provider")]
     let builder = ClientConfig::builder().with_root_certificates(roots);
     let mut config = match (&files.cert, &files.key) {
         (Some(cert), Some(key)) => {

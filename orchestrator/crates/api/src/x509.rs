@@ -66,6 +66,7 @@ impl Request {
         let info = &parsed.certification_request_info;
         let (key, signature) =
             (&info.subject_pki.subject_public_key.data, &parsed.signature_value.data);
+        #[expect(deprecated, reason = "ring has no post-quantum algorithms")]
         let known = rustls::crypto::ring::default_provider().signature_verification_algorithms.all;
         if !known.iter().any(|one| one.verify_signature(key, info.raw, signature).is_ok()) {
             return Err("x509: the signature is wrong, or of an unsupported algorithm".to_owned());

@@ -229,7 +229,7 @@ mod tests {
     }
 
     fn authenticator(authority: &Authority) -> Authenticator {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = base::tls::provider();
         Authenticator::new(std::slice::from_ref(&authority.certificate), provider)
             .expect("a usable authority")
     }

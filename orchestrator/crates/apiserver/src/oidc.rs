@@ -58,8 +58,7 @@ pub struct Oidc {
 impl Oidc {
     /// `authority` signs the provider's certificate, in PEM; without one the system's are trusted.
     pub fn new(config: OidcConfig, authority: Option<&[u8]>) -> reqwest::Result<Self> {
-        // The HTTP client takes the process's provider, and this program has no other than ring.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        base::tls::install_default();
         let mut client = reqwest::Client::builder().https_only(true).timeout(FETCH_TIMEOUT);
         if let Some(pem) = authority {
             let pem = pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(pem);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rustls::crypto::CryptoProvider;
+use base::tls::provider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -39,10 +39,6 @@ pub enum BadTls {
     /// The authority for clients cannot be used.
     #[error(transparent)]
     Authority(#[from] BadAuthority),
-}
-
-fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
 }
 
 fn certificates(text: &str, what: &'static str) -> Result<Vec<CertificateDer<'static>>, BadTls> {

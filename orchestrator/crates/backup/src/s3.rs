@@ -53,8 +53,7 @@ pub struct Bucket {
 impl Bucket {
     /// Checks the configuration; nothing is sent yet.
     pub fn new(config: &Config) -> anyhow::Result<Self> {
-        // The HTTP client takes the process's provider, and this program has no other than ring.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        base::tls::install_default();
         let is_plain = config.endpoint.as_ref().is_some_and(|url| url.starts_with("http://"));
         let mut options = ClientOptions::new()
             .with_allow_http(is_plain)

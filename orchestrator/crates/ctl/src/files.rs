@@ -208,8 +208,7 @@ async fn download(url: &str) -> Result<Vec<u8>> {
         !is_jsonnet(url.split(['?', '#']).next().unwrap_or(url)),
         "Jsonnet can read your files, so it is not taken from a URL; download it first"
     );
-    // The HTTP client takes the process's provider, and this program has no other than ring.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    base::tls::install_default();
     let client = reqwest::Client::builder()
         .user_agent(concat!("orchestrator/", env!("CARGO_PKG_VERSION")))
         .connect_timeout(DOWNLOAD_SILENCE_MAX)

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use rustls::ServerConfig;
-use rustls::crypto::ring::{Ticketer, default_provider};
+use rustls::crypto::ring::Ticketer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
@@ -26,7 +26,7 @@ pub(super) fn certificate(chain: &str, key: &str) -> Result<Arc<CertifiedKey>, S
     // The parser's errors may quote the Secret.
     let chain = chain.map_err(|_| "tls.crt is not PEM")?;
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| "tls.key is no PEM key")?;
-    let pair = CertifiedKey::from_der(chain, key, &default_provider());
+    let pair = CertifiedKey::from_der(chain, key, &base::tls::provider());
     pair.map(Arc::new).map_err(|error| error.to_string())
 }
 
@@ -35,7 +35,7 @@ pub(super) fn acceptor(table: watch::Receiver<Table>) -> io::Result<TlsAcceptor>
     let made = made.map_err(io::Error::other)?;
     let default = certificate(&made.cert.pem(), &made.signing_key.serialize_pem());
     let resolver = Resolver { table, default: default.map_err(io::Error::other)? };
-    let mut config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
+    let mut config = ServerConfig::builder_with_provider(base::tls::provider())
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?
         .with_no_client_auth()

@@ -93,7 +93,7 @@ impl Server {
                 .and_then(|root| roots.add(root).map_err(|error| error.to_string()))
                 .map_err(|error| format!("the client CA: {error}"))?;
         }
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = base::tls::provider();
         let verifier =
             WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
                 .allow_unauthenticated()

@@ -72,7 +72,7 @@ impl Sender {
             http = http.tls_backend_preconfigured(options.tls()?);
         } else {
             // reqwest wants both even for plain HTTP, also on a machine without authorities.
-            let _ = rustls::crypto::ring::default_provider().install_default();
+            base::tls::install_default();
             http = http.tls_certs_only([]);
         }
         if matches!(sink.url.host_str(), Some("localhost" | "127.0.0.1" | "[::1]")) {

@@ -16,8 +16,7 @@ pub fn client(pem: &[u8]) -> anyhow::Result<ClientConfig> {
     } else {
         CertificateDer::pem_slice_iter(pem).flatten().collect()
     };
-    let (mut roots, provider) =
-        (RootCertStore::empty(), Arc::new(rustls::crypto::ring::default_provider()));
+    let (mut roots, provider) = (RootCertStore::empty(), base::tls::provider());
     roots.add_parsable_certificates(trusted.iter().cloned());
     let chains = WebPkiServerVerifier::builder_with_provider(roots.into(), Arc::clone(&provider));
     let chains = chains.build().context("unable to load root certificates")?;

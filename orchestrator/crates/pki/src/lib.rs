@@ -21,12 +21,13 @@ mod sec1;
 mod signer;
 
 use std::fs;
-use std::io::{self, Write as _};
+use std::io;
 use std::net::IpAddr;
 use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+pub use base::file::write_atomic;
 use nix::fcntl::{Flock, FlockArg};
 use time::OffsetDateTime;
 
@@ -386,25 +387,6 @@ fn read_required(path: &Path) -> Result<String, Error> {
 /// Replaces a file as a whole: readers see the old text or the new one, also after a power cut.
 fn replace(path: &Path, text: &[u8], mode: u32) -> Result<(), Error> {
     write_atomic(path, text, mode).map_err(|source| Error::File { path: path.to_owned(), source })
-}
-
-/// Writes a temporary file next to `path`, syncs it and renames it over `path`.
-pub fn write_atomic(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
-    let temporary = path.with_extension(format!("new-{}", std::process::id()));
-    let result = (|| {
-        let mut options = fs::OpenOptions::new();
-        let mut file =
-            options.write(true).create(true).truncate(true).mode(mode).open(&temporary)?;
-        file.write_all(text)?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)?;
-        let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-        fs::File::open(parent.unwrap_or_else(|| Path::new(".")))?.sync_all()
-    })();
-    if result.is_err() {
-        let _ = fs::remove_file(&temporary);
-    }
-    result
 }
 
 #[cfg(test)]

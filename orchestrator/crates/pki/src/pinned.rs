@@ -19,7 +19,7 @@ use super::machine::{Fingerprint, MachineKey};
 
 /// A client that shows `key`. Another authority fails with [`CertificateError::UnknownIssuer`].
 pub fn client(pin: Fingerprint, key: &MachineKey) -> anyhow::Result<ClientConfig> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = base::tls::provider();
     let verifier = PinVerifier { pin, algorithms: provider.signature_verification_algorithms };
     let certificate = CertificateDer::from_pem_slice(key.self_signed()?.as_bytes())?;
     let key = PrivateKeyDer::from_pem_slice(key.pem().as_bytes())?;

@@ -1,7 +1,5 @@
 //! The TLS configuration of a client with a certificate.
 
-use std::sync::Arc;
-
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
@@ -26,7 +24,7 @@ pub fn tls(authority: &str, certificate: &str, key: &str) -> Result<ClientConfig
         roots.add(root?)?;
     }
     let chain = CertificateDer::pem_slice_iter(certificate.as_bytes()).collect::<Result<_, _>>()?;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = base::tls::provider();
     Ok(ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)

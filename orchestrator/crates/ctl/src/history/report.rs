@@ -36,7 +36,7 @@ pub(super) fn item(item: &Value, zone: &TimeZone) -> String {
     };
     let mut lines = vec![format!("{when}  {verb} by {}", author(item))];
     lines.extend(items(&item["changes"]).iter().flat_map(change));
-    lines.iter().map(|line| visible(line) + "\n").collect()
+    lines.iter().map(|line| format!("{}\n", base::text::printable(line))).collect()
 }
 
 fn author(item: &Value) -> String {
@@ -84,19 +84,6 @@ fn changed_lines(old: &str, new: &str) -> Vec<String> {
         }
     }
     lines
-}
-
-/// Escapes what would move the cursor, so that no text can pass for another user's change.
-fn visible(line: &str) -> String {
-    let mut shown = String::with_capacity(line.len());
-    for letter in line.chars() {
-        if letter.is_control() && letter != '\t' {
-            shown.extend(letter.escape_default());
-        } else {
-            shown.push(letter);
-        }
-    }
-    shown
 }
 
 #[cfg(test)]

@@ -20,8 +20,7 @@ pub(super) fn configure(
     tls: &Tls,
     system_roots: bool,
 ) -> Result<ClientBuilder, String> {
-    // The HTTP client takes the process's provider, and this program has no other than ring.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    base::tls::install_default();
     let identity = identity(tls)?;
     if let Some(ca_file) = tls.ca_file.as_deref().filter(|_| !tls.insecure_skip_verify) {
         let mut config = trusting(ca_file)?;

@@ -294,7 +294,7 @@ mod tests {
         let made = rcgen::generate_simple_self_signed(["elsewhere.test".to_owned()]);
         let made = made.expect("a certificate");
         let key = rustls::pki_types::PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
-        let provider = std::sync::Arc::new(rustls::crypto::ring::default_provider());
+        let provider = base::tls::provider();
         let config = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("versions")

@@ -61,7 +61,7 @@ impl Security {
             .and_then(Iterator::collect)
             .with_context(|| missing(&certificate))?;
         let key = PrivateKeyDer::from_pem_file(&key).with_context(|| missing(&key))?;
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = base::tls::provider();
         let config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
             .with_no_client_auth()
