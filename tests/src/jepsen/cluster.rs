@@ -16,6 +16,10 @@ pub trait Cluster: Send + Sync {
     fn url(&self, member: usize) -> String;
     /// Where other members do.
     fn peer_url(&self, member: usize) -> String;
+    /// Those that `--initial-cluster` names: at first, all.
+    fn listed(&self) -> Vec<usize>;
+    /// Names others there, for the members that start from now on.
+    fn set_listed(&self, members: &[usize]);
 
     /// Starts a member, if it is down.
     fn launch(&self, member: usize);
@@ -35,7 +39,13 @@ pub trait Cluster: Send + Sync {
     fn lose_power(&self, member: usize);
     /// Lets a member's disk hang, or go on.
     fn stall(&self, member: usize, stalled: bool);
-    /// Makes writes to it fail, or succeed again.
+    /// The same for the disk of its log alone.
+    fn stall_log(&self, member: usize, stalled: bool);
+    /// The same for the disk of its database alone. Its apply stalls once its memtables are full.
+    fn stall_database(&self, member: usize, stalled: bool);
+    /// The size of a value of which some dozens fill a member's memtables.
+    fn ballast_bytes(&self) -> usize;
+    /// Makes writes to a member's disk fail, or succeed again.
     fn fill(&self, member: usize, full: bool);
     /// Makes a member's clock so many seconds fast, or slow.
     fn set_clock(&self, member: usize, seconds: i64);
@@ -51,7 +61,7 @@ pub trait Cluster: Send + Sync {
 
     /// The flags that tell a member who it is. One that has no data and is no founder joins the others.
     fn flags(&self, member: usize, is_founder: bool) -> Vec<String> {
-        let all = (1..=self.count()).map(|n| format!("n{n}={}", self.peer_url(n)));
+        let all = self.listed().into_iter().map(|n| format!("n{n}={}", self.peer_url(n)));
         vec![
             format!("--name=n{member}"),
             format!("--initial-cluster={}", all.collect::<Vec<_>>().join(",")),

@@ -81,8 +81,8 @@ struct Run {
     /// What clients do; all of it by default
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     workload: Vec<Workload>,
-    /// What happens to the cluster. By default everything but power, stall, slow and full, which need
-    /// loop devices, and clock, which needs libfaketime and a server that uses the C library
+    /// What happens to the cluster. By default everything but power, stall, slow, full and resize, which
+    /// need loop devices, and clock, which needs libfaketime and a server that uses the C library
     #[arg(long, value_name = "NAMES", value_delimiter = ',', conflicts_with = "no_faults")]
     fault: Vec<Kind>,
     /// Let network and clocks fail at the same time as processes and disks, not in turns

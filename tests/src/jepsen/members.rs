@@ -39,6 +39,9 @@ pub struct Members {
     delays: Option<Delays>,
     /// A disk for each, where one shall break.
     volumes: Vec<Volume>,
+    /// A second disk for each member's log, where the database's shall hang alone.
+    log_volumes: Vec<Volume>,
+    listed: Mutex<Vec<usize>>,
     /// A clock for each, where they shall be wrong.
     clocks: Vec<Clock>,
     /// Whether all have been started once.
@@ -61,6 +64,8 @@ impl Members {
         let Options { server, flags, members: many, dir, seed, .. } = options;
         let breaks = options.faults.iter().any(|fault| fault.needs_volume());
         let disks = (1..=*many).filter(|_| breaks);
+        let logs = (1..=*many).filter(|_| options.faults.contains(&Kind::Resize));
+        let logs = logs.map(|member| Volume::new(&dir.join(format!("n{member}-wal"))));
         let clocks = (1..=*many).filter(|_| options.faults.contains(&Kind::Clock));
         let clocks = clocks.map(|member| Clock::new(server, dir.join(format!("n{member}.clock"))));
         let members = Self {
@@ -71,6 +76,8 @@ impl Members {
             processes: Mutex::new((0..*many).map(|_| None).collect()),
             delays: options.faults.contains(&Kind::Delay).then(Delays::default),
             volumes: disks.map(|member| Volume::new(&dir.join(format!("n{member}")))).collect(),
+            log_volumes: logs.collect(),
+            listed: Mutex::new((1..=*many).collect()),
             clocks: clocks.collect::<Result<_, _>>()?,
             is_made: AtomicBool::new(false),
             network: Network::new(*many),
@@ -87,6 +94,15 @@ impl Members {
 
     fn data(&self, member: usize) -> PathBuf {
         self.dir.join(format!("n{member}/data"))
+    }
+
+    /// The folder of a member's log, if that has its own disk.
+    fn wal(&self, member: usize) -> Option<PathBuf> {
+        (!self.log_volumes.is_empty()).then(|| self.dir.join(format!("n{member}-wal/wal")))
+    }
+
+    fn volumes_of(&self, member: usize) -> impl Iterator<Item = &Volume> {
+        self.volumes.get(member - 1).into_iter().chain(self.log_volumes.get(member - 1))
     }
 
     fn processes(&self) -> MutexGuard<'_, Vec<Option<Running>>> {
@@ -108,6 +124,7 @@ impl Members {
             format!("--listen-peer-urls=http://{host}:{PEER_PORT}"),
             format!("--listen-client-urls={}", self.url(member)),
         ]);
+        command.args(self.wal(member).map(|wal| format!("--wal-dir={}", wal.display())));
         command.args(self.flags(member, !self.is_made.load(Ordering::Relaxed))).args(&self.flags);
         self.clocks.iter().skip(member - 1).take(1).for_each(|clock| clock.give(&mut command));
         command
@@ -127,6 +144,14 @@ impl Cluster for Members {
         format!("http://{}:{PEER_PORT}", address(member))
     }
 
+    fn listed(&self) -> Vec<usize> {
+        self.listed.lock().expect("nobody panics holding it").clone()
+    }
+
+    fn set_listed(&self, members: &[usize]) {
+        *self.listed.lock().expect("nobody panics holding it") = members.to_vec();
+    }
+
     fn launch(&self, member: usize) {
         let mut command = self.command(member);
         self.processes()[member - 1].get_or_insert_with(|| Running {
@@ -138,7 +163,7 @@ impl Cluster for Members {
     fn kill(&self, member: usize) {
         self.signal(member, Signal::SIGKILL);
         // A process that waits for a hanging disk cannot end. It is waited for when it is dropped.
-        self.volumes.get(member - 1).into_iter().for_each(Volume::thaw);
+        self.volumes_of(member).for_each(Volume::thaw);
         self.processes()[member - 1] = None;
     }
 
@@ -163,21 +188,33 @@ impl Cluster for Members {
     }
 
     fn wipe(&self, member: usize) {
-        std::fs::remove_dir_all(self.data(member)).expect("the folder is ours");
+        for folder in self.wal(member).into_iter().chain([self.data(member)]) {
+            std::fs::remove_dir_all(folder).expect("the folder is ours");
+        }
     }
 
     fn lose_power(&self, member: usize) {
-        self.volumes[member - 1].lose_power();
+        self.volumes_of(member).for_each(Volume::lose_power);
     }
 
     fn stall(&self, member: usize, stalled: bool) {
-        let volume = &self.volumes[member - 1];
-        if stalled { volume.freeze() } else { volume.thaw() }
+        self.volumes_of(member).for_each(|volume| volume.stall(stalled));
+    }
+
+    fn stall_log(&self, member: usize, stalled: bool) {
+        self.log_volumes[member - 1].stall(stalled);
+    }
+
+    fn stall_database(&self, member: usize, stalled: bool) {
+        self.volumes[member - 1].stall(stalled);
+    }
+
+    fn ballast_bytes(&self) -> usize {
+        512 << 10
     }
 
     fn fill(&self, member: usize, full: bool) {
-        let volume = &self.volumes[member - 1];
-        if full { volume.fill() } else { volume.empty() }
+        self.volumes_of(member).for_each(if full { Volume::fill } else { Volume::empty });
     }
 
     fn set_clock(&self, member: usize, seconds: i64) {
@@ -215,6 +252,6 @@ fn optional(program: &Path, given: &[String]) -> Result<Vec<String>, String> {
 impl Drop for Members {
     fn drop(&mut self) {
         // A process that waits for a hanging disk cannot end.
-        self.volumes.iter().for_each(Volume::thaw);
+        self.volumes.iter().chain(&self.log_volumes).for_each(Volume::thaw);
     }
 }

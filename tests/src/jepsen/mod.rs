@@ -35,6 +35,7 @@ pub mod members;
 pub mod plan;
 mod operator;
 mod supervisor;
+mod resize;
 mod nemesis;
 pub mod progress;
 pub mod run;

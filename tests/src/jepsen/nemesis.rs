@@ -11,6 +11,7 @@ use super::history::{Fault as Told, Record, Request};
 use super::network::Loss;
 use super::operator;
 use super::plan::{Delay, Fault, Shape, Step, Whom, group};
+use super::resize::Resize;
 use super::supervisor::Supervisor;
 
 /// How long it may take until a new member votes.
@@ -120,6 +121,7 @@ impl Nemesis {
                 self.replace(member).await;
                 format!("replace n{member}")
             }
+            Fault::Resize(whom, stall) => self.resize(self.find(whom).await, stall, client).await,
             Fault::Pause(whom) => {
                 let pause = |member, paused| cluster().pause(member, paused);
                 format!("pause n{}", self.switch(whom, end, pause).await)
@@ -237,6 +239,25 @@ impl Nemesis {
         }
     }
 
+    /// Shrinks the cluster to one member, and grows it again.
+    async fn resize(&self, survivor: usize, stall: bool, client: &mut Client) -> String {
+        let resize = Resize { supervisor: self.supervisor(), setting: &self.setting, survivor };
+        let mut what = format!("shrink to n{survivor}");
+        let steps = async {
+            if resize.shrink(stall).await? {
+                what += " while its apply is stalled";
+            }
+            // Or the ballast of a long run would fill the disks.
+            self.chore(&Fault::Compact(0), client).await;
+            if resize.grow().await? {
+                what += ", lose a newcomer without data";
+            }
+            Ok(())
+        };
+        steps.await.unwrap_or_else(|failure| self.setting.recorder.failure(failure));
+        what + ", and grow again"
+    }
+
     /// Puts a new member in the place of one whose machine is gone for good. Each round does what is to
     /// be done next: a cluster that was disturbed refuses changes of its members for some seconds.
     async fn replace(&self, member: usize) {
@@ -256,7 +277,7 @@ impl Nemesis {
             let gone = *gone.get_or_insert_with(|| one.map_or(0, |one| one.id));
             // What is refused now is asked for again in the next round.
             let _ = match one {
-                None => operator::add_learner(url, peer_url.clone()).await,
+                None => operator::add(url, peer_url.clone(), true).await,
                 Some(one) if one.id == gone => operator::remove(url, one.id).await,
                 Some(one) if one.is_learner => {
                     cluster.launch(member);

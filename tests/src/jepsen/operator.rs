@@ -33,7 +33,8 @@ fn maintenance(url: &str) -> MaintenanceClient<Channel> {
     MaintenanceClient::new(connect(url)).max_decoding_message_size(usize::MAX)
 }
 
-async fn status(url: &str) -> Option<pb::StatusResponse> {
+/// The status of a member that answers.
+pub(super) async fn status(url: &str) -> Option<pb::StatusResponse> {
     let status = async { maintenance(url).status(pb::StatusRequest {}).await };
     within(PATIENCE, status).await.ok().map(tonic::Response::into_inner)
 }
@@ -88,9 +89,9 @@ pub(super) async fn remove(url: &str, id: u64) -> Result<(), Status> {
         .map(drop)
 }
 
-/// Adds one that learns before it votes.
-pub(super) async fn add_learner(url: &str, peer_url: String) -> Result<(), Status> {
-    let request = pb::MemberAddRequest { peer_ur_ls: vec![peer_url], is_learner: true };
+/// Adds a learner or a voter.
+pub(super) async fn add(url: &str, peer_url: String, is_learner: bool) -> Result<(), Status> {
+    let request = pb::MemberAddRequest { peer_ur_ls: vec![peer_url], is_learner };
     within(CHORE, async { ClusterClient::new(connect(url)).member_add(request).await })
         .await
         .map(drop)

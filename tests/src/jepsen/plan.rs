@@ -48,6 +48,8 @@ pub enum Kind {
     Snapshot,
     /// Delay each connection and direction by its own time, up to seconds; at times a member freezes too
     Delay,
+    /// Remove all members but one and add them again, while the survivor's or a newcomer's database hangs
+    Resize,
 }
 
 /// Who is meant.
@@ -99,6 +101,8 @@ pub enum Fault {
     Clock(Whom, i64),
     /// Put a new member, without data, in the place of one.
     Replace(Whom),
+    /// Shrink the cluster to one, and grow it again; true if that one's apply is stalled meanwhile.
+    Resize(Whom, bool),
     /// Give leadership to another member.
     Leader,
     /// Compact to so many revisions before the newest.
@@ -157,13 +161,13 @@ impl Kind {
 
     /// Whether it takes a disk that can be broken.
     pub fn needs_volume(self) -> bool {
-        matches!(self, Self::Power | Self::Stall | Self::Slow | Self::Full)
+        matches!(self, Self::Power | Self::Stall | Self::Slow | Self::Full | Self::Resize)
     }
 
     /// Whether it makes sense with so many members.
     pub fn suits(self, members: usize) -> bool {
         match self {
-            Self::Partition | Self::Loss | Self::Delay | Self::Leader => members > 1,
+            Self::Partition | Self::Loss | Self::Delay | Self::Leader | Self::Resize => members > 1,
             // The others must be able to agree on it.
             Self::Replace => members > 2,
             _ => true,
@@ -238,6 +242,7 @@ fn fault(random: &mut StdRng, kind: Kind, members: usize) -> Fault {
             Fault::Clock(whom, if random.random_bool(0.5) { far } else { -far })
         }
         Kind::Replace => Fault::Replace(whom),
+        Kind::Resize => Fault::Resize(whom, random.random_bool(0.5)),
         Kind::Pause => Fault::Pause(whom),
         Kind::Partition => Fault::Partition(whom, shape(random)),
         Kind::Delay => delay(random, whom),
@@ -341,6 +346,7 @@ mod tests {
                     | Fault::Delay(..)
                     | Fault::Leader
                     | Fault::Replace(_)
+                    | Fault::Resize(..)
             )
         }));
     }

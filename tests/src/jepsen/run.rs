@@ -233,7 +233,7 @@ fn header(options: &Options) -> Run {
 }
 
 /// A client of one member, or of all.
-fn single(number: u32, setting: &Setting, members: Vec<usize>) -> Client {
+pub(super) fn single(number: u32, setting: &Setting, members: Vec<usize>) -> Client {
     Client::new(number, setting.clone(), members, Duration::from_millis(50), Arc::default())
 }
 

@@ -54,9 +54,13 @@ impl Volume {
         }
     }
 
-    /// Lets writes wait.
-    pub(super) fn freeze(&self) {
-        run(Command::new("fsfreeze").arg("--freeze").arg(&self.path));
+    /// Lets writes wait, or go on.
+    pub(super) fn stall(&self, stalled: bool) {
+        if stalled {
+            run(Command::new("fsfreeze").arg("--freeze").arg(&self.path));
+        } else {
+            self.thaw();
+        }
     }
 
     /// Lets them go on, if they wait.

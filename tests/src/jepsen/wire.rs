@@ -10,8 +10,22 @@ use pb::request_op::Request as AskedOp;
 use pb::response_op::Response as AnsweredOp;
 use pb::watch_create_request::FilterType;
 
+const BALLAST: &str = "ballast/";
+
+/// A key whose values are padded with blanks to this size. The history has them without the blanks.
+pub(super) fn ballast_key(bytes: usize) -> String {
+    format!("{BALLAST}{bytes}")
+}
+
+fn padded(key: &str, value: &str) -> Vec<u8> {
+    let size = key.strip_prefix(BALLAST).and_then(|size| size.parse().ok()).unwrap_or(0);
+    let mut bytes = value.as_bytes().to_vec();
+    bytes.resize(value.len().max(size), b' ');
+    bytes
+}
+
 fn text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
+    String::from_utf8_lossy(bytes.trim_ascii_end()).into_owned()
 }
 
 /// A read.
@@ -28,7 +42,7 @@ pub(super) fn range(range: &Range) -> pb::RangeRequest {
 
 /// A write.
 pub(super) fn put(key: &str, value: &str, lease: i64) -> pb::PutRequest {
-    let (key, value) = (key.to_owned().into(), value.to_owned().into());
+    let (key, value) = (key.to_owned().into(), padded(key, value).into());
     pb::PutRequest { key, value, lease, ..Default::default() }
 }
 

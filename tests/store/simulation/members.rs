@@ -21,6 +21,7 @@ use crate::scheduler::{self, random};
 
 pub(crate) struct Members {
     machines: Vec<Mutex<Machine>>,
+    listed: Mutex<Vec<usize>>,
     network: Network,
 }
 
@@ -45,7 +46,8 @@ impl Machine {
 impl Members {
     pub(crate) fn start(count: usize, is_wide: bool) -> Self {
         let machines = (0..count).map(|_| Mutex::new(Machine::new(true))).collect();
-        let members = Self { machines, network: Network::new(count, is_wide) };
+        let listed = Mutex::new((1..=count).collect());
+        let members = Self { machines, listed, network: Network::new(count, is_wide) };
         (1..=count).for_each(|member| members.launch(member));
         members
     }
@@ -121,6 +123,14 @@ impl Cluster for Members {
         format!("unix://n{member}.peer")
     }
 
+    fn listed(&self) -> Vec<usize> {
+        self.listed.lock().unwrap().clone()
+    }
+
+    fn set_listed(&self, members: &[usize]) {
+        *self.listed.lock().unwrap() = members.to_vec();
+    }
+
     fn launch(&self, member: usize) {
         let mut machine = self.machine(member);
         if machine.running.is_some() {
@@ -178,11 +188,22 @@ impl Cluster for Members {
     /// Either disk, or both.
     fn stall(&self, member: usize, stalled: bool) {
         let spared = random(|random| random.random_range(0..3));
-        let (log, database) = (stalled && spared != 0, stalled && spared != 1);
-        tracing::info!(member, log, database, "stall");
-        let machine = self.machine(member);
-        machine.disks[0].stall(log);
-        machine.disks[1].stall(database);
+        self.stall_log(member, stalled && spared != 0);
+        self.stall_database(member, stalled && spared != 1);
+    }
+
+    fn stall_log(&self, member: usize, stalled: bool) {
+        tracing::info!(member, stalled, "stall the log");
+        self.machine(member).disks[0].stall(stalled);
+    }
+
+    fn stall_database(&self, member: usize, stalled: bool) {
+        tracing::info!(member, stalled, "stall the database");
+        self.machine(member).disks[1].stall(stalled);
+    }
+
+    fn ballast_bytes(&self) -> usize {
+        7 << 10
     }
 
     /// One of the next writes or syncs of each disk fails.
