@@ -24,6 +24,8 @@ pub enum Bug {
     ForgetPreVote,
     /// A leader takes a late answer to an old entry for a confirmation that it still leads.
     ConfirmByLateAnswer,
+    /// A sole voter reads at once, although it has not applied what other members have acknowledged.
+    SoleVoterReadsAtOnce,
 }
 
 #[cfg(feature = "seeded-bugs")]

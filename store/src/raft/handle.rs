@@ -126,7 +126,7 @@ impl Handle {
 
     /// ReadIndex: returns once local state includes every write acknowledged before the call.
     pub async fn read_index(&self) -> Result<(), Unavailable> {
-        if self.progress.is_ready_sole_voter() {
+        if self.may_skip_read_index() {
             return Ok(());
         }
         if self.progress.is_learner() {
@@ -140,6 +140,11 @@ impl Handle {
             counts.reads_late.fetch_add(late, Ordering::Relaxed);
         }
         result
+    }
+
+    /// Whether this member is the only voter, and has applied all that a client can know of.
+    pub(crate) fn may_skip_read_index(&self) -> bool {
+        self.progress.may_skip_read_index()
     }
 
     /// One ReadIndex round, which a learner can run too.

@@ -15,6 +15,7 @@ use super::election::VoteSync;
 use super::forward::PendingProposals;
 use super::snapshots::SnapshotsInFlight;
 use super::types::{AppliedState, Entry, Peer, Vote};
+use crate::bugs::Bug;
 use openraft::{EntryPayload, Membership};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -64,6 +65,8 @@ pub(crate) struct Progress {
     elected: AtomicU64,
     /// This member is the only voter of the newest configuration.
     sole_voter: AtomicBool,
+    /// The last entry that another member may have; `u64::MAX` while there are other members.
+    last_shared: AtomicU64,
     purged: AtomicU64,
     last: AtomicU64,
     committed: AtomicU64,
@@ -113,6 +116,7 @@ impl Progress {
             ready: AtomicBool::new(false),
             elected: AtomicU64::new(0),
             sole_voter: AtomicBool::new(false),
+            last_shared: AtomicU64::new(u64::MAX),
             purged: AtomicU64::new(0),
             last: AtomicU64::new(0),
             committed: AtomicU64::new(0),
@@ -156,10 +160,22 @@ impl Progress {
         self.sole_voter.load(Ordering::Acquire)
     }
 
-    /// Whether a linearizable read may skip ReadIndex: this member leads, has caught up, and no
-    /// other member could have acknowledged a write.
+    /// Whether this member is the only voter, leads, and has applied the entries of earlier terms.
     pub(crate) fn is_ready_sole_voter(&self) -> bool {
         self.ready.load(Ordering::Acquire) && self.is_sole_voter()
+    }
+
+    /// Whether a linearizable read may skip ReadIndex. A sole voter needs no confirmation of its
+    /// leadership. But a member that joins, learns or was just removed can apply an entry before it
+    /// does, and tell a client.
+    pub(crate) fn may_skip_read_index(&self) -> bool {
+        if !self.is_ready_sole_voter() {
+            return false;
+        }
+        let committed = self.committed.load(Ordering::Acquire);
+        let visible_elsewhere = committed.min(self.last_shared.load(Ordering::Acquire));
+        self.applied.load(Ordering::Acquire) >= visible_elsewhere
+            || Bug::SoleVoterReadsAtOnce.is_seeded()
     }
 
     pub(crate) fn last(&self) -> u64 {
@@ -291,6 +307,12 @@ impl Progress {
         change(&mut configurations);
         let applied_at = configurations.applied_at;
         configurations.pending.retain(|at, _| Some(*at) > applied_at);
+        let mut all = configurations.pending.values().chain([&configurations.applied]);
+        if all.any(|members| members.iter().any(|member| member.id != self.me)) {
+            self.last_shared.store(u64::MAX, Ordering::Release);
+        } else {
+            self.last_shared.fetch_min(self.last.load(Ordering::Acquire), Ordering::AcqRel);
+        }
         let newest = configurations.newest();
         let voters = newest.iter().filter(|member| member.has_vote()).map(|voter| voter.id);
         self.sole_voter.store(voters.eq([self.me]), Ordering::Release);
@@ -444,6 +466,28 @@ mod tests {
         );
         progress.voted(&Vote::new(4, 3));
         assert_eq!((is_confirmed(Some(2)), progress.elected_term()), (false, None));
+    }
+
+    #[test]
+    fn a_sole_voter_reads_at_once_only_if_no_other_member_can_be_ahead() {
+        let progress = Progress::new(1);
+        let may_skip = |committed, applied| {
+            progress.cut(committed + 1);
+            progress.commit(committed);
+            progress.apply(3, applied);
+            progress.may_skip_read_index()
+        };
+        progress.voted(&Vote::new_committed(3, 1));
+        progress.apply_membership(&applied(&[1, 2]), 0);
+        assert!(!may_skip(4, 4));
+        progress.configured(&voters(&[1]), 6);
+        assert!(!may_skip(7, 4), "the removal is only appended");
+        progress.apply_membership(&applied(&[1]), 6);
+        assert!(!may_skip(7, 6), "the next entry may have reached the removed member");
+        assert!(may_skip(9, 7));
+        progress.configured(&Membership::new_with_defaults(vec![[1].into()], [3]), 10);
+        assert!(!may_skip(11, 9), "the new member may have applied more");
+        assert!(may_skip(11, 11));
     }
 
     /// Goal: a member never takes itself for the only voter, and so reads without asking, by a

@@ -177,7 +177,8 @@ impl Member {
     /// The request's token, if this member cannot validate it yet: another member may have issued
     /// it, or it is newer than the applied auth revision.
     pub(super) fn unknown_token<B>(&self, request: &http::Request<B>) -> Option<String> {
-        if self.raft.is_sole_voter() || request.extensions().get::<TokenLookedUp>().is_some() {
+        if self.raft.may_skip_read_index() || request.extensions().get::<TokenLookedUp>().is_some()
+        {
             return None;
         }
         let header = |name| request.headers().get(name)?.to_str().ok();

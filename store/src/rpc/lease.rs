@@ -363,7 +363,7 @@ impl Member {
     /// renewal waits for a quorum, as a linearizable read does. That also applies a grant that
     /// another member has already acknowledged.
     async fn confirm_leadership(&self) -> Result<(), Unavailable> {
-        if self.raft.is_sole_voter() {
+        if self.raft.may_skip_read_index() {
             return Ok(());
         }
         let term = self.raft.status().term;

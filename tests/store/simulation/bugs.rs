@@ -55,6 +55,12 @@ fn confirm_by_late_answer() {
 }
 
 #[test]
+fn sole_voter_reads_at_once() {
+    let finding = "later requests see what earlier answers told";
+    is_found(Bug::SoleVoterReadsAtOnce, &[Kind::Resize], Workload::Register, finding);
+}
+
+#[test]
 fn skip_entry_after_restart() {
     is_found(
         Bug::SkipEntryAfterRestart,
