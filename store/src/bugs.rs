@@ -26,6 +26,8 @@ pub enum Bug {
     ConfirmByLateAnswer,
     /// A sole voter reads at once, although it has not applied what other members have acknowledged.
     SoleVoterReadsAtOnce,
+    /// A new member gets its vote because the log is short, although it has nothing.
+    PromoteWithoutData,
 }
 
 #[cfg(feature = "seeded-bugs")]

@@ -24,6 +24,7 @@ use super::leadership::Progress;
 use super::machine::{Machine, StateMachine};
 use super::propose::Unavailable;
 use super::types::{LogId, Peer, Types};
+use crate::bugs::Bug;
 use crate::wal::writer::AbortOnPanic;
 
 /// One membership change.
@@ -85,7 +86,7 @@ pub(crate) struct ChangeRequest {
     pub(super) done: oneshot::Sender<ChangeResult>,
 }
 
-/// Wait between attempts while an earlier change or the term's first entry is not committed yet.
+/// Wait before looking again whether an entry is committed, or has reached a member.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// A learner may be promoted when it has this share of the leader's log; as in etcd.
@@ -146,13 +147,30 @@ impl<S: StateMachine> MembershipChanger<S> {
         }
         let Ok(newest) = self.newest().await else { return };
         let members = describe::members(&newest.membership);
-        let ready = members.iter().filter(joins).find(|member| {
-            self.is_active(member.id) && self.lag(member.id) <= CAUGHT_UP_BEHIND_MAX
-        });
-        let Some(ClusterMember { id, .. }) = ready else { return };
-        if self.write(&newest, &MemberChange::Promote(*id)).await.is_ok() {
-            tracing::info!(member = format!("{id:x}"), "a new member has caught up and has a vote");
+        for ClusterMember { id, .. } in members.iter().filter(joins) {
+            if self.has_caught_up(*id).await
+                && self.write(&newest, &MemberChange::Promote(*id)).await.is_ok()
+            {
+                let member = format!("{id:x}");
+                return tracing::info!(member, "a new member has caught up and has a vote");
+            }
         }
+    }
+
+    /// Whether a member reaches the present end of the log within an election timeout (section 4.2.1
+    /// of the Raft dissertation). Its lag alone does not tell: a few entries can be many megabytes.
+    async fn has_caught_up(&self, id: u64) -> bool {
+        let (last, matched) = (self.progress.last(), self.match_index(id));
+        let is_near = |matched| self.is_active(id) && matched + CAUGHT_UP_BEHIND_MAX >= last;
+        if Bug::PromoteWithoutData.is_seeded() {
+            return is_near(matched.unwrap_or(0));
+        }
+        let reaches_last = async {
+            while self.match_index(id) < Some(last) {
+                sleep(PAUSE).await;
+            }
+        };
+        matched.is_some_and(is_near) && timeout(self.election_timeout, reaches_last).await.is_ok()
     }
 
     async fn change(&self, change: &MemberChange, rules: &MemberRules) -> ChangeResult {
@@ -212,13 +230,11 @@ impl<S: StateMachine> MembershipChanger<S> {
             || self.progress.since_last_ack(id).is_some_and(|time| time <= self.election_timeout)
     }
 
-    /// How many entries of the log a member lacks.
-    fn lag(&self, id: u64) -> u64 {
+    /// The last entry that a member is known to have. `None` also if it needs a snapshot to go on.
+    fn match_index(&self, id: u64) -> Option<u64> {
         let metrics = self.raft.data_metrics();
-        let metrics = metrics.borrow_watched();
-        let matched = metrics.replication.as_ref().and_then(|matched| *matched.get(&id)?);
-        let next = |id: Option<LogId>| id.map_or(0, |id| id.index + 1);
-        next(metrics.last_log).saturating_sub(next(matched))
+        let matched = (*metrics.borrow_watched().replication.as_ref()?.get(&id)?)?.index;
+        (!self.progress.is_purged(matched + 1)).then_some(matched)
     }
 
     /// The checks that only the leader can make: which members are active, and how far they lag.
@@ -228,8 +244,9 @@ impl<S: StateMachine> MembershipChanger<S> {
         change: &MemberChange,
         rules: &MemberRules,
     ) -> Result<(), MemberChangeError> {
+        let lags = |matched| matched * 100 < self.progress.last() * CAUGHT_UP_PERCENT;
         if let MemberChange::Promote(id) = change
-            && self.lag(*id) * 100 > self.progress.last() * (100 - CAUGHT_UP_PERCENT)
+            && self.match_index(*id).is_none_or(lags)
         {
             return Err(MemberChangeError::LearnerLags);
         }

@@ -61,6 +61,11 @@ fn sole_voter_reads_at_once() {
 }
 
 #[test]
+fn promote_without_data() {
+    is_found(Bug::PromoteWithoutData, &[Kind::Resize], Workload::Set, "has cost the quorum");
+}
+
+#[test]
 fn skip_entry_after_restart() {
     is_found(
         Bug::SkipEntryAfterRestart,
