@@ -16,11 +16,14 @@
 //! then can never be committed, and only the leader of the term it was sent for may have appended
 //! it. An entry is thus applied at most once, and callers of a healthy member notice a dead leader
 //! only as the delay of an election.
+//!
+//! Each attempt leaves out the commands of callers that have given up. Such a client may have written
+//! newer values through another member since.
 
 use super::leadership::Progress;
 use super::machine::{Machine, StateMachine};
 use super::peers::{PeerAddress, Peers};
-use super::propose::{EntrySink, Unavailable};
+use super::propose::{Callers, EntrySink, Unavailable};
 use super::types::{Batch, Callback, Origin, Types};
 use crate::bugs::Bug;
 use crate::command::Outcome;
@@ -52,7 +55,7 @@ pub(crate) struct PendingProposals {
 }
 
 struct Waiter {
-    callback: Callback<Reply>,
+    callers: Callers,
     /// Dropping this stops the forwarding task.
     _stop_forwarding: oneshot::Sender<()>,
 }
@@ -73,16 +76,17 @@ impl PendingProposals {
         Origin { member: self.me, number: self.next.fetch_add(1, Ordering::Relaxed) }
     }
 
-    /// Registers the callback of an entry. The returned receiver completes when the entry is
+    /// Registers the callers of an entry. The returned receiver completes when the entry is
     /// resolved.
-    fn register(&self, number: u64, callback: Callback<Reply>) -> oneshot::Receiver<()> {
+    fn register(&self, number: u64, callers: Callers) -> oneshot::Receiver<()> {
         let (_stop_forwarding, resolved) = oneshot::channel();
-        self.lock().insert(number, Waiter { callback, _stop_forwarding });
+        self.lock().insert(number, Waiter { callers, _stop_forwarding });
         resolved
     }
 
-    fn is_pending(&self, number: u64) -> bool {
-        self.lock().contains_key(&number)
+    /// The part of an entry that callers still wait for, if any.
+    fn awaited(&self, number: u64, batch: Batch) -> Option<Batch> {
+        self.lock().get_mut(&number)?.callers.drop_cancelled(batch)
     }
 
     /// Completes the callers of an applied entry, if this member proposed it.
@@ -91,8 +95,8 @@ impl PendingProposals {
             return;
         }
         let waiting = self.lock().remove(&origin.number);
-        if let Some(Waiter { callback, _stop_forwarding }) = waiting {
-            (callback.0)(Ok(outcomes));
+        if let Some(Waiter { callers, _stop_forwarding }) = waiting {
+            callers.complete(Ok(outcomes));
         }
     }
 
@@ -100,8 +104,8 @@ impl PendingProposals {
     /// entries.
     pub(super) fn fail_all(&self) {
         let waiting = std::mem::take(&mut *self.lock());
-        for Waiter { callback, _stop_forwarding } in waiting.into_values() {
-            (callback.0)(Err(Unavailable::Unknown));
+        for Waiter { callers, _stop_forwarding } in waiting.into_values() {
+            callers.complete(Err(Unavailable::Unknown));
         }
     }
 }
@@ -163,12 +167,12 @@ impl<S: StateMachine, P: Peers> EntrySink for Forwarder<S, P> {
         (!self.progress.is_ready_sole_voter()).then(|| self.progress.pending_proposals.origin())
     }
 
-    async fn write(&self, batch: Batch, callback: Callback<Reply>) -> bool {
+    async fn write(&self, batch: Batch, callers: Callers) -> bool {
         let Some(origin) = batch.origin else {
-            let callback = Callback(Box::new(move |result| (callback.0)(reply(result))));
+            let callback = Callback(Box::new(move |result| callers.complete(reply(result))));
             return self.raft.client_write_ff(batch, Some(callback)).await.is_ok();
         };
-        let resolved = self.progress.pending_proposals.register(origin.number, callback);
+        let resolved = self.progress.pending_proposals.register(origin.number, callers);
         let forwarder = self.clone();
         tokio::task::spawn(async move {
             tokio::select! {
@@ -198,14 +202,18 @@ fn reply(result: ClientWriteResult<Types>) -> Reply {
 
 impl<S: StateMachine, P: Peers> Forwarder<S, P> {
     /// Sends an entry to the current leader, and resends it whenever it is certainly lost.
-    async fn forward_until_applied(&self, batch: Batch, number: u64) {
+    async fn forward_until_applied(&self, mut batch: Batch, number: u64) {
         let mut leadership = self.progress.subscribe();
-        // The entry may have been applied just before the later term that suggests its loss.
-        while self.progress.pending_proposals.is_pending(number) {
+        loop {
             let Ok(now) = leadership.wait_for(|now| now.leader.is_some()).await.map(|now| *now)
             else {
                 return;
             };
+            // Nobody waits either if it was applied just before the later term that suggests its loss.
+            let Some(awaited) = self.progress.pending_proposals.awaited(number, batch) else {
+                return;
+            };
+            batch = awaited;
             let leader = now.leader.expect("was waited for");
             let result = tokio::select! {
                 result = self.send_to_leader(leader, now.term, &batch) => result,
@@ -264,12 +272,8 @@ mod tests {
         let pending_proposals = PendingProposals::new(7, 40);
         let origin = pending_proposals.origin();
         assert_eq!(origin, Origin { member: 7, number: 40 });
-        let (told, replies) = std::sync::mpsc::channel();
-        let callback = |told: &std::sync::mpsc::Sender<Reply>| {
-            let told = told.clone();
-            Callback(Box::new(move |reply| told.send(reply).expect("the test listens")))
-        };
-        let mut resolved = pending_proposals.register(origin.number, callback(&told));
+        let (callers, mut reply) = Callers::single();
+        let mut resolved = pending_proposals.register(origin.number, callers);
         pending_proposals.applied(Origin { member: 8, ..origin }, Vec::new());
         pending_proposals.applied(Origin { number: 41, ..origin }, Vec::new());
         assert!(
@@ -280,8 +284,10 @@ mod tests {
             resolved.try_recv().is_err_and(|error| error == oneshot::error::TryRecvError::Closed)
         );
         pending_proposals.applied(origin, Vec::new());
-        drop(pending_proposals.register(pending_proposals.origin().number, callback(&told)));
+        assert_eq!(reply.try_recv(), Ok(Ok(vec![])));
+        let (callers, mut reply) = Callers::single();
+        drop(pending_proposals.register(pending_proposals.origin().number, callers));
         pending_proposals.fail_all();
-        assert_eq!(replies.try_iter().collect::<Vec<_>>(), [Ok(vec![]), Err(Unavailable::Unknown)]);
+        assert_eq!(reply.try_recv(), Ok(Err(Unavailable::Unknown)));
     }
 }

@@ -114,18 +114,23 @@ impl<S: StateMachine> MembershipChanger<S> {
         loop {
             tokio::select! {
                 request = requests.recv() => {
-                    let Some(ChangeRequest { change, rules, done }) = request else { return };
-                    // Skip a request whose caller gave up while it was queued.
-                    if done.is_closed() {
-                        continue;
-                    }
-                    let changed = timeout(self.request_timeout, self.change(&change, &rules)).await;
-                    // Fails only if the caller has stopped waiting.
-                    let _gone = done.send(changed.unwrap_or(Err(Unavailable::Unknown)));
+                    let Some(request) = request else { return };
+                    self.serve(request).await;
                 }
                 _ = ticks.tick() => drop(timeout(self.request_timeout, self.promote_caught_up()).await),
             }
         }
+    }
+
+    /// Makes a change, unless its caller gives up before it is in the log.
+    async fn serve(&self, ChangeRequest { change, rules, mut done }: ChangeRequest) {
+        let changed = tokio::select! {
+            biased;
+            () = done.closed() => return,
+            changed = timeout(self.request_timeout, self.change(&change, &rules)) => changed,
+        };
+        // Fails only if the caller has stopped waiting.
+        let _gone = done.send(changed.unwrap_or(Err(Unavailable::Unknown)));
     }
 
     /// The newest configuration, if this member leads.

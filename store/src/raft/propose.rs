@@ -18,7 +18,7 @@
 use super::coalesce::HOLD_BYTES_MAX;
 use super::forward::Reply;
 use super::replies::{Caller, ReplyBatch};
-use super::types::{Batch, Callback, Origin};
+use super::types::{Batch, Origin};
 use crate::command::Command;
 use crate::limits::{ENTRIES_IN_FLIGHT_MAX, PROPOSAL_BYTES_PER_ENTRY, PROPOSALS_PER_ENTRY_MAX};
 use crate::wal::writer::{AbortOnPanic, check_size};
@@ -75,8 +75,8 @@ pub(crate) trait EntrySink {
     /// The origin for the next entry.
     fn origin(&self) -> Option<Origin>;
 
-    /// Submits one entry. `callback` gets the reply, or is dropped if the node stops.
-    fn write(&self, batch: Batch, callback: Callback<Reply>) -> impl Future<Output = bool>;
+    /// Submits one entry. `callers` get the reply, or are dropped if the node stops.
+    fn write(&self, batch: Batch, callers: Callers) -> impl Future<Output = bool>;
 }
 
 /// Turns proposals into entries until the last sender is gone. Subtracts each proposal it takes
@@ -181,14 +181,7 @@ impl PendingEntry {
         if check_size(bytes, segment_bytes).is_err() {
             return refuse(waiting, Unavailable::TooLarge { bytes });
         }
-        // The permit is released whether the callback is called or dropped.
-        let callback = Callback(Box::new(move |reply: Reply| {
-            drop(permit);
-            distribute(waiting, reply);
-        }));
-        // If the node stops, the callback is dropped with its senders, and the callers see an
-        // unknown outcome.
-        if !entries.write(batch, callback).await {
+        if !entries.write(batch, Callers { waiting, permit }).await {
             tracing::debug!("an entry came too late: the node stops");
         }
     }
@@ -202,18 +195,55 @@ fn refuse(waiting: Vec<Waiter>, why: Unavailable) {
     reply_batch.send();
 }
 
-/// Gives each caller the outcomes of its own commands.
-fn distribute(waiting: Vec<Waiter>, reply: Reply) {
-    let mut outcomes = match reply {
-        Ok(outcomes) => outcomes.into_iter(),
-        Err(why) => return refuse(waiting, why),
-    };
-    let mut reply_batch = ReplyBatch::default();
-    for waiting in waiting {
-        let own: Vec<_> = outcomes.by_ref().take(waiting.commands).collect();
-        reply_batch.add(waiting.caller, Ok(own));
+/// The callers of an entry in flight. If this is dropped, they see an unknown outcome.
+pub(crate) struct Callers {
+    /// In the order of their commands.
+    waiting: Vec<Waiter>,
+    permit: OwnedSemaphorePermit,
+}
+
+impl Callers {
+    /// Gives each caller the outcomes of its own commands.
+    pub(super) fn complete(self, reply: Reply) {
+        drop(self.permit);
+        let mut outcomes = match reply {
+            Ok(outcomes) => outcomes.into_iter(),
+            Err(why) => return refuse(self.waiting, why),
+        };
+        let mut reply_batch = ReplyBatch::default();
+        for waiter in self.waiting {
+            let own: Vec<_> = outcomes.by_ref().take(waiter.commands).collect();
+            reply_batch.add(waiter.caller, Ok(own));
+        }
+        reply_batch.send();
     }
-    reply_batch.send();
+
+    /// Forgets the callers that have given up, and returns their entry without their commands; `None`
+    /// if nobody is left. The entry must be in no log that can still commit it.
+    pub(super) fn drop_cancelled(&mut self, batch: Batch) -> Option<Batch> {
+        if !self.waiting.iter().any(|waiter| waiter.caller.is_cancelled()) {
+            return Some(batch);
+        }
+        let commands = batch.commands().expect("this member has encoded them");
+        let (mut rest, mut kept) = (commands.as_slice(), Vec::new());
+        self.waiting.retain(|waiter| {
+            let own = rest.split_off(..waiter.commands).expect("each caller has its commands");
+            let waits = !waiter.caller.is_cancelled();
+            if waits {
+                kept.extend_from_slice(own);
+            }
+            waits
+        });
+        (!self.waiting.is_empty()).then(|| Batch::new(kept, batch.origin))
+    }
+
+    /// One caller without commands, and the receiver of its reply.
+    #[cfg(test)]
+    pub(super) fn single() -> (Self, tokio::sync::oneshot::Receiver<Reply>) {
+        let (caller, reply) = Caller::channel();
+        let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().expect("there is one");
+        (Self { waiting: vec![Waiter { commands: 0, caller }], permit }, reply)
+    }
 }
 
 #[cfg(test)]
@@ -235,7 +265,7 @@ mod tests {
             None
         }
 
-        async fn write(&self, _: Batch, _: Callback<Reply>) -> bool {
+        async fn write(&self, _: Batch, _: Callers) -> bool {
             false
         }
     }

@@ -5,6 +5,7 @@ mod transport;
 pub(crate) mod reads;
 mod snapshots;
 mod disks;
+mod writes;
 
 use std::time::Duration;
 
