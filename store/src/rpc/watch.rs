@@ -22,6 +22,7 @@ use tonic::codec::{Codec, EncodeBuf, Encoder};
 use tonic::{Status, Streaming};
 
 use super::{Credentials, Member, convert, read_error, status};
+use crate::bugs::Bug;
 use crate::command::{KeyRange, Refusal, Revision};
 use crate::engine::Budget;
 use crate::fault::Error;
@@ -45,7 +46,7 @@ impl tonic::server::StreamingService<pb::WatchRequest> for WatchCall {
     fn call(&mut self, request: tonic::Request<Streaming<pb::WatchRequest>>) -> Self::Future {
         let credentials = Credentials::of(&request);
         let session = Session::new(Arc::clone(&self.0), credentials, request.into_inner());
-        // On the heap: it is moved forevery message.
+        // On the heap: it is moved for every message.
         let session = Box::new(session);
         let frames = futures_util::stream::unfold(Some(session), |session| async move {
             let mut session = session?;
@@ -208,15 +209,20 @@ impl Session {
         self.member.allow(&caller, &Requirement::Keys(KeyAccess::Read, &create.range))
     }
 
+    /// Takes more messages from the outbox, if those taken are used up.
+    fn refill(&mut self) {
+        if self.taken.is_empty() && !self.idle {
+            let hub = &mut self.member.watching.lock().hub;
+            self.idle = hub.take(self.stream, MESSAGES_PER_TAKE, &mut self.taken).idle;
+        }
+    }
+
     /// Turns waiting messages into the next frame.
     fn frame(&mut self) -> Option<Frame> {
         if let Some(fragment) = self.fragments.pop_front() {
             return Some(fragment);
         }
-        if self.taken.is_empty() && !self.idle {
-            let hub = &mut self.member.watching.lock().hub;
-            self.idle = hub.take(self.stream, MESSAGES_PER_TAKE, &mut self.taken).idle;
-        }
+        self.refill();
         let header = |revision| self.member.header(revision);
         let response = match self.taken.pop_front()? {
             Message::Events { id, group, picks, form, fragment, now } => {
@@ -273,7 +279,8 @@ impl Session {
             return self.fragments.pop_front().expect("cut gives at least one piece");
         }
         let mut parts = vec![first];
-        while bytes < WATCH_RESPONSE_BYTES {
+        while bytes < WATCH_RESPONSE_BYTES && !Bug::SplitRevision.is_seeded() {
+            self.refill();
             let fits = |message: &mut Message| match message {
                 Message::Events { id: next, group, picks, form, .. } if *next == id => {
                     bytes += wire(group, picks, *form).map(Bytes::len).sum::<usize>();

@@ -18,8 +18,8 @@
 //! ```
 //!
 //! Everything a stream is sent passes its outbox in order, answers to requests included. Hence the
-//! order that clients rely on: `created` before the first event, events by revision, a progress
-//! message only after all events up to the revision it names.
+//! order that clients rely on: `created` before the first event, events by revision, and no
+//! event at or below the revision in the header of earlier events or of a progress message.
 //!
 //! A watcher never sees part of a revision: a [`Group`] is put into an outbox whole.
 
@@ -232,7 +232,7 @@ impl Hub {
                 let group = &groups[found[0].group as usize];
                 let Some(picks) = watcher.choose(found, group) else { continue };
                 concerned = true;
-                if !stream.offer(watcher, group, picks, group.revision()) {
+                if !stream.offer(watcher, group, picks) {
                     watcher.synced = false;
                     watcher.next = group.revision();
                     stream.lagging.insert(slot);
@@ -351,11 +351,12 @@ impl Hub {
             let missed = groups.iter().filter(|group| group.revision() >= from);
             let stopped = missed.into_iter().find(|group| {
                 let picks = watcher.picks(group);
-                picks.is_some_and(|picks| !state.offer(watcher, group, picks, now))
+                picks.is_some_and(|picks| !state.offer(watcher, group, picks))
             });
             match stopped {
                 Some(group) => watcher.next = group.revision(),
                 None => {
+                    state.advance_header(watcher, upto);
                     watcher.next = watcher.next.max(upto.next());
                     if watcher.next > now {
                         watcher.synced = true;

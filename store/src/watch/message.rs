@@ -76,7 +76,7 @@ pub enum Message {
     Progress { id: Option<i64>, revision: Revision },
     /// Changes of one revision.
     ///
-    /// `now` is where the store stood: at the group when it was applied, later when it is history.
+    /// `now` is for the header: with this message the watcher has all its events up to that revision.
     Events {
         id: i64,
         group: Arc<Group>,

@@ -70,14 +70,12 @@ impl Stream {
     }
 
     /// Queues a revision's events. Returns false if the watcher must read them from history
-    /// instead, because the outbox is full or they lack previous values. `now` is the store's
-    /// current revision.
+    /// instead, because the outbox is full or they lack previous values.
     pub(super) fn offer(
         &mut self,
         watcher: &mut Watcher,
         group: &Arc<Group>,
         picks: EventSelection,
-        now: Revision,
     ) -> bool {
         if self.is_full() || !group.suits(watcher.form) {
             return false;
@@ -91,9 +89,19 @@ impl Stream {
             picks,
             form: watcher.form,
             fragment: watcher.fragment,
-            now,
+            now: group.revision(),
         });
         true
+    }
+
+    /// Records that a watcher has been given everything up to `revision`, in the header of its events
+    /// if they are the last message.
+    pub(super) fn advance_header(&mut self, watcher: &Watcher, revision: Revision) {
+        if let Some(Message::Events { id, now, .. }) = self.outbox.back_mut()
+            && *id == watcher.id
+        {
+            *now = revision;
+        }
     }
 
     /// Moves up to `max` waiting messages to the end of `into`.

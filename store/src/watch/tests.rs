@@ -335,7 +335,7 @@ mod model {
         for message in taken {
             if let Message::Events { id, group, picks, now, .. } = message {
                 let watcher = watchers.get_mut(&id).expect("created before its events");
-                assert!(watcher.header <= now, "the headers of watcher {id} go backwards");
+                assert!(watcher.header < group.revision(), "a header of watcher {id} ran ahead");
                 assert!(group.revision() <= now, "an event newer than its header");
                 watcher.header = now;
                 watcher.got.push((group.revision(), picked(&group, &picks)));

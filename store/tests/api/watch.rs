@@ -74,6 +74,26 @@ async fn changes_arrive_with_what_they_replaced() {
     world.stop().await;
 }
 
+/// Goal: a client that resumes after the revision in a header skips nothing.
+#[tokio::test]
+async fn history_comes_in_few_messages_whose_headers_do_not_run_ahead() {
+    let world = World::start().await;
+    for _ in 0..200 {
+        world.put("a", "small").await;
+    }
+    let large = "v".repeat(store::limits::WATCH_RESPONSE_BYTES);
+    for (key, value) in [("a", large.as_str()), ("a", "last"), ("b", "outside")] {
+        world.put(key, value).await;
+    }
+    let mut stream = Watch::open(&world).await;
+    stream.create(pb::WatchCreateRequest { start_revision: 2, ..watch("a", "") }).await;
+    for expected in [(201, 202), (1, 204)] {
+        let answer = stream.next().await;
+        assert_eq!((answer.events.len(), answer.header.expect("a header").revision), expected);
+    }
+    world.stop().await;
+}
+
 /// Goal: a watcher need not know that the store did not keep so much at hand.
 #[tokio::test]
 async fn a_large_deletion_arrives_with_what_it_replaced() {
