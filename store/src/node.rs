@@ -304,7 +304,7 @@ impl Node {
         let mut fault = self.member.reader.fault();
         tokio::select! {
             () = cluster::removed(&self.member) => rpc::REMOVED.to_owned(),
-            verdict = cluster::fence::verdict(&self.member) => verdict.to_owned(),
+            verdict = cluster::fence::verdict(&self.member) => verdict,
             stopped = self.member.raft.stopped() => match stopped {
                 raft::Stop::Asked => std::future::pending().await,
                 raft::Stop::Failed(reason) => reason,

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
+use crate::command::Revision;
 use crate::rpc::{Member, REMOVED};
 
 /// How many election timeouts a challenged member has to find its quorum.
@@ -17,7 +18,10 @@ const ELECTIONS_MAX: u32 = 3;
 
 const FOREIGN: &str = "this member's history differs from that of the cluster's majority: it was \
     restored alone, from another backup or with another tool or options, or one side has lost its \
-    data. `store repair --from-peers` replaces its data with theirs";
+    data";
+const TAKE_THEIRS: &str = "`store repair --from-peers` replaces its data with theirs";
+const KEEP_OWN: &str = "stop the others and move their data away, start this member once with \
+    --force-new-cluster, and add them again";
 
 /// Why a sole voter stops, and does not start again.
 pub(crate) const FENCED: &str = "this member's history differs from that of the cluster's majority: \
@@ -30,7 +34,7 @@ pub(crate) const FENCED: &str = "this member's history differs from that of the 
 pub(crate) async fn run(member: Arc<Member>) {
     let judge = async {
         let verdict = tokio::select! {
-            verdict = challenge(&member) => verdict,
+            verdict = challenge(&member) => verdict.to_owned(),
             verdict = answer_challenges(&member) => verdict,
         };
         member.peers.history().verdict.send_replace(Some(verdict));
@@ -39,9 +43,9 @@ pub(crate) async fn run(member: Arc<Member>) {
 }
 
 /// Waits until this member must stop for its history, and says why.
-pub(crate) async fn verdict(member: &Member) -> &'static str {
+pub(crate) async fn verdict(member: &Member) -> String {
     let mut verdict = member.peers.history().verdict.subscribe();
-    let found = verdict.wait_for(Option::is_some).await.ok().and_then(|verdict| *verdict);
+    let found = verdict.wait_for(Option::is_some).await.ok().and_then(|verdict| verdict.clone());
     found.expect("the member owns the sender")
 }
 
@@ -86,12 +90,14 @@ async fn challenge(member: &Member) -> &'static str {
         let members = format!("{:x?}", refused_by.keys());
         tracing::error!(
             members,
-            "other members have another history: restore one backup in the same way on all \
-             members, or run `store repair --from-peers` on those that differ from the majority"
+            revision = member.reader.view().revision().0,
+            "other members have another history: compare the revisions of both sides before you \
+             replace the data of either"
         );
         if member.linearize().await.is_ok() {
             let peers = refused_by.keys().map(|id| member.raft.peer_address(*id));
-            join_all(peers.map(|peer| member.peers.challenge(peer))).await;
+            let revision = member.reader.view().revision();
+            join_all(peers.map(|peer| member.peers.challenge(peer, revision))).await;
         }
         sleep(member.election_timeout).await;
     }
@@ -106,14 +112,16 @@ async fn is_serving(member: &Member) -> bool {
 }
 
 /// Returns when this member is challenged and has no quorum with other members.
-async fn answer_challenges(member: &Member) -> &'static str {
+async fn answer_challenges(member: &Member) -> String {
     let history = member.peers.history();
     loop {
         history.challenged.notified().await;
+        let own = member.reader.view().revision();
+        let theirs = *history.challenger_revision.borrow();
         if member.raft.is_sole_voter() {
             history.record.send_modify(|record| record.fenced = true);
             save(member).await;
-            return FENCED;
+            return format!("{FENCED}. {}", both_revisions(own, theirs));
         }
         let confirmed = async {
             while member.raft.confirm_read_index().await.is_err() {
@@ -121,10 +129,32 @@ async fn answer_challenges(member: &Member) -> &'static str {
             }
         };
         if timeout(ELECTIONS_MAX * member.election_timeout, confirmed).await.is_err() {
-            return FOREIGN;
+            return foreign(own, theirs);
         }
         tracing::error!(
             "two histories of this cluster have a quorum each: stop the members of one"
         );
+    }
+}
+
+/// Why a member of several stops. The majority may be the side that has lost its data.
+fn foreign(own: Revision, theirs: Option<Revision>) -> String {
+    let revisions = both_revisions(own, theirs);
+    if theirs.is_some_and(|theirs| theirs < own) {
+        format!(
+            "{FOREIGN}. {revisions}, so this may be the only copy of the data. To keep it, \
+             {KEEP_OWN}. Only if the majority is right: {TAKE_THEIRS}"
+        )
+    } else {
+        format!("{FOREIGN}. {revisions}. {TAKE_THEIRS}. To keep its data instead, {KEEP_OWN}")
+    }
+}
+
+fn both_revisions(own: Revision, theirs: Option<Revision>) -> String {
+    match theirs {
+        Some(theirs) => format!("It is at revision {own} and the majority at {theirs}"),
+        None => {
+            format!("It is at revision {own}; `etcdctl endpoint status -w json` has the others'")
+        }
     }
 }

@@ -24,7 +24,7 @@ use super::super::status::{self, PeerRefusal};
 use super::dial::{Client, Dialer, reason, sources};
 use super::link::PeerStream;
 use super::{History, PeerStats, convert, history};
-use crate::command::{LeaseId, Login};
+use crate::command::{LeaseId, Login, Revision};
 use crate::config::{Url, Versions};
 use crate::ids::Ids;
 use crate::lessor::Remaining;
@@ -247,9 +247,10 @@ impl PeerClient {
 
     /// Tells a peer with another history that this member has a quorum. The peer refuses the call,
     /// like any other.
-    pub(crate) async fn challenge(&self, to: PeerAddress) {
+    pub(crate) async fn challenge(&self, to: PeerAddress, revision: Revision) {
         let mut request = tonic::Request::new(pb::StatusRequest {});
         request.metadata_mut().insert(history::CHALLENGE, 1_u32.into());
+        request.metadata_mut().insert(history::REVISION, revision.0.into());
         let call = async |mut client: Client| client.status(request).await;
         drop(self.call(&to, self.0.time_limit, call, |_| Ok(())).await);
     }

@@ -26,6 +26,7 @@ use tokio::sync::{Notify, watch};
 
 pub(crate) use self::record::HistoryRecord;
 use super::{number, set_number};
+use crate::command::Revision;
 use crate::fault::Fault;
 use crate::wal::Disk;
 
@@ -36,6 +37,8 @@ const INCARNATION_TO: &str = "store-incarnation-to";
 const READY: &str = "store-member-ready";
 /// The sender has confirmed a quorum since the recipient refused it.
 pub(super) const CHALLENGE: &str = "store-history-challenge";
+/// The challenger's revision. Older releases do not send it.
+pub(super) const REVISION: &str = "store-history-revision";
 
 /// This member's history, and its conflicts with peers.
 pub(crate) struct History {
@@ -45,8 +48,10 @@ pub(crate) struct History {
     pub(crate) refusals: watch::Sender<BTreeMap<u64, bool>>,
     /// Notified when a peer with another history reports that it has a quorum.
     pub(crate) challenged: Notify,
+    /// That peer's revision, if it has named it.
+    pub(crate) challenger_revision: watch::Sender<Option<Revision>>,
     /// Why this member must stop.
-    pub(crate) verdict: watch::Sender<Option<&'static str>>,
+    pub(crate) verdict: watch::Sender<Option<String>>,
     /// This process was started with `--force-new-cluster`. Only then can the members that it has
     /// removed still challenge it: a restart without the flag makes their removal final.
     pub(crate) is_forced: bool,
@@ -62,6 +67,7 @@ impl History {
             record: watch::Sender::new(record),
             refusals: watch::Sender::default(),
             challenged: Notify::new(),
+            challenger_revision: watch::Sender::default(),
             verdict: watch::Sender::default(),
             is_forced: false,
             is_ready: false.into(),
@@ -112,6 +118,15 @@ impl History {
         differs(ID, record.id)
             || differs(INCARNATION_FROM, record.peers.get(&from).copied())
             || differs(INCARNATION_TO, Some(record.incarnation))
+    }
+
+    /// Records a refused call, if it is a challenge.
+    pub(super) fn record_challenge(&self, headers: &HeaderMap) {
+        if headers.contains_key(CHALLENGE) {
+            let revision = headers.get(REVISION).and_then(|text| text.to_str().ok()?.parse().ok());
+            self.challenger_revision.send_replace(revision.map(Revision));
+            self.challenged.notify_one();
+        }
     }
 
     /// Records the sender's incarnation and the history id from an admitted call.

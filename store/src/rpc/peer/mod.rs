@@ -107,9 +107,7 @@ pub(super) fn admit<B>(
     } else if number(TO) != Some(me.member.0) {
         PeerRefusal::Member
     } else if history.is_foreign(call.headers(), from) && (history.is_forced || !is_removed(from)) {
-        if call.headers().contains_key(history::CHALLENGE) {
-            history.challenged.notify_one();
-        }
+        history.record_challenge(call.headers());
         if is_removed(from) { PeerRefusal::HistoryAndRemoved } else { PeerRefusal::History }
     } else if is_removed(from) {
         PeerRefusal::Removed

@@ -91,6 +91,30 @@ fn a_member_that_was_restored_into_an_upgraded_cluster_stops() {
 }
 
 #[test]
+fn the_only_member_with_data_is_told_how_to_keep_them() {
+    let Some(mut cluster) = Members::new() else { return };
+    cluster.start_three("");
+    cluster.ctl(0, "put key precious");
+    cluster.wait_acquainted();
+    cluster.stop(0);
+    let lose_others = |cluster: &mut Members| {
+        cluster.running = Default::default();
+        (1..3).for_each(|nth| cluster.lose_disk(nth));
+    };
+    lose_others(&mut cluster);
+    cluster.start(1, "");
+    cluster.start(2, "");
+    cluster.wait_ready();
+    cluster.is_refused(0, "", "at revision 2 and the majority at 1, so this may be the only copy");
+
+    lose_others(&mut cluster);
+    cluster.start(0, "--force-new-cluster").wait_for(READY, 0);
+    cluster.listed = 2;
+    cluster.join(1, 0);
+    assert_eq!(cluster.get(1, "key"), "precious");
+}
+
+#[test]
 fn a_sole_founder_that_lost_its_disk_stops_for_good() {
     let Some(mut cluster) = Members::new() else { return };
     cluster.listed = 1;
