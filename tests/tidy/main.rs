@@ -226,7 +226,7 @@ fn the_store_takes_time_and_chance_from_one_place() {
 }
 
 /// The orchestrator's crates, from the top down. The components share one layer.
-const LAYERS: [&[&str]; 8] = [
+const LAYERS: [&[&str]; 9] = [
     &["orchestrator"],
     &["up"],
     &[
@@ -258,7 +258,8 @@ const LAYERS: [&[&str]; 8] = [
     &["registry", "images", "cgroupfs", "kubeconfig", "object-files", "log-archive"],
     &["etcd", "pki", "rest", "metrics"],
     &["allocator", "api", "tasks"],
-    &["base", "logging"],
+    &["logging"],
+    &["base"],
 ];
 
 #[test]

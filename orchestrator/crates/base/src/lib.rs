@@ -3,5 +3,7 @@
 //! The library `orchestrator` does not export this crate.
 
 pub mod file;
+pub mod regex;
 pub mod text;
 pub mod tls;
+pub mod yaml;
