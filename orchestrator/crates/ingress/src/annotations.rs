@@ -8,9 +8,10 @@ use std::net::IpAddr;
 use std::str::FromStr;
 use std::time::Duration;
 
+use base::regex::Regex;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
-use regex::Regex;
 
+use super::budget::Allowance;
 use super::cors::Cors;
 use super::headers::cookie;
 use super::upstream::Protocol;
@@ -124,7 +125,10 @@ impl Options {
         self.regex || self.rewrite.as_ref().is_some_and(|to| to != path)
     }
 
-    pub(super) fn parse(annotations: &BTreeMap<String, String>) -> Result<Self, String> {
+    pub(super) fn parse(
+        annotations: &BTreeMap<String, String>,
+        allowance: &mut Allowance,
+    ) -> Result<Self, String> {
         let read = &mut Reader::new(annotations);
         let rewrite = read.with("rewrite-target", rewrite_target)?;
         let timeout = read.seconds("proxy-read-timeout")?.unwrap_or(Duration::from_secs(60));
@@ -146,9 +150,9 @@ impl Options {
             allowed: read.with("allowlist-source-range", ranges)?.or(allowed),
             denied: read.with("denylist-source-range", ranges)?,
             auth: Auth::read(read)?,
-            cors: Cors::read(read)?,
+            cors: Cors::read(read, allowance)?,
             affinity: Affinity::read(read)?,
-            canary: Canary::read(read)?,
+            canary: Canary::read(read, allowance)?,
             ignored: read.0.keys().map(ToString::to_string).collect(),
         };
         let restricts = |name: &&String| RESTRICTING.iter().any(|part| name.contains(part));
@@ -159,11 +163,14 @@ impl Options {
     }
 
     /// Parses only the options that decide which requests an Ingress matches.
-    pub(super) fn matching_only(annotations: &BTreeMap<String, String>) -> Self {
+    pub(super) fn matching_only(
+        annotations: &BTreeMap<String, String>,
+        allowance: &mut Allowance,
+    ) -> Self {
         let read = &mut Reader::new(annotations);
         let regex = read.flag("use-regex", false) != Ok(false);
         let regex = regex || read.text("rewrite-target").is_some();
-        let canary = Canary::read(read).unwrap_or_else(|_| Some(Canary::default()));
+        let canary = Canary::read(read, allowance).unwrap_or_else(|_| Some(Canary::default()));
         Self { regex, canary, ..Self::default() }
     }
 
@@ -239,12 +246,13 @@ impl Affinity {
 }
 
 impl Canary {
-    fn read(read: &mut Reader<'_>) -> Result<Option<Self>, String> {
+    fn read(read: &mut Reader<'_>, allowance: &mut Allowance) -> Result<Option<Self>, String> {
         if !read.flag("canary", false)? {
             return Ok(None);
         }
-        let exactly = |text| Regex::new(&format!("^{}$", regex::escape(text))).ok();
-        let pattern = read.value("canary-by-header-pattern")?;
+        let mut compile = |text: &str| allowance.spend(|| Regex::for_text(text)).ok();
+        let pattern = read.with("canary-by-header-pattern", &mut compile)?;
+        let exactly = |text| compile(&format!("^{}$", regex::escape(text)));
         Ok(Some(Self {
             header: read.value("canary-by-header")?,
             pattern: read.with("canary-by-header-value", exactly)?.or(pattern),

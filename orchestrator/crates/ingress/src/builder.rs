@@ -7,6 +7,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use super::backends::Backends;
+use super::budget::Budget;
 use super::changes::{Changed, Changes};
 use super::classes::{Classified, class_of};
 use super::compiled::Compiled;
@@ -23,6 +24,7 @@ pub(super) struct Builder {
     objects: Classified,
     backends: Backends,
     secrets: Secrets,
+    budget: Budget,
     /// All Ingresses, by the class that they name.
     by_class: KeyIndex<Option<String>>,
     /// The Ingresses in the table, by the Services and Secrets that they name.
@@ -46,6 +48,7 @@ impl Builder {
             table: watch::Sender::new(table),
             by_class: KeyIndex::of(&objects.ingresses, |it| Some(class_of(it).map(str::to_owned))),
             by_reference: KeyIndex::default(),
+            budget: Budget::default(),
             dirty: BTreeSet::new(),
             maybe_unused: BTreeSet::new(),
             objects,
@@ -96,8 +99,7 @@ impl Builder {
     ///
     /// It changes all or none: while one is missing, a less guarded rule would take its requests.
     pub(super) async fn update(&mut self) -> Result<BTreeSet<Key>, Status> {
-        let compiled =
-            BTreeMap::from_iter(self.dirty.iter().map(|it| (it.clone(), self.compile(it))));
+        let compiled = self.compile_dirty();
         for secret in Vec::from_iter(compiled.values().flatten().flat_map(|it| secrets_of(it))) {
             self.secrets.refresh(&secret).await?;
             self.maybe_unused.insert(Changed::Secret(secret));
@@ -124,11 +126,35 @@ impl Builder {
         Ok(affected)
     }
 
-    fn compile(&self, key: &Key) -> Option<Arc<Compiled>> {
-        let ingress = self.objects.ours(key)?;
+    /// Compiles the marked Ingresses, and then those for which they have made room.
+    fn compile_dirty(&mut self) -> BTreeMap<Key, Option<Arc<Compiled>>> {
+        let mut compiled = self.compile_by_age(self.dirty.iter().cloned().collect());
+        let waiting = self.budget.with_more_room();
+        self.dirty.extend(waiting.iter().cloned());
+        compiled.extend(self.compile_by_age(waiting));
+        compiled
+    }
+
+    /// The deleted ones come first and then the oldest, so that after a restart too it is the
+    /// newest that find no room.
+    fn compile_by_age(&mut self, keys: Vec<Key>) -> BTreeMap<Key, Option<Arc<Compiled>>> {
+        let mut all = Vec::from_iter(keys.into_iter().map(|key| (self.objects.ours(&key), key)));
+        all.sort_by_key(|(ingress, _)| ingress.as_ref().map(|it| it.meta.created));
+        let compiled = all.into_iter().map(|(ingress, key)| {
+            let compiled = ingress.map(|ingress| self.compile(&key, ingress));
+            self.budget.record(&key, compiled.as_ref().map(|it| &it.allowance));
+            (key, compiled)
+        });
+        compiled.collect()
+    }
+
+    fn compile(&self, key: &Key, ingress: Arc<Ingress>) -> Arc<Compiled> {
+        let allowance = self.budget.allowance(key);
         let known = self.table.borrow().get(key).map(|entry| Arc::clone(&entry.ingress));
-        let known = known.filter(|known| routes_alike(&known.source, &ingress));
-        Some(known.unwrap_or_else(|| Arc::new(Compiled::new(ingress))))
+        let known = known.filter(|known| {
+            routes_alike(&known.source, &ingress) && !known.allowance.falls_short_of(&allowance)
+        });
+        known.unwrap_or_else(|| Arc::new(Compiled::new(ingress, allowance)))
     }
 
     fn entry(&mut self, ingress: Arc<Compiled>) -> Entry {
@@ -149,26 +175,31 @@ impl Builder {
         }
         let ignored = |name| ("AnnotationIgnored", format!("annotation {name} has no effect"));
         warnings.extend(ingress.options.ignored.iter().map(ignored));
+        let unavailable = |why| ("Unavailable", format!("Requests are answered with 503: {why}"));
         for rule in &ingress.rules {
             let backend = match &error {
-                Some(why) => Err(why.clone()),
-                None => self.backends.get(namespace, &rule.backend),
+                Some(_) => Arc::default(),
+                None => self.backends.get(namespace, &rule.backend).unwrap_or_else(|why| {
+                    warnings.push(unavailable(why));
+                    Arc::default()
+                }),
             };
-            let backend = backend.unwrap_or_else(|why| {
-                warnings.push(("Unavailable", format!("Requests are answered with 503: {why}")));
-                Arc::default()
-            });
             let (ingress, rule) = (Arc::clone(ingress), Arc::clone(rule));
             routes.push(Route { ingress, rule, backend, users: users.clone(), canary: None });
         }
         if ingress.rules.is_empty() {
             warnings.extend(error.map(|why| ("RuleIgnored", why)));
+        } else {
+            warnings.extend(error.map(unavailable));
         }
     }
 
     fn add_certificates(&self, Entry { ingress, listed, implied, warnings, .. }: &mut Entry) {
         let (Ingress { meta, spec, .. }, mut certificates) = (&*ingress.source, Vec::new());
         let mut of_rules = BTreeSet::from_iter(ingress.rules.iter().map(|rule| &rule.host));
+        // An entry without hosts stands for all. Only the first with a certificate and the first
+        // without one have an effect.
+        let mut for_all = BTreeSet::new();
         for tls in spec.tls.as_deref().unwrap_or_default() {
             let mut certificate = None;
             if let Some(name) = &tls.secret_name {
@@ -180,7 +211,7 @@ impl Builder {
                 }
             }
             let mut hosts: Vec<_> = tls.hosts.iter().flatten().collect();
-            if hosts.is_empty() {
+            if hosts.is_empty() && for_all.insert(certificate.is_some()) {
                 hosts.extend(&of_rules);
             }
             listed.extend(hosts.into_iter().map(|host| (host.clone(), certificate.clone())));

@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
+use base::regex::Error;
 use k8s_openapi::api::networking::v1::IngressBackend;
 
 use super::annotations::Options;
+use super::budget::Allowance;
 use super::path::Pattern;
 use client::view::Ingress;
 
@@ -13,7 +15,7 @@ pub(super) struct Rule {
     /// Empty for any host.
     pub(super) host: String,
     pub(super) path: Pattern,
-    pub(super) backend: IngressBackend,
+    pub(super) backend: Arc<IngressBackend>,
 }
 
 /// An Ingress with its annotations and regular expressions compiled.
@@ -23,18 +25,21 @@ pub(super) struct Compiled {
     pub(super) rules: Vec<Arc<Rule>>,
     /// Why it answers 503.
     pub(super) error: Option<String>,
+    /// With what its expressions have spent.
+    pub(super) allowance: Allowance,
 }
 
 impl Compiled {
-    pub(super) fn new(source: Arc<Ingress>) -> Self {
-        let (options, mut error) = match Options::parse(&source.meta.annotations) {
+    pub(super) fn new(source: Arc<Ingress>, mut allowance: Allowance) -> Self {
+        let annotations = &source.meta.annotations;
+        let (options, mut error) = match Options::parse(annotations, &mut allowance) {
             Ok(options) => (options, None),
             // Its paths must still match, or a less guarded rule would take their requests.
-            Err(why) => (Options::matching_only(&source.meta.annotations), Some(why)),
+            Err(why) => (Options::matching_only(annotations, &mut allowance), Some(why)),
         };
         let (mut rules, mut hosts) = (Vec::new(), Vec::new());
-        let mut add = |host: &str, path, backend: &IngressBackend| {
-            rules.push(Arc::new(Rule { host: host.to_owned(), path, backend: backend.clone() }));
+        let mut add = |host: &str, path, backend| {
+            rules.push(Arc::new(Rule { host: host.to_owned(), path, backend }));
         };
         for rule in source.spec.rules.iter().flatten() {
             let host = rule.host.as_deref().unwrap_or_default();
@@ -43,18 +48,25 @@ impl Compiled {
             }
             for path in rule.http.iter().flat_map(|http| &http.paths) {
                 let text = path.path.as_deref().unwrap_or_default();
-                match Pattern::new(text, &path.path_type, options.is_regex(text)) {
-                    Ok(pattern) => add(host, pattern, &path.backend),
-                    Err(why) => error = Some(why),
+                let pattern = if path.path_type != "Exact" && options.is_regex(text) {
+                    Pattern::regex(text, &mut allowance)
+                } else {
+                    Ok(Pattern::new(text, &path.path_type))
+                };
+                let backend = Arc::new(path.backend.clone());
+                match pattern.inspect_err(|why| error = Some(format!("path {text:?}: {why}"))) {
+                    Ok(pattern) => add(host, pattern, backend),
+                    Err(Error::TooLarge) => add(host, Pattern::uncompiled(text), backend),
+                    Err(Error::Syntax(_)) => {}
                 }
             }
         }
         if hosts.is_empty() {
             hosts.push("");
         }
-        if let Some(backend) = &source.spec.default_backend {
-            hosts.into_iter().for_each(|host| add(host, Pattern::any(), backend));
+        if let Some(backend) = source.spec.default_backend.clone().map(Arc::new) {
+            hosts.into_iter().for_each(|host| add(host, Pattern::any(), Arc::clone(&backend)));
         }
-        Self { source, options, rules, error }
+        Self { source, options, rules, error: allowance.error().or(error), allowance }
     }
 }

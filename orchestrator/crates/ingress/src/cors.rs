@@ -1,9 +1,10 @@
 //! Cross-origin resource sharing, with the defaults of ingress-nginx. Pure.
 
+use base::regex::Regex;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
-use regex::Regex;
 
 use super::annotations::Reader;
+use super::budget::Allowance;
 
 const METHODS: &str = "GET, PUT, POST, DELETE, PATCH, OPTIONS";
 const HEADERS: &str = "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,Cache-Control,\
@@ -17,7 +18,10 @@ pub(super) struct Cors {
 }
 
 impl Cors {
-    pub(super) fn read(read: &mut Reader<'_>) -> Result<Option<Self>, String> {
+    pub(super) fn read(
+        read: &mut Reader<'_>,
+        allowance: &mut Allowance,
+    ) -> Result<Option<Self>, String> {
         if !read.flag("enable-cors", false)? {
             return Ok(None);
         }
@@ -39,9 +43,10 @@ impl Cors {
         let origins = read.text("cors-allow-origin").filter(restricts).map(|list| {
             let pattern = |one: &str| regex::escape(one.trim()).replacen(r"\*", "[a-z0-9-]+", 1);
             let patterns: Vec<_> = list.split(',').map(pattern).collect();
-            Regex::new(&format!("(?i)^(?:{})$", patterns.join("|")))
+            allowance.spend(|| Regex::for_text(&format!("(?i)^(?:{})$", patterns.join("|"))))
         });
-        Ok(Some(Self { origins: origins.transpose().map_err(|why| why.to_string())?, headers }))
+        let origins = origins.transpose().map_err(|why| format!("cors-allow-origin: {why}"))?;
+        Ok(Some(Self { origins, headers }))
     }
 
     /// The origin to allow, if the request may have one.

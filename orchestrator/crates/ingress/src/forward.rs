@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use super::annotations::Options;
 use super::body::{RequestBody, ResponseBody};
-use super::path::Normalized;
+use super::path::{Normalized, redirect_target};
 use super::server::{Client, Scheme};
 use super::table::{Route, Table};
 use super::upstream::{Backend, Protocol};
@@ -107,7 +107,8 @@ fn find(
         };
         Some((StatusCode::PERMANENT_REDIRECT, location.parse().map_err(|_| BAD)?))
     } else if let Some((status, to)) = &options.redirect {
-        let to = String::from_utf8_lossy(to.as_bytes()).replace("$request_uri", target.as_str());
+        let to =
+            redirect_target(&String::from_utf8_lossy(to.as_bytes()), target.as_str()).ok_or(BAD)?;
         Some((*status, to.parse().map_err(|_| BAD)?))
     } else {
         let root = options.app_root.as_ref().filter(|_| *path.bytes == *b"/");

@@ -18,6 +18,7 @@ mod announce;
 mod backends;
 mod basic_auth;
 mod body;
+mod budget;
 mod builder;
 mod changes;
 mod classes;

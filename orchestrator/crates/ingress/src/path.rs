@@ -2,10 +2,13 @@
 
 use std::borrow::Cow;
 
+use base::regex::{Error, Regex};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
-use regex::bytes::{Regex, RegexBuilder};
 
-const REGEX_BYTES_MAX: usize = 1 << 20;
+use super::budget::Allowance;
+
+/// The longest URL that a rewrite or a redirect makes: as long as that of a request can be.
+const TARGET_BYTES_MAX: usize = 64 << 10;
 const IN_QUERY: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 const IN_PATH: &AsciiSet = &{
@@ -71,6 +74,8 @@ enum Kind {
     /// By characters, as in nginx.
     Start,
     Regex(Regex),
+    /// An expression that is not compiled. So many bytes of its text begin all that it would match.
+    Uncompiled(usize),
 }
 
 impl Pattern {
@@ -79,19 +84,27 @@ impl Pattern {
         Self { text: String::new(), kind: Kind::Start }
     }
 
-    pub(super) fn new(path: &str, path_type: &str, regex: bool) -> Result<Self, String> {
+    pub(super) fn new(path: &str, path_type: &str) -> Self {
         let (text, kind) = match path_type {
             "Exact" => (path, Kind::Exact),
-            _ if regex => {
-                let mut builder = RegexBuilder::new(&format!("^(?:{path})"));
-                builder.case_insensitive(true).unicode(false).dot_matches_new_line(true);
-                let built = builder.size_limit(REGEX_BYTES_MAX).build();
-                (path, Kind::Regex(built.map_err(|why| format!("path {path:?}: {why}"))?))
-            }
             "Prefix" => (path.trim_end_matches('/'), Kind::Prefix),
             _ => (path, Kind::Start),
         };
-        Ok(Self { text: if text.is_empty() { "/" } else { text }.to_owned(), kind })
+        Self::of(text, kind)
+    }
+
+    pub(super) fn regex(path: &str, allowance: &mut Allowance) -> Result<Self, Error> {
+        let regex = allowance.spend(|| Regex::for_bytes(&format!("(?is)^(?:{path})")))?;
+        Ok(Self::of(path, Kind::Regex(regex)))
+    }
+
+    /// Matches all that the expression would, and maybe more.
+    pub(super) fn uncompiled(path: &str) -> Self {
+        Self::of(path, Kind::Uncompiled(literal_start(path)))
+    }
+
+    fn of(text: &str, kind: Kind) -> Self {
+        Self { text: if text.is_empty() { "/" } else { text }.to_owned(), kind }
     }
 
     /// Higher values are tried first; equal values mean the same path.
@@ -108,20 +121,28 @@ impl Pattern {
             }
             Kind::Prefix | Kind::Start => path.starts_with(text),
             Kind::Regex(regex) => regex.is_match(path),
+            Kind::Uncompiled(length) => path
+                .get(..*length)
+                .is_some_and(|start| start.eq_ignore_ascii_case(&text[..*length])),
         }
     }
 
-    /// Substitutes the capture groups of `path` into `target`. `None` if the result contains `..`.
+    /// Substitutes the capture groups of `path` into `target`. `None` if the result contains `..`
+    /// or is too long.
     pub(super) fn rewrite(&self, path: &[u8], target: &str) -> Option<String> {
-        let groups = if let Kind::Regex(regex) = &self.kind { regex.captures(path) } else { None };
+        let groups =
+            if let Kind::Regex(regex) = &self.kind { regex.groups(path) } else { Vec::new() };
         let mut parts = target.split('$');
         let mut made = parts.next()?.to_owned();
         for part in parts {
             let (number, rest) = part.split_at_checked(1)?;
-            let group = groups.as_ref().and_then(|groups| groups.get(number.parse().ok()?));
+            let group = number.parse().ok().and_then(|number: usize| groups.get(number));
             let escaped = if made.contains('?') { IN_QUERY } else { IN_PATH };
-            made.extend(percent_encode(group.map_or(&[], |group| group.as_bytes()), escaped));
+            made.extend(percent_encode(group.copied().unwrap_or_default(), escaped));
             made.push_str(rest);
+            if made.len() > TARGET_BYTES_MAX {
+                return None;
+            }
         }
         if !made.starts_with('/') {
             made.insert(0, '/');
@@ -129,4 +150,31 @@ impl Pattern {
         let climbs = made.split('?').next()?.split('/').any(|segment| segment == "..");
         (!climbs).then_some(made)
     }
+}
+
+/// Fills `$request_uri` into the target of a redirect. `None` if the result is too long.
+pub(super) fn redirect_target(to: &str, request_uri: &str) -> Option<String> {
+    const VARIABLE: &str = "$request_uri";
+    let fits = to.matches(VARIABLE).count() * request_uri.len() <= TARGET_BYTES_MAX;
+    fits.then(|| to.replace(VARIABLE, request_uri))
+}
+
+/// The length of the plain text with which every match of an expression begins.
+fn literal_start(expression: &str) -> usize {
+    let (mut depth, mut in_class, mut bytes) = (0, false, expression.bytes());
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'\\' => _ = bytes.next(),
+            b'[' | b']' => in_class = byte == b'[',
+            _ if in_class => {}
+            b'(' => depth += 1,
+            b')' => depth -= 1,
+            b'|' if depth <= 0 => return 0,
+            _ => {}
+        }
+    }
+    let rest =
+        expression.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "/-_".contains(c));
+    let last_is_optional = rest.starts_with(['?', '*', '{']);
+    (expression.len() - rest.len()).saturating_sub(last_is_optional.into())
 }

@@ -169,6 +169,35 @@ async fn a_table_that_follows_changes_equals_a_new_one() {
     }
 }
 
+#[tokio::test]
+async fn an_ingress_without_memory_for_its_expressions_is_closed_until_there_is_room() {
+    let with_paths = |nth: usize, path: &str, count: usize| -> Ingress {
+        let backend = json!({"service": {"name": "0", "port": {"number": 80}}});
+        let paths = vec![json!({"path": path, "pathType": "Prefix", "backend": backend}); count];
+        let annotations = json!({"nginx.ingress.kubernetes.io/use-regex": "true"});
+        parse(&json!({
+            "metadata": {"namespace": "ns", "name": nth.to_string(), "annotations": annotations},
+            "spec": {"ingressClassName": "ours", "rules": [{"http": {"paths": paths}}]},
+        }))
+    };
+    let (objects, services) = (Classified::default(), Cache::default());
+    let mut follower = Follower::new(&objects, &services);
+    objects.classes.put(class());
+    services.put(service(0));
+    let large = format!("/large{}", "[ab]".repeat(1001));
+    (0..3).for_each(|nth| objects.ingresses.put(with_paths(nth, &large, 9)));
+    objects.ingresses.put(with_paths(3, "/small/[0-9]+", 1));
+    follower.update().await;
+    let warnings = format!("{:?}", follower.warnings[&key(3)]);
+    assert!(warnings.contains("503: the regular expressions of this namespace"), "{warnings}");
+    assert!(follower.answer("a.test", "/small/1").is_some(), "no other rule takes its requests");
+
+    objects.ingresses.delete(&key(0));
+    follower.update().await;
+    assert_eq!(follower.warnings[&key(3)], BTreeSet::new());
+    assert_eq!(follower.answer("a.test", "/small/x"), None);
+}
+
 #[test]
 fn a_new_node_visits_as_much_among_ten_times_the_nodes_and_load_balancers() {
     let costs = [150, 1500].map(|size| {

@@ -8,10 +8,15 @@ use http::HeaderMap;
 use serde_json::{Value, json};
 
 use super::basic_auth::Users;
+use super::budget::{Allowance, Budget};
 use super::compiled::Compiled;
-use super::path::{Normalized, Pattern};
+use super::path::{Normalized, Pattern, redirect_target};
 use super::table::{Entry, Route, Table};
 use api::bytes;
+
+fn allowance() -> Allowance {
+    Budget::default().allowance(&api::Key::namespaced("ns", "any"))
+}
 
 fn compile(annotations: &[(&str, &str)], host: &str, kind: &str, path: &str) -> Arc<Compiled> {
     let full = |(name, value): &(&str, &str)| {
@@ -23,7 +28,7 @@ fn compile(annotations: &[(&str, &str)], host: &str, kind: &str, path: &str) -> 
         "metadata": {"name": format!("{host} {kind} {path}"), "annotations": annotations},
         "spec": {"rules": [{"host": host, "http": {"paths": paths}}]},
     }));
-    Arc::new(Compiled::new(Arc::new(ingress.expect("an Ingress"))))
+    Arc::new(Compiled::new(Arc::new(ingress.expect("an Ingress")), allowance()))
 }
 
 /// Adds an Ingress, and returns its number of warnings.
@@ -82,8 +87,30 @@ fn a_rewrite_fills_in_groups_and_stays_within_its_target() {
         ("/u/(.*)", "/?id=$1", "/u/1&b=2", Some("/?id=1%26b%3D2")),
         ("/files(.*)", "/public/$1", "/files../secret", None),
     ] {
-        let pattern = Pattern::new(pattern, "Prefix", true).expect("an expression");
+        let pattern = Pattern::regex(pattern, &mut allowance()).expect("an expression");
         assert_eq!(pattern.rewrite(path.as_bytes(), target).as_deref(), wanted, "{path}");
+    }
+}
+
+#[test]
+fn no_target_multiplies_a_long_path() {
+    let pattern = Pattern::regex("(.*)", &mut allowance()).expect("an expression");
+    let path = "/a".repeat(500);
+    for (count, fits) in [(2, true), (100, false)] {
+        assert_eq!(pattern.rewrite(path.as_bytes(), &"$1".repeat(count)).is_some(), fits);
+        assert_eq!(redirect_target(&"$request_uri".repeat(count), &path).is_some(), fits);
+    }
+}
+
+#[test]
+fn an_uncompiled_expression_closes_all_that_it_would_match() {
+    for (expression, path, is_closed) in [
+        ("/admin(/|$)(.*)", "/ADMIN/a", true),
+        ("/admin(/|$)(.*)", "/other", false),
+        ("/users?", "/user", true),
+        (r"/a[(]\(|/b", "/b", true),
+    ] {
+        assert_eq!(Pattern::uncompiled(expression).matches(path.as_bytes()), is_closed, "{path}");
     }
 }
 
