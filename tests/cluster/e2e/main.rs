@@ -3,6 +3,7 @@
 mod access;
 mod bad_input;
 mod hello;
+mod memory;
 mod neighbours;
 mod network;
 mod registry;

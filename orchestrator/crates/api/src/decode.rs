@@ -10,7 +10,7 @@ use serde::de::{DeserializeSeed, Error as _, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
 
 use super::status::Status;
-use crate::limits::{DEPTH_MAX, YAML_REPLAYED_MAX};
+use crate::limits::{BODY_BYTES_MAX, DEPTH_MAX, YAML_REPLAYED_MAX};
 
 /// How many duplicate fields are reported.
 const DUPLICATES_MAX: usize = 100;
@@ -60,6 +60,8 @@ fn json(body: &[u8], notes: &mut Notes) -> Result<Value, String> {
 }
 
 fn yaml(body: &[u8], notes: &mut Notes) -> Result<Value, String> {
+    let failed = |why: String| format!("error decoding the body as YAML: {why}");
+    base::yaml::check_aliases(&String::from_utf8_lossy(body)).map_err(failed)?;
     let options = serde_saphyr::options! {
         duplicate_keys: serde_saphyr::DuplicateKeyPolicy::PassThrough,
         // As upstream, which reads YAML 1.1: file modes are written `0644`.
@@ -69,6 +71,9 @@ fn yaml(body: &[u8], notes: &mut Notes) -> Result<Value, String> {
             // As much as JSON could hold: a value takes at least one byte, and two events.
             max_nodes: body.len(),
             max_events: 2 * body.len() + 16,
+            max_total_scalar_bytes: body.len() + BODY_BYTES_MAX,
+            // The size of the copies matters, and not how often one anchor is used.
+            enforce_alias_anchor_ratio: false,
         },
         alias_limits: serde_saphyr::alias_limits! {
             max_total_replayed_events: YAML_REPLAYED_MAX,
@@ -76,7 +81,7 @@ fn yaml(body: &[u8], notes: &mut Notes) -> Result<Value, String> {
     };
     let collect = |reader: serde_saphyr::Deserializer<'_, '_>| Collect(notes).deserialize(reader);
     serde_saphyr::with_deserializer_from_slice_with_options(body, options, collect)
-        .map_err(|error| format!("error decoding the body as YAML: {error}"))
+        .map_err(|error| failed(error.to_string()))
 }
 
 /// Whether a value is nested deeper than the decoder allows.
@@ -96,6 +101,20 @@ pub fn is_too_deep_at(depth: usize, value: &Value) -> bool {
         }
     }
     exceeds(value, DEPTH_MAX.saturating_sub(depth))
+}
+
+/// About how much memory a value takes. For small objects that is a hundred times their JSON.
+pub(crate) fn memory_bytes(value: &Value) -> usize {
+    /// A node of a B-tree, which has room for eleven fields.
+    const OBJECT_BYTES: usize = 640;
+    let field = |(name, value): (&String, &Value)| name.len() + memory_bytes(value);
+    size_of::<Value>()
+        + match value {
+            Value::String(text) => text.len(),
+            Value::Array(items) => items.iter().map(memory_bytes).sum(),
+            Value::Object(fields) => OBJECT_BYTES + fields.iter().map(field).sum::<usize>(),
+            Value::Null | Value::Bool(_) | Value::Number(_) => 0,
+        }
 }
 
 /// The decoder's current path, and the fields that it has recorded.
@@ -281,5 +300,13 @@ mod tests {
         for (format, body) in cases {
             assert_eq!(read(format, body).expect_err("refused").code, 400);
         }
+    }
+
+    #[test]
+    fn aliases_are_bounded_by_their_bytes_and_not_by_their_number() {
+        let body = |bytes| format!("[&a {}{}]", "x".repeat(bytes), ", *a".repeat(500));
+        read(Format::Yaml, &body(100)).expect("50 kB");
+        let refused = read(Format::Yaml, &body(10_000)).expect_err("5 MB");
+        assert!(refused.message.ends_with("expand to more than 3 MiB"), "{refused:?}");
     }
 }

@@ -12,12 +12,18 @@ pub const HEADERS_BYTES_MAX: u32 = 256 << 10;
 pub const DEPTH_MAX: usize = 127;
 /// Nesting of messages in protobuf. 400.
 pub const PROTOBUF_DEPTH_MAX: usize = 96;
-/// Values that the aliases of one YAML document may expand to. 400.
+/// Values that the aliases of one YAML document may expand to; their text may fill one more body. 400.
 pub const YAML_REPLAYED_MAX: usize = 100_000;
 /// Operations of one JSON patch, as upstream. 413.
 pub const PATCH_OPERATIONS_MAX: usize = 10_000;
 /// Bytes that one JSON patch may copy, or move to a deeper place. 422.
 pub const PATCH_COPIED_BYTES_MAX: usize = BODY_BYTES_MAX;
+/// Memory that the copies of one JSON patch may take. 422.
+pub(crate) const PATCH_COPIED_MEMORY_MAX: usize = 16 << 20;
+/// Memory that the defaults of its schema may add to one custom object. 422.
+pub(crate) const DEFAULTS_MEMORY_MAX: usize = 8 << 20;
+/// Versions of one CustomResourceDefinition, each of which is a kind with its own documents. 422.
+pub(crate) const VERSIONS_MAX: usize = 100;
 /// Bytes of a webhook's response, which for a conversion is a page of objects. The call fails.
 pub const WEBHOOK_ANSWER_BYTES_MAX: usize = 64 << 20;
 /// Time for a request that is no watch and no stream, its upload included. 504.

@@ -3,11 +3,51 @@
 //! Where the `regex` crate reads the same text in another way, it is rewritten: Perl's classes are
 //! ASCII, a brace that is no repetition is itself, and classes neither nest nor have operators.
 
-use regex::Regex;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
 
-/// Compiles a pattern in RE2's syntax.
-pub(crate) fn compile(pattern: &str) -> Result<Regex, String> {
-    Regex::new(&translate(pattern)).map_err(|why| format!("error parsing regexp: {why}"))
+use base::regex::Regex;
+
+/// Memory of all compiled patterns of the process: some two thousand ordinary ones.
+const CACHE_BYTES_MAX: usize = 64 << 20;
+/// What an entry takes beside its pattern and its expression.
+const ENTRY_BYTES: usize = 256;
+
+static CACHE: Mutex<Cache> = Mutex::new(Cache { compiled: BTreeMap::new(), bytes: 0 });
+
+type Compiled = Result<Arc<Regex>, String>;
+
+/// Compiles a pattern in RE2's syntax, or finds it compiled. Schemas and rules keep only the text
+/// and ask for each match, so that the cache bounds the memory of them all.
+pub(crate) fn compile(pattern: &str) -> Compiled {
+    let cache = || CACHE.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(known) = cache().compiled.get(pattern) {
+        return known.clone();
+    }
+    let compiled = Regex::for_text(&translate(pattern));
+    let compiled = compiled.map(Arc::new).map_err(|why| format!("error parsing regexp: {why}"));
+    cache().insert(pattern, compiled.clone());
+    compiled
+}
+
+#[derive(Default)]
+struct Cache {
+    compiled: BTreeMap<String, Compiled>,
+    bytes: usize,
+}
+
+impl Cache {
+    /// A full cache starts anew, which also drops the patterns of deleted definitions.
+    fn insert(&mut self, pattern: &str, compiled: Compiled) {
+        let own = compiled.as_ref().map_or_else(String::len, |regex| regex.bytes());
+        let bytes = ENTRY_BYTES + pattern.len() + own;
+        if self.bytes + bytes > CACHE_BYTES_MAX {
+            *self = Self::default();
+        }
+        if self.compiled.insert(pattern.to_owned(), compiled).is_none() {
+            self.bytes += bytes;
+        }
+    }
 }
 
 fn translate(pattern: &str) -> String {
@@ -64,8 +104,7 @@ pub(crate) fn syntax_error(pattern: &str) -> Option<String> {
         "look-around",
         "missing expression",
     ];
-    let error =
-        regex::RegexBuilder::new(&translate(pattern)).size_limit(0).build().err()?.to_string();
+    let error = base::regex::check_syntax(&translate(pattern)).err()?.to_string();
     let why = error.rsplit_once("error: ")?.1;
     SHARED.iter().any(|one| why.contains(one)).then(|| format!("error parsing regexp: {why}"))
 }
@@ -92,5 +131,16 @@ mod tests {
         for pattern in ["(a", "(?!a)", "[z-a]", "a{2,1}"] {
             assert!(super::syntax_error(pattern).is_some(), "{pattern}");
         }
+    }
+
+    #[test]
+    fn all_compiled_patterns_together_are_bounded() {
+        let (mut cache, large) =
+            (super::Cache::default(), super::compile(".{200}").expect("valid"));
+        for nth in 0..1000 {
+            cache.insert(&nth.to_string(), Ok(large.clone()));
+            assert!(cache.compiled.len() * large.bytes() <= super::CACHE_BYTES_MAX);
+        }
+        assert!(cache.compiled.len() < 1000 && cache.compiled.contains_key("999"));
     }
 }

@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::pools::{Permit, Pools};
 use api::Status;
 use api::decode::{self, Format};
-use api::limits::BODY_BYTES_MAX;
+use api::limits::{BODY_BYTES_MAX, LARGE_BODY_BYTES};
 use api::schema;
 use registry::protobuf;
 
@@ -49,6 +49,25 @@ pub(crate) async fn read(
 pub(crate) fn media_type(headers: &HeaderMap) -> String {
     let header = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or("");
     header.split(';').next().unwrap_or("").trim().to_ascii_lowercase()
+}
+
+/// The size by which a body waits for its turn: with all that its aliases or copies may add.
+pub(crate) fn expanded_bytes(headers: &HeaderMap, body: &[u8]) -> usize {
+    let media = media_type(headers);
+    let added = if media == "application/json-patch+json" {
+        // JSON may write each letter of the operation as an escape.
+        let text = String::from_utf8_lossy(body);
+        let may_copy = [r#""copy""#, r"\u006", r"\u007"].iter().any(|word| text.contains(word));
+        if may_copy { BODY_BYTES_MAX } else { 0 }
+    } else if !media.ends_with("yaml") || !body.contains(&b'&') {
+        0
+    } else if body.len() < LARGE_BODY_BYTES {
+        base::yaml::copied_bytes(&String::from_utf8_lossy(body))
+    } else {
+        // Too long to parse before its turn.
+        BODY_BYTES_MAX
+    };
+    body.len().saturating_add(added).min(BODY_BYTES_MAX)
 }
 
 /// Decodes a body of the given media type; none means JSON, as upstream. The strings are the paths
@@ -152,5 +171,21 @@ mod tests {
             400
         );
         assert_eq!(decode("text/plain", b"{}").expect_err("unknown").code, 415);
+    }
+
+    #[test]
+    fn a_short_body_that_expands_counts_as_large() {
+        let aliases = format!("[&a {}{}]", "x".repeat(1000), ", *a".repeat(100));
+        for (media, body, is_large) in [
+            ("application/apply-patch+yaml", aliases.as_str(), true),
+            ("application/yaml", "[&a x, *a, a && ls *]", false),
+            ("application/json-patch+json", r#"[{"op": "copy"}]"#, true),
+            ("application/json-patch+json", r#"[{"op": "cop\u0079"}]"#, true),
+            ("application/json-patch+json", r#"[{"op": "add"}]"#, false),
+        ] {
+            let headers = HeaderMap::from_iter([(CONTENT_TYPE, media.parse().expect("a value"))]);
+            let bytes = expanded_bytes(&headers, body.as_bytes());
+            assert_eq!(bytes >= LARGE_BODY_BYTES, is_large, "{body}");
+        }
     }
 }

@@ -355,8 +355,8 @@ impl Server {
             permit => permit,
         };
         let _permit = (!has_seat).then(permit).transpose()?;
-        let handling = timeout_at(deadline, async {
-            let bytes = body.len();
+        let bytes = body::expanded_bytes(&request.headers, &body);
+        let handling = std::pin::pin!(async {
             if let Some(record) = record {
                 record.received(&request.headers, &body);
             }
@@ -366,9 +366,11 @@ impl Server {
                 Some(review) => review.handle(self, request).boxed(),
                 None => resource::handle(self, request, None).boxed(),
             };
-            self.pools.run_request(bytes, handling).await
+            handling.await
         });
-        handling.await.map_err(|_| timed_out())?
+        timeout_at(deadline, self.pools.run_request(bytes, handling))
+            .await
+            .map_err(|_| timed_out())?
     }
 
     /// The request's user, after impersonation. The audit record begins here, also if

@@ -122,6 +122,7 @@ fn parse(text: &str) -> Result<Map<String, Value>, MergeError> {
     if text.trim().is_empty() {
         return Ok(Map::new());
     }
+    base::yaml::check_aliases(text).map_err(MergeError::NotYaml)?;
     let value: Value =
         serde_saphyr::from_str(text).map_err(|error| MergeError::NotYaml(first_line(&error)))?;
     match value {

@@ -80,8 +80,8 @@ impl<'a> Scope<'a> {
                 select(&of, name, false)
                     .map(|_| Estimate::computed(Type::plain("bool"), of.cost, ONE))
             }
-            Node::Matches(text, _, pattern) => {
-                call("matches", true, &[self.node(text)?, literal(pattern)])
+            Node::Matches(text, pattern) => {
+                call("matches", true, &[self.node(text)?, literal(&Value::String(pattern.clone()))])
             }
             Node::Call { name, method, args } => match (name.as_str(), args.as_slice()) {
                 ("_?._", [of, Node::Literal(Value::String(name))]) => {

@@ -1,15 +1,19 @@
 //! Parses an expression into a tree and resolves its names.
 
+use std::sync::Arc;
+
 use kube_cel::cel::common::ast::{CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedEntryExpr};
 use kube_cel::cel::parser::Parser;
 use kube_cel::cel::{IdedExpr, Value};
-use regex::Regex;
 
 use super::{functions, value};
 
 /// Bounds of an expression, as upstream.
 const LENGTH_MAX: usize = 100_000;
 const DEPTH_MAX: usize = 250;
+/// The parser takes 4 kB for each operand.
+const OPERATORS_MAX: usize = 10_000;
+const SYNTAX_ERRORS_MAX: usize = 3;
 
 /// A compiled expression.
 #[derive(Debug)]
@@ -18,7 +22,7 @@ pub struct Program {
     pub text: String,
     /// A compile error is kept here and returned on evaluation.
     pub(super) root: Result<Node, String>,
-    /// Each use of a declared variable, with the fields that are selected from it.
+    /// Each use of a declared variable, with the field that is selected from it.
     pub references: Vec<Vec<String>>,
 }
 
@@ -34,8 +38,8 @@ pub(super) enum Node {
         method: bool,
         args: Vec<Self>,
     },
-    /// `matches` with a constant pattern: compiled, and as written.
-    Matches(Box<Self>, Regex, Value),
+    /// `matches` with a constant pattern, which is known to compile.
+    Matches(Box<Self>, Arc<String>),
     /// Items and entries, and whether each is optional.
     List(Vec<(Self, bool)>),
     Map(Vec<(Self, Self, bool)>),
@@ -70,16 +74,18 @@ impl Program {
     pub(crate) fn compile(text: &str, declared: &[&str]) -> Self {
         let mut compiler =
             Compiler { declared, bound: Vec::new(), references: Vec::new(), depth: 0 };
+        let source = super::source::normalize(text);
+        let operators = super::source::count_operators(&source);
         let root = if text.len() > LENGTH_MAX {
             Err(format!(
                 "expression code point size exceeds limit: size: {}, limit {LENGTH_MAX}",
                 text.len()
             ))
+        } else if operators > OPERATORS_MAX {
+            Err(format!("expression has more than {OPERATORS_MAX} operators and items; split it"))
         } else {
             // The parser recurses for every operator of a chain. The stack is reserved, not used.
-            stacker::grow((16 << 20) + text.len() * 4096, || {
-                compiler.node(&parse(&super::source::normalize(text))?)
-            })
+            stacker::grow((16 << 20) + operators * 8192, || compiler.node(&parse(&source)?))
         };
         let root = root.map_err(|why| format!("compilation failed: {why}"));
         Self { text: text.trim().to_owned(), root, references: compiler.references }
@@ -91,8 +97,13 @@ impl Program {
 }
 
 fn parse(text: &str) -> Result<IdedExpr, String> {
-    let parse =
-        || Parser::new().enable_optional_syntax(true).parse(text).map_err(|why| why.to_string());
+    let parse = || {
+        Parser::new().enable_optional_syntax(true).parse(text).map_err(|mut why| {
+            // Each error quotes its whole line.
+            why.errors.truncate(SYNTAX_ERRORS_MAX);
+            why.to_string()
+        })
+    };
     // The parser panics on some malformed texts.
     std::panic::catch_unwind(parse).unwrap_or_else(|_| Err("Syntax error".into()))
 }
@@ -116,7 +127,8 @@ impl Compiler<'_> {
         let path = path(expression).filter(|path| !self.bound.contains(&path[0]));
         let named_type = match path {
             Some(path) if self.declared.contains(&path[0].as_str()) => {
-                self.references.push(path);
+                // The parts of a longer path come here too.
+                self.references.extend((path.len() <= 2).then_some(path));
                 None
             }
             Some(path) => {
@@ -205,9 +217,9 @@ impl Compiler<'_> {
         let args = receiver.into_iter().chain(&call.args).map(|arg| self.node(arg));
         let mut args = args.collect::<Compiled<Vec<_>>>()?;
         if let ("matches", [_, Node::Literal(Value::String(pattern))]) = (&*name, &args[..]) {
-            let written = Value::String(pattern.clone());
-            let pattern = crate::pattern::compile(pattern)?;
-            return Ok(Node::Matches(Box::new(args.swap_remove(0)), pattern, written));
+            let pattern = Arc::clone(pattern);
+            crate::pattern::compile(&pattern)?;
+            return Ok(Node::Matches(Box::new(args.swap_remove(0)), pattern));
         }
         Ok(Node::Call { name, method: receiver.is_some(), args })
     }

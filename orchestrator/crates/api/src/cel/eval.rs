@@ -16,6 +16,9 @@ use super::{Authorizer, CALL_LIMIT, Error, Outcome, Program, Value};
 pub(super) const STEP: usize = 10;
 /// Values that are built may nest somewhat deeper than JSON that is read.
 const DEPTH_MAX: usize = 160;
+/// Items of lists and maps that functions have made or comprehensions are going through. An item
+/// costs a fraction of a step and takes up to 100 bytes, so costs alone would allow a gigabyte.
+pub(super) const ITEMS_MAX: usize = 500_000;
 /// The longest message that an expression may make, as upstream.
 const MESSAGE_BYTES_MAX: usize = 5 << 10;
 
@@ -31,6 +34,8 @@ pub(crate) struct Evaluator<'a> {
     pub(super) authorizer: Option<&'a Authorizer>,
     /// Where the variables of comprehensions begin in `bound`.
     declared: usize,
+    /// Counts towards [`ITEMS_MAX`].
+    items: usize,
     spent: usize,
     call_limit: usize,
     budget: usize,
@@ -50,6 +55,10 @@ impl<'a> Evaluator<'a> {
 
     pub(crate) fn run(&mut self, program: &'a Program) -> Outcome {
         self.call_limit = self.spent.saturating_add(CALL_LIMIT * STEP);
+        // Only variables outlive their expression.
+        if self.evaluated.is_empty() {
+            self.items = 0;
+        }
         let outcome = self.eval(root(program)?);
         // An exceeded cost limit is an error whatever the operators made of it.
         self.charge(0).and(outcome)
@@ -69,10 +78,29 @@ impl<'a> Evaluator<'a> {
     pub(super) fn charge(&mut self, cost: usize) -> Outcome<()> {
         self.spent = self.spent.saturating_add(cost);
         match self.spent {
-            spent if spent > self.call_limit => Err(Error::CallLimit),
+            spent if spent > self.call_limit || self.items > ITEMS_MAX => Err(Error::CallLimit),
             spent if spent > self.budget => Err(Error::Budget),
             _ => Ok(()),
         }
+    }
+
+    /// Counts items that stay in memory.
+    pub(super) fn keep(&mut self, items: usize) -> Outcome<()> {
+        self.items = self.items.saturating_add(items);
+        self.charge(0)
+    }
+
+    /// Counts items that are in memory while `work` runs. An exceeded limit stays exceeded.
+    pub(super) fn holding(
+        &mut self,
+        items: usize,
+        work: impl FnOnce(&mut Self) -> Outcome,
+    ) -> Outcome {
+        self.keep(items)?;
+        let outcome = work(self);
+        self.charge(0)?;
+        self.items -= items;
+        outcome
     }
 
     /// Charges for reading a whole value, which may be far larger than its shared parts.
@@ -119,10 +147,10 @@ impl<'a> Evaluator<'a> {
             Node::Has(of, name) => {
                 Ok(as_optional(&select(&self.eval(of)?, name, true)?).flatten().is_some().into())
             }
-            Node::Matches(text, pattern, _) => {
+            Node::Matches(text, pattern) => {
                 let Value::String(text) = self.eval(text)? else { return Err(Error::Overload) };
-                self.charge(text.len() * pattern.as_str().len().div_ceil(4))?;
-                Ok(pattern.is_match(&text).into())
+                self.charge(text.len() * pattern.len().div_ceil(4))?;
+                Ok(crate::pattern::compile(pattern).map_err(Error::Failed)?.is_match(&*text).into())
             }
             Node::List(items) => {
                 let items =
@@ -211,6 +239,10 @@ impl<'a> Evaluator<'a> {
             _ => return Err(Error::Overload),
         };
         self.charge(pairs.len())?;
+        self.holding(pairs.len(), |this| this.iterate(one, pairs))
+    }
+
+    fn iterate(&mut self, one: &'a Comprehension, pairs: Vec<(Value, Value)>) -> Outcome {
         let results = pairs.into_iter().filter_map(|pair| {
             Some(self.iteration(one, &pair).transpose()?.map(|result| (pair, result)))
         });

@@ -11,7 +11,7 @@ use kube_cel::KubeCelExt as _;
 use kube_cel::cel::common::ast::{CallExpr, Expr};
 use kube_cel::cel::{Context, ExecutionError, IdedExpr};
 
-use super::eval::{STEP, no_such_key, select};
+use super::eval::{ITEMS_MAX, STEP, no_such_key, select};
 use super::url::{self, Url};
 use super::value::{self, as_optional, optional};
 use super::{Error, Evaluator, Outcome, Value, authorizer, duration};
@@ -70,8 +70,11 @@ impl Evaluator<'_> {
             _ => {
                 args.iter().try_for_each(|arg| self.charge_size(arg))?;
                 self.charge(surcharge(name, args))?;
-                let result = self.call_library(name, method, args)?;
+                let items =
+                    args.iter().map(count_items).fold(new_items(name, args), usize::saturating_add);
+                let result = self.holding(items, |this| this.call_library(name, method, args))?;
                 self.charge_size(&result)?;
+                self.keep(count_items(&result))?;
                 result
             }
         })
@@ -88,6 +91,7 @@ impl Evaluator<'_> {
         match (name, args) {
             ("url", [Value::String(text)]) => url::parse(text),
             ("duration", [Value::String(text)]) => duration::parse(text),
+            ("matches" | "find" | "findAll", _) => search(name, args),
             _ => library(name, method, args),
         }
     }
@@ -150,6 +154,48 @@ fn index(of: &Value, at: &Value, maybe: bool) -> Outcome {
     if maybe { Ok(optional(found.ok().cloned())) } else { found.cloned() }
 }
 
+/// The functions of regular expressions. Those of the libraries bound no memory.
+fn search(name: &str, args: &[Value]) -> Outcome {
+    let [Value::String(text), Value::String(pattern), rest @ ..] = args else {
+        return Err(Error::Overload);
+    };
+    let regex = crate::pattern::compile(pattern).map_err(Error::Failed)?;
+    let find = |count: usize| {
+        let found = regex.find_all(text, count.min(ITEMS_MAX + 1));
+        Vec::from_iter(found.into_iter().map(|range| Value::from(&text[range])))
+    };
+    Ok(match (name, rest) {
+        ("matches", []) => regex.is_match(&**text).into(),
+        ("find", []) => find(1).pop().unwrap_or_else(|| "".into()),
+        ("findAll", []) => find(usize::MAX).into(),
+        ("findAll", [Value::Int(count)]) => {
+            find(usize::try_from(*count).unwrap_or(usize::MAX)).into()
+        }
+        _ => return Err(Error::Overload),
+    })
+}
+
+/// The items and entries at all depths of a value whose size has been charged.
+fn count_items(value: &Value) -> usize {
+    match value {
+        Value::List(items) => items.iter().map(|one| 1 + count_items(one)).sum(),
+        // A hash table takes as much for an entry as a list for several items.
+        Value::Map(fields) => fields.map.values().map(|one| 4 + count_items(one)).sum(),
+        other => as_optional(other).flatten().map_or(0, count_items),
+    }
+}
+
+/// How many items a call can make out of none.
+fn new_items(name: &str, args: &[Value]) -> usize {
+    match (name, args) {
+        ("lists.range", [Value::Int(count)]) => usize::try_from(*count).unwrap_or(0),
+        ("split", [Value::String(text), Value::String(between), ..]) => {
+            text.matches(&**between).count()
+        }
+        _ => 0,
+    }
+}
+
 /// The cost of a call beyond reading its arguments, charged before the call.
 fn surcharge(name: &str, args: &[Value]) -> usize {
     use Value::{Int, List, String};
@@ -164,7 +210,7 @@ fn surcharge(name: &str, args: &[Value]) -> usize {
         ("indexOf" | "lastIndexOf", [String(text), String(part), ..]) => {
             text.len() * (part.len() / 100)
         }
-        // The pattern is compiled for each call.
+        // The pattern may have to be compiled.
         ("matches" | "find" | "findAll", [String(text), String(pattern), ..]) => {
             (text.len() + 100) * pattern.len().div_ceil(4)
         }

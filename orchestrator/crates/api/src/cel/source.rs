@@ -27,6 +27,13 @@ pub(super) fn normalize(mut rest: &str) -> String {
     out
 }
 
+/// The operators, commas and opening brackets of a normalized expression; rather too many than too few.
+pub(super) fn count_operators(normalized: &str) -> usize {
+    let is_operator = |one: char| one.is_ascii_punctuation() && !"_)]}".contains(one);
+    let outside_strings = normalized.split('"').step_by(2);
+    outside_strings.map(|code| code.matches(is_operator).count() + code.matches("in").count()).sum()
+}
+
 /// Writes the string that ends at the next `quote`, and returns the remaining text.
 fn string<'a>(text: &'a str, quote: &str, out: &mut String) -> &'a str {
     let raw = out.ends_with(['r', 'R']);

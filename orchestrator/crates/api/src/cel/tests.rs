@@ -45,6 +45,8 @@ fn true_expressions() {
         "url('https://a?b=/').getEscapedPath() == '' && url('/a b:c').getEscapedPath() == '/a%20b:c'",
         "url('/a').getHost() == '' && url('h://[::1]').getHostname() == '::1' && url('/?a=b').getQuery() == {'a': ['b']}",
         "self.span == duration('170h') && duration('1000µs') == duration('1ms')",
+        "'a1b22'.findAll('[0-9]+') == ['1', '22'] && 'äb'.findAll('.', 1) == ['ä'] && 'ä'.findAll('', -1) == ['', '']",
+        "'a1'.find('[0-9]') == '1' && 'a'.find('b') == '' && 'ba'.matches(self.namespace)",
         "type(ip('::1')) == net.IP",
         "Object{spec: Object.spec{a: 1}} == {'spec': {'a': 1}}",
     ].into_iter().map(|text| (text, eval_bool(text))).filter(|(_, outcome)| *outcome != Ok(true)).collect();
@@ -66,6 +68,19 @@ fn failing_expressions() {
         ("lists.range(1000000000000).size() > 0 || true", "cost limit exceeded"),
         ("[lists.range(999)].all(l, l.all(a, l.all(b, l.all(c, true))))", "cost limit exceeded"),
         (&doubled, "cost limit exceeded"),
+        (
+            &format!("['a']{}[0].split('') == []", ".map(x, x + x)".repeat(19)),
+            "cost limit exceeded",
+        ),
+        (
+            &format!(
+                "[lists.range(60000)].all(l, {}true{})",
+                "l.exists(x, ".repeat(9),
+                ")".repeat(9)
+            ),
+            "cost limit exceeded",
+        ),
+        (&format!("[{}1] == []", "1,".repeat(20_000)), "more than 10000 operators"),
         (&shared, "cost limit exceeded"),
         (&format!("1{}", "+1".repeat(5000)), "max recursion depth exceeded"),
         (&format!("{}1{}", "(".repeat(500), ")".repeat(500)), "compilation failed"),

@@ -155,19 +155,28 @@ impl fmt::Display for Manager {
 
 /// The conflict error for an apply that would change these fields of other managers, if any.
 pub fn conflict(taken: &[(Manager, FieldSet)]) -> Option<Status> {
-    let (mut causes, mut lines) = (Vec::new(), Vec::new());
+    /// Further conflicts are only counted: each repeats the keys above it, which may be long.
+    const LISTED_BYTES_MAX: usize = 1 << 20;
+    let (mut causes, mut lines, mut count, mut bytes) = (Vec::new(), Vec::new(), 0, 0);
     for (manager, fields) in taken.iter().filter(|(_, fields)| !fields.is_empty()) {
         lines.push(format!("conflicts with {manager}:"));
+        count += fields.count();
         for field in fields.paths() {
+            if bytes > LISTED_BYTES_MAX {
+                break;
+            }
             lines.push(format!("- {field}"));
             let message = format!("conflict with {manager}");
+            bytes += field.len() + message.len();
             causes.push(Cause { reason: "FieldManagerConflict", message, field });
         }
     }
     let message = match causes.as_slice() {
         [] => return None,
-        [one] => format!("Apply failed with 1 conflict: {}: {}", one.message, one.field),
-        many => format!("Apply failed with {} conflicts: {}", many.len(), lines.join("\n")),
+        [one] if count == 1 => {
+            format!("Apply failed with 1 conflict: {}: {}", one.message, one.field)
+        }
+        _ => format!("Apply failed with {count} conflicts: {}", lines.join("\n")),
     };
     Some(Status::new(409, "Conflict", message).with(Details { causes, ..Details::default() }))
 }

@@ -94,13 +94,19 @@ impl FieldSet {
         }
     }
 
+    /// The number of [`Self::paths`].
+    pub(super) fn count(&self) -> usize {
+        self.children.values().map(|child| usize::from(child.member) + child.count()).sum()
+    }
+
     /// The members as error messages spell them: `.spec.ports[port=80].name`.
-    pub(super) fn paths(&self) -> Vec<String> {
+    pub(super) fn paths(&self) -> Box<dyn Iterator<Item = String> + '_> {
         let members = self.children.iter().filter(|(_, child)| child.member);
-        let below = self.children.iter().flat_map(|(element, child)| {
-            child.paths().into_iter().map(move |rest| show(element) + &rest)
-        });
-        members.map(|(element, _)| show(element)).chain(below).collect()
+        let below = self
+            .children
+            .iter()
+            .flat_map(|(element, child)| child.paths().map(move |rest| show(element) + &rest));
+        Box::new(members.map(|(element, _)| show(element)).chain(below))
     }
 
     /// Reads `FieldsV1`.

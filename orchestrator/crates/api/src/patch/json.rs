@@ -10,18 +10,18 @@ use std::io;
 use serde_json::{Map, Value};
 
 use crate::decode;
-use crate::limits::PATCH_COPIED_BYTES_MAX;
+use crate::limits::{PATCH_COPIED_BYTES_MAX, PATCH_COPIED_MEMORY_MAX};
 
 /// Applies operations in order. After an error the document must be discarded.
 pub(super) fn apply(document: &mut Value, operations: &[Value]) -> Result<(), String> {
-    let mut copied_bytes = 0;
+    let mut spent = Spent::default();
     for operation in operations {
-        step(document, operation, &mut copied_bytes)?;
+        step(document, operation, &mut spent)?;
     }
     Ok(())
 }
 
-fn step(document: &mut Value, operation: &Value, copied_bytes: &mut usize) -> Result<(), String> {
+fn step(document: &mut Value, operation: &Value, spent: &mut Spent) -> Result<(), String> {
     let text = |field: &str| operation.get(field).and_then(Value::as_str);
     let name = text("op").unwrap_or("unknown");
     let needed =
@@ -49,14 +49,14 @@ fn step(document: &mut Value, operation: &Value, copied_bytes: &mut usize) -> Re
             let mut moved = locate(document, name, from)?.remove().map_err(failed)?;
             if depth(path) > depth(from) {
                 // Finding its depth takes as long as a copy.
-                charge(copied_bytes, size(&moved))?;
+                spent.charge(size(&moved), 0)?;
                 moved = fitting(moved)?;
             }
             locate(document, name, path)?.add(moved).map_err(failed)
         }
         "copy" => {
             let copied = locate(document, name, needed("from")?)?.get().map_err(failed)?;
-            charge(copied_bytes, copied.map_or(0, size))?;
+            spent.charge(copied.map_or(0, size), copied.map_or(0, decode::memory_bytes))?;
             let copy = fitting(copied.cloned().unwrap_or_default())?;
             locate(document, name, path)?.add(copy).map_err(failed)
         }
@@ -73,15 +73,30 @@ fn step(document: &mut Value, operation: &Value, copied_bytes: &mut usize) -> Re
     }
 }
 
-fn charge(copied_bytes: &mut usize, more: usize) -> Result<(), String> {
-    *copied_bytes += more;
-    if *copied_bytes > PATCH_COPIED_BYTES_MAX {
-        return Err(format!(
-            "Unable to complete the copy, the accumulated size increase of copy is \
-             {copied_bytes}, exceeding the limit {PATCH_COPIED_BYTES_MAX}"
-        ));
+/// The size of all copies so far.
+#[derive(Default)]
+struct Spent {
+    json_bytes: usize,
+    memory_bytes: usize,
+}
+
+impl Spent {
+    fn charge(&mut self, json_bytes: usize, memory_bytes: usize) -> Result<(), String> {
+        self.json_bytes += json_bytes;
+        self.memory_bytes += memory_bytes;
+        for (spent, limit) in [
+            (self.json_bytes, PATCH_COPIED_BYTES_MAX),
+            (self.memory_bytes, PATCH_COPIED_MEMORY_MAX),
+        ] {
+            if spent > limit {
+                return Err(format!(
+                    "Unable to complete the copy, the accumulated size increase of copy is \
+                     {spent}, exceeding the limit {limit}"
+                ));
+            }
+        }
+        Ok(())
     }
-    Ok(())
 }
 
 /// The field or list item that a path points to, which need not exist.
@@ -239,7 +254,9 @@ mod tests {
         let double: Vec<Value> = (0..40)
             .map(|nth| json!({"op": "copy", "from": "/a", "path": format!("/a/{nth}")}))
             .collect();
-        let why = run(&Value::Array(double)).expect_err("too much");
+        let why = run(&json!(double)).expect_err("too many objects");
+        assert!(why.contains("exceeding the limit 16777216"), "{why}");
+        let why = apply(&mut json!({"a": {"b": "x".repeat(1000)}}), &double).expect_err("too long");
         assert!(why.contains("exceeding the limit 3145728"), "{why}");
     }
 

@@ -8,6 +8,8 @@ use crate::{Kind, Status};
 
 /// How many errors are kept for one object; a broken object may have any number.
 const CAUSES_MAX: usize = 100;
+/// No error is added to so much text: each may quote a long key, pattern or list of values.
+const CAUSES_BYTES_MAX: usize = 1 << 20;
 
 /// Protocols of ports.
 pub const PROTOCOLS: [&str; 3] = ["SCTP", "TCP", "UDP"];
@@ -104,7 +106,8 @@ impl Causes {
 
     /// Whether further errors are dropped.
     pub(crate) fn is_full(&self) -> bool {
-        self.0.len() >= CAUSES_MAX
+        let bytes = self.0.iter().map(|cause| cause.field.len() + cause.message.len());
+        self.0.len() >= CAUSES_MAX || bytes.sum::<usize>() >= CAUSES_BYTES_MAX
     }
 
     /// Appends a detail to the last error.

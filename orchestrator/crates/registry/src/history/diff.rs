@@ -18,6 +18,8 @@ use serde_json::{Value, json};
 /// The fields by which items of a list may be told apart, the most telling first.
 const ITEM_KEYS: [&str; 9] =
     ["name", "type", "key", "mountPath", "containerPort", "port", "host", "path", "ip"];
+/// A value at a longer path is compared as a whole, since each of its fields would repeat the path.
+const PATH_BYTES_MAX: usize = 512;
 
 /// Each difference as `{path, old, new}`, without `old` or `new` where there is no such value.
 pub(super) fn fields(old: &Value, new: &Value) -> Vec<Value> {
@@ -43,6 +45,9 @@ pub(super) fn mask_secret(change: &mut Value) {
 fn compare(path: &str, old: Option<&Value>, new: Option<&Value>, found: &mut Vec<Value>) {
     if old == new {
         return;
+    }
+    if path.len() > PATH_BYTES_MAX {
+        return found.push(change(path, old, new));
     }
     let sides = || old.into_iter().chain(new);
     if sides().all(Value::is_object) {
@@ -208,5 +213,11 @@ mod tests {
             r#"type "t" "u""#,
         ];
         assert_eq!(show(&changes), expected);
+    }
+
+    #[test]
+    fn a_long_key_is_not_repeated_for_each_field_below_it() {
+        let version = |number| json!({"k".repeat(1000): {"a": number, "b": number}});
+        assert_eq!(fields(&version(1), &version(2)).len(), 1);
     }
 }

@@ -10,6 +10,7 @@ use crate::kinds::strategy::{
     Validation, impl_defaults,
 };
 use crate::kinds::{Resource, webhook};
+use crate::limits::VERSIONS_MAX;
 use crate::object::Object;
 use crate::table::{CREATED, Layout};
 use crate::validate::error::{Causes, Path, items, list, text};
@@ -156,6 +157,10 @@ fn check(definition: &Object, causes: &mut Causes) {
 }
 
 fn versions(spec: &Value, path: &Path, causes: &mut Causes) {
+    let count = list(&spec["versions"]).len();
+    if count > VERSIONS_MAX {
+        causes.too_many(&path.child("versions"), count, VERSIONS_MAX);
+    }
     let (mut seen, mut stored, mut unique) = (BTreeSet::new(), 0, true);
     // A schema that all versions share is checked once, under the name that upstream has for it.
     let mut schemas =

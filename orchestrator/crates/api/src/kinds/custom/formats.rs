@@ -1,9 +1,9 @@
 //! The `format`s of strings that are validated. Any other format allows everything.
 
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
-use regex::Regex;
+use base::regex::Regex;
 
 use crate::validate::names;
 use crate::{bytes, pattern, time};
@@ -11,7 +11,7 @@ use crate::{bytes, pattern, time};
 /// Whether a text has a match; the pattern is compiled at its first use.
 macro_rules! is_match {
     ($text:expr, $pattern:expr) => {{
-        static PATTERN: LazyLock<Regex> =
+        static PATTERN: LazyLock<Arc<Regex>> =
             LazyLock::new(|| pattern::compile($pattern).expect("a test compiles it"));
         PATTERN.is_match($text)
     }};

@@ -36,6 +36,11 @@ use crate::validate::error::{Causes, Path, text};
 use crate::validate::{Limits, meta};
 use crate::{schema, time};
 
+/// The text of a table's row, beyond which its further long cells stay empty: any number of columns
+/// can show the same large field.
+const ROW_BYTES_MAX: usize = 64 << 10;
+const SHORT_CELL_BYTES: usize = 256;
+
 /// The kinds that a definition adds, the storage version first.
 pub fn kinds_of(definition: &Object) -> Vec<Kind> {
     let versions = definition.items("/spec/versions");
@@ -424,7 +429,14 @@ impl TableConvertor for Custom {
     }
 
     fn cells(&self, object: &Object, now: Timestamp) -> Vec<Value> {
-        let others = self.columns.iter().map(|column| column.cell(object, now));
+        let mut row_bytes = 0;
+        let others = self.columns.iter().map(|column| {
+            let cell = column.cell(object, now);
+            let bytes = cell.as_str().map_or(0, str::len);
+            let fits = row_bytes < ROW_BYTES_MAX || bytes <= SHORT_CELL_BYTES;
+            row_bytes += bytes;
+            if fits { cell } else { Value::Null }
+        });
         std::iter::once(object.name().into()).chain(others).collect()
     }
 }

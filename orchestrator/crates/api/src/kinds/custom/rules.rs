@@ -92,7 +92,7 @@ impl Rules {
             }
         }
         let Some(each) = &self.each else { return Some(()) };
-        at.parts().into_iter().try_for_each(|part| each.walk(part, evaluator, causes))
+        at.parts().try_for_each(|part| each.walk(part, evaluator, causes))
     }
 }
 
@@ -129,12 +129,11 @@ impl<'v> Cursor<'v> {
     }
 
     /// The values of a map, or the items of a list. Items have old values only in a list with keys.
-    fn parts(&self) -> Vec<Self> {
+    /// They are made one by one, since each has a copy of the path, which a key can make long.
+    fn parts(&self) -> Box<dyn Iterator<Item = Self> + '_> {
         if let Value::Object(fields) = self.new.0 {
-            return fields
-                .keys()
-                .filter_map(|key| self.field(key, format!("{}[{key}]", self.path)))
-                .collect();
+            let value = |key: &String| self.field(key, format!("{}[{key}]", self.path));
+            return Box::new(fields.keys().filter_map(value));
         }
         let items = |list: JsonAndCel<'v>| match list {
             (Value::Array(json), cel::Value::List(imported)) => {
@@ -148,14 +147,14 @@ impl<'v> Cursor<'v> {
         };
         let old = self.old.into_iter().flat_map(items);
         let old: BTreeMap<_, _> = old.filter_map(|item| Some((key(item.0)?, item))).collect();
-        let part = |(nth, new): (usize, JsonAndCel<'v>)| Self {
+        let part = move |(nth, new): (usize, JsonAndCel<'v>)| Self {
             schema: &self.schema["items"],
             path: format!("{}[{nth}]", self.path),
             new,
             old: key(new.0).and_then(|key| old.get(&key).copied()),
             unchanged: self.unchanged,
         };
-        items(self.new).into_iter().enumerate().map(part).collect()
+        Box::new(items(self.new).into_iter().enumerate().map(part))
     }
 }
 

@@ -3,12 +3,12 @@
 //! The schema is user input: a keyword that is malformed or absent forbids nothing.
 
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
+use std::collections::BTreeSet;
 
-use regex::Regex;
 use serde_json::{Map, Value};
 
+use crate::decode::memory_bytes;
+use crate::limits::DEFAULTS_MEMORY_MAX;
 use crate::schema::{METADATA, unknown_fields};
 use crate::validate::error::{Causes, Path};
 use crate::validate::meta;
@@ -21,18 +21,18 @@ pub(super) const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
 /// How many unknown fields are reported for one object.
 const UNKNOWN_FIELDS_MAX: usize = 100;
 
-/// The OpenAPI schema of one version, with a cache of its compiled patterns.
+/// The OpenAPI schema of one version.
 #[derive(Debug)]
 pub(super) struct Structure {
     schema: Value,
-    /// Compiled patterns by their text; a pattern that does not compile matches everything.
-    patterns: Mutex<BTreeMap<String, Option<Regex>>>,
+    /// A default lies within a list or a map, so an object can have any number of its copies.
+    repeats_defaults: bool,
 }
 
 impl Structure {
     pub(super) fn new(mut schema: Value) -> Self {
         whole_numbers(&mut schema);
-        Self { schema, patterns: Mutex::default() }
+        Self { repeats_defaults: repeats_defaults(&schema, false), schema }
     }
 
     /// The schema itself.
@@ -54,14 +54,26 @@ impl Structure {
         unknown
     }
 
-    /// Sets the schema's defaults.
+    /// Sets the schema's defaults. If they are too large it sets none, and [`Self::check`] says so.
     pub(super) fn default(&self, object: &mut Map<String, Value>) {
-        default_fields(&self.schema, object);
+        if self.defaults_fit(object) {
+            default_fields(&self.schema, object);
+        }
         object.values_mut().for_each(whole_numbers);
+    }
+
+    fn defaults_fit(&self, object: &Map<String, Value>) -> bool {
+        !self.repeats_defaults
+            || room_after_fields(&self.schema, object, DEFAULTS_MEMORY_MAX).is_some()
     }
 
     /// Reports values that the schema does not allow.
     pub(super) fn check(&self, object: &Value, causes: &mut Causes) {
+        if object.as_object().is_some_and(|object| !self.defaults_fit(object)) {
+            let limit = DEFAULTS_MEMORY_MAX >> 20;
+            let why = format!("the defaults of its schema would add more than {limit} MiB");
+            causes.forbidden(&error_path(""), &why);
+        }
         self.value(&self.schema, object, "", causes);
     }
 
@@ -221,18 +233,13 @@ impl Structure {
             );
         }
         let pattern = text(schema, "pattern");
-        if !pattern.is_empty() && !self.matches(pattern, actual) {
+        // A pattern that does not compile matches everything.
+        if !pattern.is_empty()
+            && crate::pattern::compile(pattern).is_ok_and(|it| !it.is_match(actual))
+        {
             let why = format!("{path} in body should match '{pattern}'");
             causes.invalid(&error_path(path), actual, &why);
         }
-    }
-
-    fn matches(&self, pattern: &str, actual: &str) -> bool {
-        let mut patterns = self.patterns.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = patterns
-            .entry(pattern.to_owned())
-            .or_insert_with(|| crate::pattern::compile(pattern).ok());
-        known.as_ref().is_none_or(|pattern| pattern.is_match(actual))
     }
 }
 
@@ -452,6 +459,44 @@ fn default_fields(schema: &Value, fields: &mut Map<String, Value>) {
     }
 }
 
+fn repeats_defaults(schema: &Value, is_repeated: bool) -> bool {
+    let mut named = schema["properties"].as_object().into_iter().flat_map(Map::values);
+    let mut each = ["items", "additionalProperties"].into_iter().filter_map(|it| schema.get(it));
+    is_repeated && schema.get("default").is_some()
+        || named.any(|one| repeats_defaults(one, is_repeated))
+        || each.any(|one| repeats_defaults(one, true))
+}
+
+/// What [`default`] would leave of `room` bytes of memory; `None` if it needs more.
+fn room_after<'a>(schema: &'a Value, mut value: &'a Value, mut room: usize) -> Option<usize> {
+    if value.is_null() && !flag(schema, "nullable") {
+        value = &schema["default"];
+        room = room.checked_sub(memory_bytes(value))?;
+    }
+    match (value, schema.get("items")) {
+        (Value::Object(fields), _) => room_after_fields(schema, fields, room),
+        (Value::Array(items), Some(schema)) => {
+            items.iter().try_fold(room, |room, item| room_after(schema, item, room))
+        }
+        _ => Some(room),
+    }
+}
+
+fn room_after_fields(
+    schema: &Value,
+    fields: &Map<String, Value>,
+    mut room: usize,
+) -> Option<usize> {
+    for (name, schema) in schema["properties"].as_object().into_iter().flatten() {
+        if let Some(added) = schema.get("default").filter(|_| !fields.contains_key(name)) {
+            room = room_after(schema, added, room.checked_sub(name.len() + memory_bytes(added))?)?;
+        }
+    }
+    fields.iter().try_fold(room, |room, (name, value)| {
+        property(schema, name).map_or(Some(room), |schema| room_after(schema, value, room))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -555,5 +600,18 @@ mod tests {
             (errors(json!({"b": 1})), errors(json!({})), errors(json!({"b": 1, "c": 1}))),
             (0, 1, 1)
         );
+    }
+
+    #[test]
+    fn defaults_that_multiply_are_not_set_and_are_reported() {
+        let tenfold = |items, _| json!({"properties": {"a": {"default": vec![json!({}); 10], "items": items}}});
+        for (levels, fits) in [(3, true), (12, false)] {
+            let structure = Structure::new((0..levels).fold(json!({}), tenfold));
+            let (mut object, mut causes) = (Map::new(), Causes::default());
+            structure.default(&mut object);
+            assert_eq!(object.contains_key("a"), fits);
+            structure.check(&object.into(), &mut causes);
+            assert_eq!(causes.count(), usize::from(!fits));
+        }
     }
 }
