@@ -11,6 +11,7 @@ mod browser;
 mod diff;
 mod guard;
 mod login;
+mod peer;
 mod routes;
 mod screen;
 mod socket;
@@ -34,7 +35,8 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Semaphore;
 
 use assets::Assets;
-use login::Logins;
+use login::{Holder, Logins};
+use peer::Peer;
 use routes::Server;
 use upstream::Upstream;
 
@@ -124,13 +126,15 @@ async fn announce(server: &Server, address: SocketAddr, open: bool) -> Infallibl
         print(&format!("  http://{address}/\nEach user logs in with a token. Ctrl-C stops it."));
         return std::future::pending().await;
     };
-    let url = || format!("http://{address}/#code={}", logins.new_code(jiff::Timestamp::now()));
-    let (first, minutes) = (url(), login::CODE_LIFE.as_mins());
+    let url = |holder| {
+        format!("http://{address}/#code={}", logins.new_code(holder, jiff::Timestamp::now()))
+    };
+    let (first, minutes) = (url(Holder::Anybody), login::CODE_LIFE.as_mins());
     print(&format!("  {first}\nThis address logs in once, within {minutes} minutes."));
     if !address.ip().is_loopback() {
         print("Warning: the connection is not encrypted; `ssh -L` is the safe way from elsewhere.");
     }
-    if open && let Err(reason) = browser::open(&first) {
+    if open && let Err(reason) = browser::open(&url(Holder::OurUser)) {
         print(&format!("Open it in a browser ({reason})."));
     }
     // A job in the background would be stopped by a read of its terminal.
@@ -139,7 +143,7 @@ async fn announce(server: &Server, address: SocketAddr, open: bool) -> Infallibl
         print("Enter prints a new address, and Ctrl-C stops the dashboard.");
         let read_line = || std::io::stdin().read_line(&mut String::new());
         while let Ok(Ok(1..)) = tokio::task::spawn_blocking(read_line).await {
-            print(&format!("  {}", url()));
+            print(&format!("  {}", url(Holder::Anybody)));
         }
     }
     std::future::pending().await
@@ -149,18 +153,19 @@ async fn accept(server: &Arc<Server>, listener: &TcpListener) -> Infallible {
     let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let slot = Arc::new(Arc::clone(&slots).acquire_owned().await.expect("it is never closed"));
-        let Ok((stream, _)) = listener.accept().await else {
+        let Ok((stream, client)) = listener.accept().await else {
             // Most likely the process has no file descriptor left.
             tokio::time::sleep(Duration::from_millis(100)).await;
             continue;
         };
         let _ = stream.set_nodelay(true);
+        let Ok(peer) = stream.local_addr().map(|server| Peer { client, server }) else { continue };
         let shared = Arc::clone(server);
         let service = service_fn(move |mut request: http::Request<_>| {
             // A WebSocket keeps the slot with its request.
             request.extensions_mut().insert(Arc::clone(&slot));
             let server = Arc::clone(&shared);
-            async move { Ok::<_, Infallible>(server.answer(request).await) }
+            async move { Ok::<_, Infallible>(server.answer(request, peer).await) }
         });
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())

@@ -15,11 +15,20 @@ use sha2::{Digest as _, Sha256};
 pub(crate) const CODE_LIFE: SignedDuration = SignedDuration::from_mins(10);
 const CODES_MAX: usize = 32;
 
+/// Who may redeem a code.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Holder {
+    /// Only our user has seen the code, and may bring it through a tunnel.
+    Anybody,
+    /// The code shows in the process list.
+    OurUser,
+}
+
 pub(crate) struct Logins {
     /// Valid until the process ends.
     key: String,
     /// With their ends, oldest first.
-    codes: Mutex<VecDeque<(String, Timestamp)>>,
+    codes: Mutex<VecDeque<(String, Holder, Timestamp)>>,
 }
 
 impl Default for Logins {
@@ -29,27 +38,34 @@ impl Default for Logins {
 }
 
 impl Logins {
-    pub(crate) fn new_code(&self, now: Timestamp) -> String {
+    pub(crate) fn new_code(&self, holder: Holder, now: Timestamp) -> String {
         let (code, mut codes) = (secret(), self.codes());
         if codes.len() == CODES_MAX {
             codes.pop_front();
         }
-        codes.push_back((code.clone(), now + CODE_LIFE));
+        codes.push_back((code.clone(), holder, now + CODE_LIFE));
         code
     }
 
-    /// The key, if the code is valid. It is not afterwards.
-    pub(crate) fn redeem(&self, code: &str, now: Timestamp) -> Option<&str> {
+    /// The key, if the code is valid. It is not afterwards, unless the wrong user has tried it.
+    pub(crate) fn redeem(
+        &self,
+        code: &str,
+        now: Timestamp,
+        is_our_user: impl Fn() -> bool,
+    ) -> Option<&str> {
         let mut codes = self.codes();
-        let index = codes.iter().position(|(known, _)| is_same(known, code))?;
-        codes.remove(index).filter(|(_, end)| now < *end).map(|_| self.key.as_str())
+        let index = codes.iter().position(|(known, holder, _)| {
+            is_same(known, code) && (*holder == Holder::Anybody || is_our_user())
+        })?;
+        codes.remove(index).filter(|(.., end)| now < *end).map(|_| self.key.as_str())
     }
 
     pub(crate) fn is_key(&self, key: &str) -> bool {
         is_same(&self.key, key)
     }
 
-    fn codes(&self) -> MutexGuard<'_, VecDeque<(String, Timestamp)>> {
+    fn codes(&self) -> MutexGuard<'_, VecDeque<(String, Holder, Timestamp)>> {
         self.codes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -70,11 +86,11 @@ mod tests {
     #[test]
     fn a_code_works_once_and_not_for_long() {
         let (logins, now) = (Logins::default(), Timestamp::UNIX_EPOCH);
-        let (first, second) = (logins.new_code(now), logins.new_code(now));
+        let [first, second] = [(); 2].map(|()| logins.new_code(Holder::Anybody, now));
         assert!(!logins.is_key(&first));
-        assert!(logins.redeem(&first, now).is_some_and(|key| logins.is_key(key)));
-        assert_eq!(logins.redeem(&first, now), None);
-        assert_eq!(logins.redeem(&second, now + CODE_LIFE), None);
-        assert_eq!(logins.redeem("", now), None);
+        assert!(logins.redeem(&first, now, || false).is_some_and(|key| logins.is_key(key)));
+        assert_eq!(logins.redeem(&first, now, || true), None);
+        assert_eq!(logins.redeem(&second, now + CODE_LIFE, || true), None);
+        assert_eq!(logins.redeem("", now, || true), None);
     }
 }

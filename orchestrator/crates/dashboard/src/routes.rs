@@ -29,7 +29,8 @@ use tasks::Tasks;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
 use crate::assets::Assets;
-use crate::login::Logins;
+use crate::login::{Holder, Logins};
+use crate::peer::Peer;
 use crate::upstream::{Link, Upstream};
 use crate::{diff, guard, socket};
 
@@ -84,8 +85,8 @@ impl User {
 }
 
 impl Server {
-    pub(crate) async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Answer {
-        let mut answer = self.route(request).await.unwrap_or_else(|error| {
+    pub(crate) async fn answer(self: Arc<Self>, request: Request<Incoming>, peer: Peer) -> Answer {
+        let mut answer = self.route(request, peer).await.unwrap_or_else(|error| {
             let status = error.to_status();
             let code = status["code"].as_u64().and_then(|code| u16::try_from(code).ok());
             let code = code.and_then(|code| StatusCode::from_u16(code).ok());
@@ -104,7 +105,11 @@ impl Server {
         answer
     }
 
-    async fn route(self: Arc<Self>, request: Request<Incoming>) -> Result<Answer, Error> {
+    async fn route(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+        peer: Peer,
+    ) -> Result<Answer, Error> {
         // Without rights of our own, a foreign site gains nothing, and an Ingress may use any name.
         if self.logins.is_some() && !guard::is_local_host(text(request.headers(), &header::HOST)) {
             let message = "open the dashboard by its address or as localhost, or use --token-login";
@@ -121,10 +126,10 @@ impl Server {
             ("GET", "config", None) => json!({"login": "token"}),
             ("POST", "login", Some(logins)) => {
                 let body = read_json(request, LOGIN_BYTES_MAX).await?;
-                let key =
-                    logins.redeem(body["code"].as_str().unwrap_or_default(), Timestamp::now());
-                let spent = || Status::new(401, "Unauthorized", "this code is used or has expired");
-                json!({"key": key.ok_or_else(spent)?})
+                let code = body["code"].as_str().unwrap_or_default();
+                let key = logins.redeem(code, Timestamp::now(), || peer.is_our_user());
+                let why = "this code is used, has expired or is another user's";
+                json!({"key": key.ok_or_else(|| Status::new(401, "Unauthorized", why))?})
             }
             _ => return self.user(request.headers())?.route(route, request).await,
         };
@@ -162,7 +167,9 @@ impl User {
                 let (context, namespace) = (client.context(), client.namespace());
                 json!({"context": context, "namespace": namespace, "server": client.server()})
             }
-            ("POST", "code", Some(logins)) => json!({"code": logins.new_code(Timestamp::now())}),
+            ("POST", "code", Some(logins)) => {
+                json!({"code": logins.new_code(Holder::Anybody, Timestamp::now())})
+            }
             ("POST", "yaml", _) => {
                 let object = read_json(request, BODY_BYTES_MAX).await?;
                 return Ok(whole(apiclient::to_yaml(&object), "application/yaml"));

@@ -1,0 +1,72 @@
+//! Which user of this machine is at the other end of a connection.
+//!
+//! The code for the browser is an argument of a program, which every user can read. A private file
+//! could carry it instead, but not to a browser in a snap or a flatpak. So that code is accepted
+//! only from our own user's sockets.
+
+use std::net::{IpAddr, SocketAddr};
+
+/// A state in `/proc/net/tcp`. A socket that is closing may be listed as root's, whoever made it.
+const ESTABLISHED: &str = "01";
+
+/// The two ends of an accepted connection.
+#[derive(Clone, Copy)]
+pub(crate) struct Peer {
+    pub(crate) client: SocketAddr,
+    pub(crate) server: SocketAddr,
+}
+
+impl Peer {
+    /// Whether the client runs as we do, or as the user who called `sudo`.
+    pub(crate) fn is_our_user(&self) -> bool {
+        let own = nix::unistd::geteuid();
+        let caller = std::env::var("SUDO_UID").ok().and_then(|uid| uid.parse().ok());
+        let mut tables =
+            ["/proc/net/tcp", "/proc/net/tcp6"].into_iter().flat_map(std::fs::read_to_string);
+        let user = tables.find_map(|table| table.lines().find_map(|line| self.user_in(line)));
+        user.is_some_and(|user| user == own.as_raw() || Some(user) == caller)
+    }
+
+    /// The owner of the socket in this line, if it is the client's.
+    fn user_in(&self, line: &str) -> Option<u32> {
+        let fields = Vec::from_iter(line.split_whitespace());
+        let [_, local, remote, ESTABLISHED, _, _, _, user, ..] = fields[..] else { return None };
+        let ends = [self.client, self.server].map(|end| (end.ip().to_canonical(), end.port()));
+        user.parse().ok().filter(|_| [address(local), address(remote)] == ends.map(Some))
+    }
+}
+
+/// Reads `0100007F:1F9A`. The address is in words of 32 bits, in the machine's byte order.
+fn address(text: &str) -> Option<(IpAddr, u16)> {
+    let (words, port) = text.split_once(':')?;
+    let mut bytes = Vec::new();
+    for at in (0..words.len()).step_by(8) {
+        bytes.extend(u32::from_str_radix(words.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
+    }
+    let ip = match <[u8; 4]>::try_from(bytes) {
+        Ok(four) => IpAddr::from(four),
+        Err(more) => IpAddr::from(<[u8; 16]>::try_from(more).ok()?),
+    };
+    Some((ip.to_canonical(), u16::from_str_radix(port, 16).ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_open_socket_of_the_client_names_its_user() {
+        let [client, server] = [10, 11].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+        let mapped = "0000000000000000FFFF00000100007F";
+        for (socket, user) in [
+            ("0100007F:000A 0100007F:000B 01", Some(7)),
+            (&format!("{mapped}:000A {mapped}:000B 01"), Some(7)),
+            ("0100007F:000B 0100007F:000A 01", None),
+            ("0200007F:000A 0100007F:000B 01", None),
+            ("0100007F:000A 0100007F:000B 05", None),
+        ] {
+            let line = format!("  3: {socket} 00000000:00000000 00:00000000 00000000  7  0 4242");
+            assert_eq!(Peer { client, server }.user_in(&line), user, "{socket}");
+        }
+    }
+}
