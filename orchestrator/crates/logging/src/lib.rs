@@ -13,6 +13,8 @@ use std::sync::Mutex;
 
 use anyhow::Context as _;
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 
 #[doc(hidden)]
 pub use tracing;
@@ -63,6 +65,7 @@ pub fn to_file(path: &Path, level: &str) -> anyhow::Result<()> {
     let file = BoundedFile::open(path, FILE_BYTES_MAX)
         .with_context(|| format!("cannot open log {}", path.display()))?;
     let subscriber = tracing_subscriber::fmt()
+        .fmt_fields(PrintableFields)
         .with_env_filter(filter(level)?)
         .with_ansi(false)
         .with_writer(Mutex::new(file))
@@ -73,11 +76,24 @@ pub fn to_file(path: &Path, level: &str) -> anyhow::Result<()> {
 /// Logs to standard error.
 pub fn to_stderr(level: &str) -> anyhow::Result<()> {
     let subscriber = tracing_subscriber::fmt()
+        .fmt_fields(PrintableFields)
         .with_env_filter(filter(level)?)
         .with_ansi(io::stderr().is_terminal())
         .with_writer(io::stderr)
         .finish();
     tracing::subscriber::set_global_default(subscriber).context("a log is set up already")
+}
+
+/// Escapes the message and the fields, which may quote a user or a pod. So no event commands a
+/// terminal, or forges a further line.
+struct PrintableFields;
+
+impl<'a> FormatFields<'a> for PrintableFields {
+    fn format_fields<R: RecordFields>(&self, mut to: Writer<'a>, fields: R) -> std::fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        to.write_str(&base::text::printable(&text))
+    }
 }
 
 /// Checks `--log-level` without starting a log.
@@ -179,9 +195,11 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("log");
         to_file(&path, "warn,orchestrator::logging=debug").expect("the log is set up");
+        warn!(pod = %"\x1b[2J\r", "one\ntwo");
         debug!(answer = 42, "selected");
         tracing::debug!(target: "orchestrator::proxy", "not selected");
         let log = fs::read_to_string(&path).expect("there");
+        assert!(log.contains(r"one\ntwo pod=\u{1b}[2J\r"), "controls stay text: {log}");
         assert!(log.ends_with("DEBUG orchestrator::logging::tests: selected answer=42\n"), "{log}");
     }
 
