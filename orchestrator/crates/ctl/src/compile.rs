@@ -44,7 +44,7 @@ impl Args {
         let objects = self.files.read(self.selector.as_deref()).await?.into_iter();
         let objects: Vec<Value> =
             objects.map(|one| Ok(one?.object.into_value())).collect::<Result<_>>()?;
-        print::out(&match self.output {
+        print::data(&match self.output {
             Format::Yaml => Vec::from_iter(objects.iter().map(apiclient::to_yaml)).join("---\n"),
             Format::Json => {
                 print::json(&json!({"apiVersion": "v1", "kind": "List", "items": objects}))

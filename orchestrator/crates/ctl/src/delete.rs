@@ -101,7 +101,7 @@ impl Args {
         let mut doomed = self.find(&client).await?;
         mark_contained(&mut doomed);
         if doomed.is_empty() {
-            print::out("No resources found\n")?;
+            print::data("No resources found\n")?;
         }
         self.warn_of_scope(&doomed);
         let (mut terminating, mut code) = (Vec::new(), ExitCode::SUCCESS);
@@ -223,7 +223,7 @@ impl Args {
             (Err(error), None) => return Err(error.into()),
         };
         // A reader that has left is no reason to delete only some of the objects.
-        let _ = print::out(&self.line(&target, grace));
+        let _ = print::data(&self.line(&target, grace));
         // Of an object that has gone at once, the answer is a Status, which has no UID here.
         let uid = answer["metadata"]["uid"].clone();
         Ok((self.dry_run == DryRun::None && uid.is_string()).then_some((target, uid)))

@@ -162,7 +162,7 @@ fn print_unified(texts: &Texts) -> Result<bool> {
     for (name, [before, after]) in texts.iter().filter(|(_, [before, after])| before != after) {
         let [old, new] = SIDES.map(|side| format!("{side}/{}", print::escape(name)));
         let lines = TextDiff::from_lines(before.as_str(), after.as_str());
-        print::out(&format!(
+        print::show(&format!(
             "diff -u -N {old} {new}\n{}",
             lines.unified_diff().header(&old, &new)
         ))?;

@@ -1,6 +1,7 @@
 //! The flag `-f`: objects from files, folders, standard input and URLs.
 
 mod jsonnet;
+mod watchdog;
 
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
@@ -54,14 +55,22 @@ impl Files {
     }
 
     /// The objects that match the label `selector`, in their order. A file with a mistake gives one
-    /// error in the place of all its objects; a path that does not exist fails the whole.
+    /// error in the place of all its objects; a path that does not exist fails the whole, and so
+    /// does Jsonnet that exceeds a limit.
     pub(crate) async fn read(&self, selector: Option<&str>) -> Result<Vec<Result<FileObject>>> {
         let selector = LabelSelector::parse(selector.unwrap_or_default())
             .map_err(|status| anyhow!("{}", status.message))?;
         let (sources, jsonnet) = (self.sources()?, self.jsonnet.options()?);
         let mut objects = Vec::new();
         for source in sources {
-            match source.read(&jsonnet).await {
+            let found = match source {
+                Source::File(path) if is_jsonnet(&path.to_string_lossy()) => {
+                    let (name, options) = (path.display().to_string(), jsonnet.clone());
+                    self.jsonnet.limits().run(move || evaluate(&path, &options)).context(name)?
+                }
+                source => source.read().await,
+            };
+            match found {
                 Ok(found) => objects.extend(found.into_iter().map(Ok)),
                 Err(error) => objects.push(Err(error)),
             }
@@ -142,14 +151,8 @@ pub(crate) fn refused(doing: &str, place: &str, error: Error) -> Error {
 }
 
 impl Source {
-    async fn read(&self, jsonnet: &object_files::jsonnet::Options) -> Result<Vec<FileObject>> {
+    async fn read(&self) -> Result<Vec<FileObject>> {
         let (name, bytes) = match self {
-            Self::File(path) if is_jsonnet(&path.to_string_lossy()) => {
-                let evaluate = || object_files::jsonnet::objects(path, jsonnet, &mut |_| {});
-                let objects = on_a_large_stack(evaluate)?.map_err(anyhow::Error::msg)?;
-                let placed = |object| FileObject { place: path.display().to_string(), object };
-                return Ok(objects.into_iter().map(placed).collect());
-            }
             Self::File(path) => {
                 (path.display().to_string(), std::fs::read(path).map_err(From::from))
             }
@@ -165,6 +168,12 @@ impl Source {
         };
         Ok(declared.into_iter().map(placed).collect())
     }
+}
+
+fn evaluate(path: &Path, options: &object_files::jsonnet::Options) -> Result<Vec<FileObject>> {
+    let objects = object_files::jsonnet::objects(path, options, &mut |_| {});
+    let placed = |object| FileObject { place: path.display().to_string(), object };
+    Ok(objects.map_err(anyhow::Error::msg)?.into_iter().map(placed).collect())
 }
 
 fn is_folder(name: &str) -> Result<bool> {

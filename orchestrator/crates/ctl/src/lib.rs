@@ -18,7 +18,7 @@ mod compile;
 mod exec;
 mod logs;
 
-use std::io::{ErrorKind, Write as _};
+use std::io::ErrorKind;
 use std::process::ExitCode;
 
 /// The sub-commands.
@@ -83,7 +83,7 @@ pub(crate) fn print_error(error: &anyhow::Error) {
     let outermost = error.chain().next().and_then(|error| error.downcast_ref());
     let prefix =
         if matches!(outermost, Some(Status(_) | Unreachable { .. })) { "" } else { "error: " };
-    let _ = writeln!(std::io::stderr(), "{prefix}{error:#}");
+    print::note(&format!("{prefix}{error:#}"));
 }
 
 /// Whether the reader of our output has left, as `head` does.

@@ -44,7 +44,7 @@ impl Args {
         );
         let client = Client::connect(&self.connection).await?;
         let explanation = explain_pod(&client, client.namespace(), name).await?;
-        print::out(&*print::escape(&explanation.text))?;
+        print::show(&explanation.text)?;
         Ok(ExitCode::SUCCESS)
     }
 }

@@ -20,14 +20,12 @@ use crate::folder::{Contents, FILE_BYTES_MAX, Listing, Stamp};
 use crate::parse::{self, Document};
 use api::Object;
 use object_files::Declared;
-use object_files::jsonnet::{self, Options};
+use object_files::jsonnet::{self, CPU_SECONDS_MAX, MEMORY_BYTES_MAX, Options};
 
 /// The first argument of the child. The folder and the file follow.
 pub const ROLE: &str = "evaluate-manifest";
 /// Searched for imports. It is hidden, so nothing in it is applied.
 const LIBRARY_FOLDER: &str = ".lib";
-const CPU_SECONDS_MAX: u64 = 30;
-const MEMORY_BYTES_MAX: u64 = 1 << 30;
 
 #[derive(Serialize, Deserialize)]
 enum Message {

@@ -57,9 +57,11 @@ fn yaml_values(text: &str) -> Result<Vec<(usize, Value)>, LineError> {
     };
     let lines: Vec<&str> = text.split_inclusive('\n').collect();
     let (mut values, mut before) = (Vec::new(), 0);
+    let mut aliases = base::yaml::AliasBudget::for_text(text);
     for lines in lines.chunk_by(|_, next| !is_marker(next)) {
         if let Some(index) = lines.iter().position(is_content) {
             let (document, line) = (lines.concat(), before + index + 1);
+            aliases.charge(&document).map_err(|why| LineError::new(line, why))?;
             match decode::value(document.as_bytes(), Format::Yaml) {
                 Ok((value, _)) => values.push((line, value)),
                 Err(status) => {
@@ -129,5 +131,15 @@ mod tests {
         }
         let error = objects("a.json", "{\n\"kind\": \"Pod\",\n").expect_err("cut short");
         assert!(error.line == 3 && error.message.contains("EOF"), "{error:?}");
+    }
+
+    #[test]
+    fn a_short_file_does_not_expand_by_aliases_or_by_the_type_of_a_list() {
+        let long = "x".repeat(4000);
+        let document = format!("---\n[&a {long}{}]\n", ", *a".repeat(500));
+        let error = objects("a.yaml", &document.repeat(3)).expect_err("6 MB");
+        assert!(error.line == 4 && error.message.contains("aliases expand"), "{error:?}");
+        let list = format!("{{apiVersion: {long}, kind: PodList, items: [{{}}]}}");
+        assert!(objects("a.yaml", &list).expect_err("no type").message.contains("too long"));
     }
 }

@@ -4,6 +4,9 @@ use serde_json::Value;
 
 use api::Object;
 
+/// A group, a version and a kind are shorter. Those of a list are copied into each item.
+const TYPE_BYTES_MAX: usize = 512;
+
 /// The objects of a YAML document or JSON value.
 pub(crate) fn document(value: Value) -> Result<Vec<Object>, String> {
     let object = match value {
@@ -14,6 +17,9 @@ pub(crate) fn document(value: Value) -> Result<Vec<Object>, String> {
     if let Some(item_kind) = object.kind().strip_suffix("List")
         && object.get("/items").is_some()
     {
+        if object.api_version().len() + item_kind.len() > TYPE_BYTES_MAX {
+            return Err("the apiVersion or kind of this list is too long".into());
+        }
         return all(object.items("/items").iter().cloned().map(|mut item| {
             // The API server leaves the type out of the items of a PodList.
             if item.is_object() && item.get("kind").is_none() {

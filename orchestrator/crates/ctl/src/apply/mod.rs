@@ -102,7 +102,7 @@ impl Args {
             match self.apply(&writer, &mut resources, object).await {
                 Ok((object, outcome)) => {
                     // A reader that has left is no reason to apply only some of the objects.
-                    let _ = print::out(&self.line(&object, outcome));
+                    let _ = print::data(&self.line(&object, outcome));
                     applied.push(object);
                 }
                 Err(error) if is_unreachable(&error) => return Err(error),
@@ -113,7 +113,7 @@ impl Args {
             }
         }
         if code == ExitCode::SUCCESS {
-            print::out(&self.document(applied))?;
+            print::data(&self.document(applied))?;
         }
         Ok(code)
     }

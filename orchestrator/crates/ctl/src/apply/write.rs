@@ -1,6 +1,5 @@
 //! The requests of an apply, which `diff` makes too, as a dry run.
 
-use std::io::Write as _;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -266,7 +265,7 @@ pub(crate) fn warn_if_deleting(object: &Object) {
 }
 
 pub(crate) fn warn(message: &str) {
-    let _ = writeln!(std::io::stderr(), "Warning: {message}");
+    print::note(&format!("Warning: {message}"));
 }
 
 fn last_applied(live: &Object) -> Result<Value> {

@@ -89,7 +89,7 @@ impl Args {
         for object in &objects {
             match describe(&reader, object, show_events).await {
                 Ok(text) => {
-                    print::out(&[std::mem::replace(&mut separator, "\n\n"), &text].concat())?
+                    print::show(&[std::mem::replace(&mut separator, "\n\n"), &text].concat())?
                 }
                 Err(error) if errors.iter().any(|known| known.message() == error.message()) => {}
                 Err(error) => errors.push(error),
@@ -108,7 +108,7 @@ impl Args {
         let mut objects = reader.list(&Target { name: None, ..target.clone() }.path()).await?;
         objects.retain(|object| text(&object["metadata"]["name"]).starts_with(prefix));
         for object in &objects {
-            print::out(&(describe(reader, object, self.show_events == Some(true)).await? + "\n"))?;
+            print::show(&(describe(reader, object, self.show_events == Some(true)).await? + "\n"))?;
         }
         Ok(!objects.is_empty())
     }

@@ -1,7 +1,6 @@
 //! The pod and the container that a user means, as kubectl chooses them for `exec` and `logs`.
 
 use std::cmp::Reverse;
-use std::io::Write as _;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -73,8 +72,7 @@ pub(crate) fn container(pod: &Object, name: Option<&str>, quiet: bool) -> Result
         (None, []) => bail!("pod {} does not have any containers", pod.key()),
         (None, [(first, _), others @ ..]) => {
             if !quiet && !others.is_empty() {
-                let _ =
-                    writeln!(std::io::stderr(), "Defaulted container {first:?} out of: {listed}");
+                crate::print::note(&format!("Defaulted container {first:?} out of: {listed}"));
             }
             Ok((*first).to_owned())
         }

@@ -7,7 +7,7 @@ pub(crate) mod choose;
 mod session;
 mod terminal;
 
-use std::io::{IsTerminal as _, Write as _};
+use std::io::IsTerminal as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -85,7 +85,7 @@ impl Args {
         let session = session::run(client.websocket(&path).await?, stdin, tty);
         let code = if tty { terminal::in_raw_mode(session).await? } else { session.await? };
         if code != 0 {
-            let _ = writeln!(std::io::stderr(), "command terminated with exit code {code}");
+            crate::print::note(&format!("command terminated with exit code {code}"));
         }
         Ok(code.into())
     }
@@ -94,7 +94,7 @@ impl Args {
         let (is_wanted, is_there) = (self.stdin && self.tty, std::io::stdin().is_terminal());
         if is_wanted && !is_there && !self.quiet {
             let note = "Unable to use a TTY - input is not a terminal or the right kind of file";
-            let _ = writeln!(std::io::stderr(), "{note}");
+            crate::print::note(note);
         }
         is_wanted && is_there
     }

@@ -6,6 +6,8 @@ use std::path::PathBuf;
 use anyhow::{Context as _, Result};
 use object_files::jsonnet::{Argument, Options};
 
+use super::watchdog::Limits;
+
 /// What `.jsonnet` files are evaluated with.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(crate) struct Jsonnet {
@@ -24,9 +26,16 @@ pub(crate) struct Jsonnet {
     /// An expression as an argument; "NAME=importstr 'FILE'" passes a file
     #[arg(long, value_name = "NAME[=CODE]", help_heading = "Jsonnet")]
     tla_code: Vec<String>,
+    /// Let an evaluation take more than 30 s of CPU and 1 GiB of memory
+    #[arg(long, help_heading = "Jsonnet")]
+    no_jsonnet_limits: bool,
 }
 
 impl Jsonnet {
+    pub(super) fn limits(&self) -> Limits {
+        if self.no_jsonnet_limits { Limits::NONE } else { Limits::DEFAULT }
+    }
+
     pub(super) fn options(&self) -> Result<Options> {
         let mut library_paths = Vec::from_iter(self.jpath.iter().rev().cloned());
         if let Some(list) = std::env::var_os("JSONNET_PATH").filter(|list| !list.is_empty()) {

@@ -118,7 +118,7 @@ impl Args {
             return Ok(());
         }
         if is_single {
-            return Ok(print::out(&printer.object(objects.remove(0))?)?);
+            return Ok(print::data(&printer.object(objects.remove(0))?)?);
         }
         if let Some(path) = self.output.sort_by() {
             sort(&mut objects, path, |object| object)?;
@@ -126,7 +126,7 @@ impl Args {
         let mut list =
             json!({"apiVersion": "v1", "kind": "List", "metadata": {"resourceVersion": ""}});
         list["items"] = objects.into();
-        Ok(print::out(&printer.list(list)?)?)
+        Ok(print::data(&printer.list(list)?)?)
     }
 
     /// Prints a table for each run of answers about one resource.
@@ -154,7 +154,7 @@ impl Args {
             texts.push(TablePrinter::new(layout).print(table, None));
         }
         texts.retain(|text| !text.is_empty());
-        print::out(&texts.join(if self.output.no_headers { "" } else { "\n" }))?;
+        print::data(&texts.join(if self.output.no_headers { "" } else { "\n" }))?;
         if texts.is_empty() && errors.is_empty() && !self.ignore_not_found {
             let namespaced = !all_namespaces && answers.iter().all(|(one, _)| one.namespaced);
             query::report_none(namespaced.then(|| client.namespace()));
@@ -184,11 +184,15 @@ impl Args {
         let request = request.header(http::header::ACCEPT, "application/json, */*");
         let mut body = reader.client().open(request.body(bytes::Bytes::new())?).await?;
         self.until_timeout(async {
+            let mut unprinted = Vec::new();
             while let Some(frame) = body.frame().await {
                 let frame = frame.map_err(|error| reader.client().error(&error))?;
-                print::out(&frame.into_data().unwrap_or_default())?;
+                unprinted.extend_from_slice(&frame.into_data().unwrap_or_default());
+                // A frame may end within a character.
+                let cut = unprinted.utf8_chunks().last().map_or(0, |last| last.invalid().len());
+                print::data(unprinted.drain(..unprinted.len() - cut).as_slice())?;
             }
-            Ok(())
+            Ok(print::data(&unprinted)?)
         })
         .await
     }

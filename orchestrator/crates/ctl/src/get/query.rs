@@ -1,6 +1,5 @@
 //! The arguments that `get` and `describe` share: which objects, and at what time.
 
-use std::io::Write as _;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -105,7 +104,7 @@ async fn is_excluded(target: &Target, selector: &LabelSelector, reader: &Reader)
 /// Says that nothing was found, in `namespace` or anywhere.
 pub(crate) fn report_none(namespace: Option<&str>) {
     let place = namespace.map(|name| format!(" in {name} namespace.")).unwrap_or_default();
-    let _ = writeln!(std::io::stderr(), "No resources found{place}");
+    crate::print::note(&format!("No resources found{place}"));
 }
 
 /// Prints the errors of those targets that failed, after the output of the others.

@@ -1,6 +1,5 @@
 //! `get --watch`: prints the objects, and then each change until the watch ends.
 
-use std::io::Write as _;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
@@ -96,7 +95,7 @@ async fn follow(
 
 impl Printer {
     fn print(&mut self, answer: Value, event: Option<&str>) -> Result<()> {
-        Ok(print::out(&match self {
+        Ok(print::data(&match self {
             Self::Table(printer) => printer.print(&answer, event),
             Self::Objects(printer) => printer.stream(reader::items(answer), event)?,
         })?)
@@ -117,7 +116,7 @@ fn sort(args: &Args, current: &mut Value) -> Result<()> {
         true => "--watch-only requested, --sort-by will be ignored",
         false => "--watch requested, --sort-by will be ignored for watch events received",
     };
-    let _ = writeln!(std::io::stderr(), "warning: {warning}");
+    print::note(&format!("warning: {warning}"));
     match current.get_mut("items").and_then(Value::as_array_mut) {
         Some(objects) => print::sort::sort(objects, path, |object| object),
         None => args.output.sort_rows(current),

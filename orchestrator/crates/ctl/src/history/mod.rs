@@ -4,7 +4,6 @@
 
 mod report;
 
-use std::io::Write as _;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, bail};
@@ -88,14 +87,14 @@ impl Args {
         let changes = self.fetch(&client, &target, since).await?;
         let data = || json!({"items": changes.items, "complete": changes.is_complete()});
         match self.output {
-            Some(Format::Json) => print::out(&print::json(&data()))?,
-            Some(Format::Yaml) => print::out(&to_yaml(&data()))?,
+            Some(Format::Json) => print::data(&print::json(&data()))?,
+            Some(Format::Yaml) => print::data(&to_yaml(&data()))?,
             None => {
                 for item in &changes.items {
-                    print::out(&report::item(item, &zone))?;
+                    print::data(&report::item(item, &zone))?;
                 }
                 if let Some(note) = self.note(&changes, since, oldest, &zone) {
-                    let _ = writeln!(std::io::stderr(), "{note}");
+                    print::note(&note);
                 }
             }
         }

@@ -1,4 +1,5 @@
-//! kubectl's output formats. Apart from [`out`], everything here only turns values into text.
+//! kubectl's output formats, and the ways to print them: [`show`], [`data`] and [`note`] keep what
+//! a user or a pod wrote from commanding the terminal.
 
 mod tabs;
 mod go;
@@ -8,26 +9,46 @@ pub(crate) mod columns;
 pub(crate) mod sort;
 
 use std::borrow::Cow;
-use std::io::{self, Write};
+use std::io::{self, IsTerminal as _, Write};
 
+use base::text::printable_lines;
 use serde_json::Value;
 
 pub(crate) use self::go::{compact_json, json, plain};
 pub(crate) use self::tabs::TabWriter;
 
-/// Writes to standard output at once. Unlike `print!`, it does not panic on a closed pipe.
+/// Writes to standard output at once, unescaped. Unlike `print!`, it does not panic on a closed pipe.
 pub(crate) fn out(text: &(impl AsRef<[u8]> + ?Sized)) -> io::Result<()> {
     let mut stdout = io::stdout().lock();
     stdout.write_all(text.as_ref())?;
     stdout.flush()
 }
 
-/// Makes the characters visible with which a text could overwrite what the terminal shows.
-pub(crate) fn escape(text: &str) -> Cow<'_, str> {
-    if text.contains(['\x1b', '\r']) {
-        text.replace('\x1b', "^[").replace('\r', "\\r").into()
+/// Prints text for people, escaped.
+pub(crate) fn show(text: &str) -> io::Result<()> {
+    out(&*escape(text))
+}
+
+/// Prints what a script may read: escaped on a terminal, and otherwise byte for byte.
+pub(crate) fn data(bytes: &(impl AsRef<[u8]> + ?Sized)) -> io::Result<()> {
+    if io::stdout().is_terminal() {
+        show(&String::from_utf8_lossy(bytes.as_ref()))
     } else {
-        text.into()
+        out(bytes)
+    }
+}
+
+/// Prints a line to standard error, escaped.
+pub(crate) fn note(text: &str) {
+    let _ = writeln!(io::stderr(), "{}", escape(text));
+}
+
+/// Makes the characters visible that would command a terminal. ESC is written as kubectl does.
+pub(crate) fn escape(text: &str) -> Cow<'_, str> {
+    if text.contains('\x1b') {
+        printable_lines(&text.replace('\x1b', "^[")).into_owned().into()
+    } else {
+        printable_lines(text)
     }
 }
 

@@ -10,6 +10,10 @@
 //!   Image:  nginx
 //! ```
 
+/// The blanks that one flush may add beyond four times its text. After them it aligns no more: one
+/// wide cell above many lines would take their product.
+const BLANKS_MAX: usize = 16 << 20;
+
 /// Collects lines and aligns them.
 pub(crate) struct TabWriter {
     text: String,
@@ -58,8 +62,9 @@ impl TabWriter {
     pub(crate) fn flush(&mut self) -> String {
         let text = std::mem::take(&mut self.text);
         let lines: Vec<Vec<&str>> =
-            text.split(['\n', '\x0c']).map(|line| line.split(['\t', '\x0b']).collect()).collect();
+            text.split('\n').map(|line| line.split('\t').collect()).collect();
         let mut aligned = vec![String::new(); lines.len()];
+        let mut blanks_left = BLANKS_MAX + 4 * text.len();
         for column in 0..lines.iter().map(Vec::len).max().unwrap_or(0) {
             let has_cell = |line: &[&str]| column + 1 < line.len();
             let mut outputs = aligned.iter_mut();
@@ -68,7 +73,9 @@ impl TabWriter {
                 for (line, output) in block.iter().zip(&mut outputs) {
                     let cell = line.get(column).copied().unwrap_or("");
                     output.push_str(cell);
-                    output.push_str(&" ".repeat(width.saturating_sub(cell.chars().count())));
+                    let blanks = width.saturating_sub(cell.chars().count()).min(blanks_left.max(1));
+                    blanks_left = blanks_left.saturating_sub(blanks);
+                    output.push_str(&" ".repeat(blanks));
                 }
             }
         }
@@ -109,5 +116,13 @@ mod tests {
         let mut text = TabWriter::description();
         text.write("a:\t1\tx\nlonger:\t2\n\t333\ty\nplain\né:\t4\n");
         assert_eq!(text.flush(), "a:       1  x\nlonger:  2\n         333  y\nplain\né:  4\n");
+    }
+
+    #[test]
+    fn one_wide_cell_is_not_multiplied_by_the_lines() {
+        let mut text = TabWriter::description();
+        text.write(&("x".repeat(30_000) + &"a\tb\n".repeat(3000)));
+        let text = text.flush();
+        assert!(text.len() < 2 * BLANKS_MAX && text.ends_with("\na b\n"));
     }
 }

@@ -16,6 +16,11 @@ use crate::unpack;
 use api::Object;
 use sources::Sources;
 
+/// The time that callers allow a program. The evaluator itself has no limits.
+pub const CPU_SECONDS_MAX: u64 = 30;
+/// The memory that callers allow a program.
+pub const MEMORY_BYTES_MAX: u64 = 1 << 30;
+
 /// What a program is given.
 #[derive(Debug, Clone, Default)]
 pub struct Options {

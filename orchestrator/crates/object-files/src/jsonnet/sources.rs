@@ -223,7 +223,8 @@ impl<'p> Callbacks<'p> for Sources<'_, 'p> {
 
     fn trace(&mut self, program: &mut Program<'p>, message: &str, stack: &[EvalStackTraceItem]) {
         let at = stack.iter().rev().filter_map(frame_span).find_map(|at| self.place(program, at));
-        let _ = writeln!(io::stderr(), "TRACE: {} {message}", at.unwrap_or_default());
+        let line = format!("TRACE: {} {message}", at.unwrap_or_default());
+        let _ = writeln!(io::stderr(), "{}", base::text::printable_lines(&line));
     }
 
     /// None is registered.
