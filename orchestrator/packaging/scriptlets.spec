@@ -1,6 +1,8 @@
 # The scripts of the .rpm. $1 is the number of versions that are installed afterwards.
 
 %post
+# Settings may hold passwords, and an upgrade keeps the mode of a file that was edited.
+chmod -f o= /etc/orchestrator/config.yaml* /etc/default/orchestrator || true
 if [ "$1" = 1 ]; then
   echo "Settings are in /etc/orchestrator/config.yaml. To start and use the cluster, run as root:"
   echo "  systemctl enable --now orchestrator"

@@ -1,6 +1,8 @@
 # The scripts of the .rpm. $1 is the number of versions that are installed afterwards.
 
 %post
+# Settings may hold passwords, and an upgrade keeps the mode of a file that was edited.
+chmod -f o= /etc/default/store || true
 systemd-sysusers store.conf
 if [ "$1" = 1 ]; then
   echo "Settings are in /etc/default/store. To start the store, run: systemctl enable --now store"

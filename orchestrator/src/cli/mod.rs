@@ -65,7 +65,7 @@ fn main_with_version(version: &str) -> ExitCode {
             return ExitCode::SUCCESS;
         }
         Err(failure) => {
-            let _ = writeln!(std::io::stderr(), "{}", explain(failure, &words));
+            print_note(&explain(failure, &words));
             return ExitCode::from(2);
         }
     };
@@ -73,6 +73,7 @@ fn main_with_version(version: &str) -> ExitCode {
     {
         let _ = writeln!(std::io::stdout(), "{note}");
     }
+    sources.warnings.iter().for_each(|warning| print_note(&format!("warning: {warning}")));
     let run = |command| run(command, version);
     local::run(args.command, &sources.matches, &words, run).unwrap_or_else(|error| {
         print_error(&anyhow::Error::msg(sources.annotate(format!("{error:#}"))));
@@ -149,7 +150,12 @@ fn one_line(text: &str) -> String {
 
 /// One line, causes joined by colons, whatever the depth of the chain.
 fn print_error(error: &anyhow::Error) {
-    let _ = writeln!(std::io::stderr(), "error: {error:#}");
+    print_note(&format!("error: {error:#}"));
+}
+
+/// Prints to standard error. The text may quote a server, an image or a pod.
+fn print_note(text: &str) {
+    let _ = writeln!(std::io::stderr(), "{}", base::text::printable_lines(text));
 }
 
 #[cfg(test)]

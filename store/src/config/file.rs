@@ -10,6 +10,7 @@
 
 use std::fs::File;
 use std::io::Read as _;
+use std::os::unix::fs::MetadataExt as _;
 
 use serde_json::{Map, Value};
 
@@ -40,6 +41,16 @@ pub(super) fn read(path: &str) -> Result<String, ConfigError> {
     })
 }
 
+/// Warns of a password in a file whose mode lets every user read it.
+pub(super) fn warn_if_public(path: &str, options: &mut RawOptions) {
+    let is_public = std::fs::metadata(path).is_ok_and(|file| file.mode() & 0o004 != 0);
+    if is_public && options.set("discovery-password").is_some() {
+        options
+            .warnings
+            .push(format!("{path} holds a password, and is readable by all; run: chmod o= {path}"));
+    }
+}
+
 fn too_long() -> ConfigError {
     invalid(format!("the configuration file is longer than {CONFIG_FILE_BYTES_MAX} bytes"))
 }
@@ -50,7 +61,14 @@ pub(super) fn from_yaml(text: &str) -> Result<RawOptions, ConfigError> {
     if text.len() > CONFIG_FILE_BYTES_MAX {
         return Err(too_long());
     }
-    let value: Value = serde_saphyr::from_str(text).map_err(|error| {
+    let limits = serde_saphyr::options! {
+        budget: serde_saphyr::budget! {
+            max_total_scalar_bytes: 2 * CONFIG_FILE_BYTES_MAX,
+            max_recorded_anchor_bytes: 2 * CONFIG_FILE_BYTES_MAX,
+            max_recorded_anchor_events: text.len(),
+        },
+    };
+    let value: Value = serde_saphyr::from_str_with_options(text, limits).map_err(|error| {
         let line = error.to_string();
         let line = line.lines().next().unwrap_or("it ends early");
         // What the library tells programmers to do is not for who wrote the file.

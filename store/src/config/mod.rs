@@ -357,7 +357,9 @@ impl Config {
         let variable = env.iter().find(|(key, _)| key == "ETCD_CONFIG_FILE");
         let path = options.set("config-file").or_else(|| variable.map(|(_, path)| path.as_str()));
         if let Some(path) = path.filter(|path| !path.is_empty()) {
-            let (config, mut warnings) = Self::from_yaml(&file::read(path)?)?;
+            let mut of_file = file::from_yaml(&file::read(path)?)?;
+            file::warn_if_public(path, &mut of_file);
+            let (config, mut warnings) = check::with_warnings(of_file)?;
             if !options.is_only("config-file") || env.iter().any(is_option) {
                 warnings.push(format!("{path} is used; other flags and variables are ignored"));
             }

@@ -44,3 +44,8 @@ fn verify_unit(root: &Path, unit: &str) {
     assert!(output.status.success() && !said.contains("verified.service"), "{said}");
     std::fs::remove_file(copy).expect("it was just written");
 }
+
+fn mode(path: &Path) -> u32 {
+    use std::os::unix::fs::MetadataExt as _;
+    path.metadata().expect("the file exists").mode() & 0o777
+}

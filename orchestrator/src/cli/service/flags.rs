@@ -9,6 +9,7 @@ use clap::CommandFactory as _;
 use clap::error::ErrorKind;
 
 use crate::cli::grammar::Args;
+use crate::cli::settings::secrets::is_secret;
 
 /// Checks the flags, and makes each path absolute and one word with its flag: the service has
 /// another working directory.
@@ -40,6 +41,16 @@ pub(super) fn prepare(words: &[String]) -> anyhow::Result<Vec<String>> {
         flags.push(format!("{flag}={}", absolute(path)?));
     }
     Ok(flags)
+}
+
+/// The long name of the first flag whose value is a secret.
+pub(super) fn first_secret(words: &[String]) -> Option<&str> {
+    words.iter().enumerate().find_map(|(nth, word)| {
+        let flag = word.strip_prefix("--")?;
+        let next = words.get(nth + 1).filter(|next| !next.starts_with("--"));
+        let (long, value) = flag.split_once('=').or_else(|| Some((flag, next?)))?;
+        is_secret(long, value).then_some(long)
+    })
 }
 
 fn absolute(path: &str) -> anyhow::Result<String> {

@@ -9,7 +9,7 @@ mod unit;
 
 use std::fs;
 use std::io::{ErrorKind, Write as _};
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -24,6 +24,9 @@ use unit::{Installation, PROGRAM};
 const NAME: &str = "orchestrator.service";
 const UNIT: &str = "/etc/systemd/system/orchestrator.service";
 const SETTINGS: &str = "/etc/orchestrator/config.yaml";
+/// What may hold passwords: the settings, their drop-ins, and the unit's variables.
+const PRIVATE: [&str; 3] =
+    [SETTINGS, "/etc/orchestrator/config.yaml.d", "/etc/default/orchestrator"];
 const KUBECONFIG: &str = "/etc/orchestrator/kubeconfig";
 /// Where the packages and the tarball put their unit.
 const PACKAGED_UNITS: [&str; 2] = ["/usr/lib/systemd/system", "/usr/local/lib/systemd/system"];
@@ -66,7 +69,7 @@ pub(super) struct System {
 
 impl Service {
     pub(super) fn run(&self) -> anyhow::Result<()> {
-        // Every user reads what is installed, whatever root's own mask is.
+        // Every user reads the program and its manual, whatever root's own mask is.
         umask(Mode::from_bits_truncate(0o022));
         match self {
             Self::Install { system, flags } => {
@@ -97,7 +100,14 @@ fn install(system: &System, flags: Option<Vec<String>>) -> anyhow::Result<()> {
         system.write(&path, &content, 0o644)?;
     }
     if !system.path(SETTINGS).exists() {
-        system.write(SETTINGS, include_bytes!("../../../packaging/config.yaml"), 0o644)?;
+        system.write(SETTINGS, include_bytes!("../../../packaging/config.yaml"), 0o600)?;
+    }
+    PRIVATE.iter().for_each(|path| system.make_private(path));
+    if let Some(flag) = flags::first_secret(&installation.flags) {
+        super::print_note(&format!(
+            "warning: every user of this machine can read --{flag} in the unit and the process \
+             list; move it to {SETTINGS}"
+        ));
     }
     system.write(UNIT, installation.to_unit().as_bytes(), 0o644)?;
     system.systemctl(&["--quiet", "enable", NAME])?;
@@ -227,6 +237,17 @@ impl System {
         let made = fs::DirBuilder::new().recursive(true).mode(0o755).create(dir);
         made.and_then(|()| pki::write_atomic(&path, content, mode))
             .with_context(|| format!("cannot write {}", path.display()))
+    }
+
+    /// Takes all rights from others. The group keeps its own, which an administrator may have given.
+    fn make_private(&self, path: &str) {
+        let path = self.path(path);
+        if let Ok(mode) = fs::metadata(&path).map(|found| found.permissions().mode())
+            && let Err(error) =
+                fs::set_permissions(&path, fs::Permissions::from_mode(mode & !0o007))
+        {
+            super::print_note(&format!("warning: cannot make {} private: {error}", path.display()));
+        }
     }
 
     fn remove(&self, path: &str) -> anyhow::Result<()> {

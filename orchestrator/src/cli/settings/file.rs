@@ -84,6 +84,7 @@ fn read_one(path: &Path) -> Result<Vec<Setting>, Error> {
 }
 
 fn parse(path: &Path, text: &str) -> Result<Vec<Setting>, LineError> {
+    base::yaml::check_aliases(text).map_err(|why| LineError::new(1, why))?;
     let mut events = Vec::new();
     for event in Parser::new_from_str(text) {
         let (event, span) = event.map_err(|error| LineError::syntax(text, &error))?;

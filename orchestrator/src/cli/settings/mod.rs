@@ -5,6 +5,7 @@
 //! sets it. The words exist only in memory, so the process list shows no secret.
 
 mod file;
+pub(super) mod secrets;
 mod value;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,8 @@ use file::Setting;
 
 pub(super) const DEFAULT_FILE: &str = "/etc/orchestrator/config.yaml";
 const DATA_DIR: &str = "data-dir";
+/// The commands that change nothing, and so may run without a default file that only root can read.
+const READ_ONLY: [&str; 5] = ["check", "env", "list", "ls", "status"];
 
 /// Why nothing is run.
 #[derive(Debug)]
@@ -33,6 +36,8 @@ pub(super) enum Failure {
 pub(super) struct Sources {
     /// Which file was used, or why it was not.
     pub(super) note: Option<String>,
+    /// For standard error.
+    pub(super) warnings: Vec<String>,
     /// All flags, from wherever they came.
     pub(super) matches: ArgMatches,
     /// `FILE:LINE` of each flag that a file has set.
@@ -109,8 +114,8 @@ pub(super) fn parse(words: &[OsString], default_file: &Path) -> Result<(Args, So
     let is_hub = named.is_none() && matches.subcommand_name() == Some("federation");
     if !is_restored && !is_hub && levels.iter().any(|level| flag(level.command, DATA_DIR).is_some())
     {
-        let data_dir = levels.iter().find_map(Level::given_data_dir);
-        let loaded = load(up, named, default_file, data_dir).map_err(Failure::Settings)?;
+        let loaded = load(up, named, default_file, &levels, &mut sources.warnings)
+            .map_err(Failure::Settings)?;
         let (mut settings, note) = loaded;
         settings.retain(|key, _| !switched_off.contains(key));
         sources.note = note;
@@ -169,13 +174,16 @@ fn levels<'a>(grammar: &'a Command, matches: &'a ArgMatches, words: &[OsString])
     std::iter::successors(Some(top), below).collect()
 }
 
-/// The settings that apply, and the note for [`Sources`]. `data_dir` is that of a flag or variable.
+/// The settings that apply, and the note for [`Sources`].
 fn load(
     up: &Command,
     named: Option<&Path>,
     default_file: &Path,
-    data_dir: Option<&Path>,
+    levels: &[Level<'_>],
+    warnings: &mut Vec<String>,
 ) -> Result<(Settings, Option<String>), String> {
+    let data_dir = levels.iter().find_map(Level::given_data_dir);
+    let command = levels.last().map_or("", |level| level.command.get_name());
     let path = named.unwrap_or(default_file);
     let ignored = |why: String| Ok((Settings::new(), Some(format!("{} {why}", path.display()))));
     // The default file is that of one cluster: another must not take its ports, or its snapshots.
@@ -187,6 +195,11 @@ fn load(
         Err(file::Error::Read(file, error)) if error.kind() == ErrorKind::PermissionDenied => {
             if own_dir.is_some() && !nix::unistd::geteuid().is_root() {
                 return ignored("is ignored: this user cannot read it".to_owned());
+            }
+            if named.is_none() && READ_ONLY.contains(&command) {
+                let file = file.display();
+                warnings.push(format!("this user cannot read {file}, so the defaults apply"));
+                return Ok(Default::default());
             }
             let sudo = up::root::require(&format!("reading {}", file.display())).err();
             let plain = || format!("cannot read {}: {error}", file.display());
@@ -204,6 +217,9 @@ fn load(
     {
         let owner = owner.display();
         return ignored(format!("is for the cluster in {owner}; use it here with --config"));
+    }
+    if matches!(command, "up" | "check" | "kubelet") {
+        warnings.extend(secrets::warnings(&read));
     }
     let settings = merge(up, read)?;
     let note = (!settings.is_empty()).then(|| format!("settings from {}", path.display()));

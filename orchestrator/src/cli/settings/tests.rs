@@ -147,3 +147,27 @@ fn every_flag_of_up_is_a_switch_or_takes_one_value_at_a_time() {
         assert!(arg.get_long().is_some() && (takes_value || is_switch(arg)), "{arg:?}");
     }
 }
+
+#[test]
+fn a_start_warns_of_a_secret_that_every_user_can_read() {
+    use std::os::unix::fs::PermissionsExt as _;
+    let with_password = "log-sink: https://me:hunter2@logs.test";
+    for (text, folder, file, count) in [
+        (with_password, 0o755, 0o644, 1),
+        (with_password, 0o755, 0o640, 0),
+        (with_password, 0o700, 0o644, 0),
+        ("join: https://a.test:6443\ntoken: hunter2", 0o755, 0o644, 1),
+        ("join: https://a.test:6443\ntoken-file: token", 0o755, 0o644, 0),
+    ] {
+        // Not in TMPDIR, which may be private.
+        let etc = Etc(tempfile::tempdir_in("/tmp").expect("a directory"));
+        etc.write("config.yaml", text);
+        for (name, mode) in [("", folder), ("config.yaml", file)] {
+            std::fs::set_permissions(etc.path(name), std::fs::Permissions::from_mode(mode))
+                .expect("ours");
+        }
+        let warnings = etc.parse("up").expect(text).1.warnings;
+        assert_eq!(warnings.len(), count, "{text} {folder:o} {file:o}");
+        assert!(warnings.iter().all(|it| it.contains("chmod") && !it.contains("hunter2")));
+    }
+}

@@ -58,8 +58,7 @@ fn parse(arg: &Arg, value: &str) -> Result<(), String> {
 
 fn is_secret(arg: &Arg) -> bool {
     let long = arg.get_long().unwrap_or_default();
-    arg.is_hide_env_values_set()
-        || ["-key", "-token", "password"].iter().any(|end| long.ends_with(end))
+    arg.is_hide_env_values_set() || long.ends_with("-key") || super::secrets::is_secret_flag(long)
 }
 
 /// A relative path starts at the file's folder, so that it means the same to every command.

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use tests::world::run;
 
-use super::{build, read, verify_unit, write};
+use super::{build, mode, read, verify_unit, write};
 
 #[test]
 fn the_orchestrator_is_packaged() {
@@ -57,7 +57,11 @@ fn check(name: &str, settings: &str, data: (&str, &str), installed: impl Fn(&Pat
     installed(&root);
 
     let (settings, data_file) = (root.join(settings), root.join(data.0));
+    assert_eq!(mode(&settings), 0o600);
     write(&settings, "edited");
+    run(Command::new("chmod").arg("644").arg(&settings));
+    dpkg("--install", deb);
+    assert_eq!(mode(&settings), 0o640, "an upgrade closes the file of an earlier release");
     write(&data_file, data.1);
     dpkg("--remove", Path::new(name));
     assert!(!root.join("usr/bin").join(name).exists());
@@ -75,7 +79,7 @@ fn check_rpm(name: &str, settings: &str, rpm: &Path) {
     let files =
         query(&["--queryformat", "[%{FILENAMES} %{FILEMODES:perms} %{FILEFLAGS:fflags}\n]"]);
     // The flags c and n: a file of settings, which an upgrade does not replace.
-    for line in [format!("/{settings} -rw-r--r-- cn\n"), format!("/usr/bin/{name} -rwxr-xr-x \n")] {
+    for line in [format!("/{settings} -rw------- cn\n"), format!("/usr/bin/{name} -rwxr-xr-x \n")] {
         assert!(files.contains(&line), "{line} is not in {files}");
     }
     assert!(query(&["--requires"]).contains("libc.so.6(GLIBC_2."));

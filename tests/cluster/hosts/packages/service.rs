@@ -6,7 +6,7 @@ use std::process::{Command, Output};
 use tests::tools;
 use tests::world::{run, text};
 
-use super::{read, verify_unit, write};
+use super::{mode, read, verify_unit, write};
 
 const UNIT: &str = "etc/systemd/system/orchestrator.service";
 const PROGRAM: &str = "usr/local/bin/orchestrator";
@@ -43,9 +43,13 @@ fn it_installs_upgrades_and_uninstalls() {
     assert!(wants.join("orchestrator.service").is_symlink());
     assert!(root.join("usr/local/share/man/man1/orchestrator-up.1").exists());
 
+    assert_eq!(mode(&root.join(SETTINGS)), 0o600);
+    run(Command::new("chmod").arg("644").arg(root.join(SETTINGS)));
+
     // An upgrade that dropped --data-dir would start an empty cluster.
     write(root.join(SETTINGS), "# edited");
     assert_eq!(install(&[]), command);
+    assert_eq!(mode(&root.join(SETTINGS)), 0o640, "others no longer read the settings");
     assert_eq!(install(&["--"]), format!("{PROGRAM} up"));
 
     for _ in 0..2 {

@@ -67,7 +67,7 @@ impl Setting {
             if path.exists() {
                 fs::copy(path, swap::unused_name(&path.with_added_extension("before-restore")))?;
             }
-            pki::write_atomic(path, &self.text, self.mode & 0o777)
+            pki::write_atomic(path, &self.text, self.mode & 0o770)
         };
         let shown = self.path.display();
         let beside = swap::unused_name(&self.path.with_added_extension("restored"));
