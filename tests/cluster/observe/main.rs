@@ -5,6 +5,7 @@ mod dashboard;
 mod get;
 mod history;
 mod logs;
+mod other_users;
 mod prometheus;
 mod simulate;
 mod sinks;
