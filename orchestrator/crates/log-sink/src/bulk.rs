@@ -2,17 +2,21 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::record::{Record, Verdict};
+use crate::answer::{Answer, Cause, Refusal};
+use crate::record::{Owner, Record};
 
 /// Of the daily indexes and their template.
 pub(crate) const NAME: &str = "orchestrator-logs";
 
-/// The errors that are about one document. All others, such as a full disk, may pass.
-const OF_DOCUMENT: [&str; 4] = [
-    "mapper_parsing_exception",
-    "document_parsing_exception",
-    "strict_dynamic_mapping_exception",
-    "illegal_argument_exception",
+/// Errors with the status 400 that are about an index. The last ones have the type
+/// `illegal_argument_exception`, like some errors of one document.
+const OF_INDEX: [&str; 6] = [
+    "index_closed_exception",
+    "invalid_index_name_exception",
+    "validation_exception",
+    "Validation Failed",
+    "no write index",
+    "pipeline with id",
 ];
 
 /// Without it the first line decides the types: one that looks like a date would make `message` a
@@ -38,7 +42,7 @@ pub(crate) fn encode(records: &[Record], node: &str, into_daily_indexes: bool) -
     for record in records {
         let mut action = json!({"create": {"_id": record.id()}});
         if into_daily_indexes {
-            let day = record.line.time.strftime("%Y.%m.%d");
+            let day = record.day.strftime("%Y.%m.%d");
             action["create"]["_index"] = format!("{NAME}-{day}").into();
         }
         for line in [action, document(record, node)] {
@@ -53,15 +57,15 @@ pub(crate) fn encode(records: &[Record], node: &str, into_daily_indexes: bool) -
 fn document(record: &Record, node: &str) -> Value {
     let Record { source, line, .. } = record;
     // With their dots, `app` and `app.kubernetes.io/name` would be a string and an object of one name.
-    let labels = source.labels.iter().filter(|_| record.with_labels);
-    let labels = Map::from_iter(labels.map(|(key, value)| (key.replace('.', "_"), value.into())));
+    let labels = record.labels().map(|(key, value)| (key.replace('.', "_"), value.into()));
+    let labels = Map::from_iter(labels);
     let mut document = json!({
         "@timestamp": line.time.to_string(),
         "message": line.text,
         "stream": line.output.name(),
         "log": {"offset": line.position},
         "host": {"name": node},
-        "container": {"name": source.container, "image": {"name": source.image}},
+        "container": {"name": source.container},
         "orchestrator": {
             "type": "kubernetes",
             "namespace": source.namespace,
@@ -75,56 +79,57 @@ fn document(record: &Record, node: &str) -> Value {
             "labels": labels,
         },
     });
-    if let Some(level) = line.level {
+    if let Some(image) = record.image() {
+        document["container"]["image"] = json!({"name": image});
+    }
+    if let Some(level) = record.level() {
         document["log"]["level"] = level.name().into();
     }
-    for (kind, name) in source.owners.iter().filter_map(|owner| owner.split_once('/')) {
-        let kind = kind.to_lowercase();
-        if document["kubernetes"][&kind].is_null() {
-            document["kubernetes"][kind] = json!({"name": name});
-        }
+    for owner in record.owners() {
+        let (field, value) = match owner {
+            Owner::Workload { field, name } => (field, json!({"name": name})),
+            Owner::Other { kind, name } => ("owner", json!({"kind": kind, "name": name})),
+        };
+        document["kubernetes"][field] = value;
     }
     document
 }
 
-/// A verdict for each of `count` documents, from the body of a successful response.
-pub(crate) fn verdicts(body: &[u8], count: usize) -> Result<Vec<Verdict>, String> {
+/// Reads the response to a request of `count` documents.
+pub(crate) fn answer(status: u16, body: &[u8], count: usize) -> Answer {
+    if let Some(refusal) = Refusal::of_response(status, body) {
+        return Answer::Refused(refusal);
+    }
     let answer: Value = serde_json::from_slice(body).unwrap_or_default();
-    let items = answer["items"].as_array().filter(|items| items.len() == count);
-    let items = items.ok_or("the answer is not that of a bulk API")?;
-    let verdict = |item: &Value| {
-        let (status, error) = (&item["create"]["status"], &item["create"]["error"]);
-        let kind = error["type"].as_str().unwrap_or_default();
-        let reason =
-            || format!("{status} {kind}: {}", error["reason"].as_str().unwrap_or_default());
-        match status.as_u64() {
-            Some(200..300 | 409) => Verdict::Accepted,
-            Some(400) if OF_DOCUMENT.contains(&kind) => Verdict::Rejected(reason()),
-            _ => Verdict::Later(reason()),
-        }
-    };
-    Ok(items.iter().map(verdict).collect())
+    match answer["items"].as_array().filter(|items| items.len() == count) {
+        // Servers that imitate the API may leave out the items.
+        _ if answer["errors"] == false => Answer::Each(vec![None; count]),
+        Some(items) => Answer::Each(items.iter().map(verdict).collect()),
+        // VictoriaLogs answers with an empty body if it cannot read one of the documents.
+        None => Answer::Refused(Cause::Unknown.because("the answer is not that of a bulk API")),
+    }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_fault_of_the_document_gives_a_line_up() {
-        let item = |status, kind| json!({"create": {"status": status, "error": {"type": kind}}});
-        let items = [
-            item(201, ""),
-            item(409, "version_conflict_engine_exception"),
-            item(400, "mapper_parsing_exception"),
-            item(400, "index_closed_exception"),
-            item(429, "cluster_block_exception"),
-        ];
-        let body = json!({"errors": true, "items": items}).to_string();
-        use Verdict::{Accepted, Later, Rejected};
-        let all = verdicts(body.as_bytes(), 5).unwrap();
-        assert!(matches!(all[..], [Accepted, Accepted, Rejected(_), Later(_), Later(_)]));
-        assert!(verdicts(body.as_bytes(), 6).is_err());
-        assert!(verdicts(b"<html>Welcome</html>", 1).is_err());
+/// `None` if the document is stored.
+fn verdict(item: &Value) -> Option<Refusal> {
+    // Its one key is the action, which imitations may call `index`.
+    let item = item.as_object().and_then(|item| item.values().next()).unwrap_or(item);
+    let (status, error) = (item["status"].as_u64().unwrap_or(0), &item["error"]);
+    if matches!(status, 200..300 | 409) {
+        return None;
     }
+    let parts = [error, &error["type"], &error["reason"], &error["caused_by"]["reason"]];
+    let text = Vec::from_iter(parts.into_iter().filter_map(Value::as_str)).join(": ");
+    // A reason may quote the line, so only its beginning is the server's own.
+    let own = text.trim_start_matches("illegal_argument_exception: ");
+    let cause = match status {
+        400 if OF_INDEX.iter().any(|words| own.starts_with(words)) => Cause::Index,
+        400 if own.starts_with("Document contains at least one immense term") => Cause::TooLarge,
+        400 | 422 => Cause::Invalid,
+        413 => Cause::TooLarge,
+        429 if !own.starts_with("cluster_block_exception") => Cause::Shard,
+        401 | 403 | 404 | 429 | 502.. => Cause::Index,
+        _ => Cause::Unknown,
+    };
+    Some(cause.because(&format!("{status} {text}")))
 }

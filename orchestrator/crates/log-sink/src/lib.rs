@@ -1,21 +1,27 @@
 //! Ships a node's logs to Elasticsearch, OpenSearch or an OTLP receiver.
 //!
 //! The kept logs are the queue: a sink that is away costs no memory, and misses nothing that retention
-//! still holds. `queue` remembers how far each stream is shipped, `sender` repeats a request until the
-//! sink has decided on every line, and `bulk` and `otlp` (*pure*) are the two protocols.
+//! still holds. `queue` remembers how far each stream is shipped, `outbox` (*pure*) decides what is
+//! sent, repeated or dropped, and `sender` makes the requests. `bulk` and `otlp` (*pure*) are the two
+//! protocols. `shipper` is the loop around them, and `report` tells the operator how it goes.
 //!
 //! After a crash the last lines are sent again. Each has a fixed id, so Elasticsearch stores it once.
 
+mod answer;
 mod bulk;
 mod options;
 mod otlp;
+mod outbox;
 mod queue;
 mod record;
+mod report;
 mod sender;
+mod shipper;
+#[cfg(test)]
+mod tests;
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use log_archive::Archive;
 use metrics::{Counter, Family, Page};
@@ -24,10 +30,12 @@ use tokio_util::sync::CancellationToken;
 
 pub use options::{Options, Sink};
 use queue::{Progress, Queue};
+pub use report::Report;
+use report::Reporter;
 use sender::Sender;
 
-/// Lines gather for this long before a request is made.
-const INTERVAL: Duration = Duration::from_secs(1);
+/// In the data directory: how far each sink has come, and its report.
+const DIRECTORY: &str = "log-sinks";
 
 /// What the sinks have done with this node's lines.
 #[derive(Debug, Clone, Default)]
@@ -60,7 +68,6 @@ impl Metrics {
     }
 }
 
-#[derive(Clone)]
 struct Counters {
     accepted: Counter,
     rejected: Counter,
@@ -68,47 +75,34 @@ struct Counters {
     lost_bytes: Counter,
 }
 
-/// Ships to all sinks until cancelled. How far each has come is kept in `dir`.
+/// Ships to all sinks until cancelled.
 #[tasks::boxed]
 pub async fn run(
     options: &Options,
     archive: &Archive,
     node: &str,
-    dir: &Path,
+    data_dir: &Path,
     metrics: &Metrics,
     stop: &CancellationToken,
 ) {
+    let (dir, data_dir) = (data_dir.join(DIRECTORY), data_dir.to_owned());
+    if let Ok(Err(error)) = spawn_blocking(move || report::remove_all(&data_dir)).await {
+        logging::warn!(%error, dir = %dir.display(), "cannot remove old reports of log sinks");
+    }
     let progress = Arc::new(Progress::new(archive.clone(), options.sinks.len()));
     let sinks = options.sinks.iter().enumerate().map(|(index, sink)| {
         let file = dir.join(format!("{:08x}.json", crc32fast::hash(sink.to_string().as_bytes())));
-        let queue = Queue::new(Arc::clone(&progress), index, file, metrics.of(sink).lost_bytes);
-        let sender = Sender::new(sink, options, node, metrics.of(sink));
+        let mut reporter = Reporter::new(sink, &file, metrics.of(sink));
+        let queue = Queue::new(Arc::clone(&progress), index, file);
+        let sender = Sender::new(sink, options, node);
         async move {
-            if let Err(error) = async { ship(queue, sender?, stop).await }.await {
+            let shipping = async { shipper::run(queue, sender?, &mut reporter, stop).await };
+            if let Err(error) = shipping.await {
                 logging::error!(%sink, "no logs are shipped: {error:#}");
+                reporter.lines_wait(format!("{error:#}; start `up` anew"));
+                reporter.publish_now().await;
             }
         }
     });
     futures_util::future::join_all(Vec::from_iter(sinks)).await;
-}
-
-async fn ship(
-    mut queue: Queue,
-    mut sender: Sender,
-    stop: &CancellationToken,
-) -> anyhow::Result<()> {
-    loop {
-        let taken;
-        (taken, queue) = spawn_blocking(move || (queue.take(), queue)).await?;
-        let (records, mark) = taken;
-        let is_delivered = sender.deliver(records, stop).await?;
-        let has_more = mark.has_more;
-        if is_delivered {
-            queue = spawn_blocking(move || queue.commit(mark)).await?;
-        }
-        let pause = if has_more { Duration::ZERO } else { INTERVAL };
-        if stop.is_cancelled() || tokio::time::timeout(pause, stop.cancelled()).await.is_ok() {
-            return Ok(spawn_blocking(move || queue.save()).await?);
-        }
-    }
 }

@@ -95,6 +95,11 @@ impl FromStr for Sink {
         };
         let path = path.to_owned();
         url.set_path(&path);
+        // With this parameter the bulk API would not say which lines it has stored.
+        let parameters = url.query().into_iter().flat_map(|query| query.split('&'));
+        let query =
+            Vec::from_iter(parameters.filter(|it| !it.starts_with("filter_path="))).join("&");
+        url.set_query(Some(query.as_str()).filter(|query| !query.is_empty()));
         Ok(Self { url, protocol })
     }
 }
@@ -135,6 +140,8 @@ mod tests {
             let sink: Sink = given.parse().unwrap();
             assert_eq!((format!("{sink:?}").as_str(), sink.protocol), (printed, protocol));
         }
+        let filtered: Sink = "http://es/_bulk?filter_path=took&pipeline=a".parse().unwrap();
+        assert_eq!(filtered.url.query(), Some("pipeline=a"));
         for wrong in ["es:9200", "http://es/logs", "file:///_bulk"] {
             assert!(wrong.parse::<Sink>().is_err(), "{wrong}");
         }

@@ -2,10 +2,21 @@
 //!
 //! The messages have only the fields that we use, and a `oneof` is the one choice that we make.
 
-use log_archive::{Level, Source, nanoseconds};
+use log_archive::{Level, nanoseconds};
 use prost::Message;
+use serde_json::Value;
 
-use crate::record::Record;
+use crate::answer::{Answer, Cause, Refusal, shorten};
+use crate::record::{Owner, Record};
+
+/// With these words and the status 400, Loki rejects some lines and has stored the others.
+const LOKI_OF_LINE: [&str; 5] = [
+    "has timestamp too old",
+    "has timestamp too new",
+    "while adding an entry with length",
+    "entry too far behind",
+    "entry out of order",
+];
 
 #[derive(Message)]
 struct ExportLogsServiceRequest {
@@ -70,33 +81,69 @@ struct ExportLogsServiceResponse {
 }
 
 #[derive(Message)]
-pub(crate) struct PartialSuccess {
+struct PartialSuccess {
     #[prost(uint64, tag = "1")]
-    pub(crate) rejected_log_records: u64,
+    rejected_log_records: u64,
     #[prost(string, tag = "2")]
-    pub(crate) error_message: String,
+    error_message: String,
 }
 
 pub(crate) fn encode(records: &[Record], node: &str) -> Vec<u8> {
-    let streams = records.chunk_by(|a, b| a.stream == b.stream).map(|records| ResourceLogs {
-        resource: resource(&records[0].source, node),
+    let is_same_resource = |a: &Record, b: &Record| (a.stream, a.fields) == (b.stream, b.fields);
+    let streams = records.chunk_by(is_same_resource).map(|records| ResourceLogs {
+        resource: resource(&records[0], node),
         scope_logs: ScopeLogs { log_records: records.iter().map(log_record).collect() },
     });
     ExportLogsServiceRequest { resource_logs: streams.collect() }.encode_to_vec()
 }
 
-/// What the body of a successful response says was rejected; `None` if it is not OTLP's.
-pub(crate) fn rejected(body: &[u8]) -> Option<PartialSuccess> {
-    if body.trim_ascii() == b"{}" {
-        return Some(PartialSuccess::default());
+/// Reads a response.
+pub(crate) fn answer(status: u16, body: &[u8]) -> Answer {
+    if let Some(refusal) = Refusal::of_response(status, body) {
+        return match rejected_by_loki(&String::from_utf8_lossy(body)).filter(|_| status == 400) {
+            Some(rejected) => Answer::Stored { rejected, reason: refusal.reason },
+            None => Answer::Refused(refusal),
+        };
     }
-    Some(ExportLogsServiceResponse::decode(body).ok()?.partial_success.unwrap_or_default())
+    let partial = partial_success(body);
+    // A login page, or the user interface on a wrong port. Any other success has stored the lines.
+    if partial.is_none() && body.trim_ascii_start().starts_with(b"<") {
+        return Answer::Refused(Cause::Unreachable.because("the answer is a web page, not OTLP's"));
+    }
+    let PartialSuccess { rejected_log_records, error_message } = partial.unwrap_or_default();
+    let rejected = usize::try_from(rejected_log_records).unwrap_or(usize::MAX);
+    Answer::Stored { rejected, reason: shorten(&error_message) }
+}
+
+/// Some receivers answer in JSON, which writes a 64-bit number as a string or as a number.
+fn partial_success(body: &[u8]) -> Option<PartialSuccess> {
+    let Ok(json) = serde_json::from_slice::<Value>(body) else {
+        return ExportLogsServiceResponse::decode(body).ok()?.partial_success;
+    };
+    let partial = &json["partialSuccess"];
+    let count = &partial["rejectedLogRecords"];
+    Some(PartialSuccess {
+        rejected_log_records: count.as_u64().or_else(|| count.as_str()?.parse().ok())?,
+        error_message: partial["errorMessage"].as_str().unwrap_or_default().to_owned(),
+    })
+}
+
+/// Loki counts them as "3 errors like: …; 2 errors like: …", or as "total ignored: 5 out of 9".
+fn rejected_by_loki(text: &str) -> Option<usize> {
+    LOKI_OF_LINE.iter().find(|words| text.contains(**words))?;
+    let is_no_digit = |letter: char| !letter.is_ascii_digit();
+    let groups = text.rsplit(" errors like: ").skip(1).map(|it| it.rsplit(is_no_digit).next());
+    let totals = text.split("total ignored: ").skip(1).map(|it| it.split(is_no_digit).next());
+    let counts = groups.chain(totals).filter_map(|digits| digits?.parse().ok());
+    Some(counts.fold(0, usize::saturating_add).max(1))
 }
 
 /// The names of OpenTelemetry's semantic conventions.
-fn resource(source: &Source, node: &str) -> Resource {
+fn resource(record: &Record, node: &str) -> Resource {
+    let source = &record.source;
     let label = ["app.kubernetes.io/name", "app"].iter().find_map(|key| source.labels.get(key));
-    let workload = source.owner().and_then(|owner| Some(owner.split_once('/')?.1));
+    let workload = record.owners().last();
+    let workload = workload.map(|(Owner::Workload { name, .. } | Owner::Other { name, .. })| name);
     let mut attributes = vec![
         attribute("service.name", label.or(workload).unwrap_or(&source.pod)),
         attribute("k8s.namespace.name", &source.namespace),
@@ -104,15 +151,20 @@ fn resource(source: &Source, node: &str) -> Resource {
         attribute("k8s.pod.uid", &source.uid),
         attribute("k8s.container.name", &source.container),
         attribute("k8s.node.name", node),
-        attribute("container.image.name", &source.image),
     ];
-    for (kind, name) in source.owners.iter().filter_map(|owner| owner.split_once('/')) {
-        // The owner of a static pod is its node, which is named above.
-        if kind != "Node" {
-            attributes.push(attribute(&format!("k8s.{}.name", kind.to_lowercase()), name));
+    attributes.extend(record.image().map(|image| attribute("container.image.name", image)));
+    for owner in record.owners() {
+        match owner {
+            Owner::Workload { field, name } => {
+                attributes.push(attribute(&format!("k8s.{field}.name"), name));
+            }
+            Owner::Other { kind, name } => {
+                attributes.push(attribute("k8s.owner.kind", kind));
+                attributes.push(attribute("k8s.owner.name", name));
+            }
         }
     }
-    for (key, value) in source.labels.iter() {
+    for (key, value) in record.labels() {
         attributes.push(attribute(&format!("k8s.pod.label.{key}"), value));
     }
     Resource { attributes }

@@ -7,7 +7,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use log_archive::{Archive, Stream, StreamId};
-use metrics::Counter;
 
 use crate::record::Record;
 
@@ -46,12 +45,29 @@ impl Progress {
     }
 }
 
-/// Where the streams of a batch go on once it is delivered.
+/// The streams that a batch is taken from.
+pub(crate) enum Streams {
+    AllBut(BTreeSet<StreamId>),
+    Only(StreamId),
+}
+
 #[derive(Default)]
-pub(crate) struct Mark {
-    positions: Positions,
-    lost_bytes: u64,
+pub(crate) struct Batch {
+    pub(crate) records: Vec<Record>,
+    pub(crate) turns: Vec<Turn>,
     pub(crate) has_more: bool,
+    /// Why a stream cannot be read now.
+    pub(crate) error: Option<String>,
+}
+
+/// One stream's part of a batch.
+pub(crate) struct Turn {
+    pub(crate) stream: StreamId,
+    /// Where it goes on.
+    pub(crate) next: u64,
+    pub(crate) lost_bytes: u64,
+    /// Retention has removed all of the stream.
+    pub(crate) is_removed: bool,
 }
 
 pub(crate) struct Queue {
@@ -59,7 +75,8 @@ pub(crate) struct Queue {
     /// Our index in `progress`.
     sink: usize,
     file: PathBuf,
-    lost_bytes: Counter,
+    /// Where reading goes on in the streams whose position stays behind for a suspect.
+    read_ahead: Positions,
     /// The streams that have lines after their position.
     behind: BTreeMap<StreamId, Stream>,
     last_turn: Option<StreamId>,
@@ -71,18 +88,13 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
-    pub(crate) fn new(
-        progress: Arc<Progress>,
-        sink: usize,
-        file: PathBuf,
-        lost_bytes: Counter,
-    ) -> Self {
+    pub(crate) fn new(progress: Arc<Progress>, sink: usize, file: PathBuf) -> Self {
         let (behind, version) = (BTreeMap::new(), 0);
         Self {
             progress,
             sink,
             file,
-            lost_bytes,
+            read_ahead: Positions::new(),
             behind,
             last_turn: None,
             version,
@@ -92,55 +104,72 @@ impl Queue {
     }
 
     /// The next lines, from the streams in turn, so that a noisy pod delays no other.
-    pub(crate) fn take(&mut self) -> (Vec<Record>, Mark) {
+    pub(crate) fn take(&mut self, streams: &Streams) -> Batch {
         self.refresh();
-        let (mut records, mut mark, mut bytes) = (Vec::new(), Mark::default(), 0);
+        let (mut batch, mut bytes) = (Batch::default(), 0);
+        let held = match streams {
+            Streams::AllBut(held) => held,
+            Streams::Only(id) => {
+                if let Some(stream) = self.behind.get(id) {
+                    self.read_turn(stream, &mut batch);
+                }
+                return batch;
+            }
+        };
+        let others = self.behind.values().filter(|stream| !held.contains(&stream.id));
         let (before, after): (Vec<_>, Vec<_>) =
-            self.behind.values().partition(|stream| Some(stream.id) <= self.last_turn);
+            others.partition(|stream| Some(stream.id) <= self.last_turn);
         for stream in after.into_iter().chain(before) {
             if bytes >= BATCH_BYTES {
-                mark.has_more = true;
+                batch.has_more = true;
                 break;
             }
             self.last_turn = Some(stream.id);
-            let from = self.position(stream.id);
-            let (lines, next, skipped) = match self
-                .progress
-                .archive
-                .read(stream.id, from, TURN_BYTES)
-            {
-                Ok(batch) => (batch.lines, batch.next, batch.skipped),
-                Err(error) if error.kind() == ErrorKind::NotFound => {
-                    (Vec::new(), stream.end, stream.end.saturating_sub(from))
-                }
-                Err(error) => {
-                    logging::debug!(%error, pod = stream.source.pod, "a log cannot be read now");
-                    continue;
-                }
-            };
-            mark.positions.insert(stream.id, next);
-            mark.lost_bytes += skipped;
-            mark.has_more |= from < next && next < stream.end;
-            for line in lines {
-                let source = Arc::clone(&stream.source);
-                let record = Record { stream: stream.id, source, line, with_labels: true };
-                bytes += record.bytes();
-                records.push(record);
-            }
+            let taken = batch.records.len();
+            self.read_turn(stream, &mut batch);
+            bytes += batch.records[taken..].iter().map(Record::bytes).sum::<usize>();
         }
-        (records, mark)
+        batch
     }
 
-    /// Notes that the lines before `mark` are delivered.
-    pub(crate) fn commit(mut self, mark: Mark) -> Self {
-        if mark.lost_bytes > 0 {
-            logging::warn!(bytes = mark.lost_bytes, "logs were removed before they were shipped");
-            self.lost_bytes.inc_by(mark.lost_bytes);
+    fn read_turn(&self, Stream { id, source, end, .. }: &Stream, batch: &mut Batch) {
+        let position = self.position(*id);
+        let from = self.read_ahead.get(id).copied().unwrap_or(position);
+        let mut turn = Turn { stream: *id, next: from, lost_bytes: 0, is_removed: false };
+        match self.progress.archive.read(*id, from, TURN_BYTES) {
+            Ok(read) => {
+                (turn.next, turn.lost_bytes) = (read.next, read.skipped);
+                batch.records.extend(Record::all(*id, source, from, read.lines));
+            }
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                let lost_bytes = end.saturating_sub(position);
+                turn = Turn { next: *end, lost_bytes, is_removed: true, ..turn };
+            }
+            Err(error) => {
+                let (namespace, pod) = (&source.namespace, &source.pod);
+                batch.error = Some(format!("cannot read the log of {namespace}/{pod}: {error}"));
+            }
         }
-        for (id, position) in mark.positions {
+        batch.has_more |= from < turn.next && turn.next < *end;
+        batch.turns.push(turn);
+    }
+
+    /// Moves past these turns. Each comes with where its stream's first suspect was read, if it has
+    /// one: suspects are only in memory, so the saved position stays there.
+    pub(crate) fn commit(mut self, turns: Vec<(Turn, Option<u64>)>) -> Self {
+        for (Turn { stream: id, next, .. }, suspects_from) in turns {
+            match suspects_from {
+                Some(_) => self.read_ahead.insert(id, next),
+                None => self.read_ahead.remove(&id),
+            };
+            let position = suspects_from.unwrap_or(next);
+            if position == self.position(id) {
+                continue;
+            }
             self.progress.advance(self.sink, id, position);
             self.unsaved_since.get_or_insert_with(Instant::now);
-            if self.behind.get(&id).is_some_and(|stream| stream.end <= position) {
+            let is_at_end = |stream: &Stream| stream.end <= position && suspects_from.is_none();
+            if self.behind.get(&id).is_some_and(is_at_end) {
                 self.behind.remove(&id);
             }
         }
@@ -161,7 +190,7 @@ impl Queue {
     fn write(&self) -> io::Result<()> {
         let text = serde_json::to_vec(&self.progress.sinks()[self.sink])?;
         self.file.parent().map(std::fs::create_dir_all).transpose()?;
-        pki::write_atomic(&self.file, &text, 0o600)
+        base::file::write_atomic(&self.file, &text, 0o600)
     }
 
     /// Without a readable file, all that is kept is shipped.

@@ -179,6 +179,6 @@ pub(crate) async fn ship(shared: &Shared, stop: &CancellationToken) {
     let Shared { config, options, logs, .. } = shared;
     // As a follower, so that new lines are noticed at once.
     let _following = (!options.log_sinks.sinks.is_empty()).then(|| logs.changed());
-    let (node, dir) = (&config.node_name, config.data_dir.join("log-sinks"));
-    log_sink::run(&options.log_sinks, &logs.archive, node, &dir, &logs.shipped, stop).await;
+    let (node, dir) = (&config.node_name, &config.data_dir);
+    log_sink::run(&options.log_sinks, &logs.archive, node, dir, &logs.shipped, stop).await;
 }
