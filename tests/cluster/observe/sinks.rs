@@ -1,9 +1,11 @@
 //! `--log-sink`: a real OpenSearch and an OTLP receiver get every line, through outages and crashes.
 
 use std::collections::BTreeSet;
+use std::io::Write as _;
 use std::path::Path;
 use std::process::Command;
 
+use jiff::{SignedDuration, Timestamp};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use tests::cluster::Cluster;
@@ -60,7 +62,6 @@ fn every_line_arrives_once_through_outages_and_kills() {
 
     // Without its positions the node sends all again, and nothing is doubled.
     let positions = cluster.data_dir().join("log-sinks");
-    eventually("positions are saved", || positions.exists().then_some(()));
     cluster.terminate();
     std::fs::remove_dir_all(positions).expect("positions were saved");
     cluster.up_again();
@@ -75,6 +76,120 @@ fn every_line_arrives_once_through_outages_and_kills() {
 
     documents_have_the_fields_that_people_search(&cluster);
     the_receiver_has_every_line(&receiver);
+
+    let mut late = LateLines::start(&cluster);
+    old_indexes_that_take_no_lines_block_none(&mut late);
+    only_a_bad_line_is_dropped(&mut late);
+    lines_wait_while_the_sink_is_at_fault(&mut late);
+}
+
+/// Appends to a running pod's log file, so that a line can have any time.
+struct LateLines<'a> {
+    cluster: &'a Cluster,
+    file: std::fs::File,
+    count: usize,
+}
+
+impl<'a> LateLines<'a> {
+    fn start(cluster: &'a Cluster) -> Self {
+        cluster.kubectl("run late --image=testbox:v1 -- sleep 600");
+        let pod =
+            cluster.eventually_json("pod late", "it runs", |it| it["status"]["phase"] == "Running");
+        let uid = pod["metadata"]["uid"].as_str().unwrap();
+        let path = format!("/var/log/pods/default_late_{uid}/late/0.log");
+        Self { cluster, file: std::fs::File::options().append(true).open(path).unwrap(), count: 0 }
+    }
+
+    fn append(&mut self, time: Timestamp, text: &str) {
+        self.file.write_all(format!("{time:.9} stdout F {text}\n").as_bytes()).unwrap();
+    }
+
+    /// Writes the next numbered line.
+    fn write(&mut self, time: Timestamp) {
+        self.append(time, &format!("line {}", self.count));
+        self.count += 1;
+    }
+
+    fn all_arrive(&self) {
+        has_each_line_once(self.cluster, "late", self.count);
+        status_says(self.cluster, &format!("shipping to {OPENSEARCH}/_bulk\n"));
+    }
+}
+
+fn days_ago(days: i64) -> (Timestamp, String) {
+    let time = Timestamp::now() - SignedDuration::from_hours(24 * days);
+    (time, format!("orchestrator-logs-{}", time.strftime("%Y.%m.%d")))
+}
+
+fn request(cluster: &Cluster, method: &str, path: &str, body: Option<Value>) {
+    let mut curl = cluster.world.command("curl");
+    curl.args(["-sS", "--fail-with-body", "-H", "Content-Type: application/json", "-X", method]);
+    curl.args(body.iter().flat_map(|body| ["-d".to_owned(), body.to_string()]));
+    tests::world::run(curl.arg(format!("{OPENSEARCH}/{path}")));
+}
+
+fn status_says(cluster: &Cluster, words: &str) {
+    let says = || text(&cluster.orchestrator(&["status"])).contains(words);
+    eventually(&format!("status says {words:?}"), || says().then_some(()));
+}
+
+fn old_indexes_that_take_no_lines_block_none(late: &mut LateLines<'_>) {
+    for (days, method, action) in [(3, "PUT", "_block/write"), (4, "POST", "_close")] {
+        let (time, index) = days_ago(days);
+        request(late.cluster, "PUT", &index, None);
+        request(late.cluster, method, &format!("{index}/{action}"), None);
+        late.write(time);
+    }
+    let (time, alias) = days_ago(5);
+    request(
+        late.cluster,
+        "PUT",
+        "rolled",
+        Some(json!({"aliases": {alias: {"is_write_index": false}}})),
+    );
+    late.write(time);
+    late.write(Timestamp::now());
+    late.all_arrive();
+}
+
+/// A keyword has at most 32 KiB.
+fn only_a_bad_line_is_dropped(late: &mut LateLines<'_>) {
+    let (time, index) = days_ago(6);
+    let mappings = json!({"mappings": {"properties": {"message": {"type": "keyword"}}}});
+    request(late.cluster, "PUT", &index, Some(mappings));
+    late.write(time);
+    late.append(time, &"x".repeat(40_000));
+    late.write(time);
+    late.all_arrive();
+    status_says(late.cluster, "_bulk: 1, last of default/late/late at ");
+}
+
+/// The faults concern all new indexes, so that the day may change meanwhile.
+fn lines_wait_while_the_sink_is_at_fault(late: &mut LateLines<'_>) {
+    let template = |template: Value| json!({"index_patterns": ["orchestrator-logs-*"], "priority": 1, "template": template});
+    let shards = |count: u32| json!({"persistent": {"cluster.max_shards_per_node": count}});
+    let pipeline = template(json!({"settings": {"default_pipeline": "gone"}}));
+    let mapping = template(json!({"mappings": {"properties": {"host": {"type": "keyword"}}}}));
+    let cluster = late.cluster;
+    let delete_indexes = || request(cluster, "DELETE", "orchestrator-logs-*", None);
+    for (path, broken, mended, reason) in [
+        ("_cluster/settings", shards(1), shards(1000), "maximum shards open"),
+        ("_index_template/own", pipeline, template(json!({})), "pipeline with id [gone]"),
+        ("_index_template/own", mapping, template(json!({})), "failed to parse field [host]"),
+    ] {
+        request(cluster, "PUT", path, Some(broken));
+        delete_indexes();
+        late.count = 0;
+        (0..3).for_each(|_| late.write(Timestamp::now()));
+        status_says(cluster, reason);
+        request(cluster, "PUT", path, Some(mended));
+        // A wrong mapping stays with the index that was made with it.
+        if reason.contains("[host]") {
+            delete_indexes();
+        }
+        late.all_arrive();
+    }
+    status_says(cluster, "_bulk: 1, last of ");
 }
 
 /// OpenSearch refuses to run as root, and as any other user it could not read the tools' folder. In a

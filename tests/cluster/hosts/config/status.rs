@@ -25,6 +25,13 @@ spec:
   containers: [{name: c, image: "testbox:v1", volumeMounts: [{name: v, mountPath: /v}]}]
   volumes: [{name: v, configMap: {name: absent}}]
 ---
+apiVersion: v1
+kind: Pod
+metadata: {name: escapes}
+spec:
+  restartPolicy: Never
+  containers: [{name: c, image: "testbox:v1", args: [write, /dev/termination-log, "\e[2J", then, exit, "1"]}]
+---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingWebhookConfiguration
 metadata: {name: guard}
@@ -51,6 +58,7 @@ fn status_says_why_a_cluster_is_not_well() {
         "default/too-big: Unschedulable",
         "default/no-image: container c: ErrImageNeverPull",
         "configmap \"absent\" not found",
+        r"exited with 1 (Error: \u{1b}[2J)",
         "Service default/guard has no ready endpoint",
         "kubectl delete validatingwebhookconfiguration guard",
     ];

@@ -9,6 +9,7 @@ mod masters;
 mod node;
 mod objects;
 mod probes;
+mod shipping;
 
 use std::fmt;
 use std::io::{ErrorKind, Write as _};
@@ -68,7 +69,7 @@ pub fn run(args: &args::Data) -> anyhow::Result<ExitCode> {
     let mut lines = match (holder, &record) {
         (None, None) if as_node.is_none() => {
             let text = "holds no cluster; `orchestrator up` makes one, --data-dir names another";
-            writeln!(std::io::stdout(), "{} {text}", data_dir.display())?;
+            print(&format!("{} {text}\n", data_dir.display()))?;
             return Ok(ExitCode::from(NOT_RUNNING));
         }
         (None, _) => vec![Health::Problem.line("up", files::how_to_start())],
@@ -82,6 +83,7 @@ pub fn run(args: &args::Data) -> anyhow::Result<ExitCode> {
             });
             runtime.shutdown_background();
             lines.extend(files::manifests(&data_dir));
+            lines.extend(shipping::all(&data_dir, jiff::Timestamp::now()));
             lines
         }
     };
@@ -95,8 +97,13 @@ pub fn run(args: &args::Data) -> anyhow::Result<ExitCode> {
         Some(_) => ("is not well", ExitCode::FAILURE),
     };
     let (table, log) = (table(&lines), files::log(&data_dir, is_well));
-    write!(std::io::stdout(), "The cluster in {} {verdict}.\n{table}{log}", data_dir.display())?;
+    print(&format!("The cluster in {} {verdict}.\n{table}{log}", data_dir.display()))?;
     Ok(code)
+}
+
+/// All output goes through here, since it quotes pods, users and other servers.
+fn print(text: &str) -> std::io::Result<()> {
+    std::io::stdout().write_all(base::text::printable_lines(text).as_bytes())
 }
 
 fn host(data_dir: &Path, record: Option<&Record>) -> impl Iterator<Item = Line> {
