@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::archive::Archive;
 use crate::catalog::Catalog;
-use crate::found::{Match, Reply};
+use crate::found::{CONTEXT_BYTES_MAX, Match, Reply};
 use crate::query::Search;
 use crate::stream::{Line, Stream, StreamId};
 
 /// What is read of one stream before the next has its turn.
 const TURN_BYTES: usize = 256 << 10;
 /// What one call reads, if it need not stop within a turn.
-const CALL_BYTES: u64 = 1 << 20;
+const CALL_BYTES: u64 = 256 << 10;
 
 /// The place of a search in each stream.
 pub struct Follower {
@@ -29,6 +29,7 @@ struct Cursor {
     next: u64,
     /// The latest lines that were not sent, as context for a match to come.
     before: VecDeque<Line>,
+    before_bytes: usize,
     /// How many lines are still context of the last match.
     after: usize,
 }
@@ -51,6 +52,8 @@ impl Follower {
     /// Reads some of the new lines, and returns the matches among them, with their context.
     pub fn read(&mut self) -> Vec<Reply> {
         self.queue_changes();
+        // A clone has its own cache for the pattern, which is freed with it.
+        let search = self.search.clone();
         let (mut replies, mut bytes) = (Vec::new(), 0);
         while bytes < CALL_BYTES
             && let Some(stream) = self.behind.pop_front()
@@ -61,17 +64,27 @@ impl Follower {
             bytes += batch.next - cursor.next;
             cursor.next = batch.next;
             for line in batch.lines {
-                replies.extend(cursor.reply(&self.search, &stream, line));
+                replies.extend(cursor.reply(&search, &stream, line));
             }
             if cursor.next < stream.end {
                 self.behind.push_back(stream);
             }
         }
+        self.trim_context();
         replies.sort_by_key(|reply| match reply {
             Reply::Match(one) | Reply::Context(one) => Some(one.line.time),
             _ => None,
         });
         replies
+    }
+
+    /// All streams together keep as many earlier lines as one match may have.
+    fn trim_context(&mut self) {
+        let sizes = self.cursors.values().map(|cursor| cursor.before_bytes);
+        if sizes.clone().sum::<usize>() > CONTEXT_BYTES_MAX {
+            let share = CONTEXT_BYTES_MAX / sizes.filter(|bytes| *bytes > 0).count();
+            self.cursors.values_mut().for_each(|cursor| cursor.trim(usize::MAX, share));
+        }
     }
 
     fn queue_changes(&mut self) {
@@ -97,7 +110,7 @@ impl Follower {
 impl Cursor {
     fn reply(&mut self, search: &Search, stream: &Stream, line: Line) -> Option<Reply> {
         if search.matches(&line) {
-            self.after = search.query.context;
+            (self.after, self.before_bytes) = (search.query.context, 0);
             let context = self.before.drain(..).collect();
             return Some(Reply::Match(Box::new(Match::new(stream, line, context))));
         }
@@ -105,10 +118,19 @@ impl Cursor {
             self.after -= 1;
             return Some(Reply::Context(Box::new(Match::new(stream, line, Vec::new()))));
         }
-        self.before.push_back(line);
-        if self.before.len() > search.query.context {
-            self.before.pop_front();
+        if search.query.context > 0 {
+            self.before_bytes += line.bytes();
+            self.before.push_back(line);
+            self.trim(search.query.context, CONTEXT_BYTES_MAX);
         }
         None
+    }
+
+    fn trim(&mut self, lines_max: usize, bytes_max: usize) {
+        while (self.before.len() > lines_max || self.before_bytes > bytes_max)
+            && let Some(oldest) = self.before.pop_front()
+        {
+            self.before_bytes -= oldest.bytes();
+        }
     }
 }

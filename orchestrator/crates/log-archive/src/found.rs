@@ -5,11 +5,14 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::budget::Reservation;
 use crate::histogram::Histogram;
 use crate::stream::{Line, Stream, StreamId, nanoseconds};
 
 /// The matches of one search take no more memory than this, whatever its limit.
 const BYTES_MAX: usize = 32 << 20;
+/// Of the context on one side of a match.
+pub(crate) const CONTEXT_BYTES_MAX: usize = 1 << 20;
 
 /// A line that matches, with its neighbours.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,7 +68,7 @@ pub type Key = (i64, StreamId, u64);
 /// The newest matches so far.
 #[derive(Debug)]
 pub struct Found {
-    matches: BTreeMap<Key, Match>,
+    matches: BTreeMap<Key, Box<Match>>,
     limit: usize,
     bytes: usize,
     /// The newest match that is left out. All older ones are too, so the result has no hole.
@@ -109,8 +112,8 @@ impl Match {
 
     fn bytes(&self) -> usize {
         let names = [&self.node, &self.namespace, &self.pod, &self.uid, &self.container];
-        let context = self.context.iter().map(|line| size_of::<Line>() + line.text.len());
-        let own = size_of::<Self>() + self.line.text.len();
+        let context = self.context.iter().map(Line::bytes);
+        let own = size_of::<Self>() + self.line.bytes();
         own + names.map(String::len).into_iter().chain(context).sum::<usize>()
     }
 }
@@ -128,7 +131,7 @@ impl Found {
             return;
         }
         self.bytes += one.bytes();
-        self.bytes -= self.matches.insert(key, one).map_or(0, |same| same.bytes());
+        self.bytes -= self.matches.insert(key, Box::new(one)).map_or(0, |same| same.bytes());
         while self.matches.len() > self.limit || (self.bytes > BYTES_MAX && self.matches.len() > 1)
         {
             self.drop_oldest();
@@ -148,14 +151,24 @@ impl Found {
         self.floor
     }
 
-    /// The memory that the matches take.
-    pub fn bytes(&self) -> usize {
-        self.bytes
+    /// Leaves out the oldest matches until `memory` covers the others. Returns false if not even
+    /// the newest is left.
+    pub fn fit_into(&mut self, memory: &mut Reservation) -> bool {
+        let was_empty = self.matches.is_empty();
+        while !memory.resize(self.bytes) {
+            self.drop_oldest();
+        }
+        was_empty || !self.matches.is_empty()
+    }
+
+    /// The key of the oldest match.
+    pub fn oldest(&self) -> Option<Key> {
+        self.matches.keys().next().copied()
     }
 
     /// The matches, the oldest first.
     pub fn into_matches(self) -> Vec<Match> {
-        self.matches.into_values().collect()
+        self.matches.into_values().map(|one| *one).collect()
     }
 
     pub(crate) fn wants(&self, key: Key) -> bool {

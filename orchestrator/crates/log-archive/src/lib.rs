@@ -11,7 +11,8 @@
 //!
 //! Reading order: `stream` has the words, `records` and `level` parse, `block` and `segment` are the
 //! format on disk. `tail` follows one container's files, `writer` all of them, and `catalog` is what
-//! readers see. `query`, `search`, `found`, `histogram` and `follow` make up the search.
+//! readers see. `query`, `search`, `found`, `histogram` and `follow` make up the search, and
+//! `budget` bounds the memory of all searches.
 //!
 //! Nothing here is async or runs by itself: the kubelet calls [`Archive::maintain`].
 
@@ -30,10 +31,12 @@ mod search;
 mod found;
 mod histogram;
 mod follow;
+mod budget;
 #[cfg(test)]
 mod tests;
 
 pub use archive::{Archive, Run};
+pub use budget::{Budget, Reservation, Reserved};
 pub use follow::Follower;
 pub use found::{Found, Key, Match, Reply};
 pub use histogram::Histogram;

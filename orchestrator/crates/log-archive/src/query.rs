@@ -8,11 +8,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::Level;
 use crate::block::Block;
+use crate::found::Key;
 use crate::stream::{Line, Source, nanoseconds};
 use api::LabelSelector;
 
 /// The bound of a compiled pattern, and of its cache on each thread. `\w{64}` takes most of it.
 const PATTERN_BYTES_MAX: usize = 4 << 20;
+/// Nearly all patterns that people write take less.
+const SMALL_PATTERN_BYTES: usize = 512 << 10;
 
 /// A search. An empty text selects all.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -42,6 +45,8 @@ pub struct Query {
     pub since: Option<i64>,
     /// The last time.
     pub until: Option<i64>,
+    /// Only matches before this one, which was the oldest of the page before.
+    pub before: Option<Key>,
     /// The lines of its stream that come with a match, before it and after it.
     pub context: usize,
     /// The number of matches.
@@ -69,8 +74,16 @@ pub struct Search {
     pub(crate) times: RangeInclusive<i64>,
     selector: LabelSelector,
     pattern: Option<Regex>,
+    weight: usize,
     /// The pattern means the same within a block as on a line alone.
     scans_blocks: bool,
+}
+
+impl Query {
+    /// Whether a match belongs to the page that is asked for, or to an older one.
+    pub fn reaches(&self, key: Key) -> bool {
+        self.before.is_none_or(|before| key < before)
+    }
 }
 
 impl Search {
@@ -79,15 +92,26 @@ impl Search {
         let selector = LabelSelector::parse(&query.label_selector).map_err(|it| it.message)?;
         let mut pattern = RegexBuilder::new(&query.grep);
         pattern.case_insensitive(query.ignore_case).multi_line(true).crlf(true);
-        pattern.size_limit(PATTERN_BYTES_MAX).dfa_size_limit(PATTERN_BYTES_MAX);
-        let pattern = (!query.grep.is_empty()).then(|| pattern.build()).transpose();
+        pattern.dfa_size_limit(PATTERN_BYTES_MAX);
+        let mut build = |bytes| (!query.grep.is_empty()).then(|| pattern.size_limit(bytes).build());
+        let (pattern, weight) = match build(SMALL_PATTERN_BYTES).transpose() {
+            Err(regex::Error::CompiledTooBig(_)) => {
+                (build(PATTERN_BYTES_MAX).transpose(), PATTERN_BYTES_MAX / SMALL_PATTERN_BYTES)
+            }
+            small => (small, 1),
+        };
         let pattern = pattern.map_err(|error| format!("grep: {error}"))?;
         let clears_flag =
             |group: &str| group.split([':', ')']).next().is_some_and(|flags| flags.contains('-'));
         let scans_blocks = ![r"\A", r"\z", r"\r"].iter().any(|it| query.grep.contains(it))
             && !query.grep.split("(?").skip(1).any(clears_flag);
         let times = query.since.unwrap_or(i64::MIN)..=query.until.unwrap_or(i64::MAX);
-        Ok(Self { query, times, selector, pattern, scans_blocks })
+        Ok(Self { query, times, selector, pattern, weight, scans_blocks })
+    }
+
+    /// For how many ordinary searches it counts, by the size of its pattern.
+    pub fn weight(&self) -> usize {
+        self.weight
     }
 
     /// What it was made of.

@@ -16,7 +16,7 @@ use crate::archive::{Archive, lock};
 use crate::block::Block;
 use crate::catalog::Place;
 use crate::follow::Follower;
-use crate::found::{Found, Match};
+use crate::found::{CONTEXT_BYTES_MAX, Found, Match};
 use crate::histogram::Histogram;
 use crate::query::Search;
 use crate::segment::Reader;
@@ -179,20 +179,40 @@ impl Scan<'_> {
             self.neighbours(&mut later, false, (last + 1 + around).saturating_sub(lines), reader);
         for &index in matches.iter().rev() {
             let head = &block.heads[index];
-            if !lock(&self.found).wants((head.time, stream.id, head.position)) {
+            let key = (head.time, stream.id, head.position);
+            if !self.search.query.reaches(key) || !lock(&self.found).wants(key) {
                 continue;
             }
-            let inside = index.saturating_sub(around)..lines.min(index + 1 + around);
-            let before = before.iter().take(around.saturating_sub(index)).rev().cloned();
-            let after = after.iter().take(index + 1 + around - inside.end).cloned();
-            let inside = inside.filter(|other| *other != index).map(|other| block.line(other));
-            let one =
-                Match::new(stream, block.line(index), before.chain(inside).chain(after).collect());
+            let line = |index| block.line(index);
+            let mut context =
+                self.context(&mut (0..index).rev().map(line).chain(before.iter().cloned()));
+            context.reverse();
+            context.extend(
+                self.context(&mut (index + 1..lines).map(line).chain(after.iter().cloned())),
+            );
+            context.shrink_to_fit();
+            let one = Match::new(stream, line(index), context);
             lock(&self.found).insert(one);
         }
     }
 
-    /// Up to `count` lines of the blocks before a block or after it, the nearest first.
+    /// The context on one side of a match, from the lines there, the nearest first.
+    fn context(&self, nearest: &mut dyn Iterator<Item = Line>) -> Vec<Line> {
+        let mut bytes = 0;
+        let fits = |line: &Line| {
+            bytes += line.bytes();
+            bytes <= CONTEXT_BYTES_MAX
+        };
+        let lines = nearest.take(self.search.query.context).take_while(fits).collect();
+        if bytes > CONTEXT_BYTES_MAX {
+            let text = "the context of a match is cut at 1 MiB: select those lines by their time";
+            lock(&self.problem).get_or_insert_with(|| text.to_owned());
+        }
+        lines
+    }
+
+    /// Up to `count` lines of the blocks before a block or after it, the nearest first. It stops
+    /// once they are more than a context takes.
     fn neighbours(
         &self,
         places: &mut dyn Iterator<Item = &Place>,
@@ -202,6 +222,7 @@ impl Scan<'_> {
     ) -> Vec<Line> {
         let mut lines = Vec::new();
         while lines.len() < count
+            && lines.iter().map(Line::bytes).sum::<usize>() <= CONTEXT_BYTES_MAX
             && let Some(block) = places.next().and_then(|it| self.read(it, reader, &|_| true))
         {
             let all = block.heads.len();

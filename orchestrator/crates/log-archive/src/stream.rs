@@ -178,6 +178,18 @@ impl<'a> FromIterator<(&'a str, &'a str)> for Labels {
     }
 }
 
+impl Line {
+    /// What it takes in memory, or as JSON if that is more: a control character has six bytes there.
+    pub(crate) fn bytes(&self) -> usize {
+        let escape = |byte: u8| match byte {
+            b'"' | b'\\' => 1,
+            ..b' ' => 5,
+            _ => 0,
+        };
+        size_of::<Self>() + self.text.len() + self.text.bytes().map(escape).sum::<usize>()
+    }
+}
+
 impl Output {
     /// `stdout` or `stderr`.
     pub fn name(self) -> &'static str {

@@ -386,3 +386,50 @@ fn a_follower_gets_each_new_match_once_also_of_new_and_deleted_pods() {
     assert_eq!(read(), [206, 207, 208, 108]);
     assert!(read().is_empty());
 }
+
+#[test]
+fn context_is_bounded_for_a_match_and_for_all_streams_of_a_follower() {
+    let mut node = Node::new(Retention::default());
+    let wide = || Query { follow: true, context: 100, ..query("ERROR") };
+    let mut follower = node.search(wide()).follower;
+    for pod in ["a", "b", "c"] {
+        node.announce(pod, false);
+        // Each takes 96 kB as JSON.
+        node.write_records(pod, vec![format!("stdout F {}", "\0".repeat(16_000)); 20]);
+    }
+    while follower.read().is_empty() && follower.is_behind() {}
+    ["a", "b", "c"].into_iter().for_each(|pod| node.write(pod, 7..8));
+    let mut json = Vec::new();
+    follower.read().iter().for_each(|reply| reply.write(&mut json));
+    assert!((500_000..1 << 20).contains(&json.len()), "{}", json.len());
+
+    let Outcome { found, problem, .. } = node.search(wide());
+    assert_eq!(Vec::from_iter(found.into_matches().iter().map(|it| it.context.len())), [10; 3]);
+    assert!(problem.is_some_and(|text| text.contains("context")));
+    let weight = |pattern| Search::new(query(pattern)).expect("sound").weight();
+    assert_eq!(["", r"\w+=\d+", r"\w{30}"].map(weight), [1, 1, 8]);
+}
+
+#[test]
+fn pages_shrink_to_the_budget_and_give_each_line_once_even_of_one_instant() {
+    let mut node = Node::new(Retention::default());
+    for number in 0..1000 {
+        node.now -= SECOND / 1000;
+        node.write("a", number..number + 1);
+    }
+    node.announce("a", true);
+    let (budget, mut before, mut pages, mut unread) = (Budget::new(150_000), None, vec![], vec![]);
+    while pages.is_empty() || before.is_some() {
+        let mut found = node.search(Query { before, ..query("") }).found;
+        let mut memory = budget.reservation();
+        assert!(found.fit_into(&mut memory));
+        unread.push(memory);
+        before = found.floor().and(found.oldest());
+        pages.push(numbers(found.into_matches().iter().map(|one| &one.line)));
+    }
+    assert!(pages[0].len() > 2 * pages[1].len());
+    assert!(pages.into_iter().rev().flatten().eq(0..1000));
+    assert!(!budget.reservation().resize(150_000));
+    drop(unread);
+    assert!(budget.reservation().resize(150_000));
+}

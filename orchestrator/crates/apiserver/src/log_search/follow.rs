@@ -15,14 +15,12 @@ use tokio::time::{Instant, sleep_until};
 use super::node::{self, Merged, Replies};
 use super::{Answer, render};
 use crate::dispatch::Server;
-use log_archive::{Query, Reply, nanoseconds};
+use log_archive::{Query, Reply, Reservation, Reserved, nanoseconds};
 
 /// Between two looks for nodes that are not followed.
 const RETRY: Duration = Duration::from_secs(2);
 /// The most matches that a node makes up for.
 const CATCH_UP_MAX: usize = 10_000;
-/// Events that are ready go out together, up to so many.
-const BATCH_MAX: usize = 64;
 
 pub(super) struct Follow {
     server: Arc<Server>,
@@ -42,10 +40,15 @@ struct Node {
     is_reported: bool,
 }
 
+/// Events that were ready together, with the memory of their replies.
+type Piece = Reserved<Vec<Arc<Reservation>>>;
+
 enum Event {
     /// Its stored matches, why they are incomplete, and the rest of its answer.
     Connected(Box<(Merged, Option<String>, Replies)>),
-    Reply(Reply),
+    /// A piece of those stored matches.
+    Stored(Reserved<Arc<Reservation>>),
+    Reply(Reply, Reservation),
     Lost(String),
 }
 
@@ -69,8 +72,8 @@ impl Follow {
     }
 
     async fn next(&mut self) -> Bytes {
-        let mut piece = Vec::new();
-        while piece.is_empty() {
+        let mut piece = Reserved(Vec::new(), Vec::new());
+        while piece.0.is_empty() {
             let event = tokio::select! {
                 Some(event) = self.events.next() => event,
                 () = sleep_until(self.retry) => {
@@ -79,23 +82,31 @@ impl Follow {
                 }
             };
             self.handle(event, &mut piece);
-            for _ in 1..BATCH_MAX {
+            while (1..render::PIECE_BYTES).contains(&piece.0.len()) {
                 let Some(Some(event)) = self.events.next().now_or_never() else { break };
                 self.handle(event, &mut piece);
             }
         }
-        piece.into()
+        Bytes::from_owner(piece)
     }
 
-    fn handle(&mut self, (name, event): (String, Event), out: &mut Vec<u8>) {
+    fn handle(&mut self, (name, event): (String, Event), Reserved(out, held): &mut Piece) {
         let Some(node) = self.nodes.get_mut(&name) else { return };
         match event {
-            Event::Reply(Reply::Match(one)) => {
+            Event::Reply(Reply::Match(one), memory) => {
                 node.since = node.since.max(nanoseconds(one.line.time).saturating_add(1));
-                out.extend(render::followed(&one, false));
+                render::followed(out, &one, false);
+                held.push(Arc::new(memory));
             }
-            Event::Reply(Reply::Context(one)) => out.extend(render::followed(&one, true)),
-            Event::Reply(_) => {}
+            Event::Reply(Reply::Context(one), memory) => {
+                render::followed(out, &one, true);
+                held.push(Arc::new(memory));
+            }
+            Event::Reply(..) => {}
+            Event::Stored(Reserved(lines, memory)) => {
+                out.extend(lines);
+                held.push(memory);
+            }
             Event::Lost(why) => {
                 node.is_active = false;
                 if !std::mem::replace(&mut node.is_reported, true) {
@@ -103,7 +114,7 @@ impl Follow {
                 }
             }
             Event::Connected(answer) => {
-                let (Merged { found, .. }, problem, replies) = *answer;
+                let (Merged { found, memory, .. }, problem, replies) = *answer;
                 if std::mem::take(&mut node.is_reported) {
                     out.extend(render::reachable(&name));
                 }
@@ -113,8 +124,10 @@ impl Follow {
                 let matches = found.into_matches();
                 let newest = matches.last().map(|one| nanoseconds(one.line.time).saturating_add(1));
                 node.since = newest.unwrap_or(node.since);
-                render::matches(matches, ()).for_each(|piece| out.extend(piece));
-                self.events.push(replies_of(name, replies));
+                let later = replies_of(name.clone(), replies);
+                let stored = render::matches(matches, memory);
+                let stored = stored.map(move |piece| (name.clone(), Event::Stored(piece)));
+                self.events.push(stream::iter(stored).chain(later).boxed());
             }
         }
     }
@@ -130,7 +143,7 @@ impl Follow {
             let (server, since) = (Arc::clone(&self.server), Some(node.since));
             let query = Query { since, limit: CATCH_UP_MAX, histogram: None, ..self.query.clone() };
             let connect = async move {
-                let merged = Mutex::new(Merged::new(&query));
+                let merged = Mutex::new(Merged::new(&server, &query));
                 let answer = node::ask(&server, &name, &query, &merged).await;
                 let merged = merged.into_inner().unwrap_or_else(PoisonError::into_inner);
                 let connected =
@@ -148,7 +161,7 @@ fn replies_of(name: String, replies: Replies) -> BoxStream<'static, (String, Eve
     let events = stream::unfold(Some(replies), |replies| async move {
         let mut replies = replies?;
         Some(match replies.next().await {
-            Ok(reply) => (Event::Reply(reply), Some(replies)),
+            Ok((reply, memory)) => (Event::Reply(reply, memory), Some(replies)),
             Err(why) => (Event::Lost(why), None),
         })
     });

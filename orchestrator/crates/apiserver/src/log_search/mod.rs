@@ -12,6 +12,7 @@ mod render;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
@@ -25,21 +26,24 @@ use self::follow::Follow;
 use self::node::{Merged, Replies};
 use super::audit::AuditRecord;
 use super::dispatch::Server;
+use super::kubelets;
 use super::peer::Peer;
 use super::respond::{self, Body};
 use super::route::{self, Route, Target};
-use super::{kubelets, pools};
 use api::kinds::POD;
 use api::rbac::Attributes;
 use api::{Key, Status};
-use log_archive::{Query, nanoseconds};
+use log_archive::{Budget, Query, nanoseconds};
 
 pub(super) const PATH: &str = "/orchestrator/v1/logs";
 /// Searches that ask the nodes at a time. Others wait for their turn, and then get a 429.
 const SEARCHES_MAX: usize = 8;
 const TURN_TIMEOUT: Duration = Duration::from_secs(15);
-/// Of all results that their clients have yet to read.
-const UNREAD_KIB_MAX: usize = 256 << 10;
+/// Of all results, from their first match until their clients have read them. A search that finds
+/// no room gives fewer matches.
+const RESULTS_BYTES_MAX: usize = 96 << 20;
+/// Of the kubelets' replies that are arriving, or that followers have yet to read.
+const REPLIES_BYTES_MAX: usize = 64 << 20;
 /// The kubelets that one search asks at a time.
 const AT_ONCE: usize = 128;
 /// For all kubelets together.
@@ -48,13 +52,14 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
 /// The limits of all searches together.
 pub(crate) struct Limits {
     searches: Semaphore,
-    unread: Arc<Semaphore>,
+    results: Budget,
+    replies: Budget,
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        let unread = Arc::new(Semaphore::new(UNREAD_KIB_MAX));
-        Self { searches: Semaphore::new(SEARCHES_MAX), unread }
+        let [results, replies] = [RESULTS_BYTES_MAX, REPLIES_BYTES_MAX].map(Budget::new);
+        Self { searches: Semaphore::new(SEARCHES_MAX), results, replies }
     }
 }
 
@@ -98,16 +103,15 @@ async fn search(server: Arc<Server>, query: Query) -> Result<Body, Status> {
     let slot = server.pools.long_running_permit()?;
     let began = nanoseconds(Timestamp::now());
     let (merged, answers) = ask_all(&server, &query).await?;
-    let memory = pools::take(&server.log_searches.unread, merged.found.bytes() >> 10)?;
     let mut notes = Vec::new();
     for (node, answer) in &answers {
         let problem = answer.as_ref().map_or_else(Some, |(problem, _)| problem.as_ref());
         notes.extend(problem.map(|problem| render::unreachable(node, problem)));
     }
-    let Merged { found, histogram } = merged;
+    let Merged { found, histogram, memory } = merged;
     let histogram = histogram.map(|counts| render::histogram(counts, &query, began));
-    notes.push(render::end(found.floor().is_some()));
-    let lines = render::matches(found.into_matches(), memory);
+    notes.push(render::end(&found));
+    let lines = render::matches(found.into_matches(), memory).map(Bytes::from_owner);
     let stored = stream::iter(histogram.into_iter().chain(lines).chain(notes));
     let (stop, no_quorum) = (server.stop.clone(), server.quorum.lost());
     let end = async move { stop.run_until_cancelled(no_quorum).await };
@@ -128,7 +132,9 @@ async fn ask_all(server: &Server, query: &Query) -> Result<(Merged, Vec<Answer>)
     let turn = timeout(TURN_TIMEOUT, server.log_searches.searches.acquire()).await;
     let _turn =
         turn.map_err(|_| Status::too_many_requests("too many searches of logs are running", 1))?;
-    let (merged, deadline) = (Mutex::new(Merged::new(query)), Instant::now() + SEARCH_TIMEOUT);
+    query::compile(query)?;
+    let (merged, deadline) =
+        (Mutex::new(Merged::new(server, query)), Instant::now() + SEARCH_TIMEOUT);
     let ask = |node: String| {
         let merged = &merged;
         async move {

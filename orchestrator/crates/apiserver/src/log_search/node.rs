@@ -13,9 +13,10 @@ use crate::dispatch::Server;
 use crate::respond::{self, Body};
 use api::Key;
 use api::kinds::NODE;
-use log_archive::{Found, Histogram, Query, Reply};
+use log_archive::{Budget, Found, Histogram, Query, Reply, Reservation};
 
 pub(super) const LATE: &str = "the kubelet has not answered in time";
+const NO_MEMORY: &str = "other searches take the memory that its long lines need: try again";
 /// A kubelet that searches or follows sends heartbeats in between.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// Of one match with its context.
@@ -26,6 +27,8 @@ const REFUSAL_BYTES_MAX: usize = 4096;
 pub(super) struct Merged {
     pub(super) found: Found,
     pub(super) histogram: Option<Histogram>,
+    /// Covers `found`.
+    pub(super) memory: Reservation,
 }
 
 /// A kubelet's answer, as it arrives.
@@ -33,11 +36,17 @@ pub(super) struct Replies {
     node: String,
     body: Body,
     unread: Bytes,
+    budget: Budget,
 }
 
 impl Merged {
-    pub(super) fn new(query: &Query) -> Self {
-        Self { found: Found::new(query.limit), histogram: query.histogram.map(Histogram::new) }
+    pub(super) fn new(server: &Server, query: &Query) -> Self {
+        let memory = server.log_searches.results.reservation();
+        Self {
+            found: Found::new(query.limit),
+            histogram: query.histogram.map(Histogram::new),
+            memory,
+        }
     }
 }
 
@@ -50,12 +59,21 @@ pub(super) async fn ask(
     merged: &Mutex<Merged>,
 ) -> Result<(Option<String>, Replies), String> {
     let body = timeout(SILENCE_MAX, post(server, node, query)).await.map_err(|_| LATE)??;
-    let mut replies = Replies { node: node.to_owned(), body, unread: Bytes::new() };
+    let budget = server.log_searches.replies.clone();
+    let mut replies = Replies { node: node.to_owned(), body, unread: Bytes::new(), budget };
     loop {
-        let reply = replies.next().await?;
+        let (reply, _memory) = replies.next().await?;
         let mut merged = merged.lock().unwrap_or_else(PoisonError::into_inner);
         match reply {
-            Reply::Match(one) => merged.found.insert(*one),
+            // A kubelet of an earlier release knows only the time at which a page ends.
+            Reply::Match(one) if !query.reaches(one.key(&one.line)) => {}
+            Reply::Match(one) => {
+                let Merged { found, memory, .. } = &mut *merged;
+                found.insert(*one);
+                if !found.fit_into(memory) {
+                    return Err(NO_MEMORY.to_owned());
+                }
+            }
             Reply::Histogram(own) => merged.histogram.iter_mut().for_each(|all| all.merge(&own)),
             Reply::End { floor, problem } => {
                 merged.found.raise_floor(floor);
@@ -91,18 +109,19 @@ async fn post(server: &Server, node: &str, query: &Query) -> Result<Body, String
 }
 
 impl Replies {
-    /// The next reply. A kubelet ends no answer before all that was asked for.
-    pub(super) async fn next(&mut self) -> Result<Reply, String> {
-        let line = self.line().await?;
+    /// The next reply, with the memory for it. A kubelet ends no answer before all that was asked for.
+    pub(super) async fn next(&mut self) -> Result<(Reply, Reservation), String> {
+        let mut memory = self.budget.reservation();
+        let line = self.line(&mut memory).await?;
         let reply = Reply::parse(&line);
         let mut reply = reply.map_err(|why| format!("the kubelet's answer is malformed: {why}"))?;
         if let Reply::Match(one) | Reply::Context(one) = &mut reply {
             one.node.clone_from(&self.node);
         }
-        Ok(reply)
+        Ok((reply, memory))
     }
 
-    async fn line(&mut self) -> Result<Vec<u8>, String> {
+    async fn line(&mut self, memory: &mut Reservation) -> Result<Vec<u8>, String> {
         let mut line = Vec::new();
         loop {
             let end = memchr::memchr(b'\n', &self.unread);
@@ -111,6 +130,9 @@ impl Replies {
             );
             if line.len() > REPLY_BYTES_MAX {
                 return Err("a match is too large: ask for less context".to_owned());
+            }
+            if !memory.resize(line.len()) {
+                return Err(NO_MEMORY.to_owned());
             }
             if end.is_some() {
                 return Ok(line);

@@ -2,15 +2,16 @@
 
 use crate::route;
 use api::Status;
-use log_archive::{Query, Search, nanoseconds};
+use log_archive::{Key, Query, Search, nanoseconds};
 
 const LIMIT_DEFAULT: usize = 1000;
 const LIMIT_MAX: usize = 1_000_000;
 const CONTEXT_MAX: usize = 100;
 const BUCKETS_MAX: usize = 1000;
 const GREP_BYTES_MAX: usize = 4096;
+const SELECTOR_BYTES_MAX: usize = 8192;
 
-/// Reads and checks them.
+/// Reads and checks them, but compiles neither pattern nor selector.
 pub(super) fn parse(parameters: &route::Query) -> Result<Query, Status> {
     let text = |name| parameters.get(name).unwrap_or_default().to_owned();
     let number = |name, max| {
@@ -23,6 +24,9 @@ pub(super) fn parse(parameters: &route::Query) -> Result<Query, Status> {
         let read = |text| api::time::parse(text).map(nanoseconds).ok_or_else(refuse);
         parameters.get(name).map(read).transpose()
     };
+    let refuse = || Status::bad_request("continue must be the value from the end of an answer");
+    let before =
+        parameters.get("continue").map(|it| parse_token(it).ok_or_else(refuse)).transpose()?;
     let query = Query {
         grants: None,
         namespace: text("namespace"),
@@ -35,12 +39,16 @@ pub(super) fn parse(parameters: &route::Query) -> Result<Query, Status> {
         ignore_case: parameters.get("ignoreCase").is_some() && parameters.flag("ignoreCase"),
         level: parameters.get("level").map(str::parse).transpose().map_err(Status::bad_request)?,
         since: time("sinceTime")?,
-        until: time("untilTime")?,
+        until: time("untilTime")?.into_iter().chain(before.map(|(time, ..)| time)).min(),
+        before,
         context: number("context", CONTEXT_MAX)?.unwrap_or(0),
         limit: number("limit", LIMIT_MAX)?.unwrap_or(LIMIT_DEFAULT),
         histogram: number("histogram", BUCKETS_MAX)?.filter(|buckets| *buckets > 0),
         follow: parameters.get("follow").is_some() && parameters.flag("follow"),
     };
+    if query.follow && before.is_some() {
+        return Err(Status::bad_request("at most one of follow and continue may be specified"));
+    }
     if query.follow && query.until.is_some() {
         return Err(Status::bad_request("at most one of follow and untilTime may be specified"));
     }
@@ -50,8 +58,26 @@ pub(super) fn parse(parameters: &route::Query) -> Result<Query, Status> {
     if query.grep.len() > GREP_BYTES_MAX {
         return Err(Status::bad_request(format!("grep may have at most {GREP_BYTES_MAX} bytes")));
     }
-    Search::new(query.clone()).map_err(Status::bad_request)?;
+    if query.label_selector.len() > SELECTOR_BYTES_MAX {
+        let text = format!("labelSelector may have at most {SELECTOR_BYTES_MAX} bytes");
+        return Err(Status::bad_request(text));
+    }
     Ok(query)
+}
+
+/// The value of `continue` that asks for the matches before this one.
+pub(super) fn token((time, stream, position): Key) -> String {
+    format!("{time}.{stream}.{position}")
+}
+
+fn parse_token(text: &str) -> Option<Key> {
+    let mut parts = text.splitn(3, '.');
+    Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))
+}
+
+/// Fails if the pattern or the selector is malformed.
+pub(super) fn compile(query: &Query) -> Result<(), Status> {
+    Search::new(query.clone()).map(drop).map_err(Status::bad_request)
 }
 
 #[cfg(test)]
@@ -71,10 +97,11 @@ mod tests {
             ("sinceTime=1h", "sinceTime must be a time"),
             ("grep=(", "unclosed group"),
             ("labelSelector=a%20b", "unable to parse requirement"),
+            ("continue=1.2", "continue must be"),
             ("owner=web", "Deployment/web"),
             ("follow=true&untilTime=2026-01-01T00:00:00Z", "at most one of"),
         ] {
-            let refusal = parsed(text).expect_err(text);
+            let refusal = parsed(text).and_then(|query| compile(&query)).expect_err(text);
             assert!(refusal.code == 400 && refusal.message.contains(message), "{refusal}");
         }
     }

@@ -1,16 +1,17 @@
 //! The lines of JSON that a client gets.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use log_archive::{Histogram, Level, Line, Match, Query};
+use log_archive::{Found, Histogram, Level, Line, Match, Query, Reservation, Reserved};
 
 const NANOS_PER_MILLI: i64 = 1_000_000;
 /// Lines go out in pieces of about this size.
-const PIECE_BYTES: usize = 64 << 10;
+pub(super) const PIECE_BYTES: usize = 64 << 10;
 
 #[derive(Serialize)]
 #[serde(tag = "type", rename = "line", rename_all = "camelCase")]
@@ -32,9 +33,12 @@ struct Rendered<'a> {
     gone: bool,
 }
 
-/// The matches and their context in the order of time, each line once. `held` is dropped after the
-/// last piece.
-pub(super) fn matches(matches: Vec<Match>, held: impl Send) -> impl Iterator<Item = Bytes> + Send {
+/// The matches and their context in the order of time, each line once. `memory` is held until the
+/// last piece is sent.
+pub(super) fn matches(
+    matches: Vec<Match>,
+    memory: Reservation,
+) -> impl Iterator<Item = Reserved<Arc<Reservation>>> + Send {
     // The index of a match, and for a line of its context that one's.
     let mut order = BTreeMap::new();
     for (index, one) in matches.iter().enumerate() {
@@ -43,25 +47,23 @@ pub(super) fn matches(matches: Vec<Match>, held: impl Send) -> impl Iterator<Ite
             order.entry(one.key(line)).or_insert((index, Some(nth)));
         }
     }
-    let mut order = order.into_values();
+    let (mut order, memory) = (order.into_values(), Arc::new(memory));
     std::iter::from_fn(move || {
-        let (_held, mut piece) = (&held, Vec::new());
+        let mut piece = Vec::new();
         while piece.len() < PIECE_BYTES
             && let Some((index, nth)) = order.next()
         {
             let one = &matches[index];
             line(&mut piece, one, nth.map_or(&one.line, |nth| &one.context[nth]), nth.is_some());
         }
-        (!piece.is_empty()).then(|| piece.into())
+        (!piece.is_empty()).then(|| Reserved(piece, Arc::clone(&memory)))
     })
 }
 
 /// A line that a follower gets, after the context that precedes it.
-pub(super) fn followed(one: &Match, is_context: bool) -> Bytes {
-    let mut piece = Vec::new();
-    one.context.iter().for_each(|before| line(&mut piece, one, before, true));
-    line(&mut piece, one, &one.line, is_context);
-    piece.into()
+pub(super) fn followed(out: &mut Vec<u8>, one: &Match, is_context: bool) {
+    one.context.iter().for_each(|before| line(out, one, before, true));
+    line(out, one, &one.line, is_context);
 }
 
 fn line(out: &mut Vec<u8>, of: &Match, line: &Line, context: bool) {
@@ -104,8 +106,12 @@ pub(super) fn reachable(node: &str) -> Bytes {
     note(&json!({"type": "reachable", "node": node}))
 }
 
-pub(super) fn end(truncated: bool) -> Bytes {
-    note(&json!({"type": "end", "truncated": truncated}))
+pub(super) fn end(found: &Found) -> Bytes {
+    let mut end = json!({"type": "end", "truncated": found.floor().is_some()});
+    if let Some(oldest) = found.floor().and(found.oldest()) {
+        end["continue"] = super::query::token(oldest).into();
+    }
+    note(&end)
 }
 
 fn note(value: &Value) -> Bytes {

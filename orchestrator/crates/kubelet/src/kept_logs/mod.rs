@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
@@ -45,8 +45,7 @@ pub(crate) struct KeptLogs {
     /// Asks for a pass.
     due: Notify,
     changed: watch::Sender<()>,
-    searches: Arc<Semaphore>,
-    followers: Arc<Semaphore>,
+    searches: search::Limits,
 }
 
 impl KeptLogs {
@@ -66,8 +65,7 @@ impl KeptLogs {
             inotify: Inotify::new(),
             due: Notify::new(),
             changed: watch::Sender::new(()),
-            searches: Arc::new(Semaphore::new(search::SEARCHES_MAX)),
-            followers: Arc::new(Semaphore::new(search::FOLLOWERS_MAX)),
+            searches: search::Limits::default(),
         }
     }
 

@@ -12,22 +12,55 @@ use http::StatusCode;
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use tokio::sync::mpsc::Sender;
-use tokio::sync::watch;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::time::timeout;
 
 use crate::Shared;
 use crate::worker::run_blocking;
-use log_archive::{Follower, Outcome, Query, Reply, Search};
+use log_archive::{Budget, Follower, Outcome, Query, Reply, Reserved, Search};
 
-/// Further searches wait for their turn.
-pub(super) const SEARCHES_MAX: usize = 2;
-/// Each holds one of the server's connections.
-pub(super) const FOLLOWERS_MAX: usize = 64;
+/// Further searches wait for their turn. A turn lasts until the matches are sent.
+const SEARCHES_MAX: usize = 2;
+/// Each holds one of the server's connections, and its pattern.
+const FOLLOWERS_MAX: usize = 64;
+const COMPILATIONS_MAX: usize = 2;
+/// So many followers read new lines at a time.
+const READS_MAX: usize = 4;
+/// Of all lines that followers have yet to read. One that finds no room is cut off, and the API
+/// server asks again.
+const UNREAD_BYTES_MAX: usize = 64 << 20;
+/// Stored matches are encoded in pieces of about this size.
+const PIECE_BYTES: usize = 256 << 10;
+/// A client that takes no piece for this long loses its turn.
+const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 const QUERY_BYTES_MAX: usize = 4 << 20;
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
 /// Well within the silence after which the API server gives a node up.
 const HEARTBEAT: Duration = Duration::from_secs(3);
 
 type Pieces = Sender<io::Result<Bytes>>;
+
+/// The limits of all searches on this node together.
+pub(super) struct Limits {
+    searches: Arc<Semaphore>,
+    followers: Arc<Semaphore>,
+    compilations: Arc<Semaphore>,
+    reads: Arc<Semaphore>,
+    unread: Budget,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        let pool = |count| Arc::new(Semaphore::new(count));
+        Self {
+            searches: pool(SEARCHES_MAX),
+            followers: pool(FOLLOWERS_MAX),
+            compilations: pool(COMPILATIONS_MAX),
+            reads: pool(READS_MAX),
+            unread: Budget::new(UNREAD_BYTES_MAX),
+        }
+    }
+}
 
 /// Tells the search's threads to stop when it is dropped.
 #[derive(Default)]
@@ -49,11 +82,19 @@ pub(crate) async fn accept(
     let body = Limited::new(body, QUERY_BYTES_MAX).collect().await;
     let body = body.map_err(|error| bad(error.to_string()))?.to_bytes();
     let query: Query = serde_json::from_slice(&body).map_err(|error| bad(error.to_string()))?;
-    let permit = query.follow.then(|| Arc::clone(&shared.logs.followers).try_acquire_owned());
-    let permit = permit.transpose().map_err(|_| {
-        (StatusCode::TOO_MANY_REQUESTS, format!("{FOLLOWERS_MAX} clients follow its logs already"))
-    })?;
-    let search = run_blocking(move || Search::new(query)).await.map_err(bad)?;
+    let (limits, follows) = (&shared.logs.searches, query.follow);
+    let admit = |count: usize| {
+        let count = if follows { u32::try_from(count).unwrap_or(u32::MAX) } else { 0 };
+        Arc::clone(&limits.followers).try_acquire_many_owned(count).map_err(|_| {
+            let why = format!(
+                "{FOLLOWERS_MAX} clients follow its logs already, or fewer with large patterns"
+            );
+            (StatusCode::TOO_MANY_REQUESTS, why)
+        })
+    };
+    let mut permit = admit(1)?;
+    let search = in_turn(&limits.compilations, move || Search::new(query)).await.0.map_err(bad)?;
+    permit.merge(admit(search.weight() - 1)?);
     Ok(async move {
         let _permit = permit;
         tokio::select! {
@@ -66,23 +107,38 @@ pub(crate) async fn accept(
 /// `None` if the client has left.
 async fn answer(shared: &Shared, search: Search, pieces: &Pieces) -> Option<()> {
     let changed = search.query().follow.then(|| shared.logs.changed());
-    let permit = Arc::clone(&shared.logs.searches).acquire_owned().await.ok()?;
+    let limits = &shared.logs.searches;
     let (archive, cancel) = (shared.logs.archive.clone(), Cancel::default());
     let is_cancelled = Arc::clone(&cancel.0);
-    let (stored, follower) = run_blocking(move || {
-        let _permit = permit;
-        let Outcome { found, histogram, problem, follower } =
-            archive.search(&search, SEARCH_TIMEOUT, &is_cancelled);
-        let end = Reply::End { floor: found.floor(), problem };
-        let matches = found.into_matches().into_iter().rev().map(Box::new).map(Reply::Match);
-        (lines(matches.chain(histogram.map(Reply::Histogram)).chain([end])), follower)
-    })
-    .await;
-    pieces.send(Ok(stored)).await.ok()?;
-    follow(follower, changed?, pieces).await
+    let scan = move || archive.search(&search, SEARCH_TIMEOUT, &is_cancelled);
+    let (Outcome { found, histogram, problem, follower }, turn) =
+        in_turn(&limits.searches, scan).await;
+    let end = Reply::End { floor: found.floor(), problem };
+    let mut piece = Vec::new();
+    for one in found.into_matches().into_iter().rev() {
+        Reply::Match(Box::new(one)).write(&mut piece);
+        if piece.len() >= PIECE_BYTES {
+            let sent = pieces.send(Ok(std::mem::take(&mut piece).into()));
+            timeout(SEND_TIMEOUT, sent).await.ok()?.ok()?;
+        }
+    }
+    drop(turn);
+    piece.extend(lines(histogram.map(Reply::Histogram).into_iter().chain([end])));
+    pieces.send(Ok(piece.into())).await.ok()?;
+    follow(limits, follower, changed?, pieces).await
+}
+
+/// Runs blocking work with a permit, which it keeps even if the caller leaves meanwhile.
+async fn in_turn<T: Send + 'static>(
+    turns: &Arc<Semaphore>,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> (T, OwnedSemaphorePermit) {
+    let permit = Arc::clone(turns).acquire_owned().await.expect("it is never closed");
+    run_blocking(move || (work(), permit)).await
 }
 
 async fn follow(
+    limits: &Limits,
     mut follower: Follower,
     mut changed: watch::Receiver<()>,
     pieces: &Pieces,
@@ -91,18 +147,24 @@ async fn follow(
         if !follower.is_behind() {
             changed.changed().await.ok()?;
         }
+        // Nothing is read for a client that has not taken the last piece.
+        drop(pieces.reserve().await.ok()?);
+        let read = move || (lines(follower.read().into_iter()), follower);
         let piece;
-        (piece, follower) =
-            run_blocking(move || (lines(follower.read().into_iter()), follower)).await;
+        (piece, follower) = in_turn(&limits.reads, read).await.0;
+        let mut memory = limits.unread.reservation();
+        if !memory.resize(piece.len()) {
+            return None;
+        }
         if !piece.is_empty() {
-            pieces.send(Ok(piece)).await.ok()?;
+            pieces.send(Ok(Bytes::from_owner(Reserved(piece, memory)))).await.ok()?;
         }
     }
 }
 
 /// Shows that the node is alive, until the client leaves.
 async fn beat(pieces: &Pieces) {
-    let heartbeat = lines([Reply::Heartbeat].into_iter());
+    let heartbeat = Bytes::from(lines([Reply::Heartbeat].into_iter()));
     loop {
         tokio::time::sleep(HEARTBEAT).await;
         if pieces.send(Ok(heartbeat.clone())).await.is_err() {
@@ -111,8 +173,9 @@ async fn beat(pieces: &Pieces) {
     }
 }
 
-fn lines(replies: impl Iterator<Item = Reply>) -> Bytes {
+fn lines(replies: impl Iterator<Item = Reply>) -> Vec<u8> {
     let mut bytes = Vec::new();
     replies.for_each(|reply| reply.write(&mut bytes));
-    bytes.into()
+    bytes.shrink_to_fit();
+    bytes
 }
