@@ -1,6 +1,7 @@
 //! Logs that outlive their pods, and the search in those of all nodes.
 
 use std::collections::BTreeSet;
+use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Output};
 
 use nix::sys::stat::Mode;
@@ -146,6 +147,12 @@ fn one_pod_reads_as_with_kubectl(cluster: &Machines) {
     refused(cluster, "nobody", r#"(NotFound): pods "nobody" not found in namespace "default""#);
     let all = logs(cluster, "two --all-containers --prefix");
     assert_eq!(all, ["[pod/two/a] one", "[pod/two/a] two", "[pod/two/b] three"]);
+
+    assert_eq!(logs(cluster, "ds/web --tail 1"), ["\x1b[2Jlast"]);
+    let terminal = nix::pty::openpty(None, None).expect("a terminal");
+    tests::world::run(command(cluster, "ds/web --tail 1").stdout(terminal.slave));
+    let shown = BufReader::new(std::fs::File::from(terminal.master)).lines().next();
+    assert_eq!(shown.expect("a line").expect("read"), "^[[2Jlast");
 }
 
 fn a_search_merges_nodes_and_filters(cluster: &Machines) {
@@ -211,11 +218,12 @@ fn a_namespace_takes_its_lines_along(cluster: &Machines) {
     eventually("only the new pod has a file", || (on_disk().trim() == "1").then_some(()));
 }
 
-/// A pod writes 22 MB in long lines while its node's `up` is dead, so its log rotates twice.
+/// A pod writes 34 MB in long lines while its node's `up` is dead, so its log rotates three times,
+/// and is more than one search gives.
 fn a_killed_node_is_named_and_loses_no_line(cluster: &Machines) {
     let (node, gate) = (cluster.named(NODE), cluster.dir().join("gate"));
     nix::unistd::mkfifo(&gate, Mode::S_IRWXU).expect("made");
-    let then = "cat /gate then logs 1100 0 20000 then write /dev/stdout done\n then sleep 600";
+    let then = "cat /gate then logs 1700 0 20000 then write /dev/stdout done\n then sleep 600";
     let mut flood = pod("default", "flood", NODE, &[container("c", "waiting\n", then)]);
     flood["spec"]["volumes"] = json!([{"name": "gate", "hostPath": {"path": gate}}]);
     flood["spec"]["containers"][0]["volumeMounts"] =
@@ -242,9 +250,12 @@ fn a_killed_node_is_named_and_loses_no_line(cluster: &Machines) {
     assert_eq!(followed[1..], ["[pod/flood/c] waiting", "[pod/flood/c] done", "[pod/late/c] late"]);
 
     cluster.kubectl("delete pod flood");
-    assert_eq!(counted(cluster, "pod=flood")[0], 1102);
+    assert_eq!(counted(cluster, "pod=flood")[0], 1702);
+    let whole = logs(cluster, "flood");
+    let numbers = whole.iter().filter_map(|line| line.split(' ').nth(1)?.parse::<u32>().ok());
+    assert!(whole.len() == 1702 && numbers.eq(0..1700), "{} lines", whole.len());
     let hundreds = logs(cluster, r"flood --grep ^line\s\d+00\s --prefix=false");
-    assert!(hundreds.len() == 10 && hundreds.iter().all(|line| line.len() == 20_000));
+    assert!(hundreds.len() == 16 && hundreds.iter().all(|line| line.len() == 20_000));
 }
 
 fn without_retention_the_archive_is_emptied(cluster: &Machines) {

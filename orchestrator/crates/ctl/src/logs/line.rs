@@ -26,22 +26,24 @@ pub(super) enum Message {
     },
     End {
         truncated: bool,
+        #[serde(rename = "continue")]
+        next: Option<String>,
     },
     #[serde(other)]
     Other,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct Line {
-    time: String,
+    pub(super) time: String,
     pub(super) node: String,
-    namespace: String,
+    pub(super) namespace: String,
     pub(super) pod: String,
     pub(super) uid: String,
     pub(super) container: String,
     pub(super) restart_count: u32,
-    text: String,
+    pub(super) text: String,
     pub(super) context: bool,
     pub(super) gone: bool,
 }
@@ -53,7 +55,7 @@ pub(super) struct Printer {
     has_namespace: bool,
     has_time: bool,
     has_colour: bool,
-    /// The text is printed as the container wrote it, as kubectl does.
+    /// The text is printed as the container wrote it, as kubectl does. Never to a terminal.
     is_verbatim: bool,
 }
 
@@ -72,13 +74,22 @@ impl Printer {
 
     pub(super) fn for_pod(args: &Args, has_many_containers: bool) -> Self {
         let has_prefix = args.prefix.unwrap_or(has_many_containers && !args.all_containers);
-        Self { has_prefix, has_time: args.timestamps, is_verbatim: true, ..Self::default() }
+        let is_verbatim = !std::io::stdout().is_terminal();
+        Self { has_prefix, has_time: args.timestamps, is_verbatim, ..Self::default() }
     }
 
     /// Appends a line, which the server has sent as `json`.
     pub(super) fn write(&self, out: &mut String, line: &Line, json: &str) {
         if self.is_json {
-            return out.extend([json, "\n"]);
+            // JSON lets DEL and the C1 controls stand, which a terminal obeys.
+            for letter in json.chars() {
+                if letter.is_control() {
+                    out.push_str(&format!("\\u{:04x}", u32::from(letter)));
+                } else {
+                    out.push(letter);
+                }
+            }
+            return out.push('\n');
         }
         if self.has_prefix {
             let first = if self.has_namespace { &line.namespace } else { "pod" };
@@ -87,21 +98,26 @@ impl Printer {
                 let hash =
                     prefix.bytes().fold(0, |sum, byte| (sum * 31 + usize::from(byte)) % 9973);
                 let colour = format!("\x1b[{}m", COLOURS[hash % COLOURS.len()]);
-                out.extend([&colour, &*escape(&prefix), PLAIN, " "]);
+                out.extend([&colour, &*as_text(&prefix), PLAIN, " "]);
             } else {
-                out.extend([&*escape(&prefix), " "]);
+                out.extend([&*as_text(&prefix), " "]);
             }
         }
         if self.has_time {
-            out.extend([&*escape(&line.time), " "]);
+            out.extend([&*as_text(&line.time), " "]);
         }
         if self.is_verbatim {
             return out.extend([&line.text, "\n"]);
         }
         let (before, after) = if self.has_colour && line.context { (DIM, PLAIN) } else { ("", "") };
-        let text = without_colours(line.text.strip_suffix('\r').unwrap_or(&line.text));
-        out.extend([before, &escape(&text), after, "\n"]);
+        out.extend([before, &as_text(&line.text), after, "\n"]);
     }
+}
+
+/// A line without its colours, and with all else that would command a terminal made visible.
+pub(super) fn as_text(line: &str) -> String {
+    let plain = without_colours(line.strip_suffix('\r').unwrap_or(line));
+    base::text::printable(&escape(&plain)).into_owned()
 }
 
 /// Many programs colour their logs, which would be unreadable once escaped.
@@ -132,5 +148,16 @@ mod tests {
         assert_eq!(printed(Printer::default()), "[pod/web/app] red ^[[2Aup\\rover\n");
         let coloured = printed(Printer { has_colour: true, ..Printer::default() });
         assert!(coloured.ends_with("m[pod/web/app]\x1b[0m \x1b[2mred ^[[2Aup\\rover\x1b[0m\n"));
+    }
+
+    #[test]
+    fn no_control_character_is_printed_as_text_or_as_json() {
+        let controls =
+            String::from_iter(('\0'..'\u{a0}').filter(|it| it.is_control() && *it != '\t'));
+        assert!(!as_text(&controls).contains(char::is_control));
+        let (mut out, json) = (String::new(), serde_json::json!(controls).to_string());
+        Printer { is_json: true, ..Printer::default() }.write(&mut out, &Line::default(), &json);
+        assert!(!out.trim_end().contains(char::is_control));
+        assert_eq!(serde_json::from_str::<String>(&out).expect("JSON"), controls);
     }
 }

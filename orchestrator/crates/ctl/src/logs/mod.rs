@@ -1,8 +1,9 @@
 //! `logs`: one pod's log as kubectl prints it, or a search in the logs of all nodes.
 //!
-//! `pod` reads `pods/log`. `search` asks the API server's search, also for a pod that is gone, and
-//! `line` prints what it finds.
+//! `pod` reads `pods/log`. `search` asks the API server's search, `kept` does so for a pod that is
+//! gone, and `line` prints what they find.
 
+mod kept;
 mod line;
 mod pod;
 mod search;
@@ -131,7 +132,7 @@ impl Args {
         }
         // An eviction removes the files that `pods/log` reads.
         if pod.text("/status/reason") == Some("Evicted")
-            && let Some(code) = search::kept(&client, &self, pod.name(), pod.uid()).await?
+            && let Some(code) = kept::run(&client, &self, pod.name(), pod.uid()).await?
         {
             return Ok(code);
         }
@@ -147,7 +148,7 @@ impl Args {
     ) -> Result<ExitCode> {
         let refusal = error.downcast_ref::<Error>().cloned();
         if refusal.as_ref().is_none_or(|refusal| refusal.code() == Some(404))
-            && let Some(code) = search::kept(client, self, word, "").await?
+            && let Some(code) = kept::run(client, self, word, "").await?
         {
             return Ok(code);
         }
@@ -196,5 +197,5 @@ fn moment(text: &str) -> Result<Moment, &'static str> {
 
 /// Writes a line to standard error.
 fn note(text: &str) {
-    let _ = writeln!(std::io::stderr(), "{}", crate::print::escape(text));
+    let _ = writeln!(std::io::stderr(), "{}", line::as_text(text));
 }

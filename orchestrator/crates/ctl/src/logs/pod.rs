@@ -1,5 +1,7 @@
-//! The logs of one pod, from `pods/log`, byte for byte as kubectl prints them.
+//! The logs of one pod, from `pods/log`, byte for byte as kubectl prints them. Only a terminal
+//! gets them escaped.
 
+use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -12,6 +14,7 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use tokio::time::Instant;
 
+use super::line::as_text;
 use super::{Args, note};
 use crate::exec::choose;
 use crate::get::moment::Moment;
@@ -19,6 +22,8 @@ use crate::print::{self, text};
 
 /// Between two attempts to follow a container that has not started.
 const RETRY: Duration = Duration::from_secs(1);
+/// A longer line is printed before its end has come.
+const LINE_BYTES_MAX: usize = 1 << 20;
 
 pub(super) async fn run(client: &Client, args: &Args, pod: &Object) -> Result<()> {
     let containers = if args.all_containers {
@@ -60,7 +65,7 @@ async fn print_log(
         let Err(error) = copy(client, &path, prefix, is_shared).await else { return Ok(()) };
         match error.downcast_ref::<Error>() {
             Some(cause) if args.ignore_errors => {
-                return Ok(print::out(&format!("error: {}\n", cause.message()))?);
+                return Ok(print::out(&format!("error: {}\n", as_text(&cause.message())))?);
             }
             Some(cause @ Error::Status(_))
                 if args.follow && start.elapsed() + RETRY < args.pod_running_timeout =>
@@ -100,6 +105,7 @@ fn path(client: &Client, args: &Args, pod: &Object, container: &str) -> Result<S
 async fn copy(client: &Client, path: &str, prefix: &str, is_shared: bool) -> Result<()> {
     let mut body = client.open(Request::get(path).body(Bytes::new())?).await?;
     let (mut out, mut is_within_line) = (Vec::new(), false);
+    let is_terminal = io::stdout().is_terminal();
     while let Some(frame) = body.frame().await {
         let data = frame.map_err(|error| client.error(&error))?.into_data().unwrap_or_default();
         for part in data.split_inclusive(|byte| *byte == b'\n') {
@@ -109,7 +115,15 @@ async fn copy(client: &Client, path: &str, prefix: &str, is_shared: bool) -> Res
             out.extend_from_slice(part);
         }
         let whole = out.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
-        print::out(out.drain(..if is_shared { whole } else { out.len() }).as_slice())?;
+        let awaits_end = (is_shared || is_terminal) && out.len() - whole < LINE_BYTES_MAX;
+        write(out.drain(..if awaits_end { whole } else { out.len() }).as_slice(), is_terminal)?;
     }
-    Ok(print::out(&out)?)
+    Ok(write(&out, is_terminal)?)
+}
+
+fn write(lines: &[u8], is_terminal: bool) -> io::Result<()> {
+    if !is_terminal {
+        return print::out(lines);
+    }
+    print::out(&Vec::from_iter(String::from_utf8_lossy(lines).split('\n').map(as_text)).join("\n"))
 }

@@ -1,6 +1,5 @@
 //! A search in the logs of all nodes, by `/orchestrator/v1/logs`.
 
-use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, bail};
@@ -9,7 +8,7 @@ use apiclient::{Client, Discovery, Error, JSON, Lines, with_query};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
-use super::line::{Line, Message, Printer};
+use super::line::{Message, Printer};
 use super::{Args, note};
 use crate::exec::choose;
 use crate::get::moment::Moment;
@@ -17,7 +16,7 @@ use crate::print;
 use crate::select::{Target, split};
 
 /// The server's largest `limit`.
-const LIMIT_MAX: i64 = 1_000_000;
+pub(super) const LIMIT_MAX: i64 = 1_000_000;
 const LIMIT_DEFAULT: i64 = 1000;
 /// The nodes know the pods of these kinds by their owners, also after the workload is deleted.
 const WORKLOADS: [&str; 7] = [
@@ -30,11 +29,11 @@ const WORKLOADS: [&str; 7] = [
     "ReplicationController",
 ];
 
-/// The parameter that selects the pods, and its value.
-type Pods = (&'static str, String);
+/// The name and value of a parameter of the search.
+type Parameter = (&'static str, String);
 
 /// A search's answer, as it arrives.
-struct Answer {
+pub(super) struct Answer {
     lines: Lines,
     /// A node has not answered, or only in part.
     is_incomplete: bool,
@@ -78,67 +77,22 @@ pub(super) async fn run(client: &Client, args: &Args) -> Result<ExitCode> {
         let place = format!(" in {} namespace", client.namespace());
         note(&format!("No lines found{}.", if args.all_namespaces { "" } else { &place }));
     }
-    Ok(answer.exit_code(args))
+    Ok(exit_code(args, answer.is_incomplete))
 }
 
-/// Prints what the nodes have kept of a pod or workload that has no log in the API: as kubectl
-/// would, the latest run of each container of its latest pod. `None` if there is nothing.
-pub(super) async fn kept(
-    client: &Client,
-    args: &Args,
-    word: &str,
-    uid: &str,
-) -> Result<Option<ExitCode>> {
-    let Ok(pods) = pods_of(client, word).await else { return Ok(None) };
-    // At least one line has to come, to show that there was such a pod.
-    let limit = args.tail.filter(|_| !args.previous).map_or(LIMIT_MAX, limit_of).max(1);
-    let pods = [pods, ("uid", uid.to_owned())];
-    let Ok(mut answer) = Answer::open(client, args, &pods, limit, false).await else {
-        return Ok(None);
-    };
-    let mut lines = Vec::new();
-    while answer.truncated.is_none() {
-        match serde_json::from_str(&answer.next().await?)? {
-            Message::Line(line) => lines.push(*line),
-            Message::End { truncated } if limit < LIMIT_MAX => answer.truncated = Some(truncated),
-            message => answer.take_note(message, lines.len()),
-        }
-    }
-    let mut lines = last_run(lines, args.previous);
-    let Some(last) = lines.last() else { return Ok(None) };
-    let (pod, kept) = (&last.pod, format!("this is the log that node {} has kept", last.node));
-    note(&match (last.gone, uid) {
-        (true, _) => format!("Pod {pod} is gone; {kept}."),
-        (false, "") => format!("Using pod/{pod}, which wrote last."),
-        (false, _) => format!("Pod {pod} was evicted; {kept}."),
-    });
-    let printer = Printer::for_pod(args, lines.iter().any(|line| line.container != last.container));
-    let tail = args.tail.and_then(|tail| usize::try_from(tail).ok()).unwrap_or(usize::MAX);
-    let mut out = String::new();
-    for line in lines.split_off(lines.len().saturating_sub(tail)) {
-        printer.write(&mut out, &line, "");
-    }
-    let bytes =
-        usize::try_from(args.limit_bytes).ok().filter(|bytes| (1..out.len()).contains(bytes));
-    print::out(&out.as_bytes()[..bytes.unwrap_or(out.len())])?;
-    Ok(Some(answer.exit_code(args)))
+pub(super) fn exit_code(args: &Args, is_incomplete: bool) -> ExitCode {
+    if is_incomplete && !args.ignore_errors { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
-/// Of the pod that wrote last, the lines of each container's latest run, or of the one before.
-fn last_run(mut lines: Vec<Line>, previous: bool) -> Vec<Line> {
-    let uid = lines.last().map(|line| line.uid.clone());
-    lines.retain(|line| Some(&line.uid) == uid.as_ref());
-    let latest: BTreeMap<String, u32> =
-        lines.iter().map(|line| (line.container.clone(), line.restart_count)).collect();
-    lines.retain(|line| line.restart_count + u32::from(previous) == latest[&line.container]);
-    lines
+pub(super) fn unreachable(node: &str, error: &str) -> String {
+    format!("Warning: lines of node {node} may be missing: {error}")
 }
 
-fn limit_of(tail: i64) -> i64 {
+pub(super) fn limit_of(tail: i64) -> i64 {
     if tail < 0 { LIMIT_MAX } else { tail.min(LIMIT_MAX) }
 }
 
-async fn pods_of(client: &Client, word: &str) -> Result<Pods> {
+pub(super) async fn pods_of(client: &Client, word: &str) -> Result<Parameter> {
     if !word.contains('/') {
         return Ok(("pod", word.to_owned()));
     }
@@ -158,10 +112,10 @@ async fn pods_of(client: &Client, word: &str) -> Result<Pods> {
 }
 
 impl Answer {
-    async fn open(
+    pub(super) async fn open(
         client: &Client,
         args: &Args,
-        pods: &[Pods],
+        selection: &[Parameter],
         limit: i64,
         follow: bool,
     ) -> Result<Self> {
@@ -182,7 +136,8 @@ impl Answer {
             ("limit", limit.to_string()),
             ("follow", follow.to_string()),
         ];
-        let parameters = pods.iter().chain(&others).map(|(name, value)| (*name, value.as_str()));
+        let parameters =
+            selection.iter().chain(&others).map(|(name, value)| (*name, value.as_str()));
         let path = with_query("/orchestrator/v1/logs", &Vec::from_iter(parameters));
         match client.lines(&path, "application/jsonl, application/json").await {
             Err(error) if is_unknown_path(&error) => bail!(
@@ -194,7 +149,7 @@ impl Answer {
         }
     }
 
-    async fn next(&mut self) -> Result<String> {
+    pub(super) async fn next(&mut self) -> Result<String> {
         self.lines.next().await?.context("the server has ended the search")
     }
 
@@ -203,10 +158,10 @@ impl Answer {
         match message {
             Message::Unreachable { node, error } => {
                 self.is_incomplete = true;
-                note(&format!("Warning: lines of node {node} may be missing: {error}"));
+                note(&unreachable(&node, &error));
             }
             Message::Reachable { node } => note(&format!("Node {node} answers again.")),
-            Message::End { truncated } => {
+            Message::End { truncated, .. } => {
                 self.truncated = Some(truncated);
                 if truncated {
                     note(&format!(
@@ -215,14 +170,6 @@ impl Answer {
                 }
             }
             Message::Line(_) | Message::Other => {}
-        }
-    }
-
-    fn exit_code(&self, args: &Args) -> ExitCode {
-        if self.is_incomplete && !args.ignore_errors {
-            ExitCode::FAILURE
-        } else {
-            ExitCode::SUCCESS
         }
     }
 }
