@@ -109,6 +109,19 @@ test("a flood of lines leaves the page bounded, and a deleted pod's lines stay",
     return page.getByText("gone", { exact: true }).isVisible();
   });
   await inspect(page, "logs-page");
+
+  // A tab of its own, in which a download needs several pages.
+  const paged = await page.context().newPage();
+  await paged.routeWebSocket("**/-/socket", (socket) => {
+    const server = socket.connectToServer();
+    socket.onMessage((message) => server.send(message.replace(/limit=\d{4,}/, "limit=700")));
+  });
+  await paged.goto(`/logs?ns=${ns}&grep=line`);
+  const download = paged.waitForEvent("download");
+  await choose(paged, "Log options", "Download");
+  const file = fs.readFileSync(await (await download).path(), "utf8");
+  assert.deepEqual(file.match(/(?<= line )\d+/g).map(Number), [...Array(3000).keys()]);
+  await paged.close();
 });
 
 test("graphs show usage beside requests and limits, also by keyboard", async ({ page }) => {

@@ -24,6 +24,7 @@ import { searchPods } from "./pods.js";
  * @property {boolean} follow
  * @property {number} limit
  * @property {number} histogram how many buckets
+ * @property {string} [continue] asks for the lines before those of an earlier answer
  */
 
 /** @typedef {Scope & Filter} Search */
@@ -46,7 +47,8 @@ import { searchPods } from "./pods.js";
 
 /** @typedef {{type: "histogram", start: number, stepMs: number, counts: number[], errors: number[]}} Buckets */
 /** @typedef {{type: "unreachable", node: string, error: string} | {type: "note", text: string}} Gap */
-/** @typedef {Line | Buckets | Gap | {type: "reachable", node: string} | {type: "end", truncated: boolean}} Result */
+/** @typedef {{type: "end", truncated: boolean, continue?: string}} End */
+/** @typedef {Line | Buckets | Gap | {type: "reachable", node: string} | End} Result */
 
 const PAGE_LINES = 500;
 

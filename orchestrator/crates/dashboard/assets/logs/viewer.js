@@ -18,7 +18,9 @@ import { createToolbar } from "./toolbar.js";
 
 await loadStyles(import.meta.resolve("./logs.css"));
 
-const DOWNLOAD_LINES = 50_000;
+const DOWNLOAD_PAGE_LINES = 50_000;
+/** The browser holds a download in memory. */
+const DOWNLOAD_BYTES_MAX = 256 << 20;
 const MAX_GAPS = 3;
 
 export class LogViewer {
@@ -166,26 +168,43 @@ export class LogViewer {
       ...searchOf(this.#scope, currentQuery(), at),
       follow: false,
       histogram: 0,
-      limit: DOWNLOAD_LINES,
+      limit: DOWNLOAD_PAGE_LINES,
     };
+    try {
+      const { pages, lineCount, isCut, gap } = await readPages(search, signal);
+      if (signal.aborted) return;
+      const name = search.pod || search.owner?.split("/")[1] || search.namespace || "cluster";
+      saveFile(`${name}.log`, pages);
+      if (gap) toast(`The file may lack lines of node ${gap.node}: ${gap.error}`, "bad");
+      if (isCut)
+        toast(`The file has the newest ${count(lineCount)} lines. Narrow the search for earlier ones.`);
+    } catch (error) {
+      toast(messageOf(error), "bad");
+    }
+  }
+}
+
+/** All stored lines of a search as text, the oldest page first. @param {Search} search @param {AbortSignal} signal */
+async function readPages(search, signal) {
+  const pages = [];
+  let [lineCount, bytes, next] = [0, 0, ""];
+  let gap;
+  for (;;) {
     /** @type {Result[][]} */
     const batches = [];
-    try {
-      await runSearch(search, signal, (results) => batches.push(results));
-    } catch (error) {
-      return toast(messageOf(error), "bad");
-    }
-    if (signal.aborted) return;
+    await runSearch({ ...search, continue: next }, signal, (results) => batches.push(results));
     const results = batches.flat();
     const lines = results.filter((it) => it.type === "line");
-    const name = search.pod || search.owner?.split("/")[1] || search.namespace || "cluster";
-    saveFile(
-      `${name}.log`,
-      lines.map((it) => `${it.time} ${it.namespace}/${it.pod}/${it.container} ${it.text}\n`),
-    );
-    const isPartial = results.some((it) => it.type === "end" && it.truncated);
-    if (isPartial)
-      toast(`The file has the newest ${count(lines.length)} lines. Narrow the search for earlier ones.`);
+    const texts = lines.map((it) => `${it.time} ${it.namespace}/${it.pod}/${it.container} ${it.text}\n`);
+    const page = new Blob([texts.join("")]);
+    pages.unshift(page);
+    lineCount += lines.length;
+    bytes += page.size;
+    gap ??= results.find((it) => it.type === "unreachable");
+    const end = results.find((it) => it.type === "end");
+    if (!end?.continue || bytes >= DOWNLOAD_BYTES_MAX || signal.aborted)
+      return { pages, lineCount, isCut: end?.truncated, gap };
+    next = end.continue;
   }
 }
 
