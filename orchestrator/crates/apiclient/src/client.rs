@@ -13,6 +13,7 @@ use kube::Config;
 use serde_json::Value;
 
 use crate::error::root_cause;
+use crate::yaml::is_printable;
 use crate::{Body, Error, Lines, Options};
 
 pub const JSON: &str = "application/json";
@@ -139,7 +140,7 @@ impl Client {
     #[tasks::boxed]
     pub async fn patch(&self, path: &str, media: &str, patch: &Value) -> Result<Value, Error> {
         let request = Request::patch(path).header(ACCEPT, JSON).header(CONTENT_TYPE, media);
-        self.value(request.body(patch.to_string().into())).await
+        self.value(request.body(request_body(media, patch).into())).await
     }
 
     /// Starts a GET whose response is read line by line.
@@ -200,6 +201,25 @@ impl Client {
     }
 }
 
+/// `value` as JSON, for a request of the type `media`.
+///
+/// kube-apiserver parses the body of an apply as YAML, which refuses some characters that JSON
+/// allows in a string, and folds others as line breaks. Both formats read `\uXXXX` alike.
+pub fn request_body(media: &str, value: &Value) -> String {
+    let json = value.to_string();
+    if !media.ends_with("yaml") {
+        return json;
+    }
+    let mut body = String::with_capacity(json.len());
+    for letter in json.chars() {
+        match u16::try_from(letter) {
+            Ok(code) if !is_printable(letter) => body += &format!("\\u{code:04x}"),
+            _ => body.push(letter),
+        }
+    }
+    body
+}
+
 /// The text of `299 - "text"`.
 fn warning_text(header: &HeaderValue) -> Option<String> {
     let header = String::from_utf8_lossy(header.as_bytes());
@@ -216,4 +236,16 @@ fn retry_after(response: &Response<Body>) -> Option<Duration> {
 
 fn malformed(error: http::Error) -> Error {
     Error::Other(format!("cannot make the request: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_apply_escapes_what_yaml_would_fold_or_refuse() {
+        let text = r#"{"\u0085":"\u007f\u009f \u2028 \u2029\ufeff\ufffe\uffff\\\u0085\n ü😀"}"#;
+        let value: Value = serde_json::from_str(text).unwrap();
+        assert_eq!(request_body("application/apply-patch+yaml", &value), text);
+    }
 }

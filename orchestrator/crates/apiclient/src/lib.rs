@@ -13,7 +13,7 @@ mod resource;
 mod why;
 mod yaml;
 
-pub use client::{Client, JSON, TABLE};
+pub use client::{Client, JSON, TABLE, request_body};
 pub use discovery::Discovery;
 pub use error::Error;
 pub use kube::client::Body;

@@ -157,7 +157,7 @@ impl Writer {
     }
 }
 
-fn is_printable(c: char) -> bool {
+pub(crate) fn is_printable(c: char) -> bool {
     matches!(c, ' '..='~' | '\u{a0}'..='\u{fffd}') && !"\u{2028}\u{2029}\u{feff}".contains(c)
 }
 

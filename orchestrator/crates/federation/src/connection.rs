@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use crate::names::FIELD_MANAGER;
 use crate::{Error, embedded};
 use api::Object;
-use apiclient::{Discovery, JSON, with_query};
+use apiclient::{Discovery, JSON, request_body, with_query};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The largest response that is read whole, and the longest line of a watch.
@@ -168,7 +168,7 @@ impl Api {
         media: &str,
         body: Option<&Value>,
     ) -> Result<Body, Error> {
-        let body = Bytes::from(body.map(Value::to_string).unwrap_or_default());
+        let body = Bytes::from(body.map(|body| request_body(media, body)).unwrap_or_default());
         let mut request = Request::builder().method(method).uri(path).header(ACCEPT, JSON);
         if let Self::Joining(_, token) = self {
             request = request.header(AUTHORIZATION, format!("Bearer {}", token.reveal()));
