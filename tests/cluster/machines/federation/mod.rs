@@ -4,6 +4,7 @@
 
 mod membership;
 mod placement;
+mod safeguards;
 mod services;
 
 use std::ops::Deref;

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use super::{Cluster, Federation};
+use super::{Cluster, Federation, safeguards};
 use tests::process::eventually;
 use tests::world::{run, text};
 use tests::{browser, tools};
@@ -53,6 +53,7 @@ fn objects_run_where_the_policy_says_through_outages() {
     let federation = Federation::up("placement", &["eu", "us", "ap"], &["--secrets-encryption"]);
     std::thread::scope(|scope| {
         scope.spawn(|| a_chart_lives_through_the_hub(&federation));
+        scope.spawn(|| safeguards::data_and_pod_security_hold(&federation));
         replicas_are_divided_and_dependencies_follow(&federation);
         the_dashboard_shows_it(&federation);
         a_rejected_change_is_reported_and_retried(&federation);
@@ -63,6 +64,7 @@ fn objects_run_where_the_policy_says_through_outages() {
     members_outlive_the_hub_and_a_restore_prunes_nothing(&federation);
     replicas_fail_over_and_come_back(&federation);
     leaving_keeps_the_objects_unless_told_otherwise(&federation);
+    safeguards::a_job_that_was_created_again_runs_after_a_rejoin(&federation);
 }
 
 fn replicas_are_divided_and_dependencies_follow(federation: &Federation) {

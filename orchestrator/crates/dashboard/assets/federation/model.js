@@ -57,6 +57,7 @@ export function trimWork({ metadata: { name, namespace, uid }, spec, status }) {
   return {
     metadata: { name, namespace, uid },
     template: { ...spec.object, kind: spec.kind, policy: spec.policy ?? "" },
+    kept: spec.kept,
     hasPods: status?.replicas !== undefined,
     report: status?.observedRevision === spec.revision ? { ...status, objectStatus: undefined } : unreported,
   };
@@ -93,11 +94,13 @@ export function placements(works, members) {
 }
 
 /** @param {KubeObject} work @param {Member} member @returns {Copy} */
-function copyOf({ metadata, report }, { name, isHealthy }) {
+function copyOf({ metadata, report, kept }, { name, isHealthy }) {
   const { phase = "Pending", replicas, availableReplicas, message } = isHealthy ? report : { phase: "Unknown" };
   let text = phase === "Ready" ? name : `${name} ${phase}`;
   if (replicas !== undefined && ["Ready", "Progressing"].includes(phase)) {
     text = `${name} ${availableReplicas ?? 0}/${replicas}`;
   }
-  return { work: metadata, member: name, text, tone: TONES[phase] ?? "info", message };
+  if (kept) text += ` (kept: ${kept})`;
+  const tone = kept || phase === "Kept" ? "warn" : (TONES[phase] ?? "info");
+  return { work: metadata, member: name, text, tone, message };
 }

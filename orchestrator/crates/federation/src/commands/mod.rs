@@ -3,6 +3,7 @@
 mod agent;
 mod join;
 mod leave;
+mod plan;
 mod status;
 mod token;
 
@@ -19,8 +20,11 @@ use crate::membership::access::CLUSTER_SET_LABEL;
 use crate::names::{NAMESPACE, SYSTEM_NAMESPACE};
 use crate::{Api, Error};
 use api::{Key, Object};
+use base::text::{printable, printable_lines};
 
 const POLL: Duration = Duration::from_millis(50);
+/// A longer cell shifts only its own row.
+const COLUMN_WIDTH_MAX: usize = 100;
 
 #[derive(Debug, clap::Subcommand)]
 #[non_exhaustive]
@@ -31,6 +35,8 @@ pub enum Command {
     Join(join::Args),
     /// Show the members, their health and capacity, and what runs where
     Status(Target),
+    /// On the hub: show what a change of policies would add and withdraw, and change nothing
+    Plan(plan::Args),
     /// On a member: leave the federation
     Leave(leave::Leave),
     /// On the hub: remove a member, which keeps its objects
@@ -42,16 +48,19 @@ pub enum Command {
 impl Command {
     pub fn run(self) -> anyhow::Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(Box::pin(async {
+        let done = runtime.block_on(Box::pin(async {
             match self {
                 Self::Token(token) => token.run().await,
                 Self::Join(join) => join.run().await,
                 Self::Status(target) => status::run(&target).await,
+                Self::Plan(plan) => plan.run().await,
                 Self::Leave(leave) => leave.run().await,
                 Self::Remove(remove) => remove.run().await,
                 Self::Agent(agent) => agent.run().await,
             }
-        }))
+        }));
+        // An error may quote another cluster.
+        done.map_err(|error| anyhow::anyhow!("{}", printable_lines(&format!("{error:#}"))))
     }
 }
 
@@ -121,7 +130,39 @@ async fn wait_for(
     timeout(limit, polling).await.is_ok()
 }
 
-/// A closed pipe must not end a command halfway.
+/// Prints one line, which may quote a member. A closed pipe must not end a command halfway.
 fn print(text: &str) {
-    _ = writeln!(std::io::stdout(), "{text}");
+    _ = writeln!(std::io::stdout(), "{}", printable(text));
+}
+
+fn print_table<const N: usize>(head: [&str; N], mut rows: Vec<[String; N]>) {
+    rows.insert(0, head.map(str::to_owned));
+    table_lines(&rows).iter().for_each(|line| print(line));
+}
+
+fn table_lines<const N: usize>(rows: &[[String; N]]) -> Vec<String> {
+    let widths: [usize; N] = std::array::from_fn(|nth| {
+        let widths = rows.iter().map(|row| printable(&row[nth]).chars().count());
+        widths.max().unwrap_or(0).min(COLUMN_WIDTH_MAX)
+    });
+    let line = |row: &[String; N]| {
+        let cells =
+            row.iter().zip(widths).map(|(it, width)| format!("{:width$}   ", printable(it)));
+        String::from_iter(cells).trim_end().to_owned()
+    };
+    rows.iter().map(line).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_a_member_reports_stays_text_in_its_own_row() {
+        let row = |version: &str| [version.to_owned(), "1".to_owned()];
+        let lines = table_lines(&[row("v1"), row("\x1b[2J\n")]);
+        assert_eq!(lines, ["v1            1", r"\u{1b}[2J\n   1"]);
+        let lines = table_lines(&[row("v1"), row(&"v".repeat(70_000))]);
+        assert_eq!(lines[0].len(), COLUMN_WIDTH_MAX + 4);
+    }
 }

@@ -3,7 +3,7 @@
 use anyhow::{Context as _, anyhow};
 use jiff::Timestamp;
 
-use super::{Target, print};
+use super::{Target, print, print_table};
 use crate::connection::found;
 use crate::member::{Capacity, Member, property};
 use crate::membership::approver::MANAGER_LABEL;
@@ -32,10 +32,12 @@ async fn of_hub(hub: &Api) -> anyhow::Result<()> {
         warn_of_ranges(hub, profile.name()).await?;
     }
     print("");
-    match placement::overview(hub).await? {
+    let overview = placement::overview(hub).await?;
+    match overview.rows {
         rows if rows.is_empty() => print("No PropagationPolicy has placed anything."),
         rows => print_table(["NAMESPACE", "OBJECT", "MEMBERS"], rows),
     }
+    overview.notes.iter().for_each(|note| print(note));
     Ok(())
 }
 
@@ -89,15 +91,4 @@ fn member_row(profile: &Object) -> [String; 8] {
         format!("{}/{}", free.pods, all.pods),
         Vec::from_iter(labels.map(|(key, value)| format!("{key}={value}"))).join(","),
     ]
-}
-
-fn print_table<const N: usize>(head: [&str; N], mut rows: Vec<[String; N]>) {
-    rows.insert(0, head.map(str::to_owned));
-    let widths: [usize; N] =
-        std::array::from_fn(|nth| rows.iter().map(|row| row[nth].len()).max().unwrap_or(0));
-    for row in rows {
-        let cells = row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}   "));
-        // Members have written some of the text.
-        print(String::from_iter(cells).replace(char::is_control, " ").trim_end());
-    }
 }

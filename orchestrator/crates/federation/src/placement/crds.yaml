@@ -132,6 +132,7 @@ spec:
     - {name: Replicas, type: integer, jsonPath: .status.replicas}
     - {name: Available, type: integer, jsonPath: .status.availableReplicas}
     - {name: Age, type: date, jsonPath: .metadata.creationTimestamp}
+    - {name: Kept, type: string, jsonPath: .spec.kept, priority: 1}
     - {name: Message, type: string, jsonPath: .status.message, priority: 1}
     schema:
       openAPIV3Schema:
@@ -176,6 +177,16 @@ spec:
               manifest: {type: object, x-kubernetes-preserve-unknown-fields: true}
               delete: {type: boolean, description: Orders the deletion of the copy. Deleting the Work does not.}
               orphan: {type: boolean, description: The deletion leaves the objects that the copy owns.}
+              keepData: {type: boolean, description: "Only the placement has changed, so the copy stays if data could go with it."}
+              isDependency: {type: boolean, description: It is placed only because another object names it.}
+              kept:
+                description: Why the copy stays although no policy places it in this member.
+                type: string
+                enum: [Data, Unplaced, Moving]
+              podSecurity:
+                description: The pod security labels of the object's namespace on the hub.
+                type: object
+                additionalProperties: {type: string}
           status:
             type: object
             x-kubernetes-map-type: atomic
@@ -183,7 +194,7 @@ spec:
               observedRevision: {type: integer}
               phase:
                 type: string
-                enum: [Pending, Progressing, Ready, Complete, Failed, Conflict, Rejected, Deleting, Deleted]
+                enum: [Pending, Progressing, Ready, Complete, Failed, Conflict, Rejected, Deleting, Deleted, Kept]
               message: {type: string, maxLength: 1000}
               generation: {type: integer, description: The generation of the copy.}
               replicas: {type: integer, minimum: 0, maximum: 2147483647, description: The pods that the copy asks for.}

@@ -12,6 +12,7 @@ mod plan;
 mod templates;
 mod write;
 mod overview;
+mod dry_run;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -20,22 +21,24 @@ use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
 
+pub(crate) use self::dry_run::dry_run;
 pub(crate) use self::overview::overview;
-use self::plan::{ADMIN_NAMESPACE, Index, Input, Policy, Template};
+use self::plan::{Index, Input, Policy, Template};
 use self::templates::{Lookup, Templates};
 use crate::cache::{Cache, lock};
 use crate::connection::other;
 use crate::controller::{Reconciled, WorkQueue};
 use crate::hub::Hub;
 use crate::member::Member;
-use crate::names::{API_VERSION, Kind, WORK, member_of_namespace};
+use crate::names::{API_VERSION, Kind, NAMESPACE, WORK, member_of_namespace};
 use crate::work::model::Work;
+use crate::work::pod_security::{self, Labels};
 use crate::work::resource::ObjectId;
 use api::Key;
 
 pub(crate) const CRDS: &str = include_str!("crds.yaml");
 
-const POLICY: Kind = Kind::new(API_VERSION, "PropagationPolicy", "propagationpolicies");
+pub(crate) const POLICY: Kind = Kind::new(API_VERSION, "PropagationPolicy", "propagationpolicies");
 const WORKERS: usize = 16;
 /// How often a template checks whether the caches have caught up.
 const CACHE_POLL: Duration = Duration::from_secs(1);
@@ -50,6 +53,8 @@ struct Placer {
     templates: Arc<Templates>,
     /// An unreadable policy stops placement in its namespace: to skip it would delete its copies.
     policies: Cache<Result<Arc<Policy>, String>>,
+    /// By namespace.
+    pod_security: Cache<Labels>,
     index: Mutex<Index>,
     /// The highest `resourceVersion` of a Work in `index`.
     indexed_version: AtomicI64,
@@ -70,6 +75,9 @@ pub(crate) async fn run(hub: &Hub) {
         policies: Cache::new(&hub.api, POLICY.list_path(None), |policy| {
             Some(Policy::of(&policy).map(Arc::new))
         }),
+        pod_security: Cache::new(&hub.api, NAMESPACE.list_path(None), |namespace| {
+            Some(pod_security::labels(&namespace))
+        }),
         index: Mutex::default(),
         indexed_version: AtomicI64::new(0),
         written: Mutex::default(),
@@ -89,6 +97,8 @@ pub(crate) async fn run(hub: &Hub) {
     placer.policies.on_change(move |key, _, _| {
         templates.enqueue_for_policies(key.namespace.as_deref().unwrap_or_default());
     });
+    let templates = Arc::clone(&placer.templates);
+    placer.pod_security.on_change(move |key, _, _| templates.enqueue_namespace(&key.name));
     let this = Arc::downgrade(&placer);
     hub.members.on_change(move |key, old, new| {
         // Free capacity matters only when replicas are added.
@@ -101,7 +111,13 @@ pub(crate) async fn run(hub: &Hub) {
         tokio::join!(works.synced(), placer.policies.synced());
         placer.queue.run("placement", WORKERS, |id| Box::pin(placer.reconcile(id))).await;
     };
-    tokio::join!(works.run(), placer.policies.run(), placer.templates.run(), place);
+    tokio::join!(
+        works.run(),
+        placer.policies.run(),
+        placer.pod_security.run(),
+        placer.templates.run(),
+        place
+    );
 }
 
 impl Placer {
@@ -137,7 +153,13 @@ impl Placer {
             Lookup::Unknown => return Ok(None),
             Lookup::Absent => None,
         };
-        let input = self.input(id, template).map_err(other)?;
+        let pod_security = match self.pod_security.get(&Key::cluster(&id.namespace)) {
+            Some(labels) => (*labels).clone(),
+            None if template.is_none() || id.namespace.is_empty() => Labels::new(),
+            // Nothing travels without these labels. The namespace's arrival enqueues it again.
+            None => return Ok(None),
+        };
+        let input = self.input(id, template, pod_security).map_err(other)?;
         let plan = plan::plan(&input);
         // A member that cannot be written to holds up neither the others nor the status.
         let works = self.write_works(&input, &plan.actions).await;
@@ -162,24 +184,22 @@ impl Placer {
         waits
     }
 
-    fn input(&self, id: ObjectId, template: Option<Arc<Template>>) -> Result<Input, String> {
-        let own = template.as_ref().and_then(|it| it.policy_namespace.as_deref());
-        let namespaces = own.into_iter().chain(id.namespace.is_empty().then_some(ADMIN_NAMESPACE));
+    fn input(
+        &self,
+        id: ObjectId,
+        template: Option<Arc<Template>>,
+        pod_security: Labels,
+    ) -> Result<Input, String> {
+        let namespaces = template.iter().flat_map(|it| it.policy_namespaces());
         let policies = namespaces.flat_map(|namespace| self.policies.in_namespace(namespace));
         let policies: Vec<_> = policies.map(|(_, it)| (*it).clone()).collect::<Result<_, _>>()?;
         let index = lock(&self.index);
-        let mut required_in = BTreeMap::new();
-        for (member, policy) in index.dependents(&id) {
-            let (namespace, name) = policy.split_once('/').unwrap_or_default();
-            let policy = self.policies.get(&Key::namespaced(namespace, name));
-            let policy = policy.map(|it| (*it).clone()).transpose()?;
-            let first: &mut Option<_> = required_in.entry(member).or_default();
-            *first = first.take().or(policy);
-        }
+        let find_policy = |key: &Key| self.policies.get(key).map(|it| (*it).clone()).transpose();
         Ok(Input {
             policy: template.as_ref().and_then(|template| Policy::choose(&policies, template)),
             orphaned: self.templates.orphaned(&id),
-            required_in,
+            required_in: index.required_in(&id, find_policy)?,
+            pod_security,
             members: self.members(),
             works: index.works(&id),
             connected_since: *lock(&self.connected_since),

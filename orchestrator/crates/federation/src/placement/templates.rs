@@ -89,6 +89,15 @@ impl Templates {
         }
     }
 
+    pub(super) fn enqueue_namespace(&self, namespace: &str) {
+        for (cache, _) in lock(&self.by_resource).values().flatten() {
+            cache
+                .in_namespace(namespace)
+                .iter()
+                .for_each(|(_, it)| self.changed.add(it.id.clone()));
+        }
+    }
+
     fn watch(&self, resource: &Resource) -> (Cache<Template>, WatchGuard) {
         let (resource, changed) = (Arc::new(resource.clone()), self.changed.clone());
         let path = list_path(&resource.name, &resource.version, "");

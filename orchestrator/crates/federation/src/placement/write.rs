@@ -13,8 +13,9 @@ use crate::Error;
 use crate::cache::lock;
 use crate::connection::found;
 use crate::names::{FIELD_MANAGER, Kind, WORK, member_namespace};
+use crate::work::model::{Spec, Work};
 use crate::work::resource::{ObjectId, hash};
-use api::Key;
+use api::{Key, Object};
 
 const EVENT: Kind = Kind::new("v1", "Event", "events");
 /// The Works of one template that are written at a time.
@@ -43,9 +44,33 @@ impl Placer {
     async fn write_work(&self, input: &Input, member: &str, action: &Action) -> Result<(), Error> {
         let key = Key::namespaced(member_namespace(member), input.id.work_name());
         let (api, old) = (&self.hub.api, input.works.get(member));
-        let Action::Write(order, manifest) = action else {
-            return api.delete(&WORK.path(&key), old.map(|old| old.uid.as_str())).await;
+        let work = match (action, old) {
+            (Action::Write(order, manifest), None) => {
+                let work =
+                    WORK.object(&key, json!({"spec": self.spec(order, manifest.as_deref())}));
+                api.create(&WORK.list_path(key.namespace.as_deref()), &work).await?
+            }
+            (Action::Write(order, manifest), Some(old)) => {
+                let fields = [("/spec", self.spec(order, manifest.as_deref()))];
+                api.json_patch(&WORK.path(&key), &patch(old, &fields)).await?
+            }
+            (Action::Amend(kept, labels), Some(old)) => {
+                // The server drops a null.
+                let fields = [("/spec/kept", json!(kept)), ("/spec/podSecurity", json!(labels))];
+                api.json_patch(&WORK.path(&key), &patch(old, &fields)).await?
+            }
+            (Action::Remove, Some(old)) => {
+                return api.delete(&WORK.path(&key), Some(&old.uid)).await;
+            }
+            (Action::Amend(..) | Action::Remove, None) => return Ok(()),
         };
+        let write = (work.resource_version().unwrap_or(0), Instant::now());
+        let mut written = lock(&self.written);
+        written.entry(input.id.clone()).and_modify(|it| *it = write.max(*it)).or_insert(write);
+        Ok(())
+    }
+
+    fn spec(&self, order: &Spec, manifest: Option<&Object>) -> Value {
         let mut spec = json!(order);
         if let Some(manifest) = manifest {
             let exists = |id: &&ObjectId| matches!(self.templates.get(id), Lookup::Found(_));
@@ -53,22 +78,7 @@ impl Placer {
                 order.dependencies.iter().filter(exists).map(ObjectId::work_name).collect();
             spec["manifest"] = manifest.as_value().clone();
         }
-        let work = if let Some(old) = old {
-            // A `resourceVersion` would conflict with each report of the member.
-            let patch = json!([
-                {"op": "test", "path": "/metadata/uid", "value": old.uid},
-                {"op": "test", "path": "/spec/revision", "value": old.spec.revision},
-                {"op": "replace", "path": "/spec", "value": spec},
-            ]);
-            api.json_patch(&WORK.path(&key), &patch).await?
-        } else {
-            let work = WORK.object(&key, json!({"spec": spec}));
-            api.create(&WORK.list_path(key.namespace.as_deref()), &work).await?
-        };
-        let write = (work.resource_version().unwrap_or(0), Instant::now());
-        let mut written = lock(&self.written);
-        written.entry(input.id.clone()).and_modify(|it| *it = write.max(*it)).or_insert(write);
-        Ok(())
+        spec
     }
 
     pub(super) async fn write_status(
@@ -119,6 +129,18 @@ impl Placer {
         lock(&self.warned).insert(input.id.clone(), warned);
         Ok(())
     }
+}
+
+/// Sets fields of a Work that still has the order of `old`. A `resourceVersion` would conflict with
+/// each report of the member.
+fn patch(old: &Work, fields: &[(&str, Value)]) -> Value {
+    let tests = [
+        json!({"op": "test", "path": "/metadata/uid", "value": old.uid}),
+        json!({"op": "test", "path": "/spec/revision", "value": old.spec.revision}),
+    ];
+    let changes =
+        fields.iter().map(|(path, value)| json!({"op": "add", "path": path, "value": value}));
+    tests.into_iter().chain(changes).collect()
 }
 
 fn event(template: &Template, reason: &str, message: &str, now: jiff::Timestamp) -> Value {

@@ -1,4 +1,4 @@
-//! The hub's objects in a member: a watch for each kind in use, their creation, and their removal.
+//! The hub's objects in a member: a watch for each kind in use, and their removal.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
@@ -11,10 +11,10 @@ use super::resource::{ObjectId, Resource, list_path};
 use crate::cache::{Cache, lock};
 use crate::connection::found;
 use crate::controller::WorkQueue;
-use crate::names::{CRD, NAMESPACE};
+use crate::names::CRD;
 use crate::watches::{WatchGuard, Watches};
 use crate::{Api, Error};
-use api::{Key, Object};
+use api::Object;
 use apiclient::with_query;
 
 pub(super) struct Copies {
@@ -66,21 +66,6 @@ impl Copies {
         by_path.retain(|_, watch| watch.strong_count() > 0);
         by_path.insert(path, Arc::downgrade(&watch));
         watch
-    }
-
-    /// Applies `config`, and creates its namespace if that is missing.
-    pub(super) async fn apply(&self, spec: &Spec, config: &Object) -> Result<Object, Error> {
-        let path = spec.object.path(&spec.version);
-        match self.api.apply(&path, config.as_value()).await {
-            Err(error) if error.code() == Some(404) && !spec.object.namespace.is_empty() => {}
-            result => return result,
-        }
-        let labels = json!({"metadata": {"labels": {MANAGED_LABEL: "true"}}});
-        let namespace = NAMESPACE.object(&Key::cluster(&spec.object.namespace), labels);
-        match self.api.create(&NAMESPACE.list_path(None), &namespace).await {
-            Err(error) if error.code() != Some(409) => Err(error),
-            _ => self.api.apply(&path, config.as_value()).await,
-        }
     }
 }
 

@@ -1,7 +1,8 @@
 //! What the agent does about a Work, given the member's object of that name. Pure.
 
-use super::model::{JsonText, Phase, Report, Spec};
-use super::resource::hash;
+use super::model::{JsonText, Kept, Phase, Report, Spec};
+use super::resource::{JOBS, NAMESPACES, hash};
+use super::{data, pod_security};
 use crate::crds::is_ours;
 use api::Object;
 
@@ -16,6 +17,10 @@ pub(super) const CLUSTER_SET: &str = "federation.orchestrator.local/cluster-set"
 pub(super) enum Step {
     Apply,
     Delete,
+    /// Delete the copy, unless data could go with it.
+    Withdraw,
+    /// Delete the Job or Pod of an earlier template, so that the present one runs.
+    Replace,
     /// Leave the member as it is.
     Report(Report),
 }
@@ -30,10 +35,18 @@ pub(super) fn decide(cluster_set: &str, spec: &Spec, last: &Report, live: Option
         return match live.filter(is_copy).filter(|_| !spec.object.contains_objects()) {
             None => report(Phase::Deleted),
             Some(live) if live.is_deleting() => report(Phase::Deleting),
-            Some(_) => Step::Delete,
+            Some(_) if !spec.keep_data => Step::Delete,
+            Some(_) if (last.phase, last.observed_revision) == (Phase::Kept, spec.revision) => {
+                Step::Report(last.clone())
+            }
+            Some(_) => Step::Withdraw,
         };
     }
     match live {
+        // To delete it in the member is the way to be rid of such a copy.
+        _ if spec.kept == Some(Kept::Data) && !live.is_some_and(is_managed) => {
+            report(Phase::Deleted)
+        }
         _ if spec.object.runs_once() && last.phase.is_finished() => {
             Step::Report(Report { observed_revision: spec.revision, ..last.clone() })
         }
@@ -54,8 +67,19 @@ pub(super) fn decide(cluster_set: &str, spec: &Spec, last: &Report, live: Option
             Step::Report(Report { message, ..Report::new(spec, Phase::Conflict) })
         }
         Some(live) if live.is_deleting() => report(Phase::Deleting),
+        Some(live) if is_earlier_run(spec, live) => Step::Replace,
         _ => Step::Apply,
     }
+}
+
+/// Whether adopting `live` would pass off the result of another template as that of this one.
+fn is_earlier_run(spec: &Spec, live: &Object) -> bool {
+    let id = &spec.object;
+    id.runs_once()
+        && live.annotation(TEMPLATE_UID).is_some_and(|uid| uid != spec.template_uid)
+        && (id.resource == JOBS
+            || live.text("/spec/restartPolicy") != Some("Always")
+            || Phase::of(id, live).is_finished())
 }
 
 /// The body of a server-side apply, which fails unless the object is still `live`.
@@ -72,7 +96,11 @@ pub(super) fn configuration(
     config.set_annotation(TEMPLATE_UID, &spec.template_uid);
     // An apply that creates ignores the version, and no object that exists has this one.
     config.set("/metadata/resourceVersion", "1");
+    if spec.object.resource == NAMESPACES {
+        pod_security::leave_unchanged(&mut config, live);
+    }
     if let Some(live) = live {
+        data::inherit_retention(&mut config, live);
         config.copy(live, "/metadata/resourceVersion");
         // An autoscaler scales neither to zero nor from it.
         if is_autoscaled && [live, &config].iter().all(|it| it.int("/spec/replicas") > Some(0)) {
@@ -112,7 +140,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::work::resource::{CRDS, JOBS, ObjectId};
+    use crate::work::resource::{CRDS, ObjectId};
 
     fn order(resource: &str, delete: bool) -> Spec {
         let object = ObjectId::new(resource, None, "a");
@@ -176,5 +204,46 @@ mod tests {
             let config = copy(ordered, Some(&copy(live, None, false)), is_autoscaled);
             assert_eq!(config.int("/spec/replicas"), Some(applied));
         }
+    }
+
+    #[test]
+    fn a_job_that_is_created_again_runs_again() {
+        let mut live = copy(1, None, false);
+        let steps = |live: &Object| {
+            [JOBS, "pods"]
+                .map(|it| decide("ours", &order(it, false), &Report::default(), Some(live)))
+        };
+        assert_eq!(steps(&live), [Step::Apply, Step::Apply]);
+        live.set_annotation(TEMPLATE_UID, "deleted while the member was away");
+        assert_eq!(steps(&live), [Step::Replace, Step::Replace]);
+        live.set("/spec/restartPolicy", "Always");
+        assert_eq!(steps(&live)[1], Step::Apply, "a server is adopted");
+    }
+
+    #[test]
+    fn a_copy_with_data_goes_with_its_template_or_when_the_member_deletes_it() {
+        let (live, mut spec) = (copy(1, None, false), order("secrets", true));
+        let [kept, deleted] = [Phase::Kept, Phase::Deleted].map(|it| Report::new(&spec, it));
+        assert_eq!(decide("ours", &spec, &kept, Some(&live)), Step::Delete);
+        spec.keep_data = true;
+        assert_eq!(decide("ours", &spec, &Report::default(), Some(&live)), Step::Withdraw);
+        assert_eq!(decide("ours", &spec, &kept, Some(&live)), Step::Report(kept.clone()));
+        assert_eq!(decide("ours", &spec, &kept, None), Step::Report(deleted.clone()));
+        for (why, step) in [(Kept::Data, Step::Report(deleted)), (Kept::Unplaced, Step::Apply)] {
+            let spec = Spec { kept: Some(why), ..order("secrets", false) };
+            assert_eq!(decide("ours", &spec, &Report::default(), None), step);
+        }
+    }
+
+    #[test]
+    fn the_end_of_an_override_deletes_no_claim() {
+        let retention = json!({"whenScaled": "Delete"});
+        let manifest: JsonText = json!({"kind": "StatefulSet", "spec": {"persistentVolumeClaimRetentionPolicy": retention}}).into();
+        let next =
+            |live: &Object| configuration("ours", &Spec::default(), &manifest, Some(live), false);
+        let mut live = manifest.parse();
+        assert_eq!(next(&live).text(data::WHEN_SCALED), Some("Delete"));
+        data::retain_from_now_on(&mut live);
+        assert_eq!(next(&next(&live)).text(data::WHEN_SCALED), Some("Retain"));
     }
 }

@@ -3,11 +3,15 @@
 //! Applying and reporting have a queue each, so a hub that does not answer holds up no repair. A Work
 //! that disappears ends the care for its copy and nothing else: only `spec.delete` deletes.
 
+pub(crate) mod data;
 pub(crate) mod model;
+pub(crate) mod pod_security;
 pub(crate) mod resource;
 
 mod copies;
 mod decide;
+mod namespaces;
+mod owners;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -20,7 +24,9 @@ pub(crate) use self::copies::delete_all;
 use self::copies::{Copies, KindWatch};
 use self::decide::{Step, configuration, decide, fingerprint};
 use self::model::{JsonText, Phase, Report, Work};
-use self::resource::ObjectId;
+use self::namespaces::{Demand, Namespaces};
+use self::owners::DataOwners;
+use self::resource::{NAMESPACES, ObjectId};
 use crate::Error;
 use crate::agent::Agent;
 use crate::cache::{Cache, lock};
@@ -69,6 +75,8 @@ struct Applier<'a> {
     /// The target of each autoscaler of the member.
     autoscalers: Cache<ObjectId>,
     copies: Copies,
+    namespaces: Arc<Namespaces>,
+    data_owners: DataOwners,
     progress: Mutex<BTreeMap<String, Progress>>,
     reports: WorkQueue<String>,
 }
@@ -83,9 +91,15 @@ pub(crate) async fn run(agent: &Agent) {
             ObjectId::scaled_by(&autoscaler)
         }),
         copies: Copies::new(&agent.local, applies.clone()),
+        namespaces: Arc::new(Namespaces::new(&agent.local)),
+        data_owners: DataOwners::default(),
         progress: Mutex::default(),
         reports: WorkQueue::default(),
     };
+    let namespaces = Arc::clone(&applier.namespaces);
+    applier.orders.on_change(move |_, old, new| {
+        namespaces.replace(old.and_then(Order::demand), new.and_then(Order::demand));
+    });
     let (queue, reports) = (applies.clone(), applier.reports.clone());
     applier.orders.on_change(move |key, old, new| match old.zip(new) {
         Some((old, new)) if old.is_same(new) => reports.add(key.name.clone()),
@@ -96,8 +110,9 @@ pub(crate) async fn run(agent: &Agent) {
         old.into_iter().chain(new).for_each(|target| queue.add(target.work_name()));
     });
     let apply = async {
-        applier.autoscalers.synced().await;
-        applies.run("work", WORKERS, |name| Box::pin(applier.reconcile(name))).await;
+        tokio::join!(applier.autoscalers.synced(), applier.orders.synced());
+        let works = applies.run("work", WORKERS, |name| Box::pin(applier.reconcile(name)));
+        tokio::join!(works, applier.namespaces.run());
     };
     tokio::join!(
         applier.orders.run(),
@@ -118,8 +133,17 @@ impl Order {
     /// Whether both ask for the same. A restored hub uses a revision again, hence the digest.
     fn is_same(&self, other: &Self) -> bool {
         let [one, other] = [&self.work, &other.work]
-            .map(|it| (&it.uid, it.spec.revision, &it.spec.digest, it.spec.delete));
+            .map(|it| (&it.uid, it.spec.revision, &it.spec.digest, it.spec.delete, it.spec.kept));
         one == other
+    }
+
+    /// The pod security that it asks for.
+    fn demand(&self) -> Option<Demand> {
+        let (spec, id) = (&self.work.spec, &self.work.spec.object);
+        if id.resource == NAMESPACES && !spec.delete {
+            return Some((id.name.clone(), pod_security::labels(&self.manifest.parse())));
+        }
+        (!id.namespace.is_empty()).then(|| (id.namespace.clone(), spec.pod_security.clone()))
     }
 }
 
@@ -186,10 +210,17 @@ impl Applier<'_> {
         let live = local.get(&path).await?;
         let again = match decide(&self.agent.cluster_set, spec, &progress.report, live.as_ref()) {
             Step::Apply => self.apply(progress, live).await?,
-            Step::Delete => {
-                let propagation = if spec.orphan { "Orphan" } else { "Background" };
-                local.delete_with(&path, live.as_ref().map(Object::uid), propagation).await?;
-                Some(Duration::ZERO)
+            Step::Delete => self.delete(&path, live.as_ref(), spec.orphan).await?,
+            Step::Withdraw => match self.data_at_risk(progress, live.as_ref()).await? {
+                Some(message) => {
+                    progress.record(Report { message, ..Report::new(spec, Phase::Kept) });
+                    None
+                }
+                None => self.delete(&path, live.as_ref(), false).await?,
+            },
+            Step::Replace => {
+                let orphan = self.data_at_risk(progress, live.as_ref()).await?.is_some();
+                self.delete(&path, live.as_ref(), orphan).await?
             }
             Step::Report(report) => {
                 let again = (report.phase == Phase::Conflict).then_some(CONFLICT_POLL);
@@ -203,6 +234,27 @@ impl Applier<'_> {
         progress.watch = Some(self.copies.watch(spec));
         // A watch misses a deletion that precedes its first list.
         Ok(again.or_else(|| (!was_watched).then_some(REPAIR_INTERVAL)))
+    }
+
+    async fn delete(&self, path: &str, live: Option<&Object>, orphan: bool) -> Reconciled {
+        let propagation = if orphan { "Orphan" } else { "Background" };
+        self.agent.local.delete_with(path, live.map(Object::uid), propagation).await?;
+        Ok(Some(Duration::ZERO))
+    }
+
+    /// Why the deletion of a copy could destroy data, if it could.
+    async fn data_at_risk(
+        &self,
+        progress: &Progress,
+        live: Option<&Object>,
+    ) -> Result<Option<String>, Error> {
+        let Some(live) = live else { return Ok(None) };
+        if let Some(why) = data::risk(live) {
+            return Ok(Some(why));
+        }
+        let owned =
+            self.data_owners.owned_by(&self.agent.local, live.uid(), progress.received).await?;
+        Ok(owned.map(|data| format!("it owns the {data}")))
     }
 
     /// Applies the manifest if it is new, or if the copy has changed since the last apply.
@@ -227,7 +279,7 @@ impl Applier<'_> {
             live.as_ref(),
             is_autoscaled,
         );
-        let copy = self.copies.apply(spec, &config).await?;
+        let copy = self.namespaces.apply(spec, &config).await?;
         if progress.applied.is_some() && live.as_ref().and_then(state) != state(&copy) {
             progress.repaired = Some(Instant::now());
         }

@@ -5,8 +5,12 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::resource::{CLAIMS, DAEMON_SETS, JOBS, ObjectId};
+use super::pod_security::Labels;
+use super::resource::{CLAIMS, CRDS, DAEMON_SETS, JOBS, ObjectId, VOLUMES, is_federation_resource};
 use api::Object;
+
+/// With the value `true`, this annotation of a template asks that no policy place it.
+pub(crate) const WITHDRAW: &str = "federation.orchestrator.local/withdraw";
 
 /// A Work without its manifest.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -39,6 +43,22 @@ pub(crate) struct Spec {
     pub(crate) delete: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) orphan: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) keep_data: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_dependency: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) kept: Option<Kept>,
+    #[serde(skip_serializing_if = "Labels::is_empty")]
+    pub(crate) pod_security: Labels,
+}
+
+/// Why a copy stays in a member to which no policy sends it any more.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Kept {
+    Data,
+    Unplaced,
+    Moving,
 }
 
 /// A Work's status.
@@ -67,6 +87,8 @@ pub(crate) enum Phase {
     Rejected,
     Deleting,
     Deleted,
+    /// The agent has not deleted a withdrawn copy, because data could go with it.
+    Kept,
     /// The agent, or the member's controller of the kind, has not seen the manifest yet.
     #[default]
     Pending,
@@ -97,9 +119,43 @@ impl Work {
             (false, false) => Phase::Pending,
         }
     }
+
+    /// Why the hub or the agent keeps the copy.
+    pub(crate) fn kept(&self) -> Option<Kept> {
+        self.spec.kept.or_else(|| (self.phase() == Phase::Kept).then_some(Kept::Data))
+    }
+}
+
+impl Kept {
+    /// The cause, and the remedy.
+    pub(crate) fn explain(self) -> String {
+        match self {
+            Self::Data => "no policy places the copy there any more, but data could go with it; \
+                           to remove it, delete it in the member"
+                .to_owned(),
+            Self::Unplaced => format!(
+                "no policy places the object in any member, so its copies stay as they are; \
+                 correct the policy, or annotate the object with {WITHDRAW}=true to withdraw them"
+            ),
+            Self::Moving => "the copy stays until one in a selected member is ready".to_owned(),
+        }
+    }
+
+    /// The line below a table in which it appears.
+    pub(crate) fn legend(self) -> String {
+        format!("{self:?}: {}", self.explain())
+    }
 }
 
 impl Spec {
+    /// Whether the copy is a claim, a volume or a custom object. An operator may drop a database
+    /// with its custom object, and needs neither an owner reference nor a finalizer for that.
+    pub(crate) fn is_data(&self) -> bool {
+        let resource = self.object.resource.as_str();
+        let is_custom = self.dependencies.iter().any(|it| it.resource == CRDS);
+        matches!(resource, CLAIMS | VOLUMES) || (is_custom && !is_federation_resource(resource))
+    }
+
     pub(crate) fn all_dependencies(&self) -> impl Iterator<Item = &ObjectId> {
         self.dependencies.union(&self.former_dependencies)
     }

@@ -13,6 +13,9 @@ pub(crate) const CRDS: &str = "customresourcedefinitions.apiextensions.k8s.io";
 pub(crate) const CLAIMS: &str = "persistentvolumeclaims";
 pub(crate) const DAEMON_SETS: &str = "daemonsets.apps";
 pub(crate) const JOBS: &str = "jobs.batch";
+pub(crate) const NAMESPACES: &str = "namespaces";
+pub(crate) const STATEFUL_SETS: &str = "statefulsets.apps";
+pub(crate) const VOLUMES: &str = "persistentvolumes";
 
 /// Built-in kinds that record the state of one cluster.
 const LOCAL_KINDS: &[&str] = &[
@@ -122,7 +125,7 @@ impl ObjectId {
 
     /// Whether its `spec.replicas` can be divided.
     pub(crate) fn has_replicas(&self) -> bool {
-        ["deployments.apps", "statefulsets.apps", "replicasets.apps", "replicationcontrollers"]
+        ["deployments.apps", STATEFUL_SETS, "replicasets.apps", "replicationcontrollers"]
             .contains(&self.resource.as_str())
     }
 
@@ -133,7 +136,7 @@ impl ObjectId {
 
     /// Whether its deletion would delete other objects, which may be a member's own.
     pub(crate) fn contains_objects(&self) -> bool {
-        matches!(self.resource.as_str(), CRDS | "namespaces")
+        matches!(self.resource.as_str(), CRDS | NAMESPACES)
     }
 }
 

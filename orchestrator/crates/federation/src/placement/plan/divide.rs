@@ -47,7 +47,9 @@ pub(super) fn divide<'a>(
         let running = work.and_then(|it| it.spec.replicas.min(it.report.available_replicas));
         let kept = (running.unwrap_or(0) - share).min(lacking).max(0);
         lacking -= kept;
-        if share + kept > 0 || (policy.selects(member) && work.is_some()) {
+        // A copy that will be kept for its claims first gives up its replicas.
+        let drains = template.deletes_claims && work.is_some_and(|it| it.spec.replicas > Some(0));
+        if share + kept > 0 || drains || (policy.selects(member) && work.is_some()) {
             parts.push((&**member, Part { share, replicas: share + kept }));
         }
     }

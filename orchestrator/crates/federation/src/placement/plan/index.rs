@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::Policy;
 use crate::work::model::Work;
 use crate::work::resource::ObjectId;
+use api::Key;
 
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Index {
@@ -62,6 +64,22 @@ impl Index {
         let from = self.dependents.range((id.clone(), String::new(), String::new())..);
         let dependents = from.take_while(|(key, _)| key.0 == *id);
         dependents.map(|(key, _)| (key.1.clone(), key.2.clone())).collect()
+    }
+
+    /// The value of [`super::Input::required_in`].
+    pub(crate) fn required_in<E>(
+        &self,
+        id: &ObjectId,
+        find_policy: impl Fn(&Key) -> Result<Option<Arc<Policy>>, E>,
+    ) -> Result<BTreeMap<String, Option<Arc<Policy>>>, E> {
+        let mut required_in = BTreeMap::new();
+        for (member, policy) in self.dependents(id) {
+            let (namespace, name) = policy.split_once('/').unwrap_or_default();
+            let policy = find_policy(&Key::namespaced(namespace, name))?;
+            let first: &mut Option<_> = required_in.entry(member).or_default();
+            *first = first.take().or(policy);
+        }
+        Ok(required_in)
     }
 
     /// The templates that have a Work in a member.

@@ -4,8 +4,10 @@
 mod policy;
 mod template;
 mod divide;
+mod withdraw;
 mod status;
 mod index;
+mod preview;
 #[cfg(test)]
 mod tests;
 
@@ -18,11 +20,13 @@ use serde_json::Value;
 use self::divide::{Part, divide, is_healthy};
 pub(super) use self::index::Index;
 pub(super) use self::policy::{ADMIN_NAMESPACE, Policy};
+pub(super) use self::preview::Snapshot;
 use self::status::CopyStatus;
 pub(super) use self::template::Template;
 use crate::member::Member;
-use crate::work::model::{Phase, Report, Spec, Work};
-use crate::work::resource::{CLAIMS, ObjectId, hash};
+use crate::work::model::{Kept, Phase, Report, Spec, Work};
+use crate::work::pod_security::Labels;
+use crate::work::resource::{ObjectId, STATEFUL_SETS, hash};
 use api::Object;
 
 /// Bounds the Work of a workload that changes again and again and never becomes ready.
@@ -39,6 +43,8 @@ pub(super) struct Input {
     /// The members in which another object depends on it, each with the policy of that object.
     /// Where that policy has been deleted, the copy stays as it is until the object has gone.
     pub(super) required_in: BTreeMap<String, Option<Arc<Policy>>>,
+    /// The labels of its namespace.
+    pub(super) pod_security: Labels,
     pub(super) members: Vec<Arc<Member>>,
     /// By member. Those of a former member are left alone.
     pub(super) works: BTreeMap<String, Arc<Work>>,
@@ -64,7 +70,9 @@ pub(super) struct Plan {
 pub(super) enum Action {
     /// Creates or replaces a Work. An order to delete has no manifest.
     Write(Box<Spec>, Option<Arc<Object>>),
-    /// Removes the Work of a deleted copy.
+    /// Sets `kept` and `podSecurity` in a Work, which keeps its manifest.
+    Amend(Option<Kept>, Labels),
+    /// Removes a Work, which deletes nothing in the member.
     Remove,
 }
 
@@ -75,28 +83,35 @@ struct Target<'a> {
     policy: &'a Policy,
     /// `None` unless replicas are divided.
     part: Option<Part>,
+    /// Whether it is there only because another object names it.
+    is_dependency: bool,
+    pod_security: &'a Labels,
 }
+
+/// By member.
+type Targets<'a> = BTreeMap<&'a str, Target<'a>>;
 
 pub(super) fn plan(input: &Input) -> Plan {
     let (mut plan, mut copies, targets) = (Plan::default(), Vec::new(), input.targets());
     let mut absent = input.divided_replicas().unwrap_or(0);
+    if let Some(policy) = &input.policy
+        && input.template.is_some()
+        && !input.selects_a_member()
+    {
+        plan.warnings.push(("NoMember", format!("the policy {} selects no member", policy.name)));
+    }
     for member in &input.members {
         let work = input.works.get(&member.name).map(|work| &**work);
         let target = targets.get(member.name.as_str());
         let copy = match (target, work) {
             // The copy of a deleted template goes before that of its namesake comes.
             (_, Some(work)) if !input.is_of_template(work) => {
-                plan.withdraw(input, member, work);
+                plan.delete(input, member, work);
                 target.map(|target| target.pending(None))
             }
             (Some(target), work) => Some(plan.deliver(member, target, work)),
-            (None, Some(work))
-                if !input.holds_data() && !input.required_in.contains_key(&member.name) =>
-            {
-                plan.withdraw(input, member, work);
-                None
-            }
-            (None, _) => None,
+            (None, Some(work)) => plan.withdraw(input, &targets, member, work),
+            (None, None) => None,
         };
         if is_healthy(member) {
             copies.extend(copy);
@@ -104,11 +119,6 @@ pub(super) fn plan(input: &Input) -> Plan {
         }
     }
     let Some(template) = &input.template else { return plan };
-    if let Some(policy) = &input.policy
-        && !input.members.iter().any(|member| policy.selects(member))
-    {
-        plan.warnings.push(("NoMember", format!("the policy {} selects no member", policy.name)));
-    }
     if !targets.is_empty() || !input.works.is_empty() || input.policy.is_some() {
         plan.status = status::aggregate(template, &copies, absent);
     }
@@ -128,30 +138,37 @@ pub(super) fn connected_since(
 }
 
 impl Input {
-    fn targets(&self) -> BTreeMap<&str, Target<'_>> {
+    fn targets(&self) -> Targets<'_> {
         let mut targets = BTreeMap::new();
         let Some(template) = &self.template else { return targets };
+        let pod_security = &self.pod_security;
+        let target =
+            |policy, part| Target { template, policy, part, is_dependency: false, pod_security };
         for (member, policy) in &self.required_in {
-            let Some(policy) = policy else { continue };
-            targets.insert(member.as_str(), Target { template, policy, part: None });
+            let Some(policy) = policy.as_deref() else { continue };
+            targets.insert(member.as_str(), Target { is_dependency: true, ..target(policy, None) });
         }
         let Some(policy) = &self.policy else { return targets };
         if let Some(total) = self.divided_replicas() {
             for (member, part) in divide(self, template, policy, total) {
-                targets.insert(&member.name, Target { template, policy, part: Some(part) });
+                targets.insert(&member.name, target(policy, Some(part)));
             }
             return targets;
         }
         for member in self.members.iter().filter(|member| policy.selects(member)) {
             if !template.is_finished || self.active_work(member).is_some() {
-                targets.insert(&member.name, Target { template, policy, part: None });
+                targets.insert(&member.name, target(policy, None));
             }
         }
         targets
     }
 
+    fn selects_a_member(&self) -> bool {
+        self.policy.as_ref().is_some_and(|policy| self.members.iter().any(|it| policy.selects(it)))
+    }
+
     fn divided_replicas(&self) -> Option<i64> {
-        self.policy.as_ref().filter(|policy| policy.divides())?;
+        self.policy.as_ref().filter(|policy| policy.divides() && self.selects_a_member())?;
         self.template.as_ref()?.replicas
     }
 
@@ -168,11 +185,6 @@ impl Input {
 
     fn is_of_template(&self, work: &Work) -> bool {
         self.template.as_ref().is_some_and(|template| template.uid == work.spec.template_uid)
-    }
-
-    /// Such a copy is deleted only with its template, never by a change of policy or labels.
-    fn holds_data(&self) -> bool {
-        matches!(self.id.resource.as_str(), CLAIMS | "persistentvolumes")
     }
 }
 
@@ -196,7 +208,7 @@ impl Target<'_> {
 
     /// The order for a manifest, in place of the one in `work`.
     fn spec(&self, manifest: &Object, digest: String, work: Option<&Work>) -> Spec {
-        let Self { template, policy, part } = self;
+        let Self { template, policy, part, .. } = self;
         let is_same = |work: &Work| work.spec.digest == digest && !work.spec.delete;
         let dependencies = template.dependencies(manifest);
         // Old pods use the old ConfigMaps until the rollout has ended.
@@ -215,8 +227,9 @@ impl Target<'_> {
             former_dependencies: BTreeSet::from_iter(former.cloned()),
             dependencies,
             digest,
-            delete: false,
-            orphan: false,
+            is_dependency: self.is_dependency,
+            pod_security: self.pod_security.clone(),
+            ..Spec::default()
         }
     }
 }
@@ -224,14 +237,21 @@ impl Target<'_> {
 impl Plan {
     /// Brings a member's Work up to date. The digest shows without a manifest that it is.
     fn deliver(&mut self, member: &Member, target: &Target<'_>, work: Option<&Work>) -> CopyStatus {
-        let Target { template, policy, part } = *target;
-        let patch = Value::from(policy.patch(template, member));
+        let Target { template, policy, part, is_dependency, pod_security } = *target;
+        let patch = policy.patch(template, member);
+        // Up to 0.2.0 the same inputs gave a manifest that did not retain its claims.
+        let edition =
+            if template.id.resource == STATEFUL_SETS && !patch.is_empty() { " 2" } else { "" };
+        let patch = Value::from(patch);
         let replicas = part.map(|part| part.replicas);
-        let inputs = format!("{} {} {patch}", template.manifest_hash, Value::from(replicas));
+        let inputs =
+            format!("{} {} {patch}{edition}", template.manifest_hash, Value::from(replicas));
         let digest = format!("{:016x}", hash(&[&inputs]));
         let current = work.filter(|work| work.spec.digest == digest && !work.spec.delete);
         let is_settled = current.is_some_and(|work| {
             (&work.spec.policy, work.spec.share) == (&policy.name, part.map(|part| part.share))
+                && (work.spec.is_dependency, work.spec.kept) == (is_dependency, None)
+                && work.spec.pod_security == *pod_security
                 && (work.spec.former_dependencies.is_empty() || work.phase() < Phase::Ready)
         });
         if !is_settled {
@@ -242,7 +262,12 @@ impl Plan {
                     let spec = Box::new(target.spec(&manifest, digest, work));
                     self.actions.push((member.name.clone(), Action::Write(spec, Some(manifest))));
                 }
-                Err(why) => self.warn("OverrideFailed", member, &why),
+                Err(why) => {
+                    self.warn("OverrideFailed", member, &why);
+                    if let Some(work) = work {
+                        self.amend(member, work, None, pod_security);
+                    }
+                }
             }
         }
         let Some(work) = current else { return target.pending(work) };
@@ -254,19 +279,10 @@ impl Plan {
         target.reported(work)
     }
 
-    /// Orders the deletion of a copy, and removes the Work once the member has confirmed it.
-    fn withdraw(&mut self, input: &Input, member: &Member, work: &Work) {
-        if !work.spec.delete {
-            let orphan = input.orphaned.as_ref() == Some(&work.spec.template_uid);
-            let spec = Spec {
-                delete: true,
-                orphan,
-                revision: work.spec.revision + 1,
-                ..work.spec.clone()
-            };
-            self.actions.push((member.name.clone(), Action::Write(Box::new(spec), None)));
-        } else if work.phase() == Phase::Deleted {
-            self.actions.push((member.name.clone(), Action::Remove));
+    /// Even a Work that gets no new manifest follows the pod security of its namespace.
+    fn amend(&mut self, member: &Member, work: &Work, kept: Option<Kept>, pod_security: &Labels) {
+        if (work.spec.kept, &work.spec.pod_security) != (kept, pod_security) {
+            self.actions.push((member.name.clone(), Action::Amend(kept, pod_security.clone())));
         }
     }
 

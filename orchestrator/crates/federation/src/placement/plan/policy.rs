@@ -87,7 +87,7 @@ impl Policy {
     pub(crate) fn choose(policies: &[Arc<Self>], template: &Template) -> Option<Arc<Self>> {
         let matching = policies.iter().filter_map(|it| Some((it.matches(template)?, it)));
         let best = matching.min_by_key(|&(how, policy)| (Reverse(how), &policy.name));
-        best.map(|(_, policy)| Arc::clone(policy))
+        best.filter(|_| !template.is_withdrawn).map(|(_, policy)| Arc::clone(policy))
     }
 
     fn matches(&self, template: &Template) -> Option<Match> {

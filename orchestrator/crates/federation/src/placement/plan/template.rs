@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
+use super::ADMIN_NAMESPACE;
 use crate::names::{SYSTEM_NAMESPACE, member_of_namespace};
-use crate::work::model::{JsonText, Phase};
+use crate::work::data;
+use crate::work::model::{JsonText, Phase, WITHDRAW};
 use crate::work::resource::{CLAIMS, CRDS, JOBS, ObjectId, Resource, hash, is_federation_resource};
 use api::Object;
 use api::object::escape;
@@ -15,9 +17,9 @@ use api::validate::error::{list, text};
 use client::references::{self, Reference};
 
 const METADATA_MAPS: [&str; 2] = ["/metadata/labels", "/metadata/annotations"];
-const WHEN_SCALED: &str = "/spec/persistentVolumeClaimRetentionPolicy/whenScaled";
 /// Annotations that each cluster keeps for itself.
-const LOCAL_ANNOTATIONS: [&str; 4] = [
+const LOCAL_ANNOTATIONS: [&str; 5] = [
+    WITHDRAW,
     "deployment.kubernetes.io/revision",
     "deprecated.daemonset.template.generation",
     "kubectl.kubernetes.io/last-applied-configuration",
@@ -31,12 +33,16 @@ pub(crate) struct Template {
     pub(crate) uid: String,
     pub(crate) resource_version: i64,
     /// Whose policies select it: its own namespace, or else that of its Helm release.
-    pub(crate) policy_namespace: Option<String>,
+    policy_namespace: Option<String>,
     pub(super) generation: i64,
     pub(super) labels: BTreeMap<String, String>,
     pub(super) replicas: Option<i64>,
     /// A Job or Pod that has ended.
     pub(super) is_finished: bool,
+    /// It has the annotation [`WITHDRAW`].
+    pub(super) is_withdrawn: bool,
+    /// A StatefulSet that takes its claims with it.
+    pub(super) deletes_claims: bool,
     pub(super) manifest: JsonText,
     pub(super) manifest_hash: u64,
     pub(super) status: JsonText,
@@ -60,11 +66,19 @@ impl Template {
             labels: object.labels().map(|(key, value)| (key.into(), value.into())).collect(),
             replicas: object.int("/spec/replicas").filter(|_| id.has_replicas()),
             is_finished: id.runs_once() && Phase::of(&id, &object).is_finished(),
+            is_withdrawn: object.annotation(WITHDRAW) == Some("true"),
+            deletes_claims: data::deletes_claims(&object),
             manifest_hash: hash(&[manifest.as_str()]),
             manifest,
             status: object.into_value()["status"].take().into(),
             id,
         })
+    }
+
+    /// The namespaces whose policies may select it.
+    pub(crate) fn policy_namespaces(&self) -> impl Iterator<Item = &str> {
+        let admins = self.id.namespace.is_empty().then_some(ADMIN_NAMESPACE);
+        self.policy_namespace.as_deref().into_iter().chain(admins)
     }
 
     /// The manifest for one member, with its overrides and its part of divided replicas.
@@ -87,8 +101,11 @@ impl Template {
             return Err("labels and annotations must be maps".to_owned());
         }
         // Divided replicas also fall when they move, and that must delete no volume.
-        if replicas.is_some() && patched.text(WHEN_SCALED) == Some("Delete") {
-            patched.set(WHEN_SCALED, "Retain");
+        if replicas.is_some() {
+            data::retain_when_scaled(&mut patched);
+        }
+        if ["/spec/replicas", "/spec/ordinals"].iter().any(|it| patched.get(it) != plain.get(it)) {
+            data::retain_from_now_on(&mut patched);
         }
         Ok(patched)
     }

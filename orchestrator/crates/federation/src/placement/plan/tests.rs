@@ -7,6 +7,7 @@ use serde_json::json;
 use super::divide::apportion;
 use super::*;
 use crate::member::Capacity;
+use crate::work::model::WITHDRAW;
 use crate::work::resource::Resource;
 
 const ALL: [&str; 3] = ["ap", "eu", "us"];
@@ -15,10 +16,15 @@ fn object(value: Value) -> Object {
     Object::from_value(value).expect("an object")
 }
 
+/// `kind` is a built-in kind, or else the name of a CRD.
 fn template(kind: &str, fields: &Value) -> Option<Arc<Template>> {
-    let resource = Resource::built_in().find(|it| it.kind == kind).expect("a built-in kind");
-    let mut value =
-        json!({"metadata": {"namespace": "a", "name": "web", "uid": "1", "generation": 1}});
+    let resource = Resource::built_in().find(|it| it.kind == kind);
+    let resource = resource.unwrap_or_else(|| Resource {
+        name: kind.into(),
+        is_custom: true,
+        ..Resource::default()
+    });
+    let mut value = json!({"kind": kind, "metadata": {"namespace": "a", "name": "web", "uid": "1", "generation": 1}});
     json_patch::merge(&mut value, fields);
     Template::of(&Arc::new(resource), object(value)).map(Arc::new)
 }
@@ -74,6 +80,10 @@ impl Input {
                     Action::Write(spec, _) => {
                         Arc::make_mut(self.works.entry(member).or_default()).spec = *spec
                     }
+                    Action::Amend(kept, labels) => {
+                        let spec = &mut Arc::make_mut(self.works.entry(member).or_default()).spec;
+                        (spec.kept, spec.pod_security) = (kept, labels);
+                    }
                     Action::Remove => drop(self.works.remove(&member)),
                 }
             }
@@ -121,6 +131,15 @@ impl Input {
         self.settle();
         self.now += SignedDuration::from_secs(seconds);
         self.settle()
+    }
+
+    fn place(&mut self, members: &[&str]) -> String {
+        self.policy = policy(&json!({"placement": {"clusterNames": members}}));
+        self.settle()
+    }
+
+    fn kept(&self) -> Vec<Kept> {
+        self.works.values().filter_map(|it| it.kept()).collect()
     }
 
     fn status(&self) -> Object {
@@ -415,4 +434,112 @@ fn the_index_equals_a_scan_of_all_works() {
         let is_announced = changes.required.contains(&id(0)) || changes.released.contains(&id(0));
         assert_eq!(is_announced, before != index.dependents(&id(0)));
     }
+}
+
+#[test]
+fn the_last_copies_stay_until_the_template_asks_for_their_withdrawal() {
+    let typo = json!({"placement": {"clusterNames": ["EU"]}});
+    for mistake in [None, policy(&typo), policy(&divided(typo))] {
+        let mut hub = Input::running(2, &json!({}));
+        hub.report("us", &pods(0));
+        hub.policy = mistake;
+        assert_eq!(hub.settle(), "ap=2 eu=2 us=2");
+        assert_eq!((hub.kept(), hub.counts()[3]), (vec![Kept::Unplaced; 3], 1));
+        assert!(plan(&hub).warnings.iter().any(|(_, why)| why.contains(WITHDRAW)));
+        hub.place(&ALL);
+        assert_eq!((hub.kept(), hub.works["eu"].spec.revision), (vec![], 1));
+
+        let asks = json!({"metadata": {"annotations": {WITHDRAW: "true"}}});
+        let asks = template("Deployment", &asks).expect("a template");
+        hub.policy = Policy::choose(hub.policy.as_slice(), &asks);
+        hub.template = Some(asks);
+        assert_eq!(hub.settle(), "ap=delete eu=delete us=delete");
+    }
+}
+
+#[test]
+fn a_copy_waits_for_a_ready_successor_and_only_a_deletion_takes_its_data() {
+    let mut hub = Input::running(1, &json!({"placement": {"clusterNames": ["eu"]}}));
+    hub.place(&["us"]);
+    assert_eq!(
+        (hub.report("us", &pods(0)).as_str(), hub.kept()),
+        ("eu=1 us=1", vec![Kept::Moving])
+    );
+    assert_eq!(hub.ready(&["us"]), "eu=delete us=1");
+    assert!(hub.works["eu"].spec.keep_data);
+    hub.template = None;
+    hub.settle();
+    assert!(hub.works.values().all(|it| it.spec.delete && !it.spec.keep_data));
+}
+
+#[test]
+fn neither_placement_nor_an_orphaning_deletion_deletes_a_copy_that_is_data() {
+    for (kind, withdrawn, orphaned) in [
+        ("PersistentVolumeClaim", "ap eu us", ""),
+        ("databases.example.com", "ap eu us", ""),
+        (
+            "serviceexports.multicluster.x-k8s.io",
+            "ap eu us=delete",
+            "ap=delete eu=delete us=delete",
+        ),
+    ] {
+        let mut hub = Input::with(kind, &json!({}), &json!({}));
+        hub.ready(&ALL);
+        assert_eq!(hub.place(&["ap", "eu"]), withdrawn);
+        (hub.template, hub.orphaned) = (None, Some("1".into()));
+        assert_eq!(hub.settle(), orphaned);
+    }
+}
+
+#[test]
+fn a_stateful_set_loses_no_claim_to_a_move_or_an_override() {
+    let retention = json!({"whenDeleted": "Delete", "whenScaled": "Delete"});
+    let spec = json!({"replicas": 3, "volumeClaimTemplates": [{}], "persistentVolumeClaimRetentionPolicy": retention});
+    let mut hub = Input::with("StatefulSet", &spec, &divided(json!({})));
+    hub.ready(&ALL);
+    hub.policy = policy(&divided(json!({"placement": {"clusterNames": ["eu"]}})));
+    assert_eq!((hub.ready(&ALL).as_str(), hub.kept()), ("ap=0 eu=3 us=0", vec![Kept::Data; 2]));
+    let fewer = json!([{"op": "replace", "path": "/spec/replicas", "value": 1}]);
+    let copy = hub.template.expect("a template").render(fewer, None).expect("a manifest");
+    assert_eq!(copy.text(crate::work::data::WHEN_SCALED), Some("Retain"));
+}
+
+#[test]
+fn pod_security_reaches_every_work_even_without_a_new_manifest() {
+    let broken = json!({"overrides": [{"patch": [{"op": "remove", "path": "/no/such"}]}]});
+    for next in [policy(&json!({})), policy(&broken), None] {
+        let mut hub = Input::running(1, &json!({}));
+        (hub.policy, hub.pod_security) = (next, [("enforce".into(), "baseline".into())].into());
+        hub.settle();
+        assert!(hub.works.values().all(|it| it.spec.pod_security == hub.pod_security));
+    }
+}
+
+#[test]
+fn a_preview_follows_a_change_to_its_end_with_the_dependencies() {
+    let pod = json!({"spec": {"volumes": [{"configMap": {"name": "web"}}]}});
+    let hub = Input::with("Deployment", &json!({"replicas": 2, "template": pod}), &json!({}));
+    let templates = template("ConfigMap", &json!({})).into_iter().chain(hub.template).collect();
+    let mut snapshot = Snapshot { templates, members: hub.members, ..Snapshot::default() };
+    let mut preview = |kind: &str, member: &str| {
+        let spec =
+            json!({"resourceSelectors": [{"kind": kind}], "placement": {"clusterNames": [member]}});
+        snapshot
+            .policies
+            .insert(api::Key::namespaced("a", "p"), named_policy("a", "p", &divided(spec)));
+        Vec::from_iter(snapshot.preview().rows.iter().map(|row| row[1..].join(" ")))
+    };
+    preview("Deployment", "eu");
+    assert!(preview("Deployment", "eu").is_empty());
+    assert_eq!(
+        preview("Deployment", "us"),
+        [
+            "configmap/web eu withdraw",
+            "configmap/web us add",
+            "deployment/web eu withdraw",
+            "deployment/web us add, replicas 0 -> 2"
+        ]
+    );
+    assert_eq!(preview("deployment", "us"), ["deployment/web us keep: Unplaced"]);
+    assert_eq!(preview("Deployment", "us"), ["deployment/web us place again"]);
 }

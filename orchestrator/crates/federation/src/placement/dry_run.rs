@@ -1,0 +1,58 @@
+//! Reads from a hub what the planner needs to preview a change of policies, for `federation plan`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use jiff::Timestamp;
+
+use super::POLICY;
+use super::overview::Overview;
+use super::plan::{Policy, Snapshot, Template};
+use crate::connection::other;
+use crate::member::Member;
+use crate::names::{CLUSTER_PROFILE, CRD, SYSTEM_NAMESPACE, WORK, member_of_namespace};
+use crate::work::model::Work;
+use crate::work::resource::{Resource, list_path};
+use crate::{Api, Error};
+use api::{Key, Object};
+
+/// What would become of the copies with these policies. `None` deletes one.
+pub(crate) async fn dry_run(
+    hub: &Api,
+    changes: &BTreeMap<Key, Option<Object>>,
+) -> Result<Overview<4>, Error> {
+    let mut snapshot = Snapshot { now: Timestamp::now(), ..Snapshot::default() };
+    let stored = hub.list(&POLICY.list_path(None)).await?;
+    let unchanged = stored.iter().filter(|it| !changes.contains_key(&it.key()));
+    for policy in unchanged.chain(changes.values().flatten()) {
+        snapshot.policies.insert(policy.key(), Arc::new(Policy::of(policy).map_err(other)?));
+    }
+    let profiles = hub.list(&CLUSTER_PROFILE.list_path(Some(SYSTEM_NAMESPACE))).await?;
+    snapshot.members = profiles.iter().filter_map(Member::of).map(Arc::new).collect();
+    let mut add = |object: Object| {
+        let member = object.namespace().and_then(member_of_namespace);
+        if let Some((member, work)) = member.zip(Work::of(&object).map(Arc::new)) {
+            snapshot.index.set(&work.spec.object, member, Some(&work));
+        }
+    };
+    hub.list_each(&WORK.list_path(None), &mut add).await?;
+    let namespaces = changes.keys().filter_map(|key| key.namespace.as_deref()).collect();
+    snapshot.templates = templates(hub, &namespaces).await?;
+    Ok(snapshot.preview())
+}
+
+/// The templates of some namespaces, and those of none.
+async fn templates(hub: &Api, namespaces: &BTreeSet<&str>) -> Result<Vec<Arc<Template>>, Error> {
+    let (mut templates, mut resources) = (Vec::new(), Vec::from_iter(Resource::built_in()));
+    hub.list_each(&CRD.list_path(None), &mut |crd| resources.extend(Resource::of_crd(&crd)))
+        .await?;
+    for resource in resources.into_iter().map(Arc::new) {
+        let mut add = |object: Object| {
+            if object.namespace().is_none_or(|it| namespaces.contains(it)) {
+                templates.extend(Template::of(&resource, object).map(Arc::new));
+            }
+        };
+        hub.list_each(&list_path(&resource.name, &resource.version, ""), &mut add).await?;
+    }
+    Ok(templates)
+}

@@ -1,0 +1,109 @@
+//! The namespaces of a member's copies. Each exists and has the hub's pod security before a copy is
+//! written to it, and follows later changes for as long as it has a Work.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::decide::MANAGED_LABEL;
+use super::model::Spec;
+use super::pod_security::{Labels, labels, secured};
+use crate::cache::{Cache, lock};
+use crate::controller::{Reconciled, WorkQueue};
+use crate::names::NAMESPACE;
+use crate::{Api, Error};
+use api::{Key, Object};
+
+/// Slows the exchange with a local controller that undoes each change of the labels.
+const REPAIR_DELAY: Duration = Duration::from_millis(250);
+
+/// A namespace, and the pod security labels that a Work asks for there.
+pub(super) type Demand = (String, Labels);
+
+pub(super) struct Namespaces {
+    api: Api,
+    /// The number of Works with each demand. They differ while the hub passes on a change.
+    demands: Mutex<BTreeMap<Demand, usize>>,
+    queue: WorkQueue<String>,
+}
+
+impl Namespaces {
+    pub(super) fn new(api: &Api) -> Self {
+        Self { api: api.clone(), demands: Mutex::default(), queue: WorkQueue::default() }
+    }
+
+    /// Runs until it is dropped. All Works must have been counted.
+    pub(super) async fn run(&self) {
+        let live = Cache::new(&self.api, NAMESPACE.list_path(None), |it| Some(labels(&it)));
+        let queue = self.queue.clone();
+        live.on_change(move |key, _, _| queue.add_after(key.name.clone(), REPAIR_DELAY));
+        let follow = self.queue.run("pod-security", 2, |name| Box::pin(self.reconcile(name)));
+        tokio::join!(live.run(), follow);
+    }
+
+    /// Counts the change of a Work.
+    pub(super) fn replace(&self, old: Option<Demand>, new: Option<Demand>) {
+        let mut demands = lock(&self.demands);
+        if let Some(new) = new {
+            if !demands.contains_key(&new) {
+                self.queue.add(new.0.clone());
+            }
+            *demands.entry(new).or_default() += 1;
+        }
+        if let Some(old) = old {
+            match demands.remove(&old) {
+                Some(count @ 2..) => _ = demands.insert(old, count - 1),
+                _ => self.queue.add(old.0),
+            }
+        }
+    }
+
+    /// Applies `config`, after preparing its namespace.
+    pub(super) async fn apply(&self, spec: &Spec, config: &Object) -> Result<Object, Error> {
+        let (name, path) = (&spec.object.namespace, spec.object.path(&spec.version));
+        // The Work may be gone by now, and count no more.
+        let demands = [self.demands_in(name), vec![spec.pod_security.clone()]].concat();
+        if demands.iter().all(Labels::is_empty) {
+            match self.api.apply(&path, config.as_value()).await {
+                Err(error) if error.code() == Some(404) && !name.is_empty() => {}
+                result => return result,
+            }
+        }
+        if !self.secure(name, &demands).await? {
+            let labels = json!({"metadata": {"labels": {MANAGED_LABEL: "true"}}});
+            let new = Object::from_value(NAMESPACE.object(&Key::cluster(name), labels));
+            let new = secured(&new.expect("made as an object"), &demands);
+            // If another has been faster, the retry checks the labels.
+            self.api.create(&NAMESPACE.list_path(None), new.as_value()).await?;
+        }
+        self.api.apply(&path, config.as_value()).await
+    }
+
+    async fn reconcile(&self, name: String) -> Reconciled {
+        let demands = self.demands_in(&name);
+        if !demands.is_empty() {
+            self.secure(&name, &demands).await?;
+        }
+        Ok(None)
+    }
+
+    /// Returns whether the namespace exists.
+    async fn secure(&self, name: &str, demands: &[Labels]) -> Result<bool, Error> {
+        let path = NAMESPACE.path(&Key::cluster(name));
+        let Some(live) = self.api.get(&path).await? else { return Ok(false) };
+        // A stricter demand may have come and been met during the request.
+        let wanted = secured(&live, &[&self.demands_in(name), demands].concat());
+        if wanted != live {
+            self.api.update(&path, wanted.as_value()).await?;
+        }
+        Ok(true)
+    }
+
+    fn demands_in(&self, name: &str) -> Vec<Labels> {
+        let demands = lock(&self.demands);
+        let from = demands.range((name.to_owned(), Labels::new())..).map(|(demand, _)| demand);
+        from.take_while(|it| it.0 == name).map(|it| it.1.clone()).collect()
+    }
+}
