@@ -46,8 +46,10 @@ fn import(cluster: &Cluster, name: &str, layers: &[String], config: &Value) {
     std::fs::create_dir(dir.path().join("etc")).expect("is new");
     symlink("../run/stub-resolv.conf", dir.path().join("etc/resolv.conf")).expect("is new");
     std::fs::write(dir.path().join("etc/passwd"), "web:x:1000:0::/srv:\n").expect("is new");
+    std::fs::create_dir(dir.path().join("var")).expect("is new");
+    symlink("/run", dir.path().join("var/run")).expect("is new");
     let mut archives = Vec::new();
-    for member in ["bin", "etc"].into_iter().chain(layers.iter().map(String::as_str)) {
+    for member in ["bin", "etc", "var"].into_iter().chain(layers.iter().map(String::as_str)) {
         let archive = format!("{member}.tar");
         if !archives.contains(&archive) {
             if !dir.path().join(member).exists() {

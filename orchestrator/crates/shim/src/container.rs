@@ -18,7 +18,7 @@ use super::console::ConsoleSocket;
 use super::executor::PodExecutor;
 use super::helper::{Helper, builder, chain};
 use super::protocol::{ExecRequest, StartRequest};
-use super::{devices, home, links, workdir};
+use super::{devices, home, mounts, workdir};
 
 /// A program being started: the shim's ends of its streams, and the helper that reports the
 /// outcome.
@@ -49,7 +49,8 @@ pub(super) fn launch(
     let files = request.volume_use_files.iter().chain([&request.use_file]);
     let use_locks = files.map(|file| lock_image(file)).collect::<io::Result<_>>()?;
     mount_root(&bundle, request)?;
-    let launched = write_spec(&bundle, request).and_then(|()| start_init(pod, &bundle, request));
+    let launched =
+        write_spec(pod, &bundle, request).and_then(|()| start_init(pod, &bundle, request));
     if launched.is_err() {
         unmount_root(pod, &request.id);
     }
@@ -91,9 +92,10 @@ fn mount_root(bundle: &Path, request: &StartRequest) -> io::Result<()> {
 }
 
 /// Completes the spec for the mounted root, makes its working directory, and writes it.
-fn write_spec(bundle: &Path, request: &StartRequest) -> io::Result<()> {
+fn write_spec(pod: &Path, bundle: &Path, request: &StartRequest) -> io::Result<()> {
     let (root, mut spec) = (bundle.join("rootfs"), request.spec.clone());
-    links::resolve(&root, &mut spec)?;
+    mounts::resolve(bundle, &root, &mut spec)?;
+    mounts::make_nested_points(pod, &spec);
     workdir::make(&root, &spec)?;
     let readonly = spec.pointer("/root/readonly").and_then(Value::as_bool);
     spec["root"] = serde_json::json!({

@@ -24,15 +24,13 @@ fn locate(root: &Path, spec: &Value, directory: &Path) -> Option<(PathBuf, PathB
         Some((mount, rest))
     });
     // The innermost mount leaves the shortest path; of equals the last is on top.
-    let Some((mount, rest)) = mounts.min_by_key(|(_, rest)| rest.components().count()) else {
+    let Some((mount, rest)) = mounts.rev().min_by_key(|(_, rest)| rest.components().count()) else {
         return Some((
             root.to_owned(),
             directory.strip_prefix("/").unwrap_or(directory).to_owned(),
         ));
     };
-    let read_only =
-        mount["options"].as_array().is_some_and(|all| all.iter().any(|o| o == "ro" || o == "rro"));
-    if mount["type"] != "bind" || read_only {
+    if mount["type"] != "bind" || super::mounts::is_read_only(mount) {
         return None;
     }
     Some((PathBuf::from(mount["source"].as_str()?), rest.to_owned()))
@@ -40,7 +38,7 @@ fn locate(root: &Path, spec: &Value, directory: &Path) -> Option<(PathBuf, PathB
 
 /// Creates the missing directories of `relative`. Symlinks resolve as in the container, never
 /// outside `base`.
-fn make_below(base: &Path, relative: &Path) -> nix::Result<()> {
+pub(super) fn make_below(base: &Path, relative: &Path) -> nix::Result<()> {
     let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
     let how = OpenHow::new().flags(flags).resolve(ResolveFlag::RESOLVE_IN_ROOT);
     let base = open(base, flags, Mode::empty())?;

@@ -34,6 +34,7 @@ fn what_containerd_runs_runs() {
     images_run_as_they_were_built(&cluster);
     nothing_of_the_caller_is_inherited(&cluster);
     a_program_that_cannot_be_executed_says_why(&cluster);
+    volumes_behind_links_are_all_there(&cluster);
     the_filter_follows_the_capabilities(&cluster);
     a_profile_of_the_node_is_applied(&cluster);
     apparmor_is_enforced_or_the_pod_rejected(&cluster);
@@ -97,6 +98,25 @@ fn a_program_that_cannot_be_executed_says_why(cluster: &Cluster) {
     let output = cluster.try_kubectl("exec broken -c idle -- /s/format");
     assert!(text(&output).contains("exec /s/format: exec format error"), "{}", text(&output));
     assert_eq!(output.status.code(), Some(255));
+}
+
+/// In the image, `/var/run` and `/etc/resolv.conf` lead into `/run`.
+fn volumes_behind_links_are_all_there(cluster: &Cluster) {
+    cluster.kubectl("create secret generic word --from-literal=word=here,");
+    let script = "cat /run/part /run/secrets/word /var/run/secrets/kubernetes.io/*/namespace
+        echo; grep -c ^search /etc/resolv.conf";
+    let mut container = shell("c", script, &json!({}));
+    container["volumeMounts"] = json!([
+        {"name": "word", "mountPath": "/run/part", "subPath": "word"},
+        {"name": "word", "mountPath": "/run/secrets"},
+        {"name": "scratch", "mountPath": "/var/run"},
+    ]);
+    let volumes = json!([
+        {"name": "scratch", "emptyDir": {}}, {"name": "word", "secret": {"secretName": "word"}},
+    ]);
+    create(cluster, "linked", json!({"containers": [container], "volumes": volumes}));
+    in_phase(cluster, "linked", &["Succeeded", "Failed"]);
+    assert_eq!(log(cluster, "linked", "c"), "here,here,default 1");
 }
 
 /// Builds `i386`, a 32-bit program that exits with 7, and says whether this machine runs it.

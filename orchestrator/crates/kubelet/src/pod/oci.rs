@@ -320,7 +320,7 @@ fn mounts(input: &SpecInput<'_>) -> Vec<Value> {
         plain("/sys/fs/cgroup", "cgroup", &["nosuid", "noexec", "nodev", "relatime", access]),
         bind(&input.shm.to_string_lossy(), "/dev/shm", "rw"),
     ];
-    // A mount over a mount must come after it.
+    // A mount over a mount must come after it. The shim orders them again, by the image's links.
     let mut binds: Vec<&Bind> = input.binds.iter().collect();
     binds.sort_by(|one, two| one.target.cmp(&two.target));
     for volume in binds {

@@ -1,0 +1,166 @@
+//! Where a container's bind mounts land, and in which order.
+//!
+//! A mount point may lie behind a link of the image: `/var/run` usually leads to `/run`. A mount
+//! hides all earlier ones below it, so mounts are ordered by the paths behind the links.
+//!
+//! Some links lead nowhere yet, such as `/etc/resolv.conf` to a file below `/run`. runc makes what
+//! they lead to and libcontainer fails, so it is given the resolved paths.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use serde_json::Value;
+
+use super::workdir;
+
+/// A mount may hide a link on the way to another, which then moves. Longer chains are refused.
+const ROUNDS_MAX: usize = 8;
+
+/// Resolves and orders the bind mounts in `spec`, and resolves its working directory. The image is
+/// mounted at `root` in the `bundle`, and not yet in use.
+pub(super) fn resolve(bundle: &Path, root: &Path, spec: &mut Value) -> io::Result<()> {
+    let mut places = Vec::new();
+    if let Some(mounts) = spec["mounts"].as_array_mut() {
+        places = destinations(root, mounts)?;
+        for (mount, place) in mounts.iter_mut().zip(&places) {
+            set_path(&mut mount["destination"], place);
+        }
+        // The kernel's file systems stay first. At the same place, a volume of the pod covers one
+        // that the image declares.
+        mounts.sort_by_cached_key(|mount| {
+            let depth = path(mount, "destination").components().count();
+            let is_of_pod = !path(mount, "source").starts_with(bundle);
+            (mount["type"] == "bind").then_some((depth, is_of_pod))
+        });
+    }
+    let directory = follow(root, path(&spec["process"], "cwd"), &places, None)?;
+    set_path(&mut spec["process"]["cwd"], &directory);
+    Ok(())
+}
+
+/// Where the path of each mount leads once all the others are mounted.
+fn destinations(root: &Path, mounts: &[Value]) -> io::Result<Vec<PathBuf>> {
+    let given = |mount| path(mount, "destination");
+    let mut places: Vec<PathBuf> = mounts.iter().map(|mount| given(mount).to_owned()).collect();
+    for _ in 0..ROUNDS_MAX {
+        let before = places.clone();
+        for (nth, mount) in mounts.iter().enumerate().filter(|(_, it)| it["type"] == "bind") {
+            places[nth] = follow(root, given(mount), &places, Some(nth))?;
+        }
+        if places == before {
+            return Ok(places);
+        }
+    }
+    Err(io::Error::other("the volumes hide links that lead to each other; change a mountPath"))
+}
+
+/// Follows the links of the image that no mount hides. `own` is the index of the mount at `given`.
+fn follow(
+    root: &Path,
+    given: &Path,
+    places: &[PathBuf],
+    own: Option<usize>,
+) -> io::Result<PathBuf> {
+    let link = |at: &Path| {
+        let target = std::fs::read_link(root.join(at)).ok()?;
+        let folder = Path::new("/").join(at.parent()?);
+        let mut others = places.iter().enumerate().filter(|(nth, _)| Some(*nth) != own);
+        // The links of a volume may change at any time, and are left to libcontainer.
+        others.all(|(_, place)| !folder.starts_with(place)).then_some(target)
+    };
+    let found = images::follow_links(given, link)
+        .map_err(|error| io::Error::other(format!("{}: {error}", given.display())))?;
+    Ok(Path::new("/").join(found))
+}
+
+/// Makes the mount points that lie in ConfigMap, Secret and projected volumes, which are read-only
+/// for libcontainer. The kubelet makes only those that it sees without the image's links.
+pub(super) fn make_nested_points(pod: &Path, spec: &Value) {
+    let mounts = spec["mounts"].as_array().map_or(&[][..], Vec::as_slice);
+    for (nth, mount) in mounts.iter().enumerate() {
+        let outer = mounts[..nth].iter().rev().find_map(|outer| {
+            let rest = path(mount, "destination").strip_prefix(path(outer, "destination")).ok()?;
+            Some((outer, rest))
+        });
+        let Some((outer, rest)) = outer.filter(|(outer, _)| is_read_only(outer)) else { continue };
+        let volume = path(outer, "source");
+        if volume.starts_with(pod.join("volumes"))
+            && volume.join("..data").is_symlink()
+            && path(mount, "source").is_dir()
+        {
+            // If this fails, so does the mount.
+            let _ = workdir::make_below(volume, rest);
+        }
+    }
+}
+
+pub(super) fn is_read_only(mount: &Value) -> bool {
+    let mut options = mount["options"].as_array().into_iter().flatten();
+    options.any(|option| option == "ro" || option == "rro")
+}
+
+fn path<'a>(object: &'a Value, field: &str) -> &'a Path {
+    Path::new(object[field].as_str().unwrap_or("/"))
+}
+
+/// JSON holds only text; any other path is left to libcontainer.
+fn set_path(field: &mut Value, path: &Path) {
+    if let Some(text) = path.to_str() {
+        *field = text.into();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use serde_json::json;
+
+    use super::*;
+
+    fn resolved(mounts: &Value) -> Value {
+        let root = tempfile::tempdir().expect("a directory for the test");
+        for folder in ["etc", "var", "srv/app"] {
+            std::fs::create_dir_all(root.path().join(folder)).expect("is new");
+        }
+        for (link, target) in [
+            ("etc/hosts", "../../run/hosts"),
+            ("var/run", "/run"),
+            ("app", "/srv/app"),
+            ("srv/app/in", "/other"),
+        ] {
+            symlink(target, root.path().join(link)).expect("is new");
+        }
+        let mut spec = json!({"mounts": mounts, "process": {"cwd": "/app/bin"}});
+        resolve(Path::new("/bundle"), root.path(), &mut spec).expect("has no loop");
+        assert_eq!(spec["process"]["cwd"], "/srv/app/bin");
+        spec["mounts"].take()
+    }
+
+    #[test]
+    fn no_mount_hides_another_whatever_links_lead_to_them() {
+        let binds = |paths: [&str; 2]| {
+            json!(paths.map(|path| json!({"type": "bind", "destination": path})))
+        };
+        for ([one, two], expected) in [
+            (["/run/a/b", "/var/run"], ["/run", "/run/a/b"]),
+            (["/var/run/secrets", "/var/run"], ["/run", "/run/secrets"]),
+            (["/var/run/secrets", "/var"], ["/var", "/var/run/secrets"]),
+            (["/etc/hosts", "/run"], ["/run", "/run/hosts"]),
+            (["/etc/hosts", "/etc"], ["/etc", "/etc/hosts"]),
+            (["/srv/app/in", "/app"], ["/srv/app", "/srv/app/in"]),
+        ] {
+            assert_eq!(resolved(&binds([one, two])), binds(expected));
+            assert_eq!(resolved(&binds([two, one])), binds(expected));
+        }
+    }
+
+    #[test]
+    fn a_volume_of_the_pod_covers_one_that_the_image_declares() {
+        let mounts = resolved(&json!([
+            {"type": "bind", "destination": "/run/db", "source": "/claim"},
+            {"type": "bind", "destination": "/var/run/db", "source": "/bundle/volumes/0"},
+        ]));
+        assert_eq!(mounts[1]["source"], "/claim");
+    }
+}
