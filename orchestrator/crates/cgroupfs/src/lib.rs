@@ -125,6 +125,16 @@ pub fn join(cgroup: &str, pid: i32) -> io::Result<()> {
     roots().into_iter().map(join).fold(Ok(()), Result::and)
 }
 
+/// On v1, moves this thread, and so its later children, into a container's cgroup in the hierarchy
+/// `name=systemd`. libcontainer mounts that one and does not join it, so all containers would see the
+/// cgroup of the shims. It sets no limit, so a container runs without this too.
+pub fn enter_systemd_hierarchy(cgroup: &str) {
+    let Some(root) = controller("systemd") else { return };
+    let directory = root.join(relative(cgroup));
+    let _ = std::fs::create_dir_all(&directory);
+    let _ = std::fs::write(directory.join("tasks"), "0");
+}
+
 /// In a cgroup namespace on v2, moves the processes of its root to the child `/init`: only the real
 /// root may both hold processes and enable controllers for its children.
 pub fn evacuate_root() -> io::Result<()> {
@@ -221,7 +231,18 @@ pub fn kill_all(cgroup: &str, timeout: Duration) -> io::Result<()> {
             // Gone already is as good as killed.
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
         }
+        thaw(cgroup);
         std::thread::sleep(Duration::from_millis(5));
+    }
+}
+
+/// Thaws the cgroup and all below it. On v1 a frozen process does not die of SIGKILL until then.
+pub fn thaw(cgroup: &str) {
+    let mut left = Vec::from_iter(controller("freezer").map(|root| root.join(relative(cgroup))));
+    while let Some(directory) = left.pop() {
+        // It may be gone by now.
+        let _ = std::fs::write(directory.join("freezer.state"), "THAWED");
+        left.extend(children(&directory));
     }
 }
 

@@ -18,7 +18,7 @@ use super::console::ConsoleSocket;
 use super::executor::PodExecutor;
 use super::helper::{Helper, builder, chain};
 use super::protocol::{ExecRequest, StartRequest};
-use super::{devices, home, mounts, workdir};
+use super::{cgroups, devices, home, mounts, workdir};
 
 /// A program being started: the shim's ends of its streams, and the helper that reports the
 /// outcome.
@@ -50,7 +50,7 @@ pub(super) fn launch(
     let use_locks = files.map(|file| lock_image(file)).collect::<io::Result<_>>()?;
     mount_root(&bundle, request)?;
     let launched =
-        write_spec(pod, &bundle, request).and_then(|()| start_init(pod, &bundle, request));
+        write_spec(pod, &bundle, request).and_then(|spec| start_init(pod, &bundle, request, &spec));
     if launched.is_err() {
         unmount_root(pod, &request.id);
     }
@@ -92,7 +92,7 @@ fn mount_root(bundle: &Path, request: &StartRequest) -> io::Result<()> {
 }
 
 /// Completes the spec for the mounted root, makes its working directory, and writes it.
-fn write_spec(pod: &Path, bundle: &Path, request: &StartRequest) -> io::Result<()> {
+fn write_spec(pod: &Path, bundle: &Path, request: &StartRequest) -> io::Result<Value> {
     let (root, mut spec) = (bundle.join("rootfs"), request.spec.clone());
     mounts::resolve(bundle, &root, &mut spec)?;
     mounts::make_nested_points(pod, &spec);
@@ -106,7 +106,8 @@ fn write_spec(pod: &Path, bundle: &Path, request: &StartRequest) -> io::Result<(
     if request.host_devices {
         spec["linux"]["devices"] = devices::of(Path::new("/dev")).into();
     }
-    std::fs::write(bundle.join("config.json"), serde_json::to_vec(&spec)?)
+    std::fs::write(bundle.join("config.json"), serde_json::to_vec(&spec)?)?;
+    Ok(spec)
 }
 
 /// The program's ends of its streams, as libcontainer takes them.
@@ -144,9 +145,15 @@ fn connect(builder: ContainerBuilder, theirs: ChildIo) -> ContainerBuilder {
     }
 }
 
-fn start_init(pod: &Path, bundle: &Path, request: &StartRequest) -> io::Result<Launched> {
+fn start_init(
+    pod: &Path,
+    bundle: &Path,
+    request: &StartRequest,
+    spec: &Value,
+) -> io::Result<Launched> {
     let (io, theirs) = streams(pod, &request.id, &request.spec["process"])?;
     let helper = Helper::start(|| {
+        cgroupfs::enter_systemd_hierarchy(&request.cgroup);
         let runtime = pod.join("runtime");
         std::fs::create_dir_all(&runtime).map_err(|error| error.to_string())?;
         let executor = PodExecutor::new(&request.spec, request.seccomp.as_deref(), None)?;
@@ -160,9 +167,12 @@ fn start_init(pod: &Path, bundle: &Path, request: &StartRequest) -> io::Result<L
             .map_err(|error| chain(&error))?;
         let pid = container.pid().ok_or("libcontainer names no process")?.as_raw();
         cgroupfs::keep_from_swap(&request.cgroup);
-        if let Err(error) = container.start() {
+        let started = cgroups::protect(spec, pid)
+            .map_err(|error| format!("cannot make the cgroups read-only: {error}"))
+            .and_then(|()| container.start().map_err(|error| chain(&error)));
+        if let Err(error) = started {
             let _ = nix::sys::signal::kill(Pid::from_raw(pid), Signal::SIGKILL);
-            return Err(chain(&error));
+            return Err(error);
         }
         Ok(pid)
     })?;
@@ -189,6 +199,7 @@ pub(super) fn exec(
     }
     let (io, theirs) = streams(pod, name, &process)?;
     let helper = Helper::start(|| {
+        cgroupfs::enter_systemd_hierarchy(&container.cgroup);
         let file = pod.join(format!("{name}.json"));
         std::fs::write(&file, process.to_string()).map_err(|error| error.to_string())?;
         let executor =

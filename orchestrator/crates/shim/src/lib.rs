@@ -20,6 +20,7 @@
 //! reports state; `state.json` keeps the last state for a later kubelet.
 
 mod attach;
+mod cgroups;
 mod client;
 mod console;
 mod container;

@@ -435,6 +435,9 @@ impl Shim {
             Some(_) => Ok(()),
             None => Err(format!("no container {id}")),
         };
+        if let Some(live) = self.live.get(id).filter(|_| signal == nix::libc::SIGKILL) {
+            cgroupfs::thaw(&live.request.cgroup);
+        }
         match outcome {
             Ok(()) => Response::Ok,
             Err(message) => Response::Error { message },

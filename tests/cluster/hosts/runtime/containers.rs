@@ -5,6 +5,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 use tests::cluster::Cluster;
+use tests::process::eventually;
 use tests::world::{run, text};
 
 use super::{after, create, import, in_phase};
@@ -35,6 +36,7 @@ fn what_containerd_runs_runs() {
     nothing_of_the_caller_is_inherited(&cluster);
     a_program_that_cannot_be_executed_says_why(&cluster);
     volumes_behind_links_are_all_there(&cluster);
+    only_a_privileged_container_writes_its_cgroups_and_stops_even_if_frozen(&cluster);
     the_filter_follows_the_capabilities(&cluster);
     a_profile_of_the_node_is_applied(&cluster);
     apparmor_is_enforced_or_the_pod_rejected(&cluster);
@@ -117,6 +119,27 @@ fn volumes_behind_links_are_all_there(cluster: &Cluster) {
     create(cluster, "linked", json!({"containers": [container], "volumes": volumes}));
     in_phase(cluster, "linked", &["Succeeded", "Failed"]);
     assert_eq!(log(cluster, "linked", "c"), "here,here,default 1");
+}
+
+fn only_a_privileged_container_writes_its_cgroups_and_stops_even_if_frozen(cluster: &Cluster) {
+    let container = shell("c", "exec sleep 600", &json!({"privileged": true}));
+    create(cluster, "frozen", json!({"containers": [container]}));
+    let pod = in_phase(cluster, "frozen", &["Running"]);
+    for (container, access) in [("user -c raw", " ro,"), ("frozen", " rw,")] {
+        let mounts = cluster.kubectl(&format!("exec {container} -- grep /cgroup /proc/mounts"));
+        assert!(mounts.lines().all(|line| line.contains(access)), "{mounts}");
+    }
+    let uid = pod["metadata"]["uid"].as_str().expect("it has a uid");
+    let groups = cluster.kubectl("exec frozen -- cat /proc/1/cgroup /proc/self/cgroup");
+    let mut of_systemd = groups.lines().filter(|line| line.contains("name=systemd"));
+    assert!(of_systemd.all(|line| line.contains(uid)), "{groups}");
+    if let Some((_, group)) = groups.lines().find_map(|line| line.split_once(":freezer:")) {
+        assert!(group.contains(uid), "{groups}");
+        let state = format!("/sys/fs/cgroup/freezer{group}/freezer.state");
+        std::fs::write(state, "FROZEN").expect("the cgroup is the container's");
+    }
+    cluster.kubectl("delete pod frozen --wait=false");
+    eventually("its processes end", || cluster.pids_of(uid).is_empty().then_some(()));
 }
 
 /// Builds `i386`, a 32-bit program that exits with 7, and says whether this machine runs it.

@@ -351,7 +351,7 @@ impl Worker {
                 let signal = stop_signal(self.container(name), &self.dir, &id);
                 self.signal(&id, signal).await;
             }
-            Action::Kill { id } => self.signal(&id, SIGKILL).await,
+            Action::Kill { id } => self.kill(&id).await,
             Action::Forget { id } => self.forget(&id).await,
             Action::ReleaseSandbox => {
                 self.release_sandbox().await;

@@ -316,6 +316,20 @@ impl Worker {
         }
     }
 
+    /// Kills a container. On cgroup v1 the shim's signal may not be enough: another process of the
+    /// container can freeze it again, and the shim of an earlier release does not thaw it at all.
+    pub(super) async fn kill(&mut self, id: &str) {
+        self.signal(id, super::SIGKILL).await;
+        if cgroup::is_v2() {
+            return;
+        }
+        let group = format!("{}/{id}", self.cgroup);
+        let killed = run_blocking(move || cgroup::kill_all(&group, Duration::from_secs(1))).await;
+        if let Err(error) = killed {
+            logging::debug!(pod = %self.key, %error, "a container is slow to die");
+        }
+    }
+
     /// Ends the shim, by force if it will not.
     async fn end_shim(&mut self) {
         self.nfs = volumes::nfs::Mounter::default();
