@@ -313,6 +313,23 @@ impl Machine {
         self.wait_ready();
     }
 
+    /// Starts `up`, and waits until it is ready or has ended.
+    ///
+    /// # Errors
+    /// With what it printed, if it has ended.
+    pub fn try_start(&self) -> Result<(), String> {
+        self.spawn(&mut self.up_command(&[]));
+        eventually(&format!("{} is ready or ends", self.name), || {
+            let ended = lock(&self.process).as_mut().and_then(Process::ended);
+            let output = self.last_output();
+            if ended.is_some() {
+                Some(Err(output))
+            } else {
+                output.contains(READY).then_some(Ok(()))
+            }
+        })
+    }
+
     /// Starts `up` with flags that must fail, and returns what it printed.
     pub fn refusal(&self, flags: &[&str]) -> String {
         self.spawn(&mut self.up_command(flags));

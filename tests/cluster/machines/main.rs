@@ -2,6 +2,7 @@
 
 mod failover;
 mod federation;
+mod files;
 mod jepsen;
 mod join;
 mod local;

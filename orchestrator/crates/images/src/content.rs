@@ -84,7 +84,7 @@ impl ImageStore {
     pub(super) fn add_document(&self, bytes: &[u8]) -> Result<String, ImageError> {
         let digest = digest_of(bytes);
         let target = self.blob(&digest);
-        if target.exists() {
+        if std::fs::read(&target).is_ok_and(|stored| stored == bytes) {
             return Ok(digest);
         }
         let scratch = self.scratch()?;

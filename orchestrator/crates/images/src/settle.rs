@@ -25,7 +25,10 @@ impl ImageStore {
             Ok(known) if known == boot => return Ok(()),
             Ok(_) => {}
             // A store without a mark is new, or that of an older version whose pods may run.
-            Err(_) => return std::fs::write(&mark, boot).map_err(at(&mark)),
+            // So the first mark must survive a power cut; a torn later one reads as another boot.
+            Err(_) => {
+                return base::file::write_atomic(&mark, boot.as_bytes(), 0o644).map_err(at(&mark));
+            }
         }
         let _lock = self.flock("lock", FlockArg::LockExclusive)?;
         let mut index = self.index()?;

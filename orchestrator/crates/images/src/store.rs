@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io::{self, Read, Write as _};
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{Flock, FlockArg};
@@ -138,7 +138,7 @@ impl ImageStore {
         let store = Self { root: root.into() };
         for folder in FOLDERS {
             let path = store.root.join(folder);
-            std::fs::create_dir_all(&path).map_err(at(&path))?;
+            base::file::create_dir_synced(&path, 0o777).map_err(at(&path))?;
         }
         store.recover()?;
         store.clear_staging()?;
@@ -431,8 +431,10 @@ impl ImageStore {
     pub(super) fn index(&self) -> Result<Index, ImageError> {
         let path = self.root.join("index.json");
         match std::fs::read(&path) {
-            Ok(text) => serde_json::from_slice(&text)
-                .map_err(|error| invalid(path.display(), error.to_string())),
+            Ok(text) => serde_json::from_slice(&text).map_err(|error| {
+                let remedy = "remove it, and import again the images that cannot be pulled";
+                invalid(path.display(), format!("is damaged ({error}); {remedy}"))
+            }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Index::default()),
             Err(error) => Err(at(&path)(error)),
         }
@@ -440,15 +442,9 @@ impl ImageStore {
 
     pub(super) fn save(&self, index: &Index) -> Result<(), ImageError> {
         let path = self.root.join("index.json");
-        let staged = self.root.join("index.json.new");
         let text = serde_json::to_vec_pretty(index).expect("strings and numbers serialise");
-        let write = || -> io::Result<()> {
-            let mut file = File::create(&staged)?;
-            file.write_all(&text)?;
-            file.sync_all()?;
-            std::fs::rename(&staged, &path)
-        };
-        write().map_err(|error| self.failed(&path.display().to_string(), error))
+        base::file::write_atomic(&path, &text, 0o644)
+            .map_err(|error| self.failed(&path.display().to_string(), error))
     }
 }
 

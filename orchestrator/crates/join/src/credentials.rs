@@ -50,9 +50,15 @@ impl Credentials {
     pub fn read(data_dir: &Path) -> io::Result<Self> {
         let read = |name| {
             let path = data_dir.join(MACHINE_FOLDER).join(name);
-            fs::read_to_string(&path).map_err(|error| {
+            let text = fs::read_to_string(&path).map_err(|error| {
                 io::Error::new(error.kind(), format!("{}: {error}", path.display()))
-            })
+            })?;
+            match api::x509::blocks(text.as_bytes()) {
+                Ok(blocks) if !blocks.is_empty() => Ok(text),
+                // A renewal replaces these.
+                _ if [CLIENT, SERVING].contains(&name) => Ok(text),
+                _ => Err(base::file::damaged(&path, "it is not in PEM")),
+            }
         };
         Ok(Self {
             ca: read(CA)?,
@@ -65,6 +71,12 @@ impl Credentials {
     /// The time in which they need no renewal, which ends well before they expire.
     pub fn good_for(&self) -> Range<OffsetDateTime> {
         self.certificates().good_for()
+    }
+
+    /// Whether a certificate cannot be read, so that the node cannot start without a renewal.
+    pub fn is_damaged(&self) -> bool {
+        let certificates = [&self.client_certificate, &self.serving_certificate];
+        certificates.iter().any(|pem| Fingerprint::of_pem(pem).is_none())
     }
 
     /// Whether the serving certificate names all these addresses.
@@ -90,7 +102,7 @@ impl Credentials {
 pub fn authority(data_dir: &Path) -> io::Result<Option<Fingerprint>> {
     let is_node = Membership::read(data_dir)?.is_some_and(|it| it.role == Role::Node);
     let path = data_dir.join(if is_node { MACHINE_FOLDER } else { PKI }).join(CA);
-    let damaged = || io::Error::other(format!("{} is damaged", path.display()));
+    let damaged = || base::file::damaged(&path, "it holds no certificate");
     match fs::read_to_string(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         text => Fingerprint::of_pem(&text?).map(Some).ok_or_else(damaged),

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Settings;
 use api::Cidr;
+use base::file::damaged;
 
 const FILE: &str = "membership.json";
 
@@ -53,8 +54,9 @@ pub struct Membership {
 impl Membership {
     /// Reads it from a data directory; `None` if the machine belongs to no cluster yet.
     pub fn read(data_dir: &Path) -> io::Result<Option<Self>> {
-        match std::fs::read(data_dir.join(FILE)) {
-            Ok(text) => Ok(Some(serde_json::from_slice(&text)?)),
+        let path = data_dir.join(FILE);
+        match std::fs::read(&path) {
+            Ok(text) => serde_json::from_slice(&text).map(Some).map_err(|why| damaged(&path, why)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
         }

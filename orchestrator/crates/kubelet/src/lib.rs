@@ -336,7 +336,7 @@ async fn prepare(
     let directory =
         |path: PathBuf| move |source| KubeletError::Directory { path: path.clone(), source };
     for path in ["pods", "kubelet"].map(|part| config.data_dir.join(part)) {
-        std::fs::create_dir_all(&path).map_err(directory(path))?;
+        base::file::create_dir_synced(&path, 0o755).map_err(directory(path))?;
     }
     std::fs::create_dir_all(&config.log_dir).map_err(directory(config.log_dir.clone()))?;
     // A log collector mounts it before any container has a link there.

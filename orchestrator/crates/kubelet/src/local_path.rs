@@ -94,8 +94,9 @@ fn carry_out(data_dir: &Path, volume: &str, order: &Order) -> io::Result<()> {
         .ok_or_else(|| io::Error::other("it is not in this node's data directory"))?;
     let removed = match order.action {
         Action::Make => {
-            std::fs::create_dir_all(&path)?;
+            base::file::create_dir_synced(&path, 0o755)?;
             std::fs::set_permissions(&path, Permissions::from_mode(0o777))?;
+            File::open(&path)?.sync_all()?;
             return File::open(data_dir.join(ROOT))?.sync_all();
         }
         Action::Discard => std::fs::remove_dir(&path),

@@ -24,7 +24,7 @@ use std::fs;
 use std::io;
 use std::net::IpAddr;
 use std::ops::Range;
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 pub use base::file::write_atomic;
@@ -300,8 +300,10 @@ fn open_authority(dir: &Path, name: &'static str, now: OffsetDateTime) -> Result
     let (cert_path, key_path) = pair(dir, name);
     match (read_optional(&cert_path)?, read_optional(&key_path)?) {
         (Some(cert), Some(key)) => {
-            let mut authority = Authority::parse(name, cert, &key)
-                .map_err(|reason| Error::Authority { path: cert_path.clone(), reason })?;
+            let mut authority = Authority::parse(name, cert, &key).map_err(|reason| {
+                let is_key = rcgen::KeyPair::from_pem(&key).is_err();
+                Error::Authority { path: if is_key { key_path } else { cert_path.clone() }, reason }
+            })?;
             let renewed = authority.renew(now);
             if renewed.map_err(|error| Error::Issue { name, reason: error.to_string() })? {
                 replace(&cert_path, authority.cert_pem.as_bytes(), 0o644)?;
@@ -348,7 +350,9 @@ fn open_token_keys(dir: &Path) -> Result<SigningKeys, Error> {
 fn open_token(path: &Path) -> Result<String, Error> {
     if let Some(text) = read_optional(path)? {
         let token = text.trim();
-        if !token.is_empty() {
+        // The beginning of one of ours would be a token that is easy to guess.
+        let is_cut = text.len() < 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+        if !token.is_empty() && !is_cut {
             return Ok(token.to_owned());
         }
     }
@@ -368,7 +372,7 @@ fn lock(dir: &Path) -> Result<Flock<fs::File>, Error> {
 }
 
 fn make_private_dir(dir: &Path) -> Result<(), Error> {
-    let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    let made = base::file::create_dir_synced(dir, 0o700);
     made.map_err(|source| Error::File { path: dir.to_owned(), source })
 }
 

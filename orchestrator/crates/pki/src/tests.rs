@@ -201,3 +201,11 @@ fn a_joined_node_gets_short_certificates_from_two_authorities() {
     let good = issued.good_for();
     assert!(good.contains(&(now() + life * 0.69)) && !good.contains(&(now() + life * 0.9)));
 }
+
+#[test]
+fn the_beginning_of_a_token_is_no_token() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = dir.path().join(TOKEN_FILE);
+    fs::write(&path, "3f").expect("written");
+    assert_eq!(open_token(&path).expect("is made again").len(), 64);
+}

@@ -1,4 +1,4 @@
-//! IP address management: a small pool of pod addresses, written to disk at each change.
+//! IP address management: a small pool of pod addresses, synced to disk at each change.
 //!
 //! The node's range gives all but its first address (the network), its second (the bridge) and its
 //! last (broadcast). A freed address is used again as late as possible, because peers may still be
@@ -8,13 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use serde::{Deserialize, Serialize};
 
 use api::Cidr;
 
-#[derive(Debug, Default, Clone, Serialize, Deserialize)]
+#[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]
 struct Record {
     /// Pod uid → address.
     held: BTreeMap<String, Ipv4Addr>,
@@ -28,6 +28,8 @@ pub struct Pool {
     range: Cidr,
     path: PathBuf,
     record: Mutex<Record>,
+    /// Held during a change, so that readers of `record` do not wait for the disk.
+    writer: Mutex<()>,
 }
 
 impl Pool {
@@ -40,7 +42,24 @@ impl Pool {
             Err(error) => return Err(error),
         };
         record.held.retain(|_, address| range.contains(*address));
-        Ok(Self { range, path: path.to_owned(), record: Mutex::new(record) })
+        Ok(Self { record: Mutex::new(record), ..Self::empty(range, path) })
+    }
+
+    /// A pool in which nobody holds an address, whatever is at `path`.
+    pub(crate) fn empty(range: Cidr, path: &Path) -> Self {
+        Self { range, path: path.to_owned(), record: Mutex::default(), writer: Mutex::default() }
+    }
+
+    /// Gives running pods the addresses that they have, and takes those from any other holder. That
+    /// holds even if the file cannot be written. `is_lost` writes it also without a change.
+    pub(crate) fn adopt(&self, running: Vec<(String, Ipv4Addr)>, is_lost: bool) -> io::Result<()> {
+        let mut record = self.record();
+        let before = record.clone();
+        for (uid, address) in running.into_iter().filter(|(_, it)| self.range.contains(*it)) {
+            record.held.retain(|_, held| *held != address);
+            record.held.insert(uid, address);
+        }
+        if is_lost || *record != before { self.save(&record) } else { Ok(()) }
     }
 
     /// The bridge's own address.
@@ -50,39 +69,52 @@ impl Pool {
 
     /// The address of `uid`: the one it holds, else the next free one; `None` if none is left.
     pub fn assign(&self, uid: &str) -> io::Result<Option<Ipv4Addr>> {
-        let mut record = self.record.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(address) = record.held.get(uid) {
-            return Ok(Some(*address));
+        if let Some(address) = self.address_of(uid) {
+            return Ok(Some(address));
         }
-        let Some((position, address)) = next_free(self.range, &record) else { return Ok(None) };
-        let mut changed = record.clone();
-        changed.held.insert(uid.to_owned(), address);
-        changed.last = position;
-        self.save(&changed)?;
-        *record = changed;
-        Ok(Some(address))
+        self.change(|record| {
+            if !record.held.contains_key(uid)
+                && let Some((position, address)) = next_free(self.range, record)
+            {
+                record.held.insert(uid.to_owned(), address);
+                record.last = position;
+            }
+        })?;
+        Ok(self.address_of(uid))
+    }
+
+    pub(crate) fn address_of(&self, uid: &str) -> Option<Ipv4Addr> {
+        self.record().held.get(uid).copied()
     }
 
     /// The uids of the pods that hold an address.
     pub(crate) fn holders(&self) -> Vec<String> {
-        self.record.lock().unwrap_or_else(PoisonError::into_inner).held.keys().cloned().collect()
+        self.record().held.keys().cloned().collect()
     }
 
     /// Frees the address of `uid`, if it holds one.
     pub fn release(&self, uid: &str) -> io::Result<()> {
-        let mut record = self.record.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut changed = record.clone();
-        if changed.held.remove(uid).is_some() {
+        self.change(|record| _ = record.held.remove(uid))
+    }
+
+    /// Applies a change once it is on disk.
+    fn change(&self, edit: impl FnOnce(&mut Record)) -> io::Result<()> {
+        let _writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut changed = self.record().clone();
+        edit(&mut changed);
+        if changed != *self.record() {
             self.save(&changed)?;
-            *record = changed;
+            *self.record() = changed;
         }
         Ok(())
     }
 
+    fn record(&self) -> MutexGuard<'_, Record> {
+        self.record.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn save(&self, record: &Record) -> io::Result<()> {
-        let staged = self.path.with_extension("new");
-        std::fs::write(&staged, serde_json::to_vec(record)?)?;
-        std::fs::rename(staged, &self.path)
+        base::file::write_atomic(&self.path, &serde_json::to_vec(record)?, 0o644)
     }
 }
 
@@ -127,5 +159,15 @@ mod tests {
         let rest: Vec<_> = ["c", "d", "e", "f"].into_iter().map(address).collect();
         assert_eq!(rest, [Some(4), Some(5), Some(6), Some(2)]);
         assert_eq!(address("g"), None, "network, bridge and broadcast are not for pods");
+    }
+
+    #[test]
+    fn a_running_pod_wins_over_an_outdated_file() {
+        let dir = tempfile::tempdir().expect("a directory for the test");
+        let open = || pool(&dir, "10.9.0.0/24");
+        let address = open().assign("former").expect("writes").expect("is free");
+        open().adopt(vec![("running".to_owned(), address)], false).expect("writes");
+        assert_eq!(open().address_of("running"), Some(address));
+        assert_ne!(open().assign("former").expect("writes"), Some(address));
     }
 }

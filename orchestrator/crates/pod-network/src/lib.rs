@@ -34,6 +34,7 @@ mod nftables;
 mod preflight;
 #[doc(hidden)]
 pub mod programs;
+mod recovery;
 pub mod resolv_conf;
 mod routes;
 mod ruleset;
@@ -46,6 +47,7 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use tokio::sync::watch;
@@ -137,7 +139,7 @@ pub struct Options {
 pub struct Network {
     config: NetworkConfig,
     options: Options,
-    pool: Pool,
+    pool: Arc<Pool>,
     /// For the next pod.
     mtu: AtomicU32,
     /// Where the node keeps the state of its network.
@@ -161,8 +163,7 @@ impl Network {
         options: Options,
         record: &Path,
     ) -> Result<Self, NetworkError> {
-        let pool =
-            Pool::open(config.pod_cidr, record).map_err(kernel(record.display().to_string()))?;
+        let pool = Arc::new(recovery::open_pool(&config, record).await?);
         // Where br_netfilter cannot be loaded, preflight says what will not work.
         preflight::bridge_netfilter();
         let folder = record.parent().unwrap_or(record).to_owned();
@@ -205,7 +206,7 @@ impl Network {
         self.pool.gateway()
     }
 
-    /// The address that a pod holds or shall hold, kept on disk before anybody uses it.
+    /// The address that a pod holds or shall hold, synced to disk before anybody uses it.
     pub fn address(&self, uid: &str) -> Result<Ipv4Addr, NetworkError> {
         self.pool
             .assign(uid)
@@ -217,7 +218,7 @@ impl Network {
     #[tasks::boxed]
     pub async fn attach(&self, uid: &str, netns: OwnedFd) -> Result<Ipv4Addr, NetworkError> {
         let address = self.address(uid)?;
-        link::connect(&self.config, uid, &netns, self.mtu.load(Ordering::Relaxed)).await?;
+        link::connect(&self.config, uid, address, &netns, self.mtu.load(Ordering::Relaxed)).await?;
         link::configure(netns, address, self.config.pod_cidr, self.pool.gateway()).await?;
         Ok(address)
     }
@@ -258,7 +259,8 @@ impl Network {
     /// Takes the pod's interface away and frees its address. Not an error if it had none.
     pub async fn detach(&self, uid: &str) -> Result<(), NetworkError> {
         self.disconnect(uid).await?;
-        self.pool.release(uid).map_err(kernel("freeing an address"))
+        let (pool, uid) = (Arc::clone(&self.pool), uid.to_owned());
+        blocking(move || pool.release(&uid).map_err(kernel("freeing an address"))).await
     }
 }
 

@@ -18,7 +18,7 @@ use rtnetlink::{
     new_connection,
 };
 
-use super::{NetworkConfig, NetworkError, SHARED_BRIDGE, kernel, sysctl};
+use super::{NetworkConfig, NetworkError, SHARED_BRIDGE, kernel, recovery, sysctl};
 use api::Cidr;
 
 /// Runs `operation` with a netlink connection of its own.
@@ -83,6 +83,7 @@ pub(super) fn hardware_address(address: Ipv4Addr) -> Vec<u8> {
 pub(super) async fn connect(
     config: &NetworkConfig,
     uid: &str,
+    address: Ipv4Addr,
     netns: &OwnedFd,
     mtu: u32,
 ) -> Result<(), NetworkError> {
@@ -112,6 +113,7 @@ pub(super) async fn connect(
         let index = index_of(&handle, &name)
             .await?
             .ok_or_else(|| kernel(name.clone())(io::ErrorKind::NotFound.into()))?;
+        recovery::set_holder(&handle, index, uid, address).await?;
         set_hairpin(&handle, index, &name).await
     })
     .await

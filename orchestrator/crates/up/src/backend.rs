@@ -153,7 +153,14 @@ async fn embed(
                 "cannot reach the other masters' peer ports: {why}"
             )))
         }
-        error => anyhow::Error::new(error).context("store"),
+        store::StartError::Cluster(_) | store::StartError::Listen(_) => {
+            anyhow::Error::new(error).context("store")
+        }
+        error => {
+            let folder = data_dir.join("store");
+            anyhow::Error::new(error)
+                .context(format!("store: cannot start on {}", folder.display()))
+        }
     })?;
     let files = |path| listen.tls.then_some(path);
     let access = StoreAccess {

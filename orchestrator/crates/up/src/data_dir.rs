@@ -6,7 +6,7 @@
 
 use std::fs;
 use std::io::{self, Read as _, Seek as _, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -66,7 +66,7 @@ impl DataDir {
     /// Makes the directory if it is not there, without taking it: for what may be done beside `up`.
     pub fn prepare(path: &Path) -> Result<(), Error> {
         let at = |source| Error::File { path: path.to_owned(), source };
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(at)?;
+        base::file::create_dir_synced(path, 0o700).map_err(at)?;
         if read_format(path)?.is_some() {
             return Ok(());
         }
@@ -193,6 +193,11 @@ fn read_format(path: &Path) -> Result<Option<u32>, Error> {
     match number {
         Some(found) if found > FORMAT => Err(Error::Future { path: path.to_owned(), found }),
         Some(found) => Ok(Some(found)),
+        None if FORMAT_PREFIX.starts_with(&text) => {
+            let reason = format!("this version writes \"{FORMAT_PREFIX}{FORMAT}\" there");
+            let source = base::file::damaged(&path.join("format"), reason);
+            Err(Error::File { path: path.to_owned(), source })
+        }
         None => Err(Error::Foreign { path: path.to_owned() }),
     }
 }

@@ -76,7 +76,9 @@ pub(super) async fn resolve(
         store.txn(Txn::new().put(HUB_KEY, "")).await?;
     }
     let file = config.data_dir.join(HUB_FILE);
-    std::fs::write(&file, "").with_context(|| format!("cannot write {}", file.display()))?;
+    std::fs::write(&file, "")
+        .and_then(|()| base::file::sync_parent(&file))
+        .with_context(|| format!("cannot write {}", file.display()))?;
     check(config, options).map(|()| true)
 }
 

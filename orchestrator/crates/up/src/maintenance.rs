@@ -50,8 +50,8 @@ pub(super) fn record_store(data_dir: &Path, is_remote: bool) -> anyhow::Result<(
     let marker = data_dir.join(STORE_UNUSED);
     let unused = is_remote && data_dir.join(STORE).exists();
     let changed = match (unused, marker.exists()) {
-        (true, false) => fs::write(&marker, ""),
-        (false, true) => fs::remove_file(&marker),
+        (true, false) => base::file::write_atomic(&marker, b"", 0o644),
+        (false, true) => fs::remove_file(&marker).and_then(|()| base::file::sync_parent(&marker)),
         _ => Ok(()),
     };
     changed.with_context(|| format!("cannot write {}", marker.display()))

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use super::footprint::Footprint;
 use super::ranges::Ranges;
 use api::Cidr;
+use base::file::damaged;
 use serde::{Deserialize, Serialize};
 
 const FILE: &str = "cluster.json";
@@ -77,7 +78,7 @@ impl Record {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error),
         };
-        serde_json::from_slice(&text).map(Some).map_err(io::Error::from)
+        serde_json::from_slice(&text).map(Some).map_err(|why| damaged(&data_dir.join(FILE), why))
     }
 
     /// Replaces the record.

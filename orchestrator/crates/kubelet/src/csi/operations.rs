@@ -106,7 +106,7 @@ impl Operation<'_> {
         call: impl Future<Output = anyhow::Result<()>>,
     ) -> anyhow::Result<()> {
         let first = !self.csi.root.is_recorded(point);
-        self.csi.root.record(point, self.volume)?;
+        self.csi.root.record(point, self.volume).await?;
         call.await.inspect_err(|error| {
             if first && rpc::is_final(error) {
                 // If the mount point is not empty after all, the record stays.
@@ -139,7 +139,7 @@ impl Operation<'_> {
         publish: &mut rpc::NodePublishVolumeRequest,
     ) -> anyhow::Result<()> {
         let (root, point) = (&self.csi.root, staging(self.volume));
-        root.record(&point, self.volume)?;
+        root.record(&point, self.volume).await?;
         if attach {
             // Mark it in use first, so that it is not detached after it was seen attached.
             let node = self.mark_in_use(true).await?;

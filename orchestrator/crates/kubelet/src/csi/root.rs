@@ -106,13 +106,16 @@ impl Root {
         self.0.join(point).with_file_name(RECORD).exists()
     }
 
-    pub(super) fn record(&self, point: &str, volume: &CsiVolume) -> io::Result<()> {
+    pub(super) async fn record(&self, point: &str, volume: &CsiVolume) -> io::Result<()> {
         let (file, text) = (self.0.join(point).with_file_name(RECORD), serde_json::to_vec(volume)?);
         if std::fs::read(&file).is_ok_and(|old| old == text) {
             return Ok(());
         }
-        std::fs::create_dir_all(file.with_file_name(""))?;
-        std::fs::write(file, text)
+        let write = move || {
+            base::file::create_dir_synced(&file.with_file_name(""), 0o755)?;
+            base::file::write_atomic(&file, &text, 0o644)
+        };
+        tokio::task::spawn_blocking(write).await?
     }
 
     /// Removes a mount point, which must be empty, and its record.

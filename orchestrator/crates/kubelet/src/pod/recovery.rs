@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use serde_json::Value;
 
-use super::plan::id;
+use super::plan::{id, latest_attempt};
 use api::validate::error::{list, text};
 use shim::{ContainerPhase, ContainerState, State};
 
@@ -39,7 +39,18 @@ pub(crate) fn state_of(status: &Value, now_ms: i64) -> State {
     State { containers: started(status).map(container).collect(), ..State::default() }
 }
 
-/// The termination messages of those attempts, by id.
+/// Adds the attempts that only the status knows: a power cut may leave an earlier version of the
+/// shim's record, which is not synced.
+pub(crate) fn catch_up(state: &mut State, status: &Value, now_ms: i64) {
+    for (id, reported) in state_of(status, now_ms).containers {
+        let recorded = latest_attempt(state, &reported.name);
+        if recorded.is_none_or(|(_, recorded)| recorded.attempt < reported.attempt) {
+            state.containers.insert(id, reported);
+        }
+    }
+}
+
+/// The termination messages of the latest attempts, by id.
 pub(crate) fn messages_of(status: &Value) -> BTreeMap<String, String> {
     let message = |(id, _, one)| Some((id, text(termination(one)?, "message").to_owned()));
     started(status).filter_map(message).collect()
@@ -94,5 +105,18 @@ mod tests {
         );
         assert_eq!(messages_of(&status)["done-0"], "bye");
         assert_eq!(state_of(&Value::Null, 0), State::default());
+    }
+
+    #[test]
+    fn an_outdated_record_learns_only_later_attempts() {
+        let status = |attempts: &[(&str, u32)]| {
+            let all = attempts.iter().map(
+                |(name, count)| json!({"name": name, "containerID": "x", "restartCount": count}),
+            );
+            json!({"containerStatuses": Vec::from_iter(all)})
+        };
+        let mut state = state_of(&status(&[("a", 0), ("b", 3)]), 0);
+        catch_up(&mut state, &status(&[("a", 1), ("b", 2), ("c", 0)]), 0);
+        assert_eq!(Vec::from_iter(state.containers.keys()), ["a-0", "a-1", "b-3", "c-0"]);
     }
 }

@@ -68,8 +68,14 @@ impl Worker {
             }
             None => {
                 self.state = self.shim.recorded_state().unwrap_or_default();
+                if !self.state.containers.is_empty() {
+                    recovery::catch_up(&mut self.state, &self.written, super::now_ms());
+                }
                 self.handle_shim_loss().await;
             }
+        }
+        if read_record(&self.dir).is_none() {
+            self.restore_record().await;
         }
         self.sync_derived_state();
     }
@@ -83,6 +89,10 @@ impl Worker {
         }
         self.state = state;
         self.messages = recovery::messages_of(&self.written);
+        self.restore_record().await;
+    }
+
+    async fn restore_record(&self) {
         let spec = self.pod.spec.clone().unwrap_or_default();
         if let Err(error) = self.write_record(&spec).await {
             logging::warn!(pod = %self.key, error, "the pod's history cannot be recorded");
@@ -100,7 +110,7 @@ impl Worker {
         self.write_file(INHERITED_FILE, serde_json::json!(inherited).to_string()).await?;
         self.plan_state.inherited = Some(inherited);
         let recorded = self.shim.recorded_state().unwrap_or_default();
-        if recorded.containers.is_empty() && !self.state.containers.is_empty() {
+        if self.state.containers.keys().any(|id| !recorded.containers.contains_key(id)) {
             self.write_file(STATE_FILE, serde_json::json!(self.state).to_string()).await?;
         }
         Ok(())
@@ -207,13 +217,16 @@ impl Worker {
     async fn try_sandbox(&mut self) -> Result<(), String> {
         let spec = self.pod.spec.clone().unwrap_or_default();
         let host_network = self.host_network();
+        // First, so that a later kubelet finds the pod whose address it has to free.
+        self.write_record(&spec).await?;
         // A plugin names the address only when it connects the pod.
         let address = if host_network || self.shared.network.has_plugin() {
             None
         } else {
-            Some(self.shared.network.address(&self.uid).map_err(|error| error.to_string())?)
+            let (shared, uid) = (Arc::clone(&self.shared), self.uid.clone());
+            let assigned = run_blocking(move || shared.network.address(&uid)).await;
+            Some(assigned.map_err(|error| error.to_string())?)
         };
-        self.write_record(&spec).await?;
         self.bequeath_containers().await?;
         for warning in self.write_files(address).await? {
             self.event(Severity::Warning, warning.reason, warning.message);
@@ -254,12 +267,16 @@ impl Worker {
         self.write_file(RECORD_FILE, record.as_value().to_string()).await
     }
 
-    /// Replaces a file in the pod's directory.
+    /// Replaces a file in the pod's directory. Only the record is synced: after a power cut the others
+    /// are rebuilt from the pod's status.
     async fn write_file(&self, name: &'static str, text: String) -> Result<(), String> {
         let dir = self.dir.clone();
         let written = run_blocking(move || {
+            base::file::create_dir_synced(&dir, 0o755)?;
+            if name == RECORD_FILE {
+                return base::file::write_atomic(&dir.join(name), text.as_bytes(), 0o644);
+            }
             let fresh = dir.join(name).with_added_extension("new");
-            std::fs::create_dir_all(&dir)?;
             std::fs::write(&fresh, text)?;
             std::fs::rename(fresh, dir.join(name))
         });

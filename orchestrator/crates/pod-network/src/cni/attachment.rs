@@ -35,18 +35,16 @@ pub(super) struct Attachment {
 }
 
 impl Attachment {
-    /// `None` if there is no such file, or a power cut has torn it.
+    /// `None` if there is no such file, or it is damaged.
     pub(super) fn read(path: &Path) -> Option<Self> {
         serde_json::from_slice(&std::fs::read(path).ok()?).ok()
     }
 
-    pub(super) fn write(&self, path: &Path) -> Result<(), NetworkError> {
-        let write = || {
-            let staged = path.with_extension("new");
-            std::fs::write(&staged, serde_json::to_vec(self)?)?;
-            std::fs::rename(staged, path)
-        };
-        write().map_err(kernel(path.display().to_string()))
+    pub(super) async fn write(&self, path: &Path) -> Result<(), NetworkError> {
+        let failed = kernel(path.display().to_string());
+        let (path, text) = (path.to_owned(), serde_json::to_vec(self));
+        let write = move || base::file::write_atomic(&path, &text?, 0o644);
+        crate::blocking(|| write().map_err(failed)).await
     }
 
     pub(super) fn address(&self) -> Option<Ipv4Addr> {

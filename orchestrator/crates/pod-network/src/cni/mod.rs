@@ -63,7 +63,8 @@ impl Cni {
         folder: &Path,
     ) -> Result<Self, NetworkError> {
         let records = folder.join(FOLDER);
-        std::fs::create_dir_all(&records).map_err(kernel(records.display().to_string()))?;
+        base::file::create_dir_synced(&records, 0o755)
+            .map_err(kernel(records.display().to_string()))?;
         Ok(Self { options, pod_cidr, folder: folder.to_owned() })
     }
 
@@ -119,10 +120,10 @@ impl Cni {
         delete(&record).await?;
         delete(&record.with_extension(RELEASED)).await?;
         link::start_loopback(netns.try_clone().map_err(kernel("the pod's network"))?).await?;
-        attachment.write(&record)?;
+        attachment.write(&record).await?;
         let added = attachment.add(&netns).await;
         if added.is_ok() {
-            attachment.write(&record)?;
+            attachment.write(&record).await?;
         } else {
             // DEL tends to fail as ADD did; the record would then hold up a mended configuration.
             let _ = attachment.delete().await;

@@ -15,6 +15,8 @@ use join::{Credentials, Membership};
 
 /// How long a start waits for a master before it goes on with what the node has.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same if what it has is damaged.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(20);
 /// Between two attempts, and two looks at the clock.
 const PAUSE: Duration = Duration::from_secs(2);
 /// The pause doubles up to this while new certificates are no better than the old ones.
@@ -41,7 +43,9 @@ impl<'a> Renewal<'a> {
 
     /// Asks the masters before the parts start. The error is a refusal for good.
     pub(super) async fn at_start(&mut self, progress: &mut Progress) -> Result<(), join::Error> {
-        match timeout(START_TIMEOUT, self.renew()).await.unwrap_or(Ok(None))? {
+        let is_damaged = Credentials::read(self.data_dir).is_ok_and(|it| it.is_damaged());
+        let limit = if is_damaged { REPAIR_TIMEOUT } else { START_TIMEOUT };
+        match timeout(limit, self.renew()).await.unwrap_or(Ok(None))? {
             Some(_) => progress.done("certificates", ""),
             None => progress.warn("no master answers; the node starts with what it has"),
         }

@@ -95,6 +95,11 @@ impl<'a> Agent<'a> {
         }
         let membership = read_membership(self.data)?;
         let credentials = Credentials::read(data_dir).context("cannot read the node's keys")?;
+        anyhow::ensure!(
+            !credentials.is_damaged(),
+            "client.crt or serving.crt in {} is damaged; start again when a master answers",
+            data_dir.join(join::MACHINE_FOLDER).display()
+        );
         self.claim_ranges(&membership).await?;
 
         let cluster = Cluster::new(true);

@@ -121,7 +121,7 @@ impl Machine {
         let text =
             format!("# Each `up` of the whole cluster replaces this file.\n{}", flags.to_yaml());
         let write = || {
-            fs::create_dir_all(self.cluster_dir.join("images"))?;
+            base::file::create_dir_synced(&self.cluster_dir.join("images"), 0o755)?;
             match symlink("../../../images", data_dir.join("images")) {
                 Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
                 _ => {}

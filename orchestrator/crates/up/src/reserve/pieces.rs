@@ -35,6 +35,11 @@ pub(super) struct Room {
     pub(super) anyones: u64,
 }
 
+/// A power cut may leave a new piece empty.
+fn holds_room(piece: &Path) -> bool {
+    piece.metadata().is_ok_and(|metadata| metadata.len() > 0)
+}
+
 impl Reserve {
     pub(super) fn of(data_dir: &Path) -> Self {
         Self { data_dir: data_dir.to_owned() }
@@ -62,7 +67,7 @@ impl Reserve {
     /// The pieces that the reserve has now.
     pub(super) fn held(&self) -> u64 {
         let entries = fs::read_dir(self.data_dir.join("reserve")).into_iter().flatten();
-        (entries.count() as u64).min(WHOLE)
+        (entries.flatten().filter(|entry| holds_room(&entry.path())).count() as u64).min(WHOLE)
     }
 
     /// Whether the disk lacks room for the store beside a whole reserve.
@@ -86,7 +91,7 @@ impl Reserve {
     /// Takes as many missing pieces as leave the store two steps of room.
     pub(super) fn refill(&self) -> io::Result<()> {
         let room = self.room();
-        let missing = (0..WHOLE).map(|nth| self.piece(nth)).filter(|piece| !piece.exists());
+        let missing = (0..WHOLE).map(|nth| self.piece(nth)).filter(|piece| !holds_room(piece));
         for (piece, _) in missing.zip(2 * STEP..room.anyones) {
             fs::create_dir_all(self.data_dir.join("reserve"))?;
             let file = File::create(&piece)?;
