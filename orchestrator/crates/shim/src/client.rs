@@ -15,7 +15,7 @@ use tokio::net::UnixStream;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use super::protocol::{Request, Response, Sandbox, StartRequest, State};
+use super::protocol::{REQUEST_BYTES_MAX, Request, Response, Sandbox, StartRequest, State};
 use super::{SANDBOX_FILE, SOCKET_FILE, STATE_FILE};
 
 /// A shim that does not answer within this long is taken for dead.
@@ -101,7 +101,16 @@ impl Shim {
 
     /// Starts a container; returns once its program runs.
     pub async fn start(&self, request: StartRequest) -> Result<(), ShimError> {
-        self.command(&Request::Start(Box::new(request))).await
+        let request = Request::Start(Box::new(request));
+        // The shim would hang up, and be taken for dead with all the pod's containers.
+        if serde_json::to_vec(&request).is_ok_and(|line| line.len() >= REQUEST_BYTES_MAX) {
+            return Err(ShimError::Refused(format!(
+                "environment, arguments and mounts take more than {} KiB; mount large values as \
+                 files, or set enableServiceLinks: false",
+                REQUEST_BYTES_MAX >> 10
+            )));
+        }
+        self.command(&request).await
     }
 
     /// Sends a signal to a container; no error if it ended already.

@@ -37,6 +37,7 @@ fn what_containerd_runs_runs() {
     a_program_that_cannot_be_executed_says_why(&cluster);
     volumes_behind_links_are_all_there(&cluster);
     only_a_privileged_container_writes_its_cgroups_and_stops_even_if_frozen(&cluster);
+    a_container_that_expands_too_far_waits_alone(&cluster);
     the_filter_follows_the_capabilities(&cluster);
     a_profile_of_the_node_is_applied(&cluster);
     apparmor_is_enforced_or_the_pod_rejected(&cluster);
@@ -140,6 +141,23 @@ fn only_a_privileged_container_writes_its_cgroups_and_stops_even_if_frozen(clust
     }
     cluster.kubectl("delete pod frozen --wait=false");
     eventually("its processes end", || cluster.pids_of(uid).is_empty().then_some(()));
+}
+
+fn a_container_that_expands_too_far_waits_alone(cluster: &Cluster) {
+    let large = "$(A)".repeat(1500);
+    let mut containers = ["a", "b", "c", "d"].map(|name| shell(name, "sleep 600", &json!({})));
+    let variable = json!({"name": "A", "value": "x".repeat(1000)});
+    containers.iter_mut().for_each(|container| container["env"] = json!([variable]));
+    containers[1]["env"] = json!([variable, {"name": "B", "value": large}]);
+    containers[2]["args"] = json!([large]);
+    containers[3]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v", "subPathExpr": large}]);
+    let volumes = json!([{"name": "v", "emptyDir": {}}]);
+    create(cluster, "large", json!({"containers": containers, "volumes": volumes}));
+    cluster.eventually_json("pod large", "one runs, and three say why not", |pod| {
+        let all = &pod["status"]["containerStatuses"];
+        all[0]["ready"] == true && all.to_string().matches("more than 1024 KiB").count() == 3
+    });
+    cluster.kubectl("delete pod large --wait=false");
 }
 
 /// Builds `i386`, a 32-bit program that exits with 7, and says whether this machine runs it.

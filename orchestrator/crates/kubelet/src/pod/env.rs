@@ -7,10 +7,16 @@ use k8s_openapi::api::core::v1::{
     ConfigMap, Container, EnvFromSource, EnvVar, EnvVarSource, Pod, Secret,
 };
 
+use super::budget::Budget;
 pub use super::fields::{field_value, resource_value, resource_value_of};
 
 #[expect(deprecated, reason = "keeps the released paths")]
 pub use crate::deprecated::Surroundings;
+
+/// For all definitions of a container's variables, also those that later ones replace.
+const ENVIRONMENT_BYTES_MAX: usize = 4 << 20;
+/// What a definition counts besides its name and value.
+const VARIABLE_BYTES: usize = 32;
 
 /// The data from outside a pod's spec that its environment variables and volumes need.
 #[derive(Debug, Clone, Default)]
@@ -66,16 +72,17 @@ pub fn environment(
     container: &Container,
     context: &PodContext,
 ) -> Result<Vec<(String, String)>, ConfigError> {
-    let mut all = Variables::default();
+    let budget = Budget::new("the environment", ENVIRONMENT_BYTES_MAX);
+    let mut all = Variables { in_order: Vec::new(), indexes: BTreeMap::new(), budget };
     for (name, value) in &context.services {
-        all.set(name, value.clone());
+        all.set(name, value.clone())?;
     }
     for source in container.env_from.iter().flatten() {
         all.add_env_from(source, context)?;
     }
     for variable in container.env.iter().flatten() {
         if let Some(value) = value_of(pod, container, variable, context, &all)? {
-            all.set(&variable.name, value);
+            all.set(&variable.name, value)?;
         }
     }
     Ok(all.in_order)
@@ -85,6 +92,8 @@ pub fn environment(
 pub fn expand(text: &str, mut lookup: impl FnMut(&str) -> Option<String>) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
+    // No reference ends in this tail. Searching it for each `$(` would take quadratic time.
+    let tail = text.rsplit(')').next().map_or(0, str::len);
     while let Some(at) = rest.find('$') {
         out.push_str(&rest[..at]);
         rest = &rest[at + 1..];
@@ -92,6 +101,7 @@ pub fn expand(text: &str, mut lookup: impl FnMut(&str) -> Option<String>) -> Str
             out.push('$');
             rest = after;
         } else if let Some(inner) = rest.strip_prefix('(')
+            && inner.len() > tail
             && let Some(end) = inner.find(')')
         {
             match lookup(&inner[..end]) {
@@ -112,11 +122,16 @@ pub fn find(variables: &[(String, String)], name: &str) -> Option<String> {
     variables.iter().find(|(known, _)| known == name).map(|(_, value)| value.clone())
 }
 
+/// The result of [`environment`] by name, for many look-ups.
+pub(crate) fn by_name(variables: &[(String, String)]) -> BTreeMap<&str, &str> {
+    variables.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect()
+}
+
 /// Variables in the order of their first definition, with an index by name.
-#[derive(Default)]
 struct Variables {
     in_order: Vec<(String, String)>,
     indexes: BTreeMap<String, usize>,
+    budget: Budget,
 }
 
 impl Variables {
@@ -124,7 +139,8 @@ impl Variables {
         self.indexes.get(name).map(|index| self.in_order[*index].1.as_str())
     }
 
-    fn set(&mut self, name: &str, value: String) {
+    fn set(&mut self, name: &str, value: String) -> Result<(), ConfigError> {
+        self.budget.spend(VARIABLE_BYTES + name.len() + value.len())?;
         match self.indexes.get(name) {
             Some(index) => self.in_order[*index].1 = value,
             None => {
@@ -132,6 +148,7 @@ impl Variables {
                 self.in_order.push((name.to_owned(), value));
             }
         }
+        Ok(())
     }
 
     /// Adds every key of a ConfigMap or Secret.
@@ -147,7 +164,7 @@ impl Variables {
                 .into_iter()
                 .flat_map(|map| map.data.iter().flatten())
             {
-                self.set(&format!("{prefix}{key}"), text.clone());
+                self.set(&format!("{prefix}{key}"), text.clone())?;
             }
         }
         if let Some(reference) = &source.secret_ref {
@@ -158,7 +175,7 @@ impl Variables {
             {
                 let name = format!("{prefix}{key}");
                 let value = text(&name, &data.0)?;
-                self.set(&name, value);
+                self.set(&name, value)?;
             }
         }
         Ok(())
@@ -198,7 +215,8 @@ fn value_of(
         Some(source) if value.is_empty() => {
             from_source(pod, container, &variable.name, source, context)
         }
-        _ => Ok(Some(expand(value, |name| so_far.get(name).map(str::to_owned)))),
+        // On a copy of the budget: the value is paid for when it is set.
+        _ => so_far.budget.clone().expand(value, |name| so_far.get(name)).map(Some),
     }
 }
 
@@ -362,6 +380,25 @@ mod tests {
         for (mut container, expected) in table {
             container["name"] = json!("c");
             assert_eq!(run(container.clone()), Err(expected.to_owned()), "{container}");
+        }
+    }
+
+    #[test]
+    fn the_environment_is_bounded_in_sum() {
+        let doubled = |times| {
+            let mut env = vec![json!({"name": "A", "value": "$(A)$(A)"}); times];
+            env.insert(0, json!({"name": "A", "value": "x"}));
+            env
+        };
+        let copies = (0..100).map(|nth| json!({"name": format!("B{nth}"), "value": "$(A)"}));
+        let source = json!({"prefix": "P".repeat(1 << 20), "configMapRef": {"name": "cm"}});
+        assert!(run(json!({"name": "c", "env": doubled(16)})).is_ok());
+        for container in [
+            json!({"name": "c", "env": doubled(24)}),
+            json!({"name": "c", "env": Vec::from_iter(doubled(16).into_iter().chain(copies))}),
+            json!({"name": "c", "envFrom": [source, source]}),
+        ] {
+            assert!(run(container).is_err_and(|error| error.contains("more than 4096 KiB")));
         }
     }
 }

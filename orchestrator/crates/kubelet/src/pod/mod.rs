@@ -12,6 +12,7 @@
 //! Nothing here has a clock, files or sockets: the same input gives the same output, and the tests
 //! are tables.
 
+pub(super) mod budget;
 pub mod conditions;
 pub mod desired;
 pub(super) mod devices;

@@ -6,8 +6,9 @@ use std::path::PathBuf;
 use k8s_openapi::api::core::v1::{Container, PodSpec, SeccompProfile};
 use serde_json::{Value, json};
 
+use super::budget::Budget;
 use super::devices;
-use super::env::{ConfigError, expand, find};
+use super::env::{ConfigError, by_name};
 use super::limits::PodLimits;
 use super::user::User;
 use api::quantity::Quantity;
@@ -50,6 +51,8 @@ const MASKED_PATHS: [&str; 11] = [
 const READONLY_PATHS: [&str; 5] =
     ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+/// For all that `$(NAME)` inserts into `command` and `args`.
+const ARGUMENT_BYTES_MAX: usize = 1 << 20;
 /// The umask of every process in a container, as under runc.
 const UMASK: u32 = 0o022;
 /// More processes than this in one container are refused: a fork bomb stays in its pod.
@@ -214,9 +217,9 @@ fn namespaces(input: &SpecInput<'_>) -> Vec<Value> {
 
 /// The image's variables, then the pod's. Entries of the image that assign nothing are left out.
 fn environment(input: &SpecInput<'_>) -> Result<Vec<String>, ConfigError> {
+    let variables = by_name(input.environment);
     let of_image = input.image.env.iter().filter_map(|line| line.split_once('='));
-    let of_image =
-        of_image.filter(|(name, _)| !name.is_empty() && find(input.environment, name).is_none());
+    let of_image = of_image.filter(|(name, _)| !name.is_empty() && !variables.contains_key(name));
     let of_pod = input.environment.iter().map(|(name, value)| (name.as_str(), value.as_str()));
     let mut lines = Vec::new();
     for (name, value) in of_image.chain(of_pod) {
@@ -236,11 +239,13 @@ fn environment(input: &SpecInput<'_>) -> Result<Vec<String>, ConfigError> {
 /// `command` replaces the image's entrypoint and cmd; `args` alone replaces only cmd. `$(NAME)` is
 /// expanded in these two, and not in the image's words.
 fn arguments(input: &SpecInput<'_>) -> Result<Vec<String>, ConfigError> {
-    let expanded = |words: &Option<Vec<String>>| -> Vec<String> {
+    let variables = by_name(input.environment);
+    let budget = Budget::new("command and args", ARGUMENT_BYTES_MAX);
+    let expanded = |words: &Option<Vec<String>>| -> Result<Vec<String>, ConfigError> {
         let words = words.iter().flatten();
-        words.map(|word| expand(word, |name| find(input.environment, name))).collect()
+        words.map(|word| budget.expand(word, |name| variables.get(name).copied())).collect()
     };
-    let (command, args) = (expanded(&input.container.command), expanded(&input.container.args));
+    let (command, args) = (expanded(&input.container.command)?, expanded(&input.container.args)?);
     // `ENTRYPOINT [""]` clears the entrypoint of a base image.
     let entrypoint = if input.image.entrypoint == [""] { &[][..] } else { &input.image.entrypoint };
     let argv = match (command.is_empty(), args.is_empty()) {

@@ -8,6 +8,9 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
+/// Memory is reserved for whatever length an answer announces, up to this.
+const ANSWER_BYTES_MAX: usize = 10 << 10;
+
 /// Checks whether `service` is serving; the error is the probe's failure message.
 pub(super) async fn check(
     address: &str,
@@ -28,7 +31,8 @@ pub(super) async fn check(
         ));
     };
     let request = HealthCheckRequest { service: service.to_owned() };
-    let response = tokio::time::timeout(limit, HealthClient::new(channel).check(request)).await;
+    let mut client = HealthClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
+    let response = tokio::time::timeout(limit, client.check(request)).await;
     match response {
         Err(_) => Err(timed_out(limit)),
         Ok(Err(status)) => Err(match status.code() {

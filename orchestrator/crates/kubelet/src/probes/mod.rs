@@ -8,6 +8,7 @@ mod grpc;
 pub mod http;
 mod schedule;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::pod::env::expand;
+use super::pod::budget::Budget;
 pub use schedule::{Schedule, ScheduleUpdate};
 use shim::{Shim, ShimError};
 
@@ -144,16 +145,15 @@ pub async fn run_probe(probe: &Probe, target: &Target) -> ProbeResult {
     }
 }
 
+/// For all that `$(NAME)` inserts into the command of a probe.
+const COMMAND_BYTES_MAX: usize = 128 << 10;
+
 /// Runs an exec probe: the exit code decides the result, the output is its message.
 async fn run_exec_probe(action: &ExecAction, target: &Target, limit: Duration) -> ProbeResult {
-    let variables = target.container.env.iter().flatten();
-    // Only variables with a literal value in the spec are expanded.
-    let find = |name: &str| {
-        let named = variables.clone().filter(|one| one.name == name);
-        named.filter_map(|one| one.value.clone()).next_back()
+    let command = match probe_command(action, &target.container) {
+        Ok(command) => command,
+        Err(message) => return ProbeResult::Unknown(message),
     };
-    let words = action.command.iter().flatten();
-    let command: Vec<String> = words.map(|word| expand(word, find)).collect();
     match target.shim.exec(&target.id, &command, limit).await {
         Ok(done) if done.code == 0 => ProbeResult::Success,
         Ok(done) => ProbeResult::Failure(String::from_utf8_lossy(&done.text).into_owned()),
@@ -164,6 +164,16 @@ async fn run_exec_probe(action: &ExecAction, target: &Target, limit: Duration) -
         )),
         Err(error) => ProbeResult::Unknown(error.to_string()),
     }
+}
+
+/// Only variables with a literal value in the spec are expanded.
+fn probe_command(action: &ExecAction, container: &Container) -> Result<Vec<String>, String> {
+    let variables = container.env.iter().flatten();
+    let literal: BTreeMap<&str, &str> =
+        variables.filter_map(|one| Some((one.name.as_str(), one.value.as_deref()?))).collect();
+    let budget = Budget::new("the probe's command", COMMAND_BYTES_MAX);
+    let expand = |word: &String| budget.expand(word, |name| literal.get(name).copied());
+    action.command.iter().flatten().map(|word| expand(word).map_err(|error| error.0)).collect()
 }
 
 async fn run_http_probe(get: http::Get, limit: Duration) -> ProbeResult {

@@ -10,20 +10,38 @@ use k8s_openapi::api::core::v1::{
 };
 
 use super::atomic::{File, Payload};
+use crate::pod::budget::Budget;
 use crate::pod::env::{ConfigError, PodContext, field_value, resource_value_of};
 use crate::pod::references::Token;
 
 /// Permissions of files whose author asks for none.
 const DEFAULT_MODE: i32 = 0o644;
 const NAME_BYTES_MAX: usize = 255;
+/// How much more than its ConfigMaps and Secrets the volumes of a pod may hold. Most are in memory,
+/// which is charged to the kubelet and not to the pod.
+const EXTRA_BYTES_MAX: usize = 64 << 20;
+/// A file takes whole pages, and an inode for each part of its path.
+const PAGE_BYTES: usize = 4096;
+const INODE_BYTES: usize = 1024;
+
+/// The budget for all volumes of a pod.
+pub(super) fn budget(context: &PodContext) -> Budget {
+    let maps = || context.config_maps.values();
+    let text = maps().flat_map(|map| map.data.iter().flatten()).map(|(_, text)| text.len());
+    let secrets = context.secrets.values().flat_map(|secret| &secret.data);
+    let binary = maps().flat_map(|map| &map.binary_data).chain(secrets).flatten();
+    let sources: usize = text.chain(binary.map(|(_, data)| data.0.len())).sum();
+    Budget::new("the files of the pod's volumes", sources + EXTRA_BYTES_MAX)
+}
 
 /// The files of a volume; `None` if the kubelet does not write its content.
 pub(super) fn of(
     pod: &Pod,
     volume: &Volume,
     context: &PodContext,
+    budget: &Budget,
 ) -> Result<Option<Payload>, ConfigError> {
-    let files = Files { pod, context };
+    let files = Files { pod, context, budget };
     if let Some(source) = &volume.config_map {
         let ConfigMapVolumeSource { default_mode, items, name, optional, .. } = source.clone();
         let source = ConfigMapProjection { items, name, optional };
@@ -47,6 +65,7 @@ pub(super) fn of(
             Ok(part) => all.extend(part),
             Err(error) => errors.push(error.0),
         }
+        budget.check()?;
     }
     match errors.as_slice() {
         [] => Ok(Some(all)),
@@ -59,6 +78,7 @@ pub(super) fn of(
 struct Files<'a> {
     pod: &'a Pod,
     context: &'a PodContext,
+    budget: &'a Budget,
 }
 
 impl Files<'_> {
@@ -119,7 +139,8 @@ impl Files<'_> {
         let owner = spec.and_then(sole_user);
         let private = owner.is_some() || spec.and_then(super::fs_group).is_some();
         let mode = if private { 0o600 } else { mode(default)? };
-        Ok([(relative(path)?, File { data: text.into_bytes(), mode, owner })].into())
+        let path = admit(self.budget, path, text.len())?;
+        Ok([(path, File { data: text.into_bytes(), mode, owner })].into())
     }
 
     fn config_map(
@@ -137,7 +158,7 @@ impl Files<'_> {
         let text = map.data.iter().flatten().map(|(key, text)| (key, text.as_bytes()));
         let data: BTreeMap<&String, &[u8]> = binary.chain(text).collect();
         let missing = |key: &str| format!("configmap references non-existent config key: {key}");
-        project(&data, source.items.as_deref(), default, optional, missing)
+        project(self.budget, &data, source.items.as_deref(), default, optional, missing)
     }
 
     fn secret(
@@ -153,7 +174,7 @@ impl Files<'_> {
         };
         let data = secret.data.iter().flatten().map(|(key, data)| (key, data.0.as_slice()));
         let missing = |key: &str| format!("references non-existent secret key: {key}");
-        project(&data.collect(), source.items.as_deref(), default, optional, missing)
+        project(self.budget, &data.collect(), source.items.as_deref(), default, optional, missing)
     }
 
     fn downward(
@@ -169,8 +190,8 @@ impl Files<'_> {
                 (None, None) => String::new(),
             };
             let mode = mode(item.mode.or(default))?;
-            files
-                .insert(relative(&item.path)?, File { data: text.into_bytes(), mode, owner: None });
+            let path = admit(self.budget, &item.path, text.len())?;
+            files.insert(path, File { data: text.into_bytes(), mode, owner: None });
         }
         Ok(files)
     }
@@ -188,6 +209,7 @@ fn sole_user(spec: &PodSpec) -> Option<u32> {
 
 /// All keys as files of their names, or the chosen ones at the paths chosen for them.
 fn project(
+    budget: &Budget,
     data: &BTreeMap<&String, &[u8]>,
     items: Option<&[KeyToPath]>,
     default: Option<i32>,
@@ -198,7 +220,7 @@ fn project(
     let Some(items) = items.filter(|items| !items.is_empty()) else {
         for (key, data) in data {
             let file = File { data: data.to_vec(), mode: mode(default)?, owner: None };
-            files.insert(relative(key)?, file);
+            files.insert(admit(budget, key, data.len())?, file);
         }
         return Ok(files);
     };
@@ -207,13 +229,20 @@ fn project(
             Some(data) => {
                 let file =
                     File { data: data.to_vec(), mode: mode(item.mode.or(default))?, owner: None };
-                files.insert(relative(&item.path)?, file);
+                files.insert(admit(budget, &item.path, data.len())?, file);
             }
             None if optional => {}
             None => return Err(ConfigError(missing(&item.key))),
         }
     }
     Ok(files)
+}
+
+/// Pays for a file of so many bytes, and returns its validated path.
+fn admit(budget: &Budget, path: &str, bytes: usize) -> Result<PathBuf, ConfigError> {
+    let path = relative(path)?;
+    budget.spend(bytes.next_multiple_of(PAGE_BYTES) + path.iter().count() * INODE_BYTES)?;
+    Ok(path)
 }
 
 fn mode(bits: Option<i32>) -> Result<u32, ConfigError> {
@@ -281,7 +310,9 @@ mod tests {
         let mut volume = volume;
         volume["name"] = json!("v");
         let volume: Volume = serde_json::from_value(volume).expect("a volume");
-        let files = of(&pod, &volume, &context).map_err(|error| error.0)?.expect("it has content");
+        let files = of(&pod, &volume, &context, &budget(&context))
+            .map_err(|error| error.0)?
+            .expect("it has content");
         let line = |(path, file): (&PathBuf, &File)| {
             format!("{}={} {:o}", path.display(), file.data.escape_ascii(), file.mode)
         };
@@ -355,5 +386,19 @@ mod tests {
         for (volume, expected) in table {
             assert_eq!(run(volume.clone()), Err(expected.to_owned()), "{volume}");
         }
+    }
+
+    #[test]
+    fn the_volumes_of_a_pod_are_bounded_in_sum() {
+        let data = Some([("key".to_owned(), "x".repeat(1 << 20))].into());
+        let map = Arc::new(ConfigMap { data, ..ConfigMap::default() });
+        let context = PodContext { config_maps: [("m".into(), map)].into(), ..Default::default() };
+        let sources = vec![json!({"configMap": {"name": "m"}}); 40];
+        let volume = json!({"name": "v", "projected": {"sources": sources}});
+        let volume: Volume = serde_json::from_value(volume).expect("a volume");
+        let budget = budget(&context);
+        let next = || of(&Pod::default(), &volume, &context, &budget);
+        assert!(next().is_ok());
+        assert!(next().is_err_and(|error| error.0.starts_with("the files of the pod's volumes")));
     }
 }

@@ -47,6 +47,7 @@ pub(super) use self::files::{make_message_file, message_file, write_etc};
 pub(super) use self::image::{ImageVolumes, mount_image};
 pub(super) use self::mounts::{MountInput, binds};
 pub(super) use self::stage::{mount_point, share_on_node};
+use super::pod::budget::Budget;
 use super::pod::env::{ConfigError, PodContext};
 use super::pod::oci::amount;
 use super::stats::volumes::{VolumeMetrics, plugin};
@@ -163,7 +164,9 @@ pub(super) fn set_up(
                 && volume.csi.is_none()
                 && volume.nfs.is_none()
         });
-        Vec::from_iter(own.map(|one| measured(one, &|| set_up_one(pod, one, pod_dir, context))))
+        let budget = content::budget(context);
+        let set_up = |one| measured(one, &|| set_up_one(pod, one, pod_dir, context, &budget));
+        Vec::from_iter(own.map(set_up))
     };
     let own = namespace::within(shim, work).map_err(disk(pod_dir))?;
     of_node.into_iter().chain(own).collect()
@@ -174,11 +177,12 @@ fn set_up_one(
     volume: &Volume,
     pod_dir: &Path,
     context: &PodContext,
+    budget: &Budget,
 ) -> Result<(), VolumeError> {
     let failed = |message| VolumeError::SetUp { volume: volume.name.clone(), message };
     let path = directory(pod_dir, &volume.name);
     let group = pod.spec.as_ref().and_then(fs_group);
-    let written = match content::of(pod, volume, context) {
+    let written = match content::of(pod, volume, context, budget) {
         Ok(Some(payload)) => make_directory(&path, None)
             .and_then(|()| atomic::write(&path, &payload, group))
             .and_then(|()| mounts::make_nested(pod, volume, &path)),

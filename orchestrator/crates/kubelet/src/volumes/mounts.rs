@@ -8,8 +8,9 @@ use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, Volume};
 
 use super::image::{self, ImageVolumes};
 use super::stage::{self, Stage};
-use super::volume_mount::{ResolvedMount, absolute};
+use super::volume_mount::{ResolvedMount, SUBPATH_BYTES_MAX, absolute};
 use super::{message_file, namespace};
+use crate::pod::budget::Budget;
 use crate::pod::env::ConfigError;
 use crate::pod::oci::Bind;
 
@@ -40,9 +41,12 @@ pub(crate) fn binds(input: &MountInput) -> Result<Vec<Bind>, ConfigError> {
     let (container, pod_dir) = (&input.container, input.pod_dir.as_path());
     let mut binds = own_files(container, pod_dir, &input.id);
     let mut resolved = Vec::new();
+    let budget = Budget::new("the paths of the volumeMounts", SUBPATH_BYTES_MAX);
     for (nth, mount) in container.volume_mounts.iter().flatten().enumerate() {
         let one =
             ResolvedMount::new(&input.spec, container, mount, nth, &input.environment, pod_dir)?;
+        budget.spend(one.bind.source.as_os_str().len())?;
+        budget.spend(one.staged.as_ref().map_or(0, |staged| staged.part.as_os_str().len()))?;
         // A `volumeMount` overrides a default file at the same path.
         binds.retain(|bind| bind.target != one.bind.target);
         resolved.push(one);

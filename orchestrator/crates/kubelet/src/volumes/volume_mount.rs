@@ -6,8 +6,12 @@ use std::path::{Component, Path, PathBuf};
 use k8s_openapi::api::core::v1::{Container, PodSpec, Volume, VolumeMount};
 
 use super::directory;
-use crate::pod::env::{ConfigError, expand, find};
+use crate::pod::budget::Budget;
+use crate::pod::env::ConfigError;
 use crate::pod::oci::Bind;
+
+/// For all subpaths of a container.
+pub(super) const SUBPATH_BYTES_MAX: usize = 1 << 20;
 
 /// `mountPropagation`: the directions in which later mounts below a path propagate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -115,13 +119,14 @@ pub(super) fn is_shared(spec: &PodSpec, volume: &str) -> bool {
 fn part(mount: &VolumeMount, environment: &[(String, String)]) -> Result<PathBuf, ConfigError> {
     let mut missing = BTreeSet::new();
     let text = match mount.sub_path_expr.as_deref().filter(|text| !text.is_empty()) {
-        Some(text) => expand(text, |name| {
-            let value = find(environment, name).filter(|value| !value.is_empty());
+        Some(text) => Budget::new("subPathExpr", SUBPATH_BYTES_MAX).expand(text, |name| {
+            let found = environment.iter().find(|(known, _)| known == name);
+            let value = found.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty());
             if value.is_none() {
                 missing.insert(name.to_owned());
             }
             value
-        }),
+        })?,
         None => mount.sub_path.clone().unwrap_or_default(),
     };
     if !missing.is_empty() {
