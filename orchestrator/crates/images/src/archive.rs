@@ -13,6 +13,7 @@ use serde::Deserialize;
 
 use super::content::{hex, read_document};
 use super::error::{ImageError, invalid};
+use super::limits::NameBudget;
 use super::manifest::{
     Descriptor, Document, Manifest, architecture, choose, diff_ids, oci_manifest, rank,
 };
@@ -253,12 +254,17 @@ fn extract(archive: impl Read, target: &Path) -> io::Result<BTreeMap<PathBuf, Pa
     let mut archive = Archive::new(decompressed(archive)?);
     let mut links = BTreeMap::new();
     let mut count = 0;
+    let mut names = NameBudget::default();
     while let Some(member) = archive.next()? {
         count += 1;
         if count > MEMBERS_MAX {
             return Err(io::Error::other(format!("has more than {MEMBERS_MAX} files")));
         }
         let path = clean(&member.path);
+        if let Kind::Link(to) | Kind::Symlink(to) = &member.kind {
+            names.spend(&path)?;
+            names.spend(to)?;
+        }
         match member.kind {
             Kind::File(_) => {
                 let file = target.join(&path);

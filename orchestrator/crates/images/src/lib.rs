@@ -30,6 +30,7 @@ mod content;
 mod download;
 mod error;
 pub mod gc;
+mod limits;
 mod manifest;
 pub mod overlay;
 mod parents;

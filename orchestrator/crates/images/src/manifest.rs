@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde_json::json;
 
+use super::limits::check_json;
 use super::reference::valid_digest;
 
 /// The `Accept` header: indexes and manifests, both OCI and Docker.
@@ -67,6 +68,7 @@ impl Document {
             schema_version: u32,
             manifests: Option<Vec<Descriptor>>,
         }
+        check_json(text)?;
         let head: Head = serde_json::from_slice(text).map_err(|error| error.to_string())?;
         if head.schema_version == 1 {
             return Err(
@@ -107,6 +109,7 @@ pub(super) fn diff_ids(config: &[u8]) -> Result<Vec<String>, String> {
         #[serde(default)]
         diff_ids: Vec<String>,
     }
+    check_json(config)?;
     let config: Config = serde_json::from_slice(config)
         .map_err(|error| format!("is no configuration of a container image: {error}"))?;
     match config.rootfs.diff_ids.iter().find(|id| !valid_digest(id)) {
@@ -257,5 +260,13 @@ mod tests {
             let chosen = choose(&entries, machine).map(|entry| entry.digest.as_str());
             assert_eq!(chosen, taken, "{machine} from {offered:?}");
         }
+    }
+
+    #[test]
+    fn a_document_of_countless_values_is_not_parsed() {
+        let text = format!("{{\"manifests\": [{}{{}}]}}", "{},".repeat(40_000));
+        let refusal = Some("has more than 65536 values".to_owned());
+        assert_eq!(Document::parse(text.as_bytes()).err(), refusal);
+        assert_eq!(diff_ids(text.as_bytes()).err(), refusal);
     }
 }

@@ -12,6 +12,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{MetadataExt as _, chown};
 use std::path::{Path, PathBuf};
 
+use super::limits::NameBudget;
 use super::unpack::{OPAQUE_ATTRIBUTE, OVERLAY_ATTRIBUTES, make_directory};
 
 /// One unpacked layer.
@@ -23,21 +24,28 @@ pub(super) struct Layer {
 
 /// The directories to put on top, parents first, each with the layer's directory that describes it if
 /// any does. `layers` come uppermost first.
-pub(super) fn missing(layers: &[Layer]) -> Vec<(PathBuf, Option<PathBuf>)> {
+pub(super) fn missing(
+    layers: &[Layer],
+    names: &mut NameBudget,
+) -> io::Result<Vec<(PathBuf, Option<PathBuf>)>> {
     let mut wanted = BTreeSet::new();
     for path in layers.iter().flat_map(|layer| &layer.implied) {
         let below = description(layers, path).filter(|found| found.covered && !is_plain(&found.at));
         if below.is_some() {
             // A directory on top shows its own owner and mode: those above it need theirs too.
             let named = path.ancestors().filter(|path| !path.as_os_str().is_empty());
-            wanted.extend(named.map(Path::to_owned));
+            for name in named {
+                if wanted.insert(name.to_owned()) {
+                    names.spend(name)?;
+                }
+            }
         }
     }
     let describe = |path: PathBuf| {
         let found = description(layers, &path).map(|found| found.at);
         (path, found)
     };
-    wanted.into_iter().map(describe).collect()
+    Ok(wanted.into_iter().map(describe).collect())
 }
 
 struct Description {

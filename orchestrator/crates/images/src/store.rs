@@ -12,6 +12,7 @@ use super::archive::Source;
 use super::builtin;
 use super::content::{FOLDERS, LAYERS, USE, hex, layer_name, read_document};
 use super::error::{ImageError, at, invalid};
+use super::limits::NameBudget;
 use super::parents::{self, Layer};
 use super::reference::Reference;
 use super::stream::digest_of;
@@ -379,9 +380,15 @@ impl ImageStore {
 
     /// Makes the layer of directories that the image's own layers do not describe, if one is needed.
     fn add_parents(&self, diff_ids: &[String]) -> Result<Option<String>, ImageError> {
-        let layer = |id: &String| Layer { root: self.layer(id), implied: self.implied(id) };
-        let layers: Vec<Layer> = distinct_layers(diff_ids).map(layer).collect();
-        let missing = parents::missing(&layers);
+        let failed = |error| self.failed("image", error);
+        let mut names = NameBudget::default();
+        let mut layers = Vec::new();
+        for id in distinct_layers(diff_ids) {
+            let implied = self.implied(id);
+            implied.iter().try_for_each(|name| names.spend(name)).map_err(failed)?;
+            layers.push(Layer { root: self.layer(id), implied });
+        }
+        let missing = parents::missing(&layers, &mut names).map_err(failed)?;
         if missing.is_empty() {
             return Ok(None);
         }

@@ -15,6 +15,8 @@ use tar::{EntryType, Header};
 const BLOCK: usize = 512;
 /// Long names and PAX records of one member together.
 const EXTENSION_BYTES_MAX: u64 = 1 << 20;
+/// The kernel takes no longer path.
+const PATH_BYTES_MAX: usize = 4096;
 /// Pieces of one sparse file.
 const PIECES_MAX: usize = 1 << 16;
 
@@ -163,6 +165,9 @@ impl<R: Read> Archive<R> {
     fn member(&mut self, header: &Header, extensions: Extensions) -> io::Result<Member> {
         let path = extensions.sparse.path.clone().or_else(|| extensions.path.clone());
         let path = path.unwrap_or_else(|| header.path_bytes().into_owned());
+        if path.len().max(extensions.link.as_ref().map_or(0, Vec::len)) > PATH_BYTES_MAX {
+            return Err(broken(format!("a name is longer than {PATH_BYTES_MAX} bytes")));
+        }
         let link = || {
             let link = extensions.link.clone().or_else(|| header.link_name_bytes().map(Into::into));
             link.map(to_path).ok_or_else(|| broken("a link leads nowhere"))

@@ -20,6 +20,7 @@ use nix::fcntl::AT_FDCWD;
 use nix::sys::stat::{Mode, SFlag, UtimensatFlags, futimens, makedev, mknod, utimensat};
 use nix::sys::time::TimeSpec;
 
+use super::limits::NameBudget;
 use super::tar::{Archive, Content, Kind, Member, Time};
 
 const WHITEOUT: &[u8] = b".wh.";
@@ -66,6 +67,8 @@ struct Layer<'a> {
     hidden: BTreeSet<PathBuf>,
     /// Directories get their times last: filling them changes them.
     times: Vec<(PathBuf, Time)>,
+    /// For `implied`, `hidden` and `times` together.
+    names: NameBudget,
     /// The last directory that was looked for and where it is: members come directory by directory.
     parent: Option<(PathBuf, PathBuf)>,
     buffer: Vec<u8>,
@@ -79,6 +82,7 @@ impl<'a> Layer<'a> {
             implied: BTreeSet::new(),
             hidden: BTreeSet::new(),
             times: Vec::new(),
+            names: NameBudget::default(),
             parent: None,
             buffer: vec![0; BUFFER_BYTES],
         }
@@ -106,6 +110,7 @@ impl<'a> Layer<'a> {
                 if self.hidden.contains(&relative) {
                     hide_below(&path)?;
                 }
+                self.names.spend(&relative)?;
                 self.times.push((relative, member.modified));
             }
             Kind::Symlink(target) => {
@@ -245,6 +250,7 @@ impl<'a> Layer<'a> {
             Err(nix::Error::EEXIST) => {}
             Err(error) => return Err(error.into()),
         }
+        self.names.spend(&relative)?;
         self.hidden.insert(relative);
         Ok(())
     }
@@ -272,6 +278,7 @@ impl<'a> Layer<'a> {
             if self.hidden.contains(&made) {
                 hide_below(&path)?;
             } else {
+                self.names.spend(&made)?;
                 self.implied.insert(made.clone());
             }
         }

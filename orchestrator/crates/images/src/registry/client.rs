@@ -30,6 +30,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 const CHALLENGES_MAX: usize = 3;
 /// Of an error's text, this much is worth reading.
 const REASON_CHARS_MAX: usize = 300;
+/// A longer body is not searched for a reason.
+const REASON_BYTES_MAX: usize = 64 << 10;
 
 /// Why a registry request failed.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -224,7 +226,7 @@ async fn check_status(response: Response) -> Result<Response, RegistryError> {
     let responder = host(&origin(response.url())).to_owned();
     let wait = response.headers().get(RETRY_AFTER).and_then(|text| text.to_str().ok());
     let wait = wait.and_then(|text| text.parse().ok()).map(Duration::from_secs);
-    let body = read_body(response, 64 << 10).await.unwrap_or_default();
+    let body = read_body(response, REASON_BYTES_MAX).await.unwrap_or_default();
     let message = format!("{responder}{url}: {}", reason(status, &body));
     Err(match status {
         StatusCode::NOT_FOUND => RegistryError::NotFound(message),
@@ -292,6 +294,7 @@ pub(super) async fn read_body(
 
 /// The status, with the registry's error messages if the body has any.
 pub(super) fn reason(status: StatusCode, body: &[u8]) -> String {
+    let body = &body[..body.len().min(REASON_BYTES_MAX)];
     let value: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
     let text = |object: &serde_json::Value, keys: [&str; 2]| {
         let mut texts = keys.iter().filter_map(|key| object[*key].as_str());

@@ -250,3 +250,17 @@ fn devices_pipes_owners_and_attributes_are_kept() {
     let kind = |name| std::fs::metadata(root.join(name)).expect("is there").file_type();
     assert!(kind("disk").is_block_device() && kind("pipe").is_fifo());
 }
+
+#[test]
+fn the_names_that_a_layer_keeps_in_memory_are_bounded() {
+    let dir = tempfile::tempdir().expect("a directory for the test");
+    let almost_all = "x".repeat((64 << 20) - 100);
+    for entry in [(DIR, "described", "", 0o755), (FILE, "implied/file", "", 0o644)] {
+        let mut layer = Layer::new(dir.path());
+        layer.names.spend(Path::new(&almost_all)).expect("fits");
+        let mut archive = Archive::new(io::Cursor::new(archive(&[entry])));
+        let member = archive.next().expect("is whole").expect("has a member");
+        let error = layer.add(&member, &mut archive).expect_err("is one too many");
+        assert!(error.to_string().contains("more than 64 MiB"), "{error}");
+    }
+}
