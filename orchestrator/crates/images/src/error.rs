@@ -4,6 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::reference::ReferenceError;
+use base::text::printable;
 
 /// An error of the image store. Every text is a whole sentence for a terminal or an event.
 #[derive(Debug, thiserror::Error)]
@@ -12,7 +13,7 @@ pub enum ImageError {
     #[error(transparent)]
     Reference(#[from] ReferenceError),
     /// The file or directory to import, or what a registry sent, is not what it should be.
-    #[error("{origin}: {reason}")]
+    #[error("{}: {}", printable(.origin), printable(.reason))]
     Invalid {
         /// What was being read.
         origin: String,
@@ -34,7 +35,7 @@ pub enum ImageError {
     )]
     Full(PathBuf),
     /// A file system operation failed.
-    #[error("image store: {context}: {source}")]
+    #[error("image store: {}: {source}", printable(.context))]
     Disk {
         /// What was being done.
         context: String,

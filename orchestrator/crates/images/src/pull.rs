@@ -30,7 +30,7 @@ const DEPTH_MAX: usize = 4;
 
 /// Why an image could not be pulled, in containerd's words.
 #[derive(Debug, Clone, thiserror::Error)]
-#[error("failed to pull and unpack image \"{image}\": {reason}")]
+#[error("failed to pull and unpack image \"{image}\": {}", base::text::printable(.reason))]
 pub struct PullError {
     image: String,
     reason: String,

@@ -50,7 +50,8 @@ pub(super) fn unpack(stream: impl Read, target: &Path) -> io::Result<BTreeSet<Pa
             return Err(io::Error::other("the layer unpacks to more than 64 GiB"));
         }
         layer.add(&member, &mut archive).map_err(|error| {
-            io::Error::new(error.kind(), format!("{}: {error}", member.path.display()))
+            let text = format!("{}: {error}", member.path.display());
+            io::Error::new(error.kind(), base::text::printable(&text))
         })?;
     }
     layer.finish()

@@ -36,10 +36,10 @@ impl Progress {
         self.print(&format!("  warning: {text}"));
     }
 
-    /// Prints a line as it is.
+    /// Prints a line, which may quote a pod, a registry or another machine.
     pub(super) fn print(&self, text: &str) {
         let mut out = std::io::stdout().lock();
-        let _ = writeln!(out, "{text}");
+        let _ = writeln!(out, "{}", base::text::printable_lines(text));
         let _ = out.flush();
     }
 

@@ -264,3 +264,11 @@ fn the_names_that_a_layer_keeps_in_memory_are_bounded() {
         assert!(error.to_string().contains("more than 64 MiB"), "{error}");
     }
 }
+
+#[test]
+fn names_stay_text_in_errors() {
+    let dir = tempfile::tempdir().expect("a directory for the test");
+    let layer = archive(&[(LINK, "a\x1b[2J", "b\n", 0o644)]);
+    let error = unpack(layer.as_slice(), dir.path()).expect_err("the link leads nowhere");
+    assert_eq!(error.to_string(), r"a\u{1b}[2J: links to b\n, which the layer lacks");
+}

@@ -3,6 +3,7 @@
 //! `ls` and `remove` run on a master. Members are read from its store, so they are listed also
 //! without a quorum; Nodes and pods go through its API server, with admission and audit.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::Path;
@@ -20,6 +21,7 @@ use crate::config::{self, absolute};
 use crate::maintenance::{STORE, Target};
 use crate::pod_flags::duration;
 use crate::{args, host, node_name, snapshot, status};
+use base::text::printable;
 use etcd::Store;
 use join::Role;
 use registry::Registry;
@@ -173,13 +175,13 @@ fn table(rows: BTreeMap<String, Row>) -> String {
         let [address, pod_range, version] = [address, pod_range, version].map(Option::as_deref);
         let leader = is_leader.then_some("yes");
         [Some(&**name), Some(role), *ready, address, pod_range, version, *member, leader]
-            .map(|cell| cell.unwrap_or("-"))
+            .map(|cell| printable(cell.unwrap_or("-")))
     });
-    let lines = Vec::from_iter(std::iter::once(HEADER).chain(cells));
+    let lines = Vec::from_iter(std::iter::once(HEADER.map(Cow::from)).chain(cells));
     let widths: [usize; HEADER.len()] = std::array::from_fn(|column| {
         lines.iter().map(|line| line[column].len()).max().unwrap_or(0)
     });
-    let pad = |line: &[&str; HEADER.len()]| {
+    let pad = |line: &[Cow<'_, str>; HEADER.len()]| {
         let cells = line.iter().zip(widths).map(|(cell, width)| format!("{cell:<width$}"));
         format!("{}\n", Vec::from_iter(cells).join("   ").trim_end())
     };

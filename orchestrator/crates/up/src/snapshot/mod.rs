@@ -110,6 +110,7 @@ async fn list(args: &Ls) -> anyhow::Result<()> {
 fn table(all: &[Listed]) -> String {
     let width = all.iter().map(|one| one.name.chars().count()).max().unwrap_or(0);
     let row = |name: &str, created: &str, size: &str, location: &str| {
+        let [name, location] = [name, location].map(base::text::printable);
         format!("{name:<width$}   {created:<20}   {size:<10}   {location}\n")
     };
     let rows = all

@@ -80,7 +80,7 @@ pub(super) async fn run(args: &Restore) -> anyhow::Result<()> {
         notes.push(note.to_owned());
     }
     notes.push("Start the cluster with `orchestrator up`, or with its service.".to_owned());
-    Ok(writeln!(std::io::stdout(), "{}", notes.join("\n"))?)
+    Ok(writeln!(std::io::stdout(), "{}", base::text::printable_lines(&notes.join("\n")))?)
 }
 
 /// Takes the data directory of a master that is stopped.
