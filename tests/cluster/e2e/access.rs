@@ -17,7 +17,8 @@ fn a_pod_uses_the_api_as_its_service_account() {
         "serviceAccountName": "robot",
         "securityContext": {"runAsUser": 1000},
         "volumes": [
-            {"name": "tool", "hostPath": {"path": tests::tools::required("kubectl")}},
+            // This one is linked statically.
+            {"name": "tool", "hostPath": {"path": tests::tools::required("kubectl-1.29")}},
             {"name": "trust", "projected": {"sources": [
                 {"clusterTrustBundle": {"name": "roots", "optional": true, "path": "ca"}},
             ]}},
