@@ -39,7 +39,12 @@ impl Worker {
 
     /// The status of the pod. A container whose exit code is not known yet is at least not ready.
     pub(super) fn build_status(&self) -> Value {
-        let exited = |id: &str| self.state.containers.get(id).is_some_and(has_unreported_exit);
+        // One that was stopped for a new image stays ready until its successor runs.
+        let exited = |id: &str| {
+            self.state.containers.get(id).is_some_and(|container| {
+                has_unreported_exit(container) && !self.image_changed(&container.name)
+            })
+        };
         let host_ip = self.shared.config.node_ip.to_string();
         let address = self.host_or_pod_address().map(|address| address.to_string());
         let spec = self.pod.spec.clone().unwrap_or_default();
