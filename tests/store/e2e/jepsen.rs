@@ -57,6 +57,16 @@ fn three_members_survive_their_disks_and_clocks() {
 }
 
 #[test]
+fn three_members_survive_their_shrinking_and_growing() {
+    const NAME: &str = "jepsen::three_members_survive_their_shrinking_and_growing";
+    if !Path::new("/dev/loop-control").exists() {
+        tests::skip(NAME, "needs loop devices");
+    } else if tests::root(NAME) {
+        judge(&["--members=3", "--time=25", "--fault=resize,compact"]);
+    }
+}
+
+#[test]
 fn a_cluster_that_runs_already_is_judged() {
     let dir = tempfile::tempdir().expect("a temporary folder can be made");
     let server = Server::start(Program::Ours, &dir.path().join("data"), &[]);
