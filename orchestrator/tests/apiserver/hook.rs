@@ -85,7 +85,9 @@ fn tls(authority: Option<&str>) -> (tokio_rustls::TlsAcceptor, String) {
     let clients = authority.map_or_else(WebPkiClientVerifier::no_client_auth, |pem| {
         let mut roots = rustls::RootCertStore::empty();
         roots.add_parsable_certificates(CertificateDer::from_pem_slice(pem.as_bytes()));
-        WebPkiClientVerifier::builder(roots.into()).build().expect("an authority")
+        WebPkiClientVerifier::builder_with_provider(roots.into(), base::tls::provider())
+            .build()
+            .expect("an authority")
     });
     #[expect(deprecated, reason = "ring is the only provider")]
     let config = rustls::ServerConfig::builder().with_client_cert_verifier(clients);

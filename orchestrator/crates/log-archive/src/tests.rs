@@ -424,7 +424,7 @@ fn pages_shrink_to_the_budget_and_give_each_line_once_even_of_one_instant() {
         let mut memory = budget.reservation();
         assert!(found.fit_into(&mut memory));
         unread.push(memory);
-        before = found.floor().and(found.oldest());
+        before = found.floor().and_then(|_| found.oldest());
         pages.push(numbers(found.into_matches().iter().map(|one| &one.line)));
     }
     assert!(pages[0].len() > 2 * pages[1].len());

@@ -108,7 +108,7 @@ pub(super) fn reachable(node: &str) -> Bytes {
 
 pub(super) fn end(found: &Found) -> Bytes {
     let mut end = json!({"type": "end", "truncated": found.floor().is_some()});
-    if let Some(oldest) = found.floor().and(found.oldest()) {
+    if let Some(oldest) = found.floor().and_then(|_| found.oldest()) {
         end["continue"] = super::query::token(oldest).into();
     }
     note(&end)

@@ -239,7 +239,7 @@ impl Plan {
     fn deliver(&mut self, member: &Member, target: &Target<'_>, work: Option<&Work>) -> CopyStatus {
         let Target { template, policy, part, is_dependency, pod_security } = *target;
         let patch = policy.patch(template, member);
-        // Up to 0.2.0 the same inputs gave a manifest that did not retain its claims.
+        // In earlier releases the same inputs gave a manifest that did not retain its claims.
         let edition =
             if template.id.resource == STATEFUL_SETS && !patch.is_empty() { " 2" } else { "" };
         let patch = Value::from(patch);
