@@ -110,6 +110,13 @@ ALL = (
         paths=(*RAFT, "tests/src/jepsen/"),
         minutes=1,
     ),
+    Suite(
+        "damaged-files",
+        "a start for each file of a master and a node, emptied and truncated",
+        own="test(/^files::each_file_in_turn/)",
+        paths=(f"{CRATES}base/", "tests/cluster/machines/files.rs"),
+        minutes=3,
+    ),
     SEEDED_BUGS,
     Suite(
         "differential",

@@ -2,7 +2,8 @@
 //!
 //! The files are found by walking the directory. So a new kind of file fails this test until a start
 //! can do without it, or it is synced and listed in [`IRREPLACEABLE`]. Those files are cut in turn.
-//! The others are cut together, which takes a few starts instead of hundreds.
+//! The others are cut together, which takes a few starts instead of hundreds, and in turn only with
+//! `tests/run --all`.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -45,7 +46,7 @@ fn a_start_rebuilds_a_damaged_file_or_names_it() {
         let before = ready(&cluster, &first, 0);
         machine.terminate();
         for percent in [50, 0] {
-            cut_every_file(machine, percent);
+            cut_every_file(machine, percent, usize::MAX);
         }
 
         // The pod has run all the while, and keeps its address for itself.
@@ -70,7 +71,35 @@ fn a_start_rebuilds_a_damaged_file_or_names_it() {
     }
 }
 
-fn cut_every_file(machine: &Machine, percent: u64) {
+#[test]
+fn each_file_in_turn_is_emptied() {
+    if tests::root("files::each_file_in_turn_is_emptied") {
+        cut_in_turn("emptied", 0);
+    }
+}
+
+#[test]
+fn each_file_in_turn_is_truncated() {
+    if tests::root("files::each_file_in_turn_is_truncated") {
+        cut_in_turn("truncated", 50);
+    }
+}
+
+fn cut_in_turn(name: &str, percent: u64) {
+    let cluster = Machines::up(name, 1, 0, &["--secrets-encryption"]);
+    let node = cluster.join("worker", &[], &[]);
+    for machine in [&node, &cluster.masters[0]] {
+        ready(&cluster, &run_pod(&cluster, machine, "first"), 0);
+        machine.terminate();
+        cut_every_file(machine, percent, 1);
+        machine.start(&[]);
+        ready(&cluster, &run_pod(&cluster, machine, "second"), 0);
+        machine.terminate();
+    }
+}
+
+/// Of the files that can be rebuilt, `at_once` are cut for one start.
+fn cut_every_file(machine: &Machine, percent: u64, at_once: usize) {
     let store = machine.data_dir().join("store");
     let copy = machine.data_dir().with_file_name("whole-store");
     let (of_store, others): (Vec<_>, Vec<_>) =
@@ -93,8 +122,8 @@ fn cut_every_file(machine: &Machine, percent: u64) {
     }
     let (name, rest): (Vec<_>, Vec<_>) =
         rebuilt.into_iter().partition(|it| it.ends_with(NODE_NAME));
-    for group in [rest, name] {
-        assert_eq!(start_with_cut(machine, &group, percent), Ok(()));
+    for group in rest.chunks(at_once).chain([name.as_slice()]) {
+        assert_eq!(start_with_cut(machine, group, percent), Ok(()), "{group:?}");
     }
 }
 
