@@ -60,7 +60,7 @@ impl Refusal {
     }
 }
 
-/// The beginning of a reason, on one line. Of a protobuf `Status` this leaves the message.
+/// The beginning of a reason, on one line.
 pub(crate) fn shorten(reason: &str) -> String {
     let is_gap = |it: char| it.is_control() || it == ' ' || it == char::REPLACEMENT_CHARACTER;
     let beginning = String::from_iter(reason.chars().take(REASON_CHARS_MAX));

@@ -88,6 +88,13 @@ struct PartialSuccess {
     error_message: String,
 }
 
+/// `google.rpc.Status`, the body of an error.
+#[derive(Message)]
+struct Status {
+    #[prost(bytes = "vec", optional, tag = "2")]
+    message: Option<Vec<u8>>,
+}
+
 pub(crate) fn encode(records: &[Record], node: &str) -> Vec<u8> {
     let is_same_resource = |a: &Record, b: &Record| (a.stream, a.fields) == (b.stream, b.fields);
     let streams = records.chunk_by(is_same_resource).map(|records| ResourceLogs {
@@ -99,8 +106,10 @@ pub(crate) fn encode(records: &[Record], node: &str) -> Vec<u8> {
 
 /// Reads a response.
 pub(crate) fn answer(status: u16, body: &[u8]) -> Answer {
-    if let Some(refusal) = Refusal::of_response(status, body) {
-        return match rejected_by_loki(&String::from_utf8_lossy(body)).filter(|_| status == 400) {
+    let message = Status::decode(body).ok().and_then(|status| status.message);
+    let message = message.as_deref().unwrap_or(body);
+    if let Some(refusal) = Refusal::of_response(status, message) {
+        return match rejected_by_loki(&String::from_utf8_lossy(message)).filter(|_| status == 400) {
             Some(rejected) => Answer::Stored { rejected, reason: refusal.reason },
             None => Answer::Refused(refusal),
         };
@@ -130,7 +139,10 @@ fn partial_success(body: &[u8]) -> Option<PartialSuccess> {
 
 /// Loki counts them as "3 errors like: …; 2 errors like: …", or as "total ignored: 5 out of 9".
 fn rejected_by_loki(text: &str) -> Option<usize> {
-    LOKI_OF_LINE.iter().find(|words| text.contains(**words))?;
+    let blames_lines = |text: &str| LOKI_OF_LINE.iter().any(|words| text.contains(words));
+    if !blames_lines(text) || !text.split(" errors like: ").skip(1).all(blames_lines) {
+        return None;
+    }
     let is_no_digit = |letter: char| !letter.is_ascii_digit();
     let groups = text.rsplit(" errors like: ").skip(1).map(|it| it.rsplit(is_no_digit).next());
     let totals = text.split("total ignored: ").skip(1).map(|it| it.split(is_no_digit).next());

@@ -41,6 +41,8 @@ pub(crate) struct Outbox {
     streams: BTreeMap<StreamId, StreamState>,
     /// The sink has accepted a line since it last refused one that it had not refused before.
     is_working: bool,
+    /// How many lines it has accepted.
+    accepted: u64,
     /// Less than [`REQUEST_BYTES`] after the sink has found a request too large.
     request_bytes: usize,
 }
@@ -67,6 +69,8 @@ struct Entry {
     is_singled_out: bool,
     /// `None` unless it is a suspect.
     strikes: Option<u32>,
+    /// How many lines the sink had accepted when it last refused this one.
+    accepted_then: u64,
 }
 
 pub(crate) struct Attempt<'a> {
@@ -111,7 +115,12 @@ pub(crate) fn next_backoff(last: Duration) -> Duration {
 
 impl Outbox {
     pub(crate) fn new() -> Self {
-        Self { streams: BTreeMap::new(), is_working: false, request_bytes: REQUEST_BYTES }
+        Self {
+            streams: BTreeMap::new(),
+            is_working: false,
+            accepted: 0,
+            request_bytes: REQUEST_BYTES,
+        }
     }
 
     pub(crate) fn held(&self) -> impl ExactSizeIterator<Item = StreamId> {
@@ -122,6 +131,12 @@ impl Outbox {
     pub(crate) fn due(&self, now: Instant) -> Option<StreamId> {
         let (due, id) = self.streams.iter().map(|(id, stream)| (stream.due, *id)).min()?;
         (due <= Some(now)).then_some(id)
+    }
+
+    /// The pause between attempts with which all held streams get a turn within about `backoff`.
+    pub(crate) fn share_of(&self, backoff: Duration) -> Duration {
+        let held = u32::try_from(self.streams.len()).unwrap_or(u32::MAX);
+        (backoff / held.max(1)).max(BACKOFF_MIN)
     }
 
     /// Gives up a stream that retention has removed.
@@ -143,14 +158,20 @@ impl Outbox {
         let mut unsent = VecDeque::new();
         if let Some(stream) = held {
             (stream.is_unfinished, stream.failures) = (false, stream.failures.saturating_add(1));
+            stream.suspects.sort_by_key(|entry| entry.record.line.position);
             unsent.extend(stream.suspects.drain(..));
         }
         let suspects = unsent.len();
         for record in records {
             let stream = self.streams.entry(record.stream).or_default();
             if !stream.settled.contains(&record.line.position) {
-                let (was_refused, is_singled_out) = (false, false);
-                unsent.push_back(Entry { record, was_refused, is_singled_out, strikes: None });
+                unsent.push_back(Entry {
+                    record,
+                    was_refused: false,
+                    is_singled_out: false,
+                    strikes: None,
+                    accepted_then: 0,
+                });
             }
         }
         self.request_bytes = (self.request_bytes * 2).min(REQUEST_BYTES);
@@ -259,6 +280,7 @@ impl Attempt<'_> {
             } else {
                 open_indexes.insert(self.index(&entry));
                 self.tally.accepted += 1;
+                self.outbox.accepted += 1;
                 let stream = self.decide(&entry);
                 stream.accepted_to = stream.accepted_to.max(entry.record.line.position);
             }
@@ -317,10 +339,15 @@ impl Attempt<'_> {
         self.tally.wait_note =
             Some(if *cause == Cause::Unreachable { reason.clone() } else { note });
         if entry.strikes.is_some() {
+            let may_be_pod =
+                *cause == Cause::Unknown && !self.has_only_suspects && !self.is_overtaken(&entry);
+            let turn = self.stream(&entry).failures as usize;
             self.set_aside(entry);
             // One suspect is enough to see whether the sink is back.
             if !self.outbox.is_working {
                 self.postpone(&|other| other.strikes.is_some());
+            } else if may_be_pod {
+                self.postpone_suspects_but_one(turn);
             }
         } else if self.may_set_aside(&entry, *cause) {
             self.suspects_in_a_row += 1;
@@ -335,7 +362,7 @@ impl Attempt<'_> {
     /// Counts a refusal against a line if it points to the line. Returns whether that is certain now.
     fn strike(&mut self, entry: &mut Entry, cause: Cause) -> bool {
         // A sink may fail for all lines of one pod, as for a tenant that is over its limit.
-        let is_overtaken = self.stream(entry).accepted_to > entry.record.line.position;
+        let is_overtaken = self.is_overtaken(entry);
         let needed = match cause {
             Cause::TooLarge if entry.record.line.text.len() >= LONG_LINE_BYTES => return true,
             Cause::Invalid if entry.is_singled_out => return true,
@@ -347,7 +374,14 @@ impl Attempt<'_> {
             }
         };
         entry.strikes = entry.strikes.map(|strikes| strikes + u32::from(self.outbox.is_working));
-        entry.strikes >= Some(needed)
+        // Many strikes take minutes, during which the sink may have failed altogether.
+        let still_works = entry.accepted_then < self.outbox.accepted;
+        entry.accepted_then = self.outbox.accepted;
+        entry.strikes >= Some(needed) && (still_works || needed == STRIKES_IF_INVALID)
+    }
+
+    fn is_overtaken(&mut self, entry: &Entry) -> bool {
+        self.stream(entry).accepted_to > entry.record.line.position
     }
 
     fn may_set_aside(&mut self, entry: &Entry, cause: Cause) -> bool {
@@ -382,6 +416,17 @@ impl Attempt<'_> {
             } else {
                 self.stream(&entry).is_unfinished = true;
             }
+        }
+    }
+
+    /// A refused pod may have a thousand suspects. They take turns, so that its attempts stay short.
+    fn postpone_suspects_but_one(&mut self, turn: usize) {
+        let suspects = self.unsent.iter().take_while(|entry| entry.strikes.is_some()).count();
+        if let Some(nth) = turn.checked_rem(suspects) {
+            let position = self.unsent[nth].record.line.position;
+            self.postpone(&|entry| {
+                entry.strikes.is_some() && entry.record.line.position != position
+            });
         }
     }
 

@@ -62,7 +62,7 @@ pub(crate) async fn run(
         }
         let pause = if round.has_failure && !round.has_progress {
             backoff = next_backoff(backoff);
-            backoff
+            shipper.outbox.share_of(backoff)
         } else if round.has_more || held.is_some() {
             continue;
         } else {

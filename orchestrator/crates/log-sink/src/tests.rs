@@ -15,6 +15,7 @@ use crate::{bulk, otlp};
 
 const NOW: Timestamp = Timestamp::constant(1_800_000_000, 0);
 const TURN_LINES: usize = 20;
+const ROUNDS: usize = 150;
 
 /// The status, type and reason of an item of the bulk API.
 type ItemError = (u16, &'static str, &'static str);
@@ -73,7 +74,7 @@ impl Node {
 
     /// Ships for many rounds. Returns how many lines are stored and dropped, and streams held.
     fn ship(&mut self, mut sink: impl FnMut(&[Record]) -> Answer) -> [usize; 3] {
-        for _ in 0..150 {
+        for _ in 0..ROUNDS {
             self.now += Duration::from_secs(15);
             self.attempt(None, &mut sink);
             self.attempt(self.outbox.due(self.now), &mut sink);
@@ -150,6 +151,9 @@ fn a_sink_that_takes_nothing_loses_nothing() {
     for status in [260, 302, 400, 401, 403, 404, 413, 415, 422, 429, 500, 501, 502, 503, 504] {
         check(&mut receiver(status, |_| true));
     }
+    let mixed =
+        b"1 errors like: has timestamp too old; 8 errors like: includes structured metadata";
+    check(&mut |_| otlp::answer(400, mixed));
     check(&mut |_| otlp::answer(200, b"\n<!DOCTYPE html>"));
     check(&mut |records| bulk::answer(200, b"<html>", records.len()));
 }
@@ -159,7 +163,8 @@ fn a_bad_line_is_dropped_alone_and_named() {
     let check = |sink: &mut dyn FnMut(&[Record]) -> Answer| {
         let mut node = Node::new();
         node.write(1, "a", 5).write(1, "bad", 2).write(1, "a", 45).write(2, "b", 10);
-        assert_eq!(node.ship(sink), [60, 2, 0]);
+        assert_eq!(node.ship(&mut *sink)[0], 60);
+        assert_eq!(node.write(2, "b", 1).ship(sink), [61, 2, 0]);
         assert!(node.drop_note.contains("/pod-1/ at 2027-01-15T"), "{}", node.drop_note);
     };
     for status in [400, 403, 413, 429, 500, 503] {
@@ -174,8 +179,32 @@ fn a_pods_last_line_is_dropped_once_another_pods_line_shows_that_the_sink_works(
     for status in [400, 500] {
         let mut node = Node::new();
         assert_eq!(node.write(1, "bad", 1).ship(receiver(status, is_bad)), [0, 0, 1]);
-        assert_eq!(node.write(2, "b", 1).ship(receiver(status, is_bad)), [1, 1, 0]);
+        assert_eq!(node.write(2, "b", 1).ship(receiver(status, is_bad))[0], 1);
+        assert_eq!(node.write(2, "b", 1).ship(receiver(status, is_bad)), [2, 1, 0]);
     }
+}
+
+#[test]
+fn a_sink_that_takes_one_line_before_it_fails_loses_no_other() {
+    let mut statuses = [500, 500, 200].into_iter();
+    let failing = |_: &[Record]| otlp::answer(statuses.next().unwrap_or(503), b"");
+    let mut node = Node::new();
+    assert_eq!(node.write(1, "a", 2).ship(failing), [1, 0, 1]);
+    assert_eq!(node.ship(working), [2, 0, 0]);
+}
+
+#[test]
+fn a_pod_with_many_refused_lines_costs_few_requests_in_each_round() {
+    let mut sink = receiver(403, is_bad);
+    let mut node = Node::new();
+    assert_eq!(node.write(1, "bad", 200).ship(&mut sink), [0, 0, 1]);
+    let mut requests = 0;
+    let shipped = node.write(2, "b", 1).ship(|records| {
+        requests += 1;
+        sink(records)
+    });
+    assert_eq!(shipped, [1, 0, 1]);
+    assert!(requests < 3 * ROUNDS, "{requests}");
 }
 
 #[test]
@@ -247,6 +276,8 @@ fn lines_that_a_receiver_has_stored_are_not_sent_again() {
         (200, "\x0a\x06\x08\x03\x12\x02no", 3),
         (400, "entry for stream '{}' has timestamp too new: 2030", 1),
         (400, "3 errors like: has timestamp too old: 1; 2 errors like: has timestamp too old", 5),
+        // The length of this `Status` is the digit 1.
+        (400, "\x12\x312 errors like: has timestamp too old: 2020-01-01.", 2),
         (400, "ignored, reason: 'entry too far behind',\ntotal ignored: 4 out of 9", 4),
     ] {
         let shipped = Node::new().write(1, "a", 9).ship(|_| otlp::answer(status, body.as_bytes()));
