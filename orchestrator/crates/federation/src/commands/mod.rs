@@ -3,7 +3,7 @@
 mod agent;
 mod join;
 mod leave;
-mod plan;
+mod dry_run;
 mod status;
 mod token;
 
@@ -36,7 +36,7 @@ pub enum Command {
     /// Show the members, their health and capacity, and what runs where
     Status(Target),
     /// On the hub: show what a change of policies would add and withdraw, and change nothing
-    Plan(plan::Args),
+    Plan(dry_run::Args),
     /// On a member: leave the federation
     Leave(leave::Leave),
     /// On the hub: remove a member, which keeps its objects

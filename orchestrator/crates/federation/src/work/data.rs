@@ -35,6 +35,16 @@ pub(super) fn inherit_retention(manifest: &mut Object, live: &Object) {
     }
 }
 
+/// Keeps the claims of replicas that the member has added, as by an autoscaler that is now withdrawn.
+pub(super) fn retain_if_scaled_back(manifest: &mut Object, live: &Object) {
+    let managers = live.items("/metadata/managedFields");
+    if manifest.int("/spec/replicas") < live.int("/spec/replicas")
+        && managers.iter().any(|manager| manager["subresource"] == "scale")
+    {
+        retain_from_now_on(manifest);
+    }
+}
+
 /// Why the deletion of a copy could destroy data, as far as the copy itself shows.
 pub(super) fn risk(copy: &Object) -> Option<String> {
     if deletes_claims(copy) {

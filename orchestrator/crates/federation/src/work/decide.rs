@@ -106,6 +106,7 @@ pub(super) fn configuration(
         if is_autoscaled && [live, &config].iter().all(|it| it.int("/spec/replicas") > Some(0)) {
             config.copy(live, "/spec/replicas");
         }
+        data::retain_if_scaled_back(&mut config, live);
     }
     config
 }
@@ -232,6 +233,22 @@ mod tests {
         for (why, step) in [(Kept::Data, Step::Report(deleted)), (Kept::Unplaced, Step::Apply)] {
             let spec = Spec { kept: Some(why), ..order("secrets", false) };
             assert_eq!(decide("ours", &spec, &Report::default(), None), step);
+        }
+    }
+
+    #[test]
+    fn the_withdrawal_of_an_autoscaler_deletes_no_claim() {
+        let spec = json!({"replicas": 2, "persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete"}});
+        let manifest: JsonText = json!({"kind": "StatefulSet", "spec": spec}).into();
+        let mut live = manifest.parse();
+        live.set("/spec/replicas", 5);
+        for (subresource, is_autoscaled, policy) in
+            [("status", false, "Delete"), ("scale", true, "Delete"), ("scale", false, "Retain")]
+        {
+            live.set("/metadata/managedFields", json!([{"subresource": subresource}]));
+            let config =
+                configuration("ours", &Spec::default(), &manifest, Some(&live), is_autoscaled);
+            assert_eq!(config.text(data::WHEN_SCALED), Some(policy));
         }
     }
 
