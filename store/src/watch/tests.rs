@@ -327,7 +327,7 @@ mod model {
         range: KeyRange,
         from: Revision,
         got: Vec<(Revision, Vec<usize>)>,
-        /// What the last header said.
+        /// What the header of its last events said, or the revision before its start.
         header: Revision,
     }
 
@@ -396,7 +396,8 @@ mod model {
                         });
                         if !empty {
                             let from = if start.0 == 0 { now.next() } else { start };
-                            watchers.insert(next_id, Expected { range, from, got: Vec::new(), header: now });
+                            let header = Revision(from.0 - 1);
+                            watchers.insert(next_id, Expected { range, from, got: Vec::new(), header });
                             next_id += 1;
                         }
                     }
