@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use serde_json::Value;
 
-use super::plan::{id, latest_attempt};
+use super::plan::{exit_status, id, latest_attempt};
 use api::validate::error::{list, text};
 use shim::{ContainerPhase, ContainerState, State};
 
@@ -39,13 +39,20 @@ pub(crate) fn state_of(status: &Value, now_ms: i64) -> State {
     State { containers: started(status).map(container).collect(), ..State::default() }
 }
 
-/// Adds the attempts that only the status knows: a power cut may leave an earlier version of the
-/// shim's record, which is not synced.
+/// Adds the attempts and exits that only the status knows: a power cut may leave an earlier version
+/// of the shim's record, which is not synced.
 pub(crate) fn catch_up(state: &mut State, status: &Value, now_ms: i64) {
     for (id, reported) in state_of(status, now_ms).containers {
         let recorded = latest_attempt(state, &reported.name);
+        // A status gives a lost container the code 137, and that one stays lost.
+        let has_exited = matches!(reported.phase, ContainerPhase::Exited { code, oom, .. } if code != 137 || oom);
         if recorded.is_none_or(|(_, recorded)| recorded.attempt < reported.attempt) {
             state.containers.insert(id, reported);
+        } else if has_exited
+            && let Some(recorded) = state.containers.get_mut(&id)
+            && exit_status(&recorded.phase).is_none()
+        {
+            recorded.phase = reported.phase;
         }
     }
 }
@@ -105,6 +112,19 @@ mod tests {
         );
         assert_eq!(messages_of(&status)["done-0"], "bye");
         assert_eq!(state_of(&Value::Null, 0), State::default());
+    }
+
+    #[test]
+    fn an_outdated_record_learns_that_its_container_has_finished() {
+        for (code, learned) in [(0, Some((0, 5))), (137, None)] {
+            let end = json!({"terminated": {"exitCode": code}});
+            let status =
+                json!({"containerStatuses": [{"name": "a", "containerID": "x", "state": end}]});
+            let mut state = state_of(&status, 0);
+            state.containers.get_mut("a-0").unwrap().phase = ContainerPhase::Running;
+            catch_up(&mut state, &status, 5);
+            assert_eq!(exit_status(&state.containers["a-0"].phase), learned);
+        }
     }
 
     #[test]

@@ -110,7 +110,13 @@ impl Worker {
         self.write_file(INHERITED_FILE, serde_json::json!(inherited).to_string()).await?;
         self.plan_state.inherited = Some(inherited);
         let recorded = self.shim.recorded_state().unwrap_or_default();
-        if self.state.containers.keys().any(|id| !recorded.containers.contains_key(id)) {
+        let is_outdated = self.state.containers.iter().any(|(id, known)| {
+            recorded.containers.get(id).is_none_or(|recorded| {
+                matches!(known.phase, shim::ContainerPhase::Exited { .. })
+                    && recorded.phase != known.phase
+            })
+        });
+        if is_outdated {
             self.write_file(STATE_FILE, serde_json::json!(self.state).to_string()).await?;
         }
         Ok(())
