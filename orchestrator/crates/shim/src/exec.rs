@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -51,6 +52,16 @@ impl Shim {
         };
         self.execs.insert(client, exec);
         Ok(())
+    }
+
+    /// Lets a container's helpers report before its cgroup is killed, in which they are on v1. A
+    /// program may end its container that quickly.
+    pub(super) fn wait_for_helpers(&self, cgroup: &str) {
+        let deadline = Instant::now() + Duration::from_secs(1);
+        let execs = self.execs.values().filter(|exec| exec.cgroup == cgroup);
+        for helper in execs.filter_map(|exec| exec.helper.as_ref()) {
+            helper.wait(deadline);
+        }
     }
 
     /// Fails unless the container runs and the pod is below its session limit.

@@ -25,6 +25,7 @@ pub(super) fn resolve(bundle: &Path, root: &Path, spec: &mut Value) -> io::Resul
         for (mount, place) in mounts.iter_mut().zip(&places) {
             set_path(&mut mount["destination"], place);
         }
+        drop_covered_image_volumes(bundle, mounts);
         // The kernel's file systems stay first. At the same place, a volume of the pod covers one
         // that the image declares.
         mounts.sort_by_cached_key(|mount| {
@@ -36,6 +37,20 @@ pub(super) fn resolve(bundle: &Path, root: &Path, spec: &mut Value) -> io::Resul
     let directory = follow(root, path(&spec["process"], "cwd"), &places, None)?;
     set_path(&mut spec["process"]["cwd"], &directory);
     Ok(())
+}
+
+/// A volume of the image that a later one of the pod covers stays covered: the pod's volume may
+/// hold data at that place.
+fn drop_covered_image_volumes(bundle: &Path, mounts: &mut Vec<Value>) {
+    let is_of_image = |mount: &Value| path(mount, "source").starts_with(bundle);
+    for nth in (0..mounts.len()).rev() {
+        let place = path(&mounts[nth], "destination");
+        let covers =
+            |later: &Value| !is_of_image(later) && place.starts_with(path(later, "destination"));
+        if is_of_image(&mounts[nth]) && mounts[nth + 1..].iter().any(covers) {
+            mounts.remove(nth);
+        }
+    }
 }
 
 /// Where the path of each mount leads once all the others are mounted.
@@ -162,5 +177,10 @@ mod tests {
             {"type": "bind", "destination": "/var/run/db", "source": "/bundle/volumes/0"},
         ]));
         assert_eq!(mounts[1]["source"], "/claim");
+        let mounts = resolved(&json!([
+            {"type": "bind", "destination": "/run/db", "source": "/bundle/volumes/0"},
+            {"type": "bind", "destination": "/var/run", "source": "/claim"},
+        ]));
+        assert_eq!(mounts, json!([{"type": "bind", "destination": "/run", "source": "/claim"}]));
     }
 }

@@ -408,6 +408,7 @@ impl Shim {
     /// Writes the last output, releases the container's resources, and records how it ended.
     fn finish(&mut self, id: &str, phase: ContainerPhase) {
         if let Some(mut live) = self.live.remove(id) {
+            self.wait_for_helpers(&live.request.cgroup);
             // In a pid namespace that is not its own, a container's other processes outlive the
             // first. Survivors are reported below, when the cgroup cannot be removed.
             let _ = cgroupfs::kill_all(&live.request.cgroup, Duration::from_secs(1));
