@@ -1,9 +1,9 @@
 //! The sub-commands of `orchestrator federation` that are clients of a hub or of a member.
 
 mod agent;
+mod dry_run;
 mod join;
 mod leave;
-mod dry_run;
 mod status;
 mod token;
 
