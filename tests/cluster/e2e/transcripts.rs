@@ -161,7 +161,7 @@ impl Shell {
             ("CLIENT", &self.client),
         ]);
         let output = command.output().expect("bash starts");
-        (text(&output), output.status.code())
+        (without_cancelled_watches(&text(&output)), output.status.code())
     }
 
     fn passes(&mut self, step: &Step<'_>) -> bool {
@@ -193,6 +193,13 @@ impl Shell {
             std::thread::sleep(Duration::from_millis(200));
         }
     }
+}
+
+/// A Go client that ends its own watch, as after `--wait`, sometimes logs that as an error: client-go
+/// chooses at random between the stop signal and the failed read.
+fn without_cancelled_watches(output: &str) -> String {
+    const CANCELLED: &str = "unable to decode an event from the watch stream: context canceled";
+    output.split_inclusive('\n').filter(|line| !line.contains(CANCELLED)).collect()
 }
 
 fn fits(pattern: &str, output: &str) -> bool {
