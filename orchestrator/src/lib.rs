@@ -8,6 +8,6 @@ pub mod fuzzing;
 
 pub use api::limits;
 pub use {
-    api, apiserver, client, cloud, controllers, dns, etcd, ingress, kubeconfig, kubelet, pki,
-    proxy, registry, scheduler, tasks, up,
+    api, apiserver, cloud, controller_runtime as client, controllers, dns, ingress, kubeconfig,
+    kubelet, pki, proxy, registry, scheduler, store_client as etcd, tasks, up,
 };

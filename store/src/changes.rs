@@ -4,7 +4,8 @@
 //! even those of permissions. After a crash the end of the log is applied, and logged, again.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use crate::command::{Access, Alarm, AlarmKind, AuthOp, Command, Outcome, Refusal};
 use crate::engine::Reader;
@@ -45,7 +46,7 @@ impl Changes {
 
     /// Logs the alarms that were raised or cleared since the last call.
     pub(crate) fn alarms(&self) {
-        let mut active = self.active.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut active = self.active.lock();
         follow(&mut active, self.reader.view().alarms());
     }
 }
@@ -125,7 +126,7 @@ mod tests {
 
     impl Write for Lines {
         fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-            self.0.lock().expect("nobody panics").write(bytes)
+            self.0.lock().write(bytes)
         }
 
         fn flush(&mut self) -> std::io::Result<()> {
@@ -139,7 +140,7 @@ mod tests {
         let subscriber =
             tracing_subscriber::fmt().with_ansi(false).with_writer(move || writer.clone()).finish();
         tracing::subscriber::with_default(subscriber, act);
-        let bytes = lines.0.lock().expect("nobody panics").clone();
+        let bytes = lines.0.lock().clone();
         String::from_utf8(bytes).expect("lines are text")
     }
 

@@ -4,7 +4,7 @@
 //! progress messages, what tells a new segment of the log from an old one. The seed comes from the
 //! system in production; the same seed repeats the same sequence.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
 
 #[cfg(test)]
 use rand::SeedableRng as _;
@@ -28,7 +28,7 @@ impl Random {
     }
 
     fn draw(&self) -> MutexGuard<'_, StdRng> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// An id for a lease: positive, and not zero.

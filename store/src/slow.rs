@@ -5,9 +5,9 @@
 //! overall would log every request and get slower still, so lines are sampled: a fixed number per
 //! second of each kind, then every hundredth. Each line says how many were suppressed.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::Code;
 
@@ -73,7 +73,7 @@ struct Window {
 impl Sample {
     /// If this line is to be logged, the number of lines suppressed before it.
     fn take(&self, now: Instant) -> Option<u64> {
-        let mut window = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut window = self.0.lock();
         if window.began.is_none_or(|began| now.duration_since(began) >= Duration::from_secs(1)) {
             window.began = Some(now);
             window.seen = 0;

@@ -1,6 +1,6 @@
 //! Tokens, roles and impersonation, as kubectl meets them.
 
-use orchestrator::pki::jwt::Jwt;
+use pki::jwt::Jwt;
 use serde_json::{Value, json};
 
 use super::{Api, Said};

@@ -2,11 +2,11 @@
 
 use std::process::Stdio;
 
-use orchestrator::api::kinds::{EVENT, SECRET, SERVICE_ACCOUNT};
-use orchestrator::api::{Key, bytes, object, time};
-use orchestrator::etcd::Txn;
-use orchestrator::registry::{key, token};
+use api::kinds::{EVENT, SECRET, SERVICE_ACCOUNT};
+use api::{Key, bytes, object, time};
+use registry::{key, token};
 use serde_json::{Value, json};
+use store_client::Txn;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use super::{Api, PATIENCE, WEB, pki, tls};

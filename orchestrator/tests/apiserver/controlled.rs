@@ -1,13 +1,12 @@
 //! What takes the API server and controllers together: evictions, Endpoints, certificates.
 
-use orchestrator::api::{Status, bytes};
-use orchestrator::client::Context;
-use orchestrator::controllers;
-use orchestrator::etcd::Store;
-use orchestrator::registry::custom::Definitions;
-use orchestrator::registry::{Config, Registry};
-use orchestrator::tasks::Tasks;
+use api::{Status, bytes};
+use controller_runtime::Context;
 use rcgen::{CertificateParams, DnType, KeyPair};
+use registry::custom::Definitions;
+use registry::{Config, Registry};
+use store_client::Store;
+use tasks::Tasks;
 use tokio_util::sync::DropGuard;
 
 use super::Api;

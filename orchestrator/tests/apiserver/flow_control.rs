@@ -1,6 +1,6 @@
 //! API Priority and Fairness. A webhook that never answers keeps requests in their seats.
 
-use orchestrator::pki::Pki;
+use pki::Pki;
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
 

@@ -1,8 +1,7 @@
 //! Health checks and `componentstatuses`.
 
-use orchestrator::client::Context;
-use orchestrator::scheduler;
-use orchestrator::tasks::Tasks;
+use controller_runtime::Context;
+use tasks::Tasks;
 
 use super::Api;
 

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use orchestrator::apiserver::{Audit, Oidc, OidcConfig, Pem};
-use orchestrator::pki::{Pki, Role};
+use apiserver::{Audit, Oidc, OidcConfig, Pem};
+use pki::{Pki, Role};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::{Value, json};

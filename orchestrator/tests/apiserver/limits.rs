@@ -1,10 +1,10 @@
 //! What careless clients do, and that others are served meanwhile.
 
-use orchestrator::api::{Object, kinds};
-use orchestrator::etcd::Store;
-use orchestrator::limits;
-use orchestrator::registry::{Actor, Registry, WriteOptions};
+use api::limits;
+use api::{Object, kinds};
+use registry::{Actor, Registry, WriteOptions};
 use serde_json::{Value, json};
+use store_client::Store;
 use tokio::io::AsyncWriteExt as _;
 
 use super::hook::Hook;

@@ -33,10 +33,10 @@ use std::path::PathBuf;
 use std::process::{Output, Stdio};
 use std::time::Duration;
 
-use orchestrator::apiserver::{self, Pem, StaticToken};
-use orchestrator::etcd::Store;
-use orchestrator::pki::{Names, Pki, Role};
-use orchestrator::registry::{Actor, Registry};
+use apiserver::{self, Pem, StaticToken};
+use pki::{Names, Pki, Role};
+use registry::{Actor, Registry};
+use store_client::Store;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::process::Command;

@@ -1,8 +1,8 @@
 //! What a namespace asks of its objects: quotas, limit ranges, pod security.
 
-use orchestrator::api::kinds::SECRET;
-use orchestrator::api::{Key, Object};
-use orchestrator::registry::{Actor, WriteOptions};
+use api::kinds::SECRET;
+use api::{Key, Object};
+use registry::{Actor, WriteOptions};
 
 use super::Api;
 

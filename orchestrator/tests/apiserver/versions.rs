@@ -1,6 +1,6 @@
 //! Custom resources whose definition has several versions, or changes.
 
-use orchestrator::registry::custom::Definitions;
+use registry::custom::Definitions;
 
 use super::Api;
 

@@ -1,8 +1,8 @@
 //! Admission and conversion webhooks.
 
+use api::{Key, Object, kinds};
 use base64::Engine as _;
-use orchestrator::api::{Key, Object, kinds};
-use orchestrator::registry::{Config, WriteOptions};
+use registry::{Config, WriteOptions};
 use serde_json::{Value, json};
 
 use super::hook::{Hook, SERVICE};

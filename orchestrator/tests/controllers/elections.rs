@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use orchestrator::client::view::Pod;
-use orchestrator::client::{Context, Error};
-use orchestrator::etcd::{Store, Txn};
-use orchestrator::registry::{Config, Registry};
-use orchestrator::tasks::Tasks;
+use controller_runtime::view::Pod;
+use controller_runtime::{Context, Error};
+use registry::{Config, Registry};
+use store_client::{Store, Txn};
+use tasks::Tasks;
 use tokio::time::timeout;
 
 use super::{Cluster, TIMEOUT};

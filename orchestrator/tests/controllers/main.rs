@@ -15,24 +15,23 @@ mod workloads;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use orchestrator::api::kinds::strategy::{KindStrategy, impl_defaults};
-use orchestrator::api::kinds::{
+use api::kinds::strategy::{KindStrategy, impl_defaults};
+use api::kinds::{
     CONFIG_MAP, CUSTOM_RESOURCE_DEFINITION, DEPLOYMENT, ENDPOINT_SLICE, EVENT, LEASE, NAMESPACE,
     NODE, POD, REPLICA_SET, Resource, SERVICE, SERVICE_ACCOUNT,
 };
-use orchestrator::api::{Key, Kind, Object, kinds};
-use orchestrator::client::election::Election;
-use orchestrator::client::view::Pod;
-use orchestrator::client::{Api, Cache, Context, Controller, Error, Next, WorkQueue, controller};
-use orchestrator::controllers::GracePeriods;
-use orchestrator::etcd::{Range, Store, Txn};
-use orchestrator::registry::{
+use api::{Key, Kind, Object, kinds};
+use controller_runtime::election::Election;
+use controller_runtime::view::Pod;
+use controller_runtime::{Api, Cache, Context, Controller, Error, Next, WorkQueue, controller};
+use controllers::GracePeriods;
+use registry::{
     Actor, Config, DeleteOptions, ListOptions, Part, Propagation, Registry, WriteOptions, claim,
     custom,
 };
-use orchestrator::tasks::Tasks;
-use orchestrator::{controllers, scheduler};
 use serde_json::{Value, json};
+use store_client::{Range, Store, Txn};
+use tasks::Tasks;
 use tokio_util::sync::CancellationToken;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -66,7 +65,7 @@ impl Controller for Kubelet {
             return Ok(Next::Await);
         };
         if pod.meta.is_deleting() {
-            let mut now = client::api::uid_precondition(&pod.meta.uid);
+            let mut now = controller_runtime::api::uid_precondition(&pod.meta.uid);
             now.grace_period_seconds = Some(0);
             api.delete(&POD, key, &now).await?;
         } else if let Some(code) = pod.meta.annotation(EXIT_CODE).filter(|_| !pod.is_terminal()) {

@@ -1,7 +1,7 @@
 //! The status of a ResourceQuota.
 
 use super::*;
-use orchestrator::api::kinds::RESOURCE_QUOTA;
+use api::kinds::RESOURCE_QUOTA;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_used_amounts_follow_the_objects_and_the_spec() {

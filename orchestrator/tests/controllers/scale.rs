@@ -1,7 +1,7 @@
 //! Workloads that are large enough to be paced, and writes that are in flight together.
 
 use super::*;
-use orchestrator::api::kinds::{PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM};
+use api::kinds::{PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_paced_deployment_converges_and_goes_with_its_namespace() {

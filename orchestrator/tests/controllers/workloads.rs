@@ -1,12 +1,12 @@
 //! Jobs, StatefulSets, DaemonSets and their like, from their first pod to their last.
 
-use orchestrator::api::kinds::{
+use api::kinds::{
     CONTROLLER_REVISION, CRON_JOB, DAEMON_SET, DEPLOYMENT, EVENT, JOB, PERSISTENT_VOLUME,
     PERSISTENT_VOLUME_CLAIM, POD, POD_DISRUPTION_BUDGET, REPLICATION_CONTROLLER, RESOURCE_QUOTA,
     STATEFUL_SET, VALIDATING_ADMISSION_POLICY, VALIDATING_ADMISSION_POLICY_BINDING,
 };
-use orchestrator::api::{Key, Object};
-use orchestrator::registry::{Part, Propagation};
+use api::{Key, Object};
+use registry::{Part, Propagation};
 use serde_json::{Value, json};
 
 use super::{Cluster, EXIT_CODE, image};

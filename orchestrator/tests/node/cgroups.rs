@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
-use orchestrator::kubelet::pod::limits::PodLimits;
-use orchestrator::kubelet::pod::oci::Qos;
-use orchestrator::kubelet::{TeardownConfig, cgroup, teardown};
+use kubelet::pod::limits::PodLimits;
+use kubelet::pod::oci::Qos;
+use kubelet::{TeardownConfig, cgroup, teardown};
 use serde_json::json;
 
 use crate::in_private_network;

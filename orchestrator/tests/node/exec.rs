@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use orchestrator::kubelet::cgroup;
-use orchestrator::kubelet::shim::{ContainerPhase, ExecRequest, Pipe, ShimError, WindowSize};
+use kubelet::cgroup;
+use kubelet::shim::{ContainerPhase, ExecRequest, Pipe, ShimError, WindowSize};
 use serde_json::json;
 
 use crate::in_private_network;

@@ -12,19 +12,19 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use orchestrator::api::kinds::{CONFIG_MAP, NAMESPACE, NODE, POD, SERVICE_ACCOUNT};
-use orchestrator::api::{Key, Object};
-use orchestrator::client::Context;
-use orchestrator::etcd::Store;
-use orchestrator::kubelet::images::Sources;
-use orchestrator::kubelet::network::NetworkConfig;
-use orchestrator::kubelet::{
+use api::kinds::{CONFIG_MAP, NAMESPACE, NODE, POD, SERVICE_ACCOUNT};
+use api::{Key, Object};
+use controller_runtime::Context;
+use kubelet::images::Sources;
+use kubelet::network::NetworkConfig;
+use kubelet::{
     self, Dns, KubeletConfig, ServerTls, ShutdownHandle, TeardownConfig, cgroup, teardown,
 };
-use orchestrator::pki::{Names, Pki, Role};
-use orchestrator::registry::{self, Actor, Config, DeleteOptions, Registry, WriteOptions};
-use orchestrator::tasks::Tasks;
+use pki::{Names, Pki, Role};
+use registry::{self, Actor, Config, DeleteOptions, Registry, WriteOptions};
 use serde_json::{Value, json};
+use store_client::Store;
+use tasks::Tasks;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;

@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::PodSpec;
-use orchestrator::kubelet::cgroup;
-use orchestrator::kubelet::images::{ImageStore, Reference};
-use orchestrator::kubelet::network::{Network, NetworkConfig};
-use orchestrator::kubelet::pod::oci::{self, Host, Qos, SpecInput};
-use orchestrator::kubelet::pod::user;
-use orchestrator::kubelet::shim::{ContainerPhase, Sandbox, Shim, StartRequest, State};
+use kubelet::cgroup;
+use kubelet::images::{ImageStore, Reference};
+use kubelet::network::{Network, NetworkConfig};
+use kubelet::pod::oci::{self, Host, Qos, SpecInput};
+use kubelet::pod::user;
+use kubelet::shim::{ContainerPhase, Sandbox, Shim, StartRequest, State};
 use serde_json::{Value, json};
 
 use crate::{in_private_network, program};

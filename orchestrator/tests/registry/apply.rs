@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use orchestrator::api::Status;
+use api::Status;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 

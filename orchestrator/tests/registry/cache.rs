@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use orchestrator::etcd::Txn;
-use orchestrator::registry::{Item, Match, codec, key};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
+use registry::{Item, Match, codec, key};
+use store_client::Txn;
 
 use super::*;
 

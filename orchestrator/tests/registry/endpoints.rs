@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use orchestrator::etcd::{Store, Txn, WatchFrom};
+use store_client::{Store, Txn, WatchFrom};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::timeout;

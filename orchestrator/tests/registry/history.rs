@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use api::kinds::CONFIG_MAP;
+use api::{Object, time};
 use jiff::{SignedDuration, Timestamp};
-use orchestrator::api::kinds::CONFIG_MAP;
-use orchestrator::api::{Object, time};
-use orchestrator::etcd::{Range, Txn};
-use orchestrator::registry::history::{ChangesOptions, History};
-use orchestrator::registry::{Config, DeleteOptions, ListOptions, Part, WatchOptions, key};
+use registry::history::{ChangesOptions, History};
+use registry::{Config, DeleteOptions, ListOptions, Part, WatchOptions, key};
 use serde_json::{Value, json};
+use store_client::{Range, Txn};
 use tokio_util::sync::CancellationToken;
 
 use super::{DEADLINE, World, config_map, in_a, next};

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use api::Cidr;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use join::{BootstrapToken, IsDeclared, Registrar, Role, Settings};
-use orchestrator::api::Cidr;
 use pki::machine::PublicKey;
 
 use super::*;
@@ -15,7 +15,7 @@ use super::*;
 #[derive(Debug, Default)]
 struct CountReads(AtomicUsize);
 
-impl etcd::Transformer for CountReads {
+impl store_client::Transformer for CountReads {
     fn transform_to_storage(&self, _: &[u8], value: Bytes) -> Result<Bytes, String> {
         Ok(value)
     }
@@ -41,7 +41,9 @@ async fn found(world: &World) -> (BootstrapToken, [Registrar; 2]) {
         transport: join::Transport::Direct,
     };
     let store = world.registry.store();
-    Settings::update(store, |_| Ok::<_, etcd::StoreError>(settings.clone())).await.expect("stored");
+    Settings::update(store, |_| Ok::<_, store_client::StoreError>(settings.clone()))
+        .await
+        .expect("stored");
     let (dir, now) = (world.directory.path(), time::OffsetDateTime::now_utc());
     let names = pki::Names {
         node: "master".into(),

@@ -15,15 +15,15 @@ mod written;
 
 use std::time::Duration;
 
-use orchestrator::api::kinds::{self, Kind};
-use orchestrator::api::patch::Patch;
-use orchestrator::api::{FieldSelector, Key, LabelSelector, Object, Selector};
-use orchestrator::etcd::{Range, Store};
-use orchestrator::registry::{
+use api::kinds::{self, Kind};
+use api::patch::Patch;
+use api::{FieldSelector, Key, LabelSelector, Object, Selector};
+use registry::{
     Actor, ClaimError, Config, DeleteOptions, Deleted, Event, ListOptions, Part, Preconditions,
     Propagation, Registry, Watch, WatchOptions, WriteOptions, claim, compact,
 };
 use serde_json::{Value, json};
+use store_client::{Range, Store};
 use tokio_util::sync::CancellationToken;
 
 const DEADLINE: Duration = Duration::from_secs(20);
@@ -339,7 +339,7 @@ async fn derived_keys_are_repaired() {
     }
     assert_eq!(world.registry.repair().await, Ok(0));
     let store = world.registry.store();
-    let break_it = etcd::Txn::new()
+    let break_it = store_client::Txn::new()
         .delete("/orchestrator/index/pods-by-node/n1/a/p")
         .put("/orchestrator/index/pods-by-node/n2/a/p", "{}");
     store.txn(break_it).await.expect("broken");
@@ -433,7 +433,7 @@ async fn a_store_of_kube_apiserver_is_taken_over_unless_it_is_in_use() {
     let world = World::new().await;
     assert!(claim(world.registry.store()).await.is_ok(), "claimed by us before");
     let store = world.registry.store();
-    let txn = etcd::Txn::new;
+    let txn = store_client::Txn::new;
     let running = "/registry/masterleases/10.0.0.1";
     let foreign = txn()
         .delete("/orchestrator/format")

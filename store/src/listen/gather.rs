@@ -10,10 +10,11 @@
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, BytesMut};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Buffered output beyond this is written at once: a larger system call would save little.
@@ -55,7 +56,7 @@ pub(super) fn gather<T>(io: T) -> (Gather<T>, GatherControl<T>) {
 }
 
 fn lock<T>(output: &Mutex<T>) -> MutexGuard<'_, T> {
-    output.lock().unwrap_or_else(PoisonError::into_inner)
+    output.lock()
 }
 
 impl<T: AsyncWrite + Unpin> GatherControl<T> {

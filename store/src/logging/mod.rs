@@ -12,9 +12,10 @@ mod zap;
 
 use std::io::{self, Write};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tracing_subscriber::fmt::MakeWriter;
 
 use crate::config::{LogConfig, LogOutput};
@@ -103,9 +104,7 @@ impl Write for &Outputs {
             let _ = match output {
                 Output::Stderr => io::stderr().write_all(line),
                 Output::Stdout => io::stdout().write_all(line),
-                Output::File(file) => {
-                    file.lock().unwrap_or_else(PoisonError::into_inner).write_line(line)
-                }
+                Output::File(file) => file.lock().write_line(line),
             };
         }
         Ok(line.len())

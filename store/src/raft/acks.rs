@@ -19,9 +19,10 @@ use super::peers::AppendEntriesReply;
 use crate::bugs::Bug;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 use tokio::time::Instant;
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// When a message was sent. Later stamps compare greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -78,7 +79,7 @@ impl Acks {
 
     /// A member whose disk hangs still acknowledges heartbeats, so this is kept apart from them.
     pub(super) fn stalled(&self) -> MutexGuard<'_, BTreeMap<u64, Instant>> {
-        self.stalled.lock().unwrap_or_else(PoisonError::into_inner)
+        self.stalled.lock()
     }
 
     /// Changes with each acknowledgement.

@@ -11,10 +11,11 @@ use crate::engine::transfer::{Head, Position, Received, Receiving};
 use crate::engine::{Applied, ConsistentSnapshot, Durable, Engine, Reader};
 use crate::fault::Fault;
 use bytes::Bytes;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
+
+use parking_lot::Mutex;
 
 /// Notified right after the engine has applied an entry or installed a snapshot.
 pub trait Observer: Send + 'static {
@@ -69,7 +70,7 @@ impl<O: Observer> StateMachine for Applier<O> {
         let begun = Instant::now();
         let mut applied = self.engine.apply(index, raft_state, commands)?;
         let took = begun.elapsed();
-        let observer = self.observer.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let observer = self.observer.get_mut();
         observer.applied(commands, &mut applied, took);
         Ok(applied.outcomes)
     }
@@ -87,7 +88,7 @@ impl<O: Observer> StateMachine for Applier<O> {
 
     fn install(&mut self, snapshot: Received) -> Result<(), Failure> {
         self.engine.install(snapshot)?;
-        self.observer.get_mut().unwrap_or_else(PoisonError::into_inner).installed();
+        self.observer.get_mut().installed();
         Ok(())
     }
 

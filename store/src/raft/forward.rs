@@ -32,11 +32,13 @@ use openraft::errors::ClientWriteError;
 use openraft::raft::ClientWriteResult;
 use openraft::vote::leader_id_std::CommittedLeaderId;
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// The outcomes of an entry's commands, or the reason why there are none.
 pub(crate) type Reply = Result<Vec<Outcome>, Unavailable>;
@@ -68,7 +70,7 @@ impl PendingProposals {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<u64, Waiter>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 
     /// Allocates the origin of a new entry.

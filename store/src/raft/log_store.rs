@@ -20,8 +20,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::time::Instant;
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// Encoded bytes of recent entries kept in memory.
 const CACHE_BYTES_MAX: usize = 2 << 20;
@@ -118,7 +120,7 @@ impl LogStore {
     }
 
     fn lock(&self) -> MutexGuard<'_, Shared> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.lock()
     }
 
     /// Entries of `from..until` that the log holds, at least one, up to about `bytes_max`. With

@@ -20,10 +20,12 @@
 
 use super::forward::Reply;
 use std::cell::OnceCell;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{MissedTickBehavior, interval};
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// Far below the callers' timeout, and far above the time between two replies.
 const TICK: Duration = Duration::from_secs(1);
@@ -97,7 +99,7 @@ struct MailboxState {
 
 impl Mailbox {
     fn lock(&self) -> MutexGuard<'_, Vec<PendingReply>> {
-        self.0.pending_replies.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.pending_replies.lock()
     }
 }
 

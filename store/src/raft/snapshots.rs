@@ -15,10 +15,12 @@ use crate::wal::Vote;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// A snapshot for another member.
 pub trait Outgoing: Send + 'static {
@@ -84,7 +86,7 @@ pub(super) struct SnapshotsInFlight(Mutex<Vec<u64>>);
 
 impl SnapshotsInFlight {
     fn lock(&self) -> MutexGuard<'_, Vec<u64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// The lowest index.
@@ -141,7 +143,7 @@ async fn run_blocking<T: Send + 'static>(
 
 impl<I: Incoming> SnapshotReceiver<I> {
     fn lock(&self) -> MutexGuard<'_, ReceiverState<I>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Starts or resumes receiving a snapshot; `begin` decides whether the partial one can be

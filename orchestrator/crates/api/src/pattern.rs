@@ -4,7 +4,9 @@
 //! ASCII, a brace that is no repetition is itself, and classes neither nest nor have operators.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use base::regex::Regex;
 
@@ -20,7 +22,7 @@ type Compiled = Result<Arc<Regex>, String>;
 /// Compiles a pattern in RE2's syntax, or finds it compiled. Schemas and rules keep only the text
 /// and ask for each match, so that the cache bounds the memory of them all.
 pub(crate) fn compile(pattern: &str) -> Compiled {
-    let cache = || CACHE.lock().unwrap_or_else(PoisonError::into_inner);
+    let cache = || CACHE.lock();
     if let Some(known) = cache().compiled.get(pattern) {
         return known.clone();
     }

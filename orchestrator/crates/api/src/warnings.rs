@@ -1,6 +1,8 @@
 //! The `Warning` headers of one request.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 /// The size limit of all warnings in one response.
 const WARNINGS_BYTES_MAX: usize = 16 << 10;
@@ -12,7 +14,7 @@ pub struct Warnings(Arc<Mutex<Vec<String>>>);
 impl Warnings {
     /// Adds a warning unless it is there.
     pub fn add(&self, text: impl Into<String>) {
-        let mut all = self.0.lock().expect("no code panics while it holds the list");
+        let mut all = self.0.lock();
         let text = text.into();
         if !all.contains(&text)
             && all.iter().chain([&text]).map(String::len).sum::<usize>() <= WARNINGS_BYTES_MAX
@@ -23,6 +25,6 @@ impl Warnings {
 
     /// Removes and returns all warnings.
     pub fn take(&self) -> Vec<String> {
-        std::mem::take(&mut self.0.lock().expect("no code panics while it holds the list"))
+        std::mem::take(&mut self.0.lock())
     }
 }

@@ -25,7 +25,7 @@ use super::pools::Permit;
 use super::respond::{self, Body};
 use api::limits::LINGER;
 use api::{Object, Status};
-use client::view::Node;
+use controller_runtime::view::Node;
 use registry::dial::{Endpoint, Tls};
 use streams::upgrade::Upgrade;
 

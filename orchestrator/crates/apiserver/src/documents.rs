@@ -1,7 +1,9 @@
 //! The discovery and OpenAPI documents for one set of served kinds.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
 
 use super::aggregator::Remotes;
 use super::discovery::Discovery;
@@ -62,7 +64,7 @@ impl DocumentCache {
     /// The documents, made anew when a kind came or went.
     pub(crate) fn of(&self, catalog: &Catalog, remotes: Arc<Remotes>) -> Arc<Documents> {
         let kinds = catalog.now();
-        let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut latest = self.latest.lock();
         match &*latest {
             Some(documents)
                 if Arc::ptr_eq(&documents.kinds, &kinds)

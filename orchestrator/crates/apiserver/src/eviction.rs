@@ -12,11 +12,11 @@ use super::dispatch::{AuthorizedRequest, Server};
 use super::options;
 use api::kinds::{POD, POD_DISRUPTION_BUDGET};
 use api::{Key, LabelSelector, Object, Status, lifecycle, user};
-use client::condition::{Condition, set_condition};
-use client::disruption::{check_and_decrement, count};
-use client::selectors::Selecting;
-use client::view::PodDisruptionBudget;
-use client::{Cache, Context};
+use controller_runtime::condition::{Condition, set_condition};
+use controller_runtime::disruption::{check_and_decrement, count};
+use controller_runtime::selectors::Selecting;
+use controller_runtime::view::PodDisruptionBudget;
+use controller_runtime::{Cache, Context};
 use registry::{Actor, DeleteOptions, Part, Registry};
 
 /// Attempts, when other writers keep changing the pod.

@@ -16,7 +16,7 @@ use super::dispatch::Server;
 use super::respond::Body;
 use api::kinds::NODE;
 use api::{Key, Status};
-use client::view::Node;
+use controller_runtime::view::Node;
 use registry::ListOptions;
 
 /// How many kubelets one request asks at a time.

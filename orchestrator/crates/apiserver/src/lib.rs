@@ -81,7 +81,7 @@ pub use self::bearer::StaticToken;
 pub use self::oidc::{Oidc, OidcConfig};
 pub use self::tls::{BadTls, Pem};
 use api::Status;
-use client::Context;
+use controller_runtime::Context;
 use pki::jwt::SigningKeys;
 use registry::custom::Definitions;
 use registry::{ClaimError, Registry};

@@ -5,9 +5,9 @@
 //! only if the store does not answer. It is closed, with its watches and tunnel, when the binding ends.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::sync::watch;
 use tokio_rustls::TlsConnector;
@@ -16,10 +16,10 @@ use tokio_util::sync::CancellationToken;
 use super::identity::ClientCert;
 use super::{BadTls, Config, tls};
 use api::Status;
-use etcd::{EventKind, Store, WatchFrom, prefix_end};
 use join::{Binding, Registrar, Role};
 use pki::machine::{Fingerprint, JOINED_UID_PREFIX};
 use registry::{Actor, codec, key};
+use store_client::{EventKind, Store, WatchFrom, prefix_end};
 
 /// How long a new connection waits for the store before the cache decides.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
@@ -94,7 +94,7 @@ impl Machines {
     }
 
     fn cache(&self) -> MutexGuard<'_, Cache> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cache.lock()
     }
 
     /// How to connect to the kubelet of a joined node; `None` for any other node.

@@ -3,10 +3,11 @@
 //! The provider's keys are fetched when no known key verifies a token, and again after an hour.
 //! While the provider is unreachable, tokens that a known key signed are still accepted.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -98,7 +99,7 @@ impl Oidc {
             return Err("id token signed with unsupported algorithm".to_owned());
         }
         let verified = || {
-            let keys = Arc::clone(&self.keys.lock().unwrap_or_else(PoisonError::into_inner));
+            let keys = Arc::clone(&self.keys.lock());
             token.verify(list(&keys["keys"]))
         };
         if let Ok(mut last_fetch) = self.last_fetch.try_lock() {
@@ -120,7 +121,7 @@ impl Oidc {
         // Set before the fetch too, because the request that waits here may be cancelled.
         *last_fetch = Some(Instant::now());
         match self.fetch_keys().await {
-            Ok(keys) => *self.keys.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(keys),
+            Ok(keys) => *self.keys.lock() = Arc::new(keys),
             Err(error) => logging::warn!("cannot fetch the keys of the OIDC provider: {error:#}"),
         }
         *last_fetch = Some(Instant::now());

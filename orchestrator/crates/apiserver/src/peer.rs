@@ -13,10 +13,11 @@
 //! Any connection without a request for [`IDLE_TIMEOUT`] is closed, as upstream.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -96,11 +97,11 @@ impl ConnectionLimiter {
     }
 
     fn unauthenticated(&self) -> MutexGuard<'_, Unauthenticated> {
-        self.unauthenticated.lock().expect("no code panics while it holds the list")
+        self.unauthenticated.lock()
     }
 
     fn nodes(&self) -> MutexGuard<'_, BTreeMap<String, Node>> {
-        self.nodes.lock().expect("no code panics while it holds the map")
+        self.nodes.lock()
     }
 
     /// Resolves when the next connection may be accepted.
@@ -167,8 +168,7 @@ impl ConnectionSlot {
     }
 
     fn promote(&self) {
-        let mut authenticated =
-            self.authenticated.lock().expect("no code panics while it holds the place");
+        let mut authenticated = self.authenticated.lock();
         if authenticated.is_none()
             && self.node.is_none()
             && let Ok(permit) = self.all.authenticated.clone().try_acquire_owned()
@@ -255,7 +255,7 @@ struct Requests {
 
 impl Requests {
     fn ended(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.ended.lock().expect("no code panics while it holds the time")
+        self.ended.lock()
     }
 
     /// Wakes only when the timeout may have passed, so that requests cost no wake-up and no timer.

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::dispatch::is_read;
 use api::Status;
-use etcd::Store;
+use store_client::Store;
 
 pub(crate) const NO_QUORUM: &str = "this master cannot reach a majority of the store's members";
 const PROBE_EVERY: Duration = Duration::from_millis(250);

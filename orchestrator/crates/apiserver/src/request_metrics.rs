@@ -7,13 +7,14 @@
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Instant;
 
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
+use parking_lot::{Mutex, MutexGuard};
 use rustls::pki_types::UnixTime;
 
 use super::flow_control::FlowControl;
@@ -273,7 +274,7 @@ impl RequestMetrics {
     }
 
     fn api_services(&self) -> MutexGuard<'_, BTreeMap<String, Availability>> {
-        self.api_services.lock().unwrap_or_else(PoisonError::into_inner)
+        self.api_services.lock()
     }
 }
 

@@ -6,13 +6,14 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use http::request::Parts;
 use http::{Response, StatusCode};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
@@ -80,7 +81,7 @@ impl Tunnels {
     }
 
     fn all(&self) -> MutexGuard<'_, BTreeMap<String, Vec<Arc<Tunnel>>>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock()
     }
 
     fn file<'a>(&'a self, node: &'a str, tunnel: Tunnel) -> Filed<'a> {

@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 
 use crate::Listed;
 use crate::archive::{self, Manifest, Writer};
-use etcd::{SnapshotStream, Store, StoreError};
+use store_client::{SnapshotStream, Store, StoreError};
 
 const PART_PREFIX: &str = ".orchestrator-snapshot-";
 /// The least that a save leaves free, for the store may live on the same disk.

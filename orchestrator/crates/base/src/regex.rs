@@ -6,8 +6,8 @@
 //! expression. All three are bounded here.
 
 use std::ops::Range;
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use regex_automata::Input;
 use regex_automata::meta::{self, Cache};
 use regex_automata::nfa::thompson::WhichCaptures;
@@ -111,7 +111,7 @@ impl Regex {
     }
 
     fn with_cache<T>(&self, search: impl FnOnce(&mut Cache) -> T) -> T {
-        let Ok(mut kept) = self.cache.try_lock() else {
+        let Some(mut kept) = self.cache.try_lock() else {
             return search(&mut self.engine.create_cache());
         };
         let found = search(kept.get_or_insert_with(|| Box::new(self.engine.create_cache())));
@@ -154,7 +154,7 @@ mod tests {
         ] {
             let regex = Regex::for_bytes(pattern).expect("valid");
             regex.groups(text.as_bytes());
-            assert_eq!(regex.cache.lock().expect("sound").is_some(), is_kept, "{pattern}");
+            assert_eq!(regex.cache.lock().is_some(), is_kept, "{pattern}");
             assert!(regex.bytes() < 40 << 10, "{pattern}: {}", regex.bytes());
         }
     }

@@ -7,12 +7,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::sys::statvfs::{FsFlags, statvfs};
 use nix::unistd::Pid;
+use parking_lot::Mutex;
 
 /// Where the cgroup file systems are mounted.
 const MOUNT: &str = "/sys/fs/cgroup";
@@ -78,7 +78,7 @@ pub fn create_for_container(cgroup: &str) -> io::Result<PathBuf> {
 pub fn file(cgroup: &str, by: &str, name: &str) -> Option<PathBuf> {
     /// Counters are read all day, and on v1 finding a controller means listing all of them.
     static FOUND: Mutex<BTreeMap<String, PathBuf>> = Mutex::new(BTreeMap::new());
-    let mut found = FOUND.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut found = FOUND.lock();
     if !found.contains_key(by) {
         found.insert(by.to_owned(), controller(by)?);
     }

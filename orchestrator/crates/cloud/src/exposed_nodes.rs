@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use client::exposure::{self, ADDRESSES_MAX, PROVIDER, ReservedPorts};
-use client::view::{Node, Service, ServicePort};
-use client::visits;
+use controller_runtime::exposure::{self, ADDRESSES_MAX, PROVIDER, ReservedPorts};
+use controller_runtime::view::{Node, Service, ServicePort};
+use controller_runtime::visits;
 
 type Names = BTreeSet<Arc<str>>;
 

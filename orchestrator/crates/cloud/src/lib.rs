@@ -20,8 +20,8 @@ use futures_util::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
 use api::{Cidr, Key};
-use client::view::{Node, Service};
-use client::{Context, Controller, Error, WorkQueue, controller};
+use controller_runtime::view::{Node, Service};
+use controller_runtime::{Context, Controller, Error, WorkQueue, controller};
 pub use local::Local;
 pub use service::withdraw;
 

@@ -8,13 +8,15 @@ use std::collections::BTreeMap;
 use std::future::ready;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::exposed_nodes::{ExposedNodes, is_ours, port_name};
 use super::{Call, Instance, Provider};
 use api::{Cidr, Key};
-use client::exposure::{self, ADDRESSES_MAX, PROVIDER};
-use client::view::{Node, Service};
+use controller_runtime::exposure::{self, ADDRESSES_MAX, PROVIDER};
+use controller_runtime::view::{Node, Service};
 use pod_network::Route;
 
 /// The load balancers, and the nodes that they can lead to.
@@ -85,7 +87,7 @@ impl Local {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Whether this provider added the route. The cluster's other routes reject, or use loopback.

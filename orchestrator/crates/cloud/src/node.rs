@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::{Provider, failed};
 use api::{Key, Object};
-use client::view::Node;
-use client::{Api, Cache, Context, Controller, Error, Next, WorkQueue};
+use controller_runtime::view::Node;
+use controller_runtime::{Api, Cache, Context, Controller, Error, Next, WorkQueue};
 use registry::Part;
 
 /// Keeps pods off a node that waits for this controller.

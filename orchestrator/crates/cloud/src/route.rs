@@ -8,10 +8,10 @@ use tokio::sync::RwLock;
 use super::{Provider, failed};
 use api::kinds::NODE;
 use api::{Cidr, Key, Object};
-use client::condition::{Condition, set_condition};
-use client::key_index::KeyIndex;
-use client::view::{Node, ObjectRef};
-use client::{Api, Cache, Controller, Error, Next, Severity, WorkQueue};
+use controller_runtime::condition::{Condition, set_condition};
+use controller_runtime::key_index::KeyIndex;
+use controller_runtime::view::{Node, ObjectRef};
+use controller_runtime::{Api, Cache, Controller, Error, Next, Severity, WorkQueue};
 use registry::Part;
 
 pub(super) struct RouteController {

@@ -6,18 +6,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 
 use super::{Provider, failed};
 use api::kinds::SERVICE;
 use api::{Key, Object};
-use client::exposure::{FINALIZER, ReservedPorts, batch_period, is_included, is_managed};
-use client::view::discovery::EndpointSlice;
-use client::view::{Index, Node, ObjectRef, Service};
-use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
+use controller_runtime::exposure::{
+    FINALIZER, ReservedPorts, batch_period, is_included, is_managed,
+};
+use controller_runtime::view::discovery::EndpointSlice;
+use controller_runtime::view::{Index, Node, ObjectRef, Service};
+use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use registry::Part;
 
 /// The polling interval of a Service that waits: no event signals that a port has become free.
@@ -149,7 +152,7 @@ impl ServiceController {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 /// The load balancer status. It lists the ports, so that the proxy forwards only granted ports.

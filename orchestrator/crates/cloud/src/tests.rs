@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 use super::service::ServiceController;
 use super::{Local, Provider as _};
 use api::Key;
-use client::exposure::{ADDRESSES_MAX, FINALIZER, batch_period};
-use client::view::{Node, Service};
-use client::{Cache, WorkQueue, visits};
+use controller_runtime::exposure::{ADDRESSES_MAX, FINALIZER, batch_period};
+use controller_runtime::view::{Node, Service};
+use controller_runtime::{Cache, WorkQueue, visits};
 
 struct World {
     services: Cache<Service>,

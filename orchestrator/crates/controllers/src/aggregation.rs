@@ -2,16 +2,16 @@
 //! selects.
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::lock;
 use api::Key;
 use api::rbac::Rule;
-use client::selectors::SelectorIndex;
-use client::view::rbac::ClusterRole;
-use client::{Api, Cache, Context, Controller, Error, Next, WorkQueue};
+use controller_runtime::selectors::SelectorIndex;
+use controller_runtime::view::rbac::ClusterRole;
+use controller_runtime::{Api, Cache, Context, Controller, Error, Next, WorkQueue};
 use registry::Part;
 
 /// Aggregates ClusterRoles.
@@ -88,12 +88,12 @@ mod tests {
                 put(json!({"metadata": {"name": name}, "aggregationRule": rule}));
             }
             while work.pop().is_some() {}
-            let before = client::visits::total();
+            let before = controller_runtime::visits::total();
             put(json!({"metadata": {"name": "a", "labels": {"to": "7"}}, "rules": [{"verbs": ["get"]}]}));
             let queued = std::iter::from_fn(|| controller.roles.get(&work.pop()?));
             let changed = queued.filter(|role| controller.plan(role).is_some());
             assert_eq!(Vec::from_iter(changed.map(|role| role.meta.name.clone())), ["7"]);
-            client::visits::total() - before
+            controller_runtime::visits::total() - before
         });
         assert_eq!(costs[0], costs[1]);
     }

@@ -15,7 +15,7 @@ use crate::Config;
 use api::kinds::{ENDPOINT_SLICE, SERVICE, SERVICE_ACCOUNT};
 use api::validate::error::text;
 use api::{Key, Object, Status};
-use client::Api;
+use controller_runtime::Api;
 use pki::bundle;
 use registry::token::{DEFAULT_SECONDS, ISSUER, Request};
 

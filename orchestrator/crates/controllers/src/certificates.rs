@@ -17,9 +17,9 @@ use api::table::texts;
 use api::user::{NODE_PREFIX, NODES};
 use api::x509::Request;
 use api::{Key, Object, Status, bytes, time};
-use client::api::uid_precondition;
-use client::rbac::Rbac;
-use client::{AnyCache, Api, Context, Controller, Error, Next, WorkQueue};
+use controller_runtime::api::uid_precondition;
+use controller_runtime::rbac::Rbac;
+use controller_runtime::{AnyCache, Api, Context, Controller, Error, Next, WorkQueue};
 use pki::Signer;
 use registry::{Actor, Part};
 

@@ -5,8 +5,8 @@ use serde_json::json;
 
 use crate::dice::Dice;
 use api::Key;
-use client::Cache;
-use client::view::{ObjectRef, Pod};
+use controller_runtime::Cache;
+use controller_runtime::view::{ObjectRef, Pod};
 
 /// A pod of a set that selects `app=web`, ready for long.
 pub(super) fn healthy_pod(set: &ObjectRef, nth: usize) -> Pod {

@@ -14,8 +14,8 @@ use super::parallel;
 use super::summaries::Delta;
 use api::kinds::POD;
 use api::{Kind, LabelSelector, Object, Status};
-use client::view::{Index, Meta, ObjectRef, Pod, View};
-use client::{Api, Cache, Error, Next};
+use controller_runtime::view::{Index, Meta, ObjectRef, Pod, View};
+use controller_runtime::{Api, Cache, Error, Next};
 use registry::Part;
 
 /// The changed pods requeue their owner. This is for a write that has changed nothing.
@@ -211,7 +211,7 @@ async fn change_owner(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use client::view::Object as Bare;
+    use controller_runtime::view::Object as Bare;
     use serde_json::json;
 
     fn object(name: &str, app: &str, owner: Option<&str>, deleting: bool) -> Arc<Bare> {

@@ -6,8 +6,10 @@ use std::sync::Arc;
 use api::kinds::CUSTOM_RESOURCE_DEFINITION;
 use api::kinds::custom::FINALIZER;
 use api::{Key, Kind, Object};
-use client::condition::{Condition, set_condition};
-use client::{AnyCache, Api, Context, Controller, Error, MetadataInformers, Next, WorkQueue};
+use controller_runtime::condition::{Condition, set_condition};
+use controller_runtime::{
+    AnyCache, Api, Context, Controller, Error, MetadataInformers, Next, WorkQueue,
+};
 use registry::Part;
 
 /// Finalizes terminating CustomResourceDefinitions.

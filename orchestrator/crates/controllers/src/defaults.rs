@@ -5,8 +5,8 @@ use serde_json::json;
 
 use api::kinds::{CONFIG_MAP, SERVICE_ACCOUNT};
 use api::{Key, Kind, Object};
-use client::view::{Meta, Namespace};
-use client::{Api, Cache, Context, Controller, Error, Next, WorkQueue};
+use controller_runtime::view::{Meta, Namespace};
+use controller_runtime::{Api, Cache, Context, Controller, Error, Next, WorkQueue};
 use registry::Part;
 
 const ACCOUNT: &str = "default";

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 
 use super::summaries::Delta;
-use client::view::Pod;
+use controller_runtime::view::Pod;
 
 /// The annotation by which a user ranks pods for scale-down: lower costs go first.
 pub(super) const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";

@@ -11,9 +11,9 @@ use serde_json::json;
 use super::{count, enqueue_object, has_same_membership};
 use api::kinds::{DEPLOYMENT, REPLICA_SET};
 use api::{Key, Object, time};
-use client::condition::{Condition, set_budget_condition, set_pod_condition};
-use client::view::{IntOrPercent, ObjectRef, Pod, PodDisruptionBudget};
-use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
+use controller_runtime::condition::{Condition, set_budget_condition, set_pod_condition};
+use controller_runtime::view::{IntOrPercent, ObjectRef, Pod, PodDisruptionBudget};
+use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use registry::Part;
 
 /// A pod that is not deleted this long after its eviction was granted is assumed to stay.
@@ -223,7 +223,7 @@ impl Controller for StaleDisruptionController {
 mod tests {
     use super::super::dice::Dice;
     use super::*;
-    use client::disruption::check_and_decrement;
+    use controller_runtime::disruption::check_and_decrement;
 
     /// Goal: evictions never leave fewer pods than the budget asks for. Grants, the deletions that follow
     /// them, new pods, and the controller's reads and writes are interleaved at random.

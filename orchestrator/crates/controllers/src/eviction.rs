@@ -8,18 +8,19 @@
 //! the grace period to report, before it evicts for `not-ready` or `unreachable`.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::node::{NOT_READY, UNREACHABLE};
 use api::Key;
-use client::condition::Condition;
-use client::election::Term;
-use client::view::{Effect, Index, Node, ObjectRef, Pod, Taint};
-use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
+use controller_runtime::condition::Condition;
+use controller_runtime::election::Term;
+use controller_runtime::view::{Effect, Index, Node, ObjectRef, Pod, Taint};
+use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 
 /// Evicts pods for `NoExecute` taints.
 pub(super) struct TaintEvictionController {
@@ -38,14 +39,14 @@ impl TaintEvictionController {
         let this = Self { pods: context.caches.get(), taints: Arc::default(), patient_until };
         let (queue, taints) = (work.clone(), Arc::clone(&this.taints));
         this.pods.subscribe(move |change| {
-            let taints = taints.lock().unwrap_or_else(PoisonError::into_inner);
+            let taints = taints.lock();
             if change.new.is_some_and(|pod| taints.contains_key(&pod.node)) {
                 queue.add(change.key.clone());
             }
         });
         let (queue, pods, taints) = (work.clone(), this.pods.clone(), Arc::clone(&this.taints));
         context.caches.get::<Node>().subscribe(move |change| {
-            let mut taints = taints.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut taints = taints.lock();
             let old = taints.remove(&change.key.name).unwrap_or_default();
             let mut new: Vec<Taint> = change
                 .new
@@ -80,7 +81,7 @@ impl Controller for TaintEvictionController {
     const NAME: &'static str = "taint-eviction-controller";
 
     fn keys(&self) -> Vec<Key> {
-        let taints = self.taints.lock().unwrap_or_else(PoisonError::into_inner);
+        let taints = self.taints.lock();
         let pods = taints.keys().flat_map(|node| self.pods.by(Index::Node, node));
         pods.map(|pod| pod.meta.key()).collect()
     }
@@ -94,8 +95,7 @@ impl Controller for TaintEvictionController {
             return Ok(Next::Await);
         }
         let now = api.now();
-        let taints =
-            self.taints.lock().unwrap_or_else(PoisonError::into_inner).get(&pod.node).cloned();
+        let taints = self.taints.lock().get(&pod.node).cloned();
         let mut taints = taints.unwrap_or_default();
         let patience = self.patient_until.saturating_duration_since(Instant::now());
         let is_put_off = |taint: &mut Taint| {

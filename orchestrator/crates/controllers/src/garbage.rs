@@ -18,20 +18,21 @@
 //! waiting when all its blocking dependents are in turn waiting for it.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 
 use super::catch_up::CatchUp;
 use super::parallel;
 use api::kinds::POD;
 use api::{Key, Kind, Object};
-use client::api::uid_precondition;
-use client::every::PerKind;
-use client::view::{Meta, ObjectRef, OwnerReference, Pod};
-use client::{
+use controller_runtime::api::uid_precondition;
+use controller_runtime::every::PerKind;
+use controller_runtime::view::{Meta, ObjectRef, OwnerReference, Pod};
+use controller_runtime::{
     AnyCache, Api, Cache, Context, Controller, Error, MetadataInformers, Next, Severity, WorkQueue,
 };
 use registry::{Part, Propagation};
@@ -100,7 +101,7 @@ impl GarbageCollector {
                 let is_served =
                     || registry.catalog().now().iter().any(|it| it.storage == kind.storage);
                 if !left.is_empty() && kind.scheme().custom_resource().is_some() && is_served() {
-                    let mut seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
+                    let mut seen = seen.lock();
                     seen.push_front(old.uid.clone());
                     seen.truncate(DELETED_MAX);
                 }
@@ -121,7 +122,7 @@ impl GarbageCollector {
     }
 
     fn absent(&self) -> MutexGuard<'_, BTreeSet<(Node, String)>> {
-        self.absent.lock().unwrap_or_else(PoisonError::into_inner)
+        self.absent.lock()
     }
 }
 
@@ -334,7 +335,7 @@ impl GarbageCollector {
         let all = self.kinds.kinds();
         let Some((kind, cache)) = owner_kind(&all, owner) else {
             // An owner of an unserved kind counts as present, unless its deletion was observed.
-            let deleted = self.deleted.lock().unwrap_or_else(PoisonError::into_inner);
+            let deleted = self.deleted.lock();
             return Ok(if deleted.contains(&owner.uid) {
                 OwnerState::Absent
             } else {

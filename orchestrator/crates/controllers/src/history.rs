@@ -12,9 +12,9 @@ use serde_json::{Value, json};
 use super::{claim, template};
 use api::kinds::CONTROLLER_REVISION;
 use api::{Key, LabelSelector, Object};
-use client::api::uid_precondition;
-use client::view::{ControllerRevision, Meta, ObjectRef};
-use client::{Api, Cache, Error};
+use controller_runtime::api::uid_precondition;
+use controller_runtime::view::{ControllerRevision, Meta, ObjectRef};
+use controller_runtime::{Api, Cache, Error};
 use registry::Part;
 
 /// The longest name prefix that leaves room for the hash.

@@ -7,10 +7,10 @@ use serde_json::json;
 
 use api::kinds::{IP_ADDRESS, SERVICE_CIDR};
 use api::{Key, Object};
-use client::api::uid_precondition;
-use client::condition::{Condition, set_condition};
-use client::view::{Index, IpAddress, Service, View as _};
-use client::{AnyCache, Api, Cache, Context, Controller, Error, Next, WorkQueue};
+use controller_runtime::api::uid_precondition;
+use controller_runtime::condition::{Condition, set_condition};
+use controller_runtime::view::{Index, IpAddress, Service, View as _};
+use controller_runtime::{AnyCache, Api, Cache, Context, Controller, Error, Next, WorkQueue};
 use registry::Part;
 
 const MANAGED_BY: &str = "ipaddress.kubernetes.io/managed-by";

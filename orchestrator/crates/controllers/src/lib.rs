@@ -3,11 +3,11 @@
 //!
 //! Each controller has a file or folder, and all have one shape: a struct with the caches it reads;
 //! `new`, which maps cache changes to work queue keys; `reconcile`, which reads, plans and writes;
-//! and a pure `plan` with the policy. They run in the loop of [`mod@client::controller`].
+//! and a pure `plan` with the policy. They run in the loop of [`mod@controller_runtime::controller`].
 //!
 //! A change reaches the keys that it concerns through an index, never by a scan. The controllers of
 //! pod sets then visit only the changed pods. Others may visit all that their key owns: the
-//! [queue](client::queue) paces them by that number.
+//! [queue](controller_runtime::queue) paces them by that number.
 //!
 //! | controller | reconciles |
 //! |---|---|
@@ -81,19 +81,20 @@ mod tokens;
 mod zones;
 mod deprecated;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use api::kinds::{CRON_JOB, DAEMON_SET, DEPLOYMENT, REPLICA_SET, STATEFUL_SET};
 use api::{Key, Kind, Object};
-use client::election::Term;
-use client::selectors::Selecting;
-use client::view::{Meta, ReplicaSet, ReplicationController, View};
-use client::{AnyCache, Change, Context, Controller, Error, WorkQueue, controller};
+use controller_runtime::election::Term;
+use controller_runtime::selectors::Selecting;
+use controller_runtime::view::{Meta, ReplicaSet, ReplicationController, View};
+use controller_runtime::{AnyCache, Change, Context, Controller, Error, WorkQueue, controller};
 use pki::Signer;
 use pki::jwt::SigningKeys;
 
@@ -314,11 +315,11 @@ fn has_same_membership(old: &Meta, new: &Meta) -> bool {
 /// many visits in a cache.
 fn count_store_reads(objects: usize) {
     const VISITS_PER_READ: usize = 16;
-    client::visits::add(objects * VISITS_PER_READ);
+    controller_runtime::visits::add(objects * VISITS_PER_READ);
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 fn count(number: usize) -> i64 {

@@ -11,8 +11,8 @@ use futures_util::future::try_join_all;
 
 use super::parallel::IN_FLIGHT_MAX;
 use api::{Kind, Object};
-use client::view::Meta;
-use client::{Api, Error};
+use controller_runtime::view::Meta;
+use controller_runtime::{Api, Error};
 
 /// A new value is compared with so many of the latest distinct values.
 const COMPARISONS_MAX: usize = 64;

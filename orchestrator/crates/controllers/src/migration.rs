@@ -12,8 +12,8 @@ use api::kinds::{
 };
 use api::validate::error::text;
 use api::{Key, Kind, Object, Status};
-use client::condition::{Condition, set_condition};
-use client::{AnyCache, Api, Context, Controller, Error, Next, WorkQueue};
+use controller_runtime::condition::{Condition, set_condition};
+use controller_runtime::{AnyCache, Api, Context, Controller, Error, Next, WorkQueue};
 use registry::{Actor, Part, WriteOptions};
 
 /// How long a kind may take to appear, and how often it is looked for.

@@ -12,10 +12,11 @@
 //! taints are rate limited by the health of the zone (`zones.rs`).
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -23,9 +24,9 @@ use super::heartbeat::Silence;
 use super::zones::{INTERVAL, Zones};
 use api::kinds::{NODE, POD};
 use api::{Key, Object, time};
-use client::condition::{Condition, set_condition};
-use client::view::{Effect, Index, Lease, Node, ObjectRef, Pod, Taint};
-use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
+use controller_runtime::condition::{Condition, set_condition};
+use controller_runtime::view::{Effect, Index, Lease, Node, ObjectRef, Pod, Taint};
+use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use registry::Part;
 
 /// Namespace of the nodes' Leases.
@@ -72,8 +73,8 @@ impl NodeLifecycleController {
         let zones = Arc::clone(&this.zones);
         this.nodes.subscribe(move |change| {
             let (old, new) = (change.old.map(AsRef::as_ref), change.new.map(AsRef::as_ref));
-            zones.lock().unwrap_or_else(PoisonError::into_inner).replace(old, new);
-            let mut heartbeats = heartbeats.lock().unwrap_or_else(PoisonError::into_inner);
+            zones.lock().replace(old, new);
+            let mut heartbeats = heartbeats.lock();
             let beat = |node: &Node| node.condition("Ready").and_then(|ready| ready.update);
             match new {
                 Some(_) if old.map(beat) == new.map(beat) => {}
@@ -96,9 +97,7 @@ impl NodeLifecycleController {
             if !renewed {
                 return;
             }
-            if let Some(silence) =
-                heartbeats.lock().unwrap_or_else(PoisonError::into_inner).get_mut(&lease.meta.name)
-            {
+            if let Some(silence) = heartbeats.lock().get_mut(&lease.meta.name) {
                 *silence = Silence::since(now(), grace);
             }
         });
@@ -106,7 +105,7 @@ impl NodeLifecycleController {
     }
 
     fn heartbeats(&self) -> MutexGuard<'_, BTreeMap<String, Silence>> {
-        self.heartbeats.lock().unwrap_or_else(PoisonError::into_inner)
+        self.heartbeats.lock()
     }
 
     /// Checks a node's silence against the store, if that is due.
@@ -255,7 +254,7 @@ impl NodeLifecycleController {
             taint.effect == Effect::NoExecute
                 && [NOT_READY, UNREACHABLE].contains(&taint.key.as_str())
         };
-        let mut zones = self.zones.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut zones = self.zones.lock();
         zones.evicts(node, node.spec.taints.iter().any(is_ours), now())
     }
 

@@ -4,7 +4,7 @@ use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 
-use client::Error;
+use controller_runtime::Error;
 
 /// The most requests that one reconcile has in flight. More would only delay other writers.
 pub(super) const IN_FLIGHT_MAX: usize = 64;

@@ -10,20 +10,21 @@
 //! finished.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::parallel;
 use api::kinds::{NODE, POD};
 use api::{Key, Object};
-use client::api::uid_precondition;
-use client::condition::{Condition, set_pod_condition};
-use client::key_index::KeyIndex;
-use client::view::{Index, Node, Pod};
-use client::{Api, Cache, Context, Controller, Error, Next, WorkQueue};
+use controller_runtime::api::uid_precondition;
+use controller_runtime::condition::{Condition, set_pod_condition};
+use controller_runtime::key_index::KeyIndex;
+use controller_runtime::view::{Index, Node, Pod};
+use controller_runtime::{Api, Cache, Context, Controller, Error, Next, WorkQueue};
 use registry::Part;
 
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
@@ -72,7 +73,7 @@ impl PodGc {
 
     /// What is left of the quarantine of a node that `is_missing`.
     fn quarantine_left(&self, node: &str, is_missing: bool) -> Option<Duration> {
-        let mut missing = self.missing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut missing = self.missing.lock();
         if !is_missing {
             missing.remove(node);
             return None;

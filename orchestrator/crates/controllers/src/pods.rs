@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 use super::parallel::{self, IN_FLIGHT_MAX};
 use crate::has_same_membership;
 use api::kinds::POD;
-use client::api::uid_precondition;
-use client::view::{ObjectRef, Pod};
-use client::{Api, Change, Error, Severity};
+use controller_runtime::api::uid_precondition;
+use controller_runtime::view::{ObjectRef, Pod};
+use controller_runtime::{Api, Change, Error, Severity};
 
 /// A pod that its node rejects at once is not replaced in a tight loop.
 pub(super) const POD_LIFETIME_MIN: Duration = Duration::from_secs(1);
@@ -156,7 +156,7 @@ pub(super) fn available_in(pod: &Pod, min_ready_seconds: i64, now: Timestamp) ->
         return None;
     }
     let since = pod.ready_since().unwrap_or(now);
-    if client::clock::is_ahead(since, now) {
+    if controller_runtime::clock::is_ahead(since, now) {
         return None;
     }
     let left = since.as_second() + min_ready_seconds - now.as_second();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use api::admission::type_checking;
 use api::kinds::VALIDATING_ADMISSION_POLICY;
 use api::{Key, Object};
-use client::{AnyCache, Api, Context, Controller, Error, Next, WorkQueue};
+use controller_runtime::{AnyCache, Api, Context, Controller, Error, Next, WorkQueue};
 use registry::Part;
 
 /// Writes `status.typeChecking` of ValidatingAdmissionPolicies.

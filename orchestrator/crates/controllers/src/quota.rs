@@ -5,10 +5,11 @@
 //! changed.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Map, Value};
 
 use super::count;
@@ -16,9 +17,9 @@ use super::memo::Memo;
 use api::kinds::{PERSISTENT_VOLUME_CLAIM, POD, RESOURCE_QUOTA, SERVICE, usage};
 use api::resources::{self, ResourceList};
 use api::{Key, Kind, Object, Quantity, Status};
-use client::view::Pod;
-use client::view::discovery::hash;
-use client::{
+use controller_runtime::view::Pod;
+use controller_runtime::view::discovery::hash;
+use controller_runtime::{
     AnyCache, Api, Cache, Context, Controller, Error, MetadataInformers, Next, WorkQueue,
 };
 use registry::Part;
@@ -75,7 +76,7 @@ impl ResourceQuotaController {
     }
 
     fn usages(&self) -> MutexGuard<'_, BTreeMap<Key, Usages>> {
-        self.usages.lock().unwrap_or_else(PoisonError::into_inner)
+        self.usages.lock()
     }
 
     /// The used amount of each resource that the quota limits.

@@ -4,16 +4,17 @@
 //! Only the cache changes a summary, never a reconcile's writes, so a failed write needs no undoing.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use jiff::Timestamp;
+use parking_lot::Mutex;
 
 use super::{claim, lock};
 use api::{Key, Kind, LabelSelector};
-use client::selectors::Selecting;
-use client::view::{Index, Meta, Pod};
-use client::{Cache, visits};
+use controller_runtime::selectors::Selecting;
+use controller_runtime::view::{Index, Meta, Pod};
+use controller_runtime::{Cache, visits};
 
 /// With fewer pods, a pass costs less than the write that follows it.
 pub(super) const KEPT_MIN: usize = 64;

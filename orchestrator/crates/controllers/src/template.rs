@@ -8,8 +8,8 @@
 use serde_json::{Map, Value, json};
 
 use api::{Object, kinds, schema};
-use client::view::ObjectRef;
-use client::{Api, Error};
+use controller_runtime::view::ObjectRef;
+use controller_runtime::{Api, Error};
 use registry::Part;
 
 /// The label that keeps the pods of two templates apart.

@@ -7,12 +7,12 @@ use futures_util::FutureExt as _;
 use serde_json::{Value, json};
 
 use super::*;
-use client::view::discovery::Endpoints;
-use client::view::{
+use controller_runtime::view::discovery::Endpoints;
+use controller_runtime::view::{
     ControllerRevision, DaemonSet, Deployment, Job, Lease, Node, PersistentVolume,
     PersistentVolumeClaim, Pod, PodDisruptionBudget, Service, StatefulSet, Typed, VolumeAttachment,
 };
-use client::visits;
+use controller_runtime::visits;
 use registry::Registry;
 use tasks::Tasks;
 
@@ -25,7 +25,7 @@ struct Cluster {
 impl Cluster {
     /// So many nodes, and of each kind so many objects in one namespace.
     fn new(size: usize) -> Self {
-        let registry = Registry::new(etcd::Store::absent(), registry::Config::default());
+        let registry = Registry::new(store_client::Store::absent(), registry::Config::default());
         let context = Context::new(registry, &Tasks::new(), &Tasks::new());
         let mut cluster = Self { context, controllers: Vec::new() };
         (0..size).for_each(|nth| cluster.add_app(&format!("app{nth}")));

@@ -8,10 +8,10 @@ use super::Config;
 use api::kinds::secret::{ACCOUNT_NAME, ACCOUNT_TOKEN, ACCOUNT_UID};
 use api::kinds::{SECRET, SERVICE_ACCOUNT};
 use api::{Key, Object, Status, bytes, time};
-use client::api::uid_precondition;
-use client::key_index::KeyIndex;
-use client::view::Meta;
-use client::{AnyCache, Api, Context, Controller, Error, Next, WorkQueue};
+use controller_runtime::api::uid_precondition;
+use controller_runtime::key_index::KeyIndex;
+use controller_runtime::view::Meta;
+use controller_runtime::{AnyCache, Api, Context, Controller, Error, Next, WorkQueue};
 use registry::{Part, token};
 
 /// A work queue key.

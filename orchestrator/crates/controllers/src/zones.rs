@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use client::view::Node;
+use controller_runtime::view::Node;
 
 /// The time between two `NoExecute` taints in a healthy zone.
 pub(super) const INTERVAL: Duration = Duration::from_secs(10);

@@ -45,7 +45,7 @@ impl Args {
         let objects: Vec<Value> =
             objects.map(|one| Ok(one?.object.into_value())).collect::<Result<_>>()?;
         print::data(&match self.output {
-            Format::Yaml => Vec::from_iter(objects.iter().map(apiclient::to_yaml)).join("---\n"),
+            Format::Yaml => Vec::from_iter(objects.iter().map(user_client::to_yaml)).join("---\n"),
             Format::Json => {
                 print::json(&json!({"apiVersion": "v1", "kind": "List", "items": objects}))
             }

@@ -5,10 +5,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail, ensure};
-use apiclient::{Client, Discovery, Error, JSON, Options, with_query};
 use http::Method;
 use serde_json::{Value, json};
 use tokio::time::Instant;
+use user_client::{Client, Discovery, Error, JSON, Options, with_query};
 
 use crate::apply::is_unreachable;
 use crate::apply::write::warn;

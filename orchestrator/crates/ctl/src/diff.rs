@@ -6,9 +6,9 @@ use std::process::ExitCode;
 use anyhow::{Context as _, Result, bail};
 use api::Object;
 use api::managed::MANAGED_FIELDS;
-use apiclient::{Client, Discovery, Options, to_yaml};
 use serde_json::Value;
 use similar::TextDiff;
+use user_client::{Client, Discovery, Options, to_yaml};
 
 use crate::apply::is_unreachable;
 use crate::apply::write::{Desired, Input, LAST_APPLIED, Writer, warn_if_deleting};

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use api::{LabelSelector, Object};
-use apiclient::{Client, Discovery, Error, Options};
 use object_files::{Declared, EXTENSIONS, is_jsonnet, is_manifest, on_a_large_stack};
+use user_client::{Client, Discovery, Error, Options};
 
 use self::jsonnet::Jsonnet;
 use crate::select::Target;

@@ -79,7 +79,7 @@ impl Command {
 
 /// Prints an error as kubectl does. For a command that goes on after it.
 pub(crate) fn print_error(error: &anyhow::Error) {
-    use apiclient::Error::{Status, Unreachable};
+    use user_client::Error::{Status, Unreachable};
     let outermost = error.chain().next().and_then(|error| error.downcast_ref());
     let prefix =
         if matches!(outermost, Some(Status(_) | Unreachable { .. })) { "" } else { "error: " };

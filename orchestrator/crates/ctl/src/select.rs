@@ -9,7 +9,7 @@
 //! ```
 
 use anyhow::{Result, bail, ensure};
-use apiclient::{Discovery, Resource, with_query};
+use user_client::{Discovery, Resource, with_query};
 
 use crate::flags::GoFlag as _;
 

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::{Result, bail, ensure};
-use apiclient::{Client, Options, explain_pod};
+use user_client::{Client, Options, explain_pod};
 
 use crate::{print, select};
 

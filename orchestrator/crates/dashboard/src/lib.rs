@@ -70,7 +70,7 @@ pub struct Args {
     #[arg(long, value_name = "DIR", hide = true)]
     assets: Option<PathBuf>,
     #[command(flatten)]
-    connection: apiclient::Options,
+    connection: user_client::Options,
 }
 
 impl Args {

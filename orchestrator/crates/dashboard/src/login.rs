@@ -4,7 +4,8 @@
 //! travels in a header and not in a cookie, which every other port of the host would receive too.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -66,7 +67,7 @@ impl Logins {
     }
 
     fn codes(&self) -> MutexGuard<'_, VecDeque<(String, Holder, Timestamp)>> {
-        self.codes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.codes.lock()
     }
 }
 

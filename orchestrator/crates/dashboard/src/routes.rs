@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::Status;
-use apiclient::{Error, JSON, explain_pod};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
@@ -27,6 +26,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use tasks::Tasks;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
+use user_client::{Error, JSON, explain_pod};
 
 use crate::assets::Assets;
 use crate::login::{Holder, Logins};
@@ -172,7 +172,7 @@ impl User {
             }
             ("POST", "yaml", _) => {
                 let object = read_json(request, BODY_BYTES_MAX).await?;
-                return Ok(whole(apiclient::to_yaml(&object), "application/yaml"));
+                return Ok(whole(user_client::to_yaml(&object), "application/yaml"));
             }
             ("POST", "parse", _) => parse(&read(request.into_body(), BODY_BYTES_MAX).await?)?,
             ("POST", "why", _) => {

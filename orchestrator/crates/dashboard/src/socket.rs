@@ -15,7 +15,6 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use api::Status;
-use apiclient::{Client, Error, JSON};
 use futures_util::{SinkExt as _, StreamExt as _};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
@@ -26,6 +25,7 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use tokio_util::sync::{CancellationToken, DropGuard};
+use user_client::{Client, Error, JSON};
 
 use crate::routes::{User, api_path};
 use crate::terminal;

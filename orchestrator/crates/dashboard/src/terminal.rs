@@ -1,11 +1,11 @@
 //! Connects a program in a container to a [`Screen`], and that to the page.
 
-use apiclient::{Client, Error, escape, with_query};
 use futures_util::{SinkExt as _, StreamExt as _};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 use tokio_tungstenite::tungstenite::Message;
+use user_client::{Client, Error, escape, with_query};
 
 use crate::screen::{Screen, Size};
 use crate::socket::{BATCH_INTERVAL, Output};

@@ -1,15 +1,15 @@
 //! The connection to the API server, which moves to another master when that one is lost.
 
 use std::convert::Infallible;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use apiclient::{Client, Error, JSON, Options};
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::select_ok;
+use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
+use user_client::{Client, Error, JSON, Options};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// When a probe is this late, the other masters are asked too.
@@ -58,7 +58,7 @@ impl Upstream {
     }
 
     pub(crate) fn link(&self) -> Link {
-        self.link.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.link.lock().clone()
     }
 
     pub(crate) async fn keep_connected(&self) -> Infallible {
@@ -69,7 +69,7 @@ impl Upstream {
                 masters = list_masters(&client).await.unwrap_or(masters);
             }
             if let Some(next) = self.replacement(&client, &masters).await {
-                let mut link = self.link.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut link = self.link.lock();
                 std::mem::replace(&mut *link, Link::new(next)).lost.cancel();
             }
             probes += 1;

@@ -13,8 +13,8 @@ use super::objects::on_change;
 use api::cluster_dns::{NAME, NAMESPACE};
 use api::kinds::CONFIG_MAP;
 use api::{Key, Object};
-use client::view::{ObjectRef, Service};
-use client::{Api, Cache, Severity};
+use controller_runtime::view::{ObjectRef, Service};
+use controller_runtime::{Api, Cache, Severity};
 
 const OURS: &str = "cluster-dns";
 const OF_COREDNS: &str = "coredns-custom";

@@ -41,7 +41,7 @@ pub use custom::Custom;
 
 use api::Cidr;
 use api::cluster_dns::PORT;
-use client::Context;
+use controller_runtime::Context;
 use forward::Forwarder;
 use objects::Caches;
 use pod_network::resolv_conf;

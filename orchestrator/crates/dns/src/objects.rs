@@ -3,15 +3,17 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
+
+use parking_lot::RwLock;
 
 use super::zone::{Objects, parse_dashed};
 use api::{Key, Kind, Object};
-use client::backend::Scope;
-use client::exposure::INGRESS_SERVICE;
-use client::view::discovery::{EndpointSlice, SliceIndex, hash};
-use client::view::{Index, Namespace, Node, SERVICE_NAME_LABEL, Service, View as _};
-use client::{Api, Cache, Context};
+use controller_runtime::backend::Scope;
+use controller_runtime::exposure::INGRESS_SERVICE;
+use controller_runtime::view::discovery::{EndpointSlice, SliceIndex, hash};
+use controller_runtime::view::{Index, Namespace, Node, SERVICE_NAME_LABEL, Service, View as _};
+use controller_runtime::{Api, Cache, Context};
 
 /// On the Service and the slices that stand for a ServiceImport: its name.
 const IMPORT_LABEL: &str = "multicluster.kubernetes.io/service-name";
@@ -41,14 +43,14 @@ impl Caches {
         let this = Self { namespaces, nodes, services, slices, index: Arc::default() };
         let index = Arc::clone(&this.index);
         this.slices.subscribe(move |change| {
-            let mut index = index.write().unwrap_or_else(PoisonError::into_inner);
+            let mut index = index.write();
             index.update(change.old, change.new, addresses_and_hosts);
         });
         this
     }
 
     fn find_slices(&self, terms: impl IntoIterator<Item = u64>) -> Vec<Arc<EndpointSlice>> {
-        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+        let index = self.index.read();
         let keys = BTreeSet::from_iter(terms.into_iter().flat_map(|term| index.find(term)));
         keys.into_iter().filter_map(|key| self.slices.get(key)).collect()
     }

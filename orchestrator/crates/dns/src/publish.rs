@@ -18,9 +18,9 @@ use super::objects::on_change;
 use api::cluster_dns::{NAME, NAMESPACE};
 use api::kinds::endpoints::SKIP_MIRROR;
 use api::{Key, Kind, kinds};
-use client::api::{Api, Error};
-use client::view::discovery::EndpointSlice;
-use client::view::{SERVICE_NAME_LABEL, Service, View as _};
+use controller_runtime::api::{Api, Error};
+use controller_runtime::view::discovery::EndpointSlice;
+use controller_runtime::view::{SERVICE_NAME_LABEL, Service, View as _};
 use registry::{DeleteOptions, Part};
 
 /// Pause after a write that failed.

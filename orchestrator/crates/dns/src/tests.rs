@@ -11,8 +11,8 @@ use super::forward::Forwarder;
 use super::objects::Caches;
 use super::reply::{Reply, Responder};
 use super::zone::{Lookup, Zone};
-use client::view::{SERVICE_NAME_LABEL, View};
-use client::{Cache, visits};
+use controller_runtime::view::{SERVICE_NAME_LABEL, View};
+use controller_runtime::{Cache, visits};
 
 impl Caches {
     /// A cluster with the namespace `default` and the node `n1`.

@@ -25,8 +25,8 @@ use serde_json::Value;
 
 use super::custom::{self, Custom};
 use api::Cidr;
-use client::view::Service;
-use client::view::discovery::EndpointSlice;
+use controller_runtime::view::Service;
+use controller_runtime::view::discovery::EndpointSlice;
 
 /// How long a client may keep an answer, in seconds: endpoints come and go.
 const TTL: u32 = 5;

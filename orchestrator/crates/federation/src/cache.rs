@@ -1,8 +1,9 @@
 //! A cache of the objects at one path, which keeps of each only what its user needs.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use crate::Api;
@@ -132,5 +133,5 @@ impl<T: PartialEq + Send + Sync> Sink for Shared<T> {
 
 /// Ignores poison: a panic ends all tasks anyway.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }

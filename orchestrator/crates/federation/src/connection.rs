@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use crate::names::FIELD_MANAGER;
 use crate::{Error, embedded};
 use api::Object;
-use apiclient::{Discovery, JSON, request_body, with_query};
+use user_client::{Discovery, JSON, request_body, with_query};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The largest response that is read whole, and the longest line of a watch.
@@ -27,11 +27,11 @@ pub(crate) type Body = UnsyncBoxBody<Bytes, Error>;
 #[derive(Clone)]
 pub enum Api {
     /// Any Kubernetes, with any credential that a kubeconfig can hold.
-    Kubeconfig(apiclient::Client),
+    Kubeconfig(user_client::Client),
     /// The hub as a member reaches it: by one connection, whose pings notice a broken link.
-    Hub(rest::Client),
+    Hub(component_client::Client),
     /// The hub, for a cluster that has only a token.
-    Joining(rest::Client, join::BootstrapToken),
+    Joining(component_client::Client, join::BootstrapToken),
 }
 
 impl Api {
@@ -44,11 +44,11 @@ impl Api {
         let mut config = kube::Config::new(format!("https://{address}").parse().map_err(other)?);
         let roots = api::x509::blocks(authority.as_bytes()).map_err(other)?;
         config.root_cert = Some(roots.into_iter().map(|root| root.contents).collect());
-        config.tls_server_name = Some(rest::SERVER_NAME.to_owned());
+        config.tls_server_name = Some(component_client::SERVER_NAME.to_owned());
         let encode = |pem: &str| api::bytes::encode(pem.as_bytes());
         config.auth_info.client_certificate_data = Some(encode(&identity.cert_pem));
         config.auth_info.client_key_data = Some(encode(&identity.key_pem).into());
-        apiclient::Client::new(config, address.to_string()).map(Self::Kubeconfig)
+        user_client::Client::new(config, address.to_string()).map(Self::Kubeconfig)
     }
 
     /// The object at `path`, if it exists.

@@ -1,18 +1,19 @@
 //! The loop that reconciles the keys of a work queue.
 
 use std::fmt::Debug;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{sleep, sleep_until};
 
 use crate::Error;
 use crate::cache::lock;
-use client::queue::{Outcome, Queue, backoff};
+use controller_runtime::queue::{Outcome, Queue, backoff};
 
 /// The result of a reconcile, with the time after which it must run again without any change.
 pub(crate) type Reconciled = Result<Option<Duration>, Error>;

@@ -24,4 +24,4 @@ mod watches;
 mod work;
 
 pub use self::connection::Api;
-pub use apiclient::Error;
+pub use user_client::Error;

@@ -1,7 +1,7 @@
 //! The names, labels and API paths that hub and members agree on.
 
 use api::Key;
-use apiclient::escape;
+use user_client::escape;
 
 /// The group and version of the federation's own kinds.
 pub const API_VERSION: &str = "federation.orchestrator.local/v1alpha1";

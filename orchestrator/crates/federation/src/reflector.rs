@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use crate::connection::{RESPONSE_BYTES_MAX, other};
 use crate::{Api, Error, embedded};
 use api::{Key, Object};
-use apiclient::{JSON, with_query};
+use user_client::{JSON, with_query};
 
 const RETRY_MIN: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(3);

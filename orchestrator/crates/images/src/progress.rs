@@ -1,7 +1,9 @@
 //! The progress of a pull, for display.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+
+use parking_lot::Mutex;
 
 /// The layers of one pull, filled while it runs.
 #[derive(Debug, Default)]
@@ -23,13 +25,13 @@ pub struct Layer {
 impl Progress {
     /// The layers that are known so far, lowest first.
     pub fn layers(&self) -> Vec<Arc<Layer>> {
-        self.layers.lock().expect("no panic holds it").clone()
+        self.layers.lock().clone()
     }
 
     pub(super) fn add(&self, digest: &str, size: u64) -> Arc<Layer> {
         let (received, done) = (AtomicU64::new(0), AtomicBool::new(false));
         let layer = Arc::new(Layer { digest: digest.to_owned(), size, received, done });
-        let mut layers = self.layers.lock().expect("no panic holds it");
+        let mut layers = self.layers.lock();
         // The next endpoint retries a layer that the previous one failed to deliver.
         layers.retain(|known| known.digest != layer.digest);
         layers.push(Arc::clone(&layer));

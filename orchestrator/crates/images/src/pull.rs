@@ -6,10 +6,11 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, FutureExt as _, Shared, WeakShared};
 use futures_util::stream::{StreamExt as _, TryStreamExt as _};
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::content::IngestGuard;
@@ -126,7 +127,7 @@ impl Puller {
         progress: Arc<Progress>,
     ) -> impl Future<Output = Result<Image, PullError>> + Send + use<> {
         let key = (reference.to_string(), logins);
-        let mut running = self.running.lock().expect("no panic holds it");
+        let mut running = self.running.lock();
         running.retain(|_, pull| pull.upgrade().is_some());
         if let Some(pull) = running.get(&key).and_then(WeakShared::upgrade) {
             return pull;

@@ -5,11 +5,11 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::server::Scheme;
-use client::Cache;
-use client::exposure::{self, ADDRESSES_MAX, IngressServer, ReservedPorts};
-use client::key_index::KeyIndex;
-use client::view::Node;
-use client::view::discovery::EndpointSlice;
+use controller_runtime::Cache;
+use controller_runtime::exposure::{self, ADDRESSES_MAX, IngressServer, ReservedPorts};
+use controller_runtime::key_index::KeyIndex;
+use controller_runtime::view::Node;
+use controller_runtime::view::discovery::EndpointSlice;
 
 pub(super) struct Addresses {
     slices: Cache<EndpointSlice>,

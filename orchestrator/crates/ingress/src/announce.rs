@@ -6,10 +6,10 @@ use serde_json::json;
 use super::{Config, Options};
 use api::kinds::ENDPOINT_SLICE;
 use api::{Key, Object};
-use client::exposure::IngressServer;
-use client::view::Node;
-use client::view::discovery::EndpointSlice;
-use client::{Api, Cache, Error};
+use controller_runtime::exposure::IngressServer;
+use controller_runtime::view::Node;
+use controller_runtime::view::discovery::EndpointSlice;
+use controller_runtime::{Api, Cache, Error};
 use registry::{DeleteOptions, Part};
 
 pub(super) struct Announcer {

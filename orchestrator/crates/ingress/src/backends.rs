@@ -9,9 +9,9 @@ use k8s_openapi::api::networking::v1::IngressBackend;
 
 use super::upstream::{Protocol, SharedBackend};
 use api::Key;
-use client::Cache;
-use client::view::discovery::EndpointSlice;
-use client::view::{Index, Service};
+use controller_runtime::Cache;
+use controller_runtime::view::discovery::EndpointSlice;
+use controller_runtime::view::{Index, Service};
 
 pub(super) struct Backends {
     pub(super) services: Cache<Service>,

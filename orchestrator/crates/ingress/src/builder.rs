@@ -16,8 +16,8 @@ use super::table::{Entry, Route, Table};
 use super::tls;
 use api::kinds::ingress::DEFAULT_ANNOTATION;
 use api::{Key, Status};
-use client::key_index::KeyIndex;
-use client::view::Ingress;
+use controller_runtime::key_index::KeyIndex;
+use controller_runtime::view::Ingress;
 
 pub(super) struct Builder {
     pub(super) table: watch::Sender<Table>,

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use api::Key;
 use api::kinds::ingress::{CLASS_ANNOTATION, DEFAULT_ANNOTATION};
-use client::view::{Ingress, IngressClass};
-use client::{Cache, Context};
+use controller_runtime::view::{Ingress, IngressClass};
+use controller_runtime::{Cache, Context};
 
 pub(super) const CONTROLLER: &str = "orchestrator.local/ingress";
 

@@ -8,7 +8,7 @@ use k8s_openapi::api::networking::v1::IngressBackend;
 use super::annotations::Options;
 use super::budget::Allowance;
 use super::path::Pattern;
-use client::view::Ingress;
+use controller_runtime::view::Ingress;
 
 /// One path of an Ingress.
 pub(super) struct Rule {

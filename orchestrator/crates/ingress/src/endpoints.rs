@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use client::view::discovery::EndpointSlice;
+use controller_runtime::view::discovery::EndpointSlice;
 
 /// The ready IPv4 endpoints of the TCP port of this name. If there are none, those that terminate
 /// and still serve, as the Service proxy chooses.

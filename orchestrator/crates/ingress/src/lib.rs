@@ -41,9 +41,9 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 use announce::Announcer;
@@ -53,9 +53,9 @@ use backends::Backends;
 use builder::Builder;
 use changes::{Changed, Changes};
 use classes::Classified;
-use client::exposure::IngressServer;
-use client::view::{Ingress, Node, ObjectRef};
-use client::{Cache, Context, Controller as _, Severity};
+use controller_runtime::exposure::IngressServer;
+use controller_runtime::view::{Ingress, Node, ObjectRef};
+use controller_runtime::{Cache, Context, Controller as _, Severity};
 use load_balancers::LoadBalancers;
 use publish::Publisher;
 use secrets::Secrets;
@@ -143,7 +143,10 @@ pub async fn run_with(
 
 /// [`withdraw_with`] the default options.
 #[tasks::boxed]
-pub async fn withdraw(context: &Context, advertise: IpAddr) -> Result<(), client::Error> {
+pub async fn withdraw(
+    context: &Context,
+    advertise: IpAddr,
+) -> Result<(), controller_runtime::Error> {
     let config = Config { listen: advertise, advertise, http_port: 80, https_port: 443 };
     withdraw_with(context, config, Options::default()).await
 }
@@ -155,7 +158,7 @@ pub async fn withdraw_with(
     context: &Context,
     config: Config,
     options: Options,
-) -> Result<(), client::Error> {
+) -> Result<(), controller_runtime::Error> {
     let announcer = Announcer::new(context.api(Publisher::NAME), config, &options);
     let objects = Classified::new(context);
     context.caches.synced().await;
@@ -304,5 +307,5 @@ fn scheme_of(ingress: &Ingress) -> Scheme {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }

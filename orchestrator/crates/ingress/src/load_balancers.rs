@@ -6,9 +6,9 @@ use std::net::IpAddr;
 use super::Config;
 use super::changes::Changed;
 use api::Key;
-use client::key_index::KeyIndex;
-use client::view::{Node, Service};
-use client::{Cache, exposure};
+use controller_runtime::key_index::KeyIndex;
+use controller_runtime::view::{Node, Service};
+use controller_runtime::{Cache, exposure};
 
 pub(super) struct LoadBalancers {
     config: Config,

@@ -3,8 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
@@ -16,9 +17,11 @@ use api::kinds::INGRESS_CLASS;
 use api::kinds::ingress::DEFAULT_ANNOTATION;
 use api::validate::names::dns_subdomain;
 use api::{Key, Object};
-use client::api::uid_precondition;
-use client::view::{Ingress, ObjectRef};
-use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue, controller};
+use controller_runtime::api::uid_precondition;
+use controller_runtime::view::{Ingress, ObjectRef};
+use controller_runtime::{
+    Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue, controller,
+};
 use registry::Part;
 
 const CLASS: &str = "orchestrator";

@@ -10,7 +10,7 @@ use super::basic_auth::Users;
 use super::tls;
 use api::kinds::SECRET;
 use api::{Key, Object, Status, bytes};
-use client::AnyCache;
+use controller_runtime::AnyCache;
 use registry::Registry;
 
 pub(super) struct Secrets {

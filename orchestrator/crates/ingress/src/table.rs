@@ -15,8 +15,8 @@ use super::scheme_of;
 use super::server::Scheme;
 use super::upstream::SharedBackend;
 use api::Key;
-use client::view::Ingress;
-use client::visits;
+use controller_runtime::view::Ingress;
+use controller_runtime::visits;
 
 /// The reason and the message of an event.
 pub(super) type Warning = (&'static str, String);

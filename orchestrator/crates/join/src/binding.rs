@@ -12,10 +12,10 @@ use serde::{Deserialize, Serialize};
 use crate::{Role, Settings, credentials, pod_ranges};
 use api::kinds::NODE;
 use api::{Cidr, Key, Object, Status};
-use etcd::{Entry, Range, Store, StoreError, Txn};
 use pki::Pki;
 use pki::machine::Fingerprint;
 use registry::{ListOptions, Registry, codec, key};
+use store_client::{Entry, Range, Store, StoreError, Txn};
 
 /// An attempt fails only because another machine was bound meanwhile.
 const ATTEMPTS_MAX: usize = 100;

@@ -5,8 +5,8 @@ use std::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 
 use api::Cidr;
-use etcd::{Entry, Store, StoreError, Txn, WatchFrom};
 use registry::key;
+use store_client::{Entry, Store, StoreError, Txn, WatchFrom};
 
 /// The settings of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,7 +59,7 @@ impl Settings {
     #[tasks::boxed]
     pub async fn changed(&self, store: &Store) -> Result<Self, StoreError> {
         loop {
-            let found = store.range(&etcd::Range::key(key::SETTINGS)).await?;
+            let found = store.range(&store_client::Range::key(key::SETTINGS)).await?;
             let stored = found.entries.first().map(decode).transpose()?;
             if let Some(stored) = stored.filter(|stored| stored != self) {
                 return Ok(stored);

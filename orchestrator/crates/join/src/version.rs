@@ -18,8 +18,8 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-use etcd::{Range, Store, StoreError, Txn};
 use registry::key;
+use store_client::{Range, Store, StoreError, Txn};
 
 /// Raise it in a release whose nodes need something new of the masters, or whose masters need
 /// something new of each other.

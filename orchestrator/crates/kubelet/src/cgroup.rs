@@ -5,7 +5,8 @@
 //! of their pods' requests, so best-effort pods get only idle CPU time.
 
 use std::io;
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 pub use cgroupfs::{
     child_names, is_mounted, is_v2, keep_from_swap, kill_all, oom_kills, processes, remove,
@@ -105,7 +106,7 @@ pub(super) fn limit_node(
 pub fn update_qos_weight(pod_cgroup: &str) -> io::Result<()> {
     /// Serialized, so that two pods starting together do not each sum without the other.
     static TURN: Mutex<()> = Mutex::new(());
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let _turn = TURN.lock();
     let class = pod_cgroup.rsplit_once('/').map_or("", |(class, _)| class);
     // Leave other kubelets' classes alone. Guaranteed pods have no class cgroup.
     let ours = !class.starts_with(&format!("{SHARED_ROOT}/")) && exists(class);

@@ -13,10 +13,11 @@
 //! later replaced.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use futures_util::future::select_all;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -24,9 +25,9 @@ use super::pod::env::PodContext;
 use super::pod::references::Reference;
 use api::kinds::{CONFIG_MAP, SECRET};
 use api::{Key, Status};
-use client::Backend;
-use client::backend::{Record, Scope};
-use client::reflector::Reflector;
+use controller_runtime::Backend;
+use controller_runtime::backend::{Record, Scope};
+use controller_runtime::reflector::Reflector;
 
 /// Unused entries are pruned at this many entries, and whenever their number has doubled.
 const PRUNE_AT: usize = 64;
@@ -189,7 +190,7 @@ impl Configs {
 
     /// The cache entry for `name`, created or updated from the `snapshot` just read from `source`.
     fn object(&self, name: (String, Reference), source: Source, snapshot: Snapshot) -> Arc<Object> {
-        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.entries.lock();
         let present = entries.objects.get(&name).and_then(Weak::upgrade);
         if let Some(object) = present.filter(|object| object.accepts(&snapshot)) {
             return object;

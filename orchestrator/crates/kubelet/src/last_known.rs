@@ -2,10 +2,11 @@
 //! volumes, pull secrets. With them a container restarts while no master can be reached.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use api::{Key, Kind, Object, Status};
-use client::Backend;
+use controller_runtime::Backend;
 
 /// The objects of one pod.
 pub(crate) struct LastKnown {
@@ -22,7 +23,7 @@ impl LastKnown {
     pub(crate) async fn get(&self, kind: &Kind, key: &Key) -> Result<Object, Status> {
         let read = self.backend.get(kind, key).await;
         let name = (kind.clone(), key.clone());
-        let mut objects = self.objects.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut objects = self.objects.lock();
         match read {
             Ok(mut object) => {
                 object.remove(api::managed::MANAGED_FIELDS);

@@ -1,5 +1,5 @@
 //! The node's half of the StorageClass `local-path`: it makes and removes directories, on the orders
-//! of the controller ([`client::local_path`]). It touches only direct children of its own directory.
+//! of the controller ([`controller_runtime::local_path`]). It touches only direct children of its own directory.
 //!
 //! A PersistentVolume's path cannot be changed, but the data directory can be moved. So a volume is
 //! known by the last part of its path ([`locate`]).
@@ -15,9 +15,9 @@ use crate::Shared;
 use crate::worker::run_blocking;
 use api::kinds::NODE;
 use api::{Key, Object, Status};
-use client::local_path::{Action, Order, ROOT, ROOT_ANNOTATION, directory_name};
-use client::view::Node;
-use client::{Api, Cache, Controller, Error, Next, WorkQueue, controller};
+use controller_runtime::local_path::{Action, Order, ROOT, ROOT_ANNOTATION, directory_name};
+use controller_runtime::view::Node;
+use controller_runtime::{Api, Cache, Controller, Error, Next, WorkQueue, controller};
 use registry::Part;
 
 /// The present place of a volume that was provisioned at `recorded`; `None` if it is not ours.

@@ -12,10 +12,10 @@ use tokio::sync::watch;
 use super::Shared;
 use api::kinds::{CONFIG_MAP, NODE};
 use api::{Cidr, Key, Object};
-use client::backend::Scope;
-use client::condition::{Condition, set_condition};
-use client::exposure::{address_of, is_ready};
-use client::view::Node;
+use controller_runtime::backend::Scope;
+use controller_runtime::condition::{Condition, set_condition};
+use controller_runtime::exposure::{address_of, is_ready};
+use controller_runtime::view::Node;
 use pod_network::{ClusterSet, MeshOptions, Options, Peer, Peers, Prober, Report};
 use registry::Part;
 

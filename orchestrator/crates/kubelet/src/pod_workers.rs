@@ -16,7 +16,7 @@ use api::kinds::POD;
 use api::kinds::mirror_pod::is_mirror;
 use api::resources::{PodResources, ResourceList};
 use api::{Key, Object};
-use client::node_pods::Change;
+use controller_runtime::node_pods::Change;
 
 /// The pods of this node, one worker each.
 pub(crate) struct PodWorkers {

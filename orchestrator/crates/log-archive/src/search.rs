@@ -7,9 +7,10 @@
 use std::cmp::Reverse;
 use std::num::NonZeroUsize;
 use std::path::Path;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use crate::Level;
 use crate::archive::{Archive, lock};

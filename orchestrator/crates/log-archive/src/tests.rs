@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write as _;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use jiff::Timestamp;
+use parking_lot::Mutex;
 
 use crate::stream::timestamp;
 use crate::*;
@@ -38,7 +39,7 @@ impl Node {
     /// As after a kill: nothing is written at the end.
     fn restart(&mut self) {
         let namespace = Arc::clone(&self.namespace);
-        let uid = Box::new(move |_: &str| namespace.lock().expect("no panic").clone());
+        let uid = Box::new(move |_: &str| namespace.lock().clone());
         self.archive = Archive::new(self.dir.path().join("logs"), self.retention, uid);
     }
 
@@ -290,7 +291,7 @@ fn a_deleted_namespace_is_hidden_at_once_and_removed_once_it_is_shipped() {
     let named = |pod: &str| Grant::Named([pod.to_owned()].into());
     assert_eq!([granted("first", Grant::All), granted("second", Grant::All)], [1, 0]);
     assert_eq!([granted("first", named("a")), granted("first", named("b"))], [1, 0]);
-    *node.namespace.lock().expect("no panic") = Some("second".into());
+    *node.namespace.lock() = Some("second".into());
     node.archive.touch_namespaces();
     node.maintain();
     assert!(node.grep("").is_empty());

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use log_archive::{Archive, Stream, StreamId};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::record::Record;
 
@@ -32,7 +33,7 @@ impl Progress {
     }
 
     fn sinks(&self) -> MutexGuard<'_, Vec<Positions>> {
-        self.sinks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sinks.lock()
     }
 
     fn advance(&self, sink: usize, id: StreamId, position: u64) {

@@ -53,7 +53,7 @@ macro_rules! debug {
 
 /// The former and the present target of modules that have moved.
 const MOVED_TARGETS: &[(&str, &str)] = &[
-    ("orchestrator::kubelet::source", "orchestrator::client::node_pods"),
+    ("orchestrator::kubelet::source", "orchestrator::controller_runtime::node_pods"),
     ("orchestrator::kubelet::worker::telling", "orchestrator::kubelet::worker::status"),
 ];
 
@@ -205,7 +205,8 @@ mod tests {
 
     #[test]
     fn a_module_that_has_moved_is_selected_by_its_former_path() {
-        let both = "orchestrator::client::node_pods=debug,info,orchestrator::kubelet=debug";
+        let both =
+            "orchestrator::controller_runtime::node_pods=debug,info,orchestrator::kubelet=debug";
         assert_eq!(with_moved_targets("info,orchestrator::kubelet=debug"), both);
         assert_eq!(with_moved_targets("orchestrator=debug"), "orchestrator=debug");
     }

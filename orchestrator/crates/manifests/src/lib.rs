@@ -30,7 +30,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use client::Context;
+use controller_runtime::Context;
 use reconcile::Reconciler;
 pub use state::Summary;
 

@@ -15,8 +15,8 @@ use crate::write::Writer;
 use crate::{COMPONENT, Config};
 use api::kinds::NAMESPACE;
 use api::{Key, Kinds};
-use client::view::ObjectRef;
-use client::{Context, Severity};
+use controller_runtime::view::ObjectRef;
+use controller_runtime::{Context, Severity};
 
 /// A changed folder is read when it has been still for this long, so that no half file is applied.
 const SETTLE: Duration = Duration::from_millis(300);

@@ -1,7 +1,8 @@
 //! The outcomes of a component's health checks, for `/metrics/slis`.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use super::Page;
 
@@ -33,7 +34,7 @@ impl Checks {
         let Some(endpoint) = HEALTH_ENDPOINTS.into_iter().find(|known| *known == endpoint) else {
             return;
         };
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         let tally = all.entry((check, endpoint)).or_default();
         tally.passed_last = passed;
         *if passed { &mut tally.successes } else { &mut tally.errors } += 1.0;
@@ -42,7 +43,7 @@ impl Checks {
     /// The page `/metrics/slis`.
     pub fn page(&self) -> Page {
         let mut page = Page::with_start_time();
-        for (&(check, endpoint), tally) in &*self.0.lock().unwrap_or_else(PoisonError::into_inner) {
+        for (&(check, endpoint), tally) in &*self.0.lock() {
             let (name, endpoint) = (("name", check), ("type", endpoint));
             let (help, last) = ("Whether a check passed when it last ran.", tally.passed_last);
             page.sample("kubernetes_healthcheck", help, &[name, endpoint], u8::from(last).into());

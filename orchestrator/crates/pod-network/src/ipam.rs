@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use api::Cidr;
@@ -99,7 +99,7 @@ impl Pool {
 
     /// Applies a change once it is on disk.
     fn change(&self, edit: impl FnOnce(&mut Record)) -> io::Result<()> {
-        let _writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writer = self.writer.lock();
         let mut changed = self.record().clone();
         edit(&mut changed);
         if changed != *self.record() {
@@ -110,7 +110,7 @@ impl Pool {
     }
 
     fn record(&self) -> MutexGuard<'_, Record> {
-        self.record.lock().unwrap_or_else(PoisonError::into_inner)
+        self.record.lock()
     }
 
     fn save(&self, record: &Record) -> io::Result<()> {

@@ -18,10 +18,10 @@ use super::reservations::{IngressPorts, Port, Reservations};
 use super::view::{self, Place};
 use super::{COMPONENT, DirtySet, Options, ProxyConfig, conntrack};
 use api::{Key, cluster_dns};
-use client::exposure::{self, IngressServer, ReservedPorts};
-use client::view::discovery::EndpointSlice;
-use client::view::{Index, Node, ObjectRef, Service};
-use client::{Cache, Context, Severity};
+use controller_runtime::exposure::{self, IngressServer, ReservedPorts};
+use controller_runtime::view::discovery::EndpointSlice;
+use controller_runtime::view::{Index, Node, ObjectRef, Service};
+use controller_runtime::{Cache, Context, Severity};
 
 /// The dirty-set name of the reserved ports, and the plan's name of the way to the ingress proxies.
 /// A Service's name has a slash.
@@ -256,7 +256,7 @@ fn balanced_ports(service: &Service) -> Vec<Port> {
     if !service.wants_load_balancer() || !exposure::is_managed(service) {
         return Vec::new();
     }
-    let port = |port: &client::view::ServicePort| {
+    let port = |port: &controller_runtime::view::ServicePort| {
         Some((Protocol::parse(Some(&port.protocol))?, u16::try_from(port.port).ok()?))
     };
     service.spec.ports.iter().filter_map(port).collect()

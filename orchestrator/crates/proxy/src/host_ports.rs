@@ -1,8 +1,9 @@
 //! Host ports of this node's pods, as Services of one endpoint each: what the CNI plugin `portmap` does.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -10,8 +11,8 @@ use super::DirtySet;
 use super::desired::PORTS;
 use super::plan::{Endpoint, Protocol, Service, ServicePort, Slice};
 use api::{Key, Object};
-use client::view::Pod;
-use client::{Context, node_pods};
+use controller_runtime::view::Pod;
+use controller_runtime::{Context, node_pods};
 
 /// The capacity of the channel of pod changes.
 const CHANGES: usize = 64;
@@ -81,8 +82,8 @@ impl HostPorts {
         }
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, (Service, Slice)>> {
-        self.ports.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> parking_lot::MutexGuard<'_, BTreeMap<String, (Service, Slice)>> {
+        self.ports.lock()
     }
 }
 

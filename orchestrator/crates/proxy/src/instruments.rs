@@ -1,13 +1,14 @@
 //! The proxy's metrics, under kube-proxy's names.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use parking_lot::{Mutex, MutexGuard};
 
-use client::view::TRIGGER_TIME_ANNOTATION;
-use client::view::discovery::EndpointSlice;
-use client::{Cache, Change};
+use controller_runtime::view::TRIGGER_TIME_ANNOTATION;
+use controller_runtime::view::discovery::EndpointSlice;
+use controller_runtime::{Cache, Change};
 use metrics::{Collect, CounterVec, HistogramVec, Page, exponential_buckets};
 
 const FAMILY: [&str; 1] = ["IPv4"];
@@ -73,7 +74,7 @@ impl Instruments {
     }
 
     fn triggers(&self) -> MutexGuard<'_, Vec<Timestamp>> {
-        self.triggers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.triggers.lock()
     }
 }
 

@@ -40,14 +40,15 @@ mod view;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use api::{Cidr, Key};
-use client::Context;
+use controller_runtime::Context;
 use desired::{DesiredState, PORTS};
 use guard::{Removal, TableMonitor};
 use instruments::Instruments;
@@ -268,8 +269,8 @@ impl DirtySet {
         self.0.added.notified().await;
     }
 
-    fn names(&self) -> std::sync::MutexGuard<'_, BTreeSet<String>> {
-        self.0.names.lock().unwrap_or_else(PoisonError::into_inner)
+    fn names(&self) -> parking_lot::MutexGuard<'_, BTreeSet<String>> {
+        self.0.names.lock()
     }
 }
 

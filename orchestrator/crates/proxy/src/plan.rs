@@ -36,7 +36,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use api::Cidr;
-use client::visits;
+use controller_runtime::visits;
 
 /// Transport protocols a Service can name, by their IP protocol numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]

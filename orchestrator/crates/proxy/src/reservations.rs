@@ -1,5 +1,5 @@
 //! Reserves this node's ports for load balancers and for the way to the ingress proxies, and reports
-//! the result in the Node (see [`client::exposure`]).
+//! the result in the Node (see [`controller_runtime::exposure`]).
 //!
 //! Each port is reserved with a socket that is never read. So the cluster cannot take a port from a
 //! program or another cluster, nor lose its port to them.
@@ -17,9 +17,9 @@ use super::RETRY;
 use super::plan::{Frontend, Protocol};
 use api::kinds::NODE;
 use api::{Key, Object};
-use client::exposure::ReservedPorts;
-use client::view::Node;
-use client::{Api, Cache, visits};
+use controller_runtime::exposure::ReservedPorts;
+use controller_runtime::view::Node;
+use controller_runtime::{Api, Cache, visits};
 use registry::Part;
 
 pub(super) type Port = (Protocol, u16);

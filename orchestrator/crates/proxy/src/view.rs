@@ -8,8 +8,8 @@ use serde_json::Value;
 
 use super::plan::{Endpoint, Protocol, Service, ServicePort, Slice};
 use api::{Cidr, Key};
-use client::view as stored_view;
-use client::view::discovery::{self, EndpointConditions, EndpointSlice, Names};
+use controller_runtime::view as stored_view;
+use controller_runtime::view::discovery::{self, EndpointConditions, EndpointSlice, Names};
 
 /// Kubernetes' default: three hours, in seconds.
 const AFFINITY: u32 = 10_800;

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use super::{Registry, codec, key};
 use api::claim::{AllocationRequest, Claim, Pool};
 use api::{Kind, Object, Status};
-use etcd::{Range, Txn};
+use store_client::{Range, Txn};
 
 /// How many random values each read tries before all allocated values are listed. Even in a range
 /// that is 98 % full, that list is read for one allocation in a thousand.

@@ -4,7 +4,9 @@
 //! request, annotating does nothing.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 tokio::task_local! {
     static CURRENT: Annotations;
@@ -27,12 +29,12 @@ impl Annotations {
 
     /// Adds an annotation.
     pub fn insert(&self, key: &str, value: &str) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(key.into(), value.into());
+        self.0.lock().insert(key.into(), value.into());
     }
 
     /// Removes and returns all annotations.
     pub fn take(&self) -> BTreeMap<String, String> {
-        std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.0.lock())
     }
 }
 

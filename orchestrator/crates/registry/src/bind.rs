@@ -8,7 +8,7 @@ use super::{Registry, codec};
 use api::validate::error::{Causes, Path};
 use api::validate::{meta, names};
 use api::{Key, Object, Status, kinds, time};
-use etcd::Entry;
+use store_client::Entry;
 
 /// Writers that race for one pod; the kubelet does not touch it before it is bound.
 const ATTEMPTS_MAX: usize = 16;

@@ -9,7 +9,7 @@
 use std::ops::RangeInclusive;
 
 use super::{codec, key};
-use etcd::{Range, Store, StoreError, Txn};
+use store_client::{Range, Store, StoreError, Txn};
 
 /// The formats that this version reads and writes. A store begins with the first, and is raised to
 /// a later one once all masters have it in their range (`join::version`).

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::protobuf;
 use api::{Kind, Object, Status};
-use etcd::{Entry, StoreError};
+use store_client::{Entry, StoreError};
 
 #[expect(deprecated, reason = "keeps the former path")]
 pub use crate::deprecated::sight;

@@ -12,7 +12,7 @@ use super::history::stamp::{self, Author, Stamp};
 use super::{Actor, Registry, codec, key};
 use api::managed::MANAGED_FIELDS;
 use api::{Key, Kind, Object, Status};
-use etcd::{Entry, Range, StoreError, Txn, TxnResponse};
+use store_client::{Entry, Range, StoreError, Txn, TxnResponse};
 
 /// A change of one object.
 #[derive(Debug)]

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::history::bisect;
 use super::history::stamp::{Author, Stamp};
 use super::key;
-use etcd::{Entry, Range, Store, StoreError, Txn};
+use store_client::{Entry, Range, Store, StoreError, Txn};
 
 /// How often history is compacted unless told otherwise.
 pub const INTERVAL_DEFAULT: Duration = Duration::from_secs(300);

@@ -2,10 +2,12 @@
 //! an election, as in a program that embeds it, registers here.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
 
 use super::{Registry, key};
-use etcd::{Range, StoreError};
+use store_client::{Range, StoreError};
 
 /// The components of this process, by name.
 pub(super) type Local = Mutex<BTreeMap<String, Weak<()>>>;
@@ -14,7 +16,7 @@ impl Registry {
     /// Counts a component of this process as running until the result is dropped.
     pub fn register(&self, component: &str) -> Arc<()> {
         let running = Arc::new(());
-        let mut local = self.shared.components.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut local = self.shared.components.lock();
         local.insert(component.to_owned(), Arc::downgrade(&running));
         running
     }
@@ -23,7 +25,7 @@ impl Registry {
     #[tasks::boxed]
     pub async fn is_running(&self, component: &str) -> Result<bool, StoreError> {
         let candidates = self.store().range(&Range::prefix(key::election(component))).await?;
-        let local = self.shared.components.lock().unwrap_or_else(PoisonError::into_inner);
+        let local = self.shared.components.lock();
         Ok(candidates.count > 0 || local.get(component).is_some_and(|one| one.strong_count() > 0))
     }
 }

@@ -12,7 +12,7 @@ use super::{Registry, codec};
 use api::admission::review;
 use api::kinds::custom::conversion;
 use api::{Kind, Object, Status};
-use etcd::Entry;
+use store_client::Entry;
 
 /// How long a conversion webhook may take, as upstream.
 const TIMEOUT_S: u64 = 30;

@@ -7,7 +7,7 @@ use super::write::{ATTEMPTS_MAX, Write, check_name, fill_type, inactive};
 use super::{Registry, allocate};
 use api::lifecycle::{self, Part};
 use api::{Key, Kind, Object, Status, schema, validate};
-use etcd::Entry;
+use store_client::Entry;
 
 /// Tries to find a free generated name.
 const NAMES_MAX: usize = 8;

@@ -8,7 +8,7 @@ use super::write::{ATTEMPTS_MAX, Write};
 use super::{Attempt, Part, Registry, WriteOptions, allocate, codec};
 use api::lifecycle::{self, DeleteOptions, Deletion};
 use api::{Key, Kind, Object, Status};
-use etcd::Entry;
+use store_client::Entry;
 
 /// Objects of a collection that are deleted at once.
 const AT_ONCE: usize = 64;

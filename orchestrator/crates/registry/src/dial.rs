@@ -9,12 +9,13 @@
 use std::fmt::Debug;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
+use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -81,15 +82,14 @@ type Attempt<'a> = BoxFuture<'a, Result<Stream, String>>;
 impl Dialer {
     /// Uses these tunnels as long as they exist.
     pub fn use_tunnels(&self, tunnels: &Arc<dyn Tunnels>) {
-        *self.tunnels.lock().unwrap_or_else(PoisonError::into_inner) =
-            Some(Arc::downgrade(tunnels));
+        *self.tunnels.lock() = Some(Arc::downgrade(tunnels));
     }
 
     /// Connects to any one of the endpoints. The error tells how each attempt has failed.
     #[tasks::boxed]
     pub async fn dial(&self, endpoints: &[Endpoint], tls: Option<&Tls>) -> io::Result<Stream> {
         let deadline = Instant::now() + TIMEOUT;
-        let tunnels = self.tunnels.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let tunnels = self.tunnels.lock().clone();
         let tunnels = tunnels.and_then(|tunnels| tunnels.upgrade());
         let (mut attempts, first) = (Vec::new(), rand::random_range(0..endpoints.len().max(1)));
         for endpoint in endpoints[first..].iter().chain(&endpoints[..first]).take(ENDPOINTS_MAX) {

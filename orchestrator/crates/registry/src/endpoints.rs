@@ -75,7 +75,9 @@ impl Registry {
         let topic = Topic::Field(service.into());
         let from = key::prefix(&ENDPOINT_SLICE, Some(namespace)).into_bytes();
         let cache = self.cache(&ENDPOINT_SLICE);
-        match cache.and_then(|cache| cache.selected(&from, &etcd::prefix_end(&from), &topic)) {
+        match cache
+            .and_then(|cache| cache.selected(&from, &store_client::prefix_end(&from), &topic))
+        {
             Some(slices) => Ok(slices),
             None => {
                 let labels = LabelSelector::default().and(SERVICE_NAME_LABEL, service);

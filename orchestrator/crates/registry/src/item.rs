@@ -14,7 +14,7 @@ use super::scan::Projection;
 use super::{codec, summary};
 use api::selector::Selectable;
 use api::{Kind, Object, Selector, kinds};
-use etcd::Entry;
+use store_client::Entry;
 
 /// What a cached object takes besides its text: labels, selectable fields, key and index entries.
 const OVERHEAD_BYTES: usize = 768;

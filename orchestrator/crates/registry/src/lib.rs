@@ -49,10 +49,11 @@ mod watch;
 mod write;
 mod written;
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard};
 
 use jiff::Timestamp;
+use parking_lot::{Mutex, MutexGuard};
 
 pub use self::admission::{Attempt, Validator};
 pub use self::catalog::Catalog;
@@ -69,7 +70,7 @@ pub use api::lifecycle::{DeleteOptions, Part, Preconditions, Propagation};
 use api::lifecycle::{SUFFIX_ALPHABET, SUFFIX_LENGTH, generated_name, scale};
 use api::validate::Limits;
 use api::{Key, Kind, Object, Status};
-use etcd::{Range, Store, StoreError};
+use store_client::{Range, Store, StoreError};
 
 /// A handle on all objects.
 #[derive(Debug, Clone)]
@@ -164,7 +165,7 @@ impl Registry {
     }
 
     fn namespaces(&self) -> MutexGuard<'_, admission::ActiveNamespaces> {
-        self.shared.namespaces.lock().expect("no code panics while it holds the map")
+        self.shared.namespaces.lock()
     }
 
     /// One object, if it is there.

@@ -23,7 +23,7 @@ use super::options::{ListEnd, ListOptions, Match};
 use super::{Encoded, Item, Registry, codec, compact, convert, key, summary};
 use api::validate::error::Path;
 use api::{Key, Kind, Object, Selector, Status};
-use etcd::{Entry, Range, RangeResponse, StoreError};
+use store_client::{Entry, Range, RangeResponse, StoreError};
 
 /// Objects in the first read, before their size is known: this many of the largest fit one
 /// response.
@@ -355,7 +355,8 @@ impl Listing {
 
     /// The next objects in the watch cache, and whether more follow.
     fn cached_chunk(&self) -> Option<(Vec<Fetched>, bool)> {
-        let (state, end) = (self.cache.as_ref()?.state(), etcd::prefix_end(self.prefix.as_bytes()));
+        let (state, end) =
+            (self.cache.as_ref()?.state(), store_client::prefix_end(self.prefix.as_bytes()));
         let (mut found, mut bytes) = (Vec::new(), 0);
         for (key, object) in state.range((&self.next, &end), &self.topic, self.revision)? {
             if bytes >= READ_BYTES || found.len() == self.needed() {
@@ -371,7 +372,7 @@ impl Listing {
     fn rest(&self) -> Range {
         Range {
             key: self.next.clone().into(),
-            range_end: etcd::prefix_end(self.prefix.as_bytes()),
+            range_end: store_client::prefix_end(self.prefix.as_bytes()),
             revision: self.revision,
             ..Range::default()
         }

@@ -6,7 +6,7 @@
 
 use super::{ListOptions, Registry, key};
 use api::{Key, Kind, Object, Status};
-use etcd::prefix_end;
+use store_client::prefix_end;
 
 impl Registry {
     /// One object.

@@ -1,7 +1,7 @@
 //! Calls to the servers that users name: webhooks, at a URL or behind a Service.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use hyper::body::Incoming;
 use hyper_util::client::legacy;
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use parking_lot::Mutex;
 use serde_json::Value;
 use url::Url;
 
@@ -71,7 +72,7 @@ impl Registry {
             None => Destination::Host(host.clone(), port),
         };
         let key = (text(config, "caBundle").to_owned(), host, port);
-        let mut clients = self.shared.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.shared.clients.lock();
         if let Some((_, client)) = clients.get(&key).filter(|(to, _)| *to == destination) {
             return Ok(client.clone());
         }

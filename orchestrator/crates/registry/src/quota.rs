@@ -13,7 +13,9 @@
 //! In a namespace without quotas a write reads nothing: its transaction compares that there is none.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::commit::{Change, Outcome};
 use super::{ListOptions, Registry, codec, key};
@@ -21,7 +23,7 @@ use api::kinds::{POD, RESOURCE_QUOTA, usage};
 use api::quantity::Format;
 use api::resources::{self, ResourceList};
 use api::{Object, Quantity, Status};
-use etcd::Txn;
+use store_client::Txn;
 
 /// Rounds that a write may lose to other processes.
 const ATTEMPTS_MAX: usize = 256;
@@ -37,7 +39,7 @@ pub(super) struct QuotaNamespaces(Mutex<BTreeMap<String, NamespaceLock>>);
 
 impl QuotaNamespaces {
     fn all(&self) -> MutexGuard<'_, BTreeMap<String, NamespaceLock>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn namespace_lock(&self, namespace: &str) -> NamespaceLock {

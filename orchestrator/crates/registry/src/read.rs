@@ -4,7 +4,7 @@ use super::options::{List, ListOptions};
 use super::scan::Projection;
 use super::{Encoded, Item, Registry, codec, key};
 use api::{Key, Kind, Object, Status};
-use etcd::Entry;
+use store_client::Entry;
 
 impl Registry {
     /// One object.

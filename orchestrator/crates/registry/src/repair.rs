@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use super::{Registry, allocate, codec, key};
 use api::{Kind, Object, Status, kinds};
-use etcd::{Entry, Range, StoreError, Txn};
+use store_client::{Entry, Range, StoreError, Txn};
 
 /// Entries per read.
 const CHUNK: u16 = 500;

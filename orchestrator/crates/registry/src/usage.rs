@@ -4,9 +4,9 @@
 //! and brought up to date with the changes that the watch cache has seen since.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use jiff::Timestamp;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::cache::{LONG, Topic};
 use super::{ListOptions, Registry, key};
@@ -88,7 +88,7 @@ impl Registry {
 
 impl UsageCounts {
     fn all(&self) -> MutexGuard<'_, BTreeMap<(Key, Kind), Count>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Returns the count's total.

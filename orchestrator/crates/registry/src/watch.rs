@@ -21,7 +21,7 @@ use super::listing::Listing;
 use super::options::{ListOptions, WatchOptions};
 use super::{Item, Registry, codec, compact, convert, key, summary};
 use api::{Key, Kind, Object, Selector, Status};
-use etcd::{Entry, EventKind, StoreError, WatchEvent, WatchFrom, WatchStream};
+use store_client::{Entry, EventKind, StoreError, WatchEvent, WatchFrom, WatchStream};
 
 /// How often a watcher that asked for bookmarks gets one. Changes outside its selection must not
 /// delay them: it could not resume once its revision is compacted.
@@ -182,7 +182,7 @@ fn range(kind: &Kind, namespace: Option<&str>, selector: &Selector) -> (String, 
         Some(one) => (key::object(kind, &one), bytes::Bytes::new()),
         None => {
             let prefix = key::prefix(kind, namespace);
-            let end = etcd::prefix_end(prefix.as_bytes());
+            let end = store_client::prefix_end(prefix.as_bytes());
             (prefix, end)
         }
     }

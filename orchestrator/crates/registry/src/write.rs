@@ -19,7 +19,7 @@ use api::patch::Patch;
 use api::schema::FieldValidation;
 use api::validate::error::Causes;
 use api::{Key, Kind, Object, Status, patch, schema, validate};
-use etcd::Entry;
+use store_client::Entry;
 
 /// Attempts before a writer that keeps losing races gets a conflict. Each round has one winner, so
 /// this allows several rounds for each write that can be in flight.

@@ -5,13 +5,13 @@
 //! involves no write, such as an error or an unchanged object, is checked against the store.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{Registry, key};
 use api::{Key, Kind, Object, Status};
-use etcd::Entry;
+use store_client::Entry;
 
 /// Bytes of each of the two generations: the Leases of 5,000 nodes fit.
 const GENERATION_BYTES: usize = 6 << 20;
@@ -36,7 +36,7 @@ struct Generations {
 
 impl LastWritten {
     fn lock(&self) -> MutexGuard<'_, Generations> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Keeps a value that has no lease.

@@ -13,8 +13,8 @@ use super::domains::{Count, DomainCounts, Domains};
 use super::filter::Evicted;
 use super::fingerprint::{Fingerprint, fingerprint, of_all};
 use super::snapshot::Snapshot;
-use client::selectors::SelectorIndex;
-use client::view::{Pod, PodAffinityTerm};
+use controller_runtime::selectors::SelectorIndex;
+use controller_runtime::view::{Pod, PodAffinityTerm};
 
 /// The score that a domain gains when a pod in it has a required affinity to the incoming pod.
 const REQUIRED_WEIGHT: i64 = 1;

@@ -8,7 +8,7 @@ use super::filter::Evicted;
 use super::snapshot::Snapshot;
 use super::volumes::Storage;
 use api::Key;
-use client::view::{PersistentVolumeClaim, Pod};
+use controller_runtime::view::{PersistentVolumeClaim, Pod};
 
 /// The "resource" that a node lacks when it has reached a limit.
 pub(super) const RESOURCE: &str = "attachable-volumes";

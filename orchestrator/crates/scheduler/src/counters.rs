@@ -5,7 +5,9 @@
 
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::domains::{Count, DomainCounts, TopologyKey};
 use super::filter::{required_terms, tolerates_node};
@@ -15,7 +17,7 @@ use super::fingerprint::{
 use super::placed::{Placed, Property};
 use super::snapshot::Snapshot;
 use api::selector::{LabelSelector, Operator, Requirement, map_matches};
-use client::view::{NodeSelectorTerm, Pod, PodAffinityTerm, Toleration};
+use controller_runtime::view::{NodeSelectorTerm, Pod, PodAffinityTerm, Toleration};
 
 /// The most counters that are kept. Each pod that comes or goes is tested against all of them.
 const COUNTERS_MAX: usize = 256;
@@ -242,7 +244,7 @@ impl Counters {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Arc<Counter>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -11,7 +11,7 @@ use super::filter::CycleState;
 use super::pending::ClusterEvent;
 use super::search::Search;
 use super::snapshot::Snapshot;
-use client::view::Pod;
+use controller_runtime::view::Pod;
 
 pub use crate::deprecated::Waiting;
 #[expect(deprecated, reason = "keeps the released path")]

@@ -7,7 +7,7 @@ use crate::decide::{PendingReason, schedule_pod};
 use crate::pending::{ClusterEvent, SchedulingQueue};
 use crate::snapshot::{NodeAttributes, Requests, Snapshot, non_zero_requests};
 use api::Key;
-use client::view::Pod;
+use controller_runtime::view::Pod;
 
 // Enums are re-exported, because variants cannot be imported through a type alias.
 #[deprecated(note = "renamed to `PendingReason`")]

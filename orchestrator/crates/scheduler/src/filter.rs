@@ -16,7 +16,7 @@ use super::spread::TopologySpread;
 use super::volumes::Claims;
 use api::resources::scalar;
 use api::selector::Operator;
-use client::view::{Effect, NAME_FIELD, NodeSelectorTerm, Pod, Taint, Toleration};
+use controller_runtime::view::{Effect, NAME_FIELD, NodeSelectorTerm, Pod, Taint, Toleration};
 
 const PODS: &str = "pods";
 
@@ -115,7 +115,7 @@ impl<'a> CycleState<'a> {
 
     /// Why a node cannot run the pod; `None` if it can.
     pub(super) fn filter(&self, slot: usize, evicted: &Evicted<'_>) -> Option<Rejection> {
-        client::visits::add(1);
+        controller_runtime::visits::add(1);
         if let Some(reason) = self.filter_attributes(slot) {
             return Some(Rejection::Local(reason));
         }

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash, Hasher};
 
 use api::selector::Requirement;
-use client::view::{NodeSelectorTerm, Toleration};
+use controller_runtime::view::{NodeSelectorTerm, Toleration};
 
 pub(super) type Fingerprint = u64;
 /// A hash map that does not hash its keys a second time.

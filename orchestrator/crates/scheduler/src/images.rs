@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::fingerprint::{Fingerprint, FingerprintMap, fingerprint};
-use client::view::{Node, Pod};
+use controller_runtime::view::{Node, Pod};
 
 /// Fewer bytes than this score nothing.
 const BYTES_MIN: i64 = 23 << 20;

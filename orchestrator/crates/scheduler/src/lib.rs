@@ -46,13 +46,14 @@ mod deprecated;
 #[cfg(test)]
 mod tests;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -64,9 +65,11 @@ use self::volumes::Binding;
 use api::Object;
 use api::kinds::storage::SELECTED_NODE;
 use api::kinds::{PERSISTENT_VOLUME, POD};
-use client::condition::{Condition, set_pod_condition};
-use client::view::{Node, ObjectRef, PersistentVolume, PersistentVolumeClaim, Pod, Typed};
-use client::{Api, Cache, Change, Context, Error, Severity};
+use controller_runtime::condition::{Condition, set_pod_condition};
+use controller_runtime::view::{
+    Node, ObjectRef, PersistentVolume, PersistentVolumeClaim, Pod, Typed,
+};
+use controller_runtime::{Api, Cache, Change, Context, Error, Severity};
 use registry::Part;
 
 /// The most binds and status updates in flight.
@@ -105,7 +108,7 @@ struct Attempt {
 fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
     // A panic under the lock is a bug and is logged. The state is updated incrementally, so the
     // next event for the same pod or node corrects it.
-    state.lock().unwrap_or_else(PoisonError::into_inner)
+    state.lock()
 }
 
 impl Scheduler {

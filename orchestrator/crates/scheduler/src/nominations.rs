@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::pending::Class;
 use super::snapshot::Snapshot;
 use api::Key;
-use client::view::Pod;
+use controller_runtime::view::Pod;
 
 pub(super) struct Nomination {
     pub(super) pod: Arc<Pod>,
@@ -23,7 +23,7 @@ pub(super) struct Nomination {
 
 impl Nomination {
     fn update(&self, snapshot: &mut Snapshot, priority: i32) {
-        client::visits::add(1);
+        controller_runtime::visits::add(1);
         match self.preempts {
             _ if self.pod.priority < priority => _ = snapshot.remove_pod(&self.pod.meta.uid),
             true => snapshot.nominate(&self.pod, &self.node),

@@ -310,7 +310,7 @@ impl SchedulingQueue {
 
     /// Takes the first pod out of a class, to be tried for all. The caller gives it its new state.
     fn take_first(&mut self, class: Class, is_successor: bool) -> Option<Key> {
-        client::visits::add(1);
+        controller_runtime::visits::add(1);
         let key = self.first_of(class)?.clone();
         self.detach(&key);
         let entry = self.pods.get_mut(&key)?;

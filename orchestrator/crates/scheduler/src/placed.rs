@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use super::fingerprint::{Fingerprint, fingerprint};
 use api::selector::LabelSelector;
-use client::selectors::rarest;
-use client::view::Pod;
-use client::visits;
+use controller_runtime::selectors::rarest;
+use controller_runtime::view::Pod;
+use controller_runtime::visits;
 
 /// A bound, assumed or nominated pod.
 #[derive(Debug, Clone)]

@@ -19,7 +19,7 @@ use super::filter::{CycleState, Evicted, Rejection};
 use super::fingerprint::fingerprint;
 use super::results::ResultsByShape;
 use super::snapshot::Snapshot;
-use client::view::Pod;
+use controller_runtime::view::Pod;
 
 /// The reason in a victim's `DisruptionTarget` condition.
 pub(super) const REASON: &str = "PreemptionByScheduler";
@@ -168,7 +168,7 @@ fn lower_priority<'a>(snapshot: &'a Snapshot, slot: usize, pod: &Pod) -> Vec<&'a
         return Vec::new();
     }
     let residents = snapshot.residents[slot].values();
-    client::visits::add(residents.len());
+    controller_runtime::visits::add(residents.len());
     let mut lower_priority: Vec<_> = residents.filter(|one| one.priority < pod.priority).collect();
     lower_priority.sort_by_key(|one| importance(one));
     lower_priority

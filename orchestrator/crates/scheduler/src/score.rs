@@ -15,7 +15,7 @@
 use super::filter::CycleState;
 use super::snapshot::{Requests, Snapshot, non_zero_requests};
 use super::spread::spread_counts;
-use client::view::{Effect, Pod, Taint};
+use controller_runtime::view::{Effect, Pod, Taint};
 
 const WEIGHT_TAINTS: i64 = 3;
 const WEIGHT_AFFINITY: i64 = 2;

@@ -23,9 +23,9 @@ use super::results::Journal;
 use super::volumes::Storage;
 use api::resources::ResourceList;
 use api::{Key, Quantity};
-use client::selectors::SelectorIndex;
-pub(super) use client::view::HostPort;
-use client::view::{Node, Pod, PodDisruptionBudget, Taint};
+use controller_runtime::selectors::SelectorIndex;
+pub(super) use controller_runtime::view::HostPort;
+use controller_runtime::view::{Node, Pod, PodDisruptionBudget, Taint};
 
 #[expect(deprecated, reason = "keeps the released path")]
 pub use crate::deprecated::{Traits, scored};
@@ -344,7 +344,7 @@ impl Snapshot {
     }
 
     fn count_in_domains(&mut self, Placed { pod, slot, is_nominated }: &Placed, sign: i64) {
-        client::visits::add(1);
+        controller_runtime::visits::add(1);
         let more = Count::new(sign, *is_nominated);
         self.counters.add(self, *slot, Some(pod), more);
         self.terms.add(&self.domains, *slot, pod, more, self.journal.generation());
@@ -392,7 +392,7 @@ impl Snapshot {
 
     /// Slots of the nodes that exist.
     pub fn nodes(&self) -> impl Iterator<Item = usize> + '_ {
-        client::visits::add(self.names.len());
+        controller_runtime::visits::add(self.names.len());
         (0..self.names.len()).filter(|&slot| self.alive[slot])
     }
 }

@@ -8,7 +8,7 @@ use super::domains::NODE;
 use super::filter::Evicted;
 use super::fingerprint::{Fingerprint, fingerprint, of_all};
 use super::snapshot::Snapshot;
-use client::view::{Node, Pod, TopologySpreadConstraint};
+use controller_runtime::view::{Node, Pod, TopologySpreadConstraint};
 
 /// The `maxSkew` of upstream's default constraints.
 const NODE_SKEW: i64 = 3;

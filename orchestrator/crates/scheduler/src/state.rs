@@ -19,8 +19,8 @@ use super::search::Search;
 use super::snapshot::Snapshot;
 use super::volumes::Binding;
 use api::Key;
-use client::Change;
-use client::view::{
+use controller_runtime::Change;
+use controller_runtime::view::{
     Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, PodDisruptionBudget,
     VolumeAttachment,
 };

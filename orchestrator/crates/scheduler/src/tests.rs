@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::decide::{PendingReason, schedule_pod};
 use super::pending::ClusterEvent;
 use super::snapshot::Snapshot;
-use client::view::{Node, Pod};
+use controller_runtime::view::{Node, Pod};
 
 const HOSTNAME: &str = "kubernetes.io/hostname";
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use api::selector::{Operator, Requirement};
 use api::{Key, Quantity};
-use client::view::{NodeSelectorTerm, PersistentVolume, PersistentVolumeClaim};
+use controller_runtime::view::{NodeSelectorTerm, PersistentVolume, PersistentVolumeClaim};
 
 type Volume = Arc<PersistentVolume>;
 
@@ -99,7 +99,7 @@ impl VolumeIndex {
             .range(start_of(pool.clone())..)
             .take_while(move |((other, _), _)| *other == pool)
             .map(|((_, rank), volume)| (rank, volume))
-            .inspect(|_| client::visits::add(1))
+            .inspect(|_| controller_runtime::visits::add(1))
     }
 }
 

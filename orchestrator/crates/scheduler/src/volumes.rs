@@ -11,7 +11,7 @@ use super::placed::Property;
 use super::snapshot::Snapshot;
 use super::volume_index::VolumeIndex;
 use api::Key;
-use client::view::{
+use controller_runtime::view::{
     ClaimUse, CsiNode, PersistentVolume, PersistentVolumeClaim, Pod, StorageClass, VolumeAttachment,
 };
 

@@ -18,10 +18,10 @@ use crate::template::NETWORKS;
 use api::kinds::certificates::request::NODE_CLIENT_SIGNER;
 use api::validate::error::{list, text};
 use api::{Object, bytes, user, x509};
-use apiclient::{Client, Error, JSON, Options, escape};
-use client::Backend;
-use client::view::Node;
+use controller_runtime::Backend;
+use controller_runtime::view::Node;
 use tasks::Tasks;
+use user_client::{Client, Error, JSON, Options, escape};
 
 const LABEL: &str = Node::SIMULATED_LABEL;
 const NODES: &str = "/api/v1/nodes";
@@ -40,7 +40,7 @@ pub(crate) struct Admin {
     server: String,
     /// In PEM.
     authority: String,
-    connections: rest::Group,
+    connections: component_client::Group,
 }
 
 impl Admin {
@@ -58,7 +58,7 @@ impl Admin {
             prefix: prefix.to_owned(),
             server: format!("{}:{}", url.host().unwrap_or_default(), url.port_u16().unwrap_or(443)),
             authority: roots.iter().map(|root| x509::to_pem("CERTIFICATE", root)).collect(),
-            connections: rest::Group::default(),
+            connections: component_client::Group::default(),
         })
     }
 
@@ -110,9 +110,9 @@ impl Admin {
         subject.push(DnType::CommonName, format!("{}{}", user::NODE_PREFIX, node.name()));
         subject.push(DnType::OrganizationName, user::NODES);
         let certificate = self.issue(node, &params.serialize_request(&key)?.pem()?).await?;
-        let tls = rest::tls(&self.authority, &certificate, &key.serialize_pem())?;
+        let tls = component_client::tls(&self.authority, &certificate, &key.serialize_pem())?;
         let servers = vec![self.server.clone()];
-        Ok(Backend::api(rest::Client::in_group(&self.connections, servers, tls, tasks)))
+        Ok(Backend::api(component_client::Client::in_group(&self.connections, servers, tls, tasks)))
     }
 
     /// Makes a CertificateSigningRequest, approves it, and deletes it once it is signed.

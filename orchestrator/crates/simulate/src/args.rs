@@ -2,7 +2,7 @@
 
 use api::Quantity;
 use api::validate::names;
-use client::view::{Effect, Node, Taint};
+use controller_runtime::view::{Effect, Node, Taint};
 
 const AFTER_HELP: &str = "\
 Each node has its own certificate, connection, Lease and watches. Its pods become Running and Ready at
@@ -61,7 +61,7 @@ pub struct Args {
     #[arg(long, conflicts_with = "nodes")]
     remove: bool,
     #[command(flatten)]
-    pub(crate) connection: apiclient::Options,
+    pub(crate) connection: user_client::Options,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]

@@ -24,7 +24,7 @@ use tokio::sync::Semaphore;
 use admin::Admin;
 use args::Accept;
 pub use args::Args;
-use client::view::Node;
+use controller_runtime::view::Node;
 use node::SimulatedNode;
 use progress::{Progress, print};
 use tasks::Tasks;

@@ -9,9 +9,9 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::{Simulation, pods};
 use api::kinds::NODE;
 use api::{Key, Object, Status};
-use client::Backend;
-use client::backend::{Record, Scope};
-use client::node_lease::{HEARTBEAT, NodeLease, STATUS_EVERY};
+use controller_runtime::Backend;
+use controller_runtime::backend::{Record, Scope};
+use controller_runtime::node_lease::{HEARTBEAT, NodeLease, STATUS_EVERY};
 use registry::{Actor, Part};
 
 /// The pause after a failed write.

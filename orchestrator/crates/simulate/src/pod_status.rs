@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 use api::validate::error::text;
 use api::{Object, time};
-use client::condition::{Condition, set_pod_condition};
-use client::view::Node;
+use controller_runtime::condition::{Condition, set_pod_condition};
+use controller_runtime::view::Node;
 
 /// The reason of a pod that has come to a simulated node without asking for one.
 const REFUSED: &str = "NodeIsSimulated";

@@ -13,8 +13,8 @@ use crate::node::{RETRY, SimulatedNode};
 use crate::pod_status::{Host, Phase, Step, has_ended};
 use api::kinds::POD;
 use api::{Key, Object, Status};
-use client::api::uid_precondition;
-use client::node_pods::{self, Change};
+use controller_runtime::api::uid_precondition;
+use controller_runtime::node_pods::{self, Change};
 use registry::Part;
 
 /// Looks after the node's pods, one write at a time, until it is dropped.

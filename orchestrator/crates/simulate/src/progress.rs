@@ -2,9 +2,9 @@
 
 use std::io::Write as _;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 const PERIOD: Duration = Duration::from_secs(1);
@@ -26,7 +26,7 @@ pub(crate) struct Progress {
 
 impl Progress {
     pub(crate) fn failed(&self, error: String) {
-        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failures = self.failures.lock();
         *failures = (failures.0 + 1, error);
     }
 
@@ -45,7 +45,7 @@ impl Progress {
                      pods: {running} running, {started} started"
                 ));
             }
-            let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut failures = self.failures.lock();
             if let (count @ 1.., last) = std::mem::take(&mut *failures) {
                 print(&format!("{seconds:>5} s  retrying {count} failed requests; {last}"));
             }

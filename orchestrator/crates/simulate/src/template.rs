@@ -14,8 +14,8 @@ use crate::Args;
 use api::kinds::NODE;
 use api::object::escape;
 use api::{Key, Object, time};
-use client::condition::{Condition, set_condition};
-use client::view::{Node, Taint};
+use controller_runtime::condition::{Condition, set_condition};
+use controller_runtime::view::{Node, Taint};
 
 /// The first byte of a simulation's addresses.
 pub(crate) const NETWORKS: RangeInclusive<u8> = 240..=254;

@@ -6,7 +6,7 @@
 //! behind.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures_util::stream::BoxStream;
 use futures_util::{Sink, StreamExt as _};
@@ -18,6 +18,7 @@ use http::request::Parts;
 use http::{Response, StatusCode};
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt as _;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
@@ -66,7 +67,7 @@ pub struct UpgradeSlot(Arc<Mutex<Option<Job>>>);
 impl UpgradeSlot {
     /// Runs the job that the last request stored, if any.
     pub async fn run(&self) {
-        let job = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let job = self.0.lock().take();
         if let Some(job) = job {
             job.await;
         }
@@ -154,7 +155,7 @@ impl Upgrade {
                 Err(error) => logging::debug!(%error, "a client left before its stream began"),
             }
         });
-        *self.upgrade_slot.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(job);
+        *self.upgrade_slot.0.lock() = Some(job);
     }
 
     /// Accepts a WebSocket with the sub-protocol `chosen` (empty: none), and runs `job` on it.

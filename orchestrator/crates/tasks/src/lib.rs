@@ -7,11 +7,12 @@
 
 use std::fmt::Display;
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, TryFutureExt as _};
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -143,8 +144,8 @@ impl Tasks {
         self.token.cancel();
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Option<Failure>> {
-        self.first_failure.lock().expect("no code panics while it holds this lock")
+    fn lock(&self) -> parking_lot::MutexGuard<'_, Option<Failure>> {
+        self.first_failure.lock()
     }
 }
 

@@ -41,7 +41,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Keeps a tunnel to each of the client's servers, as they come and go, until `stop`.
 #[tasks::boxed]
 pub async fn run(
-    client: rest::Client,
+    client: component_client::Client,
     targets: Targets,
     stop: CancellationToken,
 ) -> Result<(), Infallible> {
@@ -66,7 +66,7 @@ pub async fn run(
 }
 
 struct Node {
-    client: rest::Client,
+    client: component_client::Client,
     targets: Targets,
 }
 
@@ -113,7 +113,7 @@ impl Node {
         let upgrading = async move {
             let response = sender.send_request(request).await?;
             if response.status() != StatusCode::SWITCHING_PROTOCOLS {
-                rest::read_json(response).await?;
+                component_client::read_json(response).await?;
                 anyhow::bail!("the server does not upgrade the connection");
             }
             ensure!(response.headers().get(UPGRADE).is_some_and(|to| to == PROTOCOL));

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use super::cluster::Setup;
 use super::config::absolute;
-use client::Context;
+use controller_runtime::Context;
 use tasks::Tasks;
 
 /// Where the manifests are.

@@ -13,9 +13,9 @@ use super::members::{LocalMember, Waiting};
 use super::monitoring::MetricsOptions;
 use super::record::StoreAccess;
 use crate::args;
-use etcd::{Range, Store, StoreError, Tls, WatchFrom};
 use pki::{Pki, Role};
 use store::config::{PeerRules, PeerTlsConfig, TlsConfig, Url};
+use store_client::{Range, Store, StoreError, Tls, WatchFrom};
 
 /// How long a remote store may take to answer for the first time.
 const REACH_TIMEOUT: Duration = Duration::from_secs(10);

@@ -27,13 +27,13 @@ use super::signals::{ShutdownMode, Signals};
 use super::{federating, host, monitoring, vip};
 use api::{Key, user};
 use apiserver::{Pem, StaticToken};
-use client::view::{Namespace, View};
-use client::{Cache, Context};
-use etcd::Store;
+use controller_runtime::view::{Namespace, View};
+use controller_runtime::{Cache, Context};
 use join::{Membership, Transport};
 use kubelet::ShutdownHandle;
 use pki::{Identity, Pki, Role};
 use registry::{Actor, Registry};
+use store_client::Store;
 use tasks::Tasks;
 
 /// How long a stage may take to stop.

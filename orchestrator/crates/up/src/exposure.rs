@@ -9,8 +9,8 @@ use tokio::sync::{Notify, oneshot};
 
 use super::cluster::Setup;
 use crate::args;
-use client::Context;
-use client::view::Node;
+use controller_runtime::Context;
+use controller_runtime::view::Node;
 use tasks::Tasks;
 
 const RETRY: Duration = Duration::from_secs(1);

@@ -14,13 +14,13 @@ use super::cluster::{Setup, wait_until};
 use super::config::Config;
 use super::record::Record;
 use api::Key;
-use client::Context;
-use client::view::Namespace;
-use etcd::{Range, Store, Txn};
+use controller_runtime::Context;
+use controller_runtime::view::Namespace;
 use federation::Api;
 use federation::agent::PodNetwork;
 use federation::names::SYSTEM_NAMESPACE;
 use join::Transport;
+use store_client::{Range, Store, Txn};
 use tasks::Tasks;
 
 /// Exists in the store of a hub.

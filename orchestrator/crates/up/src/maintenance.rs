@@ -17,7 +17,7 @@ use super::data_dir::{self, DataDir};
 use super::members::{Remembered, Standing};
 use super::record::Record;
 use super::{args, backend, root, snapshot};
-use etcd::Store;
+use store_client::Store;
 
 /// The embedded store, in the data directory.
 pub(super) const STORE: &str = "store";

@@ -5,8 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 
 use super::cluster::{Cluster, Setup, changes};
 use api::Key;
-use client::view::discovery::EndpointSlice;
-use client::{Cache, Context};
+use controller_runtime::view::discovery::EndpointSlice;
+use controller_runtime::{Cache, Context};
 
 /// Keeps the tunnels, with the certificate of the master's kubelet, which listens at `port`.
 pub(super) fn start(
@@ -16,8 +16,8 @@ pub(super) fn start(
     port: u16,
 ) -> anyhow::Result<()> {
     let identity = setup.pki.identity(pki::Role::Kubelet)?;
-    let tls = rest::tls(&setup.pki.ca_pem, &identity.cert_pem, &identity.key_pem)?;
-    let client = rest::Client::new(Vec::new(), tls, edge);
+    let tls = component_client::tls(&setup.pki.ca_pem, &identity.cert_pem, &identity.key_pem)?;
+    let client = component_client::Client::new(Vec::new(), tls, edge);
     let targets = tunnel::Targets {
         node: setup.config.node_name.clone(),
         kubelet: SocketAddr::new(setup.node_ip, port),

@@ -10,7 +10,7 @@ use crate::ranges::Ranges;
 use api::Quantity;
 use api::resources::ResourceList;
 use api::validate::names;
-use client::view::{Effect, Taint};
+use controller_runtime::view::{Effect, Taint};
 use kubelet::NodeOptions;
 use kubelet::eviction::{Amount, Policy, Signal};
 

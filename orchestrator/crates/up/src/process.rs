@@ -24,11 +24,11 @@ use super::{
     shared_keys, stall,
 };
 use api::Cidr;
-use etcd::Store;
 use join::Membership;
 use kubeconfig::{Caller, Entry};
 use kubelet::RunningPods;
 use pki::{Pki, Role};
+use store_client::Store;
 
 /// Between two attempts to reach the store, or to get a place in it.
 const STORE_RETRY: Duration = Duration::from_secs(1);

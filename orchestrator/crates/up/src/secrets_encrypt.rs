@@ -13,7 +13,7 @@ use super::maintenance::{self, PKI, Target};
 use super::progress::Progress;
 use super::shared_keys::{self, Change};
 use backup::encryption::{Census, Form, KeyFile, Keys, Values};
-use etcd::{Store, Txn};
+use store_client::{Store, Txn};
 
 /// Encryption at rest, for `up`.
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -63,7 +63,7 @@ fn encrypted_prefixes() -> Vec<String> {
 }
 
 fn encrypting(store: &Store, keys: KeyFile) -> Store {
-    let keys: Arc<dyn etcd::Transformer> = Arc::new(keys);
+    let keys: Arc<dyn store_client::Transformer> = Arc::new(keys);
     let add = |store: Store, prefix| store.with_transformer(prefix, Arc::clone(&keys));
     encrypted_prefixes().into_iter().fold(store.clone(), add)
 }

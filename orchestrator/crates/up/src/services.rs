@@ -4,7 +4,7 @@ use super::cluster::Cluster;
 use super::monitoring::{DNS, PROXY};
 use super::node::{NodeSetup, dns_config, proxy_config};
 use super::ranges::Ranges;
-use client::Context;
+use controller_runtime::Context;
 use join::{Membership, Role, Transport};
 
 /// Starts both, and on a master the candidate that publishes `kube-dns`.

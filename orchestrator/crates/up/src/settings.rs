@@ -25,11 +25,11 @@ use super::network::ResolverOptions;
 use super::options::UpOptions;
 use super::ranges::Ranges;
 use apiserver::Pem;
-use etcd::{Range, Store};
 use join::version::{self, Version};
 use join::{Membership, Settings, Transport};
 use pki::{Names, Pki, Role};
 use registry::key;
+use store_client::{Range, Store};
 
 const RETRY: Duration = Duration::from_secs(1);
 

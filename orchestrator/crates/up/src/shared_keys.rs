@@ -15,8 +15,8 @@ use super::backend::changed;
 use super::maintenance;
 use super::secrets_encrypt::key_file;
 use backup::encryption::{Form, KeyFile, Keys};
-use etcd::{Entry, Range, Store, Txn};
 use registry::key::ACTIVE_ENCRYPTION_KEY;
+use store_client::{Entry, Range, Store, Txn};
 
 const RETRY: Duration = Duration::from_secs(1);
 

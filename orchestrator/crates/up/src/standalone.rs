@@ -22,11 +22,11 @@ use super::signals::{ShutdownMode, Signals};
 use super::{backend, cluster, host, node_name};
 use crate::args;
 use anyhow::Context as _;
-use client::Context;
-use etcd::Store;
+use controller_runtime::Context;
 use kubelet::ShutdownHandle;
 use pki::Pki;
 use registry::Registry;
+use store_client::Store;
 use tasks::Tasks;
 
 /// Where a store of ours listens unless told otherwise.

@@ -18,9 +18,9 @@ use rtnetlink::packet_route::address::{AddressAttribute, CacheInfo};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use client::election::Election;
-use etcd::Store;
+use controller_runtime::election::Election;
 use join::Settings;
+use store_client::Store;
 
 /// Ends the label of the address, as in `eth0:vip`. It is none of the machine's own.
 pub(super) const LABEL: &str = ":vip";

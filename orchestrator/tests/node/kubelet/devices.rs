@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::process::Command;
 
+use kubelet::shim::Shim;
 use nix::libc;
-use orchestrator::kubelet::shim::Shim;
-use orchestrator::registry::Part;
+use registry::Part;
 use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
 
 use super::*;

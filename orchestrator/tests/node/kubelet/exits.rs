@@ -1,9 +1,9 @@
 //! A container that has exited is not published as running or ready.
 
+use kubelet::shim::Shim;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use orchestrator::kubelet::shim::Shim;
-use orchestrator::registry::{Event, Part, Watch, WatchOptions};
+use registry::{Event, Part, Watch, WatchOptions};
 
 use super::*;
 

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use api::kinds::{EVENT, SECRET};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use orchestrator::api::kinds::{EVENT, SECRET};
-use orchestrator::kubelet::images::{ImageStore, Reference};
-use orchestrator::registry::ListOptions;
+use kubelet::images::{ImageStore, Reference};
+use registry::ListOptions;
 use sha2::{Digest, Sha256};
 
 use super::*;

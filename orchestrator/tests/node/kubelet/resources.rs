@@ -1,6 +1,6 @@
 //! Usage and limits of a running pod: in cgroups of either version, and on disk.
 
-use orchestrator::registry::Part;
+use registry::Part;
 
 use super::*;
 

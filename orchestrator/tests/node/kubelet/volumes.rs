@@ -2,12 +2,12 @@
 //!
 //! The tests look with a container's own eyes, through `/proc/<pid>/root`.
 
+use api::Kind;
+use api::kinds::{EVENT, SECRET, SERVICE};
+use kubelet::images::ImageStore;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns, unshare};
-use orchestrator::api::Kind;
-use orchestrator::api::kinds::{EVENT, SECRET, SERVICE};
-use orchestrator::kubelet::images::ImageStore;
-use orchestrator::registry::{ListOptions, Part};
+use registry::{ListOptions, Part};
 
 use super::*;
 

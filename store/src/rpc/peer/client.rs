@@ -6,12 +6,13 @@
 
 use std::collections::HashMap;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
+use parking_lot::Mutex;
 use proto::peer as pb;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
@@ -117,7 +118,7 @@ impl PeerClient {
         to: &PeerAddress,
         act: impl FnOnce(&mut Remote) -> T,
     ) -> Result<T, Unreachable> {
-        let mut remotes = self.0.remotes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut remotes = self.0.remotes.lock();
         let remote = match remotes.entry(to.id) {
             std::collections::hash_map::Entry::Occupied(remote) if remote.get().urls == to.urls => {
                 remote.into_mut()
@@ -187,7 +188,7 @@ impl PeerClient {
 
     /// Records the result of a call, unless the peer's URLs have changed since it began.
     fn if_current(&self, to: &PeerAddress, record: impl FnOnce(&mut Remote)) {
-        let mut remotes = self.0.remotes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut remotes = self.0.remotes.lock();
         if let Some(remote) = remotes.get_mut(&to.id).filter(|remote| remote.urls == to.urls) {
             record(remote);
         }
@@ -262,7 +263,7 @@ impl PeerClient {
 
     /// The statistics of a call's sender. None are kept for unknown senders.
     pub(in crate::rpc) fn stats_of_sender(&self, headers: &http::HeaderMap) -> Arc<PeerStats> {
-        let remotes = self.0.remotes.lock().unwrap_or_else(PoisonError::into_inner);
+        let remotes = self.0.remotes.lock();
         let remote = super::sender(headers).and_then(|id| remotes.get(&id));
         remote.map(|remote| Arc::clone(&remote.stats)).unwrap_or_default()
     }
@@ -301,7 +302,7 @@ impl PeerClient {
 
     /// Closes the connections to members that are gone, and forgets their incarnations.
     pub(crate) fn forget(&self, is_gone: impl Fn(u64) -> bool) {
-        self.0.remotes.lock().unwrap_or_else(PoisonError::into_inner).retain(|id, _| !is_gone(*id));
+        self.0.remotes.lock().retain(|id, _| !is_gone(*id));
         self.history().forget(is_gone);
     }
 

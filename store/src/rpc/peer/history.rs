@@ -18,10 +18,11 @@
 mod record;
 
 use std::collections::BTreeMap;
+use std::sync::Weak;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Mutex, PoisonError, Weak};
 
 use http::HeaderMap;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 pub(crate) use self::record::HistoryRecord;
@@ -82,7 +83,7 @@ impl History {
 
     /// Writes the record. Blocks.
     pub(crate) fn save(&self) -> Result<(), Fault> {
-        let disk = self.disk.lock().unwrap_or_else(PoisonError::into_inner);
+        let disk = self.disk.lock();
         let record = self.record.borrow().clone();
         disk.as_ref().and_then(Weak::upgrade).map_or(Ok(()), |disk| record.write(&*disk))
     }

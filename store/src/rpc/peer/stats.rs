@@ -1,10 +1,11 @@
 //! Statistics per peer: traffic, failures, round-trip times and versions.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::body::Body;
 
@@ -50,11 +51,11 @@ impl PeerStats {
 
     /// The versions that the peer last reported.
     pub(crate) fn versions(&self) -> Option<Versions> {
-        *self.versions.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.versions.lock()
     }
 
     pub(super) fn set_versions(&self, versions: Versions) {
-        *self.versions.lock().unwrap_or_else(PoisonError::into_inner) = Some(versions);
+        *self.versions.lock() = Some(versions);
     }
 
     /// Adds the bytes of a body to a counter, as they pass.

@@ -4,9 +4,10 @@
 //! obtains the decision and evaluates again.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use kube_cel::cel::objects::Opaque;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::eval::STEP;
 use super::{Error, Evaluator, Outcome, Value, value};
@@ -53,7 +54,7 @@ impl Authorizer {
     }
 
     fn checks(&self) -> MutexGuard<'_, BTreeMap<Check, Option<(bool, String)>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -4,12 +4,13 @@ mod policy;
 
 use std::io::Write;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Response};
 use http_body_util::BodyExt as _;
 use jiff::Timestamp;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use self::policy::{AuditConfig, Level, Policy, Stage};
@@ -202,7 +203,7 @@ impl AuditRecord {
             self.event["annotations"][key] = value.into();
         }
         let line = format!("{}\n", self.event);
-        let mut log = self.audit.log.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut log = self.audit.log.lock();
         if let Err(error) = log.write_all(line.as_bytes()) {
             logging::error!(%error, "an audit event cannot be written");
         }

@@ -9,7 +9,7 @@ use api::rbac::{self, Attributes, Rule};
 use api::status::quoted;
 use api::user::MASTERS;
 use api::{Object, Status};
-use client::view::rbac::{ClusterRole, RoleBinding};
+use controller_runtime::view::rbac::{ClusterRole, RoleBinding};
 use registry::{Actor, Attempt, Validator};
 
 /// The fields that a garbage collector writes; changing them grants nothing.

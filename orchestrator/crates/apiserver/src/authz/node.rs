@@ -11,9 +11,9 @@ use api::kinds::{PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM, mirror_pod};
 use api::rbac::Attributes;
 use api::validate::error::text;
 use api::{Key, Object, Status};
-use client::references::{self, Reference};
-use etcd::Range;
+use controller_runtime::references::{self, Reference};
 use registry::{codec, key};
+use store_client::Range;
 
 pub(super) const LEASE_NAMESPACE: &str = "kube-node-lease";
 

@@ -3,15 +3,17 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::CATCH_UP;
 use super::node_traffic::{as_v4, parse_ip};
 use api::kinds::NODE;
 use api::validate::error::text;
 use api::{Cidr, Key, Status};
-use client::view::Node;
-use client::{Cache, Context};
+use controller_runtime::view::Node;
+use controller_runtime::{Cache, Context};
 
 /// Follows the Nodes from the first time that a machine joins or declares an address.
 pub(crate) struct NodeAddresses {
@@ -71,7 +73,7 @@ impl NodeAddresses {
 }
 
 fn lock(index: &Mutex<Index>) -> MutexGuard<'_, Index> {
-    index.lock().unwrap_or_else(PoisonError::into_inner)
+    index.lock()
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

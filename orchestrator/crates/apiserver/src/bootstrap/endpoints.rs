@@ -14,9 +14,9 @@ use tokio::time::{sleep, timeout};
 use super::{NAMESPACE, RETRY, SERVICE};
 use api::kinds::{ENDPOINT_SLICE, ENDPOINTS, endpoints};
 use api::{Key, Kind, Object, Status};
-use etcd::{Range, StoreError, Txn, WatchFrom, prefix_end};
 use registry::codec::store_error;
 use registry::{Actor, Part, Registry, WriteOptions, key};
+use store_client::{Range, StoreError, Txn, WatchFrom, prefix_end};
 
 /// Without a quorum a server cannot leave; its lease then ends by itself.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -115,7 +115,8 @@ impl<'a> Endpoint<'a> {
             return Ok(vec![if machines > 1 { self.address } else { self.local }]);
         }
         servers.sort_by_key(|server| server.create_revision);
-        let address = |server: &etcd::Entry| str::from_utf8(&server.value).ok()?.parse().ok();
+        let address =
+            |server: &store_client::Entry| str::from_utf8(&server.value).ok()?.parse().ok();
         Ok(servers.iter().filter_map(address).collect())
     }
 

@@ -7,8 +7,8 @@ use futures_util::StreamExt as _;
 use serde_json::json;
 
 use api::{Object, Status, rbac};
-use client::api::uid_precondition;
-use client::view::rbac::ClusterRole;
+use controller_runtime::api::uid_precondition;
+use controller_runtime::view::rbac::ClusterRole;
 use registry::{Actor, Part, Registry, WriteOptions};
 
 /// Made by `make_policy.py`.

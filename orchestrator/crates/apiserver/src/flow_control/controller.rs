@@ -13,7 +13,7 @@ use super::objects::{self, Write};
 use api::kinds::flow_control::bootstrap::is_mandatory;
 use api::kinds::{FLOW_SCHEMA, PRIORITY_LEVEL_CONFIGURATION};
 use api::{Kind, Object, Status};
-use client::api::uid_precondition;
+use controller_runtime::api::uid_precondition;
 use registry::{Actor, ListOptions, Part, Registry, WatchOptions, WriteOptions};
 
 const BORROWING_PERIOD: Duration = Duration::from_secs(10);

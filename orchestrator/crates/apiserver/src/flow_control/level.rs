@@ -1,9 +1,10 @@
 //! A priority level at work: its queue set with a lock and a clock, and the seats of requests.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, timeout};
 
 use super::borrowing::Claim;
@@ -72,7 +73,7 @@ impl Level {
 
     /// The state, advanced to the present.
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         state.queue_set.advance(self.created.elapsed().as_secs_f64());
         state
     }

@@ -25,8 +25,10 @@ mod dump;
 mod tests;
 
 use std::hash::{BuildHasher as _, RandomState};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use self::config::{Config, Schema};
 use self::level::{Entry, Phase, Seat};
@@ -123,10 +125,10 @@ impl FlowControl {
     }
 
     fn config(&self) -> RwLockReadGuard<'_, Config> {
-        self.config.read().unwrap_or_else(PoisonError::into_inner)
+        self.config.read()
     }
 
     fn config_mut(&self) -> RwLockWriteGuard<'_, Config> {
-        self.config.write().unwrap_or_else(PoisonError::into_inner)
+        self.config.write()
     }
 }

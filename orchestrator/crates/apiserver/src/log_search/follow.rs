@@ -4,12 +4,13 @@
 //! after the last one that it has sent.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, SelectAll};
 use futures_util::{FutureExt as _, StreamExt as _};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
 use super::node::{self, Merged, Replies};
@@ -145,7 +146,7 @@ impl Follow {
             let connect = async move {
                 let merged = Mutex::new(Merged::new(&server, &query));
                 let answer = node::ask(&server, &name, &query, &merged).await;
-                let merged = merged.into_inner().unwrap_or_else(PoisonError::into_inner);
+                let merged = merged.into_inner();
                 let connected =
                     |(problem, rest)| Event::Connected(Box::new((merged, problem, rest)));
                 (name, answer.map_or_else(Event::Lost, connected))

@@ -9,7 +9,7 @@ mod node;
 mod query;
 mod render;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,6 +19,7 @@ use http::{Method, Response, StatusCode};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
 use jiff::Timestamp;
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -147,7 +148,7 @@ async fn ask_all(server: &Server, query: &Query) -> Result<(Merged, Vec<Answer>)
     let asked = stream::iter(nodes(server, query).await?).map(ask).buffer_unordered(AT_ONCE);
     let mut answers: Vec<Answer> = asked.boxed().collect().await;
     answers.sort_by(|one, other| one.0.cmp(&other.0));
-    Ok((merged.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner), answers))
+    Ok((merged.into_inner(), answers))
 }
 
 /// The nodes that may have matches. A pod's name alone may have been on any.

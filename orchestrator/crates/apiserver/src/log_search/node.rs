@@ -1,11 +1,11 @@
 //! One kubelet's part of a search.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
+use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use crate::backend::Backend;
@@ -63,7 +63,7 @@ pub(super) async fn ask(
     let mut replies = Replies { node: node.to_owned(), body, unread: Bytes::new(), budget };
     loop {
         let (reply, _memory) = replies.next().await?;
-        let mut merged = merged.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut merged = merged.lock();
         match reply {
             // A kubelet of an earlier release knows only the time at which a page ends.
             Reply::Match(one) if !query.reaches(one.key(&one.line)) => {}

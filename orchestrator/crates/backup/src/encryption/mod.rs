@@ -24,14 +24,15 @@ mod keys;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::{fs, io};
 
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 pub use self::keys::{Form, Keys};
-use etcd::{Entry, Range, Store, Transformer, Txn};
+use store_client::{Entry, Range, Store, Transformer, Txn};
 
 const FILE: &str = "encryption-config.json";
 const MARKER: &str = "encryption-pending";
@@ -65,7 +66,7 @@ impl KeyFile {
     /// mistake must not switch encryption off.
     pub fn load(&self) -> anyhow::Result<Arc<Keys>> {
         let unusable = || format!("cannot use {}", self.path.display());
-        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut loaded = self.loaded.lock();
         match fs::read(&self.path) {
             Ok(text) if text == loaded.0 && !text.is_empty() => {}
             Ok(text) => {
@@ -146,7 +147,7 @@ impl KeyFile {
 
     /// `None` for a foreign value.
     fn decrypt(&self, key: &[u8], stored: &Bytes) -> anyhow::Result<Option<Bytes>> {
-        let known = Arc::clone(&self.loaded.lock().unwrap_or_else(PoisonError::into_inner).1);
+        let known = Arc::clone(&self.loaded.lock().1);
         let with_file = |_| {
             let mut keys = self.load()?;
             if let Form::AesGcm(name) = Form::of(stored)

@@ -9,9 +9,10 @@ mod replicas;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -25,11 +26,13 @@ use api::kinds::{HORIZONTAL_POD_AUTOSCALER as AUTOSCALER, POD};
 use api::selector::LabelSelector;
 use api::validate::error::text;
 use api::{Key, Kind, Object, Status, time};
-use client::condition::{Condition, set_condition};
-use client::selectors::SelectorIndex;
-use client::view::discovery::hash;
-use client::view::{ObjectRef, Pod};
-use client::{AnyCache, Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
+use controller_runtime::condition::{Condition, set_condition};
+use controller_runtime::selectors::SelectorIndex;
+use controller_runtime::view::discovery::hash;
+use controller_runtime::view::{ObjectRef, Pod};
+use controller_runtime::{
+    AnyCache, Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue,
+};
 use registry::Part;
 
 const PERIOD: Duration = Duration::from_secs(15);
@@ -72,11 +75,11 @@ impl AutoscalerController {
     }
 
     fn selectors(&self) -> MutexGuard<'_, SelectorIndex<Key>> {
-        self.selectors.lock().unwrap_or_else(PoisonError::into_inner)
+        self.selectors.lock()
     }
 
     fn states(&self) -> MutexGuard<'_, BTreeMap<Key, AutoscalerState>> {
-        self.states.lock().unwrap_or_else(PoisonError::into_inner)
+        self.states.lock()
     }
 }
 

@@ -12,7 +12,7 @@ use crate::count;
 use api::resources::PodResources;
 use api::validate::error::text;
 use api::{Object, Quantity};
-use client::view::Pod;
+use controller_runtime::view::Pod;
 
 /// For this long after a pod starts, its CPU usage from before it was ready is ignored.
 const CPU_INITIALIZATION: SignedDuration = SignedDuration::from_mins(5);

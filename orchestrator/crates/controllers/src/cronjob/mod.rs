@@ -8,9 +8,10 @@ mod plan;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use jiff::Timestamp;
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 
 use self::plan::{Plan, ScheduleEdit, zone};
@@ -18,10 +19,10 @@ use super::{enqueue_object, enqueue_owner};
 use api::kinds::{CRON_JOB, JOB};
 use api::lifecycle::Propagation;
 use api::{Key, Object, time};
-use client::api::uid_precondition;
-use client::selectors::Selecting;
-use client::view::{CronJob, CronJobStatus, Index, Job, ObjectRef, Reference};
-use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
+use controller_runtime::api::uid_precondition;
+use controller_runtime::selectors::Selecting;
+use controller_runtime::view::{CronJob, CronJobStatus, Index, Job, ObjectRef, Reference};
+use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use registry::Part;
 
 /// A Job's annotation with its scheduled time, in the CronJob's time zone.
@@ -48,7 +49,7 @@ impl CronJobController {
     }
 
     fn edits(&self) -> MutexGuard<'_, BTreeMap<Key, ScheduleEdit>> {
-        self.edits.lock().unwrap_or_else(PoisonError::into_inner)
+        self.edits.lock()
     }
 
     /// The UIDs in `status.active` whose Jobs no longer exist. Reads the store, because a stale

@@ -8,8 +8,8 @@ use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 
 use api::schedule::{self, Schedule};
-use client::Severity;
-use client::view::{CronJob, CronJobStatus, Job, Reference};
+use controller_runtime::Severity;
+use controller_runtime::view::{CronJob, CronJobStatus, Job, Reference};
 
 /// More missed schedules than this suggest clock skew or a long controller outage.
 const MISSED_MANY: i64 = 100;

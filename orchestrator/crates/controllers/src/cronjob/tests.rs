@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::plan::{self, Plan, ScheduleEdit};
 use super::{SCHEDULED_TIMESTAMP, fill_status, job_for};
 use api::{Object, time};
-use client::view::{CronJob, Job, ObjectRef, Reference};
+use controller_runtime::view::{CronJob, Job, ObjectRef, Reference};
 
 /// A CronJob, its Jobs, and a clock.
 struct World {

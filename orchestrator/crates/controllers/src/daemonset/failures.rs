@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 
-use client::view::Meta;
+use controller_runtime::view::Meta;
 
 const BACKOFF_INITIAL: SignedDuration = SignedDuration::from_secs(1);
 const BACKOFF_MAX: SignedDuration = SignedDuration::from_mins(15);
@@ -19,7 +19,7 @@ impl FailedPodBackoff {
     /// The backoff that remains before a failed pod may be deleted.
     pub(super) fn remaining(&self, set: &Meta, node: &str, now: Timestamp) -> Option<Duration> {
         let (last, wait) = self.0.get(&(set.uid.clone(), set.generation, node.to_owned()))?;
-        if client::clock::is_ahead(*last, now) {
+        if controller_runtime::clock::is_ahead(*last, now) {
             return None;
         }
         let remaining = *wait - now.duration_since(*last);

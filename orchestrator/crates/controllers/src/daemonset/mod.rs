@@ -11,8 +11,7 @@ mod tests;
 mod tracker;
 mod verdict;
 
-use std::sync::Mutex;
-
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use self::failures::FailedPodBackoff;
@@ -22,10 +21,10 @@ use self::verdict::Policy;
 use super::{claim, enqueue_object, enqueue_owner, history, lock, pods, set_counts};
 use api::kinds::{DAEMON_SET, POD};
 use api::{Key, Object, object};
-use client::view::{
+use controller_runtime::view::{
     ControllerRevision, DaemonSet, DaemonSetStatus, NAME_FIELD, Node, ObjectRef, Pod,
 };
-use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
+use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use registry::Part;
 
 /// Label of pods and ControllerRevisions with the hash of the template.

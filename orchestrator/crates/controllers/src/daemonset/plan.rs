@@ -16,7 +16,7 @@ use jiff::Timestamp;
 
 use super::verdict::{Action, COUNTS, Count, Policy, Verdict};
 use crate::pods::burst;
-use client::view::{DaemonSet, DaemonSetStatus, Pod};
+use controller_runtime::view::{DaemonSet, DaemonSetStatus, Pod};
 
 /// The actions of one reconcile.
 #[derive(Debug, Default)]

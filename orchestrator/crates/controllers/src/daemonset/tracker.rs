@@ -8,9 +8,10 @@
 //! an action until the caches show it done, and a failed write needs no undoing.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use jiff::Timestamp;
+use parking_lot::Mutex;
 
 use super::plan::{Plan, PodsByNode, Verdicts};
 use super::verdict::Policy;
@@ -18,8 +19,8 @@ use super::{HASH_LABEL, lock};
 use crate::claim;
 use api::kinds::DAEMON_SET;
 use api::{Key, LabelSelector};
-use client::view::{DaemonSet, Meta, Node, Pod};
-use client::{Cache, Change, visits};
+use controller_runtime::view::{DaemonSet, Meta, Node, Pod};
+use controller_runtime::{Cache, Change, visits};
 
 /// The namespace and UID of a DaemonSet, which need not exist.
 type SetId = (String, String);

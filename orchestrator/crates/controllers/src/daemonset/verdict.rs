@@ -10,8 +10,8 @@ use super::HASH_LABEL;
 use super::failures::FailedPodBackoff;
 use crate::claim::{self, Claim};
 use crate::pods::available_in;
-use client::clock::is_ahead;
-use client::view::{DaemonSet, Effect, Node, Pod, Taint};
+use controller_runtime::clock::is_ahead;
+use controller_runtime::view::{DaemonSet, Effect, Node, Pod, Taint};
 
 /// A sum over nodes. The first six are those of the status.
 #[derive(Clone, Copy)]

@@ -18,9 +18,9 @@ use super::template::{self, HASH_LABEL};
 use super::{claim, enqueue_object, enqueue_owner, set_counts};
 use api::kinds::{DEPLOYMENT, REPLICA_SET};
 use api::{Key, Object};
-use client::api::uid_precondition;
-use client::view::{Deployment, DeploymentStatus, Index, ObjectRef, Pod, ReplicaSet};
-use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
+use controller_runtime::api::uid_precondition;
+use controller_runtime::view::{Deployment, DeploymentStatus, Index, ObjectRef, Pod, ReplicaSet};
+use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use registry::Part;
 
 /// Reconciles Deployments.

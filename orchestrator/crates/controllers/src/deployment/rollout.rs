@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use super::template;
 use api::validate::names::SUBDOMAIN_MAX;
-use client::view::{Deployment, IntOrPercent, ReplicaSet};
+use controller_runtime::view::{Deployment, IntOrPercent, ReplicaSet};
 
 /// The latest revision of a ReplicaSet; each rollout and rollback takes the next number.
 pub(super) const REVISION: &str = "deployment.kubernetes.io/revision";

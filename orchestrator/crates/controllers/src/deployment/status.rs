@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::rollout::{Bounds, Plan};
 use api::time;
-use client::view::{Condition, Deployment, DeploymentStatus};
+use controller_runtime::view::{Condition, Deployment, DeploymentStatus};
 
 const AVAILABLE: &str = "Available";
 const PROGRESSING: &str = "Progressing";

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::rollout::{self, Plan, REVISION};
 use super::{set_for, status, template};
-use client::view::{Deployment, ObjectRef, ReplicaSet};
+use controller_runtime::view::{Deployment, ObjectRef, ReplicaSet};
 
 /// A Deployment, its sets, and a clock that moves a second with each step.
 struct World {

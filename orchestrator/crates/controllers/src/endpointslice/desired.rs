@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use client::view::discovery::{Endpoint, EndpointConditions, Names, TargetRef};
-use client::view::{Pod, Service, ServicePort, TargetPort};
+use controller_runtime::view::discovery::{Endpoint, EndpointConditions, Names, TargetRef};
+use controller_runtime::view::{Pod, Service, ServicePort, TargetPort};
 
 const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
 

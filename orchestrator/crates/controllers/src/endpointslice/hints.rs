@@ -6,9 +6,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use client::exposure::is_ready;
-use client::view::discovery::{Endpoint, Names};
-use client::view::{Node, Service};
+use controller_runtime::exposure::is_ready;
+use controller_runtime::view::discovery::{Endpoint, Names};
+use controller_runtime::view::{Node, Service};
 
 /// In the order of their precedence.
 const MODE_ANNOTATIONS: [&str; 2] =

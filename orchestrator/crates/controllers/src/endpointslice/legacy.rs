@@ -4,9 +4,10 @@
 //! The pods are compared with the cached digest, so Endpoints that are up to date are not read.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::desired::{self, Labels};
@@ -15,10 +16,10 @@ use super::{enqueue_services, is_managed_by, lock, mirror, report};
 use api::kinds::ENDPOINTS;
 use api::object::escape;
 use api::{Key, Object};
-use client::api::uid_precondition;
-use client::view::discovery::{Endpoint, EndpointSlice, Endpoints, SubsetsDigest};
-use client::view::{Index, Pod, Service};
-use client::{Api, Cache, Context, Controller, Error, Next, WorkQueue};
+use controller_runtime::api::uid_precondition;
+use controller_runtime::view::discovery::{Endpoint, EndpointSlice, Endpoints, SubsetsDigest};
+use controller_runtime::view::{Index, Pod, Service};
+use controller_runtime::{Api, Cache, Context, Controller, Error, Next, WorkQueue};
 use registry::Part;
 
 /// The most addresses in an Endpoints object.

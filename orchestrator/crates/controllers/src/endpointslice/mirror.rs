@@ -11,8 +11,8 @@ use super::write::{Action, Content, Item};
 use api::Object;
 use api::kinds::endpoints::SKIP_MIRROR;
 use api::validate::error::{list, text};
-use client::view::discovery::{EndpointList, EndpointSlice};
-use client::view::{SERVICE_NAME_LABEL, Service};
+use controller_runtime::view::discovery::{EndpointList, EndpointSlice};
+use controller_runtime::view::{SERVICE_NAME_LABEL, Service};
 
 pub(super) const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
 /// The most addresses of one subset that are mirrored.

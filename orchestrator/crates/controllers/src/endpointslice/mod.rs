@@ -24,17 +24,18 @@ mod tracker;
 mod write;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use futures_util::{StreamExt as _, stream};
+use parking_lot::{Mutex, MutexGuard};
 
 use api::Key;
 use api::selector::map_matches;
 use backlog::Batch;
-use client::view::discovery::EndpointSlice;
-use client::view::{Index, Node, ObjectRef, Pod, Service};
-use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
+use controller_runtime::view::discovery::EndpointSlice;
+use controller_runtime::view::{Index, Node, ObjectRef, Pod, Service};
+use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use hints::Capacity;
 use placement::Placement;
 use plan::{Input, SLICE_MAX};
@@ -222,5 +223,5 @@ fn report_hints(input: &Input, api: &Api) {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::plan::Scope;
 use super::write::Written;
-use client::view::discovery::{EndpointSlice, SliceIndex, hash};
+use controller_runtime::view::discovery::{EndpointSlice, SliceIndex, hash};
 
 #[derive(Default)]
 pub(super) struct Placement {

@@ -14,8 +14,8 @@ use super::desired::{self, Labels, PortNumbers};
 use super::hints::{self, Capacity};
 use super::write::{Action, Content, Item};
 use super::{MANAGED_BY_LABEL, MANAGER};
-use client::view::discovery::{Endpoint, EndpointSlice};
-use client::view::{Node, ObjectRef, Pod, SERVICE_NAME_LABEL, Service};
+use controller_runtime::view::discovery::{Endpoint, EndpointSlice};
+use controller_runtime::view::{Node, ObjectRef, Pod, SERVICE_NAME_LABEL, Service};
 
 /// The most endpoints in one slice, as upstream.
 pub(super) const SLICE_MAX: usize = 100;

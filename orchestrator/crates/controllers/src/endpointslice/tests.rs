@@ -10,8 +10,8 @@ use super::legacy::DesiredEndpoints;
 use super::write::Action;
 use super::*;
 use api::Object;
-use client::view::{SERVICE_NAME_LABEL, TRIGGER_TIME_ANNOTATION, View};
-use client::visits;
+use controller_runtime::view::{SERVICE_NAME_LABEL, TRIGGER_TIME_ANNOTATION, View};
+use controller_runtime::visits;
 
 const TIME: &str = "2026-01-01T00:00:00Z";
 

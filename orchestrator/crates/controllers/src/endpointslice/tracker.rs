@@ -1,18 +1,19 @@
 //! Queues the Services whose pods have changed. Each of the two controllers has a tracker.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use serde_json::json;
 
 use super::backlog::{Backlog, Batch};
 use super::lock;
 use super::plan::SLICE_MAX;
 use api::{Key, LabelSelector};
-use client::selectors::Selecting;
-use client::view::{Pod, Service};
-use client::{Cache, WorkQueue};
+use controller_runtime::selectors::Selecting;
+use controller_runtime::view::{Pod, Service};
+use controller_runtime::{Cache, WorkQueue};
 
 pub(super) struct Tracker<S> {
     pub(super) services: Cache<Service>,

@@ -9,10 +9,10 @@ use super::desired::Labels;
 use api::kinds::ENDPOINT_SLICE;
 use api::object::escape;
 use api::{Object, Status};
-use client::api::uid_precondition;
-use client::view::discovery::EndpointSlice;
-use client::view::{Meta, TRIGGER_TIME_ANNOTATION};
-use client::{Api, Error};
+use controller_runtime::api::uid_precondition;
+use controller_runtime::view::discovery::EndpointSlice;
+use controller_runtime::view::{Meta, TRIGGER_TIME_ANNOTATION};
+use controller_runtime::{Api, Error};
 use registry::Part;
 
 /// One write.

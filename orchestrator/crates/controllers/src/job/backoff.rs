@@ -7,8 +7,8 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::count;
-use client::clock;
-use client::view::Pod;
+use controller_runtime::clock;
+use controller_runtime::view::Pod;
 
 const BACKOFF_INITIAL: SignedDuration = SignedDuration::from_secs(10);
 const BACKOFF_MAX: SignedDuration = SignedDuration::from_mins(10);

@@ -13,10 +13,11 @@ mod tests;
 mod unsettled;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 
 use self::backoff::Backoff;
@@ -26,9 +27,9 @@ use super::{claim, enqueue_object, enqueue_owner, garbage, parallel, pods, set_c
 use api::kinds::{JOB, POD};
 use api::lifecycle::Propagation;
 use api::{Key, Object, object, time};
-use client::api::uid_precondition;
-use client::view::{Condition, Job, JobStatus, ObjectRef, Pod};
-use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
+use controller_runtime::api::uid_precondition;
+use controller_runtime::view::{Condition, Job, JobStatus, ObjectRef, Pod};
+use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use registry::Part;
 
 /// Keeps a finished pod until the Job's status counts it.
@@ -77,7 +78,7 @@ impl JobController {
     }
 
     fn backoffs(&self) -> MutexGuard<'_, BTreeMap<Key, (String, Backoff)>> {
-        self.backoffs.lock().unwrap_or_else(PoisonError::into_inner)
+        self.backoffs.lock()
     }
 }
 

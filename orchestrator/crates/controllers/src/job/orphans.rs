@@ -6,8 +6,8 @@ use std::sync::Arc;
 use super::{FINALIZER, release};
 use api::Key;
 use api::kinds::JOB;
-use client::view::{Index, Job, Pod};
-use client::{Api, Cache, Context, Controller, Error, Next, WorkQueue};
+use controller_runtime::view::{Index, Job, Pod};
+use controller_runtime::{Api, Cache, Context, Controller, Error, Next, WorkQueue};
 
 /// Releases pods that no Job will count.
 pub(in super::super) struct OrphanPodController {

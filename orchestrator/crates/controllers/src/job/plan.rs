@@ -24,7 +24,7 @@ use super::backoff::{self, Backoff};
 use super::policy::{self, FailureAction};
 use super::{FAILURES, FINALIZER, IGNORED_FAILURES, INDEX};
 use api::indexes::Indexes;
-use client::view::{Condition, Job, JobStatus, Pod, Uncounted};
+use controller_runtime::view::{Condition, Job, JobStatus, Pod, Uncounted};
 
 /// The most UIDs in `uncountedTerminatedPods`, to keep the status small.
 const UNCOUNTED_MAX: usize = 500;

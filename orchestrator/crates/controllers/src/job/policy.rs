@@ -1,7 +1,7 @@
 //! Evaluates a Job's `podFailurePolicy` and `successPolicy`.
 
 use api::indexes::Indexes;
-use client::view::{Exit, FailureRule, Job, Pod};
+use controller_runtime::view::{Exit, FailureRule, Job, Pod};
 
 /// The action of the pod failure policy for a failed pod.
 #[derive(Debug, Clone, PartialEq, Eq)]

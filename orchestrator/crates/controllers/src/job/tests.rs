@@ -15,7 +15,7 @@ use super::plan::{self, Plan};
 use super::{FINALIZER, INDEX, events, fill_status, pod_for};
 use api::Object;
 use api::time;
-use client::view::{Job, ObjectRef, Pod};
+use controller_runtime::view::{Job, ObjectRef, Pod};
 
 /// A Job, its pods, and a clock.
 struct World {

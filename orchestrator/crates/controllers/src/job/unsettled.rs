@@ -5,15 +5,17 @@
 //! many completions lie behind it.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::FINALIZER;
 use crate::has_same_membership;
 use api::Key;
 use api::kinds::JOB;
-use client::Cache;
-use client::key_index::KeyIndex;
-use client::view::Pod;
+use controller_runtime::Cache;
+use controller_runtime::key_index::KeyIndex;
+use controller_runtime::view::Pod;
 
 pub(super) struct UnsettledPods {
     pods: Cache<Pod>,
@@ -33,7 +35,7 @@ impl UnsettledPods {
                 && is_settled(new)
                 && !has_same_membership(&old.meta, &new.meta)
             {
-                relabelled.lock().unwrap_or_else(PoisonError::into_inner).extend(job_of(new));
+                relabelled.lock().extend(job_of(new));
             }
         });
         this
@@ -41,7 +43,7 @@ impl UnsettledPods {
 
     /// The pods for one reconcile of a Job; `None` if it must look at all its pods.
     pub(super) fn for_reconcile(&self, job: &Key) -> Option<Vec<Arc<Pod>>> {
-        if self.relabelled.lock().unwrap_or_else(PoisonError::into_inner).remove(job) {
+        if self.relabelled.lock().remove(job) {
             return None;
         }
         Some(self.by_job.get(job).iter().filter_map(|pod| self.pods.get(pod)).collect())

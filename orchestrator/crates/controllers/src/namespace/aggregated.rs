@@ -5,10 +5,11 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::Method;
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::OnceCell;
 
@@ -17,8 +18,8 @@ use crate::apiserver::Client;
 use api::kinds::{API_SERVICE, api_service};
 use api::validate::error::{list, text};
 use api::{Object, Status, table};
-use client::view::Meta;
-use client::{AnyCache, Api, Context, Error, Next};
+use controller_runtime::view::Meta;
+use controller_runtime::{AnyCache, Api, Context, Error, Next};
 use registry::ListOptions;
 
 /// The time that extension servers get to observe a terminating namespace, as upstream. They are
@@ -42,7 +43,7 @@ impl RemoteServices {
         let this = Self { cache: context.caches.any(&API_SERVICE), listed: Arc::default() };
         let listed = Arc::clone(&this.listed);
         this.cache.subscribe_meta(Box::new(move |_, _| {
-            *listed.lock().unwrap_or_else(PoisonError::into_inner) = LazyList::default();
+            *listed.lock() = LazyList::default();
         }));
         this
     }
@@ -50,7 +51,7 @@ impl RemoteServices {
     /// The APIServices as of `revision` or later.
     pub(super) async fn as_of(&self, revision: i64, api: &Api) -> Result<Vec<Object>, Error> {
         self.cache.wait_for(revision).await;
-        let listed = self.listed.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let listed = self.listed.lock().clone();
         listed.get_or_try_init(|| Box::pin(list_remote(api))).await.cloned()
     }
 }

@@ -17,9 +17,9 @@ use super::catch_up::CatchUp;
 use super::{Config, parallel};
 use api::kinds::{EVENT, NAMESPACE, POD};
 use api::{Key, Kind, Object};
-use client::condition::{Condition, set_condition};
-use client::view::{Meta, Namespace, Pod};
-use client::{
+use controller_runtime::condition::{Condition, set_condition};
+use controller_runtime::view::{Meta, Namespace, Pod};
+use controller_runtime::{
     AnyCache, Api, Cache, Context, Controller, Error, MetadataInformers, Next, WorkQueue,
 };
 use registry::{DeleteOptions, ListOptions, Part, Propagation};

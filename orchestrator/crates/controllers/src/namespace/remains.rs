@@ -5,7 +5,7 @@ use std::borrow::Borrow;
 use std::collections::BTreeMap;
 
 use api::{Key, Kind};
-use client::view::Meta;
+use controller_runtime::view::Meta;
 
 /// Type, status, reason and message.
 pub(super) type ConditionFields = (&'static str, &'static str, &'static str, String);

@@ -16,10 +16,10 @@ use super::pods::{self, PodControlError};
 use super::{claim, enqueue_object, enqueue_owner};
 use api::kinds::REPLICA_SET;
 use api::{Key, Object, time};
-use client::view::{
+use controller_runtime::view::{
     Index, ObjectRef, Pod, ReplicaSet, ReplicaSetStatus, ReplicationController, Typed,
 };
-use client::{Api, Cache, Context, Controller, Error, Next, WorkQueue};
+use controller_runtime::{Api, Cache, Context, Controller, Error, Next, WorkQueue};
 use registry::Part;
 
 /// A ReplicaSet or a ReplicationController.

@@ -11,10 +11,10 @@ use crate::deletion_order::DeletionOrder;
 use crate::pods::{POD_LIFETIME_MIN, available_in, burst, terminated_early};
 use crate::summaries::{Delta, Query, Summaries};
 use api::{Key, Kind};
-use client::Cache;
-use client::selectors::Selecting;
-use client::view::discovery::hash;
-use client::view::{Meta, Pod, ReplicaSet, ReplicaSetStatus};
+use controller_runtime::Cache;
+use controller_runtime::selectors::Selecting;
+use controller_runtime::view::discovery::hash;
+use controller_runtime::view::{Meta, Pod, ReplicaSet, ReplicaSetStatus};
 
 /// The actions of one reconcile.
 #[derive(Debug, Default)]

@@ -13,7 +13,7 @@ use crate::deletion_order::DELETION_COST;
 use crate::dice::Dice;
 use crate::pods::POD_LIFETIME_MIN;
 use crate::summaries::KEPT_MIN;
-use client::visits;
+use controller_runtime::visits;
 
 fn planner(set: &ReplicaSet, pods: &Cache<Pod>) -> Planner {
     let sets = Cache::default();

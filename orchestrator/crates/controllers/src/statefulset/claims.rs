@@ -17,8 +17,10 @@ use serde_json::{Value, json};
 use super::plan::is_in_range;
 use api::kinds::{PERSISTENT_VOLUME_CLAIM, POD, STATEFUL_SET};
 use api::{Key, Kind, Object};
-use client::view::{Meta, ObjectRef, OwnerReference, PersistentVolumeClaim, Pod, StatefulSet};
-use client::{Api, Cache, Error, Severity};
+use controller_runtime::view::{
+    Meta, ObjectRef, OwnerReference, PersistentVolumeClaim, Pod, StatefulSet,
+};
+use controller_runtime::{Api, Cache, Error, Severity};
 use registry::Part;
 
 /// The name of a pod's claim.

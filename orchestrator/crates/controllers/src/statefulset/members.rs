@@ -12,7 +12,7 @@ use super::plan::{ordinal, range, revision};
 use crate::claim::OwnerChanges;
 use crate::pods::available_in;
 use crate::summaries::Delta;
-use client::view::{Pod, StatefulSet};
+use controller_runtime::view::{Pod, StatefulSet};
 
 pub(super) type ByOrdinal = BTreeMap<i64, Arc<Pod>>;
 

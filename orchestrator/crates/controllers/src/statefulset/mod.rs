@@ -20,11 +20,11 @@ use super::summaries::Summaries;
 use super::{claim, enqueue_object, enqueue_owner, history, parallel, pods, set_counts};
 use api::kinds::{POD, STATEFUL_SET};
 use api::{Key, Object, object};
-use client::api::uid_precondition;
-use client::view::{
+use controller_runtime::api::uid_precondition;
+use controller_runtime::view::{
     ControllerRevision, ObjectRef, PersistentVolumeClaim, Pod, StatefulSet, StatefulSetStatus,
 };
-use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
+use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use registry::Part;
 
 /// Label of a ControllerRevision with the hash of its template.

@@ -17,8 +17,8 @@ use super::REVISION_LABEL;
 use super::members::{ByOrdinal, Group, Members};
 use crate::claim::Claim;
 use crate::summaries::{Query, Summaries};
-use client::view::discovery::hash;
-use client::view::{Meta, Pod, StatefulSet, StatefulSetStatus};
+use controller_runtime::view::discovery::hash;
+use controller_runtime::view::{Meta, Pod, StatefulSet, StatefulSetStatus};
 
 /// The actions of one reconcile.
 #[derive(Debug, Default)]

@@ -13,9 +13,9 @@ use crate::churn::{change_one, healthy_pod};
 use crate::summaries::{KEPT_MIN, Summaries};
 use api::Object;
 use api::kinds::STATEFUL_SET;
-use client::selectors::Selecting;
-use client::view::{ControllerRevision, ObjectRef, Pod, StatefulSet};
-use client::{Cache, visits};
+use controller_runtime::selectors::Selecting;
+use controller_runtime::view::{ControllerRevision, ObjectRef, Pod, StatefulSet};
+use controller_runtime::{Cache, visits};
 
 /// A set, its pods, and a clock.
 struct World {

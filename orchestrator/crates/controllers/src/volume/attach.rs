@@ -12,12 +12,12 @@ use serde_json::json;
 use crate::{count_store_reads, enqueue_object};
 use api::kinds::{CSI_DRIVER, NODE, VOLUME_ATTACHMENT};
 use api::{Key, Object};
-use client::api::uid_precondition;
-use client::key_index::KeyIndex;
-use client::view::{
+use controller_runtime::api::uid_precondition;
+use controller_runtime::key_index::KeyIndex;
+use controller_runtime::view::{
     CsiVolume, Index, ObjectRef, PersistentVolume, PersistentVolumeClaim, Pod, VolumeAttachment,
 };
-use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
+use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use registry::Part;
 
 /// The requeue delay of a volume that waits to be unmounted.

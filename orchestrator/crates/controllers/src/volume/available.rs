@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use api::Quantity;
-use client::Cache;
-use client::key_index::KeyIndex;
-use client::view::{PersistentVolume, PersistentVolumeClaim};
+use controller_runtime::Cache;
+use controller_runtime::key_index::KeyIndex;
+use controller_runtime::view::{PersistentVolume, PersistentVolumeClaim};
 
 /// A volume's class, number of access modes, and size.
 type Rank = (String, usize, Quantity);
@@ -105,10 +105,11 @@ mod tests {
                 let volume = json!({"metadata": meta, "status": {"phase": "Available"}});
                 available.volumes.put(from_value(volume).expect("a volume"));
             }
-            let (mut claim, before) = (PersistentVolumeClaim::default(), client::visits::total());
+            let (mut claim, before) =
+                (PersistentVolumeClaim::default(), controller_runtime::visits::total());
             claim.spec.selector = api::LabelSelector::parse("disk=99").ok();
             assert_eq!(available.best_match(&claim).expect("one").meta.name, "99");
-            client::visits::total() - before
+            controller_runtime::visits::total() - before
         });
         assert_eq!(costs[0], costs[1]);
     }

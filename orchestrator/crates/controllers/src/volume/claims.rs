@@ -1,9 +1,10 @@
 //! Binds each PersistentVolumeClaim or hands it to a provisioner, and protects it while a pod uses
 //! it.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde_json::json;
 
 use super::available::AvailableVolumes;
@@ -14,10 +15,12 @@ use crate::lock;
 use api::kinds::storage::{BIND_COMPLETED, BOUND_BY_CONTROLLER, CLAIM_PROTECTION};
 use api::kinds::{PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM};
 use api::{Key, Object, Quantity};
-use client::condition::{Condition, set_condition};
-use client::key_index::KeyIndex;
-use client::view::{Index, ObjectRef, PersistentVolume, PersistentVolumeClaim, Pod, StorageClass};
-use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
+use controller_runtime::condition::{Condition, set_condition};
+use controller_runtime::key_index::KeyIndex;
+use controller_runtime::view::{
+    Index, ObjectRef, PersistentVolume, PersistentVolumeClaim, Pod, StorageClass,
+};
+use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use registry::Part;
 
 /// The annotations that assign a claim to an external provisioner.

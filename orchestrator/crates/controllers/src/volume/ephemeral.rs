@@ -4,8 +4,8 @@ use serde_json::json;
 
 use api::Key;
 use api::kinds::PERSISTENT_VOLUME_CLAIM;
-use client::view::{Index, ObjectRef, PersistentVolumeClaim, Pod};
-use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
+use controller_runtime::view::{Index, ObjectRef, PersistentVolumeClaim, Pod};
+use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 
 /// Creates the claims of generic ephemeral volumes.
 pub(crate) struct EphemeralVolumeController {

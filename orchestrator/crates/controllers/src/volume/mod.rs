@@ -15,8 +15,8 @@ pub(super) mod volumes;
 mod waiting;
 
 use api::Object;
-use client::view::Typed;
-use client::{Api, Error};
+use controller_runtime::view::Typed;
+use controller_runtime::{Api, Error};
 use registry::Part;
 
 /// Keeps a protection finalizer on an object until it is terminating and not `in_use`. Returns

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use api::kinds::storage::PROVISIONED_BY;
-use client::Severity::{self, Normal, Warning};
-use client::view::{PersistentVolume, PersistentVolumeClaim, StorageClass};
+use controller_runtime::Severity::{self, Normal, Warning};
+use controller_runtime::view::{PersistentVolume, PersistentVolumeClaim, StorageClass};
 
 /// The next step for a claim.
 #[derive(Debug)]

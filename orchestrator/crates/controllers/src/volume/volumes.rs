@@ -6,8 +6,8 @@ use crate::enqueue_object;
 use api::kinds::storage::{BOUND_BY_CONTROLLER, VOLUME_PROTECTION};
 use api::object::escape;
 use api::{Key, Object, time};
-use client::view::{Index, ObjectRef, PersistentVolume, PersistentVolumeClaim};
-use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
+use controller_runtime::view::{Index, ObjectRef, PersistentVolume, PersistentVolumeClaim};
+use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use registry::Part;
 
 /// The volume half of the PersistentVolume controller, with PV protection.

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::{Key, Quantity};
-use client::key_index::KeyIndex;
-use client::selectors::SelectorIndex;
-use client::view::{PersistentVolume, PersistentVolumeClaim};
+use controller_runtime::key_index::KeyIndex;
+use controller_runtime::selectors::SelectorIndex;
+use controller_runtime::view::{PersistentVolume, PersistentVolumeClaim};
 
 #[derive(Default)]
 pub(super) struct WaitingClaims {
@@ -84,7 +84,7 @@ mod tests {
 
     use super::*;
 
-    fn object<T: client::view::View>(name: &str, class: &str, size: &str) -> Arc<T> {
+    fn object<T: controller_runtime::view::View>(name: &str, class: &str, size: &str) -> Arc<T> {
         let size = json!({"storage": size});
         let spec =
             json!({"storageClassName": class, "capacity": size, "resources": {"requests": size}});
@@ -105,7 +105,7 @@ mod tests {
                 waiting.insert(&object(&format!("a{nth}"), "b", "1Gi"));
                 waiting.insert(&object(&format!("b{nth}"), "b", "2Gi"));
             }
-            let before = client::visits::total();
+            let before = controller_runtime::visits::total();
             assert_eq!(waiting.offer(&object("small", "b", "1Mi")), None);
             assert_eq!(waiting.offer(&object("other", "a", "3Gi")), None);
             for name in ["b0", "b1"] {
@@ -118,7 +118,7 @@ mod tests {
                 [("disk".into(), "7".into())].into();
             assert_eq!(waiting.offer(&labelled).expect("it fits").name, "c7");
             assert_eq!(
-                client::visits::total() - before,
+                controller_runtime::visits::total() - before,
                 5,
                 "one for each group that selects a volume"
             );

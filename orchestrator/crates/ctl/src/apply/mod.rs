@@ -14,8 +14,8 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use api::Object;
 use api::managed::MANAGED_FIELDS;
-use apiclient::{Client, Discovery, Options};
 use serde_json::{Value, json};
+use user_client::{Client, Discovery, Options};
 
 use self::write::{Desired, Input, Writer};
 use crate::files::FileObject;
@@ -156,7 +156,7 @@ impl Args {
     fn document(&self, objects: Vec<Object>) -> String {
         let format: fn(&Value) -> String = match self.output {
             Some(Output::Json) => print::json,
-            Some(Output::Yaml) => apiclient::to_yaml,
+            Some(Output::Yaml) => user_client::to_yaml,
             None | Some(Output::Name) => return String::new(),
         };
         let items = Vec::from_iter(objects.into_iter().map(|mut object| {
@@ -205,5 +205,5 @@ impl Resources {
 
 /// Whether the objects that follow would only fail in the same way.
 pub(crate) fn is_unreachable(error: &anyhow::Error) -> bool {
-    matches!(error.downcast_ref(), Some(apiclient::Error::Unreachable { .. }))
+    matches!(error.downcast_ref(), Some(user_client::Error::Unreachable { .. }))
 }

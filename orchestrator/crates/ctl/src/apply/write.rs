@@ -5,9 +5,9 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use api::Object;
 use api::patch::Patch;
-use apiclient::{Client, Error, JSON, with_query};
 use http::Method;
 use serde_json::{Value, json};
+use user_client::{Client, Error, JSON, with_query};
 
 use super::three_way;
 use crate::files::{FileObject, Files, refused};

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use api::Quantity;
 use api::quantity::Format;
-use apiclient::{Error, escape};
 use serde_json::Value;
+use user_client::{Error, escape};
 
 use super::page::{ANNOTATIONS, LABELS, NAME, NAMESPACE, Page, or, strings};
 use crate::get::reader::Reader;

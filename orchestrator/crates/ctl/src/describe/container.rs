@@ -99,7 +99,7 @@ fn probe(page: &mut Page, title: &str, probe: &Value) {
 fn url(get: &Value) -> String {
     let escape = |letter: char| match letter {
         '$' | '&' | '+' | ',' | '/' | ';' | '=' | '@' => letter.to_string(),
-        _ => apiclient::escape(&letter.to_string()),
+        _ => user_client::escape(&letter.to_string()),
     };
     let path = String::from_iter(text(&get["path"]).chars().map(escape));
     let slash = if path.is_empty() || path.starts_with('/') { "" } else { "/" };

@@ -1,7 +1,7 @@
 //! The events at the end of a description.
 
-use apiclient::with_query;
 use serde_json::Value;
+use user_client::with_query;
 
 use super::beside;
 use super::page::{Page, or};

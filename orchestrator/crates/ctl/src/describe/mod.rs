@@ -20,8 +20,8 @@ mod rbac;
 use std::process::ExitCode;
 
 use anyhow::Result;
-use apiclient::{Error, Options};
 use serde_json::Value;
+use user_client::{Error, Options};
 
 use self::page::Page;
 use crate::flags::GoFlag as _;
@@ -174,6 +174,6 @@ async fn write_layout(page: &mut Page, it: &Value, reader: &Reader) -> Result<bo
 fn beside(object: &Value, api: &str, resource: &str) -> String {
     match text(&object["metadata"]["namespace"]) {
         "" => format!("{api}/{resource}"),
-        namespace => format!("{api}/namespaces/{}/{resource}", apiclient::escape(namespace)),
+        namespace => format!("{api}/namespaces/{}/{resource}", user_client::escape(namespace)),
     }
 }

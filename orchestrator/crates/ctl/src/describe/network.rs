@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use apiclient::{Error, escape, with_query};
 use serde_json::Value;
+use user_client::{Error, escape, with_query};
 
 use super::beside;
 use super::page::{ANNOTATIONS, LABELS, NAME, NAMESPACE, Page, host_port, or, selector, strings};

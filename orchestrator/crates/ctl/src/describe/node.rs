@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::quantity::Format;
 use api::resources::{self, PodResources, ResourceList, Resources};
 use api::{Object, Quantity};
-use apiclient::{Error, escape, with_query};
 use serde_json::Value;
+use user_client::{Error, escape, with_query};
 
 use super::page::{ANNOTATIONS, CREATED, LABELS, NAME, Page, or};
 use crate::get::reader::Reader;

@@ -1,7 +1,7 @@
 //! Describes persistent volumes, their claims and their classes.
 
-use apiclient::Error;
 use serde_json::Value;
+use user_client::Error;
 
 use super::page::{ANNOTATIONS, CREATED, LABELS, NAME, NAMESPACE, Page};
 use super::{beside, volume};

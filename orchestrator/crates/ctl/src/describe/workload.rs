@@ -1,8 +1,8 @@
 //! Describes the objects that make pods, and disruption budgets.
 
 use api::LabelSelector;
-use apiclient::{Error, with_query};
 use serde_json::Value;
+use user_client::{Error, with_query};
 
 use super::page::{ANNOTATIONS, CONTROLLER, CREATED, LABELS, NAME, NAMESPACE, Page};
 use super::page::{controller, or, selector};

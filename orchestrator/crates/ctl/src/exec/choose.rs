@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use api::{LabelSelector, Object};
-use apiclient::{Client, Discovery, JSON, Resource, with_query};
 use tokio::time::Instant;
+use user_client::{Client, Discovery, JSON, Resource, with_query};
 
 use crate::print::{items, text};
 use crate::select::{Target, split};

@@ -12,7 +12,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use apiclient::{Client, Options, escape};
+use user_client::{Client, Options, escape};
 
 use crate::flags::duration;
 

@@ -1,8 +1,8 @@
 //! The flags that shape the output of `get`, and the formats that print whole objects.
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use apiclient::{Resource, to_yaml};
 use serde_json::{Value, json};
+use user_client::{Resource, to_yaml};
 
 use super::reader::Form;
 use crate::flags::GoFlag as _;

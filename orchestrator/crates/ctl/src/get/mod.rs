@@ -13,9 +13,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use apiclient::{Client, Error, Options, Resource};
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
+use user_client::{Client, Error, Options, Resource};
 
 use self::format::{ObjectPrinter, Output};
 use self::query::{Query, finish};

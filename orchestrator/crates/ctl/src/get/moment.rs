@@ -1,9 +1,9 @@
 //! The value of `--at`, and the instant that it means.
 
 use anyhow::{Context, Result, bail};
-use apiclient::{Client, JSON};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp, civil};
+use user_client::{Client, JSON};
 
 use crate::print::text;
 

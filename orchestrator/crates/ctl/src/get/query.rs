@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::{Result, anyhow, ensure};
 use api::LabelSelector;
-use apiclient::{Client, Discovery, Error, Options};
+use user_client::{Client, Discovery, Error, Options};
 
 use super::moment::Moment;
 use super::reader::Reader;

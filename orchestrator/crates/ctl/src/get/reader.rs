@@ -1,8 +1,8 @@
 //! Fetches objects and tables: in pages, and from the present or from the server's history.
 
-use apiclient::{Client, Error, JSON, TABLE, escape, with_query};
 use jiff::Timestamp;
 use serde_json::{Value, json};
+use user_client::{Client, Error, JSON, TABLE, escape, with_query};
 
 use crate::print::table::{is_table, of_objects};
 use crate::print::text;

@@ -3,8 +3,8 @@
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
-use apiclient::{Error, Lines, with_query};
 use serde_json::Value;
+use user_client::{Error, Lines, with_query};
 
 use super::Args;
 use super::format::ObjectPrinter;

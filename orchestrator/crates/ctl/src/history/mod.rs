@@ -7,10 +7,10 @@ mod report;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, bail};
-use apiclient::{Client, Discovery, JSON, Options, to_yaml, with_query};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use serde_json::{Value, json};
+use user_client::{Client, Discovery, JSON, Options, to_yaml, with_query};
 
 use crate::get::moment::Moment;
 use crate::print::{self, items, text};

@@ -8,8 +8,8 @@ use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
-use apiclient::{Client, Error};
 use tempfile::SpooledTempFile;
+use user_client::{Client, Error};
 
 use super::line::{Line, Message, Printer};
 use super::search::{Answer, LIMIT_MAX, exit_code, limit_of, pods_of, unreachable};

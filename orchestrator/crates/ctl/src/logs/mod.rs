@@ -13,8 +13,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
-use apiclient::{Client, Error, Options};
 use jiff::SignedDuration;
+use user_client::{Client, Error, Options};
 
 use crate::exec::choose;
 use crate::flags::{GoFlag as _, duration};

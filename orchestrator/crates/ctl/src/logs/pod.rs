@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use api::Object;
-use apiclient::{Client, Error, escape, with_query};
 use bytes::Bytes;
 use http::Request;
 use http_body_util::BodyExt as _;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use tokio::time::Instant;
+use user_client::{Client, Error, escape, with_query};
 
 use super::line::as_text;
 use super::{Args, note};

@@ -4,9 +4,9 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, bail};
 use api::Object;
-use apiclient::{Client, Discovery, Error, JSON, Lines, with_query};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use user_client::{Client, Discovery, Error, JSON, Lines, with_query};
 
 use super::line::{Message, Printer};
 use super::{Args, note};

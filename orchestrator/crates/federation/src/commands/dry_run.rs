@@ -9,7 +9,7 @@ use super::{Target, print, print_table};
 use crate::placement::{POLICY, dry_run};
 use crate::{Api, Error};
 use api::{Key, Object};
-use apiclient::with_query;
+use user_client::with_query;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {

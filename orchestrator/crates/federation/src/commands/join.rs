@@ -131,7 +131,7 @@ fn connect(server: &str, token: &Token, tasks: &Tasks) -> anyhow::Result<Api> {
     // A pinned handshake shows a key. This one is used for nothing else.
     let key = MachineKey::open(&tempfile::tempdir()?.path().join("key"))?;
     let tls = pki::pinned::client(token.pin.clone(), &key)?;
-    let client = rest::Client::new(vec![server.to_owned()], tls, tasks);
+    let client = component_client::Client::new(vec![server.to_owned()], tls, tasks);
     Ok(Api::Joining(client, token.bootstrap.clone()))
 }
 

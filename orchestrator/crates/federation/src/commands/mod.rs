@@ -79,9 +79,10 @@ pub struct Target {
 impl Target {
     async fn connect(&self) -> Result<Api, Error> {
         let Self { kubeconfig, context } = self.clone();
-        let options = apiclient::Options { kubeconfig, context, ..apiclient::Options::default() };
-        let (config, context) = apiclient::Client::settings(&options).await?;
-        apiclient::Client::new(config, context).map(Api::Kubeconfig)
+        let options =
+            user_client::Options { kubeconfig, context, ..user_client::Options::default() };
+        let (config, context) = user_client::Client::settings(&options).await?;
+        user_client::Client::new(config, context).map(Api::Kubeconfig)
     }
 
     async fn hub(&self) -> anyhow::Result<Api> {

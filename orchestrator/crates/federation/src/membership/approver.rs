@@ -14,7 +14,7 @@ use crate::member::Member;
 use crate::names::{CLUSTER_PROFILE, SYSTEM_NAMESPACE};
 use crate::{Api, Error};
 use api::{Key, Object, bytes, x509};
-use apiclient::with_query;
+use user_client::with_query;
 
 /// The label by which a ClusterProfile names its manager.
 pub(crate) const MANAGER_LABEL: &str = "x-k8s.io/cluster-manager";

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::Api;
@@ -14,7 +14,7 @@ use crate::reflector::{self, Sink};
 use api::quantity::Format;
 use api::resources::{self, PodResources, ResourceList};
 use api::{Key, Object, Quantity};
-use apiclient::with_query;
+use user_client::with_query;
 
 const RUNNING_PODS: &str = "spec.nodeName!=,status.phase!=Succeeded,status.phase!=Failed";
 

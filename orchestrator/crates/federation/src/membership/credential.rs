@@ -93,8 +93,9 @@ impl Credential {
 
     /// The hub, with the member's rights. Its connection ends with `tasks`.
     pub(crate) fn connect(&self, tasks: &Tasks) -> Result<Api, Error> {
-        let tls = rest::tls(&self.authority, &self.certificate, &self.key).map_err(other)?;
-        Ok(Api::Hub(rest::Client::new(vec![self.server.clone()], tls, tasks)))
+        let tls =
+            component_client::tls(&self.authority, &self.certificate, &self.key).map_err(other)?;
+        Ok(Api::Hub(component_client::Client::new(vec![self.server.clone()], tls, tasks)))
     }
 
     /// Gets a new certificate, to be renewed after half of its life, and stores it in the Secret.

@@ -4,10 +4,10 @@
 //! has seen. So the clocks need not agree, and a hub that starts gives all members a grace period.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::{REPORT_ANNOTATION, lease_key};
@@ -17,7 +17,7 @@ use crate::controller::{Reconciled, WorkQueue};
 use crate::member::{HEALTHY, Member};
 use crate::names::{CLUSTER_PROFILE, GROUP, LEASE, member_of_namespace};
 use api::Object;
-use client::condition::{Condition, set_condition};
+use controller_runtime::condition::{Condition, set_condition};
 
 const REPORT_BYTES_MAX: usize = 1024;
 const RENEWED: Condition<'static> = Condition {

@@ -17,8 +17,8 @@ use crate::cache::Cache;
 use crate::names::{LEASE, NAMESPACE, SECRET, SYSTEM_NAMESPACE, member_namespace};
 use crate::{Api, Error};
 use api::Key;
-use apiclient::with_query;
 use tasks::Tasks;
+use user_client::with_query;
 
 const HEARTBEAT_RETRY: Duration = Duration::from_secs(1);
 /// A large cluster lists its pods for longer, and renews its Lease without a report meanwhile.

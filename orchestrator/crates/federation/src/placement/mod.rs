@@ -15,11 +15,12 @@ mod overview;
 mod dry_run;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
+use parking_lot::Mutex;
 
 pub(crate) use self::dry_run::dry_run;
 pub(crate) use self::overview::overview;

@@ -1,7 +1,9 @@
 //! The templates of a hub: a cache for each built-in kind, and for each CRD while it exists.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::plan::Template;
 use crate::Api;

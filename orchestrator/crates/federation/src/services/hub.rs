@@ -2,10 +2,11 @@
 //! the namespace of each member. Of what it has written it keeps only digests.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::plan::export::problem;

@@ -45,7 +45,7 @@ const CONFIG_MAP: Kind = Kind::new("v1", "ConfigMap", "configmaps");
 /// judged its ranges.
 pub(crate) async fn refusal(hub: &Api, namespace: &str) -> Result<Option<String>, Error> {
     let path = IMPORTED_NETWORK.path(&network_key(namespace));
-    let admission = hub.request(http::Method::GET, &path, apiclient::JSON, None).await?;
+    let admission = hub.request(http::Method::GET, &path, user_client::JSON, None).await?;
     Ok(spec::<Admission>(admission).and_then(|admission| admission.refusal))
 }
 

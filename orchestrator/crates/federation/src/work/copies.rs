@@ -1,8 +1,9 @@
 //! The hub's objects in a member: a watch for each kind in use, and their removal.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use serde_json::json;
 
 use super::decide::{CLUSTER_SET, MANAGED_LABEL, is_placed};
@@ -15,7 +16,7 @@ use crate::names::CRD;
 use crate::watches::{WatchGuard, Watches};
 use crate::{Api, Error};
 use api::Object;
-use apiclient::with_query;
+use user_client::with_query;
 
 pub(super) struct Copies {
     api: Api,

@@ -14,9 +14,10 @@ mod namespaces;
 mod owners;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use serde::Deserialize as _;
 use serde_json::json;
 

@@ -2,9 +2,9 @@
 //! written to it, and follows later changes for as long as it has a Work.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde_json::json;
 
 use super::decide::MANAGED_LABEL;

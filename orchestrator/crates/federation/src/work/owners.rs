@@ -113,7 +113,7 @@ async fn follow(api: &Api, mut edges: Vec<Edge>) -> Result<BTreeMap<String, Stri
 }
 
 /// Owner references are hardly validated, and an impossible one must not fail every survey.
-fn can_own(resource: &apiclient::Resource, dependent: &Key, name: &str) -> bool {
+fn can_own(resource: &user_client::Resource, dependent: &Key, name: &str) -> bool {
     let is_name = !matches!(name, "." | "..") && !name.contains(['/', '%']) && name.len() <= 253;
     is_name && (dependent.namespace.is_some() || !resource.namespaced)
 }

@@ -7,7 +7,7 @@ use crate::names::GROUP;
 use api::Object;
 use api::kinds::{built_in, group_version, qualified};
 use api::validate::error::text;
-use apiclient::escape;
+use user_client::escape;
 
 pub(crate) const CRDS: &str = "customresourcedefinitions.apiextensions.k8s.io";
 pub(crate) const CLAIMS: &str = "persistentvolumeclaims";

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -55,7 +56,7 @@ impl Registry {
     }
 
     fn requests(&self, part: &str) -> usize {
-        let requests = self.mock.requests.lock().expect("no panic holds it");
+        let requests = self.mock.requests.lock();
         requests.iter().filter(|line| line.contains(part)).count()
     }
 
@@ -104,10 +105,7 @@ async fn serve(mock: Arc<Mock>, host: String, mut stream: TcpStream) {
     };
     let range = header("range").unwrap_or_default();
     let authorization = header("authorization").unwrap_or_default();
-    mock.requests
-        .lock()
-        .expect("no panic holds it")
-        .push(format!("{line} {range} {authorization}"));
+    mock.requests.lock().push(format!("{line} {range} {authorization}"));
     let path = line.split(' ').nth(1).unwrap_or_default().to_owned();
     let path = path.split('?').next().unwrap_or_default().to_owned();
     if let Some(text) = detour(&mock, &host, &path, &authorization) {
@@ -128,7 +126,7 @@ async fn serve(mock: Arc<Mock>, host: String, mut stream: TcpStream) {
         return;
     }
     let cut = {
-        let mut cuts = mock.cuts.lock().expect("no panic holds it");
+        let mut cuts = mock.cuts.lock();
         cuts.iter().position(|(cut, _, _)| path.contains(cut)).map(|at| cuts.remove(at))
     };
     let sent = cut.as_ref().map_or(body.len(), |(_, after, _)| (*after).min(body.len()));

@@ -8,9 +8,9 @@
 //! again, is up to the pull.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use reqwest::header::{ACCEPT, HeaderValue, RANGE, RETRY_AFTER};
 use reqwest::{Method, RequestBuilder, Response, StatusCode, Url};
 
@@ -189,9 +189,7 @@ impl Repository {
         url: &str,
         shape: impl Fn(RequestBuilder) -> RequestBuilder + Send + Sync,
     ) -> Result<Response, RegistryError> {
-        let known = |url: &Url| {
-            self.authorizations.lock().expect("no panic holds it").get(&origin(url)).cloned()
-        };
+        let known = |url: &Url| self.authorizations.lock().get(&origin(url)).cloned();
         let mut answered = Vec::new();
         loop {
             let request = shape(self.http.request(method.clone(), url));
@@ -207,10 +205,7 @@ impl Repository {
             let credential = self.credential.as_ref().filter(|_| is_origin(response.url(), url));
             let repository = repository(response.url()).unwrap_or(&self.endpoint.repository);
             let header = authorize(&self.http, &challenge, repository, credential).await?;
-            self.authorizations
-                .lock()
-                .expect("no panic holds it")
-                .insert(responder.clone(), header);
+            self.authorizations.lock().insert(responder.clone(), header);
             answered.push(responder);
         }
     }

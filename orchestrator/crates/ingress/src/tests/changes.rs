@@ -18,9 +18,9 @@ use crate::secrets::Secrets;
 use crate::server::Scheme;
 use crate::table::{Route, Warning};
 use api::{Key, Object};
-use client::exposure::{ADDRESSES_MAX, IngressServer};
-use client::view::{self, Ingress, IngressClass, Node, Service, View};
-use client::{Cache, visits};
+use controller_runtime::exposure::{ADDRESSES_MAX, IngressServer};
+use controller_runtime::view::{self, Ingress, IngressClass, Node, Service, View};
+use controller_runtime::{Cache, visits};
 use registry::Registry;
 
 const HOSTS: [&str; 3] = ["a.test", "*.test", ""];
@@ -33,7 +33,7 @@ struct Follower {
 
 impl Follower {
     fn new(objects: &Classified, services: &Cache<Service>) -> Self {
-        let registry = Registry::new(etcd::Store::absent(), registry::Config::default());
+        let registry = Registry::new(store_client::Store::absent(), registry::Config::default());
         let secrets = Secrets::new(Arc::new(Cache::<view::Object>::default()), registry);
         let backends = Backends::new(services.clone(), Cache::default());
         let (builder, changes) =

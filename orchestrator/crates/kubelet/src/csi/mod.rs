@@ -14,10 +14,11 @@ mod watches;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::PodSpec;
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 use tokio::sync::{SetOnce, watch};
 use tokio::time::Instant;
@@ -30,9 +31,9 @@ use super::KubeletConfig;
 use super::stats::volumes::VolumeMetrics;
 use api::kinds::CSI_NODE;
 use api::{Key, Object, Status};
-use client::backend::Scope;
-use client::view::{CsiVolume, Node};
-use client::{Api, Context, Controller, Error, Next, WorkQueue, controller};
+use controller_runtime::backend::Scope;
+use controller_runtime::view::{CsiVolume, Node};
+use controller_runtime::{Api, Context, Controller, Error, Next, WorkQueue, controller};
 use pki::jwt::SigningKeys;
 
 const SCAN_EVERY: Duration = Duration::from_secs(1);
@@ -215,7 +216,7 @@ impl Csi {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// One pod's failure does not hold up the others.

@@ -18,8 +18,8 @@ use api::kinds::{
 use api::table::texts;
 use api::validate::error::{list, text};
 use api::{Key, Kind, Object, Quantity, Status, time};
-use client::view::{CsiVolume, ObjectRef, VolumeAttachment};
-use client::{Api, Severity};
+use controller_runtime::view::{CsiVolume, ObjectRef, VolumeAttachment};
+use controller_runtime::{Api, Severity};
 use registry::Part;
 use registry::token::{BoundObject, DEFAULT_SECONDS, ISSUER, Request};
 

@@ -15,7 +15,7 @@ use super::rpc::{
 use super::{Csi, Item};
 use api::kinds::{CSI_NODE, NODE};
 use api::{Key, Object, Status};
-use client::Api;
+use controller_runtime::Api;
 use registry::Part;
 
 const NODE_IDS: &str = "csi.volume.kubernetes.io/nodeid";

@@ -20,7 +20,7 @@ use k8s_openapi::api::core::v1::PodSpec;
 use nix::mount::{MntFlags, umount2};
 
 use crate::volumes;
-use client::view::CsiVolume;
+use controller_runtime::view::CsiVolume;
 
 const SEEN_AS: &str = "/var/lib/kubelet";
 const RECORD: &str = "volume.json";

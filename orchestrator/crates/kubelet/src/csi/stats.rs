@@ -6,7 +6,7 @@ use super::Csi;
 use super::root::{User, for_driver, target};
 use super::rpc::{self, NodeGetVolumeStatsResponse, VolumeUsage};
 use crate::stats::counters::Disk;
-use client::view::CsiVolume;
+use controller_runtime::view::CsiVolume;
 
 impl Csi {
     pub(crate) async fn volume_stats(

@@ -8,8 +8,8 @@ use tokio::task::JoinSet;
 use super::Item;
 use super::operations::Operation;
 use api::{Key, Kind};
-use client::backend::Scope;
-use client::view::CsiVolume;
+use controller_runtime::backend::Scope;
+use controller_runtime::view::CsiVolume;
 
 /// The running watches of each volume. Dropping one ends it.
 #[derive(Default)]

@@ -43,7 +43,7 @@ use crate::{Shared, cgroup, node};
 use api::Object;
 use api::kinds::POD;
 use api::resources::PodResources;
-use client::Severity;
+use controller_runtime::Severity;
 use shim::State;
 
 /// Between two readings of the signals: upstream's interval, and ours near a threshold.

@@ -14,9 +14,9 @@ use std::collections::BTreeSet;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, PoisonError};
 
 use k8s_openapi::api::core::v1::{Container, PodSpec};
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::admission::Rejection;
@@ -121,7 +121,7 @@ fn is_loaded(name: &str) -> bool {
 /// something else has removed it.
 fn load_default(name: &str) -> io::Result<()> {
     static LOADED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-    let mut loaded = LOADED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut loaded = LOADED.lock();
     if loaded.contains(name) && is_loaded(name) {
         return Ok(());
     }

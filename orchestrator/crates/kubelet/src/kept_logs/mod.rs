@@ -21,8 +21,8 @@ use crate::eviction::Pressure;
 use crate::worker::run_blocking;
 use crate::{KubeletConfig, Options, Shared};
 use api::Key;
-use client::Cache;
-use client::view::Namespace;
+use controller_runtime::Cache;
+use controller_runtime::view::Namespace;
 use log_archive::{Archive, Run};
 
 /// The archive's directory, in the data directory. `down` leaves it.

@@ -10,7 +10,7 @@ use crate::eviction::{Amount, Signal, signals};
 use crate::pod::oci::PIDS_MAX;
 use api::quantity::Format;
 use api::resources::ResourceList;
-use client::view::Taint;
+use controller_runtime::view::Taint;
 
 pub(crate) fn configz(shared: &Shared) -> Value {
     let (config, node) = (&shared.config, &shared.options.node);
@@ -41,7 +41,7 @@ pub(crate) fn configz(shared: &Shared) -> Value {
         "evictionSoftGracePeriod": grace.collect::<BTreeMap<_, _>>(),
         "kubeReserved": quantities(&node.kube_reserved),
         "maxPods": node.max_pods,
-        "nodeLeaseDurationSeconds": client::node_lease::DURATION_SECONDS,
+        "nodeLeaseDurationSeconds": controller_runtime::node_lease::DURATION_SECONDS,
         "nodeStatusMaxImages": super::IMAGES_MAX,
         "nodeStatusReportFrequency": duration(super::STATUS_EVERY),
         "podLogsDir": config.log_dir.display().to_string(),

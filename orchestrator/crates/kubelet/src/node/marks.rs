@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::NodeOptions;
 use api::Object;
 use api::object::escape;
-use client::view::Taint;
+use controller_runtime::view::Taint;
 
 const ANNOTATION: &str = "orchestrator.local/node-flags";
 

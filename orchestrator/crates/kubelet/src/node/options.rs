@@ -6,7 +6,7 @@ use crate::eviction::{Policy, Resource, signals};
 use crate::host;
 use api::Quantity;
 use api::resources::{ResourceList, scalar};
-use client::view::Taint;
+use controller_runtime::view::Taint;
 
 /// What the node offers to pods, and what it keeps for itself.
 #[derive(Debug, Clone, PartialEq, Eq)]

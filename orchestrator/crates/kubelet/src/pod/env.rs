@@ -34,7 +34,7 @@ pub struct PodContext {
     /// Tokens of its service account, or why each is missing.
     pub tokens: BTreeMap<super::references::Token, Result<String, String>>,
     /// All trust bundles, if the pod mounts any.
-    pub trust_bundles: Vec<Arc<client::view::ClusterTrustBundle>>,
+    pub trust_bundles: Vec<Arc<controller_runtime::view::ClusterTrustBundle>>,
     /// The pod certificates for its projected volumes.
     pub certificates: Vec<super::references::Credential>,
     /// Variables that lead to the API server and other services.

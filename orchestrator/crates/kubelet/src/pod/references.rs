@@ -6,12 +6,12 @@ use k8s_openapi::api::core::v1::{
     PodCertificateProjection, PodSpec, ServiceAccountTokenProjection, VolumeProjection,
 };
 
-pub use client::references::Reference;
+pub use controller_runtime::references::Reference;
 use registry::token::{DEFAULT_SECONDS, ISSUER};
 
 /// Every ConfigMap and Secret that the pod refers to, optional ones too.
 pub fn references(spec: &PodSpec) -> BTreeSet<Reference> {
-    client::references::of_spec(&serde_json::json!(spec))
+    controller_runtime::references::of_spec(&serde_json::json!(spec))
 }
 
 /// A certificate of the pod.

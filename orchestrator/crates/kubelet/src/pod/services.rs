@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use client::view::{Service, ServicePort};
+use controller_runtime::view::{Service, ServicePort};
 
 /// The variables of `services`. Of two with the same name, the last wins.
 pub fn variables<'a>(services: impl IntoIterator<Item = &'a Service>) -> BTreeMap<String, String> {

@@ -2,11 +2,11 @@
 //! `nodes/stats`, as those of metrics-server and Prometheus do.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, StatusCode};
+use parking_lot::{Mutex, MutexGuard};
 use ring::digest::{SHA256, digest};
 use tokio::time::Instant;
 
@@ -26,7 +26,7 @@ pub(crate) struct Scrapers(Mutex<BTreeMap<Grant, Instant>>);
 
 impl Scrapers {
     fn current(&self, now: Instant) -> MutexGuard<'_, BTreeMap<Grant, Instant>> {
-        let mut admitted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut admitted = self.0.lock();
         admitted.retain(|_, until| now < *until);
         admitted
     }

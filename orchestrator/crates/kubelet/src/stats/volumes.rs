@@ -7,17 +7,18 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 use tokio::sync::oneshot;
 
 use super::counters::Disk;
 use crate::csi::Csi;
 use api::Key;
-use client::view::CsiVolume;
+use controller_runtime::view::CsiVolume;
 use metrics::{HistogramVec, Page};
 
 const BUCKETS: [f64; 13] =
@@ -163,7 +164,7 @@ impl VolumeMetrics {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, BTreeMap<String, Volume>>> {
-        self.pods.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pods.lock()
     }
 }
 

@@ -22,7 +22,7 @@ use crate::{Shared, local_path};
 use api::kinds::{PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM};
 use api::validate::error::text;
 use api::{Key, Object};
-use client::view::{self, ClaimUse, CsiVolume, Meta, PersistentVolumeClaim};
+use controller_runtime::view::{self, ClaimUse, CsiVolume, Meta, PersistentVolumeClaim};
 
 /// A volume of the pod, and what stands behind it.
 pub(crate) struct Claimed {

@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::ClusterTrustBundleProjection;
 
 use api::LabelSelector;
 use api::x509::{self, CERTIFICATE};
-use client::view::ClusterTrustBundle;
+use controller_runtime::view::ClusterTrustBundle;
 
 /// The certificates of the selected bundles, each once.
 pub(super) fn anchors(

@@ -13,7 +13,7 @@ use api::kinds::{NODE, POD_CERTIFICATE_REQUEST as REQUEST, SERVICE_ACCOUNT};
 use api::validate::error::text;
 use api::x509::{self, CERTIFICATE};
 use api::{Key, Object, bytes};
-use client::Error;
+use controller_runtime::Error;
 
 /// Pause after a request could not be made or read, and between two certificates.
 const RETRY_MS: i64 = 10_000;

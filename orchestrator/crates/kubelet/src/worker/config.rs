@@ -12,8 +12,8 @@ use super::start::CONFIG_ERROR;
 use super::{Worker, now_ms, run_blocking};
 use api::quantity::Quantity;
 use api::{Key, Status};
-use client::Severity;
-use client::view::{ClusterTrustBundle, Service, Typed};
+use controller_runtime::Severity;
+use controller_runtime::view::{ClusterTrustBundle, Service, Typed};
 
 /// The Service by which pods find the API, whatever their namespace.
 const API_SERVICE: (&str, &str) = ("default", "kubernetes");

@@ -6,7 +6,7 @@ use super::super::device_filter::DeviceFilterError;
 use super::super::pod::oci::is_privileged;
 use super::super::pod::plan::exit_status;
 use super::{Worker, run_blocking};
-use client::Severity;
+use controller_runtime::Severity;
 
 impl Worker {
     /// Puts the device filter on the cgroup of the container `id`, unless that is privileged.

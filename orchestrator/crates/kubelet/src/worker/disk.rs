@@ -11,7 +11,7 @@ use super::super::pod::static_pod::is_critical;
 use super::super::pod::storage::{EVICTED, EVICTION_GRACE_MS, Usage, exceeded_signal, is_limited};
 use super::super::stats::files::PodFiles;
 use super::{Worker, run_blocking};
-use client::Severity;
+use controller_runtime::Severity;
 
 /// Between two measurements.
 const EVERY: Duration = Duration::from_secs(10);

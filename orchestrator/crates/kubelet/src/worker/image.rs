@@ -25,7 +25,7 @@ use super::start::{CREATE_RETRY_MS, StartError, create_error};
 use super::{Worker, now_ms, run_blocking};
 use api::Key;
 use api::kinds::{SECRET, SERVICE_ACCOUNT};
-use client::Severity;
+use controller_runtime::Severity;
 use images::registry::Keyring;
 use images::{Cause, Image, ImageError, Login, Progress, PullError, Reference};
 use shim::ContainerPhase;

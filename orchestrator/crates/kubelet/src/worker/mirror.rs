@@ -14,8 +14,8 @@ use crate::pod::static_pod::{mirror_of, mirrors};
 use api::kinds::mirror_pod::is_mirror;
 use api::kinds::{NODE, POD};
 use api::{Key, Object, Status};
-use client::Severity;
-use client::api::uid_precondition;
+use controller_runtime::Severity;
+use controller_runtime::api::uid_precondition;
 use registry::{DeleteOptions, Part};
 
 /// The pause after a refusal doubles from the first to the second.

@@ -22,7 +22,7 @@ use crate::pod::status::reported_container_id;
 use api::resources::{PodResources, ResourceList};
 use api::time;
 use api::validate::error::text;
-use client::Severity;
+use controller_runtime::Severity;
 use shim::ContainerPhase;
 
 /// Pause after a resize could not be actuated.

@@ -14,7 +14,7 @@ use super::super::volumes::{self, persistent};
 use super::super::{cgroup, host};
 use super::{Worker, mark_lost, run_blocking};
 use api::Object;
-use client::Severity;
+use controller_runtime::Severity;
 use shim::{SANDBOX_FILE, STATE_FILE, Sandbox};
 
 /// How long processes may take to die of SIGKILL.

@@ -15,7 +15,7 @@ use super::super::pod::user;
 use super::super::volumes::{self, VolumeError};
 use super::{Worker, run_blocking};
 use api::Status;
-use client::Severity;
+use controller_runtime::Severity;
 use images::{Image, Reference};
 use shim::{ContainerPhase, StartRequest};
 

@@ -21,8 +21,8 @@ use super::{Worker, now_ms, shutdown};
 use api::kinds::{POD, RUNTIME_CLASS};
 use api::validate::error::list;
 use api::{Key, Object, Status, time};
-use client::view::ObjectRef;
-use client::{Severity, Source};
+use controller_runtime::view::ObjectRef;
+use controller_runtime::{Severity, Source};
 use registry::Part;
 
 impl Worker {

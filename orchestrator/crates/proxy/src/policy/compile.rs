@@ -10,7 +10,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use crate::plan::Protocol;
 use api::cluster_dns;
 use api::{Cidr, Key, LabelSelector};
-use client::view::{NetworkPolicy, PolicyRule};
+use controller_runtime::view::{NetworkPolicy, PolicyRule};
 
 /// The most policies in one [`Group`].
 pub(super) const GROUP_MAX: usize = 32;
@@ -180,7 +180,7 @@ impl Rules {
         diff.ingress.was_used = self.ingress.is_used();
         diff.egress.was_used = self.egress.is_used();
         for (key, policy) in changed {
-            client::visits::add(1);
+            controller_runtime::visits::add(1);
             let [ingress, egress] = ["Ingress", "Egress"]
                 .map(|direction| self.compile(policy.as_ref()?, direction, dns_namespace));
             replaced.extend(self.ingress.set(key, ingress, &mut diff.ingress));

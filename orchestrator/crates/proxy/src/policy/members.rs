@@ -6,9 +6,9 @@ use std::net::Ipv4Addr;
 use super::compile::{ChangedPolicies, Diff, Labels, Rules, Set};
 use crate::plan::{Frontend, Protocol, Slice};
 use api::Cidr;
-use client::selectors::SelectorIndex;
-use client::view::{Meta, Node, Pod};
-use client::{exposure, visits};
+use controller_runtime::selectors::SelectorIndex;
+use controller_runtime::view::{Meta, Node, Pod};
+use controller_runtime::{exposure, visits};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Element {

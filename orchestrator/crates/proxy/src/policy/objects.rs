@@ -6,7 +6,8 @@
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::net::SocketAddrV4;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::compile::{Labels, Set};
 use super::members::{self, Element, IndexedRules, PodSummary};
@@ -14,11 +15,11 @@ use super::pods::Pods;
 use super::{POLICIES, RELISTED};
 use crate::{DirtySet, view};
 use api::{Key, LabelSelector, cluster_dns};
-use client::backend::Record;
-use client::reflector::Reflector;
-use client::view::discovery::EndpointSlice;
-use client::view::{Namespace, Node, Pod};
-use client::{Cache, Context};
+use controller_runtime::backend::Record;
+use controller_runtime::reflector::Reflector;
+use controller_runtime::view::discovery::EndpointSlice;
+use controller_runtime::view::{Namespace, Node, Pod};
+use controller_runtime::{Cache, Context};
 
 /// The dirty-set name of the built-in name server. A pod's name there is `namespace/name`.
 const NAME_SERVER: &str = "dns";
@@ -113,7 +114,7 @@ impl Objects {
     }
 
     pub(super) fn pods(&self) -> MutexGuard<'_, Pods> {
-        self.pods.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pods.lock()
     }
 
     /// The dirty-set names of all that have elements.

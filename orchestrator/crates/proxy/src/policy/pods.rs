@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::members::PodSummary;
 use api::{Key, LabelSelector};
-use client::selectors::rarest;
+use controller_runtime::selectors::rarest;
 
 #[derive(Default)]
 pub(super) struct Pods {

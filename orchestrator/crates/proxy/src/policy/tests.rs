@@ -16,8 +16,8 @@ use crate::plan::Protocol;
 use crate::socket::Socket;
 use crate::tests::traffic::{in_namespace, ip};
 use api::{Cidr, Key};
-use client::view::{NetworkPolicy, View};
-use client::{Cache, visits};
+use controller_runtime::view::{NetworkPolicy, View};
+use controller_runtime::{Cache, visits};
 
 fn egress(rules: Value) -> Vec<Allow> {
     let spec = json!({"podSelector": {}, "policyTypes": ["Egress"], "egress": rules});

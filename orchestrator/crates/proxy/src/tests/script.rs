@@ -268,8 +268,8 @@ fn an_endpoint_costs_the_same_among_ten_times_the_services() {
             plan.set(&nth.to_string(), Some(&service), &[slice])
         };
         (0..services).for_each(|nth| _ = set(nth, "10.244.0.5"));
-        let before = client::visits::total();
-        (set(1, "10.244.0.6"), client::visits::total() - before)
+        let before = controller_runtime::visits::total();
+        (set(1, "10.244.0.6"), controller_runtime::visits::total() - before)
     };
     assert_eq!(cost(200), cost(20));
 }

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use super::{Cache, Change, Compressor, own_key};
 use crate::{Encoded, convert, key};
 use api::limits::HISTORY_BYTES_MAX;
-use etcd::{Entry, EventKind, Range, Store, WatchFrom};
+use store_client::{Entry, EventKind, Range, Store, WatchFrom};
 
 /// The longest that one extension keeps watchers waiting.
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -17,10 +17,11 @@ mod topic;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval_at, sleep, timeout};
@@ -33,7 +34,7 @@ pub(super) use self::topic::{Subscription, Topic, indexed_value};
 use super::{Encoded, Registry, Shared, convert, key};
 use api::limits::CACHE_BYTES_MAX;
 use api::{Kind, Object, Status};
-use etcd::{Entry, EventKind, Range, Store, StoreError, WatchBatch, WatchFrom};
+use store_client::{Entry, EventKind, Range, Store, StoreError, WatchBatch, WatchFrom};
 
 /// Changes are kept, and an unused cache lives, for one to two of these.
 const PERIOD: Duration = Duration::from_secs(60);
@@ -370,7 +371,7 @@ fn own_key(entry: &Entry) -> Bytes {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 #[cfg(test)]
@@ -378,7 +379,7 @@ mod tests {
     use super::*;
     use api::Key;
     use api::kinds::SECRET;
-    use etcd::WatchEvent;
+    use store_client::WatchEvent;
 
     fn created(revision: i64, bytes: usize) -> WatchBatch {
         let mut object = Object::new(&SECRET, &Key::namespaced("a", revision.to_string()));

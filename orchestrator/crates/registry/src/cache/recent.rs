@@ -5,7 +5,9 @@
 //! queue owns them, and an object only has a weak reference.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
 
 use super::lock;
 

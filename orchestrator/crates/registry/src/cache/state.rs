@@ -16,7 +16,7 @@ use super::Topic;
 use crate::{Encoded, Event, Item, key};
 use api::Selector;
 use api::limits::HISTORY_BYTES_MAX;
-use etcd::prefix_end;
+use store_client::prefix_end;
 
 type Objects = BTreeMap<Bytes, Arc<Encoded>>;
 /// Entries of a map, in the order of their keys.

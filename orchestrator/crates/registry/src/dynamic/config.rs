@@ -3,10 +3,11 @@
 //! Every write needs them, so they are cached until the watch cache of one of their kinds changes.
 //! A configuration that this process wrote itself applies from its next write on.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use futures_util::future::{join_all, try_join_all};
+use parking_lot::Mutex;
 
 use crate::cache::Cache;
 use crate::{ListOptions, Registry};
@@ -40,7 +41,7 @@ impl HookCache {
     }
 
     fn current(&self) -> Option<Arc<Hooks>> {
-        let hooks = self.hooks.lock().unwrap_or_else(PoisonError::into_inner).clone()?;
+        let hooks = self.hooks.lock().clone()?;
         let same = |(cache, at): &(Arc<Cache>, i64)| cache.runs() && cache.last_change() == *at;
         let same = hooks.sources.iter().all(|source| source.as_ref().is_some_and(same));
         (same && hooks.writes == self.writes.load(SeqCst)).then_some(hooks)
@@ -75,7 +76,7 @@ impl Registry {
         let [mutating, validating] = [&lists[..3], &lists[3..]]
             .map(|of| admission::hooks(&of[0].items, &of[1].items, &of[2].items));
         let hooks = Arc::new(Hooks { mutating, validating, sources, writes });
-        *latest.hooks.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&hooks));
+        *latest.hooks.lock() = Some(Arc::clone(&hooks));
         Ok(hooks)
     }
 

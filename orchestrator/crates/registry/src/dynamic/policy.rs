@@ -82,7 +82,7 @@ impl Admission<'_> {
 
     /// Notes a failed validation for the audit log.
     fn audit(&self, failure: Value) {
-        let mut failures = self.failures.lock().expect("no code panics while it holds the list");
+        let mut failures = self.failures.lock();
         if failures.len() < AUDITED_MAX {
             failures.push(failure);
             annotate(

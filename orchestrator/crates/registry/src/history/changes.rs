@@ -14,7 +14,7 @@ use super::{History, diff};
 use crate::{codec, key};
 use api::kinds::SECRET;
 use api::{Key, Kind, Object, Status, time};
-use etcd::{Entry, StoreError};
+use store_client::{Entry, StoreError};
 
 /// The versions and deletions that one walk looks at.
 const STEPS_MAX: usize = 1000;

@@ -37,7 +37,7 @@ use self::stamp::Stamp;
 use super::{ListOptions, Listing, Registry, codec, compact, key};
 use api::kinds::NAMESPACE;
 use api::{Key, Kind, Object, Status, time};
-use etcd::{Entry, StoreError};
+use store_client::{Entry, StoreError};
 
 /// How far the clocks of masters may differ. A later time is in the future.
 const CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(1);

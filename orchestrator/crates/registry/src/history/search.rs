@@ -12,7 +12,7 @@ use jiff::Timestamp;
 use super::stamp::Stamp;
 use super::{History, is_future};
 use crate::key;
-use etcd::{Entry, Range, Store, StoreError};
+use store_client::{Entry, Range, Store, StoreError};
 
 /// One key as it was at a revision.
 pub(super) async fn entry_at(

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Actor, key};
 use api::user::NODE_PREFIX;
-use etcd::{Entry, Txn};
+use store_client::{Entry, Txn};
 
 /// Among so many keys the deletions are shared.
 const BUCKETS: u64 = 1024;

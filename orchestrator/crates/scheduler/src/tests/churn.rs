@@ -17,8 +17,8 @@ use crate::search::Search;
 use crate::state::{Action, State};
 use crate::volume_index::VolumeIndex;
 use api::Key;
-use client::Change;
-use client::view::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use controller_runtime::Change;
+use controller_runtime::view::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 
 const NODES: u64 = 8;
 /// So few feasible nodes are scored that searches stop early.
@@ -355,9 +355,9 @@ fn a_claim_visits_no_local_volume_of_another_node() {
             index.set(&Key::cluster(name), Some(&read(volume)));
         }
         let (labels, before) =
-            ([("host".to_owned(), "99".to_owned())].into(), client::visits::total());
+            ([("host".to_owned(), "99".to_owned())].into(), controller_runtime::visits::total());
         let found = index.best_match(&PersistentVolumeClaim::default(), "n", &labels, |_| true);
         assert_eq!(found.expect("its own").meta.name, "99");
-        assert_eq!(client::visits::total() - before, 1);
+        assert_eq!(controller_runtime::visits::total() - before, 1);
     }
 }

@@ -12,8 +12,8 @@ use crate::decide::PendingReason;
 use crate::state::{Action, State};
 use api::Key;
 use api::kinds::storage::{BIND_COMPLETED, SELECTED_NODE};
-use client::view::{Node, Pod};
-use client::{Change, visits};
+use controller_runtime::view::{Node, Pod};
+use controller_runtime::{Change, visits};
 
 const SMALL: usize = 150;
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api::resources::ResourceList;
-use client::view::{Effect, Node, Pod, PodAffinityTerm, TopologySpreadConstraint};
+use controller_runtime::view::{Effect, Node, Pod, PodAffinityTerm, TopologySpreadConstraint};
 
 /// The naive scheduler's whole state.
 #[derive(Default, Clone)]
@@ -33,7 +33,7 @@ impl Naive {
         if resource == "cpu" { amount.milli() } else { amount.units() }
     }
 
-    fn tolerates(pod: &Pod, taint: &client::view::Taint) -> bool {
+    fn tolerates(pod: &Pod, taint: &controller_runtime::view::Taint) -> bool {
         pod.tolerations.iter().any(|one| one.key == taint.key)
     }
 

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::{decision, node, pod, requesting, snapshot};
 use crate::state::{Action, State};
 use api::Key;
-use client::view::{Node, Pod};
+use controller_runtime::view::{Node, Pod};
 
 /// Nodes a1 and a2 in zone a, b1 in zone b.
 fn zones() -> [Node; 3] {
@@ -92,7 +92,7 @@ fn protect(state: &mut State, app: &str) {
     let spec = json!({"selector": {"matchLabels": {"app": app}}});
     let budget = serde_json::from_value(json!({"metadata": {"namespace": "ns"}, "spec": spec}));
     let (key, budget) = (&Key::namespaced("ns", app), Arc::new(budget.expect("a budget")));
-    state.budget_changed(&client::Change { key, old: None, new: Some(&budget) });
+    state.budget_changed(&controller_runtime::Change { key, old: None, new: Some(&budget) });
 }
 
 fn outcome(state: &mut State, pod: Pod) -> String {

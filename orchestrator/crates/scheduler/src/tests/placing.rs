@@ -11,8 +11,8 @@ use crate::decide::PendingReason;
 use crate::pending::ClusterEvent;
 use crate::state::{Action, State};
 use api::Key;
-use client::Change;
-use client::view::{Node, Pod};
+use controller_runtime::Change;
+use controller_runtime::view::{Node, Pod};
 
 pub(super) fn read<T: DeserializeOwned>(value: Value) -> Arc<T> {
     Arc::new(serde_json::from_value(value).expect("a valid object"))

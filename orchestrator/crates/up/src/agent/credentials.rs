@@ -56,7 +56,7 @@ impl<'a> Renewal<'a> {
     /// Returns why the parts, which run with `credentials` and `membership`, must restart.
     pub(super) async fn keep(
         &mut self,
-        client: &rest::Client,
+        client: &component_client::Client,
         credentials: &Credentials,
         membership: &Membership,
     ) -> Result<&'static str, join::Error> {
@@ -115,6 +115,6 @@ impl<'a> Renewal<'a> {
 }
 
 /// Whether a master answers that it does not accept the certificate of `client`.
-async fn is_rejected(client: &rest::Client) -> bool {
+async fn is_rejected(client: &component_client::Client) -> bool {
     client.json(http::Method::GET, "/api", None).await.is_err_and(|status| status.code == 401)
 }

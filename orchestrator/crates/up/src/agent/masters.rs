@@ -7,8 +7,8 @@ use std::path::Path;
 
 use crate::cluster::changes;
 use api::{Cidr, Key};
-use client::Context;
-use client::view::discovery::EndpointSlice;
+use controller_runtime::Context;
+use controller_runtime::view::discovery::EndpointSlice;
 use join::Membership;
 
 /// How many masters are remembered that the Service no longer names.
@@ -24,7 +24,7 @@ pub(super) fn servers(membership: &Membership) -> Vec<String> {
 /// Tells `client` of the masters as they come and go.
 pub(super) async fn follow(
     context: &Context,
-    client: &rest::Client,
+    client: &component_client::Client,
     data_dir: &Path,
     membership: &Membership,
 ) -> Infallible {

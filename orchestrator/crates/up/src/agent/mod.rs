@@ -24,7 +24,7 @@ use super::ranges::{Ranges, RequestedRanges};
 use super::record::{NodeTrace, Record};
 use super::signals::{ShutdownMode, Signals};
 use super::{LOG_FILE, check, claim, host, node_name, notify, stall};
-use client::Context;
+use controller_runtime::Context;
 use credentials::Renewal;
 use join::{Credentials, Membership};
 use pki::jwt::SigningKeys;
@@ -104,8 +104,9 @@ impl<'a> Agent<'a> {
 
         let cluster = Cluster::new(true);
         let Credentials { ca, client_certificate, key, .. } = &credentials;
-        let tls = rest::tls(ca, client_certificate, key)?;
-        let client = rest::Client::new(masters::servers(&membership), tls, &cluster.front);
+        let tls = component_client::tls(ca, client_certificate, key)?;
+        let client =
+            component_client::Client::new(masters::servers(&membership), tls, &cluster.front);
         let context = Context::over_api(client.clone(), &cluster.edge, &cluster.root);
         let setup = NodeSetup {
             config,
@@ -213,7 +214,12 @@ fn node_keys(credentials: &Credentials, renewal: &Renewal<'_>) -> NodeKeys {
     }
 }
 
-fn start_tunnel(cluster: &Cluster, client: &rest::Client, setup: &NodeSetup<'_>, port: u16) {
+fn start_tunnel(
+    cluster: &Cluster,
+    client: &component_client::Client,
+    setup: &NodeSetup<'_>,
+    port: u16,
+) {
     let targets = tunnel::Targets {
         node: setup.config.node_name.clone(),
         kubelet: SocketAddr::new(setup.node_ip, port),

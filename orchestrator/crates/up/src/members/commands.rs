@@ -22,9 +22,9 @@ use crate::maintenance::{STORE, Target};
 use crate::pod_flags::duration;
 use crate::{args, host, node_name, snapshot, status};
 use base::text::printable;
-use etcd::Store;
 use join::Role;
 use registry::Registry;
+use store_client::Store;
 use tasks::Tasks;
 
 /// What can be done with the machines of a cluster.
@@ -69,7 +69,7 @@ pub fn run(command: &Command) -> anyhow::Result<()> {
 /// The cluster, as the master on this machine sees it.
 struct Cluster {
     store: Store,
-    api: rest::Client,
+    api: component_client::Client,
     /// `None` with a store that runs elsewhere.
     roster: Option<Roster>,
     unreachable: Vec<u64>,

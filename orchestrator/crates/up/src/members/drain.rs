@@ -28,11 +28,15 @@ pub(super) fn is_ready(node: &Value) -> bool {
 
 /// Cordons the node and evicts its pods. Returns when they are gone, or the node is no longer Ready
 /// and so cannot end them.
-pub(super) async fn run(api: &rest::Client, name: &str, limit: Duration) -> anyhow::Result<()> {
+pub(super) async fn run(
+    api: &component_client::Client,
+    name: &str,
+    limit: Duration,
+) -> anyhow::Result<()> {
     let cordon =
         Request::patch(node_path(name)).header(CONTENT_TYPE, "application/merge-patch+json");
     let cordon = cordon.body(Bytes::from_static(br#"{"spec":{"unschedulable":true}}"#))?;
-    rest::read_json(api.send(cordon).await?).await?;
+    component_client::read_json(api.send(cordon).await?).await?;
     let (began, pods) =
         (Instant::now(), format!("/api/v1/pods?fieldSelector=spec.nodeName={name}"));
     while is_ready(&api.json(Method::GET, &node_path(name), None).await?) {
@@ -77,7 +81,7 @@ fn key(pod: &Value) -> String {
     namespace_and_name(pod).join("/")
 }
 
-async fn evict(api: &rest::Client, pod: &Value) -> Result<(), Status> {
+async fn evict(api: &component_client::Client, pod: &Value) -> Result<(), Status> {
     let [namespace, name] = namespace_and_name(pod);
     // A StatefulSet may have made another pod of this name on another node.
     let eviction = json!({

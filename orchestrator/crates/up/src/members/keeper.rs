@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::roster::Roster;
 use super::{LocalMember, Remembered, Standing, is_reachable, read_roster, unreachable};
 use crate::progress::Progress;
-use etcd::Store;
+use store_client::Store;
 
 const POLL: Duration = Duration::from_secs(1);
 /// Between two questions to the other masters.

@@ -5,12 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context as _;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use http::Method;
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
 use super::Remembered;
@@ -29,7 +29,7 @@ const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(300);
 pub(super) struct Answer {
     /// Its `HOST:PORT`.
     pub(super) server: String,
-    pub(super) client: rest::Client,
+    pub(super) client: component_client::Client,
     pub(super) roster: Roster,
 }
 
@@ -37,7 +37,7 @@ pub(super) struct Answer {
 #[derive(Debug)]
 pub(crate) struct Masters {
     data_dir: PathBuf,
-    clients: Mutex<BTreeMap<String, rest::Client>>,
+    clients: Mutex<BTreeMap<String, component_client::Client>>,
     tasks: Tasks,
 }
 
@@ -53,7 +53,7 @@ impl Masters {
 
     /// The master whose store is furthest; the error says why none has answered.
     pub(super) async fn newest(&self) -> anyhow::Result<Answer> {
-        let ask = async |(server, client): (String, rest::Client)| {
+        let ask = async |(server, client): (String, component_client::Client)| {
             let roster = serde_json::from_value(client.json(Method::GET, PATH, None).await?)?;
             anyhow::Ok(Answer { server, client, roster })
         };
@@ -73,12 +73,12 @@ impl Masters {
         newest.ok_or_else(|| failure.unwrap_or_else(|| anyhow::anyhow!("no other master answers")))
     }
 
-    fn clients(&self) -> anyhow::Result<BTreeMap<String, rest::Client>> {
+    fn clients(&self) -> anyhow::Result<BTreeMap<String, component_client::Client>> {
         let mut servers = BTreeSet::from_iter(Remembered::read(&self.data_dir)?.api_servers);
         if let Some(Membership { joined_at, masters, .. }) = Membership::read(&self.data_dir)? {
             servers.extend(masters.iter().map(ToString::to_string).chain(joined_at));
         }
-        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.clients.lock();
         clients.retain(|server, _| servers.remove(server));
         for server in servers {
             clients.insert(server.clone(), admin_client(&self.data_dir, server, &self.tasks)?);
@@ -98,10 +98,14 @@ pub(super) fn admin_client(
     data_dir: &Path,
     server: String,
     tasks: &Tasks,
-) -> anyhow::Result<rest::Client> {
+) -> anyhow::Result<component_client::Client> {
     let [authority, certificate, key] = ["ca.crt", "admin.crt", "admin.key"].map(|name| {
         let path = data_dir.join(PKI).join(name);
         std::fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))
     });
-    Ok(rest::Client::new(vec![server], rest::tls(&authority?, &certificate?, &key?)?, tasks))
+    Ok(component_client::Client::new(
+        vec![server],
+        component_client::tls(&authority?, &certificate?, &key?)?,
+        tasks,
+    ))
 }

@@ -50,7 +50,7 @@ pub(crate) use self::standing::{Remembered, Standing};
 pub(crate) use self::startup::{Rejoin, Waiting};
 use crate::config::{Config, StoreConfig};
 use crate::pod_flags::duration;
-use etcd::{Store, StoreError};
+use store_client::{Store, StoreError};
 
 const PEER_PORT: u16 = 2380;
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);

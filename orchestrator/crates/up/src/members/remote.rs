@@ -10,9 +10,9 @@ use super::{LocalMember, Remembered, Standing};
 use crate::backend::changed;
 use crate::notify;
 use crate::progress::Progress;
-use etcd::{Range, Store, StoreError};
 use join::{Membership, Role};
 use registry::key;
+use store_client::{Range, Store, StoreError};
 
 const RETRY: Duration = Duration::from_secs(1);
 

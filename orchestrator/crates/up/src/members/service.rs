@@ -17,7 +17,7 @@ use super::roster::{Admission, Member, Roster};
 use super::{LocalMember, PeerPort, read_roster};
 use crate::{maintenance, secrets_encrypt};
 use api::Status;
-use etcd::{Store, StoreError};
+use store_client::{Store, StoreError};
 
 pub(super) const PATH: &str = "/orchestrator/v1/members";
 

@@ -20,7 +20,7 @@ use crate::maintenance::STORE;
 use crate::progress::Progress;
 use crate::{notify, secrets_encrypt};
 use api::Status;
-use etcd::Store;
+use store_client::Store;
 
 const POLL: Duration = Duration::from_millis(50);
 const POLL_MAX: Duration = Duration::from_secs(2);

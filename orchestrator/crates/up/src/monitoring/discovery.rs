@@ -21,10 +21,10 @@ use super::{DNS, JOBS, Job, STORE};
 use api::kinds::endpoints::SKIP_MIRROR;
 use api::kinds::{ENDPOINT_SLICE, ENDPOINTS, SERVICE};
 use api::{Cidr, Key, Kind, Object};
-use client::exposure::address_of;
-use client::view::discovery::EndpointSlice;
-use client::view::{Node, SERVICE_NAME_LABEL, Service};
-use client::{Api, Cache, Context, Controller, Error, Next, WorkQueue, controller};
+use controller_runtime::exposure::address_of;
+use controller_runtime::view::discovery::EndpointSlice;
+use controller_runtime::view::{Node, SERVICE_NAME_LABEL, Service};
+use controller_runtime::{Api, Cache, Context, Controller, Error, Next, WorkQueue, controller};
 use registry::{DeleteOptions, Part};
 
 const NAME: &str = "metrics-discovery";

@@ -15,7 +15,7 @@ use anyhow::Context as _;
 
 use super::cluster::Setup;
 use super::config::StoreConfig;
-use client::Context;
+use controller_runtime::Context;
 use server::{Security, Server};
 use tasks::Tasks;
 

@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 
 use api::rbac::Attributes;
 use api::{Status, user};
-use client::Context;
+use controller_runtime::Context;
 use metrics::{Checks, HEALTH_ENDPOINTS};
 use pki::jwt::SigningKeys;
 use registry::Actor;

@@ -16,7 +16,7 @@ use crate::args;
 use crate::config::absolute;
 use crate::maintenance::{self, STORE};
 use crate::members::{Masters, Remembered};
-use etcd::Store;
+use store_client::Store;
 
 /// Flags of `cluster-reset`.
 #[derive(Debug, Clone, clap::Args)]

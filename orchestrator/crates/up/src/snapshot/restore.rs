@@ -27,9 +27,9 @@ use crate::record::{NodeTrace, Record};
 use crate::{node_name, secrets_encrypt};
 use api::kinds::PERSISTENT_VOLUME;
 use backup::archive::{self, Manifest};
-use etcd::{Range, Store};
 use join::{Membership, Role};
 use store::image::{self, Image};
+use store_client::{Range, Store};
 
 /// A week of writes at 1500 a second.
 const BUMP_MIN: i64 = 1_000_000_000;

@@ -26,8 +26,8 @@ use api::{Key, kinds};
 use backup::archive::Manifest;
 use backup::s3::Bucket;
 use backup::schedule::{Ledger, expired, record};
-use client::view::ObjectRef;
-use client::{Context, Severity};
+use controller_runtime::view::ObjectRef;
+use controller_runtime::{Context, Severity};
 use kubelet::eviction::{Amount, Policy, Signal};
 use tasks::Tasks;
 

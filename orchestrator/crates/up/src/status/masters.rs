@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Health, Line};
-use etcd::{Range, Store};
 use join::version::{self, Version};
 use registry::key;
+use store_client::{Range, Store};
 
 const SUBJECT: &str = "masters";
 

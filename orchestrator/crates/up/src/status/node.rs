@@ -22,12 +22,14 @@ pub(super) async fn all(data_dir: &Path, membership: &Membership) -> Vec<Line> {
 async fn ask(data_dir: &Path, membership: &Membership) -> anyhow::Result<Vec<Line>> {
     let own = Credentials::read(data_dir).context("cannot read its certificates")?;
     let name = own.node_name().context("its certificate names no node")?;
-    let (tls, tasks) = (rest::tls(&own.ca, &own.client_certificate, &own.key)?, Tasks::new());
+    let (tls, tasks) =
+        (component_client::tls(&own.ca, &own.client_certificate, &own.key)?, Tasks::new());
     let mut masters = Vec::from_iter(membership.masters.iter().map(ToString::to_string));
     masters.extend(membership.joined_at.clone().filter(|_| masters.is_empty()));
     let path = format!("/api/v1/nodes/{name}");
     let answers = futures_util::future::join_all(masters.iter().map(|master| {
-        let (client, path) = (rest::Client::new(vec![master.clone()], tls.clone(), &tasks), &path);
+        let (client, path) =
+            (component_client::Client::new(vec![master.clone()], tls.clone(), &tasks), &path);
         within(PROBE_TIMEOUT, async move { Ok((get(&client, path).await?, client)) })
     }));
     let (mut lines, mut reached, mut found) = (Vec::new(), Vec::new(), None);
@@ -59,6 +61,6 @@ async fn ask(data_dir: &Path, membership: &Membership) -> anyhow::Result<Vec<Lin
     Ok(lines)
 }
 
-async fn get(client: &rest::Client, path: &str) -> anyhow::Result<Object> {
+async fn get(client: &component_client::Client, path: &str) -> anyhow::Result<Object> {
     Object::from_value(client.json(Method::GET, path, None).await?).context("no object was sent")
 }

@@ -14,8 +14,8 @@ use crate::node::LEASE_NAMESPACE;
 use crate::record::{Record, StoreAccess};
 use api::Object;
 use api::kinds::{self, Kind};
-use etcd::{Store, Tls};
 use registry::{ListOptions, Registry};
+use store_client::{Store, Tls};
 
 /// In the data directory: where the API server listens.
 const API_ADDRESS_FILE: &str = "api-address";

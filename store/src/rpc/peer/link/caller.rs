@@ -1,10 +1,11 @@
 //! The calling side of a link: matches responses to calls and to streams of entries.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures_util::Stream;
+use parking_lot::{Mutex, MutexGuard};
 use proto::peer::{self as pb, frame::Body, link_request::Call, link_response::Reply};
 use tokio::sync::{mpsc, oneshot};
 
@@ -47,7 +48,7 @@ fn broken() -> Reply {
 
 impl Link {
     fn lock(&self) -> MutexGuard<'_, Calls> {
-        self.calls.lock().unwrap_or_else(PoisonError::into_inner)
+        self.calls.lock()
     }
 
     /// Makes one call. If the link breaks, the peer may have received it.

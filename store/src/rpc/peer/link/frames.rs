@@ -2,9 +2,9 @@
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::{Buf as _, BufMut as _, BytesMut};
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
 use proto::peer::{Frame, frame::Body};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -98,7 +98,7 @@ struct Unwritten {
 
 impl FrameWriter {
     fn lock(&self) -> MutexGuard<'_, Unwritten> {
-        self.unwritten.lock().unwrap_or_else(PoisonError::into_inner)
+        self.unwritten.lock()
     }
 
     pub(super) fn send(&self, id: u64, body: Body, flush: Flush) {

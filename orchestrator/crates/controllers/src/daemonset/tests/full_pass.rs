@@ -11,7 +11,7 @@ use crate::daemonset::failures::FailedPodBackoff;
 use crate::daemonset::plan::Plan;
 use crate::daemonset::verdict::{Fit, fit};
 use crate::pods::{available_in, burst};
-use client::view::{DaemonSet, Node, Pod};
+use controller_runtime::view::{DaemonSet, Node, Pod};
 
 type MaybePod<'a> = Option<&'a Arc<Pod>>;
 

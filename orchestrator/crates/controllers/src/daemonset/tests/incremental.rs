@@ -1,6 +1,6 @@
 //! Planning by difference decides as a full pass does, at a cost that does not grow with the nodes.
 
-use std::sync::Mutex;
+use parking_lot::Mutex;
 
 use super::*;
 use crate::count;

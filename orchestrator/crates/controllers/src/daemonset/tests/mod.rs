@@ -17,8 +17,8 @@ use super::tracker::Tracker;
 use super::verdict::Policy;
 use super::{HASH_LABEL, pod_for, template_for};
 use crate::claim;
-use client::view::{DaemonSet, Node, ObjectRef, Pod, View};
-use client::{Cache, visits};
+use controller_runtime::view::{DaemonSet, Node, ObjectRef, Pod, View};
+use controller_runtime::{Cache, visits};
 
 /// A cache, and the objects that it was last given.
 struct Informer<T> {

@@ -2,7 +2,7 @@
 //!
 //! It has the provisioner name that k3s and kind use, so that their classes work as they are. Sizes
 //! are recorded and not enforced. It writes the class and the volumes; the node's kubelet makes and
-//! removes the directories on its orders ([`client::local_path`]), in the sequence of [`mod@plan`].
+//! removes the directories on its orders ([`controller_runtime::local_path`]), in the sequence of [`mod@plan`].
 
 mod objects;
 mod plan;
@@ -14,10 +14,12 @@ use std::time::Duration;
 use api::kinds::{NODE, PERSISTENT_VOLUME, STORAGE_CLASS};
 use api::quantity::Format;
 use api::{Key, Object};
-use client::api::uid_precondition;
-use client::local_path::{Action, Order, ROOT_ANNOTATION};
-use client::view::{Index, Node, ObjectRef, PersistentVolume, PersistentVolumeClaim, StorageClass};
-use client::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
+use controller_runtime::api::uid_precondition;
+use controller_runtime::local_path::{Action, Order, ROOT_ANNOTATION};
+use controller_runtime::view::{
+    Index, Node, ObjectRef, PersistentVolume, PersistentVolumeClaim, StorageClass,
+};
+use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use objects::{CLASS, FINALIZER, PROVISIONER, VOLUME_PREFIX, place, unsupported};
 use plan::{State, Step, plan};
 use registry::Part;

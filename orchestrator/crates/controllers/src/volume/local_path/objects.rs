@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use api::kinds::storage::PROVISIONED_BY;
 use api::quantity::Format;
-use client::local_path::directory_name;
-use client::view::{PersistentVolume, PersistentVolumeClaim, StorageClass};
+use controller_runtime::local_path::directory_name;
+use controller_runtime::view::{PersistentVolume, PersistentVolumeClaim, StorageClass};
 
 pub(super) const PROVISIONER: &str = "rancher.io/local-path";
 pub(super) const CLASS: &str = "local-path";

@@ -4,8 +4,8 @@
 //! empty one. Files are removed only for a volume that is already terminating, which no claim can
 //! take any more, and the volume goes only after them.
 
-use client::local_path::{Action, Order};
-use client::view::{PersistentVolume, PersistentVolumeClaim};
+use controller_runtime::local_path::{Action, Order};
+use controller_runtime::view::{PersistentVolume, PersistentVolumeClaim};
 
 /// What claim and volume ask for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -14,7 +14,7 @@ use api::Object;
 use api::object::escape;
 use api::patch::{self, Patch};
 use api::validate::error::{list, text};
-use client::references::{self, Reference};
+use controller_runtime::references::{self, Reference};
 
 const METADATA_MAPS: [&str; 2] = ["/metadata/labels", "/metadata/annotations"];
 /// Annotations that each cluster keeps for itself.

@@ -2,8 +2,9 @@
 //! that exports nothing pays nothing.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::Api;
@@ -14,8 +15,8 @@ use crate::services::plan::import::IMPORT_LABEL;
 use crate::services::plan::model::Subset;
 use crate::services::{ENDPOINT_SLICE, SERVICE};
 use api::{Key, Object};
-use apiclient::with_query;
-use client::view::SERVICE_NAME_LABEL;
+use controller_runtime::view::SERVICE_NAME_LABEL;
+use user_client::with_query;
 
 pub(super) struct LocalServices {
     services: Cache<Service>,

@@ -23,7 +23,7 @@ use crate::controller::{Reconciled, WorkQueue, retry};
 use crate::names::Kind;
 use crate::{Api, Error, crds};
 use api::{Cidr, Key, Object};
-use client::condition::{self, set_pod_condition};
+use controller_runtime::condition::{self, set_pod_condition};
 
 const WORKERS: usize = 4;
 

@@ -16,8 +16,8 @@ use crate::names::{FIELD_MANAGER, NODE};
 use crate::services::{CONFIG_MAP, EXPORTED_NETWORK, network_key, spec, write_spec};
 use crate::{Api, Error};
 use api::{Cidr, Object};
-use apiclient::with_query;
 use pod_network::{ClusterNetwork, ClusterSet};
+use user_client::with_query;
 
 /// The nodes get this long to add a cluster's routes before its endpoints come, and to drop its
 /// endpoints before its routes go. Otherwise packets for its pods would take the default route.

@@ -7,7 +7,7 @@ use super::model::{Backends, Endpoint, Import, Port, Properties, Subset, digest}
 use crate::names::{GROUP, Kind};
 use crate::services::{ENDPOINT_SLICE, SERVICE, SERVICE_IMPORT};
 use api::{Key, Object};
-use client::view::SERVICE_NAME_LABEL;
+use controller_runtime::view::SERVICE_NAME_LABEL;
 
 /// On all objects that the agent has made for an import: its name.
 pub(crate) const IMPORT_LABEL: &str = "federation.orchestrator.local/import";

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Weak};
+
+use parking_lot::{Mutex, RwLock};
 
 use super::cache::AnyCache;
 use super::context::Context;
@@ -56,7 +58,7 @@ impl MetadataInformers {
 
     /// The current kinds and their caches.
     pub fn kinds(&self) -> PerKind {
-        self.kinds.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.kinds.read().clone()
     }
 
     /// Starts caches for new kinds and stops those of removed kinds. A kind keeps its cache when
@@ -70,7 +72,7 @@ impl MetadataInformers {
         let served = self.context.registry.catalog().now();
         let stored = served.iter().filter(|kind| kind.stored() == *kind && (self.filter)(kind));
         let now: PerKind = Arc::new(stored.map(|kind| (kind.clone(), caches.any(kind))).collect());
-        *self.kinds.write().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&now);
+        *self.kinds.write() = Arc::clone(&now);
         for (kind, cache) in now.iter().filter(|(_, cache)| !holds(&before, cache)) {
             let (informers, kind): (Weak<Self>, Kind) = (Arc::downgrade(self), kind.clone());
             cache.subscribe_meta(Box::new(move |old, new| {

@@ -12,8 +12,8 @@ use crate::Context;
 use crate::backend::{Backend, Record, Scope};
 use api::kinds::POD;
 use api::{Key, Object, Status};
-use etcd::Store;
 use registry::Registry;
+use store_client::Store;
 
 /// A change to the pods that this node should run.
 #[derive(Debug)]

@@ -4,7 +4,9 @@
 //! are indexed by. Only a selector that requires no label is tested for its whole namespace.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
+
+use parking_lot::RwLock;
 
 use super::view::View;
 use super::{Cache, visits};
@@ -108,11 +110,11 @@ pub struct Selecting(Arc<RwLock<SelectorIndex<Key>>>);
 impl Selecting {
     /// The objects of a namespace that select these labels, by name.
     pub fn matching(&self, namespace: &str, labels: &BTreeMap<String, String>) -> Vec<Key> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).matching(namespace, labels)
+        self.0.read().matching(namespace, labels)
     }
 
     fn set(&self, key: &Key, selector: Option<LabelSelector>) {
-        let mut index = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut index = self.0.write();
         let namespace = key.namespace.as_deref().unwrap_or_default();
         match selector {
             Some(new) if index.selectors.get(key).is_some_and(|(old, _)| *old == new) => {}

@@ -18,13 +18,14 @@
 
 use std::fmt::Debug;
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -109,7 +110,7 @@ impl<K: Ord + Clone> WorkQueue<K> {
     fn queue(&self) -> MutexGuard<'_, MeasuredQueue<K>> {
         // The queue's own assertions are the only panics under this lock; they mean a bug that the
         // log shows, and the sets they guard are still usable.
-        self.inner.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.queue.lock()
     }
 
     /// Asks for a run of `key`.

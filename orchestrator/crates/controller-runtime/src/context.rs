@@ -3,8 +3,9 @@
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -18,8 +19,8 @@ use super::informer::{self, AnyInformer, Informer};
 use super::reflector::Reflector;
 use super::view::{self, Typed, View};
 use api::{Key, Kind, Status};
-use etcd::Store;
 use registry::Registry;
+use store_client::Store;
 use tasks::Tasks;
 
 /// A component's registry, caches and event recorder. Cheap to clone; clones share the caches.
@@ -44,7 +45,7 @@ impl Context {
     }
 
     /// A context for a node that has joined: it reads and writes through the API.
-    pub fn over_api(client: rest::Client, tasks: &Tasks, root: &Tasks) -> Self {
+    pub fn over_api(client: component_client::Client, tasks: &Tasks, root: &Tasks) -> Self {
         let registry = Registry::new(Store::absent(), registry::Config::default());
         Self::start(Backend::api(client), registry, tasks, root)
     }
@@ -237,7 +238,7 @@ impl Caches {
 
     /// The cache of any kind, by metadata alone.
     pub fn any(&self, kind: &Kind) -> Arc<dyn AnyCache> {
-        if self.inner.metadata_only.lock().unwrap_or_else(PoisonError::into_inner).contains(kind) {
+        if self.inner.metadata_only.lock().contains(kind) {
             return self.slot(kind, Scope::All, true, Self::start::<view::Object>).any;
         }
         // A kind with a view has one cache for typed and untyped access, whichever comes first.
@@ -247,17 +248,13 @@ impl Caches {
     /// Has [`Self::any`] keep only the metadata of a kind whose view no component of this process
     /// reads. One that reads it after all gets a second cache.
     pub fn keep_only_metadata(&self, kind: &Kind) {
-        self.inner
-            .metadata_only
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(kind.clone());
+        self.inner.metadata_only.lock().insert(kind.clone());
     }
 
     /// Returns once every kind that the component has requested so far has been listed, and
     /// shows what the terms before the current one wrote.
     pub async fn synced(&self) {
-        let requested = self.requested.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let requested = self.requested.lock().clone();
         for cache in requested.values() {
             cache.synced().await;
             cache.wait_for(Term::current().map_or(0, |term| term.revision)).await;
@@ -266,7 +263,7 @@ impl Caches {
 
     /// Stops a kind's reflector, if `cache` is still the kind's cache.
     pub(super) fn forget(&self, kind: &Kind, cache: &Arc<dyn AnyCache>) {
-        let mut slots = self.inner.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.inner.slots.lock();
         let is_this = |slot: &Slot| std::ptr::addr_eq(Arc::as_ptr(&slot.any), Arc::as_ptr(cache));
         let key = (kind.storage.clone(), Scope::All, false);
         if slots.get(&key).is_some_and(is_this) {
@@ -276,7 +273,7 @@ impl Caches {
 
     /// The caches of a kind that components of this process have requested.
     pub(super) fn running(&self, kind: &Kind) -> Vec<Arc<dyn AnyCache>> {
-        let slots = self.inner.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let slots = self.inner.slots.lock();
         let key = |is_second| (kind.storage.clone(), Scope::All, is_second);
         slots.range(key(false)..=key(true)).map(|(_, slot)| Arc::clone(&slot.any)).collect()
     }
@@ -294,9 +291,9 @@ impl Caches {
         start: fn(&Self, &Kind, &Scope) -> Slot,
     ) -> Slot {
         let key = (kind.storage.clone(), self.inner.backend.widen(kind, scope), is_second);
-        let mut slots = self.inner.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.inner.slots.lock();
         let slot = slots.entry(key.clone()).or_insert_with(|| start(self, kind, &key.1));
-        let mut requested = self.requested.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut requested = self.requested.lock();
         requested.insert(key, Arc::clone(&slot.any));
         slot.clone()
     }

@@ -3,8 +3,7 @@
 //! A cache takes seconds to load 100,000 pods. On two cores, two such loads would keep requests and
 //! the renewal of the process's lease waiting.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
+use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// So many objects take some milliseconds.
@@ -17,9 +16,9 @@ pub(crate) fn run(objects: usize, work: Box<dyn FnOnce() + '_>) {
 
 /// Takes a lock that may be held during such work. A panic of its holder is ignored.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    let mut guard = mutex.try_lock().ok();
+    let mut guard = mutex.try_lock();
     if guard.is_none() {
-        block(Box::new(|| guard = Some(mutex.lock().unwrap_or_else(PoisonError::into_inner))));
+        block(Box::new(|| guard = Some(mutex.lock())));
     }
     guard.expect("it is locked")
 }

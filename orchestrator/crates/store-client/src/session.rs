@@ -6,9 +6,10 @@
 //! whoever relied on it must stop. It may also have survived, as after a loss of quorum; then it is
 //! handed out again, with its keys.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
@@ -43,7 +44,7 @@ pub struct Lease {
 impl Store {
     /// The session that the clones of this handle share.
     pub fn session(&self) -> Arc<Session> {
-        let mut shared = self.session.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = self.session.lock();
         shared.upgrade().unwrap_or_else(|| {
             let ((current, lease), mut task) = (watch::channel(None), JoinSet::new());
             task.spawn(run(self.clone(), current));
@@ -90,7 +91,7 @@ impl Lease {
     }
 
     fn valid_until(&self) -> MutexGuard<'_, Instant> {
-        self.valid_until.lock().unwrap_or_else(PoisonError::into_inner)
+        self.valid_until.lock()
     }
 }
 

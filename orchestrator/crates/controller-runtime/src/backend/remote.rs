@@ -33,13 +33,13 @@ const SILENCE_MAX: Duration = Duration::from_secs(300);
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
 
 #[derive(Clone)]
-pub(super) struct Remote(pub(super) rest::Client);
+pub(super) struct Remote(pub(super) component_client::Client);
 
 impl Remote {
     #[tasks::boxed]
     pub(super) async fn get(&self, kind: &Kind, key: &Key) -> Result<Object, Status> {
         let response = self.send(Method::GET, &path(kind, key, "")?, JSON, Bytes::new()).await?;
-        as_stored(kind, rest::read_json(response).await?)
+        as_stored(kind, component_client::read_json(response).await?)
     }
 
     #[tasks::boxed]
@@ -97,7 +97,7 @@ impl Remote {
     ) -> Result<Object, Status> {
         let (path, body) = (path(kind, key, "")?, patch.to_string().into());
         let response = self.send(Method::PATCH, &path, MERGE_PATCH, body).await?;
-        as_stored(kind, rest::read_json(response).await?)
+        as_stored(kind, component_client::read_json(response).await?)
     }
 
     pub(super) async fn delete(
@@ -124,7 +124,7 @@ impl Remote {
         let mut path = first.clone();
         loop {
             let response = self.send(Method::GET, &path, JSON, Bytes::new()).await?;
-            let mut page = rest::read_json(response).await?;
+            let mut page = component_client::read_json(response).await?;
             for item in page.get_mut("items").and_then(Value::as_array_mut).into_iter().flatten() {
                 sink(record(kind, item.take(), true)?);
             }
@@ -145,7 +145,10 @@ impl Remote {
         let path = format!("{query}watch=true&allowWatchBookmarks=true&resourceVersion={revision}");
         let response = self.send(Method::GET, &path, JSON, Bytes::new()).await?;
         if !response.status().is_success() {
-            return Err(rest::read_json(response).await.err().unwrap_or_else(malformed));
+            return Err(component_client::read_json(response)
+                .await
+                .err()
+                .unwrap_or_else(malformed));
         }
         Ok(Watch { kind: kind.clone(), body: response.into_body(), lines: Lines::default() })
     }
@@ -157,7 +160,8 @@ impl Remote {
         path: &str,
         body: &Value,
     ) -> Result<Value, Status> {
-        rest::read_json(self.send(method, path, JSON, body.to_string().into()).await?).await
+        component_client::read_json(self.send(method, path, JSON, body.to_string().into()).await?)
+            .await
     }
 
     async fn send(
@@ -208,7 +212,7 @@ fn deliver(kind: &Kind, line: &[u8], sink: Sink<'_>) -> Result<i64, Status> {
         Some("ADDED" | "MODIFIED") => true,
         Some("DELETED") => false,
         Some("BOOKMARK") => return revision_of(&object),
-        Some("ERROR") => return Err(rest::refusal(&object)),
+        Some("ERROR") => return Err(component_client::refusal(&object)),
         _ => return Err(malformed()),
     };
     let record = record(kind, object, exists)?;

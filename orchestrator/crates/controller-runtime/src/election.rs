@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use etcd::{Fence, Lease, Range, Session, Store, StoreError, Txn, WatchFrom, prefix_end};
+use store_client::{Fence, Lease, Range, Session, Store, StoreError, Txn, WatchFrom, prefix_end};
 
 /// Pause after a failure of the store.
 const PAUSE: Duration = Duration::from_millis(500);

@@ -1,9 +1,9 @@
 //! A node's heartbeat: its Lease in `kube-node-lease`.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use jiff::Timestamp;
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::json;
 
 use crate::Backend;
@@ -70,6 +70,6 @@ impl NodeLease {
     }
 
     fn last(&self) -> MutexGuard<'_, Option<Object>> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+        self.last.lock()
     }
 }

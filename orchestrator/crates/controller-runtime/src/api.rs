@@ -5,9 +5,10 @@
 //! have seen those writes (the revision barrier, see `controller.rs`).
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use jiff::Timestamp;
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 use tokio::sync::Semaphore;
 
@@ -210,7 +211,7 @@ impl Api {
     }
 
     fn written(&self) -> MutexGuard<'_, Writes> {
-        self.written.lock().unwrap_or_else(PoisonError::into_inner)
+        self.written.lock()
     }
 
     fn record_write(&self, kind: &Kind, result: Result<Object, Status>) -> Result<Object, Error> {

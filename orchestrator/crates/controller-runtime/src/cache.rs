@@ -19,9 +19,10 @@
 //! the previous contents, so that subscribers see an ordinary series of changes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -152,11 +153,11 @@ impl<T: View> Default for Cache<T> {
 
 impl<T: View> Cache<T> {
     fn read<R>(&self, look: impl FnOnce(&Objects<T>) -> R) -> R {
-        look(&self.inner.objects.read().unwrap_or_else(PoisonError::into_inner))
+        look(&self.inner.objects.read())
     }
 
     fn write<R>(&self, change: impl FnOnce(&mut Objects<T>) -> R) -> R {
-        change(&mut self.inner.objects.write().unwrap_or_else(PoisonError::into_inner))
+        change(&mut self.inner.objects.write())
     }
 
     fn find(&self, slots: &dyn Fn(&Indexer) -> Vec<Slot>) -> Vec<Arc<T>> {
@@ -470,7 +471,7 @@ mod tests {
         cache.subscribe(move |change| {
             let side = |object: Option<&Arc<Object>>| object.map_or(0, |one| one.meta.revision);
             let line = format!("{} {}→{}", change.key.name, side(change.old), side(change.new));
-            sink.lock().expect("not poisoned").push(line);
+            sink.lock().push(line);
         });
         log
     }
@@ -483,10 +484,7 @@ mod tests {
         let log = recorded(&cache);
         let same = object("c", 3, None);
         cache.replace(vec![object("b", 5, None), same, object("d", 6, None)], 7);
-        assert_eq!(
-            *log.lock().expect("not poisoned"),
-            ["a 0→1", "b 0→2", "c 0→3", "a 1→0", "b 2→5", "d 0→6"],
-        );
+        assert_eq!(*log.lock(), ["a 0→1", "b 0→2", "c 0→3", "a 1→0", "b 2→5", "d 0→6"],);
         assert_eq!(cache.revision(), 7);
         assert_eq!(cache.len(), 3);
     }

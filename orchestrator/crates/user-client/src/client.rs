@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io::Write as _;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,6 +10,7 @@ use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, RETRY_AFTER, USER_AGENT,
 use http::{HeaderMap, HeaderValue, Method, Request, Response};
 use http_body_util::BodyExt as _;
 use kube::Config;
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::error::root_cause;
@@ -192,7 +193,7 @@ impl Client {
 
     fn warn(&self, headers: &HeaderMap) {
         let Some(warned) = &self.warned else { return };
-        let mut warned = warned.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut warned = warned.lock();
         for text in headers.get_all(WARNING).iter().filter_map(warning_text) {
             if warned.insert(text.clone()) {
                 let _ = writeln!(std::io::stderr(), "Warning: {text}");

@@ -7,8 +7,9 @@
 //! cancelled: it loses its buffered events and has to resume from the last revision it saw.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::{Entry, StoreError, WatchBatch, WatchEvent};
@@ -78,7 +79,7 @@ impl WatchBuffers {
     }
 
     fn lock(&self) -> MutexGuard<'_, Queues> {
-        self.0.lock().expect("no code panics while it holds the queues")
+        self.0.lock()
     }
 
     /// Buffers a batch or the final error. False when the watcher is gone or was cancelled.

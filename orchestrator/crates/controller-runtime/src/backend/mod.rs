@@ -18,9 +18,9 @@ use bytes::Bytes;
 use serde_json::{Map, Value};
 
 use api::{Key, Kind, Object, Status};
-use etcd::StoreError;
 use registry::{Actor, DeleteOptions, Part, Registry, WriteOptions, codec};
 use remote::Remote;
+use store_client::StoreError;
 
 /// Reads and writes objects, in the store or through the API. Cheap to clone.
 #[derive(Clone)]
@@ -101,7 +101,7 @@ impl Backend {
     }
 
     /// One that makes requests of the API.
-    pub fn api(client: rest::Client) -> Self {
+    pub fn api(client: component_client::Client) -> Self {
         Self(Route::Api(Remote(client)))
     }
 

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::ops::Bound::{Included, Unbounded};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::view::View;
 use super::{Cache, visits};
@@ -78,7 +80,7 @@ impl<V: Ord + Clone + Send + 'static> KeyIndex<V> {
     }
 
     fn entries(&self) -> MutexGuard<'_, BTreeSet<(V, Key)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

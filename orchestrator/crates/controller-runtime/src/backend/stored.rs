@@ -4,8 +4,8 @@ use super::{Record, Scope, Sink};
 use crate::bulk;
 use api::Kind;
 use api::kinds::POD;
-use etcd::{Entry, EventKind, Range, Store, StoreError, WatchFrom, WatchStream};
 use registry::key;
+use store_client::{Entry, EventKind, Range, Store, StoreError, WatchFrom, WatchStream};
 
 /// Objects per page of a list.
 const PAGE: i64 = 1000;
