@@ -26,8 +26,8 @@ use controller_runtime::view::Pod;
 use controller_runtime::{Api, Cache, Context, Controller, Error, Next, WorkQueue, controller};
 use controllers::GracePeriods;
 use registry::{
-    Actor, Config, DeleteOptions, ListOptions, Part, Propagation, Registry, WriteOptions, claim,
-    custom,
+    Actor, Config, DeleteOptions, ListOptions, Propagation, Registry, Subresource, WriteOptions,
+    claim, custom,
 };
 use serde_json::{Value, json};
 use store_client::{Range, Store, Txn};
@@ -78,7 +78,7 @@ impl Controller for Kubelet {
                 object.set("/status/containerStatuses", json!([{"name": "c", "state": end}]));
                 Ok(())
             };
-            api.modify(&POD, key, Part::Status, end).await?;
+            api.modify(&POD, key, Subresource::Status, end).await?;
         } else if pod.phase == "Pending" {
             let ip = address(&pod.meta.uid);
             let run = |object: &mut Object| {
@@ -89,7 +89,7 @@ impl Controller for Kubelet {
                                             "lastTransitionTime": "2026-01-01T00:00:00Z"}));
                 Ok(())
             };
-            api.modify(&POD, key, Part::Status, run).await?;
+            api.modify(&POD, key, Subresource::Status, run).await?;
         }
         Ok(Next::Await)
     }
@@ -169,7 +169,7 @@ impl Cluster {
         let labels = json!({"kubernetes.io/hostname": name});
         self.create(&NODE, json!({"metadata": {"name": name, "labels": labels}})).await;
         let room = json!({"cpu": "8", "memory": "16Gi", "pods": "110"});
-        self.modify(&NODE, &Key::cluster(name), Part::Status, |node| {
+        self.modify(&NODE, &Key::cluster(name), Subresource::Status, |node| {
             node.set("/status/capacity", room.clone());
             node.set("/status/allocatable", room.clone());
             node.set_condition(json!({"type": "Ready", "status": "True"}));
@@ -181,7 +181,7 @@ impl Cluster {
         &self,
         kind: &'static Kind,
         key: &Key,
-        part: Part,
+        part: Subresource,
         mut change: impl FnMut(&mut Object) + Send,
     ) {
         let change = |object: &mut Object| {
@@ -296,13 +296,15 @@ async fn a_deployment_lives_from_roll_out_to_removal() {
     assert!(pods.iter().all(|pod| pod.text("/spec/nodeName").is_some()));
     assert!(pods.iter().all(|pod| pod.label("pod-template-hash").is_some()));
 
-    cluster.modify(&DEPLOYMENT, &web(), Part::Main, |one| one.set("/spec/replicas", 5)).await;
+    cluster
+        .modify(&DEPLOYMENT, &web(), Subresource::Main, |one| one.set("/spec/replicas", 5))
+        .await;
     cluster.rolled_out(5).await;
 
     let update = |image: &'static str| {
         move |one: &mut Object| one.set("/spec/template/spec/containers/0/image", image)
     };
-    cluster.modify(&DEPLOYMENT, &web(), Part::Main, update("a:2")).await;
+    cluster.modify(&DEPLOYMENT, &web(), Subresource::Main, update("a:2")).await;
     cluster.rolled_out(5).await;
     cluster
         .until("only new pods are left", &POD, |pods| {
@@ -312,7 +314,7 @@ async fn a_deployment_lives_from_roll_out_to_removal() {
     assert_eq!(cluster.list(&REPLICA_SET).await.len(), 2);
 
     // `kubectl rollout undo` writes the old template back.
-    cluster.modify(&DEPLOYMENT, &web(), Part::Main, update("a:1")).await;
+    cluster.modify(&DEPLOYMENT, &web(), Subresource::Main, update("a:1")).await;
     cluster.rolled_out(5).await;
     let revision =
         |one: &Object| one.annotation("deployment.kubernetes.io/revision").map(str::to_owned);
@@ -361,7 +363,9 @@ async fn a_service_finds_its_pods_and_loses_them_before_they_stop() {
     assert_eq!(slices.len(), 1, "the empty slice was filled");
     assert_eq!(slices[0].int("/ports/0/port"), Some(80));
     assert!(slices[0].controller().is_some_and(|owner| owner.kind == "Service"));
-    cluster.modify(&DEPLOYMENT, &web(), Part::Main, |one| one.set("/spec/replicas", 1)).await;
+    cluster
+        .modify(&DEPLOYMENT, &web(), Subresource::Main, |one| one.set("/spec/replicas", 1))
+        .await;
     cluster.until("one endpoint", &ENDPOINT_SLICE, |slices| endpoints(slices).len() == 1).await;
     cluster.delete(&SERVICE, &web(), Propagation::Background).await;
     cluster.until("the slice is gone", &ENDPOINT_SLICE, <[_]>::is_empty).await;
@@ -436,7 +440,7 @@ async fn what_cannot_be_read_is_counted_told_of_and_goes_with_its_namespace() {
     store.txn(write).await.expect("written");
 
     let three = |one: &mut Object| one.set("/spec/replicas", 3);
-    cluster.modify(&DEPLOYMENT, &web, Part::Main, three).await;
+    cluster.modify(&DEPLOYMENT, &web, Subresource::Main, three).await;
     cluster.until_one("three pods run", &DEPLOYMENT, &web, |one| running(one) == Some(3)).await;
     let pods = cluster.registry.list(&POD, Some("team"), &ListOptions::default()).await;
     assert_eq!(pods.expect("the list is read").items.len(), 3, "the malformed pod counts");
@@ -528,7 +532,7 @@ async fn figures() {
     for replicas in 2..=21 {
         let start = Instant::now();
         let scale = |one: &mut Object| one.set("/spec/replicas", replicas);
-        cluster.modify(&DEPLOYMENT, &web(), Part::Main, scale).await;
+        cluster.modify(&DEPLOYMENT, &web(), Subresource::Main, scale).await;
         until(replicas, bound).await;
         let placed = start.elapsed();
         until(replicas, Pod::is_ready).await;
@@ -539,7 +543,7 @@ async fn figures() {
     eprintln!("one more replica, p50: bound {placed:?}, running {running:?}");
     let start = Instant::now();
     let scale = |one: &mut Object| one.set("/spec/replicas", PODS);
-    cluster.modify(&DEPLOYMENT, &web(), Part::Main, scale).await;
+    cluster.modify(&DEPLOYMENT, &web(), Subresource::Main, scale).await;
     until(PODS, bound).await;
     let placed = start.elapsed();
     until(PODS, Pod::is_ready).await;

@@ -47,7 +47,7 @@ async fn pods_leave_a_node_they_do_not_endure() {
     cluster.rolled_out(4).await;
     let taint = json!([{"key": "fire", "effect": "NoExecute"}]);
     cluster
-        .modify(&NODE, &Key::cluster("n0"), Part::Main, |node| {
+        .modify(&NODE, &Key::cluster("n0"), Subresource::Main, |node| {
             node.set("/spec/taints", taint.clone());
         })
         .await;
@@ -92,10 +92,10 @@ async fn a_silent_node_is_out_until_it_speaks_again() {
             let at = format!("2026-01-01T00:{:02}:{:02}.000000Z", second / 60, second % 60);
             let lease = Key::namespaced("kube-node-lease", "n0");
             let renew = |lease: &mut Object| lease.set("/spec/renewTime", at.as_str());
-            cluster.modify(&LEASE, &lease, Part::Main, renew).await;
+            cluster.modify(&LEASE, &lease, Subresource::Main, renew).await;
             let ready = json!({"type": "Ready", "status": "True"});
             let report = |node: &mut Object| node.set_condition(ready.clone());
-            cluster.modify(&NODE, &n0, Part::Status, report).await;
+            cluster.modify(&NODE, &n0, Subresource::Status, report).await;
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };

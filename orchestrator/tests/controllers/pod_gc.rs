@@ -15,7 +15,7 @@ async fn a_toleration_ends_although_its_taint_has_no_time() {
     let taint = |node: &mut Object| {
         node.set("/spec/taints", json!([{"key": "fire", "effect": "NoExecute"}]))
     };
-    cluster.modify(&NODE, &Key::cluster("n0"), Part::Main, taint).await;
+    cluster.modify(&NODE, &Key::cluster("n0"), Subresource::Main, taint).await;
     cluster.until("it is evicted", &POD, |pods| pods[0].is_deleting()).await;
     let mut done = pod("q", json!({"nodeName": "n1"}));
     done["metadata"]["annotations"] = json!({EXIT_CODE: "0"});
@@ -23,7 +23,7 @@ async fn a_toleration_ends_although_its_taint_has_no_time() {
     cluster
         .until("one ends", &POD, |pods| pods[1].text("/status/phase") == Some("Succeeded"))
         .await;
-    cluster.modify(&NODE, &Key::cluster("n1"), Part::Main, taint).await;
+    cluster.modify(&NODE, &Key::cluster("n1"), Subresource::Main, taint).await;
     cluster.until("it is evicted too", &POD, |pods| pods[1].is_deleting()).await;
     cluster.stop().await;
 }
@@ -39,7 +39,7 @@ async fn a_status_report_is_a_heartbeat() {
     let ready =
         json!({"type": "Ready", "status": "True", "lastHeartbeatTime": "2026-01-01T00:00:00Z"});
     let reported = Instant::now();
-    cluster.modify(&NODE, &n0, Part::Status, |node| node.set_condition(ready.clone())).await;
+    cluster.modify(&NODE, &n0, Subresource::Status, |node| node.set_condition(ready.clone())).await;
     cluster.until_node("it is silent again", &n0, silent).await;
     assert!(reported.elapsed() >= grace_periods.silent_node);
     cluster.stop().await;

@@ -28,17 +28,25 @@ async fn the_used_amounts_follow_the_objects_and_the_spec() {
     uses("scoped", "cpu", "0").await;
 
     cluster
-        .modify(&POD, &key("c"), Part::Main, |pod| pod.set("/spec/activeDeadlineSeconds", 99))
+        .modify(&POD, &key("c"), Subresource::Main, |pod| {
+            pod.set("/spec/activeDeadlineSeconds", 99)
+        })
         .await;
-    cluster.modify(&SERVICE, &web(), Part::Main, |one| one.set("/spec/type", "NodePort")).await;
-    cluster.modify(&POD, &key("a"), Part::Status, |pod| pod.set("/status/phase", "Failed")).await;
+    cluster
+        .modify(&SERVICE, &web(), Subresource::Main, |one| one.set("/spec/type", "NodePort"))
+        .await;
+    cluster
+        .modify(&POD, &key("a"), Subresource::Status, |pod| pod.set("/status/phase", "Failed"))
+        .await;
     cluster.delete(&POD, &key("b"), Propagation::Background).await;
     uses("all", "cpu", "4").await;
     uses("all", "services.nodeports", "1").await;
     uses("scoped", "cpu", "4").await;
 
     cluster
-        .modify(&RESOURCE_QUOTA, &key("all"), Part::Main, |one| one.set("/spec/hard/pods", "9"))
+        .modify(&RESOURCE_QUOTA, &key("all"), Subresource::Main, |one| {
+            one.set("/spec/hard/pods", "9")
+        })
         .await;
     uses("all", "pods", "1").await;
     cluster.stop().await;

@@ -6,7 +6,7 @@ use api::kinds::{
     STATEFUL_SET, VALIDATING_ADMISSION_POLICY, VALIDATING_ADMISSION_POLICY_BINDING,
 };
 use api::{Key, Object};
-use registry::{Part, Propagation};
+use registry::{Propagation, Subresource};
 use serde_json::{Value, json};
 
 use super::{Cluster, EXIT_CODE, image};
@@ -109,7 +109,7 @@ async fn a_daemon_is_on_every_node() {
     nodes.sort_unstable();
     assert_eq!(nodes, ["n0", "n1", "n2", "n3"]);
 
-    cluster.modify(&DAEMON_SET, &key("log"), Part::Main, update).await;
+    cluster.modify(&DAEMON_SET, &key("log"), Subresource::Main, update).await;
     cluster.until_one("all are new", &DAEMON_SET, &key("log"), ready(4)).await;
     cluster
         .until("only new pods are left", &POD, |pods| {
@@ -164,11 +164,11 @@ async fn a_stateful_set_keeps_names_and_disks() {
     let disks = ["data-db-0", "data-db-1", "data-db-2"];
     assert_eq!(names(cluster.list(&PERSISTENT_VOLUME_CLAIM).await), disks);
 
-    cluster.modify(&STATEFUL_SET, &key("db"), Part::Main, update).await;
+    cluster.modify(&STATEFUL_SET, &key("db"), Subresource::Main, update).await;
     cluster.until_one("all are new", &STATEFUL_SET, &key("db"), ready(3)).await;
     assert!(cluster.list(&POD).await.iter().all(|pod| image(pod) == "a:2"));
     let scale = |set: &mut Object| set.set("/spec/replicas", 1);
-    cluster.modify(&STATEFUL_SET, &key("db"), Part::Scale, scale).await;
+    cluster.modify(&STATEFUL_SET, &key("db"), Subresource::Scale, scale).await;
     cluster.until("the last have gone", &POD, |pods| pods.len() == 1).await;
     assert_eq!(names(cluster.list(&PERSISTENT_VOLUME_CLAIM).await), disks, "disks stay");
     cluster
@@ -216,7 +216,7 @@ async fn a_replication_controller_replicates() {
         |count: i64| move |one: &Object| one.int("/status/availableReplicas") == Some(count);
     cluster.until_one("two run", &REPLICATION_CONTROLLER, &key("web"), ready(2)).await;
     let scale = |one: &mut Object| one.set("/spec/replicas", 3);
-    cluster.modify(&REPLICATION_CONTROLLER, &key("web"), Part::Scale, scale).await;
+    cluster.modify(&REPLICATION_CONTROLLER, &key("web"), Subresource::Scale, scale).await;
     cluster.until_one("three run", &REPLICATION_CONTROLLER, &key("web"), ready(3)).await;
     let owner = |pod: &Object| {
         pod.controller().map(|one| (one.api_version.to_owned(), one.kind.to_owned()))
@@ -280,7 +280,7 @@ async fn a_pod_that_was_not_deleted_is_no_longer_a_disruption_target() {
     let old =
         json!({"type": target, "status": "True", "lastTransitionTime": "2020-01-01T00:00:00Z"});
     cluster
-        .modify(&POD, &key("p"), Part::Status, |pod| {
+        .modify(&POD, &key("p"), Subresource::Status, |pod| {
             pod.set_condition(old.clone());
         })
         .await;
@@ -311,7 +311,7 @@ async fn a_pod_waits_for_its_gates_and_for_the_node_of_its_volume() {
         gated.resource_version()
     );
     cluster
-        .modify(&POD, &key("p"), Part::Main, |pod| drop(pod.remove("/spec/schedulingGates")))
+        .modify(&POD, &key("p"), Subresource::Main, |pod| drop(pod.remove("/spec/schedulingGates")))
         .await;
     until_event(&cluster, "didn't match PersistentVolume's node affinity").await;
     cluster.add_node("n1").await;

@@ -25,7 +25,7 @@ impl World {
     ) -> Result<Object, Status> {
         let (registry, mut config) = (&self.registry, Object::new(kind, &key()));
         json_patch::merge(config.as_value_mut(), fields);
-        match registry.apply(&self.actor, kind, &key(), Part::Main, &config, options).await {
+        match registry.apply(&self.actor, kind, &key(), Subresource::Main, &config, options).await {
             Err(status) if status.is_not_found() => {
                 registry.create_applied(&self.actor, kind, &key(), &config, options).await
             }
@@ -115,7 +115,7 @@ async fn recorded_sessions_go_as_upstream() {
         let options = by(step["manager"].as_str().expect("a name"), step["force"] == true);
         let outcome = if step["update"] == true {
             let patch = Patch::Json(json!([{"op": "add", "path": "/spec", "value": step["sent"]}]));
-            registry.patch(actor, kind, &key(), Part::Main, &patch, &options).await
+            registry.patch(actor, kind, &key(), Subresource::Main, &patch, &options).await
         } else {
             world.apply(kind, &options, &json!({"spec": step["sent"]})).await
         };
@@ -155,8 +155,10 @@ async fn owners_are_found_across_versions_and_through_scale() {
     let scale = Object::from_value(scale).expect("an object");
     for (force, expected) in [(false, Err(409)), (true, Ok(Some(4)))] {
         let options = by("scaler", force);
-        let scaled =
-            world.registry.apply(&world.actor, kind, &key(), Part::Scale, &scale, &options).await;
+        let scaled = world
+            .registry
+            .apply(&world.actor, kind, &key(), Subresource::Scale, &scale, &options)
+            .await;
         assert_eq!(scaled.map(|one| one.int("/spec/replicas")).map_err(|why| why.code), expected);
     }
     let refused = world.apply(kind, &by("owner", false), &config).await.expect_err("a conflict");
@@ -171,8 +173,10 @@ async fn managed_fields_are_bounded() {
     world.create(kind, json!({"metadata": metadata, "data": {"a": ""}})).await;
     let patch = async |manager: &str, data: Value| {
         let (patch, options) = (Patch::Merge(json!({"data": data})), by(manager, false));
-        let patched =
-            world.registry.patch(&world.actor, kind, &key(), Part::Main, &patch, &options).await;
+        let patched = world
+            .registry
+            .patch(&world.actor, kind, &key(), Subresource::Main, &patch, &options)
+            .await;
         patched.expect("patched").items("/metadata/managedFields").len()
     };
     for nth in 2..14 {

@@ -27,7 +27,8 @@ impl World {
         let mut object = Object::new(&kinds::CONFIG_MAP, key);
         object.set_label("colour", colour);
         object.set("/data/a", data);
-        let written = match self.update(&kinds::CONFIG_MAP, Part::Main, object.clone()).await {
+        let written = match self.update(&kinds::CONFIG_MAP, Subresource::Main, object.clone()).await
+        {
             Ok(written) => written,
             Err(_) => self.create(&kinds::CONFIG_MAP, object.into_value()).await,
         };

@@ -27,7 +27,8 @@ async fn a_bound_pod_is_copied_for_its_node_until_it_is_gone() {
         pod.set("/status/phase", "Running");
         Ok(())
     };
-    let running = world.registry.modify(&world.actor, &kinds::POD, &key, Part::Status, edit).await;
+    let running =
+        world.registry.modify(&world.actor, &kinds::POD, &key, Subresource::Status, edit).await;
     let running = running.expect("reported");
     let path = "/orchestrator/index/pods-by-node/n1/a/p";
     let copy = world.registry.store().get(path).await.expect("read").expect("there");
@@ -64,7 +65,8 @@ async fn finalizers_hold_an_object_until_they_are_off() {
         object.add_finalizer("example.com/late");
         Ok(())
     };
-    let late = world.registry.modify(&world.actor, &kinds::CONFIG_MAP, &key, Part::Main, add).await;
+    let late =
+        world.registry.modify(&world.actor, &kinds::CONFIG_MAP, &key, Subresource::Main, add).await;
     assert_eq!(late.expect_err("too late").code, 422);
     let off = |object: &mut Object| {
         object.remove_finalizer("foregroundDeletion");
@@ -72,7 +74,7 @@ async fn finalizers_hold_an_object_until_they_are_off() {
     };
     world
         .registry
-        .modify(&world.actor, &kinds::CONFIG_MAP, &key, Part::Main, off)
+        .modify(&world.actor, &kinds::CONFIG_MAP, &key, Subresource::Main, off)
         .await
         .expect("taken off");
     assert!(world.registry.get(&kinds::CONFIG_MAP, &key).await.is_err(), "gone with the last one");
@@ -95,7 +97,7 @@ async fn a_namespace_ends_in_steps_and_takes_nothing_new() {
     );
     let mut done = ending;
     done.set("/spec/finalizers", json!([]));
-    world.update(&kinds::NAMESPACE, Part::Finalize, done).await.expect("finalized");
+    world.update(&kinds::NAMESPACE, Subresource::Finalize, done).await.expect("finalized");
     assert!(world.registry.get(&kinds::NAMESPACE, &key).await.is_err());
     world.end().await;
 }

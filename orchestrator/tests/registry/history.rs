@@ -6,7 +6,7 @@ use api::kinds::CONFIG_MAP;
 use api::{Object, time};
 use jiff::{SignedDuration, Timestamp};
 use registry::history::{ChangesOptions, History};
-use registry::{Config, DeleteOptions, ListOptions, Part, WatchOptions, key};
+use registry::{Config, DeleteOptions, ListOptions, Subresource, WatchOptions, key};
 use serde_json::{Value, json};
 use store_client::{Range, Txn};
 use tokio_util::sync::CancellationToken;
@@ -65,7 +65,7 @@ async fn a_long_chain_is_walked_in_pages_and_past_other_deletions() {
     object.set("/data/large", "x".repeat(500_000));
     for nth in 0..12 {
         object.set("/data/k", nth.to_string());
-        object = world.update(&CONFIG_MAP, Part::Main, object).await.expect("updated");
+        object = world.update(&CONFIG_MAP, Subresource::Main, object).await.expect("updated");
     }
     world.delete(&CONFIG_MAP, &in_a("c"), &DeleteOptions::default()).await;
     let [bucket] = &world.keys("/orchestrator/history/deleted/").await[..] else { panic!("one") };

@@ -19,8 +19,8 @@ use api::kinds::{self, Kind};
 use api::patch::Patch;
 use api::{FieldSelector, Key, LabelSelector, Object, Selector};
 use registry::{
-    Actor, ClaimError, Config, DeleteOptions, Deleted, Event, ListOptions, Part, Preconditions,
-    Propagation, Registry, Watch, WatchOptions, WriteOptions, claim, compact,
+    Actor, ClaimError, Config, DeleteOptions, Deleted, Event, ListOptions, Preconditions,
+    Propagation, Registry, Subresource, Watch, WatchOptions, WriteOptions, claim, compact,
 };
 use serde_json::{Value, json};
 use store_client::{Range, Store};
@@ -73,7 +73,12 @@ impl World {
         created.map_err(|status| format!("{} {}", status.code, status.message))
     }
 
-    async fn update(&self, kind: &'static Kind, part: Part, object: Object) -> Result<Object, u16> {
+    async fn update(
+        &self,
+        kind: &'static Kind,
+        part: Subresource,
+        object: Object,
+    ) -> Result<Object, u16> {
         let (key, options) = (object.key(), WriteOptions::strict());
         let updated = self.registry.update(&self.actor, kind, &key, part, object, &options).await;
         updated.map_err(|status| status.code)
@@ -186,14 +191,18 @@ async fn writers_do_not_overwrite_each_other() {
     let first = world.create(&kinds::CONFIG_MAP, config_map("c")).await;
     let mut mine = first.clone();
     mine.set("/data/k", "2");
-    let second = world.update(&kinds::CONFIG_MAP, Part::Main, mine.clone()).await.expect("newest");
+    let second =
+        world.update(&kinds::CONFIG_MAP, Subresource::Main, mine.clone()).await.expect("newest");
     mine.set("/data/k", "3");
-    assert_eq!(world.update(&kinds::CONFIG_MAP, Part::Main, mine.clone()).await, Err(409));
+    assert_eq!(world.update(&kinds::CONFIG_MAP, Subresource::Main, mine.clone()).await, Err(409));
     mine.remove("/metadata/resourceVersion");
-    assert!(world.update(&kinds::CONFIG_MAP, Part::Main, mine).await.is_ok(), "unconditional");
+    assert!(
+        world.update(&kinds::CONFIG_MAP, Subresource::Main, mine).await.is_ok(),
+        "unconditional"
+    );
     let mut other = second.clone();
     other.set("/metadata/uid", "another");
-    assert_eq!(world.update(&kinds::CONFIG_MAP, Part::Main, other).await, Err(409));
+    assert_eq!(world.update(&kinds::CONFIG_MAP, Subresource::Main, other).await, Err(409));
 
     // Concurrent edits by function all take effect.
     let key = in_a("c");
@@ -205,7 +214,7 @@ async fn writers_do_not_overwrite_each_other() {
                 object.set(&field, "x");
                 Ok(())
             };
-            registry.modify(actor, &kinds::CONFIG_MAP, key, Part::Main, edit).await
+            registry.modify(actor, &kinds::CONFIG_MAP, key, Subresource::Main, edit).await
         }
     });
     for done in futures_util::future::join_all(edits).await {
@@ -215,7 +224,8 @@ async fn writers_do_not_overwrite_each_other() {
     assert_eq!(all.get("/data").and_then(Value::as_object).map(|data| data.len()), Some(81));
 
     // A write that changes nothing is none.
-    let same = world.update(&kinds::CONFIG_MAP, Part::Main, all.clone()).await.expect("allowed");
+    let same =
+        world.update(&kinds::CONFIG_MAP, Subresource::Main, all.clone()).await.expect("allowed");
     assert_eq!(same.resource_version(), all.resource_version());
     world.end().await;
 }
@@ -241,7 +251,8 @@ async fn parts_keep_to_themselves() {
     let mut status = made.clone();
     status.set("/status/replicas", 3);
     status.set("/spec/replicas", 9);
-    let made = world.update(&kinds::DEPLOYMENT, Part::Status, status).await.expect("written");
+    let made =
+        world.update(&kinds::DEPLOYMENT, Subresource::Status, status).await.expect("written");
     assert_eq!((made.int("/status/replicas"), made.int("/spec/replicas")), (Some(3), Some(1)));
     assert_eq!(made.generation(), 1);
 
@@ -249,7 +260,7 @@ async fn parts_keep_to_themselves() {
     let scale = Patch::Merge(json!({"spec": {"replicas": 5}}));
     let scale = world
         .registry
-        .patch(&world.actor, &kinds::DEPLOYMENT, &key, Part::Scale, &scale, &options)
+        .patch(&world.actor, &kinds::DEPLOYMENT, &key, Subresource::Scale, &scale, &options)
         .await
         .expect("scaled");
     assert_eq!((scale.kind(), scale.int("/spec/replicas")), ("Scale", Some(5)));
@@ -260,7 +271,7 @@ async fn parts_keep_to_themselves() {
     }));
     let patched = world
         .registry
-        .patch(&world.actor, &kinds::DEPLOYMENT, &key, Part::Main, &image, &options)
+        .patch(&world.actor, &kinds::DEPLOYMENT, &key, Subresource::Main, &image, &options)
         .await
         .expect("patched");
     assert_eq!(patched.text("/spec/template/spec/containers/0/image"), Some("web:2"));
@@ -272,7 +283,7 @@ async fn parts_keep_to_themselves() {
     ]));
     let refused = world
         .registry
-        .patch(&world.actor, &kinds::DEPLOYMENT, &key, Part::Main, &selector, &options)
+        .patch(&world.actor, &kinds::DEPLOYMENT, &key, Subresource::Main, &selector, &options)
         .await
         .expect_err("a selector is for life");
     assert_eq!(
@@ -316,7 +327,7 @@ async fn services_get_addresses_nobody_else_has() {
     let options = WriteOptions::strict();
     let node_port = world
         .registry
-        .patch(&world.actor, &kinds::SERVICE, &in_a("t"), Part::Main, &change, &options)
+        .patch(&world.actor, &kinds::SERVICE, &in_a("t"), Subresource::Main, &change, &options)
         .await
         .expect("changed");
     let port = node_port.int("/spec/ports/0/nodePort").expect("chosen");
@@ -380,7 +391,7 @@ async fn events_share_a_lease_and_have_two_forms() {
     };
     let key = in_a("e1");
     let written =
-        world.registry.modify(&world.actor, &kinds::EVENT_V1, &key, Part::Main, edit).await;
+        world.registry.modify(&world.actor, &kinds::EVENT_V1, &key, Subresource::Main, edit).await;
     assert_eq!(written.expect("written").api_version(), "events.k8s.io/v1");
     let older = world.registry.get(&kinds::EVENT, &key).await.expect("there");
     assert_eq!((older.int("/series/count"), older.api_version()), (Some(2), "v1"));
@@ -455,7 +466,8 @@ async fn a_store_of_kube_apiserver_is_taken_over_unless_it_is_in_use() {
         object.set("/spec/replicas", 3);
         Ok(())
     };
-    let write = world.registry.modify(&world.actor, &kinds::DEPLOYMENT, &key, Part::Main, scale);
+    let write =
+        world.registry.modify(&world.actor, &kinds::DEPLOYMENT, &key, Subresource::Main, scale);
     write.await.expect("written");
     let stored = store.get("/registry/deployments/a/web").await.expect("read").expect("there");
     assert!(stored.value.starts_with(b"{"), "in our own form from then on");

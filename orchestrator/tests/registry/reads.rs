@@ -67,7 +67,7 @@ async fn watches_tell_of_coming_changing_and_going() {
             pod.set_label("app", value);
             Ok(())
         };
-        world.registry.modify(&world.actor, &kinds::POD, &key, Part::Main, edit)
+        world.registry.modify(&world.actor, &kinds::POD, &key, Subresource::Main, edit)
     };
     relabel("db").await.expect("relabelled");
     assert_eq!(next(&mut watch).await, "deleted new");
@@ -112,7 +112,7 @@ async fn sleeping_watchers_hold_up_nobody() {
             Ok(())
         };
         let written =
-            world.registry.modify(&world.actor, &kinds::CONFIG_MAP, &key, Part::Main, fill);
+            world.registry.modify(&world.actor, &kinds::CONFIG_MAP, &key, Subresource::Main, fill);
         tokio::time::timeout(DEADLINE, written).await.expect("in time").expect("written");
         assert_eq!(next(&mut reader).await, "modified c");
     }

@@ -18,7 +18,7 @@ async fn the_count_of_many_pods_follows_the_writes_of_another_process() {
 
     world.delete(&kinds::POD, &in_a("p0"), &DeleteOptions::default()).await;
     pods[1].set("/status/phase", "Succeeded");
-    world.update(&kinds::POD, Part::Status, pods[1].clone()).await.expect("ended");
+    world.update(&kinds::POD, Subresource::Status, pods[1].clone()).await.expect("ended");
     assert_eq!(count(&[]).await, [258, 259]);
 
     world.create(&kinds::NAMESPACE, json!({"metadata": {"name": "ab"}})).await;

@@ -8,7 +8,10 @@ async fn set(registry: &Registry, value: &str) -> Result<Object, u16> {
         Ok(())
     };
     let (actor, key) = (Actor::system("tester"), in_a("c"));
-    registry.modify(&actor, &kinds::CONFIG_MAP, &key, Part::Main, edit).await.map_err(|it| it.code)
+    registry
+        .modify(&actor, &kinds::CONFIG_MAP, &key, Subresource::Main, edit)
+        .await
+        .map_err(|it| it.code)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -24,10 +27,11 @@ async fn no_result_rests_on_an_outdated_object() {
 
     let mut newer = set(&other, "3").await.expect("written");
     newer.set("/data/k", "4");
-    let mut outdated = world.update(maps, Part::Main, newer).await.expect("its version is current");
+    let mut outdated =
+        world.update(maps, Subresource::Main, newer).await.expect("its version is current");
     set(&other, "5").await.expect("written");
     outdated.set("/data/k", "6");
-    assert_eq!(world.update(maps, Part::Main, outdated).await, Err(409));
+    assert_eq!(world.update(maps, Subresource::Main, outdated).await, Err(409));
 
     set(ours, "7").await.expect("written");
     let mut options = DeleteOptions::default();

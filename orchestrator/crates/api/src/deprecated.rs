@@ -15,7 +15,7 @@ use crate::kinds::strategy::{
     UpdateStrategy, Validation, impl_defaults,
 };
 use crate::kinds::{self, ClassChoice, Kind, Resource};
-use crate::lifecycle::{self, DeleteOptions, Deletion, Part};
+use crate::lifecycle::{self, DeleteOptions, Deletion, Subresource};
 use crate::object::Object;
 use crate::resources::{ContainerStatusResources, PodResources, ResourceList, Resources};
 use crate::schema::{self, FieldValidation};
@@ -283,7 +283,7 @@ flat_strategy! {
         kept_by_status => status_reset_fields(&self) -> &'static [&'static str];
         status_warnings => warnings_on_status_update(&self, object: &Object) -> Vec<String>;
         merge_part =>
-            merge_subresource(&self, part: Part, current: &Object, desired: &Object) -> Object;
+            merge_subresource(&self, subresource: Subresource, current: &Object, desired: &Object) -> Object;
         replicas => replicas_paths(&self) -> (&str, &str);
         selector_text => scale_selector(&self, object: &Object) -> String;
     }
@@ -311,7 +311,7 @@ flat_strategy! {
         validate_approval =>
             validate_approval(&self, before: &Object, after: &Object, causes: &mut Causes);
         validate_part =>
-            validate_subresource(&self, part: Part, before: &Object, after: &Object, causes: &mut Causes);
+            validate_subresource(&self, subresource: Subresource, before: &Object, after: &Object, causes: &mut Causes);
         spec_warnings => spec_warnings(&self, object: &Object) -> Vec<String>;
         inactive => inactive_reason(&self) -> Option<&'static str>;
         deprecation => deprecation_warning(&self) -> Option<&str>;

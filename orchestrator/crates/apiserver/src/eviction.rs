@@ -17,7 +17,7 @@ use controller_runtime::disruption::{check_and_decrement, count};
 use controller_runtime::selectors::Selecting;
 use controller_runtime::view::PodDisruptionBudget;
 use controller_runtime::{Cache, Context};
-use registry::{Actor, DeleteOptions, Part, Registry};
+use registry::{Actor, DeleteOptions, Registry, Subresource};
 
 /// Attempts, when other writers keep changing the pod.
 const ATTEMPTS_MAX: usize = 20;
@@ -126,7 +126,7 @@ async fn charge(
         decrement(&mut budget)?;
     } else {
         let server = Actor::new("system:apiserver", &[user::MASTERS]);
-        registry.modify(&server, kind, &budget.key(), Part::Status, decrement).await?;
+        registry.modify(&server, kind, &budget.key(), Subresource::Status, decrement).await?;
     }
     Ok(false)
 }
@@ -155,7 +155,8 @@ async fn remove(
         set_condition(current, why, Timestamp::now());
         Ok(())
     };
-    let marked = registry.modify(&request.actor, &POD, &pod.key(), Part::Status, mark).await?;
+    let marked =
+        registry.modify(&request.actor, &POD, &pod.key(), Subresource::Status, mark).await?;
     options.preconditions.uid = Some(pod.uid().to_owned());
     options.preconditions.resource_version =
         marked.resource_version().filter(|_| unchanged).map(|revision| revision.to_string());

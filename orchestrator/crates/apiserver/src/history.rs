@@ -25,7 +25,7 @@ use super::{list, options, resource};
 use api::rbac::Attributes;
 use api::{Kind, Status, time};
 use registry::history::{Changes, ChangesOptions, Sender};
-use registry::{Actor, ContinueToken, ListOptions, Part};
+use registry::{Actor, ContinueToken, ListOptions, Subresource};
 
 /// The authenticated user of an impersonated request, among the request's extensions.
 #[derive(Debug, Clone)]
@@ -142,7 +142,7 @@ async fn read_at(
     at: Timestamp,
     first_revision: i64,
 ) -> Result<Response<Body>, Status> {
-    let format = ResponseFormat::of_part(request, kind, Part::Main)?.at(at);
+    let format = ResponseFormat::of_part(request, kind, Subresource::Main)?.at(at);
     if request.verb == "get" {
         let (key, revision) =
             (resource::key(kind, request)?, server.history.revision_at(at).await?);

@@ -11,7 +11,7 @@ use api::patch::Patch;
 use api::rbac::Attributes;
 use api::schema::FieldValidation;
 use api::{Kind, Object, Status};
-use registry::{Part, WriteOptions};
+use registry::{Subresource, WriteOptions};
 
 pub(super) const JSON: &str = "application/json-patch+json";
 pub(super) const MERGE: &str = "application/merge-patch+json";
@@ -25,7 +25,7 @@ const ATTEMPTS_MAX: usize = 8;
 pub(super) async fn handle(
     server: &Server,
     kind: &Kind,
-    part: Part,
+    part: Subresource,
     request: AuthorizedRequest,
 ) -> Result<Response<Body>, Status> {
     let format = ResponseFormat::of_part(&request, kind, part)?;
@@ -75,7 +75,7 @@ fn document(
 async fn apply(
     server: &Server,
     kind: &Kind,
-    part: Part,
+    part: Subresource,
     request: &AuthorizedRequest,
     options: &WriteOptions,
 ) -> Result<(StatusCode, Object), Status> {
@@ -83,7 +83,7 @@ async fn apply(
     let (registry, actor) = (&server.registry, &request.actor);
     for _ in 0..ATTEMPTS_MAX {
         match registry.apply(actor, kind, &key, part, &config, options).await {
-            Err(status) if status.is_not_found() && part == Part::Main => {}
+            Err(status) if status.is_not_found() && part == Subresource::Main => {}
             done => return Ok((StatusCode::OK, done?)),
         }
         may_create(server, kind, request).await?;

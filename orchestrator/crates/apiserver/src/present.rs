@@ -12,7 +12,7 @@ use super::respond::{self, Body, Encoding};
 use api::table::{self, Include};
 use api::{Kind, Object, Status};
 use registry::protobuf::{encode, unset};
-use registry::{Item, ListEnd, Part};
+use registry::{Item, ListEnd, Subresource};
 
 /// The form and encoding of a response, and how much of each object a table carries.
 #[derive(Debug, Clone, Copy)]
@@ -71,10 +71,10 @@ impl ResponseFormat {
     pub(crate) fn of_part(
         request: &AuthorizedRequest,
         kind: &Kind,
-        part: Part,
+        part: Subresource,
     ) -> Result<Self, Status> {
         let all = [Form::Protobuf, Form::Object, Form::Table, Form::Partial, Form::PartialProtobuf];
-        let forms = if part == Part::Scale { &all[..3] } else { &all };
+        let forms = if part == Subresource::Scale { &all[..3] } else { &all };
         Self::of(request, if encode::knows(kind) { forms } else { &forms[1..] })
     }
 

@@ -15,7 +15,7 @@ use super::{body, health, list, log, patch, present, stream, watch};
 use api::kinds::{COMPONENT_STATUS, NAMESPACE};
 use api::rbac::Attributes;
 use api::{Key, Kind, Object, Status, schema, status};
-use registry::{Deleted, Item, Part, WriteOptions, fill_type, parse_revision};
+use registry::{Deleted, Item, Subresource, WriteOptions, fill_type, parse_revision};
 
 /// Whether the response may last as long as the client likes.
 pub(crate) fn is_long_running(request: &AuthorizedRequest) -> bool {
@@ -63,12 +63,14 @@ pub(crate) async fn handle(
         return Err(Status::no_such_method());
     }
     match subresource.as_str() {
-        "status" => part(server, kind, Part::Status, request).await,
-        "scale" => part(server, kind, Part::Scale, request).await,
-        "approval" => part(server, kind, Part::Approval, request).await,
-        "finalize" => part(server, kind, Part::Finalize, request).await,
-        "ephemeralcontainers" => part(server, kind, Part::EphemeralContainers, request).await,
-        "resize" => part(server, kind, Part::Resize, request).await,
+        "status" => part(server, kind, Subresource::Status, request).await,
+        "scale" => part(server, kind, Subresource::Scale, request).await,
+        "approval" => part(server, kind, Subresource::Approval, request).await,
+        "finalize" => part(server, kind, Subresource::Finalize, request).await,
+        "ephemeralcontainers" => {
+            part(server, kind, Subresource::EphemeralContainers, request).await
+        }
+        "resize" => part(server, kind, Subresource::Resize, request).await,
 
         "log" => log::handle(server, request, slot).await,
         "exec" | "attach" | "portforward" => stream::handle(server, request, slot).await,
@@ -131,20 +133,20 @@ async fn main_resource(
     slot: Option<Permit>,
 ) -> Result<Response<Body>, Status> {
     match request.verb {
-        "get" => get(server, kind, Part::Main, &request).await,
+        "get" => get(server, kind, Subresource::Main, &request).await,
         "list" => {
             list::handle(
                 server,
                 kind,
                 &request,
-                present::ResponseFormat::of_part(&request, kind, Part::Main)?,
+                present::ResponseFormat::of_part(&request, kind, Subresource::Main)?,
             )
             .await
         }
         "watch" => watch::handle(server, kind, request, slot).await,
         "create" => create(server, kind, request).await,
-        "update" => update(server, kind, Part::Main, request).await,
-        "patch" => patch::handle(server, kind, Part::Main, request).await,
+        "update" => update(server, kind, Subresource::Main, request).await,
+        "patch" => patch::handle(server, kind, Subresource::Main, request).await,
         "delete" => delete(server, kind, request).await,
         "deletecollection" => delete_collection(server, kind, request).await,
         _ => Err(Status::no_such_method()),
@@ -154,7 +156,7 @@ async fn main_resource(
 async fn part(
     server: &Server,
     kind: &Kind,
-    part: Part,
+    part: Subresource,
     request: AuthorizedRequest,
 ) -> Result<Response<Body>, Status> {
     match request.verb {
@@ -177,7 +179,7 @@ pub(super) fn key(kind: &Kind, request: &AuthorizedRequest) -> Result<Key, Statu
 async fn get(
     server: &Server,
     kind: &Kind,
-    part: Part,
+    part: Subresource,
     request: &AuthorizedRequest,
 ) -> Result<Response<Body>, Status> {
     let format = present::ResponseFormat::of_part(request, kind, part)?;
@@ -194,7 +196,7 @@ async fn get(
     }
     let key = key(kind, request)?;
     let item = match part {
-        Part::Scale => Item::Decoded(server.registry.get_part(kind, &key, part).await?),
+        Subresource::Scale => Item::Decoded(server.registry.get_part(kind, &key, part).await?),
         _ => server.registry.get_item(kind, &key).await?,
     };
     Ok(format.respond(part.kind(kind), item))
@@ -210,9 +212,9 @@ async fn create(
     kind: &Kind,
     request: AuthorizedRequest,
 ) -> Result<Response<Body>, Status> {
-    let format = present::ResponseFormat::of_part(&request, kind, Part::Main)?;
+    let format = present::ResponseFormat::of_part(&request, kind, Subresource::Main)?;
     let options = options::write_of(&request, "CreateOptions")?;
-    let mut object = object(kind, &request, &options, Part::Main)?;
+    let mut object = object(kind, &request, &options, Subresource::Main)?;
     if let Some(namespace) = namespace(kind, &request) {
         object.set("/metadata/namespace", namespace);
     }
@@ -223,7 +225,7 @@ async fn create(
 async fn update(
     server: &Server,
     kind: &Kind,
-    part: Part,
+    part: Subresource,
     request: AuthorizedRequest,
 ) -> Result<Response<Body>, Status> {
     let format = present::ResponseFormat::of_part(&request, kind, part)?;
@@ -241,7 +243,8 @@ async fn update(
         )));
     }
     let (registry, actor) = (&server.registry, &request.actor);
-    let creates = part == Part::Main && kind.stored().update_strategy().allow_create_on_update();
+    let creates =
+        part == Subresource::Main && kind.stored().update_strategy().allow_create_on_update();
     let (code, updated) = match registry
         .update_existing(actor, kind, &key, part, object, &options)
         .await
@@ -262,7 +265,7 @@ async fn delete(
     kind: &Kind,
     request: AuthorizedRequest,
 ) -> Result<Response<Body>, Status> {
-    let format = present::ResponseFormat::of_part(&request, kind, Part::Main)?;
+    let format = present::ResponseFormat::of_part(&request, kind, Subresource::Main)?;
     let options = options::delete(kind, &request)?;
     let key = key(kind, &request)?;
     if options.ignore_read_error {
@@ -314,7 +317,7 @@ pub(super) fn posted(
     request: &AuthorizedRequest,
 ) -> Result<(Object, WriteOptions), Status> {
     let options = options::write(&request.query, "CreateOptions")?;
-    Ok((object(kind, request, &options, Part::Main)?, options))
+    Ok((object(kind, request, &options, Subresource::Main)?, options))
 }
 
 /// Checks the type of an object. Kind and version may be left out and are then those of the path.
@@ -339,7 +342,7 @@ fn object(
     kind: &Kind,
     request: &AuthorizedRequest,
     options: &WriteOptions,
-    part: Part,
+    part: Subresource,
 ) -> Result<Object, Status> {
     let media = body::media_type(&request.headers);
     let (value, twice) = body::decode(&media, &request.body)?;

@@ -29,7 +29,7 @@ use super::route::Query;
 use super::{options, stream};
 use api::{FieldSelector, Kind, Status};
 use registry::protobuf::encode;
-use registry::{Event, Item, Part, Watch};
+use registry::{Event, Item, Subresource, Watch};
 use streams::upgrade::{self, Upgrade};
 
 /// The shortest default timeout of a watch; the longest is twice that, as upstream.
@@ -51,7 +51,7 @@ pub(crate) async fn handle(
     mut request: AuthorizedRequest,
     slot: Option<Permit>,
 ) -> Result<Response<Body>, Status> {
-    let format = ResponseFormat::of_part(&request, kind, Part::Main)?;
+    let format = ResponseFormat::of_part(&request, kind, Subresource::Main)?;
     let mut options = options::watch(kind, &request.query)?;
     if let Some(name) = request.target.name.as_deref() {
         options.selector.fields = FieldSelector::name(name);

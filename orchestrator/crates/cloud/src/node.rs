@@ -6,7 +6,7 @@ use super::{Provider, failed};
 use api::{Key, Object};
 use controller_runtime::view::Node;
 use controller_runtime::{Api, Cache, Context, Controller, Error, Next, WorkQueue};
-use registry::Part;
+use registry::Subresource;
 
 /// Keeps pods off a node that waits for this controller.
 const UNINITIALIZED: &str = "node.cloudprovider.kubernetes.io/uninitialized";
@@ -52,7 +52,7 @@ impl Controller for NodeController {
                     object.set("/spec/taints", taints);
                 }
             };
-            api.update(&*node, Part::Main, initialize).await?;
+            api.update(&*node, Subresource::Main, initialize).await?;
         }
         Ok(Next::Await)
     }

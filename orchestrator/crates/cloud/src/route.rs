@@ -12,7 +12,7 @@ use controller_runtime::condition::{Condition, set_condition};
 use controller_runtime::key_index::KeyIndex;
 use controller_runtime::view::{Node, ObjectRef};
 use controller_runtime::{Api, Cache, Controller, Error, Next, Severity, WorkQueue};
-use registry::Part;
+use registry::Subresource;
 
 pub(super) struct RouteController {
     provider: Arc<dyn Provider>,
@@ -73,7 +73,7 @@ impl RouteController {
                 set_condition(node, condition, api.now());
                 Ok(())
             };
-            api.modify(&NODE, key, Part::Status, set).await?;
+            api.modify(&NODE, key, Subresource::Status, set).await?;
         }
         ensured.map(drop).map_err(failed)
     }

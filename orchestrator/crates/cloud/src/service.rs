@@ -21,7 +21,7 @@ use controller_runtime::exposure::{
 use controller_runtime::view::discovery::EndpointSlice;
 use controller_runtime::view::{Index, Node, ObjectRef, Service};
 use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
-use registry::Part;
+use registry::Subresource;
 
 /// The polling interval of a Service that waits: no event signals that a port has become free.
 const RETRY: Duration = Duration::from_secs(2);
@@ -141,7 +141,7 @@ impl ServiceController {
         };
         if service.status.load_balancer["ingress"] != status["ingress"] {
             let set = |object: &mut Object| object.set("/status/loadBalancer", status.clone());
-            api.update(service, Part::Status, set).await?;
+            api.update(service, Subresource::Status, set).await?;
             if next == Next::Await {
                 let message = "Ensured load balancer".to_owned();
                 api.report(&about, Severity::Normal, "EnsuredLoadBalancer", message);
@@ -168,7 +168,7 @@ fn status(service: &Service, addresses: &[IpAddr]) -> Value {
 async fn release(service: &Service, api: &Api) -> Result<(), Error> {
     if service.status.address().is_some() {
         let clear = |object: &mut Object| object.set("/status/loadBalancer", json!({}));
-        api.update(service, Part::Status, clear).await?;
+        api.update(service, Subresource::Status, clear).await?;
     }
     let remove = |object: &mut Object| {
         if object.uid() == service.meta.uid {
@@ -176,7 +176,7 @@ async fn release(service: &Service, api: &Api) -> Result<(), Error> {
         }
         Ok(())
     };
-    api.modify(&SERVICE, &service.meta.key(), Part::Main, remove).await?;
+    api.modify(&SERVICE, &service.meta.key(), Subresource::Main, remove).await?;
     let message = "Deleted load balancer".to_owned();
     api.report(&ObjectRef::to(service), Severity::Normal, "DeletedLoadBalancer", message);
     Ok(())
@@ -216,7 +216,8 @@ impl Controller for ServiceController {
                 // `kubectl replace` drops the finalizer and keeps the status.
                 let ports = &service.status.load_balancer["ingress"][0]["ports"];
                 if service.status.address().is_none() || ports.is_array() {
-                    api.update(&*service, Part::Main, |it| it.add_finalizer(FINALIZER)).await?;
+                    api.update(&*service, Subresource::Main, |it| it.add_finalizer(FINALIZER))
+                        .await?;
                 }
             }
             unwanted => {

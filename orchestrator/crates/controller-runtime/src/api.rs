@@ -17,7 +17,7 @@ use super::context::Context;
 use super::events::Severity;
 use super::view::{ObjectRef, Pod, Typed};
 use api::{Key, Kind, Object, Status};
-use registry::{Actor, DeleteOptions, ListOptions, Part, WriteOptions};
+use registry::{Actor, DeleteOptions, ListOptions, Subresource, WriteOptions};
 
 #[expect(deprecated, reason = "keeps the former path")]
 pub use crate::deprecated::exactly;
@@ -119,7 +119,7 @@ impl Api {
         &self,
         kind: &Kind,
         key: &Key,
-        part: Part,
+        part: Subresource,
         change: impl FnMut(&mut Object) -> Result<(), Status> + Send,
     ) -> Result<Object, Error> {
         let result = self.context.backend().modify(&self.actor, kind, key, part, change).await;
@@ -131,7 +131,7 @@ impl Api {
     pub async fn update<T: Typed>(
         &self,
         seen: &T,
-        part: Part,
+        part: Subresource,
         mut change: impl FnMut(&mut Object) + Send,
     ) -> Result<(), Error> {
         let meta = seen.meta();
@@ -159,7 +159,7 @@ impl Api {
             }
             Ok(())
         };
-        match self.modify(Pod::kind(), &key, Part::Status, change).await {
+        match self.modify(Pod::kind(), &key, Subresource::Status, change).await {
             Err(Error::Refused(status)) if status.is_not_found() => return Ok(()),
             done => done?,
         };

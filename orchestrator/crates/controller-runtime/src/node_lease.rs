@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::Backend;
 use api::kinds::LEASE;
 use api::{Key, Object, Status, time};
-use registry::{Actor, Part};
+use registry::{Actor, Subresource};
 
 /// How often a node renews its Lease.
 pub const HEARTBEAT: Duration = Duration::from_secs(10);
@@ -53,8 +53,10 @@ impl NodeLease {
         };
         let last = self.last().take();
         let renewed = match last {
-            Some(last) => backend.modify_seen(actor, &LEASE, last, Part::Main, refresh).await,
-            None => backend.modify(actor, &LEASE, &self.key, Part::Main, refresh).await,
+            Some(last) => {
+                backend.modify_seen(actor, &LEASE, last, Subresource::Main, refresh).await
+            }
+            None => backend.modify(actor, &LEASE, &self.key, Subresource::Main, refresh).await,
         };
         let mut lease = match renewed {
             Err(error) if error.is_not_found() => {

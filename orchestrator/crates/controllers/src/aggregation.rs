@@ -12,7 +12,7 @@ use api::rbac::Rule;
 use controller_runtime::selectors::SelectorIndex;
 use controller_runtime::view::rbac::ClusterRole;
 use controller_runtime::{Api, Cache, Context, Controller, Error, Next, WorkQueue};
-use registry::Part;
+use registry::Subresource;
 
 /// Aggregates ClusterRoles.
 pub(super) struct AggregationController {
@@ -68,7 +68,7 @@ impl Controller for AggregationController {
         if let Some(role) = self.roles.get_well_formed(key)
             && let Some(rules) = self.plan(&role)
         {
-            api.update(&*role, Part::Main, |role| role.set("/rules", json!(rules))).await?;
+            api.update(&*role, Subresource::Main, |role| role.set("/rules", json!(rules))).await?;
         }
         Ok(Next::Await)
     }

@@ -21,7 +21,7 @@ use controller_runtime::api::uid_precondition;
 use controller_runtime::rbac::Rbac;
 use controller_runtime::{AnyCache, Api, Context, Controller, Error, Next, WorkQueue};
 use pki::Signer;
-use registry::{Actor, Part};
+use registry::{Actor, Subresource};
 
 const API_NAME: &str = "kubernetes";
 /// How long a finished request is kept, and how long a pending one.
@@ -115,8 +115,13 @@ impl Controller for CertificateController {
             stored.clone_from(&object);
             Ok(())
         };
-        api.modify(&CSR, key, if approved { Part::Status } else { Part::Approval }, replace)
-            .await?;
+        api.modify(
+            &CSR,
+            key,
+            if approved { Subresource::Status } else { Subresource::Approval },
+            replace,
+        )
+        .await?;
         Ok(Next::Await)
     }
 }

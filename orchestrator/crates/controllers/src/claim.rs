@@ -16,7 +16,7 @@ use api::kinds::POD;
 use api::{Kind, LabelSelector, Object, Status};
 use controller_runtime::view::{Index, Meta, ObjectRef, Pod, View};
 use controller_runtime::{Api, Cache, Error, Next};
-use registry::Part;
+use registry::Subresource;
 
 /// The changed pods requeue their owner. This is for a write that has changed nothing.
 const RECHECK: Duration = Duration::from_secs(1);
@@ -202,7 +202,7 @@ async fn change_owner(
         }
         Ok(())
     };
-    match api.modify(kind, &meta.key(), Part::Main, change).await {
+    match api.modify(kind, &meta.key(), Subresource::Main, change).await {
         Err(Error::Refused(status)) if status.is_not_found() => Ok(()),
         done => done.map(drop),
     }

@@ -10,7 +10,7 @@ use controller_runtime::condition::{Condition, set_condition};
 use controller_runtime::{
     AnyCache, Api, Context, Controller, Error, MetadataInformers, Next, WorkQueue,
 };
-use registry::Part;
+use registry::Subresource;
 
 /// Finalizes terminating CustomResourceDefinitions.
 pub(super) struct CrdFinalizer {
@@ -88,5 +88,5 @@ async fn set_terminating_condition(
         }
         Ok(())
     };
-    api.modify(&CUSTOM_RESOURCE_DEFINITION, key, Part::Status, set).await.map(drop)
+    api.modify(&CUSTOM_RESOURCE_DEFINITION, key, Subresource::Status, set).await.map(drop)
 }

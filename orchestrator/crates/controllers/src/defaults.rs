@@ -7,7 +7,7 @@ use api::kinds::{CONFIG_MAP, SERVICE_ACCOUNT};
 use api::{Key, Kind, Object};
 use controller_runtime::view::{Meta, Namespace};
 use controller_runtime::{Api, Cache, Context, Controller, Error, Next, WorkQueue};
-use registry::Part;
+use registry::Subresource;
 
 const ACCOUNT: &str = "default";
 const ROOT_CA: &str = "kube-root-ca.crt";
@@ -74,7 +74,7 @@ impl NamespaceDefaultsController {
             }
             Ok(())
         };
-        match api.modify(&CONFIG_MAP, key, Part::Main, fill).await {
+        match api.modify(&CONFIG_MAP, key, Subresource::Main, fill).await {
             Err(Error::Refused(status)) if status.is_not_found() => {
                 let mut map = Object::new(&CONFIG_MAP, key);
                 fill(&mut map)?;

@@ -14,7 +14,7 @@ use api::{Key, Object, time};
 use controller_runtime::condition::{Condition, set_budget_condition, set_pod_condition};
 use controller_runtime::view::{IntOrPercent, ObjectRef, Pod, PodDisruptionBudget};
 use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
-use registry::Part;
+use registry::Subresource;
 
 /// A pod that is not deleted this long after its eviction was granted is assumed to stay.
 const DELETION_TIMEOUT: SignedDuration = SignedDuration::from_mins(2);
@@ -94,7 +94,7 @@ impl Controller for DisruptionController {
             Ok(expected) => fill_status(stored, &budget, &pods, *expected, now),
             Err(why) => set_budget_condition(stored, Err(why), now),
         };
-        api.update(&*budget, Part::Status, write).await?;
+        api.update(&*budget, Subresource::Status, write).await?;
         let settled = expected.is_ok() && budget.status.disrupted_pods.is_empty();
         Ok(if settled { Next::Await } else { Next::After(RECHECK) })
     }
@@ -214,7 +214,8 @@ impl Controller for StaleDisruptionController {
         }
         let stays =
             Condition { kind: "DisruptionTarget", status: "False", reason: "", message: "" };
-        api.update(&*pod, Part::Status, |stored| set_pod_condition(stored, stays, now)).await?;
+        api.update(&*pod, Subresource::Status, |stored| set_pod_condition(stored, stays, now))
+            .await?;
         Ok(Next::Await)
     }
 }

@@ -35,7 +35,7 @@ use controller_runtime::view::{Meta, ObjectRef, OwnerReference, Pod};
 use controller_runtime::{
     AnyCache, Api, Cache, Context, Controller, Error, MetadataInformers, Next, Severity, WorkQueue,
 };
-use registry::{Part, Propagation};
+use registry::{Propagation, Subresource};
 
 /// The finalizers of the propagation policies `Foreground` and `Orphan`.
 const FOREGROUND: &str = "foregroundDeletion";
@@ -436,7 +436,7 @@ async fn drop_owners(kind: &Kind, meta: &Meta, uids: &[String], api: &Api) -> Re
         }
         Ok(())
     };
-    ignore_not_found(api.modify(kind, &meta.key(), Part::Main, change).await)
+    ignore_not_found(api.modify(kind, &meta.key(), Subresource::Main, change).await)
 }
 
 /// Removes a finalizer, unless the object was deleted or replaced.
@@ -452,7 +452,7 @@ pub(super) async fn remove_finalizer(
         }
         Ok(())
     };
-    ignore_not_found(api.modify(kind, &meta.key(), Part::Main, change).await)
+    ignore_not_found(api.modify(kind, &meta.key(), Subresource::Main, change).await)
 }
 
 /// Treats `NotFound` as success: a deleted object needs no update.

@@ -15,7 +15,7 @@ use api::{Key, LabelSelector, Object};
 use controller_runtime::api::uid_precondition;
 use controller_runtime::view::{ControllerRevision, Meta, ObjectRef};
 use controller_runtime::{Api, Cache, Error};
-use registry::Part;
+use registry::Subresource;
 
 /// The longest name prefix that leaves room for the hash.
 const PREFIX_BYTES_MAX: usize = 223;
@@ -101,7 +101,7 @@ impl RevisionOwner<'_> {
                     Ok(())
                 };
                 let key = old.meta.key();
-                api.modify(&CONTROLLER_REVISION, &key, Part::Main, renumber).await?
+                api.modify(&CONTROLLER_REVISION, &key, Subresource::Main, renumber).await?
             }
             Step::Create(number) => self.create(number, api).await?,
         };

@@ -11,7 +11,7 @@ use controller_runtime::api::uid_precondition;
 use controller_runtime::condition::{Condition, set_condition};
 use controller_runtime::view::{Index, IpAddress, Service, View as _};
 use controller_runtime::{AnyCache, Api, Cache, Context, Controller, Error, Next, WorkQueue};
-use registry::Part;
+use registry::Subresource;
 
 const MANAGED_BY: &str = "ipaddress.kubernetes.io/managed-by";
 const MANAGER: &str = "ipallocator.k8s.io";
@@ -58,7 +58,10 @@ impl Controller for IpAddressController {
                 }
                 Ok(())
             };
-            return api.modify(&SERVICE_CIDR, key, Part::Status, set).await.map(|_| Next::Await);
+            return api
+                .modify(&SERVICE_CIDR, key, Subresource::Status, set)
+                .await
+                .map(|_| Next::Await);
         }
         let service = self.services.by(Index::Address, &key.name).pop();
         match (self.addresses.get(key), service) {

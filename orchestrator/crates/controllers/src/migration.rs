@@ -14,7 +14,7 @@ use api::validate::error::text;
 use api::{Key, Kind, Object, Status};
 use controller_runtime::condition::{Condition, set_condition};
 use controller_runtime::{AnyCache, Api, Context, Controller, Error, Next, WorkQueue};
-use registry::{Actor, Part, WriteOptions};
+use registry::{Actor, Subresource, WriteOptions};
 
 /// How long a kind may take to appear, and how often it is looked for.
 const DISCOVERY: SignedDuration = SignedDuration::from_mins(1);
@@ -99,7 +99,7 @@ async fn migrate(kind: &Kind, api: &Api) -> Result<(), Error> {
     for key in cache.keys() {
         let Some(object) = api.get(kind, &key).await? else { continue };
         match registry
-            .update(&actor, kind, &key, Part::Main, object, &WriteOptions::default())
+            .update(&actor, kind, &key, Subresource::Main, object, &WriteOptions::default())
             .await
         {
             // After a conflict, the other write has already migrated the object.
@@ -119,7 +119,7 @@ async fn migrate(kind: &Kind, api: &Api) -> Result<(), Error> {
         now.set("/status/storedVersions", [kind.version.as_str()]);
         Ok(())
     };
-    api.modify(&DEFINITION, &name, Part::Status, narrow).await.map(drop)
+    api.modify(&DEFINITION, &name, Subresource::Status, narrow).await.map(drop)
 }
 
 /// Sets conditions, each by type, status, reason and message.
@@ -133,5 +133,5 @@ async fn report(migration: &Object, conditions: &[[&str; 4]], api: &Api) -> Resu
         }
         Ok(())
     };
-    api.modify(&MIGRATION, &migration.key(), Part::Status, change).await.map(drop)
+    api.modify(&MIGRATION, &migration.key(), Subresource::Status, change).await.map(drop)
 }

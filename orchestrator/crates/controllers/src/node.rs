@@ -27,7 +27,7 @@ use api::{Key, Object, time};
 use controller_runtime::condition::{Condition, set_condition};
 use controller_runtime::view::{Effect, Index, Lease, Node, ObjectRef, Pod, Taint};
 use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
-use registry::Part;
+use registry::Subresource;
 
 /// Namespace of the nodes' Leases.
 const LEASES: &str = "kube-node-lease";
@@ -172,7 +172,7 @@ impl Controller for NodeLifecycleController {
             }
             Ok(())
         };
-        api.modify(&NODE, key, Part::Main, change).await?;
+        api.modify(&NODE, key, Subresource::Main, change).await?;
         Ok(next)
     }
 }
@@ -271,7 +271,7 @@ impl NodeLifecycleController {
             }
         };
         // A status that the kubelet has reported meanwhile must not be overwritten.
-        api.update(node, Part::Status, change).await?;
+        api.update(node, Subresource::Status, change).await?;
         let message = format!("Node {} status is now: NodeNotReady", node.meta.name);
         api.report(&ObjectRef::to(node), Severity::Normal, "NodeNotReady", message);
         Ok(())
@@ -293,7 +293,7 @@ impl NodeLifecycleController {
             };
             let about = ObjectRef::to(&**pod);
             api.report(&about, Severity::Warning, condition.reason, "Node is not ready".to_owned());
-            match api.modify(&POD, &pod.meta.key(), Part::Status, change).await {
+            match api.modify(&POD, &pod.meta.key(), Subresource::Status, change).await {
                 Err(Error::Refused(status)) if status.is_not_found() => Ok(()),
                 done => done.map(drop),
             }

@@ -25,7 +25,7 @@ use controller_runtime::condition::{Condition, set_pod_condition};
 use controller_runtime::key_index::KeyIndex;
 use controller_runtime::view::{Index, Node, Pod};
 use controller_runtime::{Api, Cache, Context, Controller, Error, Next, WorkQueue};
-use registry::Part;
+use registry::Subresource;
 
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 const TERMINATED_MAX: usize = 12_500;
@@ -166,7 +166,7 @@ async fn fail_and_delete(pod: &Pod, why: Option<Condition<'_>>, api: &Api) -> Re
             object.set("/status/observedGeneration", object.generation());
             why.into_iter().for_each(|why| set_pod_condition(object, why, api.now()));
         };
-        api.update(pod, Part::Status, fail).await?;
+        api.update(pod, Subresource::Status, fail).await?;
     }
     let mut options = uid_precondition(&pod.meta.uid);
     options.grace_period_seconds = Some(0);

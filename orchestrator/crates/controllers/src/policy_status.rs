@@ -6,7 +6,7 @@ use api::admission::type_checking;
 use api::kinds::VALIDATING_ADMISSION_POLICY;
 use api::{Key, Object};
 use controller_runtime::{AnyCache, Api, Context, Controller, Error, Next, WorkQueue};
-use registry::Part;
+use registry::Subresource;
 
 /// Writes `status.typeChecking` of ValidatingAdmissionPolicies.
 pub(super) struct PolicyStatusController(Arc<dyn AnyCache>);
@@ -39,7 +39,7 @@ impl Controller for PolicyStatusController {
             Ok(())
         };
         if self.0.meta(key).is_some() {
-            api.modify(&VALIDATING_ADMISSION_POLICY, key, Part::Status, check).await?;
+            api.modify(&VALIDATING_ADMISSION_POLICY, key, Subresource::Status, check).await?;
         }
         Ok(Next::Await)
     }

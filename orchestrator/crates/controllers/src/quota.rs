@@ -22,7 +22,7 @@ use controller_runtime::view::discovery::hash;
 use controller_runtime::{
     AnyCache, Api, Cache, Context, Controller, Error, MetadataInformers, Next, WorkQueue,
 };
-use registry::Part;
+use registry::Subresource;
 
 /// Changes within this time are counted together.
 const BATCH_PERIOD: Duration = Duration::from_millis(200);
@@ -180,7 +180,7 @@ impl Controller for ResourceQuotaController {
             current.set("/status", status.clone());
             Ok(())
         };
-        api.modify(&RESOURCE_QUOTA, key, Part::Status, report).await?;
+        api.modify(&RESOURCE_QUOTA, key, Subresource::Status, report).await?;
         Ok(Next::Await)
     }
 }

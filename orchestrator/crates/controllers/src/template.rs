@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use api::{Object, kinds, schema};
 use controller_runtime::view::ObjectRef;
 use controller_runtime::{Api, Error};
-use registry::Part;
+use registry::Subresource;
 
 /// The label that keeps the pods of two templates apart.
 pub(super) const HASH_LABEL: &str = "pod-template-hash";
@@ -83,7 +83,7 @@ pub(super) async fn count_collision(owner: &ObjectRef, seen: i64, api: &Api) -> 
         }
         Ok(())
     };
-    api.modify(&owner.kind, &owner.key, Part::Status, count).await.map(drop)
+    api.modify(&owner.kind, &owner.key, Subresource::Status, count).await.map(drop)
 }
 
 fn canonical(template: &Value) -> Value {

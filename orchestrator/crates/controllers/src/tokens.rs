@@ -12,7 +12,7 @@ use controller_runtime::api::uid_precondition;
 use controller_runtime::key_index::KeyIndex;
 use controller_runtime::view::Meta;
 use controller_runtime::{AnyCache, Api, Context, Controller, Error, Next, WorkQueue};
-use registry::{Part, token};
+use registry::{Subresource, token};
 
 /// A work queue key.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -108,7 +108,7 @@ impl TokensController {
             current.set_annotation(ACCOUNT_UID, account.uid());
             Ok(())
         };
-        api.modify(&SECRET, key, Part::Main, fill).await?;
+        api.modify(&SECRET, key, Subresource::Main, fill).await?;
         Ok(Next::Await)
     }
 }
@@ -122,7 +122,7 @@ async fn unlist(secret: &Key, name: &str, uid: &str, api: &Api) -> Result<Next, 
         Ok(())
     };
     let account = Key { name: name.into(), ..secret.clone() };
-    match api.modify(&SERVICE_ACCOUNT, &account, Part::Main, change).await {
+    match api.modify(&SERVICE_ACCOUNT, &account, Subresource::Main, change).await {
         Err(Error::Refused(status)) if status.is_not_found() => Ok(Next::Await),
         done => done.map(|_| Next::Await),
     }

@@ -21,7 +21,7 @@ use api::{Key, Kind, kinds};
 use controller_runtime::api::{Api, Error};
 use controller_runtime::view::discovery::EndpointSlice;
 use controller_runtime::view::{SERVICE_NAME_LABEL, Service, View as _};
-use registry::{DeleteOptions, Part};
+use registry::{DeleteOptions, Subresource};
 
 /// Pause after a write that failed.
 const RETRY: Duration = Duration::from_secs(5);
@@ -96,7 +96,7 @@ async fn ensure(api: &Api, kind: &Kind, desired: Value, fields: &[&str]) -> Resu
         }
         Ok(())
     };
-    api.modify(kind, &key, Part::Main, change).await.map(drop)
+    api.modify(kind, &key, Subresource::Main, change).await.map(drop)
 }
 
 fn service(address: Ipv4Addr) -> Value {

@@ -10,7 +10,7 @@ use controller_runtime::exposure::IngressServer;
 use controller_runtime::view::Node;
 use controller_runtime::view::discovery::EndpointSlice;
 use controller_runtime::{Api, Cache, Error};
-use registry::{DeleteOptions, Part};
+use registry::{DeleteOptions, Subresource};
 
 pub(super) struct Announcer {
     api: Api,
@@ -65,7 +65,7 @@ impl Announcer {
             Ok(())
         };
         let written = if stored.is_some() {
-            self.api.modify(&ENDPOINT_SLICE, &self.key, Part::Main, write).await?
+            self.api.modify(&ENDPOINT_SLICE, &self.key, Subresource::Main, write).await?
         } else {
             let mut slice = Object::new(&ENDPOINT_SLICE, &self.key);
             write(&mut slice)?;
@@ -89,7 +89,7 @@ impl Announcer {
             slice.set("/endpoints", endpoints);
             Ok(())
         };
-        self.api.modify(&ENDPOINT_SLICE, &self.key, Part::Main, unready).await.map(drop)
+        self.api.modify(&ENDPOINT_SLICE, &self.key, Subresource::Main, unready).await.map(drop)
     }
 
     /// Whether any other proxy listens.

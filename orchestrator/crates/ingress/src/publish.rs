@@ -22,7 +22,7 @@ use controller_runtime::view::{Ingress, ObjectRef};
 use controller_runtime::{
     Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue, controller,
 };
-use registry::Part;
+use registry::Subresource;
 
 const CLASS: &str = "orchestrator";
 /// The default-class annotation as this controller last wrote it. A different value was set by the
@@ -147,7 +147,7 @@ impl Publisher {
         let last = class.meta.annotation(LAST_DEFAULT);
         let untouched = last == class.meta.annotation(DEFAULT_ANNOTATION);
         if untouched && last.is_some_and(|last| last != default) {
-            api.update(&*class, Part::Main, mark).await?;
+            api.update(&*class, Subresource::Main, mark).await?;
         }
         Ok(())
     }
@@ -179,7 +179,7 @@ async fn write_status(ingress: &Ingress, addresses: &[IpAddr], api: &Api) -> Res
         return Ok(());
     }
     let set = |object: &mut Object| object.set("/status/loadBalancer", status.clone());
-    api.update(ingress, Part::Status, set).await
+    api.update(ingress, Subresource::Status, set).await
 }
 
 impl Controller for Publisher {

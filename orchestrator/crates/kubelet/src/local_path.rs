@@ -18,7 +18,7 @@ use api::{Key, Object, Status};
 use controller_runtime::local_path::{Action, Order, ROOT, ROOT_ANNOTATION, directory_name};
 use controller_runtime::view::Node;
 use controller_runtime::{Api, Cache, Controller, Error, Next, WorkQueue, controller};
-use registry::Part;
+use registry::Subresource;
 
 /// The present place of a volume that was provisioned at `recorded`; `None` if it is not ours.
 pub fn locate(data_dir: &Path, volume: &str, recorded: &Path) -> Option<PathBuf> {
@@ -84,7 +84,7 @@ impl Controller for Directories {
             }
             Ok(())
         };
-        api.modify(&NODE, &self.node, Part::Main, write).await?;
+        api.modify(&NODE, &self.node, Subresource::Main, write).await?;
         answer.error.map_or(Ok(Next::Await), |why| Err(Status::internal(why).into()))
     }
 }

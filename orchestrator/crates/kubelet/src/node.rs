@@ -30,7 +30,7 @@ use controller_runtime::view::{Node, ObjectRef};
 use controller_runtime::{Severity, Source};
 use images::Image;
 use marks::Mark;
-use registry::Part;
+use registry::Subresource;
 
 /// The pause after a failed write doubles from the first to the second.
 const RETRY: Duration = Duration::from_millis(200);
@@ -193,7 +193,7 @@ async fn describe(shared: &Shared, marks: &[Mark]) -> Result<(), Status> {
         }
         Ok(())
     };
-    match backend.modify(actor, &NODE, &key, Part::Main, describe).await {
+    match backend.modify(actor, &NODE, &key, Subresource::Main, describe).await {
         Err(error) if error.is_not_found() => {
             let mut node = Object::new(&NODE, &key);
             describe(&mut node)?;
@@ -223,7 +223,7 @@ async fn try_register(shared: &Shared, port: u16, images: &Value) -> Result<(), 
         Ok(())
     };
     let key = Key::cluster(name);
-    shared.backend().modify(&shared.actor, &NODE, &key, Part::Status, update).await.map(drop)
+    shared.backend().modify(&shared.actor, &NODE, &key, Subresource::Status, update).await.map(drop)
 }
 
 /// The labels that every kubelet sets.

@@ -17,7 +17,7 @@ use controller_runtime::condition::{Condition, set_condition};
 use controller_runtime::exposure::{address_of, is_ready};
 use controller_runtime::view::Node;
 use pod_network::{ClusterSet, MeshOptions, Options, Peer, Peers, Prober, Report};
-use registry::Part;
+use registry::Subresource;
 
 const LABEL: &str = "orchestrator.local/pod-network";
 const VXLAN: &str = "vxlan";
@@ -168,7 +168,7 @@ async fn report(shared: &Shared, kind: &'static str, options: &MeshOptions, peer
             set_condition(node, Condition { kind, status, reason, message }, api.now());
             Ok(())
         };
-        if let Err(error) = api.modify(&NODE, &key, Part::Status, set).await {
+        if let Err(error) = api.modify(&NODE, &key, Subresource::Status, set).await {
             logging::warn!(%error, message, "the node's condition cannot be written");
             continue;
         }

@@ -5,7 +5,9 @@ use serde_json::Value;
 use crate::parse::Document;
 use crate::plan::{self, CREATED_FROM, Id};
 use api::{Key, Kind, Object, Status, user};
-use registry::{Actor, DeleteOptions, Part, Preconditions, Propagation, Registry, WriteOptions};
+use registry::{
+    Actor, DeleteOptions, Preconditions, Propagation, Registry, Subresource, WriteOptions,
+};
 
 /// Whoever can write to the folder is root on the machine, and so an administrator.
 fn actor() -> Actor {
@@ -67,7 +69,9 @@ impl Writer<'_> {
         }
         let options = self.options();
         let applied = match live {
-            Some(_) => registry.apply(&actor, kind, &key, Part::Main, config, &options).await?,
+            Some(_) => {
+                registry.apply(&actor, kind, &key, Subresource::Main, config, &options).await?
+            }
             None => registry.create_applied(&actor, kind, &key, config, &options).await?,
         };
         if live.is_none_or(|live| live.resource_version() != applied.resource_version()) {
@@ -88,7 +92,8 @@ impl Writer<'_> {
         others: &[&str],
     ) -> Result<(), Status> {
         let options = WriteOptions { force: false, dry_run: true, ..self.options() };
-        let tried = self.registry.apply(&actor(), kind, key, Part::Main, config, &options).await;
+        let tried =
+            self.registry.apply(&actor(), kind, key, Subresource::Main, config, &options).await;
         let Err(refusal) = tried else { return Ok(()) };
         for cause in refusal.details.iter().flat_map(|details| &details.causes) {
             if let Some(other) = others.iter().find(|it| cause.message.contains(&format!("{it:?}")))
@@ -114,7 +119,8 @@ impl Writer<'_> {
             // Gives up its fields. Of two folders that do so at once, one fails and prunes later.
             let (mut nothing, options) = (Object::new(kind, &key), self.options());
             nothing.copy(&live, "/metadata/resourceVersion");
-            Box::pin(registry.apply(&actor(), kind, &key, Part::Main, &nothing, &options)).await?;
+            Box::pin(registry.apply(&actor(), kind, &key, Subresource::Main, &nothing, &options))
+                .await?;
             logging::info!(object = %id, "its manifest is gone; another master's folder has it");
             return Ok(());
         }

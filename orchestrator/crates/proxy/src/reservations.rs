@@ -20,7 +20,7 @@ use api::{Key, Object};
 use controller_runtime::exposure::ReservedPorts;
 use controller_runtime::view::Node;
 use controller_runtime::{Api, Cache, visits};
-use registry::Part;
+use registry::Subresource;
 
 pub(super) type Port = (Protocol, u16);
 
@@ -175,7 +175,7 @@ pub(super) async fn report(
             ports.write(node);
             Ok(())
         };
-        if let Err(error) = api.modify(&NODE, &key, Part::Main, write).await {
+        if let Err(error) = api.modify(&NODE, &key, Subresource::Main, write).await {
             logging::warn!(%error, "cannot report the ports that this node has reserved");
             tokio::time::sleep(RETRY).await;
             results.mark_changed();

@@ -5,7 +5,7 @@ use super::options::{Actor, WriteOptions};
 use super::write::normalize;
 use super::write::{ATTEMPTS_MAX, Write, check_name, fill_type, inactive};
 use super::{Registry, allocate};
-use api::lifecycle::{self, Part};
+use api::lifecycle::{self, Subresource};
 use api::{Key, Kind, Object, Status, schema, validate};
 use store_client::Entry;
 
@@ -22,7 +22,7 @@ impl Registry {
         mut object: Object,
         options: &WriteOptions,
     ) -> Result<Object, Status> {
-        let write = Write { registry: self, actor, kind, part: Part::Main, options };
+        let write = Write { registry: self, actor, kind, part: Subresource::Main, options };
         fill_type(kind, &mut object)?;
         object.remove("/metadata/deletionTimestamp");
         object.remove("/metadata/deletionGracePeriodSeconds");
@@ -44,7 +44,7 @@ impl Registry {
         config: &Object,
         options: &WriteOptions,
     ) -> Result<Object, Status> {
-        let write = Write { registry: self, actor, kind, part: Part::Main, options };
+        let write = Write { registry: self, actor, kind, part: Subresource::Main, options };
         let mut object = write.apply(None, config, false).await?;
         check_name(key, &object)?;
         if !object.uid().is_empty() {

@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use super::{Actor, Event, Part, Registry, Watch, WatchOptions};
+use super::{Actor, Event, Registry, Subresource, Watch, WatchOptions};
 use api::kinds::{CUSTOM_RESOURCE_DEFINITION, custom};
 use api::{Key, Kind, Kinds, Object, Status, time};
 
@@ -182,7 +182,7 @@ impl Definitions {
             Ok(())
         };
         let (kind, key) = (&CUSTOM_RESOURCE_DEFINITION, definition.key());
-        match self.registry.modify(&actor, kind, &key, Part::Status, change).await {
+        match self.registry.modify(&actor, kind, &key, Subresource::Status, change).await {
             Err(status) if !status.is_not_found() => Err(status),
             Ok(_) | Err(_) => Ok(()),
         }

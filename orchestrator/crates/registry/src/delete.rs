@@ -5,7 +5,7 @@ use futures_util::StreamExt;
 use super::commit::{Change, Outcome};
 use super::options::{Actor, Deleted, ListEnd, ListOptions};
 use super::write::{ATTEMPTS_MAX, Write};
-use super::{Attempt, Part, Registry, WriteOptions, allocate, codec};
+use super::{Attempt, Registry, Subresource, WriteOptions, allocate, codec};
 use api::lifecycle::{self, DeleteOptions, Deletion};
 use api::{Key, Kind, Object, Status};
 use store_client::Entry;
@@ -54,13 +54,14 @@ impl Registry {
             let attempt = Attempt {
                 actor,
                 kind,
-                part: Part::Main,
+                part: Subresource::Main,
                 before: Some(&current),
                 after: None,
                 options: &how,
             };
             self.validate_admission(&attempt).await?;
-            let write = Write { registry: self, actor, kind: own, part: Part::Main, options: &how };
+            let write =
+                Write { registry: self, actor, kind: own, part: Subresource::Main, options: &how };
             Box::pin(write.admit_delete(key, &current, options)).await?;
             let after = match lifecycle::before_delete(kind, &current, options, super::now())? {
                 Deletion::Wait => return Ok(Deleted::Waiting(self.present(own, current).await?)),

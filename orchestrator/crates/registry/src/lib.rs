@@ -66,7 +66,7 @@ pub use self::options::{
 };
 pub use self::watch::{Event, Watch};
 pub use self::write::fill_type;
-pub use api::lifecycle::{DeleteOptions, Part, Preconditions, Propagation};
+pub use api::lifecycle::{DeleteOptions, Part, Preconditions, Propagation, Subresource};
 use api::lifecycle::{SUFFIX_ALPHABET, SUFFIX_LENGTH, generated_name, scale};
 use api::validate::Limits;
 use api::{Key, Kind, Object, Status};
@@ -190,11 +190,16 @@ impl Registry {
         self.revision(0).await.map_err(|error| codec::store_error(&error))
     }
 
-    /// One part of one object: its Scale for [`Part::Scale`], the object otherwise.
-    pub async fn get_part(&self, kind: &Kind, key: &Key, part: Part) -> Result<Object, Status> {
+    /// One part of one object: its Scale for [`Subresource::Scale`], the object otherwise.
+    pub async fn get_part(
+        &self,
+        kind: &Kind,
+        key: &Key,
+        part: Subresource,
+    ) -> Result<Object, Status> {
         let object = self.get(kind, key).await?;
         Ok(match part {
-            Part::Scale => scale(kind, &object),
+            Subresource::Scale => scale(kind, &object),
             _ => object,
         })
     }

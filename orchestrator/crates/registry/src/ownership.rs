@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::write::Write;
 use super::{Actor, protobuf};
-use api::lifecycle::Part;
+use api::lifecycle::Subresource;
 use api::managed::{
     self, Comparison, Entry, FieldSet, MANAGED_FIELDS, Manager, Managers, Type, last_applied,
 };
@@ -70,7 +70,7 @@ impl Write<'_> {
         if old == new {
             return;
         }
-        let sent = if self.part == Part::Main { Managers::from_request(new) } else { None };
+        let sent = if self.part == Subresource::Main { Managers::from_request(new) } else { None };
         match sent.or_else(|| Managers::read(old)).filter(|managers| !managers.0.is_empty()) {
             Some(managers) => self.record(managers, old, new).await,
             None => drop(new.remove(MANAGED_FIELDS)),
@@ -127,7 +127,7 @@ impl Write<'_> {
         if new != live {
             entry.time = time::seconds(super::now());
         }
-        if applier.name == last_applied::MANAGER && self.part == Part::Main {
+        if applier.name == last_applied::MANAGER && self.part == Subresource::Main {
             let free = last_applied::unchanged(of, &live);
             taken.iter_mut().for_each(|(_, fields)| fields.subtract(&free));
             last_applied::update(&mut new, &config);
@@ -144,7 +144,9 @@ impl Write<'_> {
     /// Checks an apply configuration, and returns the fields that this sub-resource may set.
     fn applied_fields(&self, config: &Object) -> Result<Object, Status> {
         let (of, api_version, kind) = match self.part {
-            Part::Scale => (Type::definition(schema::SCALE), "autoscaling/v1".into(), "Scale"),
+            Subresource::Scale => {
+                (Type::definition(schema::SCALE), "autoscaling/v1".into(), "Scale")
+            }
             _ => (Type::of(self.kind), self.kind.api_version(), self.kind.kind.as_str()),
         };
         if config.api_version() != api_version || config.kind() != kind {
@@ -173,15 +175,17 @@ impl Write<'_> {
             applied_fields
         };
         let mut applied_fields = match self.part {
-            Part::Scale => only("/spec/replicas", self.kind.update_strategy().replicas_paths().0),
-            Part::EphemeralContainers => {
+            Subresource::Scale => {
+                only("/spec/replicas", self.kind.update_strategy().replicas_paths().0)
+            }
+            Subresource::EphemeralContainers => {
                 only("/spec/ephemeralContainers", "/spec/ephemeralContainers")
             }
-            Part::Resize => only("/spec", "/spec"),
-            Part::Status if self.kind.scheme().custom_resource().is_some() => {
+            Subresource::Resize => only("/spec", "/spec"),
+            Subresource::Status if self.kind.scheme().custom_resource().is_some() => {
                 only("/status", "/status")
             }
-            Part::Status | Part::Approval => {
+            Subresource::Status | Subresource::Approval => {
                 without(self.kind.update_strategy().status_reset_fields())
             }
             _ => without(if self.ignores_status() { &["/status"] } else { &[] }),
@@ -293,7 +297,7 @@ impl Write<'_> {
     }
 
     fn ignores_status(&self) -> bool {
-        self.part == Part::Main && self.kind.has_status()
+        self.part == Subresource::Main && self.kind.has_status()
     }
 
     fn add_update(&self, managers: &mut Managers, name: &str, changed: FieldSet) {

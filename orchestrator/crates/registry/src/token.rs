@@ -282,7 +282,9 @@ impl Registry {
         let (actor, key) = (Actor::system("system:apiserver"), secret.key());
         // Without webhooks, which may be what is authenticating.
         let registry = self.admitted();
-        if let Err(error) = registry.modify(&actor, &SECRET, &key, crate::Part::Main, label).await {
+        if let Err(error) =
+            registry.modify(&actor, &SECRET, &key, crate::Subresource::Main, label).await
+        {
             logging::debug!(secret = %key, %error, "the use of a legacy token is not recorded");
         }
     }

@@ -13,7 +13,7 @@ use std::borrow::Cow;
 use super::commit::{Change, Outcome};
 use super::options::{Actor, WriteOptions};
 use super::{Registry, allocate, codec};
-use api::lifecycle::{self, Part};
+use api::lifecycle::{self, Subresource};
 use api::managed::{MANAGED_FIELDS, Managers};
 use api::patch::Patch;
 use api::schema::FieldValidation;
@@ -32,7 +32,7 @@ pub(super) struct Write<'a> {
     pub actor: &'a Actor,
     /// In the request's API version.
     pub kind: &'a Kind,
-    pub part: Part,
+    pub part: Subresource,
     pub options: &'a WriteOptions,
 }
 
@@ -53,11 +53,11 @@ impl Registry {
         actor: &Actor,
         kind: &Kind,
         key: &Key,
-        part: Part,
+        part: Subresource,
         object: Object,
         options: &WriteOptions,
     ) -> Result<Object, Status> {
-        let spare = (part == Part::Main
+        let spare = (part == Subresource::Main
             && kind.stored().update_strategy().allow_create_on_update())
         .then(|| object.clone());
         match (self.update_existing(actor, kind, key, part, object, options).await, spare) {
@@ -90,7 +90,7 @@ impl Registry {
         actor: &Actor,
         kind: &Kind,
         key: &Key,
-        part: Part,
+        part: Subresource,
         mut object: Object,
         options: &WriteOptions,
     ) -> Result<Object, Status> {
@@ -109,7 +109,7 @@ impl Registry {
         actor: &Actor,
         kind: &Kind,
         key: &Key,
-        part: Part,
+        part: Subresource,
         change: &Patch,
         options: &WriteOptions,
     ) -> Result<Object, Status> {
@@ -123,7 +123,7 @@ impl Registry {
             fill_type(sent, &mut next)?;
             options.warn(check_patched(sent, &mut next, change, options.field_validation)?);
             // A uid is a precondition of an update, but a field like any other in a patch.
-            if part != Part::Scale && !next.uid().is_empty() {
+            if part != Subresource::Scale && !next.uid().is_empty() {
                 let mut causes = Causes::default();
                 causes.unchanged(current, &next, "/metadata/uid");
                 causes.into_result(kind.hub(), &key.name)?;
@@ -141,7 +141,7 @@ impl Registry {
         actor: &Actor,
         kind: &Kind,
         key: &Key,
-        part: Part,
+        part: Subresource,
         config: &Object,
         options: &WriteOptions,
     ) -> Result<Object, Status> {
@@ -158,7 +158,7 @@ impl Registry {
         actor: &Actor,
         kind: &Kind,
         key: &Key,
-        part: Part,
+        part: Subresource,
         mut change: impl FnMut(&mut Object) -> Result<(), Status> + Send,
     ) -> Result<Object, Status> {
         let mut edit = |current: &Object| {
@@ -223,7 +223,7 @@ impl Write<'_> {
                 Written::Done(object) => {
                     logging::debug!(kind = kind.kind, %key, ?part, user = actor.user, "written");
                     let object = registry.present(self.kind, object).await?;
-                    return Ok(if part == Part::Scale {
+                    return Ok(if part == Subresource::Scale {
                         lifecycle::scale(hub, &object)
                     } else {
                         object
@@ -241,14 +241,14 @@ impl Write<'_> {
         let (Self { registry, kind, part, .. }, hub) = (*self, self.kind.hub());
         let live = registry.converted(hub, kind, current).await?;
         let (mut desired, applied) = match source {
-            Source::Edit(edit) | Source::Modify(edit) if part == Part::Scale => {
+            Source::Edit(edit) | Source::Modify(edit) if part == Subresource::Scale => {
                 (edit(&lifecycle::scale(hub, &live))?, None)
             }
             Source::Edit(edit) | Source::Modify(edit) => (edit(&live)?, None),
             Source::Apply { config, force } => {
                 let mut whole = self.apply(Some(&live), config, *force).await?;
                 let managers = whole.remove(MANAGED_FIELDS);
-                let scale = (part == Part::Scale).then(|| lifecycle::scale(hub, &whole));
+                let scale = (part == Subresource::Scale).then(|| lifecycle::scale(hub, &whole));
                 (scale.unwrap_or(whole), Some(managers))
             }
         };
@@ -257,7 +257,7 @@ impl Write<'_> {
             normalize(kind, &mut desired);
             desired = registry.convert(kind, hub, desired).await?;
         }
-        if part == Part::Main && !matches!(source, Source::Modify(_)) {
+        if part == Subresource::Main && !matches!(source, Source::Modify(_)) {
             super::admission::complete_update(hub, current, &mut desired);
         }
         let mut next = self.merge(current, desired);
@@ -276,7 +276,7 @@ impl Write<'_> {
 
     /// An object of the hub as the writer sends it: in its version, or as a Scale.
     pub(super) async fn as_sent(&self, object: &Object) -> Result<Object, Status> {
-        if self.part == Part::Scale {
+        if self.part == Subresource::Scale {
             return Ok(lifecycle::scale(self.kind.hub(), object));
         }
         self.registry.convert(self.kind.hub(), self.kind, object.clone()).await
@@ -292,7 +292,7 @@ impl Write<'_> {
         if let Some(mutated) = admission.mutate(Some(&old), Some(&new)).await? {
             let mutated = self.registry.convert(self.kind, self.kind.hub(), mutated).await?;
             let unmutated = std::mem::replace(next, self.merge(current, mutated));
-            if self.part != Part::Main {
+            if self.part != Subresource::Main {
                 next.copy(&unmutated, MANAGED_FIELDS);
             }
         }
@@ -322,14 +322,17 @@ impl Write<'_> {
     /// Merges the part that may be written into the current object.
     fn merge(&self, current: &Object, mut desired: Object) -> Object {
         let kind = self.kind.hub();
-        if matches!(self.part, Part::Main | Part::EphemeralContainers | Part::Resize) {
+        if matches!(
+            self.part,
+            Subresource::Main | Subresource::EphemeralContainers | Subresource::Resize
+        ) {
             self.options.warn(Vec::from_iter(lifecycle::dedup_owner_references(&mut desired)));
             kind.update_strategy().prepare_for_update(current, &mut desired);
         }
-        if self.part != Part::Scale {
+        if self.part != Subresource::Scale {
             normalize(kind, &mut desired);
         }
-        if matches!(self.part, Part::Status | Part::Approval) {
+        if matches!(self.part, Subresource::Status | Subresource::Approval) {
             kind.update_strategy().prepare_for_status_update(current, &mut desired, super::now());
         }
         lifecycle::merge(kind, self.part, current, desired)
@@ -341,21 +344,23 @@ impl Write<'_> {
         causes.extend(validate::version(self.kind, Some(current), next));
         if !causes.is_empty() {
             return Err(match part {
-                Part::Scale if kind.scheme().custom_resource().is_none() => {
+                Subresource::Scale if kind.scheme().custom_resource().is_none() => {
                     Status::invalid_as("autoscaling", "Scale", current.name(), causes)
                 }
                 _ => Status::invalid(kind, current.name(), causes),
             });
         }
         match part {
-            Part::Main => {
+            Subresource::Main => {
                 if !kind.has_generation || next.generation() != current.generation() {
                     options.warn(kind.validation().spec_warnings(next));
                 }
                 options.warn(kind.update_strategy().warnings_on_update(current, next));
                 options.warn(inactive(kind));
             }
-            Part::Status => options.warn(kind.update_strategy().warnings_on_status_update(next)),
+            Subresource::Status => {
+                options.warn(kind.update_strategy().warnings_on_status_update(next))
+            }
             _ => {}
         }
         Ok(())
@@ -481,7 +486,7 @@ pub(super) fn check_name(key: &Key, object: &Object) -> Result<(), Status> {
 /// The uid and `resourceVersion` that the writer names must be those of the current object.
 fn check_preconditions(
     kind: &Kind,
-    part: Part,
+    part: Subresource,
     current: &Object,
     desired: &Object,
 ) -> Result<(), Status> {
@@ -490,7 +495,7 @@ fn check_preconditions(
     if !uid.is_empty() && uid != current.uid() {
         return Err(other_uid(kind, name, uid, current.uid()));
     }
-    if part == Part::Main && !current.is_deleting() {
+    if part == Subresource::Main && !current.is_deleting() {
         let mut causes = Causes::default();
         for field in ["/metadata/deletionTimestamp", "/metadata/deletionGracePeriodSeconds"] {
             if desired.get(field).is_some() {
@@ -500,7 +505,10 @@ fn check_preconditions(
         causes.into_result(kind, name)?;
     }
     match desired.text("/metadata/resourceVersion").unwrap_or("") {
-        "" | "0" if !kind.update_strategy().allow_unconditional_update() && part != Part::Scale => {
+        "" | "0"
+            if !kind.update_strategy().allow_unconditional_update()
+                && part != Subresource::Scale =>
+        {
             let cause = validate::invalid_value(
                 "metadata.resourceVersion",
                 &0.into(),

@@ -70,7 +70,7 @@ use controller_runtime::view::{
     Node, ObjectRef, PersistentVolume, PersistentVolumeClaim, Pod, Typed,
 };
 use controller_runtime::{Api, Cache, Change, Context, Error, Severity};
-use registry::Part;
+use registry::Subresource;
 
 /// The most binds and status updates in flight.
 const IN_FLIGHT_MAX: usize = 256;
@@ -276,13 +276,13 @@ impl Scheduler {
         for (claim, volume) in bindings {
             if let Some(volume) = volume {
                 self.api
-                    .modify(&PERSISTENT_VOLUME, volume, Part::Main, |stored| {
+                    .modify(&PERSISTENT_VOLUME, volume, Subresource::Main, |stored| {
                         claim.bind_volume(stored)
                     })
                     .await?;
             } else {
                 self.api
-                    .update(&**claim, Part::Main, |stored| {
+                    .update(&**claim, Subresource::Main, |stored| {
                         stored.set_annotation(SELECTED_NODE, node)
                     })
                     .await?;
@@ -374,7 +374,7 @@ impl Scheduler {
             Ok(())
         };
         let key = pod.meta.key();
-        let written = self.api.modify(&POD, &key, Part::Status, change).await;
+        let written = self.api.modify(&POD, &key, Subresource::Status, change).await;
         if let Err(error) = written {
             logging::debug!(pod = %key, %error, "the reason for waiting is not written");
         }

@@ -12,7 +12,7 @@ use api::{Key, Object, Status};
 use controller_runtime::Backend;
 use controller_runtime::backend::{Record, Scope};
 use controller_runtime::node_lease::{HEARTBEAT, NodeLease, STATUS_EVERY};
-use registry::{Actor, Part};
+use registry::{Actor, Subresource};
 
 /// The pause after a failed write.
 pub(crate) const RETRY: Duration = Duration::from_secs(2);
@@ -43,7 +43,7 @@ impl SimulatedNode {
             let set = |node: &mut Object| self.set_status(node);
             match self
                 .backend
-                .modify_seen(&self.actor, &NODE, node.clone(), Part::Status, set)
+                .modify_seen(&self.actor, &NODE, node.clone(), Subresource::Status, set)
                 .await
             {
                 Err(error) if matches!(error.code, 429 | 500..) => self.failed(&error),
@@ -115,8 +115,13 @@ impl SimulatedNode {
                 Ok(Err(failure)) => self.failed(&failure.status),
                 Err(_) => {
                     let set = |node: &mut Object| self.set_status(node);
-                    let written =
-                        self.backend.modify(&self.actor, &NODE, &self.key, Part::Status, set);
+                    let written = self.backend.modify(
+                        &self.actor,
+                        &NODE,
+                        &self.key,
+                        Subresource::Status,
+                        set,
+                    );
                     let written = written.await.inspect_err(|error| self.failed(error));
                     due = Instant::now() + if written.is_ok() { STATUS_EVERY } else { RETRY };
                 }

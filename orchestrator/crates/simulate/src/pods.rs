@@ -15,7 +15,7 @@ use api::kinds::POD;
 use api::{Key, Object, Status};
 use controller_runtime::api::uid_precondition;
 use controller_runtime::node_pods::{self, Change};
-use registry::Part;
+use registry::Subresource;
 
 /// Looks after the node's pods, one write at a time, until it is dropped.
 pub(crate) async fn run(node: &SimulatedNode) {
@@ -113,7 +113,9 @@ impl Pods<'_> {
             host.set_status(pod, phase, address, Timestamp::now());
             Ok(())
         };
-        node.backend.modify_seen(&node.actor, &POD, seen.clone(), Part::Status, change).await?;
+        node.backend
+            .modify_seen(&node.actor, &POD, seen.clone(), Subresource::Status, change)
+            .await?;
         node.simulation.progress.started_pods.add(starts.into());
         Ok(())
     }

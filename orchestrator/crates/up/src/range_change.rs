@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 
 use api::kinds::{NODE, SERVICE, SERVICE_CIDR};
 use api::{Cidr, Key, Kind, Object, Status, cluster_dns};
-use registry::{Actor, DeleteOptions, Part, Registry, WriteOptions};
+use registry::{Actor, DeleteOptions, Registry, Subresource, WriteOptions};
 
 use super::ranges::Ranges;
 
@@ -63,7 +63,7 @@ impl Mover {
                 object.remove("/metadata/finalizers");
                 Ok(())
             };
-            self.registry.modify(&self.actor, kind, key, Part::Main, release).await?;
+            self.registry.modify(&self.actor, kind, key, Subresource::Main, release).await?;
             // That was all that an earlier deletion waited for.
             if object.is_deleting() {
                 return Ok(Some(object));

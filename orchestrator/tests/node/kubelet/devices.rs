@@ -9,7 +9,7 @@ use std::process::Command;
 
 use kubelet::shim::Shim;
 use nix::libc;
-use registry::Part;
+use registry::Subresource;
 use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
 
 use super::*;
@@ -92,7 +92,8 @@ impl Node {
             Ok(())
         };
         let (actor, key) = (actor(), Key::namespaced("default", pod));
-        let added = self.registry.modify(&actor, &POD, &key, Part::EphemeralContainers, change);
+        let added =
+            self.registry.modify(&actor, &POD, &key, Subresource::EphemeralContainers, change);
         added.await.expect("may be debugged");
         self.output(pod, "debug").await
     }

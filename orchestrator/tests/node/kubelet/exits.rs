@@ -3,7 +3,7 @@
 use kubelet::shim::Shim;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use registry::{Event, Part, Watch, WatchOptions};
+use registry::{Event, Subresource, Watch, WatchOptions};
 
 use super::*;
 
@@ -75,7 +75,10 @@ fn an_exit_counts_before_the_shim_reports_it() {
             pod.set_condition(json!({"type": "example.com/gate", "status": "True"}));
             Ok(())
         };
-        node.registry.modify(&actor(), &POD, &pod.key(), Part::Status, open).await.expect("opens");
+        node.registry
+            .modify(&actor(), &POD, &pod.key(), Subresource::Status, open)
+            .await
+            .expect("opens");
         let rewritten = |pod: &Object| {
             pod.condition("Ready").is_some_and(|one| one["reason"] != "ReadinessGatesNotReady")
         };
@@ -127,7 +130,10 @@ fn a_pod_stays_ready_while_its_image_is_replaced() {
             pod.set("/spec/containers/0/image", "testbox:v2");
             Ok(())
         };
-        node.registry.modify(&actor(), &POD, &pod.key(), Part::Main, change).await.expect("valid");
+        node.registry
+            .modify(&actor(), &POD, &pod.key(), Subresource::Main, change)
+            .await
+            .expect("valid");
         let all = versions(&mut watch, |pod| *container(pod, "/restartCount") == 1).await;
         assert!(all.iter().all(is_ready), "{all:#?}");
         node.end().await;

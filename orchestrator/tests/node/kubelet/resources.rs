@@ -1,6 +1,6 @@
 //! Usage and limits of a running pod: in cgroups of either version, and on disk.
 
-use registry::Part;
+use registry::Subresource;
 
 use super::*;
 
@@ -16,7 +16,7 @@ impl Node {
             Ok(())
         };
         let key = Key::namespaced("default", "p");
-        let sent = self.registry.modify(&actor(), &POD, &key, Part::Resize, change).await;
+        let sent = self.registry.modify(&actor(), &POD, &key, Subresource::Resize, change).await;
         let generation = sent.expect("may be resized").generation();
         self.wait("p", "seen", |pod| pod.int("/status/observedGeneration") == Some(generation))
             .await

@@ -7,7 +7,7 @@ use api::kinds::{EVENT, SECRET, SERVICE};
 use kubelet::images::ImageStore;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns, unshare};
-use registry::{ListOptions, Part};
+use registry::{ListOptions, Subresource};
 
 use super::*;
 
@@ -69,7 +69,7 @@ impl Node {
             object.set(path, value.clone());
             Ok(())
         };
-        let changed = self.registry.modify(&actor(), kind, &key, Part::Main, change).await;
+        let changed = self.registry.modify(&actor(), kind, &key, Subresource::Main, change).await;
         changed.unwrap_or_else(|error| panic!("{name}: {error}"));
     }
 

@@ -164,7 +164,7 @@ pub struct Resource {
     /// The supported verbs.
     pub verbs: &'static [&'static str],
     /// The subresources, sorted by name.
-    pub subresources: Vec<Subresource>,
+    pub subresources: Vec<SubresourceInfo>,
     /// Path below `/registry/`.
     pub storage: String,
     /// Name of its definition in the schema.
@@ -177,7 +177,7 @@ pub struct Resource {
 
 /// A subresource, as discovery lists it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Subresource {
+pub struct SubresourceInfo {
     /// Last step of its path.
     pub name: &'static str,
     /// Group of its request and response body.
@@ -289,7 +289,7 @@ impl Resource {
         verbs: &'static [&'static str],
     ) -> Self {
         let (group, version) = ("".into(), "v1".into());
-        self.with(Subresource { name, group, version, kind: kind.into(), verbs })
+        self.with(SubresourceInfo { name, group, version, kind: kind.into(), verbs })
     }
 
     /// Adds a create-only subresource whose body is a kind of another group.
@@ -301,7 +301,7 @@ impl Resource {
         kind: &'static str,
     ) -> Self {
         let (group, version, kind) = (group.into(), "v1".into(), kind.into());
-        self.with(Subresource { name, group, version, kind, verbs: &["create"] })
+        self.with(SubresourceInfo { name, group, version, kind, verbs: &["create"] })
     }
 
     /// Adds the `status` subresource, which becomes the only way to write the status.
@@ -315,7 +315,7 @@ impl Resource {
     pub fn with_subresource(self, name: &'static str) -> Self {
         let (group, version) = (self.group.clone(), self.version.clone());
         let (kind, verbs) = (self.kind.clone(), GET_PATCH_UPDATE);
-        self.with(Subresource { name, group, version, kind, verbs })
+        self.with(SubresourceInfo { name, group, version, kind, verbs })
     }
 
     /// Adds the `proxy` subresource; `options` is the kind of its parameters.
@@ -332,10 +332,10 @@ impl Resource {
     pub fn with_scale(self) -> Self {
         let (group, version) = ("autoscaling".into(), "v1".into());
         let (kind, verbs) = ("Scale".into(), GET_PATCH_UPDATE);
-        self.with(Subresource { name: "scale", group, version, kind, verbs })
+        self.with(SubresourceInfo { name: "scale", group, version, kind, verbs })
     }
 
-    fn with(mut self, one: Subresource) -> Self {
+    fn with(mut self, one: SubresourceInfo) -> Self {
         self.subresources.push(one);
         self.subresources.sort_by_key(|one| one.name);
         self
@@ -357,7 +357,7 @@ impl Resource {
     }
 
     /// A sub-resource by name.
-    pub fn subresource(&self, name: &str) -> Option<&Subresource> {
+    pub fn subresource(&self, name: &str) -> Option<&SubresourceInfo> {
         self.subresources.iter().find(|sub| sub.name == name)
     }
 

@@ -63,8 +63,9 @@ mod workload;
 
 use std::sync::LazyLock;
 
+pub use self::SubresourceInfo as Subresource;
 pub use self::component_status::COMPONENT_STATUS;
-pub use self::kind::{Kind, Resource, Subresource, group_version, qualified, version_priority};
+pub use self::kind::{Kind, Resource, SubresourceInfo, group_version, qualified, version_priority};
 pub use self::pod::of_template as pod_of_template;
 pub use self::scale::SCALE;
 pub use self::set::Kinds;

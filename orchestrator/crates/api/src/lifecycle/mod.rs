@@ -3,8 +3,8 @@
 //!
 //! Client and server share the metadata. Only the server sets the uid, the timestamps and
 //! `generation`, which counts changes of the desired state so that a controller knows whether it
-//! has observed them all. Spec and status have different writers, so a write to one [`Part`] never
-//! touches the other.
+//! has observed them all. Spec and status have different writers, so a write to one [`Subresource`]
+//! never touches the other.
 //!
 //! Deletion takes two steps for an object with finalizers, or a pod that must stop first: the
 //! object gets a `deletionTimestamp`, and is removed once the last finalizer is gone and the grace
@@ -25,12 +25,13 @@ use super::object::Object;
 use super::status::Status;
 use super::{schema, time};
 
+pub use self::Subresource as Part;
 #[expect(deprecated, reason = "old names")]
 pub use crate::deprecated::{begin, decide, drop_repeated_owners, ends_with_update};
 
 /// The target of a write: the main resource or one of its subresources.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Part {
+pub enum Subresource {
     /// The object without its status.
     #[default]
     Main,
@@ -48,8 +49,8 @@ pub enum Part {
     Resize,
 }
 
-impl Part {
-    /// The kind of the request body for this part of a `parent`.
+impl Subresource {
+    /// The kind of the request body for this subresource of a `parent`.
     pub fn kind(self, parent: &Kind) -> &Kind {
         if self == Self::Scale { &SCALE } else { parent }
     }
@@ -117,23 +118,23 @@ pub fn before_create(
     Ok(())
 }
 
-/// Combines the client's object with the stored one: everything outside the part being written
-/// comes from `current`.
-pub fn merge(kind: &Kind, part: Part, current: &Object, desired: Object) -> Object {
-    let mut next = match part {
-        Part::Main => {
+/// Combines the client's object with the stored one: everything outside the subresource being
+/// written comes from `current`.
+pub fn merge(kind: &Kind, subresource: Subresource, current: &Object, desired: Object) -> Object {
+    let mut next = match subresource {
+        Subresource::Main => {
             let mut next = desired;
             if kind.has_status() {
                 next.copy(current, "/status");
             }
             next
         }
-        Part::Status if kind.scheme().custom_resource().is_some() => {
+        Subresource::Status if kind.scheme().custom_resource().is_some() => {
             let mut next = current.clone();
             next.copy(&desired, "/status");
             next
         }
-        Part::Status => {
+        Subresource::Status => {
             let mut next = desired;
             kind.update_strategy()
                 .status_reset_fields()
@@ -141,7 +142,7 @@ pub fn merge(kind: &Kind, part: Part, current: &Object, desired: Object) -> Obje
                 .for_each(|field| next.copy(current, field));
             next
         }
-        Part::Scale => {
+        Subresource::Scale => {
             let mut next = current.clone();
             // Go clients omit a zero.
             next.set(
@@ -150,29 +151,29 @@ pub fn merge(kind: &Kind, part: Part, current: &Object, desired: Object) -> Obje
             );
             next
         }
-        Part::Approval => {
+        Subresource::Approval => {
             let mut next = desired;
             next.copy(current, "/spec");
             next.copy(current, "/status/certificate");
             next
         }
-        Part::EphemeralContainers | Part::Resize => {
-            kind.update_strategy().merge_subresource(part, current, &desired)
+        Subresource::EphemeralContainers | Subresource::Resize => {
+            kind.update_strategy().merge_subresource(subresource, current, &desired)
         }
-        Part::Finalize => {
+        Subresource::Finalize => {
             let mut next = desired;
             next.copy(current, "/status");
             next
         }
     };
     keep_server_fields(&mut next, current);
-    if part != Part::Main {
+    if subresource != Subresource::Main {
         next.copy(current, "/metadata/generateName");
     }
     // The deployment controller sets the revision annotation in a status update, which must not
     // bump the generation.
     let counts = kind.has_generation || kind.update_strategy().has_generation_once_changed();
-    if counts && part != Part::Status && desired_state_changed(kind, current, &next) {
+    if counts && subresource != Subresource::Status && desired_state_changed(kind, current, &next) {
         next.set("/metadata/generation", current.generation() + 1);
     }
     next
@@ -285,14 +286,14 @@ mod tests {
         desired.set("/spec/replicas", 2);
         desired.set("/status/replicas", 9);
         desired.set("/metadata/uid", "forged");
-        let next = merge(&kinds::DEPLOYMENT, Part::Main, &deployment(), desired.clone());
+        let next = merge(&kinds::DEPLOYMENT, Subresource::Main, &deployment(), desired.clone());
         assert_eq!(next.generation(), 4);
         assert_eq!(next.int("/status/replicas"), Some(1));
         assert_eq!(next.uid(), "1");
 
         // The controller sets its revision annotation this way; the desired state is unchanged.
         desired.set_annotation("a", "b");
-        let next = merge(&kinds::DEPLOYMENT, Part::Status, &deployment(), desired);
+        let next = merge(&kinds::DEPLOYMENT, Subresource::Status, &deployment(), desired);
         assert_eq!((next.generation(), next.annotation("a")), (3, Some("b")));
         assert_eq!(next.int("/spec/replicas"), Some(1));
         assert_eq!(next.int("/status/replicas"), Some(9));
@@ -308,9 +309,9 @@ mod tests {
             Object::from_value(value).expect("an object")
         };
         let (current, desired) = (value("x", "old", "h"), value("y", "new", "g"));
-        let next = merge(&kinds::INGRESS, Part::Status, &current, desired.clone());
+        let next = merge(&kinds::INGRESS, Subresource::Status, &current, desired.clone());
         assert_eq!(next, value("x", "new", "g"));
-        let mut next = merge(&kinds::INGRESS, Part::Main, &current, desired);
+        let mut next = merge(&kinds::INGRESS, Subresource::Main, &current, desired);
         assert_eq!(next.generation(), 3);
         next.set("/metadata/generation", 2);
         assert_eq!(next, value("y", "new", "h"));
@@ -320,10 +321,10 @@ mod tests {
     fn labels_alone_leave_the_generation() {
         let mut desired = deployment();
         desired.set_label("a", "b");
-        let next = merge(&kinds::DEPLOYMENT, Part::Main, &deployment(), desired.clone());
+        let next = merge(&kinds::DEPLOYMENT, Subresource::Main, &deployment(), desired.clone());
         assert_eq!(next.generation(), 3);
         desired.set_annotation("a", "b");
-        let next = merge(&kinds::DEPLOYMENT, Part::Main, &deployment(), desired);
+        let next = merge(&kinds::DEPLOYMENT, Subresource::Main, &deployment(), desired);
         assert_eq!(next.generation(), 4);
     }
 
@@ -331,7 +332,7 @@ mod tests {
     fn scaling_changes_replicas_only() {
         let mut desired = scale(&kinds::DEPLOYMENT, &deployment());
         desired.set("/spec/replicas", 5);
-        let next = merge(&kinds::DEPLOYMENT, Part::Scale, &deployment(), desired);
+        let next = merge(&kinds::DEPLOYMENT, Subresource::Scale, &deployment(), desired);
         assert_eq!((next.int("/spec/replicas"), next.generation()), (Some(5), 4));
     }
 

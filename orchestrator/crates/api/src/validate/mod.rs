@@ -15,7 +15,7 @@ use self::error::Causes;
 pub use self::error::{invalid_value, required};
 use super::cidr::Cidr;
 use super::kinds::Kind;
-use super::lifecycle::Part;
+use super::lifecycle::Subresource;
 use super::object::Object;
 use super::status::Cause;
 
@@ -38,11 +38,11 @@ pub fn create(kind: &Kind, object: &Object, limits: Limits) -> Vec<Cause> {
     causes.into_vec()
 }
 
-/// Validates an update to a part of an object. Errors that the stored object already had are
-/// ratcheted away: an older version may have stored it, and its finalizers must stay removable.
+/// Validates an update of an object or subresource. Errors that the stored object already had
+/// are ratcheted away: an older version may have stored it, and its finalizers must stay removable.
 pub fn update(
     kind: &Kind,
-    part: Part,
+    subresource: Subresource,
     before: &Object,
     after: &Object,
     limits: Limits,
@@ -50,19 +50,19 @@ pub fn update(
     let mut causes = Causes::default();
     meta::check(kind, after, &mut causes);
     meta::check_change(before, after, &mut causes);
-    match part {
-        Part::Main | Part::Scale => {
+    match subresource {
+        Subresource::Main | Subresource::Scale => {
             kind.validation().validate(after, Some(before), limits, &mut causes);
             kind.validation().validate_update(before, after, &mut causes);
         }
-        Part::Status => kind.validation().validate_status_update(before, after, &mut causes),
-        Part::Approval => kind.validation().validate_approval(before, after, &mut causes),
-        Part::EphemeralContainers | Part::Resize => {
+        Subresource::Status => kind.validation().validate_status_update(before, after, &mut causes),
+        Subresource::Approval => kind.validation().validate_approval(before, after, &mut causes),
+        Subresource::EphemeralContainers | Subresource::Resize => {
             kind.validation().validate(after, Some(before), limits, &mut causes);
-            kind.validation().validate_subresource(part, before, after, &mut causes);
+            kind.validation().validate_subresource(subresource, before, after, &mut causes);
         }
 
-        Part::Finalize => {
+        Subresource::Finalize => {
             for (path, name) in
                 error::strings(&after.as_value()["spec"], "finalizers", &error::Path::root("spec"))
             {
@@ -129,7 +129,7 @@ mod tests {
         };
         let old = pod(&["example.com/hold"], "a:1");
         assert!(!create(&kinds::POD, &old, limits).is_empty(), "the name is refused today");
-        let update = |new: &Object| update(&kinds::POD, Part::Main, &old, new, limits);
+        let update = |new: &Object| update(&kinds::POD, Subresource::Main, &old, new, limits);
         assert!(update(&pod(&[], "a:1")).is_empty());
         let fields: Vec<_> = update(&pod(&["no name"], "")).into_iter().map(|c| c.field).collect();
         assert_eq!(

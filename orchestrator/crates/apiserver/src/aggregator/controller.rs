@@ -20,7 +20,7 @@ use api::kinds::{API_SERVICE, CONFIG_MAP, api_service};
 use api::user::MASTERS;
 use api::validate::error::text;
 use api::{Key, Object, Status, time};
-use registry::{Actor, DeleteOptions, ListOptions, Part, WatchOptions, WriteOptions};
+use registry::{Actor, DeleteOptions, ListOptions, Subresource, WatchOptions, WriteOptions};
 
 /// Pauses between probes while all services are available, and while one is not.
 const PROBE_EVERY: Duration = Duration::from_secs(30);
@@ -165,7 +165,10 @@ async fn update_condition(server: &Server, api: &Object, probe: &Probe) -> Resul
         Ok(())
     };
     ignore_race(
-        server.registry.modify(&actor(), &API_SERVICE, &api.key(), Part::Status, change).await,
+        server
+            .registry
+            .modify(&actor(), &API_SERVICE, &api.key(), Subresource::Status, change)
+            .await,
     )?;
     // This write triggers the next round, here and on servers whose probes may disagree.
     sleep(RETRY / 10).await;
@@ -220,7 +223,7 @@ async fn publish_authorities(server: &Server) -> Result<(), Status> {
         map.set("/data", data.clone());
         Ok(())
     };
-    match registry.modify(&actor(), &CONFIG_MAP, &key, Part::Main, fill).await {
+    match registry.modify(&actor(), &CONFIG_MAP, &key, Subresource::Main, fill).await {
         Err(status) if status.is_not_found() => {
             let mut map = Object::new(&CONFIG_MAP, &key);
             fill(&mut map)?;

@@ -13,7 +13,7 @@ use api::rbac::Attributes;
 use api::validate::error::{list, text};
 use api::{Key, Object, Status};
 use registry::token::{ISSUER, Request};
-use registry::{Actor, Attempt, Part};
+use registry::{Actor, Attempt, Subresource};
 
 const OWNERS: &str = "/metadata/ownerReferences";
 const CORDONED: &str = "/spec/unschedulable";
@@ -76,7 +76,7 @@ pub(super) fn refusal(node: &str, attempt: &Attempt<'_>) -> Option<String> {
             Some(foreign("node lease"))
         }
         "csinodes.storage.k8s.io" if !own => Some(foreign("CSINode")),
-        "persistentvolumeclaims" if part != Part::Status => {
+        "persistentvolumeclaims" if part != Subresource::Status => {
             Some("may only update PVC status".into())
         }
         "persistentvolumeclaims" if !equal_except(before?, object, OF_RESIZE) => Some(format!(
@@ -105,7 +105,7 @@ fn of_pod(node: &str, attempt: &Attempt<'_>) -> Option<&'static str> {
         (None, _) if !own => Some("can only create pods with spec.nodeName set to itself"),
         (None, _) => of_mirror_owner(node, attempt.object()),
         (_, None) => (!own).then_some("can only delete pods with spec.nodeName set to itself"),
-        _ if !own || attempt.part != Part::Status => {
+        _ if !own || attempt.part != Subresource::Status => {
             Some("can only update pod status for pods with spec.nodeName set to itself")
         }
         (Some(before), Some(after))

@@ -5,7 +5,7 @@ use api::Status;
 use api::kinds::CLUSTER_TRUST_BUNDLE;
 use api::kinds::certificates::signer;
 use api::rbac::Attributes;
-use registry::{Attempt, Part};
+use registry::{Attempt, Subresource};
 
 impl Authorizer {
     pub(super) async fn check_signer(&self, attempt: &Attempt<'_>) -> Result<(), Status> {
@@ -14,8 +14,8 @@ impl Authorizer {
             || before.is_some_and(|before| before.get("/status") == object.get("/status"));
         let signer = signer(object);
         let (verb, what) = match part {
-            Part::Approval => ("approve", "requests with"),
-            Part::Status if !same_status() => ("sign", "requests with"),
+            Subresource::Approval => ("approve", "requests with"),
+            Subresource::Status if !same_status() => ("sign", "requests with"),
             _ if kind == &*CLUSTER_TRUST_BUNDLE && !signer.is_empty() => ("attest", "for"),
             _ => return Ok(()),
         };

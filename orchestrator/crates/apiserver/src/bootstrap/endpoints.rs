@@ -15,7 +15,7 @@ use super::{NAMESPACE, RETRY, SERVICE};
 use api::kinds::{ENDPOINT_SLICE, ENDPOINTS, endpoints};
 use api::{Key, Kind, Object, Status};
 use registry::codec::store_error;
-use registry::{Actor, Part, Registry, WriteOptions, key};
+use registry::{Actor, Registry, Subresource, WriteOptions, key};
 use store_client::{Range, StoreError, Txn, WatchFrom, prefix_end};
 
 /// Without a quorum a server cannot leave; its lease then ends by itself.
@@ -98,9 +98,10 @@ impl<'a> Endpoint<'a> {
         let (registry, options) = (self.registry, &WriteOptions::strict());
         match stored {
             Some(stored) if stored == object => Ok(()),
-            Some(_) => {
-                registry.update(actor, kind, &name, Part::Main, object, options).await.map(drop)
-            }
+            Some(_) => registry
+                .update(actor, kind, &name, Subresource::Main, object, options)
+                .await
+                .map(drop),
             None => registry.create(actor, kind, object, options).await.map(drop),
         }
     }

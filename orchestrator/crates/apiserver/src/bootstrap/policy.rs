@@ -9,7 +9,7 @@ use serde_json::json;
 use api::{Object, Status, rbac};
 use controller_runtime::api::uid_precondition;
 use controller_runtime::view::rbac::ClusterRole;
-use registry::{Actor, Part, Registry, WriteOptions};
+use registry::{Actor, Registry, Subresource, WriteOptions};
 
 /// Made by `make_policy.py`.
 const POLICY: &str = include_str!("policy.jsonl");
@@ -58,7 +58,7 @@ async fn reconcile_one(registry: &Registry, actor: &Actor, desired: Object) -> R
             let completed = complete(stored.clone(), &desired);
             if completed != stored {
                 let options = WriteOptions::default();
-                registry.update(actor, kind, &key, Part::Main, completed, &options).await?;
+                registry.update(actor, kind, &key, Subresource::Main, completed, &options).await?;
             }
             return Ok(());
         }

@@ -14,7 +14,7 @@ use api::kinds::flow_control::bootstrap::is_mandatory;
 use api::kinds::{FLOW_SCHEMA, PRIORITY_LEVEL_CONFIGURATION};
 use api::{Kind, Object, Status};
 use controller_runtime::api::uid_precondition;
-use registry::{Actor, ListOptions, Part, Registry, WatchOptions, WriteOptions};
+use registry::{Actor, ListOptions, Registry, Subresource, WatchOptions, WriteOptions};
 
 const BORROWING_PERIOD: Duration = Duration::from_secs(10);
 /// How long a default object may stay changed or missing. An administrator has time to replace it,
@@ -135,16 +135,18 @@ impl Controller<'_> {
         let options = &WriteOptions { field_manager, force: is_status, ..WriteOptions::default() };
         match write {
             Write::Create(new) => registry.create(actor, kind, new, options).await.map(drop),
-            Write::Update(new) => {
-                registry.update(actor, kind, &new.key(), Part::Main, new, options).await.map(drop)
-            }
+            Write::Update(new) => registry
+                .update(actor, kind, &new.key(), Subresource::Main, new, options)
+                .await
+                .map(drop),
             Write::Delete(old) => {
                 let only_it = uid_precondition(old.uid());
                 registry.delete(actor, kind, &old.key(), &only_it).await.map(drop)
             }
-            Write::ApplyStatus(new) => {
-                registry.apply(actor, kind, &new.key(), Part::Status, &new, options).await.map(drop)
-            }
+            Write::ApplyStatus(new) => registry
+                .apply(actor, kind, &new.key(), Subresource::Status, &new, options)
+                .await
+                .map(drop),
         }
     }
 

@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 use super::{reference, root};
 use crate::patch::{APPLY, JSON, MERGE, STRATEGIC};
-use api::kinds::{Kind, Subresource};
+use api::kinds::{Kind, SubresourceInfo};
 use api::schema::DELETE_OPTIONS;
 
 const STATUS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Status";
@@ -49,7 +49,7 @@ impl Verb {
     }
 
     /// The same on a sub-resource.
-    fn on(self, sub: &Subresource) -> Self {
+    fn on(self, sub: &SubresourceInfo) -> Self {
         let query: &[&str] = match sub.name {
             "log" => return Self { query: &[LOG], ..self },
             "attach" => &[ATTACH],
@@ -106,7 +106,7 @@ impl Paths {
         verb: &Verb,
         noun: &str,
         kind: &Kind,
-        sub: Option<&Subresource>,
+        sub: Option<&SubresourceInfo>,
     ) {
         let group = title(if kind.group.is_empty() {
             "core"
@@ -137,7 +137,7 @@ impl Paths {
     }
 
     /// The request body and the responses of an operation.
-    fn bodies(&mut self, verb: &Verb, kind: &Kind, sub: Option<&Subresource>) -> Value {
+    fn bodies(&mut self, verb: &Verb, kind: &Kind, sub: Option<&SubresourceInfo>) -> Value {
         let content = match (verb.action, sub) {
             (action, Some(sub)) if action == "connect" || sub.name == "log" => {
                 json!({"*/*": {"schema": {"type": "string"}}})

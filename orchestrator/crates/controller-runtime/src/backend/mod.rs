@@ -18,7 +18,7 @@ use bytes::Bytes;
 use serde_json::{Map, Value};
 
 use api::{Key, Kind, Object, Status};
-use registry::{Actor, DeleteOptions, Part, Registry, WriteOptions, codec};
+use registry::{Actor, DeleteOptions, Registry, Subresource, WriteOptions, codec};
 use remote::Remote;
 use store_client::StoreError;
 
@@ -155,7 +155,7 @@ impl Backend {
         actor: &Actor,
         kind: &Kind,
         key: &Key,
-        part: Part,
+        part: Subresource,
         mut change: impl FnMut(&mut Object) -> Result<(), Status> + Send,
     ) -> Result<Object, Status> {
         match &self.0 {
@@ -171,7 +171,7 @@ impl Backend {
         actor: &Actor,
         kind: &Kind,
         mut seen: Object,
-        part: Part,
+        part: Subresource,
         mut change: impl FnMut(&mut Object) -> Result<(), Status> + Send,
     ) -> Result<Object, Status> {
         let key = seen.key();
@@ -200,7 +200,7 @@ impl Backend {
                     object.fields_mut().extend(fields.clone());
                     Ok(())
                 };
-                registry.modify(actor, kind, key, Part::Main, set).await
+                registry.modify(actor, kind, key, Subresource::Main, set).await
             }
             Route::Api(remote) => remote.merge_patch(kind, key, fields.into()).await,
         }

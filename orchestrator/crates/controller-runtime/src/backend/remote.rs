@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use super::lines::Lines;
 use super::{Edit, Record, Scope, Sink};
 use api::{Key, Kind, Object, Status};
-use registry::{DeleteOptions, Part, Propagation, codec};
+use registry::{DeleteOptions, Propagation, Subresource, codec};
 
 const JSON: &str = "application/json";
 const MERGE_PATCH: &str = "application/merge-patch+json";
@@ -54,7 +54,7 @@ impl Remote {
         &self,
         kind: &Kind,
         mut object: Object,
-        part: Part,
+        part: Subresource,
     ) -> Result<Object, Status> {
         // They are half of the object, and the server keeps its own if none are sent.
         object.remove("/metadata/managedFields");
@@ -68,7 +68,7 @@ impl Remote {
         &self,
         kind: &'s Kind,
         key: &'s Key,
-        part: Part,
+        part: Subresource,
         change: Edit<'s>,
     ) -> Result<Object, Status> {
         let path = path(kind, key, part.name())?;

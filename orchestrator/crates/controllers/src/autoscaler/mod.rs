@@ -33,7 +33,7 @@ use controller_runtime::view::{ObjectRef, Pod};
 use controller_runtime::{
     AnyCache, Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue,
 };
-use registry::Part;
+use registry::Subresource;
 
 const PERIOD: Duration = Duration::from_secs(15);
 const ABLE: &str = "AbleToScale";
@@ -110,7 +110,7 @@ impl Controller for AutoscalerController {
             }
             Ok(())
         };
-        api.modify(&AUTOSCALER, key, Part::Status, write).await?;
+        api.modify(&AUTOSCALER, key, Subresource::Status, write).await?;
         Ok(Next::After(PERIOD))
     }
 }
@@ -195,7 +195,7 @@ impl Reconciliation<'_> {
         let kind = kind_of(self.api, reference)?;
         kind.subresource("scale").filter(|_| kind.namespaced).ok_or_else(Status::no_such_path)?;
         let key = Key { name: text(reference, "name").to_owned(), ..self.next.key() };
-        let scale = self.api.context().registry.get_part(&kind, &key, Part::Scale).await?;
+        let scale = self.api.context().registry.get_part(&kind, &key, Subresource::Scale).await?;
         Ok((kind, scale))
     }
 
@@ -328,7 +328,7 @@ impl Reconciliation<'_> {
             Ok(())
         };
         let event = format!("New size: {desired}; reason: {why}");
-        if let Err(error) = self.api.modify(kind, key, Part::Scale, change).await {
+        if let Err(error) = self.api.modify(kind, key, Subresource::Scale, change).await {
             self.report(Severity::Warning, "FailedRescale", format!("{event}; error: {error}"));
             let message =
                 format!("the HPA controller was unable to update the target scale: {error}");

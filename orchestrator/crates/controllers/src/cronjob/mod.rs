@@ -23,7 +23,7 @@ use controller_runtime::api::uid_precondition;
 use controller_runtime::selectors::Selecting;
 use controller_runtime::view::{CronJob, CronJobStatus, Index, Job, ObjectRef, Reference};
 use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
-use registry::Part;
+use registry::Subresource;
 
 /// A Job's annotation with its scheduled time, in the CronJob's time zone.
 const SCHEDULED_TIMESTAMP: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
@@ -173,7 +173,7 @@ impl Executor<'_> {
             }
             Ok(())
         };
-        match self.api.modify(&CRON_JOB, &self.owner.key, Part::Status, change).await {
+        match self.api.modify(&CRON_JOB, &self.owner.key, Subresource::Status, change).await {
             Err(Error::Refused(status)) if status.is_not_found() => Ok(()),
             done => done.map(drop),
         }

@@ -25,7 +25,7 @@ use controller_runtime::view::{
     ControllerRevision, DaemonSet, DaemonSetStatus, NAME_FIELD, Node, ObjectRef, Pod,
 };
 use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
-use registry::Part;
+use registry::Subresource;
 
 /// Label of pods and ControllerRevisions with the hash of the template.
 const HASH_LABEL: &str = "controller-revision-hash";
@@ -165,7 +165,7 @@ impl DaemonSetController {
                 }
                 Ok(())
             };
-            match api.modify(&DAEMON_SET, &owner.key, Part::Status, change).await {
+            match api.modify(&DAEMON_SET, &owner.key, Subresource::Status, change).await {
                 Err(Error::Refused(status)) if status.is_not_found() => {}
                 done => drop(done?),
             }

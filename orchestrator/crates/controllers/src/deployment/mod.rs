@@ -21,7 +21,7 @@ use api::{Key, Object};
 use controller_runtime::api::uid_precondition;
 use controller_runtime::view::{Deployment, DeploymentStatus, Index, ObjectRef, Pod, ReplicaSet};
 use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
-use registry::Part;
+use registry::Subresource;
 
 /// Reconciles Deployments.
 pub(super) struct DeploymentController {
@@ -194,7 +194,7 @@ impl Executor<'_> {
             }
             Ok(())
         };
-        self.api.modify(&REPLICA_SET, &meta.key(), Part::Main, change).await?;
+        self.api.modify(&REPLICA_SET, &meta.key(), Subresource::Main, change).await?;
         if set.is_scaled() {
             self.report_scaled(&meta.name, set.set.spec.replicas, set.replicas);
         }
@@ -241,7 +241,7 @@ impl Executor<'_> {
             object.set("/status/conditions", conditions);
             Ok(())
         };
-        match self.api.modify(&DEPLOYMENT, &self.owner.key, Part::Status, change).await {
+        match self.api.modify(&DEPLOYMENT, &self.owner.key, Subresource::Status, change).await {
             Err(Error::Refused(status)) if status.is_not_found() => Ok(()),
             done => done.map(drop),
         }

@@ -20,7 +20,7 @@ use controller_runtime::api::uid_precondition;
 use controller_runtime::view::discovery::{Endpoint, EndpointSlice, Endpoints, SubsetsDigest};
 use controller_runtime::view::{Index, Pod, Service};
 use controller_runtime::{Api, Cache, Context, Controller, Error, Next, WorkQueue};
-use registry::Part;
+use registry::Subresource;
 
 /// The most addresses in an Endpoints object.
 const ADDRESSES_MAX: usize = 1000;
@@ -68,7 +68,7 @@ impl EndpointsController {
                     desired.apply(stored);
                     Ok(())
                 };
-                let written = api.modify(&ENDPOINTS, &key, Part::Main, change).await;
+                let written = api.modify(&ENDPOINTS, &key, Subresource::Main, change).await;
                 (written, "FailedToUpdateEndpoint", "Failed to update endpoint")
             }
             None => {

@@ -13,7 +13,7 @@ use controller_runtime::api::uid_precondition;
 use controller_runtime::view::discovery::EndpointSlice;
 use controller_runtime::view::{Meta, TRIGGER_TIME_ANNOTATION};
 use controller_runtime::{Api, Error};
-use registry::Part;
+use registry::Subresource;
 
 /// One write.
 #[derive(Debug)]
@@ -92,7 +92,7 @@ impl Action {
                     content.apply(stored);
                     Ok(())
                 };
-                api.modify(&ENDPOINT_SLICE, &slice.meta.key(), Part::Main, change).await?
+                api.modify(&ENDPOINT_SLICE, &slice.meta.key(), Subresource::Main, change).await?
             }
             Self::Delete(slice) => {
                 let meta = &slice.meta;

@@ -30,7 +30,7 @@ use api::{Key, Object, object, time};
 use controller_runtime::api::uid_precondition;
 use controller_runtime::view::{Condition, Job, JobStatus, ObjectRef, Pod};
 use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
-use registry::Part;
+use registry::Subresource;
 
 /// Keeps a finished pod until the Job's status counts it.
 const FINALIZER: &str = "batch.kubernetes.io/job-tracking";
@@ -168,7 +168,8 @@ impl Executor<'_> {
         plan.status.active -= super::count(plan.create.len() - made);
         if plan.status != job.status {
             // Counters that were raised from an outdated status would lose or repeat pods.
-            api.update(job, Part::Status, |stored| fill_status(stored, &plan.status)).await?;
+            api.update(job, Subresource::Status, |stored| fill_status(stored, &plan.status))
+                .await?;
             for (severity, reason, message) in events(job, &plan.status) {
                 api.report(owner, severity, &reason, message);
             }

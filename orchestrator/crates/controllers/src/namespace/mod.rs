@@ -22,7 +22,7 @@ use controller_runtime::view::{Meta, Namespace, Pod};
 use controller_runtime::{
     AnyCache, Api, Cache, Context, Controller, Error, MetadataInformers, Next, WorkQueue,
 };
-use registry::{DeleteOptions, ListOptions, Part, Propagation};
+use registry::{DeleteOptions, ListOptions, Propagation, Subresource};
 
 /// The finalizer that stands for the removal of the content.
 const FINALIZER: &str = "kubernetes";
@@ -175,7 +175,7 @@ async fn finalize(namespace: &Namespace, api: &Api) -> Result<(), Error> {
         all.retain(|one| one != FINALIZER);
         object.set("/spec/finalizers", all);
     };
-    change(namespace, Part::Finalize, release, api).await
+    change(namespace, Subresource::Finalize, release, api).await
 }
 
 /// Reports in the namespace's conditions what still blocks its deletion.
@@ -190,13 +190,13 @@ async fn update_conditions(
             set_condition(object, Condition { kind, status, reason, message }, now);
         }
     };
-    change(namespace, Part::Status, set_conditions, api).await
+    change(namespace, Subresource::Status, set_conditions, api).await
 }
 
 /// Updates a namespace, unless it was deleted or recreated.
 async fn change(
     namespace: &Namespace,
-    part: Part,
+    part: Subresource,
     edit: impl Fn(&mut Object) + Send + Sync,
     api: &Api,
 ) -> Result<(), Error> {

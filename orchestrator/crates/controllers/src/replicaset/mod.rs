@@ -20,7 +20,7 @@ use controller_runtime::view::{
     Index, ObjectRef, Pod, ReplicaSet, ReplicaSetStatus, ReplicationController, Typed,
 };
 use controller_runtime::{Api, Cache, Context, Controller, Error, Next, WorkQueue};
-use registry::Part;
+use registry::Subresource;
 
 /// A ReplicaSet or a ReplicationController.
 pub(super) trait Replicated: Typed {
@@ -142,7 +142,7 @@ async fn write_status(
         }
         Ok(())
     };
-    match api.modify(&owner.kind, &owner.key, Part::Status, change).await {
+    match api.modify(&owner.kind, &owner.key, Subresource::Status, change).await {
         Err(Error::Refused(status)) if status.is_not_found() => Ok(()),
         done => done.map(drop),
     }

@@ -21,7 +21,7 @@ use controller_runtime::view::{
     Meta, ObjectRef, OwnerReference, PersistentVolumeClaim, Pod, StatefulSet,
 };
 use controller_runtime::{Api, Cache, Error, Severity};
-use registry::Part;
+use registry::Subresource;
 
 /// The name of a pod's claim.
 pub(super) fn name(template: &str, pod: &str) -> String {
@@ -136,7 +136,11 @@ impl Claims<'_> {
             }
             Ok(())
         };
-        match self.api.modify(&PERSISTENT_VOLUME_CLAIM, &claim.key(), Part::Main, change).await {
+        match self
+            .api
+            .modify(&PERSISTENT_VOLUME_CLAIM, &claim.key(), Subresource::Main, change)
+            .await
+        {
             Err(Error::Refused(status)) if status.is_not_found() => Ok(()),
             done => done.map(drop),
         }

@@ -25,7 +25,7 @@ use controller_runtime::view::{
     ControllerRevision, ObjectRef, PersistentVolumeClaim, Pod, StatefulSet, StatefulSetStatus,
 };
 use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
-use registry::Part;
+use registry::Subresource;
 
 /// Label of a ControllerRevision with the hash of its template.
 const HASH_LABEL: &str = "controller.kubernetes.io/hash";
@@ -173,7 +173,7 @@ impl Executor<'_> {
             }
             Ok(())
         };
-        let updated = self.api.modify(&POD, &pod.meta.key(), Part::Main, change).await;
+        let updated = self.api.modify(&POD, &pod.meta.key(), Subresource::Main, change).await;
         self.report("Update", &pod.meta.name, updated.map(drop))
     }
 
@@ -223,7 +223,7 @@ impl Executor<'_> {
             }
             Ok(())
         };
-        match self.api.modify(&STATEFUL_SET, &self.owner.key, Part::Status, change).await {
+        match self.api.modify(&STATEFUL_SET, &self.owner.key, Subresource::Status, change).await {
             Err(Error::Refused(status)) if status.is_not_found() => Ok(()),
             done => done.map(drop),
         }

@@ -18,7 +18,7 @@ use controller_runtime::view::{
     CsiVolume, Index, ObjectRef, PersistentVolume, PersistentVolumeClaim, Pod, VolumeAttachment,
 };
 use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
-use registry::Part;
+use registry::Subresource;
 
 /// The requeue delay of a volume that waits to be unmounted.
 const RECHECK: Duration = Duration::from_secs(1);
@@ -156,7 +156,7 @@ async fn sync_attachment(
             }
             Ok(())
         };
-        if held(&api.modify(&NODE, &key, Part::Status, show).await?) {
+        if held(&api.modify(&NODE, &key, Subresource::Status, show).await?) {
             return Ok(Next::After(RECHECK));
         }
     }

@@ -21,7 +21,7 @@ use controller_runtime::view::{
     Index, ObjectRef, PersistentVolume, PersistentVolumeClaim, Pod, StorageClass,
 };
 use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
-use registry::Part;
+use registry::Subresource;
 
 /// The annotations that assign a claim to an external provisioner.
 const PROVISIONER: [&str; 2] =
@@ -121,7 +121,7 @@ impl ClaimController {
         let Some(volume) = self.available.best_match(claim) else { return Ok(()) };
         let reserve = |stored: &mut Object| claim.bind_volume(stored);
         let written =
-            api.modify(&PERSISTENT_VOLUME, &volume.meta.key(), Part::Main, reserve).await?;
+            api.modify(&PERSISTENT_VOLUME, &volume.meta.key(), Subresource::Main, reserve).await?;
         self.volumes.wait_for(written.resource_version().unwrap_or(0)).await;
         Ok(())
     }
@@ -245,7 +245,7 @@ async fn execute(
         ClaimStep::Wait(severity, reason, message) => report(severity, reason, &message),
         ClaimStep::Lost(..) if claim.status.phase == "Lost" => {}
         ClaimStep::Lost(reason, message) => {
-            api.update(claim, Part::Status, |stored| {
+            api.update(claim, Subresource::Status, |stored| {
                 stored.set("/status", json!({"phase": "Lost"}))
             })
             .await?;
@@ -255,7 +255,7 @@ async fn execute(
             let annotate = |stored: &mut Object| {
                 PROVISIONER.iter().for_each(|key| stored.set_annotation(key, provisioner))
             };
-            api.update(claim, Part::Main, annotate).await?;
+            api.update(claim, Subresource::Main, annotate).await?;
             let message = format!(
                 "Waiting for a volume to be created either by the external provisioner '{provisioner}' \
                  or manually by the system administrator. If volume creation is delayed, please verify \
@@ -268,7 +268,9 @@ async fn execute(
             let mut blank = Object::new(&PERSISTENT_VOLUME_CLAIM, &claim.meta.key());
             api.context().registry.choose_class(&PERSISTENT_VOLUME_CLAIM, &mut blank).await?;
             if claim.class().is_none() && blank.get(CLASS).is_some() {
-                return api.update(claim, Part::Main, |stored| stored.copy(&blank, CLASS)).await;
+                return api
+                    .update(claim, Subresource::Main, |stored| stored.copy(&blank, CLASS))
+                    .await;
             }
             let message =
                 "no persistent volumes available for this claim and no storage class is set";
@@ -286,7 +288,7 @@ async fn bind(
     api: &Api,
 ) -> Result<(), Error> {
     if volume.spec.claim_ref.as_ref().is_none_or(|reference| reference.uid.is_empty()) {
-        api.modify(&PERSISTENT_VOLUME, &volume.meta.key(), Part::Main, |stored| {
+        api.modify(&PERSISTENT_VOLUME, &volume.meta.key(), Subresource::Main, |stored| {
             claim.bind_volume(stored)
         })
         .await?;
@@ -299,7 +301,7 @@ async fn bind(
             }
             stored.set_annotation(BIND_COMPLETED, "yes");
         };
-        return api.update(claim, Part::Main, point).await;
+        return api.update(claim, Subresource::Main, point).await;
     }
     let (status, reason, message) = match is_used {
         true => ("False", "PodUsingPVC", "A pod is currently referencing this PVC"),
@@ -328,5 +330,5 @@ async fn bind(
             }
         }
     };
-    api.update(claim, Part::Status, set_status).await
+    api.update(claim, Subresource::Status, set_status).await
 }

@@ -17,7 +17,7 @@ mod waiting;
 use api::Object;
 use controller_runtime::view::Typed;
 use controller_runtime::{Api, Error};
-use registry::Part;
+use registry::Subresource;
 
 /// Keeps a protection finalizer on an object until it is terminating and not `in_use`. Returns
 /// whether the object was changed.
@@ -35,5 +35,5 @@ async fn protect<T: Typed>(
         true => _ = stored.remove_finalizer(finalizer),
         false => stored.add_finalizer(finalizer),
     };
-    api.update(object, Part::Main, change).await.map(|()| true)
+    api.update(object, Subresource::Main, change).await.map(|()| true)
 }

@@ -8,7 +8,7 @@ use api::object::escape;
 use api::{Key, Object, time};
 use controller_runtime::view::{Index, ObjectRef, PersistentVolume, PersistentVolumeClaim};
 use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
-use registry::Part;
+use registry::Subresource;
 
 /// The volume half of the PersistentVolume controller, with PV protection.
 pub(crate) struct VolumeController {
@@ -57,7 +57,7 @@ impl Controller for VolumeController {
                 set_phase(&volume, "Failed", Some(message), api).await?;
                 api.report(&ObjectRef::to(&*volume), Severity::Warning, reason, message.to_owned());
             }
-            VolumeStep::Unbind => api.update(&*volume, Part::Main, unbind).await?,
+            VolumeStep::Unbind => api.update(&*volume, Subresource::Main, unbind).await?,
         }
         Ok(Next::Await)
     }
@@ -83,5 +83,5 @@ async fn set_phase(
     if let Some(message) = message {
         status["message"] = message.into();
     }
-    api.update(volume, Part::Status, |stored| stored.set("/status", status.clone())).await
+    api.update(volume, Subresource::Status, |stored| stored.set("/status", status.clone())).await
 }

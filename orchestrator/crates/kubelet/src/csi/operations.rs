@@ -20,7 +20,7 @@ use api::validate::error::{list, text};
 use api::{Key, Kind, Object, Quantity, Status, time};
 use controller_runtime::view::{CsiVolume, ObjectRef, VolumeAttachment};
 use controller_runtime::{Api, Severity};
-use registry::Part;
+use registry::Subresource;
 use registry::token::{BoundObject, DEFAULT_SECONDS, ISSUER, Request};
 
 const RESIZE_STATUS: &str = "/status/allocatedResourceStatuses/storage";
@@ -191,7 +191,7 @@ impl Operation<'_> {
             node.set_item("/status/volumesInUse", &self.volume.unique_name().into(), used);
             Ok(())
         };
-        Ok(self.api.modify(&NODE, &Key::cluster(&self.csi.node), Part::Status, mark).await?)
+        Ok(self.api.modify(&NODE, &Key::cluster(&self.csi.node), Subresource::Status, mark).await?)
     }
 
     pub(super) async fn unpublish(&self, user: &User) -> anyhow::Result<()> {
@@ -265,7 +265,7 @@ impl Operation<'_> {
             }
             Ok(())
         };
-        self.api.modify(&CLAIM, &about.key, Part::Status, finish).await?;
+        self.api.modify(&CLAIM, &about.key, Subresource::Status, finish).await?;
         let message = format!("MountVolume.NodeExpandVolume succeeded for volume {name:?}");
         self.api.report(&about, Severity::Normal, "FileSystemResizeSuccessful", message);
         Ok(())

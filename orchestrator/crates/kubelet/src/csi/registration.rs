@@ -16,7 +16,7 @@ use super::{Csi, Item};
 use api::kinds::{CSI_NODE, NODE};
 use api::{Key, Object, Status};
 use controller_runtime::Api;
-use registry::Part;
+use registry::Subresource;
 
 const NODE_IDS: &str = "csi.volume.kubernetes.io/nodeid";
 
@@ -133,7 +133,7 @@ impl Csi {
             node.set_annotation(NODE_IDS, &ids.to_string());
             label(node, topology)
         };
-        let node = api.modify(&NODE, &key, Part::Main, mark).await?;
+        let node = api.modify(&NODE, &key, Subresource::Main, mark).await?;
         let owners =
             json!([{"apiVersion": "v1", "kind": "Node", "name": self.node, "uid": node.uid()}]);
         if api.get(&CSI_NODE, &key).await?.is_none() {
@@ -153,7 +153,7 @@ impl Csi {
                 object.set("/metadata/ownerReferences", owners.clone());
                 Ok(())
             };
-            api.modify(&CSI_NODE, &key, Part::Main, list).await?;
+            api.modify(&CSI_NODE, &key, Subresource::Main, list).await?;
         }
         Ok(())
     }

@@ -16,7 +16,7 @@ use api::kinds::{NODE, POD};
 use api::{Key, Object, Status};
 use controller_runtime::Severity;
 use controller_runtime::api::uid_precondition;
-use registry::{DeleteOptions, Part};
+use registry::{DeleteOptions, Subresource};
 
 /// The pause after a refusal doubles from the first to the second.
 const RETRY_MIN_MS: i64 = 250;
@@ -81,7 +81,7 @@ impl Worker {
             Ok(())
         };
         let (backend, actor) = (self.shared.backend(), &self.shared.actor);
-        backend.modify(actor, &POD, &self.key, Part::Status, change).await.map(drop)
+        backend.modify(actor, &POD, &self.key, Subresource::Status, change).await.map(drop)
     }
 
     async fn ensure_mirror(&self) -> Result<Object, Status> {

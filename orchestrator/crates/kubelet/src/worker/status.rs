@@ -23,7 +23,7 @@ use api::validate::error::list;
 use api::{Key, Object, Status, time};
 use controller_runtime::view::ObjectRef;
 use controller_runtime::{Severity, Source};
-use registry::Part;
+use registry::Subresource;
 
 impl Worker {
     /// Writes the status if it differs from the last one written.
@@ -146,7 +146,7 @@ impl Worker {
         let shared = Arc::clone(&self.shared);
         let backend = shared.backend();
         let written = tokio::select! {
-            written = backend.modify(&shared.actor, &POD, &self.key, Part::Status, change) => written,
+            written = backend.modify(&shared.actor, &POD, &self.key, Subresource::Status, change) => written,
             () = shared.shutdown_write_timeout() => Err(Status::timeout("the node is shutting down")),
         };
         match written {

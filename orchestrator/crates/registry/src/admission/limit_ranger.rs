@@ -4,7 +4,7 @@
 use serde_json::Value;
 
 use super::Attempt;
-use crate::{Part, Registry};
+use crate::{Registry, Subresource};
 use api::defaults::{Fields, each, ensure};
 use api::kinds::usage::show;
 use api::kinds::{LIMIT_RANGE, PERSISTENT_VOLUME_CLAIM, POD};
@@ -26,8 +26,8 @@ impl Registry {
 
     pub(super) async fn check_limit_ranges(&self, attempt: &Attempt<'_>) -> Result<(), Status> {
         let Attempt { kind, part, before, after, .. } = *attempt;
-        let is_pod = kind == &*POD && (before.is_none() || part == Part::Resize);
-        let is_claim = kind == &*PERSISTENT_VOLUME_CLAIM && part == Part::Main;
+        let is_pod = kind == &*POD && (before.is_none() || part == Subresource::Resize);
+        let is_claim = kind == &*PERSISTENT_VOLUME_CLAIM && part == Subresource::Main;
         let object = after.filter(|object| (is_pod || is_claim) && !object.is_deleting());
         let Some(object) = object else { return Ok(()) };
         for range in self.limit_ranges(object).await? {

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::commit::Change;
 use super::write::Write;
-use super::{Actor, Part, Registry, WriteOptions, codec, key};
+use super::{Actor, Registry, Subresource, WriteOptions, codec, key};
 use api::rbac::Attributes;
 use api::status::{Cause, Details};
 use api::{Key, Kind, Object, Status, kinds};
@@ -35,7 +35,7 @@ pub struct Attempt<'a> {
     /// The kind, in the version whose rules apply.
     pub kind: &'a Kind,
     /// The part that is written.
-    pub part: Part,
+    pub part: Subresource,
     /// The stored object; none for a create.
     pub before: Option<&'a Object>,
     /// The new object; none for a delete.

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::Attempt;
 use crate::annotations::annotate;
-use crate::{ListOptions, Part, Registry};
+use crate::{ListOptions, Registry, Subresource};
 use api::kinds::{NAMESPACE, POD};
 use api::pod_security::{Level, Policy, Standard};
 use api::validate::error::Causes;
@@ -19,7 +19,9 @@ const PODS_MAX: usize = 3000;
 impl Registry {
     pub(super) async fn check_pod_security(&self, attempt: &Attempt<'_>) -> Result<(), Status> {
         let Attempt { kind, part, before, after, options, .. } = *attempt;
-        let Some(after) = after.filter(|_| !matches!(part, Part::Status | Part::Scale)) else {
+        let Some(after) =
+            after.filter(|_| !matches!(part, Subresource::Status | Subresource::Scale))
+        else {
             return Ok(());
         };
         let pointer = match (kind.group.as_str(), kind.plural.as_str()) {

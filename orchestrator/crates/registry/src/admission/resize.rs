@@ -2,7 +2,7 @@
 //! carried out is refused.
 
 use super::Attempt;
-use crate::{Part, Registry};
+use crate::{Registry, Subresource};
 use api::kinds::storage::CLASS_ANNOTATION;
 use api::kinds::{NODE, PERSISTENT_VOLUME_CLAIM, POD, STORAGE_CLASS};
 use api::resources::{self, PodResources, RESIZABLE, scalar};
@@ -16,7 +16,7 @@ impl Registry {
         };
         let size =
             |claim: &Object| Quantity::from_json(claim.get("/spec/resources/requests/storage")?);
-        if part == Part::Resize && before.generation() != after.generation() {
+        if part == Subresource::Resize && before.generation() != after.generation() {
             Box::pin(self.check_node_capacity(attempt)).await
         } else if kind == &*PERSISTENT_VOLUME_CLAIM && size(after) > size(before) {
             Box::pin(self.check_expandable(attempt, before)).await

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::Attempt;
 use crate::token::AUTOMOUNT_SECONDS;
-use crate::{Part, Registry, generate_name};
+use crate::{Registry, Subresource, generate_name};
 use api::defaults::{each, ensure};
 use api::kinds::{POD, SERVICE_ACCOUNT, mirror_pod};
 use api::validate::error::{list, text};
@@ -41,7 +41,7 @@ impl Registry {
         &self,
         attempt: &Attempt<'_>,
     ) -> Result<(), Status> {
-        if attempt.part != Part::EphemeralContainers {
+        if attempt.part != Subresource::EphemeralContainers {
             return Ok(());
         }
         let (pod, mut added) = (attempt.object(), Object::new(&POD, &attempt.object().key()));

@@ -21,7 +21,7 @@ use tokio::sync::OnceCell;
 pub(super) use self::config::HookCache;
 use self::config::Hooks;
 use super::write::Write;
-use super::{Actor, DeleteOptions, Part, Registry, Warnings, WriteOptions};
+use super::{Actor, DeleteOptions, Registry, Subresource, Warnings, WriteOptions};
 use api::admission::{Action, Attributes, Hook};
 use api::cel::Authorizer;
 use api::kinds::{ADMISSION_GROUP, NAMESPACE};
@@ -132,7 +132,7 @@ impl Registry {
         sent: Object,
         options: &WriteOptions,
     ) -> Result<Object, Status> {
-        let write = Write { registry: self, actor, kind, part: Part::Main, options };
+        let write = Write { registry: self, actor, kind, part: Subresource::Main, options };
         let operation = if sent.kind().ends_with("Options") { "CONNECT" } else { "CREATE" };
         let Some(admission) = write.admission(operation, subresource, key).await? else {
             return Ok(sent);

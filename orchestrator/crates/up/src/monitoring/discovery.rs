@@ -25,7 +25,7 @@ use controller_runtime::exposure::address_of;
 use controller_runtime::view::discovery::EndpointSlice;
 use controller_runtime::view::{Node, SERVICE_NAME_LABEL, Service};
 use controller_runtime::{Api, Cache, Context, Controller, Error, Next, WorkQueue, controller};
-use registry::{DeleteOptions, Part};
+use registry::{DeleteOptions, Subresource};
 
 const NAME: &str = "metrics-discovery";
 const NAMESPACE: &str = "kube-system";
@@ -207,7 +207,7 @@ async fn upsert(
         fill(object);
         Ok(())
     };
-    api.modify(kind, key, Part::Main, change).await.map(drop)
+    api.modify(kind, key, Subresource::Main, change).await.map(drop)
 }
 
 fn fill_service(service: &mut Object, job: &Job) {

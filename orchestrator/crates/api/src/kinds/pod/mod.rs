@@ -23,7 +23,7 @@ use super::strategy::{
     Validation, impl_defaults,
 };
 use super::{ClassChoice, PRIORITY_CLASS, Resource};
-use crate::lifecycle::{DeleteOptions, GRACE_MAX_S, Part};
+use crate::lifecycle::{DeleteOptions, GRACE_MAX_S, Subresource};
 use crate::object::Object;
 use crate::table::Layout;
 use crate::validate::error::{Causes, Path, items, text};
@@ -120,8 +120,13 @@ impl UpdateStrategy for Pods {
         &["/spec", "/metadata/ownerReferences"]
     }
 
-    fn merge_subresource(&self, part: Part, current: &Object, desired: &Object) -> Object {
-        subresources::merge(part, current, desired)
+    fn merge_subresource(
+        &self,
+        subresource: Subresource,
+        current: &Object,
+        desired: &Object,
+    ) -> Object {
+        subresources::merge(subresource, current, desired)
     }
 
     fn warnings_on_status_update(&self, pod: &Object) -> Vec<String> {
@@ -177,12 +182,12 @@ impl Validation for Pods {
 
     fn validate_subresource(
         &self,
-        part: Part,
+        subresource: Subresource,
         before: &Object,
         after: &Object,
         causes: &mut Causes,
     ) {
-        subresources::check(part, before, after, causes);
+        subresources::check(subresource, before, after, causes);
     }
 
     fn validate_status_update(&self, before: &Object, after: &Object, causes: &mut Causes) {

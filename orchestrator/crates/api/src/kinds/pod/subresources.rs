@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::lifecycle::Part;
+use crate::lifecycle::Subresource;
 use crate::object::Object;
 use crate::resources::{self, PodResources, RESIZABLE};
 use crate::schema;
@@ -12,9 +12,9 @@ const EPHEMERAL: &str = "/spec/ephemeralContainers";
 const LISTS: [&str; 2] = ["containers", "initContainers"];
 
 /// The current pod with the fields that the subresource may take from the client's pod.
-pub(super) fn merge(part: Part, current: &Object, desired: &Object) -> Object {
+pub(super) fn merge(subresource: Subresource, current: &Object, desired: &Object) -> Object {
     let mut next = current.clone();
-    if part == Part::EphemeralContainers {
+    if subresource == Subresource::EphemeralContainers {
         next.copy(desired, EPHEMERAL);
         return next;
     }
@@ -37,11 +37,18 @@ pub(super) fn merge(part: Part, current: &Object, desired: &Object) -> Object {
 }
 
 /// Validates an update through a subresource.
-pub(super) fn check(part: Part, before: &Object, after: &Object, causes: &mut Causes) {
+pub(super) fn check(
+    subresource: Subresource,
+    before: &Object,
+    after: &Object,
+    causes: &mut Causes,
+) {
     let mirror = crate::kinds::mirror_pod::is_mirror(before);
-    let refusal = match part {
-        Part::EphemeralContainers if mirror => "static pods do not support ephemeral containers",
-        Part::EphemeralContainers => return check_ephemeral(before, after, causes),
+    let refusal = match subresource {
+        Subresource::EphemeralContainers if mirror => {
+            "static pods do not support ephemeral containers"
+        }
+        Subresource::EphemeralContainers => return check_ephemeral(before, after, causes),
         _ if mirror => "static pods cannot be resized",
         _ if before.text("/spec/os/name") == Some("windows") => "windows pods cannot be resized",
         _ => return check_resize(before, after, causes),

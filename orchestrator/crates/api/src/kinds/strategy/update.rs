@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 
-use crate::lifecycle::Part;
+use crate::lifecycle::Subresource;
 use crate::object::Object;
 use crate::selector::LabelSelector;
 
@@ -52,7 +52,12 @@ pub trait UpdateStrategy {
     }
 
     /// The current object with the fields that a subresource such as `resize` takes from `desired`.
-    fn merge_subresource(&self, _part: Part, current: &Object, _desired: &Object) -> Object {
+    fn merge_subresource(
+        &self,
+        _subresource: Subresource,
+        current: &Object,
+        _desired: &Object,
+    ) -> Object {
         current.clone()
     }
 

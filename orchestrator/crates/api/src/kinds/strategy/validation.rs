@@ -1,6 +1,6 @@
 //! The kind-specific validation, and the warnings that are common to create and update.
 
-use crate::lifecycle::Part;
+use crate::lifecycle::Subresource;
 use crate::object::Object;
 use crate::validate::error::Causes;
 use crate::validate::{Limits, names};
@@ -47,7 +47,7 @@ pub trait Validation {
     /// Validates a change of the spec through a subresource such as `resize`.
     fn validate_subresource(
         &self,
-        _part: Part,
+        _subresource: Subresource,
         _before: &Object,
         _after: &Object,
         _causes: &mut Causes,

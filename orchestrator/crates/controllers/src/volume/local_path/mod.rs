@@ -22,7 +22,7 @@ use controller_runtime::view::{
 use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
 use objects::{CLASS, FINALIZER, PROVISIONER, VOLUME_PREFIX, place, unsupported};
 use plan::{State, Step, plan};
-use registry::Part;
+use registry::Subresource;
 
 /// How often a claim looks again at a node that offers no directory.
 const RECHECK: Duration = Duration::from_secs(10);
@@ -149,8 +149,8 @@ impl LocalPathProvisioner {
                 let size = size.as_str();
                 move |stored: &mut Object| stored.set(field, size)
             };
-            api.update(&*volume, Part::Main, set("/spec/capacity/storage")).await?;
-            api.update(&*claim, Part::Status, set("/status/capacity/storage")).await?;
+            api.update(&*volume, Subresource::Main, set("/spec/capacity/storage")).await?;
+            api.update(&*claim, Subresource::Status, set("/status/capacity/storage")).await?;
         }
         Ok(())
     }
@@ -230,8 +230,10 @@ impl LocalPathProvisioner {
                 api.delete(&PERSISTENT_VOLUME, &volume.meta.key(), &unchanged).await
             }
             Step::RemoveFinalizer => {
-                api.update(volume, Part::Main, |stored| _ = stored.remove_finalizer(FINALIZER))
-                    .await
+                api.update(volume, Subresource::Main, |stored| {
+                    _ = stored.remove_finalizer(FINALIZER)
+                })
+                .await
             }
             Step::Wait | Step::CreateVolume => {
                 order.and_then(|order| order.error.clone()).into_iter().for_each(warn);
@@ -281,7 +283,7 @@ impl Directory {
             Order::write(order, node, &self.volume);
             Ok(())
         };
-        api.modify(&NODE, &Key::cluster(&self.node), Part::Main, write).await.map(drop)
+        api.modify(&NODE, &Key::cluster(&self.node), Subresource::Main, write).await.map(drop)
     }
 }
 
