@@ -1,27 +1,78 @@
-//! Files that are whole after a power cut.
+//! Files that are written whole or not at all.
 
 use std::fmt::Display;
 use std::fs;
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Writes a temporary file next to `path`, syncs it and renames it over `path`.
 pub fn write_atomic(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
     let temporary = path.with_extension(format!("new-{}", std::process::id()));
-    let result = (|| {
-        let mut options = fs::OpenOptions::new();
-        let mut file =
-            options.write(true).create(true).truncate(true).mode(mode).open(&temporary)?;
-        file.write_all(text)?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)?;
-        sync_parent(path)
-    })();
-    if result.is_err() {
-        let _ = fs::remove_file(&temporary);
+    let replacement = Replacement::via(temporary, path, mode)?;
+    replacement.file().write_all(text)?;
+    replacement.commit()
+}
+
+/// Replaces a file that has one writer. Readers see it whole, but a power cut may leave it empty.
+pub fn write_unsynced(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
+    let replacement = Replacement::new(path, mode)?;
+    replacement.file().write_all(text)?;
+    replacement.commit_unsynced()
+}
+
+/// The next content of a file, written piece by piece. Unless committed, it is removed on drop.
+#[derive(Debug)]
+pub struct Replacement {
+    file: fs::File,
+    temporary: PathBuf,
+    path: PathBuf,
+    is_renamed: bool,
+}
+
+impl Replacement {
+    /// For a file that has one writer. Writes to `PATH.new`, over what a crash has left there.
+    pub fn new(path: &Path, mode: u32) -> io::Result<Self> {
+        Self::via(path.with_added_extension("new"), path, mode)
     }
-    result
+
+    /// Writes to `temporary`, which must be on the file system of `path`.
+    pub fn via(temporary: PathBuf, path: &Path, mode: u32) -> io::Result<Self> {
+        let mut options = fs::OpenOptions::new();
+        let file = options.write(true).create(true).truncate(true).mode(mode).open(&temporary)?;
+        Ok(Self { file, temporary, path: path.to_owned(), is_renamed: false })
+    }
+
+    /// The file to write to.
+    pub fn file(&self) -> &fs::File {
+        &self.file
+    }
+
+    /// Puts the file in place, durably.
+    pub fn commit(mut self) -> io::Result<()> {
+        self.file.sync_all()?;
+        self.rename()?;
+        sync_parent(&self.path)
+    }
+
+    /// Puts the file in place. A power cut may leave it empty.
+    pub fn commit_unsynced(mut self) -> io::Result<()> {
+        self.rename()
+    }
+
+    fn rename(&mut self) -> io::Result<()> {
+        fs::rename(&self.temporary, &self.path)?;
+        self.is_renamed = true;
+        Ok(())
+    }
+}
+
+impl Drop for Replacement {
+    fn drop(&mut self) {
+        if !self.is_renamed {
+            let _ = fs::remove_file(&self.temporary);
+        }
+    }
 }
 
 /// Makes a directory and its missing parents, and syncs the name of each: a synced file is lost with
@@ -43,4 +94,21 @@ pub fn sync_parent(path: &Path) -> io::Result<()> {
 pub fn damaged(path: &Path, reason: impl Display) -> io::Error {
     let text = format!("{} is damaged ({reason}); restore it from a backup", path.display());
     io::Error::new(io::ErrorKind::InvalidData, text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_commit_changes_the_file_and_nothing_else_stays() -> io::Result<()> {
+        let dir = tempfile::tempdir()?;
+        let path = dir.path().join("state.json");
+        write_atomic(&path, b"first", 0o600)?;
+        write_unsynced(&path, b"second", 0o600)?;
+        Replacement::new(&path, 0o600)?.file().write_all(b"abandoned")?;
+        assert_eq!(fs::read(&path)?, b"second");
+        assert_eq!(fs::read_dir(&dir)?.count(), 1);
+        Ok(())
+    }
 }

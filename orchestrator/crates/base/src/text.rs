@@ -1,6 +1,51 @@
-//! Text that a user or a pod wrote, on its way to a terminal. Pure.
+//! Text that a user or a pod wrote: decoded from a file, or escaped for a terminal. Pure.
 
 use std::borrow::Cow;
+use std::io;
+
+use encoding_rs::{UTF_8, UTF_16BE, UTF_16LE};
+
+/// The text of a file, however an editor or a shell saved it.
+#[derive(Debug)]
+pub struct Decoded {
+    /// Without a byte order mark, and with U+FFFD for malformed bytes.
+    pub text: String,
+    /// Whether any bytes were replaced.
+    pub is_malformed: bool,
+    /// Half a unit after UTF-16, left out of `text`: a UTF-8 tool has appended to the file.
+    pub odd_byte: Option<u8>,
+}
+
+impl Decoded {
+    /// Decodes UTF-8 or UTF-16, with or without a byte order mark.
+    pub fn new(bytes: &[u8]) -> Self {
+        // Without a mark, the zero byte of the first character decides, as in YAML.
+        let encoding = match bytes {
+            [0xff, 0xfe, ..] | [1..=0xff, 0, ..] => UTF_16LE,
+            [0xfe, 0xff, ..] | [0, 1..=0xff, ..] => UTF_16BE,
+            _ => UTF_8,
+        };
+        let odd = if encoding == UTF_8 { 0 } else { bytes.len() % 2 };
+        let (units, rest) = bytes.split_at(bytes.len() - odd);
+        let (text, is_malformed) = encoding.decode_without_bom_handling(units);
+        let text = text.trim_start_matches('\u{feff}').to_owned();
+        Self { text, is_malformed, odd_byte: rest.first().copied() }
+    }
+}
+
+/// Decodes UTF-8 or UTF-16, and refuses malformed bytes.
+pub fn decode(bytes: &[u8]) -> io::Result<String> {
+    let decoded = Decoded::new(bytes);
+    if decoded.is_malformed {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "is neither UTF-8 nor UTF-16"));
+    }
+    Ok(decoded.text)
+}
+
+/// Decodes UTF-8 or UTF-16, and replaces malformed bytes.
+pub fn decode_lossy(bytes: &[u8]) -> String {
+    Decoded::new(bytes).text
+}
 
 /// Escapes line breaks and all that would command a terminal. Tabs stay.
 pub fn printable(text: &str) -> Cow<'_, str> {
@@ -31,6 +76,22 @@ fn escape_controls<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_byte_order_mark_or_a_zero_names_the_encoding() {
+        for saved in ["é: 🙂", "\u{feff}é: 🙂"] {
+            let little: Vec<u8> = saved.encode_utf16().flat_map(u16::to_le_bytes).collect();
+            let big: Vec<u8> = saved.encode_utf16().flat_map(u16::to_be_bytes).collect();
+            let appended = [&little[..], b"\n"].concat();
+            for bytes in [saved.as_bytes(), &little, &big, &appended] {
+                assert_eq!(decode(bytes).ok().as_deref(), Some("é: 🙂"));
+            }
+        }
+        for malformed in [&b"a\xe9"[..], b"a\0\0\xd8"] {
+            assert!(decode(malformed).is_err());
+            assert_eq!(decode_lossy(malformed), "a\u{fffd}");
+        }
+    }
 
     #[test]
     fn only_controls_are_escaped() {

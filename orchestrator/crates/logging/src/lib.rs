@@ -51,8 +51,13 @@ macro_rules! debug {
     };
 }
 
-/// The former and the present target of modules that have moved.
+/// The former and the present target of modules and crates that have moved, with all below them.
 const MOVED_TARGETS: &[(&str, &str)] = &[
+    ("orchestrator::apiclient", "orchestrator::user_client"),
+    ("orchestrator::client", "orchestrator::controller_runtime"),
+    ("orchestrator::etcd", "orchestrator::store_client"),
+    ("orchestrator::rest", "orchestrator::component_client"),
+    ("orchestrator::kubelet::images", "orchestrator::images"),
     ("orchestrator::kubelet::source", "orchestrator::controller_runtime::node_pods"),
     ("orchestrator::kubelet::worker::telling", "orchestrator::kubelet::worker::status"),
 ];
@@ -112,19 +117,26 @@ pub fn filter(level: &str) -> anyhow::Result<EnvFilter> {
     }
     // Unless it is asked for: consensus logs each of its steps, and warns of every heartbeat that
     // a stopped master misses. The store itself reports a member that it cannot reach.
-    let level = &with_moved_targets(level);
+    let level = &with_moved_targets(level, MOVED_TARGETS);
     let quieted = format!("openraft=error,{level}");
     let level = if level.contains("openraft") { level } else { &quieted };
     EnvFilter::try_new(level).with_context(|| format!("--log-level {level:?}"))
 }
 
 /// Adds, for each directive that selected a module at its former path, one for its present path.
-fn with_moved_targets(level: &str) -> String {
+fn with_moved_targets(level: &str, moves: &[(&str, &str)]) -> String {
+    let mut given = Vec::from_iter(level.split(',').filter_map(|text| text.trim().split_once('=')));
+    // Of two directives that select the same module, the more specific must come later to win.
+    given.sort_by_key(|(target, _)| target.len());
     let mut directives = Vec::new();
-    for (target, verbosity) in level.split(',').filter_map(|part| part.trim().split_once('=')) {
-        for (former, present) in MOVED_TARGETS {
+    for (target, verbosity) in given {
+        for (former, present) in moves {
             if former.starts_with(target) && !present.starts_with(target) {
                 directives.push(format!("{present}={verbosity}"));
+            } else if let Some(below) = target.strip_prefix(former)
+                && below.starts_with("::")
+            {
+                directives.push(format!("{present}{below}={verbosity}"));
             }
         }
     }
@@ -205,10 +217,16 @@ mod tests {
 
     #[test]
     fn a_module_that_has_moved_is_selected_by_its_former_path() {
-        let both =
-            "orchestrator::controller_runtime::node_pods=debug,info,orchestrator::kubelet=debug";
-        assert_eq!(with_moved_targets("info,orchestrator::kubelet=debug"), both);
-        assert_eq!(with_moved_targets("orchestrator=debug"), "orchestrator=debug");
+        for (level, added) in [
+            ("info,top::old=debug", "top::new=debug,"),
+            ("top::old::module::inner=debug", "top::new::inner=debug,"),
+            ("top::old::module=off,top::old=debug", "top::new=debug,top::new=off,"),
+            ("top::old::modules=debug", ""),
+            ("top=debug", ""),
+        ] {
+            let moves = [("top::old::module", "top::new")];
+            assert_eq!(with_moved_targets(level, &moves), format!("{added}{level}"));
+        }
     }
 
     #[test]

@@ -11,7 +11,6 @@
 //! or when its authority changed. An authority keeps its key for good: a lost or damaged one is an
 //! error, since every kubeconfig and every node trusts it.
 
-pub mod bundle;
 mod issue;
 pub mod unverified;
 pub mod jwt;
@@ -28,6 +27,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 pub use base::file::write_atomic;
+pub use base::tls::bundle;
 use nix::fcntl::{Flock, FlockArg};
 use time::OffsetDateTime;
 

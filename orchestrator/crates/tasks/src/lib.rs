@@ -22,19 +22,19 @@ use tokio_util::task::TaskTracker;
 /// awaits it, with that crate's optimisation level. A boxed one is compiled once, in its own crate.
 pub use async_recursion::async_recursion as boxed;
 
-/// A part that ended the tree, and why.
+/// A component that ended the tree, and why.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
-    /// The part returned an error.
+    /// The component returned an error.
     #[error("{name}: {reason}")]
     Failed { name: &'static str, reason: String },
-    /// The part panicked; the panic itself is in the log.
+    /// The component panicked; the panic itself is in the log.
     #[error("{name} panicked: {reason}")]
     Panicked { name: &'static str, reason: String },
-    /// The part returned although nobody had asked it to stop.
+    /// The component returned although nobody had asked it to stop.
     #[error("{name} ended by itself")]
     Ended { name: &'static str },
-    /// Parts were still running when the time given for stopping was over.
+    /// Components were still running when the time given for stopping was over.
     #[error("{count} parts did not stop within {} ms", .within.as_millis())]
     Stuck { count: usize, within: Duration },
 }
@@ -44,7 +44,16 @@ pub enum Failure {
 pub struct Tasks {
     tracker: TaskTracker,
     token: CancellationToken,
-    first_failure: Arc<Mutex<Option<Failure>>>,
+    first_failure: Arc<Mutex<Option<FailureWithCause>>>,
+}
+
+/// A [`Failure`], and the error behind it. Prints as the failure alone.
+#[derive(Debug, thiserror::Error)]
+#[error("{failure}")]
+pub struct FailureWithCause {
+    pub failure: Failure,
+    /// What the component returned. It has its type if [`Tasks::spawn_typed`] ran the component.
+    pub cause: Option<anyhow::Error>,
 }
 
 impl Tasks {
@@ -62,31 +71,44 @@ impl Tasks {
         }
     }
 
-    /// The token a part watches to know when to stop.
+    /// The token a component watches to know when to stop.
     pub fn token(&self) -> CancellationToken {
         self.token.clone()
     }
 
-    /// Runs a part. `root` is cancelled when it fails, so that the failure reaches every stage.
+    /// Runs a component. `root` is cancelled when it fails, so that the failure reaches every stage.
     pub fn spawn<E: Display>(
         &self,
         name: &'static str,
         root: &Self,
-        part: impl Future<Output = Result<(), E>> + Send + 'static,
+        component: impl Future<Output = Result<(), E>> + Send + 'static,
     ) {
-        self.spawn_until(self.token(), name, root, part);
+        self.spawn_until(self.token(), name, root, component);
     }
 
-    /// Runs a part that can also be stopped alone, by a child of this tree's token.
+    /// As [`Tasks::spawn`], and keeps the error for [`Tasks::take_failure_with_cause`].
+    #[doc(hidden)]
+    pub fn spawn_typed<E: Into<anyhow::Error>>(
+        &self,
+        name: &'static str,
+        root: &Self,
+        component: impl Future<Output = Result<(), E>> + Send + 'static,
+    ) {
+        let component = Box::pin(component.map(|result| result.map_err(Into::into)));
+        self.spawn_boxed(self.token(), name, root.clone(), component);
+    }
+
+    /// Runs a component that can also be stopped alone, by a child of this tree's token.
     pub fn spawn_until<E: Display>(
         &self,
         token: CancellationToken,
         name: &'static str,
         root: &Self,
-        part: impl Future<Output = Result<(), E>> + Send + 'static,
+        component: impl Future<Output = Result<(), E>> + Send + 'static,
     ) {
-        let part = Box::pin(part.map_err(|reason| reason.to_string()));
-        self.spawn_boxed(token, name, root.clone(), part);
+        let component =
+            Box::pin(component.map_err(|reason| anyhow::Error::msg(reason.to_string())));
+        self.spawn_boxed(token, name, root.clone(), component);
     }
 
     /// Runs work that may end by itself, such as one connection. It is dropped when the tree stops.
@@ -94,22 +116,23 @@ impl Tasks {
         self.tracker.spawn(self.token().run_until_cancelled_owned(work));
     }
 
-    /// Not generic, so that tokio's task is compiled once and not for every part.
+    /// Not generic, so that tokio's task is compiled once and not for every component.
     fn spawn_boxed(
         &self,
         token: CancellationToken,
         name: &'static str,
         root: Self,
-        part: BoxFuture<'static, Result<(), String>>,
+        component: BoxFuture<'static, anyhow::Result<()>>,
     ) {
         self.tracker.spawn(async move {
-            let failure = match AssertUnwindSafe(part).catch_unwind().await {
+            let outcome = AssertUnwindSafe(component).catch_unwind().await;
+            let failure = match &outcome {
                 Ok(Ok(())) if token.is_cancelled() => return,
                 Ok(Ok(())) => Failure::Ended { name },
-                Ok(Err(reason)) => Failure::Failed { name, reason },
-                Err(panic) => Failure::Panicked { name, reason: panic_text(&*panic) },
+                Ok(Err(error)) => Failure::Failed { name, reason: error.to_string() },
+                Err(panic) => Failure::Panicked { name, reason: panic_text(&**panic) },
             };
-            root.fail(failure);
+            root.fail(FailureWithCause { failure, cause: outcome.ok().and_then(Result::err) });
         });
     }
 
@@ -133,19 +156,21 @@ impl Tasks {
         self.take_failure().map_or(Ok(()), Err)
     }
 
-    /// The first failure, if any part failed. Later calls find none.
+    /// The first failure, if any component failed. Later calls find none.
     pub fn take_failure(&self) -> Option<Failure> {
-        self.lock().take()
+        self.take_failure_with_cause().map(|first| first.failure)
     }
 
-    fn fail(&self, failure: Failure) {
+    /// As [`Tasks::take_failure`], for a caller that decides by the cause.
+    #[doc(hidden)]
+    pub fn take_failure_with_cause(&self) -> Option<FailureWithCause> {
+        self.first_failure.lock().take()
+    }
+
+    fn fail(&self, failure: FailureWithCause) {
         logging::error!("{failure}");
-        self.lock().get_or_insert(failure);
+        self.first_failure.lock().get_or_insert(failure);
         self.token.cancel();
-    }
-
-    fn lock(&self) -> parking_lot::MutexGuard<'_, Option<Failure>> {
-        self.first_failure.lock()
     }
 }
 
@@ -163,7 +188,7 @@ mod tests {
         Ok(())
     }
 
-    /// Goal: one failing part ends the others, whichever stage they are in, and is the one reported.
+    /// Goal: one failing component ends the others, whichever stage they are in, and is the one reported.
     #[tokio::test]
     async fn a_failure_stops_every_stage() {
         let root = Tasks::new();
@@ -171,8 +196,18 @@ mod tests {
         stage.spawn("steady", &root, until_stopped(stage.token()));
         stage.spawn("broken", &root, async { Err::<(), _>("disk on fire") });
         root.stopping().await;
-        let failure = stage.wait(Duration::from_secs(5)).await.expect_err("a part failed");
+        let failure = stage.wait(Duration::from_secs(5)).await.expect_err("a component failed");
         assert_eq!(failure.to_string(), "broken: disk on fire");
+    }
+
+    #[tokio::test]
+    async fn a_cause_keeps_its_type() {
+        let root = Tasks::new();
+        root.spawn_typed("broken", &root, async { Err(std::io::Error::other("disk on fire")) });
+        root.stopping().await;
+        let failure = root.take_failure_with_cause().expect("a component failed");
+        assert_eq!(failure.to_string(), "broken: disk on fire");
+        assert!(failure.cause.is_some_and(|cause| cause.is::<std::io::Error>()));
     }
 
     #[tokio::test]
@@ -182,7 +217,7 @@ mod tests {
             assert!(std::hint::black_box(false), "boom");
             Ok::<(), String>(())
         });
-        let failure = root.wait(Duration::from_secs(5)).await.expect_err("a part panicked");
+        let failure = root.wait(Duration::from_secs(5)).await.expect_err("a component panicked");
         assert_eq!(failure.to_string(), "broken panicked: boom");
     }
 

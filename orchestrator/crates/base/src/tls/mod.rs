@@ -1,5 +1,7 @@
 //! The cryptography behind every TLS connection.
 
+pub mod bundle;
+
 use std::sync::Arc;
 
 use rustls::crypto::CryptoProvider;

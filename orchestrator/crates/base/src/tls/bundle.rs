@@ -1,4 +1,4 @@
-//! TLS to servers for which a user has given a CA bundle: webhooks and extension API servers.
+//! TLS to servers for which a user has given a CA bundle: webhooks, registries, log sinks.
 
 use std::sync::Arc;
 
@@ -16,7 +16,8 @@ pub fn client(pem: &[u8]) -> anyhow::Result<ClientConfig> {
     } else {
         CertificateDer::pem_slice_iter(pem).flatten().collect()
     };
-    let (mut roots, provider) = (RootCertStore::empty(), base::tls::provider());
+    let provider = super::provider();
+    let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(trusted.iter().cloned());
     let chains = WebPkiServerVerifier::builder_with_provider(roots.into(), Arc::clone(&provider));
     let chains = chains.build().context("unable to load root certificates")?;
@@ -46,7 +47,8 @@ impl ServerCertVerifier for BundleVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let is_current = || {
-            x509_parser::parse_x509_certificate(own).is_ok_and(|(_, one)| one.validity().is_valid())
+            x509_parser::parse_x509_certificate(own)
+                .is_ok_and(|(_, parsed)| parsed.validity().is_valid())
         };
         if self.trusted.contains(own) && is_current() {
             return verify_server_name(&own.try_into()?, name)
