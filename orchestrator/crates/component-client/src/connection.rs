@@ -17,13 +17,13 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use super::RETRY_AFTER;
-use super::tls::SERVER_NAME;
+use super::RECONNECT_PAUSE;
+use super::tls::handshake;
 use api::Status;
 use tasks::Tasks;
 
 /// How long a server may take to accept a connection and say that it is ready.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The head start that a server has over the next.
 const STAGGER: Duration = Duration::from_millis(200);
 /// A silent server is pinged after this time, and left if it stays silent as long again.
@@ -82,12 +82,7 @@ impl Dialer {
     }
 
     pub(super) async fn dial(&self, server: &str, alpn: &[u8]) -> io::Result<TlsStream<TcpStream>> {
-        let dialing = async {
-            let stream = TcpStream::connect(server).await?;
-            stream.set_nodelay(true)?;
-            let name = SERVER_NAME.try_into().map_err(io::Error::other)?;
-            self.tls.with_alpn(vec![alpn.to_vec()]).connect(name, stream).await
-        };
+        let dialing = async { handshake(&self.tls, TcpStream::connect(server).await?, alpn).await };
         timeout(CONNECT_TIMEOUT, Box::pin(dialing)).await.map_err(|_| io::ErrorKind::TimedOut)?
     }
 
@@ -97,7 +92,7 @@ impl Dialer {
         let _turn = turns.acquire().await;
         let connected = self.race(servers).await;
         if connected.is_err() {
-            sleep(RETRY_AFTER).await;
+            sleep(RECONNECT_PAUSE).await;
         }
         connected
     }

@@ -2,8 +2,12 @@
 //!
 //! All requests share one HTTP/2 connection. When that breaks, misses a ping or answers 503, the
 //! next request connects to another server that is ready, so a node needs no load balancer.
+//! [`Direct`] asks one given server instead. The user's client shares [`Lines`] and [`Retries`].
 
 mod connection;
+mod direct;
+mod lines;
+mod request;
 mod retry;
 mod status;
 mod tls;
@@ -13,7 +17,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{ACCEPT, CONTENT_TYPE};
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use serde_json::Value;
@@ -23,16 +26,21 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::client::TlsStream;
 
 pub use self::connection::Group;
-pub use self::status::{read_json, refusal};
+pub use self::direct::{ConnectError, ConnectErrorKind, Direct};
+pub use self::lines::{Lines, LinesError};
+pub use self::request::{JSON, request};
+pub use self::retry::Retries;
+pub use self::status::{read_body, read_json, refusal};
 pub use self::tls::{BadCredentials, SERVER_NAME, tls};
 use api::Status;
 use connection::{Connection, Dialer};
+pub use rustls::ClientConfig as TlsConfig;
 use tasks::Tasks;
 
 /// How long a server may take to begin its response, and to end one that is no watch.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// After no server could be reached, requests fail at once for this long.
-const RETRY_AFTER: Duration = Duration::from_millis(250);
+const RECONNECT_PAUSE: Duration = Duration::from_millis(250);
 
 /// A client of one cluster. Cheap to clone; clones share the connection.
 #[derive(Clone)]
@@ -62,17 +70,12 @@ impl std::fmt::Debug for Client {
 
 impl Client {
     /// A client of the servers at these `HOST:PORT`s. Its connections end with `tasks`.
-    pub fn new(servers: Vec<String>, tls: rustls::ClientConfig, tasks: &Tasks) -> Self {
+    pub fn new(servers: Vec<String>, tls: TlsConfig, tasks: &Tasks) -> Self {
         Self::with_dialer(servers, Dialer::new(tls, tasks, None))
     }
 
     /// The same for one of many clients in a process.
-    pub fn in_group(
-        group: &Group,
-        servers: Vec<String>,
-        tls: rustls::ClientConfig,
-        tasks: &Tasks,
-    ) -> Self {
+    pub fn in_group(group: &Group, servers: Vec<String>, tls: TlsConfig, tasks: &Tasks) -> Self {
         Self::with_dialer(servers, Dialer::new(tls, tasks, Some(group.clone())))
     }
 
@@ -113,16 +116,14 @@ impl Client {
     /// with `Retry-After` is retried first, for up to a minute.
     #[tasks::boxed]
     pub async fn send(&self, request: Request<Bytes>) -> Result<Response<Incoming>, Status> {
-        let (began, mut retries) = (Instant::now(), 0);
+        let mut retries = Retries::of_component();
         loop {
             let response = self.send_with_failover(&request).await?;
-            let Some(pause) = retry::pause(&response, retries, began.elapsed()) else {
+            let Some(pause) = retries.next_pause(response.status(), response.headers()) else {
                 return Ok(response);
             };
             drop(response);
-            // Nodes that were refused together do not come back together.
-            sleep(pause.mul_f64(rand::random_range(1.0..1.25))).await;
-            retries += 1;
+            sleep(pause).await;
         }
     }
 
@@ -134,14 +135,7 @@ impl Client {
         path: &str,
         body: Option<&Value>,
     ) -> Result<Value, Status> {
-        let request = Request::builder().method(method).uri(path);
-        let request = request.header(ACCEPT, "application/json");
-        let request = match body {
-            Some(body) => {
-                request.header(CONTENT_TYPE, "application/json").body(body.to_string().into())
-            }
-            None => request.body(Bytes::new()),
-        };
+        let request = request(method, path, None, body.map(|body| (JSON, body.to_string())));
         read_json(self.send(request.map_err(Status::internal)?).await?).await
     }
 
@@ -190,7 +184,9 @@ impl Client {
             State::Connected(connection) if connection.is_open() => {
                 return Ok(Arc::clone(connection));
             }
-            State::Unreachable(at, why) if at.elapsed() < RETRY_AFTER => return Err(why.clone()),
+            State::Unreachable(at, why) if at.elapsed() < RECONNECT_PAUSE => {
+                return Err(why.clone());
+            }
             State::Connected(connection) => Some(connection.server.as_str()),
             State::Idle(left) => left.as_deref(),
             State::Unreachable(..) => None,

@@ -1,8 +1,11 @@
 //! Reads responses, and the `metav1.Status` of a refusal.
 
+use std::io;
+
+use bytes::Bytes;
 use http::Response;
 use http_body_util::{BodyExt as _, Limited};
-use hyper::body::Incoming;
+use hyper::body::{Body, Incoming};
 use serde_json::Value;
 
 use super::RESPONSE_TIMEOUT;
@@ -35,15 +38,22 @@ const REASONS: &[&str] = &[
     "Unauthorized",
 ];
 
+/// The whole of a body. A longer one than `bytes_max` is an error.
+pub async fn read_body<B>(body: B, bytes_max: usize) -> io::Result<Bytes>
+where
+    B: Body<Data = Bytes, Error: std::error::Error + Send + Sync + 'static>,
+{
+    Ok(Limited::new(body, bytes_max).collect().await.map_err(io::Error::other)?.to_bytes())
+}
+
 /// The JSON of a response, or its error.
 #[tasks::boxed]
 pub async fn read_json(response: Response<Incoming>) -> Result<Value, Status> {
     let code = response.status();
-    let body = Limited::new(response.into_body(), BODY_MAX).collect();
+    let body = read_body(response.into_body(), BODY_MAX);
     let body = tokio::time::timeout(RESPONSE_TIMEOUT, body).await;
-    let body = body.unwrap_or_else(|late| Err(late.into()));
+    let body = body.unwrap_or_else(|late| Err(io::Error::other(late)));
     let body = body.map_err(|why| Status::unavailable(format!("the response broke off: {why}")))?;
-    let body = body.to_bytes();
     match serde_json::from_slice(&body) {
         Ok(value) if code.is_success() => Ok(value),
         Ok(value) => Err(Status { code: code.as_u16(), ..refusal(&value) }),
@@ -55,10 +65,13 @@ pub async fn read_json(response: Response<Incoming>) -> Result<Value, Status> {
 /// The error in a `metav1.Status`, such as that of a watch's `ERROR` event.
 pub fn refusal(status: &Value) -> Status {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let reason = |of: &Value| REASONS.iter().copied().find(|it| of["reason"] == *it).unwrap_or("");
+    let reason =
+        |of: &Value| REASONS.iter().copied().find(|known| of["reason"] == *known).unwrap_or("");
     let code = status["code"].as_u64().and_then(|code| code.try_into().ok()).unwrap_or(500);
     let error = Status::new(code, reason(status), text(&status["message"]));
-    let Some(details) = status.get("details").filter(|it| it.is_object()) else { return error };
+    let Some(details) = status.get("details").filter(|details| details.is_object()) else {
+        return error;
+    };
     let causes = details["causes"].as_array().into_iter().flatten().map(|cause| Cause {
         reason: reason(cause),
         message: text(&cause["message"]),

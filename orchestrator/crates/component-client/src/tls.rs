@@ -1,8 +1,13 @@
-//! The TLS configuration of a client with a certificate.
+//! TLS to an API server.
+
+use std::io;
 
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
 /// The name that every API server's certificate has. It is checked instead of the address, which
 /// may be that of a router or a load balancer.
@@ -17,10 +22,10 @@ pub enum BadCredentials {
     Tls(#[from] rustls::Error),
 }
 
-/// Trusts `authority` alone, and shows `certificate`. All three are PEM.
-pub fn tls(authority: &str, certificate: &str, key: &str) -> Result<ClientConfig, BadCredentials> {
+/// Trusts `ca` alone, and shows `certificate`. All three are PEM.
+pub fn tls(ca: &str, certificate: &str, key: &str) -> Result<ClientConfig, BadCredentials> {
     let mut roots = RootCertStore::empty();
-    for root in CertificateDer::pem_slice_iter(authority.as_bytes()) {
+    for root in CertificateDer::pem_slice_iter(ca.as_bytes()) {
         roots.add(root?)?;
     }
     let chain = CertificateDer::pem_slice_iter(certificate.as_bytes()).collect::<Result<_, _>>()?;
@@ -29,4 +34,14 @@ pub fn tls(authority: &str, certificate: &str, key: &str) -> Result<ClientConfig
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
         .with_client_auth_cert(chain, PrivateKeyDer::from_pem_slice(key.as_bytes())?)?)
+}
+
+pub(super) async fn handshake(
+    connector: &TlsConnector,
+    tcp: TcpStream,
+    alpn: &[u8],
+) -> io::Result<TlsStream<TcpStream>> {
+    tcp.set_nodelay(true)?;
+    let name = SERVER_NAME.try_into().map_err(io::Error::other)?;
+    connector.with_alpn(vec![alpn.to_vec()]).connect(name, tcp).await
 }

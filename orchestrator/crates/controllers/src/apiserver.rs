@@ -1,28 +1,30 @@
 //! An API server client for data that is not in the store: metrics and aggregated groups.
 //!
-//! It authenticates as the `kube-system` service account that upstream's controller uses.
+//! It authenticates as the `kube-system` service account that upstream's controller uses. A 503
+//! is most likely an aggregated server's, so it is no reason to fail over.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use http::Method;
+use bytes::Bytes;
+use http::{Method, Response};
 use serde_json::Value;
 use tokio::sync::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
+use url::{Position, Url};
 
 use crate::Config;
 use api::kinds::{ENDPOINT_SLICE, SERVICE, SERVICE_ACCOUNT};
 use api::validate::error::text;
 use api::{Key, Object, Status};
+use component_client::{Direct, TlsConfig};
 use controller_runtime::Api;
 use pki::bundle;
 use registry::token::{DEFAULT_SECONDS, ISSUER, Request};
 
-const HOST: &str = "kubernetes.default.svc";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// Shared among the masters' addresses, so that a silent one does not keep the others from a try.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
 /// How long the server's address and the token are reused.
 const SESSION_LIFETIME: Duration = Duration::from_secs(60);
@@ -35,8 +37,9 @@ pub(super) struct Client {
 
 #[derive(Clone)]
 struct Session {
-    http: reqwest::Client,
-    root: url::Url,
+    tls: Arc<TlsConfig>,
+    /// The last that has answered is first, so a silent master delays few requests.
+    addresses: Vec<SocketAddr>,
     token: String,
     opened: Instant,
 }
@@ -55,24 +58,17 @@ impl Client {
         path: &[&str],
         query: &[(&str, &str)],
     ) -> anyhow::Result<Value> {
-        let Session { http, root: mut url, token, .. } = Box::pin(self.session(api)).await?;
+        let session = Box::pin(self.session(api)).await?;
+        let mut url = Url::parse("https://kubernetes/apis")?;
         url.path_segments_mut().expect("the URL has a host").extend(path);
         for (name, value) in query.iter().filter(|(_, value)| !value.is_empty()) {
             url.query_pairs_mut().append_pair(name, value);
         }
-        let mut response = http
-            .request(method.clone(), url)
-            .bearer_auth(token)
-            .header(http::header::ACCEPT, "application/json")
-            .send()
-            .await?;
-        let mut body = Vec::new();
-        while let Some(chunk) = response.chunk().await? {
-            body.extend_from_slice(&chunk);
-            anyhow::ensure!(body.len() <= RESPONSE_BYTES_MAX, "the answer is too large");
-        }
+        let response = self.send(session, method.clone(), &url[Position::BeforePath..]);
+        let response = timeout(REQUEST_TIMEOUT, Box::pin(response)).await;
+        let response = response.context("the API server does not answer")??;
         let status = response.status();
-        let message = match serde_json::from_slice::<Value>(&body) {
+        let message = match serde_json::from_slice::<Value>(response.body()) {
             _ if status.is_success() && method == Method::DELETE => return Ok(Value::Null),
             parsed if status.is_success() => return Ok(parsed?),
             Ok(refusal) => format!("{:.1024}", text(&refusal, "message")),
@@ -81,21 +77,30 @@ impl Client {
         Err(Status::new(status.as_u16(), "", message).into())
     }
 
+    async fn send(
+        &self,
+        session: Session,
+        method: Method,
+        path: &str,
+    ) -> anyhow::Result<Response<Bytes>> {
+        let request = component_client::request(method, path, Some(&session.token), None)?;
+        let direct = Direct::connect_any(&session.addresses, session.tls).await;
+        let direct = direct.context("cannot reach the API server")?;
+        if let Some(shared) = self.session.lock().await.as_mut() {
+            shared.addresses.sort_by_key(|address| *address != direct.remote);
+        }
+        Ok(direct.send(request, RESPONSE_BYTES_MAX).await?)
+    }
+
     async fn session(&self, api: &Api) -> anyhow::Result<Session> {
         let mut session = self.session.lock().await;
-        if let Some(open) = session.as_ref().filter(|one| one.opened.elapsed() < SESSION_LIFETIME) {
+        if let Some(open) = session.as_ref().filter(|open| open.opened.elapsed() < SESSION_LIFETIME)
+        {
             return Ok(open.clone());
         }
         let registry = &api.context().registry;
         let addresses = server_addresses(api).await?;
-        let http = reqwest::Client::builder()
-            .tls_backend_preconfigured(bundle::client(self.config.root_ca.as_bytes())?)
-            .resolve_to_addrs(HOST, &addresses)
-            .redirect(reqwest::redirect::Policy::none())
-            .no_proxy()
-            .connect_timeout(CONNECT_TIMEOUT)
-            .timeout(REQUEST_TIMEOUT)
-            .build()?;
+        let tls = Arc::new(bundle::client(self.config.root_ca.as_bytes())?);
         let key = Key::namespaced("kube-system", self.account);
         let account = match api.get(&SERVICE_ACCOUNT, &key).await? {
             Some(account) => account,
@@ -110,8 +115,7 @@ impl Client {
             bound_object_ref: None,
         };
         let (token, _) = registry.issue_token(&self.config.token_keys, &account, &request).await?;
-        let root = format!("https://{HOST}:{}/apis", addresses[0].port()).parse()?;
-        Ok(session.insert(Session { http, root, token, opened: Instant::now() }).clone())
+        Ok(session.insert(Session { tls, addresses, token, opened: Instant::now() }).clone())
     }
 }
 
@@ -122,7 +126,10 @@ async fn server_addresses(api: &Api) -> anyhow::Result<Vec<SocketAddr>> {
     let slice = api.get(&ENDPOINT_SLICE, &key).await?;
     let port = match &slice {
         Some(slice) => slice.int("/ports/0/port"),
-        None => api.get(&SERVICE, &key).await?.and_then(|one| one.int("/spec/ports/0/targetPort")),
+        None => api
+            .get(&SERVICE, &key)
+            .await?
+            .and_then(|service| service.int("/spec/ports/0/targetPort")),
     };
     let port = port.context("the API server has no endpoint")?.try_into()?;
     let endpoints = slice.iter().flat_map(|slice| slice.items("/endpoints"));

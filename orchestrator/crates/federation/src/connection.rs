@@ -4,10 +4,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
-use http::{Method, Request};
+use http::Method;
+use http_body_util::BodyExt as _;
 use http_body_util::combinators::UnsyncBoxBody;
-use http_body_util::{BodyExt as _, Limited};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -35,20 +34,14 @@ pub enum Api {
 }
 
 impl Api {
-    /// The API server of an orchestrator at `address`. `authority` is PEM.
+    /// The API server of an orchestrator at `address`. `ca` is PEM.
     pub fn with_identity(
         address: SocketAddr,
-        authority: &str,
+        ca: &str,
         identity: &pki::Identity,
     ) -> Result<Self, Error> {
-        let mut config = kube::Config::new(format!("https://{address}").parse().map_err(other)?);
-        let roots = api::x509::blocks(authority.as_bytes()).map_err(other)?;
-        config.root_cert = Some(roots.into_iter().map(|root| root.contents).collect());
-        config.tls_server_name = Some(component_client::SERVER_NAME.to_owned());
-        let encode = |pem: &str| api::bytes::encode(pem.as_bytes());
-        config.auth_info.client_certificate_data = Some(encode(&identity.cert_pem));
-        config.auth_info.client_key_data = Some(encode(&identity.key_pem).into());
-        user_client::Client::new(config, address.to_string()).map(Self::Kubeconfig)
+        user_client::Client::with_certificate(address, ca, &identity.cert_pem, &identity.key_pem)
+            .map(Self::Kubeconfig)
     }
 
     /// The object at `path`, if it exists.
@@ -168,12 +161,13 @@ impl Api {
         media: &str,
         body: Option<&Value>,
     ) -> Result<Body, Error> {
-        let body = Bytes::from(body.map(|body| request_body(media, body)).unwrap_or_default());
-        let mut request = Request::builder().method(method).uri(path).header(ACCEPT, JSON);
-        if let Self::Joining(_, token) = self {
-            request = request.header(AUTHORIZATION, format!("Bearer {}", token.reveal()));
-        }
-        let request = request.header(CONTENT_TYPE, media).body(body).map_err(other)?;
+        let token = match self {
+            Self::Joining(_, token) => Some(token.reveal()),
+            Self::Kubeconfig(_) | Self::Hub(_) => None,
+        };
+        let body = (media, body.map(|body| request_body(media, body)).unwrap_or_default());
+        let request =
+            component_client::request(method, path, token.as_deref(), Some(body)).map_err(other)?;
         let response = match self {
             Self::Kubeconfig(client) => {
                 in_time(client.send(request)).await?.map(|body| body.map_err(other).boxed_unsync())
@@ -231,7 +225,7 @@ fn managed(path: &str) -> String {
 }
 
 async fn read(body: Body) -> Result<Bytes, Error> {
-    Ok(Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(other)?.to_bytes())
+    component_client::read_body(body, RESPONSE_BYTES_MAX).await.map_err(other)
 }
 
 async fn in_time<T>(request: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
@@ -249,7 +243,7 @@ mod tests {
         let page = json!({"kind": "PodList", "metadata": {"continue": "x"}, "items": [deep, {}]});
         let mut kinds = Vec::new();
         let metadata =
-            read_page(page.to_string().as_bytes(), &mut |it| kinds.push(it.kind().to_owned()));
+            read_page(page.to_string().as_bytes(), &mut |item| kinds.push(item.kind().to_owned()));
         assert_eq!(metadata.unwrap(), page["metadata"]);
         assert_eq!(kinds, ["Pod", "Pod"]);
     }

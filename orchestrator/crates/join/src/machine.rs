@@ -78,7 +78,7 @@ pub async fn join(
     let (grant, reached) = loop {
         let connection = Connection::open(server, &token.pin, &key).await?;
         let request = Request { preferred_pod_cidr, ..request(name, token.role, &[], &connection) };
-        let reached = connection.remote;
+        let reached = connection.direct.remote;
         match connection.post(JOIN_PATH, Some(&token.bootstrap), &request).await {
             Err(Error::Unavailable { .. }) if Instant::now() < deadline => sleep(RETRY).await,
             grant => break (grant?, reached),
@@ -129,7 +129,7 @@ pub async fn renew(data_dir: &Path, name: &str, addresses: &[IpAddr]) -> Result<
 #[tasks::boxed]
 pub async fn locate(data_dir: &Path, server: &str) -> Result<SocketAddr, Error> {
     let key = credentials::open_key(data_dir)?;
-    Ok(Connection::open(server, &pin(data_dir)?, &key).await?.remote)
+    Ok(Connection::open(server, &pin(data_dir)?, &key).await?.direct.remote)
 }
 
 fn pin(data_dir: &Path) -> io::Result<Fingerprint> {
@@ -141,7 +141,7 @@ fn not_joined() -> io::Error {
 }
 
 fn request(name: &str, role: Role, addresses: &[IpAddr], connection: &Connection) -> Request {
-    let towards_master = Some(connection.local.ip()).filter(|ip| !addresses.contains(ip));
+    let towards_master = Some(connection.direct.local.ip()).filter(|ip| !addresses.contains(ip));
     Request {
         name: name.to_owned(),
         role,

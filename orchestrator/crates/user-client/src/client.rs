@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::io::Write as _;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, RETRY_AFTER, USER_AGENT, WARNING};
+use component_client::{JSON, Retries, SERVER_NAME, request};
+use http::header::{ACCEPT, AUTHORIZATION, USER_AGENT, WARNING};
 use http::{HeaderMap, HeaderValue, Method, Request, Response};
 use http_body_util::BodyExt as _;
 use kube::Config;
@@ -17,14 +19,10 @@ use crate::error::root_cause;
 use crate::yaml::is_printable;
 use crate::{Body, Error, Lines, Options};
 
-pub const JSON: &str = "application/json";
 /// Asks for the columns of `kubectl get`.
 pub const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
 
 const AGENT: &str = concat!("orchestrator/", env!("CARGO_PKG_VERSION"));
-/// How often a request is repeated for which the server says `Retry-After`.
-const RETRIES_MAX: u32 = 10;
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(10);
 
 /// Cheap to clone; clones share their connections.
 #[derive(Clone)]
@@ -64,6 +62,24 @@ impl Client {
         Ok(Self { kube, config, context, timeout: None, authorization: None, warned: None })
     }
 
+    /// A client of the orchestrator at `address`, without a kubeconfig. The three texts are PEM.
+    pub fn with_certificate(
+        address: SocketAddr,
+        ca: &str,
+        certificate: &str,
+        key: &str,
+    ) -> Result<Self, Error> {
+        let url = http::Uri::try_from(format!("https://{address}"));
+        let mut config = Config::new(url.map_err(|error| Error::Other(error.to_string()))?);
+        let roots =
+            api::x509::blocks(ca.as_bytes()).map_err(|error| Error::Other(error.to_string()))?;
+        config.root_cert = Some(roots.into_iter().map(|root| root.contents).collect());
+        config.tls_server_name = Some(SERVER_NAME.to_owned());
+        config.auth_info.client_certificate_data = Some(api::bytes::encode(certificate.as_bytes()));
+        config.auth_info.client_key_data = Some(api::bytes::encode(key.as_bytes()).into());
+        Self::new(config, address.to_string())
+    }
+
     /// The same connections, with this `Authorization` on each request.
     pub fn with_authorization(&self, authorization: HeaderValue) -> Self {
         Self { authorization: Some(authorization), ..self.clone() }
@@ -91,16 +107,15 @@ impl Client {
     #[tasks::boxed]
     pub async fn send(&self, mut request: Request<Bytes>) -> Result<Response<Body>, Error> {
         self.authorize(request.headers_mut());
-        let mut retries = 0;
+        let mut retries = Retries::of_user();
         loop {
             let response = self.kube.send(request.clone().map(Body::from));
             let response = self.in_time(response).await?;
             self.warn(response.headers());
-            match retry_after(&response) {
-                Some(pause) if retries < RETRIES_MAX => tokio::time::sleep(pause).await,
-                _ => return Ok(response),
+            match retries.next_pause(response.status(), response.headers()) {
+                Some(pause) => tokio::time::sleep(pause).await,
+                None => return Ok(response),
             }
-            retries += 1;
         }
     }
 
@@ -133,15 +148,14 @@ impl Client {
         body: Option<&Value>,
     ) -> Result<Value, Error> {
         let body = body.map(Value::to_string).unwrap_or_default();
-        let request = Request::builder().method(method).uri(path).header(ACCEPT, JSON);
-        self.value(request.header(CONTENT_TYPE, JSON).body(body.into())).await
+        self.value(request(method, path, None, Some((JSON, body)))).await
     }
 
     /// `media` is the type of the patch, such as `application/merge-patch+json`.
     #[tasks::boxed]
     pub async fn patch(&self, path: &str, media: &str, patch: &Value) -> Result<Value, Error> {
-        let request = Request::patch(path).header(ACCEPT, JSON).header(CONTENT_TYPE, media);
-        self.value(request.body(request_body(media, patch).into())).await
+        let body = (media, request_body(media, patch));
+        self.value(request(Method::PATCH, path, None, Some(body))).await
     }
 
     /// Starts a GET whose response is read line by line.
@@ -227,12 +241,6 @@ fn warning_text(header: &HeaderValue) -> Option<String> {
     let (_, quoted) = header.strip_prefix("299 ")?.split_once(' ')?;
     let text: String = serde_json::from_str(quoted).ok()?;
     Some(text.replace(char::is_control, " "))
-}
-
-fn retry_after(response: &Response<Body>) -> Option<Duration> {
-    let seconds = response.headers().get(RETRY_AFTER)?.to_str().ok()?.parse().ok()?;
-    let may_pass = response.status() == 429 || response.status().is_server_error();
-    may_pass.then(|| Duration::from_secs(seconds).min(RETRY_AFTER_MAX))
 }
 
 fn malformed(error: http::Error) -> Error {

@@ -13,12 +13,13 @@ mod resource;
 mod why;
 mod yaml;
 
-pub use client::{Client, JSON, TABLE, request_body};
+pub use client::{Client, TABLE, request_body};
+pub use component_client::JSON;
 pub use discovery::Discovery;
 pub use error::Error;
 pub use kube::client::Body;
 pub use lines::Lines;
 pub use options::Options;
 pub use resource::{Resource, escape, with_query};
-pub use why::{Explanation, explain_pod};
+pub use why::explain_pod;
 pub use yaml::to_yaml;

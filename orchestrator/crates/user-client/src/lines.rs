@@ -1,7 +1,6 @@
-//! The lines of a response that goes on, such as a watch or a log search.
+//! The lines of a response that goes on, such as a watch or a log search, as text.
 
-use bytes::BytesMut;
-use http_body_util::BodyExt as _;
+use component_client::LinesError;
 
 use crate::error::root_cause;
 use crate::{Body, Error};
@@ -11,53 +10,34 @@ const LINE_BYTES_MAX: usize = 32 << 20;
 
 #[derive(Debug)]
 pub struct Lines {
-    /// `None` once it has ended.
-    body: Option<Body>,
+    lines: component_client::Lines<Body>,
     server: String,
-    buffer: BytesMut,
-    /// How much of the buffer is known to have no line break.
-    searched: usize,
 }
 
 impl Lines {
     pub(crate) fn new(body: Body, server: String) -> Self {
-        Self { body: Some(body), server, buffer: BytesMut::new(), searched: 0 }
+        Self { lines: component_client::Lines::new(body, LINE_BYTES_MAX), server }
     }
 
     /// The next line without its line break, or `None` at the end. Cancelling it loses nothing.
     pub async fn next(&mut self) -> Result<Option<String>, Error> {
-        loop {
-            if let Some(line) = self.buffered() {
-                return Ok(Some(line));
+        match self.lines.next().await {
+            Ok(line) => Ok(line.or_else(|| self.lines.take_rest()).as_deref().map(text)),
+            Err(LinesError::TooLong) => {
+                Err(Error::Other("the server sent a line of more than 32 MiB".to_owned()))
             }
-            if self.buffer.len() > LINE_BYTES_MAX {
-                return Err(Error::Other("the server sent a line of more than 32 MiB".to_owned()));
-            }
-            let Some(body) = &mut self.body else { return Ok(None) };
-            match body.frame().await {
-                Some(Ok(frame)) => {
-                    self.buffer.extend_from_slice(&frame.into_data().unwrap_or_default())
-                }
-                Some(Err(error)) => {
-                    let (server, cause) = (self.server.clone(), root_cause(&error));
-                    return Err(Error::Unreachable { server, cause });
-                }
-                None if self.buffer.is_empty() => self.body = None,
-                None => {
-                    self.body = None;
-                    self.buffer.extend_from_slice(b"\n");
-                }
+            Err(LinesError::Broken(error)) => {
+                Err(Error::Unreachable { server: self.server.clone(), cause: root_cause(&error) })
             }
         }
     }
 
     /// The next line, if it has arrived.
     pub fn buffered(&mut self) -> Option<String> {
-        let Some(end) = memchr::memchr(b'\n', &self.buffer[self.searched..]) else {
-            self.searched = self.buffer.len();
-            return None;
-        };
-        let line = self.buffer.split_to(std::mem::take(&mut self.searched) + end + 1);
-        Some(String::from_utf8_lossy(&line[..line.len() - 1]).into_owned())
+        self.lines.buffered().as_deref().map(text)
     }
+}
+
+fn text(line: &[u8]) -> String {
+    String::from_utf8_lossy(line).into_owned()
 }

@@ -10,7 +10,6 @@
 //! API server trusts only the node's certificate.
 
 mod identity;
-mod lines;
 mod remote;
 mod stored;
 

@@ -6,14 +6,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use component_client::{Lines, LinesError};
 use http::header::{ACCEPT, CONTENT_TYPE, USER_AGENT};
 use http::{Method, Request, Response};
-use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
-use super::lines::Lines;
 use super::{Edit, Record, Scope, Sink};
 use api::{Key, Kind, Object, Status};
 use registry::{DeleteOptions, Propagation, Subresource, codec};
@@ -150,7 +149,7 @@ impl Remote {
                 .err()
                 .unwrap_or_else(malformed));
         }
-        Ok(Watch { kind: kind.clone(), body: response.into_body(), lines: Lines::default() })
+        Ok(Watch { kind: kind.clone(), lines: Lines::new(response.into_body(), EVENT_BYTES_MAX) })
     }
 
     /// Sends a JSON body, and reads the JSON of the response.
@@ -180,24 +179,17 @@ impl Remote {
 /// The response to a watch: one event a line.
 pub(crate) struct Watch {
     kind: Kind,
-    body: Incoming,
-    lines: Lines,
+    lines: Lines<Incoming>,
 }
 
 impl Watch {
     pub(super) async fn next(&mut self, sink: Sink<'_>) -> Result<Option<i64>, Status> {
-        let lost = |why: &str| Status::unavailable(format!("the watch broke off: {why}"));
-        loop {
-            if let Some(line) = self.lines.pop() {
-                return deliver(&self.kind, &line, sink).map(Some);
-            }
-            if self.lines.buffered() > EVENT_BYTES_MAX {
-                return Err(Status::too_large(EVENT_BYTES_MAX));
-            }
-            let frame = tokio::time::timeout(SILENCE_MAX, self.body.frame()).await;
-            let Ok(Some(frame)) = frame else { return Ok(None) };
-            if let Some(bytes) = frame.map_err(|error| lost(&error.to_string()))?.data_ref() {
-                self.lines.push(bytes);
+        match tokio::time::timeout(SILENCE_MAX, self.lines.next()).await {
+            Ok(Ok(Some(line))) => deliver(&self.kind, &line, sink).map(Some),
+            Ok(Ok(None)) | Err(_) => Ok(None),
+            Ok(Err(LinesError::TooLong)) => Err(Status::too_large(EVENT_BYTES_MAX)),
+            Ok(Err(LinesError::Broken(why))) => {
+                Err(Status::unavailable(format!("the watch broke off: {why}")))
             }
         }
     }

@@ -4,8 +4,8 @@
 use std::path::Path;
 
 use anyhow::Context as _;
+use http::Method;
 use jiff::Timestamp;
-use reqwest::Method;
 
 use super::objects::{self, PodTally};
 use super::probes::{LIST_TIMEOUT, PROBE_TIMEOUT, problem, within};
@@ -55,7 +55,7 @@ async fn ask(data_dir: &Path, membership: &Membership) -> anyhow::Result<Vec<Lin
     let path = format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{name}");
     let (pods, mut tally) = (within(LIST_TIMEOUT, get(&client, &path)).await?, PodTally::default());
     for pod in pods.items("/items").iter().cloned().filter_map(Object::from_value) {
-        tally.add(&pod, None, Timestamp::now());
+        tally.add(&pod, Timestamp::now());
     }
     lines.extend(tally.lines());
     Ok(lines)

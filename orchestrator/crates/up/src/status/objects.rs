@@ -8,11 +8,11 @@ use serde_json::Value;
 use super::{Health, Line};
 use crate::check::size;
 use api::{Key, Kind, Object, time};
+use pod_health::summary::{Summary, reason, summarize};
+use pod_health::{Facts, Warnings, event_uid};
 
 /// A kubelet renews its lease every 10 s, for 40 s.
 const HEARTBEAT_TIMEOUT: SignedDuration = SignedDuration::from_secs(40);
-/// A pod may take this long to start or to stop without giving a reason.
-const POD_PATIENCE: SignedDuration = SignedDuration::from_mins(5);
 const QUOTA_PERCENT_HIGH: u64 = 80;
 
 /// `errors` are the store's alarms, and its lack of a leader.
@@ -38,12 +38,6 @@ pub(super) fn store(used: u64, quota: u64, errors: &[String]) -> Vec<Line> {
     }
 }
 
-/// `Reason: message` of a condition, a container's state or an event.
-fn reason(of: &Value) -> String {
-    let parts = ["reason", "message"].into_iter().filter_map(|field| of[field].as_str());
-    Vec::from_iter(parts.filter(|part| !part.is_empty())).join(": ")
-}
-
 pub(super) fn node(node: &Object, lease: Option<&Object>, now: Timestamp) -> Vec<Line> {
     let name = node.name();
     let mut problems = Vec::new();
@@ -60,7 +54,8 @@ pub(super) fn node(node: &Object, lease: Option<&Object>, now: Timestamp) -> Vec
     }
     for kind in ["MemoryPressure", "DiskPressure", "PIDPressure", "NetworkUnavailable"] {
         let present = node.condition(kind).filter(|condition| condition["status"] == "True");
-        problems.extend(present.map(|one| format!("{name} has {kind}: {}", reason(one))));
+        problems
+            .extend(present.map(|condition| format!("{name} has {kind}: {}", reason(condition))));
     }
     let mut lines = Vec::from_iter(problems.iter().map(|text| Health::Problem.line("node", text)));
     if node.flag("/spec/unschedulable") {
@@ -87,23 +82,38 @@ pub(super) fn nodes_in_short(lines: Vec<Line>) -> Vec<Line> {
 /// Counts the pods that are fine, and has a line for each other one.
 #[derive(Default)]
 pub(super) struct PodTally {
+    /// By the uid of their pod.
+    warnings: BTreeMap<String, Warnings>,
     counts: BTreeMap<&'static str, usize>,
     lines: Vec<Line>,
 }
 
 impl PodTally {
-    /// `warning` is the last event of that type about the pod.
-    pub(super) fn add(&mut self, object: &Object, warning: Option<&str>, now: Timestamp) {
-        let line = |health: Health, why| health.line("pods", format!("{}: {why}", object.key()));
-        match pod(object, warning, now) {
-            PodState::Fine(state) => *self.counts.entry(state).or_default() += 1,
-            PodState::Failing(why) => self.lines.push(line(Health::Problem, why)),
-            PodState::Lost(why) => self.lines.push(line(Health::Warning, why)),
+    /// All events must come before the first pod.
+    pub(super) fn note_event(&mut self, event: &Object) {
+        let text = |pointer| event.text(pointer).unwrap_or_default();
+        if text("/type") == "Warning" && text("/involvedObject/kind") == "Pod" {
+            let uid = text("/involvedObject/uid").to_owned();
+            self.warnings.entry(uid).or_default().add(event.as_value());
+        }
+    }
+
+    pub(super) fn add(&mut self, pod: &Object, now: Timestamp) {
+        let warnings = self.warnings.remove(event_uid(pod)).unwrap_or_default();
+        let line = |health: Health, why| health.line("pods", format!("{}: {why}", pod.key()));
+        match summarize(pod, &Facts { warnings, ..Facts::default() }, now) {
+            Summary::Fine(state) => *self.counts.entry(state).or_default() += 1,
+            Summary::Suspect(state, why) => {
+                *self.counts.entry(state).or_default() += 1;
+                self.lines.push(line(Health::Warning, why));
+            }
+            Summary::Failing(why) => self.lines.push(line(Health::Problem, why)),
+            Summary::Lost(why) => self.lines.push(line(Health::Warning, why)),
         }
     }
 
     pub(super) fn lines(self) -> Vec<Line> {
-        let Self { counts, mut lines } = self;
+        let Self { counts, mut lines, .. } = self;
         lines.sort_by_key(|line| line.health != Health::Problem);
         if !counts.is_empty() {
             let counts = counts.iter().map(|(state, count)| format!("{count} {state}"));
@@ -111,89 +121,6 @@ impl PodTally {
         }
         lines
     }
-}
-
-/// Keeps the time and text of the last warning about each pod, by its uid.
-pub(super) fn note_warning(event: &Object, last: &mut BTreeMap<String, (String, String)>) {
-    let text = |pointer| event.text(pointer).unwrap_or_default().to_owned();
-    if text("/type") == "Warning" && text("/involvedObject/kind") == "Pod" {
-        let known = last.entry(text("/involvedObject/uid")).or_default();
-        *known = std::mem::take(known).max((text("/lastTimestamp"), reason(event.as_value())));
-    }
-}
-
-#[derive(Debug, PartialEq, Eq)]
-enum PodState {
-    /// A word by which such pods are counted.
-    Fine(&'static str),
-    Failing(String),
-    /// It has failed, and nothing will replace it.
-    Lost(String),
-}
-
-fn pod(pod: &Object, warning: Option<&str>, now: Timestamp) -> PodState {
-    let is_overdue =
-        |since: Option<Timestamp>| since.is_some_and(|at| now.duration_since(at) > POD_PATIENCE);
-    let is_false = |kind| pod.condition(kind).filter(|condition| condition["status"] == "False");
-    let phase = pod.text("/status/phase").unwrap_or("Pending");
-    if pod.is_deleting() {
-        if !is_overdue(pod.deletion_timestamp()) {
-            return PodState::Fine("stopping");
-        }
-        let finalizers = pod.finalizers().map(|name| format!(", waiting for finalizer {name}"));
-        return PodState::Failing(format!("stuck in Terminating{}", String::from_iter(finalizers)));
-    }
-    match phase {
-        "Succeeded" => return PodState::Fine("completed"),
-        // Its controller has made another, or has given up and says so itself.
-        "Failed" if pod.controller().is_some() => return PodState::Fine("failed"),
-        "Failed" => {
-            let why = containers_failure(pod).unwrap_or_else(|| reason(&pod.as_value()["status"]));
-            return PodState::Lost(format!("Failed, {why}"));
-        }
-        _ if pod.condition("Ready").is_some_and(|ready| ready["status"] == "True") => {
-            return PodState::Fine("running");
-        }
-        _ => {}
-    }
-    match is_false("PodScheduled") {
-        Some(gated) if gated["reason"] == "SchedulingGated" => return PodState::Fine("gated"),
-        Some(unscheduled) => return PodState::Failing(reason(unscheduled)),
-        None => {}
-    }
-    if let Some(why) = containers_failure(pod) {
-        return PodState::Failing(why);
-    }
-    let unready =
-        is_false("Ready").and_then(|ready| time::parse(ready["lastTransitionTime"].as_str()?));
-    match (warning, is_overdue(unready.or_else(|| pod.creation_timestamp()))) {
-        // A readiness probe usually fails a few times while a container starts.
-        (Some(warning), overdue) if overdue || phase == "Pending" => {
-            PodState::Failing(warning.into())
-        }
-        (_, true) => PodState::Failing(format!("{phase}, and still not ready")),
-        (_, false) => PodState::Fine("starting"),
-    }
-}
-
-fn containers_failure(pod: &Object) -> Option<String> {
-    let lists = ["/status/initContainerStatuses", "/status/containerStatuses"];
-    lists.iter().flat_map(|list| pod.items(list)).find_map(container_failure)
-}
-
-fn container_failure(status: &Value) -> Option<String> {
-    let (name, state) = (status["name"].as_str()?, &status["state"]);
-    let exit = |ended: &Value| {
-        let code = ended["exitCode"].as_i64().filter(|code| *code != 0)?;
-        Some(format!("exited with {code} ({})", reason(ended)))
-    };
-    let why = match state["waiting"]["reason"].as_str() {
-        None | Some("ContainerCreating" | "PodInitializing") => exit(&state["terminated"])?,
-        Some(waiting @ "CrashLoopBackOff") => exit(&status["lastState"]["terminated"])
-            .map_or_else(|| waiting.to_owned(), |exit| format!("{waiting}, {exit}")),
-        Some(_) => reason(&state["waiting"]),
-    };
-    Some(format!("container {name}: {why}"))
 }
 
 /// The Service that this EndpointSlice gives a ready endpoint, or this Service if it needs none.
@@ -246,38 +173,6 @@ mod tests {
     fn object(mut value: Value) -> Object {
         value["metadata"] = json!({"name": "a", "creationTimestamp": START});
         Object::from_value(value).expect("an object")
-    }
-
-    #[test]
-    fn a_pod_fails_with_its_reason_and_may_take_time_without_one() {
-        let judge = |status: &Value, warning, seconds| match pod(
-            &object(json!({"status": status})),
-            warning,
-            after(seconds),
-        ) {
-            PodState::Fine(word) => word.to_owned(),
-            PodState::Failing(why) => format!("! {why}"),
-            PodState::Lost(why) => why,
-        };
-        let waiting = |reason| {
-            let last = json!({"terminated": {"exitCode": 137, "reason": "OOMKilled"}});
-            let state = json!({"waiting": {"reason": reason, "message": "why"}});
-            json!({"containerStatuses": [{"name": "c", "state": state, "lastState": last}]})
-        };
-        let crashed = "! container c: CrashLoopBackOff, exited with 137 (OOMKilled)";
-        assert_eq!(judge(&waiting("CrashLoopBackOff"), None, 0), crashed);
-        assert_eq!(judge(&waiting("ErrImagePull"), None, 0), "! container c: ErrImagePull: why");
-        let creating = waiting("ContainerCreating");
-        assert_eq!(judge(&creating, None, 60), "starting");
-        assert_eq!(judge(&creating, Some("FailedMount"), 1), "! FailedMount");
-        assert_eq!(judge(&creating, None, 600), "! Pending, and still not ready");
-        let running = json!({"phase": "Running"});
-        assert_eq!(judge(&running, Some("Unhealthy"), 60), "starting");
-        assert_eq!(judge(&running, Some("Unhealthy"), 600), "! Unhealthy");
-        assert_eq!(
-            judge(&json!({"phase": "Failed", "reason": "Evicted"}), None, 0),
-            "Failed, Evicted"
-        );
     }
 
     #[test]

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
+use http::Method;
 use jiff::Timestamp;
 
 use super::objects::{self, PodTally};
@@ -14,6 +15,7 @@ use crate::node::LEASE_NAMESPACE;
 use crate::record::{Record, StoreAccess};
 use api::Object;
 use api::kinds::{self, Kind};
+use component_client::Direct;
 use registry::{ListOptions, Registry};
 use store_client::{Store, Tls};
 
@@ -21,6 +23,7 @@ use store_client::{Store, Tls};
 const API_ADDRESS_FILE: &str = "api-address";
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) const LIST_TIMEOUT: Duration = Duration::from_secs(10);
+const READYZ_BYTES_MAX: usize = 1 << 20;
 
 /// Leaves the API server's address for `status`, which does not know the flags of `up`.
 pub(crate) fn record_api_address(data_dir: &Path, mut address: SocketAddr) {
@@ -104,12 +107,14 @@ async fn store(access: &StoreAccess) -> anyhow::Result<(Store, Vec<Line>)> {
 
 async fn api_server(data_dir: &Path) -> anyhow::Result<Line> {
     let address = read(&data_dir.join(API_ADDRESS_FILE)).context("it has not started")?;
-    let url = format!("https://{}", String::from_utf8_lossy(&address));
+    let address = String::from_utf8_lossy(&address);
+    let url = format!("https://{address}");
     let tls = pki::bundle::client(&read(&data_dir.join("pki/ca.crt"))?)?;
-    let client = reqwest::Client::builder().tls_backend_preconfigured(tls).no_proxy().build()?;
-    let response = client.get(format!("{url}/readyz")).send().await;
-    let response = response.map_err(|error| anyhow!("{url}: {}", anyhow!(error).root_cause()))?;
-    let (code, text) = (response.status(), response.text().await?);
+    let request = component_client::request(Method::GET, "/readyz", None, None)?;
+    let direct = Direct::connect(&address, tls.into()).await.with_context(|| url.clone())?;
+    let response = direct.send(request, READYZ_BYTES_MAX).await.with_context(|| url.clone())?;
+    let code = response.status();
+    let text = String::from_utf8_lossy(response.body());
     let failed = Vec::from_iter(text.lines().filter_map(|line| line.strip_prefix("[-]")));
     ensure!(failed.is_empty(), "{url} is not ready: {}", failed.join("; "));
     ensure!(code.is_success(), "{url}/readyz answers {code}");
@@ -133,7 +138,8 @@ async fn nodes(registry: &Registry, is_expected: bool) -> anyhow::Result<Vec<Lin
     let all = ListOptions::default();
     let leases = registry.list(&kinds::LEASE, Some(LEASE_NAMESPACE), &all).await?;
     let leases = BTreeMap::from_iter(leases.items.iter().map(|lease| (lease.name(), lease)));
-    let (mut lines, now) = (Vec::new(), Timestamp::now());
+    let mut lines = Vec::new();
+    let now = Timestamp::now();
     let judge =
         |node: Object| lines.extend(objects::node(&node, leases.get(node.name()).copied(), now));
     each(registry, &kinds::NODE, judge).await?;
@@ -146,23 +152,22 @@ async fn nodes(registry: &Registry, is_expected: bool) -> anyhow::Result<Vec<Lin
 
 async fn pods(registry: &Registry) -> anyhow::Result<Vec<Line>> {
     // Only an event says why a pod is not starting.
-    let mut warnings = BTreeMap::new();
-    each(registry, &kinds::EVENT, |event| objects::note_warning(&event, &mut warnings)).await?;
-    let (mut tally, now) = (PodTally::default(), Timestamp::now());
-    each(registry, &kinds::POD, |pod| {
-        tally.add(&pod, warnings.get(pod.uid()).map(|(_, text)| text.as_str()), now);
-    })
-    .await?;
+    let mut tally = PodTally::default();
+    each(registry, &kinds::EVENT, |event| tally.note_event(&event)).await?;
+    let now = Timestamp::now();
+    each(registry, &kinds::POD, |pod| tally.add(&pod, now)).await?;
     Ok(tally.lines())
 }
 
 async fn webhooks(registry: &Registry) -> anyhow::Result<Vec<Line>> {
-    let (mut served, mut lines) = (BTreeSet::new(), Vec::new());
+    let mut served = BTreeSet::new();
+    let mut lines = Vec::new();
     let mut note = |object: Object| served.extend(objects::served_service(&object));
     each(registry, &kinds::ENDPOINT_SLICE, &mut note).await?;
     each(registry, &kinds::SERVICE, &mut note).await?;
     for kind in [&kinds::MUTATING_WEBHOOK_CONFIGURATION, &kinds::VALIDATING_WEBHOOK_CONFIGURATION] {
-        each(registry, kind, |one| lines.extend(objects::webhooks(kind, &one, &served))).await?;
+        each(registry, kind, |object| lines.extend(objects::webhooks(kind, &object, &served)))
+            .await?;
     }
     Ok(lines)
 }

@@ -12,7 +12,7 @@ use api::{Object, Quantity};
 use serde_json::{Value, json};
 
 use super::unscheduled::REQUIRED;
-use super::{Facts, LISTED_MAX, list, text};
+use crate::{Facts, LISTED_MAX, list, text};
 
 pub(super) fn cordons(pod: &Object, facts: &Facts) -> (Vec<String>, String) {
     let wanted = NodeAffinity::of(pod);
@@ -115,11 +115,7 @@ pub(super) fn shortage(pod: &Object, facts: &Facts, resource: &str) -> (Vec<Stri
 }
 
 /// The nodes whose cordon, taints and labels let the pod in, by their amount of a resource.
-pub(super) fn largest_first<'a>(
-    pod: &Object,
-    nodes: &'a [Object],
-    resource: &str,
-) -> Vec<&'a Object> {
+pub fn largest_first<'a>(pod: &Object, nodes: &'a [Object], resource: &str) -> Vec<&'a Object> {
     let wanted = NodeAffinity::of(pod);
     let mut open = Vec::from_iter(nodes.iter().filter(|node| {
         !is_cordoned(pod, node) && untolerated(pod, node).is_empty() && wanted.matches(node)

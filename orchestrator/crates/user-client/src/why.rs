@@ -1,10 +1,13 @@
-//! Reads a pod and the facts around it. Only the pod itself must be readable.
+//! Reads a pod and the facts around it with the user's own rights, so their explanation reveals
+//! nothing that the user may not read. Only the pod itself must be readable.
 
 use api::resources::{self, PodResources};
 use api::{Object, Status};
+use jiff::Timestamp;
+use pod_health::why::{self, Explanation};
+use pod_health::{Facts, event_uid, last_seen};
 use serde_json::Value;
 
-use super::{Explanation, Facts, explain, field, nodes, text, unscheduled};
 use crate::{Client, Error, JSON, escape, with_query};
 
 /// The most nodes whose pods are read to find their free room.
@@ -18,7 +21,7 @@ pub async fn explain_pod(
     namespace: &str,
     name: &str,
 ) -> Result<Explanation, Error> {
-    if let Some(bad) = [namespace, name].into_iter().find(|one| matches!(*one, "" | "." | "..")) {
+    if let Some(bad) = [namespace, name].into_iter().find(|name| matches!(*name, "" | "." | "..")) {
         return Err(Status::bad_request(format!("{bad:?} is not a valid name")).into());
     }
     let prefix = format!("/api/v1/namespaces/{}", escape(namespace));
@@ -26,14 +29,14 @@ pub async fn explain_pod(
     let pod =
         Object::from_value(pod).ok_or_else(|| Error::Other("the server sent no pod".into()))?;
     let mut reader = Reader { client, prefix, facts: Facts::default() };
-    match field(&pod, "/spec/nodeName") {
+    match pod.text("/spec/nodeName").unwrap_or_default() {
         "" => {
             reader.read_claims(&pod).await;
             reader.read_nodes(&pod).await;
         }
         node => reader.read_bound(&pod, node).await,
     }
-    Ok(explain(&pod, &reader.facts))
+    Ok(why::explain(&pod, &reader.facts, Timestamp::now()))
 }
 
 struct Reader<'a> {
@@ -45,8 +48,9 @@ struct Reader<'a> {
 
 impl Reader<'_> {
     async fn read_bound(&mut self, pod: &Object, node: &str) {
-        self.facts.warnings = self.events(pod).await;
-        self.facts.warnings.retain(|event| event["type"] == "Warning");
+        for event in self.events(pod).await {
+            self.facts.warnings.add(&event);
+        }
         match self.get("the node", &format!("/api/v1/nodes/{}", escape(node))).await {
             Ok(node) => self.facts.nodes.extend(Object::from_value(node)),
             Err(error) => self.facts.is_node_deleted = error.code() == Some(404),
@@ -54,18 +58,20 @@ impl Reader<'_> {
     }
 
     async fn read_claims(&mut self, pod: &Object) {
-        for name in unscheduled::claim_names(pod) {
+        for name in why::claim_names(pod) {
             let path = format!("{}/persistentvolumeclaims/{}", self.prefix, escape(&name));
             let claim = self.get("claims", &path).await.ok().and_then(Object::from_value);
-            if let Some(claim) = claim.filter(|claim| field(claim, "/status/phase") == "Pending") {
-                let event = self.events(&claim).await.into_iter().next();
+            if let Some(claim) =
+                claim.filter(|claim| claim.text("/status/phase") == Some("Pending"))
+            {
+                let event = self.events(&claim).await.pop();
                 self.facts.claims.push((claim, event));
             }
         }
     }
 
     async fn read_nodes(&mut self, pod: &Object) {
-        let nominated = field(pod, "/status/nominatedNodeName");
+        let nominated = pod.text("/status/nominatedNodeName").unwrap_or_default();
         if !nominated.is_empty() {
             let priority = |pod: &Object| pod.int("/spec/priority").unwrap_or(0);
             let mut victims = self.pods_on(nominated).await.unwrap_or_default();
@@ -73,7 +79,7 @@ impl Reader<'_> {
             self.facts.victims = victims.iter().map(|victim| victim.key().to_string()).collect();
             return;
         }
-        let reasons = unscheduled::reasons(pod);
+        let reasons = why::reasons(pod);
         if reasons.is_empty() {
             return;
         }
@@ -81,7 +87,7 @@ impl Reader<'_> {
         if let Some(resource) =
             reasons.iter().find_map(|(_, why)| why.strip_prefix("Insufficient "))
         {
-            for node in nodes::largest_first(pod, &all, resource).into_iter().take(MEASURED_MAX) {
+            for node in why::largest_first(pod, &all, resource).into_iter().take(MEASURED_MAX) {
                 let Some(pods) = self.pods_on(node.name()).await else { break };
                 let sum = self.facts.requested.entry(node.name().to_owned()).or_default();
                 for other in &pods {
@@ -97,17 +103,14 @@ impl Reader<'_> {
         self.list("the pods of all namespaces", "/api/v1/pods", &selector).await
     }
 
-    /// The events of an object, the newest first.
+    /// The events of an object, the newest last.
     async fn events(&mut self, object: &Object) -> Vec<Value> {
-        // The kubelet reports on a static pod, not on its mirror.
-        let uid = object.annotation("kubernetes.io/config.mirror").unwrap_or_else(|| object.uid());
+        let uid = event_uid(object);
         let selector = format!("involvedObject.name={},involvedObject.uid={uid}", object.name());
         let path = format!("{}/events", self.prefix);
         let mut events = self.list("events", &path, &selector).await.unwrap_or_default();
-        let times = ["/series/lastObservedTime", "/lastTimestamp", "/eventTime"];
-        events
-            .sort_by_key(|event| times.iter().find_map(|time| api::time::parse(event.text(time)?)));
-        events.into_iter().rev().map(Object::into_value).collect()
+        events.sort_by_key(|event| last_seen(event.as_value()));
+        events.into_iter().map(Object::into_value).collect()
     }
 
     async fn list(&mut self, what: &str, path: &str, selector: &str) -> Option<Vec<Object>> {
@@ -122,7 +125,7 @@ impl Reader<'_> {
                 object.remove("/status/images");
                 all.push(object);
             }
-            text(&page["metadata"]["continue"]).clone_into(&mut token);
+            page["metadata"]["continue"].as_str().unwrap_or_default().clone_into(&mut token);
             if token.is_empty() {
                 return Some(all);
             }

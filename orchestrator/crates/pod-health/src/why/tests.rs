@@ -3,7 +3,12 @@
 use api::{Object, resources};
 use serde_json::{Value, json};
 
-use super::{Facts, explain};
+use super::Explanation;
+use crate::Facts;
+
+fn explain(pod: &Object, facts: &Facts) -> Explanation {
+    super::explain(pod, facts, jiff::Timestamp::UNIX_EPOCH)
+}
 
 fn yaml(text: &str) -> Value {
     serde_saphyr::from_str(&format!("{{{text}}}")).expect("valid YAML")
@@ -138,7 +143,10 @@ fn containers_tell_why_they_are_not_ready() {
         "message: Failed to pull image app",
         r#"reason: FailedMount, message: 'secret "tls" not found'"#,
     ];
-    let facts = Facts { warnings: warnings.map(yaml).into(), ..Facts::default() };
+    let mut facts = Facts::default();
+    for warning in warnings.iter().rev() {
+        facts.warnings.add(&yaml(&format!("type: Warning, {warning}")));
+    }
     for (state, part) in [
         ("waiting: {reason: ImagePullBackOff}", "the image app.\n  Failed to pull image app"),
         ("waiting: {reason: ErrImageNeverPull}", "not on the node"),

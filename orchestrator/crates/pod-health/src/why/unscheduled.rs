@@ -4,7 +4,8 @@ use api::Object;
 use api::selector::LabelSelector;
 use serde_json::Value;
 
-use super::{Facts, Finding, arguments, containers, field, items, list, nodes, text};
+use super::{Finding, arguments, nodes};
+use crate::{Facts, containers, field, items, list, text};
 
 pub(super) const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 
@@ -67,7 +68,7 @@ pub(super) fn findings(pod: &Object, facts: &Facts) -> Vec<Finding> {
 }
 
 /// The reasons in `0/3 nodes are available: 1 A, 2 B. preemption: …`, each with its number of nodes.
-pub(super) fn reasons(pod: &Object) -> Vec<(Option<usize>, &str)> {
+pub fn reasons(pod: &Object) -> Vec<(Option<usize>, &str)> {
     let condition = pod.condition("PodScheduled").filter(|one| one["reason"] != "SchedulingGated");
     let Some(message) = condition.and_then(|one| one["message"].as_str()) else {
         return Vec::new();
@@ -83,7 +84,7 @@ pub(super) fn reasons(pod: &Object) -> Vec<(Option<usize>, &str)> {
     counted.collect::<Option<_>>().unwrap_or_else(|| vec![(None, sentence)])
 }
 
-pub(super) fn claim_names(pod: &Object) -> Vec<String> {
+pub fn claim_names(pod: &Object) -> Vec<String> {
     let name = |volume: &Value| match volume.get("ephemeral") {
         Some(_) => Some(format!("{}-{}", pod.name(), text(&volume["name"]))),
         None => volume["persistentVolumeClaim"]["claimName"].as_str().map(str::to_owned),

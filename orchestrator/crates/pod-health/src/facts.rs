@@ -1,0 +1,78 @@
+//! What is known around a pod. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::Object;
+use api::resources::ResourceList;
+use jiff::Timestamp;
+use serde_json::Value;
+
+use crate::{text, time};
+
+const WARNINGS_MAX: usize = 64;
+
+/// A field is empty if it is not needed or cannot be read.
+#[derive(Default)]
+pub struct Facts {
+    pub warnings: Warnings,
+    /// The pod's node, or all nodes while it has none.
+    pub nodes: Vec<Object>,
+    pub is_node_deleted: bool,
+    /// The sum of the requests on some of the nodes, by name.
+    pub requested: BTreeMap<String, ResourceList>,
+    /// The terminating pods of lower priority on its nominated node.
+    pub victims: Vec<String>,
+    /// Its claims that are not bound, each with its newest event.
+    pub claims: Vec<(Object, Option<Value>)>,
+    /// What could not be read, and why.
+    pub gaps: BTreeSet<String>,
+}
+
+/// The newest warning events about one pod.
+#[derive(Default)]
+pub struct Warnings(Vec<Warning>);
+
+pub(crate) struct Warning {
+    pub(crate) reason: String,
+    pub(crate) message: String,
+    /// Such as `spec.containers{web}`.
+    pub(crate) field_path: Option<String>,
+    pub(crate) count: u64,
+    pub(crate) last_seen: Option<Timestamp>,
+}
+
+impl Warnings {
+    /// Takes events in any order, and ignores those of other types.
+    pub fn add(&mut self, event: &Value) {
+        if event["type"] != "Warning" {
+            return;
+        }
+        let count = event["series"]["count"].as_u64().or_else(|| event["count"].as_u64());
+        let warning = Warning {
+            reason: text(&event["reason"]).to_owned(),
+            message: text(&event["message"]).to_owned(),
+            field_path: event["involvedObject"]["fieldPath"].as_str().map(str::to_owned),
+            count: count.unwrap_or(1),
+            last_seen: last_seen(event),
+        };
+        let place = self.0.partition_point(|other| other.last_seen > warning.last_seen);
+        self.0.insert(place, warning);
+        self.0.truncate(WARNINGS_MAX);
+    }
+
+    pub(crate) fn newest_first(&self) -> impl Iterator<Item = &Warning> {
+        self.0.iter()
+    }
+}
+
+/// When an event last happened.
+pub fn last_seen(event: &Value) -> Option<Timestamp> {
+    ["/series/lastObservedTime", "/lastTimestamp", "/eventTime", "/metadata/creationTimestamp"]
+        .iter()
+        .find_map(|pointer| time(event.pointer(pointer)?))
+}
+
+/// The uid by which events name an object. The kubelet reports on a static pod, not on its mirror.
+pub fn event_uid(object: &Object) -> &str {
+    object.annotation("kubernetes.io/config.mirror").unwrap_or_else(|| object.uid())
+}

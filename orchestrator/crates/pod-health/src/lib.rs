@@ -1,0 +1,59 @@
+//! Why a pod is unwell. Pure.
+//!
+//! `rules` and `container` find the causes, from the pod and the [`Facts`] around it, and say how
+//! serious each is. The other modules put that diagnosis into words:
+//!
+//! | module | for | says |
+//! |---|---|---|
+//! | [`why`] | `orchestrator why` | every cause, each with a remedy |
+//! | [`summary`] | `orchestrator status` | the main cause in one line, if it needs attention |
+//! | [`card`] | the dashboard | the same in a sentence, with a hint and the log to read |
+
+pub mod card;
+mod container;
+mod facts;
+mod rules;
+pub mod summary;
+pub mod why;
+
+use api::Object;
+use jiff::Timestamp;
+use serde_json::Value;
+
+pub use self::facts::{Facts, Warnings, event_uid, last_seen};
+
+/// The most items that a sentence lists.
+const LISTED_MAX: usize = 5;
+
+/// `a, b, c, d, e and 7 more`.
+fn list(items: impl IntoIterator<Item = impl Into<String>>) -> String {
+    let items: Vec<String> = items.into_iter().map(Into::into).collect();
+    match items.len().saturating_sub(LISTED_MAX) {
+        0 => items.join(", "),
+        more => format!("{} and {more} more", items[..LISTED_MAX].join(", ")),
+    }
+}
+
+fn containers(pod: &Object) -> impl Iterator<Item = &Value> {
+    pod.items("/spec/initContainers").iter().chain(pod.items("/spec/containers"))
+}
+
+fn phase(pod: &Object) -> &str {
+    pod.text("/status/phase").unwrap_or("Pending")
+}
+
+fn field<'a>(object: &'a Object, pointer: &str) -> &'a str {
+    object.text(pointer).unwrap_or_default()
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+fn time(value: &Value) -> Option<Timestamp> {
+    api::time::parse(value.as_str()?)
+}
+
+fn items(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
