@@ -3,7 +3,9 @@
 import assert from "node:assert/strict";
 import test from "node:test";
 
+import { session } from "../../orchestrator/crates/dashboard/assets/core/api.js";
 import { explain } from "../../orchestrator/crates/dashboard/assets/overview/diagnose.js";
+import { PodFindings } from "../../orchestrator/crates/dashboard/assets/overview/pod-findings.js";
 import { Problems } from "../../orchestrator/crates/dashboard/assets/overview/problems.js";
 
 const NOW = Date.parse("2026-06-01T12:00:00Z");
@@ -18,23 +20,12 @@ function object(kind, name, status, metadata, spec = {}) {
   };
 }
 
-/** A pod whose one container has this status. */
-function pod(container, status, metadata) {
-  const conditions = [{ type: "Ready", status: container.ready ? "True" : "False" }];
-  const containerStatuses = [{ name: "app", image: "app:v2", restartCount: 0, ...container }];
-  const spec = { containers: [{ name: "app", resources: { limits: { memory: "64Mi" } } }] };
-  return object("Pod", "web", { phase: "Running", conditions, containerStatuses, ...status }, metadata, spec);
-}
+/** A pod for which the mock server finds `reason`. The real rules are tested in the crate pod-health. */
+const pod = (reason, metadata, phase = "Running") => object("Pod", "web", { phase, reason }, metadata);
 
-const waiting = (reason, message) => ({ state: { waiting: { reason, message } } });
-const exited = (exitCode, more) => ({
-  terminated: { exitCode, startedAt: ago(30), finishedAt: ago(10), ...more },
-});
-const looping = (exit) => ({ ...waiting("CrashLoopBackOff"), restartCount: 4, lastState: exit });
-const runningFor = (seconds) => ({ state: { running: { startedAt: ago(seconds) } } });
-const running = runningFor(2);
 const condition = (type, status, reason, message) => ({ conditions: [{ type, status, reason, message }] });
 const warning = (reason, message, count = 1) => ({
+  metadata: {},
   type: "Warning",
   reason,
   message,
@@ -53,18 +44,6 @@ function told(object, ...events) {
 
 test("what is healthy, done or on its way is no finding", () => {
   for (const fine of [
-    pod({ ...running, ready: true }),
-    pod({
-      ...runningFor(3500),
-      ready: true,
-      restartCount: 9,
-      lastState: exited(1, { finishedAt: ago(3600) }),
-    }),
-    pod(running),
-    pod(waiting("ContainerCreating"), { phase: "Pending" }),
-    pod({ state: exited(0) }, { phase: "Succeeded" }),
-    pod({ state: exited(137) }, {}, { deletionTimestamp: ago(1) }),
-    pod({}, condition("PodScheduled", "False", "SchedulingGated")),
     object(
       "PersistentVolumeClaim",
       "data",
@@ -77,62 +56,6 @@ test("what is healthy, done or on its way is no finding", () => {
   ]) {
     assert.equal(told(fine), null, JSON.stringify(fine));
   }
-  assert.equal(told(pod(running), warning("Unhealthy", "Readiness probe failed: refused", 2)), null);
-});
-
-test("a container that keeps ending is explained by how it ended", () => {
-  assert.equal(
-    told(pod(looping(exited(127)))),
-    "bad | CrashLoopBackOff | Container app exited with code 127 and has restarted 4 times. | Code 127 means that the command was not found in the image.",
-  );
-  assert.match(
-    told(pod(looping(exited(137, { reason: "OOMKilled" })))),
-    /^bad \| OOMKilled .* Its limit is 64Mi/,
-  );
-  assert.match(told(pod(looping(exited(0)))), /belongs in a Job/);
-  assert.match(
-    told(pod(looping(exited(128, { reason: "StartError", message: "no such file" })))),
-    /cannot be started.*no such file/,
-  );
-  const probe = warning("Unhealthy", "Liveness probe failed: status 500");
-  assert.match(told(pod(looping(exited(137))), probe), /fails its liveness probe .* status 500/);
-  assert.match(told(pod(looping(exited(1))), probe), /exited with code 1/);
-  assert.match(told(pod({ ...looping(exited(1)), ...running, ready: true })), /^bad \| CrashLoopBackOff/);
-  assert.match(told(pod({ ...looping(exited(1)), ...runningFor(120), ready: true })), /^warn \| Restarting/);
-});
-
-test("the log to read is that of the run that failed", () => {
-  assert.equal(explain(pod(looping(exited(1))), [], NOW).previous, true);
-  assert.equal(explain(pod({ state: exited(1) }), [], NOW).previous, false);
-});
-
-test("a pod that cannot start names the obstacle", () => {
-  const pull = warning("Failed", 'Failed to pull image "app:v2": manifest unknown');
-  assert.match(
-    told(pod(waiting("ImagePullBackOff", "Back-off")), pull),
-    /app:v2 cannot be pulled. \| manifest unknown/,
-  );
-  assert.match(
-    told(pod(waiting("CreateContainerConfigError", 'secret "a" not found'))),
-    /secret "a" not found/,
-  );
-  const creating = pod(waiting("ContainerCreating"), { phase: "Pending" });
-  assert.match(told(creating, warning("FailedMount", "no configmap")), /^bad \| FailedMount .* no configmap/);
-  const full = condition(
-    "PodScheduled",
-    "False",
-    "Unschedulable",
-    "1 Insufficient cpu. preemption: no victims",
-  );
-  assert.match(told(pod({}, full)), /^bad \| Unschedulable .* 1 Insufficient cpu.$/);
-  assert.match(
-    told(pod(running), warning("Unhealthy", "Readiness probe failed: 503", 3)),
-    /gets no traffic.*503/,
-  );
-  assert.match(
-    told(pod(running, {}, { deletionTimestamp: ago(300), finalizers: ["a.io/b"] })),
-    /waits for a.io\/b/,
-  );
 });
 
 test("nodes, roll-outs, jobs and claims are explained", () => {
@@ -154,10 +77,28 @@ test("nodes, roll-outs, jobs and claims are explained", () => {
   assert.match(told(claim, warning("ProvisioningFailed", 'class "fast" not found')), /no volume.*"fast"/);
 });
 
-function problemsOf(...objects) {
-  const problems = new Problems();
-  for (const it of objects) problems.setObject(it.metadata.uid, it, NOW);
-  return problems;
+/** Problems with a mock of the dashboard's server. `server.requests` has the number of pods in each. */
+function problemsOf(t, ...objects) {
+  const server = { now: NOW, requests: [], isAway: false };
+  t.mock.method(session, "key", () => null);
+  t.mock.method(globalThis, "fetch", async (_, { body }) => {
+    if (server.isAway) throw new Error("refused");
+    const { now, pods } = JSON.parse(body);
+    server.requests.push(pods.length);
+    const answers = pods.map(({ pod, events }) => {
+      const reason = pod.status.reason ?? events[0]?.reason ?? (now > NOW && "Pending");
+      return { finding: reason ? { tone: "bad", reason } : null, isSettled: !!reason };
+    });
+    return { ok: true, json: async () => answers };
+  });
+  const findings = new PodFindings(new AbortController().signal, () => server.now, t.mock.fn());
+  const problems = new Problems(findings);
+  for (const each of objects) problems.setObject(each.metadata.uid, each, NOW);
+  const list = async () => {
+    await findings.pending;
+    return problems.list([]);
+  };
+  return { problems, findings, server, list };
 }
 
 const ownedBy = (name, kind, owner) => ({
@@ -167,40 +108,58 @@ const ownedBy = (name, kind, owner) => ({
   ownerReferences: [{ kind, name: owner, uid: owner, controller: true }],
 });
 
-test("the pods of a workload are one problem, behind that of a node", () => {
-  const problems = problemsOf(
+test("the pods of a workload are one problem, behind that of a node", async (t) => {
+  const { list } = problemsOf(
+    t,
     object("Deployment", "web", condition("Progressing", "False", "ProgressDeadlineExceeded")),
-    pod(looping(exited(2)), {}, ownedBy("web-b", "ReplicaSet", "web-5d4f")),
-    pod(looping(exited(1)), {}, ownedBy("web-a", "ReplicaSet", "web-5d4f")),
-    pod({}, { phase: "Failed", reason: "Evicted" }, ownedBy("web-c", "ReplicaSet", "web-5d4f")),
+    pod("Error", ownedBy("web-b", "ReplicaSet", "web-5d4f")),
+    pod("Error", ownedBy("web-a", "ReplicaSet", "web-5d4f")),
+    pod("Evicted", ownedBy("web-c", "ReplicaSet", "web-5d4f"), "Failed"),
     object("Node", "n1", condition("Ready", "False")),
   );
-  const [node, web, ...rest] = problems.list([]);
+  const [node, web, ...rest] = await list();
   assert.deepEqual([node.subject.name, web.key, web.pods, rest], ["n1", "Deployment/shop/web", 2, []]);
   assert.deepEqual([web.source.metadata.name, web.consequence.why], ["web-a", "The roll-out is stuck."]);
 });
 
-test("an event or time alone makes and ends a problem", () => {
-  const problems = problemsOf(pod(waiting("ContainerCreating"), { phase: "Pending" }));
-  const reasons = () => problems.list([]).map((it) => it.finding.reason);
+test("an event or time alone makes and ends a problem", async (t) => {
+  const { problems, server, list } = problemsOf(t, pod());
+  const reasons = async () => (await list()).map((problem) => problem.finding.reason);
   problems.setEvent("e", { ...warning("FailedMount", "no secret"), involvedObject: { uid: "web" } }, NOW);
-  assert.deepEqual(reasons(), ["FailedMount"]);
+  assert.deepEqual(await reasons(), ["FailedMount"]);
   problems.setEvent("e", undefined, NOW);
-  assert.deepEqual(reasons(), []);
-  problems.review(NOW + 120_000);
-  assert.deepEqual(reasons(), ["Pending"]);
+  assert.deepEqual(await reasons(), []);
+  server.now += 120_000;
+  problems.review(server.now);
+  assert.deepEqual(await reasons(), ["Pending"]);
   problems.setObject("web", undefined, NOW);
-  assert.deepEqual(reasons(), []);
+  assert.deepEqual(await reasons(), []);
 });
 
-test("a failed run of a CronJob counts until a later one has ended", () => {
+test("a failed run of a CronJob counts until a later one has ended", (t) => {
   const run = (name, age, status) =>
     object("Job", name, status, { ...ownedBy(name, "CronJob", "nightly"), creationTimestamp: ago(age) });
   const failed = run("first", 200, condition("Failed", "True"));
-  const count = (...jobs) => problemsOf(...jobs).list(jobs).length;
+  const count = (...jobs) => problemsOf(t, ...jobs).problems.list(jobs).length;
   assert.equal(count(failed, run("second", 100, { active: 1 })), 1);
   assert.equal(
     count(failed, run("second", 100, { ...condition("Complete", "True"), completionTime: ago(1) })),
     0,
   );
+});
+
+test("pods are asked about in batches, again after a failure, and not without need", async (t) => {
+  const failing = Array.from({ length: 450 }, (_, number) => pod("Error", ownedBy(`p${number}`, "Job", "a")));
+  const ready = object("Pod", "well", { phase: "Running", ...condition("Ready", "True") });
+  const { problems, findings, server, list } = problemsOf(t, ready, ...failing);
+  server.isAway = true;
+  assert.deepEqual(await list(), []);
+  assert.ok(findings.error && findings.isBehind);
+  server.isAway = false;
+  for (let round = 0; round < 2; round++) {
+    problems.setObject("p0", failing[0], NOW);
+    problems.review(NOW);
+    assert.equal((await list())[0].pods, 450);
+  }
+  assert.deepEqual([server.requests, findings.error, findings.isBehind], [[200, 200, 50], null, false]);
 });

@@ -8,6 +8,7 @@
 
 mod assets;
 mod browser;
+mod diagnose;
 mod diff;
 mod guard;
 mod login;

@@ -8,6 +8,7 @@
 //! | `/-/socket` | the WebSocket of [`crate::socket`] |
 //! | `/-/yaml`, `/-/parse`, `/-/diff` | an object as YAML; the objects of a text; the difference of two texts |
 //! | `/-/why` | why a pod waits, as `orchestrator why` says it |
+//! | `/-/diagnose` | what is wrong with a page's pods, by [`crate::diagnose`] |
 //! | any other | a file of [`crate::assets`] |
 
 use std::sync::Arc;
@@ -32,7 +33,7 @@ use crate::assets::Assets;
 use crate::login::{Holder, Logins};
 use crate::peer::Peer;
 use crate::upstream::{Link, Upstream};
-use crate::{diff, guard, socket};
+use crate::{diagnose, diff, guard, socket};
 
 /// Two texts of the largest object.
 const BODY_BYTES_MAX: usize = 8 << 20;
@@ -182,6 +183,7 @@ impl User {
                 let why = link.unless_lost(explain_pod(&link.client, namespace, name)).await?;
                 json!({"waits": why.waits, "text": why.text})
             }
+            ("POST", "diagnose", _) => diagnose::pods(read_json(request, BODY_BYTES_MAX).await?)?,
             ("POST", "diff", _) => {
                 let texts = read_json(request, BODY_BYTES_MAX).await?;
                 let text = |name| texts[name].as_str().unwrap_or_default();

@@ -15,11 +15,17 @@ import { amountsOf, sum } from "./usage.js";
 export function trimPod(pod) {
   /** @param {any} container */
   const trim = ({ name, resources, restartPolicy }) => ({ name, resources, restartPolicy });
-  const { nodeName, containers = [], initContainers = [] } = pod.spec ?? {};
+  const { nodeName, restartPolicy, readinessGates, containers = [], initContainers = [] } = pod.spec ?? {};
   return {
     kind: "Pod",
     metadata: essentials(pod.metadata),
-    spec: { nodeName, containers: containers.map(trim), initContainers: initContainers.map(trim) },
+    spec: {
+      nodeName,
+      restartPolicy,
+      readinessGates,
+      containers: containers.map(trim),
+      initContainers: initContainers.map(trim),
+    },
     status: pod.status,
     summary: { status: podStatus(pod), requests: requestsOf(pod) },
   };

@@ -7,8 +7,10 @@ import { icon } from "../core/icons.js";
 import { apiPath, withQuery } from "../core/paths.js";
 import { objectHref } from "../core/router.js";
 import { conditionOf } from "../core/status.js";
+import { every } from "../core/timers.js";
 import { ansiPieces, drawPieces } from "../logs/text.js";
 import { explain } from "../overview/diagnose.js";
+import { PodFindings } from "../overview/pod-findings.js";
 import { WORKLOADS, statusesOf } from "./kinds.js";
 import { link } from "./parts.js";
 
@@ -17,30 +19,49 @@ import { link } from "./parts.js";
 /** @import { Known } from "./subject.js" */
 
 const TAIL_LINES = 6;
+const REVIEW_MS = 5000;
 
 export class Diagnosis {
   /** The last lines that were read, and the run of a container that was last asked for. */
   #output = { of: "", run: "", text: "" };
   #subject;
   #onChange;
+  #podFindings;
 
   /** @param {Known} subject @param {() => void} onChange */
   constructor(subject, onChange) {
     this.#subject = subject;
     this.#onChange = onChange;
+    this.#podFindings = new PodFindings(subject.view.signal, () => this.#now(), onChange);
+    void every(REVIEW_MS, subject.view.signal, () => this.#podFindings.review());
+  }
+
+  #now() {
+    const { view, deletedAt } = this.#subject;
+    return Date.parse(view.at ?? deletedAt ?? "") || Date.now();
+  }
+
+  /** Asks about these pods, and forgets all others. @param {KubeObject[]} pods @param {KubeObject[]} events */
+  #follow(pods, events) {
+    const uids = new Set(pods.map((pod) => pod.metadata.uid));
+    for (const uid of this.#podFindings.uids()) if (!uids.has(uid)) this.#podFindings.delete(uid);
+    for (const pod of pods) this.#podFindings.set(pod, events);
   }
 
   /** @param {KubeObject[]} pods those of the object, the most urgent first @param {KubeObject[]} events the object's own */
   draw(pods, events) {
-    const { object, view, isMissing, deletedAt } = this.#subject;
-    const now = Date.parse(view.at ?? deletedAt ?? "") || Date.now();
+    const { object, view, isMissing } = this.#subject;
     const isWorkload = WORKLOADS.includes(view.resource.id) && !isMissing && !object.status?.completionTime;
     // A controller replaces a pod that has ended, except for a job's.
     const counts = (/** @type {KubeObject} */ pod) =>
       pod.status?.phase !== "Failed" || view.resource.id === "jobs.batch";
-    const pod = isWorkload ? pods.filter(counts).find((it) => explain(it, [], now)) : undefined;
+    const members = isWorkload ? pods.filter(counts) : [];
+    if (view.resource.id === "pods") this.#follow([object], events);
+    else this.#follow(members, []);
+    const pod = members.find((member) => this.#podFindings.get(member.metadata.uid));
     const source = pod ?? object;
-    const finding = explain(source, pod ? [] : events, now) ?? unready(source);
+    const finding =
+      this.#podFindings.get(source.metadata.uid) ?? explain(object, events, this.#now()) ?? unready(object);
     if (!finding) return null;
     const { tone, why, message, hint, container } = finding;
     const output = container ? this.#lastLines(source, finding) : "";

@@ -2,6 +2,7 @@
 
 import { button } from "../components/button.js";
 import { errorState, loadingState, notice } from "../components/states.js";
+import { messageOf } from "../core/api.js";
 import { builtIn } from "../core/discovery.js";
 import { fill, h, patch } from "../core/dom.js";
 import { count, counted, pluralKind } from "../core/format.js";
@@ -13,6 +14,7 @@ import { every, oncePerFrame } from "../core/timers.js";
 import { MAX_MEASURED_PODS, pollUsage } from "../core/usage.js";
 import { capacityCard, card, podsCard, problemRow, trimEvent, warningsCard, workloadsCard } from "./cards.js";
 import { Excerpts } from "./excerpts.js";
+import { PodFindings } from "./pod-findings.js";
 import { Problems } from "./problems.js";
 
 /** @import { KubeObject } from "../core/paths.js" */
@@ -44,12 +46,15 @@ function trim(object) {
 class Overview {
   #main = h("div", "stack");
   #side = h("div", "stack");
-  #problems = new Problems();
   /** By the ID of their resource. @type {Record<string, LiveList>} */
   #lists = {};
   /** @type {Map<string, Amounts> | null} */
   #usage = null;
   #isMeasured = false;
+  /** All objects have been listed and examined once. */
+  #isExamined = false;
+  #podFindings;
+  #problems;
   #view;
   #shown;
   #events;
@@ -61,6 +66,8 @@ class Overview {
     this.#view = view;
     this.#shown = Math.min(Number(view.query.get("problems")) || PROBLEMS_AT_ONCE, MAX_PROBLEMS);
     this.#redraw = oncePerFrame(view.signal, () => this.#draw());
+    this.#podFindings = new PodFindings(view.signal, () => this.#now(), this.#redraw);
+    this.#problems = new Problems(this.#podFindings);
     this.#excerpts = new Excerpts(view, this.#redraw);
     for (const id of EXAMINED) {
       this.#lists[id] = new LiveList({ ...view, resource: builtIn(id), trim }, (changed) => {
@@ -103,10 +110,12 @@ class Overview {
     const hasWorkloads = workloads.length > 0 || WORKLOADS.every((id) => this.#lists[id].state === "ready");
     const hasPods = pods.state === "ready" || pods.items.size > 0;
     const visibleNodes = nodes.state === "failed" ? null : [...nodes.items.values()];
+    const { error } = this.#podFindings;
     patch(
       this.#main,
       this.#problemsCard(problems),
       this.#gaps(),
+      !!error && notice("neutral", `Some pods are not checked: ${messageOf(error)}`),
       hasWorkloads && workloadsCard(workloads, problems, this.#view),
     );
     patch(
@@ -135,9 +144,11 @@ class Overview {
   #problemsCard(problems) {
     const shown = problems.slice(0, this.#shown);
     this.#excerpts.keep(shown);
+    const isLoading = Object.values(this.#lists).some((list) => list.state === "loading");
+    this.#isExamined = !isLoading && (this.#isExamined || !this.#podFindings.isBehind);
     if (problems.length === 0) {
-      const isLoading = Object.values(this.#lists).some((list) => list.state === "loading");
-      return isLoading ? h("div", "card", loadingState()) : this.#allIsWell();
+      if (this.#podFindings.error) return null;
+      return this.#isExamined ? this.#allIsWell() : h("div", "card", loadingState());
     }
     const showMore = () => {
       this.#shown = Math.min(this.#shown + 3 * PROBLEMS_AT_ONCE, MAX_PROBLEMS);

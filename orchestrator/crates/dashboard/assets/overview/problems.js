@@ -10,6 +10,7 @@ import { explain } from "./diagnose.js";
 
 /** @import { KubeObject } from "../core/paths.js" */
 /** @import { Finding } from "./diagnose.js" */
+/** @import { PodFindings } from "./pod-findings.js" */
 
 /** @typedef {{apiVersion: string, kind: string, namespace?: string, name: string}} Subject */
 
@@ -39,10 +40,16 @@ export class Problems {
   #objects = new Map();
   /** @type {Map<string, Map<string, KubeObject>>} */
   #eventsAbout = new Map();
-  /** @type {Map<string, {key: string, subject: Subject, finding: Finding, source: KubeObject}>} */
+  /** @type {Map<string, Finding>} */
   #findings = new Map();
   /** The UID of the object that each event is about. @type {Map<string, string>} */
   #involved = new Map();
+  #pods;
+
+  /** @param {PodFindings} pods holds the findings of pods */
+  constructor(pods) {
+    this.#pods = pods;
+  }
 
   /** @param {string} uid @param {KubeObject | undefined} object undefined if deleted @param {number} now */
   setObject(uid, object, now) {
@@ -68,16 +75,19 @@ export class Problems {
 
   /** @param {number} now */
   review(now) {
-    for (const uid of this.#objects.keys()) this.#examine(uid, now);
+    this.#pods.review();
+    for (const [uid, { kind }] of this.#objects) if (kind !== "Pod") this.#examine(uid, now);
   }
 
   /** @param {string} uid @param {number} now */
   #examine(uid, now) {
     const source = this.#objects.get(uid);
-    const finding = source && explain(source, [...(this.#eventsAbout.get(uid)?.values() ?? [])], now);
-    if (!finding) return void this.#findings.delete(uid);
-    const subject = subjectOf(source);
-    this.#findings.set(uid, { key: keyOf(subject), subject, finding, source });
+    const events = [...(this.#eventsAbout.get(uid)?.values() ?? [])];
+    if (source?.kind === "Pod") return this.#pods.set(source, events);
+    if (!source) this.#pods.delete(uid);
+    const finding = source && explain(source, events, now);
+    if (finding) this.#findings.set(uid, finding);
+    else this.#findings.delete(uid);
   }
 
   /**
@@ -91,16 +101,20 @@ export class Problems {
     const problems = new Map();
     /** @type {Map<string, Finding>} */
     const ofWorkloads = new Map();
-    for (const entry of this.#findings.values()) {
-      const { key, subject, finding, source } = entry;
+    for (const uid of [...this.#findings.keys(), ...this.#pods.uids()]) {
+      const finding = this.#findings.get(uid) ?? this.#pods.get(uid);
+      const source = this.#objects.get(uid);
+      if (!finding || !source) continue;
+      const subject = subjectOf(source);
+      const key = keyOf(subject);
       // A controller replaces a pod that has ended, such as an evicted one.
       const isReplaced = hasEnded(source) && subject.kind !== "Pod" && subject.kind !== "Job";
       if (isReplaced || settled.has(key)) continue;
-      const problem = problems.get(key) ?? { ...entry, pods: 0 };
+      const problem = problems.get(key) ?? { key, subject, finding, source, pods: 0 };
       problems.set(key, problem);
       if (source.kind === "Pod") problem.pods++;
       else ofWorkloads.set(key, finding);
-      if (tellsMore(entry, problem)) Object.assign(problem, { finding, source });
+      if (tellsMore({ finding, source }, problem)) Object.assign(problem, { finding, source });
     }
     for (const problem of problems.values()) {
       if (problem.pods > 0) problem.consequence = ofWorkloads.get(problem.key);
