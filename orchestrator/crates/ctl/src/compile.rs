@@ -43,7 +43,7 @@ impl Args {
         self.files.filenames.append(&mut self.paths);
         let objects = self.files.read(self.selector.as_deref()).await?.into_iter();
         let objects: Vec<Value> =
-            objects.map(|one| Ok(one?.object.into_value())).collect::<Result<_>>()?;
+            objects.map(|parsed| Ok(parsed?.object.into_value())).collect::<Result<_>>()?;
         print::data(&match self.output {
             Format::Yaml => Vec::from_iter(objects.iter().map(user_client::to_yaml)).join("---\n"),
             Format::Json => {

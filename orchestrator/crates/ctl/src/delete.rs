@@ -104,7 +104,8 @@ impl Args {
             print::data("No resources found\n")?;
         }
         self.warn_of_scope(&doomed);
-        let (mut terminating, mut code) = (Vec::new(), ExitCode::SUCCESS);
+        let mut terminating = Vec::new();
+        let mut code = ExitCode::SUCCESS;
         for one in doomed {
             match self.delete(&client, one, grace).await {
                 Ok(pending) => terminating.extend(pending),
@@ -166,7 +167,7 @@ impl Args {
                 Ok(Doomed { target, place: Some(declared.place), is_contained: false })
             };
             let objects = self.files.read(labels.as_deref()).await?;
-            return Ok(objects.into_iter().map(|one| one.and_then(doomed)).collect());
+            return Ok(objects.into_iter().map(|desired| desired.and_then(doomed)).collect());
         }
         let mut found = Vec::new();
         for target in self.selectors.resolve(&discovery, client.namespace(), &self.words)? {
@@ -187,13 +188,14 @@ impl Args {
         }
         Ok(found
             .into_iter()
-            .map(|one| one.map(|target| Doomed { target, place: None, is_contained: false }))
+            .map(|found| found.map(|target| Doomed { target, place: None, is_contained: false }))
             .collect())
     }
 
     fn warn_of_scope(&self, doomed: &[Result<Doomed>]) {
         let has_namespace = self.options.namespace.is_some() && !self.selectors.all_namespaces;
-        if has_namespace && doomed.iter().flatten().any(|one| !one.target.resource.namespaced) {
+        if has_namespace && doomed.iter().flatten().any(|object| !object.target.resource.namespaced)
+        {
             warn("deleting cluster-scoped resources, not scoped to the provided namespace");
         }
     }
@@ -237,15 +239,16 @@ impl Args {
         }
         let force = if grace == Some(0) { "force " } else { "" };
         let from = target.namespace.as_ref().map(|name| format!(" from {name} namespace"));
-        let (from, dry_run) = (from.unwrap_or_default(), self.dry_run.suffix());
+        let from = from.unwrap_or_default();
+        let dry_run = self.dry_run.suffix();
         format!("{kind} \"{name}\" {force}deleted{from}{dry_run}\n")
     }
 }
 
 fn mark_contained(doomed: &mut [Result<Doomed>]) {
     let [namespaces, definitions] = ["Namespace", "CustomResourceDefinition"].map(|kind| {
-        let of_kind = doomed.iter().flatten().filter(|one| one.target.resource.kind == kind);
-        BTreeSet::from_iter(of_kind.filter_map(|one| one.target.name.clone()))
+        let of_kind = doomed.iter().flatten().filter(|object| object.target.resource.kind == kind);
+        BTreeSet::from_iter(of_kind.filter_map(|object| object.target.name.clone()))
     });
     for one in doomed.iter_mut().flatten() {
         let Target { resource, namespace, .. } = &one.target;
@@ -260,7 +263,8 @@ async fn wait_for_all(
     deadline: Instant,
 ) -> Result<()> {
     for (target, uid) in objects {
-        let (plural, name) = (&target.resource.plural, target.name.as_deref().unwrap_or_default());
+        let plural = &target.resource.plural;
+        let name = target.name.as_deref().unwrap_or_default();
         let gone = tokio::time::timeout_at(deadline, wait_for(client, target, uid)).await;
         match gone.map_err(|_| anyhow!("timed out waiting for the condition on {plural}/{name}"))? {
             // The user may delete and not watch, or the whole resource has gone.

@@ -64,7 +64,8 @@ impl Args {
         let client = Client::connect(&self.options).await?;
         let discovery = Discovery::fetch(&client).await?;
         let writer = self.input.writer(&client, DryRun::Server, "");
-        let (mut texts, mut has_failed) = (Texts::new(), false);
+        let mut texts = Texts::new();
+        let mut has_failed = false;
         for object in objects {
             match self.compare(&writer, &discovery, object).await {
                 Ok((name, sides)) => drop(texts.insert(name, sides)),
@@ -95,7 +96,9 @@ impl Args {
         let (mut live, mut merged) = self.dry_run(writer, &desired).await?;
         warn_if_deleting(&merged);
         if !self.show_managed_fields {
-            live.iter_mut().chain([&mut merged]).for_each(|one| drop(one.remove(MANAGED_FIELDS)));
+            live.iter_mut()
+                .chain([&mut merged])
+                .for_each(|object| drop(object.remove(MANAGED_FIELDS)));
         }
         let name = file_name(&merged);
         let (mut live, mut merged) =

@@ -60,12 +60,14 @@ impl Files {
     pub(crate) async fn read(&self, selector: Option<&str>) -> Result<Vec<Result<FileObject>>> {
         let selector = LabelSelector::parse(selector.unwrap_or_default())
             .map_err(|status| anyhow!("{}", status.message))?;
-        let (sources, jsonnet) = (self.sources()?, self.jsonnet.options()?);
+        let sources = self.sources()?;
+        let jsonnet = self.jsonnet.options()?;
         let mut objects = Vec::new();
         for source in sources {
             let found = match source {
                 Source::File(path) if is_jsonnet(&path.to_string_lossy()) => {
-                    let (name, options) = (path.display().to_string(), jsonnet.clone());
+                    let name = path.display().to_string();
+                    let options = jsonnet.clone();
                     self.jsonnet.limits().run(move || evaluate(&path, &options)).context(name)?
                 }
                 source => source.read().await,
@@ -75,7 +77,9 @@ impl Files {
                 Err(error) => objects.push(Err(error)),
             }
         }
-        objects.retain(|one| one.as_ref().ok().is_none_or(|one| selector.matches(&one.object)));
+        objects.retain(|desired| {
+            desired.as_ref().ok().is_none_or(|desired| selector.matches(&desired.object))
+        });
         Ok(objects)
     }
 
@@ -116,7 +120,8 @@ impl FileObject {
         options: &Options,
     ) -> Result<Target> {
         let Self { place, object } = self;
-        let (name, own) = (object.name(), object.namespace().unwrap_or_default());
+        let name = object.name();
+        let own = object.namespace().unwrap_or_default();
         let (version, kind) = (object.api_version(), object.kind());
         let resource = discovery.of_kind(version, kind).with_context(|| {
             format!(

@@ -62,11 +62,16 @@ impl Selectors {
         }
         let resources = resources(discovery, types)?;
         if names.is_empty() {
-            return Ok(resources.into_iter().map(|one| self.list(one, namespace)).collect());
+            return Ok(resources
+                .into_iter()
+                .map(|resource| self.list(resource, namespace))
+                .collect());
         }
         ensure!(self.is_everything(), "name cannot be provided when a selector is specified");
         ensure!(resources.len() == 1 || types.contains(','), "you must specify only one resource");
-        let pairs = resources.into_iter().flat_map(|one| names.iter().map(move |name| (one, name)));
+        let pairs = resources
+            .into_iter()
+            .flat_map(|resource| names.iter().map(move |name| (resource, name)));
         pairs.map(|(resource, name)| self.named(resource, namespace, name)).collect()
     }
 

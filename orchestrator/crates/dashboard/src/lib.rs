@@ -130,7 +130,8 @@ async fn announce(server: &Server, address: SocketAddr, open: bool) -> Infallibl
     let url = |holder| {
         format!("http://{address}/#code={}", logins.new_code(holder, jiff::Timestamp::now()))
     };
-    let (first, minutes) = (url(Holder::Anybody), login::CODE_LIFE.as_mins());
+    let first = url(Holder::Anybody);
+    let minutes = login::CODE_LIFE.as_mins();
     print(&format!("  {first}\nThis address logs in once, within {minutes} minutes."));
     if !address.ip().is_loopback() {
         print("Warning: the connection is not encrypted; `ssh -L` is the safe way from elsewhere.");

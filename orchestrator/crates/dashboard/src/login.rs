@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -40,7 +40,8 @@ impl Default for Logins {
 
 impl Logins {
     pub(crate) fn new_code(&self, holder: Holder, now: Timestamp) -> String {
-        let (code, mut codes) = (secret(), self.codes());
+        let code = secret();
+        let mut codes = self.codes.lock();
         if codes.len() == CODES_MAX {
             codes.pop_front();
         }
@@ -55,7 +56,7 @@ impl Logins {
         now: Timestamp,
         is_our_user: impl Fn() -> bool,
     ) -> Option<&str> {
-        let mut codes = self.codes();
+        let mut codes = self.codes.lock();
         let index = codes.iter().position(|(known, holder, _)| {
             is_same(known, code) && (*holder == Holder::Anybody || is_our_user())
         })?;
@@ -64,10 +65,6 @@ impl Logins {
 
     pub(crate) fn is_key(&self, key: &str) -> bool {
         is_same(&self.key, key)
-    }
-
-    fn codes(&self) -> MutexGuard<'_, VecDeque<(String, Holder, Timestamp)>> {
-        self.codes.lock()
     }
 }
 
@@ -86,7 +83,8 @@ mod tests {
 
     #[test]
     fn a_code_works_once_and_not_for_long() {
-        let (logins, now) = (Logins::default(), Timestamp::UNIX_EPOCH);
+        let logins = Logins::default();
+        let now = Timestamp::UNIX_EPOCH;
         let [first, second] = [(); 2].map(|()| logins.new_code(Holder::Anybody, now));
         assert!(!logins.is_key(&first));
         assert!(logins.redeem(&first, now, || false).is_some_and(|key| logins.is_key(key)));

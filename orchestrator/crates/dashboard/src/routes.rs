@@ -116,7 +116,8 @@ impl Server {
             let message = "open the dashboard by its address or as localhost, or use --token-login";
             return Err(Status::forbidden_path(message).into());
         }
-        let (method, path) = (request.method().clone(), request.uri().path().to_owned());
+        let method = request.method().clone();
+        let path = request.uri().path().to_owned();
         let Some(route) = path.strip_prefix("/-/") else {
             let asset = self.assets.get(&path).filter(|_| method.is_safe());
             let (content, media) = asset.ok_or_else(Status::no_such_path)?;
@@ -165,7 +166,8 @@ impl User {
             ("GET", "socket", _) => return Ok(self.upgrade(request)?),
             ("GET", "context", _) => {
                 let client = self.link().client;
-                let (context, namespace) = (client.context(), client.namespace());
+                let context = client.context();
+                let namespace = client.namespace();
                 json!({"context": context, "namespace": namespace, "server": client.server()})
             }
             ("POST", "code", Some(logins)) => {
@@ -177,7 +179,8 @@ impl User {
             }
             ("POST", "parse", _) => parse(&read(request.into_body(), BODY_BYTES_MAX).await?)?,
             ("POST", "why", _) => {
-                let (pod, link) = (read_json(request, BODY_BYTES_MAX).await?, self.link());
+                let pod = read_json(request, BODY_BYTES_MAX).await?;
+                let link = self.link();
                 let [namespace, name] =
                     ["namespace", "name"].map(|part| pod[part].as_str().unwrap_or_default());
                 let why = link.unless_lost(explain_pod(&link.client, namespace, name)).await?;
@@ -255,7 +258,7 @@ fn parse(bytes: &[u8]) -> Result<Value, Status> {
         .map_err(|error| Status::bad_request(error.to_string()))?
         .map_err(|error| Status::bad_request(format!("line {}: {}", error.line, error.message)))?;
     Ok(
-        json!({"documents": Value::from_iter(objects.into_iter().map(|one| one.object.into_value()))}),
+        json!({"documents": Value::from_iter(objects.into_iter().map(|parsed| parsed.object.into_value()))}),
     )
 }
 

@@ -146,7 +146,8 @@ fn run(cells: &[&Cell]) -> Value {
     let text = String::from_iter(
         shown.map(|cell| if cell.has_contents() { cell.contents() } else { " " }),
     );
-    let (mut run, style) = (json!({"text": text, "cells": cells.len()}), Style::of(cells[0]));
+    let mut run = json!({"text": text, "cells": cells.len()});
+    let style = Style::of(cells[0]);
     for (name, color) in ["fg", "bg"].into_iter().zip(style.colors) {
         match color {
             Color::Default => {}

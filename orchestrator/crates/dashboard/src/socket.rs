@@ -127,7 +127,8 @@ fn receive(
 }
 
 fn open(request: Value, output: Output, user: &User) -> Channel {
-    let (link, cancel) = (user.link(), CancellationToken::new());
+    let link = user.link();
+    let cancel = CancellationToken::new();
     let (input, mut inputs) = mpsc::channel(INPUT_MAX);
     let channel = Channel { input, _cancel: cancel.clone().drop_guard() };
     user.tasks().spawn_transient(Box::pin(async move {
@@ -151,7 +152,9 @@ async fn stream(client: &Client, request: &Value, output: &Output) -> Result<(),
     let mut lines = client.lines(&path, request["accept"].as_str().unwrap_or(JSON)).await?;
     let mut due = Instant::now();
     while let Some(first) = lines.next().await? {
-        let (mut bytes, mut batch, mut failure) = (first.len(), vec![first], Ok(()));
+        let mut bytes = first.len();
+        let mut batch = vec![first];
+        let mut failure = Ok(());
         while bytes < BATCH_BYTES {
             match timeout_at(due, lines.next()).await {
                 Ok(Ok(Some(line))) => {

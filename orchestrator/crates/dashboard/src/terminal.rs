@@ -40,7 +40,8 @@ pub(crate) async fn run(
     let mut screen = Screen::new(Size::of(request));
     send(RESIZE, Size::of(request).to_json().as_bytes());
     let emulate = async {
-        let (mut due, mut has_changed) = (Instant::now(), true);
+        let mut due = Instant::now();
+        let mut has_changed = true;
         loop {
             tokio::select! {
                 biased;

@@ -62,7 +62,8 @@ impl Upstream {
     }
 
     pub(crate) async fn keep_connected(&self) -> Infallible {
-        let (mut masters, mut probes) = (Vec::new(), 0);
+        let mut masters = Vec::new();
+        let mut probes = 0;
         loop {
             let client = self.link().client;
             if probes % PROBES_PER_LIST == 0 && !self.anonymous {
@@ -121,7 +122,7 @@ async fn client(
         config.auth_info = kube::config::AuthInfo::default();
     }
     if let Some(master) = master {
-        // Credentials go only to a server that the cluster's own authority vouches for.
+        // Credentials go only to a server that the cluster's own CA vouches for.
         if config.accept_invalid_certs || config.root_cert.is_none() {
             return Err(Error::Other("the kubeconfig names no certificate authority".to_owned()));
         }

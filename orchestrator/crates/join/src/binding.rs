@@ -25,7 +25,7 @@ pub type IsDeclared<'a> = Box<dyn Fn(Cidr) -> bool + Send + Sync + 'a>;
 
 /// The IPv4 pod ranges that a Node declares.
 pub fn declared_ranges(node: &Object) -> impl Iterator<Item = Cidr> {
-    let declared = node.items("/spec/podCIDRs").iter().filter_map(|one| one.as_str());
+    let declared = node.items("/spec/podCIDRs").iter().filter_map(|range| range.as_str());
     declared.chain(node.text("/spec/podCIDR")).filter_map(Cidr::lenient)
 }
 
@@ -39,7 +39,7 @@ pub struct Binding {
     pub key: Fingerprint,
     /// The only key that authenticates as this node. A master issues its own, with another key.
     pub client_key: Fingerprint,
-    /// Its part of the pod range.
+    /// Its subnet of the pod range.
     pub pod_cidr: Cidr,
 }
 
@@ -107,7 +107,7 @@ pub async fn register_master(
     let cluster = settings.map_or(preferred, |settings| settings.cluster_cidr);
     if let Some((bound, _)) = Binding::read(registry.store(), name).await?
         && (bound.role, &bound.key, &bound.client_key) == (Role::Master, &key, &client_key)
-        && pod_ranges::is_part_of(bound.pod_cidr, cluster)
+        && pod_ranges::is_subnet_of(bound.pod_cidr, cluster)
     {
         return Ok(bound.pod_cidr);
     }
@@ -124,7 +124,7 @@ pub async fn register_master(
         client_key,
         cluster,
         preferred: Some(preferred),
-        is_declared: Box::new(|range| declared.iter().any(|one| one.overlaps(range))),
+        is_declared: Box::new(|range| declared.iter().any(|other| other.overlaps(range))),
     };
     let decide = |state: &State| state.master_range(name, &key, cluster, preferred);
     Ok(machine.bind(registry.store(), &decide).await?.pod_cidr)
@@ -164,7 +164,8 @@ impl Machine<'_> {
                 Decision::Range(range) => range,
                 Decision::FreeRange => self.free_range(store, &state).await?,
             };
-            let (key, client_key) = (self.key.clone(), self.client_key.clone());
+            let key = self.key.clone();
+            let client_key = self.client_key.clone();
             let binding = Binding { role: self.role, key, client_key, pod_cidr };
             match store.txn(state.transaction(self.name, &binding)?).await {
                 Ok(done) if done.succeeded => return Ok(binding),
@@ -248,7 +249,9 @@ impl State {
         if !self.has_range(binding.pod_cidr) {
             txn = txn.put(key::LAST_POD_RANGE, binding.pod_cidr.to_string());
         }
-        if let Some((former, _)) = self.master_with(&binding.key).filter(|it| it.0 != name) {
+        if let Some((former, _)) =
+            self.master_with(&binding.key).filter(|(former, _)| *former != name)
+        {
             txn = txn.delete(key::master_binding(former)).delete(key::master_version(former));
         }
         Ok(txn)
@@ -274,11 +277,11 @@ impl State {
             Some(Binding { role: Role::Node, .. }) => Err(Status::forbidden_path(format!(
                 "a node has joined under the name {name}; choose another with --node-name"
             ))),
-            Some(own) if pod_ranges::is_part_of(own.pod_cidr, cluster) => {
+            Some(own) if pod_ranges::is_subnet_of(own.pod_cidr, cluster) => {
                 Ok(Decision::Range(own.pod_cidr))
             }
             // Under an earlier release the Nodes of this machine's earlier names declare its range.
-            _ if self.is_first && pod_ranges::is_part_of(preferred, cluster) => {
+            _ if self.is_first && pod_ranges::is_subnet_of(preferred, cluster) => {
                 Ok(Decision::Range(preferred))
             }
             _ => Ok(Decision::FreeRange),
@@ -310,8 +313,9 @@ mod tests {
     }
 
     #[test]
-    fn a_master_keeps_its_range_while_that_is_part_of_the_cluster() {
-        let (cluster, first) = (range("10.244.0.0/16"), range("10.244.0.0/24"));
+    fn a_master_keeps_its_range_while_that_is_subnet_of_the_cluster() {
+        let cluster = range("10.244.0.0/16");
+        let first = range("10.244.0.0/24");
         let mut state = State { is_first: true, ..State::default() };
         assert_eq!(state.master_range("a", &key("a"), cluster, first), Ok(Decision::Range(first)));
 

@@ -35,7 +35,7 @@ const PKI: &str = "pki";
 /// What a joined node shows and trusts, in PEM.
 #[derive(Clone)]
 pub struct Credentials {
-    /// The cluster's authority.
+    /// The cluster's CA.
     pub ca: String,
     /// For the API.
     pub client_certificate: String,
@@ -98,9 +98,10 @@ impl Credentials {
     }
 }
 
-/// The key of the authority that a data directory belongs to, if it belongs to one.
+/// The key of the CA that a data directory belongs to, if it belongs to one.
 pub fn authority(data_dir: &Path) -> io::Result<Option<Fingerprint>> {
-    let is_node = Membership::read(data_dir)?.is_some_and(|it| it.role == Role::Node);
+    let is_node =
+        Membership::read(data_dir)?.is_some_and(|membership| membership.role == Role::Node);
     let path = data_dir.join(if is_node { MACHINE_FOLDER } else { PKI }).join(CA);
     let damaged = || base::file::damaged(&path, "it holds no certificate");
     match fs::read_to_string(&path) {
@@ -127,20 +128,24 @@ pub(crate) fn adopt_next_key(data_dir: &Path) -> io::Result<()> {
 
 pub(crate) fn write_certificates(data_dir: &Path, new: &NodeCertificates) -> io::Result<()> {
     for (name, text) in [(CA, &new.ca), (SERVING, &new.serving), (CLIENT, &new.client)] {
-        pki::write_atomic(&data_dir.join(MACHINE_FOLDER).join(name), text.as_bytes(), 0o600)?;
+        base::file::write_atomic(
+            &data_dir.join(MACHINE_FOLDER).join(name),
+            text.as_bytes(),
+            0o600,
+        )?;
     }
     Ok(())
 }
 
 /// Writes a master's keys aside: with some of them in `pki/` and no membership, a later start would
-/// found a second cluster under the same authority.
+/// found a second cluster under the same CA.
 pub(crate) fn stage_keys(data_dir: &Path, files: &BTreeMap<String, String>) -> io::Result<()> {
     let staged = data_dir.join(MACHINE_FOLDER).join(GRANTED);
     discard(&staged)?;
     fs::DirBuilder::new().mode(0o700).create(&staged)?;
     for name in pki::SHARED_FILES.into_iter().chain([ENCRYPTION_KEYS]) {
         match files.get(name) {
-            Some(text) => pki::write_atomic(&staged.join(name), text.as_bytes(), 0o600)?,
+            Some(text) => base::file::write_atomic(&staged.join(name), text.as_bytes(), 0o600)?,
             None if name == ENCRYPTION_KEYS => {}
             None => return Err(io::Error::other(format!("the master sent no {name}"))),
         }
@@ -151,7 +156,9 @@ pub(crate) fn stage_keys(data_dir: &Path, files: &BTreeMap<String, String>) -> i
 /// Moves a master's keys into `pki/` if its join got as far as the membership, and else removes them.
 pub fn finish_join(data_dir: &Path) -> io::Result<()> {
     let staged = data_dir.join(MACHINE_FOLDER).join(GRANTED);
-    if staged.exists() && Membership::read(data_dir)?.is_some_and(|it| it.role == Role::Master) {
+    if staged.exists()
+        && Membership::read(data_dir)?.is_some_and(|membership| membership.role == Role::Master)
+    {
         let pki = data_dir.join(PKI);
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&pki)?;
         for entry in fs::read_dir(&staged)? {

@@ -3,7 +3,7 @@
 //! ```text
 //! machine                                          master
 //!   makes its key
-//!   TLS: checks the authority by the token's pin ─▶ learns the key from the handshake
+//!   TLS: checks the CA by the token's pin ─▶ learns the key from the handshake
 //!   token, name, version ─────────────────────────▶ checks them, binds the name to the key and
 //!                                                   to a pod range, makes the Node
 //!   writes them, then the membership ◀──────────── certificates (a master: the cluster's keys)

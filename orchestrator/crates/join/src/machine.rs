@@ -27,7 +27,7 @@ pub enum Error {
     /// No master has answered.
     #[error("cannot reach {server}: {cause}")]
     Unreachable { server: String, cause: String },
-    /// The server has not shown the pinned authority. Nothing was sent to it.
+    /// The server has not shown the pinned CA. Nothing was sent to it.
     #[error(
         "{server} is not a master of this cluster: it has another certificate authority; check the \
          address and the token, and that no proxy between ends TLS"
@@ -102,7 +102,8 @@ pub async fn join(
 #[tasks::boxed]
 pub async fn renew(data_dir: &Path, name: &str, addresses: &[IpAddr]) -> Result<Membership, Error> {
     let membership = Membership::read(data_dir)?.ok_or_else(not_joined)?;
-    let (pin, key) = (&pin(data_dir)?, &credentials::open_key(data_dir)?);
+    let pin = &pin(data_dir)?;
+    let key = &credentials::open_key(data_dir)?;
     let mut servers = Vec::from_iter(membership.masters.iter().map(SocketAddr::to_string));
     servers.extend(membership.joined_at.clone().filter(|url| !servers.contains(url)));
     let mut attempts = FuturesUnordered::new();

@@ -45,7 +45,7 @@ pub struct Membership {
     pub joined_at: Option<String>,
     /// The API servers of the masters.
     pub masters: Vec<SocketAddr>,
-    /// Its part of the pod range.
+    /// Its subnet of the pod range.
     pub pod_cidr: Cidr,
     /// The cluster's settings.
     pub settings: Settings,
@@ -66,6 +66,6 @@ impl Membership {
     pub fn write(&self, data_dir: &Path) -> io::Result<()> {
         let mut text = serde_json::to_vec_pretty(self)?;
         text.push(b'\n');
-        pki::write_atomic(&data_dir.join(FILE), &text, 0o600)
+        base::file::write_atomic(&data_dir.join(FILE), &text, 0o600)
     }
 }

@@ -6,12 +6,12 @@ use api::Cidr;
 const PREFIX: u8 = 24;
 const SIZE: u64 = 1 << (32 - PREFIX);
 
-/// Whether `range` is a machine's part of `cluster`.
-pub(crate) fn is_part_of(range: Cidr, cluster: Cidr) -> bool {
+/// Whether `range` is a machine's subnet of `cluster`.
+pub(crate) fn is_subnet_of(range: Cidr, cluster: Cidr) -> bool {
     range.prefix_length() == PREFIX && cluster.contains(range.network())
 }
 
-/// The parts to try: `preferred`, then those after `last`. Parts are given in turn, as by
+/// The subnets to try: `preferred`, then those after `last`. Subnets are given in turn, as by
 /// upstream's allocator, because the pods of a deleted node may hold their addresses for a while.
 pub(crate) fn candidates(
     cluster: Cidr,
@@ -20,12 +20,12 @@ pub(crate) fn candidates(
 ) -> impl Iterator<Item = Cidr> {
     let count = cluster.size() / SIZE;
     let offset = |range: Cidr| u32::from(range.network()) - u32::from(cluster.network());
-    let last = last.filter(|last| is_part_of(*last, cluster));
+    let last = last.filter(|last| is_subnet_of(*last, cluster));
     let start = last.map_or(0, |last| u64::from(offset(last)) / SIZE + 1);
-    let part =
+    let subnet =
         move |nth: u64| format!("{}/{PREFIX}", cluster.nth(nth % count * SIZE)?).parse().ok();
-    let preferred = preferred.filter(|range| is_part_of(*range, cluster));
-    preferred.into_iter().chain((start..start + count).filter_map(part))
+    let preferred = preferred.filter(|range| is_subnet_of(*range, cluster));
+    preferred.into_iter().chain((start..start + count).filter_map(subnet))
 }
 
 #[cfg(test)]
@@ -34,7 +34,7 @@ mod tests {
 
     #[test]
     fn parts_are_given_in_turn_and_never_twice() {
-        let part = |third: u8| format!("10.244.{third}.0/24").parse::<Cidr>().expect("a range");
+        let subnet = |third: u8| format!("10.244.{third}.0/24").parse::<Cidr>().expect("a range");
         let cluster = "10.244.0.0/22".parse().expect("a range");
         for (taken, preferred, last, chosen) in [
             (&[][..], None, None, Some(0)),
@@ -45,10 +45,10 @@ mod tests {
             (&[0], Some(9), Some(9), Some(1)),
             (&[0, 1, 2, 3], Some(2), Some(3), None),
         ] {
-            let taken = Vec::from_iter(taken.iter().copied().map(part));
-            let found = candidates(cluster, preferred.map(part), last.map(part))
-                .find(|it| !taken.contains(it));
-            assert_eq!(found, chosen.map(part), "{taken:?} {preferred:?} {last:?}");
+            let taken = Vec::from_iter(taken.iter().copied().map(subnet));
+            let found = candidates(cluster, preferred.map(subnet), last.map(subnet))
+                .find(|range| !taken.contains(range));
+            assert_eq!(found, chosen.map(subnet), "{taken:?} {preferred:?} {last:?}");
         }
     }
 }

@@ -47,7 +47,7 @@ impl Registrar {
         })
     }
 
-    /// The authority of the serving certificates of joined nodes, in PEM.
+    /// The CA of the serving certificates of joined nodes, in PEM.
     pub fn kubelet_ca_pem(&self) -> &str {
         self.issuer.kubelet_ca_pem()
     }
@@ -100,7 +100,8 @@ impl Registrar {
         key: &PublicKey,
     ) -> Result<Grant, Status> {
         let bound = Binding::read(registry.store(), &request.name).await?.map(|(bound, _)| bound);
-        let bound = bound.filter(|it| it.role == Role::Node && it.key == key.fingerprint());
+        let bound =
+            bound.filter(|binding| binding.role == Role::Node && binding.key == key.fingerprint());
         let bound = bound.ok_or_else(|| {
             Status::expired(format!(
                 "this machine is no longer the node {}: its Node was deleted, or the cluster was \

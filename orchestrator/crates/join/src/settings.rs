@@ -47,7 +47,10 @@ impl Settings {
                 return Ok(after);
             }
             let txn = Txn::new()
-                .when_modified_at(key::SETTINGS, entry.as_ref().map_or(0, |it| it.mod_revision))
+                .when_modified_at(
+                    key::SETTINGS,
+                    entry.as_ref().map_or(0, |entry| entry.mod_revision),
+                )
                 .put(key::SETTINGS, after.encode_over(entry.as_ref()));
             if store.txn(txn).await?.succeeded {
                 return Ok(after);
@@ -64,7 +67,8 @@ impl Settings {
             if let Some(stored) = stored.filter(|stored| stored != self) {
                 return Ok(stored);
             }
-            let (key, start_revision) = (key::SETTINGS.into(), found.revision + 1);
+            let key = key::SETTINGS.into();
+            let start_revision = found.revision + 1;
             let from = WatchFrom { key, start_revision, ..WatchFrom::default() };
             store.watch(from).await?.recv().await.transpose()?;
         }

@@ -1,6 +1,6 @@
 //! The token with which a machine joins, `ROLE:PIN:ID.SECRET`, and the Secret that stands for it.
 //!
-//! `PIN` is the fingerprint of the authority's key, by which the machine knows its cluster.
+//! `PIN` is the fingerprint of the CA's key, by which the machine knows its cluster.
 //! `ID.SECRET` is a bootstrap token, by which the cluster knows the machine. Its Secret has a usage
 //! of our own and not `authentication`: the token opens the join path and no other.
 
@@ -28,7 +28,7 @@ const SECRET_LENGTH: usize = 16;
 pub struct Token {
     /// What the machine becomes.
     pub role: Role,
-    /// The key of the cluster's authority.
+    /// The key of the cluster's CA.
     pub pin: Fingerprint,
     /// What it shows to the master.
     pub bootstrap: BootstrapToken,
@@ -50,7 +50,7 @@ impl FromStr for Token {
                 return None;
             };
             Some(Self {
-                role: Role::ALL.into_iter().find(|one| one.to_string() == role)?,
+                role: Role::ALL.into_iter().find(|known| known.to_string() == role)?,
                 pin: pin.to_owned().try_into().ok()?,
                 bootstrap: BootstrapToken::parse(bootstrap)?,
             })
@@ -129,8 +129,9 @@ impl BootstrapToken {
     ) -> Result<(), String> {
         let id = &self.id;
         // By digest, so that the time taken tells nothing of the secret.
-        let is_same =
-            |it: &&Object| Sha256::digest(data(it, "token-secret")) == Sha256::digest(&self.secret);
+        let is_same = |stored: &&Object| {
+            Sha256::digest(data(stored, "token-secret")) == Sha256::digest(&self.secret)
+        };
         let why = match secret.filter(is_same).and_then(TokenInfo::of) {
             None => "is not known: it has expired, was revoked, or is mistyped".to_owned(),
             Some(TokenInfo { expires: Some(end), .. }) if end <= now => {

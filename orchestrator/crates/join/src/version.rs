@@ -190,7 +190,7 @@ mod tests {
     }
 
     fn cluster(format: u32, masters: &[Version]) -> Versions {
-        let masters = (0..).zip(masters).map(|(nth, one)| (format!("m{nth}"), one.clone()));
+        let masters = (0..).zip(masters).map(|(nth, version)| (format!("m{nth}"), version.clone()));
         Versions { masters: masters.collect(), format: Some(format), revision: 1 }
     }
 

@@ -74,7 +74,8 @@ type Refusal = (StatusCode, String);
 
 impl Node {
     async fn keep_tunnel(self: Arc<Self>, server: String) {
-        let (mut pause, mut last_failure) = (RETRY_MIN, String::new());
+        let mut pause = RETRY_MIN;
+        let mut last_failure = String::new();
         loop {
             let upgraded = timeout(CONNECT_TIMEOUT, Box::pin(self.upgrade(&server))).await;
             match upgraded.context("no answer").flatten() {
@@ -137,7 +138,8 @@ impl Node {
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW);
         let service = service_fn(move |request| {
-            let (node, executor) = (Arc::clone(&self), executor.clone());
+            let node = Arc::clone(&self);
+            let executor = executor.clone();
             async move { Ok::<_, Infallible>(node.answer(request, &executor).await) }
         });
         builder.serve_connection(connection, service).await

@@ -40,11 +40,12 @@ impl Targets {
 /// it declares do: any other may be a service of the machine.
 pub(super) fn has_port(pod: &Value, port: u16) -> bool {
     let containers = ["containers", "initContainers"].map(|which| list(&pod["spec"][which]));
-    let mut declared = containers.into_iter().flatten().flat_map(|one| list(&one["ports"]));
+    let mut declared =
+        containers.into_iter().flatten().flat_map(|container| list(&container["ports"]));
     let has_ended = matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
     !has_ended
         && (pod["spec"]["hostNetwork"] != true
-            || declared.any(|one| one["containerPort"] == port && one["protocol"] == "TCP"))
+            || declared.any(|entry| entry["containerPort"] == port && entry["protocol"] == "TCP"))
 }
 
 #[cfg(test)]

@@ -37,10 +37,13 @@ impl Discovery {
                 || name.eq_ignore_ascii_case(&resource.kind)
         };
         let short = |resource: &Resource| resource.short_names.iter().any(|short| short == name);
-        let first = |is: &dyn Fn(&Resource) -> bool| self.resources.iter().find(|one| is(one));
-        first(&|one| named(one) && exact(one))
-            .or_else(|| first(&|one| short(one) && exact(one)))
-            .or_else(|| first(&|one| (named(one) || short(one)) && abbreviated(one)))
+        let first =
+            |is: &dyn Fn(&Resource) -> bool| self.resources.iter().find(|resource| is(resource));
+        first(&|resource| named(resource) && exact(resource))
+            .or_else(|| first(&|resource| short(resource) && exact(resource)))
+            .or_else(|| {
+                first(&|resource| (named(resource) || short(resource)) && abbreviated(resource))
+            })
             .ok_or_else(|| {
                 let name = word.split('.').next().unwrap_or(word);
                 Error::Other(format!("the server doesn't have a resource type {name:?}"))
@@ -50,10 +53,14 @@ impl Discovery {
     /// The resources of a category such as `all`, each in its preferred version.
     pub fn category(&self, word: &str) -> Vec<&Resource> {
         let mut found: Vec<&Resource> = Vec::new();
-        for one in self.resources.iter().filter(|one| one.categories.iter().any(|c| c == word)) {
-            if !found.iter().any(|other| (&other.group, &other.plural) == (&one.group, &one.plural))
+        for resource in
+            self.resources.iter().filter(|resource| resource.categories.iter().any(|c| c == word))
+        {
+            if !found
+                .iter()
+                .any(|other| (&other.group, &other.plural) == (&resource.group, &resource.plural))
             {
-                found.push(one);
+                found.push(resource);
             }
         }
         found
@@ -61,7 +68,9 @@ impl Discovery {
 
     /// The resource of an object.
     pub fn of_kind(&self, api_version: &str, kind: &str) -> Option<&Resource> {
-        self.resources.iter().find(|one| one.kind == kind && one.api_version() == api_version)
+        self.resources
+            .iter()
+            .find(|resource| resource.kind == kind && resource.api_version() == api_version)
     }
 }
 
@@ -73,7 +82,8 @@ async fn below(client: &Client, root: &str) -> Result<Vec<Resource>, Error> {
     }
     // Servers before 1.30 have a document for each version. One whose server is down is left out.
     let of_groups = list(&document["groups"]).flat_map(|group| list(&group["versions"]));
-    let versions = list(&document["versions"]).chain(of_groups.map(|one| &one["groupVersion"]));
+    let versions =
+        list(&document["versions"]).chain(of_groups.map(|version| &version["groupVersion"]));
     let paths = Vec::from_iter(versions.map(|version| format!("{root}/{}", text(version))));
     let documents = join_all(Vec::from_iter(paths.iter().map(|path| client.get(path, JSON)))).await;
     Ok(documents.iter().flatten().flat_map(from_version).collect())
@@ -83,16 +93,18 @@ fn from_aggregated(document: &Value) -> Vec<Resource> {
     let mut resources = Vec::new();
     for group in list(&document["items"]) {
         for version in list(&group["versions"]) {
-            let served = list(&version["resources"]).filter(|one| one["responseKind"].is_object());
-            resources.extend(served.map(|one| Resource {
+            let served =
+                list(&version["resources"]).filter(|entry| entry["responseKind"].is_object());
+            resources.extend(served.map(|entry| Resource {
                 group: text(&group["metadata"]["name"]),
                 version: text(&version["version"]),
-                kind: text(&one["responseKind"]["kind"]),
-                plural: text(&one["resource"]),
-                singular: text(&one["singularResource"]),
-                namespaced: one["scope"] == "Namespaced",
-                subresources: list(&one["subresources"]).map(|s| text(&s["subresource"])).collect(),
-                ..common(one)
+                kind: text(&entry["responseKind"]["kind"]),
+                plural: text(&entry["resource"]),
+                singular: text(&entry["singularResource"]),
+                namespaced: entry["scope"] == "Namespaced",
+                subresources:
+                    list(&entry["subresources"]).map(|s| text(&s["subresource"])).collect(),
+                ..common(entry)
             }));
         }
     }
@@ -102,21 +114,21 @@ fn from_aggregated(document: &Value) -> Vec<Resource> {
 fn from_version(document: &Value) -> Vec<Resource> {
     let group_version = text(&document["groupVersion"]);
     let (group, version) = group_version.split_once('/').unwrap_or(("", &group_version));
-    let names = Vec::from_iter(list(&document["resources"]).map(|one| text(&one["name"])));
+    let names = Vec::from_iter(list(&document["resources"]).map(|entry| text(&entry["name"])));
     let subresources = |plural: &str| {
         let below = names.iter().filter_map(|name| name.strip_prefix(plural)?.strip_prefix('/'));
         below.map(str::to_owned).collect()
     };
     let served = list(&document["resources"]).zip(&names).filter(|(_, name)| !name.contains('/'));
-    let resource = |(one, name): (&Value, &String)| Resource {
+    let resource = |(entry, name): (&Value, &String)| Resource {
         group: group.to_owned(),
         version: version.to_owned(),
-        kind: text(&one["kind"]),
+        kind: text(&entry["kind"]),
         plural: name.clone(),
-        singular: text(&one["singularName"]),
-        namespaced: one["namespaced"] == true,
+        singular: text(&entry["singularName"]),
+        namespaced: entry["namespaced"] == true,
         subresources: subresources(name),
-        ..common(one)
+        ..common(entry)
     };
     served.map(resource).collect()
 }

@@ -45,6 +45,21 @@ impl Error {
         status["reason"].as_str().unwrap_or_default()
     }
 
+    /// Whether the server gives a cause with this reason, such as `FieldManagerConflict`.
+    pub fn has_cause(&self, reason: &str) -> bool {
+        let Self::Status(status) = self else { return false };
+        let mut causes = status["details"]["causes"].as_array().into_iter().flatten();
+        causes.any(|cause| cause["reason"] == reason)
+    }
+
+    /// Whether the authorizer has refused a plain path: the details name no resource. A proxy's
+    /// refusal has no details.
+    pub fn is_forbidden_path(&self) -> bool {
+        let Self::Status(status) = self else { return false };
+        let details = status["details"].as_object();
+        self.code() == Some(403) && details.is_some_and(|details| !details.contains_key("kind"))
+    }
+
     /// The message, without the reason.
     pub fn message(&self) -> String {
         let Self::Status(status) = self else { return self.to_string() };
@@ -82,7 +97,8 @@ fn status_object(code: u16, reason: &str, message: &str) -> Value {
 
 fn as_kubectl(status: &Value) -> String {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let (message, details) = (text(&status["message"]), &status["details"]);
+    let message = text(&status["message"]);
+    let details = &status["details"];
     let cause = |cause: &Value| format!("{}: {}", text(&cause["field"]), text(&cause["message"]));
     let mut causes = Vec::from_iter(details["causes"].as_array().into_iter().flatten().map(cause));
     causes.dedup();
@@ -104,6 +120,15 @@ mod tests {
 
     fn printed(code: u16, body: &str) -> String {
         Error::of_response(code.try_into().unwrap(), body.as_bytes()).to_string()
+    }
+
+    #[test]
+    fn a_forbidden_path_differs_from_a_forbidden_resource() {
+        let refusal = |body: &str| Error::of_response(http::StatusCode::FORBIDDEN, body.as_bytes());
+        let denied = |resource| api::Status::denied("no", "", resource, "").to_value().to_string();
+        assert!(refusal(&denied("")).is_forbidden_path());
+        assert!(!refusal(&denied("pods")).is_forbidden_path());
+        assert!(!refusal("a proxy's page").is_forbidden_path());
     }
 
     #[test]

@@ -114,7 +114,8 @@ impl Reader<'_> {
     }
 
     async fn list(&mut self, what: &str, path: &str, selector: &str) -> Option<Vec<Object>> {
-        let (mut all, mut token) = (Vec::new(), String::new());
+        let mut all = Vec::new();
+        let mut token = String::new();
         loop {
             let query = [("fieldSelector", selector), ("limit", PAGE), ("continue", &token)];
             let mut page = self.get(what, &with_query(path, &query)).await.ok()?;

@@ -141,7 +141,9 @@ impl Writer {
         let words = Vec::from_iter(text.split(' '));
         self.push(words[0]);
         for (index, pair) in words.windows(2).enumerate() {
-            let (before, word, is_last) = (pair[0], pair[1], index + 2 == words.len());
+            let before = pair[0];
+            let word = pair[1];
+            let is_last = index + 2 == words.len();
             // A folded line loses its leading blanks, unless a backslash protects them.
             let may_fold = !before.is_empty() && (!word.is_empty() || quote == "\"" && !is_last);
             match indent.filter(|_| may_fold && self.column > WIDTH) {

@@ -97,7 +97,8 @@ impl Args {
         let writer = self.input.writer(&client, self.dry_run, validation);
         let mut resources =
             Resources { discovery: Discovery::fetch(&client).await?, expected: Vec::new() };
-        let (mut applied, mut code) = (Vec::new(), ExitCode::SUCCESS);
+        let mut applied = Vec::new();
+        let mut code = ExitCode::SUCCESS;
         for object in objects {
             match self.apply(&writer, &mut resources, object).await {
                 Ok((object, outcome)) => {
@@ -179,8 +180,10 @@ impl Resources {
         if object.kind() == "CustomResourceDefinition" {
             let spec = &object.as_value()["spec"];
             let (group, kind) = (print::text(&spec["group"]), print::text(&spec["names"]["kind"]));
-            let served = print::items(&spec["versions"]).iter().filter(|one| one["served"] == true);
-            let versions = served.map(|one| format!("{group}/{}", print::text(&one["name"])));
+            let served =
+                print::items(&spec["versions"]).iter().filter(|version| version["served"] == true);
+            let versions =
+                served.map(|version| format!("{group}/{}", print::text(&version["name"])));
             self.expected.extend(versions.map(|version| (version, kind.to_owned())));
         }
     }
@@ -188,7 +191,7 @@ impl Resources {
     /// Waits until the kind of `object` is served, if it has just been defined.
     async fn wait_for(&mut self, client: &Client, object: &Object) -> Result<()> {
         let wanted = (object.api_version().to_owned(), object.kind().to_owned());
-        let Some(index) = self.expected.iter().position(|one| *one == wanted) else {
+        let Some(index) = self.expected.iter().position(|expected| *expected == wanted) else {
             return Ok(());
         };
         self.expected.swap_remove(index);

@@ -62,7 +62,7 @@ impl Rule<'_> {
 
     fn has(self, strategy: &str) -> bool {
         let all = self.field.and_then(|field| field.patch_strategy.as_deref());
-        all.is_some_and(|all| all.split(',').any(|one| one == strategy))
+        all.is_some_and(|all| all.split(',').any(|listed| listed == strategy))
     }
 }
 
@@ -180,9 +180,10 @@ mod tests {
     /// The `spec` of a pod after the patch, and whether there was one.
     fn applied(original: Value, modified: Value, current: Value) -> (Value, bool) {
         let [original, modified, current] =
-            [original, modified, current].map(|it| json!({"spec": it}));
+            [original, modified, current].map(|spec| json!({"spec": spec}));
         let patch = patch(Some(POD), &original, &modified, &current);
-        let (live, changes) = (Object::from_value(current).expect("an object"), patch != json!({}));
+        let live = Object::from_value(current).expect("an object");
+        let changes = patch != json!({});
         let patched = api::patch::apply(POD, &live, &Patch::Strategic(patch)).expect("a patch");
         (patched.as_value()["spec"].clone(), changes)
     }

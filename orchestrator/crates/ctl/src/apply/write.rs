@@ -128,7 +128,8 @@ impl Desired {
     /// The name of its kind's schema. A custom resource has none.
     fn definition(&self) -> Option<&'static str> {
         let own = (self.object.api_version(), self.object.kind());
-        let kind = api::kinds::built_in().find(|it| it.kind == own.1 && it.api_version() == own.0);
+        let kind =
+            api::kinds::built_in().find(|kind| kind.kind == own.1 && kind.api_version() == own.0);
         kind.map(|kind| kind.definition.as_str())
     }
 }
@@ -139,7 +140,8 @@ impl Writer<'_> {
         &self,
         desired: &Desired,
     ) -> Result<(Object, &'static str)> {
-        let (modified, mut retries) = (desired.annotated(), 0);
+        let modified = desired.annotated();
+        let mut retries = 0;
         loop {
             let Some(live) = self.get(desired).await? else {
                 return Ok((self.create(desired, modified).await?, "created"));
@@ -170,16 +172,12 @@ impl Writer<'_> {
             with_query(&self.query(&desired.target.path(), self.manager), &[("force", force)]);
         let applied = self.client.patch(&path, APPLY_PATCH, desired.object.as_value()).await;
         match applied {
-            Err(error)
-                if error.code() == Some(409) && error.message().starts_with("Apply failed") =>
-            {
-                Err(anyhow::anyhow!(
-                    "{}: {}\nOther managers own these fields. Take them over with --force-conflicts, \
+            Err(error) if error.has_cause("FieldManagerConflict") => Err(anyhow::anyhow!(
+                "{}: {}\nOther managers own these fields. Take them over with --force-conflicts, \
                      remove them from the file, or share them by giving them their present values.",
-                    desired.place,
-                    error.message()
-                ))
-            }
+                desired.place,
+                error.message()
+            )),
             Err(error) => Err(refused("applying", &desired.place, error).into()),
             Ok(applied) => Ok(object_of(applied)?),
         }

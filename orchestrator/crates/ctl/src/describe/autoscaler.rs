@@ -64,7 +64,8 @@ fn metric(page: &Page, wanted: &Value, measured: &Value) -> String {
             "{averageUtilization}%",
         ),
     };
-    let (title, goal) = (page.text(&wanted[field], title), page.text(target, goal));
+    let title = page.text(&wanted[field], title);
+    let goal = page.text(target, goal);
     let current = page.text(&measured[field]["current"], current);
     format!("  {title}{note}:\t{} / {goal}", or(&current, "<unknown>"))
 }

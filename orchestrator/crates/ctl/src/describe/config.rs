@@ -41,7 +41,8 @@ pub(super) fn quota(page: &mut Page, quota: &Value) {
     scopes(page, quota, "Scopes", " *");
     page.line("Resource\tUsed\tHard\n--------\t----\t----");
     for (name, hard) in entries(&quota["status"]["hard"]) {
-        let (hard, used) = (text(hard), &quota["status"]["used"][name]);
+        let hard = text(hard);
+        let used = &quota["status"]["used"][name];
         let format = if hard.ends_with('i') { Format::Binary } else { Format::Decimal };
         let used = Quantity::from_json(used).unwrap_or_default().to_text(format);
         page.line(&format!("{name}\t{used}\t{hard}"));

@@ -91,7 +91,7 @@ fn probe(page: &mut Page, title: &str, probe: &Value) {
         return;
     }
     let http = probe.get("httpGet").map(|get| format!("http-get {}", url(get)));
-    let handler = http.or_else(|| HANDLERS.iter().find_map(|one| page.fill(probe, one)));
+    let handler = http.or_else(|| HANDLERS.iter().find_map(|template| page.fill(probe, template)));
     let handler = handler.as_deref().unwrap_or("unknown");
     page.line(&format!("    {title}:\t{handler} {}", page.text(probe, TIMING)));
 }
@@ -114,7 +114,8 @@ fn environment(page: &mut Page, container: &Value, metadata: &Value) {
             Some(secret) => ("Secret", secret),
             None => ("ConfigMap", &from["configMapRef"]),
         };
-        let (name, prefix) = (text(&source["name"]), page.text(from, " with prefix '{prefix?}'"));
+        let name = text(&source["name"]);
+        let prefix = page.text(from, " with prefix '{prefix?}'");
         page.line(&format!(
             "      {name}\t{kind}{prefix}\tOptional: {}",
             source["optional"] == true

@@ -10,7 +10,8 @@ use crate::print::text;
 
 /// The events about an object. A user who may not read events still gets the rest.
 pub(super) async fn of(object: &Value, reader: &Reader) -> Vec<Value> {
-    let (kind, metadata) = (text(&object["kind"]), &object["metadata"]);
+    let kind = text(&object["kind"]);
+    let metadata = &object["metadata"];
     let (name, namespace) = (text(&metadata["name"]), text(&metadata["namespace"]));
     let mirrored = metadata["annotations"]["kubernetes.io/config.mirror"].as_str();
     // Kubelets use the name of their node as its UID, and report on a static pod, not its mirror.

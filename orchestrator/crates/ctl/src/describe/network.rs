@@ -32,7 +32,8 @@ pub(super) async fn service(page: &mut Page, service: &Value, reader: &Reader) {
             "External Name:\t{externalName?}",
         ],
     );
-    let address = |one: &Value| format!("{}{}", address(one), page.text(one, " ({ipMode?})"));
+    let address =
+        |ingress: &Value| format!("{}{}", address(ingress), page.text(ingress, " ({ipMode?})"));
     let addresses =
         Vec::from_iter(items(&service["status"]["loadBalancer"]["ingress"]).iter().map(address));
     if !addresses.is_empty() {
@@ -69,7 +70,8 @@ pub(super) fn endpoints(page: &mut Page, endpoints: &Value) {
         for (title, field) in
             [("Addresses", "addresses"), ("NotReadyAddresses", "notReadyAddresses")]
         {
-            let ips = Vec::from_iter(items(&subset[field]).iter().map(|one| text(&one["ip"])));
+            let ips =
+                Vec::from_iter(items(&subset[field]).iter().map(|address| text(&address["ip"])));
             page.line(&format!("  {title}:\t{}", or(&ips.join(","), "<none>")));
         }
         let heading = ["  Ports:", "    Name\tPort\tProtocol", "    ----\t----\t--------"];
@@ -80,7 +82,8 @@ pub(super) fn endpoints(page: &mut Page, endpoints: &Value) {
 
 pub(super) fn endpoint_slice(page: &mut Page, slice: &Value) {
     page.lines(slice, &[NAME, NAMESPACE, LABELS, ANNOTATIONS, "AddressType:\t{addressType}"]);
-    let (ports, endpoints) = (items(&slice["ports"]), items(&slice["endpoints"]));
+    let ports = items(&slice["ports"]);
+    let endpoints = items(&slice["endpoints"]);
     let heading = "Ports:\n  Name\tPort\tProtocol\n  ----\t----\t--------";
     page.line(if ports.is_empty() { "Ports: <unset>" } else { heading });
     page.each(ports, &["  {name|<unset>}\t{port|<unset>}\t{protocol}"]);
@@ -188,7 +191,8 @@ pub(super) fn policy(page: &mut Page, policy: &Value) {
 }
 
 fn policy_rule(page: &mut Page, rule: &Value, title: &str, far_end: &str) {
-    let (ports, peers) = (items(&rule["ports"]), items(&rule[title.to_lowercase()]));
+    let ports = items(&rule["ports"]);
+    let peers = items(&rule[title.to_lowercase()]);
     if ports.is_empty() {
         page.line("    To Port: <any> (traffic allowed to all ports)");
     }
@@ -229,7 +233,8 @@ async fn service_endpoints(
     backend: &Value,
     reader: &Reader,
 ) -> Result<String, Error> {
-    let (name, wanted) = (text(&backend["name"]), &backend["port"]);
+    let name = text(&backend["name"]);
+    let wanted = &backend["port"];
     let slices = slices(ingress, name, reader).await?;
     let service =
         reader.object(&beside(ingress, "/api/v1", &format!("services/{}", escape(name)))).await?;
@@ -254,8 +259,9 @@ fn ready_endpoints(slices: &[Value], port_name: &str) -> String {
     }
     let mut all = Vec::new();
     for slice in slices {
-        let ready =
-            items(&slice["endpoints"]).iter().filter(|one| one["conditions"]["ready"] != false);
+        let ready = items(&slice["endpoints"])
+            .iter()
+            .filter(|endpoint| endpoint["conditions"]["ready"] != false);
         let addresses = ready.map(|endpoint| text(&endpoint["addresses"][0]));
         let ports = items(&slice["ports"]);
         match ports.iter().find(|port| text(&port["name"]) == port_name) {

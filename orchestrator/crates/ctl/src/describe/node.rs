@@ -37,7 +37,8 @@ const POOLS_MAX: usize = 10;
 struct Amounts(BTreeMap<String, (Quantity, Format)>);
 
 pub(super) async fn node(page: &mut Page, node: &Value, reader: &Reader) -> Result<(), Error> {
-    let (name, status) = (text(&node["metadata"]["name"]), &node["status"]);
+    let name = text(&node["metadata"]["name"]);
+    let status = &node["status"];
     let here = format!("spec.nodeName={name}");
     let running = format!("{here},status.phase!=Succeeded,status.phase!=Failed");
     let pods = match reader.list(&with_query("/api/v1/pods", &[("fieldSelector", &running)])).await
@@ -98,8 +99,9 @@ fn summary(page: &mut Page, node: &Value) {
     page.lines(node, &[LABELS, ANNOTATIONS, CREATED]);
     let mut taints = Vec::from_iter(items(&node["spec"]["taints"]));
     taints.sort_by_key(|taint| (text(&taint["effect"]), text(&taint["key"])));
-    let taint =
-        |one: &Value| ["{key}", "={value?}", ":{effect}"].map(|it| page.text(one, it)).concat();
+    let taint = |taint: &Value| {
+        ["{key}", "={value?}", ":{effect}"].map(|template| page.text(taint, template)).concat()
+    };
     let taints = Vec::from_iter(taints.into_iter().map(taint));
     page.list("Taints", taints);
     page.lines(node, &["Unschedulable:\t{spec.unschedulable|false}"]);
@@ -169,9 +171,10 @@ impl Amounts {
             let with_format = |(name, sum): (String, Quantity)| {
                 let mut written =
                     parts.iter().filter_map(|part| part["resources"][side].get(&name));
-                let whole = written.clone().find(|one| Quantity::from_json(one) == Some(sum));
-                let is_binary =
-                    whole.or_else(|| written.next()).is_some_and(|it| text(it).ends_with('i'));
+                let whole = written.clone().find(|amount| Quantity::from_json(amount) == Some(sum));
+                let is_binary = whole
+                    .or_else(|| written.next())
+                    .is_some_and(|amount| text(amount).ends_with('i'));
                 (name, (sum, if is_binary { Format::Binary } else { Format::Decimal }))
             };
             Self(sums.into_iter().map(with_format).collect())
@@ -180,7 +183,9 @@ impl Amounts {
 
     /// A sum keeps the suffixes of its first amount.
     fn add(&mut self, more: Self) {
-        for (name, (amount, format)) in more.0.into_iter().filter(|(_, (it, _))| !it.is_zero()) {
+        for (name, (amount, format)) in
+            more.0.into_iter().filter(|(_, (amount, _))| !amount.is_zero())
+        {
             let (sum, _) = self.0.entry(name).or_insert((Quantity::ZERO, format));
             *sum = sum.plus(amount);
         }

@@ -145,7 +145,7 @@ impl Page {
             "annotations" => annotations(value),
             "selector" => selector(value),
             "controller" => {
-                controller(value).map(|it| self.text(it, "{kind}/{name}")).unwrap_or_default()
+                controller(value).map(|owner| self.text(owner, "{kind}/{name}")).unwrap_or_default()
             }
             "modes" => access_modes(value),
             "secret" => secret_reference(value),

@@ -18,14 +18,16 @@ pub(super) fn pod(page: &mut Page, pod: &Value) {
     ] {
         page.optional(&spec[containers], &[title]);
         for container in items(&spec[containers]) {
-            let status = items(&status[statuses]).iter().find(|it| it["name"] == container["name"]);
+            let status =
+                items(&status[statuses]).iter().find(|status| status["name"] == container["name"]);
             page.lines(container, &["  {name}:"]);
             container::describe(page, container, status.unwrap_or(&Value::Null), &pod["metadata"]);
         }
     }
     page.optional(&spec["readinessGates"], &["Readiness Gates:\n  Type\tStatus"]);
     for gate in items(&spec["readinessGates"]).iter().map(|gate| text(&gate["conditionType"])) {
-        let condition = items(&status["conditions"]).iter().find(|one| one["type"] == gate);
+        let condition =
+            items(&status["conditions"]).iter().find(|condition| condition["type"] == gate);
         let status = condition.map_or("<none>", |condition| text(&condition["status"]));
         page.line(&format!("  {gate} \t{status} "));
     }
@@ -109,26 +111,27 @@ fn volumes(page: &mut Page, spec: &Value, indent: &str) {
 
 fn placement(page: &mut Page, spec: &Value, indent: &str) {
     page.list(&format!("{indent}Node-Selectors"), crate::print::pairs(&spec["nodeSelector"]));
-    let toleration = |one: &Value| {
-        let taint = ["{key}", "={value?}", ":{effect?}"].map(|part| page.text(one, part)).concat();
+    let toleration = |toleration: &Value| {
+        let taint =
+            ["{key}", "={value?}", ":{effect?}"].map(|part| page.text(toleration, part)).concat();
         let operator = match taint.as_str() {
-            _ if one["operator"] != "Exists" => "",
+            _ if toleration["operator"] != "Exists" => "",
             "" => "op=Exists",
             _ => " op=Exists",
         };
-        format!("{taint}{operator}{}", page.text(one, " for {tolerationSeconds?}s"))
+        format!("{taint}{operator}{}", page.text(toleration, " for {tolerationSeconds?}s"))
     };
     let tolerations = Vec::from_iter(sorted_by(&spec["tolerations"], "key").iter().map(toleration));
     page.list(&format!("{indent}Tolerations"), tolerations);
 }
 
 fn spread(page: &mut Page, spec: &Value, indent: &str) {
-    let constraint = |one: &Value| {
+    let constraint = |constraint: &Value| {
         let rule = "{topologyKey}:{whenUnsatisfiable} when max skew {maxSkew} is exceeded";
-        let has_selector = one["labelSelector"].is_object();
+        let has_selector = constraint["labelSelector"].is_object();
         let selector =
             if has_selector { " for selector {labelSelector:selector|<none>}" } else { "" };
-        page.text(one, rule) + &page.text(one, selector)
+        page.text(constraint, rule) + &page.text(constraint, selector)
     };
     let constraints = sorted_by(&spec["topologySpreadConstraints"], "topologyKey");
     let constraints = Vec::from_iter(constraints.iter().map(constraint));

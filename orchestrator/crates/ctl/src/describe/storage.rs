@@ -120,7 +120,7 @@ pub(super) fn claim_templates(page: &mut Page, claims: &[Value]) {
 
 pub(super) fn class(page: &mut Page, class: &Value) {
     let marks = ["storageclass", "storageclass.beta"]
-        .map(|it| format!("{it}.kubernetes.io/is-default-class"));
+        .map(|prefix| format!("{prefix}.kubernetes.io/is-default-class"));
     let is_default = marks.iter().any(|mark| class["metadata"]["annotations"][mark] == "true");
     let options = items(&class["mountOptions"]);
     page.lines(
@@ -168,9 +168,13 @@ pub(super) fn csi_node(page: &mut Page, node: &Value) {
 /// The terms of a node selector, whose requirements are in `field`.
 fn terms(page: &mut Page, terms: &[Value], field: &str, indent: &str) {
     for (index, term) in terms.iter().enumerate() {
-        let requirement = |one: &Value| {
-            let operator = page.text(one, "{operator|In}").to_lowercase();
-            format!("{} {operator}{}", text(&one["key"]), page.text(one, " [{values:list?}]"))
+        let requirement = |requirement: &Value| {
+            let operator = page.text(requirement, "{operator|In}").to_lowercase();
+            format!(
+                "{} {operator}{}",
+                text(&requirement["key"]),
+                page.text(requirement, " [{values:list?}]")
+            )
         };
         let requirements = Vec::from_iter(items(&term[field]).iter().map(requirement));
         page.list(&format!("{indent}Term {index}"), requirements);
@@ -191,9 +195,10 @@ fn status(object: &Value) -> &'static str {
 
 /// Whether a pod mounts a claim, or owns it as an ephemeral volume.
 fn uses(pod: &Value, claim: &Value) -> bool {
-    let (name, owners) = (&claim["metadata"]["name"], items(&claim["metadata"]["ownerReferences"]));
+    let name = &claim["metadata"]["name"];
+    let owners = items(&claim["metadata"]["ownerReferences"]);
     items(&pod["spec"]["volumes"])
         .iter()
-        .any(|one| one["persistentVolumeClaim"]["claimName"] == *name)
+        .any(|volume| volume["persistentVolumeClaim"]["claimName"] == *name)
         || owners.iter().any(|owner| owner["uid"] == pod["metadata"]["uid"])
 }

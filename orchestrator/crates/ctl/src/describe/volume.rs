@@ -83,7 +83,7 @@ pub(super) fn source(page: &mut Page, holder: &Value) {
         page.lines(source, &[&format!("    {line}")]);
     }
     match *field {
-        "projected" => items(&source["sources"]).iter().for_each(|one| projection(page, one)),
+        "projected" => items(&source["sources"]).iter().for_each(|source| projection(page, source)),
         "downwardAPI" => page.each(
             items(&source["items"]),
             &[

@@ -59,7 +59,9 @@ pub(crate) fn container(pod: &Object, name: Option<&str>, quiet: bool) -> Result
     let lists =
         [("containers", ""), ("ephemeralContainers", " (ephem)"), ("initContainers", " (init)")];
     let all = Vec::from_iter(lists.into_iter().flat_map(|(list, note)| {
-        items(&pod.as_value()["spec"][list]).iter().map(move |one| (text(&one["name"]), note))
+        items(&pod.as_value()["spec"][list])
+            .iter()
+            .map(move |container| (text(&container["name"]), note))
     }));
     let listed = Vec::from_iter(all.iter().map(|(name, note)| format!("{name}{note}"))).join(", ");
     let names = [name, pod.annotation(DEFAULT_CONTAINER)];
@@ -96,7 +98,7 @@ fn rank(pod: &Object) -> impl Ord + use<> {
     let ready = pod.condition("Ready").filter(|ready| ready["status"] == "True");
     let ready_since = ready.and_then(|ready| api::time::parse(text(&ready["lastTransitionTime"])));
     let containers = pod.items("/status/containerStatuses").iter();
-    let restarts = containers.filter_map(|one| one["restartCount"].as_i64()).max();
+    let restarts = containers.filter_map(|status| status["restartCount"].as_i64()).max();
     let health = Reverse((is_scheduled, is_running, ready.is_some(), !pod.is_deleting()));
     (health, ready_since, restarts, pod.creation_timestamp())
 }
@@ -134,8 +136,9 @@ mod tests {
     fn a_flag_beats_the_annotation_and_that_the_first_container() {
         let spec = json!({"containers": [{"name": "a"}, {"name": "b"}], "initContainers": [{"name": "c"}]});
         let mut pod = object(json!({"metadata": {"name": "p"}, "spec": spec}));
-        let chosen =
-            |pod: &Object, name| container(pod, name, true).unwrap_or_else(|it| it.to_string());
+        let chosen = |pod: &Object, name| {
+            container(pod, name, true).unwrap_or_else(|error| error.to_string())
+        };
         assert_eq!(chosen(&pod, None), "a");
         pod.set_annotation(DEFAULT_CONTAINER, "b");
         assert_eq!([chosen(&pod, None), chosen(&pod, Some("c"))], ["b", "c"]);

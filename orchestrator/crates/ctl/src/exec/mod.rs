@@ -73,7 +73,8 @@ impl Args {
             "cannot exec into a container in a completed pod; current phase is {phase}"
         );
         let container = choose::container(&pod, self.container.as_deref(), self.quiet)?;
-        let (stdin, tty) = (self.stdin, self.has_terminal());
+        let stdin = self.stdin;
+        let tty = self.has_terminal();
         let mut path = format!(
             "/api/v1/namespaces/{}/pods/{}/exec?container={}&stdin={stdin}&stdout=true&stderr={}&tty={tty}",
             escape(client.namespace()),
@@ -91,7 +92,8 @@ impl Args {
     }
 
     fn has_terminal(&self) -> bool {
-        let (is_wanted, is_there) = (self.stdin && self.tty, std::io::stdin().is_terminal());
+        let is_wanted = self.stdin && self.tty;
+        let is_there = std::io::stdin().is_terminal();
         if is_wanted && !is_there && !self.quiet {
             let note = "Unable to use a TTY - input is not a terminal or the right kind of file";
             crate::print::note(note);

@@ -71,7 +71,8 @@ async fn send(
     tty: bool,
     can_close_stdin: bool,
 ) -> Result<Infallible> {
-    let (mut sink, mut stdin) = (pin!(sink), file(std::io::stdin())?);
+    let mut sink = pin!(sink);
+    let mut stdin = file(std::io::stdin())?;
     let mut resized = signal(SignalKind::window_change())?;
     let mut pings = tokio::time::interval(PING_INTERVAL);
     pings.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -118,7 +119,8 @@ fn exit_code(status: &Value) -> Result<u8> {
     if status["status"] == "Success" {
         return Ok(0);
     }
-    let cause = items(&status["details"]["causes"]).iter().find(|one| one["reason"] == "ExitCode");
+    let cause =
+        items(&status["details"]["causes"]).iter().find(|cause| cause["reason"] == "ExitCode");
     let code = cause.and_then(|cause| text(&cause["message"]).parse().ok());
     code.with_context(|| text(&status["message"]).to_owned())
 }

@@ -20,7 +20,8 @@ impl Drop for Restore {
 ///
 /// The signals that end a process are caught meanwhile, or they would leave the terminal raw.
 pub(super) async fn in_raw_mode(session: impl Future<Output = Result<u8>>) -> Result<u8> {
-    let (mut hangup, mut quit) = (signal(SignalKind::hangup())?, signal(SignalKind::quit())?);
+    let mut hangup = signal(SignalKind::hangup())?;
+    let mut quit = signal(SignalKind::quit())?;
     let (mut interrupt, mut terminate) =
         (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let saved = Restore(tcgetattr(stdin()).context("cannot read the terminal's settings")?);

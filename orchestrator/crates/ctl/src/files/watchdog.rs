@@ -30,7 +30,8 @@ impl Limits {
         self,
         evaluate: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T> {
-        let ((sender, result), start) = (sync_channel(1), cpu_seconds());
+        let (sender, result) = sync_channel(1);
+        let start = cpu_seconds();
         std::thread::Builder::new().spawn(move || drop(sender.send(on_a_large_stack(evaluate))))?;
         let exceeded = loop {
             match result.recv_timeout(INTERVAL) {

@@ -112,7 +112,8 @@ impl Args {
         answers: Vec<(&Resource, Value)>,
         targets: &[Target],
     ) -> Result<()> {
-        let mut objects = Vec::from_iter(answers.into_iter().flat_map(|(_, it)| reader::items(it)));
+        let mut objects =
+            Vec::from_iter(answers.into_iter().flat_map(|(_, answer)| reader::items(answer)));
         let is_single = self.query.names_one(targets);
         if objects.is_empty() && (is_single || self.ignore_not_found) {
             return Ok(());
@@ -145,7 +146,8 @@ impl Args {
         });
         let all_namespaces = self.query.selectors.all_namespaces;
         let is_mixed = answers.len() > 1;
-        let (mut texts, mut namespace_column) = (Vec::new(), false);
+        let mut texts = Vec::new();
+        let mut namespace_column = false;
         for (resource, table) in &mut answers {
             self.output.sort_rows(table)?;
             // kubectl keeps the column for all later tables.
@@ -156,7 +158,8 @@ impl Args {
         texts.retain(|text| !text.is_empty());
         print::data(&texts.join(if self.output.no_headers { "" } else { "\n" }))?;
         if texts.is_empty() && errors.is_empty() && !self.ignore_not_found {
-            let namespaced = !all_namespaces && answers.iter().all(|(one, _)| one.namespaced);
+            let namespaced =
+                !all_namespaces && answers.iter().all(|(resource, _)| resource.namespaced);
             query::report_none(namespaced.then(|| client.namespace()));
         }
         Ok(())

@@ -56,7 +56,8 @@ impl Query {
         ensure!(self.selectors.fields.is_none(), "--field-selector cannot be used with files");
         let selector = LabelSelector::parse(self.selectors.labels.as_deref().unwrap_or(""))
             .map_err(|status| anyhow!("{}", status.message))?;
-        let (mut targets, mut errors) = (Vec::new(), Vec::new());
+        let mut targets = Vec::new();
+        let mut errors = Vec::new();
         for object in self.files.read(None).await? {
             match object.and_then(|object| object.target(&discovery, client, options)) {
                 Ok(target) if is_excluded(&target, &selector, &reader).await => {}

@@ -153,7 +153,8 @@ fn take_array(value: &mut Value, field: &str) -> Vec<Value> {
 
 /// Adds the resource and the selectors to the message of a list that the server did not understand.
 fn name_list(mut error: Error, target: &Target) -> Error {
-    let (code, message) = (error.code(), error.message());
+    let code = error.code();
+    let message = error.message();
     if let (Error::Status(status), Some(400 | 404)) = (&mut error, code) {
         let Target { resource, labels, fields, .. } = target;
         let list = format!("{}/{}, Resource={}", resource.group, resource.version, resource.plural);

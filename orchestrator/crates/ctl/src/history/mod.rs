@@ -81,7 +81,8 @@ impl Args {
         let client = Client::connect(&self.connection).await?;
         let discovery = Discovery::fetch(&client).await?;
         let target = Target::named(discovery.find(word)?, client.namespace(), name)?;
-        let ((now, oldest), zone) = (window(&client).await?, TimeZone::system());
+        let (now, oldest) = window(&client).await?;
+        let zone = TimeZone::system();
         let since = self.since.map(|since| since.seen_from(now, zone.clone())).transpose();
         let since = since.context("--since is out of range")?;
         let changes = self.fetch(&client, &target, since).await?;
@@ -109,8 +110,10 @@ impl Args {
         since: Option<Timestamp>,
     ) -> Result<Changes> {
         let since = since.map(|since| since.to_string()).unwrap_or_default();
-        let (path, status) = (format!("{ROOT}{}", target.path()), self.status.to_string());
-        let (mut found, mut token) = (Vec::new(), String::new());
+        let path = format!("{ROOT}{}", target.path());
+        let status = self.status.to_string();
+        let mut found = Vec::new();
+        let mut token = String::new();
         loop {
             // One more than the limit tells whether any are left out.
             let left =

@@ -46,7 +46,8 @@ pub(super) async fn run(
     uid: &str,
 ) -> Result<Option<ExitCode>> {
     let Ok(pods) = pods_of(client, word).await else { return Ok(None) };
-    let (mut log, mut warnings) = (Log::new(args.previous, args.tail), BTreeSet::new());
+    let mut log = Log::new(args.previous, args.tail);
+    let mut warnings = BTreeSet::new();
     // At least one line has to come, to show that there was such a pod.
     let mut limit = args.tail.filter(|_| !args.previous).map_or(LIMIT_MAX, limit_of).max(1);
     let mut next = Some(String::new());

@@ -125,7 +125,8 @@ fn without_colours(text: &str) -> String {
     let mut parts = text.split("\x1b[");
     let mut plain = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        let command = part.trim_start_matches(|it: char| it.is_ascii_digit() || it == ';');
+        let command =
+            part.trim_start_matches(|letter: char| letter.is_ascii_digit() || letter == ';');
         plain.extend(command.strip_prefix('m').map_or(["\x1b[", part], |rest| ["", rest]));
     }
     plain
@@ -138,7 +139,8 @@ mod tests {
     #[test]
     fn a_line_of_a_search_cannot_move_the_cursor() {
         let text = "\x1b[1;31mred\x1b[0m \x1b[2Aup\rover\r".to_owned();
-        let (pod, container) = ("web".to_owned(), "app".to_owned());
+        let pod = "web".to_owned();
+        let container = "app".to_owned();
         let line = Line { pod, container, text, context: true, ..Line::default() };
         let printed = |printer: Printer| {
             let mut out = String::new();
@@ -152,10 +154,12 @@ mod tests {
 
     #[test]
     fn no_control_character_is_printed_as_text_or_as_json() {
-        let controls =
-            String::from_iter(('\0'..'\u{a0}').filter(|it| it.is_control() && *it != '\t'));
+        let controls = String::from_iter(
+            ('\0'..'\u{a0}').filter(|letter| letter.is_control() && *letter != '\t'),
+        );
         assert!(!as_text(&controls).contains(char::is_control));
-        let (mut out, json) = (String::new(), serde_json::json!(controls).to_string());
+        let mut out = String::new();
+        let json = serde_json::json!(controls).to_string();
         Printer { is_json: true, ..Printer::default() }.write(&mut out, &Line::default(), &json);
         assert!(!out.trim_end().contains(char::is_control));
         assert_eq!(serde_json::from_str::<String>(&out).expect("JSON"), controls);

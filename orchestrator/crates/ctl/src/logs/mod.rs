@@ -116,7 +116,7 @@ pub struct Args {
 impl Args {
     pub(crate) async fn run(mut self) -> Result<ExitCode> {
         self.container =
-            self.inline_container.take().or(self.container).filter(|it| !it.is_empty());
+            self.inline_container.take().or(self.container).filter(|name| !name.is_empty());
         self.since = self.since_time.map(Moment::Instant).or(self.since);
         self.check()?;
         let client = Client::connect(&self.options).await?;
@@ -177,7 +177,10 @@ impl Args {
                 "--all-containers=true should not be specified with container name {name}"
             );
         }
-        ensure!(self.tail.is_none_or(|it| it >= -1), "--tail must be greater than or equal to -1");
+        ensure!(
+            self.tail.is_none_or(|tail| tail >= -1),
+            "--tail must be greater than or equal to -1"
+        );
         ensure!(!self.follow || self.until.is_none(), "--follow cannot be used with --until");
         if self.is_search() {
             ensure!(!self.previous, "--previous needs one pod: a search covers all runs anyway");

@@ -58,7 +58,8 @@ async fn print_log(
     (pod, container): (&Object, &str),
     is_shared: bool,
 ) -> Result<()> {
-    let (path, start) = (path(client, args, pod, container)?, Instant::now());
+    let path = path(client, args, pod, container)?;
+    let start = Instant::now();
     let prefix = format!("[pod/{}/{container}] ", pod.name());
     let prefix = if args.prefix == Some(true) { prefix.as_str() } else { "" };
     loop {
@@ -80,7 +81,7 @@ async fn print_log(
 
 fn path(client: &Client, args: &Args, pod: &Object, container: &str) -> Result<String> {
     let flag = |is_set| if is_set { "true" } else { "" };
-    let number = |number: Option<i64>| number.map(|it| it.to_string()).unwrap_or_default();
+    let number = |number: Option<i64>| number.map(|number| number.to_string()).unwrap_or_default();
     let (seconds, time) = match args.since {
         None => (None, String::new()),
         Some(Moment::Ago(age)) => (Some(age.round(jiff::Unit::Second)?.as_secs()), String::new()),
@@ -104,7 +105,8 @@ fn path(client: &Client, args: &Args, pod: &Object, container: &str) -> Result<S
 
 async fn copy(client: &Client, path: &str, prefix: &str, is_shared: bool) -> Result<()> {
     let mut body = client.open(Request::get(path).body(Bytes::new())?).await?;
-    let (mut out, mut is_within_line) = (Vec::new(), false);
+    let mut out = Vec::new();
+    let mut is_within_line = false;
     let is_terminal = io::stdout().is_terminal();
     while let Some(frame) = body.frame().await {
         let data = frame.map_err(|error| client.error(&error))?.into_data().unwrap_or_default();

@@ -50,7 +50,8 @@ pub(super) async fn run(client: &Client, args: &Args) -> Result<ExitCode> {
     let limit = args.tail.map_or(LIMIT_DEFAULT, limit_of);
     let mut answer = Answer::open(client, args, &[pods], limit, args.follow).await?;
     let printer = Printer::for_search(args);
-    let (mut out, mut count) = (String::new(), 0);
+    let mut out = String::new();
+    let mut count = 0;
     loop {
         let text = match answer.lines.buffered() {
             Some(text) => text,
@@ -96,7 +97,8 @@ pub(super) async fn pods_of(client: &Client, word: &str) -> Result<Parameter> {
     if !word.contains('/') {
         return Ok(("pod", word.to_owned()));
     }
-    let ((kind, name), discovery) = (split(word)?, Discovery::fetch(client).await?);
+    let (kind, name) = split(word)?;
+    let discovery = Discovery::fetch(client).await?;
     let resource = discovery.find(kind)?;
     let owner = ("owner", format!("{}/{name}", resource.kind));
     if resource.kind == "Pod" {
@@ -106,8 +108,8 @@ pub(super) async fn pods_of(client: &Client, word: &str) -> Result<Parameter> {
         return Ok(owner);
     }
     let path = Target::named(resource, client.namespace(), name)?.path();
-    let selector =
-        Object::from_value(client.get(&path, JSON).await?).and_then(|it| choose::selector(&it));
+    let selector = Object::from_value(client.get(&path, JSON).await?)
+        .and_then(|object| choose::selector(&object));
     Ok(selector.map_or(owner, |selector| ("labelSelector", selector)))
 }
 
@@ -121,7 +123,7 @@ impl Answer {
     ) -> Result<Self> {
         let text = |value: &Option<String>| value.clone().unwrap_or_default();
         let time = |moment: Option<Moment>| -> Result<String> {
-            let time = moment.map(|it| it.seen_from(Timestamp::now(), TimeZone::system()));
+            let time = moment.map(|moment| moment.seen_from(Timestamp::now(), TimeZone::system()));
             Ok(time.transpose()?.map(|time| time.to_string()).unwrap_or_default())
         };
         let others = [
@@ -176,5 +178,5 @@ impl Answer {
 
 /// Kubernetes authorizes an unknown path before it looks for it.
 fn is_unknown_path(error: &Error) -> bool {
-    error.code() == Some(404) || (error.code() == Some(403) && error.message().contains("get path"))
+    error.code() == Some(404) || error.is_forbidden_path()
 }

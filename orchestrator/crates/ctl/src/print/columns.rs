@@ -34,7 +34,8 @@ impl Columns {
                 )
             })
         };
-        let (headers, paths) = (line("header")?, line("spec")?);
+        let headers = line("header")?;
+        let paths = line("spec")?;
         ensure!(
             headers.len() == paths.len(),
             "number of headers ({}) and field specifications ({}) don't match",

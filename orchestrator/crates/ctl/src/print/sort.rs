@@ -17,7 +17,8 @@ enum Key {
 
 /// Sorts by the value at `path` in each item's object. Equal items keep the server's order.
 pub(crate) fn sort(items: &mut Vec<Value>, path: &str, object: fn(&Value) -> &Value) -> Result<()> {
-    let (parsed, path) = (Path::parse(path)?, format!("{{{}}}", Path::canonical(path)?));
+    let parsed = Path::parse(path)?;
+    let path = format!("{{{}}}", Path::canonical(path)?);
     let key = |item: &Value| {
         let Some(value) = parsed.find(object(item))?.into_iter().next() else {
             return Ok(Key::Absent);

@@ -34,7 +34,7 @@ pub(super) fn taints(pod: &Object, facts: &Facts) -> (Vec<String>, String) {
     let details = by_taints.iter().map(|(taints, nodes)| format!("{taints} on {}.", names(nodes)));
     // The cluster sets these on a node that cannot run pods, so a toleration would not help.
     let is_sick = |taints: &[&Value]| {
-        taints.iter().any(|one| text(&one["key"]).starts_with("node.kubernetes.io/"))
+        taints.iter().any(|taint| text(&taint["key"]).starts_with("node.kubernetes.io/"))
     };
     let wanted = NodeAffinity::of(pod);
     let best = tainted
@@ -153,14 +153,18 @@ fn is_cordoned(pod: &Object, node: &Object) -> bool {
 }
 
 fn untolerated<'a>(pod: &Object, node: &'a Object) -> Vec<&'a Value> {
-    let hard = node.items("/spec/taints").iter().filter(|one| one["effect"] != "PreferNoSchedule");
+    let hard =
+        node.items("/spec/taints").iter().filter(|taint| taint["effect"] != "PreferNoSchedule");
     hard.filter(|taint| !tolerates(pod, taint)).collect()
 }
 
 fn tolerates(pod: &Object, taint: &Value) -> bool {
-    pod.items("/spec/tolerations").iter().any(|one| {
-        ["key", "effect"].iter().all(|part| text(&one[part]).is_empty() || one[part] == taint[part])
-            && (one["operator"] == "Exists" || text(&one["value"]) == text(&taint["value"]))
+    pod.items("/spec/tolerations").iter().any(|toleration| {
+        ["key", "effect"]
+            .iter()
+            .all(|part| text(&toleration[part]).is_empty() || toleration[part] == taint[part])
+            && (toleration["operator"] == "Exists"
+                || text(&toleration["value"]) == text(&taint["value"]))
     })
 }
 
@@ -205,14 +209,20 @@ impl NodeAffinity {
         let holds = |[labels, name]: &[LabelSelector; 2]| {
             !(labels.is_everything() && name.is_everything())
                 && labels.matches(node)
-                && name.requirements.iter().all(|one| one.matches(Some(node.name())))
+                && name
+                    .requirements
+                    .iter()
+                    .all(|requirement| requirement.matches(Some(node.name())))
         };
         self.selector.matches(node) && (self.terms.is_empty() || self.terms.iter().any(holds))
     }
 
     fn to_text(&self) -> String {
         let with_selector = |term: &[LabelSelector]| {
-            let all = term.iter().chain([&self.selector]).flat_map(|one| one.requirements.clone());
+            let all = term
+                .iter()
+                .chain([&self.selector])
+                .flat_map(|selector| selector.requirements.clone());
             LabelSelector { requirements: all.collect() }.to_text()
         };
         let terms = Vec::from_iter(self.terms.iter().map(|term| with_selector(term)));

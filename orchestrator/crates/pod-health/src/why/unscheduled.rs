@@ -69,8 +69,9 @@ pub(super) fn findings(pod: &Object, facts: &Facts) -> Vec<Finding> {
 
 /// The reasons in `0/3 nodes are available: 1 A, 2 B. preemption: …`, each with its number of nodes.
 pub fn reasons(pod: &Object) -> Vec<(Option<usize>, &str)> {
-    let condition = pod.condition("PodScheduled").filter(|one| one["reason"] != "SchedulingGated");
-    let Some(message) = condition.and_then(|one| one["message"].as_str()) else {
+    let condition =
+        pod.condition("PodScheduled").filter(|condition| condition["reason"] != "SchedulingGated");
+    let Some(message) = condition.and_then(|condition| condition["message"].as_str()) else {
         return Vec::new();
     };
     let Some((_, rest)) = message.split_once(" nodes are available: ") else {
@@ -139,7 +140,7 @@ fn advice(pod: &Object, facts: &Facts, reason: &str) -> (Vec<String>, String) {
     let terms =
         |side| list(pod.items(&format!("/spec/affinity/{side}/{REQUIRED}")).iter().map(term));
     let spread = pod.items("/spec/topologySpreadConstraints").iter();
-    let spread = spread.filter(|one| one["whenUnsatisfiable"] == "DoNotSchedule");
+    let spread = spread.filter(|constraint| constraint["whenUnsatisfiable"] == "DoNotSchedule");
     let remedy = if has("were unschedulable") {
         return nodes::cordons(pod, facts);
     } else if has("untolerated taint") {
@@ -147,11 +148,14 @@ fn advice(pod: &Object, facts: &Facts, reason: &str) -> (Vec<String>, String) {
     } else if has("node affinity/selector") || has("[NodeAffinity]") {
         return nodes::labels(pod, facts);
     } else if has("free ports") {
-        let ports = containers(pod).flat_map(|one| items(&one["ports"]));
+        let ports = containers(pod).flat_map(|container| items(&container["ports"]));
         let ports = list(ports.filter_map(|port| port.get("hostPort")).map(Value::to_string));
         format!("Stop a pod that holds host port {ports}, or use a Service in place of hostPort.")
     } else if has("missing required label") {
-        format!("Label the nodes with {}.", list(spread.map(|one| text(&one["topologyKey"]))))
+        format!(
+            "Label the nodes with {}.",
+            list(spread.map(|constraint| text(&constraint["topologyKey"])))
+        )
     } else if has("topology spread") {
         format!(
             "Make room in the domain with the fewest pods that match {}, raise maxSkew, or set \

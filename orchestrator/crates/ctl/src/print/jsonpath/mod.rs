@@ -229,7 +229,8 @@ mod tests {
             {"name": "a", "n": 1, "labels": {"x.y/z": "1"}, "up": true},
             {"name": "b)", "n": 2, "ports": [80, 443, 8080]},
         ]});
-        let text = Template::parse(template).and_then(|one| one.render(&list, missing, false));
+        let text =
+            Template::parse(template).and_then(|parsed| parsed.render(&list, missing, false));
         text.unwrap_or_else(|error| format!("error: {error}"))
     }
 

@@ -143,7 +143,8 @@ fn unescape(letters: &mut std::str::Chars<'_>) -> Option<char> {
 fn brackets(rest: &mut &str, depth: usize) -> Result<Vec<Step>> {
     let (inside, after) = rest[1..].split_once(']').context("unterminated array")?;
     *rest = after;
-    let member = |text: &str| match text.strip_prefix('\'').and_then(|it| it.strip_suffix('\'')) {
+    let member = |text: &str| match text.strip_prefix('\'').and_then(|rest| rest.strip_suffix('\''))
+    {
         Some(name) => nested(&format!(".{name}"), depth),
         None => Ok(vec![slice(text)?]),
     };
@@ -171,7 +172,8 @@ fn slice(text: &str) -> Result<Step> {
 
 /// What follows `[?(`.
 fn filter(rest: &mut &str, depth: usize) -> Result<Step> {
-    let (mut quote, mut escaped) = (None, false);
+    let mut quote = None;
+    let mut escaped = false;
     let mut condition = take_until(rest, |letter| {
         match (quote, letter) {
             (None, '"' | '\'') => quote = Some(letter),
