@@ -24,10 +24,8 @@ use super::segment::{BadHeader, HEADER_BYTES, START, SegmentHeader, Tail, Window
 use super::timings::Timings;
 use super::{Config, Fault, State};
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::time::Instant;
-
-use parking_lot::{Mutex, MutexGuard};
 
 const SUFFIX: &str = ".wal";
 const SPARE: &str = "spare-";
@@ -70,7 +68,7 @@ struct Tip {
 /// Locks an index; a poisoned lock only means that another thread is already bringing the process
 /// down.
 pub fn lock(index: &Mutex<Index>) -> MutexGuard<'_, Index> {
-    index.lock()
+    index.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 pub(super) fn name_of(number: u64) -> String {

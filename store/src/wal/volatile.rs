@@ -8,9 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
-
-use parking_lot::{Mutex, MutexGuard, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use super::disk::{Disk, File};
 
@@ -24,7 +22,7 @@ pub struct VolatileDisk {
 
 impl VolatileDisk {
     fn files(&self) -> MutexGuard<'_, BTreeMap<String, Arc<VolatileFile>>> {
-        self.files.lock()
+        self.files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -102,11 +100,11 @@ fn locate(offset: u64, left: usize) -> io::Result<(usize, usize, usize)> {
 
 impl File for VolatileFile {
     fn size(&self) -> io::Result<u64> {
-        Ok(self.0.read().len)
+        Ok(self.0.read().unwrap_or_else(PoisonError::into_inner).len)
     }
 
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<usize> {
-        let contents = self.0.read();
+        let contents = self.0.read().unwrap_or_else(PoisonError::into_inner);
         let there = usize::try_from(contents.len.saturating_sub(offset)).unwrap_or(usize::MAX);
         let wanted = into.len().min(there);
         let mut done = 0;
@@ -123,7 +121,7 @@ impl File for VolatileFile {
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let mut contents = self.0.write();
+        let mut contents = self.0.write().unwrap_or_else(PoisonError::into_inner);
         let end = offset + bytes.len() as u64;
         if end > contents.len {
             contents.resize(end)?;
@@ -143,7 +141,7 @@ impl File for VolatileFile {
     }
 
     fn set_size(&self, bytes: u64) -> io::Result<()> {
-        self.0.write().resize(bytes)
+        self.0.write().unwrap_or_else(PoisonError::into_inner).resize(bytes)
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -192,6 +190,6 @@ mod tests {
         file.write_at(0, &vec![0; 4 * CHUNK]).unwrap();
         file.write_at(CHUNK as u64 + 5, b"x").unwrap();
         let kept = |contents: &Contents| contents.chunks.iter().flatten().count();
-        assert_eq!(kept(&file.0.read()), 1);
+        assert_eq!(kept(&file.0.read().unwrap()), 1);
     }
 }

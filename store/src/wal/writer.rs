@@ -22,10 +22,9 @@ use super::log::{self, Log};
 use super::record::{self, Header, Record};
 use super::timings::Timings;
 use super::{Config, Entry, Fault, LogId, State};
-use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -146,7 +145,7 @@ impl Wal {
         let bytes: usize = records.iter().map(Record::span).sum();
         let mut queue = self.shared.lock();
         while queue.bytes > QUEUE_BYTES_MAX && !queue.closed && queue.failed.is_none() {
-            self.shared.room.wait(&mut queue);
+            queue = self.shared.room.wait(queue).unwrap_or_else(PoisonError::into_inner);
         }
         let refused = if queue.closed { Some(Fault::Closed) } else { queue.failed.clone() };
         if let Some(fault) = refused {
@@ -173,7 +172,7 @@ impl Wal {
         let mut queue = self.shared.lock();
         let free =
             queue.idle && queue.requests.is_empty() && !queue.closed && queue.failed.is_none();
-        let writer = if free { self.shared.writer.try_lock() } else { None };
+        let writer = if free { self.shared.writer.try_lock().ok() } else { None };
         let Some(mut writer) = writer else {
             drop(queue);
             return self.submit(records, Some(done));
@@ -286,7 +285,7 @@ impl Thread {
         self.shared.lock().closed = true;
         self.shared.work.notify_all();
         self.shared.room.notify_all();
-        let handle = self.handle.lock().take();
+        let handle = self.handle.lock().unwrap_or_else(PoisonError::into_inner).take();
         // The last clone may go inside of a `Done`, on the very thread; it ends by itself then.
         if let Some(handle) = handle.filter(|handle| handle.thread().id() != thread::current().id())
         {
@@ -423,11 +422,11 @@ impl Writer {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock()
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn writer(&self) -> MutexGuard<'_, Writer> {
-        self.writer.lock()
+        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The writer thread's loop.
@@ -450,7 +449,7 @@ impl Shared {
                 return None;
             }
             queue.idle = true;
-            self.work.wait(&mut queue);
+            queue = self.work.wait(queue).unwrap_or_else(PoisonError::into_inner);
             queue.idle = false;
         }
         let (mut taken, mut bytes) = (Vec::new(), 0);
