@@ -1,13 +1,17 @@
-//! A Kubernetes-compatible orchestrator as a library: the command line, and every part of the cluster
-//! under one name.
+//! A Kubernetes-compatible orchestrator as a library.
 //!
-//! Each part is a crate of its own in `crates/`; `ARCHITECTURE.md` has the map.
+//! A program embeds the whole command line with [`cli::main`], and connects a cloud with
+//! [`cloud::Provider`]. `docs/library.md` says what else is kept from release to release.
 
 pub mod cli;
+#[doc(hidden)]
 pub mod fuzzing;
+mod released;
 
-pub use api::limits;
-pub use {
-    api, apiserver, cloud, controller_runtime as client, controllers, dns, ingress, kubeconfig,
-    kubelet, pki, proxy, registry, scheduler, store_client as etcd, tasks, up,
+pub use self::released::{cloud, up};
+
+#[doc(hidden)]
+pub use self::released::{
+    api, api::limits, apiserver, client, controllers, dns, etcd, ingress, kubeconfig, kubelet, pki,
+    proxy, registry, scheduler, tasks,
 };

@@ -1,7 +1,7 @@
 //! A program written against a release of this library still compiles.
 //!
-//! `names.txt` uses every released public path, and the fields, variants and methods of every released
-//! type that take no type parameter. A line there is never changed: what is renamed leaves an alias.
+//! `names.txt` uses every released public path: the fields, variants and traits of each type, and the
+//! signature of each function. A line there is never changed: the module `released` keeps it compiling.
 
 #![allow(deprecated, unused, unused_qualifications, reason = "the names are only mentioned")]
 #![allow(

@@ -1,0 +1,134 @@
+//! `orchestrator::client` as it was released.
+
+pub use ::controller_runtime::{
+    AnyCache, Api, Backend, Cache, Caches, Change, Context, Controller, Error, Every,
+    MetadataInformers, Next, Recorder, Severity, Source, Work, WorkQueue,
+};
+
+pub mod api {
+    pub use ::controller_runtime::api::{Api, Error, exactly, uid_precondition};
+}
+
+pub mod backend {
+    pub use ::controller_runtime::backend::{Backend, Failure, Record, Scope};
+}
+
+pub mod cache {
+    pub use ::controller_runtime::cache::{AnyCache, Cache, Change, MetaSubscriber};
+}
+
+pub mod clock {
+    pub use ::controller_runtime::clock::{JumpDetector, is_ahead};
+}
+
+pub mod condition {
+    pub use ::controller_runtime::condition::{
+        Condition, set_budget_condition, set_condition, set_pod_condition,
+    };
+}
+
+pub mod controller {
+    pub use ::controller_runtime::controller::{Controller, Next, Work, WorkQueue, run};
+}
+
+pub mod disruption {
+    pub use ::controller_runtime::disruption::{check_and_decrement, count};
+}
+
+pub mod election {
+    pub use ::controller_runtime::election::{Election, Term};
+}
+
+pub mod events {
+    pub use ::controller_runtime::events::{Recorder, Severity, Source};
+}
+
+pub mod every {
+    pub use ::controller_runtime::every::{Every, MetadataInformers, PerKind};
+}
+
+pub mod exposure {
+    pub use ::controller_runtime::exposure::{
+        ADDRESSES_MAX, FINALIZER, INGRESS_SERVICE, IngressServer, PROVIDER, ReservedPorts,
+        address_of, batch_period, is_included, is_managed, is_ready, provider_of,
+    };
+}
+
+pub mod key_index {
+    pub use ::controller_runtime::key_index::KeyIndex;
+}
+
+pub mod local_path {
+    pub use ::controller_runtime::local_path::{
+        Action, Order, ROOT, ROOT_ANNOTATION, directory_name,
+    };
+}
+
+pub mod metadata_informers {
+    pub use ::controller_runtime::metadata_informers::{MetadataInformers, PerKind};
+}
+
+pub mod node_lease {
+    pub use ::controller_runtime::node_lease::{
+        DURATION_SECONDS, HEARTBEAT, NodeLease, STATUS_EVERY,
+    };
+}
+
+pub mod node_pods {
+    pub use ::controller_runtime::node_pods::{Change, deliver, follow, follow_with};
+}
+
+pub mod queue {
+    pub use ::controller_runtime::queue::{Outcome, Queue, backoff};
+}
+
+pub mod rbac {
+    pub use ::controller_runtime::rbac::{Decision, Rbac};
+}
+
+pub mod references {
+    pub use ::controller_runtime::references::{Reference, of_spec};
+}
+
+pub mod reflector {
+    pub use ::controller_runtime::reflector::{Reflector, Update};
+}
+
+pub mod selectors {
+    pub use ::controller_runtime::selectors::{Selecting, SelectorIndex, rarest};
+}
+
+pub mod view {
+    pub use ::controller_runtime::view::{
+        Affinity, ClaimUse, ClusterTrustBundle, Condition, Container, ContainerPort,
+        ControllerRevision, CronJob, CronJobStatus, CsiNode, CsiVolume, DaemonSet, DaemonSetStatus,
+        Deployment, DeploymentStatus, Effect, EndpointSlice, Exit, FailurePolicy, FailureRule,
+        HostPort, Index, Ingress, IngressClass, IntOrPercent, IpAddress, Job, JobSpec, JobStatus,
+        Lease, Meta, NAME_FIELD, Namespace, NetworkPolicy, Node, NodeAffinity, NodeSelectorTerm,
+        NodeTerm, Object, ObjectRef, Owner, OwnerReference, PersistentVolume,
+        PersistentVolumeClaim, Pod, PodAffinityTerm, PodDisruptionBudget, PodTerm, PolicyRule,
+        PreferredSchedulingTerm, PreferredTerm, Reference, ReplicaSet, ReplicaSetStatus,
+        ReplicationController, SERVICE_NAME_LABEL, Service, ServicePort, Share, Spread,
+        StatefulSet, StatefulSetStatus, StorageClass, Strategy, SuccessPolicy, SuccessRule,
+        TRIGGER_TIME_ANNOTATION, Taint, TargetPort, Toleration, TopologySpreadConstraint, Typed,
+        Uncounted, View, VolumeAttachment,
+    };
+
+    pub mod discovery {
+        pub use ::controller_runtime::view::discovery::{
+            Endpoint, EndpointConditions, EndpointList, EndpointSlice, Endpoints, Names,
+            SliceIndex, SubsetsDigest, TargetRef, hash,
+        };
+    }
+
+    pub mod rbac {
+        pub use ::controller_runtime::view::rbac::{
+            Aggregation, Binding, ClusterRole, ClusterRoleBinding, Named, Role, RoleBinding, Rules,
+            subject_index,
+        };
+    }
+}
+
+pub mod visits {
+    pub use ::controller_runtime::visits::{add, total};
+}

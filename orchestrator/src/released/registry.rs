@@ -1,0 +1,70 @@
+//! `orchestrator::registry` as it was released.
+
+pub use ::registry::{
+    Actor, Attempt, Catalog, ClaimError, Config, ContinueToken, DeleteOptions, Deleted, Encoded,
+    Event, FORMATS, Item, List, ListEnd, ListOptions, Listing, Match, Part, Preconditions,
+    Propagation, Registry, Validator, Warnings, Watch, WatchOptions, WriteOptions, claim,
+    fill_type, parse_revision,
+};
+
+pub mod annotations {
+    pub use ::registry::annotations::{Annotations, annotate};
+}
+
+pub mod codec {
+    pub use ::registry::codec::{
+        decode, decode_bytes, decode_or_skip, encode, present, sight, store_error, text,
+    };
+}
+
+pub mod compact {
+    pub use ::registry::compact::{INTERVAL_DEFAULT, run};
+}
+
+pub mod custom {
+    pub use ::registry::custom::Definitions;
+}
+
+pub mod dial {
+    pub use ::registry::dial::{Dialer, Endpoint, Io, Stream, Tls, Tunnels};
+}
+
+pub mod endpoints {
+    pub use ::registry::endpoints::{Destination, service_host};
+}
+
+pub mod history {
+    pub use ::registry::history::{Changes, ChangesOptions, History, Sender};
+}
+
+pub mod key {
+    pub use ::registry::key::{
+        ACTIVE_ENCRYPTION_KEY, API_SERVERS, COMPACT, FORMAT, LAST_POD_RANGE, MACHINES,
+        MASTER_LEASES, MASTER_VERSIONS, NAMESPACES, REGISTRY, SETTINGS, STAMP, api_server, claim,
+        custom_prefix, election, master_binding, master_version, node_binding, node_ports, object,
+        parse, parse_binding, parse_pod_by_node, pod_by_node, pod_range, pods_by_node,
+        pods_by_node_all, prefix, quota_usage, service_ips,
+    };
+}
+
+pub mod protobuf {
+    pub use ::registry::protobuf::{Malformed, decode};
+
+    pub mod encode {
+        pub use ::registry::protobuf::encode::{
+            bare, enveloped, knows, list_head, list_item, list_item_bytes, object,
+            partial_list_head, watch_event,
+        };
+    }
+
+    pub mod unset {
+        pub use ::registry::protobuf::unset::fill;
+    }
+}
+
+pub mod token {
+    pub use ::registry::token::{
+        BoundObject, DEFAULT_SECONDS, ISSUER, Rejection, Request, common_audiences, is_of_account,
+        legacy,
+    };
+}

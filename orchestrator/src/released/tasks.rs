@@ -1,0 +1,3 @@
+//! `orchestrator::tasks` as it was released.
+
+pub use ::tasks::{Failure, Tasks, boxed};
