@@ -7,8 +7,9 @@
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
+use super::Object;
 use super::kinds::Kind;
-use super::{Object, time};
+pub use object_model::table::*;
 
 /// The `includeObject` parameter: how much of each object goes with its row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -21,60 +22,6 @@ pub enum Include {
     /// All of it.
     Object,
 }
-
-/// One column.
-#[derive(Debug, Clone, Copy)]
-pub struct Column {
-    name: &'static str,
-    /// `string`, `integer`, `boolean` or `date`; `name` marks the column that names the object.
-    form: &'static str,
-    /// 0 is always shown.
-    priority: u8,
-}
-
-/// A string column.
-pub const fn column(name: &'static str) -> Column {
-    Column { name, form: "string", priority: 0 }
-}
-
-/// An integer column.
-pub const fn number(name: &'static str) -> Column {
-    Column { name, form: "integer", priority: 0 }
-}
-
-/// A boolean column.
-pub const fn flag(name: &'static str) -> Column {
-    Column { name, form: "boolean", priority: 0 }
-}
-
-/// A string column that only `-o wide` shows.
-pub const fn wide(name: &'static str) -> Column {
-    Column { name, form: "string", priority: 1 }
-}
-
-/// The columns of a kind and how an object fills them.
-#[derive(Debug, Clone, Copy)]
-pub struct Layout {
-    /// The columns.
-    pub columns: &'static [Column],
-    /// Computes an object's cells at a given time.
-    pub cells: fn(&Object, Timestamp) -> Vec<Value>,
-}
-
-/// The default layout: name and age.
-pub(crate) const PLAIN: Layout = Layout {
-    columns: &[column("Name"), column("Age")],
-    cells: |object, now| vec![name(object), age(object, now)],
-};
-
-/// Upstream's layout for kinds without columns of their own: name and creation time.
-pub const CREATED: Layout = Layout {
-    columns: &[column("Name"), Column { name: "Created At", form: "date", priority: 0 }],
-    cells: |object, _| {
-        let created = object.text("/metadata/creationTimestamp").unwrap_or("");
-        vec![name(object), created.into()]
-    },
-};
 
 /// The `meta.k8s.io/v1` Table of some objects, without list metadata. Without `columns` the
 /// definitions of the columns are left out, as in all events of a watch but the first.
@@ -114,17 +61,6 @@ fn definitions(kind: &Kind) -> Vec<Value> {
     all
 }
 
-impl Column {
-    /// The column's entry in `columnDefinitions`.
-    pub fn definition(&self) -> Value {
-        let format = if self.name == "Name" { "name" } else { "" };
-        json!({
-            "name": self.name, "type": self.form, "format": format, "description": "",
-            "priority": self.priority,
-        })
-    }
-}
-
 fn row(kind: &Kind, object: &Object, include: Include, now: Timestamp) -> Value {
     let mut row = json!({"cells": kind.table_convertor().cells(object, now)});
     match include {
@@ -147,36 +83,6 @@ pub fn partial(object: &Object) -> Value {
     json!({"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": metadata})
 }
 
-// ---- cells that many kinds share ----
-
-/// The `Name` cell.
-pub fn name(object: &Object) -> Value {
-    object.name().into()
-}
-
-/// The `Age` cell.
-pub fn age(object: &Object, now: Timestamp) -> Value {
-    match object.creation_timestamp() {
-        Some(since) => time::age(since, now).into(),
-        None => "<unknown>".into(),
-    }
-}
-
-/// The text, or `<none>`.
-pub(crate) fn or_none(text: Option<&str>) -> Value {
-    text.filter(|text| !text.is_empty()).unwrap_or("<none>").into()
-}
-
-/// The parts joined by commas, or `empty` if there are none.
-pub fn joined(parts: &[String], empty: &str) -> Value {
-    if parts.is_empty() { empty.into() } else { parts.join(",").into() }
-}
-
-/// The strings among some values.
-pub fn texts(items: &[Value]) -> Vec<String> {
-    items.iter().filter_map(|item| Some(item.as_str()?.to_owned())).collect()
-}
-
 /// The cells of an object that was made five minutes ago and is called `x`.
 #[cfg(test)]
 pub(crate) fn shown(kind: &Kind, value: Value) -> Value {
@@ -194,7 +100,7 @@ pub(crate) fn shown_with_names(kind: &Kind, mut value: Value) -> Value {
     value["metadata"]["name"] = json!("x");
     value["metadata"]["creationTimestamp"] = json!("2026-01-01T00:00:00Z");
     let object = Object::from_value(value).expect("an object");
-    let now = time::parse("2026-01-01T00:05:00Z").expect("a time");
+    let now = crate::time::parse("2026-01-01T00:05:00Z").expect("a time");
     let table = render(kind, &[object], Include::None, true, now);
     let columns = table["columnDefinitions"].as_array().expect("a list").iter();
     let names = columns.map(|column| column["name"].clone());

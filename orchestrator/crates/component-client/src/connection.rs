@@ -19,7 +19,7 @@ use tokio_rustls::client::TlsStream;
 
 use super::RECONNECT_PAUSE;
 use super::tls::handshake;
-use api::Status;
+use object_model::Status;
 use tasks::Tasks;
 
 /// How long a server may take to accept a connection and say that it is ready.

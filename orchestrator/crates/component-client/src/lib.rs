@@ -32,8 +32,8 @@ pub use self::request::{JSON, request};
 pub use self::retry::Retries;
 pub use self::status::{read_body, read_json, refusal};
 pub use self::tls::{BadCredentials, SERVER_NAME, tls};
-use api::Status;
 use connection::{Connection, Dialer};
+use object_model::Status;
 pub use rustls::ClientConfig as TlsConfig;
 use tasks::Tasks;
 

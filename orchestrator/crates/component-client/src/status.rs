@@ -9,8 +9,8 @@ use hyper::body::{Body, Incoming};
 use serde_json::Value;
 
 use super::RESPONSE_TIMEOUT;
-use api::Status;
-use api::status::{Cause, Details};
+use object_model::Status;
+use object_model::status::{Cause, Details};
 
 /// The largest response that is read whole. Lists come in pages.
 const BODY_MAX: usize = 256 << 20;

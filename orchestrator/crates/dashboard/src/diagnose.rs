@@ -3,8 +3,8 @@
 //! The page sends pods and events that it has read with the user's rights, and nothing else is
 //! read. So the answer reveals nothing new, and is as good for a moment in the past.
 
-use api::{Object, Status};
 use jiff::Timestamp;
+use object_model::{Object, Status};
 use pod_health::Facts;
 use pod_health::card::{self, Answer};
 use serde_json::{Value, json};

@@ -14,7 +14,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::Status;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
@@ -24,6 +23,7 @@ use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
 use jiff::Timestamp;
+use object_model::Status;
 use serde_json::{Value, json};
 use tasks::Tasks;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;

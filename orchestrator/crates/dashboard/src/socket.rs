@@ -14,10 +14,10 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use api::Status;
 use futures_util::{SinkExt as _, StreamExt as _};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
+use object_model::Status;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout, timeout_at};

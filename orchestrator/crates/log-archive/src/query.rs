@@ -10,7 +10,7 @@ use crate::Level;
 use crate::block::Block;
 use crate::found::Key;
 use crate::stream::{Line, Source, nanoseconds};
-use api::LabelSelector;
+use object_model::LabelSelector;
 
 /// The bound of a compiled pattern, and of its cache on each thread. `\w{64}` takes most of it.
 const PATTERN_BYTES_MAX: usize = 4 << 20;

@@ -14,7 +14,7 @@ mod unpack;
 
 use std::io;
 
-use api::Object;
+use object_model::Object;
 pub use unpack::rank;
 
 /// Of the files of a folder that declare objects. A `.libsonnet` is only imported.

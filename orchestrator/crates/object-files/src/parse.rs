@@ -5,7 +5,7 @@ use serde_saphyr::granit_parser::Parser;
 
 use crate::text::LineError;
 use crate::{Declared, has_extension, unpack};
-use api::decode::{self, Format};
+use object_model::decode::{self, Format};
 
 /// Parses a file. One mistake rejects all of it. Needs [`crate::on_a_large_stack`].
 ///

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use api::Object;
+use object_model::Object;
 
 /// A group, a version and a kind are shorter. Those of a list are copied into each item.
 const TYPE_BYTES_MAX: usize = 512;

@@ -124,7 +124,7 @@ impl<'a> Jwt<'a> {
 /// The values of a claim that is a string or a list of strings.
 pub fn texts(claim: &Value) -> Vec<String> {
     let list = claim.as_array().map_or_else(|| std::slice::from_ref(claim), Vec::as_slice);
-    api::table::texts(list)
+    object_model::table::texts(list)
 }
 
 #[cfg(test)]

@@ -21,8 +21,8 @@ use time::{Duration, OffsetDateTime};
 
 use super::issue::{Authority, CLOCK_SLACK, CertInfo, authority_params};
 use super::{CLUSTER_AUTHORITY, Error, pair, read_optional, read_required, replace};
-use api::user::{NODE_PREFIX, NODES};
-use api::x509;
+use object_model::user::{NODE_PREFIX, NODES};
+use object_model::x509;
 
 /// Begins the uid of a joined node's user; the fingerprint of its key follows.
 pub const JOINED_UID_PREFIX: &str = "joined:";

@@ -11,7 +11,7 @@ use x509_parser::prelude::ParsedExtension;
 use yasna::models::{GeneralizedTime, ObjectIdentifier, UTCTime};
 use yasna::{DERWriter, Tag, construct_der};
 
-use api::x509::{self, CERTIFICATE, Request};
+use object_model::x509::{self, CERTIFICATE, Request};
 
 /// Hosts whose clocks run behind still accept a fresh certificate.
 const BACKDATE: Duration = Duration::minutes(5);

@@ -188,7 +188,8 @@ fn a_joined_node_gets_short_certificates_from_two_authorities() {
     assert_eq!(issuer.kubelet_ca_pem(), other.kubelet_ca_pem());
 
     let key = machine::MachineKey::open(&dir.path().join("machine.key")).expect("made");
-    let shown = api::x509::blocks(key.self_signed().expect("signs").as_bytes()).expect("PEM");
+    let shown =
+        object_model::x509::blocks(key.self_signed().expect("signs").as_bytes()).expect("PEM");
     let public = machine::PublicKey::of_certificate(&shown[0].contents).expect("of P-256");
     assert_eq!(public.fingerprint(), key.fingerprint());
 

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use api::Object;
 use jiff::{SignedDuration, Timestamp};
+use object_model::Object;
 use serde_json::Value;
 
 use crate::facts::Warning;

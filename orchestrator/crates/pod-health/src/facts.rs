@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::Object;
-use api::resources::ResourceList;
 use jiff::Timestamp;
+use object_model::Object;
+use object_model::resources::ResourceList;
 use serde_json::Value;
 
 use crate::{text, time};

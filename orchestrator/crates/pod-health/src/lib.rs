@@ -16,8 +16,8 @@ mod rules;
 pub mod summary;
 pub mod why;
 
-use api::Object;
 use jiff::Timestamp;
+use object_model::Object;
 use serde_json::Value;
 
 pub use self::facts::{Facts, Warnings, event_uid, last_seen};
@@ -51,7 +51,7 @@ fn text(value: &Value) -> &str {
 }
 
 fn time(value: &Value) -> Option<Timestamp> {
-    api::time::parse(value.as_str()?)
+    object_model::time::parse(value.as_str()?)
 }
 
 fn items(value: &Value) -> &[Value] {

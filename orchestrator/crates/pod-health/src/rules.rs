@@ -2,8 +2,8 @@
 
 use std::cmp::Reverse;
 
-use api::Object;
 use jiff::{SignedDuration, Timestamp};
+use object_model::Object;
 use serde_json::Value;
 
 use crate::container::{self, Container, Fault};

@@ -1,7 +1,7 @@
 //! A pod's diagnosis in one line, for `orchestrator status`. Pure.
 
-use api::Object;
 use jiff::{SignedDuration, Timestamp};
+use object_model::Object;
 use serde_json::Value;
 
 use crate::container::{Container, Exit, Fault};

@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 use crate::netlink::{attribute, nested, string, word};
 use crate::nftables::FAMILY_IPV4;
 use crate::ruleset::{MARK, Side};
-use api::Cidr;
+use object_model::Cidr;
 
 pub(crate) const TCP: u8 = 6;
 pub(crate) const UDP: u8 = 17;

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
-use api::Cidr;
+use object_model::Cidr;
 
 #[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]
 struct Record {

@@ -59,8 +59,8 @@ pub use mesh::{MeshOptions, Peer, Peers, Prober, Report, Vxlan};
 pub use preflight::{Finding, preflight};
 pub use routes::{Route, remove_route_via, route_via};
 
-use api::{Cidr, Object};
 use cni::Cni;
+use object_model::{Cidr, Object};
 use ruleset::Traffic;
 
 #[expect(deprecated, reason = "keeps the released paths")]

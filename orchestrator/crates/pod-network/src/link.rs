@@ -19,7 +19,7 @@ use rtnetlink::{
 };
 
 use super::{NetworkConfig, NetworkError, SHARED_BRIDGE, kernel, recovery, sysctl};
-use api::Cidr;
+use object_model::Cidr;
 
 /// Runs `operation` with a netlink connection of its own.
 pub(super) async fn with_netlink<T, F: Future<Output = Result<T, NetworkError>>>(

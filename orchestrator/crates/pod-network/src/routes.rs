@@ -12,7 +12,7 @@ use rtnetlink::{Handle, RouteMessageBuilder};
 use super::NetworkError;
 use super::link::{self, failed, is, name_of, with_netlink};
 use super::mesh::leads_to_cluster;
-use api::Cidr;
+use object_model::Cidr;
 
 /// A route of the node's main table.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -189,7 +189,7 @@ impl End {
                 "metadata": {}, "status": "Failure", "reason": "NonZeroExitCode", "message": message,
                 "details": {"causes": [{"reason": "ExitCode", "message": code.to_string()}]},
             }),
-            Self::Failed(_) => api::Status::internal(message).to_value(),
+            Self::Failed(_) => object_model::Status::internal(message).to_value(),
         }
     }
 }

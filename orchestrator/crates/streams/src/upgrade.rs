@@ -27,7 +27,7 @@ use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig
 use tokio_tungstenite::tungstenite::{Error, Message};
 
 use super::spdy::{Connection, Transport};
-use api::limits::{LINGER, MESSAGE_BYTES_MAX};
+use object_model::limits::{LINGER, MESSAGE_BYTES_MAX};
 
 /// The error for a WebSocket whose sub-protocols are all unknown.
 pub const NO_PROTOCOL: &str = "none of the sub-protocols asked for is spoken here";

@@ -20,7 +20,7 @@ use tokio_util::sync::DropGuard;
 pub use self::master::Tunnel;
 pub use self::node::run;
 pub use self::targets::Targets;
-use api::limits::TUNNEL_STREAMS_MAX;
+use object_model::limits::TUNNEL_STREAMS_MAX;
 use tasks::Tasks;
 
 /// Where a node asks for a tunnel.

@@ -26,8 +26,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::targets::{Targets, has_port};
 use super::{CONNECTION_WINDOW, Executor, PATH, PING_TIMEOUT, PROTOCOL, RETRY_MAX, STREAM_WINDOW};
-use api::limits::{LINGER, TUNNEL_STREAMS_MAX};
-use api::validate::error::list;
+use object_model::limits::{LINGER, TUNNEL_STREAMS_MAX};
+use object_model::validate::error::list;
 
 /// A silent master is pinged after this time, which also keeps the entries of NAT alive.
 const PING_AFTER: Duration = Duration::from_secs(5);

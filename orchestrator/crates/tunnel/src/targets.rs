@@ -7,8 +7,8 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde_json::Value;
 
-use api::Cidr;
-use api::validate::error::list;
+use object_model::Cidr;
+use object_model::validate::error::list;
 
 /// What a node lets masters reach.
 #[derive(Debug, Clone)]

@@ -71,12 +71,13 @@ impl Client {
     ) -> Result<Self, Error> {
         let url = http::Uri::try_from(format!("https://{address}"));
         let mut config = Config::new(url.map_err(|error| Error::Other(error.to_string()))?);
-        let roots =
-            api::x509::blocks(ca.as_bytes()).map_err(|error| Error::Other(error.to_string()))?;
+        let roots = object_model::x509::blocks(ca.as_bytes())
+            .map_err(|error| Error::Other(error.to_string()))?;
         config.root_cert = Some(roots.into_iter().map(|root| root.contents).collect());
         config.tls_server_name = Some(SERVER_NAME.to_owned());
-        config.auth_info.client_certificate_data = Some(api::bytes::encode(certificate.as_bytes()));
-        config.auth_info.client_key_data = Some(api::bytes::encode(key.as_bytes()).into());
+        config.auth_info.client_certificate_data =
+            Some(object_model::bytes::encode(certificate.as_bytes()));
+        config.auth_info.client_key_data = Some(object_model::bytes::encode(key.as_bytes()).into());
         Self::new(config, address.to_string())
     }
 

@@ -76,8 +76,8 @@ impl Error {
     }
 }
 
-impl From<api::Status> for Error {
-    fn from(status: api::Status) -> Self {
+impl From<object_model::Status> for Error {
+    fn from(status: object_model::Status) -> Self {
         Self::Status(Box::new(status_object(status.code, status.reason, &status.message)))
     }
 }
@@ -125,7 +125,8 @@ mod tests {
     #[test]
     fn a_forbidden_path_differs_from_a_forbidden_resource() {
         let refusal = |body: &str| Error::of_response(http::StatusCode::FORBIDDEN, body.as_bytes());
-        let denied = |resource| api::Status::denied("no", "", resource, "").to_value().to_string();
+        let denied =
+            |resource| object_model::Status::denied("no", "", resource, "").to_value().to_string();
         assert!(refusal(&denied("")).is_forbidden_path());
         assert!(!refusal(&denied("pods")).is_forbidden_path());
         assert!(!refusal("a proxy's page").is_forbidden_path());

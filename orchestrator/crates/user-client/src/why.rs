@@ -1,9 +1,9 @@
 //! Reads a pod and the facts around it with the user's own rights, so their explanation reveals
 //! nothing that the user may not read. Only the pod itself must be readable.
 
-use api::resources::{self, PodResources};
-use api::{Object, Status};
 use jiff::Timestamp;
+use object_model::resources::{self, PodResources};
+use object_model::{Object, Status};
 use pod_health::why::{self, Explanation};
 use pod_health::{Facts, event_uid, last_seen};
 use serde_json::Value;

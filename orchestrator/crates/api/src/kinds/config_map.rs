@@ -66,7 +66,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::validate::error::fields;
+    use crate::validate::testing::fields;
 
     #[test]
     fn keys_of_configuration_are_file_names() {

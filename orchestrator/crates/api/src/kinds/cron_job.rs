@@ -190,7 +190,7 @@ mod tests {
     use super::*;
     use crate::kinds;
     use crate::table::shown;
-    use crate::validate::error::messages;
+    use crate::validate::testing::messages;
 
     fn cron(more: &Value) -> Value {
         let pod = json!({"containers": [{"name": "c", "image": "i"}], "restartPolicy": "Never"});

@@ -486,7 +486,7 @@ mod tests {
     use super::*;
     use crate::kinds;
     use crate::table::shown;
-    use crate::validate::error::messages;
+    use crate::validate::testing::messages;
 
     #[test]
     fn a_driver_says_what_it_needs() {

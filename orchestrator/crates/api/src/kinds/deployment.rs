@@ -176,7 +176,7 @@ mod tests {
     use super::*;
     use crate::kinds;
     use crate::table::shown;
-    use crate::validate::error::messages;
+    use crate::validate::testing::messages;
 
     fn errors(spec: Value) -> Vec<String> {
         messages(check, json!({"spec": spec}))

@@ -310,7 +310,7 @@ mod tests {
     use super::*;
     use crate::kinds::EVENT_V1;
     use crate::table::shown;
-    use crate::validate::error::fields;
+    use crate::validate::testing::fields;
 
     #[test]
     fn an_event_survives_the_trip() {

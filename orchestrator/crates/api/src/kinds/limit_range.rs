@@ -207,7 +207,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::validate::error::messages;
+    use crate::validate::testing::messages;
 
     #[test]
     fn defaults_follow_from_bounds() {

@@ -25,7 +25,6 @@ mod horizontal_pod_autoscaler;
 pub mod ingress;
 mod ingress_class;
 mod job;
-mod kind;
 mod lease;
 mod limit_range;
 pub mod mirror_pod;
@@ -45,7 +44,6 @@ mod resource_quota;
 mod role;
 mod role_binding;
 mod runtime_class;
-mod scale;
 pub mod secret;
 mod service;
 mod service_account;
@@ -55,7 +53,6 @@ mod stateful_set;
 pub mod storage;
 mod storage_class;
 mod storage_version_migration;
-pub mod strategy;
 pub mod usage;
 mod volume_source;
 mod webhook;
@@ -65,14 +62,17 @@ use std::sync::LazyLock;
 
 pub use self::SubresourceInfo as Subresource;
 pub use self::component_status::COMPONENT_STATUS;
-pub use self::kind::{Kind, Resource, SubresourceInfo, group_version, qualified, version_priority};
 pub use self::pod::of_template as pod_of_template;
-pub use self::scale::SCALE;
 pub use self::set::Kinds;
 pub use self::strategy::ClassChoice;
 pub use self::webhook::GROUP as ADMISSION_GROUP;
 #[expect(deprecated, reason = "old names")]
-pub use crate::deprecated::{Strategy, maturity};
+pub use crate::deprecated::maturity;
+#[expect(deprecated, reason = "old names")]
+pub use object_model::kind::Strategy;
+pub use object_model::kind::{
+    Kind, Resource, SCALE, SubresourceInfo, group_version, qualified, strategy, version_priority,
+};
 
 /// Declares a static for each built-in kind.
 macro_rules! built_in {
@@ -121,7 +121,7 @@ built_in! {
     JOB: job::Jobs, "Pods that run until enough of them have succeeded.";
     CRON_JOB: cron_job::CronJobs, "Jobs at the times of a schedule.";
     CERTIFICATE_SIGNING_REQUEST: certificates::request::SigningRequests, "A request for a certificate.";
-    CLUSTER_TRUST_BUNDLE: certificates::trust_bundle::TrustBundles, "Certificates of authorities.";
+    CLUSTER_TRUST_BUNDLE: certificates::trust_bundle::TrustBundles, "Certificates of CAs.";
     POD_CERTIFICATE_REQUEST: certificates::pod_request::PodRequests, "A pod's certificate request.";
     INGRESS: ingress::Ingresses, "Rules by which requests from outside reach services.";
     INGRESS_CLASS: ingress_class::IngressClasses, "Which controller serves the Ingresses of a class.";
@@ -171,38 +171,4 @@ built_in! {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn kinds_are_found_by_all_their_names() {
-        let kinds = Kinds::default();
-        for kind in built_in() {
-            assert_eq!(kinds.find(&kind.group, &kind.version, &kind.plural), Some(kind));
-            assert_eq!(kinds.of(&kind.api_version(), &kind.kind), Some(kind));
-            assert_eq!(kinds.iter().filter(|other| *other == kind).count(), 1);
-        }
-    }
-
-    /// Goal: the README warns of every kind that is stored without effect.
-    #[test]
-    fn the_readme_names_every_kind_without_effect() {
-        let readme = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../README.md");
-        let readme = std::fs::read_to_string(readme).expect("the repository's README");
-        let row = readme.lines().find(|line| line.starts_with("| kinds stored without effect |"));
-        let row = row.expect("the row of such kinds");
-        let named: std::collections::BTreeSet<&str> =
-            row.split(|letter: char| !letter.is_alphanumeric()).collect();
-        for kind in built_in() {
-            let inactive = kind.stored().validation().inactive_reason().is_some();
-            assert_eq!(named.contains(kind.kind.as_str()), inactive, "{}", kind.kind);
-        }
-    }
-
-    #[test]
-    fn names_are_qualified_by_group() {
-        assert_eq!(DEPLOYMENT.resource(), "deployments.apps");
-        assert_eq!(POD.qualified_kind(), "Pod");
-        assert_eq!(EVENT_V1.stored(), &*EVENT);
-    }
-}
+mod tests;

@@ -190,7 +190,7 @@ mod tests {
     use super::*;
     use crate::kinds;
     use crate::table::shown;
-    use crate::validate::error::messages;
+    use crate::validate::testing::messages;
 
     fn errors(rule: Value) -> Vec<String> {
         let check = |policy: &Object, causes: &mut Causes| check(policy, None, causes);

@@ -118,7 +118,7 @@ mod tests {
     use super::*;
     use crate::kinds;
     use crate::table::shown;
-    use crate::validate::error::messages;
+    use crate::validate::testing::messages;
 
     #[test]
     fn a_budget_has_one_bound() {

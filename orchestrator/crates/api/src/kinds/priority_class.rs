@@ -143,7 +143,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::validate::error::messages;
+    use crate::validate::testing::messages;
 
     #[test]
     fn the_highest_priorities_are_the_systems() {

@@ -145,7 +145,7 @@ mod tests {
     use super::*;
     use crate::kinds;
     use crate::table::shown;
-    use crate::validate::error::messages;
+    use crate::validate::testing::messages;
 
     fn controller(more: &Value) -> Value {
         let pod = json!({"containers": [{"name": "c", "image": "i"}]});

@@ -270,7 +270,7 @@ mod tests {
     use super::*;
     use crate::kinds;
     use crate::table::shown;
-    use crate::validate::error::messages;
+    use crate::validate::testing::messages;
 
     #[test]
     fn a_quota_limits_what_its_scope_uses() {

@@ -147,7 +147,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::validate::error::messages;
+    use crate::validate::testing::messages;
 
     #[test]
     fn a_rule_is_about_objects_or_paths() {

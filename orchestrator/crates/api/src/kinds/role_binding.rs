@@ -191,7 +191,7 @@ mod tests {
     use super::*;
     use crate::kinds;
     use crate::table::shown;
-    use crate::validate::error::messages;
+    use crate::validate::testing::messages;
 
     fn binding(subject: Value) -> Value {
         let role = json!({"kind": "ClusterRole", "name": "view"});

@@ -127,7 +127,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::validate::error::fields;
+    use crate::validate::testing::fields;
 
     #[test]
     fn typed_secrets_hold_what_their_type_says() {

@@ -212,7 +212,7 @@ const LAYOUT: Layout = Layout {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::validate::error::messages;
+    use crate::validate::testing::messages;
 
     fn set(more: &Value) -> Object {
         let labels = json!({"app": "db"});

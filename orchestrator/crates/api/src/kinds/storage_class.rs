@@ -173,7 +173,7 @@ mod tests {
     use super::*;
     use crate::kinds;
     use crate::table::shown;
-    use crate::validate::error::messages;
+    use crate::validate::testing::messages;
 
     #[test]
     fn a_class_names_who_makes_its_volumes() {

@@ -338,7 +338,7 @@ const LAYOUT: Layout = Layout {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::validate::error::messages;
+    use crate::validate::testing::messages;
 
     fn errors(change: Value) -> Vec<String> {
         let mut hook = json!({

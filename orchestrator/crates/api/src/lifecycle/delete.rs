@@ -2,55 +2,14 @@
 
 use jiff::{SignedDuration, Timestamp};
 
+use super::{DeleteOptions, FOREGROUND, ORPHAN, Propagation};
 use crate::kinds::Kind;
 use crate::object::Object;
 use crate::status::Status;
 use crate::time;
-use crate::warnings::Warnings;
 
-/// The finalizer that keeps an owner until its dependents are deleted.
-pub const FOREGROUND: &str = "foregroundDeletion";
-/// The finalizer that keeps an owner until its dependents are orphaned.
-pub const ORPHAN: &str = "orphan";
 /// The longest grace period. A century is as good as for ever, and ends at a representable time.
 pub(crate) const GRACE_MAX_S: i64 = 100 * 365 * 86_400;
-
-/// What must be true of an object for a write to happen.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Preconditions {
-    /// The object has this uid, and so is not a later one of the same name.
-    pub uid: Option<String>,
-    /// The object has not been written since this revision.
-    pub resource_version: Option<String>,
-}
-
-/// The `propagationPolicy`: what happens to an object's dependents.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Propagation {
-    /// The owner is deleted at once; the garbage collector deletes the dependents.
-    Background,
-    /// The owner stays until its dependents are deleted.
-    Foreground,
-    /// The dependents stay and lose their owner reference.
-    Orphan,
-}
-
-/// The options of a delete request, after `metav1.DeleteOptions`.
-#[derive(Debug, Clone, Default)]
-pub struct DeleteOptions {
-    /// Seconds a pod may take to stop; `None` uses the pod's own grace period.
-    pub grace_period_seconds: Option<i64>,
-    /// What happens to dependents; `None` uses the kind's default.
-    pub propagation: Option<Propagation>,
-    /// What must be true of the object.
-    pub preconditions: Preconditions,
-    /// Do everything but the write.
-    pub dry_run: bool,
-    /// Remove the object even if it cannot be decoded, regardless of finalizers and grace period.
-    pub ignore_read_error: bool,
-    /// Where warnings for the client go.
-    pub warnings: Warnings,
-}
 
 /// The effect of a delete request.
 #[derive(Debug, Clone, PartialEq)]
@@ -61,29 +20,6 @@ pub enum Deletion {
     Mark(Object),
     /// The object is already terminating and nothing changes.
     Wait,
-}
-
-impl Preconditions {
-    /// Returns a conflict if the object's uid or resource version differs.
-    pub fn check(&self, kind: &Kind, object: &Object) -> Result<(), Status> {
-        if let Some(uid) = self.uid.as_deref().filter(|uid| *uid != object.uid()) {
-            let why = format!(
-                "the UID in the precondition ({uid}) does not match the UID in record ({}). The \
-                 object might have been deleted and then recreated",
-                object.uid()
-            );
-            return Err(Status::conflict_as(&kind.kind, kind, object.name(), &why));
-        }
-        let current = object.text("/metadata/resourceVersion").unwrap_or("");
-        if let Some(version) = self.resource_version.as_deref().filter(|v| *v != current) {
-            let why = format!(
-                "the ResourceVersion in the precondition ({version}) does not match the \
-                 ResourceVersion in record ({current}). The object might have been modified"
-            );
-            return Err(Status::conflict_as(&kind.kind, kind, object.name(), &why));
-        }
-        Ok(())
-    }
 }
 
 /// Decides what a delete of `current` does.
@@ -156,6 +92,7 @@ mod tests {
 
     use super::*;
     use crate::kinds;
+    use crate::lifecycle::Preconditions;
 
     fn pod(node: &str) -> Object {
         let value = json!({

@@ -16,58 +16,16 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 pub(crate) use self::delete::GRACE_MAX_S;
-pub use self::delete::mark_as_deleting;
-pub use self::delete::{
-    DeleteOptions, Deletion, FOREGROUND, ORPHAN, Preconditions, Propagation, before_delete,
-};
-use super::kinds::{Kind, SCALE};
+pub use self::delete::{Deletion, before_delete, mark_as_deleting};
+use super::kinds::Kind;
 use super::object::Object;
 use super::status::Status;
 use super::{schema, time};
+pub use object_model::lifecycle::*;
 
 pub use self::Subresource as Part;
 #[expect(deprecated, reason = "old names")]
 pub use crate::deprecated::{begin, decide, drop_repeated_owners, ends_with_update};
-
-/// The target of a write: the main resource or one of its subresources.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Subresource {
-    /// The object without its status.
-    #[default]
-    Main,
-    /// The `status` sub-resource.
-    Status,
-    /// The `scale` sub-resource, read and written as an `autoscaling/v1` Scale.
-    Scale,
-    /// The `finalize` sub-resource of namespaces: `spec.finalizers`.
-    Finalize,
-    /// The `approval` sub-resource of signing requests: `status.conditions`.
-    Approval,
-    /// The `ephemeralcontainers` sub-resource of pods.
-    EphemeralContainers,
-    /// The `resize` sub-resource of pods: their resources.
-    Resize,
-}
-
-impl Subresource {
-    /// The kind of the request body for this subresource of a `parent`.
-    pub fn kind(self, parent: &Kind) -> &Kind {
-        if self == Self::Scale { &SCALE } else { parent }
-    }
-
-    /// Name of the sub-resource; empty for the object itself.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Main => "",
-            Self::Status => "status",
-            Self::Scale => "scale",
-            Self::Approval => "approval",
-            Self::Finalize => "finalize",
-            Self::EphemeralContainers => "ephemeralcontainers",
-            Self::Resize => "resize",
-        }
-    }
-}
 
 /// Longest name that `generateName` makes, so that it is still a DNS label.
 const GENERATED_MAX: usize = 63;

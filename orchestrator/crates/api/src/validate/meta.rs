@@ -63,7 +63,7 @@ fn finalizers(kind: &Kind, object: &Object, path: &Path, causes: &mut Causes) {
     let path = path.child("finalizers");
     for (nth, finalizer) in object.finalizers().enumerate() {
         causes.invalid_all(&path, finalizer, names::qualified_name(finalizer));
-        if is_unqualified(finalizer) && kind.qualifies_finalizers() {
+        if names::is_unqualified_finalizer(finalizer) && kind.qualifies_finalizers() {
             causes.invalid(&path.item(nth), finalizer, UNQUALIFIED);
         }
     }
@@ -117,15 +117,10 @@ fn owners(object: &Object, path: &Path, causes: &mut Causes) {
     }
 }
 
-/// Whether a finalizer has no domain, and is not one of Kubernetes' own.
-pub(crate) fn is_unqualified(finalizer: &str) -> bool {
-    !finalizer.contains('/') && !["kubernetes", ORPHAN, FOREGROUND].contains(&finalizer)
-}
-
 /// Validates a finalizer in the spec of a namespace.
 pub fn finalizer(name: &str) -> Vec<String> {
     let mut wrong = names::qualified_name(name);
-    wrong.extend(is_unqualified(name).then(|| UNQUALIFIED.to_owned()));
+    wrong.extend(names::is_unqualified_finalizer(name).then(|| UNQUALIFIED.to_owned()));
     wrong
 }
 

@@ -5,28 +5,18 @@
 //! rules of immutability.
 
 pub mod condition;
-pub mod error;
-mod field;
 pub mod ip;
 pub mod meta;
-pub mod names;
+#[cfg(test)]
+pub(crate) mod testing;
 
 use self::error::Causes;
 pub use self::error::{invalid_value, required};
-use super::cidr::Cidr;
 use super::kinds::Kind;
 use super::lifecycle::Subresource;
 use super::object::Object;
 use super::status::Cause;
-
-/// The cluster configuration that validation depends on.
-#[derive(Debug, Clone, Copy)]
-pub struct Limits {
-    /// The range of cluster IPs.
-    pub service_cidr: Cidr,
-    /// The first and last node port.
-    pub node_ports: (u16, u16),
-}
+pub use object_model::validate::*;
 
 /// Validates a new object.
 pub fn create(kind: &Kind, object: &Object, limits: Limits) -> Vec<Cause> {

@@ -13,7 +13,7 @@ use rsjsonnet_lang::interner::InternedStr;
 use rsjsonnet_lang::program::{Program, Thunk, Value};
 
 use crate::unpack;
-use api::Object;
+use object_model::Object;
 use sources::Sources;
 
 /// The time that callers allow a program. The evaluator itself has no limits.

@@ -3,8 +3,8 @@
 #[cfg(test)]
 mod tests;
 
-use api::Object;
 use jiff::{SignedDuration, Timestamp};
+use object_model::Object;
 
 use crate::container::{Container, Exit, ExitKind, Fault};
 use crate::facts::Warning;
@@ -97,7 +97,7 @@ fn overdue<'a>(pod: &'a Object, facts: &'a Facts, diagnosis: &Diagnosis<'a>) -> 
         Some(warning) => &warning.message,
         None => pod.condition("Ready").map_or("", |ready| text(&ready["message"])),
     };
-    let waited = api::time::human(diagnosis.waited.as_secs());
+    let waited = object_model::time::human(diagnosis.waited.as_secs());
     let mut card = if phase(pod) == "Pending" {
         Card::mild("Pending", &format!("The pod has been starting for {waited}."), message)
     } else {

@@ -1,6 +1,6 @@
 //! Words and remedies for a pod that is not ready on its node, has failed, or does not go. Pure.
 
-use api::Object;
+use object_model::Object;
 
 use super::{Finding, arguments};
 use crate::container::{Container, Exit, ExitKind, Fault};

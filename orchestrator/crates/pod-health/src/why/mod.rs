@@ -9,8 +9,8 @@ mod nodes;
 mod tests;
 mod unscheduled;
 
-use api::Object;
 use jiff::Timestamp;
+use object_model::Object;
 
 pub use self::nodes::largest_first;
 pub use self::unscheduled::{claim_names, reasons};

@@ -5,10 +5,10 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use api::quantity::Format;
-use api::resources::{PodResources, ResourceList};
-use api::selector::LabelSelector;
-use api::{Object, Quantity};
+use object_model::quantity::Format;
+use object_model::resources::{PodResources, ResourceList};
+use object_model::selector::LabelSelector;
+use object_model::{Object, Quantity};
 use serde_json::{Value, json};
 
 use super::unscheduled::REQUIRED;

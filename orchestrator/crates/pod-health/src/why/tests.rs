@@ -1,6 +1,6 @@
 //! Pods and facts in YAML, and what is said about them.
 
-use api::{Object, resources};
+use object_model::{Object, resources};
 use serde_json::{Value, json};
 
 use super::Explanation;

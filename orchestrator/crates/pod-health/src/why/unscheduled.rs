@@ -1,7 +1,7 @@
 //! Why a pod has no node. The reasons are the scheduler's own, from the `PodScheduled` condition. Pure.
 
-use api::Object;
-use api::selector::LabelSelector;
+use object_model::Object;
+use object_model::selector::LabelSelector;
 use serde_json::Value;
 
 use super::{Finding, arguments, nodes};
@@ -115,7 +115,7 @@ fn preemption(pod: &Object, facts: &Facts) -> Option<Finding> {
 fn unbound(claim: &Object, event: Option<&Value>) -> Option<Finding> {
     let reason = event.map_or("", |event| text(&event["reason"]));
     if matches!(reason, "WaitForFirstConsumer" | "WaitForPodScheduled")
-        && claim.annotation(api::kinds::storage::SELECTED_NODE).is_none()
+        && claim.annotation(object_model::storage::SELECTED_NODE).is_none()
     {
         return None;
     }

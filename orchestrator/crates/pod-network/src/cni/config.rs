@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use api::{Cidr, Object, Quantity};
+use object_model::{Cidr, Object, Quantity};
 
 /// The interface that plugins make in the pod.
 pub(super) const INTERFACE: &str = "eth0";

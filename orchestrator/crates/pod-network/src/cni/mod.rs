@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 use self::attachment::Attachment;
 use self::config::NetworkList;
 use crate::{NetworkError, kernel, link};
-use api::{Cidr, Object};
+use object_model::{Cidr, Object};
 
 const LOG_TARGET: &str = "orchestrator::kubelet::network::cni";
 const FOLDER: &str = "cni";

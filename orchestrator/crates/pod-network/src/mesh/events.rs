@@ -10,7 +10,7 @@ use super::filter::Filter;
 use super::links::{CLUSTER_SET_PROTOCOL, Links, PROTOCOL};
 use crate::netlink::{attributes, find, text};
 use crate::{firewalld, nftables};
-use api::Cidr;
+use object_model::Cidr;
 
 const NEW_LINK: u16 = 16;
 const DEL_LINK: u16 = 17;

@@ -22,7 +22,7 @@ use crate::link::{self, failed, hardware_address, is, name_of, with_netlink};
 use crate::{
     Network, NetworkError, Route, VXLAN_SUFFIX, alias, forwarding, kernel, routes, sysctl,
 };
-use api::Cidr;
+use object_model::Cidr;
 
 /// The protocol number of the routes to peers; the route of the Service range has 201.
 pub(super) const PROTOCOL: u8 = 202;

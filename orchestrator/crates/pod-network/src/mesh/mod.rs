@@ -45,7 +45,7 @@ pub use self::probe::{Prober, Report};
 use crate::link::with_netlink;
 use crate::monitor::Monitor;
 use crate::{Network, NetworkError, blocking, firewalld, kernel};
-use api::Cidr;
+use object_model::Cidr;
 
 const LOG_TARGET: &str = "orchestrator::kubelet::network::mesh";
 /// A repair waits this long for the rest of a burst of changes.

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress};
 
-use api::limits::CONTROL_BYTES_MAX;
+use object_model::limits::CONTROL_BYTES_MAX;
 
 /// The preset dictionary that the protocol's specification lists.
 const DICTIONARY: &[u8] = include_bytes!("dictionary.bin");

@@ -390,7 +390,7 @@ fn conversion(spec: &Value, path: &Path, causes: &mut Causes) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::validate::error::messages;
+    use crate::validate::testing::messages;
 
     fn definition() -> Value {
         json!({

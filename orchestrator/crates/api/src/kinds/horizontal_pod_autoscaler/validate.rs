@@ -287,7 +287,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::validate::error::messages;
+    use crate::validate::testing::messages;
 
     fn errors(change: Value) -> Vec<String> {
         let mut spec = json!({

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::bridge::is_cluster_bridge;
 use crate::{Peer, Route, Vxlan};
-use api::{Cidr, Key};
+use object_model::{Cidr, Key};
 
 /// What the nodes of a cluster know of the other members of its federation.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::kinds::Kind;
+use crate::kind::Kind;
 use crate::object::Object;
 
 /// How a kind's objects are created, after upstream's `rest.RESTCreateStrategy`.

@@ -1,13 +1,20 @@
 //! A kind: its names, its paths in the API and in the store, and its strategy.
 
+pub mod custom;
+mod scale;
+pub mod strategy;
+
 use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use super::strategy::{
+pub use self::scale::SCALE;
+use self::strategy::{
     Allocation, CreateStrategy, DeleteStrategy, KindStrategy, Scheme, TableConvertor,
     UpdateStrategy, Validation,
 };
+#[expect(deprecated, reason = "`Kind::strategy` returns it")]
+pub use crate::deprecated::Strategy;
 
 /// One kind of object. A cheap handle, so that a kind can be removed while it is still in use.
 #[derive(Clone)]
@@ -26,36 +33,43 @@ impl Kind {
     }
 
     /// The kind's defaulting, conversion and schema.
+    #[inline]
     pub fn scheme(&self) -> &dyn Scheme {
         &*self.0.strategy
     }
 
     /// The kind's behaviour on create.
+    #[inline]
     pub fn create_strategy(&self) -> &dyn CreateStrategy {
         &*self.0.strategy
     }
 
     /// The kind's behaviour on update.
+    #[inline]
     pub fn update_strategy(&self) -> &dyn UpdateStrategy {
         &*self.0.strategy
     }
 
     /// The kind's behaviour on delete.
+    #[inline]
     pub fn delete_strategy(&self) -> &dyn DeleteStrategy {
         &*self.0.strategy
     }
 
     /// The kind's validation rules.
+    #[inline]
     pub fn validation(&self) -> &dyn Validation {
         &*self.0.strategy
     }
 
     /// The kind's cluster IPs and node ports.
+    #[inline]
     pub fn allocation(&self) -> &dyn Allocation {
         &*self.0.strategy
     }
 
     /// The kind's table columns.
+    #[inline]
     pub fn table_convertor(&self) -> &dyn TableConvertor {
         &*self.0.strategy
     }
@@ -63,23 +77,26 @@ impl Kind {
     /// All concerns as one trait, under the old method names.
     #[deprecated(note = "use the accessor of the concern, such as `validation`")]
     #[expect(deprecated, reason = "it returns the deprecated trait")]
-    pub fn strategy(&self) -> &dyn super::Strategy {
+    pub fn strategy(&self) -> &dyn Strategy {
         &self.0.strategy
     }
 
     /// The kind's storage version: itself, unless it is served by conversion from another.
+    #[inline]
     pub fn stored(&self) -> &Self {
         self.scheme().storage_kind().unwrap_or(self)
     }
 
     /// The version whose rules apply to its objects: the storage version of a built-in kind, while
     /// each version of a custom resource has its own schema.
+    #[inline]
     pub fn hub(&self) -> &Self {
         if self.scheme().custom_resource().is_some() { self } else { self.stored() }
     }
 
     /// Whether both are the same handle. The kinds of an updated CRD are equal to the old ones, but
     /// not the same.
+    #[inline]
     pub fn is(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
@@ -107,6 +124,7 @@ impl Kind {
 impl Deref for Kind {
     type Target = Resource;
 
+    #[inline]
     fn deref(&self) -> &Resource {
         &self.0.resource
     }
@@ -197,10 +215,10 @@ const ALL_VERBS: &[&str] =
 const WITHOUT_DELETE_COLLECTION: &[&str] =
     &["create", "delete", "get", "list", "patch", "update", "watch"];
 /// The verbs of a custom resource, in the order discovery lists them.
-pub(super) const CUSTOM_VERBS: &[&str] =
+const CUSTOM_VERBS: &[&str] =
     &["delete", "deletecollection", "get", "list", "patch", "create", "update", "watch"];
 /// The verbs of a custom resource whose definition is terminating.
-pub(super) const WITHOUT_CREATE: &[&str] =
+const WITHOUT_CREATE: &[&str] =
     &["delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 const GET_PATCH_UPDATE: &[&str] = &["get", "patch", "update"];
 

@@ -2,6 +2,8 @@
 //!
 //! Each function returns Kubernetes' error messages, none for a valid name.
 
+use crate::lifecycle::{FOREGROUND, ORPHAN};
+
 /// Longest DNS label.
 pub const LABEL_MAX: usize = 63;
 /// Longest DNS subdomain.
@@ -247,6 +249,11 @@ pub fn header_name(name: &str) -> Vec<String> {
          'X-Header-Name', regex used for validation is '[-A-Za-z0-9]+')"
             .into(),
     ]
+}
+
+/// Whether a finalizer has no domain, and is not one of Kubernetes' own.
+pub fn is_unqualified_finalizer(finalizer: &str) -> bool {
+    !finalizer.contains('/') && !["kubernetes", ORPHAN, FOREGROUND].contains(&finalizer)
 }
 
 #[cfg(test)]

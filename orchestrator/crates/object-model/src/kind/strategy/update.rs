@@ -74,7 +74,7 @@ pub trait UpdateStrategy {
 }
 
 /// The [`UpdateStrategy::status_reset_fields`] of a kind whose status update changes no metadata.
-pub(in crate::kinds) const SPEC_AND_METADATA: &[&str] = &[
+pub const SPEC_AND_METADATA: &[&str] = &[
     "/spec",
     "/metadata/labels",
     "/metadata/annotations",

@@ -19,11 +19,11 @@ pub const PATCH_OPERATIONS_MAX: usize = 10_000;
 /// Bytes that one JSON patch may copy, or move to a deeper place. 422.
 pub const PATCH_COPIED_BYTES_MAX: usize = BODY_BYTES_MAX;
 /// Memory that the copies of one JSON patch may take. 422.
-pub(crate) const PATCH_COPIED_MEMORY_MAX: usize = 16 << 20;
+pub const PATCH_COPIED_MEMORY_MAX: usize = 16 << 20;
 /// Memory that the defaults of its schema may add to one custom object. 422.
-pub(crate) const DEFAULTS_MEMORY_MAX: usize = 8 << 20;
+pub const DEFAULTS_MEMORY_MAX: usize = 8 << 20;
 /// Versions of one CustomResourceDefinition, each of which is a kind with its own documents. 422.
-pub(crate) const VERSIONS_MAX: usize = 100;
+pub const VERSIONS_MAX: usize = 100;
 /// Bytes of a webhook's response, which for a conversion is a page of objects. The call fails.
 pub const WEBHOOK_ANSWER_BYTES_MAX: usize = 64 << 20;
 /// Time for a request that is no watch and no stream, its upload included. 504.

@@ -3,8 +3,8 @@
 use jiff::Timestamp;
 use serde_json::Value;
 
-use crate::kinds::Kind;
-use crate::kinds::custom::Custom;
+use crate::kind::Kind;
+use crate::kind::custom::Custom;
 use crate::object::Object;
 
 /// The shape of a kind's objects: their defaults, versions and schema, and where generic code finds

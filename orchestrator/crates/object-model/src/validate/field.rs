@@ -30,20 +30,16 @@ impl Causes {
     }
 
     /// The string has this format if it is present, even if empty.
-    pub(crate) fn format_if_set(
-        &mut self,
-        owner: &Value,
-        field: &str,
-        path: &Path,
-        form: NameForm,
-    ) {
+    #[doc(hidden)]
+    pub fn format_if_set(&mut self, owner: &Value, field: &str, path: &Path, form: NameForm) {
         if !owner[field].is_null() {
             self.format(owner, field, path, form);
         }
     }
 
     /// Each string of the list has this format.
-    pub(crate) fn format_each(&mut self, owner: &Value, field: &str, path: &Path, form: NameForm) {
+    #[doc(hidden)]
+    pub fn format_each(&mut self, owner: &Value, field: &str, path: &Path, form: NameForm) {
         for (path, item) in strings(owner, field, path) {
             self.invalid_all(&path, item, form(item));
         }
@@ -69,7 +65,8 @@ impl Causes {
     }
 
     /// The number, if present, is above zero.
-    pub(crate) fn positive(&mut self, owner: &Value, field: &str, path: &Path) {
+    #[doc(hidden)]
+    pub fn positive(&mut self, owner: &Value, field: &str, path: &Path) {
         self.at_least(owner, field, path, 1, "must be greater than zero");
     }
 
@@ -82,14 +79,16 @@ impl Causes {
     }
 
     /// The string has at most `max` bytes.
-    pub(crate) fn max_bytes(&mut self, owner: &Value, field: &str, path: &Path, max: usize) {
+    #[doc(hidden)]
+    pub fn max_bytes(&mut self, owner: &Value, field: &str, path: &Path, max: usize) {
         if text(owner, field).len() > max {
             self.too_long(&path.child(field), max);
         }
     }
 
     /// The list has at most `max` items.
-    pub(crate) fn max_items(&mut self, owner: &Value, field: &str, path: &Path, max: usize) {
+    #[doc(hidden)]
+    pub fn max_items(&mut self, owner: &Value, field: &str, path: &Path, max: usize) {
         let count = list(&owner[field]).len();
         if count > max {
             self.too_many(&path.child(field), count, max);
@@ -97,7 +96,8 @@ impl Causes {
     }
 
     /// No two items of the list agree in all of `keys`; without keys, no two are equal.
-    pub(crate) fn unique(&mut self, owner: &Value, field: &str, path: &Path, keys: &[&str]) {
+    #[doc(hidden)]
+    pub fn unique(&mut self, owner: &Value, field: &str, path: &Path, keys: &[&str]) {
         let mut seen = BTreeSet::new();
         for (path, item) in items(owner, field, path) {
             let key: Value = match keys {
@@ -111,7 +111,8 @@ impl Causes {
     }
 
     /// No two items of the list have the same string in `key`, which is reported there.
-    pub(crate) fn unique_field(&mut self, owner: &Value, field: &str, path: &Path, key: &str) {
+    #[doc(hidden)]
+    pub fn unique_field(&mut self, owner: &Value, field: &str, path: &Path, key: &str) {
         let mut seen = BTreeSet::new();
         for (path, item) in items(owner, field, path) {
             if !seen.insert(text(item, key)) {

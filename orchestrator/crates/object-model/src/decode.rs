@@ -104,7 +104,7 @@ pub fn is_too_deep_at(depth: usize, value: &Value) -> bool {
 }
 
 /// About how much memory a value takes. For small objects that is a hundred times their JSON.
-pub(crate) fn memory_bytes(value: &Value) -> usize {
+pub fn memory_bytes(value: &Value) -> usize {
     /// A node of a B-tree, which has room for eleven fields.
     const OBJECT_BYTES: usize = 640;
     let field = |(name, value): (&String, &Value)| name.len() + memory_bytes(value);

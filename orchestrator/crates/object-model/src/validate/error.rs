@@ -76,7 +76,7 @@ pub fn invalid_value(field: &str, value: &Value, why: &str) -> Cause {
 }
 
 /// Validates a name and returns the error messages.
-pub(crate) type NameForm = fn(&str) -> Vec<String>;
+pub type NameForm = fn(&str) -> Vec<String>;
 
 /// Collects field errors, like upstream's `field.ErrorList`.
 #[derive(Debug, Default)]
@@ -105,7 +105,8 @@ impl Causes {
     }
 
     /// Whether further errors are dropped.
-    pub(crate) fn is_full(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_full(&self) -> bool {
         let bytes = self.0.iter().map(|cause| cause.field.len() + cause.message.len());
         self.0.len() >= CAUSES_MAX || bytes.sum::<usize>() >= CAUSES_BYTES_MAX
     }
@@ -130,7 +131,8 @@ impl Causes {
     }
 
     /// The value's type or format differs from its schema.
-    pub(crate) fn type_invalid(&mut self, field: &Path, value: &str, why: &str) {
+    #[doc(hidden)]
+    pub fn type_invalid(&mut self, field: &Path, value: &str, why: &str) {
         self.push(Cause {
             reason: "FieldValueTypeInvalid",
             ..invalid_value(&field.0, &value.into(), why)
@@ -143,7 +145,8 @@ impl Causes {
     }
 
     /// One `Invalid value` error for each message.
-    pub(crate) fn invalid_all(&mut self, field: &Path, value: &str, why: Vec<String>) {
+    #[doc(hidden)]
+    pub fn invalid_all(&mut self, field: &Path, value: &str, why: Vec<String>) {
         for why in why {
             self.invalid(field, value, &why);
         }
@@ -155,7 +158,8 @@ impl Causes {
         self.push(cause("FieldValueForbidden", &field.0, message));
     }
 
-    pub(crate) fn duplicate(&mut self, field: &Path, value: impl Into<Value>) {
+    #[doc(hidden)]
+    pub fn duplicate(&mut self, field: &Path, value: impl Into<Value>) {
         let message = format!("Duplicate value: {}", show(&value.into()));
         self.push(cause("FieldValueDuplicate", &field.0, message));
     }
@@ -171,7 +175,8 @@ impl Causes {
         self.push(cause("FieldValueTooLong", &field.0, message));
     }
 
-    pub(crate) fn too_many(&mut self, field: &Path, count: usize, max: usize) {
+    #[doc(hidden)]
+    pub fn too_many(&mut self, field: &Path, count: usize, max: usize) {
         let message = format!("Too many: {count}: must have at most {max} items");
         self.push(cause("FieldValueTooMany", &field.0, message));
     }
@@ -193,7 +198,8 @@ impl Causes {
     }
 
     /// The string is required and must be in `known`.
-    pub(crate) fn one_of(&mut self, field: &Path, value: &str, known: &[&str]) {
+    #[doc(hidden)]
+    pub fn one_of(&mut self, field: &Path, value: &str, known: &[&str]) {
         match value {
             "" => self.required(field, ""),
             value => self.supported(field, Some(&value.into()), known),
@@ -209,20 +215,16 @@ impl Causes {
     }
 
     /// Like [`Self::name`], for an optional field.
-    pub(crate) fn optional_name(
-        &mut self,
-        owner: &Value,
-        field: &str,
-        path: &Path,
-        form: NameForm,
-    ) {
+    #[doc(hidden)]
+    pub fn optional_name(&mut self, owner: &Value, field: &str, path: &Path, form: NameForm) {
         if !text(owner, field).is_empty() {
             self.name(owner, field, path, form);
         }
     }
 
     /// The number must not be negative.
-    pub(crate) fn not_negative(&mut self, field: &Path, value: Option<&Value>) {
+    #[doc(hidden)]
+    pub fn not_negative(&mut self, field: &Path, value: Option<&Value>) {
         if let Some(number) = value.and_then(Value::as_i64).filter(|number| *number < 0) {
             self.invalid(field, number, "must be greater than or equal to 0");
         }
@@ -254,13 +256,8 @@ impl Causes {
     }
 
     /// Like [`Self::unchanged`], reported under the path `field`.
-    pub(crate) fn unchanged_at(
-        &mut self,
-        before: &Object,
-        after: &Object,
-        pointer: &str,
-        field: &str,
-    ) {
+    #[doc(hidden)]
+    pub fn unchanged_at(&mut self, before: &Object, after: &Object, pointer: &str, field: &str) {
         if before.get(pointer) != after.get(pointer) {
             let value = after.get(pointer).cloned().unwrap_or_default();
             self.invalid(&Path::root(field), value, "field is immutable");
@@ -288,6 +285,7 @@ pub fn strings<'a>(
 }
 
 /// The items of a list; empty for any other value.
+#[inline]
 pub fn list(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
@@ -306,23 +304,6 @@ pub fn items<'a>(
 /// The entries of the map at a field.
 pub fn entries<'a>(value: &'a Value, field: &str) -> impl Iterator<Item = (&'a String, &'a Value)> {
     value.get(field).and_then(Value::as_object).into_iter().flatten()
-}
-
-/// The errors of a check on a value, each as `field: message`.
-#[cfg(test)]
-pub fn messages(check: impl Fn(&Object, &mut Causes), value: Value) -> Vec<String> {
-    let mut causes = Causes::default();
-    check(&Object::from_value(value).expect("an object"), &mut causes);
-    let causes = causes.into_vec().into_iter();
-    causes.map(|cause| format!("{}: {}", cause.field, cause.message)).collect()
-}
-
-/// The fields for which a check reports errors.
-#[cfg(test)]
-pub fn fields(check: impl Fn(&Object, &mut Causes), value: Value) -> Vec<String> {
-    let mut causes = Causes::default();
-    check(&Object::from_value(value).expect("an object"), &mut causes);
-    causes.into_vec().into_iter().map(|cause| cause.field).collect()
 }
 
 #[cfg(test)]

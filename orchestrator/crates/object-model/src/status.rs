@@ -6,7 +6,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::kinds::Kind;
+use super::kind::Kind;
 use super::validate::error::Causes;
 
 /// A `metav1.StatusCause`: one of the reasons for an error.
@@ -166,7 +166,7 @@ impl Status {
 
     /// Like [`Self::conflict`], with another name for the resource.
     pub fn conflict_as(word: &str, kind: &Kind, name: &str, why: &str) -> Self {
-        let resource = super::kinds::qualified(word, &kind.group);
+        let resource = super::kind::qualified(word, &kind.group);
         let message = format!("Operation cannot be fulfilled on {resource} {name:?}: {why}");
         Self::new(409, "Conflict", message).with(Details { kind: word.into(), ..about(kind, name) })
     }
@@ -218,7 +218,7 @@ impl Status {
             causes.iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect();
         let messages = aggregate(&messages);
         let message =
-            format!("{} {name:?} is invalid: {messages}", super::kinds::qualified(kind, group));
+            format!("{} {name:?} is invalid: {messages}", super::kind::qualified(kind, group));
         let details = Details {
             name: name.to_owned(),
             group: group.to_owned(),
@@ -405,7 +405,7 @@ pub fn quoted(texts: &[String]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kinds;
+    use crate::test_kinds as kinds;
 
     #[test]
     fn messages_are_those_of_kubernetes() {

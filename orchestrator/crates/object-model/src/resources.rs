@@ -166,7 +166,8 @@ impl Resources {
         common([class("cpu"), class("memory")])
     }
 
-    pub(crate) fn counts_for_the_pod(name: &str) -> bool {
+    #[doc(hidden)]
+    pub fn counts_for_the_pod(name: &str) -> bool {
         matches!(name, "cpu" | "memory") || name.starts_with("hugepages-")
     }
 
@@ -280,7 +281,8 @@ impl PodResources {
         all
     }
 
-    pub(crate) fn of_containers(&self, side: fn(&Resources) -> ResourceList) -> ResourceList {
+    #[doc(hidden)]
+    pub fn of_containers(&self, side: fn(&Resources) -> ResourceList) -> ResourceList {
         let (mut starting, mut sidecars) = (ResourceList::new(), ResourceList::new());
         for container in &self.init_containers {
             let mut own = side(&container.resources);

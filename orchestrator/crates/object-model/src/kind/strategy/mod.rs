@@ -29,8 +29,7 @@ pub use self::create::{ClassChoice, CreateStrategy};
 pub use self::delete::DeleteStrategy;
 pub use self::scheme::Scheme;
 pub use self::table::TableConvertor;
-pub(super) use self::update::SPEC_AND_METADATA;
-pub use self::update::UpdateStrategy;
+pub use self::update::{SPEC_AND_METADATA, UpdateStrategy};
 pub use self::validation::Validation;
 use super::Resource;
 
@@ -51,12 +50,12 @@ pub trait KindStrategy:
     fn resource(&self) -> Resource;
 }
 
-/// Implements the listed traits of [`kinds::strategy`](crate::kinds::strategy) with their default
+/// Implements the listed traits of [`kind::strategy`](crate::kind::strategy) with their default
 /// methods: `impl_defaults!(Leases: Scheme, Allocation);`. The traits need not be imported.
 #[macro_export]
 macro_rules! impl_defaults {
     ($strategy:ty: $($concern:ident),+ $(,)?) => {
-        $(impl $crate::kinds::strategy::$concern for $strategy {})+
+        $(impl $crate::kind::strategy::$concern for $strategy {})+
     };
 }
 pub use impl_defaults;

@@ -14,7 +14,7 @@ use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
-use super::kinds::Kind;
+use super::kind::Kind;
 use super::time;
 
 /// A name within a namespace, or a bare name for kinds without namespaces.
@@ -85,31 +85,37 @@ impl Object {
     }
 
     /// Takes a JSON value that must be an object.
+    #[inline]
     pub fn from_value(value: Value) -> Option<Self> {
         value.is_object().then_some(Self(value))
     }
 
     /// The JSON.
+    #[inline]
     pub fn as_value(&self) -> &Value {
         &self.0
     }
 
     /// The JSON, to edit. It must stay an object.
+    #[inline]
     pub fn as_value_mut(&mut self) -> &mut Value {
         &mut self.0
     }
 
     /// The JSON.
+    #[inline]
     pub fn into_value(self) -> Value {
         self.0
     }
 
     /// The top-level fields.
+    #[inline]
     pub fn fields(&self) -> &Map<String, Value> {
         self.0.as_object().expect("an object is made from a JSON object only")
     }
 
     /// The top-level fields, to edit.
+    #[inline]
     pub fn fields_mut(&mut self) -> &mut Map<String, Value> {
         self.0.as_object_mut().expect("an object is made from a JSON object only")
     }
@@ -134,21 +140,25 @@ impl Object {
     }
 
     /// The text at a JSON pointer.
+    #[inline]
     pub fn text(&self, pointer: &str) -> Option<&str> {
         self.get(pointer)?.as_str()
     }
 
     /// The integer at a JSON pointer.
+    #[inline]
     pub fn int(&self, pointer: &str) -> Option<i64> {
         self.get(pointer)?.as_i64()
     }
 
     /// The boolean at a JSON pointer; absent is false.
+    #[inline]
     pub fn flag(&self, pointer: &str) -> bool {
         self.get(pointer).and_then(Value::as_bool).unwrap_or(false)
     }
 
     /// The items of the list at a JSON pointer; absent is empty.
+    #[inline]
     pub fn items(&self, pointer: &str) -> &[Value] {
         self.get(pointer).and_then(Value::as_array).map_or(&[], Vec::as_slice)
     }
@@ -431,7 +441,7 @@ pub fn set(root: &mut Value, pointer: &str, value: Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kinds;
+    use crate::test_kinds as kinds;
 
     #[test]
     fn fields_are_set_and_taken_by_pointer() {

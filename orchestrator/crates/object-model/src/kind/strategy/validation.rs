@@ -5,7 +5,7 @@ use crate::object::Object;
 use crate::validate::error::Causes;
 use crate::validate::{Limits, names};
 
-/// The rules for a kind's objects beyond their schema. [`crate::validate`] calls these methods
+/// The rules for a kind's objects beyond their schema. `api::validate` calls these methods
 /// after it has validated the metadata.
 pub trait Validation {
     /// The error messages for `metadata.name`.

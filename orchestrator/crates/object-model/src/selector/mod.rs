@@ -6,7 +6,7 @@ mod label;
 pub use self::field::FieldSelector;
 pub use self::label::{LabelSelector, Operator, Requirement, map_matches};
 
-use super::kinds::Kind;
+use super::kind::Kind;
 use super::object::Object;
 
 /// The filter of a list or a watch. The default selects everything.

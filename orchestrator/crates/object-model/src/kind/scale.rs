@@ -3,7 +3,6 @@
 use std::sync::LazyLock;
 
 use super::strategy::{KindStrategy, TableConvertor, impl_defaults};
-use super::workload::int;
 use super::{Kind, Resource};
 use crate::table::{Layout, age, column, name, number};
 
@@ -31,7 +30,7 @@ impl_defaults!(
 const LAYOUT: Layout = Layout {
     columns: &[column("Name"), number("Desired"), number("Available"), column("Age")],
     cells: |scale, now| {
-        let count = |pointer| int(scale, pointer).into();
+        let count = |pointer| scale.int(pointer).unwrap_or(0).into();
         vec![name(scale), count("/spec/replicas"), count("/status/replicas"), age(scale, now)]
     },
 };

@@ -1,0 +1,16 @@
+//! Field errors and the forms of names, from which the rules of every kind are made.
+
+pub mod error;
+mod field;
+pub mod names;
+
+use crate::Cidr;
+
+/// The cluster configuration that validation depends on.
+#[derive(Debug, Clone, Copy)]
+pub struct Limits {
+    /// The range of cluster IPs.
+    pub service_cidr: Cidr,
+    /// The first and last node port.
+    pub node_ports: (u16, u16),
+}
