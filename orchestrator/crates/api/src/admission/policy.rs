@@ -6,7 +6,7 @@ use super::list;
 use crate::Object;
 use crate::cel::{self, Authorizer, Error, Evaluator, Program};
 use crate::managed::Type;
-use crate::patch::{self, Patch};
+use crate::patch;
 use crate::status::aggregate;
 use crate::validate::error::text;
 
@@ -210,10 +210,8 @@ impl Policy {
         let made = evaluator.run(program).and_then(|made| evaluator.export(&made));
         let made = made.map_err(|error| failure(program, &error))?;
         if *is_patch {
-            return match patch::apply("", object, &Patch::Json(made)) {
-                Err(status) if status.message.contains("test failed") => Ok(object.clone()),
-                patched => patched.map_err(|status| format!("JSON Patch: {status}")),
-            };
+            return patch::apply_if_tests_pass(object, &made)
+                .map_err(|status| format!("JSON Patch: {status}"));
         }
         of.validate(&made).map_err(|why| format!("error applying patch: {why}"))?;
         if let Some(path) = of.first_atomic(&made) {

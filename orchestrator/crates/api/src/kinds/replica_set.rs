@@ -1,5 +1,6 @@
 //! ReplicaSets: a fixed number of pods from one template.
 
+use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::strategy::{
@@ -81,7 +82,7 @@ impl TableConvertor for ReplicaSets {
 
 impl_defaults!(ReplicaSets: UpdateStrategy, DeleteStrategy, Allocation);
 
-const LAYOUT: Layout = Layout {
+pub(super) const LAYOUT: Layout = Layout {
     columns: &[
         column("Name"),
         number("Desired"),
@@ -92,16 +93,19 @@ const LAYOUT: Layout = Layout {
         wide("Images"),
         wide("Selector"),
     ],
-    cells: |object, now| {
-        vec![
-            name(object),
-            int(object, "/spec/replicas").into(),
-            int(object, "/status/replicas").into(),
-            int(object, "/status/readyReplicas").into(),
-            age(object, now),
-            containers(object, "name"),
-            containers(object, "image"),
-            selector(object),
-        ]
-    },
+    cells: |set, now| cells(set, selector(set), now),
 };
+
+/// The row of a ReplicaSet or a ReplicationController, whose selectors differ in form.
+pub(super) fn cells(object: &Object, selector: Value, now: Timestamp) -> Vec<Value> {
+    vec![
+        name(object),
+        int(object, "/spec/replicas").into(),
+        int(object, "/status/replicas").into(),
+        int(object, "/status/readyReplicas").into(),
+        age(object, now),
+        containers(object, "name"),
+        containers(object, "image"),
+        selector,
+    ]
+}

@@ -1,20 +1,19 @@
 //! ReplicationControllers: the predecessor of ReplicaSets, with equality selectors only.
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
+use super::replica_set::{self, ReplicaSets};
 use super::strategy::{
     CreateStrategy, DeleteStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy,
     Validation, impl_defaults,
 };
 use super::workload::{
-    check_status, containers, default_template, int, name_warning, spec, validate_non_negative,
-    validate_restart_always, validate_selector_matches,
+    check_status, spec, validate_non_negative, validate_restart_always, validate_selector_matches,
 };
 use super::{Resource, pod};
 use crate::LabelSelector;
-use crate::defaults::{fill, inner};
 use crate::object::Object;
-use crate::table::{Layout, age, column, name, number, or_none, wide};
+use crate::table::{Layout, or_none};
 use crate::validate::Limits;
 use crate::validate::error::{Causes, Path};
 
@@ -42,23 +41,21 @@ impl Scheme for ReplicationControllers {
                 controller.set(pointer, labels);
             }
         }
-        let Some(spec) = inner(controller.fields_mut(), "spec") else { return };
-        fill(spec, "replicas", 1);
-        default_template(spec);
+        ReplicaSets.set_defaults(controller);
     }
 
     fn field_selectors(&self) -> &'static [(&'static str, &'static str)] {
-        &[("status.replicas", "/status/replicas")]
+        ReplicaSets.field_selectors()
     }
 }
 
 impl CreateStrategy for ReplicationControllers {
-    fn initial_status(&self, _: &Object) -> Option<Value> {
-        Some(json!({"replicas": 0}))
+    fn initial_status(&self, controller: &Object) -> Option<Value> {
+        ReplicaSets.initial_status(controller)
     }
 
     fn warnings_on_create(&self, controller: &Object) -> Vec<String> {
-        name_warning(controller).into_iter().collect()
+        ReplicaSets.warnings_on_create(controller)
     }
 }
 
@@ -116,32 +113,16 @@ fn check(controller: &Object, causes: &mut Causes) {
 }
 
 const LAYOUT: Layout = Layout {
-    columns: &[
-        column("Name"),
-        number("Desired"),
-        number("Current"),
-        number("Ready"),
-        column("Age"),
-        wide("Containers"),
-        wide("Images"),
-        wide("Selector"),
-    ],
     cells: |controller, now| {
-        vec![
-            name(controller),
-            int(controller, "/spec/replicas").into(),
-            int(controller, "/status/replicas").into(),
-            int(controller, "/status/readyReplicas").into(),
-            age(controller, now),
-            containers(controller, "name"),
-            containers(controller, "image"),
-            or_none(Some(&selector(controller).to_text())),
-        ]
+        replica_set::cells(controller, or_none(Some(&selector(controller).to_text())), now)
     },
+    ..replica_set::LAYOUT
 };
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
     use crate::kinds;
     use crate::table::shown;

@@ -12,8 +12,24 @@ use serde_json::{Map, Value};
 use crate::decode;
 use crate::limits::{PATCH_COPIED_BYTES_MAX, PATCH_COPIED_MEMORY_MAX};
 
+/// Why an operation was not applied.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Error {
+    /// A `test` found another value at this path.
+    #[error("testing value {0} failed: test failed")]
+    TestFailed(String),
+    #[error("{0}")]
+    Invalid(String),
+}
+
+impl From<String> for Error {
+    fn from(why: String) -> Self {
+        Self::Invalid(why)
+    }
+}
+
 /// Applies operations in order. After an error the document must be discarded.
-pub(super) fn apply(document: &mut Value, operations: &[Value]) -> Result<(), String> {
+pub(super) fn apply(document: &mut Value, operations: &[Value]) -> Result<(), Error> {
     let mut spent = Spent::default();
     for operation in operations {
         step(document, operation, &mut spent)?;
@@ -21,20 +37,20 @@ pub(super) fn apply(document: &mut Value, operations: &[Value]) -> Result<(), St
     Ok(())
 }
 
-fn step(document: &mut Value, operation: &Value, spent: &mut Spent) -> Result<(), String> {
+fn step(document: &mut Value, operation: &Value, spent: &mut Spent) -> Result<(), Error> {
     let text = |field: &str| operation.get(field).and_then(Value::as_str);
     let name = text("op").unwrap_or("unknown");
     let needed =
         |field| text(field).ok_or_else(|| format!("{name} operation is missing its {field}"));
     let path = needed("path")?;
     let value = || operation.get("value").cloned().unwrap_or_default();
-    let failed = |why: String| format!("error in {name} for path: '{path}': {why}");
+    let failed = |why: String| Error::Invalid(format!("error in {name} for path: '{path}': {why}"));
     let depth = |path: &str| path.matches('/').count();
     // Checked at every step: moves and copies could otherwise nest deep enough to overflow the
     // stack.
     let fitting = |value: Value| {
         let fits = !decode::is_too_deep_at(depth(path), &value);
-        fits.then_some(value).ok_or("the patched object is nested too deeply")
+        fits.then_some(value).ok_or_else(|| "the patched object is nested too deeply".to_owned())
     };
     match name {
         "add" => locate(document, name, path)?.add(fitting(value())?).map_err(failed),
@@ -67,9 +83,9 @@ fn step(document: &mut Value, operation: &Value, spent: &mut Spent) -> Result<()
             };
             let expected = operation.get("value").unwrap_or(&Value::Null);
             let same = found.unwrap_or(&Value::Null) == expected;
-            if same { Ok(()) } else { Err(format!("testing value {path} failed: test failed")) }
+            if same { Ok(()) } else { Err(Error::TestFailed(path.to_owned())) }
         }
-        other => Err(format!("Unexpected kind: {other}")),
+        other => Err(Error::Invalid(format!("Unexpected kind: {other}"))),
     }
 }
 
@@ -203,7 +219,8 @@ mod tests {
 
     fn run(operations: &Value) -> Result<Value, String> {
         let mut document = json!({"a": {"b": 1, "x/y": 2}, "list": [1, 2, 3]});
-        apply(&mut document, operations.as_array().expect("a list"))?;
+        apply(&mut document, operations.as_array().expect("a list"))
+            .map_err(|error| error.to_string())?;
         Ok(document)
     }
 
@@ -257,7 +274,7 @@ mod tests {
         let why = run(&json!(double)).expect_err("too many objects");
         assert!(why.contains("exceeding the limit 16777216"), "{why}");
         let why = apply(&mut json!({"a": {"b": "x".repeat(1000)}}), &double).expect_err("too long");
-        assert!(why.contains("exceeding the limit 3145728"), "{why}");
+        assert!(why.to_string().contains("exceeding the limit 3145728"), "{why}");
     }
 
     #[test]

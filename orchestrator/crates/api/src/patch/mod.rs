@@ -37,7 +37,9 @@ impl Patch {
 pub fn apply(definition: &str, current: &Object, patch: &Patch) -> Result<Object, Status> {
     let mut value = current.as_value().clone();
     match patch {
-        Patch::Json(operations) => apply_json(&mut value, operations)?,
+        Patch::Json(operations) => {
+            json::apply(&mut value, operation_list(operations)?).map_err(rejected)?
+        }
         Patch::Merge(changes) => {
             if !changes.is_object() {
                 return Err(Status::bad_request("a merge patch must be an object"));
@@ -51,11 +53,25 @@ pub fn apply(definition: &str, current: &Object, patch: &Patch) -> Result<Object
             strategic::merge(definition, &mut value, changes.clone())?;
         }
     }
+    patched_object(value)
+}
+
+/// Applies a JSON patch whose `test` operations are conditions: if one fails, nothing changes.
+pub(crate) fn apply_if_tests_pass(current: &Object, operations: &Value) -> Result<Object, Status> {
+    let mut value = current.as_value().clone();
+    match json::apply(&mut value, operation_list(operations)?) {
+        Ok(()) => patched_object(value),
+        Err(json::Error::TestFailed(_)) => Ok(current.clone()),
+        Err(error) => Err(rejected(error)),
+    }
+}
+
+fn patched_object(value: Value) -> Result<Object, Status> {
     Object::from_value(value)
         .ok_or_else(|| Status::unprocessable("the patch leaves something that is not an object"))
 }
 
-fn apply_json(value: &mut Value, operations: &Value) -> Result<(), Status> {
+fn operation_list(operations: &Value) -> Result<&[Value], Status> {
     let count = operations.as_array().map_or(0, Vec::len);
     if count > PATCH_OPERATIONS_MAX {
         let mut status = Status::too_large(PATCH_OPERATIONS_MAX);
@@ -67,11 +83,13 @@ fn apply_json(value: &mut Value, operations: &Value) -> Result<(), Status> {
     let Some(operations) = operations.as_array() else {
         return Err(Status::bad_request("error decoding patch: it must be a list of operations"));
     };
-    json::apply(value, operations).map_err(|why| {
-        Status::unprocessable(format!(
-            "the server rejected our request due to an error in our request: {why}"
-        ))
-    })
+    Ok(operations)
+}
+
+fn rejected(why: json::Error) -> Status {
+    Status::unprocessable(format!(
+        "the server rejected our request due to an error in our request: {why}"
+    ))
 }
 
 #[cfg(test)]
@@ -106,5 +124,16 @@ mod tests {
             Err(422)
         );
         assert_eq!(run(&Patch::Json(json!([{"op": "replace", "path": "", "value": 1}]))), Err(422));
+    }
+
+    #[test]
+    fn only_a_failed_test_is_a_false_condition() {
+        let object = Object::from_value(json!({"a": 1})).expect("an object");
+        let add = json!({"op": "add", "path": "/b", "value": 2});
+        let run = |last: Value| apply_if_tests_pass(&object, &json!([add, last]));
+        let test = |value: i64| run(json!({"op": "test", "path": "/a", "value": value}));
+        assert_eq!(test(1).expect("applied").int("/b"), Some(2));
+        assert_eq!(test(0).expect("skipped"), object);
+        assert!(run(json!({"op": "remove", "path": "/test failed"})).is_err());
     }
 }
