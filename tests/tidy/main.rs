@@ -408,7 +408,7 @@ fn only_named_files_run_programs() {
         "orchestrator/crates/ctl/src/diff.rs",
     ];
     let builds =
-        ["orchestrator/crates/images/build.rs", "orchestrator/crates/log-archive/examples/"];
+        ["orchestrator/crates/rootfs/build.rs", "orchestrator/crates/log-archive/examples/"];
     forbid(&["Command::new"], &["orchestrator/crates/"], &[&runners[..], &builds].concat());
 }
 

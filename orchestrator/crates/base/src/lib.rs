@@ -7,6 +7,7 @@ pub mod backoff;
 pub mod duration;
 pub mod file;
 pub mod regex;
+pub mod resolv_conf;
 pub mod size;
 pub mod table;
 pub mod text;

@@ -41,10 +41,10 @@ pub use custom::Custom;
 
 use api::Cidr;
 use api::cluster_dns::PORT;
+use base::resolv_conf;
 use controller_runtime::Context;
 use forward::Forwarder;
 use objects::Caches;
-use pod_network::resolv_conf;
 use reply::Responder;
 use server::Sockets;
 use zone::Zone;

@@ -1,6 +1,6 @@
 //! The built-in `testbox` image, so that a machine without internet can run something.
 //!
-//! The program is compiled by `build.rs` and embedded. All tags hold one layer; only the
+//! The program is [`TESTBOX`]. All tags hold one layer; only the
 //! environment in their configurations differs, which is what a rolling update needs to be seen.
 
 use serde_json::json;
@@ -10,9 +10,7 @@ use super::manifest::{architecture, oci_manifest};
 use super::reference::Reference;
 use super::store::{ImageStore, Parts};
 use super::stream::digest_of;
-
-/// The program, which is also the pause process of pods.
-pub static TESTBOX: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/testbox"));
+use rootfs::TESTBOX;
 
 /// Tags, and the version that each stands for.
 const TAGS: [(&str, &str); 3] = [("latest", "v2"), ("v1", "v1"), ("v2", "v2")];

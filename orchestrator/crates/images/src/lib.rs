@@ -22,7 +22,7 @@
 //!
 //! Reading order: `reference` and `manifest` (*pure*) parse names and documents, `store` and
 //! `content` keep images, `tar` and `unpack` make directories of layers, `registry`, `download` and
-//! `pull` fetch them, [`overlay`] mounts them.
+//! `pull` fetch them, [`rootfs::overlay`] mounts them.
 
 mod archive;
 mod builtin;
@@ -32,7 +32,6 @@ mod error;
 pub mod gc;
 mod limits;
 mod manifest;
-pub mod overlay;
 mod parents;
 mod progress;
 mod prune;
@@ -45,10 +44,9 @@ mod stream;
 mod tar;
 mod unpack;
 
-pub use builtin::TESTBOX;
 pub use error::ImageError;
 pub use progress::Progress;
 pub use pull::{Cause, Login, PullError, Puller, Sources};
 pub use reference::{Reference, ReferenceError};
+pub use rootfs::{TESTBOX, follow_links, overlay};
 pub use store::{Image, ImageConfig, ImageStore, Imported};
-pub use unpack::follow as follow_links;

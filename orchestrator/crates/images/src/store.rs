@@ -16,7 +16,7 @@ use super::limits::NameBudget;
 use super::parents::{self, Layer};
 use super::reference::Reference;
 use super::stream::digest_of;
-use super::unpack::follow;
+use rootfs::follow_links;
 
 /// Overlayfs stacks 500 directories; one may be that of `parents`, and one an empty one.
 const LAYERS_MAX: usize = 498;
@@ -282,7 +282,7 @@ impl ImageStore {
         let layers = image.directories().map(|layer| self.layers_dir().join(layer));
         let layers: Vec<PathBuf> = layers.collect();
         let link = |at: &Path| std::fs::read_link(parents::uppermost(&layers, at)?).ok();
-        let found = parents::uppermost(&layers, &follow(Path::new(path), link).ok()?)?;
+        let found = parents::uppermost(&layers, &follow_links(Path::new(path), link).ok()?)?;
         if !std::fs::symlink_metadata(&found).is_ok_and(|metadata| metadata.is_file()) {
             return None;
         }

@@ -31,8 +31,6 @@ pub(super) const OPAQUE_ATTRIBUTE: &str = "trusted.overlay.opaque";
 pub(super) const OVERLAY_ATTRIBUTES: &[u8] = b"trusted.overlay.";
 /// A layer larger than this is refused: a compressed bomb must not fill the disk.
 const UNPACKED_BYTES_MAX: u64 = 64 << 30;
-/// Links followed on the way to one name, as the kernel counts.
-const LINKS_MAX: usize = 40;
 const BUFFER_BYTES: usize = 128 << 10;
 
 /// Unpacks a layer's tar stream into the empty directory `target`. Returns the directories that the
@@ -338,45 +336,7 @@ pub(super) fn clean(path: &Path) -> PathBuf {
 /// Follows every symbolic link in `path` as a process inside the image would. Parts that do not exist
 /// are kept as they are.
 fn resolve(root: &Path, path: &Path) -> io::Result<PathBuf> {
-    follow(path, |at| std::fs::read_link(root.join(at)).ok())
-}
-
-/// Follows every symbolic link in `path`, where `link` says what a place links to. Places and the
-/// result are relative to a root, which no link leaves.
-pub fn follow(path: &Path, link: impl Fn(&Path) -> Option<PathBuf>) -> io::Result<PathBuf> {
-    let mut found = PathBuf::new();
-    let mut left: Vec<OsString> = parts(path);
-    let mut links = 0;
-    while let Some(part) = left.pop() {
-        if part == ".." {
-            found.pop();
-            continue;
-        }
-        let next = found.join(&part);
-        let Some(target) = link(&next) else {
-            found = next;
-            continue;
-        };
-        links += 1;
-        if links > LINKS_MAX {
-            return Err(nix::Error::ELOOP.into());
-        }
-        if target.is_absolute() {
-            found = PathBuf::new();
-        }
-        left.extend(parts(&target));
-    }
-    Ok(found)
-}
-
-/// The parts of a path, last one first.
-fn parts(path: &Path) -> Vec<OsString> {
-    let part = |part: Component<'_>| match part {
-        Component::Normal(name) => Some(name.to_owned()),
-        Component::ParentDir => Some("..".into()),
-        Component::CurDir | Component::RootDir | Component::Prefix(_) => None,
-    };
-    path.components().rev().filter_map(part).collect()
+    rootfs::follow_links(path, |at| std::fs::read_link(root.join(at)).ok())
 }
 
 /// Makes a directory that everybody may read, whatever this process's umask is.

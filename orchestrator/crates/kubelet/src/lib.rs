@@ -63,9 +63,9 @@ pub use stats::kubelet::CredentialStatus;
 pub use teardown::{RunningPods, TeardownConfig, teardown, teardown_keeping_history};
 pub use volumes::Dns;
 
+pub use base::resolv_conf::name_servers;
 pub use images;
 pub use pod_network as network;
-pub use pod_network::resolv_conf::name_servers;
 pub use shim;
 
 use admission::Allocations;

@@ -35,12 +35,12 @@ mod preflight;
 #[doc(hidden)]
 pub mod programs;
 mod recovery;
-pub mod resolv_conf;
 mod routes;
 mod ruleset;
 mod sync;
 mod sysctl;
 
+pub use base::resolv_conf;
 pub use link::in_namespace;
 
 use std::collections::BTreeSet;

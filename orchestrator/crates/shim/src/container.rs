@@ -82,7 +82,7 @@ fn mount_root(bundle: &Path, request: &StartRequest) -> io::Result<()> {
         std::fs::create_dir_all(bundle.join("empty"))?;
         lower.push(bundle.join("empty"));
     }
-    images::overlay::mount(&lower, Some(bundle), &root).map_err(|error| {
+    rootfs::overlay::mount(&lower, Some(bundle), &root).map_err(|error| {
         let cause = match error.raw_os_error() {
             Some(number) => Errno::from_raw(number).to_string(),
             None => error.to_string(),

@@ -83,7 +83,7 @@ fn follow(
         // The links of a volume may change at any time, and are left to libcontainer.
         others.all(|(_, place)| !folder.starts_with(place)).then_some(target)
     };
-    let found = images::follow_links(given, link)
+    let found = rootfs::follow_links(given, link)
         .map_err(|error| io::Error::other(format!("{}: {error}", given.display())))?;
     Ok(Path::new("/").join(found))
 }

@@ -18,7 +18,7 @@ use nix::sys::prctl;
 use nix::sys::signal::Signal;
 use nix::unistd::{chdir, pivot_root, setgid, setgroups, setsid, setuid};
 
-use images::TESTBOX;
+use rootfs::TESTBOX;
 
 /// The user and group of upstream's pause image.
 const NOBODY: u32 = 65535;

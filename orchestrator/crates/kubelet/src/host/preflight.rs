@@ -155,7 +155,7 @@ fn try_overlay(disk: &Path) -> io::Result<()> {
     let outcome = in_private_namespace(|| {
         std::fs::create_dir_all(&lower[0])?;
         std::fs::create_dir_all(&root)?;
-        images::overlay::mount(&lower, Some(&scratch), &root)?;
+        rootfs::overlay::mount(&lower, Some(&scratch), &root)?;
         nix::mount::umount(&root).map_err(io::Error::from)
     });
     let _ = std::fs::remove_dir_all(&scratch);

@@ -14,8 +14,8 @@
 
 use std::net::IpAddr;
 
+use base::resolv_conf::ResolvConf;
 use k8s_openapi::api::core::v1::{PodDNSConfig, PodSpec};
-use pod_network::resolv_conf::ResolvConf;
 
 /// glibc's limit.
 const SERVERS_MAX: usize = 3;

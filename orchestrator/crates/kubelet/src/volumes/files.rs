@@ -4,8 +4,8 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use base::resolv_conf::ResolvConf;
 use k8s_openapi::api::core::v1::Pod;
-use pod_network::resolv_conf::ResolvConf;
 
 use super::dns::{self, Dns, Warning};
 use super::{VolumeError, disk, hosts};

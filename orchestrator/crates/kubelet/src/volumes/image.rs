@@ -84,7 +84,7 @@ pub(crate) fn mount_image(
     let mounted = namespace::within(shim, || {
         // At the first start nothing is mounted.
         let _ = umount2(&at, MntFlags::MNT_DETACH);
-        images::overlay::mount(&lower, None, &at)
+        rootfs::overlay::mount(&lower, None, &at)
     });
     mounted?
 }
@@ -96,7 +96,7 @@ fn open_image(declared: &ImageVolumes, at: &Path) -> io::Result<PathBuf> {
     match lower.as_slice() {
         [] => {}
         [only] => return Ok(only.clone()),
-        _ => images::overlay::mount(&lower, None, at)?,
+        _ => rootfs::overlay::mount(&lower, None, at)?,
     }
     Ok(at.to_owned())
 }

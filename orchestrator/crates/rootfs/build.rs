@@ -2,7 +2,7 @@
 //! without internet.
 //!
 //! It is compiled with the very compiler that builds the crate, statically linked: no cross target to
-//! install, no system package. `src/builtin.rs` embeds the result.
+//! install, no system package. `src/lib.rs` embeds the result.
 
 use std::ffi::OsString;
 use std::path::PathBuf;

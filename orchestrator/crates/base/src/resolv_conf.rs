@@ -3,6 +3,8 @@
 use std::net::IpAddr;
 use std::path::Path;
 
+use crate::text::decode_lossy;
+
 /// Where the node's own resolver is configured.
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 /// The servers behind systemd-resolved, whose own address only the node itself can reach.
@@ -21,19 +23,7 @@ pub struct ResolvConf {
 
 /// Reads a file in the format of `resolv.conf`; one that cannot be read counts as empty.
 pub fn read(path: &Path) -> ResolvConf {
-    ResolvConf::parse(&decode(&std::fs::read(path).unwrap_or_default()))
-}
-
-/// Text in UTF-8, or in the encoding that its byte order mark names.
-fn decode(bytes: &[u8]) -> String {
-    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        String::from_utf16_lossy(&Vec::from_iter(rest.as_chunks().0.iter().copied().map(unit)))
-    };
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8_lossy(rest).into_owned(),
-    }
+    ResolvConf::parse(&decode_lossy(&std::fs::read(path).unwrap_or_default()))
 }
 
 /// The resolver that pods inherit from this node.
@@ -122,7 +112,7 @@ mod tests {
     #[test]
     fn a_byte_order_mark_names_the_encoding() {
         for bytes in [&b"ab"[..], b"\xef\xbb\xbfab", b"\xff\xfea\0b\0", b"\xfe\xff\0a\0b"] {
-            assert_eq!(decode(bytes), "ab", "{bytes:?}");
+            assert_eq!(decode_lossy(bytes), "ab", "{bytes:?}");
         }
     }
 
