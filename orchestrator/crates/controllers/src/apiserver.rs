@@ -19,9 +19,9 @@ use crate::Config;
 use api::kinds::{ENDPOINT_SLICE, SERVICE, SERVICE_ACCOUNT};
 use api::validate::error::text;
 use api::{Key, Object, Status};
+use base::tls::bundle;
 use component_client::{Direct, TlsConfig};
 use controller_runtime::Api;
-use pki::bundle;
 use registry::token::{DEFAULT_SECONDS, ISSUER, Request};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);

@@ -51,9 +51,7 @@ impl GoFlag for clap::Arg {
     }
 }
 
-/// A duration as Go writes it.
+/// The value of a timeout flag.
 pub(crate) fn duration(text: &str) -> Result<Duration, &'static str> {
-    let seconds = api::time::duration_seconds(text);
-    let duration = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
-    duration.ok_or("write it as 30s, 5m or 1h30m")
+    base::duration::parse_or_seconds(text).ok_or("write it as 30s, 5m or 1h30m")
 }

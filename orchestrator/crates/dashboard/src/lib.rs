@@ -24,7 +24,6 @@ use std::io::{ErrorKind, IsTerminal as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::Context as _;
 use hyper::server::conn::http1;
@@ -155,11 +154,7 @@ async fn accept(server: &Arc<Server>, listener: &TcpListener) -> Infallible {
     let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let slot = Arc::new(Arc::clone(&slots).acquire_owned().await.expect("it is never closed"));
-        let Ok((stream, client)) = listener.accept().await else {
-            // Most likely the process has no file descriptor left.
-            tokio::time::sleep(Duration::from_millis(100)).await;
-            continue;
-        };
+        let (stream, client) = base::accept::next(listener).await;
         let _ = stream.set_nodelay(true);
         let Ok(peer) = stream.local_addr().map(|server| Peer { client, server }) else { continue };
         let shared = Arc::clone(server);

@@ -21,11 +21,12 @@ use hyper::upgrade::Upgraded;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncWriteExt as _, copy};
 use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::targets::{Targets, has_port};
 use super::{CONNECTION_WINDOW, Executor, PATH, PING_TIMEOUT, PROTOCOL, RETRY_MAX, STREAM_WINDOW};
+use base::backoff::Backoff;
 use object_model::limits::{LINGER, TUNNEL_STREAMS_MAX};
 use object_model::validate::error::list;
 
@@ -74,7 +75,7 @@ type Refusal = (StatusCode, String);
 
 impl Node {
     async fn keep_tunnel(self: Arc<Self>, server: String) {
-        let mut pause = RETRY_MIN;
+        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         let mut last_failure = String::new();
         loop {
             let upgraded = timeout(CONNECT_TIMEOUT, Box::pin(self.upgrade(&server))).await;
@@ -87,7 +88,7 @@ impl Node {
                     logging::info!(server, why, "the tunnel has ended");
                     last_failure.clear();
                     if opened.elapsed() > RETRY_MAX {
-                        pause = RETRY_MIN;
+                        backoff.reset();
                     }
                 }
                 Err(why) => {
@@ -98,9 +99,7 @@ impl Node {
                     last_failure = why;
                 }
             }
-            // Nodes that have lost a master together do not come back together.
-            sleep(pause.mul_f64(rand::random_range(0.5..1.0))).await;
-            pause = (pause * 2).min(RETRY_MAX);
+            backoff.wait().await;
         }
     }
 

@@ -134,10 +134,6 @@ fn no_kubeconfig() -> Error {
     Error::Other(format!("there is no kubeconfig: {remedy}"))
 }
 
-/// A duration as Go writes it, or whole seconds.
-fn duration(text: &str) -> Result<Duration, String> {
-    let seconds = text.parse::<u32>().ok().map(f64::from);
-    let seconds = seconds.or_else(|| object_model::time::duration_seconds(text));
-    let duration = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
-    duration.ok_or_else(|| "expected a duration such as 30s or 2m".to_owned())
+fn duration(text: &str) -> Result<Duration, &'static str> {
+    base::duration::parse_or_seconds(text).ok_or("expected a duration such as 30s or 2m")
 }

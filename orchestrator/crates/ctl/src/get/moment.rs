@@ -22,8 +22,7 @@ pub(crate) enum Moment {
 
 impl Moment {
     pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
-        let seconds = api::time::duration_seconds(text).filter(|seconds| *seconds >= 0.0);
-        let ago = seconds.and_then(|seconds| SignedDuration::try_from_secs_f64(seconds).ok());
+        let ago = base::duration::parse(text).and_then(|ago| ago.try_into().ok());
         ago.map(Self::Ago)
             .or_else(|| text.parse().ok().map(Self::Instant))
             .or_else(|| text.parse().ok().map(Self::Local))
@@ -78,6 +77,7 @@ mod tests {
         let zone = TimeZone::fixed(jiff::tz::offset(2));
         for (text, expected) in [
             ("1h30m", "2026-01-02T08:30:00Z"),
+            ("1d", "2026-01-01T10:00:00Z"),
             ("11:45", "2026-01-02T09:45:00Z"),
             ("12:00:01", "2026-01-01T10:00:01Z"),
             ("2026-01-01 03:00", "2026-01-01T01:00:00Z"),

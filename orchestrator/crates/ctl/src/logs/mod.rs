@@ -13,7 +13,6 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
-use jiff::SignedDuration;
 use user_client::{Client, Error, Options};
 
 use crate::exec::choose;
@@ -59,7 +58,7 @@ pub struct Args {
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     tail: Option<i64>,
     /// Only lines since then: a duration such as 5m or 2d, or a time such as 15:04
-    #[arg(long, value_name = "TIME", value_parser = moment, conflicts_with = "since_time")]
+    #[arg(long, value_name = "TIME", value_parser = Moment::parse, conflicts_with = "since_time")]
     since: Option<Moment>,
     /// Only lines since a time in RFC 3339
     #[arg(long, value_name = "TIME")]
@@ -104,7 +103,7 @@ pub struct Args {
     #[arg(short = 'C', long, value_name = "N", help_heading = SEARCH)]
     context_lines: Option<u32>,
     /// Only lines until then, written as for --since
-    #[arg(long, value_name = "TIME", value_parser = moment, help_heading = SEARCH)]
+    #[arg(long, value_name = "TIME", value_parser = Moment::parse, help_heading = SEARCH)]
     until: Option<Moment>,
     /// Print each line as a JSON object, with its time, node, pod and level
     #[arg(short, long, value_name = "FORMAT", value_parser = ["json"], help_heading = SEARCH)]
@@ -187,14 +186,6 @@ impl Args {
             ensure!(self.limit_bytes == 0, "--limit-bytes needs one pod: limit a search by --tail");
         }
         Ok(())
-    }
-}
-
-/// Logs are kept for days, which Go's durations lack.
-fn moment(text: &str) -> Result<Moment, &'static str> {
-    match text.strip_suffix('d').and_then(|days| days.parse::<u16>().ok()) {
-        Some(days) => Ok(Moment::Ago(SignedDuration::from_hours(24 * i64::from(days)))),
-        None => Moment::parse(text),
     }
 }
 

@@ -1,7 +1,6 @@
 //! kubectl's output formats, and the ways to print them: [`show`], [`data`] and [`note`] keep what
 //! a user or a pod wrote from commanding the terminal.
 
-mod tabs;
 mod go;
 pub(crate) mod table;
 pub(crate) mod jsonpath;
@@ -15,7 +14,7 @@ use base::text::printable_lines;
 use serde_json::Value;
 
 pub(crate) use self::go::{compact_json, json, plain};
-pub(crate) use self::tabs::TabWriter;
+pub(crate) use base::table::TabWriter;
 
 /// Writes to standard output at once, unescaped. Unlike `print!`, it does not panic on a closed pipe.
 pub(crate) fn out(text: &(impl AsRef<[u8]> + ?Sized)) -> io::Result<()> {

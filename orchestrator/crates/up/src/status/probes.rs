@@ -32,7 +32,7 @@ pub(crate) fn record_api_address(data_dir: &Path, mut address: SocketAddr) {
     }
     let (path, text) = (data_dir.join(API_ADDRESS_FILE), address.to_string());
     if std::fs::read_to_string(&path).ok().as_ref() != Some(&text)
-        && let Err(error) = pki::write_atomic(&path, text.as_bytes(), 0o600)
+        && let Err(error) = base::file::write_atomic(&path, text.as_bytes(), 0o600)
     {
         logging::warn!(%error, "cannot record the API server's address for `status`");
     }
@@ -109,7 +109,7 @@ async fn api_server(data_dir: &Path) -> anyhow::Result<Line> {
     let address = read(&data_dir.join(API_ADDRESS_FILE)).context("it has not started")?;
     let address = String::from_utf8_lossy(&address);
     let url = format!("https://{address}");
-    let tls = pki::bundle::client(&read(&data_dir.join("pki/ca.crt"))?)?;
+    let tls = base::tls::bundle::client(&read(&data_dir.join("pki/ca.crt"))?)?;
     let request = component_client::request(Method::GET, "/readyz", None, None)?;
     let direct = Direct::connect(&address, tls.into()).await.with_context(|| url.clone())?;
     let response = direct.send(request, READYZ_BYTES_MAX).await.with_context(|| url.clone())?;
