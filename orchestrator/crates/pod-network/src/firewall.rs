@@ -11,10 +11,11 @@
 
 use std::io;
 
+use nftables::{FAMILY_INET, Side, dump};
+
 use crate::firewalld::{self, PROGRAM as FIREWALL_CMD};
-use crate::nftables::{self, Batch, FAMILY_INET};
-use crate::ruleset::{COMMENT, Condition, Hook, MARK, MARK_AND_MASK, Side, Table, Traffic};
-use crate::{mesh, programs};
+use crate::ruleset::{COMMENT, Condition, Hook, MARK, MARK_AND_MASK, Table, Traffic};
+use crate::{mesh, programs, tables};
 
 const FIREWALLD: &str = "inet firewalld";
 const LEGACY: &str = "iptables-legacy";
@@ -102,9 +103,11 @@ fn open_table(table: &Table, traffic: Traffic<'_>) -> io::Result<()> {
         }
     }
     let add = |has_xtables: bool| {
-        let mut batch = Batch::new(table.family, &table.name);
+        let mut batch = tables::batch(table.family, &table.name);
         for missing in table.missing(traffic) {
-            batch.accept(missing, has_xtables && is_of_iptables(&label, missing.chain));
+            let for_iptables = has_xtables && is_of_iptables(&label, missing.chain);
+            let rule = tables::accept(missing.condition, for_iptables);
+            batch.insert_rule(missing.chain, missing.before, rule);
         }
         batch.commit()
     };
@@ -148,7 +151,7 @@ pub(crate) fn close(traffic: Traffic<'_>) -> io::Result<()> {
         {
             firewalld::distrust_link(bridge);
         } else if !table.owned {
-            let mut batch = Batch::new(table.family, &table.name);
+            let mut batch = tables::batch(table.family, &table.name);
             added.into_iter().for_each(|(chain, _, handle)| batch.delete_rule(chain, handle));
             outcomes.push(batch.commit());
         }
@@ -162,7 +165,7 @@ pub(crate) fn close(traffic: Traffic<'_>) -> io::Result<()> {
 
 /// Whether a cluster on this machine marks packets. All share the rules for the mark.
 pub(crate) fn has_marks() -> bool {
-    nftables::has_table(|name| name.starts_with(mesh::TABLE_PREFIX))
+    dump::has_table(|name| name.starts_with(mesh::TABLE_PREFIX))
 }
 
 /// Calls `open` if a chain refuses; returns the lines for the log if that does not help.
@@ -198,7 +201,7 @@ fn blocked(table: &Table, label: &str, traffic: Traffic<'_>) -> Vec<Blocked> {
 }
 
 fn foreign_tables() -> io::Result<Vec<Table>> {
-    nftables::tables(|name| !SKIPPED.iter().any(|prefix| name.starts_with(prefix)))
+    tables::read(|name| !SKIPPED.iter().any(|prefix| name.starts_with(prefix)))
 }
 
 /// The table as `nft` names it.

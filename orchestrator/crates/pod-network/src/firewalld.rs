@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
-use crate::{NetworkError, kernel, nftables, programs};
+use crate::{NetworkError, kernel, programs};
 
 pub(crate) const TABLE: &str = "firewalld";
 pub(crate) const PROGRAM: &str = "firewall-cmd";
@@ -15,7 +15,7 @@ const RECORD: &str = "trusted-sources";
 
 /// Whether firewalld filters on this host, and can be asked.
 pub(crate) fn runs() -> bool {
-    programs::find(PROGRAM).is_some() && nftables::has_table(|name| name == TABLE)
+    programs::find(PROGRAM).is_some() && nftables::dump::has_table(|name| name == TABLE)
 }
 
 pub(crate) fn trust_link(link: &str) -> io::Result<()> {

@@ -16,8 +16,12 @@
 
 use std::io;
 
-use crate::nftables::{self, Batch, FAMILY_IPV4};
+use nftables::Operator::{Is, IsNot};
+use nftables::{Address, Batch, ChainType, FAMILY_IPV4, Hook, Side, Verdict, priority};
+
+use crate::ruleset::MARK;
 use crate::sysctl;
+use crate::tables::{self, rule};
 
 const OFF: &str = "0";
 const ON: &str = "1";
@@ -64,7 +68,7 @@ pub(crate) fn disable(bridge: &str, links: &[String]) -> io::Result<()> {
 fn isolate(bridge: &str, links: Option<[&[&str]; 2]>) -> io::Result<()> {
     let name = format!("forward-{bridge}");
     // Without nf_tables there is no table.
-    let table = nftables::tables(|found| found == name).unwrap_or_default().pop();
+    let table = tables::read(|found| found == name).unwrap_or_default().pop();
     let is_current = match (table, links) {
         (Some(table), Some(links)) => CHAINS.iter().zip(links).all(|(chain, links)| {
             let rules = table.chain(chain).into_iter().flat_map(|chain| &chain.rules);
@@ -78,12 +82,49 @@ fn isolate(bridge: &str, links: Option<[&[&str]; 2]>) -> io::Result<()> {
     if is_current {
         return Ok(());
     }
-    let mut batch = Batch::new(FAMILY_IPV4, &name);
-    batch.delete_table();
-    if let Some(links) = links {
-        batch.isolate(CHAINS, links);
+    let mut batch = tables::batch(FAMILY_IPV4, &name);
+    match links {
+        Some([sources, targets]) => write_table(&mut batch, sources, targets),
+        None => batch.delete_table(),
     }
     batch.commit()
+}
+
+/// Drops what is routed from one of the `sources` to another link among the `targets`, unless it
+/// has our mark.
+pub(crate) fn write_table(batch: &mut Batch<'_>, sources: &[&str], targets: &[&str]) {
+    let [arriving, leaving] = CHAINS;
+    batch.reset_table();
+    batch.add_chain(leaving);
+    batch.add_base_chain(arriving, ChainType::Filter, Hook::Forward, priority::FILTER);
+    for link in sources {
+        // Bridged packets pass this hook too, with the bridge on both sides.
+        batch.add_rule(arriving, routed_from(link).counted(Verdict::Goto(leaving.into())));
+    }
+    batch.add_rule(leaving, rule().marked(MARK).counted(Verdict::Accept));
+    for link in targets {
+        batch.add_rule(leaving, rule().link(Side::Out, Is, link).counted(Verdict::Drop));
+    }
+}
+
+/// Writes the table of [`masquerade`](crate::masquerade).
+pub(crate) fn masquerade(table: &str, bridge: &str) -> io::Result<()> {
+    let [arriving, leaving] = CHAINS;
+    let loopback = "127.0.0.0/8".parse().expect("a range");
+    let mut batch = tables::batch(FAMILY_IPV4, table);
+    batch.reset_table();
+    batch.add_base_chain(arriving, ChainType::Filter, Hook::Input, priority::FILTER);
+    for which in [Address::Source, Address::Destination] {
+        let packets = rule().link(Side::In, Is, bridge).range(which, Is, loopback);
+        batch.add_rule(arriving, packets.counted(Verdict::Drop));
+    }
+    batch.add_base_chain(leaving, ChainType::Nat, Hook::Postrouting, priority::SOURCE_NAT);
+    batch.add_rule(leaving, routed_from(bridge).masquerade());
+    batch.commit()
+}
+
+fn routed_from(link: &str) -> nftables::Rule {
+    rule().link(Side::In, Is, link).link(Side::Out, IsNot, link)
 }
 
 fn setting(link: &str) -> Option<String> {

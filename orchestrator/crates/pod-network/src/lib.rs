@@ -21,7 +21,6 @@
 mod bridge;
 mod cni;
 mod deprecated;
-mod expressions;
 mod firewall;
 mod firewalld;
 mod forwarding;
@@ -29,8 +28,6 @@ mod ipam;
 mod link;
 mod mesh;
 mod monitor;
-mod netlink;
-mod nftables;
 mod preflight;
 #[doc(hidden)]
 pub mod programs;
@@ -39,6 +36,7 @@ mod routes;
 mod ruleset;
 mod sync;
 mod sysctl;
+mod tables;
 
 pub use base::resolv_conf;
 pub use link::in_namespace;
@@ -331,13 +329,10 @@ pub async fn remove(bridge: &str, uids: &[String]) -> Result<(), NetworkError> {
 /// the bridge to other links, and keeps the bridge from the host's loopback addresses. A table that
 /// is there stays as it is.
 pub fn masquerade(table: &str, bridge: &str) -> Result<(), NetworkError> {
-    if nftables::has_table(|name| name == table) {
+    if nftables::dump::has_table(|name| name == table) {
         return Ok(());
     }
-    let mut batch = nftables::Batch::new(nftables::FAMILY_IPV4, table);
-    batch.delete_table();
-    batch.masquerade(bridge);
-    batch.commit().map_err(kernel("masquerading"))
+    forwarding::masquerade(table, bridge).map_err(kernel("masquerading"))
 }
 
 /// The IPv4 routes of the main table, but for those to other members of a federation: they claim

@@ -5,17 +5,14 @@
 
 use std::io;
 
-use nix::errno::Errno;
-use rtnetlink::sys::protocols::{NETLINK_NETFILTER, NETLINK_ROUTE};
-use rtnetlink::sys::{AsyncSocket as _, AsyncSocketExt as _, SocketAddr, TokioSocket};
+use nftables::netlink::{find, text};
+use nftables::{Change, Listener};
 
-use crate::netlink::{find, messages, text};
-use crate::{link, mesh, nftables};
+use crate::{link, mesh};
 
 /// The multicast groups of links (1), IPv4 addresses (5), routes (7) and settings (24), as bits.
 const ROUTE_GROUPS: u32 = 1 | (1 << 4) | (1 << 6) | (1 << 23);
 const NEIGHBOUR_GROUP: u32 = 1 << 2;
-const NFTABLES_GROUP: u32 = 1 << 6;
 
 const NEW_LINK: u16 = 16;
 const DEL_LINK: u16 = 17;
@@ -25,15 +22,14 @@ const NEW_SETTING: u16 = 80;
 const DEL_SETTING: u16 = 81;
 const SETTING_HEADER_BYTES: usize = 4;
 const SETTING_RP_FILTER: u16 = 3;
-const NFTABLES_HEADER_BYTES: usize = 4;
 /// The prefixes of the tables of Services and of policies.
 const PROXY_TABLES: [&str; 2] = ["orchestrator", "policy-orchestrator"];
 
 /// Listens in the network namespace of the thread that opened it.
 pub(crate) struct Monitor {
-    routes: TokioSocket,
+    routes: Listener,
     /// None in a kernel without netfilter's netlink.
-    filters: Option<TokioSocket>,
+    filters: Option<Listener>,
 }
 
 impl Monitor {
@@ -47,13 +43,7 @@ impl Monitor {
     }
 
     fn of(route_groups: u32) -> io::Result<Self> {
-        let listen = |protocol, groups| {
-            let mut socket = TokioSocket::new(protocol)?;
-            socket.socket_mut().bind(&SocketAddr::new(0, groups))?;
-            io::Result::Ok(socket)
-        };
-        let filters = listen(NETLINK_NETFILTER, NFTABLES_GROUP).ok();
-        Ok(Self { routes: listen(NETLINK_ROUTE, route_groups)?, filters })
+        Ok(Self { routes: Listener::routes(route_groups)?, filters: Listener::tables().ok() })
     }
 
     /// Returns after a change that may concern the bridge or the firewall. Cancel safe.
@@ -61,44 +51,28 @@ impl Monitor {
         self.next(concerns_host, concerns_firewall).await
     }
 
-    /// Returns after a notification that matters, by its type and body. Cancel safe.
+    /// Returns after a notification that matters. Cancel safe.
     pub(crate) async fn next(
         &mut self,
         of_routes: impl Fn(u16, &[u8]) -> bool,
-        of_filters: impl Fn(u16, &[u8]) -> bool,
+        of_filters: impl Fn(Change<'_>) -> bool,
     ) -> io::Result<()> {
         let Self { routes, filters } = self;
         let filters = async {
             match filters {
-                Some(socket) => next(socket, of_filters).await,
+                Some(filters) => filters.wait(|message| of_filters(Change(message))).await,
                 None => std::future::pending().await,
             }
         };
         tokio::select! {
-            changed = next(routes, of_routes) => changed,
-            changed = filters => changed,
+            changed = routes.wait(|message| of_routes(message.kind, message.body)) => changed.map(drop),
+            changed = filters => changed.map(drop),
         }
     }
 }
 
-async fn next(socket: &mut TokioSocket, matters: impl Fn(u16, &[u8]) -> bool) -> io::Result<()> {
-    loop {
-        match socket.recv_from_full().await {
-            Ok((datagram, _)) if messages(&datagram).any(|(kind, body)| matters(kind, body)) => {
-                return Ok(());
-            }
-            Ok(_) => {}
-            // Notifications were lost.
-            Err(error) if error.raw_os_error() == Some(Errno::ENOBUFS as i32) => return Ok(()),
-            Err(error) => return Err(error),
-        }
-    }
-}
-
-fn concerns_firewall(kind: u16, body: &[u8]) -> bool {
-    let table =
-        || text(body.get(NFTABLES_HEADER_BYTES..).unwrap_or_default(), nftables::TABLE_NAME);
-    nftables::changes_rules(kind) && !PROXY_TABLES.iter().any(|prefix| table().starts_with(prefix))
+fn concerns_firewall(change: Change<'_>) -> bool {
+    change.changes_rules() && !PROXY_TABLES.iter().any(|prefix| change.table().starts_with(prefix))
 }
 
 fn concerns_host(kind: u16, body: &[u8]) -> bool {

@@ -13,6 +13,8 @@
 //!   meta l4proto tcp reject }           naming an address or a link, and the policy
 //! ```
 
+use nftables::Side;
+
 /// The kernel's limit for nested jumps.
 const JUMPS_MAX: u32 = 16;
 /// The comment that tells our accept rules from the administrator's.
@@ -80,13 +82,6 @@ impl<'a> Traffic<'a> {
         };
         sides.iter().map(|side| Condition::Link(*side, bridge)).collect()
     }
-}
-
-/// A packet's input or output link.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Side {
-    In,
-    Out,
 }
 
 #[derive(Debug, Clone, Default)]

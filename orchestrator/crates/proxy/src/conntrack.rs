@@ -8,12 +8,15 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::Ipv4Addr;
 
+use nftables::netlink::{attributes, find};
+use nftables::{FAMILY_IPV4, Request, Socket};
 use nix::ifaddrs::getifaddrs;
 
-use super::message::{self, GET_CONNECTION, attributes};
 use super::plan::{Backend, Flow, Protocol};
-use super::socket::Socket;
 
+/// Message types of the conntrack subsystem.
+const GET_CONNECTION: u16 = 0x0101;
+const DELETE_CONNECTION: u16 = 0x0102;
 /// Attributes of a connection, as `linux/netfilter/nfnetlink_conntrack.h` numbers them.
 const ORIGINAL: u16 = 1;
 const REPLY: u16 = 2;
@@ -29,19 +32,19 @@ const DESTINATION_PORT: u16 = 3;
 /// Removes the UDP flows that `is_stale` picks; returns how many there were.
 pub(super) fn clean(is_stale: impl Fn(&Flow) -> bool) -> io::Result<usize> {
     let mut socket = Socket::open().map_err(io::Error::other)?;
-    let mut stale_flows = Vec::new();
-    socket.dump(&message::list(GET_CONNECTION), |connection| {
+    let mut deletions = Vec::new();
+    socket.dump(&Request::dump(GET_CONNECTION, FAMILY_IPV4, |all| all), |_, connection| {
         if read(connection).is_some_and(|flow| is_stale(&flow)) {
-            stale_flows.push(identity(connection));
+            deletions.push(deletion(connection));
         }
     })?;
-    for (nth, name) in (2..).zip(&stale_flows) {
-        match socket.commit(&message::delete_connection(nth, name)) {
+    for request in &deletions {
+        match socket.commit(request) {
             Err(error) if !error.is_missing() => return Err(io::Error::other(error)),
             _ => {}
         }
     }
-    Ok(stale_flows.len())
+    Ok(deletions.len())
 }
 
 /// The node's own addresses.
@@ -50,26 +53,24 @@ pub(super) fn local_addresses() -> io::Result<BTreeSet<Ipv4Addr>> {
     Ok(links.filter_map(|link| Some(link.address?.as_sockaddr_in()?.ip())).collect())
 }
 
-/// The attributes that identify a conntrack entry, as the kernel sent them.
-fn identity(connection: &[u8]) -> Vec<(u16, Vec<u8>)> {
-    let named = attributes(connection).filter(|(kind, _)| [ORIGINAL, ZONE].contains(kind));
-    named.map(|(kind, value)| (kind, value.to_vec())).collect()
+/// Deletes an entry by the attributes that identify it, as the kernel sent them.
+fn deletion(connection: &[u8]) -> Request {
+    let identity = attributes(connection).filter(|(kind, _)| [ORIGINAL, ZONE].contains(kind));
+    Request::single(DELETE_CONNECTION, |message| {
+        identity.fold(message, |message, (kind, value)| message.bytes(kind, value))
+    })
 }
 
 /// `None` for anything but a UDP flow over IPv4.
 fn read(connection: &[u8]) -> Option<Flow> {
-    let side = |wanted| attributes(connection).find(|(kind, _)| *kind == wanted);
-    let (_, to) = parse_tuple(side(ORIGINAL)?.1)?;
-    let (from, _) = parse_tuple(side(REPLY)?.1)?;
+    let (_, to) = parse_tuple(find(connection, ORIGINAL)?)?;
+    let (from, _) = parse_tuple(find(connection, REPLY)?)?;
     Some(Flow { to, from })
 }
 
 /// Source and destination of one direction.
 fn parse_tuple(tuple: &[u8]) -> Option<(Backend, Backend)> {
-    let inner = |outer, wanted| {
-        let (_, run) = attributes(tuple).find(|(kind, _)| *kind == outer)?;
-        Some(attributes(run).find(|(kind, _)| *kind == wanted)?.1)
-    };
+    let inner = |outer, wanted| find(find(tuple, outer)?, wanted);
     if inner(PROTOCOL, NUMBER)? != [Protocol::Udp.number()] {
         return None;
     }

@@ -1,12 +1,12 @@
 //! The Service proxy, our kube-proxy: translates Service addresses to pod addresses with nf_tables.
 //!
 //! ```text
-//! Services, slices ── view ──▶ plan ──▶ changes ── ruleset, message ──▶ socket ──▶ nf_tables
+//! Services, slices ── view ──▶ plan ──▶ changes ── ruleset ──▶ nf_tables
 //!  this node's pods ── host_ports ─┘  └▶ flows ── conntrack
 //! ```
 //!
-//! `plan` computes the map elements that the Services need, `ruleset` and `message` encode them as
-//! nf_tables messages, and `socket` commits them in one transaction. `routes` routes the Service
+//! `plan` computes the map elements that the Services need, and `ruleset` encodes them, with the
+//! chains that they lead to, as one transaction of the kernel. `routes` routes the Service
 //! range to the rules, `conntrack` clears stale UDP flows, `neighbours` finds the node ports of
 //! other clusters on this machine, `health` serves health check node ports, `reservations` holds the
 //! ports of load balancers, and `policy` enforces NetworkPolicies. This file is the sync loop: a
@@ -26,7 +26,6 @@ mod guard;
 mod health;
 mod host_ports;
 mod instruments;
-mod message;
 mod neighbours;
 mod plan;
 mod policy;
@@ -34,7 +33,6 @@ mod reservations;
 mod routes;
 mod rules;
 mod ruleset;
-mod socket;
 mod view;
 
 use std::collections::BTreeSet;
@@ -50,16 +48,15 @@ use tokio_util::sync::CancellationToken;
 use api::{Cidr, Key};
 use controller_runtime::Context;
 use desired::{DesiredState, PORTS};
-use guard::{Removal, TableMonitor};
+use guard::TableMonitor;
 use instruments::Instruments;
-use message::EncodedBatch;
+use nftables::{Notified, Request, Socket};
 use plan::{Changes, Element, Frontend, Plan, Protocol};
 use ruleset::{Ranges, Writer};
-use socket::Socket;
 
 #[expect(deprecated, reason = "keeps the released path")]
 pub use crate::deprecated::claim;
-pub use socket::Error as KernelError;
+pub use nftables::Error as KernelError;
 
 const COMPONENT: &str = "orchestrator-proxy";
 /// The table that all clusters shared in earlier versions, and the prefix of our table names.
@@ -101,12 +98,21 @@ pub struct Options {
 /// Why the proxy cannot run.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("cannot use nf_tables, the kernel's packet filter: {0}{remedy}", remedy = .0.remedy())]
+    #[error("cannot use nf_tables, the kernel's packet filter: {0}{remedy}", remedy = remedy(.0))]
     Open(#[source] KernelError),
     #[error("cannot set the route of the Service range")]
     Route(#[source] io::Error),
     #[error("cannot remove the proxy's table: {0}")]
     Remove(#[source] KernelError),
+}
+
+/// What to do, if the error means that the kernel lacks a module of nf_tables.
+fn remedy(error: &KernelError) -> &'static str {
+    if !error.is_unsupported() && !error.is_missing() {
+        return "";
+    }
+    "; the kernel lacks a module: modprobe -a nf_tables nft_chain_nat nft_ct nft_fib_ipv4 \
+     nft_masq nft_nat nft_numgen nft_reject_ipv4 (after an upgrade of the kernel, reboot first)"
 }
 
 /// Checks that the kernel would take the proxy's table. Changes nothing, except that the kernel
@@ -220,7 +226,7 @@ async fn write(
             _ = port_retry.tick(), if desired.waits_for_port() => dirty.add(PORTS.to_owned()),
             removed = monitor.removed(kernel.socket.as_ref()) => {
                 let removal = removed.map_err(|error| Error::Open(error.into()))?;
-                full_sync |= removal == Removal::Seen || !kernel.table_exists().await;
+                full_sync |= removal == Notified::Seen || !kernel.table_exists().await;
                 if full_sync {
                     monitor.settle().await;
                 }
@@ -237,7 +243,7 @@ pub async fn install_service_route(service: Cidr, metric: u32) -> io::Result<()>
 
 /// Removes a proxy's tables.
 pub fn teardown(table: &str) -> Result<(), Error> {
-    let remove = |table: &str| Socket::open()?.commit(&ruleset::remove(table, 1));
+    let remove = |table: &str| Socket::open()?.commit(&ruleset::remove(table));
     match remove(table).and_then(|()| remove(&policy::table_name(table))) {
         // A kernel without nf_tables holds no table of ours.
         Err(error) if !error.is_unsupported() => Err(Error::Remove(error)),
@@ -290,7 +296,7 @@ impl Kernel {
         let batch = if full_sync {
             let elements: Vec<Element> = plan.everything();
             logging::info!(elements = elements.len(), "replacing the table of Services");
-            self.writer.replace(&elements)
+            self.writer.replace(&elements).finish()
         } else {
             self.writer.change(changes)
         };
@@ -314,7 +320,7 @@ impl Kernel {
 
 /// Sends one batch from a blocking thread: 10,000 Services take up to 0.1 s at start. A socket that
 /// failed is not reused, since a late response on it would be mistaken for the next batch's.
-async fn commit(socket: &mut Option<Socket>, batch: EncodedBatch) -> Result<(), KernelError> {
+async fn commit(socket: &mut Option<Socket>, batch: Request) -> Result<(), KernelError> {
     let held = socket.take();
     let sent = tokio::task::spawn_blocking(move || {
         let mut socket = held.map_or_else(Socket::open, Ok)?;

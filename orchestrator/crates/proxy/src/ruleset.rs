@@ -73,22 +73,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-use super::message::{
-    self, Attributes, Batch, DEL_CHAIN, DEL_ELEMENT, DEL_TABLE, EncodedBatch, F_CREATE,
-    GET_ELEMENT, GET_TABLE, NEW_CHAIN, NEW_ELEMENT, NEW_SET, NEW_TABLE,
-};
-use super::plan::{Changes, Element, Frontend, Protocol};
+use nftables::Address::{Destination, Source};
+use nftables::ChainType::{Filter, Nat};
+use nftables::Operator::{Is, IsNot};
+use nftables::{Batch, Data, FAMILY_IPV4, Hook, Request, Rule, SetKind, Side, Verdict, priority};
+
+use super::plan::{Backend, Changes, Element, Frontend, Protocol};
 use super::rules::{
-    Address, CLIENT, DATA, DROP, EQUAL, GOTO, JUMP, KEY, NOT_EQUAL, NUMBER, RETURN, VERDICT,
-    between, clamp_segment_size, compare_address, drop_from_outside, expression, load_address,
-    load_frontend, load_protocol_and_port, load_source_range, lookup, loopback, masquerade_outside,
-    new_connection, reject, rule, to_this_node, translate, translated, verdict,
+    CLIENT, DATA, FRONTEND, KEY, NUMBER, frontend_in, frontend_key, load_frontend, rule,
 };
 use api::Cidr;
-
-/// Elements per message: the attribute that holds them counts its bytes in 16 bits, and an element
-/// takes less than 100.
-pub(super) const CHUNK: usize = 400;
 
 /// A few unused dispatch chains are kept, so that a pod that comes and goes changes elements only.
 pub(super) const UNUSED_CHAINS_MAX: usize = 8;
@@ -122,27 +116,8 @@ impl Dispatch {
     }
 }
 
-const MAP_FLAG: u32 = 0x8;
-/// `NFT_SET_TIMEOUT | NFT_SET_EVAL`: rules add elements, and the elements expire.
-const DYNAMIC_FLAGS: u32 = 0x10 | 0x20;
 /// The most clients with session affinity at a time; further clients are balanced without it.
 const CLIENTS_MAX: u32 = 1 << 16;
-const VERDICT_TYPE: u32 = 0xffff_ff00;
-pub(super) const TYPE_ADDRESS: u32 = 7;
-pub(super) const TYPE_PROTOCOL: u32 = 12;
-pub(super) const TYPE_PORT: u32 = 13;
-const TYPE_MARK: u32 = 19;
-/// The bits per component in the ID of a concatenated type.
-const TYPE_BITS: u32 = 6;
-
-const UPDATE: u32 = 1;
-const DELETE: u32 = 2;
-
-const HOOK_PREROUTING: u32 = 0;
-pub(super) const HOOK_INPUT: u32 = 1;
-pub(super) const HOOK_FORWARD: u32 = 2;
-pub(super) const HOOK_OUTPUT: u32 = 3;
-const HOOK_POSTROUTING: u32 = 4;
 
 /// The pod and Service ranges that the rules match.
 #[derive(Debug, Clone, Copy)]
@@ -159,7 +134,6 @@ pub(super) struct Writer {
     /// A socket of this node that only pods and the node itself may reach.
     pub(super) private: Option<SocketAddrV4>,
     chains: Chains,
-    sequence: u32,
 }
 
 /// The parameters of a chain that picks an endpoint: `cN` or `nN`.
@@ -193,165 +167,122 @@ impl DispatchChain {
 
 impl Writer {
     pub(super) fn new(table: &str, ranges: Ranges) -> Self {
-        Self {
-            table: table.to_owned(),
-            ranges,
-            private: None,
-            chains: Chains::default(),
-            sequence: 1,
-        }
+        Self { table: table.to_owned(), ranges, private: None, chains: Chains::default() }
     }
 
     /// Replaces the table, elements and all, in one step: nothing is ever missing in between.
-    pub(super) fn replace(&mut self, elements: &[Element]) -> EncodedBatch {
-        let mut batch = Batch::new(&self.table, self.sequence);
-        drop_table(&mut batch);
-        batch.push(NEW_TABLE, F_CREATE, |_| {});
+    pub(super) fn replace(&mut self, elements: &[Element]) -> Batch<'_> {
+        let mut batch = Batch::new(FAMILY_IPV4, &self.table);
+        batch.reset_table();
         declare_sets(&mut batch);
         self.declare_chains(&mut batch);
         self.chains = Chains::default();
         self.chains.acquire(&mut batch, elements);
-        push_elements(&mut batch, NEW_ELEMENT, F_CREATE, elements);
-        let finished = batch.finish();
-        self.sequence = finished.next;
-        finished
+        add_elements(&mut batch, elements);
+        batch
     }
 
     /// A request that fails if the table does not exist.
-    pub(super) fn query_table(&mut self) -> EncodedBatch {
-        let finished = message::query(&self.table, GET_TABLE, self.sequence, |_| {});
-        self.sequence = finished.next;
-        finished
+    pub(super) fn query_table(&self) -> Request {
+        Request::get_table(&self.table)
     }
 
     /// Writes what changed.
-    pub(super) fn change(&mut self, changes: &Changes) -> EncodedBatch {
-        let mut batch = Batch::new(&self.table, self.sequence);
-        push_elements(&mut batch, DEL_ELEMENT, 0, &changes.remove);
+    pub(super) fn change(&mut self, changes: &Changes) -> Request {
+        let mut batch = Batch::new(FAMILY_IPV4, &self.table);
+        for (set, elements) in by_set(&changes.remove) {
+            batch.delete_elements(set, elements.into_iter().map(encode));
+        }
         self.chains.acquire(&mut batch, &changes.add);
-        push_elements(&mut batch, NEW_ELEMENT, F_CREATE, &changes.add);
+        add_elements(&mut batch, &changes.add);
         self.chains.release(&mut batch, &changes.remove);
-        let finished = batch.finish();
-        self.sequence = finished.next;
-        finished
+        batch.finish()
     }
 
     fn declare_chains(&self, batch: &mut Batch<'_>) {
+        let Ranges { cluster, service } = self.ranges;
         declare_sources(batch);
-        for (name, hook) in [("prerouting", HOOK_PREROUTING), ("output", HOOK_OUTPUT)] {
-            base_chain(batch, name, "nat", hook, -100);
-            rule(batch, name, |rule| {
-                load_frontend(rule, false);
-                lookup(rule, SET_RESTRICTED, KEY, None);
-                verdict(rule, JUMP, Some("sources"));
-            });
-            self.declare_dispatch(batch, name, hook);
-        }
+        self.declare_dispatch(batch, "prerouting", Hook::Prerouting);
+        self.declare_dispatch(batch, "output", Hook::Output);
         self.declare_masquerade(batch);
-        base_chain(batch, "loopback", "filter", HOOK_PREROUTING, -300);
-        rule(batch, "loopback", |rule| {
-            compare_address(rule, Address::Destination, loopback(), EQUAL);
-            drop_from_outside(rule);
-        });
-        base_chain(batch, "clamp", "filter", HOOK_FORWARD, -150);
-        for pod in [Address::Source, Address::Destination] {
-            rule(batch, "clamp", |rule| {
-                compare_address(rule, pod, self.ranges.cluster, EQUAL);
-                clamp_segment_size(rule);
-            });
+        let drop_from_outside = &rule().loopback(Side::In, IsNot).verdict(Verdict::Drop);
+        batch.add_base_chain("loopback", Filter, Hook::Prerouting, priority::RAW);
+        let to_loopback = rule().range(Destination, Is, loopback());
+        batch.add_rule("loopback", to_loopback.and(drop_from_outside));
+        batch.add_base_chain("clamp", Filter, Hook::Forward, priority::MANGLE);
+        for pod in [Source, Destination] {
+            batch.add_rule("clamp", rule().range(pod, Is, cluster).clamp_segment_size());
         }
-        for (name, hook) in [("forward", HOOK_FORWARD), ("local", HOOK_OUTPUT)] {
-            base_chain(batch, name, "filter", hook, 0);
-            reject(batch, name, |rule| {
-                compare_address(rule, Address::Destination, self.ranges.service, EQUAL);
-            });
+        for (name, hook) in [("forward", Hook::Forward), ("local", Hook::Output)] {
+            batch.add_base_chain(name, Filter, hook, priority::FILTER);
+            reject(batch, name, rule().range(Destination, Is, service));
         }
-        base_chain(batch, "input", "filter", HOOK_INPUT, 0);
+        batch.add_base_chain("input", Filter, Hook::Input, priority::FILTER);
         if let Some(socket) = self.private {
             let (address, port) = (socket.ip().octets(), socket.port().to_be_bytes());
-            rule(batch, "input", |rule| {
-                compare_address(rule, Address::Source, self.ranges.cluster, NOT_EQUAL);
-                load_frontend(rule, false);
-                between(rule, KEY, &address, &address);
-                between(rule, KEY + 2, &port, &port);
-                drop_from_outside(rule);
-            });
+            let to_socket =
+                load_frontend().between(KEY, &address, &address).between(KEY + 2, &port, &port);
+            let from_no_pod = rule().range(Source, IsNot, cluster);
+            batch.add_rule("input", from_no_pod.and(&to_socket).and(drop_from_outside));
         }
         for name in ["forward", "local", "input"] {
-            reject(batch, name, |rule| {
-                new_connection(rule);
-                load_frontend(rule, false);
-                lookup(rule, SET_CLOSED, KEY, None);
-            });
+            reject(batch, name, rule().new_connection().and(&frontend_in(SET_CLOSED)));
         }
     }
 
     /// The lookups of a frontend: by its address before the node ports, and internal ones first.
-    fn declare_dispatch(&self, batch: &mut Batch<'_>, chain: &str, hook: u32) {
-        for (node_port, internal) in [(false, true), (false, false), (true, true), (true, false)] {
-            let sets = Dispatch::of(internal);
-            rule(batch, chain, |rule| {
-                if internal && hook == HOOK_PREROUTING {
-                    compare_address(rule, Address::Source, self.ranges.cluster, EQUAL);
-                }
-                if node_port {
-                    to_this_node(rule);
-                    load_protocol_and_port(rule, KEY);
-                } else {
-                    load_frontend(rule, false);
-                }
-                lookup(
-                    rule,
-                    if node_port { sets.ports } else { sets.services },
-                    KEY,
-                    Some(VERDICT),
-                );
-            });
-        }
+    fn declare_dispatch(&self, batch: &mut Batch<'_>, chain: &str, hook: Hook) {
+        batch.add_base_chain(chain, Nat, hook, priority::DESTINATION_NAT);
+        batch.add_rule(chain, frontend_in(SET_RESTRICTED).verdict(Verdict::Jump("sources".into())));
+        let from_inside = match hook {
+            Hook::Prerouting => rule().range(Source, Is, self.ranges.cluster),
+            _ => rule(),
+        };
+        let (internal, external) = (Dispatch::of(true), Dispatch::of(false));
+        let by_address = |map| load_frontend().verdict_map(map, KEY);
+        batch.add_rule(chain, from_inside.clone().and(&by_address(internal.services)));
+        batch.add_rule(chain, by_address(external.services));
+        let by_port =
+            |map| rule().local_destination().load_protocol_and_port(KEY).verdict_map(map, KEY);
+        batch.add_rule(chain, from_inside.and(&by_port(internal.ports)));
+        batch.add_rule(chain, by_port(external.ports));
     }
 
     fn declare_masquerade(&self, batch: &mut Batch<'_>) {
+        let pods = self.ranges.cluster;
         // Between the two chains, the pod network exempts a federation's pods from masquerading.
-        base_chain(batch, "hairpins", "nat", HOOK_POSTROUTING, 98);
-        base_chain(batch, "postrouting", "nat", HOOK_POSTROUTING, 100);
-        rule(batch, "hairpins", |rule| {
-            load_address(rule, Address::Source, KEY);
-            load_address(rule, Address::Destination, KEY + 1);
-            lookup(rule, SET_HAIRPIN, KEY, None);
-            expression(rule, "masq", |_| {});
-        });
-        rule(batch, "postrouting", |rule| {
-            compare_address(rule, Address::Source, loopback(), EQUAL);
-            masquerade_outside(rule);
-        });
-        rule(batch, "postrouting", |rule| {
-            compare_address(rule, Address::Source, self.ranges.cluster, EQUAL);
-            compare_address(rule, Address::Destination, self.ranges.cluster, NOT_EQUAL);
-            masquerade_outside(rule);
-        });
-        rule(batch, "postrouting", |rule| {
-            translated(rule, true);
-            compare_address(rule, Address::Source, self.ranges.cluster, NOT_EQUAL);
-            load_address(rule, Address::Destination, KEY);
-            lookup(rule, SET_REMOTE, KEY, None);
-            masquerade_outside(rule);
-        });
+        batch.add_base_chain("hairpins", Nat, Hook::Postrouting, priority::SOURCE_NAT - 2);
+        batch.add_base_chain("postrouting", Nat, Hook::Postrouting, priority::SOURCE_NAT);
+        batch.add_rule("hairpins", rule().in_set(&[Source, Destination], SET_HAIRPIN).masquerade());
+        for packets in [
+            rule().range(Source, Is, loopback()),
+            rule().range(Source, Is, pods).range(Destination, IsNot, pods),
+            rule().translated(Is).range(Source, IsNot, pods).in_set(&[Destination], SET_REMOTE),
+        ] {
+            batch.add_rule("postrouting", packets.loopback(Side::Out, IsNot).masquerade());
+        }
     }
+}
+
+fn loopback() -> Cidr {
+    "127.0.0.0/8".parse().expect("a range")
+}
+
+/// Rejects TCP with a reset, and other packets with ICMP.
+fn reject(batch: &mut Batch<'_>, chain: &str, packets: Rule) {
+    batch.add_rule(chain, packets.clone().reject_tcp());
+    batch.add_rule(chain, packets.reject());
 }
 
 /// Drops clients outside a load balancer's source ranges. A lookup for each prefix length lets a plain
 /// hash set hold ranges that overlap.
 fn declare_sources(batch: &mut Batch<'_>) {
-    chain(batch, "sources");
+    batch.add_chain("sources");
     for prefix_length in (0..=32).rev() {
-        rule(batch, "sources", |rule| {
-            load_frontend(rule, false);
-            load_source_range(rule, prefix_length, NUMBER);
-            lookup(rule, SET_ADMITTED, KEY, None);
-            verdict(rule, RETURN, None);
-        });
+        let key = load_frontend().load_source_range(prefix_length, NUMBER);
+        batch.add_rule("sources", key.lookup(SET_ADMITTED, KEY).verdict(Verdict::Return));
     }
-    rule(batch, "sources", |rule| verdict(rule, DROP, None));
+    batch.add_rule("sources", rule().verdict(Verdict::Drop));
 }
 
 /// The dispatch chains in the table.
@@ -385,176 +316,82 @@ impl Chains {
         }
         if self.unused.len() > UNUSED_CHAINS_MAX {
             for chain in std::mem::take(&mut self.unused) {
-                delete_chain(batch, &chain.name());
+                batch.delete_chain(&chain.name());
             }
         }
     }
 }
 
 /// Removes the table, if it is there.
-pub(super) fn remove(table: &str, sequence: u32) -> EncodedBatch {
-    let mut batch = Batch::new(table, sequence);
-    drop_table(&mut batch);
+pub(super) fn remove(table: &str) -> Request {
+    let mut batch = Batch::new(FAMILY_IPV4, table);
+    batch.delete_table();
     batch.finish()
 }
 
 /// A request for a node port's element, which fails if there is none.
-pub(super) fn query_node_port(table: &str, protocol: Protocol, port: u16) -> EncodedBatch {
+pub(super) fn query_node_port(table: &str, protocol: Protocol, port: u16) -> Request {
     let frontend = Frontend::new(Ipv4Addr::UNSPECIFIED, protocol, port);
-    message::query(table, GET_ELEMENT, 1, |list| {
-        list.text(2, Dispatch::of(false).ports);
-        list.nest(3, |elements| {
-            elements.nest(1, |out| out.nest(1, |out| out.bytes(1, &frontend_key(frontend)[4..])));
-        });
-    })
-}
-
-/// Creating it first makes the removal hold whether or not the table exists.
-pub(super) fn drop_table(batch: &mut Batch<'_>) {
-    batch.push(NEW_TABLE, F_CREATE, |_| {});
-    batch.push(DEL_TABLE, 0, |_| {});
+    Request::get_element(table, Dispatch::of(false).ports, &dispatch_key(frontend))
 }
 
 fn declare_sets(batch: &mut Batch<'_>) {
-    let frontend = [TYPE_ADDRESS, TYPE_PROTOCOL, TYPE_PORT];
-    let drawn = [TYPE_ADDRESS, TYPE_PROTOCOL, TYPE_PORT, TYPE_MARK];
-    let sticky = [TYPE_ADDRESS, TYPE_PROTOCOL, TYPE_PORT, TYPE_ADDRESS, TYPE_PORT];
-    for (id, sets) in [(10, Dispatch::of(false)), (20, Dispatch::of(true))] {
-        for (id, name, key) in
-            [(id, sets.services, &frontend[..]), (id + 1, sets.ports, &frontend[1..])]
-        {
-            batch.push(NEW_SET, F_CREATE, |set| {
-                set_head(set, name, id, MAP_FLAG, key);
-                set.u32(6, VERDICT_TYPE);
-                set.u32(7, 0);
-            });
-        }
-        batch.push(NEW_SET, F_CREATE, |set| {
-            set_head(set, sets.endpoints, id + 2, MAP_FLAG, &drawn);
-            set.u32(6, joined(&[TYPE_ADDRESS, TYPE_PORT]));
-            set.u32(7, 8);
-        });
-        batch.push(NEW_SET, F_CREATE, |set| set_head(set, sets.sticky, id + 3, 0, &sticky));
+    use nftables::DataType::{Ipv4, Mark, Port, Protocol};
+    let endpoint = &[Ipv4, Port];
+    for sets in [Dispatch::of(false), Dispatch::of(true)] {
+        batch.add_set(sets.services, FRONTEND, SetKind::VerdictMap);
+        batch.add_set(sets.ports, &[Protocol, Port], SetKind::VerdictMap);
+        batch.add_set(sets.endpoints, &[Ipv4, Protocol, Port, Mark], SetKind::Map(endpoint));
+        batch.add_set(sets.sticky, &[Ipv4, Protocol, Port, Ipv4, Port], SetKind::Plain);
     }
-    batch.push(NEW_SET, F_CREATE, |set| set_head(set, SET_REMOTE, 1, 0, &[TYPE_ADDRESS]));
-    batch.push(NEW_SET, F_CREATE, |set| {
-        set_head(set, SET_HAIRPIN, 3, 0, &[TYPE_ADDRESS, TYPE_ADDRESS]);
-    });
-    batch.push(NEW_SET, F_CREATE, |set| set_head(set, SET_CLOSED, 7, 0, &frontend));
-    batch.push(NEW_SET, F_CREATE, |set| set_head(set, SET_RESTRICTED, 8, 0, &frontend));
-    let admitted = [TYPE_ADDRESS, TYPE_PROTOCOL, TYPE_PORT, TYPE_ADDRESS, TYPE_ADDRESS];
-    batch.push(NEW_SET, F_CREATE, |set| set_head(set, SET_ADMITTED, 9, 0, &admitted));
-    let client = [TYPE_ADDRESS, TYPE_ADDRESS, TYPE_PROTOCOL, TYPE_PORT];
-    batch.push(NEW_SET, F_CREATE, |set| {
-        set_head(set, MAP_CLIENTS, 5, MAP_FLAG | DYNAMIC_FLAGS, &client);
-        set.u32(6, joined(&[TYPE_ADDRESS, TYPE_PORT]));
-        set.u32(7, 8);
-        set.nest(9, |description| description.u32(1, CLIENTS_MAX));
-    });
-}
-
-pub(super) fn set_head(set: &mut Attributes<'_>, name: &str, id: u32, flags: u32, key: &[u32]) {
-    set.text(2, name);
-    set.u32(3, flags);
-    set.u32(4, joined(key));
-    set.u32(5, u32::try_from(key.len() * 4).expect("a key has five parts at most"));
-    set.u32(10, id);
-}
-
-fn joined(types: &[u32]) -> u32 {
-    types.iter().fold(0, |joined, part| (joined << TYPE_BITS) | part)
+    batch.add_set(SET_REMOTE, &[Ipv4], SetKind::Plain);
+    batch.add_set(SET_HAIRPIN, &[Ipv4, Ipv4], SetKind::Plain);
+    batch.add_set(SET_CLOSED, FRONTEND, SetKind::Plain);
+    batch.add_set(SET_RESTRICTED, FRONTEND, SetKind::Plain);
+    batch.add_set(SET_ADMITTED, &[Ipv4, Protocol, Port, Ipv4, Ipv4], SetKind::Plain);
+    let clients = SetKind::DynamicMap { value: endpoint, size: CLIENTS_MAX };
+    batch.add_set(MAP_CLIENTS, &[Ipv4, Ipv4, Protocol, Port], clients);
 }
 
 /// Adds a chain that picks a random endpoint, or with session affinity the client's previous one.
 fn declare_dispatch_chain(batch: &mut Batch<'_>, dispatch: DispatchChain) {
     let name = dispatch.name();
-    chain(batch, &name);
+    let sets = Dispatch::of(dispatch.internal);
+    let frontend = match dispatch.node_port {
+        true => rule().load_constant(&[0; 4], KEY).load_protocol_and_port(KEY + 1),
+        false => load_frontend(),
+    };
+    let pick = rule().load_random(dispatch.count, NUMBER).load_mapped(sets.endpoints, KEY, DATA);
+    batch.add_chain(&name);
     if let Some(seconds) = dispatch.affinity {
-        rule(batch, &name, |rule| {
-            load_address(rule, Address::Source, CLIENT);
-            load_frontend(rule, dispatch.node_port);
-            lookup(rule, MAP_CLIENTS, CLIENT, Some(NUMBER));
-            lookup(rule, Dispatch::of(dispatch.internal).sticky, KEY, None);
-            update_affinity(rule, UPDATE, NUMBER, seconds);
-            translate(rule, NUMBER);
-        });
-        rule(batch, &name, |rule| {
-            load_address(rule, Address::Source, CLIENT);
-            load_frontend(rule, dispatch.node_port);
-            pick_random_endpoint(rule, dispatch);
-            // Delete first: an update alone would keep the client's old endpoint.
-            update_affinity(rule, DELETE, DATA, seconds);
-            update_affinity(rule, UPDATE, DATA, seconds);
-            translate(rule, DATA);
-        });
+        let client = || rule().load_address(Source, CLIENT).and(&frontend);
+        let known = client()
+            .load_mapped(MAP_CLIENTS, CLIENT, NUMBER)
+            .lookup(sets.sticky, KEY)
+            .update_element(MAP_CLIENTS, CLIENT, NUMBER, seconds);
+        batch.add_rule(&name, known.dnat(NUMBER));
+        // Delete first: an update alone would keep the client's old endpoint.
+        let new = client()
+            .and(&pick)
+            .delete_element(MAP_CLIENTS, CLIENT, DATA, seconds)
+            .update_element(MAP_CLIENTS, CLIENT, DATA, seconds);
+        batch.add_rule(&name, new.dnat(DATA));
     }
-    rule(batch, &name, |rule| {
-        load_frontend(rule, dispatch.node_port);
-        pick_random_endpoint(rule, dispatch);
-        translate(rule, DATA);
-    });
+    batch.add_rule(&name, frontend.and(&pick).dnat(DATA));
 }
 
-/// Draws a number below the count of endpoints, and finds the endpoint with that number.
-fn pick_random_endpoint(rule: &mut Attributes<'_>, dispatch: DispatchChain) {
-    expression(rule, "numgen", |numgen| {
-        numgen.u32(1, NUMBER);
-        numgen.u32(2, dispatch.count);
-        numgen.u32(3, 1); // random
-    });
-    lookup(rule, Dispatch::of(dispatch.internal).endpoints, KEY, Some(DATA));
+fn add_elements(batch: &mut Batch<'_>, elements: &[Element]) {
+    for (set, elements) in by_set(elements) {
+        batch.add_elements(set, elements.into_iter().map(encode));
+    }
 }
 
-/// Records the client's endpoint for `seconds`, or deletes the record. The rule ends here if the
-/// map is full.
-fn update_affinity(rule: &mut Attributes<'_>, operation: u32, endpoint: u32, seconds: u32) {
-    expression(rule, "dynset", |update| {
-        update.text(1, MAP_CLIENTS);
-        update.u32(3, operation);
-        update.u32(4, CLIENT);
-        update.u32(5, endpoint);
-        update.bytes(6, &(u64::from(seconds) * 1000).to_be_bytes());
-    });
-}
-
-pub(super) fn chain(batch: &mut Batch<'_>, name: &str) {
-    batch.push(NEW_CHAIN, F_CREATE, |chain| chain.text(3, name));
-}
-
-/// Deletes a chain with its rules.
-pub(super) fn delete_chain(batch: &mut Batch<'_>, name: &str) {
-    batch.push(DEL_CHAIN, 0, |chain| chain.text(3, name));
-}
-
-pub(super) fn base_chain(batch: &mut Batch<'_>, name: &str, kind: &str, hook: u32, priority: i32) {
-    batch.push(NEW_CHAIN, F_CREATE, |chain| {
-        chain.text(3, name);
-        chain.nest(4, |hook_spec| {
-            hook_spec.u32(1, hook);
-            hook_spec.i32(2, priority);
-        });
-        chain.u32(5, 1); // accept what no rule takes
-        chain.text(7, kind);
-    });
-}
-
-fn push_elements(batch: &mut Batch<'_>, message: u16, flags: u16, elements: &[Element]) {
-    let mut sets: BTreeMap<&str, Vec<&Element>> = BTreeMap::new();
+fn by_set(elements: &[Element]) -> BTreeMap<&str, Vec<&Element>> {
+    let mut sets: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for element in elements {
         sets.entry(set_of(element)).or_default().push(element);
     }
-    for (set, of_set) in sets {
-        for chunk in of_set.chunks(CHUNK) {
-            batch.push(message, flags, |list| {
-                list.text(2, set);
-                list.nest(3, |elements| {
-                    chunk
-                        .iter()
-                        .for_each(|element| elements.nest(1, |out| push_element(out, element)));
-                });
-            });
-        }
-    }
+    sets
 }
 
 fn set_of(element: &Element) -> &'static str {
@@ -573,63 +410,37 @@ fn set_of(element: &Element) -> &'static str {
     }
 }
 
-fn push_element(out: &mut Attributes<'_>, element: &Element) {
-    match *element {
+fn encode(element: &Element) -> nftables::Element {
+    let key = |frontend, rest: &[u8]| [&frontend_key(frontend)[..], rest].concat();
+    let (key, data) = match *element {
         Element::Service { frontend, count, affinity } => {
-            let dispatch = DispatchChain::new(frontend, count, affinity);
-            push_verdict(out, frontend, |verdict| {
-                verdict.i32(1, GOTO);
-                verdict.text(2, &dispatch.name());
-            });
+            let chain = DispatchChain::new(frontend, count, affinity).name();
+            (dispatch_key(frontend), Some(Data::Verdict(Verdict::Goto(chain))))
         }
-        Element::Dropped(frontend) => push_verdict(out, frontend, |verdict| verdict.i32(1, DROP)),
+        Element::Dropped(frontend) => (dispatch_key(frontend), Some(Data::Verdict(Verdict::Drop))),
         Element::Endpoint { frontend, index, backend } => {
-            let mut key = frontend_key(frontend).to_vec();
-            key.extend_from_slice(&index.to_ne_bytes());
-            out.nest(1, |out| out.bytes(1, &key));
-            out.nest(2, |out| out.bytes(1, &address_and_port(backend.address, backend.port)));
+            (key(frontend, &index.to_ne_bytes()), Some(Data::Value(backend_bytes(backend).into())))
         }
-        Element::Sticky { frontend, backend } => {
-            let key =
-                [&frontend_key(frontend)[..], &address_and_port(backend.address, backend.port)]
-                    .concat();
-            out.nest(1, |out| out.bytes(1, &key));
-        }
+        Element::Sticky { frontend, backend } => (key(frontend, &backend_bytes(backend)), None),
         Element::Admitted { frontend, sources } => {
-            let (first, last) = (sources.network().octets(), sources.last().octets());
-            out.nest(1, |out| out.bytes(1, &[&frontend_key(frontend)[..], &first, &last].concat()));
+            let ends = [sources.network().octets(), sources.last().octets()];
+            (key(frontend, ends.as_flattened()), None)
         }
-        Element::Closed(frontend) | Element::Restricted(frontend) => {
-            out.nest(1, |out| out.bytes(1, &frontend_key(frontend)))
-        }
-        Element::Remote(address) => out.nest(1, |out| out.bytes(1, &address.octets())),
-        Element::Hairpin(address) => {
-            let key = [address.octets(), address.octets()].concat();
-            out.nest(1, |out| out.bytes(1, &key));
-        }
-    }
+        Element::Closed(frontend) | Element::Restricted(frontend) => (key(frontend, &[]), None),
+        Element::Remote(address) => (address.octets().into(), None),
+        Element::Hairpin(address) => (address.octets().repeat(2), None),
+    };
+    nftables::Element { key, data }
 }
 
-fn push_verdict(
-    out: &mut Attributes<'_>,
-    frontend: Frontend,
-    verdict: impl FnOnce(&mut Attributes<'_>),
-) {
-    let key = frontend_key(frontend);
-    let key = if frontend.is_node_port() { &key[4..] } else { &key };
-    out.nest(1, |out| out.bytes(1, key));
-    out.nest(2, |data| data.nest(2, verdict));
+/// The key in `svc`, or without the address in `ports`.
+fn dispatch_key(frontend: Frontend) -> Vec<u8> {
+    let start = if frontend.is_node_port() { 4 } else { 0 };
+    frontend_key(frontend)[start..].to_vec()
 }
 
-/// Each part of a key is padded to four bytes, as it lies in the registers.
-pub(super) fn frontend_key(frontend: Frontend) -> [u8; 12] {
-    let [a, b, c, d] = frontend.address.octets();
-    let [high, low] = frontend.port.to_be_bytes();
-    [a, b, c, d, frontend.protocol.number(), 0, 0, 0, high, low, 0, 0]
-}
-
-fn address_and_port(address: Ipv4Addr, port: u16) -> [u8; 8] {
-    let [a, b, c, d] = address.octets();
-    let [high, low] = port.to_be_bytes();
+fn backend_bytes(backend: Backend) -> [u8; 8] {
+    let [a, b, c, d] = backend.address.octets();
+    let [high, low] = backend.port.to_be_bytes();
     [a, b, c, d, high, low, 0, 0]
 }

@@ -5,11 +5,13 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
+use nftables::Change;
+use nftables::netlink::find;
+
 use super::Peer;
 use super::filter::Filter;
 use super::links::{CLUSTER_SET_PROTOCOL, Links, PROTOCOL};
-use crate::netlink::{attributes, find, text};
-use crate::{firewalld, nftables};
+use crate::firewalld;
 use object_model::Cidr;
 
 const NEW_LINK: u16 = 16;
@@ -23,8 +25,6 @@ const DEL_NEIGHBOUR: u16 = 29;
 const HEADER_BYTES: usize = 12;
 const DESTINATION: u16 = 1;
 const ROUTE_PROTOCOL_OFFSET: usize = 5;
-const NFTABLES_HEADER_BYTES: usize = 4;
-const ELEMENTS: u16 = 3;
 
 /// Answers questions about all peers without a loop over them.
 #[derive(Default)]
@@ -75,15 +75,13 @@ pub(super) fn loses_route(kind: u16, body: &[u8], links: &Links<'_>, peers: &Pee
 }
 
 /// For a notification of nf_tables.
-pub(super) fn loses_rule(kind: u16, body: &[u8], filter: &Filter, peers: &PeerIndex) -> bool {
-    let body = body.get(NFTABLES_HEADER_BYTES..).unwrap_or_default();
-    let table = text(body, nftables::TABLE_NAME);
-    if nftables::changes_rules(kind) {
+pub(super) fn loses_rule(change: Change<'_>, filter: &Filter, peers: &PeerIndex) -> bool {
+    let table = change.table();
+    if change.changes_rules() {
         return table == filter.table || table == firewalld::TABLE;
     }
-    let elements = attributes(find(body, ELEMENTS).unwrap_or_default());
-    let mut keys = elements.filter_map(|(_, element)| address(find(find(element, 1)?, 1)?));
-    nftables::deletes_element(kind) && table == filter.table && keys.any(|lost| peers.has(lost))
+    let mut keys = change.keys().filter_map(address);
+    change.deletes_elements() && table == filter.table && keys.any(|lost| peers.has(lost))
 }
 
 /// Whether a notification of rtnetlink may change the routes to other clusters, which yield to all
@@ -100,10 +98,8 @@ pub(super) fn concerns_clusters(kind: u16, body: &[u8], links: &Links<'_>, own: 
 }
 
 /// Whether a notification of nf_tables may tell of a loss in this table.
-pub(super) fn changes_table(kind: u16, body: &[u8], filter: &Filter) -> bool {
-    let body = body.get(NFTABLES_HEADER_BYTES..).unwrap_or_default();
-    (nftables::changes_rules(kind) || nftables::deletes_element(kind))
-        && text(body, nftables::TABLE_NAME) == filter.table
+pub(super) fn changes_table(change: Change<'_>, filter: &Filter) -> bool {
+    (change.changes_rules() || change.deletes_elements()) && change.table() == filter.table
 }
 
 fn destination(body: &[u8]) -> Option<Ipv4Addr> {

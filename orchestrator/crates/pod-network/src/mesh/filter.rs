@@ -31,23 +31,42 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::Ipv4Addr;
 
+use nftables::Address::{Destination, Source};
+use nftables::Operator::Is;
+use nftables::Verdict::{Accept, Drop};
+use nftables::priority::{MANGLE, RAW};
+use nftables::{ChainType, DataType, Element, FAMILY_IPV4, Hook, Rule, SetKind, Side, TCP, UDP};
+
 use super::{MeshOptions, Vxlan, device_name, probe};
-use crate::expressions::{self as is, Address, TCP, UDP};
-use crate::nftables::{self, Batch, FAMILY_IPV4};
-use crate::ruleset::Side;
+use crate::ruleset::MARK;
+use crate::tables::{self, rule};
 use crate::{Network, NetworkError, kernel};
 
 pub(crate) const TABLE_PREFIX: &str = "peers-";
 pub(super) const NODES: &str = "nodes";
-pub(super) const RAW: i32 = -300;
-pub(super) const MANGLE: i32 = -150;
 /// The 24 bits of the identifier follow the UDP header and four bytes of flags.
 const VNI_OFFSET: u32 = 12;
 
-/// The expressions of one rule.
-pub(super) type Rule = Vec<u8>;
-/// A name, a hook with its priority, and rules. A chain without a hook precedes those that use it.
-type Chain = (&'static str, Option<(u32, i32)>, Vec<Rule>);
+#[derive(Debug, Clone)]
+pub(super) struct Chain {
+    name: &'static str,
+    /// With its priority.
+    hook: Option<(Hook, i32)>,
+    rules: Vec<Rule>,
+}
+
+impl Chain {
+    /// A chain without a hook. It must precede those that lead to it.
+    pub(super) fn regular(name: &'static str, rules: Vec<Rule>) -> Self {
+        Self { name, hook: None, rules }
+    }
+
+    /// After routing it is of the type `nat`.
+    pub(super) fn base(name: &'static str, hook: Hook, priority: i32, rules: Vec<Rule>) -> Self {
+        Self { name, hook: Some((hook, priority)), rules }
+    }
+}
+
 /// The sets of a table, by name.
 pub(super) type AddressSets = BTreeMap<String, BTreeSet<Ipv4Addr>>;
 
@@ -60,71 +79,74 @@ pub(super) struct Filter {
 
 impl Filter {
     pub(super) fn new(network: &Network, options: &MeshOptions) -> Self {
-        let (bridge, cluster) = (&network.config.bridge, network.config.cluster_cidr);
+        let bridge = &network.config.bridge;
         let [mut received, mut delivered, mut routed, mut sent] = [const { Vec::<Rule>::new() }; 4];
-        let rule = |parts: &[&[u8]]| parts.concat();
-        let (mark, drop, notrack) = (&is::set_mark(), &is::drop(), &is::notrack());
-        let from_node = &is::in_set(Address::Source, NODES, true);
-        let to_node = &is::in_set(Address::Destination, NODES, true);
-        let from_pod = &is::in_range(Address::Source, cluster);
-        let to_pod = &is::in_range(Address::Destination, cluster);
-        if let Some(vxlan) = &options.vxlan.map(is_vxlan) {
-            let to_own = &is::address(Address::Destination, options.address);
-            let from_stranger = &is::in_set(Address::Source, NODES, false);
-            received.push(rule(&[vxlan, &is::link(Side::In, bridge, true), drop]));
-            received.push(rule(&[vxlan, to_own, notrack]));
-            delivered.push(rule(&[vxlan, from_node, to_own, mark, &is::accept()]));
-            delivered.push(rule(&[vxlan, drop]));
-            delivered.push(rule(&[&is::link(Side::In, &device_name(bridge), true), mark]));
-            routed.push(rule(&[vxlan, to_node, from_stranger, drop]));
-            sent.push(rule(&[vxlan, notrack]));
+        let marking = |packets: &Rule| packets.clone().set_mark(MARK);
+        let from_node = &rule().in_set(&[Source], NODES);
+        let to_node = &rule().in_set(&[Destination], NODES);
+        let from_pod = &rule().range(Source, Is, network.config.cluster_cidr);
+        let to_pod = &rule().range(Destination, Is, network.config.cluster_cidr);
+        if let Some(settings) = options.vxlan {
+            let vxlan = || is_vxlan(settings);
+            let to_own = &rule().address(Destination, options.address);
+            received.push(vxlan().link(Side::In, Is, bridge).counted(Drop));
+            received.push(vxlan().and(to_own).notrack());
+            delivered.push(vxlan().and(from_node).and(to_own).set_mark(MARK).counted(Accept));
+            delivered.push(vxlan().counted(Drop));
+            delivered.push(rule().link(Side::In, Is, &device_name(bridge)).set_mark(MARK));
+            routed.push(vxlan().and(to_node).not_in_set(Source, NODES).counted(Drop));
+            sent.push(vxlan().notrack());
         } else {
-            delivered.push(rule(&[from_pod, mark]));
+            delivered.push(marking(from_pod));
         }
         let ports = options.tcp_ports.iter().map(|port| (TCP, *port)).chain([(UDP, probe::PORT)]);
         for (protocol, port) in ports {
-            delivered.push(rule(&[&is::to_port(protocol, port), from_node, mark]));
+            delivered.push(rule().destination_port(protocol, port).and(from_node).set_mark(MARK));
         }
         for end in [from_pod, to_pod, from_node, to_node] {
-            routed.push(rule(&[&is::translated(), end, mark]));
+            routed.push(rule().translated(Is).and(end).set_mark(MARK));
         }
         // The firewall has no rules for the links of a plugin.
         if network.has_plugin() {
-            routed.extend([from_pod, to_pod].map(|end| rule(&[end, mark])));
+            routed.extend([from_pod, to_pod].map(marking));
         }
-        sent.extend([to_pod, to_node].map(|end| rule(&[end, mark])));
+        sent.extend([to_pod, to_node].map(marking));
         let chains = vec![
-            ("received", Some((nftables::HOOK_PREROUTING, RAW)), received),
-            ("delivered", Some((nftables::HOOK_INPUT, MANGLE)), delivered),
-            ("routed", Some((nftables::HOOK_FORWARD, MANGLE)), routed),
-            ("sent", Some((nftables::HOOK_OUTPUT, RAW)), sent),
+            Chain::base("received", Hook::Prerouting, RAW, received),
+            Chain::base("delivered", Hook::Input, MANGLE, delivered),
+            Chain::base("routed", Hook::Forward, MANGLE, routed),
+            Chain::base("sent", Hook::Output, RAW, sent),
         ];
         Self { table: format!("{TABLE_PREFIX}{bridge}"), chains }
     }
 
     /// Fills the `sets`. Replaces the whole table, in one step, if it lacks a rule or `afresh` is set.
     pub(super) fn ensure(&self, sets: &AddressSets, afresh: bool) -> Result<(), NetworkError> {
-        let mut batch = Batch::new(FAMILY_IPV4, &self.table);
+        let mut batch = tables::batch(FAMILY_IPV4, &self.table);
         if afresh || !self.is_whole().map_err(kernel(&self.table))? {
-            batch.delete_table();
-            batch.add_table();
-            sets.keys().for_each(|name| batch.add_address_set(name));
-            for (name, hook, rules) in &self.chains {
+            batch.reset_table();
+            sets.keys().for_each(|name| batch.add_set(name, &[DataType::Ipv4], SetKind::Plain));
+            for Chain { name, hook, rules } in &self.chains {
                 match *hook {
-                    Some((hook, priority)) => batch.add_base_chain(name, hook, priority),
+                    Some((hook @ Hook::Postrouting, priority)) => {
+                        batch.add_base_chain(name, ChainType::Nat, hook, priority)
+                    }
+                    Some((hook, priority)) => {
+                        batch.add_base_chain(name, ChainType::Filter, hook, priority)
+                    }
                     None => batch.add_chain(name),
                 }
-                rules.iter().for_each(|rule| batch.add_rule(name, None, rule));
+                rules.iter().for_each(|rule| batch.add_rule(name, rule.clone()));
             }
         }
-        sets.iter().for_each(|(name, addresses)| batch.add_addresses(name, addresses));
+        sets.iter().for_each(|(name, addresses)| batch.add_elements(name, elements(addresses)));
         batch.commit().map_err(kernel(&self.table))
     }
 
     fn is_whole(&self) -> io::Result<bool> {
-        let table = nftables::tables(|name| name == self.table)?.pop().unwrap_or_default();
+        let table = tables::read(|name| name == self.table)?.pop().unwrap_or_default();
         let count = |name| table.chain(name).map(|chain| chain.rules.len());
-        Ok(self.chains.iter().all(|(name, .., rules)| count(name) == Some(rules.len())))
+        Ok(self.chains.iter().all(|chain| count(chain.name) == Some(chain.rules.len())))
     }
 
     /// Changes the set of nodes.
@@ -133,16 +155,22 @@ impl Filter {
         gone: &BTreeSet<Ipv4Addr>,
         new: &BTreeSet<Ipv4Addr>,
     ) -> Result<(), NetworkError> {
-        let mut batch = Batch::new(FAMILY_IPV4, &self.table);
-        batch.delete_addresses(NODES, gone);
-        batch.add_addresses(NODES, new);
+        let mut batch = tables::batch(FAMILY_IPV4, &self.table);
+        // Adding them first makes the deletion succeed whether or not they are in the set.
+        batch.add_elements(NODES, elements(gone));
+        batch.delete_elements(NODES, elements(gone));
+        batch.add_elements(NODES, elements(new));
         batch.commit().map_err(kernel(&self.table))
     }
 }
 
+fn elements(addresses: &BTreeSet<Ipv4Addr>) -> impl Iterator<Item = Element> {
+    addresses.iter().map(|address| Element::key(&address.octets()))
+}
+
 /// Whether a packet is for the vxlan device with these settings.
-pub(super) fn is_vxlan(Vxlan { port, vni }: Vxlan) -> Vec<u8> {
-    [is::to_port(UDP, port), is::transport_bytes(VNI_OFFSET, &vni.to_be_bytes()[1..])].concat()
+pub(super) fn is_vxlan(Vxlan { port, vni }: Vxlan) -> Rule {
+    rule().destination_port(UDP, port).transport_bytes(VNI_OFFSET, &vni.to_be_bytes()[1..])
 }
 
 /// Makes a further table that marks TCP from and to `port` of these masters, or removes it if there
@@ -156,20 +184,13 @@ pub(crate) fn mark_masters(
     if masters.is_empty() {
         return remove_table(&name);
     }
-    let mut batch = Batch::new(FAMILY_IPV4, &name);
-    batch.delete_table();
-    batch.add_table();
-    batch.add_address_set(NODES);
-    batch.add_addresses(NODES, masters);
-    for (chain, hook, other) in [
-        ("delivered", nftables::HOOK_INPUT, Address::Source),
-        ("sent", nftables::HOOK_OUTPUT, Address::Destination),
-    ] {
-        batch.add_base_chain(chain, hook, MANGLE);
-        let rule = [is::to_port(TCP, port), is::in_set(other, NODES, true), is::set_mark()];
-        batch.add_rule(chain, None, &rule.concat());
-    }
-    batch.commit().map_err(kernel(&name))
+    let marking =
+        |master| vec![rule().destination_port(TCP, port).in_set(&[master], NODES).set_mark(MARK)];
+    let chains = vec![
+        Chain::base("delivered", Hook::Input, MANGLE, marking(Source)),
+        Chain::base("sent", Hook::Output, MANGLE, marking(Destination)),
+    ];
+    Filter { table: name, chains }.ensure(&[(NODES.to_owned(), masters.clone())].into(), true)
 }
 
 /// Removes the table that is named after a link, if there is one.
@@ -178,10 +199,10 @@ pub(crate) fn remove(link: &str) -> Result<(), NetworkError> {
 }
 
 fn remove_table(name: &str) -> Result<(), NetworkError> {
-    if !nftables::has_table(|found| found == name) {
+    if !nftables::dump::has_table(|found| found == name) {
         return Ok(());
     }
-    let mut batch = Batch::new(FAMILY_IPV4, name);
+    let mut batch = tables::batch(FAMILY_IPV4, name);
     batch.delete_table();
     batch.commit().map_err(kernel(name))
 }

@@ -31,6 +31,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use nftables::Change;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -234,7 +235,7 @@ impl<'a> Mesh<'a> {
     async fn lost(&self, monitor: &mut Option<Monitor>) -> io::Result<()> {
         let Some(monitor) = monitor else { return std::future::pending().await };
         let routes = |kind, body: &[u8]| events::loses_route(kind, body, &self.links, &self.index);
-        let rules = |kind, body: &[u8]| events::loses_rule(kind, body, &self.filter, &self.index);
+        let rules = |change: Change<'_>| events::loses_rule(change, &self.filter, &self.index);
         monitor.next(routes, rules).await
     }
 

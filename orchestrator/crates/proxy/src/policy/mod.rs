@@ -21,10 +21,10 @@ mod tests;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 
-use super::guard::{Removal, TableMonitor};
-use super::message::{self, Batch, EncodedBatch, GET_TABLE};
-use super::socket::Socket;
-use super::{DirtySet, KernelError, Options, ProxyConfig, RETRY, commit, ruleset, view};
+use nftables::{Batch, FAMILY_IPV4, Notified, Request, Socket};
+
+use super::guard::TableMonitor;
+use super::{DirtySet, KernelError, Options, ProxyConfig, RETRY, commit, view};
 use api::kinds::POD;
 use api::{Cidr, cluster_dns};
 use compile::Diff;
@@ -61,10 +61,10 @@ pub(super) async fn enforce(
     policies.synced().await;
     let enforcer = Enforcer { policies, objects, dirty, range: config.cluster_cidr, options };
     let Enforcer { policies, objects, dirty, .. } = &enforcer;
-    let mut kernel = Kernel { table: table_name(&config.table), socket: None, sequence: 1 };
+    let mut kernel = Kernel { table: table_name(&config.table), socket: None };
     loop {
         while policies.is_empty() && kernel.table_exists().await {
-            if !kernel.write(ruleset::drop_table).await {
+            if !kernel.write(|batch| batch.delete_table()).await {
                 tokio::time::sleep(RETRY).await;
             }
         }
@@ -127,7 +127,7 @@ impl Enforcer {
                 () = dirty.wait(), if !stale => {}
                 () = tokio::time::sleep(RETRY), if stale => {}
                 removed = monitor.removed(kernel.socket.as_ref()) => {
-                    stale |= removed? == Removal::Seen || !kernel.table_exists().await;
+                    stale |= removed? == Notified::Seen || !kernel.table_exists().await;
                     if stale {
                         monitor.settle().await;
                     }
@@ -180,25 +180,18 @@ impl State {
 struct Kernel {
     table: String,
     socket: Option<Socket>,
-    sequence: u32,
 }
 
 impl Kernel {
     /// Commits one transaction; false if it failed.
     async fn write(&mut self, fill: impl FnOnce(&mut Batch<'_>)) -> bool {
-        let mut batch = Batch::new(&self.table, self.sequence);
+        let mut batch = Batch::new(FAMILY_IPV4, &self.table);
         fill(&mut batch);
-        let batch = batch.finish();
-        let sent = self.send(batch).await;
+        let sent = commit(&mut self.socket, batch.finish()).await;
         sent.inspect_err(|error| logging::error!(%error, "cannot write network policies")).is_ok()
     }
 
     async fn table_exists(&mut self) -> bool {
-        self.send(message::query(&self.table, GET_TABLE, self.sequence, |_| {})).await.is_ok()
-    }
-
-    async fn send(&mut self, batch: EncodedBatch) -> Result<(), KernelError> {
-        self.sequence = batch.next;
-        commit(&mut self.socket, batch).await
+        commit(&mut self.socket, Request::get_table(&self.table)).await.is_ok()
     }
 }

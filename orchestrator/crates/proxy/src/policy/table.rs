@@ -39,20 +39,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use nftables::Address::{self, Destination, Source};
+use nftables::DataType::{self, Ipv4};
+use nftables::Operator::{Is, IsNot};
+use nftables::Verdict::{Accept, Drop, Goto, Jump};
+use nftables::{Batch, ChainType, Hook, Rule, SetKind, Side};
+
 use super::compile::{Diff, Direction, DirectionDiff, Group, Peer, Port, Rules, Set};
 use super::members::{Changes, Element};
-use crate::message::{
-    Attributes, Batch, DEL_ELEMENT, DEL_RULE, DEL_SET, F_CREATE, NEW_ELEMENT, NEW_SET, NEW_TABLE,
-};
-use crate::rules::{
-    ACCEPT, Address, DROP, EQUAL, GOTO, JUMP, KEY, between, compare, compare_address,
-    compare_with_loopback, established, load_address, load_frontend, load_protocol_and_port,
-    lookup, rule, translated, verdict,
-};
-use crate::ruleset::{
-    CHUNK, HOOK_FORWARD, HOOK_INPUT, HOOK_OUTPUT, TYPE_ADDRESS, TYPE_PORT, TYPE_PROTOCOL,
-    base_chain, chain, delete_chain, drop_table, frontend_key, set_head,
-};
+use crate::rules::{FRONTEND, KEY, frontend_in, frontend_key, rule};
 use api::Cidr;
 
 const SET_PODS: &str = "pods";
@@ -61,24 +56,16 @@ const SET_NODES: &str = "nodes";
 const SET_NAME_SERVER: &str = "dns";
 /// After the rejects of Services without endpoints.
 const PRIORITY: i32 = 10;
-const SOCKET_KEY: &[u32] = &[TYPE_ADDRESS, TYPE_PROTOCOL, TYPE_PORT];
-const ADDRESS_KEY: &[u32] = &[TYPE_ADDRESS];
-const FIXED_SETS: [(&str, &[u32]); 4] = [
-    (SET_PODS, &[TYPE_ADDRESS; 2]),
-    (SET_REMOTE, ADDRESS_KEY),
-    (SET_NODES, ADDRESS_KEY),
-    (SET_NAME_SERVER, SOCKET_KEY),
-];
 /// The chains of a group, in the order in which a packet passes them.
 const STAGES: [&str; 2] = ["allow", "isolate"];
 
 /// Replaces the table with one that has no policy.
 pub(super) fn reset(batch: &mut Batch<'_>) {
-    drop_table(batch);
-    batch.push(NEW_TABLE, F_CREATE, |_| {});
-    for (id, (name, key)) in (1..).zip(FIXED_SETS) {
-        batch.push(NEW_SET, F_CREATE, |set| set_head(set, name, id, 0, key));
-    }
+    batch.reset_table();
+    batch.add_set(SET_PODS, &[Ipv4, Ipv4], SetKind::Plain);
+    batch.add_set(SET_REMOTE, &[Ipv4], SetKind::Plain);
+    batch.add_set(SET_NODES, &[Ipv4], SetKind::Plain);
+    batch.add_set(SET_NAME_SERVER, FRONTEND, SetKind::Plain);
 }
 
 /// Writes the changes of rules and elements. A hook stays in place while its direction is used.
@@ -90,27 +77,26 @@ pub(super) fn update(
     pods: Cidr,
     is_master: bool,
 ) {
-    for (id, number) in (1..).skip(FIXED_SETS.len()).zip(diff.added_sets.clone()) {
-        let key =
-            if matches!(rules.sets[&number], Set::Port(_)) { SOCKET_KEY } else { ADDRESS_KEY };
-        batch.push(NEW_SET, F_CREATE, |set| set_head(set, &set_name(number), id, 0, key));
+    for number in diff.added_sets.clone() {
+        let key: &[DataType] =
+            if matches!(rules.sets[&number], Set::Port(_)) { FRONTEND } else { &[Ipv4] };
+        batch.add_set(&set_name(number), key, SetKind::Plain);
     }
     change(batch, elements);
-    let (source, destination) = (Address::Source, Address::Destination);
-    update_direction(batch, "ingress", &rules.ingress, &diff.ingress, [destination, source], pods);
+    update_direction(batch, "ingress", &rules.ingress, &diff.ingress, [Destination, Source], pods);
     match (diff.ingress.was_used, rules.ingress.is_used()) {
         (false, true) => ingress_hooks(batch, is_master),
         (true, false) => delete_direction(batch, "ingress", (!is_master).then_some("output")),
         _ => {}
     }
-    update_direction(batch, "egress", &rules.egress, &diff.egress, [source, destination], pods);
+    update_direction(batch, "egress", &rules.egress, &diff.egress, [Source, Destination], pods);
     match (diff.egress.was_used, rules.egress.is_used()) {
         (false, true) => egress_hooks(batch),
         (true, false) => delete_direction(batch, "egress", Some("input")),
         _ => {}
     }
     for (number, _) in &diff.removed_sets {
-        batch.push(DEL_SET, 0, |set| set.text(2, &set_name(*number)));
+        batch.delete_set(&set_name(*number));
     }
 }
 
@@ -126,21 +112,21 @@ fn update_direction(
     let has_other_groups =
         diff.groups.iter().any(|(&nth, old)| old.is_none() != rules.groups[nth].is_empty());
     if has_other_groups {
-        if diff.was_used { flush(batch, name) } else { chain(batch, name) }
+        if diff.was_used { batch.flush_chain(name) } else { batch.add_chain(name) }
     }
     for (&nth, &allows) in &diff.groups {
         let (prefix, group) = (format!("{name}-{nth}"), &rules.groups[nth]);
         for stage in STAGES.map(|stage| format!("{prefix}-{stage}")) {
             match (allows, group.is_empty()) {
                 (None, true) => {}
-                (None, false) => chain(batch, &stage),
-                (Some(_), false) => flush(batch, &stage),
-                (Some(_), true) => delete_chain(batch, &stage),
+                (None, false) => batch.add_chain(&stage),
+                (Some(_), false) => batch.flush_chain(&stage),
+                (Some(_), true) => batch.delete_chain(&stage),
             }
         }
         // A chain can go only when no rule leads to it.
         for allow in 0..allows.unwrap_or(0) {
-            delete_chain(batch, &format!("{prefix}-{allow}"));
+            batch.delete_chain(&format!("{prefix}-{allow}"));
         }
         fill_group(batch, &prefix, group, addresses);
     }
@@ -149,43 +135,39 @@ fn update_direction(
     }
 }
 
-fn flush(batch: &mut Batch<'_>, chain: &str) {
-    batch.push(DEL_RULE, 0, |rules| rules.text(2, chain));
-}
-
 fn delete_direction(batch: &mut Batch<'_>, name: &str, second_hook: Option<&str>) {
     for hook in second_hook.into_iter().chain(["forward"]) {
-        delete_chain(batch, &format!("{name}-{hook}"));
+        batch.delete_chain(&format!("{name}-{hook}"));
     }
-    delete_chain(batch, name);
+    batch.delete_chain(name);
 }
 
 fn egress_hooks(batch: &mut Batch<'_>) {
-    base_chain(batch, "egress-forward", "filter", HOOK_FORWARD, PRIORITY);
-    rule(batch, "egress-forward", |rule| verdict(rule, GOTO, Some("egress")));
-    base_chain(batch, "egress-input", "filter", HOOK_INPUT, PRIORITY);
-    verdict_rule(batch, "egress-input", ACCEPT, |rule| compare_with_loopback(rule, EQUAL));
-    rule(batch, "egress-input", |rule| verdict(rule, GOTO, Some("egress")));
+    let check = || rule().verdict(Goto("egress".into()));
+    base_chain(batch, "egress-forward", Hook::Forward, vec![check()]);
+    let from_node = rule().loopback(Side::In, Is).verdict(Accept);
+    base_chain(batch, "egress-input", Hook::Input, vec![from_node, check()]);
 }
 
 fn ingress_hooks(batch: &mut Batch<'_>, is_master: bool) {
-    let check = |batch: &mut Batch<'_>, chain: &str, key: &[Address], set: &str| {
-        rule(batch, chain, |rule| {
-            in_set(rule, key, set);
-            verdict(rule, GOTO, Some("ingress"));
-        });
-    };
-    base_chain(batch, "ingress-forward", "filter", HOOK_FORWARD, PRIORITY);
-    // A CNI plugin may give a pod an address that would otherwise be a node's.
-    check(batch, "ingress-forward", &[Address::Source; 2], SET_PODS);
-    verdict_rule(batch, "ingress-forward", ACCEPT, |rule| {
-        translated(rule, false);
-        in_set(rule, &[Address::Source], SET_NODES);
-    });
-    rule(batch, "ingress-forward", |rule| verdict(rule, GOTO, Some("ingress")));
+    let check = || Goto("ingress".into());
+    let forwarded = vec![
+        // A CNI plugin may give a pod an address that would otherwise be a node's.
+        rule().in_set(&[Source, Source], SET_PODS).verdict(check()),
+        rule().translated(IsNot).in_set(&[Source], SET_NODES).verdict(Accept),
+        rule().verdict(check()),
+    ];
+    base_chain(batch, "ingress-forward", Hook::Forward, forwarded);
     if !is_master {
-        base_chain(batch, "ingress-output", "filter", HOOK_OUTPUT, PRIORITY);
-        check(batch, "ingress-output", &[Address::Destination], SET_REMOTE);
+        let to_remote = rule().in_set(&[Destination], SET_REMOTE).verdict(check());
+        base_chain(batch, "ingress-output", Hook::Output, vec![to_remote]);
+    }
+}
+
+fn base_chain(batch: &mut Batch<'_>, name: &str, hook: Hook, rules: Vec<Rule>) {
+    batch.add_base_chain(name, ChainType::Filter, hook, PRIORITY);
+    for rule in rules {
+        batch.add_rule(name, rule);
     }
 }
 
@@ -205,40 +187,32 @@ fn change(batch: &mut Batch<'_>, changes: &Changes) {
         keys.entry((*present, set)).or_default().push(key);
     }
     for ((present, set), keys) in keys {
-        let (message, flags) = if present { (NEW_ELEMENT, F_CREATE) } else { (DEL_ELEMENT, 0) };
-        for chunk in keys.chunks(CHUNK) {
-            batch.push(message, flags, |list| {
-                list.text(2, &set);
-                list.nest(3, |elements| {
-                    for key in chunk {
-                        elements.nest(1, |element| element.nest(1, |out| out.bytes(1, key)));
-                    }
-                });
-            });
+        let elements = keys.into_iter().map(|key| nftables::Element { key, data: None });
+        match present {
+            true => batch.add_elements(&set, elements),
+            false => batch.delete_elements(&set, elements),
         }
     }
 }
 
 fn fill_group(batch: &mut Batch<'_>, prefix: &str, group: &Group, [subject, other]: [Address; 2]) {
     let [allowing, isolating] = STAGES.map(|stage| format!("{prefix}-{stage}"));
-    let allowed =
-        group.values().flat_map(|one| one.allowed.iter().map(|allow| (one.subjects, allow)));
+    let allowed = group
+        .values()
+        .flat_map(|policy| policy.allowed.iter().map(|allow| (policy.subjects, allow)));
     for (nth, (subjects, allow)) in allowed.enumerate() {
         let ports = format!("{prefix}-{nth}");
-        chain(batch, &ports);
+        batch.add_chain(&ports);
         for port in &allow.ports {
-            verdict_rule(batch, &ports, ACCEPT, |rule| match_port(rule, port));
+            batch.add_rule(&ports, match_port(port).verdict(Accept));
         }
         for peer in &allow.peers {
-            rule(batch, &allowing, |rule| {
-                in_set(rule, &[subject], &set_name(subjects));
-                match_peer(rule, other, peer);
-                verdict(rule, JUMP, Some(&ports));
-            });
+            let pair = rule().in_set(&[subject], &set_name(subjects)).and(&match_peer(other, peer));
+            batch.add_rule(&allowing, pair.verdict(Jump(ports.clone())));
         }
     }
-    for set in BTreeSet::from_iter(group.values().map(|one| one.subjects)) {
-        verdict_rule(batch, &isolating, DROP, |rule| in_set(rule, &[subject], &set_name(set)));
+    for set in BTreeSet::from_iter(group.values().map(|policy| policy.subjects)) {
+        batch.add_rule(&isolating, rule().in_set(&[subject], &set_name(set)).verdict(Drop));
     }
 }
 
@@ -249,68 +223,43 @@ fn fill_direction(
     [subject, other]: [Address; 2],
     pods: Cidr,
 ) {
-    verdict_rule(batch, name, ACCEPT, established);
-    verdict_rule(batch, name, ACCEPT, |rule| in_set(rule, &[subject, other], SET_PODS));
+    batch.add_rule(name, rule().established().verdict(Accept));
+    batch.add_rule(name, rule().in_set(&[subject, other], SET_PODS).verdict(Accept));
     for stage in STAGES {
         for (nth, _) in rules.groups.iter().enumerate().filter(|(_, group)| !group.is_empty()) {
-            rule(batch, name, |rule| verdict(rule, JUMP, Some(&format!("{name}-{nth}-{stage}"))));
+            batch.add_rule(name, rule().verdict(Jump(format!("{name}-{nth}-{stage}"))));
         }
     }
-    verdict_rule(batch, name, ACCEPT, |rule| in_set(rule, &[subject, subject], SET_PODS));
-    verdict_rule(batch, name, ACCEPT, |rule| in_set(rule, &[subject], SET_NODES));
+    batch.add_rule(name, rule().in_set(&[subject, subject], SET_PODS).verdict(Accept));
+    batch.add_rule(name, rule().in_set(&[subject], SET_NODES).verdict(Accept));
     // A new pod runs a moment before its address is reported. TCP tries again after a second; a lost
     // DNS query would cost five.
-    verdict_rule(batch, name, ACCEPT, |rule| to_socket(rule, SET_NAME_SERVER));
-    verdict_rule(batch, name, DROP, |rule| compare_address(rule, subject, pods, EQUAL));
+    batch.add_rule(name, frontend_in(SET_NAME_SERVER).verdict(Accept));
+    batch.add_rule(name, rule().range(subject, Is, pods).verdict(Drop));
 }
 
-fn match_peer(rule: &mut Attributes<'_>, address: Address, peer: &Peer) {
+fn match_peer(address: Address, peer: &Peer) -> Rule {
     match peer {
-        Peer::Any => {}
-        Peer::Set(set) => in_set(rule, &[address], &set_name(*set)),
+        Peer::Any => rule(),
+        Peer::Set(set) => rule().in_set(&[address], &set_name(*set)),
         Peer::Addresses(range) => {
-            load_address(rule, address, KEY);
-            between(rule, KEY, &range.start().to_be_bytes(), &range.end().to_be_bytes());
+            let (first, last) = (range.start().to_be_bytes(), range.end().to_be_bytes());
+            rule().load_address(address, KEY).between(KEY, &first, &last)
         }
     }
 }
 
-fn match_port(rule: &mut Attributes<'_>, port: &Port) {
-    if let Port::Numbers(protocol, _) | Port::Named(protocol, _) | Port::NameServer(protocol) = port
-    {
-        load_protocol_and_port(rule, KEY);
-        compare(rule, EQUAL, &[protocol.number()]);
-    }
-    match port {
-        Port::Any => {}
-        Port::Numbers(_, range) => {
-            between(rule, KEY + 1, &range.start().to_be_bytes(), &range.end().to_be_bytes());
+fn match_port(port: &Port) -> Rule {
+    let (protocol, ports) = match port {
+        Port::Any => return rule(),
+        Port::Numbers(protocol, range) => {
+            let (first, last) = (range.start().to_be_bytes(), range.end().to_be_bytes());
+            (protocol, rule().between(KEY + 1, &first, &last))
         }
-        Port::Named(_, set) => to_socket(rule, &set_name(*set)),
-        Port::NameServer(_) => to_socket(rule, SET_NAME_SERVER),
-    }
-}
-
-fn verdict_rule(
-    batch: &mut Batch<'_>,
-    chain: &str,
-    code: i32,
-    which: impl FnOnce(&mut Attributes<'_>),
-) {
-    rule(batch, chain, |rule| {
-        which(rule);
-        verdict(rule, code, None);
-    });
-}
-
-fn in_set(rule: &mut Attributes<'_>, key: &[Address], set: &str) {
-    (KEY..).zip(key).for_each(|(register, address)| load_address(rule, *address, register));
-    lookup(rule, set, KEY, None);
-}
-
-fn to_socket(rule: &mut Attributes<'_>, set: &str) {
-    load_frontend(rule, false);
-    lookup(rule, set, KEY, None);
+        Port::Named(protocol, set) => (protocol, frontend_in(&set_name(*set))),
+        Port::NameServer(protocol) => (protocol, frontend_in(SET_NAME_SERVER)),
+    };
+    rule().load_protocol_and_port(KEY).compare(KEY, Is, &[protocol.number()]).and(&ports)
 }
 
 fn set_name(nth: usize) -> String {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, UdpSocket};
 use std::sync::Arc;
 
+use nftables::{Batch, FAMILY_IPV4, Request, Socket, netlink};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
@@ -11,9 +12,7 @@ use super::compile::{Allow, Diff, GROUP_MAX, Labels, Peer, Port, Rules, Set};
 use super::members::{Changes, Element, PodSummary};
 use super::objects::Objects;
 use super::{POLICIES, POLICY, State, table};
-use crate::message::{self, Batch, EncodedBatch};
 use crate::plan::Protocol;
-use crate::socket::Socket;
 use crate::tests::traffic::{in_namespace, ip};
 use api::{Cidr, Key};
 use controller_runtime::view::{NetworkPolicy, View};
@@ -78,8 +77,9 @@ fn encode(
     state: &State,
     (diff, changes): &(Diff, Changes),
     is_master: bool,
-) -> EncodedBatch {
-    let (mut batch, pods) = (Batch::new(name, 1), "10.244.0.0/16".parse().expect("a range"));
+) -> Request {
+    let (mut batch, pods) =
+        (Batch::new(FAMILY_IPV4, name), "10.244.0.0/16".parse().expect("a range"));
     if diff.added_sets.start == 0 {
         table::reset(&mut batch);
     }
@@ -87,7 +87,7 @@ fn encode(
     batch.finish()
 }
 
-fn commit(batch: &EncodedBatch) {
+fn commit(batch: &Request) {
     Socket::open().and_then(|mut socket| socket.commit(batch)).expect("the kernel takes the rules");
 }
 
@@ -154,7 +154,7 @@ fn a_policy_rewrites_only_the_chains_of_its_group() {
         }
         assert!(cluster.update(POLICIES).0.is_empty());
         let update = cluster.set_policy("0", "Egress", to_app("web", None));
-        encode("t", &cluster.state, &update, false).next
+        encode("t", &cluster.state, &update, false).messages().count()
     });
     assert_eq!(many, few);
 }
@@ -226,7 +226,8 @@ fn selects(set: &Set, namespace: &str, app: &str) -> bool {
 /// Goal: the kernel takes each change, and then has as many chains, rules and sets as in a new table.
 #[test]
 fn rules_are_replaced_around_the_sets_that_stay() {
-    const GET_CHAINS_RULES_AND_SETS: [u16; 3] = [4, 7, 10];
+    const GET_CHAINS_RULES_AND_SETS: [u16; 3] = [0x0a04, 0x0a07, 0x0a0a];
+    const TABLE_NAME: u16 = 1;
     if !::tests::root("rules_are_replaced_around_the_sets_that_stay") {
         return;
     }
@@ -234,11 +235,10 @@ fn rules_are_replaced_around_the_sets_that_stay() {
         commit(&encode(name, state, update, is_master));
         let mut socket = Socket::open().expect("a socket");
         GET_CHAINS_RULES_AND_SETS.map(|kind| {
-            let (mut count, request) = (0, message::list(message::kind(kind)));
-            let is_ours = |(kind, value): (u16, &[u8])| {
-                kind == message::TABLE_NAME && value.starts_with(name.as_bytes())
-            };
-            let each = |item: &[u8]| count += usize::from(message::attributes(item).any(is_ours));
+            let request = Request::dump(kind, FAMILY_IPV4, |all| all);
+            let mut count = 0;
+            let each =
+                |_, item: &[u8]| count += usize::from(netlink::text(item, TABLE_NAME) == name);
             socket.dump(&request, each).expect("a list");
             count
         })

@@ -12,17 +12,16 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
+use nftables::{Batch, FAMILY_IPV4, Socket, dump};
 use nix::errno::Errno;
 use nix::sched::{CloneFlags, unshare};
 
 use super::super::KernelError;
 use super::super::guard::TableMonitor;
-use super::super::message::{self, Batch, DEL_TABLE, F_CREATE, GET_TABLE, NEW_TABLE};
 use super::super::plan::{
     Changes, Element, Endpoint, Frontend, Plan, Protocol, Service, ServicePort, Slice,
 };
 use super::super::ruleset::{self, Ranges, Writer};
-use super::super::socket::Socket;
 use super::super::{conntrack, routes, rules};
 
 const TABLE: &str = "orchestrator-test";
@@ -156,7 +155,7 @@ impl Node {
             writer: Writer::new(TABLE, ranges),
             plan: Plan::default(),
         };
-        let table = node.writer.replace(&[]);
+        let table = node.writer.replace(&[]).finish();
         node.socket.commit(&table).expect("the kernel takes the table");
         node
     }
@@ -349,24 +348,24 @@ fn a_table_is_replaced_and_removed_as_a_whole() {
         node.set(81, &[&pod]);
         let mut again =
             Node { socket: Socket::open().expect("a socket"), plan: Plan::default(), ..node };
-        let empty = again.writer.replace(&[]);
+        let empty = again.writer.replace(&[]).finish();
         again.socket.commit(&empty).expect("the kernel takes the table");
         assert_eq!(fetch(SocketAddr::from((VIP, 80))), Err(ErrorKind::ConnectionRefused));
         again.set(80, &[&pod]);
         assert_eq!(fetch(SocketAddr::from((VIP, 80))).as_deref(), Ok("10.244.0.5"));
 
-        again.socket.commit(&ruleset::remove(TABLE, 1000)).expect("the kernel removes the table");
-        let mut gone = Batch::new(TABLE, 2000);
-        gone.push(DEL_TABLE, 0, |_| {});
+        again.socket.commit(&ruleset::remove(TABLE)).expect("the kernel removes the table");
+        let mut gone = Batch::new(FAMILY_IPV4, TABLE);
+        gone.delete_chain("input");
+        gone.delete_chain("output");
         let error = again.socket.commit(&gone.finish()).expect_err("there is no table");
         assert!(matches!(error, KernelError::Refused { nth: 1, errno: Errno::ENOENT }), "{error}");
-        again.socket.commit(&ruleset::remove(TABLE, 3000)).expect("removing nothing is fine");
+        again.socket.commit(&ruleset::remove(TABLE)).expect("removing nothing is fine");
     });
 }
 
 #[test]
 fn unused_chains_do_not_pile_up() {
-    const GET_CHAIN: u16 = 4;
     if !::tests::root("unused_chains_do_not_pile_up") {
         return;
     }
@@ -380,8 +379,8 @@ fn unused_chains_do_not_pile_up() {
             let slice = Slice { ports, endpoints: endpoints.collect() };
             let changes = node.plan.set(name, Some(&service), &[slice]);
             node.commit(&changes);
-            let (mut socket, mut chains) = (Socket::open().expect("a socket"), 0);
-            socket.dump(&message::list(message::kind(GET_CHAIN)), |_| chains += 1).expect("a list");
+            let mut chains = 0;
+            dump::chains(&mut |_| chains += 1).expect("a list");
             chains
         };
         let most = chains_after("steady", 80, 3) + 1 + ruleset::UNUSED_CHAINS_MAX;
@@ -439,7 +438,7 @@ fn a_removal_by_somebody_else_is_noticed() {
             };
             let service = Element::Hairpin(VIP);
             node.commit(&Changes { add: vec![service], ..Changes::default() });
-            node.socket.commit(&node.writer.replace(&[service])).expect("it is replaced");
+            node.socket.commit(&node.writer.replace(&[service]).finish()).expect("it is replaced");
             assert!(
                 !noticed(&mut monitor, &node.socket, Duration::from_millis(50)).await,
                 "neither an element nor our own replacement is a removal"
@@ -447,12 +446,12 @@ fn a_removal_by_somebody_else_is_noticed() {
             node.socket.commit(&node.writer.query_table()).expect("the table is there");
 
             let mut other = Socket::open().expect("a socket");
-            other.commit(&ruleset::remove(TABLE, 1)).expect("removed");
+            other.commit(&ruleset::remove(TABLE)).expect("removed");
             assert!(noticed(&mut monitor, &node.socket, WAIT).await);
             let error =
                 node.socket.commit(&node.writer.query_table()).expect_err("the table is gone");
             assert!(matches!(error, KernelError::Refused { errno: Errno::ENOENT, .. }), "{error}");
-            let table = node.writer.replace(&[service]);
+            let table = node.writer.replace(&[service]).finish();
             node.socket.commit(&table).expect("it is back");
             node.socket.commit(&node.writer.query_table()).expect("the table is there");
         });
@@ -468,15 +467,13 @@ fn a_dry_run_shows_what_the_kernel_lacks() {
     in_namespace(|| {
         crate::preflight().expect("this kernel has all");
         let mut socket = Socket::open().expect("a socket");
-        let mut tables = 0;
-        socket.dump(&message::list(message::kind(GET_TABLE)), |_| tables += 1).expect("a list");
-        assert_eq!(tables, 0);
+        assert!(dump::tables().expect("a list").is_empty());
 
-        let mut batch = Batch::new(TABLE, 2);
-        batch.push(NEW_TABLE, F_CREATE, |_| {});
-        ruleset::chain(&mut batch, "c");
-        rules::rule(&mut batch, "c", |rule| rules::expression(rule, "absent", |_| {}));
-        let error = socket.commit(&batch.finish().dry_run()).expect_err("there is no such module");
+        let mut batch = Batch::new(FAMILY_IPV4, TABLE);
+        batch.reset_table();
+        batch.add_chain("c");
+        batch.add_rule("c", rules::rule().expression("absent", |none| none));
+        let error = socket.commit(&batch.dry_run()).expect_err("there is no such module");
         let told = crate::Error::Open(error).to_string();
         assert!(told.contains("modprobe -a nf_tables"), "{told}");
     });

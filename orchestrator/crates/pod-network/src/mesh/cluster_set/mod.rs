@@ -17,6 +17,7 @@ use std::convert::Infallible;
 use std::net::Ipv4Addr;
 use std::sync::atomic::Ordering;
 
+use nftables::Change;
 use rtnetlink::Handle;
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
@@ -117,7 +118,7 @@ impl ClusterMesh<'_> {
             afresh = false;
             let routes =
                 |kind, body: &[u8]| events::concerns_clusters(kind, body, &self.links, own);
-            let rules = |kind, body: &[u8]| events::changes_table(kind, body, &self.table.0);
+            let rules = |change: Change<'_>| events::changes_table(change, &self.table.0);
             monitor.next(routes, rules).await.map_err(failed())?;
             let rest = async { while monitor.next(routes, rules).await.is_ok() {} };
             let _ = timeout(SETTLE, rest).await;

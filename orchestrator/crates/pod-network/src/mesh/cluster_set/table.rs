@@ -37,14 +37,24 @@
 
 use std::net::Ipv4Addr;
 
+use nftables::Address::{self, Destination, Source};
+use nftables::Operator::Is;
+use nftables::Verdict::{Accept, Drop, Goto};
+use nftables::priority::{MANGLE, RAW, SOURCE_NAT};
+use nftables::{Hook, Rule, Side, UDP};
+
 use super::device_name;
 use super::plan::ClusterSet;
-use crate::expressions::{self as is, Address, UDP};
-use crate::mesh::filter::{AddressSets, Filter, MANGLE, NODES, RAW, Rule, TABLE_PREFIX, is_vxlan};
-use crate::mesh::{MeshOptions, probe};
-use crate::nftables::{self, PRIORITY_SOURCE_NAT};
-use crate::ruleset::Side;
+use crate::mesh::filter::{AddressSets, Chain, Filter, NODES, TABLE_PREFIX, is_vxlan};
+use crate::mesh::{MeshOptions, Vxlan, probe};
+use crate::ruleset::MARK;
+use crate::tables::rule;
 use crate::{Network, NetworkConfig};
+use object_model::Cidr;
+
+/// After the headers of UDP, vxlan and Ethernet, which ends with the type.
+const INNER_PACKET_OFFSET: u32 = 8 + 8 + 14;
+const ETHER_TYPE_IPV4: [u8; 2] = [8, 0];
 
 /// The table of one node, and the contents of its sets.
 pub(super) fn table(
@@ -59,66 +69,69 @@ pub(super) fn table(
         let [mut senders, mut forged, mut wrapped] = [const { Vec::<Rule>::new() }; 3];
         for (nth, (_, cluster, theirs)) in set.encapsulated().enumerate() {
             let name = format!("{NODES}-{nth}");
-            let from_node = is::in_set(Address::Source, &name, true);
-            let from_pod = is::carries(Address::Source, cluster.cluster_cidr);
-            senders.push([from_node, from_pod, is::set_mark(), is::accept()].concat());
-            forged.push([is_vxlan(theirs), is::drop()].concat());
-            wrapped.push([is_vxlan(theirs), is::notrack(), is::set_mark(), is::accept()].concat());
+            let from_node = rule().in_set(&[Source], &name);
+            let from_pod = carries(Source, cluster.cluster_cidr);
+            senders.push(from_node.and(&from_pod).set_mark(MARK).counted(Accept));
+            forged.push(is_vxlan(theirs).counted(Drop));
+            wrapped.push(is_vxlan(theirs).notrack().set_mark(MARK).counted(Accept));
             sets.entry(NODES.to_owned()).or_default().extend(cluster.nodes.values());
             sets.entry(name).or_default().extend(cluster.nodes.values());
         }
-        senders.push(is::drop());
-        let [received, delivered] = inbound(&network.config, options.address, &is_vxlan(vxlan));
-        let [routed, sent] = outbound(bridge);
-        chains.extend([
-            ("senders", None, senders),
-            ("forged", None, forged),
-            ("wrapped", None, wrapped),
-            ("received", Some((nftables::HOOK_PREROUTING, RAW)), received),
-            ("delivered", Some((nftables::HOOK_INPUT, MANGLE)), delivered),
-            ("routed", Some((nftables::HOOK_FORWARD, MANGLE)), routed),
-            ("sent", Some((nftables::HOOK_OUTPUT, RAW)), sent),
-        ]);
+        senders.push(rule().counted(Drop));
+        chains.push(Chain::regular("senders", senders));
+        chains.push(Chain::regular("forged", forged));
+        chains.push(Chain::regular("wrapped", wrapped));
+        chains.extend(inbound(&network.config, options.address, vxlan));
+        chains.extend(outbound(bridge));
     }
     // A plugin may have reasons to masquerade between its own pods.
     let own = (!network.has_plugin()).then_some(*cluster_cidr);
-    let leaving =
-        own.into_iter().chain(set.clusters.values().map(|it| it.cluster_cidr)).map(|to| {
-            let from_pod = is::in_range(Address::Source, *cluster_cidr);
-            [from_pod, is::in_range(Address::Destination, to), is::keep_source()].concat()
-        });
-    let before_proxy = (nftables::HOOK_POSTROUTING, PRIORITY_SOURCE_NAT - 1);
-    chains.push(("leaving", Some(before_proxy), leaving.collect()));
+    let ranges = own.into_iter().chain(set.clusters.values().map(|cluster| cluster.cluster_cidr));
+    let keep =
+        |to| rule().range(Source, Is, *cluster_cidr).range(Destination, Is, to).keep_source();
+    let leaving = ranges.map(keep).collect();
+    let before_proxy = SOURCE_NAT - 1;
+    chains.push(Chain::base("leaving", Hook::Postrouting, before_proxy, leaving));
     (Filter { table: format!("{TABLE_PREFIX}{}", device_name(bridge)), chains }, sets)
 }
 
-/// The rules of `received` and `delivered`.
-fn inbound(config: &NetworkConfig, own: Ipv4Addr, vxlan: &[u8]) -> [Vec<Rule>; 2] {
-    let rule = |parts: &[&[u8]]| parts.concat();
-    let (to_own, mark) = (&is::address(Address::Destination, own), &is::set_mark());
-    let to_pod = &is::carries(Address::Destination, config.pod_cidr);
-    let is_probe = &is::to_port(UDP, probe::PORT);
-    let received = vec![
-        rule(&[vxlan, &is::link(Side::In, &config.bridge, true), &is::drop()]),
-        rule(&[vxlan, to_own, &is::notrack()]),
-    ];
+fn inbound(config: &NetworkConfig, own: Ipv4Addr, vxlan: Vxlan) -> [Chain; 2] {
+    let to_own = || is_vxlan(vxlan).address(Destination, own);
+    let from_bridge = is_vxlan(vxlan).link(Side::In, Is, &config.bridge);
+    let received = vec![from_bridge.counted(Drop), to_own().notrack()];
     let delivered = vec![
-        rule(&[vxlan, to_own, to_pod, &is::goto("senders")]),
-        rule(&[vxlan, &is::drop()]),
-        rule(&[is_probe, &is::link(Side::In, &device_name(&config.bridge), true), mark]),
-        rule(&[is_probe, &is::in_set(Address::Source, NODES, true), mark]),
+        to_own().and(&carries(Destination, config.pod_cidr)).counted(Goto("senders".into())),
+        is_vxlan(vxlan).counted(Drop),
+        is_probe().link(Side::In, Is, &device_name(&config.bridge)).set_mark(MARK),
+        is_probe().in_set(&[Source], NODES).set_mark(MARK),
     ];
-    [received, delivered]
+    [
+        Chain::base("received", Hook::Prerouting, RAW, received),
+        Chain::base("delivered", Hook::Input, MANGLE, delivered),
+    ]
 }
 
-/// The rules of `routed` and `sent`.
-fn outbound(bridge: &str) -> [Vec<Rule>; 2] {
-    let to_node = || is::in_set(Address::Destination, NODES, true);
-    let routed = vec![[to_node(), is::link(Side::In, bridge, true), is::goto("forged")].concat()];
+fn outbound(bridge: &str) -> [Chain; 2] {
+    let to_node = || rule().in_set(&[Destination], NODES);
+    let routed = vec![to_node().link(Side::In, Is, bridge).counted(Goto("forged".into()))];
     let sent = vec![
-        [is::link(Side::Out, &device_name(bridge), true), is::set_mark()].concat(),
-        [is::to_port(UDP, probe::PORT), to_node(), is::set_mark()].concat(),
-        [to_node(), is::goto("wrapped")].concat(),
+        rule().link(Side::Out, Is, &device_name(bridge)).set_mark(MARK),
+        is_probe().and(&to_node()).set_mark(MARK),
+        to_node().counted(Goto("wrapped".into())),
     ];
-    [routed, sent]
+    [
+        Chain::base("routed", Hook::Forward, MANGLE, routed),
+        Chain::base("sent", Hook::Output, RAW, sent),
+    ]
+}
+
+fn is_probe() -> Rule {
+    rule().destination_port(UDP, probe::PORT)
+}
+
+/// Whether a vxlan packet carries an IPv4 packet with an address in the range.
+fn carries(which: Address, range: Cidr) -> Rule {
+    rule()
+        .transport_bytes(INNER_PACKET_OFFSET - 2, &ETHER_TYPE_IPV4)
+        .transport_range(INNER_PACKET_OFFSET + which as u32, range)
 }
