@@ -12,12 +12,12 @@ use http::request::Parts;
 use http::{HeaderMap, Response, StatusCode};
 
 use super::discovery;
-use super::dispatch::{is_pretty, is_read, negotiated};
+use super::dispatch::{is_pretty, negotiated};
 use super::documents::Documents;
 use super::negotiate::{Form, Negotiated, accepts};
 use super::openapi::Compressed;
 use super::respond::{self, Body, Encoding};
-use super::route::{Query, Route};
+use super::route::{Document, Query};
 use api::Status;
 
 /// The media types of OpenAPI v2 in protobuf: the one that clients request, and the one in the
@@ -27,28 +27,27 @@ const PROTOBUF_V2: [&str; 2] = [
     "application/com.github.proto-openapi.spec.v2.v1.0+protobuf",
 ];
 
-/// Answers one of these paths.
+/// Answers the `GET` of a document.
 pub(crate) async fn handle(
     documents: &Arc<Documents>,
-    route: &Route,
+    which: &Document,
     head: &Parts,
-    path: &str,
     query: &Query,
 ) -> Result<Response<Body>, Status> {
-    if !is_read(&head.method) {
-        return Err(Status::no_such_method());
-    }
+    let path = head.uri.path();
     let path = path.strip_suffix('/').unwrap_or(path);
     let known = head.headers.get(IF_NONE_MATCH);
     let pretty = is_pretty(query, head.headers.get(USER_AGENT));
-    match route {
-        Route::CoreVersions | Route::Groups => discovery(documents, path, &head.headers, pretty),
-        Route::Group(_) | Route::Resources { .. } => {
+    match which {
+        Document::CoreVersions | Document::Groups => {
+            discovery(documents, path, &head.headers, pretty)
+        }
+        Document::Group(_) | Document::Resources { .. } => {
             let document = documents.discovery.legacy(path).ok_or_else(Status::no_such_path)?;
             let media = negotiated(&head.headers, &[Form::Object])?.media;
             Ok(respond::document_as(document, Encoding { media, pretty }, known))
         }
-        Route::OpenApiIndex => {
+        Document::OpenApiIndex => {
             let media = negotiated(&head.headers, &[Form::Object])?.media;
             build_blocking(documents, |documents| {
                 documents.openapi();
@@ -56,7 +55,7 @@ pub(crate) async fn handle(
             .await?;
             Ok(respond::document(&documents.openapi().index, media, known))
         }
-        Route::OpenApiDocument(name) => {
+        Document::OpenApiV3(name) => {
             build_blocking(documents, |documents| {
                 documents.openapi();
             })
@@ -66,7 +65,7 @@ pub(crate) async fn handle(
             let media = negotiated(&head.headers, &[Form::Object])?.media;
             serve_openapi(document, media, &head.headers, query).await
         }
-        Route::OpenApiV2 => {
+        Document::OpenApiV2 => {
             let accept = head.headers.get(ACCEPT).and_then(|value| value.to_str().ok());
             if accepts(accept.unwrap_or_default(), &PROTOBUF_V2) {
                 let document =
@@ -79,13 +78,6 @@ pub(crate) async fn handle(
                 build_blocking(documents, |documents| documents.openapi_v2().clone()).await?;
             serve_openapi(&document, media, &head.headers, query).await
         }
-        Route::Health
-        | Route::Version
-        | Route::Tunnel
-        | Route::History
-        | Route::Page(_)
-        | Route::Resource(_)
-        | Route::Unknown => Err(Status::no_such_path()),
     }
 }
 

@@ -1,7 +1,7 @@
 //! The handler chain of one request.
 //!
-//! Health and version need no authentication. Every other request is parsed into its attributes,
-//! authenticated, given a seat by `flow_control`, authorized, and passed to the handler of its path.
+//! A request's path becomes a `Route`. As far as the table in `access` demands it for that route, the
+//! request is authenticated, given a seat by `flow_control` and authorized. Then its handler runs.
 //! `pools.rs` bounds the other resources that requests use; a request that is not long-running has
 //! a deadline.
 //!
@@ -23,6 +23,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
 
+use super::access::{self, Access, Authorization, Seat};
 use super::aggregator::{self, Aggregator};
 use super::audit::{Audit, AuditRecord};
 use super::authz::Authorizer;
@@ -33,13 +34,14 @@ use super::listen::Handler;
 use super::negotiate::{self, Form, Negotiated};
 use super::peer::Peer;
 use super::pools::{Permit, Pools};
-use super::request_metrics::{Measured, RequestMetrics, STREAMS};
+use super::request_metrics::{Measured, RequestMetrics};
 use super::respond::{self, Body, Encoding};
 use super::review::Review;
-use super::route::{Query, Route, Target, route};
+use super::route::{Query, Route, Target, is_read};
 use super::zpages::{self, ZPages};
 use super::{
-    VERSION, body, describe, health, history, impersonate, options, proxy, resource, token,
+    VERSION, admin, body, describe, health, history, impersonate, joining, log_search, options,
+    proxy, resource, token, tunnels,
 };
 use api::limits::REQUEST_TIMEOUT;
 use api::rbac::Attributes;
@@ -65,8 +67,8 @@ pub(crate) struct Server {
     pub(crate) quorum: super::quorum::Quorum,
     pub(crate) flow_control: FlowControl,
     pub(crate) pools: Pools,
-    pub(crate) log_searches: super::log_search::Limits,
-    pub(crate) tunnels: Arc<super::tunnels::Tunnels>,
+    pub(crate) log_searches: log_search::Limits,
+    pub(crate) tunnels: Arc<tunnels::Tunnels>,
     pub(crate) aggregator: Aggregator,
     pub(crate) documents: DocumentCache,
     pub(crate) zpages: ZPages,
@@ -78,7 +80,7 @@ pub(crate) struct Server {
 }
 
 /// What the handling of a request leaves for its response, also if it fails.
-struct Trail<'a> {
+struct RequestState<'a> {
     record: Option<AuditRecord>,
     warnings: Warnings,
     measured: Measured<'a>,
@@ -146,21 +148,21 @@ impl Handler for Server {
         let (method, uri) = (parts.method.clone(), parts.uri.clone());
         let about = || format!("{method} {}", uri.path());
         let accepts_gzip = super::gzip::is_accepted(&parts.headers);
-        let wishes = [ACCEPT, USER_AGENT].map(|name| parts.headers.get(name).cloned());
-        let mut trail = Trail {
+        let negotiation_headers = [ACCEPT, USER_AGENT].map(|name| parts.headers.get(name).cloned());
+        let mut state = RequestState {
             record: None,
             warnings: Warnings::default(),
             measured: self.metrics.begin(),
             ticket: Ticket::default(),
         };
-        let handling = Box::pin(self.dispatch(peer, parts, body, &mut trail));
+        let handling = Box::pin(self.dispatch(peer, parts, body, &mut state));
         let handling =
             AssertUnwindSafe(self.quorum.guard(&method, uri.path(), handling)).catch_unwind();
         let outcome = match self.audit {
             Some(_) => Annotations::default().collect(Box::pin(handling)).await,
             None => handling.await,
         };
-        let Trail { mut record, warnings, measured, ticket } = trail;
+        let RequestState { mut record, warnings, measured, ticket } = state;
         let outcome = outcome.unwrap_or_else(|_| {
             logging::error!(request = about(), "a request handler panicked");
             Err(Status::internal("the request handler failed"))
@@ -172,7 +174,7 @@ impl Handler for Server {
             if let Some(record) = &mut record {
                 record.refused(&status);
             }
-            respond::error(&status, error_encoding(&uri, &wishes))
+            respond::error(&status, error_encoding(&uri, &negotiation_headers))
         });
         measured.record(&method, response.status());
         respond::warn(&mut response, &warnings.take());
@@ -193,52 +195,42 @@ impl Server {
         peer: &Peer,
         mut head: Parts,
         mut body: Incoming,
-        Trail { record, warnings, measured, ticket }: &mut Trail<'_>,
+        RequestState { record, warnings, measured, ticket }: &mut RequestState<'_>,
     ) -> Result<Response<Body>, Status> {
         let path = head.uri.path().to_owned();
-        let route = route(&path);
+        let admin = self.admin_paths.iter().position(|handler| handler.path() == path);
+        let (route, access) = access::resolve(&head.method, &path, admin);
         let query = parse_query(&head.uri, &route)?;
-        match &route {
-            Route::Health | Route::Version if is_read(&head.method) => {
+        let (seat, authorization) = match access {
+            Access::Public => {
                 return Ok(Box::pin(self.handle_public(peer, head, &route, &query, ticket)).await);
             }
-            _ if path == super::log_search::PATH => {
-                let route = super::log_search::route();
-                measured.classify(self.registry.catalog(), (&head, "get"), &route, &query);
-                let (server, request) = (Arc::clone(self), (head, &query));
-                return Box::pin(super::log_search::handle(server, peer, request, record)).await;
+            Access::Registrar => {
+                return Box::pin(joining::handle(self, peer, &route, &head, body, record)).await;
             }
-            _ if super::joining::serves(&path) => {
-                return Box::pin(super::joining::handle(self, peer, (&head, body), record)).await;
-            }
-            _ => {}
+            Access::Authenticated(seat, authorization) => (seat, authorization),
+        };
+        // A search refuses other methods itself, once they are audited.
+        let verb =
+            if route == Route::LogSearch { "get" } else { verb(&route, &head.method, &query)? };
+        if let Some(target) = reported_target(&route) {
+            measured.classify(self.registry.catalog(), &head, verb, target, &query);
         }
-        let verb = verb(&route, &head.method, &query)?;
-        measured.classify(self.registry.catalog(), (&head, verb), &route, &query);
         let selected = self.selected(&route, verb, &query);
-        let attributes = request_attributes(&route, verb, &path, &selected);
+        let attributes = request_attributes(&route, verb, &path, &query, &selected);
         let actor = self.authenticate(peer, &mut head, &route, &attributes, record).await?;
         let digest = RequestDigest { actor: &actor, attributes, verb, path: &path, query: &query };
         let remote = self.aggregator.find(&route);
-        let own_body = remote.is_none().then_some(&mut body);
-        let admitted = self.admit(&route, digest, own_body, ticket).await?;
-        match &route {
-            Route::Tunnel => return super::tunnels::handle(self, peer, head),
-            Route::History => return Box::pin(history::window(self, &actor, &head)).await,
-            // Anybody but a node needs the permission for the whole objects.
-            Route::Resource(target) if target.summaries && actor.node().is_some() => {}
-            _ => self.authorize(&actor, attributes).await?,
-        }
+        let reads_body = matches!(route, Route::Resource(_)) && remote.is_none() && verb != "watch";
+        let admitted = self.admit(seat, digest, reads_body.then_some(&mut body), ticket).await?;
+        self.authorize(authorization, &actor, attributes).await?;
         history::admit(self, &actor, &route, verb)?;
-        if let Some(handler) = super::admin::find(&self.admin_paths, &path) {
-            return Box::pin(super::admin::handle(self, handler, &actor, head, body)).await;
-        }
         if let Some(remote) = remote {
             proxy::add_forwarded_for(&mut head.headers, peer.address);
             return Box::pin(aggregator::handle(self, &remote, &actor, head, body)).await;
         }
         let Route::Resource(target) = route else {
-            return Box::pin(self.handle_other_path(&route, verb, &head, &query)).await;
+            return Box::pin(self.handle_path(route, peer, &actor, head, body, &query)).await;
         };
         super::connect::admit(self, &actor, &target, &query, warnings).await?;
         if let Some(rest) = &target.rest {
@@ -291,7 +283,7 @@ impl Server {
     /// upload holds no seat, and no error goes to a client that is still sending and may miss it.
     async fn admit(
         &self,
-        route: &Route,
+        seat: Seat,
         mut request: RequestDigest<'_>,
         body: Option<&mut Incoming>,
         ticket: &mut Ticket,
@@ -299,45 +291,56 @@ impl Server {
         let timeout = options::timeout(request.query).unwrap_or(REQUEST_TIMEOUT);
         let deadline = Instant::now() + timeout;
         let mut admitted = Admitted { deadline, body: Ok((Bytes::new(), None)), has_seat: false };
-        if *route == Route::Tunnel || STREAMS.contains(&request.attributes.subresource) {
-            return Ok(admitted);
-        }
-        if let Route::Resource(target) = route {
-            // As a request for `nodes`, every node's list of all nodes would share the Leases' level.
-            request.attributes.path = target.summaries.then_some(request.path);
-            if let Some(body) = body.filter(|_| request.verb != "watch") {
-                let read = timeout_at(deadline, body::read(body, &self.pools)).await;
-                admitted.body = read.map_err(|_| timed_out())?;
-            }
+        request.attributes.path = match seat {
+            Seat::Exempt => return Ok(admitted),
+            Seat::ByPath => Some(request.path),
+            Seat::ByResource => None,
+        };
+        if let Some(body) = body {
+            let read = timeout_at(deadline, body::read(body, &self.pools)).await;
+            admitted.body = read.map_err(|_| timed_out())?;
         }
         self.flow_control.admit(request, timeout, ticket).await?;
         Ok(Admitted { has_seat: ticket.has_seat(), ..admitted })
     }
 
-    /// Handles an authorized request whose path names no resource.
-    async fn handle_other_path(
-        &self,
-        route: &Route,
-        verb: &str,
-        head: &Parts,
+    /// Handles an authenticated request whose path names no resource, after [`Self::authorize`].
+    async fn handle_path(
+        self: &Arc<Self>,
+        route: Route,
+        peer: &Peer,
+        actor: &Actor,
+        head: Parts,
+        body: Incoming,
         query: &Query,
     ) -> Result<Response<Body>, Status> {
-        let path = head.uri.path();
-        match (route, verb) {
-            (Route::Unknown, "get") => match path {
-                "/metrics" => Ok(self.metrics.page(&self.flow_control)),
-                "/metrics/slis" => Ok(health::slis(self)),
-                _ => token::document(self, path)
-                    .or_else(|| self.flow_control.dump(path, query))
-                    .ok_or_else(Status::no_such_path),
-            },
-            (Route::Page(page), "get") => zpages::handle(self, *page, head, query),
-            _ => {
+        match route {
+            Route::Tunnel => tunnels::handle(self, peer, head),
+            Route::Admin(index) => admin::handle(self, &*self.admin_paths[index], head, body).await,
+            _ if !is_read(&head.method) => Err(Status::no_such_method()),
+            Route::LogSearch => log_search::handle(self.clone(), actor, &head.method, query).await,
+            Route::History => history::window(self, actor).await,
+            Route::Page(page) => zpages::handle(self, page, &head, query),
+            Route::Metrics => Ok(self.metrics.page(&self.flow_control)),
+            Route::HealthMetrics => Ok(health::slis(self)),
+            Route::FlowControlDump => {
+                self.flow_control.dump(head.uri.path(), query).ok_or_else(Status::no_such_path)
+            }
+            Route::OpenIdConfiguration => Ok(token::configuration()),
+            Route::OpenIdKeys => Ok(token::keys(self)),
+            Route::Document(which) => {
                 let documents =
                     self.documents.of(self.registry.catalog(), self.aggregator.remotes());
                 self.registry.catalog().established().await;
-                describe::handle(&documents, route, head, path, query).await
+                describe::handle(&documents, &which, &head, query).await
             }
+            // All but the first are answered before.
+            Route::Unknown
+            | Route::Health
+            | Route::Version
+            | Route::Join
+            | Route::Renew
+            | Route::Resource(_) => Err(Status::no_such_path()),
         }
     }
 
@@ -375,7 +378,7 @@ impl Server {
 
     /// The request's user, after impersonation. The audit record begins here, also if
     /// authentication fails.
-    pub(super) async fn authenticate(
+    async fn authenticate(
         &self,
         peer: &Peer,
         head: &mut Parts,
@@ -391,7 +394,7 @@ impl Server {
             None => self.tokens.authenticate(&head.headers).await,
         };
         if let Some(audit) = &self.audit {
-            let version = if let Route::Resource(target) = route { &target.version } else { "" };
+            let version = reported_target(route).map_or("", |target| &target.version);
             *record = audit.begin(head, peer.address, sender.as_ref().ok(), (attributes, version));
         }
         let sender = sender?;
@@ -417,8 +420,20 @@ impl Server {
         kind.and_then(|kind| FieldSelector::parse(kind, text).ok()).unwrap_or_default()
     }
 
-    async fn authorize(&self, actor: &Actor, attributes: Attributes<'_>) -> Result<(), Status> {
-        self.authorizer.require(actor, &attributes).await?;
+    async fn authorize(
+        &self,
+        authorization: Authorization,
+        actor: &Actor,
+        attributes: Attributes<'_>,
+    ) -> Result<(), Status> {
+        match authorization {
+            Authorization::Handler => return Ok(()),
+            Authorization::RolesOrNode if actor.node().is_some() => return Ok(()),
+            _ => self.authorizer.require(actor, &attributes).await?,
+        }
+        if authorization == Authorization::RolesAndMasters {
+            admin::require_master(actor, attributes.path.unwrap_or_default())?;
+        }
         // `exec`, `attach` and `portforward` need `create`, also where the handshake is a `GET`.
         if let ("", "pods", "exec" | "attach" | "portforward") =
             (attributes.group, attributes.resource, attributes.subresource)
@@ -443,8 +458,13 @@ fn timed_out() -> Status {
     Status::timeout("Timeout: request did not complete within the allotted timeout")
 }
 
-pub(super) fn is_read(method: &Method) -> bool {
-    matches!(*method, Method::GET | Method::HEAD)
+/// The resource under which the metrics and the audit log show a request.
+fn reported_target(route: &Route) -> Option<&Target> {
+    match route {
+        Route::Resource(target) => Some(target),
+        Route::LogSearch => Some(&log_search::TARGET),
+        _ => None,
+    }
 }
 
 /// Negotiates the response's form among `forms`, or fails with 406.
@@ -492,10 +512,13 @@ fn request_attributes<'a>(
     route: &'a Route,
     verb: &'a str,
     path: &'a str,
+    query: &'a Query,
     selected: &'a FieldSelector,
 ) -> Attributes<'a> {
-    let Route::Resource(target) = route else {
-        return Attributes { verb, path: Some(path), ..Attributes::default() };
+    let target = match route {
+        Route::Resource(target) => target,
+        Route::LogSearch => return log_search::attributes(query),
+        _ => return Attributes { verb, path: Some(path), ..Attributes::default() },
     };
     let name = target.name.as_deref().or_else(|| selected.required("metadata.name"));
     Attributes {

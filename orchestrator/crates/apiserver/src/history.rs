@@ -16,7 +16,7 @@ use http::{Response, StatusCode};
 use jiff::Timestamp;
 use serde_json::json;
 
-use super::dispatch::{AuthorizedRequest, Server, is_read};
+use super::dispatch::{AuthorizedRequest, Server};
 use super::negotiate::Form;
 use super::present::ResponseFormat;
 use super::respond::{self, Body, Encoding};
@@ -41,14 +41,7 @@ pub(crate) fn sender(actor: &Actor, head: &mut Parts) -> Sender {
 }
 
 /// `/orchestrator/v1/history`, for every user.
-pub(crate) async fn window(
-    server: &Server,
-    actor: &Actor,
-    head: &Parts,
-) -> Result<Response<Body>, Status> {
-    if !is_read(&head.method) {
-        return Err(Status::no_such_method());
-    }
+pub(crate) async fn window(server: &Server, actor: &Actor) -> Result<Response<Body>, Status> {
     check_available(server, actor)?;
     let oldest = server.history.oldest().await?;
     let window = json!({

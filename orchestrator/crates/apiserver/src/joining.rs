@@ -14,26 +14,24 @@ use super::dispatch::Server;
 use super::identity::ClientCert;
 use super::peer::Peer;
 use super::respond::{self, Body};
+use super::route::Route;
 use api::Status;
 use api::limits::HANDSHAKE_TIMEOUT;
 use api::rbac::Attributes;
 use api::user::{NODE_PREFIX, NODES};
 use join::BootstrapToken;
-use join::protocol::{JOIN_PATH, RENEW_PATH, Request};
+use join::protocol::Request;
 use registry::Actor;
 
 /// A request is a name and some addresses.
 const BODY_BYTES_MAX: usize = 16 << 10;
 
-/// Whether [`handle`] serves the path.
-pub(super) fn serves(path: &str) -> bool {
-    [JOIN_PATH, RENEW_PATH].contains(&path)
-}
-
 pub(super) async fn handle(
     server: &Server,
     peer: &Peer,
-    (head, body): (&Parts, Incoming),
+    route: &Route,
+    head: &Parts,
+    body: Incoming,
     record: &mut Option<AuditRecord>,
 ) -> Result<Response<Body>, Status> {
     let path = head.uri.path();
@@ -47,7 +45,7 @@ pub(super) async fn handle(
     let ClientCert::Unverified(key) = &peer.client_cert else { return Err(Status::unauthorized()) };
     let request = read(body).await?;
     let registry = &server.registry;
-    let (user, grant) = if path == JOIN_PATH {
+    let (user, grant) = if *route == Route::Join {
         let token = bearer::token(&head.headers).and_then(BootstrapToken::parse);
         let token = token.ok_or_else(Status::unauthorized)?;
         let user = Actor::new(&format!("system:bootstrap:{}", token.id()), &[]);

@@ -1,7 +1,7 @@
 //! The API server: the HTTPS front end for users and external programs.
 //!
 //! ```text
-//! TLS ─ listen ─▶ dispatch: who (identity) → what (route) → may they (authz) → answer
+//! TLS ─ listen ─▶ dispatch: what (route) → who (identity) → may they (authz) → answer
 //!                                                                │
 //!     describe · review · log · stream ◀────────────────────────┼──▶ resource ─▶ registry
 //!                                                  watch ◀───────┘        └─▶ present (forms)
@@ -13,6 +13,7 @@
 //! (connections, handshakes, bodies, requests in flight) has a limit at which the client is
 //! refused.
 
+mod access;
 mod admin;
 mod audit;
 mod aggregator;

@@ -12,7 +12,8 @@ use http::Method;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::dispatch::is_read;
+use super::access::is_diagnostic;
+use super::route::is_read;
 use api::Status;
 use store_client::Store;
 
@@ -21,8 +22,6 @@ const PROBE_EVERY: Duration = Duration::from_millis(250);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a connection stays open without a quorum: enough for a request and its refusal.
 const LINGER: Duration = Duration::from_secs(1);
-/// These tell what is wrong, so they are always served.
-const DIAGNOSTICS: [&str; 5] = ["/healthz", "/livez", "/readyz", "/version", "/metrics"];
 
 /// The state of the quorum, as last seen.
 #[derive(Debug, Default)]
@@ -88,7 +87,7 @@ impl Quorum {
         path: &str,
         handling: impl Future<Output = Result<T, Status>> + Unpin,
     ) -> Result<T, Status> {
-        if DIAGNOSTICS.iter().any(|prefix| path.starts_with(prefix)) {
+        if is_diagnostic(path) {
             return handling.await;
         }
         if self.is_lost() {

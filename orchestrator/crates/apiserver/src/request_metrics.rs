@@ -17,10 +17,11 @@ use http::{Method, Response, StatusCode};
 use parking_lot::{Mutex, MutexGuard};
 use rustls::pki_types::UnixTime;
 
+use super::access::STREAMS;
 use super::flow_control::FlowControl;
 use super::identity::ClientCert;
 use super::respond::{self, Body};
-use super::route::{Query, Route};
+use super::route::{Query, Target};
 use metrics::{Histogram, Page};
 use registry::Catalog;
 
@@ -44,8 +45,6 @@ const TERMINATIONS: (&str, &str) = (
     "apiserver_request_terminations_total",
     "Requests that were refused for overload, or cut off at their deadline.",
 );
-/// Subresources whose requests hold a connection.
-pub(super) const STREAMS: [&str; 5] = ["attach", "exec", "log", "portforward", "proxy"];
 const SUBRESOURCES: [&str; 9] = [
     "approval",
     "binding",
@@ -111,11 +110,11 @@ impl Measured<'_> {
     pub(crate) fn classify(
         &mut self,
         catalog: &Catalog,
-        (head, verb): (&Parts, &str),
-        route: &Route,
+        head: &Parts,
+        verb: &str,
+        target: &Target,
         query: &Query,
     ) {
-        let Route::Resource(target) = route else { return };
         let named = target.subresource.as_deref();
         let subresource = STREAMS.into_iter().chain(SUBRESOURCES).find(|it| named == Some(*it));
         let verb = match verb {

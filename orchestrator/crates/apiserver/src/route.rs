@@ -13,7 +13,15 @@
 //! A segment is percent-decoded once, here; one that decodes to something with a slash, or to `.`
 //! or `..`, is no name of anything, and names nothing in the store either.
 
-/// Where a request goes.
+use http::Method;
+
+use join::protocol::{JOIN_PATH, RENEW_PATH};
+
+pub(crate) const DUMP_PREFIX: &str = "/debug/api_priority_and_fairness/";
+pub(crate) const OPENID_CONFIGURATION_PATH: &str = "/.well-known/openid-configuration";
+pub(crate) const OPENID_KEYS_PATH: &str = "/openid/v1/jwks";
+
+/// Where a request goes. [`access`](crate::access) has what it must pass on the way.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Route {
     /// `/livez`, `/readyz`, `/healthz`, and the single checks below them.
@@ -26,6 +34,35 @@ pub(crate) enum Route {
     History,
     /// A page about this server.
     Page(Page),
+    /// `/orchestrator/v1/logs`.
+    LogSearch,
+    /// `/orchestrator/v1/join`.
+    Join,
+    /// `/orchestrator/v1/renew`.
+    Renew,
+    /// The [`AdminPath`](crate::AdminPath) with this index.
+    Admin(usize),
+    /// `/metrics`.
+    Metrics,
+    /// `/metrics/slis`.
+    HealthMetrics,
+    /// Anything below [`DUMP_PREFIX`].
+    FlowControlDump,
+    /// [`OPENID_CONFIGURATION_PATH`].
+    OpenIdConfiguration,
+    /// [`OPENID_KEYS_PATH`].
+    OpenIdKeys,
+    /// Discovery or OpenAPI.
+    Document(Document),
+    /// An object, a collection, or a subresource.
+    Resource(Target),
+    /// Nothing is at this path.
+    Unknown,
+}
+
+/// The documents with which the API describes itself.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Document {
     /// `/api`.
     CoreVersions,
     /// `/apis`.
@@ -37,13 +74,9 @@ pub(crate) enum Route {
     /// `/openapi/v3`.
     OpenApiIndex,
     /// `/openapi/v3/api/v1` or `/openapi/v3/apis/GROUP/VERSION`; what follows `/openapi/v3/`.
-    OpenApiDocument(String),
+    OpenApiV3(String),
     /// `/openapi/v2`.
     OpenApiV2,
-    /// An object, a collection, or a part of an object.
-    Resource(Target),
-    /// Nothing is at this path.
-    Unknown,
 }
 
 /// The pages about this server.
@@ -90,12 +123,35 @@ pub(crate) enum Past {
 
 /// Parses a request path.
 pub(crate) fn route(path: &str) -> Route {
-    let Some((own, rest)) = split_proxy(path) else { return parse(path) };
-    match parse(own) {
-        Route::Resource(target) => {
+    let proxied = split_proxy(path);
+    match (parse(proxied.map_or(path, |(own, _)| own)), proxied) {
+        (Route::Resource(target), Some((_, rest))) => {
             Route::Resource(Target { rest: Some(rest.to_owned()), ..target })
         }
-        other => other,
+        (Route::Unknown, _) => literal(path),
+        (route, _) => route,
+    }
+}
+
+pub(crate) fn is_read(method: &Method) -> bool {
+    matches!(*method, Method::GET | Method::HEAD)
+}
+
+/// The paths that are matched as they are sent, without decoding.
+fn literal(path: &str) -> Route {
+    match path {
+        "/" => Route::Page(Page::Index),
+        "/metrics" => Route::Metrics,
+        "/metrics/slis" => Route::HealthMetrics,
+        "/orchestrator/v1/logs" => Route::LogSearch,
+        JOIN_PATH => Route::Join,
+        RENEW_PATH => Route::Renew,
+        _ if path.starts_with(DUMP_PREFIX) => Route::FlowControlDump,
+        _ => match path.trim_end_matches('/') {
+            OPENID_CONFIGURATION_PATH => Route::OpenIdConfiguration,
+            OPENID_KEYS_PATH => Route::OpenIdKeys,
+            _ => Route::Unknown,
+        },
     }
 }
 
@@ -112,9 +168,6 @@ fn split_proxy(path: &str) -> Option<(&str, &str)> {
 }
 
 fn parse(path: &str) -> Route {
-    if path == "/" {
-        return Route::Page(Page::Index);
-    }
     let Some(segments) = segments(path) else { return Route::Unknown };
     let parts: Vec<&str> = segments.iter().map(String::as_str).collect();
     match parts.as_slice() {
@@ -123,18 +176,22 @@ fn parse(path: &str) -> Route {
         ["index.html"] => Route::Page(Page::Index),
         ["statusz"] => Route::Page(Page::Statusz),
         ["flagz"] => Route::Page(Page::Flagz),
-        ["api"] => Route::CoreVersions,
-        ["apis"] => Route::Groups,
-        ["openapi", "v2"] => Route::OpenApiV2,
-        ["openapi", "v3"] => Route::OpenApiIndex,
-        ["openapi", "v3", document @ ..] => Route::OpenApiDocument(document.join("/")),
-        ["api", version] => {
-            Route::Resources { group: String::new(), version: (*version).to_owned() }
+        ["api"] => Route::Document(Document::CoreVersions),
+        ["apis"] => Route::Document(Document::Groups),
+        ["openapi", "v2"] => Route::Document(Document::OpenApiV2),
+        ["openapi", "v3"] => Route::Document(Document::OpenApiIndex),
+        ["openapi", "v3", document @ ..] => {
+            Route::Document(Document::OpenApiV3(document.join("/")))
         }
-        ["apis", group] => Route::Group((*group).to_owned()),
-        ["apis", group, version] => {
-            Route::Resources { group: (*group).to_owned(), version: (*version).to_owned() }
-        }
+        ["api", version] => Route::Document(Document::Resources {
+            group: String::new(),
+            version: (*version).to_owned(),
+        }),
+        ["apis", group] => Route::Document(Document::Group((*group).to_owned())),
+        ["apis", group, version] => Route::Document(Document::Resources {
+            group: (*group).to_owned(),
+            version: (*version).to_owned(),
+        }),
         ["orchestrator", "v1", "tunnel"] => Route::Tunnel,
         ["orchestrator", "v1", "summaries", resource @ ("pods" | "nodes")] => {
             let (version, resource) = ("v1".to_owned(), (*resource).to_owned());
@@ -329,11 +386,11 @@ mod tests {
         assert_eq!(route("/readyz/etcd"), Route::Health);
         assert_eq!(
             route("/openapi/v3/apis/apps/v1"),
-            Route::OpenApiDocument("apis/apps/v1".into())
+            Route::Document(Document::OpenApiV3("apis/apps/v1".into()))
         );
         assert_eq!(
             route("/api/v1"),
-            Route::Resources { group: String::new(), version: "v1".into() }
+            Route::Document(Document::Resources { group: String::new(), version: "v1".into() })
         );
         for path in ["", "/foo", "//api/v1", "/api/v1/pods/a/b/c", "/apis//v1/pods"] {
             assert_eq!(route(path), Route::Unknown, "{path}");

@@ -3,18 +3,16 @@
 use http::header::CACHE_CONTROL;
 use http::{HeaderValue, Response, StatusCode};
 use serde::Deserialize as _;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::dispatch::{AuthorizedRequest, Server};
 use super::respond::{self, Body};
+use super::route::OPENID_KEYS_PATH;
 use api::kinds::SERVICE_ACCOUNT;
 use api::validate::error::{Causes, Path};
 use api::{Key, Kind, Object, Status, time};
 use pki::jwt::ALGORITHM;
 use registry::token::{DEFAULT_SECONDS, ISSUER, Request};
-
-pub(super) const KEYS_PATH: &str = "/openid/v1/jwks";
-pub(super) const CONFIGURATION_PATH: &str = "/.well-known/openid-configuration";
 
 /// Completes a TokenRequest.
 pub(super) async fn issue(
@@ -75,23 +73,25 @@ fn check(token_request: &Object, account: &str, seconds: i64) -> Causes {
     causes
 }
 
-/// The OpenID document at a path, if there is one.
-pub(super) fn document(server: &Server, path: &str) -> Option<Response<Body>> {
-    let (media, document) = match path.trim_end_matches('/') {
-        KEYS_PATH => ("application/jwk-set+json", json!({"keys": server.tokens.keys.public()})),
-        CONFIGURATION_PATH => {
-            let configuration = json!({
-                "issuer": ISSUER,
-                "jwks_uri": format!("{ISSUER}{KEYS_PATH}"),
-                "response_types_supported": ["id_token"],
-                "subject_types_supported": ["public"],
-                "id_token_signing_alg_values_supported": [ALGORITHM],
-            });
-            ("application/json", configuration)
-        }
-        _ => return None,
-    };
+/// The public keys of tokens.
+pub(super) fn keys(server: &Server) -> Response<Body> {
+    cacheable("application/jwk-set+json", &json!({"keys": server.tokens.keys.public()}))
+}
+
+/// The OpenID configuration, which leads to the keys.
+pub(super) fn configuration() -> Response<Body> {
+    let configuration = json!({
+        "issuer": ISSUER,
+        "jwks_uri": format!("{ISSUER}{OPENID_KEYS_PATH}"),
+        "response_types_supported": ["id_token"],
+        "subject_types_supported": ["public"],
+        "id_token_signing_alg_values_supported": [ALGORITHM],
+    });
+    cacheable("application/json", &configuration)
+}
+
+fn cacheable(media: &'static str, document: &Value) -> Response<Body> {
     let mut response = respond::bytes(StatusCode::OK, media, document.to_string());
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("public, max-age=3600"));
-    Some(response)
+    response
 }

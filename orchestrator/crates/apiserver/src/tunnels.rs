@@ -1,6 +1,6 @@
 //! `/orchestrator/v1/tunnel`: the tunnels that nodes keep to this server.
 //!
-//! A tunnel is filed under the name in the connection's certificate, so a node gets only the
+//! A tunnel is registered under the name in the connection's certificate, so a node gets only the
 //! connections to its own kubelet and pods. It runs in the task of its connection, and ends with it.
 
 use std::collections::BTreeMap;
@@ -64,7 +64,7 @@ pub(super) fn handle(
     let (tunnels, stop) = (Arc::clone(&server.tunnels), server.stop.clone());
     upgrade.then(move |connection| async move {
         let Ok((tunnel, running)) = Tunnel::accept(connection).await else { return };
-        let _filed = tunnels.file(&node, tunnel);
+        let _registration = tunnels.register(&node, tunnel);
         if let Some(Err(error)) = stop.run_until_cancelled(running).await {
             logging::info!(node, %error, "a tunnel has failed");
         }
@@ -84,11 +84,11 @@ impl Tunnels {
         self.open.lock()
     }
 
-    fn file<'a>(&'a self, node: &'a str, tunnel: Tunnel) -> Filed<'a> {
+    fn register<'a>(&'a self, node: &'a str, tunnel: Tunnel) -> Registration<'a> {
         let tunnel = Arc::new(tunnel);
         self.all().entry(node.to_owned()).or_default().push(Arc::clone(&tunnel));
         self.opened.notify_waiters();
-        Filed { tunnels: self, node, tunnel }
+        Registration { tunnels: self, node, tunnel }
     }
 
     /// The node's newest tunnel, once it has one.
@@ -125,13 +125,13 @@ impl dial::Tunnels for Tunnels {
 }
 
 /// Keeps a tunnel among the open ones until it is dropped.
-struct Filed<'a> {
+struct Registration<'a> {
     tunnels: &'a Tunnels,
     node: &'a str,
     tunnel: Arc<Tunnel>,
 }
 
-impl Drop for Filed<'_> {
+impl Drop for Registration<'_> {
     fn drop(&mut self) {
         let mut all = self.tunnels.all();
         let Some(open) = all.get_mut(self.node) else { return };

@@ -1,7 +1,7 @@
 //! The pages about this server: the list of its paths at `/`, `/statusz` and `/flagz`.
 //!
 //! `/flagz` shows the server's settings under the names of kube-apiserver's flags, which tools look
-//! for. It is not the command line: that also configures other parts, and may hold credentials.
+//! for. It is not the command line: that also configures other components, and may hold credentials.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,8 +14,8 @@ use serde_json::{Value, json};
 use super::dispatch::{Server, is_pretty};
 use super::negotiate::{self, PageForm};
 use super::respond::{self, Body, Encoding};
-use super::route::{Page, Query};
-use super::{Config, OidcConfig, VERSION, health, token};
+use super::route::{OPENID_CONFIGURATION_PATH, OPENID_KEYS_PATH, Page, Query};
+use super::{Config, OidcConfig, VERSION, health};
 use api::{Status, time};
 use registry::token::ISSUER;
 
@@ -134,7 +134,7 @@ pub(super) fn handle(
 fn index(server: &Server) -> Response<Body> {
     let documents = server.documents.of(server.registry.catalog(), server.aggregator.remotes());
     let fixed = DEBUGGING.into_iter().chain(OPENAPI);
-    let fixed = fixed.chain([token::CONFIGURATION_PATH, token::KEYS_PATH, "/apis/"]);
+    let fixed = fixed.chain([OPENID_CONFIGURATION_PATH, OPENID_KEYS_PATH, "/apis/"]);
     let paths: BTreeSet<String> = documents
         .discovery
         .paths()

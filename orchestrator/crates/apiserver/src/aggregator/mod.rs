@@ -25,7 +25,7 @@ use super::backend::Exchange;
 use super::dispatch::Server;
 use super::proxy;
 use super::respond::Body;
-use super::route::{Route, Target};
+use super::route::{Document, Route, Target};
 use super::tls::{self, BadTls, Pem};
 use api::validate::error::text;
 use api::{Status, bytes};
@@ -93,9 +93,11 @@ impl Aggregator {
     pub(super) fn find(&self, route: &Route) -> Option<Arc<Remote>> {
         let (group, version) = match route {
             Route::Resource(Target { usage: true, .. }) => return None,
-            Route::Resources { group, version }
+            Route::Document(Document::Resources { group, version })
             | Route::Resource(Target { group, version, .. }) => (group.as_str(), version.as_str()),
-            Route::OpenApiDocument(name) => name.strip_prefix("apis/")?.split_once('/')?,
+            Route::Document(Document::OpenApiV3(name)) => {
+                name.strip_prefix("apis/")?.split_once('/')?
+            }
             _ => return None,
         };
         let remotes = self.remotes.borrow();

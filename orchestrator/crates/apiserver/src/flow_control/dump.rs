@@ -12,7 +12,7 @@ use super::queue_set::{ESTIMATED_SECONDS, Queue, Rejection};
 use super::report::SchemaMetrics;
 use super::spec::Policy;
 use crate::respond::{self, Body};
-use crate::route::{Query, Route, Target, route};
+use crate::route::{DUMP_PREFIX, Query, Route, Target, route};
 
 const LEVELS: &str = "PriorityLevelName ActiveQueues IsIdle IsQuiescing WaitingRequests \
     ExecutingRequests DispatchedRequests RejectedRequests TimedoutRequests CancelledRequests";
@@ -36,7 +36,7 @@ macro_rules! row {
 impl FlowControl {
     /// The table at this path, if there is one.
     pub(crate) fn dump(&self, path: &str, query: &Query) -> Option<Response<Body>> {
-        let name = path.strip_prefix("/debug/api_priority_and_fairness/");
+        let name = path.strip_prefix(DUMP_PREFIX);
         let config = self.config();
         let table = |head: &str, rows: &dyn Fn(&str, &State) -> Vec<Row>| {
             let mut table = vec![Row::from_iter(head.split(' ').map(str::to_owned))];

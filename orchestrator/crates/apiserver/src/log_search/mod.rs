@@ -9,12 +9,11 @@ mod node;
 mod query;
 mod render;
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
-use http::request::Parts;
 use http::{Method, Response, StatusCode};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
@@ -25,18 +24,16 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use self::follow::Follow;
 use self::node::{Merged, Replies};
-use super::audit::AuditRecord;
 use super::dispatch::Server;
 use super::kubelets;
-use super::peer::Peer;
 use super::respond::{self, Body};
-use super::route::{self, Route, Target};
+use super::route::{self, Target};
 use api::kinds::POD;
 use api::rbac::Attributes;
 use api::{Key, Status};
 use log_archive::{Budget, Query, nanoseconds};
+use registry::Actor;
 
-pub(super) const PATH: &str = "/orchestrator/v1/logs";
 /// Searches that ask the nodes at a time. Others wait for their turn, and then get a 429.
 const SEARCHES_MAX: usize = 8;
 const TURN_TIMEOUT: Duration = Duration::from_secs(15);
@@ -65,36 +62,35 @@ impl Default for Limits {
 }
 
 /// The audit log and the metrics show a search as a request for `pods/log`.
-pub(super) fn route() -> Route {
-    let [version, resource, subresource] = ["v1", "pods", "log"].map(str::to_owned);
-    Route::Resource(Target {
-        version,
-        resource,
-        subresource: Some(subresource),
-        ..Target::default()
-    })
-}
+pub(super) static TARGET: LazyLock<Target> = LazyLock::new(|| Target {
+    version: "v1".into(),
+    resource: "pods".into(),
+    subresource: Some("log".into()),
+    ..Target::default()
+});
 
-/// Authenticates, authorizes and answers a search.
-pub(super) async fn handle(
-    server: Arc<Server>,
-    peer: &Peer,
-    (mut head, parameters): (Parts, &route::Query),
-    record: &mut Option<AuditRecord>,
-) -> Result<Response<Body>, Status> {
-    let attributes = Attributes {
+pub(super) fn attributes(parameters: &route::Query) -> Attributes<'_> {
+    Attributes {
         verb: "get",
         resource: "pods",
         subresource: "log",
         namespace: parameters.get("namespace").unwrap_or_default(),
         name: parameters.get("pod").unwrap_or_default(),
         ..Attributes::default()
-    };
-    let actor = server.authenticate(peer, &mut head, &route(), &attributes, record).await?;
-    if head.method != Method::GET {
+    }
+}
+
+/// Authorizes and answers a search.
+pub(super) async fn handle(
+    server: Arc<Server>,
+    actor: &Actor,
+    method: &Method,
+    parameters: &route::Query,
+) -> Result<Response<Body>, Status> {
+    if method != Method::GET {
         return Err(Status::no_such_method());
     }
-    let grants = server.authorizer.log_grants(&actor, &attributes).await?;
+    let grants = server.authorizer.log_grants(actor, &attributes(parameters)).await?;
     let query = Query { grants, ..query::parse(parameters)? };
     let body = Box::pin(search(server, query)).await?;
     Ok(respond::bytes(StatusCode::OK, "application/jsonl", "").map(|_| body))

@@ -21,9 +21,9 @@ use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 use hyper::body::Incoming;
 
 use self::rewrite::Rewriter;
-use super::dispatch::{Server, is_read};
+use super::dispatch::Server;
 use super::respond::{self, Body};
-use super::route::Target;
+use super::route::{Target, is_read};
 use api::Status;
 use streams::upgrade::{Upgrade, remove_hop_by_hop};
 
