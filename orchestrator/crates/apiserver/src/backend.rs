@@ -54,8 +54,8 @@ pub(super) struct Exchange {
 }
 
 impl Backend {
-    /// A node's kubelet. That of a joined node must show a certificate of the kubelets' authority
-    /// for this very node; any other one of the cluster's authority for its address.
+    /// A node's kubelet. That of a joined node must show a certificate of the kubelets' CA
+    /// for this very node; any other one of the cluster's CA for its address.
     pub(super) fn kubelet(server: &Server, node: &Object) -> Result<Self, Status> {
         refuse_simulated(node)?;
         let address: IpAddr = address(node)
@@ -96,7 +96,7 @@ pub(super) fn refuse_simulated(node: &Object) -> Result<(), Status> {
 /// The node's address: an internal IP before any other.
 fn address(node: &Object) -> Option<&str> {
     let addresses = node.items("/status/addresses");
-    let of = |address_type: &str| addresses.iter().find(|one| one["type"] == address_type);
+    let of = |address_type: &str| addresses.iter().find(|address| address["type"] == address_type);
     of("InternalIP").or_else(|| of("ExternalIP"))?.get("address")?.as_str()
 }
 
@@ -110,7 +110,8 @@ pub(super) async fn call_kubelet(
 ) -> Result<Exchange, Status> {
     let mut request = Request::get(path).body(respond::full("")).map_err(Status::internal)?;
     *request.headers_mut() = headers;
-    let (kubelet, name) = (Backend::kubelet(server, node)?, node.name());
+    let kubelet = Backend::kubelet(server, node)?;
+    let name = node.name();
     let exchange = tokio::time::timeout(RESPONSE_TIMEOUT, kubelet.send(server, request))
         .await
         .map_err(|_| Status::internal(format!("the kubelet of node {name:?} does not answer")))?

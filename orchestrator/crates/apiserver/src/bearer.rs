@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -62,15 +62,17 @@ impl TokenAuthenticator {
         oidc: Option<Oidc>,
     ) -> Self {
         let static_tokens =
-            static_tokens.into_iter().map(|one| (digest(&one.token), one.user)).collect();
+            static_tokens.into_iter().map(|entry| (digest(&entry.token), entry.user)).collect();
         Self { keys, registry, static_tokens, oidc, recent: Mutex::default() }
     }
 
     /// The sender of a request, by its `Authorization` header.
     pub(crate) async fn authenticate(&self, headers: &HeaderMap) -> Result<Actor, Status> {
         let token = token(headers).ok_or_else(Status::unauthorized)?;
-        let (digest, now) = (digest(token), Instant::now());
-        if let Some((_, actor)) = self.recent().get(&digest).filter(|(until, _)| now < *until) {
+        let digest = digest(token);
+        let now = Instant::now();
+        if let Some((_, actor)) = self.recent.lock().get(&digest).filter(|(until, _)| now < *until)
+        {
             return Ok(actor.clone());
         }
         let actor = match Box::pin(self.review(token, &[ISSUER.to_owned()])).await {
@@ -81,7 +83,7 @@ impl TokenAuthenticator {
                 return Err(Status::unauthorized());
             }
         };
-        let mut recent = self.recent();
+        let mut recent = self.recent.lock();
         if recent.len() >= CACHE_ENTRIES_MAX {
             recent.clear();
         }
@@ -108,7 +110,8 @@ impl TokenAuthenticator {
             return Ok(Some(actor.clone()));
         }
         if let Some(key) = bootstrap_token::secret_of(token) {
-            let (secret, now) = (self.registry.find(&SECRET, &key).await?, jiff::Timestamp::now());
+            let secret = self.registry.find(&SECRET, &key).await?;
+            let now = jiff::Timestamp::now();
             return Ok(secret.and_then(|secret| bootstrap_token::user(token, &secret, now)));
         }
         if let Some(oidc) = &self.oidc
@@ -118,10 +121,6 @@ impl TokenAuthenticator {
             return user.map(Some).map_err(|why| Rejection::Invalid(format!("oidc: {why}")));
         }
         Ok(None)
-    }
-
-    fn recent(&self) -> MutexGuard<'_, BTreeMap<Digest, (Instant, Actor)>> {
-        self.recent.lock()
     }
 }
 

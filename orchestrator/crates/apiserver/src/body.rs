@@ -26,7 +26,8 @@ pub(crate) async fn read(
     pools: &Pools,
 ) -> Result<(Bytes, Option<Permit>), Status> {
     let mut body = Limited::new(body, BODY_BYTES_MAX);
-    let (mut bytes, mut permit) = (BytesMut::new(), None);
+    let mut bytes = BytesMut::new();
+    let mut permit = None;
     while let Some(frame) = body.frame().await {
         let frame = match frame {
             Ok(frame) => frame,

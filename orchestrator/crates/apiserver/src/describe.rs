@@ -130,7 +130,7 @@ async fn serve_openapi(
     let zipped = headers
         .get(ACCEPT_ENCODING)
         .and_then(|value| value.to_str().ok())
-        .is_some_and(|list| list.split(',').any(|one| one.trim().starts_with("gzip")));
+        .is_some_and(|list| list.split(',').any(|coding| coding.trim().starts_with("gzip")));
     let mut response = match (known, zipped) {
         (true, _) => respond::bytes(StatusCode::NOT_MODIFIED, media, ""),
         (false, true) => respond::bytes(StatusCode::OK, media, gzip),

@@ -108,7 +108,7 @@ pub(crate) fn groups(kinds: &Kinds) -> Vec<Group> {
 pub(crate) fn priorities(group: &str) -> (u64, u64) {
     static BUILT_IN: std::sync::LazyLock<Vec<Group>> =
         std::sync::LazyLock::new(|| groups(&Kinds::default()));
-    let nth = BUILT_IN.iter().position(|one| one.0 == group);
+    let nth = BUILT_IN.iter().position(|entry| entry.0 == group);
     nth.map_or((1000, 100), |nth| (18_000 - 50 * nth as u64, 15))
 }
 
@@ -116,9 +116,9 @@ pub(crate) fn priorities(group: &str) -> (u64, u64) {
 fn by_priority(mut groups: Vec<Group>, remotes: &Remotes) -> Vec<Group> {
     groups.retain(|group| !remotes.contains_key(group));
     groups.extend(remotes.keys().cloned());
-    let priorities = |one: &Group| {
-        remotes.get(one).map_or_else(
-            || priorities(&one.0),
+    let priorities = |group: &Group| {
+        remotes.get(group).map_or_else(
+            || priorities(&group.0),
             |remote| {
                 ["groupPriorityMinimum", "versionPriority"]
                     .map(|field| remote.spec[field].as_u64().unwrap_or(0))
@@ -131,12 +131,12 @@ fn by_priority(mut groups: Vec<Group>, remotes: &Remotes) -> Vec<Group> {
         let so_far = highest.entry(one.0.clone()).or_default();
         *so_far = priorities(one).0.max(*so_far);
     }
-    groups.sort_by_cached_key(|one| {
+    groups.sort_by_cached_key(|group| {
         (
-            Reverse(highest[&one.0]),
-            one.0.clone(),
-            Reverse((priorities(one).1, version_priority(&one.1))),
-            one.1.clone(),
+            Reverse(highest[&group.0]),
+            group.0.clone(),
+            Reverse((priorities(group).1, version_priority(&group.1))),
+            group.1.clone(),
         )
     });
     groups
@@ -341,7 +341,10 @@ mod tests {
             };
             let legacy = parse(discovery.legacy(&path));
             let names = legacy["resources"].as_array().expect("a list").iter();
-            assert!(names.map(|one| one["name"].as_str()?.split('/').next()).is_sorted(), "{path}");
+            assert!(
+                names.map(|resource| resource["name"].as_str()?.split('/').next()).is_sorted(),
+                "{path}"
+            );
             let entry = |list: &Value, name: &str| {
                 let list = list.as_array().expect("a list");
                 list.iter()
@@ -371,7 +374,7 @@ mod tests {
         let discovery = built();
         let list = parse(discovery.legacy("/apis"));
         let names: Vec<_> =
-            list["groups"].as_array().expect("a list").iter().map(|one| &one["name"]).collect();
+            list["groups"].as_array().expect("a list").iter().map(|group| &group["name"]).collect();
         for (nth, name) in names.iter().enumerate() {
             assert!(!names[..nth].contains(name));
         }

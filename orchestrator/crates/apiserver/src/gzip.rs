@@ -31,7 +31,7 @@ pub(crate) struct Large;
 /// Whether a request accepts gzip. As upstream, an entry with a weight does not count.
 pub(crate) fn is_accepted(headers: &HeaderMap) -> bool {
     let list = headers.get(ACCEPT_ENCODING).and_then(|list| list.to_str().ok());
-    list.is_some_and(|list| list.split(',').any(|one| one.trim() == "gzip"))
+    list.is_some_and(|list| list.split(',').any(|coding| coding.trim() == "gzip"))
 }
 
 /// Compresses a [`Large`] response, unless it is compressed already.
@@ -44,7 +44,8 @@ pub(crate) fn compress(mut response: Response<Body>) -> Response<Body> {
     headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     headers.append(VARY, HeaderValue::from_static("Accept-Encoding"));
     response.map(|body| {
-        let (input, output) = (Bytes::new(), HEADER.to_vec());
+        let input = Bytes::new();
+        let output = HEADER.to_vec();
         let encoder = Encoder { body: Some(body), input, output, checksum: Crc::new() };
         StreamBody::new(futures_util::stream::try_unfold(encoder, Encoder::next)).boxed_unsync()
     })

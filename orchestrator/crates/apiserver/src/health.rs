@@ -90,7 +90,8 @@ pub(super) fn paths() -> impl Iterator<Item = String> {
 pub(super) async fn probe(server: &Server, path: &str, query: &Query) -> Response<Body> {
     let path = path.trim_matches('/');
     let (endpoint, only) = path.split_once('/').unwrap_or((path, ""));
-    let (mut lines, mut failed) = (Vec::new(), false);
+    let mut lines = Vec::new();
+    let mut failed = false;
     for (name, check) in CHECKS {
         let is_default = endpoint == "readyz" || matches!(check, Check::Ping);
         if query.all("exclude").any(|excluded| excluded == name) {
@@ -123,14 +124,15 @@ pub(super) async fn components(
 ) -> Result<Response<Body>, Status> {
     let kind = &*COMPONENT_STATUS;
     let format = ResponseFormat::of(request, &[Form::Object, Form::Table, Form::Partial])?;
-    let (selector, mut found) = (options::list(kind, &request.query)?.selector, Vec::new());
+    let selector = options::list(kind, &request.query)?.selector;
+    let mut found = Vec::new();
     for (name, check) in COMPONENTS {
         let mut component = Object::new(kind, &Key::cluster(name));
         if request
             .target
             .name
             .as_ref()
-            .map_or_else(|| selector.matches(&component), |one| one == name)
+            .map_or_else(|| selector.matches(&component), |wanted| wanted == name)
         {
             let condition = match check.run(server).await {
                 Ok(()) => json!({"type": "Healthy", "status": "True", "message": "ok"}),

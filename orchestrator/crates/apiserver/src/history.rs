@@ -35,7 +35,7 @@ pub(crate) struct Impersonator(pub(crate) String);
 pub(crate) fn sender(actor: &Actor, head: &mut Parts) -> Sender {
     Sender {
         user: actor.user.clone(),
-        impersonator: head.extensions.remove::<Impersonator>().map(|it| it.0),
+        impersonator: head.extensions.remove::<Impersonator>().map(|sender| sender.0),
         program: options::product(head.headers.get(USER_AGENT)),
     }
 }
@@ -137,8 +137,8 @@ async fn read_at(
 ) -> Result<Response<Body>, Status> {
     let format = ResponseFormat::of_part(request, kind, Subresource::Main)?.at(at);
     if request.verb == "get" {
-        let (key, revision) =
-            (resource::key(kind, request)?, server.history.revision_at(at).await?);
+        let key = resource::key(kind, request)?;
+        let revision = server.history.revision_at(at).await?;
         if revision < first_revision {
             return Err(Status::not_found(kind, &key.name));
         }
@@ -151,7 +151,8 @@ async fn read_at(
         _ => server.history.revision_at(at).await?,
     };
     // A namespace is empty at the revision of its creation.
-    let (namespace, revision) = (request.target.namespace.as_deref(), revision.max(first_revision));
+    let namespace = request.target.namespace.as_deref();
+    let revision = revision.max(first_revision);
     let listing = server.history.listing(kind, namespace, &options, revision).await?;
     list::send(server, kind, listing, format).await
 }

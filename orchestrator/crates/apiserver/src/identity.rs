@@ -1,6 +1,6 @@
 //! Authentication by client certificate.
 //!
-//! A client authenticates with a certificate of the cluster's authority, whose common name is the
+//! A client authenticates with a certificate of the cluster's CA, whose common name is the
 //! user and whose organisations are the groups, or with a bearer token (`bearer.rs`).
 //!
 //! The TLS handshake accepts any certificate whose key the client holds, and the chain is verified
@@ -28,9 +28,9 @@ use registry::Actor;
 /// The attribute of a subject that holds the user's uid.
 const UID: &str = "1.3.6.1.4.1.57683.2";
 
-/// Verifies client certificates against the cluster's authority.
+/// Verifies client certificates against the cluster's CA.
 pub(crate) struct Authenticator {
-    authority: Arc<dyn ClientCertVerifier>,
+    ca: Arc<dyn ClientCertVerifier>,
     bundle: Vec<CertificateDer<'static>>,
     algorithms: WebPkiSupportedAlgorithms,
 }
@@ -45,19 +45,18 @@ impl Authenticator {
             roots.add(certificate.clone())?;
         }
         let algorithms = provider.signature_verification_algorithms;
-        let authority =
-            WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build()?;
-        Ok(Self { authority, bundle: client_ca.to_vec(), algorithms })
+        let ca = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build()?;
+        Ok(Self { ca, bundle: client_ca.to_vec(), algorithms })
     }
 
-    /// The authority's certificates.
+    /// The CA's certificates.
     pub(crate) fn bundle(&self) -> &[CertificateDer<'static>] {
         &self.bundle
     }
 
     /// The verifier for the TLS handshake, which only checks that the client holds the key.
     pub(crate) fn handshake(&self) -> Arc<dyn ClientCertVerifier> {
-        Arc::new(AnyCertificate(self.authority.clone(), self.algorithms))
+        Arc::new(AnyCertificate(self.ca.clone(), self.algorithms))
     }
 
     /// Checks the chain a connection was opened with, once per connection.
@@ -66,7 +65,7 @@ impl Authenticator {
         let is_trusted = match Version1::read(own) {
             Some(old) => ASN1Time::from_timestamp(now.as_secs().cast_signed())
                 .is_ok_and(|now| old.judge(&self.bundle, self.algorithms, now).is_ok()),
-            None => self.authority.verify_client_cert(own, between, now).is_ok(),
+            None => self.ca.verify_client_cert(own, between, now).is_ok(),
         };
         if !is_trusted {
             return PublicKey::of_certificate(own)
@@ -83,7 +82,7 @@ pub(crate) enum ClientCert {
     Absent,
     /// It names no user, or it is revoked.
     Invalid,
-    /// The authority did not sign it, or it has expired. It shows only that the client holds this
+    /// The CA did not sign it, or it has expired. It shows only that the client holds this
     /// key, which is how a machine joins and renews.
     Unverified(PublicKey),
     /// It is valid until the given Unix time.
@@ -100,7 +99,7 @@ impl ClientCert {
     }
 }
 
-/// The authority's certificates cannot be used.
+/// The CA's certificates cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum BadAuthority {
     /// A certificate in the list is malformed.
@@ -123,7 +122,7 @@ fn subject(certificate: &CertificateDer<'_>) -> Option<(Actor, u64)> {
     let parsed = x509::certificate(certificate)?;
     let names = parsed.subject();
     let name = x509::common_name(names)?;
-    let mut uids = names.iter_attributes().filter(|one| one.attr_type().to_id_string() == UID);
+    let mut uids = names.iter_attributes().filter(|name| name.attr_type().to_id_string() == UID);
     let uid = match (uids.next(), uids.next()) {
         (None, _) => String::new(),
         (Some(only), None) => only.as_str().ok().filter(|uid| !uid.is_empty())?.to_owned(),
@@ -206,7 +205,7 @@ mod tests {
         issuer: Issuer<'static, KeyPair>,
     }
 
-    fn authority(name: &str) -> Authority {
+    fn ca(name: &str) -> Authority {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -215,28 +214,27 @@ mod tests {
         Authority { certificate, issuer: Issuer::new(params, key) }
     }
 
-    fn client(authority: &Authority, user: &str, group: &str) -> CertificateDer<'static> {
+    fn client(ca: &Authority, user: &str, group: &str) -> CertificateDer<'static> {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, user);
         params.distinguished_name.push(DnType::OrganizationName, group);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         let key = KeyPair::generate().expect("a key");
-        params.signed_by(&key, &authority.issuer).expect("signs").der().clone()
+        params.signed_by(&key, &ca.issuer).expect("signs").der().clone()
     }
 
     fn now() -> UnixTime {
         UnixTime::since_unix_epoch(Duration::from_hours(24 * 365 * 55))
     }
 
-    fn authenticator(authority: &Authority) -> Authenticator {
+    fn authenticator(ca: &Authority) -> Authenticator {
         let provider = base::tls::provider();
-        Authenticator::new(std::slice::from_ref(&authority.certificate), provider)
-            .expect("a usable authority")
+        Authenticator::new(std::slice::from_ref(&ca.certificate), provider).expect("a usable CA")
     }
 
     #[test]
     fn a_certificate_names_user_and_groups() {
-        let ours = authority("ours");
+        let ours = ca("ours");
         let authenticator = authenticator(&ours);
         let client_cert =
             authenticator.certificate(&[client(&ours, "jane", "system:masters")], now());
@@ -247,7 +245,7 @@ mod tests {
 
     #[test]
     fn a_foreign_or_expired_certificate_is_rejected() {
-        let (ours, theirs) = (authority("ours"), authority("theirs"));
+        let (ours, theirs) = (ca("ours"), ca("theirs"));
         let authenticator = authenticator(&ours);
         let client_cert =
             authenticator.certificate(&[client(&theirs, "jane", "system:masters")], now());

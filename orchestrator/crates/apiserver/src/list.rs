@@ -143,7 +143,8 @@ impl ListWriter {
     /// In protobuf a list begins with its length, so the items after the first frame are read
     /// twice, at the same revision. The watch cache keeps their encodings in between.
     async fn protobuf_frame(&mut self) -> Result<Bytes, Status> {
-        let (mut items, first) = (self.buffer(), self.written == 0 && !self.complete);
+        let mut items = self.buffer();
+        let first = self.written == 0 && !self.complete;
         while !self.complete && items.len() < FRAME_BYTES {
             match self.listing.next_item().await? {
                 Some(item) => encode::list_item(&self.format.protobuf_item(&item), &mut items),
@@ -154,7 +155,8 @@ impl ListWriter {
         if !first {
             return Ok(items.into());
         }
-        let (mut rest, mut bytes) = (self.listing.clone(), items.len());
+        let mut rest = self.listing.clone();
+        let mut bytes = items.len();
         while let Some(item) = rest.next_item().await? {
             bytes += encode::list_item_bytes(&self.format.protobuf_item(&item));
             tokio::task::consume_budget().await;

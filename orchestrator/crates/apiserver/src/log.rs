@@ -55,13 +55,16 @@ async fn text(
 pub(super) fn container(pod: &Object, requested: Option<&str>) -> Result<String, Status> {
     let names = |list: &str| -> Vec<String> {
         let items = pod.items(list).iter();
-        items.filter_map(|one| one.get("name")?.as_str().map(str::to_owned)).collect()
+        items.filter_map(|container| container.get("name")?.as_str().map(str::to_owned)).collect()
     };
     let lists =
         ["/spec/initContainers", "/spec/containers", "/spec/ephemeralContainers"].map(names);
-    let (all, pod) = (lists.concat(), pod.name());
+    let all = lists.concat();
+    let pod = pod.name();
     match (requested, &lists[1][..]) {
-        (Some(requested), _) if all.iter().any(|one| one == requested) => Ok(requested.to_owned()),
+        (Some(requested), _) if all.iter().any(|name| name == requested) => {
+            Ok(requested.to_owned())
+        }
         (Some(requested), _) => {
             Err(Status::bad_request(format!("container {requested} is not valid for pod {pod}")))
         }
@@ -75,7 +78,8 @@ pub(super) fn container(pod: &Object, requested: Option<&str>) -> Result<String,
 
 /// The query for the kubelet: the options it knows, checked and written anew.
 fn kubelet_query(pod: &str, requested: &Query) -> Result<String, Status> {
-    let (mut pairs, mut causes) = (Vec::new(), Causes::default());
+    let mut pairs = Vec::new();
+    let mut causes = Causes::default();
     for flag in ["follow", "previous", "timestamps"] {
         if requested.flag(flag) {
             pairs.push(format!("{flag}=true"));

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::sync::watch;
 use tokio_rustls::TlsConnector;
@@ -34,7 +34,7 @@ pub(crate) fn has_joined(user: &Actor) -> bool {
 pub(crate) struct Machines {
     store: Store,
     cache: Mutex<Cache>,
-    /// Trusts the kubelets' authority alone.
+    /// Trusts the kubelets' CA alone.
     kubelets: Option<TlsConnector>,
 }
 
@@ -64,7 +64,7 @@ struct Connected<'a>(&'a Machines, &'a str);
 
 impl Drop for Connected<'_> {
     fn drop(&mut self) {
-        let connections = &mut self.0.cache().connections;
+        let connections = &mut self.0.cache.lock().connections;
         if connections.get(self.1).is_some_and(watch::Sender::is_closed) {
             connections.remove(self.1);
         }
@@ -88,18 +88,16 @@ impl NodeCredential {
 
 impl Machines {
     pub(crate) fn new(config: &Config, registrar: Option<&Registrar>) -> Result<Self, BadTls> {
-        let connector = |it: &Registrar| tls::kubelets(&config.kubelet_client, it.kubelet_ca_pem());
+        let connector = |registrar: &Registrar| {
+            tls::kubelets(&config.kubelet_client, registrar.kubelet_ca_pem())
+        };
         let kubelets = registrar.map(connector).transpose()?;
         Ok(Self { store: config.registry.store().clone(), cache: Mutex::default(), kubelets })
     }
 
-    fn cache(&self) -> MutexGuard<'_, Cache> {
-        self.cache.lock()
-    }
-
     /// How to connect to the kubelet of a joined node; `None` for any other node.
     pub(crate) fn kubelet_tls(&self, node: &str) -> Option<(TlsConnector, ServerName<'static>)> {
-        let cache = self.cache();
+        let cache = self.cache.lock();
         let binding = cache.bindings.get(node).filter(|binding| binding.role == Role::Node)?;
         Some((self.kubelets.clone()?, binding.key.server_name().try_into().ok()?))
     }
@@ -125,7 +123,7 @@ impl Machines {
             tokio::time::timeout(READ_TIMEOUT, Binding::read(&self.store, name)).await
         else {
             // Not a 401, which a node takes for final.
-            let cache = self.cache();
+            let cache = self.cache.lock();
             let is_valid = cache.revision > 0 && node.is_valid(cache.bindings.get(name));
             let unknown = || Status::unavailable("the node's binding cannot be read");
             return is_valid.then_some(Some(node)).ok_or_else(unknown);
@@ -147,8 +145,8 @@ impl Machines {
         // Declared first, so that it is dropped after the receiver.
         let _connected = Connected(self, &node.name);
         let mut changes =
-            self.cache().connections.entry(node.name.clone()).or_default().subscribe();
-        while !is_revoked(&self.cache()) {
+            self.cache.lock().connections.entry(node.name.clone()).or_default().subscribe();
+        while !is_revoked(&self.cache.lock()) {
             changes.changed().await.expect("a sender stays while it has a receiver");
         }
     }
@@ -166,8 +164,9 @@ impl Machines {
     async fn follow(&self) -> Result<(), Status> {
         let (bindings, revision) = join::bindings_at(&self.store).await?;
         {
-            let cache = &mut *self.cache();
-            (cache.revision, cache.bindings) = (revision, bindings);
+            let cache = &mut *self.cache.lock();
+            cache.revision = revision;
+            cache.bindings = bindings;
             cache.connections.values().for_each(|connections| connections.send_replace(()));
         }
         let from = WatchFrom {
@@ -176,10 +175,11 @@ impl Machines {
             start_revision: revision + 1,
             ..WatchFrom::default()
         };
-        let mut changes = self.store.watch(from).await.map_err(|it| codec::store_error(&it))?;
+        let mut changes =
+            self.store.watch(from).await.map_err(|error| codec::store_error(&error))?;
         while let Some(batch) = changes.recv().await {
             let batch = batch.map_err(|error| codec::store_error(&error))?;
-            let mut cache = self.cache();
+            let mut cache = self.cache.lock();
             for event in &batch.events {
                 cache.revision = batch.revision;
                 let Some(name) = key::parse_binding(&event.entry.key) else { continue };
@@ -221,10 +221,10 @@ mod tests {
             }));
             let mut ended = || std::iter::from_fn(|| open.next().now_or_never()?).count();
             assert_eq!((ended(), polls.take()), (0, size));
-            machines.cache().set("7", Some(other.clone()));
+            machines.cache.lock().set("7", Some(other.clone()));
             assert_eq!((ended(), polls.take()), (2, 2));
             drop(open);
-            assert!(machines.cache().connections.is_empty());
+            assert!(machines.cache.lock().connections.is_empty());
         }
     }
 }

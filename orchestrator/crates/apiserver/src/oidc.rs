@@ -57,17 +57,17 @@ pub struct Oidc {
 }
 
 impl Oidc {
-    /// `authority` signs the provider's certificate, in PEM; without one the system's are trusted.
-    pub fn new(config: OidcConfig, authority: Option<&[u8]>) -> reqwest::Result<Self> {
+    /// `ca` signs the provider's certificate, in PEM; without one the system's are trusted.
+    pub fn new(config: OidcConfig, ca: Option<&[u8]>) -> reqwest::Result<Self> {
         base::tls::install_default();
         let mut client = reqwest::Client::builder().https_only(true).timeout(FETCH_TIMEOUT);
-        if let Some(pem) = authority {
+        if let Some(pem) = ca {
             let pem = pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(pem);
             let certificates = reqwest::Certificate::from_pem_bundle(pem)?;
             client = match pki::bundle::client(pem) {
                 // It also accepts a self-signed certificate that is marked as a CA.
                 Ok(tls) if !certificates.is_empty() => client.tls_backend_preconfigured(tls),
-                // Never the system's authorities instead; `build` says what is wrong with these.
+                // Never the system's CAs instead; `build` says what is wrong with these.
                 _ => client.tls_certs_only(certificates),
             };
         }
@@ -135,8 +135,8 @@ impl Oidc {
     }
 
     async fn fetch(&self, url: &str) -> anyhow::Result<Value> {
-        let (mut response, mut body) =
-            (self.client.get(url).send().await?.error_for_status()?, Vec::new());
+        let mut response = self.client.get(url).send().await?.error_for_status()?;
+        let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await? {
             body.extend(chunk);
             ensure!(body.len() <= DOCUMENT_BYTES_MAX, "{url} is too large");
@@ -167,8 +167,8 @@ impl OidcConfig {
                 let groups = self.groups(claims)?;
                 let id = claims["jti"].as_str().filter(|id| !id.is_empty());
                 let id = id.map(|id| (CREDENTIAL_ID.to_owned(), vec![format!("JTI={id}")]));
-                let (user, extra) =
-                    (format!("{}{name}", self.username_prefix), id.into_iter().collect());
+                let user = format!("{}{name}", self.username_prefix);
+                let extra = id.into_iter().collect();
                 return Ok(Actor { user, groups, extra, ..Actor::default() });
             }
         };
@@ -181,7 +181,8 @@ impl OidcConfig {
             all @ (Value::Array(_) | Value::Null) => list(all),
             one => std::slice::from_ref(one),
         };
-        let named = all.iter().map(|one| Some(format!("{}{}", self.groups_prefix, one.as_str()?)));
+        let named =
+            all.iter().map(|group| Some(format!("{}{}", self.groups_prefix, group.as_str()?)));
         named
             .collect::<Option<_>>()
             .ok_or_else(|| format!("parse groups claim {claim:?}: not a list of strings"))

@@ -50,9 +50,14 @@ pub(crate) fn write_of(request: &AuthorizedRequest, what: &str) -> Result<WriteO
 
 /// The product in a `User-Agent`, as the name of a field manager.
 pub(crate) fn product(agent: Option<&http::HeaderValue>) -> String {
-    let agent = agent.and_then(|one| one.to_str().ok());
-    let product = agent.and_then(|agent| agent.split('/').next()).filter(|one| !one.is_empty());
-    product.unwrap_or("unknown").chars().filter(|one| !one.is_control()).take(MANAGER_MAX).collect()
+    let agent = agent.and_then(|agent| agent.to_str().ok());
+    let product = agent.and_then(|agent| agent.split('/').next()).filter(|name| !name.is_empty());
+    product
+        .unwrap_or("unknown")
+        .chars()
+        .filter(|letter| !letter.is_control())
+        .take(MANAGER_MAX)
+        .collect()
 }
 
 /// Options of a patch, which is a server-side apply or not.
@@ -267,7 +272,7 @@ pub(super) fn delete_body(value: &Value) -> Result<DeleteOptions, Status> {
             uid: text("/preconditions/uid").map(str::to_owned),
             resource_version: text("/preconditions/resourceVersion").map(str::to_owned),
         },
-        dry_run: dry_run(DELETE, dry.iter().map(|one| one.as_str().unwrap_or_default()))?,
+        dry_run: dry_run(DELETE, dry.iter().map(|mode| mode.as_str().unwrap_or_default()))?,
         ignore_read_error: value.get(IGNORE_READ_ERROR).and_then(Value::as_bool).unwrap_or(false),
         ..DeleteOptions::default()
     })

@@ -34,7 +34,8 @@ pub(super) async fn handle(
     let (code, object) = if media == APPLY {
         apply(server, kind, part, &request, &options).await?
     } else {
-        let (patch, key) = (document(kind, &media, &request, &options)?, key(kind, &request)?);
+        let patch = document(kind, &media, &request, &options)?;
+        let key = key(kind, &request)?;
         (
             StatusCode::OK,
             server.registry.patch(&request.actor, kind, &key, part, &patch, &options).await?,
@@ -79,7 +80,8 @@ async fn apply(
     request: &AuthorizedRequest,
     options: &WriteOptions,
 ) -> Result<(StatusCode, Object), Status> {
-    let (config, key) = (configuration(request, options)?, key(kind, request)?);
+    let config = configuration(request, options)?;
+    let key = key(kind, request)?;
     let (registry, actor) = (&server.registry, &request.actor);
     for _ in 0..ATTEMPTS_MAX {
         match registry.apply(actor, kind, &key, part, &config, options).await {

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -96,14 +96,6 @@ impl ConnectionLimiter {
         })
     }
 
-    fn unauthenticated(&self) -> MutexGuard<'_, Unauthenticated> {
-        self.unauthenticated.lock()
-    }
-
-    fn nodes(&self) -> MutexGuard<'_, BTreeMap<String, Node>> {
-        self.nodes.lock()
-    }
-
     /// Resolves when the next connection may be accepted.
     pub(super) async fn ready(&self) {
         while self.is_paused(Instant::now()) {
@@ -112,15 +104,16 @@ impl ConnectionLimiter {
     }
 
     fn is_paused(&self, now: Instant) -> bool {
-        let mut slots = self.unauthenticated();
+        let mut slots = self.unauthenticated.lock();
         slots.present.len() >= self.unauthenticated_max && slots.should_pause(now)
     }
 
     /// A slot for a new connection, which may evict the oldest unauthenticated one.
     pub(super) fn take(self: &Arc<Self>) -> ConnectionSlot {
-        let mut unauthenticated = self.unauthenticated();
+        let mut unauthenticated = self.unauthenticated.lock();
         unauthenticated.last += 1;
-        let (number, ended) = (unauthenticated.last, CancellationToken::new());
+        let number = unauthenticated.last;
+        let ended = CancellationToken::new();
         unauthenticated.present.insert(number, ended.clone());
         if unauthenticated.present.len() > self.unauthenticated_max
             && let Some((_, oldest)) = unauthenticated.present.pop_first()
@@ -155,8 +148,8 @@ impl ConnectionSlot {
     }
 
     fn give_to_node(&mut self, name: &str) {
-        self.all.unauthenticated().remove_node(self.number, Instant::now());
-        let mut nodes = self.all.nodes();
+        self.all.unauthenticated.lock().remove_node(self.number, Instant::now());
+        let mut nodes = self.all.nodes.lock();
         let node = nodes.entry(name.to_owned()).or_default();
         node.connections.insert(self.number, self.ended.clone());
         if node.connections.len() > NODE_CONNECTIONS_MAX
@@ -174,16 +167,16 @@ impl ConnectionSlot {
             && let Ok(permit) = self.all.authenticated.clone().try_acquire_owned()
         {
             *authenticated = Some(permit);
-            self.all.unauthenticated().present.remove(&self.number);
+            self.all.unauthenticated.lock().present.remove(&self.number);
         }
     }
 }
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        self.all.unauthenticated().present.remove(&self.number);
+        self.all.unauthenticated.lock().present.remove(&self.number);
         let Some((name, _)) = &self.node else { return };
-        let mut nodes = self.all.nodes();
+        let mut nodes = self.all.nodes.lock();
         let Some(node) = nodes.get_mut(name) else { return };
         node.connections.remove(&self.number);
         if node.connections.is_empty() {
@@ -254,17 +247,13 @@ struct Requests {
 }
 
 impl Requests {
-    fn ended(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.ended.lock()
-    }
-
     /// Wakes only when the timeout may have passed, so that requests cost no wake-up and no timer.
     async fn idle(&self, longest: Duration) {
         let mut idle = Duration::ZERO;
         while idle < longest {
             sleep(longest - idle).await;
             idle = match self.running.load(Ordering::SeqCst) {
-                0 => self.ended().map_or(longest, |ended| ended.elapsed()),
+                0 => self.ended.lock().map_or(longest, |ended| ended.elapsed()),
                 _ => Duration::ZERO,
             };
         }
@@ -277,7 +266,7 @@ pub(super) struct RequestGuard(Arc<Requests>);
 
 impl Drop for RequestGuard {
     fn drop(&mut self) {
-        *self.0.ended() = Some(Instant::now());
+        *self.0.ended.lock() = Some(Instant::now());
         self.0.running.fetch_sub(1, Ordering::SeqCst);
     }
 }
@@ -316,13 +305,13 @@ mod tests {
             let node = limiter.take();
             assert!(limiter.is_paused(now));
             now += PAUSE / 2;
-            limiter.unauthenticated().remove_node(node.number, now);
+            limiter.unauthenticated.lock().remove_node(node.number, now);
         }
         let _silent = limiter.take();
         now += PAUSE;
         assert!(!limiter.is_paused(now));
         let node = limiter.take();
-        limiter.unauthenticated().remove_node(node.number, now);
+        limiter.unauthenticated.lock().remove_node(node.number, now);
         let _silent = limiter.take();
         assert!(!limiter.is_paused(now), "a node amid a flood begins no pause");
         assert!(limiter.is_paused(now + PAUSE_INTERVAL));
@@ -343,7 +332,7 @@ mod tests {
         assert_eq!(evicted, [false, true, false]);
         assert_eq!(limiter.authenticated.available_permits(), 1);
         drop((quiet, greedy));
-        assert!(limiter.nodes().is_empty());
+        assert!(limiter.nodes.lock().is_empty());
     }
 
     /// Goal: a connection is not idle while a request runs on it, however long.

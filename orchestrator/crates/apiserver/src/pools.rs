@@ -110,7 +110,8 @@ impl Pools {
         }
         let kib = u32::try_from(body_bytes >> 10).expect("a body is bounded");
         let _memory = self.decoded.acquire_many(kib).await.expect("no pool is ever closed");
-        let (mut turns, mut request) = (PollSemaphore::new(Arc::clone(&self.large)), pin!(request));
+        let mut turns = PollSemaphore::new(Arc::clone(&self.large));
+        let mut request = pin!(request);
         let in_turns = std::future::poll_fn(|context| {
             let _permit = ready!(turns.poll_acquire(context));
             tokio::task::block_in_place(|| request.as_mut().poll(context))

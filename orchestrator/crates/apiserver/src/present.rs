@@ -231,7 +231,8 @@ impl ResponseFormat {
                 return encoded.write_json(typed, to);
             }
             (Form::Table, one) => {
-                let (objects, now) = ([one.into_object()], self.now());
+                let objects = [one.into_object()];
+                let now = self.now();
                 let mut table = table::render(kind, &objects, self.include, false, now);
                 self.fill_row(kind, &mut table["rows"][0]);
                 table["rows"][0].take()

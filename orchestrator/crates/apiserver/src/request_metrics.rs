@@ -14,7 +14,7 @@ use std::time::Instant;
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use rustls::pki_types::UnixTime;
 
 use super::access::STREAMS;
@@ -116,9 +116,9 @@ impl Measured<'_> {
         query: &Query,
     ) {
         let named = target.subresource.as_deref();
-        let subresource = STREAMS.into_iter().chain(SUBRESOURCES).find(|it| named == Some(*it));
+        let subresource = STREAMS.into_iter().chain(SUBRESOURCES).find(|name| named == Some(*name));
         let verb = match verb {
-            _ if subresource.is_some_and(|it| STREAMS.contains(&it)) => "CONNECT",
+            _ if subresource.is_some_and(|name| STREAMS.contains(&name)) => "CONNECT",
             "watch" => "WATCH",
             "list" => "LIST",
             "patch" if is_apply(head) => "APPLY",
@@ -129,8 +129,8 @@ impl Measured<'_> {
             (None, None) if verb != "POST" => "cluster",
             _ => "resource",
         };
-        let (subresource, is_dry_run) =
-            (subresource.unwrap_or_default(), query.get("dryRun") == Some("All"));
+        let subresource = subresource.unwrap_or_default();
+        let is_dry_run = query.get("dryRun") == Some("All");
         let operation = Operation { verb, subresource, scope, is_dry_run };
         let resource @ [group, version, plural] =
             [&target.group, &target.version, &target.resource].map(String::as_str);
@@ -195,7 +195,7 @@ impl RequestMetrics {
 
     /// Records the probes of all APIServices: the name of each, and why it is unavailable if it is.
     pub(crate) fn probed<'a>(&self, all: impl Iterator<Item = (&'a str, Option<&'static str>)>) {
-        let mut known = self.api_services();
+        let mut known = self.api_services.lock();
         let mut before = std::mem::take(&mut *known);
         for (name, failure) in all {
             let mut one = before.remove(name).unwrap_or_default();
@@ -230,8 +230,9 @@ impl RequestMetrics {
             "Time for which the certificate of a request was still valid",
             self.certificate_seconds.clone(),
         );
-        for (name, one) in &*self.api_services() {
-            let (name, value) = (("name", name.as_str()), u8::from(one.is_unavailable).into());
+        for (name, one) in &*self.api_services.lock() {
+            let name = ("name", name.as_str());
+            let value = u8::from(one.is_unavailable).into();
             let help = "Whether an APIService is unavailable.";
             page.sample("aggregator_unavailable_apiservice", help, &[name], value);
             for (&reason, &count) in &one.outages {
@@ -270,10 +271,6 @@ impl RequestMetrics {
             }
         }
         None
-    }
-
-    fn api_services(&self) -> MutexGuard<'_, BTreeMap<String, Availability>> {
-        self.api_services.lock()
     }
 }
 
@@ -377,8 +374,8 @@ mod tests {
         for failure in [Some("Down"), Some("Down"), None, Some("Down")] {
             metrics.probed([("v1.a", failure)].into_iter());
         }
-        assert_eq!(metrics.api_services()["v1.a"].outages["Down"], 2);
+        assert_eq!(metrics.api_services.lock()["v1.a"].outages["Down"], 2);
         metrics.probed(std::iter::empty());
-        assert!(metrics.api_services().is_empty());
+        assert!(metrics.api_services.lock().is_empty());
     }
 }

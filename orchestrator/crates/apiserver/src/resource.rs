@@ -301,7 +301,8 @@ async fn delete_collection(
     let which = options::list(kind, &request.query)?;
     let namespace = namespace(kind, &request);
     let _permit = server.pools.list_permit().await;
-    let (mut text, mut first) = (Vec::new(), true);
+    let mut text = Vec::new();
+    let mut first = true;
     format.begin_list(kind, &mut text);
     let gone =
         |object| format.element(kind, Item::Decoded(object), std::mem::take(&mut first), &mut text);

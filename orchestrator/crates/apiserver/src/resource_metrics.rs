@@ -40,8 +40,8 @@ static KINDS: LazyLock<Vec<Kind>> = LazyLock::new(|| {
         Resource::new(GROUP, "NodeMetrics", "nodes").cluster_scoped(),
         Resource::new(GROUP, "PodMetrics", "pods"),
     ];
-    let all = VERSIONS.iter().flat_map(|version| both.clone().map(|one| one.version(version)));
-    all.map(|one| Kind::new(Metrics(one))).collect()
+    let all = VERSIONS.iter().flat_map(|version| both.clone().map(|info| info.version(version)));
+    all.map(|info| Kind::new(Metrics(info))).collect()
 });
 
 impl KindStrategy for Metrics {
@@ -65,7 +65,8 @@ const LAYOUT: Layout = Layout {
     cells: |object, _| {
         let sum = |name: &str, format| {
             let parts = object.items("/containers").iter().chain([object.as_value()]);
-            let amounts = parts.filter_map(|one| Quantity::from_json(&one["usage"][name]));
+            let amounts =
+                parts.filter_map(|container| Quantity::from_json(&container["usage"][name]));
             Value::from(amounts.fold(Quantity::ZERO, Quantity::plus).to_text(format))
         };
         vec![
@@ -106,9 +107,10 @@ pub(super) async fn handle(
 ) -> Result<Response<Body>, Status> {
     let format = ResponseFormat::of(request, &[Form::Object, Form::Table])?;
     let subjects = subjects(server, kind, request).await?;
-    let nodes: BTreeSet<String> = subjects.iter().map(|one| one.node.clone()).collect();
+    let nodes: BTreeSet<String> = subjects.iter().map(|subject| subject.node.clone()).collect();
     let summaries = summaries(server, Vec::from_iter(nodes)).await?;
-    let found = subjects.iter().filter_map(|one| measure(kind, one, summaries.get(&one.node)?));
+    let found =
+        subjects.iter().filter_map(|subject| measure(kind, subject, summaries.get(&subject.node)?));
     format.computed(kind, request.target.name.as_deref(), found)
 }
 
@@ -158,7 +160,8 @@ async fn subjects(
 
 /// The summaries of those nodes that answer. If all refuse, as simulated nodes do, the error says why.
 async fn summaries(server: &Server, nodes: Vec<String>) -> Result<BTreeMap<String, Value>, Status> {
-    let (asked, mut refused) = (nodes.len(), 0);
+    let asked = nodes.len();
+    let mut refused = 0;
     let mut answers = kubelets::get_all(server, nodes, SUMMARY_PATH, SUMMARY_LIMITS);
     let mut summaries = BTreeMap::new();
     while let Some((node, answer)) = answers.next().await {
@@ -182,10 +185,12 @@ fn measure(kind: &Kind, subject: &Subject, summary: &Value) -> Option<Object> {
         let memory = format!("{}Ki", stats["memory"]["workingSetBytes"].as_u64()? / 1024);
         Some(json!({"cpu": cpu, "memory": memory}))
     };
-    let (mut metrics, mut stats) = (Object::new(kind, &subject.key), &summary["node"]);
+    let mut metrics = Object::new(kind, &subject.key);
+    let mut stats = &summary["node"];
     if kind.namespaced {
         stats = list(&summary["pods"]).iter().find(|pod| pod["podRef"]["uid"] == subject.uid)?;
-        let container = |one: &Value| Some(json!({"name": one["name"], "usage": usage(one)?}));
+        let container =
+            |stats: &Value| Some(json!({"name": stats["name"], "usage": usage(stats)?}));
         metrics.set(
             "/containers",
             list(&stats["containers"]).iter().map(container).collect::<Option<Value>>()?,

@@ -139,7 +139,7 @@ pub(crate) fn document_as(
 
 /// Whether an `If-None-Match` header names the tag.
 pub(crate) fn etag_matches(header: &HeaderValue, tag: &str) -> bool {
-    header.to_str().is_ok_and(|list| list.split(',').any(|one| one.trim() == tag))
+    header.to_str().is_ok_and(|list| list.split(',').any(|known| known.trim() == tag))
 }
 
 /// Adds `Warning` headers, which kubectl prints. Control characters are left out.

@@ -65,7 +65,7 @@ impl_defaults!(
 static RESOURCES: std::sync::LazyLock<[(Review, Kind); 7]> = std::sync::LazyLock::new(|| {
     use Review::{Access, LocalAccess, SelfAccess, SelfRules, SelfSubject, Token};
     [SelfSubject, Token, LocalAccess, SelfAccess, SelfRules, Access, Review::Binding]
-        .map(|one| (one, Kind::new(one)))
+        .map(|review| (review, Kind::new(review)))
 });
 
 /// The kinds that are served and not stored.
@@ -222,8 +222,9 @@ fn subject(review: &Object) -> Actor {
 
 /// Validates an access review. `local` is the namespace of a LocalSubjectAccessReview.
 fn check(review: &Object, user: &Actor, local: Option<&str>) -> Causes {
-    let (mut causes, path, spec) =
-        (Causes::default(), Path::root("spec"), &review.as_value()["spec"]);
+    let mut causes = Causes::default();
+    let path = Path::root("spec");
+    let spec = &review.as_value()["spec"];
     let (resource, other) = (&spec["resourceAttributes"], &spec["nonResourceAttributes"]);
     if resource.is_null() == other.is_null() {
         let why = "exactly one of nonResourceAttributes or resourceAttributes must be specified";
@@ -236,7 +237,7 @@ fn check(review: &Object, user: &Actor, local: Option<&str>) -> Causes {
         causes.invalid_field(review.as_value(), "metadata", &Path::root(""), "must be empty");
     }
     for field in ["fieldSelector", "labelSelector"] {
-        let Some(selector) = resource.get(field).filter(|one| !one.is_null()) else { continue };
+        let Some(selector) = resource.get(field).filter(|value| !value.is_null()) else { continue };
         let path = path.child("resourceAttributes").child(field);
         match (text(selector, "rawSelector"), list(&selector["requirements"])) {
             ("", []) => {

@@ -27,7 +27,7 @@ impl std::fmt::Debug for Pem {
     }
 }
 
-/// Certificates, keys or authorities that cannot be used.
+/// Certificates, keys or CAs that cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum BadTls {
     /// The text is not PEM.
@@ -36,7 +36,7 @@ pub enum BadTls {
     /// Certificate and key cannot be used together, or at all.
     #[error("the {0} cannot be used: {1}")]
     Unfit(&'static str, #[source] rustls::Error),
-    /// The authority for clients cannot be used.
+    /// The CA for clients cannot be used.
     #[error(transparent)]
     Authority(#[from] BadAuthority),
 }
@@ -52,12 +52,12 @@ fn key(text: &str, what: &'static str) -> Result<PrivateKeyDer<'static>, BadTls>
 }
 
 /// The verifier of client certificates.
-pub(crate) fn authenticator(authority: &str) -> Result<Authenticator, BadTls> {
-    let authority = certificates(authority, "certificate authority")?;
-    Ok(Authenticator::new(&authority, provider())?)
+pub(crate) fn authenticator(ca: &str) -> Result<Authenticator, BadTls> {
+    let ca = certificates(ca, "certificate authority")?;
+    Ok(Authenticator::new(&ca, provider())?)
 }
 
-/// The TLS acceptor for clients, which offers HTTP/2. Its chain ends with the authority, which a
+/// The TLS acceptor for clients, which offers HTTP/2. Its chain ends with the CA, which a
 /// joining machine knows only by its fingerprint.
 pub(crate) fn acceptor(
     identity: &Pem,
@@ -90,11 +90,11 @@ pub(crate) fn client_certificate(
 }
 
 /// The TLS connector for kubelets.
-pub(crate) fn kubelets(identity: &Pem, authority: &str) -> Result<TlsConnector, BadTls> {
+pub(crate) fn kubelets(identity: &Pem, ca: &str) -> Result<TlsConnector, BadTls> {
     const WHAT: &str = "certificate shown to kubelets";
     let unfit = |error| BadTls::Unfit(WHAT, error);
     let mut roots = RootCertStore::empty();
-    for certificate in certificates(authority, "certificate authority")? {
+    for certificate in certificates(ca, "certificate authority")? {
         roots.add(certificate).map_err(unfit)?;
     }
     let mut config = ClientConfig::builder_with_provider(provider())

@@ -13,7 +13,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use http::request::Parts;
 use http::{Response, StatusCode};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
@@ -80,13 +80,9 @@ impl Tunnels {
         tunnels
     }
 
-    fn all(&self) -> MutexGuard<'_, BTreeMap<String, Vec<Arc<Tunnel>>>> {
-        self.open.lock()
-    }
-
     fn register<'a>(&'a self, node: &'a str, tunnel: Tunnel) -> Registration<'a> {
         let tunnel = Arc::new(tunnel);
-        self.all().entry(node.to_owned()).or_default().push(Arc::clone(&tunnel));
+        self.open.lock().entry(node.to_owned()).or_default().push(Arc::clone(&tunnel));
         self.opened.notify_waiters();
         Registration { tunnels: self, node, tunnel }
     }
@@ -95,7 +91,7 @@ impl Tunnels {
     async fn of(&self, node: &str) -> Arc<Tunnel> {
         loop {
             let opened = self.opened.notified();
-            let newest = self.all().get(node).and_then(|open| open.last().cloned());
+            let newest = self.open.lock().get(node).and_then(|open| open.last().cloned());
             match newest {
                 Some(tunnel) => return tunnel,
                 None => opened.await,
@@ -106,7 +102,7 @@ impl Tunnels {
 
 impl dial::Tunnels for Tunnels {
     fn is_open(&self, node: &str) -> bool {
-        self.all().contains_key(node)
+        self.open.lock().contains_key(node)
     }
 
     fn open<'a>(
@@ -133,7 +129,7 @@ struct Registration<'a> {
 
 impl Drop for Registration<'_> {
     fn drop(&mut self) {
-        let mut all = self.tunnels.all();
+        let mut all = self.tunnels.open.lock();
         let Some(open) = all.get_mut(self.node) else { return };
         open.retain(|other| !Arc::ptr_eq(other, &self.tunnel));
         if open.is_empty() {

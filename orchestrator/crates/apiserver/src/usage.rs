@@ -191,7 +191,8 @@ impl<'a> Gathered<'a> {
         }
         if !self.namespaces.contains_key(name) {
             let namespace = find(self.server, &NAMESPACE, &Key::cluster(name)).await?;
-            let created = namespace.and_then(|it| Some(it.creation_timestamp()?.as_second()));
+            let created =
+                namespace.and_then(|namespace| Some(namespace.creation_timestamp()?.as_second()));
             self.namespaces.insert(name.to_owned(), created);
         }
         // A namespace that is gone has no roles left: the user's are those of the whole cluster.

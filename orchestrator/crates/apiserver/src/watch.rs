@@ -110,7 +110,7 @@ fn end(server: &Server, kind: &Kind, life: Duration) -> impl Future<Output = ()>
     let (stop, kind) = (server.stop.clone(), kind.clone());
     let mut kinds = server.registry.catalog().follow();
     let replaced = async move {
-        drop(kinds.wait_for(|kinds| !kinds.iter().any(|one| one.is(&kind))).await);
+        drop(kinds.wait_for(|kinds| !kinds.iter().any(|served| served.is(&kind))).await);
         sleep(LINGER).await;
     };
     let no_quorum = server.quorum.lost();
@@ -150,7 +150,8 @@ struct WatchWriter {
 
 impl WatchWriter {
     async fn next(mut self: Box<Self>) -> Option<(Bytes, Box<Self>)> {
-        let (mut frame, mut next) = (Vec::new(), Some(self.watch.recv_item().await?));
+        let mut frame = Vec::new();
+        let mut next = Some(self.watch.recv_item().await?);
         while let Some(event) = next.take() {
             self.write(event, &mut frame);
             if frame.is_empty() {

@@ -52,7 +52,9 @@ impl ZPages {
             ("service-cluster-ip-range", service_cidr.to_string()),
             ("service-node-port-range", format!("{first}-{last}")),
         ]);
-        if let Some(bound) = config.listeners.first().and_then(|one| one.local_addr().ok()) {
+        if let Some(bound) =
+            config.listeners.first().and_then(|listener| listener.local_addr().ok())
+        {
             flags.insert("bind-address", bound.ip().to_string());
             flags.insert("secure-port", bound.port().to_string());
         }

@@ -36,7 +36,8 @@ pub(crate) async fn ensure(
     mesh: Option<&MeshOptions>,
 ) -> Result<Host, NetworkError> {
     with_netlink(async |handle| {
-        let (name, gateway) = (config.bridge.as_str(), pool.gateway());
+        let name = config.bridge.as_str();
+        let gateway = pool.gateway();
         if link::index_of(&handle, name).await?.is_none() {
             let bridge = LinkBridge::new(name).address(hardware_address(gateway)).up().build();
             match handle.link().add(bridge).execute().await {
@@ -133,8 +134,8 @@ pub(crate) async fn ensure_address(
     let present = handle.address().get().set_link_index_filter(index).execute();
     let present: Vec<_> = present.try_collect().await.map_err(failed(context()))?;
     let wanted = AddressAttribute::Local(gateway.into());
-    let mut of_length = present.iter().filter(|one| one.header.prefix_len == prefix_length);
-    if of_length.any(|one| one.attributes.contains(&wanted)) {
+    let mut of_length = present.iter().filter(|address| address.header.prefix_len == prefix_length);
+    if of_length.any(|address| address.attributes.contains(&wanted)) {
         return Ok(());
     }
     let added = handle.address().add(index, gateway.into(), prefix_length).replace();

@@ -41,7 +41,8 @@ impl Blocked {
             Hook::Forward => "forwarded packets, so pods may not reach each other or the outside",
             Hook::Output => "outgoing packets, so probes and Ingresses do not reach pods",
         };
-        let (chain, remedy) = (&self.chain, self.remedy(traffic));
+        let chain = &self.chain;
+        let remedy = self.remedy(traffic);
         format!("the firewall chain {chain} refuses {harm}; allow them with: {remedy}")
     }
 
@@ -180,7 +181,7 @@ fn mend(
         Some(Err(error)) => format!("cannot add a rule ({error}): "),
         None => String::new(),
     };
-    blocked.iter().map(|one| format!("{failure}{}", one.describe(traffic))).collect()
+    blocked.iter().map(|chain| format!("{failure}{}", chain.describe(traffic))).collect()
 }
 
 fn blocked(table: &Table, label: &str, traffic: Traffic<'_>) -> Vec<Blocked> {

@@ -9,7 +9,7 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use object_model::Cidr;
@@ -53,9 +53,9 @@ impl Pool {
     /// Gives running pods the addresses that they have, and takes those from any other holder. That
     /// holds even if the file cannot be written. `is_lost` writes it also without a change.
     pub(crate) fn adopt(&self, running: Vec<(String, Ipv4Addr)>, is_lost: bool) -> io::Result<()> {
-        let mut record = self.record();
+        let mut record = self.record.lock();
         let before = record.clone();
-        for (uid, address) in running.into_iter().filter(|(_, it)| self.range.contains(*it)) {
+        for (uid, address) in running.into_iter().filter(|(_, ip)| self.range.contains(*ip)) {
             record.held.retain(|_, held| *held != address);
             record.held.insert(uid, address);
         }
@@ -84,12 +84,12 @@ impl Pool {
     }
 
     pub(crate) fn address_of(&self, uid: &str) -> Option<Ipv4Addr> {
-        self.record().held.get(uid).copied()
+        self.record.lock().held.get(uid).copied()
     }
 
     /// The uids of the pods that hold an address.
     pub(crate) fn holders(&self) -> Vec<String> {
-        self.record().held.keys().cloned().collect()
+        self.record.lock().held.keys().cloned().collect()
     }
 
     /// Frees the address of `uid`, if it holds one.
@@ -100,17 +100,13 @@ impl Pool {
     /// Applies a change once it is on disk.
     fn change(&self, edit: impl FnOnce(&mut Record)) -> io::Result<()> {
         let _writer = self.writer.lock();
-        let mut changed = self.record().clone();
+        let mut changed = self.record.lock().clone();
         edit(&mut changed);
-        if changed != *self.record() {
+        if changed != *self.record.lock() {
             self.save(&changed)?;
-            *self.record() = changed;
+            *self.record.lock() = changed;
         }
         Ok(())
-    }
-
-    fn record(&self) -> MutexGuard<'_, Record> {
-        self.record.lock()
     }
 
     fn save(&self, record: &Record) -> io::Result<()> {

@@ -167,7 +167,7 @@ impl Network {
         let folder = record.parent().unwrap_or(record).to_owned();
         let has_other_pods = match options.cni {
             Some(_) => {
-                routes::all().await?.iter().any(|it| it.link.as_ref() == Some(&config.bridge))
+                routes::all().await?.iter().any(|route| route.link.as_ref() == Some(&config.bridge))
             }
             None => cni::has_pods(&folder),
         };
@@ -176,7 +176,8 @@ impl Network {
             return Err(kernel("this node has another one")(std::io::Error::other(remedy)));
         }
         let cni = options.cni.clone().map(|cni| Cni::open(cni, config.pod_cidr, &folder));
-        let (cni, mtu) = (cni.transpose()?, AtomicU32::new(bridge::DEFAULT_MTU));
+        let cni = cni.transpose()?;
+        let mtu = AtomicU32::new(bridge::DEFAULT_MTU);
         let problem = watch::Sender::new(cni.as_ref().and_then(Cni::problem));
         let network = Self { config, options, pool, mtu, folder, cni, problem };
         // `maintain` logs what is wrong with the firewall.
@@ -257,7 +258,8 @@ impl Network {
     /// Takes the pod's interface away and frees its address. Not an error if it had none.
     pub async fn detach(&self, uid: &str) -> Result<(), NetworkError> {
         self.disconnect(uid).await?;
-        let (pool, uid) = (Arc::clone(&self.pool), uid.to_owned());
+        let pool = Arc::clone(&self.pool);
+        let uid = uid.to_owned();
         blocking(move || pool.release(&uid).map_err(kernel("freeing an address"))).await
     }
 }

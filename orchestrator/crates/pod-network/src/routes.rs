@@ -120,7 +120,8 @@ pub(super) async fn list(
 
 /// `None` for other tables than the main one.
 fn read(route: &RouteMessage, links: &[LinkMessage]) -> Option<Route> {
-    let (mut table, mut metric) = (u32::from(route.header.table), 0);
+    let mut table = u32::from(route.header.table);
+    let mut metric = 0;
     let (mut network, mut index) = (Ipv4Addr::UNSPECIFIED, None);
     for attribute in &route.attributes {
         match attribute {

@@ -173,7 +173,8 @@ impl Table {
         let mut added = Vec::new();
         for chain in &self.chains {
             for condition in chain.hook.into_iter().flat_map(|hook| traffic.conditions(hook)) {
-                let ours = chain.rules.iter().filter(|it| it.is_ours && it.accepts(condition));
+                let ours =
+                    chain.rules.iter().filter(|rule| rule.is_ours && rule.accepts(condition));
                 added.extend(ours.map(|rule| (chain.name.as_str(), condition, rule.handle)));
             }
         }
@@ -251,7 +252,8 @@ impl Table {
 fn iptables_rule(line: &str) -> Rule {
     // Quoted text, as of a comment, counts as one word.
     let unquoted = line.replace("\\\"", "").split('"').step_by(2).collect::<Vec<_>>().join("text");
-    let (mut words, mut rule) = (unquoted.split_whitespace().skip(2), Rule::default());
+    let mut words = unquoted.split_whitespace().skip(2);
+    let mut rule = Rule::default();
     while let Some(word) = words.next() {
         match word {
             "-i" | "-o" => {

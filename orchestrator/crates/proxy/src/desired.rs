@@ -159,7 +159,8 @@ impl DesiredState {
         let ports = |all: &[IngressServer]| -> BTreeSet<u16> {
             all.iter().flat_map(|server| server.ports.values().copied()).collect()
         };
-        let (taken, address) = (ports(&servers), node.and_then(exposure::address_of));
+        let taken = ports(&servers);
+        let address = node.and_then(exposure::address_of);
         let is_here = |server: &IngressServer| Some(server.address) == address.map(IpAddr::V4);
         let forwards = !self.options.is_master && address.is_some() && !servers.iter().any(is_here);
         servers.retain(|server| forwards && server.is_shared);
@@ -179,8 +180,8 @@ impl DesiredState {
         let key = view::key(name);
         let port = self.services.get(&key).map_or(0, |service| service.spec.health_check_node_port);
         let endpoints = slices.iter().flat_map(|slice| &slice.endpoints);
-        let here = endpoints.filter(|one| port != 0 && one.local && one.ready);
-        let here: BTreeSet<_> = here.map(|one| one.address).collect();
+        let here = endpoints.filter(|endpoint| port != 0 && endpoint.local && endpoint.ready);
+        let here: BTreeSet<_> = here.map(|endpoint| endpoint.address).collect();
         self.health.set(key, u16::try_from(port).unwrap_or(0), here.len());
     }
 
@@ -231,7 +232,8 @@ impl DesiredState {
 
     /// Deletes the conntrack entries of UDP flows to removed endpoints.
     pub(super) async fn clear_stale_flows(&self) {
-        let (plan, pods) = (Arc::clone(&self.plan), self.config.cluster_cidr);
+        let plan = Arc::clone(&self.plan);
+        let pods = self.config.cluster_cidr;
         let cleaned = tokio::task::spawn_blocking(move || {
             let local = conntrack::local_addresses()?;
             let is_local = |address| local.contains(&address);
@@ -271,8 +273,9 @@ fn to_ingress(servers: &[IngressServer], reserved: &ReservedPorts) -> Planned {
         node_port: Some(port),
         ..ServicePort::default()
     };
-    let numbers: BTreeSet<&u16> = servers.iter().flat_map(|one| one.ports.values()).collect();
-    let ports = numbers.into_iter().map(target).filter(|it| reserved.ingress.contains(&it.name));
+    let numbers: BTreeSet<&u16> = servers.iter().flat_map(|server| server.ports.values()).collect();
+    let ports =
+        numbers.into_iter().map(target).filter(|port| reserved.ingress.contains(&port.name));
     let slice = |server: &IngressServer| {
         let IpAddr::V4(address) = server.address else { return None };
         let ready = server.is_ready;

@@ -30,13 +30,14 @@ impl HostPorts {
     /// A pod's host ports as a Service and a slice. The outer `None` means that `name` is a
     /// Service.
     pub(super) fn get(&self, name: &str) -> Option<Option<(Service, Slice)>> {
-        name.starts_with(PREFIX).then(|| self.lock().get(name).cloned())
+        name.starts_with(PREFIX).then(|| self.ports.lock().get(name).cloned())
     }
 
     /// Whether a pod has this TCP port on all addresses of the node.
     pub(super) fn has(&self, port: u16) -> bool {
-        self.lock().values().flat_map(|(service, _)| &service.ports).any(|one| {
-            (one.protocol, one.node_port, one.node_address) == (Protocol::Tcp, Some(port), None)
+        self.ports.lock().values().flat_map(|(service, _)| &service.ports).any(|known| {
+            (known.protocol, known.node_port, known.node_address)
+                == (Protocol::Tcp, Some(port), None)
         })
     }
 
@@ -71,7 +72,7 @@ impl HostPorts {
 
     fn set(&self, pod: &Key, ports: Option<(Service, Slice)>, dirty: &DirtySet) {
         let name = format!("{PREFIX}{pod}");
-        let mut all = self.lock();
+        let mut all = self.ports.lock();
         let before = match ports.clone() {
             Some(ports) => all.insert(name.clone(), ports),
             None => all.remove(&name),
@@ -80,10 +81,6 @@ impl HostPorts {
             dirty.add(name);
             dirty.add(PORTS.to_owned());
         }
-    }
-
-    fn lock(&self) -> parking_lot::MutexGuard<'_, BTreeMap<String, (Service, Slice)>> {
-        self.ports.lock()
     }
 }
 

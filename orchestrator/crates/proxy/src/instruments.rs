@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use controller_runtime::view::TRIGGER_TIME_ANNOTATION;
 use controller_runtime::view::discovery::EndpointSlice;
@@ -42,10 +42,11 @@ impl Default for Instruments {
 impl Instruments {
     /// Notes the trigger time of each change of a slice from now on.
     pub(super) fn follow(self: &Arc<Self>, slices: &Cache<EndpointSlice>) {
-        let (this, started) = (Arc::clone(self), Timestamp::now());
+        let this = Arc::clone(self);
+        let started = Timestamp::now();
         slices.subscribe(move |change| {
             if let Some(time) = new_trigger(change).filter(|time| *time >= started) {
-                let mut triggers = this.triggers();
+                let mut triggers = this.triggers.lock();
                 if triggers.len() < TRIGGERS_MAX {
                     triggers.push(time);
                 }
@@ -55,7 +56,7 @@ impl Instruments {
 
     /// How many changes a sync takes up that begins now.
     pub(super) fn pending(&self) -> usize {
-        self.triggers().len()
+        self.triggers.lock().len()
     }
 
     /// A write to the kernel took this long.
@@ -67,14 +68,10 @@ impl Instruments {
     /// The kernel has the first `count` of the pending changes.
     pub(super) fn programmed(&self, count: usize) {
         let seconds = self.programming_seconds.with(FAMILY);
-        for trigger in self.triggers().drain(..count) {
+        for trigger in self.triggers.lock().drain(..count) {
             // The clock of another machine may be ahead.
             seconds.observe(Timestamp::now().duration_since(trigger).as_secs_f64().max(0.0));
         }
-    }
-
-    fn triggers(&self) -> MutexGuard<'_, Vec<Timestamp>> {
-        self.triggers.lock()
     }
 }
 

@@ -162,7 +162,8 @@ pub async fn run_with(
     let (own_node, reserved) = (desired.own_node.clone(), desired.reserved.subscribe());
     let report =
         reservations::report(context.api(COMPONENT), own_node, Key::cluster(&node), reserved);
-    let (dirty, instruments) = (DirtySet::default(), context.metrics().get::<Instruments>());
+    let dirty = DirtySet::default();
+    let instruments = context.metrics().get::<Instruments>();
     // Before the subscriber that wakes the sync loop, which then finds the change's trigger time.
     instruments.follow(&context.caches.get());
     let host_ports = desired.host_ports.clone();
@@ -200,7 +201,8 @@ async fn write(
     let mut port_retry = tokio::time::interval(PORT_RETRY);
     port_retry.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
-        let (began, pending) = (Instant::now(), instruments.pending());
+        let began = Instant::now();
+        let pending = instruments.pending();
         let changes = desired.update(dirty.take());
         let pause = (began.elapsed() * 9).min(PAUSE_MAX);
         changes.again.iter().for_each(|name| dirty.add(name.clone()));
@@ -263,20 +265,16 @@ struct DirtyState {
 
 impl DirtySet {
     fn add(&self, name: String) {
-        self.names().insert(name);
+        self.0.names.lock().insert(name);
         self.0.added.notify_one();
     }
 
     fn take(&self) -> BTreeSet<String> {
-        std::mem::take(&mut *self.names())
+        std::mem::take(&mut *self.0.names.lock())
     }
 
     async fn wait(&self) {
         self.0.added.notified().await;
-    }
-
-    fn names(&self) -> parking_lot::MutexGuard<'_, BTreeSet<String>> {
-        self.0.names.lock()
     }
 }
 

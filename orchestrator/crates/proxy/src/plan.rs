@@ -471,26 +471,32 @@ fn desired_frontends(service: &Service, slices: &[Slice]) -> BTreeMap<Frontend, 
 fn select_endpoints(local_only: bool, slices: &[Slice], port: &ServicePort) -> Targets {
     let mut usable = Vec::new();
     for slice in slices {
-        let is_this = |one: &&ServicePort| one.name == port.name && one.protocol == port.protocol;
+        let is_this =
+            |named: &&ServicePort| named.name == port.name && named.protocol == port.protocol;
         for target in slice.ports.iter().filter(is_this) {
-            let backend = |one: &Endpoint| Backend { address: one.address, port: target.port };
-            usable.extend(slice.endpoints.iter().map(|one| (backend(one), one)));
+            let backend =
+                |endpoint: &Endpoint| Backend { address: endpoint.address, port: target.port };
+            usable.extend(slice.endpoints.iter().map(|endpoint| (backend(endpoint), endpoint)));
         }
     }
-    usable.retain(|(_, one)| one.ready || one.serving);
+    usable.retain(|(_, endpoint)| endpoint.ready || endpoint.serving);
     let serving = usable.iter().map(|(backend, _)| *backend).collect();
-    usable.retain(|(_, one)| one.ready || one.terminating);
+    usable.retain(|(_, endpoint)| endpoint.ready || endpoint.terminating);
     let any = !usable.is_empty();
-    usable.retain(|(_, one)| one.local || !local_only);
-    if usable.iter().any(|(_, one)| one.ready) {
-        usable.retain(|(_, one)| one.ready);
+    usable.retain(|(_, endpoint)| endpoint.local || !local_only);
+    if usable.iter().any(|(_, endpoint)| endpoint.ready) {
+        usable.retain(|(_, endpoint)| endpoint.ready);
         if !local_only {
             follow_hints(&mut usable);
         }
     }
     Targets {
         backends: usable.iter().map(|(backend, _)| *backend).collect(),
-        remote: usable.iter().filter(|(_, one)| !one.local).map(|(_, one)| one.address).collect(),
+        remote: usable
+            .iter()
+            .filter(|(_, endpoint)| !endpoint.local)
+            .map(|(_, endpoint)| endpoint.address)
+            .collect(),
         serving,
         refusal: (any && usable.is_empty()).then_some(Refusal::Drop),
         sources: None,
@@ -500,11 +506,12 @@ fn select_endpoints(local_only: bool, slices: &[Slice], port: &ServicePort) -> T
 /// Keeps the endpoints that are meant for this node, or else for its zone. Hints of one kind count
 /// only if every endpoint has them, and one of them applies.
 fn follow_hints(ready: &mut Vec<(Backend, &Endpoint)>) {
-    let kinds: [fn(&Endpoint) -> Option<bool>; 2] = [|one| one.for_node, |one| one.for_zone];
+    let kinds: [fn(&Endpoint) -> Option<bool>; 2] =
+        [|endpoint| endpoint.for_node, |endpoint| endpoint.for_zone];
     for hint in kinds {
-        let hints = || ready.iter().map(|(_, one)| hint(one));
-        if hints().all(|one| one.is_some()) && hints().any(|one| one == Some(true)) {
-            return ready.retain(|(_, one)| hint(one) == Some(true));
+        let hints = || ready.iter().map(|(_, endpoint)| hint(endpoint));
+        if hints().all(|hint| hint.is_some()) && hints().any(|hint| hint == Some(true)) {
+            return ready.retain(|(_, endpoint)| hint(endpoint) == Some(true));
         }
     }
 }

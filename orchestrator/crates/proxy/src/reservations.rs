@@ -75,7 +75,8 @@ impl Reservations {
         report: &mut ReservedPorts,
     ) {
         if address != self.address || ingress.taken != self.taken {
-            (self.address, self.taken) = (address, ingress.taken.clone());
+            self.address = address;
+            self.taken = ingress.taken.clone();
             self.pending.extend(self.wanted.keys().cloned());
         }
         report.refused.clear();
@@ -110,7 +111,7 @@ impl Reservations {
             let sockets = Vec::from_iter(ports.iter().map(at));
             let mut numbered = sockets.iter().enumerate();
             if let Some((nth, why)) =
-                numbered.find_map(|(nth, it)| Some((nth, self.open(*it).err()?)))
+                numbered.find_map(|(nth, port)| Some((nth, self.open(*port).err()?)))
             {
                 report.refused.insert(name(&sockets[nth]), why);
                 released.extend(&sockets[..nth]);
@@ -224,7 +225,8 @@ mod tests {
                 (Reservations::default(), ReservedPorts::default());
             let mut change = |address, service: &str, port: Option<u16>| {
                 let before = visits::total();
-                reservations.want(service, Vec::from_iter(port.map(|it| (Protocol::Sctp, it))));
+                reservations
+                    .want(service, Vec::from_iter(port.map(|number| (Protocol::Sctp, number))));
                 reservations.sync(address, &IngressPorts::default(), &mut report);
                 (visits::total() - before, report.load_balancers.contains("SCTP/7"))
             };

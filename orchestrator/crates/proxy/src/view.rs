@@ -60,7 +60,8 @@ pub(super) fn service(stored: &stored_view::Service) -> Service {
 /// The load balancer IPs to translate for a port. Skips `ipMode: Proxy`, which sends to node ports,
 /// and entries whose port list lacks this port.
 fn balanced(service: &stored_view::Service, port: &stored_view::ServicePort) -> Vec<Ipv4Addr> {
-    let is_this = |one: &Value| one["port"] == port.port && one["protocol"] == port.protocol;
+    let is_this =
+        |status: &Value| status["port"] == port.port && status["protocol"] == port.protocol;
     let points = service.status.load_balancer["ingress"].as_array().into_iter().flatten();
     points
         .filter(|point| service.spec.kind == "LoadBalancer" && point["ipMode"] != "Proxy")

@@ -60,7 +60,7 @@ async fn round(server: &Server) -> Result<(), Status> {
     // A new group is unavailable until it is probed: a 404 would say that its objects are gone.
     let known = server.aggregator.remotes();
     let so_far = all.items.iter().map(|api| known.get(&group_version(api)));
-    publish(server, &all.items, so_far.map(|one| one.and_then(|one| one.served.clone())));
+    publish(server, &all.items, so_far.map(|remote| remote?.served.clone()));
     let probes =
         join_all(all.items.iter().map(|api| probe(server, &api.as_value()["spec"]).boxed())).await;
     publish(server, &all.items, probes.iter().map(|probe| probe.served.clone()));
@@ -68,12 +68,12 @@ async fn round(server: &Server) -> Result<(), Status> {
     server.metrics.probed(all.items.iter().map(Object::name).zip(failures));
     let remotes = server.aggregator.remotes();
     let (any, all_available) =
-        (!remotes.is_empty(), remotes.values().all(|one| one.served.is_some()));
+        (!remotes.is_empty(), remotes.values().all(|remote| remote.served.is_some()));
     for (api, probe) in all.items.iter().zip(&probes) {
         update_condition(server, api, probe).await?;
     }
     server.authorizer.bootstrapped().await;
-    publish_authorities(server).await?;
+    publish_cas(server).await?;
     register(server, &all.items).await?;
     let since = WatchOptions { since: Some(all.end.resource_version), ..WatchOptions::default() };
     let mut changes = registry.watch(&API_SERVICE, None, since).await?;
@@ -177,7 +177,8 @@ async fn update_condition(server: &Server, api: &Object, probe: &Probe) -> Resul
 
 /// Creates and deletes the `APIServices` of the group versions that are served locally.
 async fn register(server: &Server, all: &[Object]) -> Result<(), Status> {
-    let (registry, actor) = (&server.registry, actor());
+    let registry = &server.registry;
+    let actor = actor();
     let (served, built_in) =
         (discovery::groups(&registry.catalog().now()), discovery::groups(&Default::default()));
     for api in all
@@ -191,7 +192,7 @@ async fn register(server: &Server, all: &[Object]) -> Result<(), Status> {
         }
     }
     let present: Vec<_> = all.iter().map(group_version).collect();
-    for one @ (group, version) in served.iter().filter(|one| !present.contains(one)) {
+    for one @ (group, version) in served.iter().filter(|version| !present.contains(version)) {
         let mut api = Object::new(&API_SERVICE, &Key::cluster(format!("{version}.{group}")));
         api.set_label(AUTOMANAGED, if built_in.contains(one) { "onstart" } else { "true" });
         let (of_group, of_version) = discovery::priorities(group);
@@ -205,14 +206,14 @@ async fn register(server: &Server, all: &[Object]) -> Result<(), Status> {
     Ok(())
 }
 
-/// Publishes the authorities that extension servers should trust.
-async fn publish_authorities(server: &Server) -> Result<(), Status> {
-    let (registry, [clients, front_proxy]) = (&server.registry, &server.aggregator.authorities);
+/// Publishes the CAs that extension servers should trust.
+async fn publish_cas(server: &Server) -> Result<(), Status> {
+    let (registry, [clients, front_proxy]) = (&server.registry, &server.aggregator.cas);
     let key = Key::namespaced("kube-system", "extension-apiserver-authentication");
     let data = json!({
         "client-ca-file": clients,
         "requestheader-client-ca-file": front_proxy,
-        // That authority signs nothing else.
+        // That CA signs nothing else.
         "requestheader-allowed-names": "[]",
         "requestheader-username-headers": r#"["X-Remote-User"]"#,
         "requestheader-uid-headers": r#"["X-Remote-Uid"]"#,

@@ -43,7 +43,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct FrontProxy {
     /// Its client certificate and key.
     pub identity: Pem,
-    /// The authority, in PEM, that signs this certificate and no user's.
+    /// The CA, in PEM, that signs this certificate and no user's.
     pub authority: String,
 }
 
@@ -71,16 +71,16 @@ pub(crate) type Remotes = BTreeMap<(String, String), Arc<Remote>>;
 /// The routes to extension API servers, and the credentials for them.
 pub(crate) struct Aggregator {
     certificate: Arc<dyn ResolvesClientCert>,
-    /// The authorities of clients and of the front proxy.
-    authorities: [String; 2],
+    /// The CAs of clients and of the front proxy.
+    cas: [String; 2],
     remotes: watch::Sender<Arc<Remotes>>,
 }
 
 impl Aggregator {
-    pub(super) fn new(front: FrontProxy, client_authority: &str) -> Result<Self, BadTls> {
+    pub(super) fn new(front: FrontProxy, client_ca: &str) -> Result<Self, BadTls> {
         Ok(Self {
             certificate: tls::client_certificate(&front.identity, "front proxy's certificate")?,
-            authorities: [client_authority.to_owned(), front.authority],
+            cas: [client_ca.to_owned(), front.authority],
             remotes: watch::Sender::default(),
         })
     }
@@ -104,7 +104,7 @@ impl Aggregator {
         remotes
             .iter()
             .find(|(key, _)| key.0 == group && key.1 == version)
-            .map(|(_, one)| Arc::clone(one))
+            .map(|(_, remote)| Arc::clone(remote))
     }
 }
 
@@ -120,7 +120,8 @@ pub(super) async fn handle(
         // Without `Retry-After`, which would keep every client's discovery waiting.
         return Err(Status::new(503, "ServiceUnavailable", "service unavailable"));
     }
-    let (slot, upgrade) = (server.pools.long_running_permit()?, Upgrade::take(&mut head));
+    let slot = server.pools.long_running_permit()?;
+    let upgrade = Upgrade::take(&mut head);
     let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
     let body = body.map_err(std::io::Error::other).boxed_unsync();
     let mut request =

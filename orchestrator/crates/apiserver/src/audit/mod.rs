@@ -60,7 +60,7 @@ impl Audit {
             .filter_map(header)
             .flat_map(|list| list.split(','));
         let mut sources: Vec<_> =
-            claimed.filter_map(|one| one.trim().parse().ok()).chain(source).collect();
+            claimed.filter_map(|ip| ip.trim().parse().ok()).chain(source).collect();
         sources.dedup();
         let mut event = json!({
             "kind": "Event", "apiVersion": API_VERSION, "level": config.level,
@@ -84,7 +84,8 @@ impl Audit {
             ];
             event["objectRef"] = fields.into_iter().filter(|(_, text)| !text.is_empty()).collect();
         }
-        let (audit, annotations) = (Arc::clone(self), Annotations::current());
+        let audit = Arc::clone(self);
+        let annotations = Annotations::current();
         let long_running = attributes.verb == "watch"
             || matches!(
                 attributes.subresource,

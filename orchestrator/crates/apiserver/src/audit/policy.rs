@@ -80,9 +80,9 @@ impl Policy {
         policy.rules.first().ok_or("loaded illegal policy with 0 rules")?;
         for (nth, rule) in policy.rules.iter().enumerate() {
             let unnamed =
-                |one: &Resources| one.resources.is_empty() && !one.resource_names.is_empty();
-            let no_group = |one: &Resources| {
-                !matches!(&*one.group, "" | "*") && !names::dns_subdomain(&one.group).is_empty()
+                |rule: &Resources| rule.resources.is_empty() && !rule.resource_names.is_empty();
+            let no_group = |rule: &Resources| {
+                !matches!(&*rule.group, "" | "*") && !names::dns_subdomain(&rule.group).is_empty()
             };
             let no_path = |path: &String| {
                 let start = path.strip_suffix('*').unwrap_or(path);

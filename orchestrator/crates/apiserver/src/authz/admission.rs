@@ -21,7 +21,9 @@ impl Validator for Authorizer {
         user: &'a Actor,
         attributes: &'a Attributes<'a>,
     ) -> BoxFuture<'a, Result<(bool, String), Status>> {
-        Box::pin(async { self.decide(user, attributes).await.map(|one| (one.allowed, one.reason)) })
+        Box::pin(async {
+            self.decide(user, attributes).await.map(|decision| (decision.allowed, decision.reason))
+        })
     }
 
     fn validate<'a>(&'a self, attempt: &'a Attempt<'a>) -> BoxFuture<'a, Result<(), Status>> {
@@ -80,7 +82,8 @@ impl Authorizer {
 
     async fn check_binding(&self, attempt: &Attempt<'_>) -> Result<(), Status> {
         let binding: RoleBinding = attempt.object().typed().map_err(Status::internal)?;
-        let (role, namespace) = (&binding.role_ref, attempt.namespace());
+        let role = &binding.role_ref;
+        let namespace = attempt.namespace();
         let kind = if role.kind == ROLE.kind { &*ROLE } else { &*CLUSTER_ROLE };
         let bind = Attributes::on("bind", kind, namespace, &role.name);
         if self.decide(attempt.actor, &bind).await?.allowed {

@@ -30,8 +30,9 @@ impl Authorizer {
             causes.forbidden(&Path::root("status"), why);
         }
         let [old, new] = [before, after].map(|claim| claim.items("/status/devices"));
-        let changed = old.iter().chain(new).filter(|one| old.contains(one) != new.contains(one));
-        let drivers: BTreeSet<_> = changed.map(|one| text(one, "driver")).collect();
+        let changed =
+            old.iter().chain(new).filter(|device| old.contains(device) != new.contains(device));
+        let drivers: BTreeSet<_> = changed.map(|device| text(device, "driver")).collect();
         let verbs =
             [OF_ANY_NODE, if is_on_its_node(actor, after) { OF_OWN_NODE } else { &[] }].concat();
         for name in drivers.into_iter().filter(|_| after.get("/status/allocation").is_some()) {

@@ -63,7 +63,9 @@ impl Authorizer {
     async fn namespaces(&self, only: &str) -> Result<Vec<(String, String)>, Status> {
         if !only.is_empty() {
             let found = self.registry.find(&NAMESPACE, &Key::cluster(only)).await?;
-            return Ok(Vec::from_iter(found.map(|it| (only.to_owned(), it.uid().to_owned()))));
+            return Ok(Vec::from_iter(
+                found.map(|namespace| (only.to_owned(), namespace.uid().to_owned())),
+            ));
         }
         let mut listing = self.registry.listing(&NAMESPACE, None, &ListOptions::default()).await?;
         let mut all = Vec::new();

@@ -254,9 +254,13 @@ fn uses(pod: &Object, resource: &str, name: &str) -> bool {
         "serviceaccounts" => pod.text("/spec/serviceAccountName") == Some(name),
         "configmaps" => refers_to(Reference::ConfigMap(name.to_owned())),
         "secrets" => {
-            let of_drivers =
-                pod.items("/spec/volumes").iter().map(|one| &one["csi"]["nodePublishSecretRef"]);
-            of_drivers.chain(pod.items("/spec/imagePullSecrets")).any(|one| one["name"] == name)
+            let of_drivers = pod
+                .items("/spec/volumes")
+                .iter()
+                .map(|volume| &volume["csi"]["nodePublishSecretRef"]);
+            of_drivers
+                .chain(pod.items("/spec/imagePullSecrets"))
+                .any(|secret| secret["name"] == name)
                 || refers_to(Reference::Secret(name.to_owned()))
         }
         "persistentvolumeclaims" => claims(pod).iter().any(|claim| claim == name),

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, OnceLock};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::CATCH_UP;
 use super::node_traffic::{as_v4, parse_ip};
@@ -37,21 +37,22 @@ impl NodeAddresses {
     /// At least the nodes that now have one of `ips`, as an address or in a pod range.
     pub(super) async fn candidates(&self, ips: &[IpAddr]) -> Result<BTreeSet<String>, Status> {
         self.catch_up().await?;
-        let index = lock(&self.index);
+        let index = self.index.lock();
         Ok(ips.iter().flat_map(|ip| index.candidates(*ip)).cloned().collect())
     }
 
     /// A test for the pod ranges that Nodes declare. It knows at least the Nodes that exist now.
     pub(crate) async fn declared_ranges(&self) -> Result<join::IsDeclared<'static>, Status> {
         self.catch_up().await?;
-        let (index, mut others) = (Arc::clone(&self.index), Vec::new());
-        let unknown = Vec::from_iter(lock(&index).with(Claim::Unknown).cloned());
+        let index = Arc::clone(&self.index);
+        let mut others = Vec::new();
+        let unknown = Vec::from_iter(index.lock().with(Claim::Unknown).cloned());
         for name in unknown {
             let node = self.context.registry.find_readable(&NODE, &Key::cluster(name)).await?;
             others.extend(node.iter().flat_map(join::declared_ranges));
         }
         Ok(Box::new(move |range| {
-            lock(&index).overlaps(range) || others.iter().any(|other| other.overlaps(range))
+            index.lock().overlaps(range) || others.iter().any(|other| other.overlaps(range))
         }))
     }
 
@@ -63,17 +64,14 @@ impl NodeAddresses {
 
     fn nodes(&self) -> &Cache<Node> {
         self.nodes.get_or_init(|| {
-            let (nodes, index) = (self.context.caches.get::<Node>(), Arc::clone(&self.index));
+            let nodes = self.context.caches.get::<Node>();
+            let index = Arc::clone(&self.index);
             nodes.subscribe(move |change| {
-                lock(&index).replace(change.old.map(AsRef::as_ref), change.new.map(AsRef::as_ref));
+                index.lock().replace(change.old.map(AsRef::as_ref), change.new.map(AsRef::as_ref));
             });
             nodes
         })
     }
-}
-
-fn lock(index: &Mutex<Index>) -> MutexGuard<'_, Index> {
-    index.lock()
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -98,7 +96,7 @@ impl Claim {
             Some(range) => Some(Self::range(range.network(), range.prefix_length())),
             None => (!node.spec.pod_cidr.is_empty()).then_some(Self::Unknown),
         };
-        let ips = node.status.addresses.iter().filter_map(|one| parse_ip(text(one, "address")));
+        let ips = node.status.addresses.iter().filter_map(|entry| parse_ip(text(entry, "address")));
         ips.map(Self::Address).chain(range).map(|claim| (claim, node.meta.name.clone()))
     }
 }
@@ -165,7 +163,7 @@ mod tests {
             let scanned = nodes.values().filter(|node| {
                 node.status.addresses[0]["address"] == asked.to_ipv6_mapped().to_string()
                     || node.spec.pod_cidr.contains(':')
-                    || Cidr::lenient(&node.spec.pod_cidr).is_some_and(|it| it.contains(asked))
+                    || Cidr::lenient(&node.spec.pod_cidr).is_some_and(|range| range.contains(asked))
             });
             let scanned = BTreeSet::from_iter(scanned.map(|node| &node.meta.name));
             assert_eq!(BTreeSet::from_iter(index.candidates(asked.into())), scanned);

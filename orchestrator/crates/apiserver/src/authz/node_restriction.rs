@@ -88,10 +88,8 @@ pub(super) fn refusal(node: &str, attempt: &Attempt<'_>) -> Option<String> {
             Some(format!("node {node:?} has joined by token, and renews by its key"))
         }
         "certificatesigningrequests.certificates.k8s.io" if before.is_none() => {
-            let (user, of_nodes) = (
-                &attempt.actor.user,
-                [NODE_CLIENT_SIGNER, NODE_SERVER_SIGNER].contains(&signer(object)),
-            );
+            let user = &attempt.actor.user;
+            let of_nodes = [NODE_CLIENT_SIGNER, NODE_SERVER_SIGNER].contains(&signer(object));
             let named = request::parse(object).is_ok_and(|request| request.common_name == *user);
             (of_nodes && !named).then(|| format!("can only create a node CSR with CN={user}"))
         }
@@ -193,7 +191,7 @@ fn has_registered(node: &Object) -> bool {
 /// read their Secrets.
 fn is_reserved(label: &str) -> bool {
     let domain = format!(".{}", label.split_once('/').unwrap_or_default().0);
-    let within = |all: [&str; 2]| all.iter().any(|one| domain.ends_with(one));
+    let within = |all: [&str; 2]| all.iter().any(|suffix| domain.ends_with(suffix));
     within([".kubernetes.io", ".k8s.io"])
         && !within([".kubelet.kubernetes.io", ".node.kubernetes.io"])
         && !OWN_LABELS.contains(&label)
@@ -272,8 +270,8 @@ impl Authorizer {
             .iter()
             .flat_map(|volume| list(&volume["projected"]["sources"]))
             .any(|source| source["podCertificate"]["signerName"] == signer);
-        let (verb, resource) =
-            ("request-serviceaccounts-podcertificate-signer", &signer.replace('/', ":"));
+        let verb = "request-serviceaccounts-podcertificate-signer";
+        let resource = &signer.replace('/', ":");
         let granted = Attributes {
             resource,
             ..Attributes::on(verb, attempt.kind, namespace, account.name())
@@ -315,8 +313,8 @@ impl Authorizer {
             .flat_map(|volume| list(&volume["projected"]["sources"]))
             .filter_map(|source| Some(text(source.get("serviceAccountToken")?, "audience")))
             .any(|own| own == audience || (own.is_empty() && audience == ISSUER));
-        let (verb, namespace) =
-            ("request-serviceaccounts-token-audience", pod.namespace().unwrap_or_default());
+        let verb = "request-serviceaccounts-token-audience";
+        let namespace = pod.namespace().unwrap_or_default();
         let granted = Attributes {
             resource: audience,
             ..Attributes::on(verb, &SERVICE_ACCOUNT, namespace, &account.name)
@@ -344,7 +342,7 @@ impl Authorizer {
                 continue;
             };
             let mut asked =
-                driver.items("/spec/tokenRequests").iter().map(|it| text(it, "audience"));
+                driver.items("/spec/tokenRequests").iter().map(|request| text(request, "audience"));
             if asked.any(|own| own == audience || (own.is_empty() && audience == ISSUER)) {
                 return Ok(true);
             }

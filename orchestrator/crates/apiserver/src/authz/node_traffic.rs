@@ -45,7 +45,7 @@ impl Authorizer {
     ) -> Result<Option<String>, Status> {
         let old = before.map(|before| before.items("/status/addresses")).unwrap_or_default();
         let mut added = Vec::new();
-        for entry in node.items("/status/addresses").iter().filter(|one| !old.contains(one)) {
+        for entry in node.items("/status/addresses").iter().filter(|entry| !old.contains(entry)) {
             let (kind, address) = (text(entry, "type"), text(entry, "address"));
             match parse_ip(address) {
                 Some(ip) => added.push(ip),
@@ -139,7 +139,7 @@ impl Authorizer {
         let namespace = self.registry.get(&NAMESPACE, &Key::cluster(name)).await?;
         let allowed = namespace.annotation(MIRROR_LABELS).unwrap_or_default();
         let mut keys = pod.labels().map(|(key, _)| key);
-        Ok(keys.find(|key| allowed.split(',').all(|one| one.trim() != *key)).map(|key| {
+        Ok(keys.find(|key| allowed.split(',').all(|listed| listed.trim() != *key)).map(|key| {
             format!(
                 "give a mirror pod the label {key:?}, unless the annotation {MIRROR_LABELS} of \
                  the namespace {name} lists it"

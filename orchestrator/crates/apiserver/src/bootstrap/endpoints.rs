@@ -44,7 +44,8 @@ impl<'a> Endpoint<'a> {
 
     /// Keeps this server's key in the store; never returns.
     pub(super) async fn register(&self) {
-        let (store, address) = (self.registry.store(), self.address.to_string());
+        let store = self.registry.store();
+        let address = self.address.to_string();
         let session = store.session();
         loop {
             let lease = session.lease().await;
@@ -95,7 +96,8 @@ impl<'a> Endpoint<'a> {
         let Some((port, ips)) = choose(&servers) else { return Ok(()) };
         let mut object = stored.clone().unwrap_or_else(|| Object::new(kind, &name));
         fill(&mut object, kind, port, &ips);
-        let (registry, options) = (self.registry, &WriteOptions::strict());
+        let registry = self.registry;
+        let options = &WriteOptions::strict();
         match stored {
             Some(stored) if stored == object => Ok(()),
             Some(_) => registry
@@ -124,7 +126,8 @@ impl<'a> Endpoint<'a> {
     /// Waits until a server or a machine comes or goes after `revision`.
     pub(super) async fn changed(&self, revision: i64) -> Result<(), Status> {
         let below = async |prefix: &'static str| {
-            let (key, range_end) = (prefix.into(), prefix_end(prefix.as_bytes()));
+            let key = prefix.into();
+            let range_end = prefix_end(prefix.as_bytes());
             let from =
                 WatchFrom { key, range_end, start_revision: revision + 1, ..WatchFrom::default() };
             self.registry.store().watch(from).await?.recv().await.transpose()
@@ -140,18 +143,19 @@ impl<'a> Endpoint<'a> {
 /// The port and the addresses to publish. A slice has one port and one family, so those of most
 /// servers are taken, or else those of the newest.
 fn choose(servers: &[SocketAddr]) -> Option<(u16, BTreeSet<IpAddr>)> {
-    let usable = servers.iter().filter(|one| endpoints::validate_endpoint_ip(one.ip()).is_none());
-    let like = |one: &SocketAddr| {
-        let shape = (one.port(), one.is_ipv4());
+    let usable =
+        servers.iter().filter(|server| endpoints::validate_endpoint_ip(server.ip()).is_none());
+    let like = |model: &SocketAddr| {
+        let shape = (model.port(), model.is_ipv4());
         usable.clone().filter(move |other| (other.port(), other.is_ipv4()) == shape)
     };
-    let chosen = usable.clone().max_by_key(|one| like(one).count())?;
+    let chosen = usable.clone().max_by_key(|server| like(server).count())?;
     Some((chosen.port(), like(chosen).map(SocketAddr::ip).collect()))
 }
 
 fn fill(object: &mut Object, kind: &Kind, port: u16, ips: &BTreeSet<IpAddr>) {
     let ports = json!([{"name": "https", "protocol": "TCP", "port": port}]);
-    let each = |one: fn(&IpAddr) -> Value| Value::from_iter(ips.iter().map(one));
+    let each = |entry: fn(&IpAddr) -> Value| Value::from_iter(ips.iter().map(entry));
     if kind == &*ENDPOINTS {
         object.set_label(endpoints::SKIP_MIRROR, "true");
         object
@@ -175,7 +179,8 @@ mod tests {
             ("10.0.0.1:6443 10.0.0.1:7443 127.0.0.1:6443", "Some((7443, {10.0.0.1}))"),
             ("127.0.0.1:6443", "None"),
         ] {
-            let servers = Vec::from_iter(servers.split(' ').map(|one| one.parse().expect("valid")));
+            let servers =
+                Vec::from_iter(servers.split(' ').map(|server| server.parse().expect("valid")));
             assert_eq!(format!("{:?}", choose(&servers)), expected);
         }
     }

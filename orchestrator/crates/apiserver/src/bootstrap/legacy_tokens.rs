@@ -10,7 +10,8 @@ const NAME: &str = "kube-apiserver-legacy-service-account-token-tracking";
 /// Creates it if it is missing. The server runs without it, so no webhook is asked and a refusal,
 /// as by a quota, is only logged.
 pub(super) async fn track(registry: &Registry, actor: &Actor) {
-    let (registry, key) = (registry.admitted(), Key::namespaced("kube-system", NAME));
+    let registry = registry.admitted();
+    let key = Key::namespaced("kube-system", NAME);
     let today = jiff::Timestamp::now().strftime("%F").to_string();
     let since = |map: &mut Object| map.set("/data/since", today.as_str());
     if let Err(status) = super::create_if_missing(&registry, actor, &CONFIG_MAP, &key, since).await

@@ -45,7 +45,8 @@ fn expected(line: &str) -> Object {
 }
 
 async fn reconcile_one(registry: &Registry, actor: &Actor, desired: Object) -> Result<(), Status> {
-    let (kinds, key) = (registry.catalog().now(), desired.key());
+    let kinds = registry.catalog().now();
+    let key = desired.key();
     let kind = kinds.of(API_VERSION, desired.kind()).expect("the kinds of the policy are built in");
     match registry.find(kind, &key).await? {
         None => {}

@@ -43,7 +43,7 @@ impl FlowControl {
         let borrowing = async {
             loop {
                 sleep(BORROWING_PERIOD).await;
-                self.config_mut().end_period();
+                self.config.write().end_period();
             }
         };
         tokio::select! {
@@ -64,7 +64,8 @@ struct Controller<'a> {
 impl Controller<'_> {
     /// Reads the objects, acts on them, and waits until there may be more to do.
     async fn round(&mut self) -> Result<(), Status> {
-        let (registry, all) = (self.registry, ListOptions::default());
+        let registry = self.registry;
+        let all = ListOptions::default();
         let levels = registry.list(&PRIORITY_LEVEL_CONFIGURATION, None, &all).await?;
         let (revision, levels) = (levels.end.resource_version, levels.items);
         let schemas = registry.list(&FLOW_SCHEMA, None, &all).await?.items;
@@ -74,13 +75,16 @@ impl Controller<'_> {
         let mut conditions = Vec::new();
         if self.flow_control.is_enabled {
             let now = Timestamp::now();
-            conditions.extend(schemas.iter().filter_map(|it| objects::dangling(it, &levels, now)));
+            conditions.extend(
+                schemas.iter().filter_map(|schema| objects::dangling(schema, &levels, now)),
+            );
             let levels = self.completed(levels, default_levels);
             let schemas = self.completed(schemas, default_schemas);
-            self.flow_control.config_mut().update(&levels, &schemas);
+            self.flow_control.config.write().update(&levels, &schemas);
         }
         if level_writes.is_empty() && schema_writes.is_empty() {
-            (self.is_starting, self.upkeep_at) = (false, None);
+            self.is_starting = false;
+            self.upkeep_at = None;
         } else if self.upkeep_at.map_or(self.is_starting, |at| at <= Instant::now()) {
             let are_levels_done = self.write(&PRIORITY_LEVEL_CONFIGURATION, level_writes).await?;
             let are_schemas_done = self.write(&FLOW_SCHEMA, schema_writes).await?;
@@ -129,7 +133,8 @@ impl Controller<'_> {
     }
 
     async fn write_one(&self, kind: &Kind, write: Write) -> Result<(), Status> {
-        let (registry, actor) = (self.registry, &Actor::system("system:apiserver"));
+        let registry = self.registry;
+        let actor = &Actor::system("system:apiserver");
         let is_status = matches!(write, Write::ApplyStatus(_));
         let field_manager = Some(if is_status { CONSUMER } else { PRODUCER }.to_owned());
         let options = &WriteOptions { field_manager, force: is_status, ..WriteOptions::default() };

@@ -37,19 +37,25 @@ impl FlowControl {
     /// The table at this path, if there is one.
     pub(crate) fn dump(&self, path: &str, query: &Query) -> Option<Response<Body>> {
         let name = path.strip_prefix(DUMP_PREFIX);
-        let config = self.config();
+        let config = self.config.read();
         let table = |head: &str, rows: &dyn Fn(&str, &State) -> Vec<Row>| {
             let mut table = vec![Row::from_iter(head.split(' ').map(str::to_owned))];
             table.extend(config.levels.iter().flat_map(|(name, level)| rows(name, &level.state())));
             aligned(&table)
         };
         let text = match name.filter(|_| self.is_enabled)? {
-            "dump_priority_levels" => table(LEVELS, &|name, it| vec![level(&config, name, it)]),
+            "dump_priority_levels" => {
+                table(LEVELS, &|name, state| vec![level(&config, name, state)])
+            }
             "dump_queues" => table(QUEUES, &queues),
             "dump_requests" if query.get("includeRequestDetails").is_some() => {
-                table(&format!("{REQUESTS} {DETAILS}"), &|name, it| requests(name, it, details))
+                table(&format!("{REQUESTS} {DETAILS}"), &|name, state| {
+                    requests(name, state, details)
+                })
             }
-            "dump_requests" => table(REQUESTS, &|name, it| requests(name, it, |_| Row::new())),
+            "dump_requests" => {
+                table(REQUESTS, &|name, state| requests(name, state, |_| Row::new()))
+            }
             _ => return None,
         };
         Some(respond::bytes(StatusCode::OK, "text/plain; charset=utf-8", text))
@@ -62,7 +68,8 @@ fn level(config: &Config, name: &str, state: &State) -> Row {
         schemas.map(|schema| count(&schema.metrics)).sum::<u64>()
     };
     let lengths = state.queue_set.queues().values().map(|queue| queue.waiting.len());
-    let (all, waiting) = (state.queue_set.requests().len(), lengths.clone().sum::<usize>());
+    let all = state.queue_set.requests().len();
+    let waiting = lengths.clone().sum::<usize>();
     row![
         name,
         lengths.filter(|length| *length > 0).count(),
@@ -82,7 +89,8 @@ fn queues(level: &str, state: &State) -> Vec<Row> {
         Policy::Queue(queuing) => queuing.queues.min(IDLE_QUEUES_MAX),
         Policy::Exempt | Policy::Reject => 0,
     };
-    let (active, idle) = (state.queue_set.queues(), Queue::default());
+    let active = state.queue_set.queues();
+    let idle = Queue::default();
     let rows = (0..count).chain(active.range(count..).map(|(index, _)| *index)).map(|index| {
         let queue = active.get(&index).unwrap_or(&idle);
         let (waiting, seats) = (queue.waiting.len(), queue.seats_waiting);
@@ -94,9 +102,11 @@ fn queues(level: &str, state: &State) -> Vec<Row> {
 }
 
 fn requests(level: &str, state: &State, more: fn(&Entry) -> Row) -> Vec<Row> {
-    let (set, now) = (&state.queue_set, Timestamp::now());
+    let set = &state.queue_set;
+    let now = Timestamp::now();
     let time = |at: f64| (now - Duration::from_secs_f64(set.now() - at)).to_string();
-    let index = |index: Option<usize>| index.map_or_else(|| "-1".to_owned(), |it| it.to_string());
+    let index =
+        |index: Option<usize>| index.map_or_else(|| "-1".to_owned(), |index| index.to_string());
     let rows = set.requests().iter().map(|(id, request)| {
         let position =
             request.queue.and_then(|at| set.queues()[&at].waiting.binary_search(id).ok());

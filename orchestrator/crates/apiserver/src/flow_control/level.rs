@@ -80,7 +80,8 @@ impl Level {
 
     /// Adds a request of the flow with this hash, or fails with 429.
     pub(super) fn add(&self, flow: u64, seats: usize, entry: Entry) -> Result<Seat, Status> {
-        let (schema, mut state) = (Arc::clone(&entry.schema), self.state());
+        let schema = Arc::clone(&entry.schema);
+        let mut state = self.state();
         let seats = seats.min(state.width_max());
         schema.metrics.seats.observe(seats as f64);
         match state.queue_set.add(flow, seats, entry) {
@@ -120,7 +121,8 @@ impl State {
 
     fn remove(&mut self, id: usize, rejection: Option<Rejection>) {
         let Some(request) = self.queue_set.remove(id) else { return };
-        let (now, metrics) = (self.queue_set.now(), &request.payload.schema.metrics);
+        let now = self.queue_set.now();
+        let metrics = &request.payload.schema.metrics;
         match rejection {
             Some(rejection) => metrics.reject(rejection, now - request.arrived),
             None => metrics.finish(request.payload.verb, now - request.started.unwrap_or(now)),
@@ -152,7 +154,8 @@ pub(super) struct Seat {
 impl Seat {
     /// Waits until the request may execute, or fails with 429 after `longest`.
     pub(super) async fn wait(mut self, is_lease: bool, longest: Duration) -> Result<Self, Status> {
-        let (level, since) = (&self.schema.level, Instant::now());
+        let level = &self.schema.level;
+        let since = Instant::now();
         let pacer = if is_lease { &level.lease_pacer } else { &level.pacer };
         let waiting = async {
             std::future::poll_fn(|context| self.poll_dispatched(context)).await;
@@ -163,7 +166,8 @@ impl Seat {
             return Err(level.state().too_many_requests());
         };
         self.schema.metrics.dispatch(since.elapsed().as_secs_f64());
-        (self.rejection, self.started) = (None, Some(started));
+        self.rejection = None;
+        self.started = Some(started);
         Ok(self)
     }
 

@@ -28,7 +28,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::RwLock;
 
 use self::config::{Config, Schema};
 use self::level::{Entry, Phase, Seat};
@@ -90,7 +90,7 @@ impl FlowControl {
 
     /// A ticket without a seat.
     pub(crate) fn classify(&self, actor: &Actor, attributes: &Attributes<'_>) -> Ticket {
-        Ticket { schema: self.config().classify(actor, attributes), ..Ticket::default() }
+        Ticket { schema: self.config.read().classify(actor, attributes), ..Ticket::default() }
     }
 
     /// Waits for seats for a quarter of the request's `timeout`, or fails with 429. Either way
@@ -122,13 +122,5 @@ impl FlowControl {
         let seat = schema.level.add(flow, seats, entry)?;
         ticket.seat = Some(seat.wait(is_lease, timeout / 4).await?);
         Ok(())
-    }
-
-    fn config(&self) -> RwLockReadGuard<'_, Config> {
-        self.config.read()
-    }
-
-    fn config_mut(&self) -> RwLockWriteGuard<'_, Config> {
-        self.config.write()
     }
 }

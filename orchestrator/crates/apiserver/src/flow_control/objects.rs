@@ -45,9 +45,9 @@ pub(super) fn upkeep(stored: &[Object], defaults: &[Object]) -> Vec<Write> {
         Some(stored) => revised(stored, default).map(Write::Update),
         None => Some(Write::Create(default.clone())),
     });
-    let obsolete = stored
-        .iter()
-        .filter(|one| autoupdate(one) == Some(true) && find(defaults, one.name()).is_none());
+    let obsolete = stored.iter().filter(|object| {
+        autoupdate(object) == Some(true) && find(defaults, object.name()).is_none()
+    });
     restored.chain(obsolete.cloned().map(Write::Delete)).collect()
 }
 
@@ -89,7 +89,9 @@ pub(super) fn dangling(schema: &Object, levels: &[Object], now: Timestamp) -> Op
         "lastTransitionTime": time::seconds(now),
     });
     let old = schema.condition("Dangling");
-    if old.is_some_and(|old| ["status", "reason", "message"].iter().all(|it| old[it] == new[it])) {
+    if old.is_some_and(|old| {
+        ["status", "reason", "message"].iter().all(|field| old[field] == new[field])
+    }) {
         return None;
     }
     let mut applied = Object::new(&FLOW_SCHEMA, &schema.key());

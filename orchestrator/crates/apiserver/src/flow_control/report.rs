@@ -99,7 +99,7 @@ impl SchemaMetrics {
 impl FlowControl {
     /// Adds the metrics of all levels, and of the schemas that have had a request.
     pub(crate) fn report(&self, page: &mut Page) {
-        let config = self.config();
+        let config = self.config.read();
         for (name, level) in &config.levels {
             let labels = |schema| [("flow_schema", schema), ("priority_level", name.as_str())];
             let mut used = Vec::new();

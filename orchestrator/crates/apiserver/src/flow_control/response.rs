@@ -50,12 +50,13 @@ impl Ticket {
 
 /// A body that keeps its seats to its end, or as a watch to the end of its `initial` events.
 fn seated(mut body: Body, held: (Seat, ListSize), initial: Option<InitialEvents>) -> Body {
-    let (mut held, mut bytes) = (Some(held), 0);
+    let mut held = Some(held);
+    let mut bytes = 0;
     let frames = futures_util::stream::poll_fn(move |context| {
         let polled = Pin::new(&mut body).poll_frame(context);
         match &polled {
             Poll::Ready(Some(Ok(frame))) => bytes += frame.data_ref().map_or(0, Bytes::len),
-            Poll::Pending if initial.as_ref().is_none_or(|it| it.0.strong_count() > 0) => {}
+            Poll::Pending if initial.as_ref().is_none_or(|events| events.0.strong_count() > 0) => {}
             _ => {
                 if let Some((_seat, size)) = held.take() {
                     size.record(bytes);

@@ -122,10 +122,12 @@ impl SchemaSpec {
     }
 
     pub(super) fn matches(&self, actor: &Actor, request: &Attributes<'_>) -> bool {
-        let is_subject = |rule: &&Rule| rule.subjects.iter().any(|one| one.matches(actor));
+        let is_subject = |rule: &&Rule| rule.subjects.iter().any(|subject| subject.matches(actor));
         self.rules.iter().filter(is_subject).any(|rule| match request.path {
-            Some(path) => rule.non_resource_rules.iter().any(|one| one.matches(request.verb, path)),
-            None => rule.resource_rules.iter().any(|one| one.matches(request)),
+            Some(path) => {
+                rule.non_resource_rules.iter().any(|rule| rule.matches(request.verb, path))
+            }
+            None => rule.resource_rules.iter().any(|rule| rule.matches(request)),
         })
     }
 

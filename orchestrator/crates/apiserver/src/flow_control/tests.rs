@@ -43,7 +43,13 @@ async fn admit(control: &FlowControl, group: &str, attributes: Attributes<'stati
 }
 
 fn seats(control: &FlowControl, level: &str) -> usize {
-    control.config().levels[level].state().queue_set.requests().values().map(|it| it.seats).sum()
+    control.config.read().levels[level]
+        .state()
+        .queue_set
+        .requests()
+        .values()
+        .map(|request| request.seats)
+        .sum()
 }
 
 #[test]
@@ -73,7 +79,7 @@ fn the_default_schemas_classify_as_upstream() {
         let found = (schema.name.as_str(), schema.spec.distinguisher(actor, &request));
         assert_eq!(found, (name, flow), "{request:?}");
     }
-    let bounds = control.config().levels["node-high"].state().claim.bounds;
+    let bounds = control.config.read().levels["node-high"].state().claim.bounds;
     assert_eq!(bounds, Bounds { nominal: 98, lower: 73, upper: 698 });
 }
 
@@ -102,7 +108,7 @@ fn flows_get_equal_time_and_a_late_one_no_credit() {
         let (end, mut slow) = (set.now() + seconds, 0.0);
         while set.now() < end {
             let duration = *set.dispatch().expect("a backlog");
-            let running = set.requests().iter().find(|(_, it)| it.started.is_some());
+            let running = set.requests().iter().find(|(_, request)| request.started.is_some());
             let id = *running.expect("just started").0;
             set.advance(set.now() + duration);
             set.remove(id);
@@ -145,8 +151,11 @@ fn seats_are_neither_lost_nor_overbooked() {
         }
         while set.dispatch().is_some() {}
         let sum = |is_started: bool, queue: Option<usize>| -> usize {
-            let all = set.requests().values().filter(|it| it.started.is_some() == is_started);
-            all.filter(|it| queue.is_none() || it.queue == queue).map(|it| it.seats).sum()
+            let all =
+                set.requests().values().filter(|request| request.started.is_some() == is_started);
+            all.filter(|request| queue.is_none() || request.queue == queue)
+                .map(|request| request.seats)
+                .sum()
         };
         assert!(sum(true, None) <= 8 && (sum(false, None) == 0 || sum(true, None) > 8 - 3));
         for (&index, queue) in set.queues() {
@@ -218,7 +227,7 @@ async fn floods_of_users_and_masters_hold_back_no_lease() {
         held.push(admit(&control, MASTERS, pods("create")).await);
     }
     held.extend(std::iter::from_fn(|| at_once(AUTHENTICATED, pods("create"))));
-    control.config_mut().end_period();
+    control.config.write().end_period();
     assert!(at_once(MASTERS, pods("get")).is_none());
     assert!(at_once(NODES, lease("update")).is_some());
     assert!(at_once(MASTERS, lease("update")).is_some());
@@ -267,7 +276,7 @@ async fn a_watch_has_seats_by_its_size_until_it_has_started_or_stalls() {
         assert_eq!(seats(&control, "system"), after);
     }
     let _unread = open("watch").await;
-    let level = Arc::clone(&control.config().levels["system"]);
+    let level = Arc::clone(&control.config.read().levels["system"]);
     let mut state = level.state();
     state.queue_set.advance(1e6);
     state.reclaim_stalled();

@@ -46,7 +46,8 @@ impl ListSizes {
             return None;
         }
         let Attributes { verb, group, resource, namespace, path, .. } = *request;
-        let has = ["labelSelector", "fieldSelector", "continue"].map(|it| query.get(it).is_some());
+        let has =
+            ["labelSelector", "fieldSelector", "continue"].map(|name| query.get(name).is_some());
         let key = (verb, group, resource, namespace, path, has, query.get("limit"));
         let slot = usize::try_from(self.hasher.hash_one(key) % u64::from(SLOTS)).ok()?;
         Some(ListSize { bytes: Arc::clone(&self.bytes), slot })

@@ -55,7 +55,8 @@ enum Event {
 
 impl Follow {
     pub(super) fn new(server: Arc<Server>, query: Query, began: i64, answers: Vec<Answer>) -> Self {
-        let (began, retry) = (query.since.unwrap_or(began).max(began), Instant::now() + RETRY);
+        let began = query.since.unwrap_or(began).max(began);
+        let retry = Instant::now() + RETRY;
         let (mut nodes, mut events) = (BTreeMap::new(), SelectAll::new());
         for (name, answer) in answers {
             let replies = answer.ok().and_then(|(_, replies)| replies);
@@ -123,7 +124,8 @@ impl Follow {
                 let problem = problem.as_deref().or(too_many);
                 out.extend(problem.into_iter().flat_map(|why| render::unreachable(&name, why)));
                 let matches = found.into_matches();
-                let newest = matches.last().map(|one| nanoseconds(one.line.time).saturating_add(1));
+                let newest =
+                    matches.last().map(|last| nanoseconds(last.line.time).saturating_add(1));
                 node.since = newest.unwrap_or(node.since);
                 let later = replies_of(name.clone(), replies);
                 let stored = render::matches(matches, memory);
@@ -141,7 +143,8 @@ impl Follow {
             if std::mem::replace(&mut node.is_active, true) {
                 continue;
             }
-            let (server, since) = (Arc::clone(&self.server), Some(node.since));
+            let server = Arc::clone(&self.server);
+            let since = Some(node.since);
             let query = Query { since, limit: CATCH_UP_MAX, histogram: None, ..self.query.clone() };
             let connect = async move {
                 let merged = Mutex::new(Merged::new(&server, &query));

@@ -130,8 +130,8 @@ async fn ask_all(server: &Server, query: &Query) -> Result<(Merged, Vec<Answer>)
     let _turn =
         turn.map_err(|_| Status::too_many_requests("too many searches of logs are running", 1))?;
     query::compile(query)?;
-    let (merged, deadline) =
-        (Mutex::new(Merged::new(server, query)), Instant::now() + SEARCH_TIMEOUT);
+    let merged = Mutex::new(Merged::new(server, query));
+    let deadline = Instant::now() + SEARCH_TIMEOUT;
     let ask = |node: String| {
         let merged = &merged;
         async move {

@@ -85,7 +85,8 @@ pub(super) async fn ask(
 }
 
 async fn post(server: &Server, node: &str, query: &Query) -> Result<Body, String> {
-    let node = server.registry.get(&NODE, &Key::cluster(node)).await.map_err(|it| it.message)?;
+    let node =
+        server.registry.get(&NODE, &Key::cluster(node)).await.map_err(|status| status.message)?;
     if node.condition("Ready").is_some_and(|ready| ready["status"] == "Unknown") {
         return Err("the kubelet has stopped posting its status".to_owned());
     }

@@ -25,8 +25,10 @@ pub(super) fn parse(parameters: &route::Query) -> Result<Query, Status> {
         parameters.get(name).map(read).transpose()
     };
     let refuse = || Status::bad_request("continue must be the value from the end of an answer");
-    let before =
-        parameters.get("continue").map(|it| parse_token(it).ok_or_else(refuse)).transpose()?;
+    let before = parameters
+        .get("continue")
+        .map(|token| parse_token(token).ok_or_else(refuse))
+        .transpose()?;
     let query = Query {
         grants: None,
         namespace: text("namespace"),

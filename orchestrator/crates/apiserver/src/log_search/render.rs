@@ -47,7 +47,8 @@ pub(super) fn matches(
             order.entry(one.key(line)).or_insert((index, Some(nth)));
         }
     }
-    let (mut order, memory) = (order.into_values(), Arc::new(memory));
+    let mut order = order.into_values();
+    let memory = Arc::new(memory);
     std::iter::from_fn(move || {
         let mut piece = Vec::new();
         while piece.len() < PIECE_BYTES

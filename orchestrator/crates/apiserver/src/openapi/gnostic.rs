@@ -142,7 +142,7 @@ fn one_parameter(to: &mut Message, parameter: &Value) {
 fn response(to: &mut Message, response: &Value) {
     to.inner(1, response, |to, response| {
         to.text(1, &response["description"]);
-        to.inner(2, &response["schema"], |to, one| to.inner(1, one, schema));
+        to.inner(2, &response["schema"], |to, value| to.inner(1, value, schema));
     });
 }
 
@@ -151,9 +151,9 @@ fn schema(to: &mut Message, value: &Value) {
     to.text(2, &value["format"]);
     to.text(4, &value["description"]);
     to.texts(19, &value["required"]);
-    to.inner(21, &value["additionalProperties"], |to, one| to.inner(1, one, schema));
+    to.inner(21, &value["additionalProperties"], |to, value| to.inner(1, value, schema));
     to.inner(22, &value["type"], |to, name| to.text(1, name));
-    to.inner(23, &value["items"], |to, one| to.inner(1, one, schema));
+    to.inner(23, &value["items"], |to, value| to.inner(1, value, schema));
     to.inner(25, &value["properties"], |to, properties| to.named(1, properties, schema));
     to.extensions(31, value);
 }

@@ -101,7 +101,9 @@ fn convert_schema(value: &mut Value) {
             // Schemas have fields of these names too, whose values are no lists.
             if let Some(all) = map.get("allOf").and_then(Value::as_array).cloned() {
                 map.remove("allOf");
-                map.extend(all.into_iter().filter_map(|one| one.as_object().cloned()).flatten());
+                map.extend(
+                    all.into_iter().filter_map(|schema| schema.as_object().cloned()).flatten(),
+                );
             }
             if map.get("oneOf").is_some_and(Value::is_array) {
                 map.remove("oneOf");

@@ -18,7 +18,8 @@ use registry::Registry;
 use registry::dial::{Endpoint, Tls};
 
 pub(super) async fn find(server: &Server, target: &Target) -> Result<Backend, Status> {
-    let (id, registry) = (target.name.as_deref().unwrap_or_default(), &server.registry);
+    let id = target.name.as_deref().unwrap_or_default();
+    let registry = &server.registry;
     let invalid = || {
         Status::bad_request(format!(
             "invalid {} request {id:?}",
@@ -33,7 +34,8 @@ pub(super) async fn find(server: &Server, target: &Target) -> Result<Backend, St
         ("pods", Some(namespace)) => {
             let pod = registry.get(&POD, &Key::namespaced(namespace, name)).await?;
             let mut containers = pod.items("/spec/containers").iter();
-            let first = containers.find_map(|one| one["ports"][0]["containerPort"].as_i64());
+            let first =
+                containers.find_map(|container| container["ports"][0]["containerPort"].as_i64());
             (Host::of(&pod)?, number(first.unwrap_or(if https { 443 } else { 80 }))?)
         }
         ("services", Some(namespace)) => endpoint(registry, namespace, name, port).await?,
@@ -108,7 +110,7 @@ async fn endpoint(
     let port = match port.parse::<i64>() {
         Err(_) => port,
         Ok(number) => {
-            let found = service.items("/spec/ports").iter().find(|one| one["port"] == number);
+            let found = service.items("/spec/ports").iter().find(|entry| entry["port"] == number);
             let missing =
                 || unavailable(format!("no service port {number} found for service {name:?}"));
             found.ok_or_else(missing)?["name"].as_str().unwrap_or_default()
@@ -120,11 +122,13 @@ async fn endpoint(
         let named = slice
             .items("/ports")
             .iter()
-            .find(|one| one["name"].as_str().unwrap_or_default() == port);
-        let Some(number) = named.and_then(|one| one["port"].as_i64()) else { continue };
-        let ready =
-            slice.items("/endpoints").iter().filter(|one| one["conditions"]["ready"] != false);
-        candidates.extend(ready.map(|one| (one, number)));
+            .find(|entry| entry["name"].as_str().unwrap_or_default() == port);
+        let Some(number) = named.and_then(|entry| entry["port"].as_i64()) else { continue };
+        let ready = slice
+            .items("/endpoints")
+            .iter()
+            .filter(|endpoint| endpoint["conditions"]["ready"] != false);
+        candidates.extend(ready.map(|endpoint| (endpoint, number)));
     }
     candidates.shuffle(&mut rand::rng());
     for (candidate, number) in candidates {

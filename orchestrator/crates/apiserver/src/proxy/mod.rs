@@ -87,7 +87,7 @@ pub(super) async fn handle(
 /// Adds the client to `X-Forwarded-For`, whose last address a backend may then trust.
 pub(super) fn add_forwarded_for(headers: &mut HeaderMap, client: Option<IpAddr>) {
     let name = HeaderName::from_static("x-forwarded-for");
-    let claimed = headers.get_all(&name).iter().filter_map(|one| one.to_str().ok());
+    let claimed = headers.get_all(&name).iter().filter_map(|value| value.to_str().ok());
     let all: Vec<_> = claimed.map(str::to_owned).chain(client.map(|ip| ip.to_string())).collect();
     headers.insert(name, all.join(", ").try_into().expect("made of header values"));
 }

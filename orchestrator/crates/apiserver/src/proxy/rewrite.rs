@@ -54,7 +54,8 @@ impl Rewriter<'_> {
 
     /// All but the links stays byte for byte.
     pub(super) fn page(&self, page: &[u8]) -> Vec<u8> {
-        let (mut rewritten, mut copied) = (Vec::with_capacity(page.len()), 0);
+        let mut rewritten = Vec::with_capacity(page.len());
+        let mut copied = 0;
         for tag in TAG.captures_iter(page).filter_map(|found| found.get(1).or_else(|| found.get(2)))
         {
             for attribute in ATTRIBUTE.captures_iter(tag.as_bytes()) {

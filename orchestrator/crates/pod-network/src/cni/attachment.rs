@@ -42,7 +42,8 @@ impl Attachment {
 
     pub(super) async fn write(&self, path: &Path) -> Result<(), NetworkError> {
         let failed = kernel(path.display().to_string());
-        let (path, text) = (path.to_owned(), serde_json::to_vec(self));
+        let path = path.to_owned();
+        let text = serde_json::to_vec(self);
         let write = move || base::file::write_atomic(&path, &text?, 0o644);
         crate::blocking(|| write().map_err(failed)).await
     }
@@ -106,8 +107,9 @@ impl Attachment {
                 let folders = &self.bin_dirs;
                 io::Error::other(format!("not found in {folders:?}; see --cni-bin-dir"))
             })?;
-            let is_pinned =
-                |path: &PathBuf| statfs(path).is_ok_and(|it| it.filesystem_type() == NSFS_MAGIC);
+            let is_pinned = |path: &PathBuf| {
+                statfs(path).is_ok_and(|found| found.filesystem_type() == NSFS_MAGIC)
+            };
             let arguments = format!(
                 "IgnoreUnknown=1;K8S_POD_NAMESPACE={namespace};K8S_POD_NAME={name};\
                  K8S_POD_INFRA_CONTAINER_ID={uid};K8S_POD_UID={uid}"

@@ -45,7 +45,7 @@ impl NetworkList {
             return Err("each plugin needs a `type`, which is the name of its file".to_owned());
         }
         let offered = |version: &&str| {
-            list.cni_version == *version || list.cni_versions.iter().any(|one| one == version)
+            list.cni_version == *version || list.cni_versions.iter().any(|listed| listed == version)
         };
         list.cni_version = match VERSIONS.into_iter().rfind(offered) {
             Some(version) => version.to_owned(),

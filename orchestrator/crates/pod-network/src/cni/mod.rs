@@ -106,7 +106,8 @@ impl Cni {
     /// Connects a pod's new network namespace, and returns its address.
     pub(crate) async fn add(&self, pod: &Object, netns: OwnedFd) -> Result<Ipv4Addr, NetworkError> {
         let refused = |why: String| kernel("CNI")(io::Error::other(why));
-        let (key, record) = (pod.key(), record(&self.folder, pod.uid()));
+        let key = pod.key();
+        let record = record(&self.folder, pod.uid());
         let mut attachment = Attachment {
             uid: pod.uid().to_owned(),
             namespace: key.namespace.unwrap_or_default(),
@@ -187,7 +188,8 @@ fn record(folder: &Path, uid: &str) -> PathBuf {
 }
 
 fn files(folder: &Path, extensions: &[&str]) -> Vec<PathBuf> {
-    let paths = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|it| it.path());
-    let fits = |path: &PathBuf| extensions.iter().any(|one| path.extension() == Some(one.as_ref()));
+    let paths = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+    let fits =
+        |path: &PathBuf| extensions.iter().any(|wanted| path.extension() == Some(wanted.as_ref()));
     paths.filter(|path| fits(path) && path.is_file()).collect()
 }

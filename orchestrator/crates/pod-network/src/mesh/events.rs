@@ -68,8 +68,8 @@ pub(super) fn loses_route(kind: u16, body: &[u8], links: &Links<'_>, peers: &Pee
         // Routes go with their link or their source address, and nobody is told.
         NEW_LINK | DEL_LINK => [links.device, links.underlay].contains(&index),
         NEW_ADDRESS | DEL_ADDRESS => true,
-        DEL_ROUTE if is_peer_route(kind, body) => destination(body).is_some_and(|it| peers.has(it)),
-        DEL_NEIGHBOUR if index == links.device => destination(body).is_some_and(|it| peers.has(it)),
+        DEL_ROUTE if is_peer_route(kind, body) => destination(body).is_some_and(|ip| peers.has(ip)),
+        DEL_NEIGHBOUR if index == links.device => destination(body).is_some_and(|ip| peers.has(ip)),
         _ => false,
     }
 }
@@ -88,7 +88,7 @@ pub(super) fn loses_rule(change: Change<'_>, filter: &Filter, peers: &PeerIndex)
 /// other routes of the host. Those to the peers in the `own` range overlap no other cluster.
 pub(super) fn concerns_clusters(kind: u16, body: &[u8], links: &Links<'_>, own: Cidr) -> bool {
     match kind {
-        _ if is_peer_route(kind, body) => !destination(body).is_some_and(|it| own.contains(it)),
+        _ if is_peer_route(kind, body) => !destination(body).is_some_and(|ip| own.contains(ip)),
         NEW_LINK | DEL_LINK => [links.device, links.underlay].contains(&link_index(body)),
         NEW_ADDRESS | DEL_ADDRESS | DEL_ROUTE => true,
         NEW_ROUTE => body.get(ROUTE_PROTOCOL_OFFSET) != Some(&CLUSTER_SET_PROTOCOL.into()),

@@ -56,8 +56,8 @@ pub(super) struct Links<'a> {
 
 impl<'a> Links<'a> {
     pub(super) fn new(network: &'a Network, options: &'a MeshOptions) -> Self {
-        let (protocol, name) =
-            (RouteProtocol::Other(PROTOCOL), device_name(&network.config.bridge));
+        let protocol = RouteProtocol::Other(PROTOCOL);
+        let name = device_name(&network.config.bridge);
         Self { network, options, protocol, name, device: None, underlay: None }
     }
 
@@ -131,7 +131,8 @@ impl<'a> Links<'a> {
         Vxlan { port, vni }: Vxlan,
         mtu: u32,
     ) -> Result<u32, NetworkError> {
-        let (config, gateway) = (&self.network.config, self.network.gateway());
+        let config = &self.network.config;
+        let gateway = self.network.gateway();
         let name = self.name.clone();
         if present.is_none() {
             let device = LinkVxlan::new(&name, vni).port(port).local(self.options.address);
@@ -216,7 +217,8 @@ impl<'a> Links<'a> {
 
 /// A peer's forwarding entry and its neighbour entry.
 fn entries(handle: &Handle, device: u32, peer: &Peer) -> [NeighbourAddRequest; 2] {
-    let (neighbours, mac) = (handle.neighbours(), hardware_address(peer.gateway()));
+    let neighbours = handle.neighbours();
+    let mac = hardware_address(peer.gateway());
     let forwarding = neighbours.add_bridge(device, &mac).flags(NeighbourFlags::Own);
     [
         forwarding.destination(peer.address.into()),
@@ -240,7 +242,7 @@ fn has(device: &LinkMessage, Vxlan { port, vni }: Vxlan, local: Ipv4Addr) -> boo
     let wanted = [InfoVxlan::Id(vni), InfoVxlan::Port(port), InfoVxlan::Local(local)];
     let fits = |info: &LinkInfo| {
         matches!(info, LinkInfo::Data(InfoData::Vxlan(settings))
-            if wanted.iter().all(|one| settings.contains(one)))
+            if wanted.iter().all(|setting| settings.contains(setting)))
     };
     device.attributes.iter().any(
         |attribute| matches!(attribute, LinkAttribute::LinkInfo(infos) if infos.iter().any(fits)),
@@ -252,7 +254,10 @@ async fn link_with(handle: &Handle, address: Ipv4Addr) -> Result<Option<u32>, Ne
     let all = handle.address().get().execute();
     let all: Vec<_> = all.try_collect().await.map_err(failed("addresses"))?;
     let wanted = AddressAttribute::Local(address.into());
-    Ok(all.iter().find(|one| one.attributes.contains(&wanted)).map(|one| one.header.index))
+    Ok(all
+        .iter()
+        .find(|address| address.attributes.contains(&wanted))
+        .map(|address| address.header.index))
 }
 
 /// The largest packet of a pod that reaches both the peers and the default route. `flag` replaces

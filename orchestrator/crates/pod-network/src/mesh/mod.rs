@@ -32,7 +32,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use nftables::Change;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -122,7 +122,7 @@ struct Wanted {
 impl Peers {
     /// Adds, changes or removes a peer.
     pub fn set(&self, name: &str, peer: Option<Peer>) {
-        let mut wanted = self.lock();
+        let mut wanted = self.0.wanted.lock();
         match peer {
             Some(peer) => wanted.by_name.insert(name.to_owned(), peer),
             None => wanted.by_name.remove(name),
@@ -132,13 +132,9 @@ impl Peers {
     }
 
     fn take_changes(&self) -> Vec<(String, Option<Peer>)> {
-        let mut wanted = self.lock();
+        let mut wanted = self.0.wanted.lock();
         let names = std::mem::take(&mut wanted.dirty).into_iter();
         names.map(|name| (name.clone(), wanted.by_name.get(&name).copied())).collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Wanted> {
-        self.0.wanted.lock()
     }
 }
 
@@ -241,7 +237,7 @@ impl<'a> Mesh<'a> {
 
     /// Brings `peers` up to date. Returns each changed name, with what it was before.
     fn take_changes(&mut self) -> Vec<(String, Option<Peer>)> {
-        let entries = |peer: Option<Peer>| peer.map(|it| Peer { is_probed: false, ..it });
+        let entries = |peer: Option<Peer>| peer.map(|peer| Peer { is_probed: false, ..peer });
         let mut changes = Vec::new();
         for (name, new) in self.wanted.take_changes() {
             let old = match new {
@@ -265,12 +261,15 @@ impl<'a> Mesh<'a> {
         let old = Vec::from_iter(changes.iter().filter_map(|(_, old)| *old));
         let names = Vec::from_iter(changes.into_iter().map(|(name, _)| name));
         let new = Vec::from_iter(names.iter().filter_map(|name| self.peers.get(name)).copied());
-        let addresses = |peers: &[Peer]| BTreeSet::from_iter(peers.iter().map(|it| it.address));
-        let (filter, before, after) = (self.filter.clone(), addresses(&old), addresses(&new));
+        let addresses = |peers: &[Peer]| BTreeSet::from_iter(peers.iter().map(|peer| peer.address));
+        let filter = self.filter.clone();
+        let before = addresses(&old);
+        let after = addresses(&new);
         blocking(move || filter.update(&(&before - &after), &after)).await?;
         if !self.network.has_plugin() {
             let kept = BTreeSet::from_iter(new.iter().map(|peer| peer.pod_cidr));
-            let gone = Vec::from_iter(old.into_iter().filter(|it| !kept.contains(&it.pod_cidr)));
+            let gone =
+                Vec::from_iter(old.into_iter().filter(|peer| !kept.contains(&peer.pod_cidr)));
             self.links.remove(&gone).await?;
         }
         self.route(names).await
@@ -326,10 +325,11 @@ impl<'a> Mesh<'a> {
         if !runs {
             return None;
         }
-        let mut sources = BTreeSet::from_iter(self.peers.values().map(|it| it.address.to_string()));
+        let mut sources =
+            BTreeSet::from_iter(self.peers.values().map(|peer| peer.address.to_string()));
         sources.extend(self.needs().0.then(|| self.network.config.cluster_cidr.to_string()));
-        let (folder, allowed) =
-            (self.network.folder.clone(), !self.network.options.no_firewall_rules);
+        let folder = self.network.folder.clone();
+        let allowed = !self.network.options.no_firewall_rules;
         let trusted = blocking(move || firewalld::trust_sources(&folder, &sources, allowed));
         trusted.await.err().map(|error| error.to_string())
     }

@@ -60,7 +60,7 @@ impl Prober {
                 self.round().await;
             }
         }
-        self.suspects.retain(&self.peers.lock().by_name);
+        self.suspects.retain(&self.peers.0.wanted.lock().by_name);
         report(&self.suspects.unreachable(self.started.elapsed()), self.vxlan, self.mtu())
     }
 
@@ -69,7 +69,8 @@ impl Prober {
     }
 
     async fn round(&mut self) {
-        let (round, mtu) = (self.suspects.round(&self.peers.lock().by_name), self.mtu());
+        let round = self.suspects.round(&self.peers.0.wanted.lock().by_name);
+        let mtu = self.mtu();
         let probes =
             round.iter().map(|(name, peer)| probe(peer, mtu, self.suspects.contains(name)));
         let faults = join_all(probes).await;

@@ -78,7 +78,8 @@ impl Suspects {
     /// Notes the outcome of a probe.
     pub(super) fn record(&mut self, name: String, peer: Peer, fault: Option<Fault>, now: Duration) {
         let before = self.by_name.remove(&name);
-        let (failures, since) = before.map_or((1, now), |it| (it.failures + 1, it.since));
+        let (failures, since) =
+            before.map_or((1, now), |suspect| (suspect.failures + 1, suspect.since));
         self.by_name.extend(fault.map(|fault| (name, Suspect { peer, fault, failures, since })));
     }
 

@@ -79,8 +79,8 @@ impl Direction {
         let nth = own.or_else(|| new.is_some().then(|| self.group_with_room()))?;
         let group = &mut self.groups[nth];
         if group.get(key) != new.as_ref() {
-            let rules =
-                (!group.is_empty()).then(|| group.values().map(|one| one.allowed.len()).sum());
+            let rules = (!group.is_empty())
+                .then(|| group.values().map(|policy| policy.allowed.len()).sum());
             diff.groups.entry(nth).or_insert(rules);
         }
         let old = group.remove(key);
@@ -176,7 +176,9 @@ pub(super) enum Port {
 impl Rules {
     /// `dns_namespace` are the labels of the namespace that the name server counts as part of.
     pub(super) fn update(&mut self, changed: &ChangedPolicies, dns_namespace: &Labels) -> Diff {
-        let (mut diff, mut replaced, first) = (Diff::default(), Vec::new(), self.next_number);
+        let mut diff = Diff::default();
+        let mut replaced = Vec::new();
+        let first = self.next_number;
         diff.ingress.was_used = self.ingress.is_used();
         diff.egress.was_used = self.egress.is_used();
         for (key, policy) in changed {
@@ -199,11 +201,12 @@ impl Rules {
         direction: &str,
         dns_namespace: &Labels,
     ) -> Option<Policy> {
-        if !spec.policy_types.iter().any(|one| one == direction) {
+        if !spec.policy_types.iter().any(|kind| kind == direction) {
             return None;
         }
         let (namespace, pods) = (meta.namespace.clone(), spec.pod_selector.clone());
-        let (subjects, mut allowed) = (self.intern(Set::Pods { namespace, pods }), Vec::new());
+        let subjects = self.intern(Set::Pods { namespace, pods });
+        let mut allowed = Vec::new();
         let is_egress = direction == "Egress";
         let rules = if is_egress { &spec.egress } else { &spec.ingress };
         // Skip the rules of a malformed policy: a partly parsed rule would allow too much.
@@ -304,11 +307,13 @@ impl Rules {
 
 /// The address ranges of an `ipBlock` minus its exceptions; none for IPv6.
 fn ranges(block: &IPBlock) -> Vec<RangeInclusive<u32>> {
-    let holes: Option<Vec<_>> = block.except.iter().flatten().map(|it| Cidr::lenient(it)).collect();
+    let holes: Option<Vec<_>> =
+        block.except.iter().flatten().map(|hole| Cidr::lenient(hole)).collect();
     let Some((whole, mut holes)) = Cidr::lenient(&block.cidr).zip(holes) else { return Vec::new() };
     holes.retain(|hole| hole.overlaps(whole));
     holes.sort();
-    let (mut left, mut next) = (Vec::new(), u32::from(whole.network()));
+    let mut left = Vec::new();
+    let mut next = u32::from(whole.network());
     for hole in holes {
         let first = u32::from(hole.network());
         left.extend((first > next).then(|| next..=first - 1));

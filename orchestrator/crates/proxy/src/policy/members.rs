@@ -89,7 +89,8 @@ impl PodSummary {
             let number = u16::try_from(port.container_port).ok()?;
             Some((port.name.clone(), Frontend::new(address, protocol, number)))
         });
-        let (named_ports, is_remote) = (named_ports.collect(), pod.node != own_node);
+        let named_ports = named_ports.collect();
+        let is_remote = pod.node != own_node;
         Some(Self {
             address,
             is_remote,
@@ -118,7 +119,8 @@ impl IndexedRules {
         for (number, set) in &diff.removed_sets {
             self.by_pod_labels.remove(number);
             self.by_namespace_labels.remove(number);
-            namespace_labels(*number, set).for_each(|it| _ = self.namespace_labels.remove(&it));
+            namespace_labels(*number, set)
+                .for_each(|label| _ = self.namespace_labels.remove(&label));
             if let Set::Port(name) = set {
                 self.by_port.remove(name);
             }
@@ -142,7 +144,10 @@ impl IndexedRules {
     }
 
     pub(super) fn selects_namespaces_by(&self, label: &str) -> bool {
-        self.namespace_labels.range((label.to_owned(), 0)..).next().is_some_and(|it| it.0 == label)
+        self.namespace_labels
+            .range((label.to_owned(), 0)..)
+            .next()
+            .is_some_and(|entry| entry.0 == label)
     }
 
     /// The elements of a pod in this namespace.
@@ -170,7 +175,7 @@ fn namespace_labels(number: usize, set: &Set) -> impl Iterator<Item = (String, u
         Set::Across { namespaces, .. } => &namespaces.requirements[..],
         Set::Pods { .. } | Set::Port(_) => &[],
     };
-    requirements.iter().map(move |one| (one.key.clone(), number))
+    requirements.iter().map(move |requirement| (requirement.key.clone(), number))
 }
 
 /// The addresses that a node's own packets may come from: its address, and the two at the start of
@@ -184,7 +189,7 @@ pub(super) fn of_node(node: &Node) -> Vec<Element> {
 pub(super) fn of_name_server(slice: &Slice) -> Vec<Element> {
     let sockets = slice.endpoints.iter().flat_map(|endpoint| {
         let address = endpoint.address;
-        slice.ports.iter().map(move |it| Frontend::new(address, it.protocol, it.port))
+        slice.ports.iter().map(move |port| Frontend::new(address, port.protocol, port.port))
     });
     sockets.map(Element::NameServer).collect()
 }

@@ -54,7 +54,8 @@ pub(super) async fn enforce(
     config: ProxyConfig,
     options: Options,
 ) -> Result<Infallible, KernelError> {
-    let (policies, dirty) = (context.caches.get::<NetworkPolicy>(), DirtySet::default());
+    let policies = context.caches.get::<NetworkPolicy>();
+    let dirty = DirtySet::default();
     let marks = dirty.clone();
     policies.subscribe(move |change| marks.add(format!("{POLICY}{}", change.key)));
     let objects = Objects::follow(context, config.node_name, options.name_server, &dirty).await;
@@ -78,7 +79,7 @@ pub(super) async fn enforce(
             ended = enforcer.write(&mut kernel) => ended?,
             never = objects.follow_pods(pods, dirty) => match never {},
         }
-        *objects.pods() = Pods::default();
+        *objects.pods.lock() = Pods::default();
     }
 }
 
@@ -95,12 +96,14 @@ impl Enforcer {
     async fn write(&self, kernel: &mut Kernel) -> Result<(), KernelError> {
         let Self { policies, objects, dirty, range, options } = self;
         let mut monitor = TableMonitor::open(&kernel.table)?;
-        let (mut state, mut stale) = (State::default(), true);
+        let mut state = State::default();
+        let mut stale = true;
         loop {
             let mut marks = dirty.take();
             stale |= marks.remove(RELISTED);
             if stale {
-                (state, marks) = (State::default(), objects.all());
+                state = State::default();
+                marks = objects.all();
                 marks.insert(POLICIES.to_owned());
             }
             if policies.is_empty() {

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::net::SocketAddrV4;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::compile::{Labels, Set};
 use super::members::{self, Element, IndexedRules, PodSummary};
@@ -31,7 +31,7 @@ const LABEL: &str = "label:";
 
 #[derive(Default)]
 pub(super) struct Objects {
-    pods: Mutex<Pods>,
+    pub(super) pods: Mutex<Pods>,
     pub(super) namespaces: Cache<Namespace>,
     slices: Cache<EndpointSlice>,
     nodes: Cache<Node>,
@@ -90,7 +90,7 @@ impl Objects {
                 break update;
             }
         };
-        let mut pods = self.pods();
+        let mut pods = self.pods.lock();
         if update.is_list {
             *pods = Pods::default();
             dirty.add(RELISTED.to_owned());
@@ -113,14 +113,11 @@ impl Objects {
         }
     }
 
-    pub(super) fn pods(&self) -> MutexGuard<'_, Pods> {
-        self.pods.lock()
-    }
-
     /// The dirty-set names of all that have elements.
     pub(super) fn all(&self) -> BTreeSet<String> {
         let nodes = self.nodes.keys().into_iter().map(|key| format!("{NODE}{}", key.name));
-        self.pods()
+        self.pods
+            .lock()
             .keys()
             .map(Key::to_string)
             .chain(nodes)
@@ -130,7 +127,7 @@ impl Objects {
 
     /// The dirty-set names of at least the pods that a set holds.
     pub(super) fn pods_of(&self, set: &Set) -> Vec<String> {
-        let all = self.pods();
+        let all = self.pods.lock();
         let keys = match set {
             Set::Pods { namespace, pods } => all.candidates(Some(namespace), pods),
             Set::Across { namespaces, pods } if namespaces.is_everything() => {
@@ -138,7 +135,9 @@ impl Objects {
             }
             Set::Across { namespaces, pods } => {
                 let namespaces = self.namespaces.matching("", namespaces).into_iter();
-                namespaces.flat_map(|it| all.candidates(Some(&it.meta.name), pods)).collect()
+                namespaces
+                    .flat_map(|namespace| all.candidates(Some(&namespace.meta.name), pods))
+                    .collect()
             }
             Set::Port(name) => all.with_port(name),
         };
@@ -152,7 +151,7 @@ impl Objects {
             let used = label.filter(|(_, key)| rules.selects_namespaces_by(key));
             mark.strip_prefix(NAMESPACE).or_else(|| Some(used?.0)).map(str::to_owned)
         });
-        let pods = self.pods();
+        let pods = self.pods.lock();
         for namespace in BTreeSet::from_iter(namespaces) {
             let within = pods.candidates(Some(&namespace), &LabelSelector::default());
             marks.extend(within.into_iter().map(Key::to_string));
@@ -169,13 +168,13 @@ impl Objects {
         if name == NAME_SERVER {
             let key = Key::namespaced(cluster_dns::NAMESPACE, cluster_dns::NAME);
             let published =
-                self.slices.get(&key).and_then(|it| view::slice(&it, view::Place::default()));
+                self.slices.get(&key).and_then(|slice| view::slice(&slice, view::Place::default()));
             let both = published.into_iter().chain(self.own_name_server.map(view::name_server));
             return both.flat_map(|slice| members::of_name_server(&slice)).collect();
         }
         let found = match name.strip_prefix(NODE) {
             Some(node) => self.nodes.get(&Key::cluster(node)).map(|node| members::of_node(&node)),
-            None => self.pods().get(&view::key(name)).and_then(|pod| {
+            None => self.pods.lock().get(&view::key(name)).and_then(|pod| {
                 let namespace = self.namespaces.get(&Key::cluster(name.split_once('/')?.0))?;
                 Some(rules.elements(pod, &namespace.meta))
             }),

@@ -48,7 +48,7 @@ impl Cluster {
             "spec": {"containers": [{"name": "c", "ports": [{"name": app, "containerPort": 80}]}]},
             "status": {"podIP": format!("10.244.0.{last}"), "phase": phase},
         }));
-        self.objects.pods().set(key, PodSummary::of(pod, "another"));
+        self.objects.pods.lock().set(key, PodSummary::of(pod, "another"));
         self.update(name).1
     }
 
@@ -299,7 +299,11 @@ fn the_name_server_is_allowed_where_coredns_would_be() {
     ] {
         let rules = egress(json!([{"to": to, "ports": ports}]));
         let mut open = rules.iter().flat_map(|allow| &allow.ports);
-        assert_eq!(open.any(|it| *it == Port::NameServer(Protocol::Udp)), allowed, "{to} {ports}");
+        assert_eq!(
+            open.any(|port| *port == Port::NameServer(Protocol::Udp)),
+            allowed,
+            "{to} {ports}"
+        );
     }
 }
 

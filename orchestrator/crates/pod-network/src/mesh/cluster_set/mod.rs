@@ -72,7 +72,8 @@ impl Network {
         set: &ClusterSet,
         probed: &Peers,
     ) -> Infallible {
-        let (links, table) = (Links::to_clusters(self, options), table::table(self, options, set));
+        let links = Links::to_clusters(self, options);
+        let table = table::table(self, options, set);
         let mut mesh =
             ClusterMesh { network: self, options, set, probed, links, table, logged: None };
         loop {
@@ -131,7 +132,8 @@ impl ClusterMesh<'_> {
 
     /// Makes or removes the device, writes all routes, and then removes those that are left over.
     async fn write_routes(&mut self, handle: &Handle) -> Result<(), NetworkError> {
-        let (metric, links) = (self.network.config.metric, link::all(handle).await?);
+        let metric = self.network.config.metric;
+        let links = link::all(handle).await?;
         let present = routes::list(handle, &links).await?;
         let mtu = self.links.sync_device(handle, self.options.vxlan, &present, &links).await?;
         let (mut host, mut own) = (Vec::new(), BTreeSet::new());
@@ -159,7 +161,7 @@ impl ClusterMesh<'_> {
         let gone = |pod_cidr| Peer { pod_cidr, address, is_encapsulated: true, is_probed: false };
         self.links.remove(&Vec::from_iter(own.into_iter().map(gone))).await?;
         self.probed.0.mtu.store(mtu, Ordering::Relaxed);
-        self.probed.lock().by_name = probed;
+        self.probed.0.wanted.lock().by_name = probed;
         self.log(wanted.problem);
         Ok(())
     }

@@ -87,12 +87,15 @@ impl ClusterSet {
         let is_in_use = |route: &&Route| {
             route.link.is_some()
                 && route.range.prefix_length() > 1
-                && self.clusters.values().any(|it| it.cluster_cidr.overlaps(route.range))
+                && self.clusters.values().any(|cluster| cluster.cluster_cidr.overlaps(route.range))
         };
         let host = Vec::from_iter(host.iter().filter(is_in_use));
         let mut routes = Routes::default();
         for range in self.clusters.values().map(|cluster| cluster.cluster_cidr) {
-            if !host.iter().any(|it| it.range.overlaps(range) && it.range.size() > range.size()) {
+            if !host
+                .iter()
+                .any(|route| route.range.overlaps(range) && route.range.size() > range.size())
+            {
                 routes.by_range.insert(range, None);
             }
         }
