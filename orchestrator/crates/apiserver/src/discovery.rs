@@ -29,7 +29,7 @@ pub(crate) struct Document {
 impl Document {
     pub(crate) fn new(value: &Value) -> Self {
         let body = serde_json::to_vec(value).expect("a JSON value serialises");
-        let etag = format!("\"{}\"", hex(&Sha256::digest(&body)).to_uppercase());
+        let etag = format!("\"{}\"", hex::encode_upper(Sha256::digest(&body)));
         Self { body: body.into(), etag }
     }
 }
@@ -307,14 +307,6 @@ fn aggregated_resources(list: &Value, group: &str, version: &str) -> Vec<Value> 
         json_patch::merge(&mut resources[nth], &more);
     }
     resources
-}
-
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    use std::fmt::Write as _;
-    bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("writing to a String cannot fail");
-        text
-    })
 }
 
 #[cfg(test)]

@@ -134,7 +134,7 @@ fn subject(certificate: &CertificateDer<'_>) -> Option<(Actor, u64)> {
         .collect::<Result<Vec<_>, _>>()
         .ok()?;
     let until = u64::try_from(parsed.validity().not_after.timestamp()).ok()?;
-    let id = format!("X509SHA256={}", super::discovery::hex(&Sha256::digest(certificate)));
+    let id = format!("X509SHA256={}", hex::encode(Sha256::digest(certificate)));
     let extra = [(CREDENTIAL_ID.to_owned(), vec![id])].into();
     (!name.is_empty()).then(|| (authenticated(Actor { user: name, uid, groups, extra }), until))
 }

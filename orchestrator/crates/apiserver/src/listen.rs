@@ -45,8 +45,6 @@ use streams::upgrade::UpgradeSlot;
 const PING: Duration = Duration::from_secs(30);
 /// How long a closing connection may take to finish its requests.
 const GRACE: Duration = Duration::from_secs(3);
-/// Pause after a failed accept.
-const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// A handler of HTTP requests.
 pub(crate) trait Handler: Send + Sync + 'static {
@@ -107,20 +105,12 @@ impl<H: Handler> ConnectionServer<H> {
         loop {
             let accepting = async {
                 self.limiter.ready().await;
-                listener.accept().await
+                base::accept::next(&listener).await
             };
-            let accepted = tokio::select! {
+            let (stream, _) = tokio::select! {
                 () = stop.cancelled() => break,
                 Some(_) = connections.join_next() => continue,
                 accepted = accepting => accepted,
-            };
-            let stream = match accepted {
-                Ok((stream, _)) => stream,
-                Err(error) => {
-                    logging::warn!(%error, "cannot accept a connection");
-                    tokio::time::sleep(ACCEPT_RETRY).await;
-                    continue;
-                }
             };
             let (server, stop) = (Arc::clone(&self), stop.clone());
             let slot = server.limiter.take();

@@ -58,6 +58,7 @@ const MOVED_TARGETS: &[(&str, &str)] = &[
     ("orchestrator::etcd", "orchestrator::store_client"),
     ("orchestrator::rest", "orchestrator::component_client"),
     ("orchestrator::kubelet::images", "orchestrator::images"),
+    ("orchestrator::kubelet::network", "orchestrator::pod_network"),
     ("orchestrator::kubelet::source", "orchestrator::controller_runtime::node_pods"),
     ("orchestrator::kubelet::worker::telling", "orchestrator::kubelet::worker::status"),
 ];

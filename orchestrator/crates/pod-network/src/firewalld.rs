@@ -61,7 +61,8 @@ pub(crate) fn trust_sources(
     let added = &(&ours & wanted) | &missing;
     if added != ours {
         let lines = Vec::from_iter(added).join("\n");
-        std::fs::write(&record, lines).map_err(kernel(record.display().to_string()))?;
+        base::file::write_atomic(&record, lines.as_bytes(), 0o644)
+            .map_err(kernel(record.display().to_string()))?;
     }
     if !missing.is_empty() {
         trusted(&flags("add", &missing)).map_err(kernel(TABLE))?;

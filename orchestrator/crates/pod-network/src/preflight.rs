@@ -7,8 +7,6 @@ use crate::firewall::{self, Blocked};
 use crate::programs;
 use crate::ruleset::{Hook, Traffic};
 
-const LOG_TARGET: &str = "orchestrator::kubelet::network::preflight";
-
 /// Something about the machine that will make pods unreachable.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Finding {
@@ -78,7 +76,7 @@ pub(super) fn bridge_netfilter() -> bool {
     }
     let loader = std::fs::read_to_string("/proc/sys/kernel/modprobe").unwrap_or_default();
     if let Err(error) = programs::run(loader.trim(), &["br_netfilter"]) {
-        tracing::debug!(target: LOG_TARGET, %error, "no module can be loaded here");
+        logging::debug!(%error, "no module can be loaded here");
     }
     present()
 }

@@ -14,15 +14,13 @@ use rtnetlink::{Handle, LinkUnspec};
 use crate::link::{self, host_link, is_host_link, name_of};
 use crate::{NetworkConfig, NetworkError, Pool, kernel};
 
-const LOG_TARGET: &str = "orchestrator::kubelet::network";
-
 /// The pool at `path`, corrected by the links of the pods that run.
 pub(crate) async fn open_pool(config: &NetworkConfig, path: &Path) -> Result<Pool, NetworkError> {
     let file = &path.display().to_string();
     let (pool, is_damaged) = match Pool::open(config.pod_cidr, path) {
         Ok(pool) => (pool, false),
         Err(error) if matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof) => {
-            tracing::warn!(target: LOG_TARGET, %error, "{file} is damaged, and is rebuilt");
+            logging::warn!(%error, "{file} is damaged, and is rebuilt");
             (Pool::empty(config.pod_cidr, path), true)
         }
         Err(error) => return Err(kernel(file)(error)),
@@ -47,7 +45,7 @@ pub(crate) async fn open_pool(config: &NetworkConfig, path: &Path) -> Result<Poo
         }
         // A full disk must not keep the node from starting.
         if let Err(error) = pool.adopt(links.iter().filter_map(holder).collect(), is_damaged) {
-            tracing::warn!(target: LOG_TARGET, %error, "{file} cannot be written");
+            logging::warn!(%error, "{file} cannot be written");
         }
         Ok(())
     })

@@ -14,7 +14,6 @@ use crate::monitor::Monitor;
 use crate::ruleset::Traffic;
 use crate::{Network, NetworkError, blocking, bridge, firewall, forwarding, kernel, sysctl};
 
-const LOG_TARGET: &str = "orchestrator::kubelet::network";
 /// Changes come in bursts, as when a firewall is reloaded; a sync waits this long for the rest.
 const SETTLE: Duration = Duration::from_millis(250);
 /// How often a failed sync is repeated, and iptables-legacy is read, which notifies nobody.
@@ -35,7 +34,7 @@ impl Network {
         let mut problems = Vec::new();
         loop {
             let Err(error) = self.follow_host(&mut problems).await;
-            tracing::warn!(target: LOG_TARGET, %error, "cannot watch the host's network");
+            logging::warn!(%error, "cannot watch the host's network");
             sleep(RECHECK).await;
         }
     }
@@ -48,7 +47,7 @@ impl Network {
         loop {
             let problems = self.sync().await.unwrap_or_else(|error| vec![error.to_string()]);
             for problem in problems.iter().filter(|problem| !logged.contains(problem)) {
-                tracing::warn!(target: LOG_TARGET, "{problem}");
+                logging::warn!("{problem}");
             }
             *logged = problems;
             loop {

@@ -40,7 +40,8 @@ impl HealthChecks {
             return;
         }
         let check = existing.unwrap_or_else(|| {
-            let ((endpoints, seen), mut task) = (watch::channel(endpoints), JoinSet::new());
+            let (endpoints, seen) = watch::channel(endpoints);
+            let mut task = JoinSet::new();
             let service = service.clone();
             task.spawn(async move {
                 while let Err(error) = serve(&service, port, &seen).await {
@@ -57,12 +58,7 @@ impl HealthChecks {
 
 async fn serve(key: &Key, port: u16, endpoints: &watch::Receiver<usize>) -> std::io::Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await?;
-    let mut connections = JoinSet::new();
-    loop {
-        let (stream, _) = tokio::select! {
-            Some(_) = connections.join_next() => continue,
-            accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => accepted?,
-        };
+    let serving = base::accept::serve(&listener, CONNECTIONS_MAX, |stream, _| {
         let count = *endpoints.borrow();
         let body = json!({
             "service": {"namespace": key.namespace, "name": key.name},
@@ -77,6 +73,7 @@ async fn serve(key: &Key, port: u16, endpoints: &watch::Receiver<usize>) -> std:
         });
         let stream = TokioIo::new(stream);
         let served = http1::Builder::new().keep_alive(false).serve_connection(stream, handler);
-        connections.spawn(tokio::time::timeout(TIMEOUT, served));
-    }
+        tokio::time::timeout(TIMEOUT, served)
+    });
+    match serving.await {}
 }

@@ -41,7 +41,7 @@ impl FlowControl {
         let table = |head: &str, rows: &dyn Fn(&str, &State) -> Vec<Row>| {
             let mut table = vec![Row::from_iter(head.split(' ').map(str::to_owned))];
             table.extend(config.levels.iter().flat_map(|(name, level)| rows(name, &level.state())));
-            aligned(&table)
+            base::table::render_separated(table, ", ", WIDTH_MAX)
         };
         let text = match name.filter(|_| self.is_enabled)? {
             "dump_priority_levels" => {
@@ -134,18 +134,4 @@ fn details(Entry { user, verb, path, .. }: &Entry) -> Row {
     let [namespace, name, subresource] =
         [target.namespace, target.name, target.subresource].map(Option::unwrap_or_default);
     row![user, verb, path, namespace, name, version, target.resource, subresource]
-}
-
-/// The rows as lines of cells, separated by commas and aligned by spaces.
-fn aligned(rows: &[Row]) -> String {
-    let width = |at: usize| rows.iter().map(|row| row[at].len()).fold(0, usize::max).min(WIDTH_MAX);
-    let widths = Vec::from_iter((0..rows[0].len() - 1).map(width));
-    let mut text = String::new();
-    for row in rows {
-        for (cell, width) in row.iter().zip(&widths) {
-            text.extend([cell.as_str(), ", ", &" ".repeat(width.saturating_sub(cell.len()))]);
-        }
-        text.extend([row[widths.len()].as_str(), "\n"]);
-    }
-    text
 }

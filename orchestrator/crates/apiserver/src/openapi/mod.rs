@@ -26,7 +26,7 @@ use sha2::{Digest as _, Sha256};
 
 use self::paths::Paths;
 use super::aggregator::Remotes;
-use super::discovery::{self, Document, hex};
+use super::discovery::{self, Document};
 use api::Kinds;
 use api::schema::Published;
 
@@ -46,7 +46,7 @@ type Packed = LazyLock<Bytes, Box<dyn FnOnce() -> Bytes + Send>>;
 impl Compressed {
     /// A document whose text is there.
     fn new(text: Vec<u8>) -> Self {
-        let hash = hex(&Sha256::digest(&text)).to_uppercase();
+        let hash = hex::encode_upper(Sha256::digest(&text));
         Self { hash, gzip: Arc::new(LazyLock::new(Box::new(move || pack(&text)))) }
     }
 
@@ -57,7 +57,7 @@ impl Compressed {
         let hash = Sha256::new().chain_update(plain).chain_update(Published::PACKED).finalize();
         let kinds = Arc::clone(kinds);
         let make = move || pack(&text(&document(&kinds, &group, &version, &Published::read())));
-        Self { hash: hex(&hash).to_uppercase(), gzip: Arc::new(LazyLock::new(Box::new(make))) }
+        Self { hash: hex::encode_upper(hash), gzip: Arc::new(LazyLock::new(Box::new(make))) }
     }
 
     /// The OpenAPI v2 document, as JSON.

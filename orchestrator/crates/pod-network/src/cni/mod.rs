@@ -22,7 +22,6 @@ use self::config::NetworkList;
 use crate::{NetworkError, kernel, link};
 use object_model::{Cidr, Object};
 
-const LOG_TARGET: &str = "orchestrator::kubelet::network::cni";
 const FOLDER: &str = "cni";
 const ATTACHED: &str = "json";
 const RELEASED: &str = "released";
@@ -94,7 +93,7 @@ impl Cni {
             if Instant::now() >= retry {
                 for record in files(&self.folder.join(FOLDER), &[RELEASED]) {
                     if let Err(error) = delete(&record).await {
-                        tracing::debug!(target: LOG_TARGET, %error, "a pod's network is still left");
+                        logging::debug!(%error, "a pod's network is still left");
                     }
                 }
                 retry = Instant::now() + RELEASE_RETRY;

@@ -48,7 +48,6 @@ use crate::monitor::Monitor;
 use crate::{Network, NetworkError, blocking, firewalld, kernel};
 use object_model::Cidr;
 
-const LOG_TARGET: &str = "orchestrator::kubelet::network::mesh";
 /// A repair waits this long for the rest of a burst of changes.
 const SETTLE: Duration = Duration::from_millis(100);
 const RETRY: Duration = Duration::from_secs(5);
@@ -336,7 +335,7 @@ impl<'a> Mesh<'a> {
 
     fn log(&mut self, problems: Vec<String>) {
         for problem in problems.iter().filter(|problem| !self.logged.contains(problem)) {
-            tracing::warn!(target: LOG_TARGET, "{problem}");
+            logging::warn!("{problem}");
         }
         self.logged = problems;
     }

@@ -25,7 +25,7 @@ use tokio::time::{sleep, timeout};
 pub use self::plan::{ClusterNetwork, ClusterSet};
 use super::filter::{self, AddressSets, Filter};
 use super::links::{self, CLUSTER_SET_PROTOCOL, Links};
-use super::{LOG_TARGET, MeshOptions, Peer, Peers, RETRY, SETTLE, events};
+use super::{MeshOptions, Peer, Peers, RETRY, SETTLE, events};
 use crate::link::{self, with_netlink};
 use crate::monitor::Monitor;
 use crate::{Network, NetworkError, blocking, kernel, routes};
@@ -168,7 +168,7 @@ impl ClusterMesh<'_> {
 
     fn log(&mut self, problem: Option<String>) {
         if let Some(problem) = problem.as_ref().filter(|_| self.logged != problem) {
-            tracing::warn!(target: LOG_TARGET, "{problem}");
+            logging::warn!("{problem}");
         }
         self.logged = problem;
     }
