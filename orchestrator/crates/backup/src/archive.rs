@@ -64,7 +64,7 @@ impl Manifest {
     /// name and a schedule.
     pub fn file_name(&self, base: &str) -> anyhow::Result<String> {
         let time = self.created().strftime("%Y%m%dT%H%M%SZ");
-        let unique = crate::hex(&crate::random::<3>()?);
+        let unique = hex::encode(crate::random::<3>()?);
         Ok(format!("{base}-{:.63}-{time}-{unique}{EXTENSION}", self.node))
     }
 }
@@ -83,7 +83,7 @@ impl<R> Hashing<R> {
 
     /// The entry's line in `SHA256SUMS`.
     fn line(self, name: &Path) -> Vec<u8> {
-        let digest = crate::hex(&self.digest.finalize());
+        let digest = hex::encode(self.digest.finalize());
         [digest.as_bytes(), b"  ", name.as_os_str().as_bytes(), b"\n"].concat()
     }
 }
@@ -225,7 +225,8 @@ fn read(snapshot: &mut dyn Read, visit: &mut Visitor<'_>) -> anyhow::Result<Mani
 fn read_manifest(entry: tar::Entry<'_, impl Read>) -> anyhow::Result<(Manifest, Vec<u8>)> {
     const FOREIGN: &str = "it is no snapshot of orchestrator";
     ensure!(*entry.path_bytes() == *MANIFEST.as_bytes(), FOREIGN);
-    let (mut content, mut text) = (Hashing::new(entry.take(MANIFEST_BYTES_MAX)), Vec::new());
+    let mut content = Hashing::new(entry.take(MANIFEST_BYTES_MAX));
+    let mut text = Vec::new();
     content.read_to_end(&mut text).context(DAMAGED)?;
     let fields: serde_json::Value = serde_json::from_slice(&text).context(FOREIGN)?;
     if let Some(found) = fields["format"].as_u64().filter(|found| *found > FORMAT.into()) {

@@ -33,7 +33,7 @@ impl AccessKey {
     pub fn read(path: &Path, profile: &str) -> anyhow::Result<Self> {
         let bytes =
             std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
-        parse(&decode(&bytes), profile).with_context(|| {
+        parse(&base::text::decode_lossy(&bytes), profile).with_context(|| {
             format!(
                 "{} has no profile [{profile}] with aws_access_key_id and aws_secret_access_key",
                 path.display()
@@ -44,7 +44,8 @@ impl AccessKey {
 
 /// Lines before the first heading belong to the profile `default`.
 fn parse(text: &str, profile: &str) -> Option<AccessKey> {
-    let (mut section, mut fields) = ("default", Vec::new());
+    let mut section = "default";
+    let mut fields = Vec::new();
     for line in text.lines().map(str::trim) {
         if let Some((heading, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
             section = heading.trim().trim_start_matches("profile ").trim();
@@ -64,18 +65,6 @@ fn parse(text: &str, profile: &str) -> Option<AccessKey> {
     })
 }
 
-/// UTF-8, or what a byte order mark says.
-pub(crate) fn decode(bytes: &[u8]) -> String {
-    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        String::from_utf16_lossy(&Vec::from_iter(rest.as_chunks().0.iter().copied().map(unit)))
-    };
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8_lossy(rest).into_owned(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -89,8 +78,13 @@ mod tests {
         let big: Vec<u8> = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
         for bytes in [text.as_bytes(), &little, &big] {
             let fields = |profile| {
-                let key = parse(&decode(bytes), profile)?;
-                Some(format!("{} {} {:?}", key.id, key.secret.0, key.session_token.map(|it| it.0)))
+                let key = parse(&base::text::decode_lossy(bytes), profile)?;
+                Some(format!(
+                    "{} {} {:?}",
+                    key.id,
+                    key.secret.0,
+                    key.session_token.map(|token| token.0)
+                ))
             };
             assert_eq!(fields("default").as_deref(), Some("A s/+= None"));
             assert_eq!(fields("b").as_deref(), Some("B t Some(\"u\")"));

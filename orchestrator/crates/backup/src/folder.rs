@@ -6,7 +6,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
@@ -17,11 +17,11 @@ use crate::Listed;
 use crate::archive::{self, Manifest, Writer};
 use store_client::{SnapshotStream, Store, StoreError};
 
-const PART_PREFIX: &str = ".orchestrator-snapshot-";
+const TEMPORARY_PREFIX: &str = ".orchestrator-snapshot-";
 /// The least that a save leaves free, for the store may live on the same disk.
 const SPARE_BYTES_MIN: u64 = 32 << 20;
-/// Parts of the store's snapshot that wait for the disk.
-const PARTS_WAITING_MAX: usize = 2;
+/// Chunks of the store's snapshot that wait for the disk.
+const CHUNKS_WAITING_MAX: usize = 2;
 
 /// A file to include: its name in the archive, and its path.
 pub type Included = (PathBuf, PathBuf);
@@ -38,10 +38,10 @@ pub async fn save(
 ) -> anyhow::Result<u64> {
     let stream = store.snapshot().await.context("cannot read the store")?;
     let size = stream.size();
-    let (sender, receiver) = mpsc::channel(PARTS_WAITING_MAX);
+    let (sender, receiver) = mpsc::channel(CHUNKS_WAITING_MAX);
     // If this future is dropped, the writer finds the store cut short and removes its file.
     let writer = tokio::task::spawn_blocking(move || {
-        let mut store = Received { parts: receiver, part: Bytes::new() };
+        let mut store = Received { chunks: receiver, chunk: Bytes::new() };
         write(&path, &manifest, &files, size, &mut store, spare_bytes)
             .with_context(|| format!("cannot save {}", path.display()))
     });
@@ -52,8 +52,8 @@ pub async fn save(
 }
 
 async fn forward(mut stream: SnapshotStream, to: mpsc::Sender<Bytes>) -> Result<(), StoreError> {
-    while let Some(part) = stream.recv().await? {
-        if to.send(part).await.is_err() {
+    while let Some(chunk) = stream.recv().await? {
+        if to.send(chunk).await.is_err() {
             // The writer has failed, and says why.
             break;
         }
@@ -63,18 +63,18 @@ async fn forward(mut stream: SnapshotStream, to: mpsc::Sender<Bytes>) -> Result<
 
 /// The store's snapshot on the blocking side.
 struct Received {
-    parts: mpsc::Receiver<Bytes>,
-    part: Bytes,
+    chunks: mpsc::Receiver<Bytes>,
+    chunk: Bytes,
 }
 
 impl Read for Received {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.part.is_empty() {
-            let Some(part) = self.parts.blocking_recv() else { return Ok(0) };
-            self.part = part;
+        while self.chunk.is_empty() {
+            let Some(chunk) = self.chunks.blocking_recv() else { return Ok(0) };
+            self.chunk = chunk;
         }
-        let count = buffer.len().min(self.part.len());
-        buffer[..count].copy_from_slice(&self.part.split_to(count));
+        let count = buffer.len().min(self.chunk.len());
+        buffer[..count].copy_from_slice(&self.chunk.split_to(count));
         Ok(count)
     }
 }
@@ -92,20 +92,18 @@ fn write(
     remove_abandoned(dir);
     let sizes = files.iter().filter_map(|(_, path)| Some(fs::metadata(path).ok()?.len()));
     ensure_room(dir, store_size + sizes.sum::<u64>(), spare_bytes.max(SPARE_BYTES_MIN))?;
-    let part = dir.join(format!("{PART_PREFIX}{}", crate::hex(&crate::random::<8>()?)));
-    let file = File::options().write(true).create_new(true).mode(0o600).open(&part)?;
+    let temporary = dir.join(format!("{TEMPORARY_PREFIX}{}", hex::encode(crate::random::<8>()?)));
+    let replacement = base::file::Replacement::via(temporary, path, 0o600)?;
+    let file = replacement.file();
     // Where the file system has no locks, `remove_abandoned` gets none either.
     let _ = file.lock();
-    let mut fill = || {
-        let mut writer = Writer::new(&file, manifest)?;
-        files.iter().try_for_each(|(name, path)| writer.append_file(name, path))?;
-        writer.append(Path::new(archive::STORE), 0o600, store_size, store)?;
-        writer.finish()?.sync_all()?;
-        fs::rename(&part, path)?;
-        File::open(dir)?.sync_all()?;
-        anyhow::Ok(file.metadata()?.len())
-    };
-    fill().inspect_err(|_| drop(fs::remove_file(&part)))
+    let mut writer = Writer::new(file, manifest)?;
+    files.iter().try_for_each(|(name, path)| writer.append_file(name, path))?;
+    writer.append(Path::new(archive::STORE), 0o600, store_size, store)?;
+    writer.finish()?;
+    let size = file.metadata()?.len();
+    replacement.commit()?;
+    Ok(size)
 }
 
 /// Refuses unless `size` bytes would fit uncompressed.
@@ -129,9 +127,12 @@ fn ensure_room(dir: &Path, size: u64, spare: u64) -> anyhow::Result<()> {
 fn remove_abandoned(dir: &Path) {
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         // An empty file may be one whose writer is about to lock it.
-        if entry.file_name().to_string_lossy().starts_with(PART_PREFIX)
+        if entry.file_name().to_string_lossy().starts_with(TEMPORARY_PREFIX)
             && entry.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() > 0)
-            && File::options().write(true).open(entry.path()).is_ok_and(|it| it.try_lock().is_ok())
+            && File::options()
+                .write(true)
+                .open(entry.path())
+                .is_ok_and(|file| file.try_lock().is_ok())
         {
             let _ = fs::remove_file(entry.path());
         }
@@ -145,9 +146,12 @@ pub fn list(dir: &Path) -> anyhow::Result<Vec<Listed>> {
         entries => entries.with_context(|| format!("cannot read {}", dir.display()))?,
     };
     let listed = entries.flatten().filter_map(|entry| {
-        let (path, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
+        let path = entry.path();
+        let name = entry.file_name().to_string_lossy().into_owned();
         let metadata = fs::metadata(&path).ok();
-        let size = metadata.filter(|it| it.is_file() && !name.starts_with(PART_PREFIX))?.len();
+        let size = metadata
+            .filter(|metadata| metadata.is_file() && !name.starts_with(TEMPORARY_PREFIX))?
+            .len();
         let created = archive::manifest(&path).ok()?.created();
         Some(Listed { name, location: path.display().to_string(), size, created })
     });
@@ -167,7 +171,7 @@ mod tests {
             names.sort();
             names
         };
-        let [crashed, busy] = ["crashed", "busy"].map(|name| format!("{PART_PREFIX}{name}"));
+        let [crashed, busy] = ["crashed", "busy"].map(|name| format!("{TEMPORARY_PREFIX}{name}"));
         for name in [&crashed, &busy, "notes.tar.zst"] {
             fs::write(dir.path().join(name), "x").expect("ours");
         }
@@ -183,6 +187,6 @@ mod tests {
 
         write(&path, &manifest, &[], 5, &mut &b"store"[..], 0).expect("saved");
         let listed = list(dir.path()).expect("ours");
-        assert_eq!(Vec::from_iter(listed.iter().map(|one| &one.name)), ["one"]);
+        assert_eq!(Vec::from_iter(listed.iter().map(|metadata| &metadata.name)), ["metadata"]);
     }
 }

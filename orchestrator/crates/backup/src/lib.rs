@@ -24,10 +24,6 @@ pub struct Listed {
     pub created: Timestamp,
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 fn random<const N: usize>() -> anyhow::Result<[u8; N]> {
     use ring::rand::{SecureRandom as _, SystemRandom};
     let mut bytes = [0; N];

@@ -102,7 +102,8 @@ impl Bucket {
         let found = self.client.list_with_delimiter(Some(&self.folder)).await.map_err(plain);
         let found = found.with_context(|| format!("cannot list {}", self.url("")))?;
         let listed = found.objects.iter().filter_map(|object| {
-            let name = object.location.filename().filter(|it| it.ends_with(archive::EXTENSION))?;
+            let name =
+                object.location.filename().filter(|name| name.ends_with(archive::EXTENSION))?;
             let created = Timestamp::from_second(object.last_modified.timestamp()).ok()?;
             Some(Listed { name: name.into(), location: self.url(name), size: object.size, created })
         });
@@ -113,7 +114,8 @@ impl Bucket {
     #[tasks::boxed]
     pub async fn upload(&self, path: &Path, name: &str) -> anyhow::Result<()> {
         let upload = async {
-            let (mut file, key) = (tokio::fs::File::open(path).await?, self.key(name)?);
+            let mut file = tokio::fs::File::open(path).await?;
+            let key = self.key(name)?;
             if file.metadata().await?.len() <= PART_BYTES {
                 let whole = read_part(&mut file).await?;
                 return self.client.put(&key, whole.into()).await.map(drop).map_err(plain);
@@ -154,7 +156,7 @@ impl Bucket {
 
 fn read_ca(path: &Path) -> anyhow::Result<Vec<Certificate>> {
     let pem = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
-    let pem = crate::credentials::decode(&pem);
+    let pem = base::text::decode_lossy(&pem);
     let found = Certificate::from_pem_bundle(pem.as_bytes()).ok().filter(|all| !all.is_empty());
     found.with_context(|| format!("{} holds no certificate in PEM", path.display()))
 }

@@ -41,7 +41,8 @@ impl Ledger {
 
     /// Records a snapshot in the folder.
     pub fn saved(&mut self, name: String, retention: usize, now: Timestamp) {
-        (self.last, self.behind_since) = (now.as_second(), None);
+        self.last = now.as_second();
+        self.behind_since = None;
         record(&mut self.local, name, retention);
     }
 

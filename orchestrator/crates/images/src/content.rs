@@ -21,8 +21,6 @@ use super::store::{ImageStore, Index, parents_id};
 use super::stream::{HashingReader, decompressed, digest_of, read_ahead};
 use super::unpack::{make_directory, unpack};
 
-const LOG_TARGET: &str = "orchestrator::kubelet::images::content";
-
 /// A manifest, index or configuration larger than this is refused rather than read.
 pub(super) const DOCUMENT_BYTES_MAX: u64 = 4 << 20;
 /// A download that nobody resumed for so long is given up.
@@ -56,7 +54,7 @@ impl Drop for IngestGuard {
         if self.store.mark(UNSWEPT).exists()
             && let Err(error) = self.store.sweep()
         {
-            tracing::warn!(target: LOG_TARGET, %error, "unused images cannot be removed");
+            logging::warn!(%error, "unused images cannot be removed");
         }
     }
 }

@@ -29,8 +29,6 @@ use super::registry::{RegistryError, Repository};
 use super::store::ImageStore;
 use std::sync::Arc;
 
-const LOG_TARGET: &str = "orchestrator::kubelet::images::download";
-
 /// Pieces between the network and the disk; each is what one read of a connection brought.
 const PIECES: usize = 16;
 /// Failures in a row without a byte in between after which a download is given up.
@@ -64,7 +62,9 @@ pub(super) async fn layer(
     let (sender, receiver) = mpsc::channel(PIECES);
     let incoming =
         Incoming { partial, at: 0, stored, size: descriptor.size, piece: Bytes::new(), receiver };
-    let (held, digest, id) = (Arc::clone(ingest), descriptor.digest.clone(), diff_id.to_owned());
+    let held = Arc::clone(ingest);
+    let digest = descriptor.digest.clone();
+    let id = diff_id.to_owned();
     // It ends with the sender: when all has come, or when this pull is dropped.
     let unpacking =
         tokio::task::spawn_blocking(move || incoming.unpack(held.store(), &digest, &id));
@@ -113,10 +113,10 @@ async fn feed(
         if failures >= TRIES {
             return Err(FeedError::Failed(error));
         }
-        tracing::debug!(target: LOG_TARGET, layer = descriptor.digest, at, %error, "the download is resumed");
+        logging::debug!(layer = descriptor.digest, at, %error, "the download is resumed");
         let retry_after =
             if let RegistryError::Busy(_, retry_after) = &error { *retry_after } else { None };
-        let pause = PAUSE_FIRST * 2_u32.pow(failures - 1);
+        let pause = base::backoff::delay(PAUSE_FIRST, PAUSE_MAX, failures - 1);
         tokio::time::sleep(retry_after.unwrap_or(pause).min(PAUSE_MAX)).await;
     }
     Ok(())

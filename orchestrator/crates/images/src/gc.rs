@@ -12,8 +12,6 @@ use tokio_util::sync::CancellationToken;
 use super::error::{ImageError, at};
 use super::store::{Image, ImageStore};
 
-const LOG_TARGET: &str = "orchestrator::kubelet::images::gc";
-
 const PERIOD: Duration = Duration::from_secs(300);
 /// Removing begins when so much of the disk is used …
 const HIGH_PERCENT: u64 = 85;
@@ -37,10 +35,10 @@ pub async fn run(store: ImageStore, stop: CancellationToken) {
         let collected = tokio::task::spawn_blocking(work);
         match collected.await {
             Ok(Ok(removed)) if !removed.is_empty() => {
-                tracing::info!(target: LOG_TARGET, images = removed.join(", "), "removed to free disk space");
+                logging::info!(images = removed.join(", "), "removed to free disk space");
             }
             Ok(Err(error)) => {
-                tracing::warn!(target: LOG_TARGET, %error, "the images cannot be looked after")
+                logging::warn!(%error, "the images cannot be looked after")
             }
             _ => {}
         }
@@ -76,7 +74,7 @@ fn collect(
     let spare = images.into_iter().filter(|(name, image)| is_spare(name, image));
     let mut old: Vec<_> = spare.map(|(name, image)| (unused_since(&image), name)).collect();
     old.retain(|(age, _)| *age >= AGE_MIN);
-    old.sort_by(|one, other| other.cmp(one));
+    old.sort_by(|left, right| right.cmp(left));
     let mut removed = Vec::new();
     for (_, name) in old {
         if used()? <= LOW_PERCENT {

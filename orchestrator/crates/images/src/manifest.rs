@@ -92,7 +92,7 @@ impl Document {
 }
 
 fn check(descriptors: &[Descriptor]) -> Result<(), String> {
-    match descriptors.iter().find(|one| !valid_digest(&one.digest)) {
+    match descriptors.iter().find(|descriptor| !valid_digest(&descriptor.digest)) {
         Some(one) => Err(format!("{:?} is not a sha256 digest", one.digest)),
         None => Ok(()),
     }

@@ -29,7 +29,8 @@ impl Progress {
     }
 
     pub(super) fn add(&self, digest: &str, size: u64) -> Arc<Layer> {
-        let (received, done) = (AtomicU64::new(0), AtomicBool::new(false));
+        let received = AtomicU64::new(0);
+        let done = AtomicBool::new(false);
         let layer = Arc::new(Layer { digest: digest.to_owned(), size, received, done });
         let mut layers = self.layers.lock();
         // The next endpoint retries a layer that the previous one failed to deliver.

@@ -183,7 +183,8 @@ impl Pull {
         if attempts.is_empty() {
             attempts.push(None);
         }
-        let (mut reasons, mut cause) = (Vec::new(), Cause::Other);
+        let mut reasons = Vec::new();
+        let mut cause = Cause::Other;
         for login in attempts {
             match self.attempt(&registries, login).await {
                 Ok(image) => return Ok(image),
@@ -207,7 +208,8 @@ impl Pull {
         let private = login.as_ref().filter(|login| login.private);
         let private = private.map(|login| login.credential.fingerprint());
         let credential = login.map(|login| login.credential);
-        let (mut reasons, mut resolved) = (Vec::new(), false);
+        let mut reasons = Vec::new();
+        let mut resolved = false;
         for endpoint in registries.endpoints(&self.reference) {
             let repository = Repository::new(endpoint, credential.clone())?;
             let url = repository.url().to_owned();
@@ -262,11 +264,12 @@ impl Pull {
         // Check before downloading gigabytes in vain.
         check_layers(&self.reference, manifest.layers.len(), &diff_ids)?;
         self.layers(&ingest, &repository, &manifest.layers, &diff_ids).await?;
-        let layers = manifest.layers.into_iter().map(|one| (one.digest, one.size)).collect();
+        let layers = manifest.layers.into_iter().map(|layer| (layer.digest, layer.size)).collect();
         let (config, config_text) = (config.digest, config.text);
         let target = Some(target);
         let parts = Parts { manifest: digest, config, diff_ids, layers, target, private };
-        let (store, name) = (self.store.clone(), self.reference.clone());
+        let store = self.store.clone();
+        let name = self.reference.clone();
         let named = tokio::task::spawn_blocking(move || {
             let _ingest = ingest;
             store.add_document(&text)?;
@@ -301,7 +304,8 @@ impl Pull {
                 .map_err(|error| Failure::Invalid(format!("{}: {error}", found.digest)))?;
             match document {
                 Document::Manifest(manifest) => {
-                    let (digest, text) = (found.digest, found.text);
+                    let digest = found.digest;
+                    let text = found.text;
                     let remote = Remote { repository, target, digest, text, manifest };
                     return Ok(Resolved::Changed(Box::new(remote)));
                 }

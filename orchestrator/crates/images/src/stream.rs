@@ -109,11 +109,7 @@ fn foreign(name: &str) -> io::Error {
 
 /// A finished hash as images write it: `sha256:` and hexadecimal digits.
 pub(super) fn digest_text(hash: Sha256) -> String {
-    let mut text = String::from("sha256:");
-    for byte in hash.finalize() {
-        text.push_str(&format!("{byte:02x}"));
-    }
-    text
+    format!("sha256:{}", hex::encode(hash.finalize()))
 }
 
 /// The digest of something small.

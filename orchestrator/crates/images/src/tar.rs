@@ -393,7 +393,8 @@ fn pieces(numbers: &[u64], size: Option<u64>, stored: u64) -> io::Result<Content
         return Err(wrong());
     }
     let pieces: Vec<(u64, u64)> = numbers.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect();
-    let (mut end, mut sum) = (0_u64, 0_u64);
+    let mut end = 0_u64;
+    let mut sum = 0_u64;
     for (offset, length) in &pieces {
         if *offset < end {
             return Err(wrong());

@@ -120,7 +120,7 @@ pub fn refresh(target: &Target, context: &str, entry: &Entry) -> Result<(), Erro
     }
 }
 
-/// Takes the cluster out again, if it is there. An entry of that name with another authority is
+/// Takes the cluster out again, if it is there. An entry of that name with another CA is
 /// somebody else's and stays.
 pub fn remove(target: &Target, context: &str, ca_pem: &str) -> Result<bool, Error> {
     let path = real_path(&target.path)?;
@@ -156,7 +156,7 @@ fn write(path: &Path, text: &str, owner: Option<(u32, u32)>) -> Result<(), Error
         fs::DirBuilder::new().recursive(true).mode(0o700).create(parent).map_err(at)?;
         set_owner(parent, owner).map_err(at)?;
     }
-    pki::write_atomic(path, text.as_bytes(), 0o600).map_err(at)?;
+    base::file::write_atomic(path, text.as_bytes(), 0o600).map_err(at)?;
     set_owner(path, held_by.or(owner)).map_err(at)
 }
 

@@ -140,7 +140,7 @@ fn first_line(error: &impl ToString) -> String {
     error.to_string().lines().next().unwrap_or_default().to_owned()
 }
 
-/// A name nobody else uses. The cluster keeps the name it has, also when its authority was made anew
+/// A name nobody else uses. The cluster keeps the name it has, also when its CA was made anew
 /// at the same address.
 fn free_name(root: &Map<String, Value>, entry: &Entry, base: &str) -> Result<String, MergeError> {
     let names = (1..=NAMES_MAX).map(|nth| match nth {

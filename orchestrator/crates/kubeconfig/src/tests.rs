@@ -96,7 +96,7 @@ fn a_second_start_changes_nothing_and_keeps_the_namespace() {
     assert_eq!(context["context"]["namespace"], "mine");
 }
 
-/// Goal: a name is only reused for the same cluster: its authority, or its address after a purge.
+/// Goal: a name is only reused for the same cluster: its CA, or its address after a purge.
 #[test]
 fn a_taken_name_is_not_overwritten() {
     let (first, _) = merge::with(None, &entry("one"), merge::NAME).expect("merged");

@@ -73,24 +73,24 @@ impl Archive {
 
     /// Says who writes the log at `path`, or what has changed about that. Does not block.
     pub fn announce(&self, path: PathBuf, mut run: Run) {
-        let mut inbox = lock(&self.0.inbox);
+        let mut inbox = self.0.inbox.lock();
         run.is_listed |= inbox.runs.get(&path).is_some_and(|earlier| earlier.is_listed);
         inbox.runs.insert(path, run);
     }
 
     /// Says that the log at `path` has grown or was rotated. Does not block.
     pub fn touch(&self, path: PathBuf) {
-        lock(&self.0.inbox).touched.insert(path);
+        self.0.inbox.lock().touched.insert(path);
     }
 
     /// Says that any log may have. Does not block.
     pub fn touch_all(&self) {
-        lock(&self.0.inbox).is_all_touched = true;
+        self.0.inbox.lock().is_all_touched = true;
     }
 
     /// Says that all namespaces are known, and that some have come or gone. Does not block.
     pub fn touch_namespaces(&self) {
-        lock(&self.0.inbox).namespaces_changed = true;
+        self.0.inbox.lock().namespaces_changed = true;
     }
 
     /// Compresses the files that the shims have closed, if the archive `may_grow`, and removes what
@@ -145,7 +145,8 @@ impl Archive {
             });
         }
         let mut batch = Batch { next: from, ..Batch::default() };
-        let (mut reader, mut bytes) = (Reader::default(), 0);
+        let mut reader = Reader::default();
+        let mut bytes = 0;
         for place in places {
             let block = match place.read(&self.0.dir, &mut reader, &|_| true) {
                 Err(error) if segment::is_damage(&error) => None,
@@ -158,7 +159,9 @@ impl Archive {
             batch.skipped += kept_from.saturating_sub(batch.next);
             batch.next = place.span.end;
             let Some(block) = block else { continue };
-            for (index, head) in block.heads.iter().enumerate().filter(|it| it.1.position >= from) {
+            for (index, head) in
+                block.heads.iter().enumerate().filter(|(_, head)| head.position >= from)
+            {
                 bytes += block.text_of(index).len() + 1;
                 if bytes > bytes_max && !batch.lines.is_empty() && !head.is_within_group {
                     return Ok(Batch { next: head.position, ..batch });
@@ -186,7 +189,7 @@ impl Archive {
     }
 
     pub(crate) fn refresh(&self) -> MutexGuard<'_, Writer> {
-        let mut writer = lock(&self.0.writer);
+        let mut writer = self.0.writer.lock();
         writer.refresh(&self.0);
         writer
     }
@@ -194,18 +197,14 @@ impl Archive {
 
 impl Shared {
     pub(crate) fn catalog(&self) -> MutexGuard<'_, Catalog> {
-        lock(&self.catalog)
+        self.catalog.lock()
     }
 
     pub(crate) fn take_inbox(&self) -> Inbox {
-        std::mem::take(&mut lock(&self.inbox))
+        std::mem::take(&mut self.inbox.lock())
     }
 
     pub(crate) fn awaits_shipping(&self) -> bool {
         self.awaits_shipping.load(Ordering::Relaxed)
     }
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }

@@ -98,7 +98,8 @@ impl Block {
     /// The texts, then the heads.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bytes = self.text.clone();
-        let (mut position, mut time) = (0, 0);
+        let mut position = 0;
+        let mut time = 0;
         for (index, head) in self.heads.iter().enumerate() {
             let length = self.text_of(index).len() as u64;
             let flags = (u64::from(head.output == Output::Stderr) * IS_STDERR)
@@ -109,17 +110,22 @@ impl Block {
                 write_varint(&mut bytes, number);
             }
             // Counted from the text's end, the step is the same for nearly all lines.
-            (position, time) = (head.position + length, head.time);
+            position = head.position + length;
+            time = head.time;
         }
         bytes
     }
 
     /// Undoes [`Block::encode`]; `None` if the heads do not fit the texts.
     pub(crate) fn decode(mut text: Vec<u8>, text_bytes: usize, end: u64) -> Option<Self> {
-        let (mut rest, mut heads) = (text.get(text_bytes..)?, Vec::new());
-        let (mut position, mut time, mut offset) = (0_u64, 0_i64, 0_usize);
+        let mut rest = text.get(text_bytes..)?;
+        let mut heads = Vec::new();
+        let mut position = 0_u64;
+        let mut time = 0_i64;
+        let mut offset = 0_usize;
         while !rest.is_empty() {
-            let (length, flags) = (read_varint(&mut rest)?, read_varint(&mut rest)?);
+            let length = read_varint(&mut rest)?;
+            let flags = read_varint(&mut rest)?;
             position = position.wrapping_add(read_varint(&mut rest)?);
             time = time.wrapping_add(read_varint(&mut rest)?.cast_signed());
             let output = if flags & IS_STDERR == 0 { Output::Stdout } else { Output::Stderr };

@@ -78,7 +78,8 @@ impl Catalog {
     }
 
     pub(crate) fn stream(&self, id: StreamId, entry: &Entry) -> Stream {
-        let (source, gone) = (Arc::clone(&entry.source), !self.pods.contains(&entry.source.uid));
+        let source = Arc::clone(&entry.source);
+        let gone = !self.pods.contains(&entry.source.uid);
         Stream { id, source, end: entry.end, ended: entry.ended, gone }
     }
 

@@ -38,8 +38,9 @@ impl Follower {
     /// Starts at the present ends of the streams, selected or not: labels may change.
     pub(crate) fn new(archive: Archive, search: Search, catalog: &Catalog) -> Self {
         let growing =
-            catalog.entries.iter().filter(|it| search.query.follow && it.1.live.is_some());
-        let cursors = growing.map(|(id, it)| (*id, Cursor { next: it.end, ..Cursor::default() }));
+            catalog.entries.iter().filter(|(_, entry)| search.query.follow && entry.live.is_some());
+        let cursors =
+            growing.map(|(id, entry)| (*id, Cursor { next: entry.end, ..Cursor::default() }));
         let cursors = cursors.collect();
         Self { archive, search, version: catalog.version, cursors, behind: VecDeque::new() }
     }
@@ -54,7 +55,8 @@ impl Follower {
         self.queue_changes();
         // A clone has its own cache for the pattern, which is freed with it.
         let search = self.search.clone();
-        let (mut replies, mut bytes) = (Vec::new(), 0);
+        let mut replies = Vec::new();
+        let mut bytes = 0;
         while bytes < CALL_BYTES
             && let Some(stream) = self.behind.pop_front()
         {
@@ -110,7 +112,8 @@ impl Follower {
 impl Cursor {
     fn reply(&mut self, search: &Search, stream: &Stream, line: Line) -> Option<Reply> {
         if search.matches(&line) {
-            (self.after, self.before_bytes) = (search.query.context, 0);
+            self.after = search.query.context;
+            self.before_bytes = 0;
             let context = self.before.drain(..).collect();
             return Some(Reply::Match(Box::new(Match::new(stream, line, context))));
         }

@@ -168,7 +168,7 @@ impl Found {
 
     /// The matches, the oldest first.
     pub fn into_matches(self) -> Vec<Match> {
-        self.matches.into_values().map(|one| *one).collect()
+        self.matches.into_values().map(|found| *found).collect()
     }
 
     pub(crate) fn wants(&self, key: Key) -> bool {

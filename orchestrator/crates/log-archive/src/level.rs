@@ -173,7 +173,8 @@ fn logfmt(mut rest: &[u8]) -> Option<Level> {
 /// The first name of a level that stands out: `ERROR`, `[error]`, `error:` at the start, or between
 /// tabs.
 fn plain(line: &[u8]) -> Option<Level> {
-    let (mut at, mut before) = (0, b'\n');
+    let mut at = 0;
+    let mut before = b'\n';
     while at < line.len().min(PLAIN_BYTES) {
         let rest = &line[at..];
         if rest.starts_with(b"\x1b[") {
@@ -181,8 +182,9 @@ fn plain(line: &[u8]) -> Option<Level> {
             continue;
         }
         let length =
-            rest.iter().take_while(|it| it.is_ascii_alphanumeric() || **it == b'_').count();
-        let (word, after) = (&rest[..length], rest.get(length).copied().unwrap_or(b'\n'));
+            rest.iter().take_while(|byte| byte.is_ascii_alphanumeric() || **byte == b'_').count();
+        let word = &rest[..length];
+        let after = rest.get(length).copied().unwrap_or(b'\n');
         let stands_out = match (before, after) {
             (b'[' | b':', b']') | (b'\t', b'\t') | (b'\n', b':') => true,
             (b'\n', b' ') if word == b"fatal" => true,

@@ -89,7 +89,8 @@ impl Query {
 impl Search {
     /// Fails with a message for the user if the selector or the pattern is malformed.
     pub fn new(query: Query) -> Result<Self, String> {
-        let selector = LabelSelector::parse(&query.label_selector).map_err(|it| it.message)?;
+        let selector =
+            LabelSelector::parse(&query.label_selector).map_err(|status| status.message)?;
         let mut pattern = RegexBuilder::new(&query.grep);
         pattern.case_insensitive(query.ignore_case).multi_line(true).crlf(true);
         pattern.dfa_size_limit(PATTERN_BYTES_MAX);
@@ -103,7 +104,7 @@ impl Search {
         let pattern = pattern.map_err(|error| format!("grep: {error}"))?;
         let clears_flag =
             |group: &str| group.split([':', ')']).next().is_some_and(|flags| flags.contains('-'));
-        let scans_blocks = ![r"\A", r"\z", r"\r"].iter().any(|it| query.grep.contains(it))
+        let scans_blocks = ![r"\A", r"\z", r"\r"].iter().any(|escape| query.grep.contains(escape))
             && !query.grep.split("(?").skip(1).any(clears_flag);
         let times = query.since.unwrap_or(i64::MIN)..=query.until.unwrap_or(i64::MAX);
         Ok(Self { query, times, selector, pattern, weight, scans_blocks })
@@ -134,13 +135,17 @@ impl Search {
             && is(uid, &source.uid)
             && is(container, &source.container)
             && (owner.is_empty() || source.owners.contains(owner))
-            && self.selector.requirements.iter().all(|it| it.matches(source.labels.get(&it.key)))
+            && self
+                .selector
+                .requirements
+                .iter()
+                .all(|rule| rule.matches(source.labels.get(&rule.key)))
     }
 
     pub(crate) fn matches(&self, line: &Line) -> bool {
         self.times.contains(&nanoseconds(line.time))
             && line.level >= self.query.level
-            && self.pattern.as_ref().is_none_or(|it| it.is_match(line.text.as_bytes()))
+            && self.pattern.as_ref().is_none_or(|pattern| pattern.is_match(line.text.as_bytes()))
     }
 
     /// Whether a block with this text may have a match.
@@ -151,7 +156,8 @@ impl Search {
     /// The indexes of the lines that match.
     pub(crate) fn matches_in(&self, block: &Block) -> Vec<usize> {
         let mut scanner = self.pattern.as_ref().filter(|_| self.scans_blocks);
-        let (mut found, mut index) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut index = 0;
         while index < block.heads.len() {
             if let Some(pattern) = scanner {
                 let Some(hit) = pattern.find_at(&block.text, block.offset(index)) else { break };
@@ -161,7 +167,10 @@ impl Search {
             }
             if self.times.contains(&block.heads[index].time)
                 && self.query.level.is_none_or(|least| block.level(index) >= Some(least))
-                && self.pattern.as_ref().is_none_or(|it| it.is_match(block.text_of(index)))
+                && self
+                    .pattern
+                    .as_ref()
+                    .is_none_or(|pattern| pattern.is_match(block.text_of(index)))
             {
                 found.push(index);
             }

@@ -26,9 +26,12 @@ const SECOND_BYTES: usize = "2026-11-24T20:26:00.".len();
 /// nothing follows, and the last group ends with the bytes.
 pub(crate) fn parse(bytes: &[u8], start: u64, is_final: bool) -> Block {
     let mut block = Block::new(start, bytes.len());
-    let (mut clock, mut group, mut next) = (Clock::default(), Group::default(), 0);
+    let mut clock = Clock::default();
+    let mut group = Group::default();
+    let mut next = 0;
     for line_end in memchr::memchr_iter(b'\n', bytes) {
-        let (position, after) = (start + next as u64, start + line_end as u64 + 1);
+        let position = start + next as u64;
+        let after = start + line_end as u64 + 1;
         let record = record(&bytes[next..line_end], &mut clock);
         next = line_end + 1;
         if let Some(Record { time, output, is_full, text }) = record {

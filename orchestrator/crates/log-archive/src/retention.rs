@@ -71,7 +71,8 @@ pub(crate) fn excess(
     let sizes = writers.iter().enumerate().filter_map(|(index, own)| {
         rank(own.iter().map(|segment| weight(segment)).sum(), index, own)
     });
-    let (mut largest, mut removed) = (BinaryHeap::from_iter(sizes), Vec::new());
+    let mut largest = BinaryHeap::from_iter(sizes);
+    let mut removed = Vec::new();
     while total > limit
         && let Some((size, _, index)) = largest.pop()
         && let Some(oldest) = writers[index].pop()

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::Level;
-use crate::archive::{Archive, lock};
+use crate::archive::Archive;
 use crate::block::Block;
 use crate::catalog::Place;
 use crate::follow::Follower;
@@ -61,7 +61,8 @@ impl Archive {
         let deadline = Instant::now() + timeout;
         // Also the lines that inotify has yet to report.
         self.flush();
-        let (mut streams, mut queue) = (Vec::new(), Vec::new());
+        let mut streams = Vec::new();
+        let mut queue = Vec::new();
         let follower = {
             let catalog = self.0.catalog();
             for (id, entry) in &catalog.entries {
@@ -92,8 +93,8 @@ impl Archive {
             deadline,
         };
         let histogram = scan.run();
-        let found = std::mem::replace(&mut *lock(&scan.found), Found::new(0));
-        let problem = lock(&scan.problem).take();
+        let found = std::mem::replace(&mut *scan.found.lock(), Found::new(0));
+        let problem = scan.problem.lock().take();
         Outcome { found, histogram, problem, follower }
     }
 }
@@ -121,17 +122,18 @@ impl Scan<'_> {
     fn work(&self) -> Option<Histogram> {
         let mut histogram = self.search.query.histogram.map(Histogram::new);
         // A pattern's cache is fastest for the one thread that owns it.
-        let (search, mut reader) = (self.search.clone(), Reader::default());
+        let search = self.search.clone();
+        let mut reader = Reader::default();
         while let Some(&(stream, at)) = self.queue.get(self.next.fetch_add(1, Ordering::Relaxed)) {
             let place = &self.streams[stream].1[at];
-            let is_past = lock(&self.found).is_past(place.span.newest);
+            let is_past = self.found.lock().is_past(place.span.newest);
             if (is_past && histogram.is_none()) || self.is_cancelled.load(Ordering::Relaxed) {
                 break;
             }
             if Instant::now() >= self.deadline {
                 let text =
                     "the search took too long and left out older lines: narrow it by time or pod";
-                *lock(&self.problem) = Some(text.to_owned());
+                *self.problem.lock() = Some(text.to_owned());
                 break;
             }
             let Some(block) = self.read(place, &mut reader, &|text| search.may_match(text)) else {
@@ -155,7 +157,7 @@ impl Scan<'_> {
         wanted: &dyn Fn(&[u8]) -> bool,
     ) -> Option<Block> {
         place.read(self.dir, reader, wanted).unwrap_or_else(|error| {
-            *lock(&self.problem) = Some(format!("some of its logs cannot be read: {error}"));
+            *self.problem.lock() = Some(format!("some of its logs cannot be read: {error}"));
             None
         })
     }
@@ -168,7 +170,8 @@ impl Scan<'_> {
         matches: &[usize],
         reader: &mut Reader,
     ) {
-        let ((stream, places), around) = (&self.streams[stream], self.search.query.context);
+        let (stream, places) = &self.streams[stream];
+        let around = self.search.query.context;
         let (Some(first), Some(last)) = (matches.first(), matches.last()) else { return };
         let lines = block.heads.len();
         let (earlier, later) = (places[..=at].windows(2).rev(), places[at..].windows(2));
@@ -181,7 +184,7 @@ impl Scan<'_> {
         for &index in matches.iter().rev() {
             let head = &block.heads[index];
             let key = (head.time, stream.id, head.position);
-            if !self.search.query.reaches(key) || !lock(&self.found).wants(key) {
+            if !self.search.query.reaches(key) || !self.found.lock().wants(key) {
                 continue;
             }
             let line = |index| block.line(index);
@@ -193,7 +196,7 @@ impl Scan<'_> {
             );
             context.shrink_to_fit();
             let one = Match::new(stream, line(index), context);
-            lock(&self.found).insert(one);
+            self.found.lock().insert(one);
         }
     }
 
@@ -207,7 +210,7 @@ impl Scan<'_> {
         let lines = nearest.take(self.search.query.context).take_while(fits).collect();
         if bytes > CONTEXT_BYTES_MAX {
             let text = "the context of a match is cut at 1 MiB: select those lines by their time";
-            lock(&self.problem).get_or_insert_with(|| text.to_owned());
+            self.problem.lock().get_or_insert_with(|| text.to_owned());
         }
         lines
     }
@@ -224,7 +227,7 @@ impl Scan<'_> {
         let mut lines = Vec::new();
         while lines.len() < count
             && lines.iter().map(Line::bytes).sum::<usize>() <= CONTEXT_BYTES_MAX
-            && let Some(block) = places.next().and_then(|it| self.read(it, reader, &|_| true))
+            && let Some(block) = places.next().and_then(|place| self.read(place, reader, &|_| true))
         {
             let all = block.heads.len();
             let nearest = (0..all).map(|nth| if is_backwards { all - 1 - nth } else { nth });
@@ -242,7 +245,7 @@ fn count(histogram: &mut Histogram, block: &Block, matches: &[usize]) {
         let bucket = start..start + histogram.step();
         let run;
         (run, rest) =
-            rest.split_at(rest.iter().take_while(|it| bucket.contains(&millis(it))).count());
+            rest.split_at(rest.iter().take_while(|index| bucket.contains(&millis(index))).count());
         let errors = run.iter().filter(|index| block.level(**index) >= Some(Level::Error)).count();
         histogram.add(time, [run.len() as u64, errors as u64]);
     }

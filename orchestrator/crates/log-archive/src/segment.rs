@@ -7,9 +7,9 @@
 //! one zstd frame for each block
 //! ```
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::File;
 use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -76,7 +76,8 @@ impl Segment {
         blocks: &mut dyn Iterator<Item = io::Result<(Span, Block)>>,
     ) -> io::Result<Self> {
         let mut compressor = Compressor::new(ZSTD_LEVEL)?;
-        let (mut frames, mut body) = (Vec::new(), Vec::new());
+        let mut frames = Vec::new();
+        let mut body = Vec::new();
         for block in blocks {
             let (span, block) = block?;
             let encoded = block.encode();
@@ -107,7 +108,8 @@ impl Segment {
     /// Reads a file's header. The error is `Unsupported` for the format of a later release, and
     /// `InvalidData` or `UnexpectedEof` for a damaged file.
     pub(crate) fn open(path: &Path) -> io::Result<(Self, Source)> {
-        let (mut file, mut preamble) = (File::open(path)?, [[0; 4]; 4]);
+        let mut file = File::open(path)?;
+        let mut preamble = [[0; 4]; 4];
         file.read_exact(preamble.as_flattened_mut())?;
         let [_, version, length, crc] = preamble.map(u32::from_le_bytes);
         if preamble[0] == MAGIC && version > VERSION {
@@ -156,7 +158,8 @@ impl Segment {
 
 impl Frame {
     pub(crate) fn span(&self) -> Span {
-        let ([start, end], [oldest, newest]) = (self.positions, self.times);
+        let [start, end] = self.positions;
+        let [oldest, newest] = self.times;
         Span { start, end, oldest, newest }
     }
 }
@@ -195,11 +198,7 @@ pub(crate) fn is_damage(error: &io::Error) -> bool {
 
 /// Writes a file whole or not at all. It is not synced, like the logs that it is made of.
 pub(crate) fn replace_file(path: &Path, parts: &[&[u8]]) -> io::Result<()> {
-    let unfinished = path.with_extension(UNFINISHED);
-    let mut options = OpenOptions::new();
-    let mut file = options.create(true).write(true).truncate(true).mode(0o600).open(&unfinished)?;
-    let written = parts.iter().try_for_each(|part| file.write_all(part));
-    written.and_then(|()| fs::rename(&unfinished, path)).inspect_err(|_| {
-        let _ = fs::remove_file(&unfinished);
-    })
+    let replacement = base::file::Replacement::via(path.with_extension(UNFINISHED), path, 0o600)?;
+    parts.iter().try_for_each(|part| replacement.file().write_all(part))?;
+    replacement.commit_unsynced()
 }

@@ -118,7 +118,8 @@ impl Tail {
                 opened => opened?,
             };
             let Some(file) = LiveFile::of(Arc::new(file), 0)? else { continue };
-            let is_oldest = self.state.bases.first().is_some_and(|it| it.0 == file.first_time);
+            let is_oldest =
+                self.state.bases.first().is_some_and(|(time, _)| *time == file.first_time);
             found.retain(|other| other.first_time != file.first_time);
             found.push(file);
             if is_oldest {
@@ -236,7 +237,8 @@ impl Live {
     fn read(&self, start: u64, wanted: usize) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
         for file in &self.files {
-            let (filled, at) = (bytes.len(), start + bytes.len() as u64);
+            let filled = bytes.len();
+            let at = start + bytes.len() as u64;
             if (file.base..file.end()).contains(&at) {
                 let left = usize::try_from(file.end() - at).unwrap_or(usize::MAX);
                 bytes.extend_from_slice(&vec![0; left.min(wanted - filled)]);
@@ -250,14 +252,16 @@ impl Live {
 impl LiveFile {
     /// `None` for a file that has no record yet.
     fn of(file: Arc<File>, base: u64) -> io::Result<Option<Self>> {
-        let (metadata, mut first) = (file.metadata()?, [0; TIME_BYTES]);
+        let metadata = file.metadata()?;
+        let mut first = [0; TIME_BYTES];
         if metadata.len() < TIME_BYTES as u64 {
             return Ok(None);
         }
         file.read_exact_at(&mut first, 0)?;
         let first_time =
             records::first_time(&first).unwrap_or_else(|| crc32fast::hash(&first).into());
-        let (bytes, is_removed) = (metadata.len(), metadata.nlink() == 0);
+        let bytes = metadata.len();
+        let is_removed = metadata.nlink() == 0;
         Ok(Some(Self { file, first_time, base, bytes, is_removed }))
     }
 

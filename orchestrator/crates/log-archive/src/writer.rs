@@ -45,7 +45,8 @@ impl Writer {
         for (path, mut run) in runs {
             let tail = self.tails.entry(path.clone()).or_insert_with(|| Tail::new(path.clone()));
             run.source.namespace_uid = std::mem::take(&mut tail.state.source.namespace_uid);
-            (tail.state.source, tail.state.ended) = (run.source, run.ended);
+            tail.state.source = run.source;
+            tail.state.ended = run.ended;
             tail.is_listed |= run.is_listed;
             touched.insert(path);
         }
@@ -104,14 +105,16 @@ impl Writer {
 
     /// Removes half of the archive; returns whether there was any.
     pub(crate) fn halve(shared: &Shared) -> bool {
-        let bytes: u64 = retention::segments(&shared.catalog()).map(|it| it.bytes()).sum();
+        let bytes: u64 =
+            retention::segments(&shared.catalog()).map(|segment| segment.bytes()).sum();
         let excess = retention::excess(&shared.catalog(), bytes / 2, Segment::bytes);
         remove(shared, excess);
         bytes > 0
     }
 
     fn retain(&mut self, shared: &Shared, now: i64) {
-        let (retention, awaits_shipping) = (shared.retention, shared.awaits_shipping());
+        let retention = shared.retention;
+        let awaits_shipping = shared.awaits_shipping();
         let mut over = Vec::new();
         for entry in shared.catalog().entries.values() {
             let is_shipped = !awaits_shipping || entry.acknowledged >= entry.end;
@@ -125,7 +128,8 @@ impl Writer {
         remove(shared, too_large);
         let too_many = retention::excess(&shared.catalog(), SEGMENTS_MAX, |_| 1);
         remove(shared, too_many);
-        self.expiry = retention::segments(&shared.catalog()).map(|it| retention.expiry(it)).min();
+        self.expiry =
+            retention::segments(&shared.catalog()).map(|segment| retention.expiry(segment)).min();
     }
 
     /// Withdraws those of the streams whose files and namespace are gone.
@@ -145,7 +149,8 @@ impl Writer {
     }
 
     fn publish_pods(&self, shared: &Shared) {
-        shared.catalog().pods = self.tails.values().map(|it| it.state.source.uid.clone()).collect();
+        shared.catalog().pods =
+            self.tails.values().map(|tail| tail.state.source.uid.clone()).collect();
     }
 
     /// Reads the directory. Files of other names are not the archive's.
@@ -189,7 +194,8 @@ fn load_segment(shared: &Shared, path: &Path) -> io::Result<()> {
     if segment.path(&shared.dir) != path {
         return Err(io::Error::other("it has been renamed"));
     }
-    let (id, mut catalog) = (segment.stream, shared.catalog());
+    let id = segment.stream;
+    let mut catalog = shared.catalog();
     catalog.add_segment(segment);
     catalog.update(id, |entry| (entry.source, entry.ended) = (Arc::new(source), true));
     Ok(())
@@ -207,7 +213,8 @@ fn read_on(shared: &Shared, tail: &mut Tail) -> io::Result<()> {
         tail.state.archived = tail.state.archived.max(last.end());
     }
     // Lines are served from a full disk too.
-    let (saved, indexed) = (tail.save(&shared.dir), tail.index());
+    let saved = tail.save(&shared.dir);
+    let indexed = tail.index();
     publish(shared, tail);
     saved.and(indexed)
 }
@@ -219,7 +226,8 @@ fn publish(shared: &Shared, tail: &Tail) {
             entry.source = Arc::new(tail.state.source.clone());
         }
         entry.live = Some(Arc::new(tail.live.clone()));
-        (entry.end, entry.ended) = (entry.end.max(tail.end), tail.state.ended);
+        entry.end = entry.end.max(tail.end);
+        entry.ended = tail.state.ended;
     });
 }
 
@@ -231,7 +239,8 @@ fn archive(shared: &Shared, tail: &mut Tail) -> io::Result<()> {
         if disk.blocks_available().saturating_mul(disk.fragment_size()) < FREE_BYTES_MIN {
             return Err(io::Error::other("the disk is nearly full"));
         }
-        let (live, count) = (&tail.live, tail.live.spans.len().min(BLOCKS_MAX));
+        let live = &tail.live;
+        let count = tail.live.spans.len().min(BLOCKS_MAX);
         let spans = live.spans[..count].iter();
         let mut blocks = spans.map(|span| Ok((*span, live.block(span.start, span.end)?)));
         let segment = Segment::write(&shared.dir, (id, &tail.state.source), &mut blocks)?;

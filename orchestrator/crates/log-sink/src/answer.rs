@@ -62,7 +62,9 @@ impl Refusal {
 
 /// The beginning of a reason, on one line.
 pub(crate) fn shorten(reason: &str) -> String {
-    let is_gap = |it: char| it.is_control() || it == ' ' || it == char::REPLACEMENT_CHARACTER;
+    let is_gap = |letter: char| {
+        letter.is_control() || letter == ' ' || letter == char::REPLACEMENT_CHARACTER
+    };
     let beginning = String::from_iter(reason.chars().take(REASON_CHARS_MAX));
     Vec::from_iter(beginning.split(is_gap).filter(|word| !word.is_empty())).join(" ")
 }

@@ -114,7 +114,8 @@ pub(crate) fn answer(status: u16, body: &[u8], count: usize) -> Answer {
 fn verdict(item: &Value) -> Option<Refusal> {
     // Its one key is the action, which imitations may call `index`.
     let item = item.as_object().and_then(|item| item.values().next()).unwrap_or(item);
-    let (status, error) = (item["status"].as_u64().unwrap_or(0), &item["error"]);
+    let status = item["status"].as_u64().unwrap_or(0);
+    let error = &item["error"];
     if matches!(status, 200..300 | 409) {
         return None;
     }

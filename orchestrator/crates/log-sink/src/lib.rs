@@ -85,7 +85,8 @@ pub async fn run(
     metrics: &Metrics,
     stop: &CancellationToken,
 ) {
-    let (dir, data_dir) = (data_dir.join(DIRECTORY), data_dir.to_owned());
+    let dir = data_dir.join(DIRECTORY);
+    let data_dir = data_dir.to_owned();
     if let Ok(Err(error)) = spawn_blocking(move || report::remove_all(&data_dir)).await {
         logging::warn!(%error, dir = %dir.display(), "cannot remove old reports of log sinks");
     }

@@ -50,12 +50,12 @@ impl Options {
 
     pub(crate) fn tls(&self) -> anyhow::Result<rustls::ClientConfig> {
         let Some(path) = &self.ca else {
-            return pki::bundle::client(&[]).context("this machine needs --log-sink-ca");
+            return base::tls::bundle::client(&[]).context("this machine needs --log-sink-ca");
         };
         let context = || format!("--log-sink-ca {}", path.display());
         let pem = std::fs::read(path).with_context(context)?;
         anyhow::ensure!(!pem.trim_ascii().is_empty(), "{}: the file is empty", context());
-        pki::bundle::client(&pem).with_context(context)
+        base::tls::bundle::client(&pem).with_context(context)
     }
 }
 
@@ -98,7 +98,7 @@ impl FromStr for Sink {
         // With this parameter the bulk API would not say which lines it has stored.
         let parameters = url.query().into_iter().flat_map(|query| query.split('&'));
         let query =
-            Vec::from_iter(parameters.filter(|it| !it.starts_with("filter_path="))).join("&");
+            Vec::from_iter(parameters.filter(|pair| !pair.starts_with("filter_path="))).join("&");
         url.set_query(Some(query.as_str()).filter(|query| !query.is_empty()));
         Ok(Self { url, protocol })
     }

@@ -144,8 +144,8 @@ fn rejected_by_loki(text: &str) -> Option<usize> {
         return None;
     }
     let is_no_digit = |letter: char| !letter.is_ascii_digit();
-    let groups = text.rsplit(" errors like: ").skip(1).map(|it| it.rsplit(is_no_digit).next());
-    let totals = text.split("total ignored: ").skip(1).map(|it| it.split(is_no_digit).next());
+    let groups = text.rsplit(" errors like: ").skip(1).map(|rest| rest.rsplit(is_no_digit).next());
+    let totals = text.split("total ignored: ").skip(1).map(|rest| rest.split(is_no_digit).next());
     let counts = groups.chain(totals).filter_map(|digits| digits?.parse().ok());
     Some(counts.fold(0, usize::saturating_add).max(1))
 }

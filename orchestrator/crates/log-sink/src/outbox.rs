@@ -110,7 +110,7 @@ pub(crate) struct Standing {
 }
 
 pub(crate) fn next_backoff(last: Duration) -> Duration {
-    (last * 2).clamp(BACKOFF_MIN, BACKOFF_MAX)
+    base::backoff::doubled(last, BACKOFF_MIN, BACKOFF_MAX)
 }
 
 impl Outbox {
@@ -154,10 +154,11 @@ impl Outbox {
         let held = held.and_then(|id| self.streams.get_mut(&id));
         // A sink that is short of time or of quota may still take a small request.
         let lines_max =
-            if held.as_ref().is_some_and(|it| it.is_unfinished) { 1 } else { usize::MAX };
+            if held.as_ref().is_some_and(|stream| stream.is_unfinished) { 1 } else { usize::MAX };
         let mut unsent = VecDeque::new();
         if let Some(stream) = held {
-            (stream.is_unfinished, stream.failures) = (false, stream.failures.saturating_add(1));
+            stream.is_unfinished = false;
+            stream.failures = stream.failures.saturating_add(1);
             stream.suspects.sort_by_key(|entry| entry.record.line.position);
             unsent.extend(stream.suspects.drain(..));
         }
@@ -192,7 +193,7 @@ impl Outbox {
     pub(crate) fn finish(&mut self, id: StreamId, next: u64, now: Instant) -> Standing {
         let stream = self.streams.entry(id).or_default();
         let is_finished = !stream.is_unfinished;
-        let suspects_from = stream.suspects.iter().map(|it| it.record.read_from).min();
+        let suspects_from = stream.suspects.iter().map(|entry| entry.record.read_from).min();
         if is_finished {
             stream.settled = stream.settled.split_off(&next);
         }
@@ -243,7 +244,8 @@ impl Attempt<'_> {
     }
 
     fn settle_stored(&mut self, sent: Vec<Entry>, rejected: usize, reason: &str) {
-        let (count, rejected) = (sent.len(), rejected.min(sent.len()));
+        let count = sent.len();
+        let rejected = rejected.min(sent.len());
         if rejected > 0 {
             let names = BTreeSet::from_iter(sent.iter().map(|entry| entry.record.container()));
             let more = if names.len() > 3 { " and others" } else { "" };
@@ -251,13 +253,15 @@ impl Attempt<'_> {
             self.tally.drop_note = Some(format!("{names}{more}: {reason}"));
         }
         self.settle_each(sent, vec![None; count]);
-        (self.tally.accepted, self.tally.dropped) = (count - rejected, rejected);
+        self.tally.accepted = count - rejected;
+        self.tally.dropped = rejected;
     }
 
     /// A request of several lines was refused as a whole.
     fn settle_refused(&mut self, sent: Vec<Entry>, refusal: &Refusal) {
         if refusal.cause == Cause::TooLarge {
-            self.outbox.request_bytes = sent.iter().map(|it| it.record.bytes()).sum::<usize>() / 2;
+            self.outbox.request_bytes =
+                sent.iter().map(|entry| entry.record.bytes()).sum::<usize>() / 2;
         }
         self.lines_max = sent.len() / 2;
         for mut entry in sent.into_iter().rev() {
@@ -272,7 +276,8 @@ impl Attempt<'_> {
 
     fn settle_each(&mut self, sent: Vec<Entry>, verdicts: Vec<Option<Refusal>>) {
         assert_eq!(sent.len(), verdicts.len(), "every line has a verdict");
-        let (mut refused, mut open_indexes) = (Vec::new(), BTreeSet::new());
+        let mut refused = Vec::new();
+        let mut open_indexes = BTreeSet::new();
         for (mut entry, verdict) in sent.into_iter().zip(verdicts) {
             if let Some(refusal) = verdict {
                 self.note_refusal(&mut entry, &refusal);
@@ -290,7 +295,8 @@ impl Attempt<'_> {
         if !open_indexes.is_empty() {
             self.lines_max = self.lines_max.saturating_mul(2);
         }
-        let (mut again, mut waiting) = (Vec::new(), BTreeSet::new());
+        let mut again = Vec::new();
+        let mut waiting = BTreeSet::new();
         for (mut entry, refusal) in refused {
             entry.is_singled_out |=
                 refusal.cause == Cause::Invalid && open_indexes.contains(&self.index(&entry));
@@ -329,11 +335,13 @@ impl Attempt<'_> {
 
     /// Drops a refused line, or sets it aside, or else returns its stream, which has to wait.
     fn judge(&mut self, mut entry: Entry, Refusal { cause, reason }: &Refusal) -> Option<StreamId> {
-        let (id, time) = (entry.record.stream, entry.record.line.time);
+        let id = entry.record.stream;
+        let time = entry.record.line.time;
         let note = format!("{} at {time}: {reason}", entry.record.container());
         if self.strike(&mut entry, *cause) {
             self.decide(&entry);
-            (self.tally.dropped, self.tally.drop_note) = (self.tally.dropped + 1, Some(note));
+            self.tally.dropped += 1;
+            self.tally.drop_note = Some(note);
             return None;
         }
         self.tally.wait_note =
@@ -435,7 +443,8 @@ impl Attempt<'_> {
         self.suspects_in_a_row = 0;
         let stream = self.stream(entry);
         stream.settled.insert(entry.record.line.position);
-        (stream.failures, stream.backoff) = (0, Duration::ZERO);
+        stream.failures = 0;
+        stream.backoff = Duration::ZERO;
         stream
     }
 

@@ -90,7 +90,8 @@ pub(crate) struct Queue {
 
 impl Queue {
     pub(crate) fn new(progress: Arc<Progress>, sink: usize, file: PathBuf) -> Self {
-        let (behind, version) = (BTreeMap::new(), 0);
+        let behind = BTreeMap::new();
+        let version = 0;
         Self {
             progress,
             sink,
@@ -107,7 +108,8 @@ impl Queue {
     /// The next lines, from the streams in turn, so that a noisy pod delays no other.
     pub(crate) fn take(&mut self, streams: &Streams) -> Batch {
         self.refresh();
-        let (mut batch, mut bytes) = (Batch::default(), 0);
+        let mut batch = Batch::default();
+        let mut bytes = 0;
         let held = match streams {
             Streams::AllBut(held) => held,
             Streams::Only(id) => {
@@ -139,7 +141,8 @@ impl Queue {
         let mut turn = Turn { stream: *id, next: from, lost_bytes: 0, is_removed: false };
         match self.progress.archive.read(*id, from, TURN_BYTES) {
             Ok(read) => {
-                (turn.next, turn.lost_bytes) = (read.next, read.skipped);
+                turn.next = read.next;
+                turn.lost_bytes = read.skipped;
                 batch.records.extend(Record::all(*id, source, from, read.lines));
             }
             Err(error) if error.kind() == ErrorKind::NotFound => {
@@ -214,8 +217,9 @@ impl Queue {
             }
             // Not at the start, when the archive may not yet know the running containers.
             Some(last) if last.elapsed() >= PRUNE_INTERVAL => {
-                let kept =
-                    BTreeSet::from_iter(self.progress.archive.streams().iter().map(|one| one.id));
+                let kept = BTreeSet::from_iter(
+                    self.progress.archive.streams().iter().map(|stream| stream.id),
+                );
                 self.progress.sinks()[self.sink]
                     .retain(|id, _| kept.contains(id) || self.behind.contains_key(id));
                 self.pruned = Some(Instant::now());

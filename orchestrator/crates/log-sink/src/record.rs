@@ -62,7 +62,8 @@ impl Record {
     ) -> Vec<Self> {
         let (fields, description_bytes) = Fields::of(source);
         let record = |line: Line| {
-            let (source, day) = (Arc::clone(source), day_of(line.time));
+            let source = Arc::clone(source);
+            let day = day_of(line.time);
             Self { stream, source, line, read_from, fields, day, description_bytes }
         };
         lines.into_iter().map(record).collect()
@@ -84,7 +85,8 @@ impl Record {
 
     /// Goes back to the fields and the index of the first try.
     pub(crate) fn reset(&mut self) {
-        (self.fields, self.day) = (Fields::of(&self.source).0, day_of(self.line.time));
+        self.fields = Fields::of(&self.source).0;
+        self.day = day_of(self.line.time);
     }
 
     pub(crate) fn labels(&self) -> impl Iterator<Item = (&str, &str)> {

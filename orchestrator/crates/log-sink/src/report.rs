@@ -122,7 +122,8 @@ impl Reporter {
             logging::info!(sink = %self.report.sink, "the log sink takes all lines again");
             self.warned_of_waiting = None;
         }
-        (self.report.waiting, self.report.stalled_since) = (None, None);
+        self.report.waiting = None;
+        self.report.stalled_since = None;
     }
 
     /// Writes what has changed, unless it has just done so.
@@ -142,7 +143,8 @@ impl Reporter {
             return;
         }
         self.written_at = Some(Instant::now());
-        let (file, report) = (self.file.clone(), self.report.clone());
+        let file = self.file.clone();
+        let report = self.report.clone();
         let write = move || {
             file.parent().map(std::fs::create_dir_all).transpose()?;
             base::file::write_atomic(&file, &serde_json::to_vec(&report)?, 0o600).map(|()| report)

@@ -47,7 +47,7 @@ impl Sender {
         if sink.url.scheme() == "https" {
             http = http.tls_backend_preconfigured(options.tls()?);
         } else {
-            // reqwest wants both even for plain HTTP, also on a machine without authorities.
+            // reqwest wants both even for plain HTTP, also on a machine without CAs.
             base::tls::install_default();
             http = http.tls_certs_only([]);
         }
@@ -77,13 +77,15 @@ impl Sender {
         {
             return Ok((Answer::Refused(Cause::Unreachable.because(&reason)), Duration::ZERO));
         }
-        let (protocol, node, count) = (self.sink.protocol, Arc::clone(&self.node), records.len());
+        let protocol = self.sink.protocol;
+        let node = Arc::clone(&self.node);
+        let count = records.len();
         let body = tokio::task::spawn_blocking(move || encode(protocol, &records, &node)).await?;
         let is_otlp = protocol == Protocol::Otlp;
         let media_type = if is_otlp { "application/x-protobuf" } else { "application/x-ndjson" };
         let request = self.http.post(self.sink.url.clone()).header(CONTENT_TYPE, media_type);
         let response = exchange(request.header(CONTENT_ENCODING, "gzip").body(body)).await;
-        let retry_after = response.as_ref().map_or(Duration::ZERO, |it| it.retry_after);
+        let retry_after = response.as_ref().map_or(Duration::ZERO, |response| response.retry_after);
         let answer = match response {
             Ok(Response { status, body, .. }) if is_otlp => otlp::answer(status, &body),
             Ok(Response { status, body, .. }) => bulk::answer(status, &body, count),

@@ -44,9 +44,10 @@ pub(crate) async fn run(
     reporter: &mut Reporter,
     stop: &CancellationToken,
 ) -> anyhow::Result<()> {
-    let (outbox, round) = (Outbox::new(), Round::default());
-    let (mut shipper, mut backoff) =
-        (Shipper { outbox, sender, reporter, stop, round }, Duration::ZERO);
+    let outbox = Outbox::new();
+    let round = Round::default();
+    let mut shipper = Shipper { outbox, sender, reporter, stop, round };
+    let mut backoff = Duration::ZERO;
     while !stop.is_cancelled() {
         queue = shipper.attempt(queue, None).await?;
         let held = shipper.outbox.due(Instant::now()).filter(|_| !stop.is_cancelled());

@@ -86,11 +86,12 @@ pub(crate) struct Contents {
 /// Lists the folder and its subfolders, without opening a file.
 pub(crate) fn list(folder: &Path) -> Listing {
     let mut listing = Listing { exists: true, ..Listing::default() };
-    let (mut pending, mut entries) = (vec![String::new()], 0);
+    let mut pending = vec![String::new()];
+    let mut entries = 0;
     while let Some(prefix) = pending.pop() {
         let path = folder.join(&prefix);
         let (inode, names) =
-            match fs::metadata(&path).and_then(|it| Ok((it.ino(), names_in(&path)?))) {
+            match fs::metadata(&path).and_then(|folder| Ok((folder.ino(), names_in(&path)?))) {
                 Ok(found) => found,
                 Err(error) if prefix.is_empty() && error.kind() == ErrorKind::NotFound => {
                     return Listing::default();
@@ -139,7 +140,8 @@ fn names_in(folder: &Path) -> io::Result<Vec<String>> {
 /// Reads and parses the listed files, except the [`Listing::programs`]. Blocks.
 pub(crate) fn read(folder: &Path, listing: &Listing) -> io::Result<Contents> {
     object_files::on_a_large_stack(|| {
-        let (suspended, errors) = (listing.skipped.clone(), listing.errors.clone());
+        let suspended = listing.skipped.clone();
+        let errors = listing.errors.clone();
         let mut contents = Contents { documents: Vec::new(), suspended, errors };
         let files = listing.files.iter();
         for (file, stamp) in files.filter(|(file, stamp)| !is_jsonnet(file) || stamp.bytes == 0) {
@@ -186,7 +188,8 @@ mod tests {
         fs::write(dir.path().join("empty.yaml"), "").expect("written");
         let listing = list(dir.path());
         let contents = read(dir.path(), &listing).expect("read");
-        let files = Vec::from_iter(contents.documents.iter().map(|one| one.file.as_str()));
+        let files =
+            Vec::from_iter(contents.documents.iter().map(|document| document.file.as_str()));
         assert_eq!(files, ["B.YML", "a.yaml", "my apps/c.json"]);
         assert_eq!(contents.suspended, ["e.yaml", "empty.yaml"]);
         assert_eq!(contents.errors, [""; 0]);

@@ -95,7 +95,8 @@ async fn run_child(folder: &Path, file: &str) -> io::Result<Evaluation> {
     // `output` would collect the standard error, where `std.trace` can write without end.
     child.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
     let output = child.spawn()?.wait_with_output().await?;
-    let (mut inputs, mut result) = (BTreeMap::new(), None);
+    let mut inputs = BTreeMap::new();
+    let mut result = None;
     for message in serde_json::Deserializer::from_slice(&output.stdout).into_iter() {
         match message {
             Ok(Message::Input(path, stamp)) => drop(inputs.entry(path).or_insert(stamp)),

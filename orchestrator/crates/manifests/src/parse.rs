@@ -44,8 +44,8 @@ impl Document {
 
 /// What is applied of a file's objects. One mistake rejects all of them.
 pub(crate) fn documents(file: &str, declared: Vec<Declared>) -> Result<Vec<Document>, String> {
-    let installed = declared.into_iter().filter(|one| is_installed_by_helm(&one.object));
-    installed.map(|one| document(file, one)).collect()
+    let installed = declared.into_iter().filter(|declared| is_installed_by_helm(&declared.object));
+    installed.map(|declared| document(file, declared)).collect()
 }
 
 fn document(file: &str, Declared { line, mut object }: Declared) -> Result<Document, String> {
@@ -83,7 +83,10 @@ pub(crate) mod tests {
 
     fn names(text: &str) -> Vec<String> {
         let documents = yaml(text).expect("they have names");
-        documents.iter().map(|one| format!("{} {}/{}", one.place(), one.kind, one.name)).collect()
+        documents
+            .iter()
+            .map(|document| format!("{} {}/{}", document.place(), document.kind, document.name))
+            .collect()
     }
 
     #[test]

@@ -137,9 +137,11 @@ impl Reconciler {
             return false;
         }
         let listing = folder::list(&self.config.folder);
-        (self.is_stale, self.changed_at) = (true, Instant::now());
+        self.is_stale = true;
+        self.changed_at = Instant::now();
         tokio::time::sleep(SETTLE).await;
-        let (path, listed) = (self.config.folder.clone(), listing.clone());
+        let path = self.config.folder.clone();
+        let listed = listing.clone();
         let read = tokio::task::spawn_blocking(move || folder::read(&path, &listed)).await;
         self.programs.evaluate(&self.config.folder, &listing).await;
         let is_still = folder::list(&self.config.folder) == listing && self.programs.are_current();
@@ -149,7 +151,9 @@ impl Reconciler {
                 for file in &contents.suspended {
                     logging::info!(file, "skipped or empty; its objects stay until it is removed");
                 }
-                (self.listing, self.contents, self.is_stale) = (listing, contents, false);
+                self.listing = listing;
+                self.contents = contents;
+                self.is_stale = false;
                 return true;
             }
             Ok(_) => {}
@@ -168,7 +172,8 @@ impl Reconciler {
     /// Rebuilds `objects`. Those that failed are due at once: the change may be their remedy.
     fn index(&mut self) {
         let (declared, duplicates) = plan::index(&self.contents.documents, &self.kinds);
-        let (mut before, due) = (std::mem::take(&mut self.objects), Instant::now());
+        let mut before = std::mem::take(&mut self.objects);
+        let due = Instant::now();
         for (id, document) in declared {
             let unchanged = before.remove(&id).filter(|old| {
                 old.document.file == document.file && old.document.same_object(document)
@@ -198,7 +203,8 @@ impl Reconciler {
 
     async fn apply(&mut self, id: Id) {
         let Some(tracked) = self.objects.get_mut(&id) else { return };
-        let (document, registry) = (&tracked.document, &self.context.registry);
+        let document = &tracked.document;
+        let registry = &self.context.registry;
         let writer = Writer { registry, manager: &self.config.manager };
         let result = match self.kinds.of(&document.api_version, &document.kind) {
             Some(kind) if kind.served && kind.verbs.contains(&"patch") => {
@@ -209,7 +215,8 @@ impl Reconciler {
         match result {
             Ok(revision) => {
                 self.state.applied.insert(id, document.file.clone());
-                (tracked.outcome, tracked.is_fresh) = (Outcome::Applied { revision }, false);
+                tracked.outcome = Outcome::Applied { revision };
+                tracked.is_fresh = false;
                 tracked.due = Instant::now() + REAPPLY_DELAY;
             }
             Err(error) => {
@@ -218,8 +225,8 @@ impl Reconciler {
                     Outcome::Pending | Outcome::Applied { .. } => 1,
                 };
                 tracked.outcome = Outcome::Failed { attempts, error };
-                let backoff = Duration::from_secs(2_u64.saturating_pow(attempts));
-                tracked.due = Instant::now() + backoff.min(BACKOFF_MAX);
+                let backoff = base::backoff::delay(Duration::from_secs(1), BACKOFF_MAX, attempts);
+                tracked.due = Instant::now() + backoff;
             }
         }
     }
@@ -230,8 +237,9 @@ impl Reconciler {
             return;
         }
         let unapplied = self.objects.values();
-        let unapplied = unapplied.filter(|one| !matches!(one.outcome, Outcome::Applied { .. }));
-        let held = unapplied.map(|one| &one.document.file).chain(&self.contents.suspended);
+        let unapplied =
+            unapplied.filter(|tracked| !matches!(tracked.outcome, Outcome::Applied { .. }));
+        let held = unapplied.map(|tracked| &tracked.document.file).chain(&self.contents.suspended);
         let mut held: BTreeSet<&str> = held.map(String::as_str).collect();
         for prefix in self.listing.unmounted(&self.state.inodes) {
             let files = self.state.applied.values().map(String::as_str);
@@ -299,7 +307,8 @@ impl Reconciler {
         for Failure { reason, about, message } in self.failures() {
             if repeat || !known.contains(&message) {
                 logging::warn!("{message}");
-                let (about, text) = (self.involved_object(about), message.clone());
+                let about = self.involved_object(about);
+                let text = message.clone();
                 self.context.events.report(COMPONENT, &about, Severity::Warning, reason, text);
             }
             messages.push(message);

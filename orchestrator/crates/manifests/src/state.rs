@@ -44,7 +44,7 @@ impl State {
     }
 
     pub(crate) fn write(&self, data_dir: &Path) -> io::Result<()> {
-        pki::write_atomic(&data_dir.join(FILE), &serde_json::to_vec(self)?, 0o600)
+        base::file::write_atomic(&data_dir.join(FILE), &serde_json::to_vec(self)?, 0o600)
     }
 }
 

@@ -14,6 +14,11 @@ fn actor() -> Actor {
     Actor::new("system:manifests", &[user::MASTERS, user::AUTHENTICATED])
 }
 
+fn is_namespace_missing(status: &Status) -> bool {
+    let Some(details) = &status.details else { return false };
+    status.is_not_found() && details.group.is_empty() && details.kind == "namespaces"
+}
+
 /// The folder of one master, as a writer.
 pub(crate) struct Writer<'a> {
     pub(crate) registry: &'a Registry,
@@ -34,7 +39,7 @@ impl Writer<'_> {
         match Box::pin(self.apply_config(kind, id, &document.file, &mut config, overrules)).await {
             Ok(revision) => Ok(revision),
             // `helm template` leaves the namespace out.
-            Err(status) if status.is_not_found() && status.message.starts_with("namespaces ") => {
+            Err(status) if is_namespace_missing(&status) => {
                 Err(format!("{}; add a Namespace to the folder", status.message))
             }
             Err(status) if kind.kind == "Secret" => Err(without_secrets(status.message, &config)),
@@ -50,7 +55,9 @@ impl Writer<'_> {
         config: &mut Object,
         overrules: bool,
     ) -> Result<i64, Status> {
-        let (registry, actor, key) = (self.registry, actor(), id.key());
+        let registry = self.registry;
+        let actor = actor();
+        let key = id.key();
         match &key.namespace {
             Some(namespace) => config.set("/metadata/namespace", namespace.as_str()),
             None => drop(config.remove("/metadata/namespace")),
@@ -96,8 +103,9 @@ impl Writer<'_> {
             self.registry.apply(&actor(), kind, key, Subresource::Main, config, &options).await;
         let Err(refusal) = tried else { return Ok(()) };
         for cause in refusal.details.iter().flat_map(|details| &details.causes) {
-            if let Some(other) = others.iter().find(|it| cause.message.contains(&format!("{it:?}")))
-            {
+            // A `StatusCause` has no field for the manager: Kubernetes quotes it in the message.
+            let is_named = |manager: &str| cause.message.contains(&format!("{manager:?}"));
+            if let Some(other) = others.iter().find(|manager| is_named(manager)) {
                 let master = other.split_once('/').map_or("the first master", |(_, name)| name);
                 return Err(Status::bad_request(format!(
                     "the folder of {master} declares {} differently, and was applied later; make \
@@ -111,13 +119,15 @@ impl Writer<'_> {
 
     /// Deletes an object whose manifest is gone, unless there is a reason to keep it.
     pub(crate) async fn prune(&self, id: &Id) -> Result<(), Status> {
-        let (registry, key) = (self.registry, id.key());
+        let registry = self.registry;
+        let key = id.key();
         let kinds = registry.catalog().now();
         let Some(kind) = id.kind(&kinds) else { return Ok(()) };
         let Some(live) = registry.find(kind, &key).await? else { return Ok(()) };
         if !plan::other_folders(&live, self.manager).is_empty() {
             // Gives up its fields. Of two folders that do so at once, one fails and prunes later.
-            let (mut nothing, options) = (Object::new(kind, &key), self.options());
+            let mut nothing = Object::new(kind, &key);
+            let options = self.options();
             nothing.copy(&live, "/metadata/resourceVersion");
             Box::pin(registry.apply(&actor(), kind, &key, Subresource::Main, &nothing, &options))
                 .await?;

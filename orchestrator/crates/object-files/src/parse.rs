@@ -32,7 +32,9 @@ pub fn objects(file: &str, text: &str) -> Result<Vec<Declared>, LineError> {
 
 fn json_values(text: &str) -> Result<Vec<(usize, Value)>, LineError> {
     let mut stream = serde_json::Deserializer::from_str(text).into_iter();
-    let (mut values, mut line, mut counted) = (Vec::new(), 1, 0);
+    let mut values = Vec::new();
+    let mut line = 1;
+    let mut counted = 0;
     loop {
         let start = text.len() - text[stream.byte_offset()..].trim_start().len();
         line += text[counted..start].matches('\n').count();
@@ -56,11 +58,13 @@ fn yaml_values(text: &str) -> Result<Vec<(usize, Value)>, LineError> {
         !rest.is_empty() && !rest.starts_with(['#', '%']) && rest != "..."
     };
     let lines: Vec<&str> = text.split_inclusive('\n').collect();
-    let (mut values, mut before) = (Vec::new(), 0);
+    let mut values = Vec::new();
+    let mut before = 0;
     let mut aliases = base::yaml::AliasBudget::for_text(text);
     for lines in lines.chunk_by(|_, next| !is_marker(next)) {
         if let Some(index) = lines.iter().position(is_content) {
-            let (document, line) = (lines.concat(), before + index + 1);
+            let document = lines.concat();
+            let line = before + index + 1;
             aliases.charge(&document).map_err(|why| LineError::new(line, why))?;
             match decode::value(document.as_bytes(), Format::Yaml) {
                 Ok((value, _)) => values.push((line, value)),
@@ -89,8 +93,13 @@ mod tests {
 
     fn names(file: &str, text: &str) -> Vec<String> {
         let objects = objects(file, text).expect("it parses");
-        let name = |one: &Declared| {
-            format!("{}:{}/{}", one.line.expect("a line"), one.object.kind(), one.object.name())
+        let name = |declared: &Declared| {
+            format!(
+                "{}:{}/{}",
+                declared.line.expect("a line"),
+                declared.object.kind(),
+                declared.object.name()
+            )
         };
         objects.iter().map(name).collect()
     }

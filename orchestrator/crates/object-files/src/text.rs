@@ -1,5 +1,6 @@
 //! The text of a YAML or JSON file, however an editor saved it.
 
+use base::text::Decoded;
 use serde_saphyr::granit_parser::{Event, Parser, ScanError};
 
 const BOM: char = '\u{feff}';
@@ -40,39 +41,29 @@ impl LineError {
 /// Bytes of another encoding, such as Windows-1252, are tolerated in comments. In a value they are
 /// an error, because the encoding can only be guessed.
 pub fn decode(bytes: &[u8]) -> Result<String, LineError> {
-    decode_with(bytes, line_of_damaged_value)
+    decode_checked(bytes, line_of_damaged_value)
 }
 
 /// [`decode`] for any language. `damaged` finds the line of a value with a replacement character.
-pub(crate) fn decode_with(
+pub(crate) fn decode_checked(
     bytes: &[u8],
     damaged: fn(&str) -> Option<usize>,
 ) -> Result<String, LineError> {
-    // Without a mark, the zero byte of the first character tells, as in the YAML specification.
-    let (text, is_valid) = match bytes {
-        [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => utf16(bytes, u16::from_le_bytes),
-        [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => utf16(bytes, u16::from_be_bytes),
-        _ => (String::from_utf8_lossy(bytes).into_owned(), str::from_utf8(bytes).is_ok()),
-    };
+    let Decoded { mut text, is_malformed, odd_byte } = Decoded::new(bytes);
+    // An appended line break is harmless. Other appended text is reported, as a zero is.
+    if odd_byte.is_some_and(|byte| byte != b'\n') {
+        text.push('\0');
+    }
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     // Files that were joined by `cat` have a mark at the start of each.
     let text: String =
         text.split_inclusive('\n').map(|line| line.trim_start_matches(BOM)).collect();
     // The parser would take a zero for the end of the text.
     let zero = text.lines().position(|line| line.contains('\0')).map(|index| index + 1);
-    match zero.or_else(|| if is_valid { None } else { damaged(&text) }) {
+    match zero.or_else(|| if is_malformed { damaged(&text) } else { None }) {
         Some(line) => Err(LineError::new(line, "this is not UTF-8 text; save the file as UTF-8")),
         None => Ok(text),
     }
-}
-
-/// The text, and whether it is free of replacement characters.
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> (String, bool) {
-    let (pairs, rest) = bytes.as_chunks::<2>();
-    let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
-    // Half a character remains where a UTF-8 tool has appended to the file.
-    let tail = if rest.is_empty() || rest == b"\n" { "" } else { "\0" };
-    (String::from_utf16_lossy(&units) + tail, String::from_utf16(&units).is_ok())
 }
 
 fn line_of_damaged_value(text: &str) -> Option<usize> {

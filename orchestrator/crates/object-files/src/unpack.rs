@@ -45,7 +45,8 @@ pub(crate) fn tree(path: &str, value: Value) -> Result<Vec<Object>, String> {
         }
         Value::Object(fields) if !is_typed => {
             let fields = fields.into_iter();
-            let mut objects = all(fields.map(|(name, it)| tree(&format!("{path}.{name}"), it)))?;
+            let mut objects =
+                all(fields.map(|(name, value)| tree(&format!("{path}.{name}"), value)))?;
             objects.sort_by_key(|object| rank(object.kind()));
             Ok(objects)
         }

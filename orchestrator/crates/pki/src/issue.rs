@@ -13,11 +13,11 @@ use x509_parser::prelude::{FromDer as _, GeneralName, ParsedExtension, X509Certi
 
 use super::{Names, Role};
 
-/// An authority outlives any reasonable installation: replacing it means touching every client.
-const AUTHORITY_LIFE: Duration = Duration::days(3650);
-/// An authority that ends within this time gets a new certificate for the same key.
-const AUTHORITY_RENEW_BEFORE: Duration = Duration::days(365);
-/// 2026-12-01, from which an authority's life counts if the clock shows an earlier date.
+/// A CA outlives any reasonable installation: replacing it means touching every client.
+const CA_LIFE: Duration = Duration::days(3650);
+/// A CA that ends within this time gets a new certificate for the same key.
+const CA_RENEW_BEFORE: Duration = Duration::days(365);
+/// 2026-12-01, from which a CA's life counts if the clock shows an earlier date.
 const EARLIEST_PLAUSIBLE: Duration = Duration::seconds(1_796_083_200);
 /// Short enough that a leaked key ages out.
 const LEAF_LIFE: Duration = Duration::days(365);
@@ -26,7 +26,7 @@ const RENEW_BEFORE: Duration = Duration::days(120);
 /// Hosts whose clocks run behind still accept a fresh certificate.
 pub(super) const CLOCK_SLACK: Duration = Duration::hours(1);
 
-/// Which authority signs a role.
+/// Which CA signs a role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Domain {
     Cluster,
@@ -76,7 +76,7 @@ pub enum Stale {
     Expiring,
     /// It lacks a name or address that is now needed, or has another subject.
     Names,
-    /// Another authority signed it.
+    /// Another CA signed it.
     Authority,
 }
 
@@ -165,7 +165,7 @@ fn sorted<T: Ord>(mut list: Vec<T>) -> Vec<T> {
 pub(super) fn stale(
     on_disk: &(Option<String>, Option<String>),
     spec: &CertSpec,
-    authority: &Authority,
+    ca: &Ca,
     now: OffsetDateTime,
 ) -> Option<Stale> {
     let (Some(cert), Some(key)) = on_disk else { return Some(Stale::Missing) };
@@ -174,7 +174,7 @@ pub(super) fn stale(
         Ok(key) if key.subject_public_key_info() == info.public_key => {}
         _ => return Some(Stale::Unreadable),
     }
-    if info.authority_key.as_ref() != Some(&authority.key_id) {
+    if info.ca_key_id.as_ref() != Some(&ca.key_id) {
         return Some(Stale::Authority);
     }
     if !info.good_for().contains(&now) {
@@ -190,7 +190,7 @@ pub(super) fn stale(
 /// Makes a certificate and its key, both as PEM text.
 pub(super) fn leaf(
     spec: &CertSpec,
-    authority: &Authority,
+    ca: &Ca,
     now: OffsetDateTime,
 ) -> Result<(String, String), rcgen::Error> {
     let mut params = CertificateParams::default();
@@ -213,26 +213,26 @@ pub(super) fn leaf(
     }
     params.subject_alt_names.extend(spec.addresses.iter().map(|ip| SanType::IpAddress(*ip)));
     let key = KeyPair::generate()?;
-    let issuer = Issuer::from_params(&authority.params, &authority.key);
+    let issuer = Issuer::from_params(&ca.params, &ca.key);
     Ok((params.signed_by(&key, &issuer)?.pem(), key.serialize_pem()))
 }
 
-/// An authority with its key: signs the leaves of its domain.
-pub(super) struct Authority {
+/// A CA with its key: signs the leaves of its domain.
+pub(super) struct Ca {
     pub(super) cert_pem: String,
     pub(super) params: CertificateParams,
     pub(super) key: KeyPair,
     key_id: Vec<u8>,
 }
 
-impl Authority {
-    /// A new authority, and its key as PEM text.
+impl Ca {
+    /// A new CA, and its key as PEM text.
     pub(super) fn generate(
         name: &str,
         now: OffsetDateTime,
     ) -> Result<(Self, String), rcgen::Error> {
         let key = KeyPair::generate()?;
-        let params = authority_params(name);
+        let params = ca_params(name);
         let cert_pem = self_signed(&params, &key, now)?;
         let key_pem = key.serialize_pem();
         let key_id = params.key_identifier(&key);
@@ -240,11 +240,10 @@ impl Authority {
     }
 
     /// Makes a new certificate for the same key and name if the present one is not valid now, or ends
-    /// soon. What the authority has signed stays valid. Returns whether it made one.
+    /// soon. What the CA has signed stays valid. Returns whether it made one.
     pub(super) fn renew(&mut self, now: OffsetDateTime) -> Result<bool, rcgen::Error> {
-        let good = |info: CertInfo| {
-            (info.not_before..info.not_after - AUTHORITY_RENEW_BEFORE).contains(&now)
-        };
+        let good =
+            |info: CertInfo| (info.not_before..info.not_after - CA_RENEW_BEFORE).contains(&now);
         if CertInfo::read(&self.cert_pem).is_some_and(good) {
             return Ok(false);
         }
@@ -252,27 +251,23 @@ impl Authority {
         Ok(true)
     }
 
-    /// Parses an authority from its files; the error says what is wrong with them.
+    /// Parses a CA from its files; the error says what is wrong with them.
     pub(super) fn parse(name: &str, cert_pem: String, key_pem: &str) -> Result<Self, String> {
         let info = CertInfo::read(&cert_pem).ok_or("the certificate cannot be read")?;
         let key = KeyPair::from_pem(key_pem).map_err(|_| "the key cannot be read")?;
         if key.subject_public_key_info() != info.public_key {
             return Err("certificate and key do not belong together".into());
         }
-        let params = authority_params(name);
-        if info.common_name != authority_name(name) {
-            return Err(format!(
-                "it is named {:?}, not {:?}",
-                info.common_name,
-                authority_name(name)
-            ));
+        let params = ca_params(name);
+        if info.common_name != ca_name(name) {
+            return Err(format!("it is named {:?}, not {:?}", info.common_name, ca_name(name)));
         }
         let key_id = params.key_identifier(&key);
         Ok(Self { cert_pem, params, key, key_id })
     }
 }
 
-/// An authority's certificate. Clients keep copies of it, so it is valid at the true time also when
+/// A CA's certificate. Clients keep copies of it, so it is valid at the true time also when
 /// the clock is years off.
 fn self_signed(
     params: &CertificateParams,
@@ -281,18 +276,18 @@ fn self_signed(
 ) -> Result<String, rcgen::Error> {
     let mut params = params.clone();
     params.not_before = OffsetDateTime::UNIX_EPOCH;
-    params.not_after = now.max(OffsetDateTime::UNIX_EPOCH + EARLIEST_PLAUSIBLE) + AUTHORITY_LIFE;
+    params.not_after = now.max(OffsetDateTime::UNIX_EPOCH + EARLIEST_PLAUSIBLE) + CA_LIFE;
     Ok(params.self_signed(key)?.pem())
 }
 
-fn authority_name(name: &str) -> String {
+fn ca_name(name: &str) -> String {
     format!("orchestrator-{name}")
 }
 
-pub(super) fn authority_params(name: &str) -> CertificateParams {
+pub(super) fn ca_params(name: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
-    params.distinguished_name.push(DnType::CommonName, authority_name(name));
+    params.distinguished_name.push(DnType::CommonName, ca_name(name));
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![
         KeyUsagePurpose::KeyCertSign,
@@ -311,7 +306,7 @@ pub(super) struct CertInfo {
     pub(super) addresses: Vec<IpAddr>,
     pub(super) not_before: OffsetDateTime,
     pub(super) not_after: OffsetDateTime,
-    pub(super) authority_key: Option<Vec<u8>>,
+    pub(super) ca_key_id: Option<Vec<u8>>,
     pub(super) public_key: Vec<u8>,
 }
 
@@ -327,7 +322,7 @@ impl CertInfo {
             addresses: Vec::new(),
             not_before: cert.validity().not_before.to_datetime(),
             not_after: cert.validity().not_after.to_datetime(),
-            authority_key: None,
+            ca_key_id: None,
             public_key: cert.public_key().raw.to_vec(),
         };
         for extension in cert.extensions() {
@@ -336,7 +331,7 @@ impl CertInfo {
                     names.general_names.iter().for_each(|name| info.add_name(name));
                 }
                 ParsedExtension::AuthorityKeyIdentifier(id) => {
-                    info.authority_key = id.key_identifier.as_ref().map(|id| id.0.to_vec());
+                    info.ca_key_id = id.key_identifier.as_ref().map(|id| id.0.to_vec());
                 }
                 _ => {}
             }

@@ -30,7 +30,8 @@ pub struct SigningKeys {
 impl SigningKeys {
     /// Reads P-256 keys in PKCS #8. `None` unless there is one at least and all can be used.
     pub fn from_pem(text: &str) -> Option<Self> {
-        let (mut first, mut public) = (None, Vec::new());
+        let mut first = None;
+        let mut public = Vec::new();
         for der in PrivatePkcs8KeyDer::pem_slice_iter(text.as_bytes()) {
             let der = der.ok()?;
             let curve = &signature::ECDSA_P256_SHA256_FIXED_SIGNING;

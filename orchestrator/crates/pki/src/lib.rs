@@ -1,14 +1,14 @@
 //! The cluster's certificates: made on the first start, kept in the data directory, renewed in time.
 //!
-//! Three authorities: one for the Kubernetes API and the nodes, one for the front proxy, and one
+//! Three CAs: one for the Kubernetes API and the nodes, one for the front proxy, and one
 //! for the store, so that a kubectl certificate never opens the store. They sign one certificate
 //! for each [`Role`]. `issue` is pure: it defines each role's certificate and checks an existing
 //! one against that. This file reads and writes the files: keys are readable by their owner only,
 //! each file is replaced atomically, and a lock keeps two starting processes from each making an
-//! authority. The certificates of joined nodes, and a fourth authority, are in [`machine`].
+//! CA. The certificates of joined nodes, and a fourth CA, are in [`machine`].
 //!
 //! A leaf is made again when it is about to expire, when it misses a name or address the host now has,
-//! or when its authority changed. An authority keeps its key for good: a lost or damaged one is an
+//! or when its CA changed. A CA keeps its key for good: a lost or damaged one is an
 //! error, since every kubeconfig and every node trusts it.
 
 mod issue;
@@ -32,7 +32,7 @@ use nix::fcntl::{Flock, FlockArg};
 use time::OffsetDateTime;
 
 pub use issue::Stale;
-use issue::{Authority, CertInfo};
+use issue::{Ca, CertInfo};
 use jwt::SigningKeys;
 pub use sec1::to_sec1;
 pub use signer::Signer;
@@ -155,11 +155,11 @@ pub struct Pki {
     dir: PathBuf,
     /// The certificates that [`Pki::open`] issued or renewed, for the progress line.
     pub renewed: Vec<(Role, Stale)>,
-    /// PEM text of the authority of the Kubernetes API.
+    /// PEM text of the CA of the Kubernetes API.
     pub ca_pem: String,
-    /// PEM text of the store's authority.
+    /// PEM text of the store's CA.
     pub store_ca_pem: String,
-    /// PEM text of the authority that extension API servers trust to assert users' identities.
+    /// PEM text of the CA that extension API servers trust to assert users' identities.
     pub front_proxy_ca_pem: String,
     /// The admin's bearer token.
     pub admin_token: String,
@@ -167,9 +167,9 @@ pub struct Pki {
     pub token_keys: SigningKeys,
 }
 
-const CLUSTER_AUTHORITY: &str = "ca";
-const STORE_AUTHORITY: &str = "store-ca";
-const FRONT_PROXY_AUTHORITY: &str = "front-proxy-ca";
+const CLUSTER_CA: &str = "ca";
+const STORE_CA: &str = "store-ca";
+const FRONT_PROXY_CA: &str = "front-proxy-ca";
 const TOKEN_FILE: &str = "admin-token";
 const TOKEN_KEYS_FILE: &str = "sa.key";
 /// The files that all masters have alike, and from which [`Pki::open`] makes the others.
@@ -199,12 +199,12 @@ impl Pki {
     ) -> Result<Self, Error> {
         make_private_dir(dir)?;
         let _lock = lock(dir)?;
-        let cluster = open_authority(dir, CLUSTER_AUTHORITY, now)?;
-        let store = open_authority(dir, STORE_AUTHORITY, now)?;
-        let front_proxy = open_authority(dir, FRONT_PROXY_AUTHORITY, now)?;
+        let cluster = open_ca(dir, CLUSTER_CA, now)?;
+        let store = open_ca(dir, STORE_CA, now)?;
+        let front_proxy = open_ca(dir, FRONT_PROXY_CA, now)?;
         let mut renewed = Vec::new();
         for role in Role::ALL {
-            let authority = match issue::domain(role) {
+            let ca = match issue::domain(role) {
                 issue::Domain::Cluster => &cluster,
                 issue::Domain::Store => &store,
                 issue::Domain::FrontProxy => &front_proxy,
@@ -212,8 +212,8 @@ impl Pki {
             let (cert_path, key_path) = pair(dir, role.file());
             let on_disk = (read_optional(&cert_path)?, read_optional(&key_path)?);
             let spec = issue::spec(role, names, api_sans);
-            let Some(stale) = issue::stale(&on_disk, &spec, authority, now) else { continue };
-            let (cert, key) = issue::leaf(&spec, authority, now)
+            let Some(stale) = issue::stale(&on_disk, &spec, ca, now) else { continue };
+            let (cert, key) = issue::leaf(&spec, ca, now)
                 .map_err(|error| Error::Issue { name: role.file(), reason: error.to_string() })?;
             // Key first: a certificate is only ever beside a key at least as new, and a pair that
             // does not match is seen as stale at the next start.
@@ -255,7 +255,7 @@ impl Pki {
         Ok(all)
     }
 
-    /// The cluster's authority, for signing certificate requests.
+    /// The cluster's CA, for signing certificate requests.
     pub fn signer(&self) -> Option<Signer> {
         signer(&self.dir)
     }
@@ -265,7 +265,7 @@ impl Pki {
         &self.dir
     }
 
-    /// Files a client of the store needs: authority, certificate, key.
+    /// Files a client of the store needs: CA, certificate, key.
     pub fn store_client_files(&self) -> [PathBuf; 3] {
         client_files(&self.dir)
     }
@@ -288,35 +288,35 @@ pub fn node_name(dir: &Path) -> Option<String> {
 
 fn client_files(dir: &Path) -> [PathBuf; 3] {
     let (cert, key) = pair(dir, Role::StoreClient.file());
-    [pair(dir, STORE_AUTHORITY).0, cert, key]
+    [pair(dir, STORE_CA).0, cert, key]
 }
 
 fn pair(dir: &Path, name: &str) -> (PathBuf, PathBuf) {
     (dir.join(format!("{name}.crt")), dir.join(format!("{name}.key")))
 }
 
-/// Reads an authority, or makes it when neither of its files exists.
-fn open_authority(dir: &Path, name: &'static str, now: OffsetDateTime) -> Result<Authority, Error> {
+/// Reads a CA, or makes it when neither of its files exists.
+fn open_ca(dir: &Path, name: &'static str, now: OffsetDateTime) -> Result<Ca, Error> {
     let (cert_path, key_path) = pair(dir, name);
     match (read_optional(&cert_path)?, read_optional(&key_path)?) {
         (Some(cert), Some(key)) => {
-            let mut authority = Authority::parse(name, cert, &key).map_err(|reason| {
+            let mut ca = Ca::parse(name, cert, &key).map_err(|reason| {
                 let is_key = rcgen::KeyPair::from_pem(&key).is_err();
                 Error::Authority { path: if is_key { key_path } else { cert_path.clone() }, reason }
             })?;
-            let renewed = authority.renew(now);
+            let renewed = ca.renew(now);
             if renewed.map_err(|error| Error::Issue { name, reason: error.to_string() })? {
-                replace(&cert_path, authority.cert_pem.as_bytes(), 0o644)?;
+                replace(&cert_path, ca.cert_pem.as_bytes(), 0o644)?;
             }
-            Ok(authority)
+            Ok(ca)
         }
         // A crash between the two writes leaves a key that has signed nothing.
         (None, _) => {
-            let (authority, key) = Authority::generate(name, now)
+            let (ca, key) = Ca::generate(name, now)
                 .map_err(|error| Error::Issue { name, reason: error.to_string() })?;
             replace(&key_path, key.as_bytes(), 0o600)?;
-            replace(&cert_path, authority.cert_pem.as_bytes(), 0o644)?;
-            Ok(authority)
+            replace(&cert_path, ca.cert_pem.as_bytes(), 0o644)?;
+            Ok(ca)
         }
         (Some(_), None) => Err(Error::Authority {
             path: key_path,
@@ -325,9 +325,9 @@ fn open_authority(dir: &Path, name: &'static str, now: OffsetDateTime) -> Result
     }
 }
 
-/// The cluster's authority, if a directory holds it with its key.
+/// The cluster's CA, if a directory holds it with its key.
 pub fn signer(dir: &Path) -> Option<Signer> {
-    let (certificate, key) = pair(dir, CLUSTER_AUTHORITY);
+    let (certificate, key) = pair(dir, CLUSTER_CA);
     Signer::from_pem(&read_required(&certificate).ok()?, &read_required(&key).ok()?)
 }
 
@@ -356,8 +356,7 @@ fn open_token(path: &Path) -> Result<String, Error> {
             return Ok(token.to_owned());
         }
     }
-    let token =
-        rand::random::<[u8; 32]>().iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    let token = hex::encode(rand::random::<[u8; 32]>());
     replace(path, format!("{token}\n").as_bytes(), 0o600)?;
     Ok(token)
 }

@@ -1,8 +1,8 @@
 //! The key of one machine, and the certificates that masters issue for the key of a joined node.
 //!
-//! A node's client certificate comes from the cluster's authority. Its serving certificate comes
-//! from the kubelets' authority, which no client of the API trusts, so that a node cannot pose as
-//! a master under any name or address. That authority's key is derived from the cluster's: it is the
+//! A node's client certificate comes from the cluster's CA. Its serving certificate comes
+//! from the kubelets' CA, which no client of the API trusts, so that a node cannot pose as
+//! a master under any name or address. That CA's key is derived from the cluster's: it is the
 //! same on every master, also in an old data directory or a restored one, and needs no backup.
 
 use std::fmt;
@@ -19,8 +19,8 @@ use rustls::pki_types::PrivatePkcs8KeyDer;
 use sha2::{Digest as _, Sha256};
 use time::{Duration, OffsetDateTime};
 
-use super::issue::{Authority, CLOCK_SLACK, CertInfo, authority_params};
-use super::{CLUSTER_AUTHORITY, Error, pair, read_optional, read_required, replace};
+use super::issue::{CLOCK_SLACK, Ca, CertInfo, ca_params};
+use super::{CLUSTER_CA, Error, pair, read_optional, read_required, replace};
 use object_model::user::{NODE_PREFIX, NODES};
 use object_model::x509;
 
@@ -28,7 +28,7 @@ use object_model::x509;
 pub const JOINED_UID_PREFIX: &str = "joined:";
 /// The attribute of a subject that holds the user's uid, as Kubernetes defines it.
 const UID: &[u64] = &[1, 3, 6, 1, 4, 1, 57683, 2];
-const KUBELET_AUTHORITY: &str = "kubelet-ca";
+const KUBELET_CA: &str = "kubelet-ca";
 /// The domain of [`Fingerprint::server_name`].
 const KEY_DOMAIN: &str = ".kubelet.invalid";
 /// An Ed25519 key in PKCS #8 is these bytes and its seed (RFC 8410, section 7).
@@ -41,7 +41,7 @@ pub struct Fingerprint(String);
 
 impl Fingerprint {
     fn of(key_info: &[u8]) -> Self {
-        Self(Sha256::digest(key_info).iter().map(|byte| format!("{byte:02x}")).collect())
+        Self(hex::encode(Sha256::digest(key_info)))
     }
 
     /// That of the key in a certificate in DER.
@@ -154,7 +154,7 @@ impl PublicKeyData for PublicKey {
 /// The certificates of a joined node, in PEM.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct NodeCertificates {
-    /// The cluster's authority.
+    /// The cluster's CA.
     pub ca: String,
     /// For the API.
     pub client: String,
@@ -187,7 +187,7 @@ impl NodeCertificates {
     /// Whether the serving certificate names all these addresses.
     pub fn covers(&self, addresses: &[IpAddr]) -> bool {
         CertInfo::read(&self.serving)
-            .is_some_and(|info| addresses.iter().all(|one| info.addresses.contains(one)))
+            .is_some_and(|info| addresses.iter().all(|address| info.addresses.contains(address)))
     }
 }
 
@@ -200,14 +200,15 @@ pub struct NodeIssuer {
 }
 
 impl NodeIssuer {
-    /// Reads the authority of a directory that [`Pki::open`](super::Pki::open) has prepared.
+    /// Reads the CA of a directory that [`Pki::open`](super::Pki::open) has prepared.
     pub fn open(dir: &Path) -> Result<Self, Error> {
-        let (path, key_path) = pair(dir, CLUSTER_AUTHORITY);
-        let (certificate, key) = (read_required(&path)?, read_required(&key_path)?);
-        let cluster = Authority::parse(CLUSTER_AUTHORITY, certificate, &key)
+        let (path, key_path) = pair(dir, CLUSTER_CA);
+        let certificate = read_required(&path)?;
+        let key = read_required(&key_path)?;
+        let cluster = Ca::parse(CLUSTER_CA, certificate, &key)
             .map_err(|reason| Error::Authority { path, reason })?;
         let (kubelet_ca_pem, kubelets) =
-            kubelet_authority(&cluster.key).map_err(|error| cannot_issue(&error))?;
+            kubelet_ca(&cluster.key).map_err(|error| cannot_issue(&error))?;
         Ok(Self {
             ca_pem: cluster.cert_pem,
             kubelet_ca_pem,
@@ -216,14 +217,14 @@ impl NodeIssuer {
         })
     }
 
-    /// The kubelets' authority, in PEM.
+    /// The kubelets' CA, in PEM.
     pub fn kubelet_ca_pem(&self) -> &str {
         &self.kubelet_ca_pem
     }
 
-    /// Writes the kubelets' authority as `kubelet-ca.crt`, for programs that scrape kubelets.
+    /// Writes the kubelets' CA as `kubelet-ca.crt`, for programs that scrape kubelets.
     pub fn publish(&self, dir: &Path) -> Result<(), Error> {
-        let path = pair(dir, KUBELET_AUTHORITY).0;
+        let path = pair(dir, KUBELET_CA).0;
         if read_optional(&path)?.as_ref() == Some(&self.kubelet_ca_pem) {
             return Ok(());
         }
@@ -276,16 +277,14 @@ impl NodeIssuer {
     }
 }
 
-/// The certificate and the signer of the kubelets' authority. Ed25519 takes any seed for a key and
+/// The certificate and the signer of the kubelets' CA. Ed25519 takes any seed for a key and
 /// signs without chance, so the certificate too is the same each time. It does not expire.
-fn kubelet_authority(
-    cluster: &KeyPair,
-) -> Result<(String, Issuer<'static, KeyPair>), rcgen::Error> {
+fn kubelet_ca(cluster: &KeyPair) -> Result<(String, Issuer<'static, KeyPair>), rcgen::Error> {
     let secret = hmac::Key::new(hmac::HMAC_SHA256, cluster.serialized_der());
-    let seed = hmac::sign(&secret, KUBELET_AUTHORITY.as_bytes());
+    let seed = hmac::sign(&secret, KUBELET_CA.as_bytes());
     let pkcs8 = PrivatePkcs8KeyDer::from([ED25519_PKCS8, seed.as_ref()].concat());
     let key = KeyPair::from_pkcs8_der_and_sign_algo(&pkcs8, &rcgen::PKCS_ED25519)?;
-    let mut params = authority_params(KUBELET_AUTHORITY);
+    let mut params = ca_params(KUBELET_CA);
     params.not_before = OffsetDateTime::UNIX_EPOCH;
     params.not_after = rcgen::date_time_ymd(4096, 1, 1);
     Ok((params.self_signed(&key)?.pem(), Issuer::new(params, key)))

@@ -1,6 +1,6 @@
-//! TLS to a master of whose authority only the fingerprint is known.
+//! TLS to a master of whose CA only the fingerprint is known.
 //!
-//! The master sends its authority at the end of its chain. The handshake fails unless that has the
+//! The master sends its CA at the end of its chain. The handshake fails unless that has the
 //! pinned key and has signed the master's certificate, so nothing is sent to another server.
 
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use rustls::{
 
 use super::machine::{Fingerprint, MachineKey};
 
-/// A client that shows `key`. Another authority fails with [`CertificateError::UnknownIssuer`].
+/// A client that shows `key`. Another CA fails with [`CertificateError::UnknownIssuer`].
 pub fn client(pin: Fingerprint, key: &MachineKey) -> anyhow::Result<ClientConfig> {
     let provider = base::tls::provider();
     let verifier = PinVerifier { pin, algorithms: provider.signature_verification_algorithms };
@@ -46,12 +46,12 @@ impl ServerCertVerifier for PinVerifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let is_pinned = |one: &&CertificateDer<'_>| {
-            Fingerprint::of_certificate(one).is_some_and(|key| key == self.pin)
+        let is_pinned = |certificate: &&CertificateDer<'_>| {
+            Fingerprint::of_certificate(certificate).is_some_and(|key| key == self.pin)
         };
-        let authority = chain.iter().find(is_pinned).ok_or(CertificateError::UnknownIssuer)?;
+        let ca = chain.iter().find(is_pinned).ok_or(CertificateError::UnknownIssuer)?;
         let mut roots = RootCertStore::empty();
-        roots.add(authority.clone())?;
+        roots.add(ca.clone())?;
         let own = ParsedCertificate::try_from(own)?;
         verify_server_cert_signed_by_trust_anchor(&own, &roots, &[], now, self.algorithms.all)?;
         verify_server_name(&own, name).map(|()| ServerCertVerified::assertion())

@@ -19,7 +19,7 @@ pub fn to_sec1(pkcs8_pem: &str) -> Option<String> {
     let (curve, inner) = unwrap(pkcs8.secret_pkcs8_der())?;
     // The inner key is SEC 1 already, but leaves it to the wrapper to name the curve.
     let fields =
-        yasna::parse_der(&inner, |key| key.collect_sequence_of(|it| it.read_der())).ok()?;
+        yasna::parse_der(&inner, |key| key.collect_sequence_of(|reader| reader.read_der())).ok()?;
     let [version, secret, public] = fields.as_slice() else { return None };
     let der = yasna::construct_der(|key| {
         key.write_sequence(|key| {
@@ -39,7 +39,7 @@ fn unwrap(pkcs8: &[u8]) -> Option<(ObjectIdentifier, Vec<u8>)> {
     let parsed = yasna::parse_der(pkcs8, |info| {
         info.read_sequence(|info| {
             info.next().read_u8()?;
-            let identifiers = info.next().collect_sequence_of(|it| it.read_oid())?;
+            let identifiers = info.next().collect_sequence_of(|reader| reader.read_oid())?;
             Ok((identifiers, info.next().read_bytes()?))
         })
     });

@@ -1,4 +1,4 @@
-//! Signs certificate requests with the cluster's authority.
+//! Signs certificate requests with the cluster's CA.
 //!
 //! Subject and key are copied from the request byte for byte. `rcgen`, which makes our own
 //! certificates, cannot write a subject with two organisations: a user in two groups.
@@ -20,10 +20,10 @@ const ECDSA_WITH_SHA256: &[u64] = &[1, 2, 840, 10045, 4, 3, 2];
 const KEY_USAGE: u64 = 15;
 const SUBJECT_ALT_NAME: u64 = 17;
 const BASIC_CONSTRAINTS: u64 = 19;
-const AUTHORITY_KEY_ID: u64 = 35;
+const CA_KEY_ID: u64 = 35;
 const EXTENDED_KEY_USAGE: u64 = 37;
 
-/// The cluster's authority with its key.
+/// The cluster's CA with its key.
 #[derive(Debug, Clone)]
 pub struct Signer {
     key: Arc<KeyPair>,
@@ -37,17 +37,18 @@ impl Signer {
     /// The default of `--cluster-signing-duration`: a year.
     pub const DEFAULT_DURATION: std::time::Duration = std::time::Duration::from_hours(365 * 24);
 
-    /// Reads an authority with a P-256 key.
+    /// Reads a CA with a P-256 key.
     pub fn from_pem(certificate: &str, key: &str) -> Option<Self> {
         let key = KeyPair::from_pem_and_sign_algo(key, &rcgen::PKCS_ECDSA_P256_SHA256).ok()?;
         let blocks = x509::blocks(certificate.as_bytes()).ok()?;
         let own = x509::certificate(&blocks.first()?.contents)?;
-        let key_id = own.extensions().iter().find_map(|one| match one.parsed_extension() {
-            ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0.to_vec()),
-            _ => None,
-        })?;
-        let (subject, not_after) =
-            (own.subject().as_raw().to_vec(), own.validity().not_after.to_datetime());
+        let key_id =
+            own.extensions().iter().find_map(|extension| match extension.parsed_extension() {
+                ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0.to_vec()),
+                _ => None,
+            })?;
+        let subject = own.subject().as_raw().to_vec();
+        let not_after = own.validity().not_after.to_datetime();
         Some(Self {
             key: Arc::new(key),
             key_id,
@@ -68,7 +69,7 @@ impl Signer {
         self.duration
     }
 
-    /// A certificate in PEM that lasts so many seconds, or as long as the authority does.
+    /// A certificate in PEM that lasts so many seconds, or as long as the CA does.
     pub fn sign(
         &self,
         request: &Request,
@@ -99,7 +100,7 @@ impl Signer {
     }
 
     fn extensions(&self, request: &Request, usages: &[String]) -> Vec<Vec<u8>> {
-        let has = |usage: &str| usages.iter().any(|one| one == usage);
+        let has = |usage: &str| usages.iter().any(|given| given == usage);
         let purposes =
             [("server auth", 1), ("client auth", 2)].into_iter().filter(|(name, _)| has(name));
         let purposes = purposes.map(|(_, arc)| oid(&[1, 3, 6, 1, 5, 5, 7, 3, arc]));
@@ -108,7 +109,7 @@ impl Signer {
         let mut all = vec![
             extension(BASIC_CONSTRAINTS, true, &sequence([])),
             extension(EXTENDED_KEY_USAGE, false, &sequence(purposes)),
-            extension(AUTHORITY_KEY_ID, false, &sequence([id])),
+            extension(CA_KEY_ID, false, &sequence([id])),
         ];
         let bits = u8::from(has("digital signature")) << 7 | u8::from(has("key encipherment")) << 5;
         if bits != 0 {

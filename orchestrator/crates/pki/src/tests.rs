@@ -86,7 +86,7 @@ fn keys_are_readable_by_their_owner_only() {
     }
 }
 
-/// Goal: a new address or an end in sight renews the leaves it concerns, and never the authority.
+/// Goal: a new address or an end in sight renews the leaves it concerns, and never the CA.
 #[test]
 fn leaves_are_renewed_for_a_reason() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -134,7 +134,7 @@ fn a_damaged_authority_is_refused_and_a_replaced_one_renews_its_leaves() {
     assert!(again.renewed.iter().all(|(_, stale)| *stale == Stale::Authority));
 }
 
-/// Goal: whatever the clock showed at the first start, clients that copied the authority then can use
+/// Goal: whatever the clock showed at the first start, clients that copied the CA then can use
 /// it at the true time, and the leaves follow the clock.
 #[test]
 fn a_clock_that_is_years_off_spoils_no_authority() {
@@ -179,7 +179,7 @@ fn further_names_go_into_the_api_servers_certificate_only() {
     assert_eq!(node_name(dir.path()).as_deref(), Some("node-1"));
 }
 
-/// Goal: masters that share `ca.key` agree on the kubelets' authority, which signs no client.
+/// Goal: masters that share `ca.key` agree on the kubelets' CA, which signs no client.
 #[test]
 fn a_joined_node_gets_short_certificates_from_two_authorities() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -195,8 +195,8 @@ fn a_joined_node_gets_short_certificates_from_two_authorities() {
 
     let (addresses, life) = (names().addresses, Duration::seconds(100));
     let issued = issuer.issue("kubernetes", &public, &addresses, (now(), life)).expect("issued");
-    let signer = |pem: &str| CertInfo::read(pem).expect("a certificate").authority_key;
-    assert_eq!(signer(&issued.client), info(&pki, Role::Apiserver).authority_key);
+    let signer = |pem: &str| CertInfo::read(pem).expect("a certificate").ca_key_id;
+    assert_eq!(signer(&issued.client), info(&pki, Role::Apiserver).ca_key_id);
     assert_ne!(signer(&issued.serving), signer(&issued.client));
     assert!(issued.covers(&addresses) && !issued.covers(&[names().api_service]));
     let good = issued.good_for();

@@ -1,4 +1,4 @@
-//! TLS without certificate verification, for probed containers and proxied pods, whose authorities
+//! TLS without certificate verification, for probed containers and proxied pods, whose CAs
 //! are unknown.
 
 use std::sync::Arc;

@@ -99,7 +99,7 @@ pub struct Keys {
 impl Keys {
     /// Reads an `EncryptionConfiguration` of the shape that [`Self::to_json`] writes.
     pub(super) fn parse(text: &[u8]) -> anyhow::Result<Self> {
-        let config: Value = serde_json::from_str(&crate::credentials::decode(text))?;
+        let config: Value = serde_json::from_str(&base::text::decode_lossy(text))?;
         let resources = &config["resources"];
         let only_secrets =
             resources[0]["resources"] == json!(["secrets"]) && resources[1].is_null();
@@ -112,7 +112,10 @@ impl Keys {
                 keys.push(Key::parse(key)?);
             }
         }
-        Ok(Self { enabled: providers.first().is_some_and(|it| it["identity"].is_null()), keys })
+        Ok(Self {
+            enabled: providers.first().is_some_and(|provider| provider["identity"].is_null()),
+            keys,
+        })
     }
 
     pub(super) fn to_json(&self) -> String {
@@ -231,7 +234,8 @@ impl Keys {
         let damaged = || anyhow!("it is damaged, or {name} is not the key that encrypted it");
         let rest = stored.strip_prefix(&key.prefix()[..]);
         let (nonce, sealed) = rest.and_then(<[u8]>::split_first_chunk).ok_or_else(damaged)?;
-        let (nonce, mut value) = (Nonce::assume_unique_for_key(*nonce), sealed.to_vec());
+        let nonce = Nonce::assume_unique_for_key(*nonce);
+        let mut value = sealed.to_vec();
         let opened = key.cipher()?.open_in_place(nonce, Aad::from(path), &mut value);
         let length = opened.map_err(|_| damaged())?.len();
         value.truncate(length);
@@ -240,7 +244,7 @@ impl Keys {
 }
 
 fn new_name(prefix: &str, now: jiff::Timestamp) -> anyhow::Result<String> {
-    Ok(format!("{prefix}{}-{}", now.strftime("%Y%m%d"), crate::hex(&crate::random::<4>()?)))
+    Ok(format!("{prefix}{}-{}", now.strftime("%Y%m%d"), hex::encode(crate::random::<4>()?)))
 }
 
 #[cfg(test)]

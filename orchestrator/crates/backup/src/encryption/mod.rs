@@ -15,7 +15,7 @@
 //!
 //! With several masters each has its own file, and a value may arrive before any news of its key.
 //! So their keys are *shared*: derived, by HMAC, from the key's name and the key of the store's
-//! authority, which all masters hold and the store does not.
+//! CA, which all masters hold and the store does not.
 //!
 //! A store that was taken over may hold *foreign* values, which kube-apiserver encrypted with keys
 //! that were never here. They are passed on as they are stored, and no change touches them.
@@ -80,7 +80,7 @@ impl KeyFile {
     }
 
     fn write(&self, keys: &Keys) -> anyhow::Result<()> {
-        pki::write_atomic(&self.path, keys.to_json().as_bytes(), 0o600)
+        base::file::write_atomic(&self.path, keys.to_json().as_bytes(), 0o600)
             .with_context(|| format!("cannot write {}", self.path.display()))
     }
 
@@ -140,7 +140,7 @@ impl KeyFile {
     /// Steps 1 and 2 of a change.
     fn begin(&self, keys: &Keys) -> anyhow::Result<()> {
         let marker = self.marker();
-        pki::write_atomic(&marker, b"", 0o600)
+        base::file::write_atomic(&marker, b"", 0o600)
             .with_context(|| format!("cannot write {}", marker.display()))?;
         self.write(keys)
     }
@@ -203,7 +203,8 @@ impl<'a> Values<'a> {
     /// Decrypts every value, and counts.
     #[tasks::boxed]
     pub async fn census(&self) -> anyhow::Result<Census> {
-        let (mut census, mut rest) = (Census::default(), self.all());
+        let mut census = Census::default();
+        let mut rest = self.all();
         while let Some(page) = self.next_page(&mut rest).await? {
             for Entry { key, value, mod_revision, .. } in page {
                 match self.keys.decrypt(&key, &value) {
@@ -235,9 +236,11 @@ impl<'a> Values<'a> {
     }
 
     async fn rewrite_all(&self, keys: &Keys) -> anyhow::Result<usize> {
-        let (wanted, mut rewritten) = (keys.form(), 0);
+        let wanted = keys.form();
+        let mut rewritten = 0;
         for _ in 0..PASSES_MAX {
-            let (mut found, mut rest) = (false, self.all());
+            let mut found = false;
+            let mut rest = self.all();
             while let Some(page) = self.next_page(&mut rest).await? {
                 for entry in page.into_iter().filter(|entry| Form::of(&entry.value) != wanted) {
                     let Some(value) = self.keys.decrypt(&entry.key, &entry.value)? else {
@@ -263,7 +266,10 @@ impl<'a> Values<'a> {
     }
 
     fn all(&self) -> Vec<Range> {
-        self.prefixes.iter().map(|it| Range { limit: PAGE, ..Range::prefix(it.clone()) }).collect()
+        self.prefixes
+            .iter()
+            .map(|prefix| Range { limit: PAGE, ..Range::prefix(prefix.clone()) })
+            .collect()
     }
 
     /// Takes the next page off `rest`. Each is read at the newest revision, so that a compaction

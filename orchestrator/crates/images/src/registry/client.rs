@@ -127,7 +127,8 @@ impl Repository {
 
     /// Fetches a configuration.
     pub(in super::super) async fn config(&self, digest: &str) -> Result<Fetched, RegistryError> {
-        let response = self.send(Method::GET, &self.address("blobs", digest), |one| one).await?;
+        let response =
+            self.send(Method::GET, &self.address("blobs", digest), |request| request).await?;
         self.document(response, Some(digest)).await
     }
 

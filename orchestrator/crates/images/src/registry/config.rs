@@ -55,7 +55,7 @@ struct Host {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(in super::super) struct Tls {
-    /// Authority that signed for the registry, beside those of the system.
+    /// CA that signed for the registry, beside those of the system.
     pub(super) ca_file: Option<PathBuf>,
     /// The client certificate.
     pub(super) cert_file: Option<PathBuf>,
@@ -105,7 +105,7 @@ impl Registries {
     /// is not asked itself.
     pub fn read(file: Option<&Path>, mirrors_only: bool) -> Result<Self, String> {
         let path = file.unwrap_or_else(|| Path::new(DEFAULT_FILE));
-        let text = match super::text::read(path) {
+        let text = match std::fs::read(path).and_then(|bytes| base::text::decode(&bytes)) {
             Ok(text) => text,
             Err(error) if file.is_none() && error.kind() == std::io::ErrorKind::NotFound => {
                 return Ok(Self { mirrors_only, ..Self::default() });
@@ -155,7 +155,7 @@ impl Registries {
             let mut repository = image.repository().to_owned();
             let rewrites = mirror.iter().flat_map(|mirror| &mirror.rewrites);
             if let Some((pattern, to)) =
-                rewrites.into_iter().find(|(one, _)| one.is_match(&repository))
+                rewrites.into_iter().find(|(pattern, _)| pattern.is_match(&repository))
             {
                 repository = pattern.replace_all(&repository, to.as_str()).into_owned();
             }
@@ -221,9 +221,10 @@ mod tests {
 
     fn urls(registries: &Registries, image: &str) -> Vec<String> {
         let image = Reference::parse(image).expect("a name");
-        let text = |one: Endpoint| {
-            let namespace = one.namespace.map(|name| format!("?ns={name}")).unwrap_or_default();
-            format!("{}/{}{namespace}", one.url, one.repository)
+        let text = |endpoint: Endpoint| {
+            let namespace =
+                endpoint.namespace.map(|name| format!("?ns={name}")).unwrap_or_default();
+            format!("{}/{}{namespace}", endpoint.url, endpoint.repository)
         };
         registries.endpoints(&image).into_iter().map(text).collect()
     }

@@ -13,7 +13,6 @@ use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig};
 use nix::unistd::{Uid, User};
 use serde::Deserialize;
 
-use super::text;
 use crate::Reference;
 use crate::stream::digest_of;
 
@@ -28,7 +27,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 pub enum Credential {
     /// Name and password.
     Basic { username: String, password: String },
-    /// A token that the registry's authority exchanges for short-lived ones.
+    /// A token that the registry's token service exchanges for short-lived ones.
     Identity(String),
 }
 
@@ -115,7 +114,7 @@ struct DockerConfig {
 }
 
 fn parse<T: serde::de::DeserializeOwned>(json: &[u8]) -> Result<T, String> {
-    let json = text::decode(json).map_err(|error| error.to_string())?;
+    let json = base::text::decode(json).map_err(|error| error.to_string())?;
     serde_json::from_str(&json).map_err(|error| error.to_string())
 }
 
@@ -181,7 +180,7 @@ impl Keyring {
             entries.extend(credential.map(|credential| (key(name), credential)));
         }
         // More specific paths sort behind the shorter ones they begin with.
-        entries.sort_by(|(one, _), (other, _)| other.cmp(one));
+        entries.sort_by(|(left, _), (right, _)| right.cmp(left));
         self.entries.extend(entries);
         Ok(())
     }
@@ -240,7 +239,8 @@ fn matches(key: &str, image: &str) -> bool {
         let (host, port) = host.rsplit_once(':').unwrap_or((host, ""));
         (host.to_owned(), port.to_owned(), path.to_owned())
     };
-    let ((key_host, key_port, key_path), (host, port, path)) = (split(key), split(image));
+    let (key_host, key_port, key_path) = split(key);
+    let (host, port, path) = split(image);
     let parts = |host: &str| host.split('.').map(str::to_owned).collect::<Vec<_>>();
     let (patterns, parts) = (parts(&key_host), parts(&host));
     key_port == port

@@ -5,7 +5,6 @@ mod client;
 mod config;
 mod credentials;
 mod redirect;
-mod text;
 mod tls;
 
 pub use client::RegistryError;

@@ -1,4 +1,4 @@
-//! TLS to one registry: the authorities to trust, and the client certificate.
+//! TLS to one registry: the CAs to trust, and the client certificate.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,7 +12,6 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
 use super::config::Tls;
-use super::text;
 
 /// Applies a host's settings. Without `system_roots` and a `ca_file`, no server is trusted.
 pub(super) fn configure(
@@ -39,7 +38,7 @@ pub(super) fn configure(
     Ok(builder.tls_danger_accept_invalid_certs(tls.insecure_skip_verify))
 }
 
-/// Trusts the certificates in `ca_file`, also as the server's own, and the system's authorities: a
+/// Trusts the certificates in `ca_file`, also as the server's own, and the system's CAs: a
 /// private registry may redirect to public storage.
 fn trusting(ca_file: &Path) -> Result<ClientConfig, String> {
     let mut bundle = read(ca_file)?;
@@ -50,7 +49,7 @@ fn trusting(ca_file: &Path) -> Result<ClientConfig, String> {
         let root = STANDARD.encode(root);
         bundle += &format!("\n-----BEGIN CERTIFICATE-----\n{root}\n-----END CERTIFICATE-----\n");
     }
-    pki::bundle::client(bundle.as_bytes()).map_err(|error| in_file(ca_file, &error))
+    base::tls::bundle::client(bundle.as_bytes()).map_err(|error| in_file(ca_file, &error))
 }
 
 /// The file of the client certificate, and certificate and key in PEM. Both may be in one file.
@@ -69,7 +68,8 @@ fn present(config: &mut ClientConfig, pem: &[u8]) -> Result<(), Box<dyn std::err
 }
 
 fn read(path: &Path) -> Result<String, String> {
-    text::read(path).map_err(|error| in_file(path, &error))
+    let text = std::fs::read(path).and_then(|bytes| base::text::decode(&bytes));
+    text.map_err(|error| in_file(path, &error))
 }
 
 fn in_file(path: &Path, error: &dyn std::fmt::Display) -> String {

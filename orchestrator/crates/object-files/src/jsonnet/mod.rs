@@ -54,7 +54,9 @@ pub fn objects(
 ) -> Result<Vec<Object>, String> {
     let json = evaluate(file, options, will_open)?;
     let value = serde_json::from_str(&json).map_err(|_| "the output is nested too deeply".into());
-    value.and_then(|it| unpack::tree("$", it)).map_err(|why| format!("{}: {why}", file.display()))
+    value
+        .and_then(|value| unpack::tree("$", value))
+        .map_err(|why| format!("{}: {why}", file.display()))
 }
 
 fn evaluate(

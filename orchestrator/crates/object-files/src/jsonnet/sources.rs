@@ -60,7 +60,8 @@ impl<'a, 'p> Sources<'a, 'p> {
         options: &'a Options,
         will_open: &'a mut dyn FnMut(&Path),
     ) -> Self {
-        let (loaded, imported) = (Vec::new(), BTreeMap::new());
+        let loaded = Vec::new();
+        let imported = BTreeMap::new();
         Self { main, options, will_open, loaded, imported, failure: None }
     }
 
@@ -74,7 +75,7 @@ impl<'a, 'p> Sources<'a, 'p> {
         if let Some(known) = self.imported.get(&canonical) {
             return Ok(known.clone());
         }
-        let text = text::decode_with(&read(path)?, line_of_damaged_string);
+        let text = text::decode_checked(&read(path)?, line_of_damaged_string);
         let text = text.map_err(|error| error.in_file(&path.to_string_lossy()))?;
         let loaded = self.load(program, path, text)?;
         self.imported.insert(canonical, loaded.clone());
@@ -291,7 +292,8 @@ fn line_of_damaged_string(text: &str) -> Option<usize> {
 /// Visits each token with its offset, unless the text has a lexical error.
 fn each_token(text: &str, visit: &mut dyn FnMut(usize, &TokenKind<'_, '_>)) {
     let arena = Arena::new();
-    let (names, mut spans) = (StrInterner::new(), SpanManager::new());
+    let names = StrInterner::new();
+    let mut spans = SpanManager::new();
     let (context, _) = spans.insert_source_context(text.len());
     let lexer = Lexer::new(&arena, &arena, &names, &mut spans, context, text.as_bytes());
     for token in lexer.lex_to_eof(false).unwrap_or_default() {

@@ -109,7 +109,8 @@ impl Decoder {
                 return Ok(Some(Frame::Data { id, bytes, fin: fin && taken == left }));
             }
             let Some(mut head) = self.buffer.get(..8) else { return Ok(None) };
-            let (word, flags) = (head.get_u32(), head[0]);
+            let word = head.get_u32();
+            let flags = head[0];
             let length = (head.get_u32() & 0xff_ffff) as usize;
             if word & !ID_MASK == 0 {
                 self.buffer.advance(8);
