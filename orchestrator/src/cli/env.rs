@@ -5,13 +5,14 @@ use std::path::Path;
 
 use anyhow::Context as _;
 
-use super::args;
-use up::config::absolute;
-use up::record::Record;
-pub use up::root::quote;
+use super::arguments;
+use host::absolute;
+use host::record::Record;
+
+pub use host::root::quote;
 
 /// Prints one `export` line per variable, quoted for a shell.
-pub fn run(args: &args::Env) -> anyhow::Result<()> {
+pub fn run(args: &arguments::Env) -> anyhow::Result<()> {
     let data_dir = absolute(&args.data.data_dir)?;
     let record = Record::read(&data_dir)
         .with_context(|| format!("cannot read data directory {}", data_dir.display()))?
@@ -53,7 +54,7 @@ fn exports(record: &Record) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use up::record::{KubeconfigEntry, StoreAccess};
+    use host::record::{KubeconfigEntry, StoreAccess};
 
     #[test]
     fn exports_are_safe_for_a_shell() {

@@ -3,9 +3,8 @@
 
 use clap::Arg;
 
-use super::args::Up;
 use super::help::{WithSections as _, is_match};
-use up::options::UpOptions;
+use flags::Up;
 
 pub(super) const AFTER_HELP: &str = "\
 Getting started:
@@ -22,14 +21,8 @@ const HUB_FLAGS: &str = "data-dir kubeconfig log-level member-* join token token
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
     /// Start a hub: an API that holds what is to run in the members, and runs none of it
-    #[group(skip)]
     #[command(with_sections(), mut_args(for_hub))]
-    Up {
-        #[command(flatten)]
-        args: Box<Up>,
-        #[command(flatten)]
-        options: Box<UpOptions>,
-    },
+    Up(Box<Up>),
     #[command(flatten)]
     Client(Box<federation::commands::Command>),
 }
@@ -37,9 +30,10 @@ pub(super) enum Command {
 impl Command {
     pub(super) fn run(self) -> anyhow::Result<()> {
         match self {
-            Self::Up { args, mut options } => {
-                options.hub.is_required = true;
-                up::run_with(Up { no_node: true, ..*args }, &options)
+            Self::Up(mut args) => {
+                args.hub.is_required = true;
+                args.no_node = true;
+                up::run(*args)
             }
             Self::Client(command) => command.run(),
         }

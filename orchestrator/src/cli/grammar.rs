@@ -4,12 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
 
-use super::args::{Apiserver, Component, Dns, Down, Env, Ingress, Kubelet, Proxy, Shim, Up};
+use super::arguments::{Env, Shim};
 use super::help::{self, WithSections as _};
-use up::args::Data;
-use up::monitoring::MetricsOptions;
-use up::network::{DnsOptions, ResolverOptions};
-use up::options::{KubeletOptions, UpOptions};
 
 const AFTER_HELP: &str = "\
 Getting started:
@@ -42,34 +38,21 @@ pub(super) enum Command {
     #[command(with_sections(), after_help = help::AFTER_UP)]
     Up {
         #[command(flatten)]
-        args: Box<Up>,
+        args: Box<flags::Up>,
         #[command(flatten)]
-        options: Box<UpOptions>,
-        #[command(flatten)]
-        local: up::local::LocalOptions,
+        local: flags::LocalFlags,
     },
     /// Stop `up` if it runs, and its pods, then remove every mount, namespace, cgroup, table and bridge it made
-    #[group(skip)]
-    Down {
-        #[command(flatten)]
-        args: Down,
-        #[command(flatten)]
-        options: up::down::DownOptions,
-    },
+    Down(flags::Down),
     /// Say whether the cluster is well, and if not why; exits with 0 if well, 1 if not, 3 if not running
-    Status(Data),
+    Status(flags::Data),
     #[command(flatten)]
     Ctl(Box<ctl::Command>),
     /// Open the cluster in a browser, with your own rights: what is wrong, objects, logs, terminals
     Dashboard(Box<dashboard::Args>),
     /// Say what this machine lacks for `up` with these flags, and the remedy; exits with 1 if it is fatal
     #[command(with_sections())]
-    Check {
-        #[command(flatten)]
-        args: Box<Up>,
-        #[command(flatten)]
-        options: Box<UpOptions>,
-    },
+    Check(Box<flags::Up>),
     /// Print the variables that point kubectl and etcdctl at this cluster: eval "$(orchestrator env)"
     Env(Env),
     /// Pull, import, list and remove container images of this node
@@ -77,84 +60,42 @@ pub(super) enum Command {
     Image(super::image::Command),
     /// Make, list and revoke the tokens with which other machines join; run it on a master
     #[command(subcommand)]
-    Token(up::token::Command),
+    Token(members::token::Command),
     /// Save, list and restore snapshots of the cluster: its store, keys and settings
     #[command(subcommand)]
-    Snapshot(Box<up::snapshot::Command>),
+    Snapshot(Box<snapshot::Command>),
     /// List the machines of the cluster, retire one, or take a master back
     #[command(subcommand)]
-    Node(up::members::Command),
+    Node(members::Command),
     /// Make this stopped master the only one, with all its data, when the others are lost
-    ClusterReset(up::snapshot::Reset),
+    ClusterReset(snapshot::Reset),
     /// Encrypt Secrets in the store and rotate their keys, also while `up` runs
     #[command(subcommand)]
-    SecretsEncrypt(up::secrets_encrypt::Command),
+    SecretsEncrypt(cluster_store::secrets_encrypt::Command),
     /// List, stop, start and enter the machines of `up --masters` and `up --nodes`
     #[command(subcommand)]
-    Machine(up::local::Command),
+    Machine(local_cluster::Command),
     /// Manage several clusters as one: start a hub, join clusters to it, see what runs where
     #[command(subcommand, after_help = super::federation::AFTER_HELP)]
     Federation(super::federation::Command),
     /// Add nodes without containers to a running cluster, to see what fits and what it costs
     Simulate(Box<simulate::Args>),
     /// Run the API server alone against a store
-    #[group(skip)]
-    Apiserver {
-        #[command(flatten)]
-        args: Box<Apiserver>,
-        #[command(flatten)]
-        history: up::options::HistoryOptions,
-        #[command(flatten)]
-        flow_control: up::options::FlowControlOptions,
-    },
+    Apiserver(Box<flags::Apiserver>),
     /// Run the scheduler alone against a store
-    #[group(skip)]
-    Scheduler {
-        #[command(flatten)]
-        args: Component,
-        #[command(flatten)]
-        metrics: MetricsOptions,
-    },
+    Scheduler(flags::Scheduler),
     /// Run the controllers alone against a store
-    #[group(skip)]
-    Controllers {
-        #[command(flatten)]
-        args: Component,
-        #[command(flatten)]
-        metrics: MetricsOptions,
-    },
+    Controllers(flags::Controllers),
     /// Run the node agent alone against a store
-    #[group(skip)]
-    Kubelet {
-        #[command(flatten)]
-        args: Box<Kubelet>,
-        #[command(flatten)]
-        options: Box<KubeletOptions>,
-    },
+    Kubelet(Box<flags::Kubelet>),
     /// Run the Service proxy alone against a store
-    #[group(skip)]
-    Proxy {
-        #[command(flatten)]
-        args: Proxy,
-        #[command(flatten)]
-        metrics: MetricsOptions,
-    },
+    Proxy(flags::Proxy),
     /// Run the cluster's name server alone against a store
-    #[group(skip)]
-    Dns {
-        #[command(flatten)]
-        args: Box<Dns>,
-        #[command(flatten)]
-        resolver: ResolverOptions,
-        #[command(flatten)]
-        options: DnsOptions,
-        #[command(flatten)]
-        metrics: MetricsOptions,
-    },
+    Dns(Box<flags::Dns>),
     /// Run the ingress controller alone against a store
-    Ingress(Ingress),
+    Ingress(flags::Ingress),
     /// Run the cloud controller of this machine alone against a store
-    CloudController(Proxy),
+    CloudController(flags::CloudController),
     /// Hold the containers of one pod (started by the kubelet)
     #[command(hide = true, disable_help_flag = true)]
     Shim(Shim),

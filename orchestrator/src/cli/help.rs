@@ -1,4 +1,4 @@
-//! The layout of `up --help`. Its flags are declared beside the code that uses them; here they are
+//! The layout of `up --help`. Its flags are declared in groups for each component; here they are
 //! arranged by what a reader looks for.
 
 use clap::Command;

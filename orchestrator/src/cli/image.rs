@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 
-use super::args::{self, Image};
-use super::root;
+use super::arguments::{self, Image};
+use host::data_dir::DataDir;
+use host::{absolute, root};
 use images::registry::Keyring;
 use images::{Cause, ImageError, ImageStore, Imported, Login, Progress, Puller, Reference};
-use up::config::absolute;
-pub use up::config::image_sources as sources;
-use up::data_dir::DataDir;
+
+pub use flags::config::image_sources as sources;
 
 /// How often the progress of a pull is shown.
 const TICK: Duration = Duration::from_millis(100);
@@ -29,7 +29,7 @@ pub(super) enum Command {
     /// Remove the pulled images that no container uses
     Prune {
         #[command(flatten)]
-        data: args::Data,
+        data: flags::Data,
         /// Also remove imported images, which cannot be pulled again
         #[arg(short, long)]
         all: bool,
@@ -62,14 +62,14 @@ pub fn run(command: &Image) -> anyhow::Result<()> {
 }
 
 /// Opens the store for writing; it is made if there is none yet.
-fn open(data: &args::Data) -> anyhow::Result<ImageStore> {
+fn open(data: &flags::Data) -> anyhow::Result<ImageStore> {
     let data_dir = absolute(&data.data_dir)?;
     DataDir::prepare(&data_dir)?;
     Ok(ImageStore::open(images_dir(&data_dir))?)
 }
 
 /// The store as it is. Nothing is made: where there is none, there are no images.
-fn existing(data: &args::Data) -> anyhow::Result<ImageStore> {
+fn existing(data: &flags::Data) -> anyhow::Result<ImageStore> {
     Ok(ImageStore::existing(images_dir(&absolute(&data.data_dir)?)))
 }
 
@@ -78,7 +78,7 @@ pub fn images_dir(data_dir: &Path) -> std::path::PathBuf {
     data_dir.join("images")
 }
 
-fn import(args: &args::ImageImport) -> anyhow::Result<()> {
+fn import(args: &arguments::ImageImport) -> anyhow::Result<()> {
     let (path, name) = (&args.path, args.name.as_deref());
     let from_pipe = path.as_os_str() == "-";
     ensure!(from_pipe || path.exists(), "{}: no such file or directory", path.display());
@@ -102,7 +102,7 @@ fn import(args: &args::ImageImport) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn pull(args: &args::ImagePull) -> anyhow::Result<()> {
+fn pull(args: &arguments::ImagePull) -> anyhow::Result<()> {
     let reference = Reference::parse(&args.name)?;
     root::require("pulling an image (its files keep their owners)")?;
     let keyring = Keyring::of_user().map_err(anyhow::Error::msg)?;
@@ -112,7 +112,7 @@ fn pull(args: &args::ImagePull) -> anyhow::Result<()> {
     let logins = keyring.lookup(&reference).into_iter();
     let logins = logins.map(|credential| Login { credential, private: false }).collect();
     let pull = puller.pull(&reference, logins, Arc::clone(&progress));
-    let runtime = up::runtime()?;
+    let runtime = host::runtime()?;
     let outcome = runtime.block_on(async {
         tokio::select! {
             outcome = pull => Some(outcome),
@@ -152,7 +152,7 @@ fn remove(store: &ImageStore, name: &str) -> anyhow::Result<()> {
     }
 }
 
-fn prune(data: &args::Data, all: bool) -> anyhow::Result<()> {
+fn prune(data: &flags::Data, all: bool) -> anyhow::Result<()> {
     root::require("removing images")?;
     let removed = existing(data)?.prune(all)?;
     let mut out = std::io::stdout().lock();

@@ -8,7 +8,7 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, CommandFactory as _, ValueHint};
 
 use super::grammar::{Args, Command};
-use up::local::{self, Flags};
+use local_cluster::Flags;
 
 /// The commands that a master runs for the whole cluster.
 const ON_MASTER: [&str; 4] = ["token", "node", "snapshot", "secrets-encrypt"];
@@ -25,24 +25,24 @@ pub(super) fn run(
 ) -> anyhow::Result<ExitCode> {
     let levels = std::iter::successors(matches.subcommand(), |(_, level)| level.subcommand());
     let data_dir = levels.filter_map(|(_, level)| level.try_get_one::<PathBuf>("data_dir").ok()?);
-    let cluster = data_dir.last().filter(|data_dir| local::is_cluster(data_dir));
+    let cluster = data_dir.last().filter(|data_dir| local_cluster::is_cluster(data_dir));
     let Some((name, matches)) = matches.subcommand() else { return otherwise(command) };
     let replaces_store = name == "cluster-reset" || matches.subcommand_name() == Some("restore");
     match (command, cluster) {
-        (Command::Up { args, options, local }, _) if local.is_requested() || cluster.is_some() => {
-            local::up(*args, &options, local, flags(matches)?).map(|()| ExitCode::SUCCESS)
+        (Command::Up { args, local }, _) if local.is_requested() || cluster.is_some() => {
+            local_cluster::up(*args, local, flags(matches)?).map(|()| ExitCode::SUCCESS)
         }
-        (Command::Up { args, mut options, local }, _) => {
-            options.given_for_masters = flags(matches)?.only_for_masters();
-            otherwise(Command::Up { args, options, local })
+        (Command::Up { mut args, local }, _) => {
+            args.given_for_masters = flags(matches)?.only_for_masters();
+            otherwise(Command::Up { args, local })
         }
-        (Command::Down { args, options }, Some(_)) => {
-            local::down(&args, &options).map(|()| ExitCode::SUCCESS)
+        (Command::Down(args), Some(_)) => local_cluster::down(&args).map(|()| ExitCode::SUCCESS),
+        (Command::Status(_), Some(data_dir)) => local_cluster::status(data_dir),
+        (_, Some(data_dir)) if replaces_store => {
+            local_cluster::restore(data_dir, &for_master(&words[1..]))
         }
-        (Command::Status(_), Some(data_dir)) => local::status(data_dir),
-        (_, Some(data_dir)) if replaces_store => local::restore(data_dir, &for_master(&words[1..])),
         (_, Some(data_dir)) if ON_MASTER.contains(&name) => {
-            match local::on_master(data_dir, &for_master(&words[1..]))? {}
+            match local_cluster::on_master(data_dir, &for_master(&words[1..]))? {}
         }
         (command, _) => otherwise(command),
     }
@@ -62,7 +62,7 @@ fn flags(matches: &ArgMatches) -> anyhow::Result<Flags> {
         let mut values = Vec::new();
         for value in matches.get_raw(arg.get_id().as_str()).into_iter().flatten().map(Path::new) {
             let is_file = is_path && value != Path::new("-");
-            let value = if is_file { up::config::absolute(value)? } else { value.to_owned() };
+            let value = if is_file { host::absolute(value)? } else { value.to_owned() };
             values.push(value.display().to_string());
         }
         Ok((arg.get_long().unwrap_or_default().to_owned(), values))

@@ -1,12 +1,11 @@
 //! The command line: what can be typed, and how an answer or an error is shown.
 //!
-//! `grammar` lists the sub-commands and `args` their flags, and `settings` adds the flags of the
+//! `grammar` lists the sub-commands and `arguments` their flags; `settings` adds the flags of the
 //! configuration file; this file sends each sub-command to the module that does the work. An error is
 //! one line on standard error that names the thing and, where there is one, the way out. Exit codes:
 //! 0 done, 1 refused or failed, 2 the command line or the configuration file was wrong.
 
-pub mod args;
-mod deprecated;
+pub(crate) mod arguments;
 pub mod env;
 mod federation;
 mod grammar;
@@ -20,15 +19,14 @@ mod manual;
 mod service;
 mod settings;
 
-pub use logging;
-pub use up::root;
+pub use crate::released::cli::{args, logging, root};
 
 use std::ffi::OsString;
 use std::io::Write as _;
 use std::process::ExitCode;
 
-use grammar::Command;
-use settings::Failure;
+use self::grammar::Command;
+use self::settings::Failure;
 use up::standalone;
 
 /// Runs the sub-command named by the process's arguments.
@@ -69,8 +67,7 @@ fn main_with_version(version: &str) -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    if let (Command::Up { .. } | Command::Check { .. }, Some(note)) = (&args.command, &sources.note)
-    {
+    if let (Command::Up { .. } | Command::Check(_), Some(note)) = (&args.command, &sources.note) {
         let _ = writeln!(std::io::stdout(), "{note}");
     }
     sources.warnings.iter().for_each(|warning| print_note(&format!("warning: {warning}")));
@@ -88,32 +85,28 @@ pub fn shim(args: Vec<OsString>) -> ExitCode {
 
 fn run(command: Command, version: &str) -> anyhow::Result<ExitCode> {
     let done = match command {
-        Command::Up { args, options, .. } => up::run_with(*args, &options),
-        Command::Down { args, options } => up::down::run_with(&args, &options),
-        Command::Status(args) => return up::status::run(&args),
+        Command::Up { args, .. } => up::run(*args),
+        Command::Down(args) => up::down::run(&args),
+        Command::Status(args) => return cluster_status::run(&args),
         Command::Ctl(command) => return Ok(command.run()),
         Command::Dashboard(dashboard) => dashboard.run(),
-        Command::Check { args, options } => return up::check::run(*args, &options),
+        Command::Check(args) => return cluster_status::check::run(*args),
         Command::Env(args) => env::run(&args),
         Command::Image(command) => command.run(),
-        Command::Token(command) => up::token::run(&command),
-        Command::Snapshot(command) => up::snapshot::run(&command),
-        Command::Node(command) => up::members::run(&command),
+        Command::Token(command) => members::token::run(&command),
+        Command::Snapshot(command) => snapshot::run(&command),
+        Command::Node(command) => members::run(&command),
         Command::ClusterReset(reset) => reset.run(),
-        Command::SecretsEncrypt(command) => up::secrets_encrypt::run(&command),
+        Command::SecretsEncrypt(command) => cluster_store::secrets_encrypt::run(&command),
         Command::Machine(command) => command.run(),
         Command::Federation(command) => command.run(),
         Command::Simulate(simulate) => simulate.run(),
-        Command::Apiserver { args, history, flow_control } => {
-            standalone::apiserver_with_flow_control(&args, &history, &flow_control)
-        }
-        Command::Scheduler { args, metrics } => standalone::scheduler_with(&args, metrics),
-        Command::Controllers { args, metrics } => standalone::controllers_with(&args, metrics),
-        Command::Kubelet { args, options } => standalone::kubelet_with(&args, &options),
-        Command::Proxy { args, metrics } => standalone::proxy_with(&args, metrics),
-        Command::Dns { args, resolver, options, metrics } => {
-            standalone::dns_with_metrics(&args, &resolver, &options, metrics)
-        }
+        Command::Apiserver(args) => standalone::apiserver(&args),
+        Command::Scheduler(args) => standalone::scheduler(&args),
+        Command::Controllers(args) => standalone::controllers(&args),
+        Command::Kubelet(args) => standalone::kubelet(&args),
+        Command::Proxy(args) => standalone::proxy(&args),
+        Command::Dns(args) => standalone::dns(&args),
         Command::Ingress(args) => standalone::ingress(&args),
         Command::CloudController(args) => standalone::cloud_controller(&args),
         Command::Shim(_) => anyhow::bail!("the shim role is started by the kubelet only"),

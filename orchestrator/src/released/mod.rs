@@ -8,6 +8,7 @@
 
 pub mod api;
 pub mod apiserver;
+pub(crate) mod cli;
 pub mod client;
 pub mod cloud;
 pub mod controllers;

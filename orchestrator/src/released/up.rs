@@ -1,105 +1,158 @@
-//! `orchestrator::up` as it was released.
+//! `orchestrator up`: a whole cluster in one process, and the commands around it.
 
-pub use ::up::{run, run_with, runtime};
+pub mod args;
+pub mod config;
+mod later_flags;
+pub mod standalone;
 
+pub use host::runtime;
+
+/// [`run_with`] the default options.
+pub fn run(args: args::Up) -> anyhow::Result<()> {
+    run_with(args, &options::UpOptions::default())
+}
+
+/// Runs a cluster until it is asked to stop.
+pub fn run_with(args: args::Up, options: &options::UpOptions) -> anyhow::Result<()> {
+    up::run(options.clone().with(args))
+}
+
+#[deprecated(note = "renamed to `standalone`")]
 pub mod alone {
-    pub use ::up::alone::{
-        apiserver, apiserver_with, apiserver_with_flow_control, cloud_controller, controllers,
-        controllers_with, dns, dns_with, dns_with_metrics, ingress, kubelet, kubelet_with, proxy,
-        proxy_with, scheduler, scheduler_with,
-    };
+    pub use super::standalone::*;
 }
 
-pub mod args {
-    pub use ::up::args::{
-        Access, Apiserver, Cidrs, Component, Data, Dns, Down, Exposure, Ingress, IngressPorts,
-        Kubelet, Log, Proxy, Registries, Store, Up,
-    };
-}
-
+/// `orchestrator check`.
 pub mod check {
-    pub use ::up::check::run;
+    use std::process::ExitCode;
+
+    use super::args;
+    use super::options::UpOptions;
+
+    /// Runs `check` for a cluster with these flags. Fails if a finding is fatal.
+    pub fn run(args: args::Up, options: &UpOptions) -> anyhow::Result<ExitCode> {
+        cluster_status::check::run(options.clone().with(args))
+    }
 }
 
-pub mod config {
-    pub use ::up::config::{
-        Config, NodeConfig, StoreConfig, StoreListen, absolute, check_endpoints, image_sources,
-        node_name,
-    };
-}
-
+/// The data directory and its lock.
 pub mod data_dir {
-    pub use ::up::data_dir::{DataDir, Error};
+    pub use host::data_dir::{DataDir, Error};
 }
 
+/// `orchestrator down`.
 pub mod down {
-    pub use ::up::down::{DownOptions, run, run_with};
+    use super::args;
+    pub use super::later_flags::DownOptions;
+
+    /// [`run_with`] the default options.
+    pub fn run(args: &args::Down) -> anyhow::Result<()> {
+        run_with(args, &DownOptions::default())
+    }
+
+    /// Runs `down`.
+    pub fn run_with(args: &args::Down, options: &DownOptions) -> anyhow::Result<()> {
+        up::down::run(&options.with(args))
+    }
 }
 
+/// The names that a node has on its machine.
 pub mod footprint {
-    pub use ::up::footprint::{Footprint, bridge_behind};
+    pub use host::footprint::{Footprint, bridge_behind};
 }
 
+/// `up --join`.
 pub mod joining {
-    pub use ::up::joining::JoinOptions;
+    pub use super::later_flags::JoinOptions;
 }
 
+/// Many machines on this one.
 pub mod local {
-    pub use ::up::local::{
-        Command, Flags, LocalOptions, down, is_cluster, on_master, restore, status, up,
-    };
+    use super::args;
+    use super::later_flags::{DownOptions, UpOptions};
+    pub use flags::LocalFlags as LocalOptions;
+    pub use local_cluster::{Command, Flags, is_cluster, on_master, restore, status};
+
+    /// Runs a local cluster. `flags` are those that `args` and `options` were parsed from.
+    pub fn up(
+        args: args::Up,
+        options: &UpOptions,
+        local: LocalOptions,
+        flags: Flags,
+    ) -> anyhow::Result<()> {
+        local_cluster::up(options.clone().with(args), local, flags)
+    }
+
+    /// Runs `down` for a local cluster.
+    pub fn down(args: &args::Down, options: &DownOptions) -> anyhow::Result<()> {
+        local_cluster::down(&options.with(args))
+    }
 }
 
+/// `orchestrator node`.
 pub mod members {
-    pub use ::up::members::{Command, MemberOptions, Remove, run};
+    pub use flags::MemberFlags as MemberOptions;
+    pub use members::{Command, Remove, run};
 }
 
+/// `--expose-metrics`.
 pub mod monitoring {
-    pub use ::up::monitoring::MetricsOptions;
+    pub use flags::MetricsFlags as MetricsOptions;
 }
 
+/// The flags of the pod network and of DNS.
 pub mod network {
-    pub use ::up::network::{DnsOptions, NetworkOptions, ResolverOptions, TransportOptions};
+    pub use flags::{
+        DnsFlags as DnsOptions, NetworkFlags as NetworkOptions, ResolverFlags as ResolverOptions,
+        TransportFlags as TransportOptions,
+    };
 }
 
+/// Groups of flags that go with those of `args`.
 pub mod options {
-    pub use ::up::options::{
-        FlowControlOptions, HistoryOptions, HubOptions, KubeletOptions, ManifestOptions, UpOptions,
+    pub use super::later_flags::{KubeletOptions, UpOptions};
+    pub use flags::{
+        FlowControlFlags as FlowControlOptions, HistoryFlags as HistoryOptions,
+        HubFlags as HubOptions, ManifestFlags as ManifestOptions,
     };
 }
 
+/// The address ranges of a cluster.
 pub mod ranges {
-    pub use ::up::ranges::{Ranges, RequestedRanges, Wanted};
+    pub use host::ranges::{Ranges, RequestedRanges};
+
+    #[deprecated(note = "renamed to `RequestedRanges`")]
+    pub type Wanted = RequestedRanges;
 }
 
+/// What `up` records for `env` and `down`.
 pub mod record {
-    pub use ::up::record::{KubeconfigEntry, NodeTrace, Record, StoreAccess};
+    pub use host::record::{KubeconfigEntry, NodeTrace, Record, StoreAccess};
 }
 
+/// The check for root.
 pub mod root {
-    pub use ::up::root::{quote, require};
+    pub use host::root::{quote, require};
 }
 
+/// `orchestrator secrets-encrypt`.
 pub mod secrets_encrypt {
-    pub use ::up::secrets_encrypt::{Command, EncryptionOptions, run};
+    pub use cluster_store::secrets_encrypt::{Command, run};
+    pub use flags::EncryptionFlags as EncryptionOptions;
 }
 
+/// `orchestrator snapshot` and `cluster-reset`.
 pub mod snapshot {
-    pub use ::up::snapshot::{Command, Ls, Reset, Restore, Save, SnapshotOptions, run};
+    pub use flags::SnapshotFlags as SnapshotOptions;
+    pub use snapshot::{Command, Ls, Reset, Restore, Save, run};
 }
 
-pub mod standalone {
-    pub use ::up::standalone::{
-        apiserver, apiserver_with, apiserver_with_flow_control, cloud_controller, controllers,
-        controllers_with, dns, dns_with, dns_with_metrics, ingress, kubelet, kubelet_with, proxy,
-        proxy_with, scheduler, scheduler_with,
-    };
-}
-
+/// `orchestrator status`.
 pub mod status {
-    pub use ::up::status::run;
+    pub use cluster_status::run;
 }
 
+/// `orchestrator token`.
 pub mod token {
-    pub use ::up::token::{Command, run};
+    pub use members::token::{Command, run};
 }

@@ -61,6 +61,22 @@ const MOVED_TARGETS: &[(&str, &str)] = &[
     ("orchestrator::kubelet::network", "orchestrator::pod_network"),
     ("orchestrator::kubelet::source", "orchestrator::controller_runtime::node_pods"),
     ("orchestrator::kubelet::worker::telling", "orchestrator::kubelet::worker::status"),
+    ("orchestrator::up::exposure", "orchestrator::up::master::exposure"),
+    ("orchestrator::up::host_watch", "orchestrator::host::watch"),
+    ("orchestrator::up::members", "orchestrator::members"),
+    ("orchestrator::up::members::keeper", "orchestrator::members::monitor"),
+    ("orchestrator::up::network::masters", "orchestrator::members::firewall"),
+    ("orchestrator::up::network::transport", "orchestrator::flags::transport"),
+    ("orchestrator::up::notify", "orchestrator::host::notify"),
+    ("orchestrator::up::process", "orchestrator::up::master"),
+    ("orchestrator::up::reserve", "orchestrator::up::master::reserve"),
+    ("orchestrator::up::secrets_encrypt", "orchestrator::cluster_store::secrets_encrypt"),
+    ("orchestrator::up::settings", "orchestrator::up::master::settings"),
+    ("orchestrator::up::shared_keys", "orchestrator::cluster_store::shared_keys"),
+    ("orchestrator::up::signals", "orchestrator::host::signals"),
+    ("orchestrator::up::snapshot::scheduled", "orchestrator::snapshot::scheduled"),
+    ("orchestrator::up::status::probes", "orchestrator::host::data_dir"),
+    ("orchestrator::up::vip", "orchestrator::up::master::vip"),
 ];
 
 /// The log starts anew at this size; the one before is kept as `….1`.

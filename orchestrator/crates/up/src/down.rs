@@ -15,39 +15,20 @@ use anyhow::Context as _;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::config::absolute;
-use super::data_dir::{self, DataDir};
-use super::footprint::Footprint;
-use super::progress::Progress;
-use super::record::{NodeTrace, Record};
-use super::{claim, node};
-use crate::{args, root};
-use kubeconfig::{Caller, Target};
+use crate::components::node;
+use host::data_dir::{self, DataDir};
+use host::footprint::Footprint;
+use host::progress::Progress;
+use host::record::{NodeTrace, Record, forget};
+use host::{absolute, claim, root};
 use kubelet::RunningPods;
 
-/// `--purge` deletes what pods would save, except on host paths and network volumes.
-pub(super) const PURGE_GRACE: Duration = Duration::from_secs(5);
 /// The time that `up` gets to stop, besides the pods' grace periods.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 const STOP_POLL: Duration = Duration::from_millis(100);
 
-/// Further flags of `down`.
-#[derive(Debug, Clone, Default, clap::Args)]
-#[non_exhaustive]
-pub struct DownOptions {
-    /// The longest time that a pod gets to stop, such as 10s; 0 kills all at once [default: each
-    /// pod's terminationGracePeriodSeconds; with --purge at most 5s]
-    #[arg(long, value_name = "DURATION", value_parser = crate::pod_flags::duration)]
-    pub grace_period: Option<Duration>,
-}
-
-/// [`run_with`] the default options.
-pub fn run(args: &args::Down) -> anyhow::Result<()> {
-    run_with(args, &DownOptions::default())
-}
-
 /// Runs `down`.
-pub fn run_with(args: &args::Down, options: &DownOptions) -> anyhow::Result<()> {
+pub fn run(args: &flags::Down) -> anyhow::Result<()> {
     let path = absolute(&args.data.data_dir)?;
     let at = || format!("cannot read data directory {}", path.display());
     let record = Record::read(&path).with_context(at)?;
@@ -56,8 +37,8 @@ pub fn run_with(args: &args::Down, options: &DownOptions) -> anyhow::Result<()> 
         root::require("taking pods and their network down")?;
     }
     let mut progress = Progress::new();
-    let runtime = super::runtime()?;
-    let limit = options.grace_period.or_else(|| args.purge.then_some(PURGE_GRACE));
+    let runtime = host::runtime()?;
+    let limit = args.grace_limit();
     if had_node && record.is_some() && limit.is_none() {
         runtime.block_on(interrupt_up(&path, &mut progress));
     }
@@ -73,7 +54,7 @@ pub fn run_with(args: &args::Down, options: &DownOptions) -> anyhow::Result<()> 
     }
     if args.purge {
         if let Some(record) = &record {
-            forget(args, record, &path, &mut progress)?;
+            forget(args.kubeconfig.as_deref(), record, &path, &mut progress)?;
         }
         if let Some(data) = data {
             data.purge()?;
@@ -180,25 +161,4 @@ fn forget_names(data_dir: &Path, record: Option<&Record>) -> anyhow::Result<()> 
     record
         .write(data_dir)
         .with_context(|| format!("cannot write to data directory {}", data_dir.display()))
-}
-
-/// Takes the cluster out of the kubeconfig.
-pub(super) fn forget(
-    args: &args::Down,
-    record: &Record,
-    data_dir: &Path,
-    progress: &mut Progress,
-) -> anyhow::Result<()> {
-    let Some(entry) = &record.kubeconfig else { return Ok(()) };
-    let ca_path = data_dir.join("pki").join("ca.crt");
-    // Without its authority the entry cannot be told from somebody else's of the same name.
-    let Ok(ca_pem) = std::fs::read_to_string(&ca_path) else { return Ok(()) };
-    let target = match &args.kubeconfig {
-        Some(path) => kubeconfig::locate(Some(path), &Caller::from_env())?,
-        None => Target { path: entry.path.clone(), owner: None },
-    };
-    if kubeconfig::remove(&target, &entry.context, &ca_pem)? {
-        progress.done("kubeconfig", &format!("context {:?} removed", entry.context));
-    }
-    Ok(())
 }

@@ -13,118 +13,77 @@
 //! Stopping goes backwards. Ctrl-C first stops the controllers, which would replace a stopping pod,
 //! then the pods, gracefully; their objects stay, so the next `up` starts them again. A second
 //! Ctrl-C, or SIGTERM, leaves the containers running: they belong to their shims, and the next `up`
-//! adopts them. While the machine shuts down, SIGTERM stops the pods too (`signals.rs`).
+//! adopts them. While the machine shuts down, SIGTERM stops the pods too ([`host::signals`]).
+//!
+//! The process is a `master`, or after `joining` as a node an `agent`. Both run a `node`, and start
+//! their `components` as `standalone` starts one alone.
 
-mod access;
-mod addons;
+mod joining;
+mod master;
 mod agent;
-pub mod args;
-mod backend;
-pub mod check;
-mod claim;
-mod cluster;
-pub mod config;
-mod controller_flags;
-pub mod data_dir;
-mod deprecated;
-pub mod down;
-mod exposure;
-mod federating;
-mod flow_control_flags;
-pub mod footprint;
-mod history_flags;
-mod host;
-mod host_watch;
-pub mod joining;
-pub mod local;
-mod log_flags;
-mod maintenance;
-pub mod members;
-pub mod monitoring;
-pub mod network;
-mod master_tunnels;
 mod node;
-mod node_flags;
-mod node_name;
-mod notify;
-mod oom;
-pub mod options;
-mod pod_flags;
-mod process;
-mod progress;
-mod range_change;
-pub mod ranges;
-pub mod record;
-mod reserve;
-pub mod root;
-pub mod secrets_encrypt;
-mod settings;
-mod services;
-mod shared_keys;
-mod signals;
-pub mod snapshot;
-mod stall;
+mod components;
 pub mod standalone;
-pub mod status;
-pub mod token;
-mod vip;
+mod monitoring;
+mod failure;
+mod stall;
+pub mod down;
 
 use std::time::Duration;
 
-use agent::Agent;
-use anyhow::Context as _;
-use config::Config;
-use data_dir::DataDir;
 use nix::sys::stat::{Mode, umask};
-use options::UpOptions;
-use process::{Outcome, Process};
-use progress::Progress;
 
-#[expect(deprecated, reason = "keeps the released paths")]
-pub use crate::deprecated::alone;
+use self::agent::Agent;
+use self::master::{Master, federating, reserve};
+use cluster_store::backend;
+use flags::config::Config;
+use host::data_dir::{DataDir, LOG_FILE};
+use host::progress::Progress;
+use host::{node_name, root, runtime, swap};
 
-/// The log, in the data directory.
-const LOG_FILE: &str = "orchestrator.log";
 /// How long a restart waits for the threads of the run before.
 const THREADS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// [`run_with`] the default options.
-pub fn run(args: args::Up) -> anyhow::Result<()> {
-    run_with(args, &UpOptions::default())
+/// How one run of the parts ended.
+enum Outcome {
+    Stopped,
+    /// They are to be started again, for this reason.
+    Restart(String),
 }
 
 /// Runs a cluster until it is asked to stop.
-pub fn run_with(args: args::Up, options: &UpOptions) -> anyhow::Result<()> {
+pub fn run(flags: flags::Up) -> anyhow::Result<()> {
     // Pods must be able to read the files that are made for them.
     umask(Mode::S_IWGRP | Mode::S_IWOTH);
-    let host_name = host::name().context("cannot read the host name")?;
-    let named = args.node_name.clone();
-    let mut config = Config::new(node_name::with_recorded(args), &host_name)?;
-    options.check()?;
-    logging::filter(&config.log_level)?;
-    if config.node.is_some() {
+    let mut config = Config::of_this_machine(flags)?;
+    logging::filter(&config.flags.log.log_level)?;
+    if config.has_node() {
         root::require("a node (leave it out with --no-node)")?;
     }
     let mut progress = Progress::new();
     let data = DataDir::open(&config.data_dir)?;
-    snapshot::finish_restore(data.path())?;
-    federating::check(&config, &options.hub)?;
-    config.node_name = node_name::resolve(named.as_deref(), data.path(), &host_name)?;
-    oom::protect();
-    logging::to_file(&data.path().join(LOG_FILE), &backend::log_level(&config.log_level))?;
+    swap::finish(data.path())?;
+    federating::check(&config)?;
+    // A restore may have brought another name.
+    let named = config.flags.node.node_name.as_deref();
+    config.node_name = node_name::resolve(named, data.path(), &host::name()?)?;
+    host::protect_from_oom_killer();
+    logging::to_file(
+        &data.path().join(LOG_FILE),
+        &backend::log_level(&config.flags.log.log_level),
+    )?;
     let (version, path) = (env!("CARGO_PKG_VERSION"), data.path().display());
     progress.print(&format!("orchestrator {version}, data in {path}, log in {LOG_FILE} there"));
     let threads = runtime()?;
-    let joined =
-        threads.block_on(Box::pin(joining::ensure(&options.join, &config, &mut progress)))?;
+    let joined = threads.block_on(Box::pin(joining::ensure(&config, &mut progress)))?;
     if joined.is_some_and(|membership| membership.role == join::Role::Node) {
-        let mut agent = threads.block_on(Agent::start(&config, options, &data, &progress))?;
+        let mut agent = threads.block_on(Agent::start(&config, &data, &progress))?;
         return serve(threads, progress, async |progress| Box::pin(agent.serve(progress)).await);
     }
-    let mut process = threads.block_on(Process::start(&config, options, &data, &mut progress))?;
+    let mut master = threads.block_on(Master::start(&config, &data, &mut progress))?;
     serve(threads, progress, async |progress| {
-        let serve = async |progress: &mut Progress| Box::pin(process.serve(progress)).await;
-        reserve::keep(&config, data.path(), progress, serve).await
+        let serve = async |progress: &mut Progress| Box::pin(master.serve(progress)).await;
+        reserve::keep(&config, progress, serve).await
     })
 }
 
@@ -152,22 +111,5 @@ fn serve(
                 return outcome.map(drop);
             }
         }
-    }
-}
-
-/// The runtime of every role with more than one task.
-pub fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
-    raise_open_files();
-    tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()
-        .context("cannot start worker threads")
-}
-
-/// Watches and connections each take a descriptor; the usual soft limit of 1024 is for `select`.
-fn raise_open_files() {
-    use nix::sys::resource::{Resource, getrlimit, setrlimit};
-    if let Ok((_, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
-        let _ = setrlimit(Resource::RLIMIT_NOFILE, hard, hard);
     }
 }

@@ -5,8 +5,8 @@ use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::path::Path;
 use std::time::Duration;
 
-use super::notify;
-use super::progress::Progress;
+use host::notify;
+use host::progress::Progress;
 
 const INTERVAL: Duration = Duration::from_secs(10);
 /// After so many intervals systemd is told that the start is over: it would kill the process later.
@@ -15,7 +15,7 @@ const INTERVALS_UNTIL_STARTED: u32 = 6;
 const TAIL_BYTES: u64 = 64 << 10;
 
 /// Prints the log's latest warning at intervals, if it is a new one.
-pub(super) async fn report(log: &Path) -> Infallible {
+pub(crate) async fn report(log: &Path) -> Infallible {
     let start = std::fs::metadata(log).map_or(0, |file| file.len());
     let mut printed = String::new();
     let mut intervals = 0_u32;

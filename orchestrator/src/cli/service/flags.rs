@@ -58,6 +58,6 @@ fn absolute(path: &str) -> anyhow::Result<String> {
     if path == "-" {
         return Ok(path.to_owned());
     }
-    let absolute = up::config::absolute(Path::new(path))?.into_os_string().into_string().ok();
+    let absolute = host::absolute(Path::new(path))?.into_os_string().into_string().ok();
     absolute.with_context(|| format!("the absolute path of {path} is not UTF-8"))
 }

@@ -18,8 +18,8 @@ use clap::{Subcommand, ValueHint};
 use clap_complete::Shell;
 use nix::sys::stat::{Mode, umask};
 
+use self::unit::{Installation, PROGRAM};
 use super::manual;
-use unit::{Installation, PROGRAM};
 
 const NAME: &str = "orchestrator.service";
 const UNIT: &str = "/etc/systemd/system/orchestrator.service";
@@ -112,11 +112,11 @@ fn install(system: &System, flags: Option<Vec<String>>) -> anyhow::Result<()> {
     system.write(UNIT, installation.to_unit().as_bytes(), 0o644)?;
     system.systemctl(&["--quiet", "enable", NAME])?;
 
-    let flags = installation.flags.iter().map(|flag| format!(" {}", up::root::quote(flag)));
+    let flags = installation.flags.iter().map(|flag| format!(" {}", host::root::quote(flag)));
     print_line(&format!("{UNIT} runs: {PROGRAM} up{}", String::from_iter(flags)));
     print_line(&format!("Settings are in {SETTINGS}."));
     if copied {
-        let source = up::root::quote(&source.to_string_lossy());
+        let source = host::root::quote(&source.to_string_lossy());
         print_line(&format!(
             "To upgrade after `cargo install`, run: sudo {source} service install"
         ));
@@ -180,7 +180,7 @@ fn uninstall(system: &System) -> anyhow::Result<()> {
     if system.root.is_none() {
         system.systemctl(&["daemon-reload"])?;
     }
-    let flags = installation.flags_of_down().map(|flag| format!(" {}", up::root::quote(flag)));
+    let flags = installation.flags_of_down().map(|flag| format!(" {}", host::root::quote(flag)));
     print_line(&format!("The service is removed. {SETTINGS} and the data stay."));
     print_line(&format!(
         "To delete the data, run: orchestrator down --purge{}",
@@ -207,7 +207,7 @@ impl System {
             "{action} needs systemd, which does not run this machine; have its init system run \
              `orchestrator up`, and stop it by SIGTERM to that process alone"
         );
-        up::root::require(action)
+        host::root::require(action)
     }
 
     fn path(&self, path: &str) -> PathBuf {

@@ -16,8 +16,8 @@ use std::path::{Path, PathBuf};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory as _, FromArgMatches as _};
 
+use self::file::Setting;
 use super::grammar::Args;
-use file::Setting;
 
 pub(super) const DEFAULT_FILE: &str = "/etc/orchestrator/config.yaml";
 const DATA_DIR: &str = "data-dir";
@@ -201,7 +201,7 @@ fn load(
                 warnings.push(format!("this user cannot read {file}, so the defaults apply"));
                 return Ok(Default::default());
             }
-            let sudo = up::root::require(&format!("reading {}", file.display())).err();
+            let sudo = host::root::require(&format!("reading {}", file.display())).err();
             let plain = || format!("cannot read {}: {error}", file.display());
             return Err(sudo.map_or_else(plain, |sudo| sudo.to_string()));
         }
@@ -234,7 +234,7 @@ fn owner(up: &Command, settings: &[Setting]) -> Option<PathBuf> {
     let named = named.and_then(|setting| value::checked(arg, setting).ok()?.pop());
     named.map(PathBuf::from).or_else(|| {
         let default = PathBuf::from(arg.get_default_values().first()?);
-        (!matches!(up::record::Record::read(&default), Ok(None))).then_some(default)
+        (!matches!(host::record::Record::read(&default), Ok(None))).then_some(default)
     })
 }
 

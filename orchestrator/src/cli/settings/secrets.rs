@@ -23,7 +23,7 @@ pub(super) fn warnings(settings: &[Setting]) -> Vec<String> {
         settings.iter().filter(|it| it.values.iter().any(|value| is_secret(&it.key, value)));
     let files = BTreeMap::from_iter(secrets.map(|it| (&it.file, &it.key)));
     let warnings = files.into_iter().filter(|(file, _)| is_public(file)).map(|(file, key)| {
-        let file = up::root::quote(&file.to_string_lossy());
+        let file = host::root::quote(&file.to_string_lossy());
         format!("every user of this machine can read {key} in {file}; run: chmod o= {file}")
     });
     warnings.collect()

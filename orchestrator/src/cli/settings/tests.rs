@@ -1,9 +1,10 @@
 //! The configuration file, from its bytes to the parsed flags.
 
 use super::*;
-use crate::cli::args::{Image, Up};
+use crate::cli::arguments::Image;
 use crate::cli::grammar::Command as Sub;
 use crate::cli::image::Command as ImageCommand;
+use flags::Up;
 
 /// A folder with `config.yaml`, which stands for the default file.
 struct Etc(tempfile::TempDir);
@@ -50,9 +51,9 @@ fn values_are_taken_as_they_were_typed() {
     )
     .up("");
     assert!(up.no_node && !up.exposure.no_ingress);
-    assert_eq!((up.api_port, up.cidrs.cluster_cidr, up.cidrs.service_cidr), (7443, None, None));
-    let access = up.access;
-    let texts = [up.node_name, access.oidc_client_id, access.oidc_username_prefix];
+    assert_eq!((up.api.api_port, up.cidrs.cluster_cidr, up.cidrs.service_cidr), (7443, None, None));
+    let access = up.api.access;
+    let texts = [up.node.node_name, access.oidc_client_id, access.oidc_username_prefix];
     assert_eq!(texts.map(Option::unwrap_or_default), ["no", "0644", "-"]);
     let texts = [access.oidc_groups_prefix, access.oidc_groups_claim];
     assert_eq!(texts.map(Option::unwrap_or_default), ["1.10", "no"]);
@@ -60,7 +61,7 @@ fn values_are_taken_as_they_were_typed() {
     assert_eq!(access.oidc_required_claim, ["a=1,2", "b=--x"]);
     assert!(up.kubeconfig.is_some_and(|path| path.is_absolute() && path.ends_with("my files/k")));
     for empty in ["", "\n", "# api-port: 1\n", "---\n", "\u{feff}", "{}", "---\n...\n"] {
-        assert_eq!(Etc::with(empty).up("").api_port, 6443, "{empty:?}");
+        assert_eq!(Etc::with(empty).up("").api.api_port, 6443, "{empty:?}");
     }
 }
 
@@ -73,11 +74,14 @@ fn flags_win_over_drop_ins_and_those_over_the_file() {
     etc.write("config.yaml.d/10.yaml", "api-port: 2\nkubelet-port:\n");
     etc.write("config.yaml.d/30.yaml.bak", "api-port: 9\n");
     let up = etc.up("--store-key k");
-    assert_eq!((up.api_port, up.kubelet_port, up.no_node), (3, 10250, true));
-    assert_eq!(up.store.store_endpoints, ["a", "b", "c"]);
+    assert_eq!((up.api.api_port, up.node.kubelet_port, up.no_node), (3, 10250, true));
+    assert_eq!(up.store.remote.store_endpoints, ["a", "b", "c"]);
     let up = etc.up("--store-key k --api-port 4 --no-node=false --store-endpoints d");
-    assert_eq!((up.api_port, up.no_node, up.store.store_endpoints), (4, false, vec!["d".into()]));
-    assert!(etc.up("--store-key k --store-listen x").store.store_endpoints.is_empty());
+    assert_eq!(
+        (up.api.api_port, up.no_node, up.store.remote.store_endpoints),
+        (4, false, vec!["d".into()])
+    );
+    assert!(etc.up("--store-key k --store-listen x").store.remote.store_endpoints.is_empty());
 }
 
 #[test]
@@ -93,14 +97,25 @@ fn every_command_finds_the_same_cluster_and_no_other_takes_its_settings() {
     assert!(
         matches!(command("image rm -- a"), Sub::Image(ImageCommand::Image(Image::Rm(rm))) if rm.data.data_dir == data)
     );
-    assert_eq!(etc.up("--data-dir ETC/data/").api_port, 1);
-    assert_eq!(etc.up("--data-dir ETC/other").api_port, 6443);
+    assert_eq!(etc.up("--data-dir ETC/data/").api.api_port, 1);
+    assert_eq!(etc.up("--data-dir ETC/other").api.api_port, 6443);
     let note = etc.parse("up --data-dir ETC/other").expect("it parses").1.note;
     assert!(note.is_some_and(|note| note.contains("is for the cluster in")));
     let named = etc.up("--data-dir ETC/other --config ETC/config.yaml");
-    assert_eq!((named.api_port, named.data.data_dir), (1, etc.path("other")));
+    assert_eq!((named.api.api_port, named.data.data_dir), (1, etc.path("other")));
     assert!(etc.parse("up --config ETC/absent").expect_err("absent").ends_with("no such file"));
     assert!(Etc::with("[").parse("version").is_ok(), "it has no flag that a file could set");
+}
+
+#[test]
+fn a_component_takes_the_same_settings_alone_as_in_up() {
+    let etc =
+        Etc::with("node-monitor-grace-period: 20\ncluster-signing-duration: 2d\ntls-san: a\n");
+    let command = |line| etc.parse(line).expect("it parses").0.command;
+    let Sub::Controllers(alone) = command("controllers") else { panic!("another command") };
+    assert_eq!(alone.controllers.node_monitor_grace_period.expect("it is set").as_secs(), 20);
+    assert_eq!(alone.signing.cluster_signing_duration.as_secs(), 172_800);
+    assert!(matches!(command("apiserver"), Sub::Apiserver(alone) if alone.api.tls_san == ["a"]));
 }
 
 #[test]

@@ -10,7 +10,7 @@ use std::time::Duration;
 use time::OffsetDateTime;
 use tokio::time::{sleep, timeout};
 
-use crate::progress::Progress;
+use host::progress::Progress;
 use join::{Credentials, Membership};
 
 /// How long a start waits for a master before it goes on with what the node has.

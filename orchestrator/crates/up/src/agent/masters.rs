@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
-use crate::cluster::changes;
+use crate::components::changes;
 use api::{Cidr, Key};
 use controller_runtime::Context;
 use controller_runtime::view::discovery::EndpointSlice;

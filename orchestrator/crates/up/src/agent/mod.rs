@@ -7,34 +7,34 @@
 mod credentials;
 mod masters;
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::IpAddr;
 
 use anyhow::Context as _;
 
-use super::cluster::{self, Cluster};
-use super::config::Config;
-use super::data_dir::DataDir;
-use super::footprint::Footprint;
-use super::host_watch::HostWatch;
-use super::node::{self, NodeKeys, NodeSetup};
-use super::options::UpOptions;
-use super::process::Outcome;
-use super::progress::Progress;
-use super::ranges::{Ranges, RequestedRanges};
-use super::record::{NodeTrace, Record};
-use super::signals::{ShutdownMode, Signals};
-use super::{LOG_FILE, check, claim, host, node_name, notify, stall};
+use self::credentials::Renewal;
+use crate::components::node::NodeKeys;
+use crate::components::stages::Stages;
+use crate::node::NodeSetup;
+use crate::{Outcome, stall};
+use cluster_status::check;
 use controller_runtime::Context;
-use credentials::Renewal;
+use flags::config::Config;
+use host::data_dir::{DataDir, LOG_FILE};
+use host::footprint::Footprint;
+use host::progress::Progress;
+use host::ranges::{Ranges, RequestedRanges};
+use host::record::{NodeTrace, Record};
+use host::signals::{ShutdownMode, Signals};
+use host::watch::HostWatch;
+use host::{addresses, claim, node_name, notify};
 use join::{Credentials, Membership};
 use pki::jwt::SigningKeys;
 
 const REVOKED: &str = "The cluster no longer has this node, and may run its pods elsewhere.";
 
 /// What a node keeps while its parts restart.
-pub(super) struct Agent<'a> {
+pub(crate) struct Agent<'a> {
     config: &'a Config,
-    options: &'a UpOptions,
     data: &'a DataDir,
     signals: Signals,
     listener: std::net::TcpListener,
@@ -48,14 +48,13 @@ pub(super) struct Agent<'a> {
 
 impl<'a> Agent<'a> {
     /// Checks the machine, and takes the kubelet's port.
-    pub(super) async fn start(
+    pub(crate) async fn start(
         config: &'a Config,
-        options: &'a UpOptions,
         data: &'a DataDir,
         progress: &Progress,
     ) -> anyhow::Result<Self> {
-        let node = config.node.as_ref().context("--no-node: this machine has joined as a node")?;
-        for flag in &options.given_for_masters {
+        anyhow::ensure!(config.has_node(), "--no-node: this machine has joined as a node");
+        for flag in &config.flags.given_for_masters {
             progress.warn(&format!("--{flag} has no effect on a node; give it to the masters"));
         }
         let signals = Signals::listen()?;
@@ -64,28 +63,26 @@ impl<'a> Agent<'a> {
         for finding in check::findings(data.path(), Some(&footprint)) {
             progress.warn(&finding.text);
         }
-        options.kubelet.node_ip.map(host::check_node_ip).transpose()?;
-        let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, node.kubelet_port));
-        let listener = cluster::bind("--kubelet-port", address).await?.into_std()?;
+        config.flags.node.node_ip.map(addresses::check_node_ip).transpose()?;
+        let address = config.flags.node.kubelet_address();
+        let listener = host::bind("--kubelet-port", address).await?.into_std()?;
         node_name::record(data.path(), &config.node_name).with_context(|| cannot_write(data))?;
-        let (overlaps, node_ip, was_ready) = (Vec::new(), None, false);
         Ok(Self {
             config,
-            options,
             data,
             signals,
             listener,
             footprint,
-            overlaps,
-            node_ip,
-            was_ready,
+            overlaps: Vec::new(),
+            node_ip: None,
+            was_ready: false,
         })
     }
 
     /// Starts the parts, and runs them until they are to stop or to restart.
-    pub(super) async fn serve(&mut self, progress: &mut Progress) -> anyhow::Result<Outcome> {
+    pub(crate) async fn serve(&mut self, progress: &mut Progress) -> anyhow::Result<Outcome> {
         let (config, data_dir) = (self.config, self.data.path());
-        let watch = self.survey(&read_membership(self.data)?)?;
+        let watch = self.read_host(&read_membership(self.data)?)?;
         let mut renewal = Renewal::new(data_dir, &config.node_name, watch.node_ip);
         if let Err(refusal) = Box::pin(renewal.at_start(progress)).await {
             if matches!(refusal, join::Error::Revoked { .. }) {
@@ -102,55 +99,52 @@ impl<'a> Agent<'a> {
         );
         self.claim_ranges(&membership).await?;
 
-        let cluster = Cluster::new(true);
+        let stages = Stages::new(config);
         let Credentials { ca, client_certificate, key, .. } = &credentials;
         let tls = component_client::tls(ca, client_certificate, key)?;
         let client =
-            component_client::Client::new(masters::servers(&membership), tls, &cluster.front);
-        let context = Context::over_api(client.clone(), &cluster.edge, &cluster.root);
+            component_client::Client::new(masters::servers(&membership), tls, &stages.front.tasks);
+        let context = Context::over_api(client.clone(), &stages.edge.tasks, &stages.edge.root);
         let setup = NodeSetup {
             config,
-            options: self.options,
             membership: &membership,
             footprint: &self.footprint,
-            data_dir,
             node_ip: watch.node_ip,
             keys: node_keys(&credentials, &renewal),
         };
         let log = data_dir.join(LOG_FILE);
         let start = async {
-            start_tunnel(&cluster, &client, &setup, self.listener.local_addr()?.port());
-            let listener = cluster::share(&self.listener)?;
+            setup.start_tunnel(&stages.edge, &client, self.listener.local_addr()?.port());
+            let listener = host::share(&self.listener)?;
             let state = tokio::select! {
-                started = Box::pin(node::start(&cluster, &setup, &context, listener)) => started?,
+                started = Box::pin(setup.start(&stages, &context, listener)) => started?,
                 never = stall::report(&log) => match never {},
             };
-            announce(progress, &state, std::mem::replace(&mut self.was_ready, true));
+            announce(progress, &state, self.was_ready);
+            self.was_ready = true;
             std::future::pending().await
         };
         let outcome = tokio::select! {
             failure = start => failure,
-            failure = cluster.failed() => {
-                Err(anyhow::anyhow!("{failure:#}; the log is {}", log.display()))
-            }
+            failure = stages.failed() => Err(failure),
             never = masters::follow(&context, &client, data_dir, &membership) => match never {},
             change = watch.changed(&mut self.overlaps) => Ok(Outcome::Restart(change)),
             change = Box::pin(renewal.keep(&client, &credentials, &membership)) => match change {
                 Ok(change) => Ok(Outcome::Restart(change.to_owned())),
                 Err(refusal @ join::Error::Revoked { .. }) => {
                     progress.print(REVOKED);
-                    cluster.stop(ShutdownMode::StopPods, &mut self.signals, progress).await;
+                    stages.stop(ShutdownMode::StopPods, &mut self.signals, progress).await;
                     Err(refusal.into())
                 }
                 Err(refusal) => Err(refusal.into()),
             },
             mode = self.signals.next() => {
                 notify::stopping();
-                cluster.stop(mode, &mut self.signals, progress).await;
+                stages.stop(mode, &mut self.signals, progress).await;
                 Ok(Outcome::Stopped)
             }
         };
-        cluster.abandon().await;
+        stages.abandon().await;
         outcome
     }
 
@@ -167,15 +161,15 @@ impl<'a> Agent<'a> {
     }
 
     /// Reads the machine's name, and its address towards the masters.
-    fn survey(&mut self, membership: &Membership) -> anyhow::Result<HostWatch> {
+    fn read_host(&mut self, membership: &Membership) -> anyhow::Result<HostWatch> {
         let ranges = Ranges::of(&membership.settings);
-        let fixed_ip = self.options.kubelet.node_ip.map(IpAddr::from);
+        let fixed_ip = self.config.flags.node.node_ip.map(IpAddr::from);
         let masters = membership.masters.clone();
-        let node_ip = host::address_towards(&masters, ranges, fixed_ip, self.node_ip)
+        let node_ip = addresses::address_towards(&masters, ranges, fixed_ip, self.node_ip)
             .context("cannot list this machine's addresses")?;
         self.node_ip = Some(node_ip);
         Ok(HostWatch {
-            host_name: host::name().context("cannot read the host name")?,
+            host_name: host::name()?,
             node_ip,
             fixed_ip,
             masters,
@@ -208,25 +202,10 @@ fn node_keys(credentials: &Credentials, renewal: &Renewal<'_>) -> NodeKeys {
     NodeKeys {
         certificate: credentials.serving_certificate.clone(),
         key: credentials.key.clone(),
-        authority: credentials.ca.clone(),
+        ca: credentials.ca.clone(),
         token_keys: SigningKeys::none(),
         status,
     }
-}
-
-fn start_tunnel(
-    cluster: &Cluster,
-    client: &component_client::Client,
-    setup: &NodeSetup<'_>,
-    port: u16,
-) {
-    let targets = tunnel::Targets {
-        node: setup.config.node_name.clone(),
-        kubelet: SocketAddr::new(setup.node_ip, port),
-        pods: setup.membership.pod_cidr,
-    };
-    let Cluster { edge, root, .. } = cluster;
-    edge.spawn("tunnel", root, tunnel::run(client.clone(), targets, edge.token()));
 }
 
 fn announce(progress: &mut Progress, state: &str, again: bool) {

@@ -17,7 +17,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use super::{DNS, JOBS, Job, STORE};
+use crate::components::node::CONTROL_PLANE;
 use api::kinds::endpoints::SKIP_MIRROR;
 use api::kinds::{ENDPOINT_SLICE, ENDPOINTS, SERVICE};
 use api::{Cidr, Key, Kind, Object};
@@ -25,6 +25,7 @@ use controller_runtime::exposure::address_of;
 use controller_runtime::view::discovery::EndpointSlice;
 use controller_runtime::view::{Node, SERVICE_NAME_LABEL, Service};
 use controller_runtime::{Api, Cache, Context, Controller, Error, Next, WorkQueue, controller};
+use flags::monitoring::{DNS, JOBS, Job, STORE};
 use registry::{DeleteOptions, Subresource};
 
 const NAME: &str = "metrics-discovery";
@@ -32,7 +33,6 @@ const NAMESPACE: &str = "kube-system";
 const JOB_LABEL: &str = "app.kubernetes.io/name";
 const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 const SLICE_MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
-const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 /// The most endpoints that a slice may have.
 const TARGETS_MAX: usize = 1000;
 /// Machines that join within this time share one write, which every node's proxy is sent.

@@ -1,0 +1,148 @@
+//! `orchestrator check`: what this machine lacks for a cluster, and the remedy.
+//!
+//! `up` and `status` print the same findings, without the notes. A healthy machine has none.
+
+mod ports;
+mod procfs;
+mod system;
+
+use std::fmt;
+use std::io::Write as _;
+use std::path::Path;
+use std::process::ExitCode;
+
+use self::system::System;
+use flags::config::Config;
+use host::footprint::Footprint;
+use host::record::Record;
+use host::{addresses, claim};
+
+pub(crate) use procfs::lock_holder;
+
+/// How much a finding matters.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Severity {
+    /// The cluster cannot start, or can run no pod.
+    Fatal,
+    /// Something will not work.
+    Warning,
+    /// Worth knowing; only `check` prints it.
+    Note,
+}
+
+/// One line: what is wrong, then the remedy.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Finding {
+    pub severity: Severity,
+    pub text: String,
+}
+
+impl Severity {
+    fn finding(self, text: impl fmt::Display) -> Finding {
+        Finding { severity: self, text: text.to_string() }
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let label = match self.severity {
+            Severity::Fatal => "fatal",
+            Severity::Warning => "warning",
+            Severity::Note => "note",
+        };
+        write!(to, "{label}: {}", self.text)
+    }
+}
+
+/// Runs `check` for a cluster with these flags. Fails if a finding is fatal.
+pub fn run(flags: flags::Up) -> anyhow::Result<ExitCode> {
+    let config = Config::of_this_machine(flags)?;
+    let record = Record::read(&config.data_dir).ok().flatten();
+    let trace = record.as_ref().and_then(|record| record.node.as_ref());
+    let node = config.has_node().then(|| Footprint::of(&config.data_dir, trace));
+    let mut findings = all(&config.data_dir, node.as_ref());
+    if let Some(footprint) = &node {
+        findings.extend(range_findings(&config, record.as_ref(), footprint));
+    }
+    // A cluster that runs holds its own ports.
+    if lock_holder(&config.data_dir).is_none() {
+        findings.extend(ports::findings(&config));
+        findings.extend(config.flags.metrics.ports(true).filter_map(ports::for_metrics));
+    }
+    if let Some(Err(error)) = config.flags.node.node_ip.map(addresses::check_node_ip) {
+        findings.push(Severity::Fatal.finding(error));
+    }
+    findings.sort();
+    let mut out = std::io::stdout().lock();
+    findings.iter().try_for_each(|finding| writeln!(out, "{finding}"))?;
+    if findings.iter().any(|finding| finding.severity == Severity::Fatal) {
+        return Ok(ExitCode::FAILURE);
+    }
+    writeln!(out, "This machine can run the cluster.")?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// What `up` and `status` print, the worst first. `node` is `None` for a control plane alone.
+pub fn findings(data_dir: &Path, node: Option<&Footprint>) -> Vec<Finding> {
+    let mut findings = all(data_dir, node);
+    findings.retain(|finding| finding.severity != Severity::Note);
+    findings.sort();
+    findings
+}
+
+fn all(data_dir: &Path, node: Option<&Footprint>) -> Vec<Finding> {
+    let system = System::at("/");
+    let mut findings = system.control_plane_findings(data_dir);
+    let Some(footprint) = node else { return findings };
+    findings.extend(system.node_findings());
+    if nix::unistd::geteuid().is_root() {
+        findings.extend(component_findings(data_dir, footprint));
+    } else {
+        let text = "a node needs root, and so do some checks; use sudo, or --no-node";
+        findings.push(Severity::Fatal.finding(text));
+    }
+    findings
+}
+
+/// The routes that overlap the cluster's ranges.
+fn range_findings(config: &Config, record: Option<&Record>, node: &Footprint) -> Vec<Finding> {
+    let preview = || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        runtime.block_on(claim::preview(config.ranges, record, node))
+    };
+    let finding = |overlap: claim::Overlap| {
+        if overlap.fatal { Severity::Fatal } else { Severity::Warning }.finding(overlap.message)
+    };
+    match preview() {
+        Ok(overlaps) => overlaps.into_iter().map(finding).collect(),
+        Err(error) => vec![Severity::Fatal.finding(format!("{error:#}"))],
+    }
+}
+
+/// What the node's components find when they try the kernel.
+fn component_findings(data_dir: &Path, footprint: &Footprint) -> Vec<Finding> {
+    let network = pod_network::preflight(&footprint.bridge).into_iter();
+    let mut findings: Vec<Finding> = network.map(|one| Severity::Warning.finding(one)).collect();
+    findings.extend(
+        kubelet::host::preflight(data_dir)
+            .into_iter()
+            .map(|one| if one.fatal { Severity::Fatal } else { Severity::Warning }.finding(one)),
+    );
+    if let Err(error) = proxy::preflight() {
+        findings.push(Severity::Fatal.finding(format!("{:#}", anyhow::Error::from(error))));
+    }
+    if let Some(error) = kubelet::DeviceFilter::load().and_then(|filter| filter.error()) {
+        let text = format!("only privileged containers can start: {error}");
+        findings.push(Severity::Warning.finding(text));
+    }
+    findings
+}
+
+/// A size for people: `812 KiB`, `3.4 GiB`.
+pub fn size(bytes: u64) -> String {
+    match bytes {
+        ..0x10_0000 => format!("{} KiB", bytes >> 10),
+        0x10_0000..0x4000_0000 => format!("{} MiB", bytes >> 20),
+        _ => format!("{}.{} GiB", bytes >> 30, ((bytes >> 20) % 1024) * 10 / 1024),
+    }
+}

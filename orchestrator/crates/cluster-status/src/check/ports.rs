@@ -1,0 +1,61 @@
+//! Whether the cluster's ports are free, and who has them otherwise.
+
+use std::io::ErrorKind;
+use std::net::{SocketAddr, TcpListener};
+
+use super::{Finding, Severity, procfs};
+use flags::config::{Config, StoreConfig};
+
+pub(super) fn findings(config: &Config) -> Vec<Finding> {
+    let mut findings = Vec::from_iter(required("--api-port", config.api));
+    if let StoreConfig::Embedded(listen) = &config.store {
+        findings.extend(required("--store-listen", listen.address));
+    }
+    if !config.has_node() {
+        return findings;
+    }
+    findings.extend(required("--kubelet-port", config.flags.node.kubelet_address()));
+    if !config.flags.exposure.no_ingress {
+        let ports = config.flags.exposure.ingress;
+        findings.extend(for_ingress("--ingress-http-port", ports.ingress_http_port.get()));
+        findings.extend(for_ingress("--ingress-https-port", ports.ingress_https_port.get()));
+    }
+    findings
+}
+
+fn required(flag: &str, address: SocketAddr) -> Option<Finding> {
+    let error = TcpListener::bind(address).err()?;
+    let port = address.port();
+    Some(Severity::Fatal.finding(if error.kind() == ErrorKind::AddrInUse {
+        format!("port {port} is in use by {}; stop it, or choose another with {flag}", user(port))
+    } else {
+        format!("cannot listen on {address}: {error}; choose another address")
+    }))
+}
+
+/// A port of `--expose-metrics`, for which there is no other.
+pub(super) fn for_metrics(port: u16) -> Option<Finding> {
+    (!procfs::listeners(port).is_empty()).then(|| {
+        let user = user(port);
+        Severity::Fatal.finding(format!(
+            "port {port} is in use by {user}; stop it, or leave out --expose-metrics"
+        ))
+    })
+}
+
+/// These ports are needed only once there is an Ingress.
+fn for_ingress(flag: &str, port: u16) -> Option<Finding> {
+    (!procfs::listeners(port).is_empty()).then(|| {
+        Severity::Note.finding(format!(
+            "port {port} is in use by {}, so no Ingress is served there; choose another with {flag}",
+            user(port)
+        ))
+    })
+}
+
+fn user(port: u16) -> String {
+    match procfs::owner(&procfs::listeners(port)) {
+        Some(process) => format!("{} (process {})", process.name, process.pid),
+        None => "another program".to_owned(),
+    }
+}

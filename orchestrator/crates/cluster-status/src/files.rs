@@ -1,0 +1,110 @@
+//! What the data directory says without a running cluster: certificates, manifests, the log.
+
+use std::fs;
+use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::path::Path;
+
+use jiff::{SignedDuration, Timestamp};
+
+use crate::{Health, Line};
+use api::x509;
+
+/// Certificates are renewed long before this, so one that ends sooner is not being renewed.
+const ENDS_SOON: SignedDuration = SignedDuration::from_hours(30 * 24);
+const LOG_TAIL_BYTES: u64 = 64 << 10;
+const UNIT_FOLDERS: [&str; 3] =
+    ["/etc/systemd/system", "/usr/lib/systemd/system", "/usr/local/lib/systemd/system"];
+
+pub(crate) fn how_to_start() -> &'static str {
+    let has_unit = |folder: &&str| Path::new(folder).join("orchestrator.service").exists();
+    if UNIT_FOLDERS.iter().any(has_unit) {
+        "not running; `journalctl -u orchestrator` says why, `systemctl start orchestrator` starts it"
+    } else {
+        "not running; `orchestrator up` starts it"
+    }
+}
+
+/// The certificate that ends first, or one that is not valid yet.
+pub(crate) fn certificates(data_dir: &Path, now: Timestamp) -> Option<Line> {
+    let folders = ["pki", join::MACHINE_FOLDER].map(|folder| fs::read_dir(data_dir.join(folder)));
+    let files = folders.into_iter().flatten().flatten().flatten().map(|entry| entry.path());
+    let files = files.filter(|path| path.extension().is_some_and(|extension| extension == "crt"));
+    let all = Vec::from_iter(files.filter_map(|path| {
+        let blocks = x509::blocks(&fs::read(&path).ok()?).ok()?;
+        let validity = x509::certificate(&blocks.first()?.contents)?.validity().clone();
+        let [start, end] = [validity.not_before, validity.not_after]
+            .map(|time| Timestamp::from_second(time.timestamp()).ok());
+        Some((end?, start?, path.file_name()?.to_string_lossy().into_owned()))
+    }));
+    let (end, start, name) = all.iter().find(|one| one.1 > now).or_else(|| all.iter().min())?;
+    let (from, until) = (start.strftime("%F %R UTC"), end.strftime("%F"));
+    let (health, text) = if *start > now {
+        (Health::Problem, format!("{name} is not valid before {from}; set the clock"))
+    } else if *end < now {
+        (Health::Problem, format!("{name} ended on {until}; check the clock, then start `up` anew"))
+    } else if end.duration_since(now) < ENDS_SOON {
+        (Health::Warning, format!("{name} ends on {until}; start `up` anew to renew it"))
+    } else {
+        (Health::Ok, format!("valid until {until}"))
+    };
+    Some(health.line("certificates", text))
+}
+
+/// Nothing where the folder is not used.
+pub(crate) fn manifests(data_dir: &Path) -> Vec<Line> {
+    const SUBJECT: &str = "manifests";
+    match manifests::Summary::read(data_dir) {
+        Err(error) => {
+            vec![Health::Warning.line(SUBJECT, format!("cannot read their state: {error}"))]
+        }
+        Ok(summary) if summary.failures.is_empty() && summary.applied > 0 => {
+            let text = format!("{} applied from {}", summary.applied, summary.folder.display());
+            vec![Health::Ok.line(SUBJECT, text)]
+        }
+        Ok(summary) => {
+            summary.failures.iter().map(|one| Health::Problem.line(SUBJECT, one)).collect()
+        }
+    }
+}
+
+/// Where the log is. For a cluster that is not well, also its last warning or error.
+pub(crate) fn log(data_dir: &Path, is_well: bool) -> String {
+    let path = data_dir.join(host::data_dir::LOG_FILE);
+    let tail = if is_well { String::new() } else { tail(&path).unwrap_or_default() };
+    let is_warning = |line: &&str| matches!(line.split_whitespace().nth(1), Some("WARN" | "ERROR"));
+    match tail.lines().rfind(is_warning) {
+        Some(line) => format!("The log is {}. Its last warning:\n  {line}\n", path.display()),
+        None => format!("The log is {}.\n", path.display()),
+    }
+}
+
+fn tail(path: &Path) -> io::Result<String> {
+    let (mut file, mut bytes) = (fs::File::open(path)?, Vec::new());
+    file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(LOG_TAIL_BYTES)))?;
+    file.take(LOG_TAIL_BYTES).read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn certificates_are_judged_by_the_clock() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let names = pki::Names {
+            node: "a".into(),
+            host: "a".into(),
+            addresses: Vec::new(),
+            api_service: [10, 96, 0, 1].into(),
+        };
+        pki::Pki::open(&dir.path().join("pki"), &names, time::OffsetDateTime::now_utc())
+            .expect("made");
+        let after = |days: i64| {
+            let now = Timestamp::now() + SignedDuration::from_hours(24 * days);
+            certificates(dir.path(), now).expect("there are some").health
+        };
+        let expected = [Health::Problem, Health::Ok, Health::Warning, Health::Problem];
+        assert_eq!([-15_000, 0, 350, 366].map(after), expected);
+    }
+}

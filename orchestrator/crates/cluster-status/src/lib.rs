@@ -1,0 +1,150 @@
+//! `orchestrator status`: whether the cluster is well, and if not why. [`check`] does the same for
+//! the machine.
+//!
+//! It reads the data directory and the store, not the API, so it still answers when the API server
+//! is down or a certificate or webhook locks kubectl out. A node that has joined has no
+//! store, and asks the masters. Every request has a deadline.
+
+pub mod check;
+mod files;
+mod masters;
+mod node;
+mod objects;
+mod probes;
+mod shipping;
+
+use std::fmt;
+use std::io::{ErrorKind, Write as _};
+use std::path::Path;
+use std::process::ExitCode;
+
+use anyhow::Context as _;
+
+use self::check::Severity;
+use host::footprint::Footprint;
+use host::record::Record;
+use host::{absolute, root};
+use join::{Membership, Role};
+
+/// Holds the nodes' heartbeats.
+pub const LEASE_NAMESPACE: &str = "kube-node-lease";
+/// As `systemctl status` exits for a service that does not run.
+const NOT_RUNNING: u8 = 3;
+/// Lines shown for one subject; the others are counted.
+const LINES_MAX: usize = 8;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Health {
+    Ok,
+    /// Needs attention, but the cluster is well.
+    Warning,
+    Problem,
+}
+
+/// One line of the report.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Line {
+    health: Health,
+    subject: &'static str,
+    text: String,
+}
+
+impl Health {
+    fn line(self, subject: &'static str, text: impl fmt::Display) -> Line {
+        let text = Vec::from_iter(text.to_string().split_whitespace().map(str::to_owned)).join(" ");
+        Line { health: self, subject, text }
+    }
+}
+
+/// Runs `status`. Exits with 0 if the cluster is well, 1 if not, and 3 if `up` does not run.
+pub fn run(args: &flags::Data) -> anyhow::Result<ExitCode> {
+    let data_dir = absolute(&args.data_dir)?;
+    let record = Record::read(&data_dir);
+    if record.as_ref().is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
+        root::require(&format!("reading {}", data_dir.display()))?;
+    }
+    let record =
+        record.with_context(|| format!("cannot read data directory {}", data_dir.display()))?;
+    let holder = check::lock_holder(&data_dir);
+    let membership = Membership::read(&data_dir).context("cannot read the membership")?;
+    let as_node = membership.filter(|membership| membership.role == Role::Node);
+    let mut lines = match (holder, &record) {
+        (None, None) if as_node.is_none() => {
+            let text = "holds no cluster; `orchestrator up` makes one, --data-dir names another";
+            print(&format!("{} {text}\n", data_dir.display()))?;
+            return Ok(ExitCode::from(NOT_RUNNING));
+        }
+        (None, _) => vec![Health::Problem.line("up", files::how_to_start())],
+        (Some(pid), None) => vec![Health::Problem.line("up", format!("process {pid} is starting"))],
+        (Some(pid), Some(record)) => {
+            let mut lines = vec![Health::Ok.line("up", format!("process {pid}"))];
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            lines.extend(match &as_node {
+                Some(membership) => runtime.block_on(node::all(&data_dir, membership)),
+                None => runtime.block_on(Box::pin(probes::all(&data_dir, record))),
+            });
+            runtime.shutdown_background();
+            lines.extend(files::manifests(&data_dir));
+            lines.extend(shipping::all(&data_dir, jiff::Timestamp::now()));
+            lines
+        }
+    };
+    lines.extend(files::certificates(&data_dir, jiff::Timestamp::now()));
+    lines.extend(host(&data_dir, record.as_ref()));
+
+    let is_well = lines.iter().all(|line| line.health != Health::Problem);
+    let (verdict, code) = match holder {
+        None => ("is not running", ExitCode::from(NOT_RUNNING)),
+        Some(_) if is_well => ("is well", ExitCode::SUCCESS),
+        Some(_) => ("is not well", ExitCode::FAILURE),
+    };
+    let (table, log) = (table(&lines), files::log(&data_dir, is_well));
+    print(&format!("The cluster in {} {verdict}.\n{table}{log}", data_dir.display()))?;
+    Ok(code)
+}
+
+/// All output goes through here, since it quotes pods, users and other servers.
+fn print(text: &str) -> std::io::Result<()> {
+    std::io::stdout().write_all(base::text::printable_lines(text).as_bytes())
+}
+
+fn host(data_dir: &Path, record: Option<&Record>) -> impl Iterator<Item = Line> {
+    let trace = record.and_then(|record| record.node.as_ref());
+    let node = trace.map(|trace| Footprint::of(data_dir, Some(trace)));
+    check::findings(data_dir, node.as_ref()).into_iter().map(|finding| {
+        let is_fatal = finding.severity == Severity::Fatal;
+        (if is_fatal { Health::Problem } else { Health::Warning }).line("host", finding.text)
+    })
+}
+
+fn table(lines: &[Line]) -> String {
+    let mut table = String::new();
+    for group in lines.chunk_by(|one, next| one.subject == next.subject) {
+        for Line { health, subject, text } in group.iter().take(LINES_MAX) {
+            let label = match health {
+                Health::Ok => "ok",
+                Health::Warning => "warning",
+                Health::Problem => "PROBLEM",
+            };
+            table.push_str(&format!("  {label:<9}{subject:<14}{text}\n"));
+        }
+        if group.len() > LINES_MAX {
+            table.push_str(&format!("  {:<23}and {} more\n", "", group.len() - LINES_MAX));
+        }
+    }
+    table
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_lines_of_one_subject_hide_no_other() {
+        let mut lines = vec![Health::Problem.line("pods", "a\n b"); 100];
+        lines.push(Health::Warning.line("host", "c"));
+        let table = table(&lines);
+        assert!(table.starts_with("  PROBLEM  pods          a b\n"), "{table}");
+        assert!(table.ends_with(" and 92 more\n  warning  host          c\n"), "{table}");
+    }
+}

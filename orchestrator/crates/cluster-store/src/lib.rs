@@ -1,0 +1,16 @@
+//! The store of a cluster, as `up` and the commands of maintenance open it.
+//!
+//! | module | job |
+//! |---|---|
+//! | `backend` | starts the embedded store, or connects to one that runs elsewhere |
+//! | `maintenance` | the same for a command, whether `up` runs or not |
+//! | `member_file` | whether this master's store is alone, or one of several |
+//! | `secrets_encrypt`, `shared_keys` | the encryption of Secrets at rest |
+//! | `reserve` | room on the disk that is held back for the store |
+
+pub mod backend;
+pub mod maintenance;
+pub mod member_file;
+pub mod secrets_encrypt;
+pub mod shared_keys;
+pub mod reserve;

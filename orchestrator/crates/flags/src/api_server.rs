@@ -1,0 +1,123 @@
+//! The flags of the API server.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use crate::{Access, duration};
+use host::addresses::own_addresses;
+
+const RETENTION_DEFAULT: Duration = Duration::from_secs(3600);
+
+/// Flags of the API server.
+#[derive(Debug, Clone, clap::Args)]
+pub struct ApiFlags {
+    /// Address the API server listens on
+    #[arg(long, value_name = "IP", default_value = "0.0.0.0")]
+    pub api_address: IpAddr,
+    /// Port of the API server
+    #[arg(long, value_name = "PORT", default_value_t = 6443)]
+    pub api_port: u16,
+    /// Further name or address by which clients reach the API server, for its certificate; may be
+    /// repeated
+    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = subject_alt_name)]
+    pub tls_san: Vec<String>,
+    /// Seconds between two compactions of the store's history; 0 turns them off
+    #[arg(long, value_name = "SECONDS", default_value_t = 300)]
+    pub compaction_interval: u64,
+    #[command(flatten)]
+    pub access: Box<Access>,
+    #[command(flatten)]
+    pub history: HistoryFlags,
+    #[command(flatten)]
+    pub flow_control: FlowControlFlags,
+}
+
+impl ApiFlags {
+    /// Where the server listens.
+    pub fn address(&self) -> SocketAddr {
+        SocketAddr::new(self.api_address, self.api_port)
+    }
+}
+
+/// Parses a value of `--tls-san`.
+pub fn subject_alt_name(text: &str) -> Result<String, &'static str> {
+    let name = text.trim().trim_end_matches('.').to_ascii_lowercase();
+    let is_name = host::node_name::is_valid(name.strip_prefix("*.").unwrap_or(&name));
+    if is_name || name.parse::<IpAddr>().is_ok() {
+        return Ok(name);
+    }
+    Err("give a host name or an IP address, without scheme and port")
+}
+
+/// Flags of the API server about history.
+#[derive(Debug, Clone, Default, clap::Args)]
+#[non_exhaustive]
+pub struct HistoryFlags {
+    /// How far `get --at` and `history` reach back; less while the store holds over 512 MiB or a
+    /// quarter of its quota. 0 turns history off. Give all masters the same [default: 1h]
+    #[arg(long, value_name = "DURATION", value_parser = duration::retention)]
+    history_retention: Option<Duration>,
+}
+
+#[doc(hidden)]
+impl HistoryFlags {
+    pub fn retention(&self) -> Duration {
+        self.history_retention.unwrap_or(RETENTION_DEFAULT)
+    }
+}
+
+/// Flags of the API server about overload.
+#[derive(Debug, Clone, Default, clap::Args)]
+#[non_exhaustive]
+pub struct FlowControlFlags {
+    /// Queue requests by FlowSchemas and priority levels. With false, all clients share one limit
+    /// on reads and one on writes [default: true]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    enable_priority_and_fairness: Option<bool>,
+}
+
+#[doc(hidden)]
+impl FlowControlFlags {
+    pub fn is_disabled(&self) -> bool {
+        self.enable_priority_and_fairness == Some(false)
+    }
+}
+
+/// The flag of the shared address.
+#[derive(Debug, Clone, Default, clap::Args)]
+pub struct VipFlags {
+    /// A free address of the masters' network that one ready master holds, so that kubectl needs
+    /// no load balancer. The cluster keeps it until a master starts with `none`
+    #[arg(long, value_name = "IP|none", value_parser = parse_vip)]
+    api_vip: Option<Requested>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Requested(Option<Ipv4Addr>);
+
+impl VipFlags {
+    /// The address that the flag asks for, or else the `known` one.
+    pub fn requested(&self, known: Option<Ipv4Addr>) -> Option<Ipv4Addr> {
+        self.api_vip.map_or(known, |Requested(address)| address)
+    }
+
+    /// Refuses an address that this machine could not hold.
+    pub fn check(&self) -> anyhow::Result<()> {
+        let Some(vip) = self.requested(None) else { return Ok(()) };
+        anyhow::ensure!(
+            !own_addresses().any(|(_, address, _)| address == vip),
+            "--api-vip {vip} is an address of this machine; choose one that no machine has"
+        );
+        Ok(())
+    }
+}
+
+fn parse_vip(text: &str) -> Result<Requested, &'static str> {
+    let is_unicast = |ip: &Ipv4Addr| {
+        !(ip.is_unspecified() || ip.is_loopback() || ip.is_multicast() || ip.is_broadcast())
+    };
+    match text.parse().ok().filter(is_unicast) {
+        None if text != "none" => Err("give a free IPv4 address of the masters' network, or none"),
+        address => Ok(Requested(address)),
+    }
+}

@@ -1,0 +1,369 @@
+//! The flags of snapshots. Those that k3s has have its names, and `up` and `snapshot` share them,
+//! so one configuration file serves both.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+
+use crate::duration;
+use api::schedule::Schedule;
+use backup::s3::{self, AccessKey, Bucket, Credentials, Sensitive};
+use host::absolute;
+
+const CONFIG_VARIABLE: &str = "ORCHESTRATOR_CONFIG";
+const CONFIG_DEFAULT: &str = "/etc/orchestrator/config.yaml";
+const CRON: &str = "0 */12 * * *";
+const RETENTION: usize = 5;
+const S3_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Where this machine has the settings that a snapshot includes.
+#[derive(Debug, Clone, clap::Args)]
+pub struct Settings {
+    /// The registries' file, as for `up` [default: /etc/orchestrator/registries.yaml]
+    #[arg(long, value_name = "FILE", env = "ORCHESTRATOR_PRIVATE_REGISTRY")]
+    pub private_registry: Option<PathBuf>,
+    #[command(flatten)]
+    #[doc(hidden)]
+    pub config: ConfigFile,
+}
+
+/// The value of `--config`, which the command line declares once for all sub-commands.
+#[derive(Debug, Clone, Default)]
+pub struct ConfigFile(Option<PathBuf>);
+
+impl ConfigFile {
+    pub fn path(&self) -> PathBuf {
+        let named = self.0.clone().or_else(|| std::env::var_os(CONFIG_VARIABLE).map(PathBuf::from));
+        let named = named.filter(|path| !path.as_os_str().is_empty());
+        named.unwrap_or_else(|| CONFIG_DEFAULT.into())
+    }
+}
+
+impl clap::FromArgMatches for ConfigFile {
+    fn from_arg_matches(matches: &clap::ArgMatches) -> Result<Self, clap::Error> {
+        Ok(Self(matches.try_get_one("config").ok().flatten().cloned()))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &clap::ArgMatches) -> Result<(), clap::Error> {
+        Self::from_arg_matches(matches).map(|new| *self = new)
+    }
+}
+
+impl clap::Args for ConfigFile {
+    fn augment_args(command: clap::Command) -> clap::Command {
+        command
+    }
+
+    fn augment_args_for_update(command: clap::Command) -> clap::Command {
+        command
+    }
+}
+
+/// Scheduled snapshots, for `up`.
+#[derive(Debug, Clone, Default, clap::Args)]
+pub struct SnapshotFlags {
+    /// Take no scheduled snapshots
+    #[arg(long, help_heading = "Snapshots")]
+    etcd_disable_snapshots: bool,
+    /// When snapshots are taken, in local time; also @daily or @every 6h. With --store-endpoints
+    /// only if this flag, a folder or S3 is given [default: 0 */12 * * *]
+    #[arg(long, value_name = "CRON", help_heading = "Snapshots")]
+    etcd_snapshot_schedule_cron: Option<String>,
+    /// How the names of scheduled snapshots begin [default: etcd-snapshot]
+    #[arg(long, value_name = "NAME", value_parser = base_name, help_heading = "Snapshots")]
+    etcd_snapshot_name: Option<String>,
+    /// Scheduled snapshots to keep; 0 keeps all [default: 5]
+    #[arg(long, value_name = "COUNT", help_heading = "Snapshots")]
+    etcd_snapshot_retention: Option<usize>,
+    /// Scheduled snapshots to keep in S3 [default: --etcd-snapshot-retention]
+    #[arg(long, value_name = "COUNT", help_heading = "Snapshots")]
+    etcd_s3_retention: Option<usize>,
+    #[command(flatten)]
+    #[doc(hidden)]
+    pub places: Places,
+    #[command(flatten)]
+    #[doc(hidden)]
+    pub config: ConfigFile,
+}
+
+#[doc(hidden)]
+impl SnapshotFlags {
+    /// Validates the flags, so that a mistake shows at the start and not at midnight.
+    pub fn check(&self) -> anyhow::Result<()> {
+        if self.schedule(false)?.is_some() {
+            self.places.bucket()?;
+        }
+        Ok(())
+    }
+
+    /// The schedule, if there is one. A remote store may serve others and have backups of its own,
+    /// so it needs a flag that asks for snapshots.
+    pub fn schedule(&self, remote_store: bool) -> anyhow::Result<Option<Schedule>> {
+        let cron = self.etcd_snapshot_schedule_cron.as_deref();
+        let is_asked_for =
+            cron.is_some() || self.places.etcd_s3 || self.places.etcd_snapshot_dir.is_some();
+        if self.etcd_disable_snapshots || (remote_store && !is_asked_for) {
+            return Ok(None);
+        }
+        let cron = cron.unwrap_or(CRON);
+        let wrong = || format!("--etcd-snapshot-schedule-cron {cron:?}");
+        let schedule = Schedule::parse(cron.trim(), TimeZone::system());
+        let schedule = schedule.map_err(anyhow::Error::msg).with_context(wrong)?;
+        ensure!(schedule.next(Timestamp::now()).is_some(), "{}: that time never comes", wrong());
+        Ok(Some(schedule))
+    }
+
+    pub fn name(&self) -> &str {
+        self.etcd_snapshot_name.as_deref().unwrap_or("etcd-snapshot")
+    }
+
+    pub fn retention(&self) -> usize {
+        self.etcd_snapshot_retention.unwrap_or(RETENTION)
+    }
+
+    pub fn s3_retention(&self) -> usize {
+        self.etcd_s3_retention.unwrap_or_else(|| self.retention())
+    }
+}
+
+/// Where snapshots are kept.
+#[derive(Debug, Clone, Default, clap::Args)]
+pub struct Places {
+    /// Folder of snapshots [default: DATA_DIR/snapshots]
+    #[arg(long, value_name = "DIR", help_heading = "Snapshots")]
+    etcd_snapshot_dir: Option<PathBuf>,
+    /// Keep snapshots in S3 too
+    #[arg(long, help_heading = "Snapshots")]
+    pub etcd_s3: bool,
+    /// Its bucket, which must exist
+    #[arg(long, value_name = "NAME", help_heading = "Snapshots")]
+    pub etcd_s3_bucket: Option<String>,
+    /// Folder in that bucket
+    #[arg(long, value_name = "PATH", help_heading = "Snapshots")]
+    pub etcd_s3_folder: Option<String>,
+    /// Server, as HOST, HOST:PORT or a URL [default: that of AWS in the region]
+    #[arg(long, value_name = "HOST", help_heading = "Snapshots")]
+    etcd_s3_endpoint: Option<String>,
+    /// Region [default: $AWS_REGION, $AWS_DEFAULT_REGION or us-east-1]
+    #[arg(long, value_name = "NAME", help_heading = "Snapshots")]
+    etcd_s3_region: Option<String>,
+    /// CA that signed the server's certificate (PEM) [default: those of this host]
+    #[arg(long, value_name = "FILE", help_heading = "Snapshots")]
+    etcd_s3_endpoint_ca: Option<PathBuf>,
+    /// Accept any certificate from the server
+    #[arg(long, help_heading = "Snapshots")]
+    etcd_s3_skip_ssl_verify: bool,
+    /// Use HTTP without TLS
+    #[arg(long, help_heading = "Snapshots")]
+    etcd_s3_insecure: bool,
+    /// Access key [default: $AWS_ACCESS_KEY_ID]
+    #[arg(long, value_name = "ID", help_heading = "Snapshots")]
+    etcd_s3_access_key: Option<String>,
+    /// Its secret; other users can read a command line, so prefer a file [default:
+    /// $AWS_SECRET_ACCESS_KEY]
+    #[arg(long, value_name = "SECRET", help_heading = "Snapshots")]
+    etcd_s3_secret_key: Option<Sensitive>,
+    /// Its session token [default: $AWS_SESSION_TOKEN]
+    #[arg(long, value_name = "TOKEN", help_heading = "Snapshots")]
+    etcd_s3_session_token: Option<Sensitive>,
+    /// File like ~/.aws/credentials, read at each use; $AWS_PROFILE chooses the profile [default:
+    /// $AWS_SHARED_CREDENTIALS_FILE]
+    #[arg(long, value_name = "FILE", help_heading = "Snapshots")]
+    etcd_s3_credentials_file: Option<PathBuf>,
+    /// Ask the cloud's instance metadata service for credentials
+    #[arg(long, help_heading = "Snapshots")]
+    etcd_s3_instance_credentials: bool,
+    /// Time for one request, which carries up to 5 MiB [default: 5m]
+    #[arg(long, value_name = "DURATION", value_parser = duration::request_timeout, help_heading = "Snapshots")]
+    etcd_s3_timeout: Option<Duration>,
+}
+
+/// Looks up an environment variable.
+type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
+
+impl Places {
+    pub fn folder(&self, data_dir: &Path) -> anyhow::Result<PathBuf> {
+        absolute(&self.etcd_snapshot_dir.clone().unwrap_or_else(|| data_dir.join("snapshots")))
+    }
+
+    /// A warning if a bucket is named and S3 is off. It is no error, so that `--etcd-s3=false`
+    /// overrides a configuration file.
+    pub fn unused_bucket(&self) -> Option<String> {
+        let bucket = self.etcd_s3_bucket.as_ref().filter(|_| !self.etcd_s3)?;
+        Some(format!("no snapshot goes to the bucket {bucket} without --etcd-s3"))
+    }
+
+    /// The bucket, if S3 is enabled.
+    pub fn bucket(&self) -> anyhow::Result<Option<Bucket>> {
+        let env = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+        self.s3_config(&env)?.as_ref().map(Bucket::new).transpose()
+    }
+
+    fn s3_config(&self, env: Environment<'_>) -> anyhow::Result<Option<s3::Config>> {
+        if !self.etcd_s3 {
+            return Ok(None);
+        }
+        let bucket = self.etcd_s3_bucket.clone().context("--etcd-s3 needs --etcd-s3-bucket")?;
+        ensure!(
+            is_plain_name(&bucket),
+            "--etcd-s3-bucket {bucket:?} is no bucket's name; a folder goes into --etcd-s3-folder"
+        );
+        let region = self.etcd_s3_region.clone();
+        let region = region.or_else(|| env("AWS_REGION")).or_else(|| env("AWS_DEFAULT_REGION"));
+        let region = region.unwrap_or_else(|| "us-east-1".to_owned());
+        ensure!(is_plain_name(&region), "--etcd-s3-region {region:?} is no region's name");
+        Ok(Some(s3::Config {
+            endpoint: self.endpoint()?,
+            ca_file: self.etcd_s3_endpoint_ca.clone(),
+            skip_verify: self.etcd_s3_skip_ssl_verify,
+            region,
+            bucket,
+            folder: self.etcd_s3_folder.clone().unwrap_or_default(),
+            credentials: self.credentials(env)?,
+            timeout: self.etcd_s3_timeout.unwrap_or(S3_TIMEOUT),
+        }))
+    }
+
+    fn endpoint(&self) -> anyhow::Result<Option<String>> {
+        // k3s's default, which stands for the region's server.
+        let given = self.etcd_s3_endpoint.as_deref().filter(|host| *host != "s3.amazonaws.com");
+        let Some(given) = given else {
+            ensure!(!self.etcd_s3_insecure, "--etcd-s3-insecure needs --etcd-s3-endpoint");
+            return Ok(None);
+        };
+        let scheme = if self.etcd_s3_insecure { "http" } else { "https" };
+        let url = if given.contains("://") { given.into() } else { format!("{scheme}://{given}") };
+        match url::Url::parse(&url) {
+            Ok(url) if [scheme, "http"].contains(&url.scheme()) => Ok(Some(url.into())),
+            Ok(url) if url.scheme() == "https" => {
+                bail!("--etcd-s3-insecure means HTTP, but --etcd-s3-endpoint is {given}")
+            }
+            _ => bail!("--etcd-s3-endpoint {given:?} is not like s3.example.com:9000"),
+        }
+    }
+
+    /// Flags go before variables. Nothing is a fallback for missing credentials.
+    fn credentials(&self, env: Environment<'_>) -> anyhow::Result<Credentials> {
+        let file = |path: &Path| {
+            let profile = env("AWS_PROFILE");
+            AccessKey::read(path, profile.as_deref().unwrap_or("default")).map(Credentials::Key)
+        };
+        let has_key = self.etcd_s3_access_key.is_some() || self.etcd_s3_secret_key.is_some();
+        match (has_key, &self.etcd_s3_credentials_file, self.etcd_s3_instance_credentials) {
+            (false, Some(path), false) => return file(path),
+            (false, None, true) => return Ok(Credentials::Instance),
+            (_, None, false) => {}
+            _ => bail!(
+                "give only one of --etcd-s3-access-key, --etcd-s3-credentials-file and \
+                 --etcd-s3-instance-credentials"
+            ),
+        }
+        let sensitive = |name: &str| env(name).map(Sensitive);
+        let id = self.etcd_s3_access_key.clone().or_else(|| env("AWS_ACCESS_KEY_ID"));
+        let secret = self.etcd_s3_secret_key.clone().or_else(|| sensitive("AWS_SECRET_ACCESS_KEY"));
+        // The environment's token belongs to the environment's secret.
+        let token = sensitive("AWS_SESSION_TOKEN").filter(|_| self.etcd_s3_secret_key.is_none());
+        let session_token = self.etcd_s3_session_token.clone().or(token);
+        match (id, secret, env("AWS_SHARED_CREDENTIALS_FILE")) {
+            (Some(id), Some(secret), _) => {
+                Ok(Credentials::Key(AccessKey { id, secret, session_token }))
+            }
+            (None, None, Some(path)) => file(Path::new(&path)),
+            _ => bail!(
+                "S3 needs credentials: --etcd-s3-credentials-file, or --etcd-s3-access-key with \
+                 --etcd-s3-secret-key, or AWS_ACCESS_KEY_ID with AWS_SECRET_ACCESS_KEY, or \
+                 --etcd-s3-instance-credentials"
+            ),
+        }
+    }
+}
+
+/// Whether a name needs no escaping in a path or a URL.
+fn is_plain_name(name: &str) -> bool {
+    name.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && name.chars().all(|char| char.is_ascii_alphanumeric() || "._-".contains(char))
+}
+
+/// Parses the beginning of the names of snapshots.
+pub fn base_name(text: &str) -> Result<String, &'static str> {
+    let name = (is_plain_name(text) && text.len() <= 100).then(|| text.to_owned());
+    name.ok_or("up to 100 letters, digits, '.', '_' and '-', with a letter or digit first")
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Args as _, FromArgMatches as _};
+
+    use super::*;
+
+    fn options(flags: &str) -> SnapshotFlags {
+        let command = SnapshotFlags::augment_args(clap::Command::new("up"));
+        let words = ["up"].into_iter().chain(flags.split_whitespace());
+        let matches = command.try_get_matches_from(words).expect("known flags");
+        SnapshotFlags::from_arg_matches(&matches).expect("known flags")
+    }
+
+    /// The configuration alone: no client is made.
+    fn s3(flags: &str, variables: &[(&str, &str)]) -> Result<s3::Config, String> {
+        let env = |name: &str| Some(variables.iter().find(|(key, _)| *key == name)?.1.to_owned());
+        let config = options(flags).places.s3_config(&env);
+        config.map(|config| config.expect("enabled")).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn flags_go_before_variables_and_secrets_stay_out_of_logs() {
+        let env = [
+            ("AWS_ACCESS_KEY_ID", "env"),
+            ("AWS_SECRET_ACCESS_KEY", "hush"),
+            ("AWS_SESSION_TOKEN", "hush"),
+            ("AWS_REGION", "eu-west-1"),
+        ];
+        let key = |flags: &str| {
+            let config = s3(&format!("--etcd-s3 --etcd-s3-bucket b {flags}"), &env).expect("valid");
+            assert!(config.region == "eu-west-1" && !format!("{config:?}").contains("hush"));
+            let Credentials::Key(key) = config.credentials else { panic!("a key was given") };
+            (key.id, key.session_token.is_some())
+        };
+        assert_eq!(key(""), ("env".into(), true));
+        assert_eq!(key("--etcd-s3-access-key flag --etcd-s3-secret-key s"), ("flag".into(), false));
+    }
+
+    #[test]
+    fn mistakes_are_named() {
+        for (flags, says) in [
+            ("--etcd-s3", "needs --etcd-s3-bucket"),
+            ("--etcd-s3 --etcd-s3-bucket b/c", "--etcd-s3-folder"),
+            ("--etcd-s3 --etcd-s3-bucket b", "needs credentials"),
+            ("--etcd-s3 --etcd-s3-bucket b --etcd-s3-access-key a", "needs credentials"),
+            ("--etcd-s3 --etcd-s3-bucket b --etcd-s3-endpoint ftp://h", "is not like"),
+            ("--etcd-s3 --etcd-s3-bucket b --etcd-s3-insecure", "needs --etcd-s3-endpoint"),
+        ] {
+            let error = s3(flags, &[]).expect_err(flags);
+            assert!(error.contains(says), "{flags}: {error}");
+        }
+    }
+
+    #[test]
+    fn the_configuration_file_is_that_of_the_global_flag() {
+        let config = clap::Arg::new("config").long("config").global(true);
+        let up = SnapshotFlags::augment_args(clap::Command::new("up"));
+        let program = clap::Command::new("program").subcommand(up);
+        let program = program.arg(config.value_parser(clap::value_parser!(PathBuf)));
+        for words in [["program", "--config=/c", "up"], ["program", "up", "--config=/c"]] {
+            let matches = program.clone().get_matches_from(words);
+            let up = matches.subcommand_matches("up").expect("typed");
+            let options = SnapshotFlags::from_arg_matches(up).expect("known flags");
+            assert_eq!(options.config.path(), Path::new("/c"));
+        }
+    }
+
+    #[test]
+    fn a_remote_store_has_a_schedule_only_on_request() {
+        let has = |flags, remote| options(flags).schedule(remote).expect("valid").is_some();
+        assert!(has("", false) && !has("", true) && !has("--etcd-disable-snapshots", false));
+        assert!(has("--etcd-snapshot-schedule-cron @daily", true) && has("--etcd-s3", true));
+    }
+}

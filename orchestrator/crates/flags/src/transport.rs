@@ -1,0 +1,124 @@
+//! The flags that say how packets of pods travel between nodes.
+
+use std::path::PathBuf;
+
+use join::Transport;
+use pod_network::CniOptions;
+
+/// Linux's own default, which flannel and k3s use.
+pub const DEFAULT_VXLAN_PORT: u16 = 8472;
+
+/// Flags of the network between nodes. The first three are settings of the cluster.
+#[derive(Debug, Clone, Default, clap::Args)]
+#[non_exhaustive]
+pub struct TransportFlags {
+    /// How packets of pods travel between nodes: vxlan wraps them in UDP and works on any network;
+    /// direct routes them as they are, and needs all nodes on one link [default: vxlan]
+    #[arg(long, value_name = "vxlan|direct", hide_possible_values = true)]
+    pod_network: Option<Mode>,
+    /// UDP port that must be open between the nodes for vxlan [default: 8472]
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    vxlan_port: Option<u16>,
+    /// Leave the pod network to a CNI plugin; a node is NotReady until one is installed
+    #[arg(long, conflicts_with_all = ["pod_network", "vxlan_port"])]
+    no_network: bool,
+    /// With --no-network: folder of this machine's CNI configuration, of which the first file
+    /// counts [default: /etc/cni/net.d]
+    #[arg(long, value_name = "DIR")]
+    cni_conf_dir: Option<PathBuf>,
+    /// With --no-network: folder of this machine's CNI plugins; may be repeated [default:
+    /// /opt/cni/bin]
+    #[arg(long, value_name = "DIR", value_delimiter = ',')]
+    cni_bin_dir: Vec<PathBuf>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum Mode {
+    Vxlan,
+    Direct,
+}
+
+#[doc(hidden)]
+impl TransportFlags {
+    /// Validates the flags.
+    pub fn check(&self) -> anyhow::Result<()> {
+        anyhow::ensure!(
+            self.pod_network != Some(Mode::Direct) || self.vxlan_port.is_none(),
+            "--vxlan-port has no use with --pod-network direct; leave one out"
+        );
+        Ok(())
+    }
+
+    /// The transport that the flags ask for. What they leave open is as in `known`, the cluster's
+    /// setting so far, or else has its default.
+    pub fn requested(&self, known: Option<Transport>) -> Transport {
+        let (port, vni) = match known {
+            Some(Transport::Vxlan { port, vni }) => (port, vni),
+            // A random identifier keeps apart the clusters on one machine or network.
+            _ => (DEFAULT_VXLAN_PORT, rand::random_range(1..1 << 24)),
+        };
+        let vxlan = Transport::Vxlan { port: self.vxlan_port.unwrap_or(port), vni };
+        match self.pod_network {
+            _ if self.no_network => Transport::Cni,
+            Some(Mode::Direct) => Transport::Direct,
+            None if self.vxlan_port.is_none() => known.unwrap_or(vxlan),
+            Some(Mode::Vxlan) | None => vxlan,
+        }
+    }
+
+    /// Where the CNI plugin is, if the cluster's `transport` is one.
+    pub fn cni(&self, transport: Transport) -> std::io::Result<Option<CniOptions>> {
+        if transport != Transport::Cni {
+            if self.cni_conf_dir.is_some() || !self.cni_bin_dir.is_empty() {
+                logging::warn!(
+                    "--cni-conf-dir and --cni-bin-dir have no effect without --no-network"
+                );
+            }
+            return Ok(None);
+        }
+        let mut cni = CniOptions::default();
+        if let Some(folder) = &self.cni_conf_dir {
+            cni.conf_dir = std::path::absolute(folder)?;
+        }
+        if !self.cni_bin_dir.is_empty() {
+            let folders = self.cni_bin_dir.iter().map(std::path::absolute);
+            cni.bin_dirs = folders.collect::<Result<_, _>>()?;
+        }
+        Ok(Some(cni))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use super::*;
+
+    #[derive(clap::Parser)]
+    struct Line {
+        #[command(flatten)]
+        flags: TransportFlags,
+    }
+
+    #[test]
+    fn flags_change_only_what_they_name() {
+        let vxlan = |port, vni| Transport::Vxlan { port, vni };
+        let requested = |line: &str, known| {
+            Line::parse_from(["up"].into_iter().chain(line.split_whitespace()))
+                .flags
+                .requested(known)
+        };
+        for (line, known, expected) in [
+            ("", Some(Transport::Cni), Transport::Cni),
+            ("--pod-network vxlan", Some(vxlan(4789, 7)), vxlan(4789, 7)),
+            ("--vxlan-port 1", Some(vxlan(4789, 7)), vxlan(1, 7)),
+            ("--pod-network direct", Some(vxlan(4789, 7)), Transport::Direct),
+            ("--no-network", None, Transport::Cni),
+        ] {
+            assert_eq!(requested(line, known), expected, "{line}");
+        }
+        assert!(matches!(requested("", None), Transport::Vxlan { port: 8472, .. }));
+        let from_direct = requested("--vxlan-port 1", Some(Transport::Direct));
+        assert!(matches!(from_direct, Transport::Vxlan { port: 1, .. }));
+    }
+}

@@ -1,0 +1,332 @@
+//! The data directory: one process at a time, and never one of a later version.
+//!
+//! `lock` is locked by the process that uses the directory and holds its number; the lock goes with the
+//! process, however it ends. `format` says how the rest is laid out. A directory that holds files but no
+//! `format` is not ours: it is neither written to nor, by `down --purge`, removed.
+
+use std::fs;
+use std::io::{self, Read as _, Seek as _, Write as _};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use nix::errno::Errno;
+use nix::fcntl::{Flock, FlockArg};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+/// The folder of the embedded store.
+pub const STORE: &str = "store";
+/// The folder of certificates and keys.
+pub const PKI: &str = "pki";
+/// The log of `up`.
+pub const LOG_FILE: &str = "orchestrator.log";
+/// Marks a federation's hub, as its store does, so that a mistake is refused before anything changes.
+pub const HUB_FILE: &str = "federation-hub";
+/// Holds the address at which the API server listens.
+pub const API_ADDRESS_FILE: &str = "api-address";
+
+/// The layout this version writes and reads.
+const FORMAT: u32 = 1;
+const FORMAT_PREFIX: &str = "orchestrator data ";
+
+/// The root of an ext4 file system has this folder.
+const LOST_AND_FOUND: &str = "lost+found";
+/// Folders that a user may fill before the first start.
+const USER_FOLDERS: [&str; 2] = ["manifests", "pod-manifests"];
+
+/// How long a process has to release the lock after SIGTERM.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(60);
+const RELEASE_POLL: Duration = Duration::from_millis(20);
+
+/// Why the directory cannot be used. Nothing in it was changed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("cannot use data directory {}", .path.display())]
+    File {
+        path: PathBuf,
+        #[source]
+        source: io::Error,
+    },
+    #[error("data directory {} is in use by process {holder}; stop it, or choose another with --data-dir", .path.display())]
+    InUse { path: PathBuf, holder: String },
+    #[error("data directory {} was written by a later version (layout {found}, this one knows {FORMAT}); use that version", .path.display())]
+    Future { path: PathBuf, found: u32 },
+    #[error("{} holds other files and is not a data directory of orchestrator; choose another with --data-dir", .path.display())]
+    Foreign { path: PathBuf },
+    #[error("process {holder} does not let go of data directory {}", .path.display())]
+    Stuck { path: PathBuf, holder: String },
+}
+
+/// A data directory that is ours until this is dropped.
+#[derive(Debug)]
+pub struct DataDir {
+    path: PathBuf,
+    _lock: Flock<fs::File>,
+}
+
+impl DataDir {
+    /// Makes the directory if it is not there, and takes it.
+    pub fn open(path: &Path) -> Result<Self, Error> {
+        Self::prepare(path)?;
+        let lock =
+            try_lock(path)?.map_err(|holder| Error::InUse { path: path.to_owned(), holder })?;
+        Ok(Self { path: path.to_owned(), _lock: lock })
+    }
+
+    /// Makes the directory if it is not there, without taking it: for what may be done beside `up`.
+    pub fn prepare(path: &Path) -> Result<(), Error> {
+        let at = |source| Error::File { path: path.to_owned(), source };
+        base::file::create_dir_synced(path, 0o700).map_err(at)?;
+        if read_format(path)?.is_some() {
+            return Ok(());
+        }
+        if !is_fresh(path).map_err(at)? {
+            return Err(Error::Foreign { path: path.to_owned() });
+        }
+        // The user may have made it, or mounted a disk there. If it is another user's, it stays open.
+        let _ = fs::set_permissions(path, fs::Permissions::from_mode(0o700));
+        let text = format!("{FORMAT_PREFIX}{FORMAT}\n");
+        pki::write_atomic(&path.join("format"), text.as_bytes(), 0o600).map_err(at)
+    }
+
+    /// Takes an existing directory from the process that uses it, by sending it SIGTERM. `None`
+    /// when no cluster was started there. `on_wait` is called with that process's pid.
+    pub fn take_over(path: &Path, mut on_wait: impl FnMut(&str)) -> Result<Option<Self>, Error> {
+        if !path.exists() {
+            return Ok(None);
+        }
+        if read_format(path)?.is_none() {
+            let fresh = is_fresh(path).is_ok_and(|fresh| fresh);
+            return if fresh { Ok(None) } else { Err(Error::Foreign { path: path.to_owned() }) };
+        }
+        let mut signalled = None;
+        let started = Instant::now();
+        loop {
+            let holder = match try_lock(path)? {
+                Ok(lock) => return Ok(Some(Self { path: path.to_owned(), _lock: lock })),
+                Err(holder) => holder,
+            };
+            // The pid is always that of the current holder, which writes it right after locking.
+            // Signal it only once: a second signal would act as the second Ctrl-C.
+            if signalled.as_ref() != Some(&holder) {
+                on_wait(&holder);
+                if let Ok(pid) = holder.parse() {
+                    terminate(Pid::from_raw(pid), path)?;
+                }
+                signalled = Some(holder.clone());
+            }
+            if started.elapsed() > RELEASE_TIMEOUT {
+                return Err(Error::Stuck { path: path.to_owned(), holder });
+            }
+            std::thread::sleep(RELEASE_POLL);
+        }
+    }
+
+    /// The directory.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Removes the directory and all that is in it. A mount point, or the target of a link, is emptied.
+    pub fn purge(self) -> Result<(), Error> {
+        // The format goes last: an interrupted purge is still recognised, and can be repeated.
+        let at = |source| Error::File { path: self.path.clone(), source };
+        for entry in fs::read_dir(&self.path).map_err(at)? {
+            let entry = entry.map_err(at)?;
+            if entry.file_name() == "format" || entry.file_name() == LOST_AND_FOUND {
+                continue;
+            }
+            let is_dir = entry.file_type().map_err(at)?.is_dir();
+            let path = entry.path();
+            let gone = if is_dir { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
+            unless_mounted(gone).map_err(|source| Error::File { path, source })?;
+        }
+        fs::remove_file(self.path.join("format")).map_err(at)?;
+        if self.path.is_symlink() {
+            return Ok(());
+        }
+        unless_mounted(fs::remove_dir(&self.path)).map_err(at)
+    }
+}
+
+/// Accepts that a directory stays because a disk is mounted on it or in it.
+fn unless_mounted(removed: io::Result<()>) -> io::Result<()> {
+    use io::ErrorKind::{DirectoryNotEmpty, ResourceBusy};
+    match removed {
+        Err(error) if matches!(error.kind(), ResourceBusy | DirectoryNotEmpty) => Ok(()),
+        removed => removed,
+    }
+}
+
+fn terminate(pid: Pid, path: &Path) -> Result<(), Error> {
+    match kill(pid, Signal::SIGTERM) {
+        Ok(()) | Err(Errno::ESRCH) => Ok(()),
+        Err(errno) => Err(Error::File { path: path.to_owned(), source: errno.into() }),
+    }
+}
+
+/// Takes the lock, or returns the pid of its holder.
+fn try_lock(path: &Path) -> Result<Result<Flock<fs::File>, String>, Error> {
+    let path = path.join("lock");
+    let at = |source| Error::File { path: path.clone(), source };
+    let mut options = fs::OpenOptions::new();
+    let file = options.read(true).write(true).create(true).truncate(false).mode(0o600);
+    let mut file = file.open(&path).map_err(at)?;
+    let mut holder = String::new();
+    match Flock::lock(file.try_clone().map_err(at)?, FlockArg::LockExclusiveNonblock) {
+        Ok(lock) => {
+            // In place: a full disk would not give the block back. Until the file is cut, the
+            // blank keeps a reader from taking the rest of an older pid for part of this one.
+            let pid = std::process::id().to_string();
+            file.write_all(format!("{pid} ").as_bytes()).map_err(at)?;
+            file.set_len(pid.len() as u64).map_err(at)?;
+            Ok(Ok(lock))
+        }
+        Err((_, Errno::EWOULDBLOCK)) => {
+            file.rewind().map_err(at)?;
+            file.read_to_string(&mut holder).map_err(at)?;
+            let known = !holder.is_empty() && holder.bytes().all(|byte| byte.is_ascii_digit());
+            Ok(Err(if known { holder } else { "of unknown number".to_owned() }))
+        }
+        Err((_, errno)) => Err(at(errno.into())),
+    }
+}
+
+/// The layout's number; `None` when the directory does not say.
+fn read_format(path: &Path) -> Result<Option<u32>, Error> {
+    let text = match fs::read_to_string(path.join("format")) {
+        Ok(text) => text,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(source) => return Err(Error::File { path: path.to_owned(), source }),
+    };
+    let number = text.strip_prefix(FORMAT_PREFIX).and_then(|rest| rest.trim().parse().ok());
+    match number {
+        Some(found) if found > FORMAT => Err(Error::Future { path: path.to_owned(), found }),
+        Some(found) => Ok(Some(found)),
+        None if FORMAT_PREFIX.starts_with(&text) => {
+            let reason = format!("this version writes \"{FORMAT_PREFIX}{FORMAT}\" there");
+            let source = base::file::damaged(&path.join("format"), reason);
+            Err(Error::File { path: path.to_owned(), source })
+        }
+        None => Err(Error::Foreign { path: path.to_owned() }),
+    }
+}
+
+/// Whether the directory holds only what may be there before the first start, or the remains of an
+/// interrupted one.
+fn is_fresh(path: &Path) -> io::Result<bool> {
+    for entry in fs::read_dir(path)? {
+        let entry = entry?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let expected = ["lock", LOST_AND_FOUND].contains(&name.as_str())
+            || USER_FOLDERS.contains(&name.as_str())
+            || name.starts_with("format.")
+            // A disk for the volumes or the images.
+            || ["storage", "images"].contains(&name.as_str()) && is_blank(&entry.path())?;
+        if !expected {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+fn is_blank(path: &Path) -> io::Result<bool> {
+    let is_lost_and_found = |entry: fs::DirEntry| entry.file_name() == LOST_AND_FOUND;
+    Ok(path.is_dir() && fs::read_dir(path)?.all(|entry| entry.is_ok_and(is_lost_and_found)))
+}
+
+/// Leaves the API server's address for `status`, which does not know the flags of `up`.
+pub fn record_api_address(data_dir: &Path, mut address: SocketAddr) {
+    if address.ip().is_unspecified() {
+        address.set_ip(Ipv4Addr::LOCALHOST.into());
+    }
+    let (path, text) = (data_dir.join(API_ADDRESS_FILE), address.to_string());
+    if fs::read_to_string(&path).ok().as_ref() != Some(&text)
+        && let Err(error) = base::file::write_atomic(&path, text.as_bytes(), 0o600)
+    {
+        logging::warn!(%error, "cannot record the API server's address for `status`");
+    }
+}
+
+/// What [`record_api_address`] has recorded.
+pub fn api_address(data_dir: &Path) -> Option<SocketAddr> {
+    fs::read_to_string(data_dir.join(API_ADDRESS_FILE)).ok()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_is_used_once_at_a_time() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("data");
+        let held = DataDir::open(&path).expect("it is new");
+        let error = DataDir::open(&path).expect_err("it is held");
+        let says = format!("is in use by process {}", std::process::id());
+        assert!(error.to_string().contains(&says), "{error}");
+        drop(held);
+        DataDir::open(&path).expect("it is free again");
+    }
+
+    #[test]
+    fn a_later_or_foreign_directory_is_refused_untouched() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let later = dir.path().join("later");
+        fs::create_dir(&later).expect("made");
+        fs::write(later.join("format"), "orchestrator data 2\n").expect("written");
+        let error = DataDir::open(&later).expect_err("it is from the future").to_string();
+        assert!(error.contains("a later version (layout 2, this one knows 1)"), "{error}");
+
+        let foreign = dir.path().join("foreign");
+        fs::create_dir(&foreign).expect("made");
+        fs::write(foreign.join("thesis.tex"), "years of work").expect("written");
+        let error = DataDir::open(&foreign).expect_err("it is somebody's").to_string();
+        assert!(error.contains("holds other files"), "{error}");
+        assert!(matches!(DataDir::take_over(&foreign, |_| {}), Err(Error::Foreign { .. })));
+        for path in [later, foreign] {
+            assert_eq!(fs::read_dir(path).expect("there").count(), 1, "nothing was written");
+        }
+    }
+
+    #[test]
+    fn a_prepared_directory_is_taken_and_its_disk_only_emptied() {
+        let dir = tempfile::tempdir().expect("a directory");
+        for folder in ["lost+found", "manifests", "storage/lost+found"] {
+            fs::create_dir_all(dir.path().join(folder)).expect("made");
+        }
+        fs::write(dir.path().join("manifests/web.yaml"), "").expect("written");
+        assert!(DataDir::take_over(dir.path(), |_| {}).expect("nothing to take").is_none());
+        DataDir::open(dir.path()).expect("it is new").purge().expect("emptied");
+        let left = fs::read_dir(dir.path()).expect("there").flatten().map(|it| it.file_name());
+        assert_eq!(Vec::from_iter(left), ["lost+found"]);
+    }
+
+    /// Goal: `down` asks the process that holds the directory to end, once, and goes on when it did.
+    #[test]
+    fn a_running_process_is_asked_to_let_go() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("data");
+        drop(DataDir::open(&path).expect("it is new"));
+        // `flock` of util-linux stands for `up`: it holds the lock until it is told to end.
+        let mut holder = std::process::Command::new("flock")
+            .arg("--no-fork")
+            .arg(path.join("lock"))
+            .args(["sleep", "600"])
+            .spawn()
+            .expect("util-linux is there");
+        while try_lock(&path).expect("readable").is_ok() {
+            std::thread::sleep(RELEASE_POLL);
+        }
+        fs::write(path.join("lock"), holder.id().to_string()).expect("written");
+        let mut on_wait = Vec::new();
+        let taken = DataDir::take_over(&path, |pid| on_wait.push(pid.to_owned()));
+        taken.expect("it let go").expect("it is there").purge().expect("removed");
+        assert_eq!(on_wait, [holder.id().to_string()]);
+        assert!(!holder.wait().expect("our child").success(), "it was ended by a signal");
+        assert!(!path.exists());
+        assert!(DataDir::take_over(&path, |_| {}).expect("nothing there").is_none());
+    }
+}

@@ -1,0 +1,74 @@
+//! The machine that a cluster runs on, as `up` and the commands around it see it.
+//!
+//! | subject | modules |
+//! |---|---|
+//! | the data directory | `data_dir` locks it; `record` and `node_name` are files in it; `swap` replaces entries |
+//! | the network | `addresses`; the cluster's `ranges`, their `claim` and its `footprint`; `watch` notices changes |
+//! | this process | `progress` on the terminal, `notify` for systemd, `signals`, the check for `root` |
+
+pub mod data_dir;
+pub mod record;
+pub mod node_name;
+pub mod swap;
+pub mod addresses;
+pub mod ranges;
+pub mod claim;
+pub mod footprint;
+pub mod watch;
+pub mod progress;
+pub mod notify;
+pub mod signals;
+pub mod root;
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+use tokio::net::TcpListener;
+
+/// The kubelet's own value: below that of any container.
+const OOM_SCORE_ADJ: &str = "-999";
+
+/// The machine's name.
+pub fn name() -> anyhow::Result<String> {
+    let name = nix::unistd::gethostname().context("cannot read the host name")?;
+    Ok(name.to_string_lossy().into_owned())
+}
+
+/// A path that stays valid in another working directory.
+pub fn absolute(path: &Path) -> anyhow::Result<PathBuf> {
+    std::path::absolute(path).with_context(|| format!("cannot use {}", path.display()))
+}
+
+/// Binds one socket; the error names the flag that would choose another.
+pub async fn bind(flag: &str, address: SocketAddr) -> anyhow::Result<TcpListener> {
+    let bound = TcpListener::bind(address).await;
+    bound.with_context(|| format!("cannot listen on {address} (choose another with {flag})"))
+}
+
+/// A handle to the socket for one run of a part.
+pub fn share(listener: &std::net::TcpListener) -> std::io::Result<TcpListener> {
+    TcpListener::from_std(listener.try_clone()?)
+}
+
+/// The runtime of every role with more than one task.
+pub fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
+    raise_open_files();
+    tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()
+        .context("cannot start worker threads")
+}
+
+/// Watches and connections each take a descriptor; the usual soft limit of 1024 is for `select`.
+fn raise_open_files() {
+    use nix::sys::resource::{Resource, getrlimit, setrlimit};
+    if let Ok((_, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
+        let _ = setrlimit(Resource::RLIMIT_NOFILE, hard, hard);
+    }
+}
+
+/// Makes the kernel kill any pod before this process. Best effort: it takes `CAP_SYS_RESOURCE`.
+pub fn protect_from_oom_killer() {
+    let _ = std::fs::write("/proc/self/oom_score_adj", OOM_SCORE_ADJ);
+}

@@ -1,0 +1,76 @@
+//! Progress output on the terminal: one short line per step, with its time.
+
+use std::io::Write as _;
+use std::time::{Duration, Instant};
+
+/// Prints steps. Output that nobody reads any more (a closed pipe) is no reason to stop a cluster, so
+/// errors of writing are dropped.
+#[derive(Debug)]
+pub struct Progress {
+    started: Instant,
+    step: Instant,
+}
+
+impl Default for Progress {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl Progress {
+    /// Starts the clock.
+    pub fn new() -> Self {
+        let now = Instant::now();
+        Self { started: now, step: now }
+    }
+
+    /// A step is done; the time is that since the last one.
+    pub fn done(&mut self, step: &str, detail: &str) {
+        let took = self.step.elapsed();
+        self.step = Instant::now();
+        self.print(format!("  {step:<14}{:>7}  {detail}", short(took)).trim_end());
+    }
+
+    /// Prints a line and restarts the step timer, before a wait.
+    pub fn begin(&mut self, text: &str) {
+        self.print(text);
+        self.step = Instant::now();
+    }
+
+    /// Prints a warning.
+    pub fn warn(&self, text: &str) {
+        self.print(&format!("  warning: {text}"));
+    }
+
+    /// Prints a line, which may quote a pod, a registry or another machine.
+    pub fn print(&self, text: &str) {
+        let mut out = std::io::stdout().lock();
+        let _ = writeln!(out, "{}", base::text::printable_lines(text));
+        let _ = out.flush();
+    }
+
+    /// Time since the start.
+    pub fn total(&self) -> String {
+        short(self.started.elapsed())
+    }
+}
+
+/// A duration for people: `812 ms`, `1.3 s`.
+fn short(duration: Duration) -> String {
+    match duration.as_millis() {
+        millis @ 0..1000 => format!("{millis} ms"),
+        _ => format!("{:.1} s", duration.as_secs_f64()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_are_short() {
+        assert_eq!(short(Duration::from_micros(400)), "0 ms");
+        assert_eq!(short(Duration::from_millis(999)), "999 ms");
+        assert_eq!(short(Duration::from_millis(1250)), "1.2 s");
+    }
+}

@@ -1,0 +1,41 @@
+//! A local cluster: many machines on this one, by `up --masters 3 --nodes 5`.
+//!
+//! A machine is a set of namespaces and a directory. The `up` in it is the one that a real machine
+//! runs, and joins by a token like any other; nothing in the cluster knows that it is local.
+//!
+//! ```text
+//! DATA_DIR/machines.json      the machines and their network
+//!          images/            one image store for all, so `image import` reaches every node
+//!          manifests/         applied by the masters
+//!          machines/NAME/     config.yaml   the flags of its `up`
+//!                             data/         its data directory
+//!                             output        what its `up` has printed
+//!                             log/          its /var/log
+//! ```
+//!
+//! Reading order: `layout` lists the machines and `given_flags` (*pure*) gives each its flags; `machine`
+//! makes the namespaces and `network` connects them, with `relay` for what listens on a loopback;
+//! `started` follows the `up` of one machine, `supervisor` is that of all, `down` is `down`, and
+//! `commands` has all other commands.
+
+mod commands;
+mod down;
+mod given_flags;
+mod layout;
+mod machine;
+mod network;
+mod relay;
+mod started;
+mod supervisor;
+
+use std::path::Path;
+
+pub use commands::{Command, on_master, restore, status};
+pub use down::run as down;
+pub use given_flags::Flags;
+pub use supervisor::run as up;
+
+/// Whether the data directory is that of a local cluster.
+pub fn is_cluster(data_dir: &Path) -> bool {
+    data_dir.join(layout::FILE).exists()
+}

@@ -1,0 +1,121 @@
+//! Passes connections to servers that listen on a loopback: from the machines to the host's name
+//! server, such as systemd-resolved's 127.0.0.53, and from the host to a master's store.
+
+use std::convert::Infallible;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
+
+use crate::layout::Layout;
+use crate::network;
+use host::record::Record;
+use pod_network::resolv_conf;
+
+const DNS_PORT: u16 = 53;
+const STORE_PORT: u16 = 2379;
+/// Queries or connections in flight, of one listener.
+const IN_FLIGHT_MAX: usize = 256;
+/// The largest message that EDNS clients ask for.
+const DATAGRAM_BYTES: usize = 4096;
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+/// After an error of a listener, such as a lack of descriptors.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// Answers the machines' queries at `gateway`, if they cannot ask the host's name server.
+pub(crate) async fn name_server(gateway: Ipv4Addr) -> Infallible {
+    let host = resolv_conf::read(Path::new("/etc/resolv.conf"));
+    let server = host.addresses().first().copied().filter(|_| network::has_local_resolver(&host));
+    let address = (gateway, DNS_PORT);
+    // If the port is taken, the host's name server listens on all addresses.
+    if let Some(server) = server.map(|server| SocketAddr::new(server, DNS_PORT))
+        && let (Ok(udp), Ok(tcp)) =
+            (UdpSocket::bind(address).await, TcpListener::bind(address).await)
+    {
+        let dial = || async { Ok(TcpStream::connect(server).await?) };
+        tokio::select! {
+            never = datagrams(&udp, server) => match never {},
+            never = connections(&tcp, dial) => match never {},
+        }
+    }
+    std::future::pending().await
+}
+
+/// A port on the host's loopback for the store: etcd's, unless that is taken.
+pub(crate) async fn store_listener() -> io::Result<TcpListener> {
+    match TcpListener::bind((Ipv4Addr::LOCALHOST, STORE_PORT)).await {
+        Ok(listener) => Ok(listener),
+        Err(_) => TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await,
+    }
+}
+
+/// The scheme and the address of a master's store, if it listens on that machine's loopback.
+pub(crate) fn store_address(record: &Record) -> Option<(&str, SocketAddr)> {
+    let (scheme, address) = record.store.endpoints.first()?.split_once("://")?;
+    let address: SocketAddr = address.parse().ok()?;
+    address.ip().is_loopback().then_some((scheme, address))
+}
+
+/// Passes each connection to the store of the first master that runs. TLS ends at the store.
+pub(crate) async fn store(listener: &TcpListener, data_dir: &Path) -> Infallible {
+    let dial = || async {
+        let master = Layout::read(data_dir)?.running_master().context("no master runs")?;
+        let record = master.record().context("the master is starting")?;
+        let (_, address) = store_address(&record).context("the store is elsewhere")?;
+        let connect = move || async move { Ok(std::net::TcpStream::connect(address)) };
+        let stream = pod_network::in_namespace(master.namespace("net")?.into(), connect).await??;
+        stream.set_nonblocking(true)?;
+        Ok(TcpStream::from_std(stream)?)
+    };
+    connections(listener, dial).await
+}
+
+async fn connections<F: Future<Output = anyhow::Result<TcpStream>>>(
+    listener: &TcpListener,
+    dial: impl Fn() -> F,
+) -> Infallible {
+    let pass = async |mut client: TcpStream| {
+        let mut server = dial().await?;
+        client.set_nodelay(true).and_then(|()| server.set_nodelay(true))?;
+        anyhow::Ok(tokio::io::copy_bidirectional(&mut client, &mut server).await?)
+    };
+    let mut open = FuturesUnordered::new();
+    loop {
+        tokio::select! {
+            accepted = listener.accept(), if open.len() < IN_FLIGHT_MAX => match accepted {
+                Ok((client, _)) => open.push(pass(client)),
+                Err(_) => tokio::time::sleep(PAUSE).await,
+            },
+            // A client learns of a failure by the end of its connection.
+            Some(_) = open.next() => {}
+        }
+    }
+}
+
+async fn datagrams(socket: &UdpSocket, server: SocketAddr) -> Infallible {
+    let pass = async |query: Vec<u8>, client: SocketAddr| {
+        let own: IpAddr = if server.is_ipv4() { [0; 4].into() } else { [0_u8; 16].into() };
+        let upstream = UdpSocket::bind((own, 0)).await?;
+        upstream.connect(server).await?;
+        upstream.send(&query).await?;
+        let mut answer = vec![0; DATAGRAM_BYTES];
+        let length = tokio::time::timeout(QUERY_TIMEOUT, upstream.recv(&mut answer)).await??;
+        socket.send_to(&answer[..length], client).await
+    };
+    let (mut open, mut query) = (FuturesUnordered::new(), vec![0; DATAGRAM_BYTES]);
+    loop {
+        tokio::select! {
+            received = socket.recv_from(&mut query), if open.len() < IN_FLIGHT_MAX => match received {
+                Ok((length, client)) => open.push(pass(query[..length].to_vec(), client)),
+                Err(_) => tokio::time::sleep(PAUSE).await,
+            },
+            // A client that gets no answer asks again.
+            Some(_) = open.next() => {}
+        }
+    }
+}

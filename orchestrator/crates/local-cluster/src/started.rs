@@ -1,0 +1,97 @@
+//! Starts `up` on a machine, and follows what it prints.
+
+use std::fs::File;
+use std::io::{BufRead as _, BufReader, Seek as _, SeekFrom};
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use crate::machine::{Machine, POLL};
+use host::progress::Progress;
+
+/// Part of the line by which `up` says that its machine is ready.
+const READY: &str = "is ready";
+/// Parts of the warnings that masters print while they join side by side.
+const TRANSIENT: [&str; 2] = ["two masters tolerate no failure", "this master cannot join yet"];
+/// A start that takes longer is reported.
+const SLOW: Duration = Duration::from_secs(15);
+
+/// An `up` that this process has started. It runs on when this is dropped.
+pub(crate) struct Started {
+    pub(crate) machine: Machine,
+    child: tokio::process::Child,
+    output: BufReader<File>,
+    /// The part of a line that has been written so far.
+    line: String,
+    is_ready: bool,
+    error: Option<String>,
+}
+
+impl Started {
+    /// Starts `up` with these flags on top of the machine's configuration.
+    pub(crate) fn spawn(machine: &Machine, flags: &[&str]) -> anyhow::Result<Self> {
+        let spawn = || {
+            let file = File::options().create(true).append(true).open(machine.output())?;
+            let mut output = BufReader::new(File::open(machine.output())?);
+            output.seek(SeekFrom::End(0))?;
+            let mut command = machine.orchestrator(&[&["up"], flags].concat())?;
+            anyhow::Ok((command.stdout(file.try_clone()?).stderr(file).spawn()?, output))
+        };
+        let (child, output) = spawn().with_context(|| format!("cannot start {}", machine.name))?;
+        let (machine, line) = (machine.clone(), String::new());
+        Ok(Self { machine, child, output, line, is_ready: false, error: None })
+    }
+
+    /// Waits until it is ready; an error if it ends first.
+    pub(crate) async fn ready(&mut self, progress: &Progress) -> anyhow::Result<()> {
+        let mut slow_at = Some(Instant::now() + SLOW);
+        loop {
+            self.poll(progress)?;
+            if self.is_ready {
+                return Ok(());
+            }
+            if slow_at.take_if(|at| *at < Instant::now()).is_some() {
+                let (name, output) = (&self.machine.name, self.machine.output());
+                progress.print(&format!("  waiting for {name}; see {}", output.display()));
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
+    /// Prints the warnings that are new in its output; an error if it has ended.
+    pub(crate) fn poll(&mut self, progress: &Progress) -> anyhow::Result<()> {
+        let ended = self.child.try_wait()?;
+        while self.output.read_line(&mut self.line).is_ok() && self.line.ends_with('\n') {
+            let line = std::mem::take(&mut self.line);
+            let is_lasting = |warning: &&str| !TRANSIENT.iter().any(|part| warning.contains(part));
+            if let Some(warning) = line.trim().strip_prefix("warning: ").filter(is_lasting) {
+                progress.warn(&format!("{}: {warning}", self.machine.name));
+            } else if let Some(error) = line.trim().strip_prefix("error: ") {
+                self.error = Some(error.to_owned());
+            }
+            self.is_ready |= line.contains(READY);
+        }
+        let Some(status) = ended else { return Ok(()) };
+        let reason = self.error.take().unwrap_or_else(|| format!("`up` has ended ({status})"));
+        anyhow::bail!("{}: {reason}", self.machine.name)
+    }
+}
+
+impl Drop for Started {
+    /// Ends an `up` that has not taken its data directory yet, by which nobody could find it.
+    fn drop(&mut self) {
+        let pid = self.child.id().and_then(|pid| i32::try_from(pid).ok()).map(Pid::from_raw);
+        if let Some(pid) = pid.filter(|pid| !self.is_ready && self.machine.up() != Some(*pid)) {
+            let _ = kill(pid, Signal::SIGTERM);
+        }
+    }
+}
+
+/// Waits until no `up` runs on these machines.
+pub(crate) async fn ended(machines: &[Machine]) {
+    while machines.iter().any(|machine| machine.up().is_some()) {
+        tokio::time::sleep(POLL).await;
+    }
+}

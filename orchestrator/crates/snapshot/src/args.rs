@@ -1,0 +1,67 @@
+//! The sub-commands of `snapshot`.
+
+use std::path::PathBuf;
+
+use cluster_store::maintenance::Target;
+use flags::Data;
+use flags::snapshots::{Places, Settings, base_name};
+
+/// What can be done with snapshots.
+#[derive(Debug, Clone, clap::Subcommand)]
+#[non_exhaustive]
+pub enum Command {
+    /// Save the store, the keys and the settings in one file, whether `up` runs or not; volumes and
+    /// images are not included
+    Save(Save),
+    /// List the snapshots in the folder, and in S3
+    #[command(visible_alias = "list")]
+    Ls(Ls),
+    /// Put a snapshot into the data directory, also on a new machine; `up` must be stopped
+    Restore(Restore),
+}
+
+/// Flags of `snapshot save`.
+#[derive(Debug, Clone, clap::Args)]
+pub struct Save {
+    /// File to write, or a folder for it [default: a new name in --etcd-snapshot-dir]
+    #[arg(conflicts_with = "name")]
+    pub(crate) file: Option<PathBuf>,
+    /// How the new name begins; node and time follow
+    #[arg(long, value_name = "NAME", default_value = "on-demand", value_parser = base_name)]
+    pub(crate) name: String,
+    #[command(flatten)]
+    pub(crate) target: Target,
+    #[command(flatten)]
+    pub(crate) settings: Settings,
+    #[command(flatten)]
+    pub(crate) places: Places,
+}
+
+/// Flags of `snapshot ls`.
+#[derive(Debug, Clone, clap::Args)]
+pub struct Ls {
+    #[command(flatten)]
+    pub(crate) data: Data,
+    #[command(flatten)]
+    pub(crate) places: Places,
+}
+
+/// Flags of `snapshot restore`.
+#[derive(Debug, Clone, clap::Args)]
+pub struct Restore {
+    /// A file, a name that `snapshot ls` shows, or s3://BUCKET/KEY. A file of `etcdctl snapshot
+    /// save` replaces the store of an existing cluster
+    pub(crate) snapshot: PathBuf,
+    /// Replace the cluster in the data directory; its store and keys are kept in a folder there
+    #[arg(long)]
+    pub(crate) force: bool,
+    /// Restore even if the keys do not decrypt every Secret
+    #[arg(long)]
+    pub(crate) allow_unreadable_secrets: bool,
+    #[command(flatten)]
+    pub(crate) data: Data,
+    #[command(flatten)]
+    pub(crate) settings: Settings,
+    #[command(flatten)]
+    pub(crate) places: Places,
+}

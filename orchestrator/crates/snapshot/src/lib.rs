@@ -1,0 +1,123 @@
+//! `orchestrator snapshot`, and the scheduled snapshots of `up`.
+//!
+//! This file saves and lists. `contents` says what a snapshot holds, `restore` checks one and
+//! prepares a data directory from it, [`host::swap`] puts that in place, and `settings` restores the files
+//! outside it. `reset` restores from the master's own store. `scheduled` runs inside `up`.
+
+mod args;
+mod contents;
+mod restore;
+mod reset;
+mod settings;
+mod scheduled;
+
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::ensure;
+use jiff::Timestamp;
+
+use backup::archive::{self, Manifest};
+use backup::{Listed, folder};
+use host::{absolute, node_name};
+
+pub use self::args::{Command, Ls, Restore, Save};
+pub use self::reset::Reset;
+pub use self::scheduled::start;
+
+/// Runs one command.
+pub fn run(command: &Command) -> anyhow::Result<()> {
+    let runtime = host::runtime()?;
+    match command {
+        Command::Save(args) => runtime.block_on(Box::pin(save(args))),
+        Command::Ls(args) => runtime.block_on(Box::pin(list(args))),
+        Command::Restore(args) => runtime.block_on(Box::pin(restore::run(args))),
+    }
+}
+
+async fn save(args: &Save) -> anyhow::Result<()> {
+    let (data_dir, bucket) = (args.target.data_dir()?, args.places.bucket()?);
+    let host = host::name()?;
+    let node = node_name::resolve(None, &data_dir, &host).unwrap_or(host);
+    let manifest = Manifest::new(&node, args.target.is_remote(), Timestamp::now());
+    let path = destination(args, &data_dir, &manifest)?;
+    let saved = args.target.with_store(async |store| {
+        let files = contents::files(&data_dir, &args.settings)?;
+        folder::save(store, manifest, files, path.clone(), 0).await
+    });
+    let size = size(Box::pin(saved).await?);
+    let mut out = std::io::stdout();
+    writeln!(out, "saved {} ({size})", path.display())?;
+    if let Some(warning) = args.places.unused_bucket() {
+        writeln!(out, "warning: {warning}")?;
+    }
+    if let Some(bucket) = bucket {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        // A listing knows snapshots in S3 by their extension.
+        let name = format!("{}{}", name.trim_end_matches(archive::EXTENSION), archive::EXTENSION);
+        bucket.upload(&path, &name).await?;
+        writeln!(out, "saved {}", bucket.url(&name))?;
+    }
+    writeln!(out, "It holds the cluster's keys, so keep it private. Volumes are not included.")?;
+    Ok(())
+}
+
+fn destination(args: &Save, data_dir: &Path, manifest: &Manifest) -> anyhow::Result<PathBuf> {
+    let is_folder =
+        |path: &Path| path.is_dir() || path.as_os_str().as_encoded_bytes().ends_with(b"/");
+    let folder = match &args.file {
+        None => args.places.folder(data_dir)?,
+        Some(url) if url.starts_with("s3:") => {
+            anyhow::bail!("to save in S3, give --etcd-s3, --etcd-s3-bucket and --etcd-s3-folder")
+        }
+        Some(dash) if dash.as_os_str() == "-" => {
+            anyhow::bail!("a snapshot is not written to standard output; name a file")
+        }
+        Some(folder) if is_folder(folder) => absolute(folder)?,
+        Some(file) => {
+            // An empty file is what `mktemp` makes.
+            let is_replaceable = |found: std::fs::Metadata| {
+                found.is_file() && (found.len() == 0 || archive::manifest(file).is_ok())
+            };
+            ensure!(
+                file.symlink_metadata().ok().is_none_or(is_replaceable),
+                "{} exists and is no snapshot; choose another name",
+                file.display()
+            );
+            return absolute(file);
+        }
+    };
+    Ok(folder.join(manifest.file_name(&args.name)?))
+}
+
+async fn list(args: &Ls) -> anyhow::Result<()> {
+    let mut all = folder::list(&args.places.folder(&args.data.data_dir)?)?;
+    let in_s3 = match args.places.bucket()? {
+        Some(bucket) => bucket.list().await.map(|listed| all.extend(listed)),
+        None => Ok(()),
+    };
+    all.sort_by(|a, b| (a.created, &a.name).cmp(&(b.created, &b.name)));
+    // The local ones are shown also when S3 fails.
+    std::io::stdout().write_all(table(&all).as_bytes())?;
+    in_s3
+}
+
+fn table(all: &[Listed]) -> String {
+    let width = all.iter().map(|one| one.name.chars().count()).max().unwrap_or(0);
+    let row = |name: &str, created: &str, size: &str, location: &str| {
+        let [name, location] = [name, location].map(base::text::printable);
+        format!("{name:<width$}   {created:<20}   {size:<10}   {location}\n")
+    };
+    let rows = all
+        .iter()
+        .map(|one| row(&one.name, &one.created.to_string(), &size(one.size), &one.location));
+    std::iter::once(row("NAME", "CREATED", "SIZE", "LOCATION")).chain(rows).collect()
+}
+
+/// Bytes for people: `31kB`, `120MB`.
+fn size(bytes: u64) -> String {
+    match bytes.div_ceil(1000) {
+        kilobytes @ ..10_000 => format!("{kilobytes}kB"),
+        kilobytes => format!("{}MB", kilobytes / 1000),
+    }
+}

@@ -1,0 +1,86 @@
+//! Restores the files of settings, which live outside the data directory.
+//!
+//! A file that sets something stays: the snapshot's goes beside it, under a name that nothing
+//! reads. A file of comments alone, as the package installs one, is moved aside instead. The
+//! configuration file and its drop-ins count as one, so that two machines' settings are not mixed.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use crate::contents;
+use backup::folder::Included;
+use flags::snapshots::Settings;
+use host::{absolute, swap};
+
+/// A file from the snapshot that this machine lacks, or has with other content.
+pub(crate) struct Setting {
+    text: Vec<u8>,
+    mode: u32,
+    /// Its place on this machine.
+    path: PathBuf,
+    goes_beside: bool,
+}
+
+/// Reads the settings of the snapshot in `unpacked`.
+pub(crate) fn read(unpacked: &Path, settings: &Settings) -> anyhow::Result<Vec<Setting>> {
+    let mut all = read_group(unpacked, &contents::configuration(settings))?;
+    all.extend(read_group(unpacked, &[contents::registries(settings)])?);
+    Ok(all)
+}
+
+fn read_group(unpacked: &Path, group: &[Included]) -> anyhow::Result<Vec<Setting>> {
+    // `--config /dev/null` asks for no settings.
+    if group.iter().any(|(_, place)| place.exists() && !place.is_file() && !place.is_dir()) {
+        return Ok(Vec::new());
+    }
+    let mut files = Vec::new();
+    for (name, place) in group {
+        contents::collect(absolute(place)?, unpacked.join(name), &mut files)?;
+    }
+    let mut changed = Vec::new();
+    for (path, source) in files {
+        let (text, mode) = (fs::read(&source)?, fs::metadata(&source)?.permissions().mode());
+        if !fs::read(&path).is_ok_and(|here| here == text) {
+            changed.push(Setting { text, mode, path, goes_beside: false });
+        }
+    }
+    let goes_beside = changed.iter().any(|setting| is_in_use(&setting.path));
+    Ok(changed.into_iter().map(|setting| Setting { goes_beside, ..setting }).collect())
+}
+
+/// Whether something is at `path`, other than a file of comments and blank lines.
+fn is_in_use(path: &Path) -> bool {
+    let is_comment = |line: &str| line.is_empty() || line.starts_with('#');
+    let sets_nothing = |bytes: Vec<u8>| {
+        object_files::text::decode(&bytes).is_ok_and(|it| it.lines().map(str::trim).all(is_comment))
+    };
+    let found = path.symlink_metadata();
+    found.is_ok_and(|found| !(found.is_file() && fs::read(path).is_ok_and(sets_nothing)))
+}
+
+impl Setting {
+    /// Writes the file, into the data directory if its place is not writable. Returns what it did.
+    pub(crate) fn place(&self, data_dir: &Path) -> String {
+        let write = |path: &Path| {
+            path.parent().map_or(Ok(()), fs::create_dir_all)?;
+            if path.exists() {
+                fs::copy(path, swap::unused_name(&path.with_added_extension("before-restore")))?;
+            }
+            pki::write_atomic(path, &self.text, self.mode & 0o770)
+        };
+        let shown = self.path.display();
+        let beside = swap::unused_name(&self.path.with_added_extension("restored"));
+        let (target, note) = if self.goes_beside {
+            let note = format!("the snapshot's {shown} is {}.", beside.display());
+            (&beside, format!("This machine's settings differ and stay; {note}"))
+        } else {
+            (&self.path, format!("Restored {shown}; check that its addresses and paths fit here."))
+        };
+        let Err(error) = write(target) else { return note };
+        let instead = data_dir.join(beside.file_name().unwrap_or_default());
+        let place = write(&instead)
+            .map_or_else(|_| "the snapshot".to_owned(), |()| instead.display().to_string());
+        format!("warning: cannot restore {shown} ({error}); take it from {place}.")
+    }
+}

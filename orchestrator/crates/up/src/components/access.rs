@@ -1,0 +1,56 @@
+//! What the `--oidc-*` and `--audit-*` flags mean.
+
+use std::io::Write;
+
+use anyhow::{Context as _, anyhow, ensure};
+
+use apiserver::{Audit, Oidc, OidcConfig};
+use flags::Access;
+use logging::BoundedFile;
+use registry::token::ISSUER;
+
+pub(super) fn oidc(flags: &Access) -> anyhow::Result<Option<Oidc>> {
+    let Some(issuer) = flags.oidc_issuer_url.clone() else { return Ok(None) };
+    let is_https = url::Url::parse(&issuer).is_ok_and(|url| url.scheme() == "https");
+    ensure!(is_https, "--oidc-issuer-url {issuer:?} is not an https URL");
+    ensure!(issuer != ISSUER, "--oidc-issuer-url {issuer:?} is the issuer of service accounts");
+    let required = flags.oidc_required_claim.iter().map(|pair| {
+        let split = pair.split_once('=').map(|(claim, value)| (claim.to_owned(), value.to_owned()));
+        split.with_context(|| format!("--oidc-required-claim {pair:?} is not CLAIM=VALUE"))
+    });
+    let config = OidcConfig {
+        client_id: flags.oidc_client_id.clone().unwrap_or_default(),
+        algorithms: flags.oidc_signing_algs.clone(),
+        username_claim: flags.oidc_username_claim.clone(),
+        username_prefix: match flags.oidc_username_prefix.as_deref().unwrap_or_default() {
+            "" if flags.oidc_username_claim != "email" => format!("{issuer}#"),
+            "-" => String::new(),
+            given => given.to_owned(),
+        },
+        groups_claim: flags.oidc_groups_claim.clone(),
+        groups_prefix: flags.oidc_groups_prefix.clone().unwrap_or_default(),
+        required: required.collect::<anyhow::Result<_>>()?,
+        issuer,
+    };
+    let authority = flags.oidc_ca_file.as_ref().map(std::fs::read).transpose();
+    let authority = authority.context("cannot read --oidc-ca-file")?;
+    Oidc::new(config, authority.as_deref())
+        .map(Some)
+        .context("cannot use the authorities of the OIDC provider")
+}
+
+pub(super) fn audit(flags: &Access) -> anyhow::Result<Option<Audit>> {
+    let (Some(policy), Some(path)) = (&flags.audit_policy_file, &flags.audit_log_path) else {
+        return Ok(None);
+    };
+    let text = std::fs::read_to_string(policy).context("cannot read --audit-policy-file")?;
+    let log: Box<dyn Write + Send> = if path.as_os_str() == "-" {
+        Box::new(std::io::stdout())
+    } else {
+        let file = BoundedFile::open(path, u64::from(flags.audit_log_maxsize.get()) << 20);
+        Box::new(file.context("cannot open --audit-log-path")?)
+    };
+    Audit::new(&text, log)
+        .map(Some)
+        .map_err(|why| anyhow!("--audit-policy-file {}: {why}", policy.display()))
+}

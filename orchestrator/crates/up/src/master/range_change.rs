@@ -1,0 +1,89 @@
+//! Moves the cluster's own objects after `--cluster-cidr` or `--service-cidr` has changed.
+//!
+//! Their addresses are immutable, so each is deleted, and its component makes it again. The stored
+//! objects say what is to be done, so an interrupted move is finished at the next start.
+
+use std::net::Ipv4Addr;
+
+use api::kinds::{NODE, SERVICE, SERVICE_CIDR};
+use api::{Cidr, Key, Kind, Object, Status, cluster_dns};
+use host::ranges::Ranges;
+use registry::{Actor, DeleteOptions, Registry, Subresource, WriteOptions};
+
+/// Runs before any part does. `node` is the name and pod range of this machine's node; a control
+/// plane alone leaves the objects of the kubelet and of the name server as they are. Returns whether
+/// the Service range has changed.
+pub(super) async fn apply(
+    registry: &Registry,
+    ranges: Ranges,
+    node: Option<(&str, Cidr)>,
+) -> Result<bool, Status> {
+    // No webhook can answer yet.
+    let mover = Mover { registry: registry.admitted(), actor: Actor::system("system:apiserver") };
+    let has_other_ip = |nth| {
+        move |service: &Object| {
+            let ip = service.text("/spec/clusterIP").and_then(|ip| ip.parse::<Ipv4Addr>().ok());
+            ip.is_some() && ip != ranges.service.nth(nth)
+        }
+    };
+    let other_range =
+        |cidr: &Object| cidr.items("/spec/cidrs") != [ranges.service.to_string().as_str()];
+    let api = Key::namespaced("default", "kubernetes");
+    let moved = mover.delete_if(&SERVICE, &api, has_other_ip(1)).await?.is_some();
+    mover.delete_if(&SERVICE_CIDR, &Key::cluster("kubernetes"), other_range).await?;
+    let Some((node, pod_cidr)) = node else { return Ok(moved) };
+    // One with a selector is the user's.
+    let dns = Key::namespaced(cluster_dns::NAMESPACE, cluster_dns::NAME);
+    let stale = |it: &Object| it.get("/spec/selector").is_none() && has_other_ip(10)(it);
+    mover.delete_if(&SERVICE, &dns, stale).await?;
+    mover.move_node(node, &pod_cidr.to_string()).await?;
+    Ok(moved)
+}
+
+struct Mover {
+    registry: Registry,
+    actor: Actor,
+}
+
+impl Mover {
+    /// Returns the object that it deleted.
+    async fn delete_if(
+        &self,
+        kind: &Kind,
+        key: &Key,
+        stale: impl Fn(&Object) -> bool,
+    ) -> Result<Option<Object>, Status> {
+        let Some(object) = self.registry.find(kind, key).await?.filter(stale) else {
+            return Ok(None);
+        };
+        // The controller that would remove a finalizer cannot run before the cluster does.
+        if object.finalizers().next().is_some() {
+            let release = |object: &mut Object| {
+                object.remove("/metadata/finalizers");
+                Ok(())
+            };
+            self.registry.modify(&self.actor, kind, key, Subresource::Main, release).await?;
+            // That was all that an earlier deletion waited for.
+            if object.is_deleting() {
+                return Ok(Some(object));
+            }
+        }
+        self.registry.delete(&self.actor, kind, key, &DeleteOptions::default()).await?;
+        Ok(Some(object))
+    }
+
+    /// Makes the Node again with its new range, and with the labels, taints and finalizers that it had.
+    async fn move_node(&self, name: &str, pod_cidr: &str) -> Result<(), Status> {
+        let key = Key::cluster(name);
+        let stale = |node: &Object| node.text("/spec/podCIDR").is_some_and(|cidr| cidr != pod_cidr);
+        let Some(old) = self.delete_if(&NODE, &key, stale).await? else { return Ok(()) };
+        let mut node = Object::new(&NODE, &key);
+        for field in ["/metadata/labels", "/metadata/annotations", "/metadata/finalizers", "/spec"]
+        {
+            node.copy(&old, field);
+        }
+        node.set("/spec/podCIDR", pod_cidr);
+        node.set("/spec/podCIDRs", [pod_cidr]);
+        self.registry.create(&self.actor, &NODE, node, &WriteOptions::default()).await.map(drop)
+    }
+}

@@ -1,0 +1,70 @@
+//! Refusing the API's clients the writes that would use up the disk reserve.
+
+use std::path::Path;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use api::Status;
+use api::rbac::Attributes;
+use cluster_store::reserve::Reserve;
+use registry::{Actor, Attempt, Validator};
+
+/// On a full disk an object up to this size can still be updated: to scale a workload down, to
+/// cordon the node, to renew a Lease.
+const UPDATE_BYTES_MAX: usize = 32 << 10;
+
+type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, Status>> + Send + 'a>>;
+
+/// The API server's validator, and after it the check for room.
+struct DiskGuard {
+    inner: Arc<dyn Validator>,
+    reserve: Reserve,
+}
+
+/// The check for the API server, for a store on the disk of `data_dir`.
+pub(crate) fn guard(data_dir: &Path) -> apiserver::Guard {
+    let reserve = Reserve::of(data_dir);
+    Box::new(|inner| Arc::new(DiskGuard { inner, reserve }))
+}
+
+impl DiskGuard {
+    fn check(&self, attempt: &Attempt<'_>) -> Result<(), Status> {
+        if attempt.options.dry_run || !self.reserve.is_disk_full() {
+            return Ok(());
+        }
+        self.reserve.relieve();
+        let is_allowed = match (attempt.before, attempt.after) {
+            (_, None) => true,
+            (None, Some(_)) => false,
+            (Some(before), Some(after)) => {
+                before.is_deleting() || after.as_value().to_string().len() <= UPDATE_BYTES_MAX
+            }
+        };
+        if is_allowed {
+            return Ok(());
+        }
+        let message = format!(
+            "the disk of {} is full: until room is made on it, objects can be read and deleted, \
+             but not created, and only small ones can be changed",
+            self.reserve.data_dir().display()
+        );
+        Err(Status::new(507, "InsufficientStorage", message))
+    }
+}
+
+impl Validator for DiskGuard {
+    fn allows<'a>(
+        &'a self,
+        user: &'a Actor,
+        attributes: &'a Attributes<'a>,
+    ) -> Answer<'a, (bool, String)> {
+        self.inner.allows(user, attributes)
+    }
+
+    fn validate<'a>(&'a self, attempt: &'a Attempt<'a>) -> Answer<'a, ()> {
+        Box::pin(async move {
+            self.inner.validate(attempt).await?;
+            self.check(attempt)
+        })
+    }
+}

@@ -1,0 +1,44 @@
+//! The tunnels from a master's own node to the other masters. One that runs with `--no-node` is not
+//! in the pod network, and reaches a webhook on this node only so.
+
+use std::net::{IpAddr, SocketAddr};
+
+use crate::components::{Stage, changes};
+use crate::node::NodeSetup;
+use api::Key;
+use controller_runtime::view::discovery::EndpointSlice;
+use controller_runtime::{Cache, Context};
+
+/// Keeps the tunnels, with the certificate of the master's kubelet, which listens at `port`.
+pub(super) fn start(
+    stage: &Stage,
+    node: &NodeSetup<'_>,
+    pki: &pki::Pki,
+    context: &Context,
+    port: u16,
+) -> anyhow::Result<()> {
+    let identity = pki.identity(pki::Role::Kubelet)?;
+    let tls = component_client::tls(&pki.ca_pem, &identity.cert_pem, &identity.key_pem)?;
+    let client = component_client::Client::new(Vec::new(), tls, &stage.tasks);
+    node.start_tunnel(stage, &client, port);
+
+    let slices: Cache<EndpointSlice> = context.caches.get();
+    let own = node.node_ip;
+    let changed = changes(&slices);
+    stage.tasks.spawn_transient(Box::pin(async move {
+        let key = Key::namespaced("default", "kubernetes");
+        loop {
+            client.set_servers(slices.get(&key).map_or_else(Vec::new, |all| others(&all, own)));
+            changed.notified().await;
+        }
+    }));
+    Ok(())
+}
+
+/// The API servers of the other masters. A single one is this master's, at whatever address.
+fn others(slice: &EndpointSlice, own: IpAddr) -> Vec<String> {
+    let port = slice.ports.iter().find_map(|port| u16::try_from(port["port"].as_u64()?).ok());
+    let addresses = slice.endpoints.iter().filter_map(|one| one.address().parse().ok());
+    let others = addresses.filter(|ip| slice.endpoints.len() > 1 && *ip != own);
+    others.filter_map(|ip| Some(SocketAddr::new(ip, port?).to_string())).collect()
+}
