@@ -1,4 +1,4 @@
-//! The flags of the sub-commands that run no part of the cluster.
+//! The flags of the sub-commands that run no component of the cluster.
 
 use std::ffi::OsString;
 use std::path::PathBuf;

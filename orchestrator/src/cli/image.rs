@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 
 use super::arguments::{self, Image};
+use base::size;
 use host::data_dir::DataDir;
 use host::{absolute, root};
 use images::registry::Keyring;
@@ -79,7 +80,8 @@ pub fn images_dir(data_dir: &Path) -> std::path::PathBuf {
 }
 
 fn import(args: &arguments::ImageImport) -> anyhow::Result<()> {
-    let (path, name) = (&args.path, args.name.as_deref());
+    let path = &args.path;
+    let name = args.name.as_deref();
     let from_pipe = path.as_os_str() == "-";
     ensure!(from_pipe || path.exists(), "{}: no such file or directory", path.display());
     let terminal = from_pipe && std::io::stdin().is_terminal();
@@ -133,7 +135,8 @@ fn pull(args: &arguments::ImagePull) -> anyhow::Result<()> {
         }
     };
     store.settle()?;
-    let (layers, size) = (image.layers.len(), size(image.size));
+    let layers = image.layers.len();
+    let size = size::decimal(image.size);
     let word = if layers == 1 { "layer" } else { "layers" };
     let digest = image.digest();
     writeln!(std::io::stdout(), "pulled {reference} ({layers} {word}, {size}, {digest})")?;
@@ -177,7 +180,8 @@ async fn show(progress: &Progress) {
         let done = layers.iter().filter(|layer| layer.is_done()).count();
         let received = layers.iter().map(|layer| layer.received()).sum();
         let total = layers.iter().map(|layer| layer.size).sum();
-        let (received, total) = (size(received), size(total));
+        let received = size::decimal(received);
+        let total = size::decimal(total);
         let mut out = std::io::stderr().lock();
         let line = format!("{done} of {} layers, {received} of {total}", layers.len());
         let _ = write!(out, "\r\x1b[2K{line}");
@@ -193,51 +197,12 @@ fn clear_line() {
 }
 
 fn list(images: &BTreeMap<String, images::Image>) -> anyhow::Result<()> {
-    let rows = images.iter().map(|(name, image)| {
+    let mut rows = vec![["IMAGE", "TAG", "IMAGE ID", "SIZE"].map(str::to_owned)];
+    for (name, image) in images {
         let reference = Reference::parse(name)?;
         let tag = reference.tag().unwrap_or("<none>").to_owned();
         let id = image.config.trim_start_matches("sha256:").chars().take(13).collect();
-        Ok([reference.name(), tag, id, size(image.size)])
-    });
-    let rows = rows.collect::<anyhow::Result<Vec<[String; 4]>>>()?;
-    let heads = ["IMAGE", "TAG", "IMAGE ID", "SIZE"].map(str::to_owned);
-    let width = |column: usize| {
-        let cells = rows.iter().chain([&heads]).map(|row| row[column].len());
-        cells.max().unwrap_or(0)
-    };
-    let widths = [width(0), width(1), width(2)];
-    let mut out = std::io::stdout().lock();
-    for [image, tag, id, size] in std::iter::once(&heads).chain(&rows) {
-        let [first, second, third] = widths;
-        writeln!(out, "{image:<first$}   {tag:<second$}   {id:<third$}   {size}")?;
+        rows.push([reference.name(), tag, id, size::decimal(image.size)]);
     }
-    Ok(())
-}
-
-/// Bytes for people: `17B`, `4.0kB`, `1.2GB`.
-fn size(bytes: u64) -> String {
-    const UNITS: [&str; 4] = ["kB", "MB", "GB", "TB"];
-    if bytes < 1000 {
-        return format!("{bytes}B");
-    }
-    let mut tenths = bytes / 100;
-    let mut unit = 0;
-    while tenths >= 10_000 && unit + 1 < UNITS.len() {
-        tenths /= 1000;
-        unit += 1;
-    }
-    format!("{}.{}{}", tenths / 10, tenths % 10, UNITS[unit])
-}
-
-#[cfg(test)]
-mod tests {
-    use super::size;
-
-    #[test]
-    fn sizes_are_short() {
-        assert_eq!(size(17), "17B");
-        assert_eq!(size(4_096), "4.0kB");
-        assert_eq!(size(999_949), "999.9kB");
-        assert_eq!(size(1_234_567_890), "1.2GB");
-    }
+    Ok(std::io::stdout().write_all(base::table::render(rows).as_bytes())?)
 }

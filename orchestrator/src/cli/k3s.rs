@@ -141,7 +141,8 @@ pub(super) fn flag_hint(up: &Command, name: &str, values: &[String]) -> Option<S
     let mut hints = Vec::new();
     if name == "disable" {
         let components = values.iter().flat_map(|value| value.split(','));
-        hints.extend(components.filter_map(|one| look_up(COMPONENTS, one.trim())).map(From::from));
+        hints
+            .extend(components.filter_map(|name| look_up(COMPONENTS, name.trim())).map(From::from));
         if hints.is_empty() {
             hints.push("see --no-ingress and --no-cloud-controller".to_owned());
         }
@@ -149,7 +150,9 @@ pub(super) fn flag_hint(up: &Command, name: &str, values: &[String]) -> Option<S
         // Where we have a component's flag, it has upstream's name.
         let inner =
             values.iter().filter_map(|value| value.trim_start_matches('-').split('=').next());
-        hints.extend(inner.filter(|one| flag(up, one).is_some()).map(|one| format!("use --{one}")));
+        hints.extend(
+            inner.filter(|name| flag(up, name).is_some()).map(|name| format!("use --{name}")),
+        );
         if hints.is_empty() || hints.len() < values.len() {
             hints.push("the components take only the flags of `orchestrator up`".to_owned());
         }

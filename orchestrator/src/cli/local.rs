@@ -72,7 +72,8 @@ fn flags(matches: &ArgMatches) -> anyhow::Result<Flags> {
 
 /// The words without the flags [`OF_HOST`].
 fn for_master(words: &[OsString]) -> Vec<OsString> {
-    let (mut kept, mut words) = (Vec::new(), words.iter());
+    let mut kept = Vec::new();
+    let mut words = words.iter();
     while let Some(word) = words.next() {
         let text = word.to_string_lossy();
         match text.split_once('=') {

@@ -56,7 +56,8 @@ pub(super) fn completion_script(shell: Shell) -> Vec<u8> {
 pub(super) fn pages() -> Vec<(String, Vec<u8>)> {
     let mut grammar = visible_grammar().disable_help_subcommand(true);
     grammar.build();
-    let (mut pages, mut commands) = (Vec::new(), vec![&grammar]);
+    let mut pages = Vec::new();
+    let mut commands = vec![&grammar];
     while let Some(command) = commands.pop() {
         commands.extend(command.get_subcommands().filter(|command| !command.is_hide_set()));
         pages.push(page(command));

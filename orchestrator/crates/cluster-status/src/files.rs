@@ -36,8 +36,10 @@ pub(crate) fn certificates(data_dir: &Path, now: Timestamp) -> Option<Line> {
             .map(|time| Timestamp::from_second(time.timestamp()).ok());
         Some((end?, start?, path.file_name()?.to_string_lossy().into_owned()))
     }));
-    let (end, start, name) = all.iter().find(|one| one.1 > now).or_else(|| all.iter().min())?;
-    let (from, until) = (start.strftime("%F %R UTC"), end.strftime("%F"));
+    let (end, start, name) =
+        all.iter().find(|(_, start, _)| *start > now).or_else(|| all.iter().min())?;
+    let from = start.strftime("%F %R UTC");
+    let until = end.strftime("%F");
     let (health, text) = if *start > now {
         (Health::Problem, format!("{name} is not valid before {from}; set the clock"))
     } else if *end < now {
@@ -62,7 +64,7 @@ pub(crate) fn manifests(data_dir: &Path) -> Vec<Line> {
             vec![Health::Ok.line(SUBJECT, text)]
         }
         Ok(summary) => {
-            summary.failures.iter().map(|one| Health::Problem.line(SUBJECT, one)).collect()
+            summary.failures.iter().map(|failure| Health::Problem.line(SUBJECT, failure)).collect()
         }
     }
 }
@@ -79,7 +81,8 @@ pub(crate) fn log(data_dir: &Path, is_well: bool) -> String {
 }
 
 fn tail(path: &Path) -> io::Result<String> {
-    let (mut file, mut bytes) = (fs::File::open(path)?, Vec::new());
+    let mut file = fs::File::open(path)?;
+    let mut bytes = Vec::new();
     file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(LOG_TAIL_BYTES)))?;
     file.take(LOG_TAIL_BYTES).read_to_end(&mut bytes)?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())

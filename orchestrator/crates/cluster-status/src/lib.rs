@@ -98,7 +98,8 @@ pub fn run(args: &flags::Data) -> anyhow::Result<ExitCode> {
         Some(_) if is_well => ("is well", ExitCode::SUCCESS),
         Some(_) => ("is not well", ExitCode::FAILURE),
     };
-    let (table, log) = (table(&lines), files::log(&data_dir, is_well));
+    let table = table(&lines);
+    let log = files::log(&data_dir, is_well);
     print(&format!("The cluster in {} {verdict}.\n{table}{log}", data_dir.display()))?;
     Ok(code)
 }
@@ -119,7 +120,7 @@ fn host(data_dir: &Path, record: Option<&Record>) -> impl Iterator<Item = Line> 
 
 fn table(lines: &[Line]) -> String {
     let mut table = String::new();
-    for group in lines.chunk_by(|one, next| one.subject == next.subject) {
+    for group in lines.chunk_by(|line, next| line.subject == next.subject) {
         for Line { health, subject, text } in group.iter().take(LINES_MAX) {
             let label = match health {
                 Health::Ok => "ok",

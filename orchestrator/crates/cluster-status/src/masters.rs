@@ -35,7 +35,7 @@ pub(crate) async fn lines(store: &Store) -> anyhow::Result<Vec<Line>> {
     let candidates = store.range(&Range::prefix(key::election("controllers"))).await?.entries;
     let leader = candidates.iter().min_by_key(|candidate| candidate.create_revision);
     let leader = leader.map(|leader| String::from_utf8_lossy(&leader.value).into_owned());
-    let voters = store.member_list(false).await?.iter().filter(|it| !it.is_learner).count();
+    let voters = store.member_list(false).await?.iter().filter(|member| !member.is_learner).count();
     Ok(Masters { versions, serving: serving.collect(), leader, voters }.judge())
 }
 

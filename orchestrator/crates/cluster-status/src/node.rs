@@ -21,17 +21,19 @@ pub(crate) async fn all(data_dir: &Path, membership: &Membership) -> Vec<Line> {
 async fn ask(data_dir: &Path, membership: &Membership) -> anyhow::Result<Vec<Line>> {
     let own = Credentials::read(data_dir).context("cannot read its certificates")?;
     let name = own.node_name().context("its certificate names no node")?;
-    let (tls, tasks) =
-        (component_client::tls(&own.ca, &own.client_certificate, &own.key)?, Tasks::new());
+    let tls = component_client::tls(&own.ca, &own.client_certificate, &own.key)?;
+    let tasks = Tasks::new();
     let mut masters = Vec::from_iter(membership.masters.iter().map(ToString::to_string));
     masters.extend(membership.joined_at.clone().filter(|_| masters.is_empty()));
     let path = format!("/api/v1/nodes/{name}");
     let answers = futures_util::future::join_all(masters.iter().map(|master| {
-        let (client, path) =
-            (component_client::Client::new(vec![master.clone()], tls.clone(), &tasks), &path);
+        let client = component_client::Client::new(vec![master.clone()], tls.clone(), &tasks);
+        let path = &path;
         within(PROBE_TIMEOUT, async move { Ok((get(&client, path).await?, client)) })
     }));
-    let (mut lines, mut reached, mut found) = (Vec::new(), Vec::new(), None);
+    let mut lines = Vec::new();
+    let mut reached = Vec::new();
+    let mut found = None;
     for (master, answer) in masters.iter().zip(answers.await) {
         match answer {
             Ok(answer) => {
@@ -52,7 +54,8 @@ async fn ask(data_dir: &Path, membership: &Membership) -> anyhow::Result<Vec<Lin
     let lease = within(PROBE_TIMEOUT, get(&client, &path)).await.ok();
     lines.extend(objects::node(&node, lease.as_ref(), Timestamp::now()));
     let path = format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{name}");
-    let (pods, mut tally) = (within(LIST_TIMEOUT, get(&client, &path)).await?, PodTally::default());
+    let pods = within(LIST_TIMEOUT, get(&client, &path)).await?;
+    let mut tally = PodTally::default();
     for pod in pods.items("/items").iter().cloned().filter_map(Object::from_value) {
         tally.add(&pod, Timestamp::now());
     }

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 
-use crate::check::size;
 use crate::{Health, Line};
 use api::{Key, Kind, Object, time};
+use base::size;
 use pod_health::summary::{Summary, reason, summarize};
 use pod_health::{Facts, Warnings, event_uid};
 
@@ -20,8 +20,8 @@ pub(crate) fn store(used: u64, quota: u64, errors: &[String]) -> Vec<Line> {
     const DEFRAGMENT: &str =
         "delete objects, then run: eval \"$(orchestrator env)\"; etcdctl defrag";
     let usage = match quota {
-        0 => size(used),
-        _ => format!("{} of {}", size(used), size(quota)),
+        0 => size::binary(used),
+        _ => format!("{} of {}", size::binary(used), size::binary(quota)),
     };
     let problem = |error: &String| {
         let full = format!(

@@ -62,7 +62,8 @@ mod tests {
         assert_eq!(health(&report, 90), [Health::Warning]);
         report.stalled_since = Some(start.as_second());
         assert_eq!(health(&report, 5), [Health::Warning]);
-        (report.dropped, report.lost_bytes) = (1, 1);
+        report.dropped = 1;
+        report.lost_bytes = 1;
         assert_eq!(health(&report, 90), [Health::Problem, Health::Warning, Health::Warning]);
     }
 }

@@ -73,7 +73,8 @@ impl Backend {
         config.listen.metrics_urls =
             metrics.store_url().as_deref().map(urls).transpose()?.unwrap_or_default();
         // A peer's address is not checked: it may just have changed, and the relay hides it.
-        let (shown, rules) = (Some((cert.clone(), key.clone())), PeerRules::default());
+        let shown = Some((cert.clone(), key.clone()));
+        let rules = PeerRules::default();
         config.cluster.tls = Some(PeerTlsConfig { listener: tls, shown, rules });
         for (name, url) in &peering.initial_cluster {
             config.member.existing = true;
@@ -154,22 +155,21 @@ pub fn is_failure_to_start(error: &anyhow::Error) -> bool {
     error.is::<store::StartError>()
 }
 
-/// Whether a part has failed because the store had no quorum, or did not answer. By text, because
-/// the parts report their failures so.
+/// Whether a component has failed because the store had no quorum, or did not answer.
 pub fn is_for_lack_of_quorum(error: &anyhow::Error) -> bool {
-    let text = format!("{error:#}");
-    [StoreError::Unavailable, StoreError::Unknown].map(|kind| kind(String::new())).iter().any(
-        |it| {
-            text.contains(&it.to_string())
-                || text.contains(&registry::codec::store_error(it).message)
-        },
-    )
+    is_caused_by(error, &StoreError::Unavailable(String::new()))
+        || is_caused_by(error, &StoreError::Unknown(String::new()))
 }
 
 /// Whether a write has failed because the store is at its quota.
 pub fn is_for_lack_of_space(error: &anyhow::Error) -> bool {
-    let (text, full) = (format!("{error:#}"), StoreError::NoSpace);
-    text.contains(&full.to_string()) || text.contains(&registry::codec::store_error(&full).message)
+    is_caused_by(error, &StoreError::NoSpace)
+}
+
+/// By text, since the registry turns the store's errors into a `Status`, which keeps only that.
+fn is_caused_by(error: &anyhow::Error, cause: &StoreError) -> bool {
+    let text = format!("{error:#}");
+    text.contains(&cause.to_string()) || text.contains(&registry::codec::store_error(cause).message)
 }
 
 /// Connects to a running store and waits for its first response, so that a wrong address or
@@ -213,7 +213,8 @@ pub async fn connect(remote: &flags::Store) -> anyhow::Result<(Store, StoreAcces
 /// Returns when a key in `range` may have changed since `revision`.
 #[tasks::boxed]
 pub async fn changed(store: &Store, range: &Range, revision: i64) {
-    let (key, range_end) = (range.key.clone(), range.range_end.clone());
+    let key = range.key.clone();
+    let range_end = range.range_end.clone();
     let from = WatchFrom { key, range_end, start_revision: revision + 1, ..WatchFrom::default() };
     if let Ok(mut watch) = store.watch(from).await {
         while let Some(Ok(batch)) = watch.recv().await {

@@ -163,7 +163,8 @@ impl Target {
             return Ok(self.store.clone());
         }
         let record = Record::read(dir).map_err(|error| unreadable(dir, error))?;
-        let access = record.map(|record| record.store).filter(|it| !it.endpoints.is_empty());
+        let access =
+            record.map(|record| record.store).filter(|access| !access.endpoints.is_empty());
         let access = access.with_context(|| {
             format!("`up` has not run in {}; name the store with --store-endpoints", dir.display())
         })?;
@@ -182,7 +183,7 @@ impl Target {
 
 /// Whether the data directory is that of a node that has joined by a token.
 pub fn is_node(dir: &Path) -> bool {
-    join::Membership::read(dir).is_ok_and(|it| it.is_some_and(|it| it.role == join::Role::Node))
+    matches!(join::Membership::read(dir), Ok(Some(membership)) if membership.role == join::Role::Node)
 }
 
 /// Refuses the cluster of another user, whose `up` could not read the files that we would make.

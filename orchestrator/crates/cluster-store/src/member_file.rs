@@ -51,15 +51,16 @@ impl MemberFile {
                 return serde_json::from_slice(&text).with_context(unreadable);
             }
         }
-        let has_joined = Membership::read(data_dir)?.is_some_and(|it| it.joined_at.is_some());
+        let has_joined = Membership::read(data_dir)?.is_some_and(|own| own.joined_at.is_some());
         let is_new = has_joined && !has_data(data_dir);
         let state = if is_new { MemberState::Joining } else { MemberState::Alone };
         Ok(Self { state, api_servers: Vec::new() })
     }
 
     pub fn write(&self, data_dir: &Path) -> anyhow::Result<()> {
-        let (path, text) = (data_dir.join(FILE), serde_json::to_vec_pretty(self)?);
-        pki::write_atomic(&path, &text, 0o600)
+        let path = data_dir.join(FILE);
+        let text = serde_json::to_vec_pretty(self)?;
+        base::file::write_atomic(&path, &text, 0o600)
             .with_context(|| format!("cannot write {}", path.display()))
     }
 }

@@ -55,7 +55,8 @@ impl Reserve {
             return Room { piece_bytes: PIECE_BYTES_MAX, own: u64::MAX, anyones: 0 };
         };
         let bytes = |blocks| disk.fragment_size().saturating_mul(blocks);
-        let (size, anyones) = (bytes(disk.blocks()), bytes(disk.blocks_available()));
+        let size = bytes(disk.blocks());
+        let anyones = bytes(disk.blocks_available());
         let roots = bytes(disk.blocks_free()).saturating_sub(UNWRITABLE_BYTES_MAX.min(size / 50));
         let own = if nix::unistd::geteuid().is_root() { roots.max(anyones) } else { anyones };
         let piece_bytes = (size / DISK_SHARE / WHOLE).clamp(1, PIECE_BYTES_MAX);

@@ -101,7 +101,8 @@ pub async fn start(
 ) -> anyhow::Result<Store> {
     shared_keys::catch_up(store, data_dir).await?;
     let file = key_file(data_dir);
-    let (values, keys) = (secrets(store, &file), file.load()?);
+    let values = secrets(store, &file);
+    let keys = file.load()?;
     let census = values.census().await?;
     ensure_readable(&census)?;
     if let Some((first, _)) = census.unreadable.first() {
@@ -163,7 +164,8 @@ pub fn run(command: &Command) -> anyhow::Result<()> {
     let file = key_file(&data_dir);
     let work = target.with_store(async |store| {
         let shared = Change::begin(store, &file, &data_dir).await?;
-        let (keys, census) = (file.load()?, secrets(store, &file).census().await?);
+        let keys = file.load()?;
+        let census = secrets(store, &file).census().await?;
         match command {
             Command::Status(_) => {
                 write!(std::io::stdout(), "{}", status(&file, &keys, &census))?;
@@ -186,7 +188,8 @@ async fn change(
     census: &Census,
 ) -> anyhow::Result<()> {
     ensure_readable(census)?;
-    let (mut keys, mut out) = (Keys::clone(&*file.load()?), std::io::stdout());
+    let mut keys = Keys::clone(&*file.load()?);
+    let mut out = std::io::stdout();
     match (command, keys.form() != Form::Plain) {
         (Command::RotateKeys(_), false) => {
             anyhow::bail!("Secrets are not encrypted; `secrets-encrypt enable` makes the first key")
@@ -221,12 +224,13 @@ fn status(file: &KeyFile, keys: &Keys, census: &Census) -> String {
         let command = if keys.form() == Form::Plain { "disable" } else { "enable" };
         lines.push(format!("A change is unfinished: run `secrets-encrypt {command}`, or restart."));
     }
-    lines.push("\nACTIVE   SECRETS   KEY".to_owned());
+    let mut rows = vec![["ACTIVE", "SECRETS", "KEY"].map(str::to_owned)];
     let named = keys.names().map(|name| (Form::AesGcm(name.to_owned()), name));
     for (form, name) in named.chain([(Form::Plain, "none (plain text)")]) {
         let active = if form == keys.form() { "*" } else { "" };
-        lines.push(format!("{active:<6}   {:<7}   {name}", count(&form)));
+        rows.push([active.to_owned(), count(&form).to_string(), name.to_owned()]);
     }
+    lines.push(format!("\n{}", base::table::render(rows).trim_end()));
     lines.extend(census.unreadable.iter().map(|(key, _)| format!("unreadable: {}", name_of(key))));
     lines.join("\n") + "\n"
 }

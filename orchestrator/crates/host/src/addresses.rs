@@ -73,7 +73,8 @@ pub fn names(host: &str, node: &str, ranges: Ranges, api: IpAddr) -> std::io::Re
     let mut addresses = addresses(ranges.cluster)?;
     addresses.push(ranges.bridge().into());
     addresses.extend(Some(api).filter(|ip| !ip.is_unspecified()));
-    let (node, host) = (node.to_owned(), host.to_owned());
+    let node = node.to_owned();
+    let host = host.to_owned();
     Ok(Names { node, host, addresses, api_service: ranges.api_service() })
 }
 
@@ -120,11 +121,12 @@ pub fn address_towards(
     current: Option<IpAddr>,
 ) -> std::io::Result<IpAddr> {
     let own = outside(ranges.cluster)?;
-    let others = || masters.iter().filter(|master| own.iter().all(|it| it.ip != master.ip()));
+    let others =
+        || masters.iter().filter(|master| own.iter().all(|address| address.ip != master.ip()));
     if fixed.is_some() || others().next().is_none() {
         return node_address(ranges, fixed, current);
     }
-    let is_running = |ip: &IpAddr| own.iter().any(|it| it.ip == *ip && it.running);
+    let is_running = |ip: &IpAddr| own.iter().any(|address| address.ip == *ip && address.running);
     let sources = Vec::from_iter(others().filter_map(source_towards).filter(is_running));
     let is_held = |ip: &IpAddr| UdpSocket::bind((*ip, 0)).is_ok();
     let kept = current.filter(|ip| {

@@ -60,7 +60,9 @@ pub async fn claim(
     let _lock = lock_ranges().await;
     let routes = routes(footprint).await?;
     let ranges = choose(requested, before, footprint, &routes)?;
-    if let Some(overlap) = find_overlaps(ranges, &routes, footprint).iter().find(|it| it.fatal) {
+    if let Some(overlap) =
+        find_overlaps(ranges, &routes, footprint).iter().find(|overlap| overlap.fatal)
+    {
         anyhow::bail!("{}", overlap.message);
     }
     // Remove the routes of ranges that this cluster no longer uses.
@@ -139,7 +141,8 @@ fn find_overlaps(ranges: Ranges, routes: &[Route], footprint: &Footprint) -> Vec
                     "hosts within {range} are out of reach, unless you choose another with {flag}"
                 )
             };
-            let (route, holder) = (other.range, holder(other, routes));
+            let route = other.range;
+            let holder = holder(other, routes);
             let message =
                 format!("the {purpose} range {range} overlaps {route}, {holder}; {remedy}");
             overlaps.push(Overlap { fatal, message });
@@ -221,7 +224,11 @@ mod tests {
             let range = range.parse().expect("a range");
             let route = Route { range, link: Some("tun0".into()), alias: None, metric: 0 };
             let overlaps = find_overlaps(Ranges::default(), &[route], &footprint);
-            assert_eq!(Vec::from_iter(overlaps.iter().map(|it| it.fatal)), fatal, "{range}");
+            assert_eq!(
+                Vec::from_iter(overlaps.iter().map(|overlap| overlap.fatal)),
+                fatal,
+                "{range}"
+            );
         }
     }
 

@@ -88,7 +88,7 @@ impl DataDir {
         // The user may have made it, or mounted a disk there. If it is another user's, it stays open.
         let _ = fs::set_permissions(path, fs::Permissions::from_mode(0o700));
         let text = format!("{FORMAT_PREFIX}{FORMAT}\n");
-        pki::write_atomic(&path.join("format"), text.as_bytes(), 0o600).map_err(at)
+        base::file::write_atomic(&path.join("format"), text.as_bytes(), 0o600).map_err(at)
     }
 
     /// Takes an existing directory from the process that uses it, by sending it SIGTERM. `None`
@@ -242,7 +242,8 @@ pub fn record_api_address(data_dir: &Path, mut address: SocketAddr) {
     if address.ip().is_unspecified() {
         address.set_ip(Ipv4Addr::LOCALHOST.into());
     }
-    let (path, text) = (data_dir.join(API_ADDRESS_FILE), address.to_string());
+    let path = data_dir.join(API_ADDRESS_FILE);
+    let text = address.to_string();
     if fs::read_to_string(&path).ok().as_ref() != Some(&text)
         && let Err(error) = base::file::write_atomic(&path, text.as_bytes(), 0o600)
     {
@@ -300,7 +301,8 @@ mod tests {
         fs::write(dir.path().join("manifests/web.yaml"), "").expect("written");
         assert!(DataDir::take_over(dir.path(), |_| {}).expect("nothing to take").is_none());
         DataDir::open(dir.path()).expect("it is new").purge().expect("emptied");
-        let left = fs::read_dir(dir.path()).expect("there").flatten().map(|it| it.file_name());
+        let left =
+            fs::read_dir(dir.path()).expect("there").flatten().map(|entry| entry.file_name());
         assert_eq!(Vec::from_iter(left), ["lost+found"]);
     }
 

@@ -119,7 +119,8 @@ mod tests {
         let ranges = Ranges::default();
         let trace =
             NodeTrace { cluster_cidr: ranges.cluster, service_cidr: ranges.service, name: None };
-        let (here, there) = (Path::new("/data/here"), Path::new("/data/there"));
+        let here = Path::new("/data/here");
+        let there = Path::new("/data/there");
         let route = Route {
             range: ranges.pods(),
             link: Some(SHARED_BRIDGE.to_owned()),

@@ -46,7 +46,7 @@ pub async fn bind(flag: &str, address: SocketAddr) -> anyhow::Result<TcpListener
     bound.with_context(|| format!("cannot listen on {address} (choose another with {flag})"))
 }
 
-/// A handle to the socket for one run of a part.
+/// A handle to the socket for one run of a component.
 pub fn share(listener: &std::net::TcpListener) -> std::io::Result<TcpListener> {
     TcpListener::from_std(listener.try_clone()?)
 }

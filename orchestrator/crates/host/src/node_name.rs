@@ -41,7 +41,7 @@ pub fn record(data_dir: &Path, name: &str) -> io::Result<Option<String>> {
     let path = data_dir.join(FILE);
     let line = format!("{name}\n");
     if !std::fs::read_to_string(&path).is_ok_and(|text| text == line) {
-        pki::write_atomic(&path, line.as_bytes(), 0o600)?;
+        base::file::write_atomic(&path, line.as_bytes(), 0o600)?;
     }
     Ok(before.filter(|before| before != name).map(|before| {
         format!(

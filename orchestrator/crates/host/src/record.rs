@@ -18,7 +18,7 @@ const FILE: &str = "cluster.json";
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     pub store: StoreAccess,
-    /// Absent where only a single part has run.
+    /// Absent where only a single component has run.
     pub kubeconfig: Option<KubeconfigEntry>,
     /// Of pods and Services; a later start keeps them.
     pub ranges: Option<Ranges>,
@@ -87,7 +87,7 @@ impl Record {
     pub fn write(&self, data_dir: &Path) -> io::Result<()> {
         let mut text = serde_json::to_vec_pretty(self).map_err(io::Error::from)?;
         text.push(b'\n');
-        pki::write_atomic(&data_dir.join(FILE), &text, 0o600)
+        base::file::write_atomic(&data_dir.join(FILE), &text, 0o600)
     }
 }
 
@@ -100,7 +100,7 @@ pub fn forget(
 ) -> anyhow::Result<()> {
     let Some(entry) = &record.kubeconfig else { return Ok(()) };
     let ca_path = data_dir.join("pki").join("ca.crt");
-    // Without its authority the entry cannot be told from somebody else's of the same name.
+    // Without its CA the entry cannot be told from somebody else's of the same name.
     let Ok(ca_pem) = fs::read_to_string(&ca_path) else { return Ok(()) };
     let target = match flag {
         Some(path) => kubeconfig::locate(Some(path), &Caller::from_env())?,

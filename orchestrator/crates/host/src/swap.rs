@@ -120,7 +120,8 @@ pub fn unused_name(path: &Path) -> PathBuf {
 /// Whether an entry of the data directory is a mount point or a link, which must stay in place.
 pub fn is_elsewhere(data_dir: &Path, name: &str) -> bool {
     // The kernel compares the mounts before it looks for the file, so this finds bind mounts too.
-    let (entry, absent) = (data_dir.join(name), ".orchestrator-no-such-file");
+    let entry = data_dir.join(name);
+    let absent = ".orchestrator-no-such-file";
     let probe = fs::rename(entry.join(absent), data_dir.join(absent));
     entry.is_symlink() || probe.is_err_and(|error| error.kind() == io::ErrorKind::CrossesDevices)
 }

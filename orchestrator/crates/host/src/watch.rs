@@ -1,5 +1,5 @@
-//! Watches what the parts were started with: the machine's address and name, and the clock against
-//! the certificates. When one of them changes, `up` restarts its parts; pods keep running.
+//! Watches what the components were started with: the machine's address and name, and the clock against
+//! the certificates. When one of them changes, `up` restarts its components; pods keep running.
 //!
 //! It polls, because no event tells that a certificate has grown old.
 
@@ -16,7 +16,7 @@ use crate::{addresses, claim};
 
 const POLL: Duration = Duration::from_secs(2);
 
-/// The state of the machine at the start of the parts.
+/// The state of the machine at the start of the components.
 #[derive(Debug)]
 pub struct HostWatch {
     pub host_name: String,
@@ -36,7 +36,8 @@ impl HostWatch {
     /// that overlap the cluster's ranges, and keeps them in `reported`.
     #[tasks::boxed]
     pub async fn changed(&self, reported: &mut Vec<String>) -> String {
-        let (mut pending, mut routes) = (None, String::new());
+        let mut pending = None;
+        let mut routes = String::new();
         loop {
             tokio::time::sleep(POLL).await;
             // DHCP removes an address before it adds one: only a change that lasts counts.
@@ -45,7 +46,8 @@ impl HostWatch {
                 change => change,
             };
             let now = addresses::routing_table();
-            if std::mem::replace(&mut routes, now) != routes {
+            if now != routes {
+                routes = now;
                 let known = std::mem::replace(reported, self.overlaps().await);
                 for overlap in reported.iter().filter(|overlap| !known.contains(overlap)) {
                     logging::warn!("{overlap}");

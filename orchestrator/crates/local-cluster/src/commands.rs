@@ -151,13 +151,8 @@ pub fn status(data_dir: &Path) -> anyhow::Result<ExitCode> {
 }
 
 fn table(layout: &Layout) -> anyhow::Result<String> {
-    let machines = layout.machines();
-    let width = machines.iter().map(|machine| machine.name.len()).max().unwrap_or(0).max(4);
-    let row = |name: &str, role: &str, address: &str, state: &str| {
-        format!("{name:<width$}   {role:<6}   {address:<15}   {state}\n")
-    };
-    let mut table = row("NAME", "ROLE", "ADDRESS", "STATE");
-    for machine in &machines {
+    let mut rows = vec![["NAME", "ROLE", "ADDRESS", "STATE"].map(str::to_owned)];
+    for machine in layout.machines() {
         let role = match machine.role {
             Some(Role::Master) => "master",
             Some(Role::Node) => "node",
@@ -168,9 +163,10 @@ fn table(layout: &Layout) -> anyhow::Result<String> {
             None if machine.is_on() => "stopped".to_owned(),
             None => "off".to_owned(),
         };
-        table += &row(&machine.name, role, &network::address(layout, machine)?.to_string(), &state);
+        let address = network::address(layout, &machine)?.to_string();
+        rows.push([machine.name, role.to_owned(), address, state]);
     }
-    Ok(table)
+    Ok(base::table::render(rows))
 }
 
 async fn boot(layout: &Layout, machine: &Machine) -> anyhow::Result<()> {
@@ -225,8 +221,9 @@ async fn add(named: &Named) -> anyhow::Result<()> {
 async fn remove(named: &Named) -> anyhow::Result<()> {
     let (layout, machine) = named.find()?;
     if machine.is_member() {
-        let can_remove =
-            |it: &Machine| it.name != machine.name && it.is_master() && it.up().is_some();
+        let can_remove = |other: &Machine| {
+            other.name != machine.name && other.is_master() && other.up().is_some()
+        };
         let master = layout.machines().into_iter().find(can_remove).context(
             "no other master runs that could take it out of the cluster; `orchestrator down --purge` \
              removes all machines",

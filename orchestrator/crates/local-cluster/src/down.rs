@@ -16,7 +16,8 @@ use host::record::{Record, forget};
 /// Runs `down`. Every step is tried; the failures are joined into one error.
 pub fn run(args: &flags::Down) -> anyhow::Result<()> {
     let layout = Layout::read(&args.data.data_dir)?;
-    let (path, mut progress) = (layout.data_dir.clone(), Progress::new());
+    let path = layout.data_dir.clone();
+    let mut progress = Progress::new();
     let limit = args.grace_limit();
     let lock = path.join("lock");
     if let Some(up) = machine::owner(&lock).filter(|_| limit.is_none()) {
@@ -32,11 +33,14 @@ pub fn run(args: &flags::Down) -> anyhow::Result<()> {
         if limit != Some(Duration::ZERO) {
             stop_pods(&machines, limit, &mut progress).await;
         }
-        let mut outcomes = join_all(machines.iter().map(|it| it.kill_all(args.purge))).await;
+        let mut outcomes =
+            join_all(machines.iter().map(|machine| machine.kill_all(args.purge))).await;
         progress.done("machines", &format!("{} switched off, with their pods", machines.len()));
         outcomes.push(network::remove(&path).await);
         progress.done("network", "removed");
-        Vec::from_iter(outcomes.into_iter().filter_map(|it| Some(format!("{:#}", it.err()?))))
+        Vec::from_iter(
+            outcomes.into_iter().filter_map(|outcome| Some(format!("{:#}", outcome.err()?))),
+        )
     });
     anyhow::ensure!(
         failures.is_empty(),
@@ -44,10 +48,8 @@ pub fn run(args: &flags::Down) -> anyhow::Result<()> {
         failures.join("; ")
     );
     if let Some(data) = data.filter(|_| args.purge) {
-        let has_authority = |machine: &&Machine| machine.data_dir().join("pki/ca.crt").exists();
-        if let (Some(record), Some(master)) =
-            (Record::read(&path)?, machines.iter().find(has_authority))
-        {
+        let has_ca = |machine: &&Machine| machine.data_dir().join("pki/ca.crt").exists();
+        if let (Some(record), Some(master)) = (Record::read(&path)?, machines.iter().find(has_ca)) {
             forget(args.kubeconfig.as_deref(), &record, &master.data_dir(), &mut progress)?;
         }
         data.purge()?;

@@ -66,7 +66,7 @@ impl Layout {
     /// Replaces the file.
     pub(crate) fn write(&self) -> anyhow::Result<()> {
         let path = self.data_dir.join(FILE);
-        pki::write_atomic(&path, &serde_json::to_vec_pretty(self)?, 0o600)
+        base::file::write_atomic(&path, &serde_json::to_vec_pretty(self)?, 0o600)
             .with_context(|| format!("cannot write {}", path.display()))
     }
 

@@ -113,7 +113,8 @@ impl Machine {
 
     /// Writes its configuration, and gives it the cluster's images.
     pub(crate) fn configure(&self, flags: &Flags) -> anyhow::Result<()> {
-        let (dir, data_dir) = (self.dir(), self.data_dir());
+        let dir = self.dir();
+        let data_dir = self.data_dir();
         DataDir::prepare(&data_dir)?;
         let mut flags = if self.is_master() { flags.clone() } else { flags.of_node() };
         flags.or_default("data-dir", data_dir.display());
@@ -126,7 +127,7 @@ impl Machine {
                 Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
                 _ => {}
             }
-            pki::write_atomic(&dir.join("config.yaml"), text.as_bytes(), 0o600)
+            base::file::write_atomic(&dir.join("config.yaml"), text.as_bytes(), 0o600)
         };
         write().with_context(|| format!("cannot write to {}", dir.display()))
     }

@@ -95,7 +95,8 @@ impl Network {
         if has_local_resolver(&resolver) {
             resolver.servers = vec![self.gateway().to_string()];
         }
-        let (host, text) = (machine.clone(), resolver.text());
+        let host = machine.clone();
+        let text = resolver.text();
         let booted = async {
             tokio::task::spawn_blocking(move || host.switch_on(&text)).await??;
             self.bridge.attach(&uid(machine), machine.namespace("net")?.into()).await?;
@@ -186,7 +187,7 @@ pub(crate) async fn remove(data_dir: &Path) -> anyhow::Result<()> {
 /// What the machine's address and link are known by, as a pod's are by its uid.
 fn uid(machine: &Machine) -> String {
     let digest = Sha256::digest(machine.dir().as_os_str().as_encoded_bytes());
-    digest.iter().take(6).map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&digest[..6])
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -14,6 +14,7 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
 use crate::layout::Layout;
 use crate::network;
+use base::accept;
 use host::record::Record;
 use pod_network::resolv_conf;
 
@@ -24,7 +25,7 @@ const IN_FLIGHT_MAX: usize = 256;
 /// The largest message that EDNS clients ask for.
 const DATAGRAM_BYTES: usize = 4096;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// After an error of a listener, such as a lack of descriptors.
+/// After an error of the UDP socket.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Answers the machines' queries at `gateway`, if they cannot ask the host's name server.
@@ -37,10 +38,11 @@ pub(crate) async fn name_server(gateway: Ipv4Addr) -> Infallible {
         && let (Ok(udp), Ok(tcp)) =
             (UdpSocket::bind(address).await, TcpListener::bind(address).await)
     {
-        let dial = || async { Ok(TcpStream::connect(server).await?) };
+        let to_server =
+            |client, _| async move { pass(client, TcpStream::connect(server).await?).await };
         tokio::select! {
             never = datagrams(&udp, server) => match never {},
-            never = connections(&tcp, dial) => match never {},
+            never = accept::serve(&tcp, IN_FLIGHT_MAX, to_server) => match never {},
         }
     }
     std::future::pending().await
@@ -63,38 +65,25 @@ pub(crate) fn store_address(record: &Record) -> Option<(&str, SocketAddr)> {
 
 /// Passes each connection to the store of the first master that runs. TLS ends at the store.
 pub(crate) async fn store(listener: &TcpListener, data_dir: &Path) -> Infallible {
-    let dial = || async {
-        let master = Layout::read(data_dir)?.running_master().context("no master runs")?;
-        let record = master.record().context("the master is starting")?;
-        let (_, address) = store_address(&record).context("the store is elsewhere")?;
-        let connect = move || async move { Ok(std::net::TcpStream::connect(address)) };
-        let stream = pod_network::in_namespace(master.namespace("net")?.into(), connect).await??;
-        stream.set_nonblocking(true)?;
-        Ok(TcpStream::from_std(stream)?)
-    };
-    connections(listener, dial).await
+    accept::serve(listener, IN_FLIGHT_MAX, |client, _| to_store(client, data_dir.to_owned())).await
 }
 
-async fn connections<F: Future<Output = anyhow::Result<TcpStream>>>(
-    listener: &TcpListener,
-    dial: impl Fn() -> F,
-) -> Infallible {
-    let pass = async |mut client: TcpStream| {
-        let mut server = dial().await?;
-        client.set_nodelay(true).and_then(|()| server.set_nodelay(true))?;
-        anyhow::Ok(tokio::io::copy_bidirectional(&mut client, &mut server).await?)
-    };
-    let mut open = FuturesUnordered::new();
-    loop {
-        tokio::select! {
-            accepted = listener.accept(), if open.len() < IN_FLIGHT_MAX => match accepted {
-                Ok((client, _)) => open.push(pass(client)),
-                Err(_) => tokio::time::sleep(PAUSE).await,
-            },
-            // A client learns of a failure by the end of its connection.
-            Some(_) = open.next() => {}
-        }
-    }
+async fn to_store(client: TcpStream, data_dir: PathBuf) -> anyhow::Result<()> {
+    let master = Layout::read(&data_dir)?.running_master().context("no master runs")?;
+    let record = master.record().context("the master is starting")?;
+    let (_, address) = store_address(&record).context("the store is elsewhere")?;
+    let connect = move || async move { Ok(std::net::TcpStream::connect(address)) };
+    let stream = pod_network::in_namespace(master.namespace("net")?.into(), connect).await??;
+    stream.set_nonblocking(true)?;
+    pass(client, TcpStream::from_std(stream)?).await
+}
+
+/// A client learns of a failure by the end of its connection.
+async fn pass(mut client: TcpStream, mut server: TcpStream) -> anyhow::Result<()> {
+    client.set_nodelay(true)?;
+    server.set_nodelay(true)?;
+    tokio::io::copy_bidirectional(&mut client, &mut server).await?;
+    Ok(())
 }
 
 async fn datagrams(socket: &UdpSocket, server: SocketAddr) -> Infallible {

@@ -40,7 +40,8 @@ impl Started {
             anyhow::Ok((command.stdout(file.try_clone()?).stderr(file).spawn()?, output))
         };
         let (child, output) = spawn().with_context(|| format!("cannot start {}", machine.name))?;
-        let (machine, line) = (machine.clone(), String::new());
+        let machine = machine.clone();
+        let line = String::new();
         Ok(Self { machine, child, output, line, is_ready: false, error: None })
     }
 
@@ -53,7 +54,8 @@ impl Started {
                 return Ok(());
             }
             if slow_at.take_if(|at| *at < Instant::now()).is_some() {
-                let (name, output) = (&self.machine.name, self.machine.output());
+                let name = &self.machine.name;
+                let output = self.machine.output();
                 progress.print(&format!("  waiting for {name}; see {}", output.display()));
             }
             tokio::time::sleep(POLL).await;

@@ -41,7 +41,8 @@ pub fn run(args: flags::Up, local: LocalFlags, flags: Flags) -> anyhow::Result<(
     let config = Config::new(args, "local")?;
     root::require("a cluster of several machines")?;
     let data = DataDir::open(&config.data_dir)?;
-    let (version, path) = (env!("CARGO_PKG_VERSION"), data.path().display());
+    let version = env!("CARGO_PKG_VERSION");
+    let path = data.path().display();
     ensure!(
         crate::is_cluster(data.path()) || !has_single_machine(&config),
         "{path} holds a cluster of one machine, which --masters and --nodes cannot grow; choose \
@@ -68,7 +69,9 @@ pub fn run(args: flags::Up, local: LocalFlags, flags: Flags) -> anyhow::Result<(
 }
 
 fn has_single_machine(config: &Config) -> bool {
-    ["cluster.json", "membership.json", "store"].iter().any(|it| config.data_dir.join(it).exists())
+    ["cluster.json", "membership.json", "store"]
+        .iter()
+        .any(|name| config.data_dir.join(name).exists())
 }
 
 /// A local cluster whose machines are on.
@@ -176,7 +179,8 @@ impl<'a> Supervisor<'a> {
         members: &[Machine],
         progress: &Progress,
     ) -> anyhow::Result<Machine> {
-        let (masters, nodes): (Vec<_>, Vec<_>) = members.iter().partition(|it| it.is_master());
+        let (masters, nodes): (Vec<_>, Vec<_>) =
+            members.iter().partition(|machine| machine.is_master());
         let start = async |machine: &Machine| {
             let outcome = self.start(machine, &[], progress).await;
             if let Some(error) = outcome.as_ref().err().filter(|_| members.len() > 1) {
@@ -257,7 +261,8 @@ impl<'a> Supervisor<'a> {
         if let Some((scheme, _)) = relay::store_address(&of_master) {
             store.endpoints = vec![format!("{scheme}://{}", self.store.local_addr()?)];
         }
-        let (ranges, data_dir) = (Some(self.ranges), &self.config.data_dir);
+        let ranges = Some(self.ranges);
+        let data_dir = &self.config.data_dir;
         let record = Record { store, kubeconfig: Some(kubeconfig.clone()), ranges, node: None };
         record
             .write(data_dir)
@@ -309,7 +314,8 @@ impl<'a> Supervisor<'a> {
 }
 
 fn print_ready(progress: &Progress, KubeconfigEntry { path, context }: &KubeconfigEntry) {
-    let (total, path) = (progress.total(), path.display());
+    let total = progress.total();
+    let path = path.display();
     if notify::is_service() {
         return progress
             .print(&format!("The cluster is ready after {total}; its kubeconfig is {path}."));

@@ -3,7 +3,6 @@
 //! `ls` and `remove` run on a master. Members are read from its store, so they are listed also
 //! without a quorum; Nodes and pods go through its API server, with admission and audit.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::Path;
@@ -17,7 +16,6 @@ use crate::drain::{self, is_ready, node_path};
 use crate::masters::admin_client;
 use crate::roster::{Member, Roster};
 use crate::{read_roster, unreachable};
-use base::text::printable;
 use cluster_store::maintenance::{self, Target};
 use cluster_store::member_file::{MemberFile, MemberState};
 use flags::duration::below_a_day;
@@ -90,10 +88,13 @@ impl Cluster {
     }
 
     fn ensure_quorum(&self) -> anyhow::Result<()> {
-        match self.roster.as_ref().filter(|it| !it.has_quorum_without(0, &self.unreachable)) {
-            Some(it) => bail!("the store has no quorum: {}", it.describe_quorum(&self.unreachable)),
-            None => Ok(()),
-        }
+        let Some(roster) = &self.roster else { return Ok(()) };
+        ensure!(
+            roster.has_quorum_without(0, &self.unreachable),
+            "the store has no quorum: {}",
+            roster.describe_quorum(&self.unreachable)
+        );
+        Ok(())
     }
 }
 
@@ -115,18 +116,20 @@ const HEADER: [&str; 8] =
 async fn list(target: &Target) -> anyhow::Result<()> {
     let cluster = Cluster::connect(target).await?;
     let mut rows = BTreeMap::<String, Row>::new();
-    for (roster, member) in
-        cluster.roster.iter().flat_map(|it| it.members.iter().map(move |m| (it, m)))
-    {
-        let name = if member.name.is_empty() { "(joining)" } else { &member.name };
-        let row = rows.entry(name.to_owned()).or_default();
-        (row.is_master, row.is_leader) = (true, member.id == roster.leader_id);
-        row.address = member.address().map(|address| address.ip().to_string());
-        row.member = Some(match (member.is_learner, cluster.unreachable.contains(&member.id)) {
-            (true, _) => "learner",
-            (false, true) => "unreachable",
-            (false, false) => "voter",
-        });
+    if let Some(roster) = &cluster.roster {
+        for member in &roster.members {
+            let name = if member.name.is_empty() { "(joining)" } else { &member.name };
+            let row = rows.entry(name.to_owned()).or_default();
+            row.is_master = true;
+            row.is_leader = member.id == roster.leader_id;
+            row.address = member.address().map(|address| address.ip().to_string());
+            row.member =
+                Some(match (member.is_learner, cluster.unreachable.contains(&member.id)) {
+                    (true, _) => "learner",
+                    (false, true) => "unreachable",
+                    (false, false) => "voter",
+                });
+        }
     }
     // The members are shown also when the rest cannot be read.
     let rest = add_machines(&cluster, &mut rows).await;
@@ -176,22 +179,15 @@ fn table(rows: BTreeMap<String, Row>) -> String {
         let [address, pod_range, version] = [address, pod_range, version].map(Option::as_deref);
         let leader = is_leader.then_some("yes");
         [Some(&**name), Some(role), *ready, address, pod_range, version, *member, leader]
-            .map(|cell| printable(cell.unwrap_or("-")))
+            .map(|cell| cell.unwrap_or("-"))
     });
-    let lines = Vec::from_iter(std::iter::once(HEADER.map(Cow::from)).chain(cells));
-    let widths: [usize; HEADER.len()] = std::array::from_fn(|column| {
-        lines.iter().map(|line| line[column].len()).max().unwrap_or(0)
-    });
-    let pad = |line: &[Cow<'_, str>; HEADER.len()]| {
-        let cells = line.iter().zip(widths).map(|(cell, width)| format!("{cell:<width$}"));
-        format!("{}\n", Vec::from_iter(cells).join("   ").trim_end())
-    };
-    lines.iter().map(pad).collect()
+    base::table::render(std::iter::once(HEADER).chain(cells))
 }
 
 /// Each step can be repeated, and the Node goes last: a master that still runs would make it again.
 async fn remove(args: &Remove) -> anyhow::Result<()> {
-    let (name, mut out) = (&args.name, std::io::stdout());
+    let name = &args.name;
+    let mut out = std::io::stdout();
     let unknown = || format!("there is no machine {name:?}; see `orchestrator node ls`");
     ensure!(node_name::is_valid(name), unknown());
     let own_name = node_name::resolve(None, &args.target.data_dir()?, &host::name()?).ok();
@@ -248,9 +244,9 @@ fn ensure_quorum_without(cluster: &Cluster, member: &Member) -> anyhow::Result<(
 
 fn rejoin(data_dir: &Path) -> anyhow::Result<()> {
     let _held = maintenance::take_master(data_dir)?;
-    let remembered = MemberFile::read(data_dir)?;
+    let file = MemberFile::read(data_dir)?;
     ensure!(
-        remembered.state != MemberState::Alone,
+        file.state != MemberState::Alone,
         "this is the only master of its cluster, so there is none to rejoin"
     );
     let mut out = std::io::stdout();
@@ -265,7 +261,7 @@ fn rejoin(data_dir: &Path) -> anyhow::Result<()> {
             aside.display()
         )?;
     }
-    MemberFile { state: MemberState::Joining, ..remembered }.write(data_dir)?;
+    MemberFile { state: MemberState::Joining, ..file }.write(data_dir)?;
     let how = "if no master is at its former address, add `--join https://HOST:6443`";
     Ok(writeln!(out, "Start it with `orchestrator up`, or with its service; {how}.")?)
 }

@@ -37,8 +37,8 @@ pub(crate) async fn run(
         Request::patch(node_path(name)).header(CONTENT_TYPE, "application/merge-patch+json");
     let cordon = cordon.body(Bytes::from_static(br#"{"spec":{"unschedulable":true}}"#))?;
     component_client::read_json(api.send(cordon).await?).await?;
-    let (began, pods) =
-        (Instant::now(), format!("/api/v1/pods?fieldSelector=spec.nodeName={name}"));
+    let began = Instant::now();
+    let pods = format!("/api/v1/pods?fieldSelector=spec.nodeName={name}");
     while is_ready(&api.json(Method::GET, &node_path(name), None).await?) {
         let list = api.json(Method::GET, &pods, None).await?;
         let left =

@@ -28,7 +28,8 @@ impl StoreFirewall {
             IpAddr::V4(address) => Some(address),
             IpAddr::V6(_) => None,
         };
-        let (bridge, masters) = (self.bridge.clone(), masters.iter().filter_map(address).collect());
+        let bridge = self.bridge.clone();
+        let masters = masters.iter().filter_map(address).collect();
         let admitted =
             pod_network::admit_masters(bridge, self.port, masters, self.no_firewall_rules);
         for problem in admitted.await.unwrap_or_else(|error| vec![error.to_string()]) {

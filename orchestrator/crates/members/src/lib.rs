@@ -58,7 +58,7 @@ pub use self::startup::Rejoin;
 /// How long a member may take to accept a connection.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// This machine's member, for one run of the parts.
+/// This machine's member, for one run of the components.
 #[derive(Debug)]
 pub struct LocalMember {
     name: String,

@@ -58,7 +58,8 @@ impl Masters {
         for (server, client) in self.clients()? {
             asked.push(ask(server, client));
         }
-        let (mut answers, mut failure) = (Vec::new(), None);
+        let mut answers = Vec::new();
+        let mut failure = None;
         let mut deadline = Instant::now() + ANSWER_TIMEOUT;
         while let Ok(Some(answer)) = timeout_at(deadline, asked.next()).await {
             match answer {
@@ -104,13 +105,13 @@ pub(crate) fn admin_client(
     server: String,
     tasks: &Tasks,
 ) -> anyhow::Result<component_client::Client> {
-    let [authority, certificate, key] = ["ca.crt", "admin.crt", "admin.key"].map(|name| {
+    let [ca, certificate, key] = ["ca.crt", "admin.crt", "admin.key"].map(|name| {
         let path = data_dir.join(PKI).join(name);
         std::fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))
     });
     Ok(component_client::Client::new(
         vec![server],
-        component_client::tls(&authority?, &certificate?, &key?)?,
+        component_client::tls(&ca?, &certificate?, &key?)?,
         tasks,
     ))
 }

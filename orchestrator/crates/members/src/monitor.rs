@@ -39,9 +39,7 @@ impl LocalMember {
         if !self.is_embedded {
             return self.monitor_remote(store).await;
         }
-        let has_former =
-            MemberFile::read(&self.data_dir).is_ok_and(|it| !it.api_servers.is_empty());
-        if !has_former {
+        if !self.knows_other_masters() {
             self.peer_port.opened().await;
         }
         tokio::select! {
@@ -50,22 +48,32 @@ impl LocalMember {
         }
     }
 
+    /// Whether this master has others, or had some before a restore.
+    fn knows_other_masters(&self) -> bool {
+        MemberFile::read(&self.data_dir).is_ok_and(|file| !file.api_servers.is_empty())
+    }
+
     async fn follow_members(&self, store: &Store) -> Infallible {
         self.peer_port.opened().await;
-        let (mut learner, mut remembered, mut voters, mut leaderless) = (None, None, 0, 0);
+        let mut learner = None;
+        let mut written = None;
+        let mut had_two_voters = false;
+        let mut leaderless = 0;
         loop {
             if let Ok(roster) = read_roster(store, false).await {
-                let now = self.to_remember(&roster);
-                if remembered.as_ref() != Some(&now) {
+                let now = self.member_file(&roster);
+                if written.as_ref() != Some(&now) {
                     self.admit(&now.api_servers).await;
                     match now.write(&self.data_dir) {
-                        Ok(()) => remembered = Some(now),
+                        Ok(()) => written = Some(now),
                         Err(error) => logging::debug!("{error:#}"),
                     }
                 }
-                if std::mem::replace(&mut voters, roster.voters().count()) != 2 && voters == 2 {
+                let has_two_voters = roster.voters().count() == 2;
+                if has_two_voters && !had_two_voters {
                     warn(TWO_MASTERS);
                 }
+                had_two_voters = has_two_voters;
                 leaderless = if roster.leader_id == 0 { leaderless + 1 } else { 0_u32 };
                 if leaderless == LEADERLESS_POLLS {
                     let lack = roster.describe_quorum(&unreachable(&roster).await);
@@ -77,7 +85,7 @@ impl LocalMember {
         }
     }
 
-    fn to_remember(&self, roster: &Roster) -> MemberFile {
+    fn member_file(&self, roster: &Roster) -> MemberFile {
         let addresses = roster.others().filter_map(|member| member.address());
         let api_servers =
             addresses.map(|peer| SocketAddr::new(peer.ip(), self.api_port).to_string());
@@ -93,7 +101,8 @@ impl LocalMember {
         known: Option<Learner>,
     ) -> Option<Learner> {
         let member = roster.learner().filter(|_| roster.leader_id == roster.own_id)?;
-        let (id, now) = (member.id, Instant::now());
+        let id = member.id;
+        let now = Instant::now();
         let known = known.filter(|known| known.id == id);
         let mut learner = known.unwrap_or(Learner { id, first_seen: now, last_reached: now });
         if is_reachable(member).await {
@@ -102,7 +111,7 @@ impl LocalMember {
         let is_stale = now - learner.last_reached > self.join_timeout
             || now - learner.first_seen > self.join_timeout * TIMEOUTS_TO_CATCH_UP;
         // It may have got its vote during the probe.
-        let is_learner = |roster: Roster| roster.get(id).is_some_and(|it| it.is_learner);
+        let is_learner = |roster: Roster| roster.get(id).is_some_and(|member| member.is_learner);
         if is_stale && read_roster(store, true).await.is_ok_and(is_learner) {
             match store.member_remove(id).await {
                 Ok(()) => warn(&format!("{member} did not finish joining, and has lost its place")),
@@ -117,7 +126,7 @@ impl LocalMember {
     async fn watch_for_restore(&self, store: &Store) -> anyhow::Error {
         loop {
             if let Ok(own) = read_roster(store, false).await
-                && MemberFile::read(&self.data_dir).is_ok_and(|it| !it.api_servers.is_empty())
+                && self.knows_other_masters()
                 && let Ok(master) = self.masters.newest().await
                 && let Err(error) =
                     self.ensure_not_superseded(own.cluster_id, own.revision, &master)

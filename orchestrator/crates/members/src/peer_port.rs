@@ -1,4 +1,4 @@
-//! The port on which members reach each other, with mutual TLS under the store's authority.
+//! The port on which members reach each other, with mutual TLS under the store's CA.
 //!
 //! The store binds its sockets only when it starts, and a restart would fail requests. So a member
 //! that is alone listens for peers on a Unix socket, and when a second master comes, the port is
@@ -9,12 +9,11 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::sync::OnceLock;
 
 use anyhow::{Context as _, bail};
 use tokio::net::{TcpListener, UnixStream};
-use tokio::sync::{Mutex, Semaphore, SetOnce};
+use tokio::sync::{Mutex, SetOnce};
 
 use cluster_store::backend::Waiting;
 use host::bind;
@@ -23,8 +22,6 @@ use tasks::Tasks;
 const SOCKET: &str = "store-peers.sock";
 /// Each peer needs a few. The store closes those that do not finish their handshake.
 const CONNECTIONS_MAX: usize = 256;
-/// After `accept` has failed, as for lack of descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The peer port, open or not. The relay ends when this is dropped.
 #[derive(Debug)]
@@ -40,8 +37,14 @@ pub(crate) struct PeerPort {
 
 impl PeerPort {
     pub(crate) fn new(listen: SocketAddr, advertise: Option<IpAddr>) -> Self {
-        let (socket, opening, opened) = (OnceLock::new(), Mutex::new(()), SetOnce::new());
-        Self { listen, advertise, socket, opening, opened, relay: Tasks::new() }
+        Self {
+            listen,
+            advertise,
+            socket: OnceLock::new(),
+            opening: Mutex::new(()),
+            opened: SetOnce::new(),
+            relay: Tasks::new(),
+        }
     }
 
     /// The URL at which the others reach this member; `None` while the machine has no address.
@@ -88,7 +91,7 @@ impl PeerPort {
         })?;
         let listener = bind("--store-peer-port", self.listen).await?;
         logging::info!(address = %self.listen, "opened the store's peer port");
-        self.relay.spawn_transient(Box::pin(relay(listener, socket.clone(), self.relay.clone())));
+        self.relay.spawn_transient(Box::pin(relay(listener, socket.clone())));
         let _ = self.opened.set(());
         Ok(())
     }
@@ -110,20 +113,13 @@ impl Drop for PeerPort {
 }
 
 /// Copies the bytes of each connection to and from the store, which ends the TLS.
-async fn relay(listener: TcpListener, socket: PathBuf, tasks: Tasks) {
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    while let Ok(place) = Arc::clone(&places).acquire_owned().await {
-        let Ok((mut peer, _)) = listener.accept().await else {
-            tokio::time::sleep(ACCEPT_PAUSE).await;
-            continue;
-        };
-        let socket = socket.clone();
-        tasks.spawn_transient(Box::pin(async move {
+async fn relay(listener: TcpListener, socket: PathBuf) {
+    let serving = base::accept::serve(&listener, CONNECTIONS_MAX, |mut peer, _| {
+        let store = UnixStream::connect(socket.clone());
+        async move {
             let _ = peer.set_nodelay(true);
-            if let Ok(mut store) = UnixStream::connect(socket).await {
-                let _ = tokio::io::copy_bidirectional(&mut peer, &mut store).await;
-            }
-            drop(place);
-        }));
-    }
+            tokio::io::copy_bidirectional(&mut peer, &mut store.await?).await
+        }
+    });
+    match serving.await {}
 }

@@ -21,11 +21,12 @@ impl LocalMember {
     /// Waits until the store has a quorum. Fails if this master was removed while it was down.
     pub(crate) async fn settle_remote(&self, store: &Store) -> anyhow::Result<()> {
         const WAITING: &str = "waiting for the store: it answers no reads, as without a quorum";
-        let mut is_told = false;
+        let mut has_warned = false;
         while let Err(_) | Ok(Err(StoreError::Unavailable(_))) =
             timeout(PATIENCE, store.get(key::FORMAT)).await
         {
-            if !std::mem::replace(&mut is_told, true) {
+            if !has_warned {
+                has_warned = true;
                 logging::warn!("{WAITING}");
                 Progress::new().warn(WAITING);
                 notify::ready(WAITING);
@@ -45,8 +46,8 @@ impl LocalMember {
 
     /// Runs until this master is removed.
     pub(crate) async fn monitor_remote(&self, store: &Store) -> anyhow::Error {
-        let (masters, own) =
-            (Range::prefix(key::master_binding("")), key::master_binding(&self.name));
+        let masters = Range::prefix(key::master_binding(""));
+        let own = key::master_binding(&self.name);
         loop {
             let Ok(bound) = store.range(&masters).await else {
                 sleep(RETRY).await;

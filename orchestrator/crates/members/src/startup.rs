@@ -15,6 +15,7 @@ use crate::masters::Answer;
 use crate::service::{AdmissionRequest, Admitted, PATH, UpdateRequest};
 use crate::{LocalMember, read_roster, unreachable};
 use api::Status;
+use base::backoff::Backoff;
 use cluster_store::backend::{Peering, Waiting};
 use cluster_store::member_file::{MemberFile, MemberState, has_data};
 use cluster_store::secrets_encrypt;
@@ -47,21 +48,24 @@ impl LocalMember {
     /// How the store is to start. For a new member this asks the cluster for a place.
     #[tasks::boxed]
     pub async fn peering(&self) -> anyhow::Result<Peering> {
-        let known = MemberFile::read(&self.data_dir)?.api_servers;
-        if !known.is_empty() {
-            self.admit(&known).await;
+        let MemberFile { state, api_servers } = MemberFile::read(&self.data_dir)?;
+        if !api_servers.is_empty() {
+            self.admit(&api_servers).await;
         }
-        let (listen, initial_cluster) = match MemberFile::read(&self.data_dir)?.state {
-            MemberState::Removed(why) => return Err(with_remedy(&why)),
-            MemberState::Alone => (self.peer_port.standby(&self.data_dir), Vec::new()),
-            MemberState::Joining => {
-                (Some(self.peer_port.direct().await?), self.ask_for_admission().await?)
+        let listen = match &state {
+            MemberState::Removed(why) => return Err(with_remedy(why)),
+            MemberState::Alone => self.peer_port.standby(&self.data_dir),
+            MemberState::Learner | MemberState::Joined if !has_data(&self.data_dir) => {
+                return Err(with_remedy("its store is gone"));
             }
-            _ if !has_data(&self.data_dir) => return Err(with_remedy("its store is gone")),
-            MemberState::Learner | MemberState::Joined => {
-                (Some(self.peer_port.direct().await?), Vec::new())
+            MemberState::Joining | MemberState::Learner | MemberState::Joined => {
+                Some(self.peer_port.direct().await?)
             }
         };
+        let mut initial_cluster = Vec::new();
+        if state == MemberState::Joining {
+            initial_cluster = self.ask_for_admission().await?;
+        }
         Ok(Peering { name: self.name.clone(), listen, initial_cluster })
     }
 
@@ -139,10 +143,11 @@ impl LocalMember {
 
     /// Asks the other masters for what this member cannot do itself, and says what it waits for.
     async fn ask_others(&self, store: &Store, is_joining: bool) -> anyhow::Result<Infallible> {
-        let (began, mut pause, mut told) = (Instant::now(), POLL, String::new());
+        let began = Instant::now();
+        let mut backoff = Backoff::new(POLL, POLL_MAX);
+        let mut last_warning = String::new();
         loop {
-            sleep(pause).await;
-            pause = pause.mul_f32(1.5).min(POLL_MAX);
+            backoff.wait().await;
             let mut refusal = match self.masters.newest().await {
                 Ok(master) => self.announce(store, master).await?,
                 Err(error) => is_joining.then(|| format!("{error:#}")),
@@ -157,12 +162,12 @@ impl LocalMember {
             }
             let what = if is_joining { "a vote in the store" } else { "a quorum of the store" };
             let line = refusal.map(|why| format!("waiting for {what}: {why}"));
-            if let Some(line) = line.filter(|line| *line != told) {
+            if let Some(line) = line.filter(|line| *line != last_warning) {
                 logging::warn!("{line}");
                 Progress::new().warn(&line);
                 // systemd would kill a process that takes long to start.
                 notify::ready(&line);
-                told = line;
+                last_warning = line;
             }
         }
     }
@@ -191,7 +196,8 @@ impl LocalMember {
             return Ok(());
         }
         let why = format!("the cluster was restored or reset without it, at {}", master.server);
-        let (state, api_servers) = (MemberState::Removed(why.clone()), vec![master.server.clone()]);
+        let state = MemberState::Removed(why.clone());
+        let api_servers = vec![master.server.clone()];
         MemberFile { state, api_servers }.write(&self.data_dir)?;
         Err(with_remedy(&why))
     }

@@ -125,7 +125,7 @@ fn own_address(dir: &Path, ranges: Ranges) -> anyhow::Result<SocketAddr> {
     let is_own = |master: &SocketAddr| {
         addresses::node_address(ranges, Some(master.ip()), None).is_ok_and(|own| own == master.ip())
     };
-    match masters.into_iter().filter(|it| it.ip() != ranges.bridge()).find(is_own) {
+    match masters.into_iter().filter(|master| master.ip() != ranges.bridge()).find(is_own) {
         Some(published) => Ok(published),
         None => Ok(addresses::advertised(listens, ranges)?),
     }
@@ -134,12 +134,8 @@ fn own_address(dir: &Path, ranges: Ranges) -> anyhow::Result<SocketAddr> {
 async fn list(registry: &Registry) -> anyhow::Result<()> {
     let mut secrets =
         registry.listing(&SECRET, Some(TOKEN_NAMESPACE), &ListOptions::default()).await?;
-    let (mut out, now) = (std::io::stdout(), Timestamp::now());
-    let mut row = |id: &str, role: &str, ttl: &str, expires: &str, description: &str| {
-        let line = format!("{id:<8} {role:<8} {ttl:<11} {expires:<22} {description}");
-        writeln!(out, "{}", line.trim_end())
-    };
-    row("ID", "ROLE", "TTL", "EXPIRES", "DESCRIPTION")?;
+    let now = Timestamp::now();
+    let mut rows = vec![["ID", "ROLE", "TTL", "EXPIRES", "DESCRIPTION"].map(str::to_owned)];
     while let Some(secret) = secrets.next().await? {
         let Some(token) = TokenInfo::of(&secret) else { continue };
         let (ttl, expires) = match token.expires {
@@ -148,9 +144,9 @@ async fn list(registry: &Registry) -> anyhow::Result<()> {
             Some(end) => (human(end.duration_since(now).as_secs()), api::time::seconds(end)),
         };
         let description = token.description.replace(char::is_control, " ");
-        row(&token.id, &token.role.to_string(), &ttl, &expires, &description)?;
+        rows.push([token.id, token.role.to_string(), ttl, expires, description]);
     }
-    Ok(())
+    Ok(std::io::stdout().write_all(base::table::render(rows).as_bytes())?)
 }
 
 /// Revokes all that exist, so that one mistake leaves no other token valid.

@@ -2,7 +2,7 @@
 //!
 //! | in the snapshot | on the machine |
 //! |---|---|
-//! | `data/pki/` | authorities, token keys and the encryption keys |
+//! | `data/pki/` | CAs, token keys and the encryption keys |
 //! | `data/cluster.json` | the address ranges |
 //! | `data/federation-hub` | the mark of a federation's hub |
 //! | `data/node-name`, `data/machine/`, `data/membership.json` | the name, key and pod range of the master that saved it |
@@ -57,7 +57,7 @@ pub(crate) fn files(data_dir: &Path, settings: &Settings) -> anyhow::Result<Vec<
     {
         collect(name, path, &mut files)?;
     }
-    // `pki::write_atomic` may be about to rename these.
+    // `base::file::write_atomic` may be about to rename these.
     let is_temporary = |name: &Path| {
         let extension = name.extension().unwrap_or_default().to_string_lossy();
         name.starts_with(Path::new(DATA).join(PKI)) && extension.starts_with("new-")

@@ -19,6 +19,7 @@ use jiff::Timestamp;
 
 use backup::archive::{self, Manifest};
 use backup::{Listed, folder};
+use base::size;
 use host::{absolute, node_name};
 
 pub use self::args::{Command, Ls, Restore, Save};
@@ -36,7 +37,8 @@ pub fn run(command: &Command) -> anyhow::Result<()> {
 }
 
 async fn save(args: &Save) -> anyhow::Result<()> {
-    let (data_dir, bucket) = (args.target.data_dir()?, args.places.bucket()?);
+    let data_dir = args.target.data_dir()?;
+    let bucket = args.places.bucket()?;
     let host = host::name()?;
     let node = node_name::resolve(None, &data_dir, &host).unwrap_or(host);
     let manifest = Manifest::new(&node, args.target.is_remote(), Timestamp::now());
@@ -45,7 +47,7 @@ async fn save(args: &Save) -> anyhow::Result<()> {
         let files = contents::files(&data_dir, &args.settings)?;
         folder::save(store, manifest, files, path.clone(), 0).await
     });
-    let size = size(Box::pin(saved).await?);
+    let size = size::decimal_whole(Box::pin(saved).await?);
     let mut out = std::io::stdout();
     writeln!(out, "saved {} ({size})", path.display())?;
     if let Some(warning) = args.places.unused_bucket() {
@@ -103,21 +105,14 @@ async fn list(args: &Ls) -> anyhow::Result<()> {
 }
 
 fn table(all: &[Listed]) -> String {
-    let width = all.iter().map(|one| one.name.chars().count()).max().unwrap_or(0);
-    let row = |name: &str, created: &str, size: &str, location: &str| {
-        let [name, location] = [name, location].map(base::text::printable);
-        format!("{name:<width$}   {created:<20}   {size:<10}   {location}\n")
-    };
-    let rows = all
-        .iter()
-        .map(|one| row(&one.name, &one.created.to_string(), &size(one.size), &one.location));
-    std::iter::once(row("NAME", "CREATED", "SIZE", "LOCATION")).chain(rows).collect()
-}
-
-/// Bytes for people: `31kB`, `120MB`.
-fn size(bytes: u64) -> String {
-    match bytes.div_ceil(1000) {
-        kilobytes @ ..10_000 => format!("{kilobytes}kB"),
-        kilobytes => format!("{}MB", kilobytes / 1000),
+    let mut rows = vec![["NAME", "CREATED", "SIZE", "LOCATION"].map(str::to_owned)];
+    for Listed { name, created, size, location, .. } in all {
+        rows.push([
+            name.clone(),
+            created.to_string(),
+            size::decimal_whole(*size),
+            location.clone(),
+        ]);
     }
+    base::table::render(rows)
 }

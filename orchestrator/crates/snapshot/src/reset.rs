@@ -68,7 +68,8 @@ impl Reset {
             );
         }
         swap::ensure_replaceable(dir, &[STORE])?;
-        let (copy, image) = (staging.scratch().join(STORE), staging.scratch().join("store.db"));
+        let copy = staging.scratch().join(STORE);
+        let image = staging.scratch().join("store.db");
         let mut files = Vec::new();
         contents::collect(copy.clone(), dir.join(STORE), &mut files)?;
         for (to, from) in files {
@@ -83,9 +84,10 @@ impl Reset {
 async fn save(store: &Store, path: &Path) -> anyhow::Result<()> {
     // A linearizable read returns once the whole log is applied.
     store.member_list(true).await?;
-    let (mut stream, mut file) = (store.snapshot().await?, File::create(path)?);
-    while let Some(part) = stream.recv().await? {
-        file.write_all(&part)?;
+    let mut stream = store.snapshot().await?;
+    let mut file = File::create(path)?;
+    while let Some(chunk) = stream.recv().await? {
+        file.write_all(&chunk)?;
     }
     Ok(())
 }

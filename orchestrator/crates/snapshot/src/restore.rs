@@ -85,14 +85,17 @@ pub(crate) async fn run(args: &Restore) -> anyhow::Result<()> {
 
 /// Finds the snapshot: as a file, in the folder, or in S3.
 async fn open(args: &Restore, dir: &Path) -> anyhow::Result<File> {
-    let (mut places, given) = (args.places.clone(), args.snapshot.to_string_lossy());
+    let mut places = args.places.clone();
+    let given = args.snapshot.to_string_lossy();
     let folder = places.folder(dir)?;
     let mut name = &*given;
     if let Some(url) = given.strip_prefix("s3://") {
         let (bucket, key) = url.split_once('/').context("a URL is s3://BUCKET/KEY")?;
         let (prefix, last) = key.rsplit_once('/').unwrap_or(("", key));
-        (places.etcd_s3, name) = (true, last);
-        (places.etcd_s3_bucket, places.etcd_s3_folder) = (Some(bucket.into()), Some(prefix.into()));
+        places.etcd_s3 = true;
+        name = last;
+        places.etcd_s3_bucket = Some(bucket.into());
+        places.etcd_s3_folder = Some(prefix.into());
     } else if let Some(path) =
         [args.snapshot.clone(), folder.join(&args.snapshot)].into_iter().find(|path| path.exists())
     {
@@ -146,7 +149,8 @@ async fn stage(
 ) -> anyhow::Result<Staged> {
     let is_archive = manifest.is_some();
     ensure_replaceable(dir, if is_archive { &[STORE, PKI] } else { &[STORE] })?;
-    let (new, scratch) = (staging.dir(), staging.scratch());
+    let new = staging.dir();
+    let scratch = staging.scratch();
     let mut staged = Staged { notes: Vec::new(), settings: Vec::new() };
     file.rewind()?;
     if let Some(manifest) = manifest {
@@ -221,12 +225,15 @@ fn spare_user_folders(new: &Path, dir: &Path) -> anyhow::Result<Vec<String>> {
 /// Leaves a master of the same cluster its own name and pod range, whichever master saved the
 /// snapshot. Says what becomes of the other machines.
 async fn machines(store: &Store, new: &Path, dir: &Path) -> anyhow::Result<Vec<String>> {
-    let (all, masters) = (join::bindings(store).await?, join::masters(store).await?);
+    let all = join::bindings(store).await?;
+    let masters = join::masters(store).await?;
     let read = |path: &Path| fs::read_to_string(path).ok();
-    let authority = |dir: &Path| read(&dir.join(PKI).join("ca.key"));
+    let ca_key = |dir: &Path| read(&dir.join(PKI).join("ca.key"));
     let name = read(&dir.join(NODE_NAME)).unwrap_or_default();
-    if authority(dir) == authority(new) && masters.iter().any(|master| master == name.trim()) {
-        for path in contents::IDENTITY.map(|name| new.join(name)).iter().filter(|it| it.exists()) {
+    if ca_key(dir) == ca_key(new) && masters.iter().any(|master| master == name.trim()) {
+        for path in
+            contents::IDENTITY.map(|name| new.join(name)).iter().filter(|path| path.exists())
+        {
             if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }?;
         }
     } else if let Ok(Some(here)) = Membership::read(dir)

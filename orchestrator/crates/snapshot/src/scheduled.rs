@@ -22,6 +22,7 @@ use api::{Key, kinds};
 use backup::archive::Manifest;
 use backup::s3::Bucket;
 use backup::schedule::{Ledger, expired, record};
+use base::backoff::Backoff;
 use cluster_store::{backend, maintenance, reserve};
 use controller_runtime::view::ObjectRef;
 use controller_runtime::{Context, Severity};
@@ -116,19 +117,19 @@ impl Snapshotter {
         } else if let Err(error) = self.write_ledger().await {
             logging::warn!("{error:#}");
         }
-        let mut retry = RETRY_MIN;
+        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         loop {
             let mut pause = SLEEP_MAX;
             if let Err(error) = Box::pin(self.turn()).await {
                 logging::error!("a scheduled snapshot failed: {error:#}");
                 self.report(Severity::Warning, "SnapshotFailed", format!("{error:#}"));
-                (pause, retry) = (retry, (retry * 2).min(RETRY_MAX));
+                pause = backoff.next_exact();
             } else {
-                retry = RETRY_MIN;
+                backoff.reset();
             }
             match self.until_due() {
                 // It is still due because it failed.
-                Duration::ZERO if retry > RETRY_MIN => {}
+                Duration::ZERO if backoff.failures() > 0 => {}
                 until_due => pause = pause.min(until_due),
             }
             tokio::time::sleep(pause).await;
@@ -173,8 +174,10 @@ impl Snapshotter {
         let _lock = maintenance::lock(&self.data_dir).await?;
         let manifest = Manifest::new(&self.node, is_remote, Timestamp::now());
         let name = manifest.file_name(self.flags.name())?;
-        let (data_dir, settings) = (self.data_dir.clone(), self.settings.clone());
-        let (folder, thresholds) = (self.folder.clone(), self.thresholds.clone());
+        let data_dir = self.data_dir.clone();
+        let settings = self.settings.clone();
+        let folder = self.folder.clone();
+        let thresholds = self.thresholds.clone();
         let look = move || {
             (contents::files(&data_dir, &settings), spare_bytes(&folder, &data_dir, &thresholds))
         };
@@ -215,7 +218,9 @@ impl Snapshotter {
             return Ok(());
         }
         let listed = bucket.list().await?;
-        self.ledger.s3.retain(|name| *name == uploaded || listed.iter().any(|it| it.name == *name));
+        self.ledger
+            .s3
+            .retain(|name| *name == uploaded || listed.iter().any(|found| found.name == *name));
         for name in expired(&self.ledger.s3.clone(), retention) {
             bucket.delete(name).await?;
             self.ledger.s3.retain(|other| other != name);
@@ -224,9 +229,10 @@ impl Snapshotter {
     }
 
     async fn write_ledger(&self) -> anyhow::Result<()> {
-        let (path, text) = (self.data_dir.join(LEDGER), serde_json::to_vec_pretty(&self.ledger)?);
+        let path = self.data_dir.join(LEDGER);
+        let text = serde_json::to_vec_pretty(&self.ledger)?;
         let write = move || {
-            pki::write_atomic(&path, &text, 0o600)
+            base::file::write_atomic(&path, &text, 0o600)
                 .with_context(|| format!("cannot write {}", path.display()))
         };
         tokio::task::spawn_blocking(write).await?
@@ -239,7 +245,8 @@ impl Snapshotter {
 
     fn report(&self, severity: Severity, reason: &str, message: String) {
         // As in the kubelet's Events, the name stands for the uid.
-        let (key, uid) = (Key::cluster(&self.node), self.node.clone());
+        let key = Key::cluster(&self.node);
+        let uid = self.node.clone();
         let node = ObjectRef { kind: kinds::NODE.clone(), key, uid, revision: 0 };
         self.context.events.report(COMPONENT, &node, severity, reason, message);
     }

@@ -40,7 +40,8 @@ fn read_group(unpacked: &Path, group: &[Included]) -> anyhow::Result<Vec<Setting
     }
     let mut changed = Vec::new();
     for (path, source) in files {
-        let (text, mode) = (fs::read(&source)?, fs::metadata(&source)?.permissions().mode());
+        let text = fs::read(&source)?;
+        let mode = fs::metadata(&source)?.permissions().mode();
         if !fs::read(&path).is_ok_and(|here| here == text) {
             changed.push(Setting { text, mode, path, goes_beside: false });
         }
@@ -53,7 +54,7 @@ fn read_group(unpacked: &Path, group: &[Included]) -> anyhow::Result<Vec<Setting
 fn is_in_use(path: &Path) -> bool {
     let is_comment = |line: &str| line.is_empty() || line.starts_with('#');
     let sets_nothing = |bytes: Vec<u8>| {
-        object_files::text::decode(&bytes).is_ok_and(|it| it.lines().map(str::trim).all(is_comment))
+        base::text::decode(&bytes).is_ok_and(|text| text.lines().map(str::trim).all(is_comment))
     };
     let found = path.symlink_metadata();
     found.is_ok_and(|found| !(found.is_file() && fs::read(path).is_ok_and(sets_nothing)))
@@ -67,7 +68,7 @@ impl Setting {
             if path.exists() {
                 fs::copy(path, swap::unused_name(&path.with_added_extension("before-restore")))?;
             }
-            pki::write_atomic(path, &self.text, self.mode & 0o770)
+            base::file::write_atomic(path, &self.text, self.mode & 0o770)
         };
         let shown = self.path.display();
         let beside = swap::unused_name(&self.path.with_added_extension("restored"));

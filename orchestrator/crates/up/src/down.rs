@@ -84,7 +84,8 @@ async fn interrupt_up(data_dir: &Path, progress: &mut Progress) {
     while holder() == Some(pid) && Instant::now() < deadline {
         tokio::time::sleep(STOP_POLL).await;
         let left = RunningPods::find(data_dir).await.count();
-        if std::mem::replace(&mut shown, left) != left {
+        if left != shown {
+            shown = left;
             show_left(left, progress);
         }
     }

@@ -69,7 +69,8 @@ async fn resume_node(
     token: Option<Token>,
     progress: &mut Progress,
 ) -> anyhow::Result<Membership> {
-    let (dir, name) = (&config.data_dir, &config.node_name);
+    let dir = &config.data_dir;
+    let name = &config.node_name;
     if let (Some(token), Some(server)) = (token, &membership.joined_at) {
         ensure!(
             token.role == Role::Node,
@@ -103,7 +104,8 @@ async fn join_as(
     token: &Token,
     progress: &mut Progress,
 ) -> anyhow::Result<Membership> {
-    let (dir, name) = (&config.data_dir, &config.node_name);
+    let dir = &config.data_dir;
+    let name = &config.node_name;
     if token.role == Role::Node {
         let remedy = "is for masters, and the token is for nodes; `orchestrator token create \
                       --master` makes one for masters";

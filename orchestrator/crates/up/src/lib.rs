@@ -7,8 +7,8 @@
 //!
 //! Each step is one line on the terminal. Problems with the machine (not root, ports, address
 //! ranges, the data directory) are detected before the store is opened. After that the process
-//! waits for the first of: Ctrl-C, SIGTERM, a part that fails, a change of the machine. After such
-//! a change it starts all parts anew, and they adopt the running pods.
+//! waits for the first of: Ctrl-C, SIGTERM, a component that fails, a change of the machine. After such
+//! a change it starts all components anew, and they adopt the running pods.
 //!
 //! Stopping goes backwards. Ctrl-C first stops the controllers, which would replace a stopping pod,
 //! then the pods, gracefully; their objects stay, so the next `up` starts them again. A second
@@ -44,7 +44,7 @@ use host::{node_name, root, runtime, swap};
 /// How long a restart waits for the threads of the run before.
 const THREADS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How one run of the parts ended.
+/// How one run of the components ended.
 enum Outcome {
     Stopped,
     /// They are to be started again, for this reason.
@@ -72,7 +72,8 @@ pub fn run(flags: flags::Up) -> anyhow::Result<()> {
         &data.path().join(LOG_FILE),
         &backend::log_level(&config.flags.log.log_level),
     )?;
-    let (version, path) = (env!("CARGO_PKG_VERSION"), data.path().display());
+    let version = env!("CARGO_PKG_VERSION");
+    let path = data.path().display();
     progress.print(&format!("orchestrator {version}, data in {path}, log in {LOG_FILE} there"));
     let threads = runtime()?;
     let joined = threads.block_on(Box::pin(joining::ensure(&config, &mut progress)))?;
@@ -87,7 +88,7 @@ pub fn run(flags: flags::Up) -> anyhow::Result<()> {
     })
 }
 
-/// Runs the parts of a master or a node, again after each change that restarts them.
+/// Runs the components of a master or a node, again after each change that restarts them.
 fn serve(
     mut threads: tokio::runtime::Runtime,
     mut progress: Progress,

@@ -28,9 +28,12 @@ pub(super) fn prepare(words: &[String]) -> anyhow::Result<Vec<String>> {
     let takes_path = |flag: &str| {
         let mut arguments = up.get_arguments();
         let argument = arguments.find(|argument| argument.get_long() == flag.strip_prefix("--"));
-        argument.is_some_and(|it| it.get_value_parser().type_id() == TypeId::of::<PathBuf>())
+        argument.is_some_and(|argument| {
+            argument.get_value_parser().type_id() == TypeId::of::<PathBuf>()
+        })
     };
-    let (mut flags, mut words) = (Vec::new(), words.iter());
+    let mut flags = Vec::new();
+    let mut words = words.iter();
     while let Some(word) = words.next() {
         let (flag, attached) = word.split_once('=').map_or((&**word, None), |(a, b)| (a, Some(b)));
         if !flag.starts_with("--") || !takes_path(flag) {

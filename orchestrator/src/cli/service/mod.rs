@@ -235,7 +235,7 @@ impl System {
         let path = self.path(path);
         let dir = path.parent().expect("the paths name files");
         let made = fs::DirBuilder::new().recursive(true).mode(0o755).create(dir);
-        made.and_then(|()| pki::write_atomic(&path, content, mode))
+        made.and_then(|()| base::file::write_atomic(&path, content, mode))
             .with_context(|| format!("cannot write {}", path.display()))
     }
 

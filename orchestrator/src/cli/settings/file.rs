@@ -134,7 +134,8 @@ impl<'a> Reader<'a> {
             let why = "takes a value, or a list of values, each written as on the command line";
             LineError::new(line, format!("{key} {why}"))
         })?;
-        let (appends, key) = (key.ends_with('+'), key.trim_end_matches('+').to_owned());
+        let appends = key.ends_with('+');
+        let key = key.trim_end_matches('+').to_owned();
         Ok(Some(Setting { key, appends, values, file: file.to_owned(), line }))
     }
 

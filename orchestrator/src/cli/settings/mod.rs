@@ -142,7 +142,8 @@ pub(super) fn flag<'a>(command: &'a Command, long: &str) -> Option<&'a Arg> {
 /// Rewrites `--switch=true` and `--switch=false`, which clap refuses. Returns the switches that are
 /// off: nothing else could override a file's `true`.
 fn resolve_switches(words: &[OsString], up: &Command) -> (Vec<OsString>, Vec<String>) {
-    let (mut kept, mut off) = (Vec::new(), Vec::new());
+    let mut kept = Vec::new();
+    let mut off = Vec::new();
     for word in words {
         let pair = word.to_str().and_then(|word| word.strip_prefix("--")?.split_once('='));
         let switch = pair.filter(|(name, _)| flag(up, name).is_some_and(is_switch));

@@ -183,6 +183,10 @@ fn a_start_warns_of_a_secret_that_every_user_can_read() {
         }
         let warnings = etc.parse("up").expect(text).1.warnings;
         assert_eq!(warnings.len(), count, "{text} {folder:o} {file:o}");
-        assert!(warnings.iter().all(|it| it.contains("chmod") && !it.contains("hunter2")));
+        assert!(
+            warnings
+                .iter()
+                .all(|warning| warning.contains("chmod") && !warning.contains("hunter2"))
+        );
     }
 }

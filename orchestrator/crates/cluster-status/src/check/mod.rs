@@ -122,12 +122,11 @@ fn range_findings(config: &Config, record: Option<&Record>, node: &Footprint) ->
 /// What the node's components find when they try the kernel.
 fn component_findings(data_dir: &Path, footprint: &Footprint) -> Vec<Finding> {
     let network = pod_network::preflight(&footprint.bridge).into_iter();
-    let mut findings: Vec<Finding> = network.map(|one| Severity::Warning.finding(one)).collect();
-    findings.extend(
-        kubelet::host::preflight(data_dir)
-            .into_iter()
-            .map(|one| if one.fatal { Severity::Fatal } else { Severity::Warning }.finding(one)),
-    );
+    let mut findings: Vec<Finding> =
+        network.map(|problem| Severity::Warning.finding(problem)).collect();
+    findings.extend(kubelet::host::preflight(data_dir).into_iter().map(|problem| {
+        if problem.fatal { Severity::Fatal } else { Severity::Warning }.finding(problem)
+    }));
     if let Err(error) = proxy::preflight() {
         findings.push(Severity::Fatal.finding(format!("{:#}", anyhow::Error::from(error))));
     }
@@ -136,13 +135,4 @@ fn component_findings(data_dir: &Path, footprint: &Footprint) -> Vec<Finding> {
         findings.push(Severity::Warning.finding(text));
     }
     findings
-}
-
-/// A size for people: `812 KiB`, `3.4 GiB`.
-pub fn size(bytes: u64) -> String {
-    match bytes {
-        ..0x10_0000 => format!("{} KiB", bytes >> 10),
-        0x10_0000..0x4000_0000 => format!("{} MiB", bytes >> 20),
-        _ => format!("{}.{} GiB", bytes >> 30, ((bytes >> 20) % 1024) * 10 / 1024),
-    }
 }

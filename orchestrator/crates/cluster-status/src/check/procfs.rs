@@ -19,7 +19,8 @@ pub(super) struct Process {
 pub(super) fn processes(proc: &Path) -> Vec<Process> {
     let entries = fs::read_dir(proc).into_iter().flatten().flatten();
     let process = |entry: fs::DirEntry| {
-        let (pid, dir) = (entry.file_name().to_str()?.parse().ok()?, entry.path());
+        let pid = entry.file_name().to_str()?.parse().ok()?;
+        let dir = entry.path();
         let name = fs::read_to_string(dir.join("comm")).ok()?.trim().to_owned();
         Some(Process { pid, name, dir })
     };

@@ -7,9 +7,10 @@ use jiff::{SignedDuration, Timestamp};
 use nix::sys::resource::{Resource, getrlimit};
 use nix::sys::statvfs::{FsFlags, statvfs};
 
+use super::Finding;
 use super::Severity::{Fatal, Note, Warning};
 use super::procfs::{self, Process};
-use super::{Finding, size};
+use base::size;
 use host::root::quote;
 
 /// 2026-01-01, before the first release. Stands in where the program's file has no true date.
@@ -202,7 +203,8 @@ fn room_finding(path: &str, bytes: Room, inodes: Room) -> Option<Finding> {
     let remedy = "make room, e.g. with `orchestrator image prune`, or choose another --data-dir";
     if is_low(bytes) || (bytes.total > 0 && bytes.free < DISK_BYTES_LOW) {
         let severity = if bytes.free < DISK_BYTES_MIN { Fatal } else { Warning };
-        let (free, total) = (size(bytes.free), size(bytes.total));
+        let free = size::binary(bytes.free);
+        let total = size::binary(bytes.total);
         return Some(severity.finding(format!("{path} has {free} of {total} free; {remedy}")));
     }
     let severity = if inodes.free == 0 { Fatal } else { Warning };
@@ -251,8 +253,8 @@ mod tests {
 
     #[test]
     fn each_lack_is_one_line_with_its_remedy() {
-        let (no_ntp, ubuntu) =
-            (("proc/7/comm", "sh"), ("etc/os-release", "ID=ubuntu\nID_LIKE=debian"));
+        let no_ntp = ("proc/7/comm", "sh");
+        let ubuntu = ("etc/os-release", "ID=ubuntu\nID_LIKE=debian");
         let k3s = [("proc/9/comm", "k3s-server\n"), ("proc/9/ns/net", "-> net:[1]")];
         let timer = "etc/systemd/system/timers.target.wants/nm-cloud-setup.timer";
         for (changes, starts, remedy) in [

@@ -43,10 +43,10 @@ mod tests {
     #[test]
     fn sizes_and_ages_are_read_as_people_write_them() {
         assert_eq!(
-            ["0", "10Gi", "500m", "-1Gi"].map(|it| bytes(it).ok()),
+            ["0", "10Gi", "500m", "-1Gi"].map(|text| bytes(text).ok()),
             [Some(0), Some(10 << 30), None, None]
         );
-        let hours = |text| duration::retention(text).ok().map(|it| it.as_secs() / 3600);
+        let hours = |text| duration::retention(text).ok().map(|age| age.as_secs() / 3600);
         assert_eq!(
             ["0", "36h", "30d", "7", "-1h"].map(hours),
             [Some(0), Some(36), Some(720), None, None]

@@ -95,8 +95,8 @@ impl ResourceFlags {
             policy.hard = thresholds("--eviction-hard", hard)?;
         }
         let periods =
-            each("--eviction-soft-grace-period", &self.eviction_soft_grace_period, |it| {
-                let (signal, period) = split(it, '=', "memory.available=1m30s")?;
+            each("--eviction-soft-grace-period", &self.eviction_soft_grace_period, |text| {
+                let (signal, period) = split(text, '=', "memory.available=1m30s")?;
                 Ok((parse::<Signal>(signal)?, duration(period)?))
             })?;
         for (signal, amount) in thresholds("--eviction-soft", &self.eviction_soft)? {
@@ -188,7 +188,8 @@ fn taint(text: &str) -> anyhow::Result<Taint> {
 /// `KEY=VALUE` or `KEY`, by the rules of labels.
 fn key_and_value(text: &str) -> anyhow::Result<(String, String)> {
     let (key, value) = text.split_once('=').unwrap_or((text, ""));
-    let (key, value) = (key.trim(), value.trim());
+    let key = key.trim();
+    let value = value.trim();
     let faults = [names::qualified_name(key), names::label_value(value)].concat();
     ensure!(faults.is_empty(), "{}", faults.join("; "));
     Ok((key.to_owned(), value.to_owned()))
@@ -221,11 +222,12 @@ mod tests {
         )
         .expect("all valid");
         assert_eq!(serde_json::json!(options.labels), serde_json::json!({"a": "2", "b": ""}));
-        let taints: Vec<_> = options.taints.iter().map(|it| (&*it.value, it.effect)).collect();
+        let taints: Vec<_> =
+            options.taints.iter().map(|taint| (&*taint.value, taint.effect)).collect();
         assert_eq!(taints, [("", Effect::NoSchedule), ("v", Effect::NoExecute)]);
         assert_eq!(Vec::from_iter(options.eviction.hard.into_keys()), [Signal::NodeFs]);
         assert_eq!(options.eviction.max_pod_grace_period, -1);
-        assert_eq!(build("--eviction-hard=").map(|it| it.eviction.hard.len()), Ok(0));
+        assert_eq!(build("--eviction-hard=").map(|options| options.eviction.hard.len()), Ok(0));
     }
 
     #[test]

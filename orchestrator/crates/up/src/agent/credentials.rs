@@ -37,13 +37,19 @@ pub(super) struct Renewal<'a> {
 
 impl<'a> Renewal<'a> {
     pub(super) fn new(data_dir: &'a Path, name: &'a str, address: IpAddr) -> Self {
-        let (logged, errors) = Default::default();
-        Self { data_dir, name, addresses: [address], pending: true, logged, errors }
+        Self {
+            data_dir,
+            name,
+            addresses: [address],
+            pending: true,
+            logged: String::new(),
+            errors: Arc::default(),
+        }
     }
 
-    /// Asks the masters before the parts start. The error is a refusal for good.
+    /// Asks the masters before the components start. The error is a refusal for good.
     pub(super) async fn at_start(&mut self, progress: &mut Progress) -> Result<(), join::Error> {
-        let is_damaged = Credentials::read(self.data_dir).is_ok_and(|it| it.is_damaged());
+        let is_damaged = Credentials::read(self.data_dir).is_ok_and(|stored| stored.is_damaged());
         let limit = if is_damaged { REPAIR_TIMEOUT } else { START_TIMEOUT };
         match timeout(limit, self.renew()).await.unwrap_or(Ok(None))? {
             Some(_) => progress.done("certificates", ""),
@@ -53,7 +59,7 @@ impl<'a> Renewal<'a> {
     }
 
     /// Renews when the certificates are due, and when `client` is rejected or reaches nobody.
-    /// Returns why the parts, which run with `credentials` and `membership`, must restart.
+    /// Returns why the components, which run with `credentials` and `membership`, must restart.
     pub(super) async fn keep(
         &mut self,
         client: &component_client::Client,
@@ -75,17 +81,18 @@ impl<'a> Renewal<'a> {
                 self.errors.fetch_add(due.into(), Ordering::Relaxed);
                 continue;
             };
-            if (&now.settings, now.pod_cidr) != (&membership.settings, membership.pod_cidr) {
+            if now.settings != membership.settings || now.pod_cidr != membership.pod_cidr {
                 return Ok("the cluster's settings have changed");
             }
             // With a clock that is wrong, only the masters can tell that new certificates are better.
-            let is_better = due && Credentials::read(self.data_dir).is_ok_and(|it| self.suit(&it));
+            let is_better =
+                due && Credentials::read(self.data_dir).is_ok_and(|stored| self.suit(&stored));
             if is_better || is_rejected(client).await {
                 return Ok("the certificates are renewed");
             }
             if due {
                 logging::warn!("the new certificates look invalid; is this machine's clock right?");
-                pause = (pause * 2).min(PAUSE_MAX);
+                pause = base::backoff::doubled(pause, PAUSE, PAUSE_MAX);
             }
         }
     }
@@ -105,7 +112,9 @@ impl<'a> Renewal<'a> {
             }
             Err(refusal) if refusal.is_refusal() => Err(refusal),
             Err(error) => {
-                if std::mem::replace(&mut self.logged, error.to_string()) != self.logged {
+                let text = error.to_string();
+                if text != self.logged {
+                    self.logged = text;
                     logging::warn!(%error, "the certificates are not renewed");
                 }
                 Ok(None)

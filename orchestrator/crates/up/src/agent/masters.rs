@@ -28,10 +28,12 @@ pub(super) async fn follow(
     data_dir: &Path,
     membership: &Membership,
 ) -> Infallible {
-    let (slices, key) = (context.caches.get(), Key::namespaced("default", "kubernetes"));
+    let slices = context.caches.get();
+    let key = Key::namespaced("default", "kubernetes");
     let pods = membership.settings.cluster_cidr;
     let serving = || slices.get(&key).map(|slice| endpoints(&slice, pods)).unwrap_or_default();
-    let (mut membership, mut seen) = (membership.clone(), Vec::new());
+    let mut membership = membership.clone();
+    let mut seen = Vec::new();
     let changed = changes(&slices);
     loop {
         while serving() == seen {
@@ -77,7 +79,8 @@ mod tests {
 
     #[test]
     fn masters_that_have_left_are_remembered_but_not_all_of_them() {
-        let at = |last: &[u8]| Vec::from_iter(last.iter().map(|it| ([192, 0, 2, *it], 1).into()));
+        let at =
+            |last: &[u8]| Vec::from_iter(last.iter().map(|byte| ([192, 0, 2, *byte], 1).into()));
         assert_eq!(remembered(&at(&[2]), &at(&[1, 2, 3])), at(&[2, 1, 3]));
         assert_eq!(remembered(&at(&[9]), &at(&[1, 2, 3, 4, 5])), at(&[9, 1, 2, 3, 4]));
         assert_eq!(remembered(&[], &at(&[1, 2, 3, 4, 5])), at(&[1, 2, 3, 4, 5]));

@@ -1,7 +1,7 @@
 //! The process of `up` on a node that has joined by token: kubelet, proxy and DNS over the API, and
 //! the tunnel to the masters. It holds no key but its own.
 //!
-//! Like a master, it restarts its parts within the process when the machine's address or the
+//! Like a master, it restarts its components within the process when the machine's address or the
 //! certificates change. It needs no master to start: pods that ran are adopted and kept running.
 
 mod credentials;
@@ -32,7 +32,7 @@ use pki::jwt::SigningKeys;
 
 const REVOKED: &str = "The cluster no longer has this node, and may run its pods elsewhere.";
 
-/// What a node keeps while its parts restart.
+/// What a node keeps while its components restart.
 pub(crate) struct Agent<'a> {
     config: &'a Config,
     data: &'a DataDir,
@@ -79,9 +79,10 @@ impl<'a> Agent<'a> {
         })
     }
 
-    /// Starts the parts, and runs them until they are to stop or to restart.
+    /// Starts the components, and runs them until they are to stop or to restart.
     pub(crate) async fn serve(&mut self, progress: &mut Progress) -> anyhow::Result<Outcome> {
-        let (config, data_dir) = (self.config, self.data.path());
+        let config = self.config;
+        let data_dir = self.data.path();
         let watch = self.read_host(&read_membership(self.data)?)?;
         let mut renewal = Renewal::new(data_dir, &config.node_name, watch.node_ip);
         if let Err(refusal) = Box::pin(renewal.at_start(progress)).await {
@@ -148,7 +149,7 @@ impl<'a> Agent<'a> {
         outcome
     }
 
-    /// Stops the pods of the last run, before any part has started.
+    /// Stops the pods of the last run, before any component has started.
     async fn stop_pods(&mut self, progress: &Progress) {
         let pods = kubelet::RunningPods::find(self.data.path()).await;
         if pods.count() > 0 {
@@ -183,7 +184,8 @@ impl<'a> Agent<'a> {
 
     /// Routes the cluster's ranges, and records them for `down`.
     async fn claim_ranges(&self, membership: &Membership) -> anyhow::Result<()> {
-        let (ranges, before) = (Ranges::of(&membership.settings), read_record(self.data)?);
+        let ranges = Ranges::of(&membership.settings);
+        let before = read_record(self.data)?;
         let claimed = claim::claim(RequestedRanges::exactly(ranges), None, &self.footprint).await;
         claimed.context("this machine cannot use the cluster's ranges")?;
         let node = Some(NodeTrace::of(ranges, &self.footprint));

@@ -32,9 +32,9 @@ pub(super) fn oidc(flags: &Access) -> anyhow::Result<Option<Oidc>> {
         required: required.collect::<anyhow::Result<_>>()?,
         issuer,
     };
-    let authority = flags.oidc_ca_file.as_ref().map(std::fs::read).transpose();
-    let authority = authority.context("cannot read --oidc-ca-file")?;
-    Oidc::new(config, authority.as_deref())
+    let ca = flags.oidc_ca_file.as_ref().map(std::fs::read).transpose();
+    let ca = ca.context("cannot read --oidc-ca-file")?;
+    Oidc::new(config, ca.as_deref())
         .map(Some)
         .context("cannot use the authorities of the OIDC provider")
 }

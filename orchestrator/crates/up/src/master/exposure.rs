@@ -1,4 +1,4 @@
-//! The parts that open ports of this machine for objects: ingress controller and cloud controller.
+//! The components that open ports of this machine for objects: ingress controller and cloud controller.
 
 use std::convert::Infallible;
 use std::time::Duration;

@@ -97,9 +97,11 @@ pub(super) fn start_agent(
             Transport::Cni => None,
         },
     };
-    let (connect, context) = (own_api(setup, address)?, context.separate());
+    let connect = own_api(setup, address)?;
+    let context = context.separate();
     stage.spawn("federation agent", async move {
-        let (namespaces, key) = (context.caches.get::<Namespace>(), Key::cluster(SYSTEM_NAMESPACE));
+        let namespaces = context.caches.get::<Namespace>();
+        let key = Key::cluster(SYSTEM_NAMESPACE);
         let joined = wait_until(&namespaces, || namespaces.get(&key).is_some());
         if context.token().run_until_cancelled(joined).await.is_some() {
             let api = connect()?;
@@ -135,6 +137,7 @@ fn own_api(
     if address.ip().is_unspecified() {
         address.set_ip(IpAddr::from([127, 0, 0, 1]));
     }
-    let (authority, admin) = (setup.pki.ca_pem.clone(), setup.pki.identity(pki::Role::Admin)?);
-    Ok(move || Api::with_identity(address, &authority, &admin))
+    let ca = setup.pki.ca_pem.clone();
+    let admin = setup.pki.identity(pki::Role::Admin)?;
+    Ok(move || Api::with_identity(address, &ca, &admin))
 }

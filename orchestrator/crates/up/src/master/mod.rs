@@ -56,7 +56,7 @@ const STORE_RETRY: Duration = Duration::from_secs(1);
 const WAITING_FOR_SPACE: &str = "the store is at its quota and takes no write; waiting for \
     `etcdctl compact`, `defrag` and `alarm disarm` (`orchestrator env` prints its variables)";
 
-/// What `up` keeps while its parts restart.
+/// What `up` keeps while its components restart.
 pub(crate) struct Master<'a> {
     config: &'a Config,
     data: &'a DataDir,
@@ -111,7 +111,7 @@ impl<'a> Master<'a> {
         let mut before = Record::read(data.path()).with_context(unreadable)?;
         let membership = Membership::read(data.path()).with_context(unreadable)?;
         let record = before.clone().unwrap_or_default();
-        if let Some(joined) = membership.as_ref().filter(|it| it.joined_at.is_some()) {
+        if let Some(joined) = membership.as_ref().filter(|own| own.joined_at.is_some()) {
             before.get_or_insert_default().ranges = Some(Ranges::of(&joined.settings));
         }
         let node = before.as_ref().and_then(|record| record.node.as_ref());
@@ -149,7 +149,7 @@ impl<'a> Master<'a> {
         })
     }
 
-    /// Starts the store and the parts, and runs them until they are to stop or to restart.
+    /// Starts the store and the components, and runs them until they are to stop or to restart.
     pub(crate) async fn serve(&mut self, progress: &mut Progress) -> anyhow::Result<Outcome> {
         if self.config.has_node() {
             let renamed = node_name::record(self.data.path(), &self.config.node_name);
@@ -206,22 +206,23 @@ impl<'a> Master<'a> {
         error.is::<Waiting>() || (self.had_store && is_out_of_reach(&self.config.store, error))
     }
 
-    /// Waits for the store's quorum, for however long, and then runs the parts.
+    /// Waits for the store's quorum, for however long, and then runs the components.
     async fn run(
         &mut self,
         run: &RunDependencies,
         progress: &mut Progress,
     ) -> anyhow::Result<Outcome> {
         tokio::select! {
-            settled = run.member.settle(&run.backend.store) => settled?,
-            failure = run.store_failed(self.data) => return Err(failure),
-            change = run.watch.changed(&mut self.overlaps) => return Ok(Outcome::Restart(change)),
-            mode = self.signals.next() => {
-                notify::stopping();
-                return self.stop_without_components(mode, progress).await;
-            }
-        }
-        let (encryption, data_dir) = (&self.config.flags.store.encryption, self.data.path());
+                    settled = run.member.settle(&run.backend.store) => settled?,
+                    failure = run.store_failed(self.data) => return Err(failure),
+                    change = run.watch.changed(&mut self.overlaps) => return Ok(Outcome::Restart(change)),
+                    mode = self.signals.next() => {
+                        notify::stopping();
+        return self.stop_without_components(mode, progress).await;
+                    }
+                }
+        let encryption = &self.config.flags.store.encryption;
+        let data_dir = self.data.path();
         let store =
             secrets_encrypt::start(encryption, &run.backend.store, data_dir, progress).await?;
         let mut warned = false;
@@ -251,7 +252,7 @@ impl<'a> Master<'a> {
         let api_ip = Some(self.config.api.ip()).filter(|ip| addresses::is_specific(*ip));
         let fixed_ip = self.config.flags.node.node_ip.map(IpAddr::from).or(api_ip);
         // Before the certificates are made, so that they name this address or a later one.
-        let masters = self.membership.as_ref().map(|it| it.masters.clone()).unwrap_or_default();
+        let masters = self.membership.as_ref().map(|own| own.masters.clone()).unwrap_or_default();
         let node_ip = addresses::address_towards(&masters, self.ranges, fixed_ip, None)
             .context("cannot list this machine's addresses")?;
         let pki = self.certificates(&host_name)?;
@@ -303,7 +304,8 @@ impl<'a> Master<'a> {
             is_hub: self.is_hub,
         };
         let stages = Stages::new(config);
-        let (log, is_ready) = (data_dir.join(LOG_FILE), Cell::new(false));
+        let log = data_dir.join(LOG_FILE);
+        let is_ready = Cell::new(false);
         let start = async {
             tokio::select! {
                 started = Box::pin(setup.start(&stages, store, &self.listeners, progress)) => started?,
@@ -347,13 +349,14 @@ impl<'a> Master<'a> {
         let settings = settings::resolve(store, self.config, self.ranges).await?;
         let registry =
             registry::Registry::new(store.clone(), crate::components::registry_config(self.ranges));
-        let (name, data_dir) = (&self.config.node_name, self.data.path());
+        let name = &self.config.node_name;
+        let data_dir = self.data.path();
         let pod_cidr =
             join::register_master(&registry, name, data_dir, pki, self.pod_cidr()).await?;
         // A join at another address may have changed the file.
         let before = Membership::read(self.data.path())?;
-        let (joined_at, masters) =
-            before.clone().map(|it| (it.joined_at, it.masters)).unwrap_or_default();
+        let joined_at = before.as_ref().and_then(|before| before.joined_at.clone());
+        let masters = before.as_ref().map(|before| before.masters.clone()).unwrap_or_default();
         let now = Membership { role: join::Role::Master, joined_at, masters, pod_cidr, settings };
         if before.as_ref() != Some(&now) {
             now.write(self.data.path()).with_context(|| self.cannot_write())?;
@@ -368,7 +371,7 @@ impl<'a> Master<'a> {
         last.unwrap_or_else(|| self.ranges.pods())
     }
 
-    /// Obeys a signal that comes while the parts start, when the kubelet may not know the pods yet.
+    /// Obeys a signal that comes while the components start, when the kubelet may not know the pods yet.
     /// Ctrl-C during the first start only takes that start back.
     async fn stop_without_components(
         &mut self,
@@ -511,12 +514,14 @@ async fn choose_ranges(
 fn print_ready(progress: &Progress, kubeconfig: &KubeconfigEntry, setup: &Setup<'_>) {
     let KubeconfigEntry { path, context } = kubeconfig;
     if notify::is_service() {
-        let (total, path) = (progress.total(), path.display());
+        let total = progress.total();
+        let path = path.display();
         return progress
             .print(&format!("The cluster is ready after {total}; its kubeconfig is {path}."));
     }
     if setup.is_hub {
-        let (total, path) = (progress.total(), path.display());
+        let total = progress.total();
+        let path = path.display();
         return progress.print(&format!(
             "The hub is ready after {total}; context \"{context}\" in {path} is current.\n  \
              orchestrator federation token     lets clusters join\n  \

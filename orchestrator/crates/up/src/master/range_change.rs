@@ -10,7 +10,7 @@ use api::{Cidr, Key, Kind, Object, Status, cluster_dns};
 use host::ranges::Ranges;
 use registry::{Actor, DeleteOptions, Registry, Subresource, WriteOptions};
 
-/// Runs before any part does. `node` is the name and pod range of this machine's node; a control
+/// Runs before any component does. `node` is the name and pod range of this machine's node; a control
 /// plane alone leaves the objects of the kubelet and of the name server as they are. Returns whether
 /// the Service range has changed.
 pub(super) async fn apply(
@@ -34,7 +34,8 @@ pub(super) async fn apply(
     let Some((node, pod_cidr)) = node else { return Ok(moved) };
     // One with a selector is the user's.
     let dns = Key::namespaced(cluster_dns::NAMESPACE, cluster_dns::NAME);
-    let stale = |it: &Object| it.get("/spec/selector").is_none() && has_other_ip(10)(it);
+    let stale =
+        |service: &Object| service.get("/spec/selector").is_none() && has_other_ip(10)(service);
     mover.delete_if(&SERVICE, &dns, stale).await?;
     mover.move_node(node, &pod_cidr.to_string()).await?;
     Ok(moved)

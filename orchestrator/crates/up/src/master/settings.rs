@@ -225,7 +225,8 @@ mod tests {
 
     #[test]
     fn a_cluster_of_one_follows_its_flags() {
-        let (first, domain) = (first(), "cluster.local".to_owned());
+        let first = first();
+        let domain = "cluster.local".to_owned();
         let expected = Settings { domain, tls_sans: vec!["a.test".into()], ..first.clone() };
         assert_eq!(start(Some(&first), "--tls-san a.test", Standing::Alone), Ok(expected));
     }

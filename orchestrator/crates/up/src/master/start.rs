@@ -185,7 +185,7 @@ impl Setup<'_> {
     }
 }
 
-/// The sockets, taken before anything else is touched. They stay open while the parts restart, so
+/// The sockets, taken before anything else is touched. They stay open while the components restart, so
 /// that clients wait and are not refused.
 pub(super) struct Listeners {
     api: std::net::TcpListener,

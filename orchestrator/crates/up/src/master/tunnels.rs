@@ -38,7 +38,7 @@ pub(super) fn start(
 /// The API servers of the other masters. A single one is this master's, at whatever address.
 fn others(slice: &EndpointSlice, own: IpAddr) -> Vec<String> {
     let port = slice.ports.iter().find_map(|port| u16::try_from(port["port"].as_u64()?).ok());
-    let addresses = slice.endpoints.iter().filter_map(|one| one.address().parse().ok());
+    let addresses = slice.endpoints.iter().filter_map(|endpoint| endpoint.address().parse().ok());
     let others = addresses.filter(|ip| slice.endpoints.len() > 1 && *ip != own);
     others.filter_map(|ip| Some(SocketAddr::new(ip, port?).to_string())).collect()
 }

@@ -45,7 +45,8 @@ impl Candidate {
     pub(super) async fn run(mut self) -> Result<(), Infallible> {
         while !self.resign.is_cancelled() {
             let vip = self.settings.borrow_and_update().api_vip;
-            let (mut settings, over) = (self.settings.clone(), self.resign.child_token());
+            let mut settings = self.settings.clone();
+            let over = self.resign.child_token();
             let replaced = async {
                 let other = settings.wait_for(|settings| settings.api_vip != vip);
                 // The settings' sender ends only together with the candidacy.
@@ -112,7 +113,8 @@ fn link_towards(vip: Ipv4Addr) -> Option<String> {
 /// Adds the address, or renews its lifetime. As a /32 it is never the source of a connection.
 async fn add(vip: Ipv4Addr, link: &str) -> anyhow::Result<()> {
     let mut lifetime = CacheInfo::default();
-    (lifetime.ifa_preferred, lifetime.ifa_valid) = (LIFETIME_S, LIFETIME_S);
+    lifetime.ifa_preferred = LIFETIME_S;
+    lifetime.ifa_valid = LIFETIME_S;
     let label = format!("{}{VIP_LABEL}", &link[..link.floor_char_boundary(LINK_NAME_MAX)]);
     let (connection, handle, _) = rtnetlink::new_connection()?;
     let mut request = handle.address().add(if_nametoindex(link)?, vip.into(), 32).replace();

@@ -60,7 +60,8 @@ pub(super) async fn publish(
 
 /// Removes what [`publish`] has made, once. A master that still has the flag makes it again.
 pub(super) async fn withdraw_all(context: Context) -> Result<(), Infallible> {
-    let (api, stop) = (context.api(NAME), context.token());
+    let api = context.api(NAME);
+    let stop = context.token();
     let all = async {
         for job in JOBS {
             while let Err(error) = Box::pin(withdraw(job, &api)).await {
@@ -85,8 +86,11 @@ struct Publisher {
 
 impl Publisher {
     fn new(context: &Context, pods: Cidr, has_store: bool) -> (Self, WorkQueue<usize>) {
-        let (caches, work) = (&context.caches, WorkQueue::default());
-        let (nodes, services, slices) = (caches.get(), caches.get(), caches.get());
+        let caches = &context.caches;
+        let work = WorkQueue::default();
+        let nodes = caches.get();
+        let services = caches.get();
+        let slices = caches.get();
         let this = Self { nodes, services, slices, pods, has_store };
         for kind in [&*SERVICE, &*ENDPOINTS, &*ENDPOINT_SLICE] {
             let work = work.clone();
@@ -119,7 +123,7 @@ impl Publisher {
     fn targets(&self, job: &Job) -> Targets {
         let mut targets = Targets::new();
         if let Some(slice) = self.slices.get(&api_servers()).filter(|_| job.is_of_masters) {
-            let addresses = slice.endpoints.iter().map(|one| one.address());
+            let addresses = slice.endpoints.iter().map(|endpoint| endpoint.address());
             // A master that is alone publishes the address of its bridge. It has a Node.
             let addresses = addresses.filter_map(|address| address.parse().ok());
             targets.extend(addresses.filter(|ip| !self.pods.contains(*ip)).map(|ip| (ip, None)));
@@ -162,15 +166,18 @@ impl Controller for Publisher {
         }
         let targets = self.targets(job);
         // The slice comes first: it tells `withdraw` that there is something to remove.
-        upsert(api, &ENDPOINT_SLICE, &slice_key(job), &|it| fill_slice(it, job, &targets)).await?;
-        upsert(api, &SERVICE, &key, &|it| fill_service(it, job)).await?;
-        upsert(api, &ENDPOINTS, &key, &|it| fill_endpoints(it, job, &targets)).await?;
+        upsert(api, &ENDPOINT_SLICE, &slice_key(job), &|slice| fill_slice(slice, job, &targets))
+            .await?;
+        upsert(api, &SERVICE, &key, &|service| fill_service(service, job)).await?;
+        upsert(api, &ENDPOINTS, &key, &|endpoints| fill_endpoints(endpoints, job, &targets))
+            .await?;
         Ok(Next::Await)
     }
 }
 
 async fn withdraw(job: &Job, api: &Api) -> Result<(), Error> {
-    let (key, now) = (Key::namespaced(NAMESPACE, job.service), &DeleteOptions::default());
+    let key = Key::namespaced(NAMESPACE, job.service);
+    let now = &DeleteOptions::default();
     let slice = api.get(&ENDPOINT_SLICE, &slice_key(job)).await?;
     if slice.is_none_or(|slice| slice.label(SLICE_MANAGED_BY) != Some(NAME)) {
         return Ok(());
@@ -186,7 +193,8 @@ async fn withdraw(job: &Job, api: &Api) -> Result<(), Error> {
             service.set("/spec/ports", Value::from_iter(ports));
         };
         upsert(api, &SERVICE, &key, &without_port).await?;
-        upsert(api, &ENDPOINTS, &key, &|it| fill_endpoints(it, job, &Targets::new())).await?;
+        upsert(api, &ENDPOINTS, &key, &|endpoints| fill_endpoints(endpoints, job, &Targets::new()))
+            .await?;
     }
     api.delete(&ENDPOINT_SLICE, &slice_key(job), now).await
 }

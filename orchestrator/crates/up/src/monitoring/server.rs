@@ -21,7 +21,6 @@ use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
@@ -38,7 +37,6 @@ const CONNECTIONS_MAX: usize = 64;
 /// How long a client may hold a connection.
 const TIMEOUT: Duration = Duration::from_secs(15);
 const HEAD_BYTES_MAX: usize = 64 << 10;
-const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 const TEXT: &str = "text/plain; charset=utf-8";
 
 /// What a port with HTTPS needs.
@@ -50,7 +48,8 @@ pub(super) struct Security {
 impl Security {
     /// Reads it from a master's certificates. The kubelet's names the machine and its addresses.
     pub(super) fn read(pki: &Path) -> anyhow::Result<Self> {
-        let (certificate, key) = (pki.join("kubelet-server.crt"), pki.join("kubelet-server.key"));
+        let certificate = pki.join("kubelet-server.crt");
+        let key = pki.join("kubelet-server.key");
         let missing = |path: &Path| {
             let path = path.display();
             format!(
@@ -88,22 +87,12 @@ impl Server {
         listener: TcpListener,
         stop: CancellationToken,
     ) -> Result<(), Infallible> {
-        let (server, mut connections) = (Arc::new(self), JoinSet::new());
-        loop {
-            tokio::select! {
-                () = stop.cancelled() => return Ok(()),
-                Some(_) = connections.join_next() => {}
-                accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => {
-                    let Ok((stream, _)) = accepted else {
-                        // Most likely out of file descriptors.
-                        tokio::time::sleep(ACCEPT_RETRY).await;
-                        continue;
-                    };
-                    let serving = Box::pin(Arc::clone(&server).serve(stream));
-                    connections.spawn(tokio::time::timeout(TIMEOUT, serving));
-                }
-            }
-        }
+        let server = Arc::new(self);
+        let serving = base::accept::serve(&listener, CONNECTIONS_MAX, |stream, _| {
+            tokio::time::timeout(TIMEOUT, Box::pin(Arc::clone(&server).serve(stream)))
+        });
+        stop.run_until_cancelled(serving).await;
+        Ok(())
     }
 
     /// A failure is the client's, and is not logged.
@@ -127,7 +116,9 @@ impl Server {
             return respond(405, TEXT, "only GET is served\n".to_owned());
         }
         // A component that fails ends its process, so one that answers is well.
-        if let Some(endpoint) = path.strip_prefix('/').filter(|it| HEALTH_ENDPOINTS.contains(it)) {
+        if let Some(endpoint) =
+            path.strip_prefix('/').filter(|name| HEALTH_ENDPOINTS.contains(name))
+        {
             self.checks.record("ping", endpoint, true);
             return respond(200, TEXT, "ok".to_owned());
         }

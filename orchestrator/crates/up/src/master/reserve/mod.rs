@@ -5,7 +5,7 @@
 //! |---|---|
 //! | is nearly full | the kubelet evicts pods; the API refuses new objects (`admission`) |
 //! | is full | up to half of the reserve is released, a step at a time |
-//! | has stopped the store | a pod that takes freed room is evicted; more is released; all parts start again |
+//! | has stopped the store | a pod that takes freed room is evicted; more is released; all components start again |
 //! | has room again | the reserve is refilled |
 
 mod admission;
@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::components::node::teardown_config;
 use crate::failure;
+use base::backoff::Backoff;
 use cluster_store::reserve::{Reserve, STEP, WHOLE};
 use flags::config::Config;
 use host::footprint::Footprint;
@@ -78,11 +79,12 @@ async fn adjust(reserve: &Reserve) -> Infallible {
     loop {
         sleep(if reserve.room().own < PLENTY { INTERVAL_LOW } else { INTERVAL }).await;
         let is_full = reserve.is_disk_full();
-        match (std::mem::replace(&mut was_full, is_full), is_full) {
-            (false, true) => logging::warn!("the disk is full: the API refuses new objects"),
-            (true, false) => logging::info!("the disk has room again"),
-            _ => {}
+        if is_full && !was_full {
+            logging::warn!("the disk is full: the API refuses new objects");
+        } else if was_full && !is_full {
+            logging::info!("the disk has room again");
         }
+        was_full = is_full;
         reserve.relieve();
         if reserve.held() < WHOLE
             && Instant::now() >= refill_from
@@ -106,14 +108,13 @@ fn is_for_lack_of_room(error: &anyhow::Error, reserve: &Reserve) -> bool {
 
 /// Releases a step of the reserve, once nothing would take it before the store does.
 async fn make_room(reserve: &Reserve, progress: &Progress) {
-    let mut pause = INTERVAL_LOW;
+    let mut backoff = Backoff::new(INTERVAL_LOW, PROBE_PAUSE_MAX);
     while is_room_taken(reserve, progress).await {
-        if pause == INTERVAL_LOW {
+        if backoff.failures() == 0 {
             progress
                 .warn("something other than a pod takes all room that is freed; waiting for room");
         }
-        let until = Instant::now() + pause;
-        pause = (pause * 2).min(PROBE_PAUSE_MAX);
+        let until = Instant::now() + backoff.next_exact();
         while Instant::now() < until && reserve.room().own < STEP {
             sleep(INTERVAL_LOW).await;
         }
@@ -132,7 +133,8 @@ async fn make_room(reserve: &Reserve, progress: &Progress) {
 /// Releases a little of the reserve, and evicts the pods that take it. Returns whether it was taken
 /// by a writer that is still there.
 async fn is_room_taken(reserve: &Reserve, progress: &Progress) -> bool {
-    let (data_dir, before) = (reserve.data_dir(), reserve.room());
+    let data_dir = reserve.data_dir();
+    let before = reserve.room();
     if before.own >= STEP || reserve.held() < PROBE {
         sleep(PROBE_TIME).await;
         return false;
