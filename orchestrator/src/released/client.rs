@@ -1,12 +1,16 @@
 //! `orchestrator::client` as it was released.
 
 pub use ::controller_runtime::{
-    AnyCache, Api, Backend, Cache, Caches, Change, Context, Controller, Error, Every,
-    MetadataInformers, Next, Recorder, Severity, Source, Work, WorkQueue,
+    AnyCache, Backend, Cache, Caches, Change, Error, Next, Recorder, Severity, Source, WorkQueue,
+    WorkQueue as Work,
+};
+pub use ::master_runtime::{
+    Api, Context, Controller, MetadataInformers, MetadataInformers as Every,
 };
 
 pub mod api {
-    pub use ::controller_runtime::api::{Api, Error, exactly, uid_precondition};
+    pub use ::controller_runtime::api::{Error, uid_precondition, uid_precondition as exactly};
+    pub use ::master_runtime::Api;
 }
 
 pub mod backend {
@@ -28,7 +32,8 @@ pub mod condition {
 }
 
 pub mod controller {
-    pub use ::controller_runtime::controller::{Controller, Next, Work, WorkQueue, run};
+    pub use ::controller_runtime::controller::{Next, WorkQueue, WorkQueue as Work};
+    pub use ::master_runtime::controller::{Controller, run};
 }
 
 pub mod disruption {
@@ -36,7 +41,7 @@ pub mod disruption {
 }
 
 pub mod election {
-    pub use ::controller_runtime::election::{Election, Term};
+    pub use ::master_runtime::election::{Election, Term};
 }
 
 pub mod events {
@@ -44,7 +49,9 @@ pub mod events {
 }
 
 pub mod every {
-    pub use ::controller_runtime::every::{Every, MetadataInformers, PerKind};
+    pub use ::master_runtime::metadata_informers::{
+        MetadataInformers, MetadataInformers as Every, PerKind,
+    };
 }
 
 pub mod exposure {
@@ -65,7 +72,7 @@ pub mod local_path {
 }
 
 pub mod metadata_informers {
-    pub use ::controller_runtime::metadata_informers::{MetadataInformers, PerKind};
+    pub use ::master_runtime::metadata_informers::{MetadataInformers, PerKind};
 }
 
 pub mod node_lease {
@@ -75,7 +82,37 @@ pub mod node_lease {
 }
 
 pub mod node_pods {
-    pub use ::controller_runtime::node_pods::{Change, deliver, follow, follow_with};
+    use tokio::sync::mpsc::Sender;
+    use tokio_util::sync::CancellationToken;
+
+    pub use ::controller_runtime::node_pods::{Change, deliver};
+    use ::master_runtime::Context;
+    use ::registry::Registry;
+    use ::store_client::Store;
+
+    /// Follows the node's pods until `stop`, retrying after failures.
+    #[tasks::boxed]
+    pub async fn follow_with(
+        context: &Context,
+        node: String,
+        changes: Sender<Change>,
+        stop: CancellationToken,
+    ) {
+        controller_runtime::node_pods::follow(context, node, changes, stop).await;
+    }
+
+    /// [`follow_with`] for a caller that has only a store.
+    #[tasks::boxed]
+    pub async fn follow(
+        store: Store,
+        node: String,
+        changes: Sender<Change>,
+        stop: CancellationToken,
+    ) {
+        let backend =
+            master_runtime::backend::of(Registry::new(store, registry::Config::default()));
+        stop.run_until_cancelled(deliver(&backend, node, changes)).await;
+    }
 }
 
 pub mod queue {
@@ -83,7 +120,7 @@ pub mod queue {
 }
 
 pub mod rbac {
-    pub use ::controller_runtime::rbac::{Decision, Rbac};
+    pub use ::master_runtime::rbac::{Decision, Rbac};
 }
 
 pub mod references {

@@ -1,10 +1,64 @@
 //! `orchestrator::kubelet` as it was released.
 
 pub use ::kubelet::{
-    AtEnd, CredentialStatus, DeviceFilter, Dns, KubeletConfig, KubeletError, Leftovers,
-    NodeOptions, Options, RunningPods, ServerTls, ShutdownGracePeriods, ShutdownHandle,
-    TeardownConfig, locate_volume, name_servers, run, run_with, teardown, teardown_keeping_history,
+    AtEnd, CredentialStatus, DeviceFilter, Dns, KubeletError, Leftovers, NodeOptions, Options,
+    RunningPods, ServerTls, ShutdownGracePeriods, ShutdownHandle, TeardownConfig, locate_volume,
+    name_servers, teardown, teardown_keeping_history,
 };
+
+use tokio_util::sync::CancellationToken;
+
+pub struct KubeletConfig {
+    pub context: ::master_runtime::Context,
+    pub node_name: String,
+    pub node_ip: std::net::IpAddr,
+    pub data_dir: std::path::PathBuf,
+    pub log_dir: std::path::PathBuf,
+    pub cgroup_root: String,
+    pub program: std::path::PathBuf,
+    pub images: images::Sources,
+    pub network: network::NetworkConfig,
+    pub dns: Dns,
+    pub api_service: (std::net::Ipv4Addr, u16),
+    pub listener: tokio::net::TcpListener,
+    pub tls: ServerTls,
+    pub token_keys: pki::jwt::SigningKeys,
+}
+
+#[tasks::boxed]
+pub async fn run(
+    config: KubeletConfig,
+    stop: CancellationToken,
+    shutdown: ShutdownHandle,
+) -> Result<(), KubeletError> {
+    run_with(config, Options::default(), stop, shutdown).await
+}
+
+#[tasks::boxed]
+pub async fn run_with(
+    config: KubeletConfig,
+    options: Options,
+    stop: CancellationToken,
+    shutdown: ShutdownHandle,
+) -> Result<(), KubeletError> {
+    let config = ::kubelet::KubeletConfig {
+        context: config.context.into(),
+        node_name: config.node_name,
+        node_ip: config.node_ip,
+        data_dir: config.data_dir,
+        log_dir: config.log_dir,
+        cgroup_root: config.cgroup_root,
+        program: config.program,
+        images: config.images,
+        network: config.network,
+        dns: config.dns,
+        api_service: config.api_service,
+        listener: config.listener,
+        tls: config.tls,
+        token_keys: config.token_keys,
+    };
+    ::kubelet::run_with(config, options, stop, shutdown).await
+}
 
 pub mod cgroup {
     pub use ::kubelet::cgroup::{

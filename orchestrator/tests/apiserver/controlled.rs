@@ -1,7 +1,7 @@
 //! What takes the API server and controllers together: evictions, Endpoints, certificates.
 
 use api::{Status, bytes};
-use controller_runtime::Context;
+use master_runtime::Context;
 use rcgen::{CertificateParams, DnType, KeyPair};
 use registry::custom::Definitions;
 use registry::{Config, Registry};

@@ -1,6 +1,6 @@
 //! Health checks and `componentstatuses`.
 
-use controller_runtime::Context;
+use master_runtime::Context;
 use tasks::Tasks;
 
 use super::Api;

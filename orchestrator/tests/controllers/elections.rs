@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use controller_runtime::Error;
 use controller_runtime::view::Pod;
-use controller_runtime::{Context, Error};
+use master_runtime::Context;
 use registry::{Config, Registry};
 use store_client::{Store, Txn};
 use tasks::Tasks;

@@ -21,10 +21,11 @@ use api::kinds::{
     NODE, POD, REPLICA_SET, Resource, SERVICE, SERVICE_ACCOUNT,
 };
 use api::{Key, Kind, Object, kinds};
-use controller_runtime::election::Election;
 use controller_runtime::view::Pod;
-use controller_runtime::{Api, Cache, Context, Controller, Error, Next, WorkQueue, controller};
+use controller_runtime::{Cache, Error, Next, WorkQueue};
 use controllers::GracePeriods;
+use master_runtime::election::Election;
+use master_runtime::{Api, Context, Controller, controller};
 use registry::{
     Actor, Config, DeleteOptions, ListOptions, Propagation, Registry, Subresource, WriteOptions,
     claim, custom,

@@ -14,12 +14,12 @@ use std::time::{Duration, Instant};
 
 use api::kinds::{CONFIG_MAP, NAMESPACE, NODE, POD, SERVICE_ACCOUNT};
 use api::{Key, Object};
-use controller_runtime::Context;
 use kubelet::images::Sources;
 use kubelet::network::NetworkConfig;
 use kubelet::{
     self, Dns, KubeletConfig, ServerTls, ShutdownHandle, TeardownConfig, cgroup, teardown,
 };
+use master_runtime::Context;
 use pki::{Names, Pki, Role};
 use registry::{self, Actor, Config, DeleteOptions, Registry, WriteOptions};
 use serde_json::{Value, json};
@@ -105,7 +105,7 @@ impl Node {
         self.port = listener.local_addr().expect("bound").port();
         let server = self.pki.identity(Role::KubeletServer).expect("is there");
         let config = KubeletConfig {
-            context: self.context.clone(),
+            context: self.context.plain(),
             node_name: "node".into(),
             node_ip: IpAddr::V4(Ipv4Addr::LOCALHOST),
             data_dir: self.dir.path().to_owned(),

@@ -23,6 +23,6 @@ pub mod validate;
 pub use self::kinds::Kinds;
 pub use object_model::{
     Cidr, FieldSelector, Key, Kind, LabelSelector, Object, OwnerReference, Quantity, Selector,
-    Status, bytes, cidr, claim, cluster_dns, decode, impl_defaults, limits, object, quantity,
-    resources, schedule, selector, status, time, user, warnings, x509,
+    Status, bytes, cidr, claim, cluster_dns, decode, failure, impl_defaults, limits, object,
+    quantity, resources, schedule, selector, status, time, token, user, warnings, x509,
 };

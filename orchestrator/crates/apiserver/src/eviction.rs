@@ -12,11 +12,12 @@ use super::dispatch::{AuthorizedRequest, Server};
 use super::options;
 use api::kinds::{POD, POD_DISRUPTION_BUDGET};
 use api::{Key, LabelSelector, Object, Status, lifecycle, user};
+use controller_runtime::Cache;
 use controller_runtime::condition::{Condition, set_condition};
 use controller_runtime::disruption::{check_and_decrement, count};
 use controller_runtime::selectors::Selecting;
 use controller_runtime::view::PodDisruptionBudget;
-use controller_runtime::{Cache, Context};
+use master_runtime::Context;
 use registry::{Actor, DeleteOptions, Registry, Subresource};
 
 /// Attempts, when other writers keep changing the pod.

@@ -82,7 +82,7 @@ pub use self::bearer::StaticToken;
 pub use self::oidc::{Oidc, OidcConfig};
 pub use self::tls::{BadTls, Pem};
 use api::Status;
-use controller_runtime::Context;
+use master_runtime::Context;
 use pki::jwt::SigningKeys;
 use registry::custom::Definitions;
 use registry::{ClaimError, Registry};

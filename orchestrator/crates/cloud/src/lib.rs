@@ -21,8 +21,9 @@ use tokio_util::sync::CancellationToken;
 
 use api::{Cidr, Key};
 use controller_runtime::view::{Node, Service};
-use controller_runtime::{Context, Controller, Error, WorkQueue, controller};
+use controller_runtime::{Error, WorkQueue};
 pub use local::Local;
+use master_runtime::{Context, Controller, controller};
 pub use service::withdraw;
 
 /// The future that a provider's methods return.

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use super::{Provider, failed};
+use api::lifecycle::Subresource;
 use api::{Key, Object};
 use controller_runtime::view::Node;
-use controller_runtime::{Api, Cache, Context, Controller, Error, Next, WorkQueue};
-use registry::Subresource;
+use controller_runtime::{Cache, Error, Next, WorkQueue};
+use master_runtime::{Api, Context, Controller};
 
 /// Keeps pods off a node that waits for this controller.
 const UNINITIALIZED: &str = "node.cloudprovider.kubernetes.io/uninitialized";

@@ -7,12 +7,13 @@ use tokio::sync::RwLock;
 
 use super::{Provider, failed};
 use api::kinds::NODE;
+use api::lifecycle::Subresource;
 use api::{Cidr, Key, Object};
 use controller_runtime::condition::{Condition, set_condition};
 use controller_runtime::key_index::KeyIndex;
 use controller_runtime::view::{Node, ObjectRef};
-use controller_runtime::{Api, Cache, Controller, Error, Next, Severity, WorkQueue};
-use registry::Subresource;
+use controller_runtime::{Cache, Error, Next, Severity, WorkQueue};
+use master_runtime::{Api, Controller};
 
 pub(super) struct RouteController {
     provider: Arc<dyn Provider>,

@@ -14,14 +14,15 @@ use serde_json::{Value, json};
 
 use super::{Provider, failed};
 use api::kinds::SERVICE;
+use api::lifecycle::Subresource;
 use api::{Key, Object};
 use controller_runtime::exposure::{
     FINALIZER, ReservedPorts, batch_period, is_included, is_managed,
 };
 use controller_runtime::view::discovery::EndpointSlice;
 use controller_runtime::view::{Index, Node, ObjectRef, Service};
-use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
-use registry::Subresource;
+use controller_runtime::{Cache, Error, Next, Severity, WorkQueue};
+use master_runtime::{Api, Context, Controller};
 
 /// The polling interval of a Service that waits: no event signals that a port has become free.
 const RETRY: Duration = Duration::from_secs(2);

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::Semaphore;
 
@@ -16,11 +16,9 @@ use super::condition::{Condition, set_pod_condition};
 use super::context::Context;
 use super::events::Severity;
 use super::view::{ObjectRef, Pod, Typed};
+use api::lifecycle::{DeleteOptions, Subresource};
+use api::user::Actor;
 use api::{Key, Kind, Object, Status};
-use registry::{Actor, DeleteOptions, ListOptions, Subresource, WriteOptions};
-
-#[expect(deprecated, reason = "keeps the former path")]
-pub use crate::deprecated::exactly;
 
 /// Creates and deletes that all workers of a controller have in flight. A master's own writes pass no
 /// flow control, so this is what keeps its batches from delaying nodes' Leases and users.
@@ -29,7 +27,7 @@ const IN_FLIGHT_MAX: usize = 96;
 /// Why a run of a controller failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The registry refused a read or a write.
+    /// The back end refused a read or a write.
     #[error("{0}")]
     Refused(#[from] Status),
     /// A stored object is malformed.
@@ -61,31 +59,36 @@ struct Writes {
     unknown_outcome: BTreeSet<Kind>,
 }
 
-/// A component's client, which records its writes for the revision barrier.
+/// A component's client, which records its writes for the revision barrier. Clones share the record.
+#[derive(Clone)]
 pub struct Api {
+    shared: Arc<Shared>,
+    written: Arc<Mutex<Writes>>,
+}
+
+/// What all runs of a controller share.
+struct Shared {
     context: Context,
     component: &'static str,
     actor: Actor,
-    written: Mutex<Writes>,
-    in_flight: Arc<Semaphore>,
+    in_flight: Semaphore,
 }
 
 impl Api {
     pub(super) fn new(context: Context, component: &'static str) -> Self {
         let actor = Actor::component(component);
-        let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
-        Self { context, component, actor, written: Mutex::default(), in_flight }
+        let shared = Shared { context, component, actor, in_flight: Semaphore::new(IN_FLIGHT_MAX) };
+        Self { shared: Arc::new(shared), written: Arc::default() }
     }
 
     /// A copy with no writes recorded.
     pub(super) fn fresh(&self) -> Self {
-        let in_flight = Arc::clone(&self.in_flight);
-        Self { in_flight, ..Self::new(self.context.clone(), self.component) }
+        Self { shared: Arc::clone(&self.shared), written: Arc::default() }
     }
 
     /// The component's context.
     pub fn context(&self) -> &Context {
-        &self.context
+        &self.shared.context
     }
 
     /// The current time.
@@ -95,12 +98,12 @@ impl Api {
 
     /// Records an Event about an object.
     pub fn report(&self, about: &ObjectRef, severity: Severity, reason: &str, message: String) {
-        self.context.events.report(self.component, about, severity, reason, message);
+        self.context().events.report(self.shared.component, about, severity, reason, message);
     }
 
     /// One object as it is now, if it is there.
     pub async fn get(&self, kind: &Kind, key: &Key) -> Result<Option<Object>, Error> {
-        Ok(self.context.backend().find(kind, key).await?)
+        Ok(self.context().backend().find(kind, key).await?)
     }
 
     /// Creates an object from its JSON.
@@ -108,30 +111,31 @@ impl Api {
     pub async fn create(&self, kind: &Kind, object: Value) -> Result<Object, Error> {
         let object = Object::from_value(object)
             .ok_or_else(|| Error::Malformed("an object to create is not a JSON object".into()))?;
-        let _permit = self.in_flight.acquire().await;
-        let result = self.context.backend().create(&self.actor, kind, object).await;
+        let _permit = self.shared.in_flight.acquire().await;
+        let result = self.context().backend().create(self.actor(), kind, object).await;
         self.record_write(kind, result)
     }
 
-    /// Changes a part of an object. The change may be called several times; one that leaves the
+    /// Changes an object or a subresource. The change may be called several times; one that leaves the
     /// object as it is writes nothing.
     pub async fn modify(
         &self,
         kind: &Kind,
         key: &Key,
-        part: Subresource,
+        subresource: Subresource,
         change: impl FnMut(&mut Object) -> Result<(), Status> + Send,
     ) -> Result<Object, Error> {
-        let result = self.context.backend().modify(&self.actor, kind, key, part, change).await;
+        let result =
+            self.context().backend().modify(self.actor(), kind, key, subresource, change).await;
         self.record_write(kind, result)
     }
 
-    /// Changes a part of an object if its `resourceVersion` is still that of `seen`; otherwise
+    /// Changes an object or a subresource if its `resourceVersion` is still that of `seen`; otherwise
     /// fails with a conflict.
     pub async fn update<T: Typed>(
         &self,
         seen: &T,
-        part: Subresource,
+        subresource: Subresource,
         mut change: impl FnMut(&mut Object) + Send,
     ) -> Result<(), Error> {
         let meta = seen.meta();
@@ -142,7 +146,7 @@ impl Api {
             change(stored);
             Ok(())
         };
-        self.modify(T::kind(), &meta.key(), part, guarded).await.map(drop)
+        self.modify(T::kind(), &meta.key(), subresource, guarded).await.map(drop)
     }
 
     /// Sets a condition on a pod that gives the reason for its disruption, then deletes the pod.
@@ -152,7 +156,8 @@ impl Api {
         why: Condition<'_>,
         grace: Option<i64>,
     ) -> Result<(), Error> {
-        let (key, now) = (pod.meta.key(), self.now());
+        let key = pod.meta.key();
+        let now = self.now();
         let change = |object: &mut Object| {
             if object.uid() == pod.meta.uid {
                 set_pod_condition(object, why, now);
@@ -176,57 +181,35 @@ impl Api {
         key: &Key,
         options: &DeleteOptions,
     ) -> Result<(), Error> {
-        let _permit = self.in_flight.acquire().await;
-        let deleted = self.context.backend().delete(&self.actor, kind, key, options).await;
+        let _permit = self.shared.in_flight.acquire().await;
+        let deleted = self.context().backend().delete(self.actor(), kind, key, options).await;
         match self.record_write(kind, deleted) {
             Err(Error::Refused(status)) if status.is_not_found() => Ok(()),
             done => done.map(drop),
         }
     }
 
-    /// Deletes every selected object of a kind in a namespace. Only with a store credential.
-    #[tasks::boxed]
-    pub async fn delete_all(
-        &self,
-        kind: &Kind,
-        namespace: &str,
-        options: &DeleteOptions,
-        which: &ListOptions,
-    ) -> Result<(), Error> {
-        let registry = &self.context.registry;
-        let namespace = Some(namespace);
-        let done =
-            registry.delete_collection(&self.actor, kind, namespace, options, which, drop).await;
-        if done.is_err() {
-            self.written().unknown_outcome.insert(kind.clone());
-        }
-        Ok(done.map(drop)?)
+    /// The user that the component writes as.
+    pub fn actor(&self) -> &Actor {
+        &self.shared.actor
     }
 
-    /// Binds a pod to a node. Only with a store credential.
-    pub async fn bind(&self, pod: &Key, uid: &str, node: &str) -> Result<Object, Error> {
-        let options = WriteOptions::default();
-        let bound = self.context.registry.bind(&self.actor, pod, Some(uid), node, &options).await;
-        Ok(bound?)
-    }
-
-    fn written(&self) -> MutexGuard<'_, Writes> {
-        self.written.lock()
+    /// Has the revision barrier wait for a write that may have been applied.
+    pub fn record_unknown_outcome(&self, kind: &Kind) {
+        self.written.lock().unknown_outcome.insert(kind.clone());
     }
 
     fn record_write(&self, kind: &Kind, result: Result<Object, Status>) -> Result<Object, Error> {
         match &result {
             Ok(object) => {
                 let revision = object.resource_version().unwrap_or(0);
-                let revisions = &mut self.written().revisions;
+                let revisions = &mut self.written.lock().revisions;
                 match revisions.iter_mut().find(|(known, _)| known == kind) {
                     Some((_, latest)) => *latest = revision.max(*latest),
                     None => revisions.push((kind.clone(), revision)),
                 }
             }
-            Err(status) if status.code >= 500 => {
-                _ = self.written().unknown_outcome.insert(kind.clone())
-            }
+            Err(status) if status.code >= 500 => self.record_unknown_outcome(kind),
             Err(_) => {}
         }
         Ok(result?)
@@ -235,8 +218,8 @@ impl Api {
     /// Returns once the caches of this process show everything written through this `Api`.
     #[tasks::boxed]
     pub(super) async fn wait_for_caches(&self) {
-        let Writes { revisions, unknown_outcome } = std::mem::take(&mut *self.written());
-        let caches = &self.context.caches;
+        let Writes { revisions, unknown_outcome } = std::mem::take(&mut *self.written.lock());
+        let caches = &self.context().caches;
         for (kind, revision) in revisions {
             for cache in caches.running(&kind) {
                 cache.wait_for(revision).await;
@@ -244,7 +227,7 @@ impl Api {
         }
         if !unknown_outcome.is_empty() {
             // If those writes were applied at all, it was at or before this revision.
-            let Ok(newest) = self.context.registry.newest_revision().await else { return };
+            let Some(newest) = self.context().backend().0.newest_revision().await else { return };
             for cache in unknown_outcome.iter().flat_map(|kind| caches.running(kind)) {
                 cache.wait_for(newest).await;
             }

@@ -10,12 +10,12 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 const MANY: usize = 250;
 
 /// Runs `work`. If it is about many objects, another thread takes over this one's tasks.
-pub(crate) fn run(objects: usize, work: Box<dyn FnOnce() + '_>) {
+pub fn run(objects: usize, work: Box<dyn FnOnce() + '_>) {
     if objects > MANY { block(work) } else { work() }
 }
 
 /// Takes a lock that may be held during such work. A panic of its holder is ignored.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     let mut guard = mutex.try_lock();
     if guard.is_none() {
         block(Box::new(|| guard = Some(mutex.lock())));

@@ -26,8 +26,8 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::election::Term;
 use super::indexer::{Indexer, Slot, Terms};
+use super::term::TermBounds;
 use super::view::{Index, Meta, View};
 use super::{bulk, visits};
 use api::{Key, LabelSelector};
@@ -294,7 +294,7 @@ impl<T: View> Cache<T> {
     }
 
     /// Calls `subscriber` for every object there is and then for every change, in order. It must be
-    /// quick and must not subscribe itself. Within a [`Term`], it is dropped after that term.
+    /// quick and must not subscribe itself. Within a term, it is dropped after that term.
     pub fn subscribe(&self, subscriber: impl Fn(&Change<'_, T>) + Send + Sync + 'static) {
         self.add_subscriber(Box::new(subscriber));
     }
@@ -313,7 +313,7 @@ impl<T: View> Cache<T> {
         };
         bulk::run(present.len(), Box::new(replay));
         subscribers.retain(is_wanted);
-        subscribers.push((subscriber, Term::current().map(|term| term.ended)));
+        subscribers.push((subscriber, TermBounds::current().map(|term| term.ended)));
     }
 
     /// Notifies when a caller waits for a revision beyond the cache's.

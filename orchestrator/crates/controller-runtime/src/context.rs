@@ -1,7 +1,8 @@
 //! The dependencies of a component, and the caches that all components of a process share.
 
-use std::any::Any;
+use std::any::{Any, TypeId};
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::fmt::Display;
 use std::sync::Arc;
 
@@ -10,25 +11,23 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::api::Api;
-use super::backend::{Backend, Scope};
+use super::backend::{Backend, Lead, Reply, Scope};
 use super::cache::{AnyCache, Cache};
 use super::clock;
-use super::election::{Election, Term};
 use super::events::Recorder;
 use super::informer::{self, AnyInformer, Informer};
 use super::reflector::Reflector;
+use super::term::TermBounds;
 use super::view::{self, Typed, View};
+use api::rbac::Attributes;
+use api::user::Actor;
 use api::{Key, Kind, Status};
-use registry::Registry;
-use store_client::Store;
+use pki::jwt::SigningKeys;
 use tasks::Tasks;
 
-/// A component's registry, caches and event recorder. Cheap to clone; clones share the caches.
+/// A component's back end, caches and event recorder. Cheap to clone; clones share the caches.
 #[derive(Clone)]
 pub struct Context {
-    /// The registry, for the components of a master. On a node every use of it fails: what may run
-    /// there uses [`Self::api`] or [`Self::backend`].
-    pub registry: Registry,
     /// One cache per kind and process.
     pub caches: Caches,
     /// The recorder of Events.
@@ -39,18 +38,13 @@ pub struct Context {
 }
 
 impl Context {
-    /// A context whose background tasks run in `tasks`, and stop `root` if one fails.
-    pub fn new(registry: Registry, tasks: &Tasks, root: &Tasks) -> Self {
-        Self::start(Backend::store(registry.clone()), registry, tasks, root)
-    }
-
     /// A context for a node that has joined: it reads and writes through the API.
     pub fn over_api(client: component_client::Client, tasks: &Tasks, root: &Tasks) -> Self {
-        let registry = Registry::new(Store::absent(), registry::Config::default());
-        Self::start(Backend::api(client), registry, tasks, root)
+        Self::new(Backend::api(client), tasks, root)
     }
 
-    fn start(backend: Backend, registry: Registry, tasks: &Tasks, root: &Tasks) -> Self {
+    /// A context whose background tasks run in `tasks`, and stop `root` if one fails.
+    pub fn new(backend: Backend, tasks: &Tasks, root: &Tasks) -> Self {
         let events = Recorder::start(backend.clone(), tasks, root);
         let caches = Caches {
             inner: Arc::new(Inner {
@@ -66,7 +60,7 @@ impl Context {
         let clock_jumps = watch::Sender::default();
         tasks.spawn("clock", root, clock::watch_jumps(clock_jumps.clone(), tasks.token()));
         let metrics = metrics::Registry::default();
-        Self { registry, caches, events, identity: None, clock_jumps, metrics }
+        Self { caches, events, identity: None, clock_jumps, metrics }
     }
 
     /// The store or the API, for a component that writes as a user of its own choice, or follows
@@ -100,15 +94,15 @@ impl Context {
     }
 
     /// Runs a task that ends with the components, or with the current term.
-    pub(super) fn spawn<E: Display>(
+    pub fn spawn<E: Display>(
         &self,
         name: &'static str,
-        part: impl Future<Output = Result<(), E>> + Send + 'static,
+        work: impl Future<Output = Result<(), E>> + Send + 'static,
     ) {
         let Inner { tasks, root, .. } = &*self.caches.inner;
-        let stop = Term::current().map_or_else(|| tasks.token(), |term| term.ended);
-        let part = stop.clone().run_until_cancelled_owned(Term::inherit(part));
-        tasks.spawn_until(stop, name, root, async { part.await.unwrap_or(Ok(())) });
+        let stop = TermBounds::current().map_or_else(|| tasks.token(), |term| term.ended);
+        let work = stop.clone().run_until_cancelled_owned(work);
+        tasks.spawn_until(stop, name, root, async { work.await.unwrap_or(Ok(())) });
     }
 
     /// Turns on leader election, for one of several processes with the same components: each
@@ -122,25 +116,39 @@ impl Context {
 
     /// Runs a component while this process is its leader. The token is cancelled when leadership
     /// ends.
-    pub async fn lead<E, F>(
-        &self,
-        component: &str,
-        mut work: impl FnMut(CancellationToken) -> F,
-    ) -> Result<(), E>
+    pub fn lead<'a, F>(
+        &'a self,
+        component: &'a str,
+        mut work: impl FnMut(CancellationToken) -> F + Send + 'a,
+    ) -> Reply<'a, (), Infallible>
     where
-        F: Future<Output = Result<(), E>>,
+        F: Future<Output = Result<(), Infallible>> + Send + 'a,
     {
-        let stop = self.token();
-        match &self.identity {
-            None => {
-                let _running = self.registry.register(component);
-                work(stop).await
-            }
-            Some(identity) => {
-                let store = self.registry.store().clone();
-                Election::new(store, component, identity).run(&stop, work).await
-            }
-        }
+        let work: Lead<'a> = Box::new(move |term| Box::pin(work(term)));
+        self.backend().0.lead(component, self.identity(), self.token(), work)
+    }
+
+    /// The name of this process in elections, if it takes part in them.
+    pub fn identity(&self) -> Option<&str> {
+        self.identity.as_deref()
+    }
+
+    /// The user whom a bearer token stands for, if it is valid for the API server: a TokenReview.
+    pub fn review_token<'a>(
+        &'a self,
+        keys: &'a SigningKeys,
+        token: &'a str,
+    ) -> Reply<'a, Option<Actor>> {
+        self.backend().0.review_token(keys, token)
+    }
+
+    /// Whether a user may make a request: a SubjectAccessReview.
+    pub fn review_access<'a>(
+        &'a self,
+        user: &'a Actor,
+        wanted: &'a Attributes<'a>,
+    ) -> Reply<'a, bool> {
+        self.backend().0.review_access(&self.caches, user, wanted)
     }
 
     /// The token that tells components to stop.
@@ -160,18 +168,20 @@ impl Context {
 pub struct Caches {
     inner: Arc<Inner>,
     /// The caches that this component has requested.
-    requested: Arc<Mutex<BTreeMap<SlotKey, Arc<dyn AnyCache>>>>,
+    requested: Arc<Mutex<Requested>>,
 }
 
-/// The storage prefix of a kind, the objects that are cached, and whether in a second view.
-type SlotKey = (String, Scope, bool);
+/// The storage prefix of a kind, and the objects of it that are cached.
+type Selection = (String, Scope);
+type Requested = BTreeMap<(Selection, TypeId), Arc<dyn AnyCache>>;
 
 struct Inner {
     backend: Backend,
     events: Recorder,
     tasks: Tasks,
     root: Tasks,
-    slots: Mutex<BTreeMap<SlotKey, Slot>>,
+    /// Each view of a selection has a cache of its own.
+    slots: Mutex<BTreeMap<Selection, BTreeMap<TypeId, Slot>>>,
     metadata_only: Mutex<BTreeSet<Kind>>,
 }
 
@@ -212,7 +222,8 @@ impl Caches {
         namespace: Option<&str>,
         revision: i64,
     ) -> Result<Vec<Arc<T>>, Status> {
-        let (cache, backend) = (self.get::<T>(), &self.inner.backend);
+        let cache = self.get::<T>();
+        let backend = &self.inner.backend.0;
         if backend.reports_progress() {
             cache.wait_for(revision).await;
         }
@@ -231,15 +242,15 @@ impl Caches {
     }
 
     fn scoped<T: Typed>(&self, scope: Scope) -> Cache<T> {
-        let slot = self.slot(T::kind(), scope, T::IS_SECOND, Self::start::<T>);
+        let slot = self.slot(T::kind(), scope, TypeId::of::<T>(), Self::start::<T>);
         let cache = slot.typed.downcast_ref::<Cache<T>>();
-        cache.expect("a kind's cache always has the kind's own view").clone()
+        cache.expect("a slot is found by the type of its view").clone()
     }
 
     /// The cache of any kind, by metadata alone.
     pub fn any(&self, kind: &Kind) -> Arc<dyn AnyCache> {
         if self.inner.metadata_only.lock().contains(kind) {
-            return self.slot(kind, Scope::All, true, Self::start::<view::Object>).any;
+            return self.any_of::<view::Object>(kind, Scope::All);
         }
         // A kind with a view has one cache for typed and untyped access, whichever comes first.
         view::cache(self, kind.stored(), Scope::All)
@@ -257,29 +268,33 @@ impl Caches {
         let requested = self.requested.lock().clone();
         for cache in requested.values() {
             cache.synced().await;
-            cache.wait_for(Term::current().map_or(0, |term| term.revision)).await;
+            cache.wait_for(TermBounds::current().map_or(0, |term| term.revision)).await;
         }
     }
 
     /// Stops a kind's reflector, if `cache` is still the kind's cache.
-    pub(super) fn forget(&self, kind: &Kind, cache: &Arc<dyn AnyCache>) {
+    #[doc(hidden)]
+    pub fn forget(&self, kind: &Kind, cache: &Arc<dyn AnyCache>) {
         let mut slots = self.inner.slots.lock();
-        let is_this = |slot: &Slot| std::ptr::addr_eq(Arc::as_ptr(&slot.any), Arc::as_ptr(cache));
-        let key = (kind.storage.clone(), Scope::All, false);
-        if slots.get(&key).is_some_and(is_this) {
-            slots.remove(&key).expect("found just above").stop.cancel();
+        let selection = (kind.storage.clone(), Scope::All);
+        let Some(views) = slots.get_mut(&selection) else { return };
+        for (_, slot) in views.extract_if(.., |_, slot| Arc::ptr_eq(&slot.any, cache)) {
+            slot.stop.cancel();
+        }
+        if views.is_empty() {
+            slots.remove(&selection);
         }
     }
 
     /// The caches of a kind that components of this process have requested.
     pub(super) fn running(&self, kind: &Kind) -> Vec<Arc<dyn AnyCache>> {
         let slots = self.inner.slots.lock();
-        let key = |is_second| (kind.storage.clone(), Scope::All, is_second);
-        slots.range(key(false)..=key(true)).map(|(_, slot)| Arc::clone(&slot.any)).collect()
+        let Some(views) = slots.get(&(kind.storage.clone(), Scope::All)) else { return Vec::new() };
+        views.values().map(|slot| Arc::clone(&slot.any)).collect()
     }
 
     pub(super) fn any_of<T: View>(&self, kind: &Kind, scope: Scope) -> Arc<dyn AnyCache> {
-        self.slot(kind, scope, T::IS_SECOND, Self::start::<T>).any
+        self.slot(kind, scope, TypeId::of::<T>(), Self::start::<T>).any
     }
 
     /// The slot of a cache, which `start` fills on the first request.
@@ -287,14 +302,15 @@ impl Caches {
         &self,
         kind: &Kind,
         scope: Scope,
-        is_second: bool,
+        view: TypeId,
         start: fn(&Self, &Kind, &Scope) -> Slot,
     ) -> Slot {
-        let key = (kind.storage.clone(), self.inner.backend.widen(kind, scope), is_second);
+        let scope = self.inner.backend.0.widen(kind, scope);
+        let selection = (kind.storage.clone(), scope.clone());
         let mut slots = self.inner.slots.lock();
-        let slot = slots.entry(key.clone()).or_insert_with(|| start(self, kind, &key.1));
-        let mut requested = self.requested.lock();
-        requested.insert(key, Arc::clone(&slot.any));
+        let views = slots.entry(selection.clone()).or_default();
+        let slot = views.entry(view).or_insert_with(|| start(self, kind, &scope));
+        self.requested.lock().insert((selection, view), Arc::clone(&slot.any));
         slot.clone()
     }
 
@@ -318,23 +334,5 @@ impl Caches {
         let run = informer::run(informer, reflector, stop.clone(), tasks.token());
         tasks.spawn_until(stop.clone(), "reflector", root, run);
         stop
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use futures_util::FutureExt as _;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn a_kind_that_is_never_listed_stops_only_those_who_name_it() {
-        let absent = tonic::transport::Endpoint::from_static("http://127.0.0.1:0").connect_lazy();
-        let (store, tasks) = (Store::from_channel(absent), Tasks::new());
-        let shared = Context::new(Registry::new(store, Default::default()), &tasks, &tasks);
-        let (reader, other) = (shared.separate(), shared.separate());
-        reader.caches.get::<view::Pod>();
-        assert_eq!(reader.caches.synced().now_or_never(), None);
-        assert_eq!(other.caches.synced().now_or_never(), Some(()));
     }
 }

@@ -35,9 +35,6 @@ use super::queue::{Outcome, Queue};
 use super::queue_metrics::{MeasuredQueue, Series};
 use super::visits;
 
-#[expect(deprecated, reason = "keeps the former path")]
-pub use crate::deprecated::Work;
-
 /// Keys of one controller that run at the same time. Runs mostly wait for the store.
 const WORKERS: usize = 64;
 /// Every key is looked at again after so long, changed or not.
@@ -67,7 +64,7 @@ impl Next {
 }
 
 /// Reconciles the actual state with the desired state, one key at a time.
-pub trait Controller: Send + Sync + 'static {
+pub trait Controller: Sync {
     /// The unit of work: mostly an object's name.
     type Key: Ord + Clone + Debug + Send + Sync + 'static;
     /// Its name in logs and events.

@@ -3,30 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::api::uid_precondition;
+use crate::Cache;
 use crate::view::{
     NodeSelectorTerm, OwnerReference, PersistentVolume, PersistentVolumeClaim, PodAffinityTerm,
     PreferredSchedulingTerm, TopologySpreadConstraint, View,
 };
-use crate::{Cache, Context, MetadataInformers, WorkQueue};
 use api::{Key, Object, Status};
-use registry::DeleteOptions;
-
-/// The former name of [`crate::metadata_informers`].
-#[deprecated(note = "renamed to `metadata_informers`")]
-pub mod every {
-    #[expect(deprecated, reason = "keeps the former path")]
-    pub use super::Every;
-    pub use crate::metadata_informers::*;
-}
-
-/// The former name of [`MetadataInformers`].
-#[deprecated(note = "renamed to `MetadataInformers`")]
-pub type Every = MetadataInformers;
-
-/// The former name of [`WorkQueue`].
-#[deprecated(note = "renamed to `WorkQueue`")]
-pub type Work<K> = WorkQueue<K>;
 
 /// The former name of [`NodeSelectorTerm`].
 #[deprecated(note = "renamed to `NodeSelectorTerm`")]
@@ -52,26 +34,11 @@ pub use crate::view::IntOrPercent as Share;
 #[deprecated(note = "renamed to `TopologySpreadConstraint`")]
 pub type Spread = TopologySpreadConstraint;
 
-/// The former name of [`uid_precondition`].
-#[deprecated(note = "renamed to `uid_precondition`")]
-pub fn exactly(uid: &str) -> DeleteOptions {
-    uid_precondition(uid)
-}
-
 impl<T: View> Cache<T> {
     /// The former name of [`Self::get_well_formed`].
     #[deprecated(note = "renamed to `get_well_formed`")]
     pub fn subject(&self, key: &Key) -> Option<Arc<T>> {
         self.get_well_formed(key)
-    }
-}
-
-impl Context {
-    /// The former name of [`Self::with_leader_election`].
-    #[deprecated(note = "renamed to `with_leader_election`")]
-    #[must_use]
-    pub fn among_others(self, identity: &str) -> Self {
-        self.with_leader_election(identity)
     }
 }
 

@@ -15,7 +15,6 @@ use super::reflector::Reflector;
 use super::view::{Meta, ObjectRef, View, read};
 use api::Key;
 use api::kinds::Kind;
-use registry::codec;
 
 /// One kind of object, and the cache that shows it.
 pub(super) struct Informer<T> {
@@ -127,7 +126,7 @@ fn report_malformed(events: &Recorder, kind: &Kind, name: &Key, meta: &Meta, kno
 
 /// The view of a record's object; `None` if it was deleted.
 pub(super) fn parse<T: View>(kind: &Kind, record: &Record) -> Option<Arc<T>> {
-    let (mut object, unread) = match codec::text(record.value.as_ref()?) {
+    let (mut object, unread) = match record.json()? {
         Ok(text) => (read::<T>(kind, &text), None),
         Err(status) => (T::default(), Some(status.message)),
     };

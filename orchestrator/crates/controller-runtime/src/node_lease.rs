@@ -8,8 +8,9 @@ use serde_json::json;
 
 use crate::Backend;
 use api::kinds::LEASE;
+use api::lifecycle::Subresource;
+use api::user::Actor;
 use api::{Key, Object, Status, time};
-use registry::{Actor, Subresource};
 
 /// How often a node renews its Lease.
 pub const HEARTBEAT: Duration = Duration::from_secs(10);

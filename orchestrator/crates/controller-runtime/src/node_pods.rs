@@ -12,8 +12,6 @@ use crate::Context;
 use crate::backend::{Backend, Record, Scope};
 use api::kinds::POD;
 use api::{Key, Object, Status};
-use registry::Registry;
-use store_client::Store;
 
 /// A change to the pods that this node should run.
 #[derive(Debug)]
@@ -28,25 +26,13 @@ pub enum Change {
 
 /// Follows the node's pods until `stop`, retrying after failures.
 #[tasks::boxed]
-pub async fn follow_with(
+pub async fn follow(
     context: &Context,
     node: String,
     changes: mpsc::Sender<Change>,
     stop: CancellationToken,
 ) {
     stop.run_until_cancelled(deliver(context.backend(), node, changes)).await;
-}
-
-/// [`follow_with`] for a caller that has only a store.
-#[tasks::boxed]
-pub async fn follow(
-    store: Store,
-    node: String,
-    changes: mpsc::Sender<Change>,
-    stop: CancellationToken,
-) {
-    let backend = Backend::store(Registry::new(store, registry::Config::default()));
-    stop.run_until_cancelled(deliver(&backend, node, changes)).await;
 }
 
 /// Follows the node's pods until the receiver is gone.
@@ -70,7 +56,7 @@ struct Delivered(BTreeMap<Key, i64>);
 
 impl Delivered {
     fn changes(&mut self, records: Vec<Record>, is_list: bool) -> Vec<Change> {
-        let mut changes: Vec<_> = records.iter().filter_map(|one| self.change(one)).collect();
+        let mut changes: Vec<_> = records.iter().filter_map(|record| self.change(record)).collect();
         if is_list {
             let listed: BTreeSet<_> = records.into_iter().map(|record| record.key).collect();
             let gone = self.0.extract_if(.., |pod, _| !listed.contains(pod));
@@ -101,8 +87,8 @@ mod tests {
     fn list(delivered: &mut Delivered, pods: &[(&str, i64)]) -> Vec<String> {
         let records = pods.iter().map(|&(name, revision)| {
             let key = Key::namespaced("a", name);
-            let value = Some(registry::codec::encode(&Object::new(&POD, &key)));
-            Record { key, revision, value }
+            let value = Some(Object::new(&POD, &key).as_value().to_string().into());
+            Record::of_json(key, revision, value)
         });
         let describe = |change| match change {
             Change::Now(pod) => format!("+{}", pod.name()),

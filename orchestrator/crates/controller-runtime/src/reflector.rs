@@ -31,7 +31,7 @@ pub struct Reflector {
     scope: Scope,
     /// Everything up to this revision is delivered; `None` while a list is due.
     revision: Option<i64>,
-    watch: Option<Watch>,
+    watch: Option<Box<dyn Watch>>,
     /// Makes the watch ask for the newest revision.
     progress_requested: Arc<Notify>,
     /// The last pause; zero if the last attempt has succeeded.
@@ -88,7 +88,7 @@ impl Reflector {
             tokio::time::sleep(self.pause.mul_f64(rand::random_range(0.5..1.0))).await;
         }
         let reached = match self.revision {
-            None => self.backend.list(&self.kind, &self.scope, sink).await,
+            None => self.backend.0.list(&self.kind, &self.scope, sink).await,
             Some(revision) => self.watch_after(revision, sink).await,
         };
         match &reached {
@@ -102,7 +102,7 @@ impl Reflector {
         loop {
             let watch = match &mut self.watch {
                 Some(watch) => watch,
-                none => none.insert(self.backend.watch(&self.kind, &self.scope, revision).await?),
+                none => none.insert(self.backend.0.watch(&self.kind, &self.scope, revision).await?),
             };
             tokio::select! {
                 () = self.progress_requested.notified() => watch.request_progress(),

@@ -11,7 +11,8 @@ use api::Key;
 use api::rbac::Rule;
 use controller_runtime::selectors::SelectorIndex;
 use controller_runtime::view::rbac::ClusterRole;
-use controller_runtime::{Api, Cache, Context, Controller, Error, Next, WorkQueue};
+use controller_runtime::{Cache, Error, Next, WorkQueue};
+use master_runtime::{Api, Context, Controller};
 use registry::Subresource;
 
 /// Aggregates ClusterRoles.

@@ -21,7 +21,7 @@ use api::validate::error::text;
 use api::{Key, Object, Status};
 use base::tls::bundle;
 use component_client::{Direct, TlsConfig};
-use controller_runtime::Api;
+use master_runtime::Api;
 use registry::token::{DEFAULT_SECONDS, ISSUER, Request};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);

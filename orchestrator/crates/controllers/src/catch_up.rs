@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use controller_runtime::metadata_informers::PerKind;
+use master_runtime::metadata_informers::PerKind;
 
 /// The pause after a round, for each cache that it asked.
 const PAUSE_PER_CACHE: Duration = Duration::from_micros(500);

@@ -18,8 +18,9 @@ use api::user::{NODE_PREFIX, NODES};
 use api::x509::Request;
 use api::{Key, Object, Status, bytes, time};
 use controller_runtime::api::uid_precondition;
-use controller_runtime::rbac::Rbac;
-use controller_runtime::{AnyCache, Api, Context, Controller, Error, Next, WorkQueue};
+use controller_runtime::{AnyCache, Error, Next, WorkQueue};
+use master_runtime::rbac::Rbac;
+use master_runtime::{Api, Context, Controller};
 use pki::Signer;
 use registry::{Actor, Subresource};
 

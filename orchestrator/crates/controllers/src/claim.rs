@@ -15,7 +15,8 @@ use super::summaries::Delta;
 use api::kinds::POD;
 use api::{Kind, LabelSelector, Object, Status};
 use controller_runtime::view::{Index, Meta, ObjectRef, Pod, View};
-use controller_runtime::{Api, Cache, Error, Next};
+use controller_runtime::{Cache, Error, Next};
+use master_runtime::Api;
 use registry::Subresource;
 
 /// The changed pods requeue their owner. This is for a write that has changed nothing.

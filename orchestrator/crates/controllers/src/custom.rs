@@ -7,9 +7,8 @@ use api::kinds::CUSTOM_RESOURCE_DEFINITION;
 use api::kinds::custom::FINALIZER;
 use api::{Key, Kind, Object};
 use controller_runtime::condition::{Condition, set_condition};
-use controller_runtime::{
-    AnyCache, Api, Context, Controller, Error, MetadataInformers, Next, WorkQueue,
-};
+use controller_runtime::{AnyCache, Error, Next, WorkQueue};
+use master_runtime::{Api, Context, Controller, MetadataInformers};
 use registry::Subresource;
 
 /// Finalizes terminating CustomResourceDefinitions.

@@ -6,7 +6,8 @@ use serde_json::json;
 use api::kinds::{CONFIG_MAP, SERVICE_ACCOUNT};
 use api::{Key, Kind, Object};
 use controller_runtime::view::{Meta, Namespace};
-use controller_runtime::{Api, Cache, Context, Controller, Error, Next, WorkQueue};
+use controller_runtime::{Cache, Error, Next, WorkQueue};
+use master_runtime::{Api, Context, Controller};
 use registry::Subresource;
 
 const ACCOUNT: &str = "default";

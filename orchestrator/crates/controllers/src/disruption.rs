@@ -13,7 +13,8 @@ use api::kinds::{DEPLOYMENT, REPLICA_SET};
 use api::{Key, Object, time};
 use controller_runtime::condition::{Condition, set_budget_condition, set_pod_condition};
 use controller_runtime::view::{IntOrPercent, ObjectRef, Pod, PodDisruptionBudget};
-use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
+use controller_runtime::{Cache, Error, Next, Severity, WorkQueue};
+use master_runtime::{Api, Context, Controller};
 use registry::Subresource;
 
 /// A pod that is not deleted this long after its eviction was granted is assumed to stay.

@@ -18,9 +18,10 @@ use tokio::time::Instant;
 use super::node::{NOT_READY, UNREACHABLE};
 use api::Key;
 use controller_runtime::condition::Condition;
-use controller_runtime::election::Term;
 use controller_runtime::view::{Effect, Index, Node, ObjectRef, Pod, Taint};
-use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
+use controller_runtime::{Cache, Error, Next, Severity, WorkQueue};
+use master_runtime::election::Term;
+use master_runtime::{Api, Context, Controller};
 
 /// Evicts pods for `NoExecute` taints.
 pub(super) struct TaintEvictionController {

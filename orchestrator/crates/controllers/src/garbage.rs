@@ -30,11 +30,10 @@ use super::parallel;
 use api::kinds::POD;
 use api::{Key, Kind, Object};
 use controller_runtime::api::uid_precondition;
-use controller_runtime::every::PerKind;
 use controller_runtime::view::{Meta, ObjectRef, OwnerReference, Pod};
-use controller_runtime::{
-    AnyCache, Api, Cache, Context, Controller, Error, MetadataInformers, Next, Severity, WorkQueue,
-};
+use controller_runtime::{AnyCache, Cache, Error, Next, Severity, WorkQueue};
+use master_runtime::metadata_informers::PerKind;
+use master_runtime::{Api, Context, Controller, MetadataInformers};
 use registry::{Propagation, Subresource};
 
 /// The finalizers of the propagation policies `Foreground` and `Orphan`.

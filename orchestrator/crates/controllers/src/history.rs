@@ -14,7 +14,8 @@ use api::kinds::CONTROLLER_REVISION;
 use api::{Key, LabelSelector, Object};
 use controller_runtime::api::uid_precondition;
 use controller_runtime::view::{ControllerRevision, Meta, ObjectRef};
-use controller_runtime::{Api, Cache, Error};
+use controller_runtime::{Cache, Error};
+use master_runtime::Api;
 use registry::Subresource;
 
 /// The longest name prefix that leaves room for the hash.

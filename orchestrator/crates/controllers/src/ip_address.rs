@@ -10,7 +10,8 @@ use api::{Key, Object};
 use controller_runtime::api::uid_precondition;
 use controller_runtime::condition::{Condition, set_condition};
 use controller_runtime::view::{Index, IpAddress, Service, View as _};
-use controller_runtime::{AnyCache, Api, Cache, Context, Controller, Error, Next, WorkQueue};
+use controller_runtime::{AnyCache, Cache, Error, Next, WorkQueue};
+use master_runtime::{Api, Context, Controller};
 use registry::Subresource;
 
 const MANAGED_BY: &str = "ipaddress.kubernetes.io/managed-by";

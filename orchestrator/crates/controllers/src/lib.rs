@@ -3,7 +3,7 @@
 //!
 //! Each controller has a file or folder, and all have one shape: a struct with the caches it reads;
 //! `new`, which maps cache changes to work queue keys; `reconcile`, which reads, plans and writes;
-//! and a pure `plan` with the policy. They run in the loop of [`mod@controller_runtime::controller`].
+//! and a pure `plan` with the policy. They run in the loop of [`mod@master_runtime::controller`].
 //!
 //! A change reaches the keys that it concerns through an index, never by a scan. The controllers of
 //! pod sets then visit only the changed pods. Others may visit all that their key owns: the
@@ -91,10 +91,11 @@ use tokio_util::sync::CancellationToken;
 
 use api::kinds::{CRON_JOB, DAEMON_SET, DEPLOYMENT, REPLICA_SET, STATEFUL_SET};
 use api::{Key, Kind, Object};
-use controller_runtime::election::Term;
 use controller_runtime::selectors::Selecting;
 use controller_runtime::view::{Meta, ReplicaSet, ReplicationController, View};
-use controller_runtime::{AnyCache, Change, Context, Controller, Error, WorkQueue, controller};
+use controller_runtime::{AnyCache, Change, Error, WorkQueue};
+use master_runtime::election::Term;
+use master_runtime::{Context, Controller, controller};
 use pki::Signer;
 use pki::jwt::SigningKeys;
 

@@ -11,8 +11,9 @@ use futures_util::future::try_join_all;
 
 use super::parallel::IN_FLIGHT_MAX;
 use api::{Kind, Object};
+use controller_runtime::Error;
 use controller_runtime::view::Meta;
-use controller_runtime::{Api, Error};
+use master_runtime::Api;
 
 /// A new value is compared with so many of the latest distinct values.
 const COMPARISONS_MAX: usize = 64;

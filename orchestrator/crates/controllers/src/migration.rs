@@ -13,7 +13,8 @@ use api::kinds::{
 use api::validate::error::text;
 use api::{Key, Kind, Object, Status};
 use controller_runtime::condition::{Condition, set_condition};
-use controller_runtime::{AnyCache, Api, Context, Controller, Error, Next, WorkQueue};
+use controller_runtime::{AnyCache, Error, Next, WorkQueue};
+use master_runtime::{Api, Context, Controller};
 use registry::{Actor, Subresource, WriteOptions};
 
 /// How long a kind may take to appear, and how often it is looked for.

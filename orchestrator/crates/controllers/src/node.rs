@@ -26,7 +26,8 @@ use api::kinds::{NODE, POD};
 use api::{Key, Object, time};
 use controller_runtime::condition::{Condition, set_condition};
 use controller_runtime::view::{Effect, Index, Lease, Node, ObjectRef, Pod, Taint};
-use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
+use controller_runtime::{Cache, Error, Next, Severity, WorkQueue};
+use master_runtime::{Api, Context, Controller};
 use registry::Subresource;
 
 /// Namespace of the nodes' Leases.

@@ -8,7 +8,8 @@ use jiff::SignedDuration;
 use api::Key;
 use api::kinds::POD_CERTIFICATE_REQUEST;
 use controller_runtime::api::uid_precondition;
-use controller_runtime::{AnyCache, Api, Context, Controller, Error, Next, WorkQueue};
+use controller_runtime::{AnyCache, Error, Next, WorkQueue};
+use master_runtime::{Api, Context, Controller};
 
 const KEPT: SignedDuration = SignedDuration::from_mins(15);
 

@@ -24,7 +24,8 @@ use controller_runtime::api::uid_precondition;
 use controller_runtime::condition::{Condition, set_pod_condition};
 use controller_runtime::key_index::KeyIndex;
 use controller_runtime::view::{Index, Node, Pod};
-use controller_runtime::{Api, Cache, Context, Controller, Error, Next, WorkQueue};
+use controller_runtime::{Cache, Error, Next, WorkQueue};
+use master_runtime::{Api, Context, Controller};
 use registry::Subresource;
 
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";

@@ -12,7 +12,8 @@ use crate::has_same_membership;
 use api::kinds::POD;
 use controller_runtime::api::uid_precondition;
 use controller_runtime::view::{ObjectRef, Pod};
-use controller_runtime::{Api, Change, Error, Severity};
+use controller_runtime::{Change, Error, Severity};
+use master_runtime::Api;
 
 /// A pod that its node rejects at once is not replaced in a tight loop.
 pub(super) const POD_LIFETIME_MIN: Duration = Duration::from_secs(1);

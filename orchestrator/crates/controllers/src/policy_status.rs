@@ -5,7 +5,8 @@ use std::sync::Arc;
 use api::admission::type_checking;
 use api::kinds::VALIDATING_ADMISSION_POLICY;
 use api::{Key, Object};
-use controller_runtime::{AnyCache, Api, Context, Controller, Error, Next, WorkQueue};
+use controller_runtime::{AnyCache, Error, Next, WorkQueue};
+use master_runtime::{Api, Context, Controller};
 use registry::Subresource;
 
 /// Writes `status.typeChecking` of ValidatingAdmissionPolicies.

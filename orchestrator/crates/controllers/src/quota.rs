@@ -19,9 +19,8 @@ use api::resources::{self, ResourceList};
 use api::{Key, Kind, Object, Quantity, Status};
 use controller_runtime::view::Pod;
 use controller_runtime::view::discovery::hash;
-use controller_runtime::{
-    AnyCache, Api, Cache, Context, Controller, Error, MetadataInformers, Next, WorkQueue,
-};
+use controller_runtime::{AnyCache, Cache, Error, Next, WorkQueue};
+use master_runtime::{Api, Context, Controller, MetadataInformers};
 use registry::Subresource;
 
 /// Changes within this time are counted together.

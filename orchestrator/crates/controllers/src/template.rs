@@ -8,8 +8,9 @@
 use serde_json::{Map, Value, json};
 
 use api::{Object, kinds, schema};
+use controller_runtime::Error;
 use controller_runtime::view::ObjectRef;
-use controller_runtime::{Api, Error};
+use master_runtime::Api;
 use registry::Subresource;
 
 /// The label that keeps the pods of two templates apart.

@@ -11,7 +11,8 @@ use api::{Key, Object, Status, bytes, time};
 use controller_runtime::api::uid_precondition;
 use controller_runtime::key_index::KeyIndex;
 use controller_runtime::view::Meta;
-use controller_runtime::{AnyCache, Api, Context, Controller, Error, Next, WorkQueue};
+use controller_runtime::{AnyCache, Error, Next, WorkQueue};
+use master_runtime::{Api, Context, Controller};
 use registry::{Subresource, token};
 
 /// A work queue key.

@@ -17,11 +17,11 @@ use tokio::sync::Notify;
 use super::objects::on_change;
 use api::cluster_dns::{NAME, NAMESPACE};
 use api::kinds::endpoints::SKIP_MIRROR;
+use api::lifecycle::{DeleteOptions, Subresource};
 use api::{Key, Kind, kinds};
 use controller_runtime::api::{Api, Error};
 use controller_runtime::view::discovery::EndpointSlice;
 use controller_runtime::view::{SERVICE_NAME_LABEL, Service, View as _};
-use registry::{DeleteOptions, Subresource};
 
 /// Pause after a write that failed.
 const RETRY: Duration = Duration::from_secs(5);

@@ -9,7 +9,8 @@ use api::{Key, Object};
 use controller_runtime::exposure::IngressServer;
 use controller_runtime::view::Node;
 use controller_runtime::view::discovery::EndpointSlice;
-use controller_runtime::{Api, Cache, Error};
+use controller_runtime::{Cache, Error};
+use master_runtime::Api;
 use registry::{DeleteOptions, Subresource};
 
 pub(super) struct Announcer {

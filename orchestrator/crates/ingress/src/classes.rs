@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use api::Key;
 use api::kinds::ingress::{CLASS_ANNOTATION, DEFAULT_ANNOTATION};
+use controller_runtime::Cache;
 use controller_runtime::view::{Ingress, IngressClass};
-use controller_runtime::{Cache, Context};
+use master_runtime::Context;
 
 pub(super) const CONTROLLER: &str = "orchestrator.local/ingress";
 

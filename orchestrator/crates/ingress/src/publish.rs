@@ -19,9 +19,8 @@ use api::validate::names::dns_subdomain;
 use api::{Key, Object};
 use controller_runtime::api::uid_precondition;
 use controller_runtime::view::{Ingress, ObjectRef};
-use controller_runtime::{
-    Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue, controller,
-};
+use controller_runtime::{Cache, Error, Next, Severity, WorkQueue};
+use master_runtime::{Api, Context, Controller, controller};
 use registry::Subresource;
 
 const CLASS: &str = "orchestrator";

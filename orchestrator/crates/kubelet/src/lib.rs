@@ -71,6 +71,7 @@ pub use shim;
 use admission::Allocations;
 use api::Key;
 use api::resources::ResourceList;
+use api::user::Actor;
 use configs::Configs;
 use controller_runtime::node_pods;
 use controller_runtime::view::{Node, Service, ServicePort};
@@ -79,7 +80,6 @@ use images::{ImageError, ImageStore, Puller, Sources};
 use network::{Network, NetworkConfig, NetworkError};
 use pod::oci::Host;
 use pod_workers::PodWorkers;
-use registry::Actor;
 use running::Running;
 use server::Server;
 
@@ -308,7 +308,7 @@ pub async fn run_with(
             Box::pin(kept_logs::run(&shared, background_stop.clone())),
             Box::pin(kept_logs::ship(&shared, &background_stop)),
             images::gc::run(shared.images.clone(), background_stop.clone()),
-            node_pods::follow_with(
+            node_pods::follow(
                 &shared.config.context,
                 shared.config.node_name.clone(),
                 sender,

@@ -14,11 +14,11 @@ use tokio_util::sync::CancellationToken;
 use crate::Shared;
 use crate::worker::run_blocking;
 use api::kinds::NODE;
+use api::lifecycle::Subresource;
 use api::{Key, Object, Status};
 use controller_runtime::local_path::{Action, Order, ROOT, ROOT_ANNOTATION, directory_name};
 use controller_runtime::view::Node;
 use controller_runtime::{Api, Cache, Controller, Error, Next, WorkQueue, controller};
-use registry::Subresource;
 
 /// The present place of a volume that was provisioned at `recorded`; `None` if it is not ours.
 pub fn locate(data_dir: &Path, volume: &str, recorded: &Path) -> Option<PathBuf> {

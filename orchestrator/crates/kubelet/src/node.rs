@@ -24,13 +24,13 @@ use super::Shared;
 use super::eviction::Pressure;
 use super::worker::run_blocking;
 use api::kinds::NODE;
+use api::lifecycle::Subresource;
 use api::{Key, Object, Status, time};
 use controller_runtime::node_lease::{HEARTBEAT, NodeLease, STATUS_EVERY};
 use controller_runtime::view::{Node, ObjectRef};
 use controller_runtime::{Severity, Source};
 use images::Image;
 use marks::Mark;
-use registry::Subresource;
 
 /// The pause after a failed write doubles from the first to the second.
 const RETRY: Duration = Duration::from_millis(200);

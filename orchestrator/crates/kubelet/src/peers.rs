@@ -11,13 +11,13 @@ use tokio::sync::watch;
 
 use super::Shared;
 use api::kinds::{CONFIG_MAP, NODE};
+use api::lifecycle::Subresource;
 use api::{Cidr, Key, Object};
 use controller_runtime::backend::Scope;
 use controller_runtime::condition::{Condition, set_condition};
 use controller_runtime::exposure::{address_of, is_ready};
 use controller_runtime::view::Node;
 use pod_network::{ClusterSet, MeshOptions, Options, Peer, Peers, Prober, Report};
-use registry::Subresource;
 
 const LABEL: &str = "orchestrator.local/pod-network";
 const VXLAN: &str = "vxlan";

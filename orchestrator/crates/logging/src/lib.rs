@@ -55,6 +55,8 @@ macro_rules! debug {
 const MOVED_TARGETS: &[(&str, &str)] = &[
     ("orchestrator::apiclient", "orchestrator::user_client"),
     ("orchestrator::client", "orchestrator::controller_runtime"),
+    ("orchestrator::client::backend::stored", "orchestrator::master_runtime::backend::ranges"),
+    ("orchestrator::client::election", "orchestrator::master_runtime::election"),
     ("orchestrator::etcd", "orchestrator::store_client"),
     ("orchestrator::rest", "orchestrator::component_client"),
     ("orchestrator::kubelet::images", "orchestrator::images"),

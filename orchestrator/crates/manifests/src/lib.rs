@@ -30,7 +30,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use controller_runtime::Context;
+use master_runtime::Context;
 use reconcile::Reconciler;
 pub use state::Summary;
 

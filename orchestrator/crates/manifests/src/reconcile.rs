@@ -15,8 +15,9 @@ use crate::write::Writer;
 use crate::{COMPONENT, Config};
 use api::kinds::NAMESPACE;
 use api::{Key, Kinds};
+use controller_runtime::Severity;
 use controller_runtime::view::ObjectRef;
-use controller_runtime::{Context, Severity};
+use master_runtime::Context;
 
 /// A changed folder is read when it has been still for this long, so that no half file is applied.
 const SETTLE: Duration = Duration::from_millis(300);

@@ -67,7 +67,7 @@ impl HostPorts {
                 }
             }
         };
-        tokio::join!(node_pods::follow_with(context, node.to_owned(), sender, stop), read);
+        tokio::join!(node_pods::follow(context, node.to_owned(), sender, stop), read);
     }
 
     fn set(&self, pod: &Key, ports: Option<(Service, Slice)>, dirty: &DirtySet) {

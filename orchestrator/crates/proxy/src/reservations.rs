@@ -16,11 +16,11 @@ use tokio::sync::watch;
 use super::RETRY;
 use super::plan::{Frontend, Protocol};
 use api::kinds::NODE;
+use api::lifecycle::Subresource;
 use api::{Key, Object};
 use controller_runtime::exposure::ReservedPorts;
 use controller_runtime::view::Node;
 use controller_runtime::{Api, Cache, visits};
-use registry::Subresource;
 
 pub(super) type Port = (Protocol, u16);
 

@@ -11,6 +11,7 @@ use serde::{Serialize, Serializer};
 use serde_json::Value;
 
 use super::protobuf;
+use api::failure::Failure;
 use api::{Kind, Object, Status};
 use store_client::{Entry, StoreError};
 
@@ -86,23 +87,7 @@ fn unreadable(why: impl std::fmt::Display) -> Status {
 
 /// The API status for an error of the store.
 pub fn store_error(error: &StoreError) -> Status {
-    match error {
-        StoreError::Compacted { .. } => {
-            Status::expired("The resourceVersion for the provided list is too old.")
-        }
-        StoreError::Unavailable(_) => Status::unavailable(error.to_string()),
-        StoreError::TooLarge => Status::object_too_large(),
-        StoreError::NoSpace => Status::internal("etcdserver: mvcc: database space exceeded"),
-        StoreError::Unknown(_) => Status::timeout(
-            "the request may or may not have been carried out: the store's answer was lost",
-        ),
-        StoreError::FutureRevision
-        | StoreError::LeaseNotFound
-        | StoreError::Denied(_)
-        | StoreError::Refused(_)
-        | StoreError::Overrun
-        | StoreError::Config(_) => Status::internal(error),
-    }
+    Failure::from(error.clone()).status
 }
 
 /// Converts a stored object to the version of `kind`.

@@ -1,69 +1,12 @@
-//! The user of a request, the options of each verb, and their results.
+//! The options of each verb, and their results.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use api::schema::FieldValidation;
-use api::user::{self, AUTHENTICATED, NODE_PREFIX, NODES};
+pub use api::user::Actor;
+use api::validate::Limits;
 pub use api::warnings::Warnings;
 use api::{Object, Selector};
-
-/// Who writes: a person, a program or a component. Its JSON is Kubernetes' `UserInfo`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize)]
-pub struct Actor {
-    /// User name.
-    #[serde(rename = "username")]
-    pub user: String,
-    /// Distinguishes the user from an earlier one of the same name; may be empty.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub uid: String,
-    /// Groups the user is in.
-    pub groups: Vec<String>,
-    /// Further attributes from the credential.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub extra: BTreeMap<String, Vec<String>>,
-}
-
-impl Actor {
-    /// A user in some groups.
-    pub fn new(user: &str, groups: &[&str]) -> Self {
-        let groups = groups.iter().map(|group| (*group).to_owned()).collect();
-        Self { user: user.to_owned(), groups, ..Self::default() }
-    }
-
-    /// A component of ours, such as `system:kube-scheduler`.
-    pub fn system(user: &str) -> Self {
-        Self::new(user, &[AUTHENTICATED])
-    }
-
-    /// The user that upstream's component of this name runs as, by which webhooks and policies
-    /// exempt it.
-    pub fn component(name: &str) -> Self {
-        let account = match name {
-            "kube-scheduler" | "kubelet" => return Self::system(&format!("system:{name}")),
-            "tokens-controller" => return Self::system("system:kube-controller-manager"),
-            "daemonset-controller" => "daemon-set-controller",
-            "job-orphan-controller" => "job-controller",
-            "persistentvolume-controller" => "persistent-volume-binder",
-            "taint-eviction-controller" => "node-controller",
-            "validatingadmissionpolicy-status" => "validatingadmissionpolicy-status-controller",
-            same => same,
-        };
-        let mut groups = user::account_groups("kube-system");
-        groups.push(AUTHENTICATED.to_owned());
-        Self { user: user::of_account("kube-system", account), groups, ..Self::default() }
-    }
-
-    /// The node's name, if the user is a node.
-    pub fn node(&self) -> Option<&str> {
-        self.user.strip_prefix(NODE_PREFIX).filter(|_| self.is_in(NODES))
-    }
-
-    /// Whether the user is in a group.
-    pub fn is_in(&self, group: &str) -> bool {
-        self.groups.iter().any(|one| one == group)
-    }
-}
 
 /// How a create, update or patch is done.
 #[derive(Debug, Clone, Default)]
@@ -186,10 +129,7 @@ pub struct Config {
 
 impl Default for Config {
     fn default() -> Self {
-        Self {
-            service_cidr: "10.96.0.0/12".parse().expect("a valid range"),
-            node_ports: (30_000, 32_767),
-            event_ttl: Duration::from_secs(3600),
-        }
+        let Limits { service_cidr, node_ports } = Limits::default();
+        Self { service_cidr, node_ports, event_ttl: Duration::from_secs(3600) }
     }
 }

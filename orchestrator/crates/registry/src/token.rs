@@ -4,21 +4,17 @@
 //! is valid while its Secret holds it.
 
 use jiff::{SignedDuration, Timestamp};
-use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::annotations::annotate;
 use super::{Actor, Registry};
 use api::kinds::{NODE, POD, SECRET, SERVICE_ACCOUNT};
 use api::status::quoted;
+pub use api::token::{BoundObject, DEFAULT_SECONDS, ISSUER, Request};
 use api::validate::error::text;
 use api::{Key, Kind, Object, Status, bytes, user};
 use pki::jwt::{self, Jwt, SigningKeys};
 
-/// The issuer of bound tokens, and the audience that stands for the API server.
-pub const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
-/// A token's default lifetime.
-pub const DEFAULT_SECONDS: i64 = 3600;
 /// The lifetime that marks a pod's automounted token. It is renewed as if it were that short and
 /// accepted for a year, because many programs read it only once.
 pub(super) const AUTOMOUNT_SECONDS: i64 = 3607;
@@ -27,32 +23,6 @@ const EXTENDED_SECONDS: i64 = 365 * 24 * 3600;
 const LEEWAY_SECONDS: i64 = 60;
 const LEGACY_ISSUER: &str = "kubernetes/serviceaccount";
 const PRIVATE: &str = "kubernetes.io";
-
-/// The `spec` of a TokenRequest.
-#[derive(Debug, Clone, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct Request {
-    /// Whom the token is for.
-    pub audiences: Vec<String>,
-    /// How long it lasts.
-    pub expiration_seconds: i64,
-    /// The object that it is bound to.
-    pub bound_object_ref: Option<BoundObject>,
-}
-
-/// The object that a token is bound to: the token is invalid once the object is gone.
-#[derive(Debug, Clone, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct BoundObject {
-    /// Its group and version.
-    pub api_version: String,
-    /// `Pod`, `Secret` or `Node`.
-    pub kind: String,
-    /// Its name.
-    pub name: String,
-    /// Its uid, if the requester knows it.
-    pub uid: String,
-}
 
 /// Why a token is not accepted.
 #[derive(Debug, thiserror::Error)]

@@ -69,7 +69,8 @@ use controller_runtime::condition::{Condition, set_pod_condition};
 use controller_runtime::view::{
     Node, ObjectRef, PersistentVolume, PersistentVolumeClaim, Pod, Typed,
 };
-use controller_runtime::{Api, Cache, Change, Context, Error, Severity};
+use controller_runtime::{Cache, Change, Error, Severity};
+use master_runtime::{Api, Context};
 use registry::Subresource;
 
 /// The most binds and status updates in flight.

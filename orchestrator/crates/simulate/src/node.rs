@@ -8,11 +8,12 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::{Simulation, pods};
 use api::kinds::NODE;
+use api::lifecycle::Subresource;
+use api::user::Actor;
 use api::{Key, Object, Status};
 use controller_runtime::Backend;
 use controller_runtime::backend::{Record, Scope};
 use controller_runtime::node_lease::{HEARTBEAT, NodeLease, STATUS_EVERY};
-use registry::{Actor, Subresource};
 
 /// The pause after a failed write.
 pub(crate) const RETRY: Duration = Duration::from_secs(2);

@@ -12,10 +12,10 @@ use tokio::time::{Instant, sleep_until};
 use crate::node::{RETRY, SimulatedNode};
 use crate::pod_status::{Host, Phase, Step, has_ended};
 use api::kinds::POD;
+use api::lifecycle::Subresource;
 use api::{Key, Object, Status};
 use controller_runtime::api::uid_precondition;
 use controller_runtime::node_pods::{self, Change};
-use registry::Subresource;
 
 /// Looks after the node's pods, one write at a time, until it is dropped.
 pub(crate) async fn run(node: &SimulatedNode) {

@@ -24,11 +24,12 @@ use backup::s3::Bucket;
 use backup::schedule::{Ledger, expired, record};
 use base::backoff::Backoff;
 use cluster_store::{backend, maintenance, reserve};
+use controller_runtime::Severity;
 use controller_runtime::view::ObjectRef;
-use controller_runtime::{Context, Severity};
 use flags::config::{Config, StoreConfig};
 use flags::snapshots::{Settings, SnapshotFlags};
 use kubelet::eviction::{Amount, Policy, Signal};
+use master_runtime::Context;
 use tasks::Tasks;
 
 const COMPONENT: &str = "snapshotter";

@@ -20,6 +20,7 @@ mod deprecated;
 mod error;
 mod fence;
 mod session;
+mod status;
 mod gets;
 mod txn;
 mod buffer;

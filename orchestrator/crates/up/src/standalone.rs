@@ -17,7 +17,6 @@ use crate::components::control_plane::{
 use crate::components::node::{Kubelet, NameServer, NodeKeys, Proxy};
 use crate::components::{self, Stage};
 use cluster_store::backend;
-use controller_runtime::Context;
 use flags::{MetricsFlags, config};
 use host::data_dir::DataDir;
 use host::footprint::Footprint;
@@ -26,6 +25,7 @@ use host::record::{NodeTrace, Record};
 use host::signals::{ShutdownMode, Signals};
 use host::{absolute, addresses, node_name, root};
 use kubelet::ShutdownHandle;
+use master_runtime::Context;
 use pki::Pki;
 use registry::Registry;
 use store_client::Store;

@@ -132,7 +132,7 @@ impl Authorizer {
         let reason = match rule(node, attributes) {
             Rule::Refused(why) => why.to_owned(),
             Rule::IfRelated if !self.is_related(node, attributes).await? => {
-                format!("no relationship found between node '{node}' and this object")
+                api::user::unrelated_to_node(node)
             }
             Rule::Allowed | Rule::IfRelated => {
                 return Ok(Decision { allowed: true, reason: String::new() });

@@ -12,8 +12,9 @@ use super::node_traffic::{as_v4, parse_ip};
 use api::kinds::NODE;
 use api::validate::error::text;
 use api::{Cidr, Key, Status};
+use controller_runtime::Cache;
 use controller_runtime::view::Node;
-use controller_runtime::{Cache, Context};
+use master_runtime::Context;
 
 /// Follows the Nodes from the first time that a machine joins or declares an address.
 pub(crate) struct NodeAddresses {

@@ -1,5 +1,4 @@
-//! Tokens and permissions. With a store credential a component has the signing keys and the roles,
-//! and decides itself. A node has neither, and asks the API server.
+//! Tokens and permissions on a node, which has neither signing keys nor roles and asks the API server.
 
 use http::Method;
 use jiff::Timestamp;
@@ -7,83 +6,19 @@ use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::remote::{Remote, path};
-use super::{Backend, Route};
-use crate::Context;
-use crate::rbac::Rbac;
 use api::kinds::SERVICE_ACCOUNT;
 use api::rbac::Attributes;
 use api::table::texts;
-use api::user::AUTHENTICATED;
+use api::token::Request;
+use api::user::Actor;
 use api::validate::error::{list, text};
 use api::{Key, Status};
-use pki::jwt::SigningKeys;
-use registry::Actor;
-use registry::token::{ISSUER, Rejection, Request};
 
 const TOKEN_REVIEWS: &str = "/apis/authentication.k8s.io/v1/tokenreviews";
 const ACCESS_REVIEWS: &str = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
 
-impl Backend {
-    /// A bound token of a service account, and when it expires: a TokenRequest.
-    #[tasks::boxed]
-    pub async fn request_token(
-        &self,
-        keys: &SigningKeys,
-        account: &Key,
-        request: &Request,
-    ) -> Result<(String, Timestamp), Status> {
-        match &self.0 {
-            Route::Store(registry) => {
-                let account = registry.get(&SERVICE_ACCOUNT, account).await?;
-                registry.issue_token(keys, &account, request).await
-            }
-            Route::Api(remote) => remote.request_token(account, request).await,
-        }
-    }
-}
-
-impl Context {
-    /// The user whom a bearer token stands for, if it is valid for the API server: a TokenReview.
-    #[tasks::boxed]
-    pub async fn review_token(
-        &self,
-        keys: &SigningKeys,
-        token: &str,
-    ) -> Result<Option<Actor>, Status> {
-        let registry = match &self.backend().0 {
-            Route::Store(registry) => registry,
-            Route::Api(remote) => return remote.review_token(token).await,
-        };
-        match registry.verify_token(keys, token, &[ISSUER.to_owned()]).await {
-            Ok((mut user, _)) => {
-                user.groups.push(AUTHENTICATED.to_owned());
-                Ok(Some(user))
-            }
-            Err(Rejection::Invalid(_)) => Ok(None),
-            Err(Rejection::Unchecked(status)) => Err(status),
-        }
-    }
-
-    /// Whether a user may make a request: a SubjectAccessReview.
-    #[tasks::boxed]
-    pub async fn review_access<'s>(
-        &self,
-        user: &'s Actor,
-        wanted: &'s Attributes<'s>,
-    ) -> Result<bool, Status> {
-        match &self.backend().0 {
-            Route::Store(registry) => {
-                let rbac = Rbac::new(self);
-                rbac.wait_for(registry.newest_revision().await?).await;
-                Ok(rbac.decide(user, wanted).allowed)
-            }
-            Route::Api(remote) => remote.review_access(user, wanted).await,
-        }
-    }
-}
-
 impl Remote {
-    async fn request_token(
+    pub(super) async fn post_token_request(
         &self,
         account: &Key,
         request: &Request,
@@ -102,7 +37,7 @@ impl Remote {
         Ok((text(&status, "token").to_owned(), expires))
     }
 
-    async fn review_token(&self, token: &str) -> Result<Option<Actor>, Status> {
+    pub(super) async fn post_token_review(&self, token: &str) -> Result<Option<Actor>, Status> {
         let status = self.review(TOKEN_REVIEWS, json!({"token": token})).await?;
         let user = &status["user"];
         Ok((status["authenticated"] == true).then(|| Actor {
@@ -113,7 +48,11 @@ impl Remote {
         }))
     }
 
-    async fn review_access(&self, user: &Actor, wanted: &Attributes<'_>) -> Result<bool, Status> {
+    pub(super) async fn post_access_review(
+        &self,
+        user: &Actor,
+        wanted: &Attributes<'_>,
+    ) -> Result<bool, Status> {
         let Actor { user, uid, groups, extra } = user;
         let mut spec = json!({"user": user, "uid": uid, "groups": groups, "extra": extra});
         if let Some(path) = wanted.path {

@@ -3,19 +3,27 @@
 //! The API sends `null` for some unset fields, as Go does, and leaves the type out of a list's
 //! items. Every object is brought back to its stored form here, so nothing above sees the difference.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
-use component_client::{Lines, LinesError};
+use futures_util::future::BoxFuture;
 use http::header::{ACCEPT, CONTENT_TYPE, USER_AGENT};
 use http::{Method, Request, Response};
 use hyper::body::Incoming;
+use jiff::Timestamp;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
+use tokio_util::sync::CancellationToken;
 
-use super::{Edit, Record, Scope, Sink};
-use api::{Key, Kind, Object, Status};
-use registry::{DeleteOptions, Propagation, Subresource, codec};
+use super::{Backend, Driver, Edit, Failure, Lead, Record, Reply, Scope, Sink, Watch};
+use crate::Caches;
+use api::lifecycle::{DeleteOptions, Propagation, Subresource};
+use api::rbac::Attributes;
+use api::user::Actor;
+use api::{Key, Kind, Object, Status, token};
+use component_client::{Lines, LinesError};
+use pki::jwt::SigningKeys;
 
 const JSON: &str = "application/json";
 const MERGE_PATCH: &str = "application/merge-patch+json";
@@ -34,91 +42,181 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'
 #[derive(Clone)]
 pub(super) struct Remote(pub(super) component_client::Client);
 
+impl Driver for Remote {
+    fn without_webhooks(&self) -> Backend {
+        Backend::new(self.clone())
+    }
+
+    fn get<'a>(&'a self, kind: &'a Kind, key: &'a Key) -> Reply<'a, Object> {
+        Box::pin(async move {
+            let response =
+                self.send(Method::GET, &path(kind, key, "")?, JSON, Bytes::new()).await?;
+            as_stored(kind, component_client::read_json(response).await?)
+        })
+    }
+
+    fn create<'a>(&'a self, _: &'a Actor, kind: &'a Kind, object: Object) -> Reply<'a, Object> {
+        Box::pin(async move {
+            let path = collection(kind, object.namespace());
+            as_stored(kind, self.json(Method::POST, &path, object.as_value()).await?)
+        })
+    }
+
+    fn modify<'a>(
+        &'a self,
+        _: &'a Actor,
+        kind: &'a Kind,
+        key: &'a Key,
+        subresource: Subresource,
+        seen: Option<Object>,
+        change: Edit<'a>,
+    ) -> Reply<'a, Object> {
+        Box::pin(async move {
+            let path = path(kind, key, subresource.name())?;
+            if let Some(mut seen) = seen {
+                change(&mut seen)?;
+                // They are half of the object, and the server keeps its own if none are sent.
+                seen.remove("/metadata/managedFields");
+                if let Some(written) = self.update(kind, &path, &seen).await? {
+                    return Ok(written);
+                }
+            }
+            for _ in 0..ATTEMPTS_MAX {
+                let current = self.get(kind, key).await?;
+                let mut next = current.clone();
+                change(&mut next)?;
+                let next = as_stored(kind, next.into_value())?;
+                if next == current {
+                    return Ok(current);
+                }
+                if let Some(written) = self.update(kind, &path, &next).await? {
+                    return Ok(written);
+                }
+            }
+            Err(Status::modified(kind, &key.name))
+        })
+    }
+
+    fn set_fields<'a>(
+        &'a self,
+        _: &'a Actor,
+        kind: &'a Kind,
+        key: &'a Key,
+        fields: Map<String, Value>,
+    ) -> Reply<'a, Object> {
+        Box::pin(async move {
+            let body = Value::from(fields).to_string().into();
+            let response =
+                self.send(Method::PATCH, &path(kind, key, "")?, MERGE_PATCH, body).await?;
+            as_stored(kind, component_client::read_json(response).await?)
+        })
+    }
+
+    fn delete<'a>(
+        &'a self,
+        _: &'a Actor,
+        kind: &'a Kind,
+        key: &'a Key,
+        options: &'a DeleteOptions,
+    ) -> Reply<'a, Object> {
+        Box::pin(async move {
+            let path = path(kind, key, "")?;
+            match self.json(Method::DELETE, &path, &delete_options(options)).await? {
+                // Most kinds answer with a Status in place of the object.
+                answer if answer["kind"] == "Status" => Ok(Object::new(kind, key)),
+                answer => as_stored(kind, answer),
+            }
+        })
+    }
+
+    fn widen(&self, _: &Kind, scope: Scope) -> Scope {
+        scope
+    }
+
+    fn list<'a>(
+        &'a self,
+        kind: &'a Kind,
+        scope: &'a Scope,
+        sink: Sink<'a>,
+    ) -> Reply<'a, i64, Failure> {
+        Box::pin(async move { Ok(self.list_pages(kind, scope, sink).await?) })
+    }
+
+    fn watch<'a>(
+        &'a self,
+        kind: &'a Kind,
+        scope: &'a Scope,
+        revision: i64,
+    ) -> Reply<'a, Box<dyn Watch>, Failure> {
+        Box::pin(async move {
+            let watch = self.open_watch(kind, scope, revision).await?;
+            Ok(Box::new(watch) as Box<dyn Watch>)
+        })
+    }
+
+    fn reports_progress(&self) -> bool {
+        false
+    }
+
+    fn newest_revision(&self) -> BoxFuture<'_, Option<i64>> {
+        Box::pin(async move { None })
+    }
+
+    fn request_token<'a>(
+        &'a self,
+        _: &'a SigningKeys,
+        account: &'a Key,
+        request: &'a token::Request,
+    ) -> Reply<'a, (String, Timestamp)> {
+        Box::pin(self.post_token_request(account, request))
+    }
+
+    fn review_token<'a>(&'a self, _: &'a SigningKeys, token: &'a str) -> Reply<'a, Option<Actor>> {
+        Box::pin(self.post_token_review(token))
+    }
+
+    fn review_access<'a>(
+        &'a self,
+        _: &'a Caches,
+        user: &'a Actor,
+        wanted: &'a Attributes<'a>,
+    ) -> Reply<'a, bool> {
+        Box::pin(self.post_access_review(user, wanted))
+    }
+
+    fn lead<'a>(
+        &'a self,
+        _: &'a str,
+        identity: Option<&'a str>,
+        stop: CancellationToken,
+        mut work: Lead<'a>,
+    ) -> Reply<'a, (), Infallible> {
+        if identity.is_none() {
+            return work(stop);
+        }
+        // Elections are held in the store, so a node wins none.
+        Box::pin(async move {
+            stop.cancelled().await;
+            Ok(())
+        })
+    }
+}
+
 impl Remote {
-    #[tasks::boxed]
-    pub(super) async fn get(&self, kind: &Kind, key: &Key) -> Result<Object, Status> {
-        let response = self.send(Method::GET, &path(kind, key, "")?, JSON, Bytes::new()).await?;
-        as_stored(kind, component_client::read_json(response).await?)
-    }
-
-    #[tasks::boxed]
-    pub(super) async fn create(&self, kind: &Kind, object: Object) -> Result<Object, Status> {
-        let path = collection(kind, object.namespace());
-        as_stored(kind, self.json(Method::POST, &path, object.as_value()).await?)
-    }
-
-    /// Writes an object back, on the condition of its `resourceVersion`.
-    #[tasks::boxed]
-    pub(super) async fn update(
+    /// Writes an object back, on the condition of its `resourceVersion`; `None` after a conflict.
+    async fn update(
         &self,
         kind: &Kind,
-        mut object: Object,
-        part: Subresource,
-    ) -> Result<Object, Status> {
-        // They are half of the object, and the server keeps its own if none are sent.
-        object.remove("/metadata/managedFields");
-        let path = path(kind, &object.key(), part.name())?;
-        as_stored(kind, self.json(Method::PUT, &path, object.as_value()).await?)
-    }
-
-    /// Reads, changes and writes back, on the condition of the `resourceVersion` that was read.
-    #[tasks::boxed]
-    pub(super) async fn modify<'s>(
-        &self,
-        kind: &'s Kind,
-        key: &'s Key,
-        part: Subresource,
-        change: Edit<'s>,
-    ) -> Result<Object, Status> {
-        let path = path(kind, key, part.name())?;
-        for _ in 0..ATTEMPTS_MAX {
-            let current = self.get(kind, key).await?;
-            let mut next = current.clone();
-            change(&mut next)?;
-            let next = as_stored(kind, next.into_value())?;
-            if next == current {
-                return Ok(current);
-            }
-            match self.json(Method::PUT, &path, next.as_value()).await {
-                Err(status) if status.is_conflict() => {}
-                written => return as_stored(kind, written?),
-            }
-        }
-        Err(Status::modified(kind, &key.name))
-    }
-
-    #[tasks::boxed]
-    pub(super) async fn merge_patch(
-        &self,
-        kind: &Kind,
-        key: &Key,
-        patch: Value,
-    ) -> Result<Object, Status> {
-        let (path, body) = (path(kind, key, "")?, patch.to_string().into());
-        let response = self.send(Method::PATCH, &path, MERGE_PATCH, body).await?;
-        as_stored(kind, component_client::read_json(response).await?)
-    }
-
-    pub(super) async fn delete(
-        &self,
-        kind: &Kind,
-        key: &Key,
-        options: &DeleteOptions,
-    ) -> Result<Object, Status> {
-        let (path, options) = (path(kind, key, "")?, delete_options(options));
-        match self.json(Method::DELETE, &path, &options).await? {
-            // Most kinds answer with a Status in place of the object.
-            answer if answer["kind"] == "Status" => Ok(Object::new(kind, key)),
-            answer => as_stored(kind, answer),
+        path: &str,
+        object: &Object,
+    ) -> Result<Option<Object>, Status> {
+        match self.json(Method::PUT, path, object.as_value()).await {
+            Err(status) if status.is_conflict() => Ok(None),
+            written => as_stored(kind, written?).map(Some),
         }
     }
 
-    pub(super) async fn list(
-        &self,
-        kind: &Kind,
-        scope: &Scope,
-        sink: Sink<'_>,
-    ) -> Result<i64, Status> {
+    async fn list_pages(&self, kind: &Kind, scope: &Scope, sink: Sink<'_>) -> Result<i64, Status> {
         let first = format!("{}limit={PAGE}", query(kind, scope));
         let mut path = first.clone();
         loop {
@@ -134,12 +232,12 @@ impl Remote {
         }
     }
 
-    pub(super) async fn watch(
+    async fn open_watch(
         &self,
         kind: &Kind,
         scope: &Scope,
         revision: i64,
-    ) -> Result<Watch, Status> {
+    ) -> Result<Events, Status> {
         let query = query(kind, scope);
         let path = format!("{query}watch=true&allowWatchBookmarks=true&resourceVersion={revision}");
         let response = self.send(Method::GET, &path, JSON, Bytes::new()).await?;
@@ -149,7 +247,7 @@ impl Remote {
                 .err()
                 .unwrap_or_else(malformed));
         }
-        Ok(Watch { kind: kind.clone(), lines: Lines::new(response.into_body(), EVENT_BYTES_MAX) })
+        Ok(Events { kind: kind.clone(), lines: Lines::new(response.into_body(), EVENT_BYTES_MAX) })
     }
 
     /// Sends a JSON body, and reads the JSON of the response.
@@ -177,13 +275,19 @@ impl Remote {
 }
 
 /// The response to a watch: one event a line.
-pub(crate) struct Watch {
+struct Events {
     kind: Kind,
     lines: Lines<Incoming>,
 }
 
-impl Watch {
-    pub(super) async fn next(&mut self, sink: Sink<'_>) -> Result<Option<i64>, Status> {
+impl Watch for Events {
+    fn next<'a>(&'a mut self, sink: Sink<'a>) -> Reply<'a, Option<i64>, Failure> {
+        Box::pin(async move { Ok(self.read(sink).await?) })
+    }
+}
+
+impl Events {
+    async fn read(&mut self, sink: Sink<'_>) -> Result<Option<i64>, Status> {
         match tokio::time::timeout(SILENCE_MAX, self.lines.next()).await {
             Ok(Ok(Some(line))) => deliver(&self.kind, &line, sink).map(Some),
             Ok(Ok(None)) | Err(_) => Ok(None),
@@ -215,8 +319,12 @@ fn deliver(kind: &Kind, line: &[u8], sink: Sink<'_>) -> Result<i64, Status> {
 
 fn record(kind: &Kind, value: Value, exists: bool) -> Result<Record, Status> {
     let revision = revision_of(&value)?;
-    let object = as_stored(kind, value)?;
-    Ok(Record { key: object.key(), revision, value: exists.then(|| codec::encode(&object)) })
+    let mut object = as_stored(kind, value)?;
+    object.remove("/metadata/resourceVersion");
+    object.remove("/metadata/selfLink");
+    let json = exists
+        .then(|| serde_json::to_vec(object.as_value()).expect("JSON values always encode").into());
+    Ok(Record::of_json(object.key(), revision, json))
 }
 
 fn revision_of(value: &Value) -> Result<i64, Status> {
@@ -249,11 +357,6 @@ fn remove_nulls(value: &mut Value) {
         Value::Array(items) => items.iter_mut().for_each(remove_nulls),
         _ => {}
     }
-}
-
-/// Whether the node authorizer has found nothing that ties an object to this node.
-pub(super) fn is_unrelated(status: &Status) -> bool {
-    status.code == 403 && status.message.contains("no relationship found")
 }
 
 fn escape(text: &str) -> impl std::fmt::Display {

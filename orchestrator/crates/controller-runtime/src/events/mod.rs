@@ -19,9 +19,9 @@ use tokio_util::sync::CancellationToken;
 use super::backend::Backend;
 use super::view::ObjectRef;
 use api::kinds::EVENT;
+use api::user::Actor;
 use api::{Object, Status, time};
 use correlator::{AggregateKey, CorrelatedEvent, Correlator};
-use registry::Actor;
 use tasks::Tasks;
 
 /// Reports that wait to be written. A burst of a thousand pods makes about two per pod.
@@ -173,7 +173,7 @@ async fn write(backend: &Backend, report: &Report, entry: &CorrelatedEvent) {
         let key = event.key();
         let fields = ["count", "lastTimestamp", "message"]
             .map(|field| (field.to_owned(), event.as_value()[field].clone()));
-        match backend.set_fields(&actor, &EVENT, &key, fields.into_iter().collect()).await {
+        match backend.0.set_fields(&actor, &EVENT, &key, fields.into_iter().collect()).await {
             // The event has expired, or was never written: create it.
             Err(status) if status.is_not_found() => {}
             Err(error) => return logging::debug!(%key, %error, "event dropped"),

@@ -28,8 +28,6 @@ pub struct EndpointSlice {
 }
 
 impl View for EndpointSlice {
-    const IS_SECOND: bool = true;
-
     fn meta(&self) -> &Meta {
         &self.meta
     }

@@ -96,7 +96,7 @@ pub enum Index {
 
 /// An object as a component reads it.
 pub trait View: Default + DeserializeOwned + Send + Sync + 'static {
-    /// Its kind has another view, so this one gets a cache of its own.
+    /// Released, and without effect: every view has a cache of its own.
     #[doc(hidden)]
     const IS_SECOND: bool = false;
 

@@ -11,7 +11,7 @@ use api::quantity::Format;
 use api::selector::LabelSelector;
 use api::validate::error::{list, text};
 use api::{Quantity, time};
-use controller_runtime::Api;
+use master_runtime::Api;
 
 /// The replica count that one metric proposes.
 pub(super) struct Proposal {

@@ -30,9 +30,8 @@ use controller_runtime::condition::{Condition, set_condition};
 use controller_runtime::selectors::SelectorIndex;
 use controller_runtime::view::discovery::hash;
 use controller_runtime::view::{ObjectRef, Pod};
-use controller_runtime::{
-    AnyCache, Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue,
-};
+use controller_runtime::{AnyCache, Cache, Error, Next, Severity, WorkQueue};
+use master_runtime::{Api, Context, Controller};
 use registry::Subresource;
 
 const PERIOD: Duration = Duration::from_secs(15);

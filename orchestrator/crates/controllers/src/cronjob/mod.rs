@@ -22,7 +22,8 @@ use api::{Key, Object, time};
 use controller_runtime::api::uid_precondition;
 use controller_runtime::selectors::Selecting;
 use controller_runtime::view::{CronJob, CronJobStatus, Index, Job, ObjectRef, Reference};
-use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
+use controller_runtime::{Cache, Error, Next, Severity, WorkQueue};
+use master_runtime::{Api, Context, Controller};
 use registry::Subresource;
 
 /// A Job's annotation with its scheduled time, in the CronJob's time zone.

@@ -24,7 +24,8 @@ use api::{Key, Object, object};
 use controller_runtime::view::{
     ControllerRevision, DaemonSet, DaemonSetStatus, NAME_FIELD, Node, ObjectRef, Pod,
 };
-use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
+use controller_runtime::{Cache, Error, Next, Severity, WorkQueue};
+use master_runtime::{Api, Context, Controller};
 use registry::Subresource;
 
 /// Label of pods and ControllerRevisions with the hash of the template.

@@ -20,7 +20,8 @@ use api::kinds::{DEPLOYMENT, REPLICA_SET};
 use api::{Key, Object};
 use controller_runtime::api::uid_precondition;
 use controller_runtime::view::{Deployment, DeploymentStatus, Index, ObjectRef, Pod, ReplicaSet};
-use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
+use controller_runtime::{Cache, Error, Next, Severity, WorkQueue};
+use master_runtime::{Api, Context, Controller};
 use registry::Subresource;
 
 /// Reconciles Deployments.

@@ -19,7 +19,8 @@ use api::{Key, Object};
 use controller_runtime::api::uid_precondition;
 use controller_runtime::view::discovery::{Endpoint, EndpointSlice, Endpoints, SubsetsDigest};
 use controller_runtime::view::{Index, Pod, Service};
-use controller_runtime::{Api, Cache, Context, Controller, Error, Next, WorkQueue};
+use controller_runtime::{Cache, Error, Next, WorkQueue};
+use master_runtime::{Api, Context, Controller};
 use registry::Subresource;
 
 /// The most addresses in an Endpoints object.

@@ -9,10 +9,11 @@ use super::desired::Labels;
 use api::kinds::ENDPOINT_SLICE;
 use api::object::escape;
 use api::{Object, Status};
+use controller_runtime::Error;
 use controller_runtime::api::uid_precondition;
 use controller_runtime::view::discovery::EndpointSlice;
 use controller_runtime::view::{Meta, TRIGGER_TIME_ANNOTATION};
-use controller_runtime::{Api, Error};
+use master_runtime::Api;
 use registry::Subresource;
 
 /// One write.

@@ -29,7 +29,8 @@ use api::lifecycle::Propagation;
 use api::{Key, Object, object, time};
 use controller_runtime::api::uid_precondition;
 use controller_runtime::view::{Condition, Job, JobStatus, ObjectRef, Pod};
-use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
+use controller_runtime::{Cache, Error, Next, Severity, WorkQueue};
+use master_runtime::{Api, Context, Controller};
 use registry::Subresource;
 
 /// Keeps a finished pod until the Job's status counts it.

@@ -7,7 +7,8 @@ use super::{FINALIZER, release};
 use api::Key;
 use api::kinds::JOB;
 use controller_runtime::view::{Index, Job, Pod};
-use controller_runtime::{Api, Cache, Context, Controller, Error, Next, WorkQueue};
+use controller_runtime::{Cache, Error, Next, WorkQueue};
+use master_runtime::{Api, Context, Controller};
 
 /// Releases pods that no Job will count.
 pub(in super::super) struct OrphanPodController {

@@ -19,7 +19,8 @@ use api::kinds::{API_SERVICE, api_service};
 use api::validate::error::{list, text};
 use api::{Object, Status, table};
 use controller_runtime::view::Meta;
-use controller_runtime::{AnyCache, Api, Context, Error, Next};
+use controller_runtime::{AnyCache, Error, Next};
+use master_runtime::{Api, Context};
 use registry::ListOptions;
 
 /// The time that extension servers get to observe a terminating namespace, as upstream. They are

@@ -19,9 +19,8 @@ use api::kinds::{EVENT, NAMESPACE, POD};
 use api::{Key, Kind, Object};
 use controller_runtime::condition::{Condition, set_condition};
 use controller_runtime::view::{Meta, Namespace, Pod};
-use controller_runtime::{
-    AnyCache, Api, Cache, Context, Controller, Error, MetadataInformers, Next, WorkQueue,
-};
+use controller_runtime::{AnyCache, Cache, Error, Next, WorkQueue};
+use master_runtime::{Api, Context, Controller, MetadataInformers};
 use registry::{DeleteOptions, ListOptions, Propagation, Subresource};
 
 /// The finalizer that stands for the removal of the content.

@@ -20,7 +20,8 @@ use api::{Key, Kind, Object};
 use controller_runtime::view::{
     Meta, ObjectRef, OwnerReference, PersistentVolumeClaim, Pod, StatefulSet,
 };
-use controller_runtime::{Api, Cache, Error, Severity};
+use controller_runtime::{Cache, Error, Severity};
+use master_runtime::Api;
 use registry::Subresource;
 
 /// The name of a pod's claim.

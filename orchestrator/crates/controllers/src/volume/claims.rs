@@ -20,7 +20,8 @@ use controller_runtime::key_index::KeyIndex;
 use controller_runtime::view::{
     Index, ObjectRef, PersistentVolume, PersistentVolumeClaim, Pod, StorageClass,
 };
-use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
+use controller_runtime::{Cache, Error, Next, Severity, WorkQueue};
+use master_runtime::{Api, Context, Controller};
 use registry::Subresource;
 
 /// The annotations that assign a claim to an external provisioner.

@@ -5,7 +5,8 @@ use serde_json::json;
 use api::Key;
 use api::kinds::PERSISTENT_VOLUME_CLAIM;
 use controller_runtime::view::{Index, ObjectRef, PersistentVolumeClaim, Pod};
-use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
+use controller_runtime::{Cache, Error, Next, Severity, WorkQueue};
+use master_runtime::{Api, Context, Controller};
 
 /// Creates the claims of generic ephemeral volumes.
 pub(crate) struct EphemeralVolumeController {

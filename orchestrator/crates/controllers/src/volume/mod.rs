@@ -15,8 +15,9 @@ pub(super) mod volumes;
 mod waiting;
 
 use api::Object;
+use controller_runtime::Error;
 use controller_runtime::view::Typed;
-use controller_runtime::{Api, Error};
+use master_runtime::Api;
 use registry::Subresource;
 
 /// Keeps a protection finalizer on an object until it is terminating and not `in_use`. Returns

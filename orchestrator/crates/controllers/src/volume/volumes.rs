@@ -7,7 +7,8 @@ use api::kinds::storage::{BOUND_BY_CONTROLLER, VOLUME_PROTECTION};
 use api::object::escape;
 use api::{Key, Object, time};
 use controller_runtime::view::{Index, ObjectRef, PersistentVolume, PersistentVolumeClaim};
-use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
+use controller_runtime::{Cache, Error, Next, Severity, WorkQueue};
+use master_runtime::{Api, Context, Controller};
 use registry::Subresource;
 
 /// The volume half of the PersistentVolume controller, with PV protection.

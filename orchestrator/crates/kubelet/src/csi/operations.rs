@@ -15,13 +15,13 @@ use api::kinds::{
     CSI_DRIVER, NODE, PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM as CLAIM, POD, SECRET,
     VOLUME_ATTACHMENT,
 };
+use api::lifecycle::Subresource;
 use api::table::texts;
+use api::token::{BoundObject, DEFAULT_SECONDS, ISSUER, Request};
 use api::validate::error::{list, text};
 use api::{Key, Kind, Object, Quantity, Status, time};
 use controller_runtime::view::{CsiVolume, ObjectRef, VolumeAttachment};
 use controller_runtime::{Api, Severity};
-use registry::Subresource;
-use registry::token::{BoundObject, DEFAULT_SECONDS, ISSUER, Request};
 
 const RESIZE_STATUS: &str = "/status/allocatedResourceStatuses/storage";
 

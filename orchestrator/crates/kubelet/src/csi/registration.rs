@@ -14,9 +14,9 @@ use super::rpc::{
 };
 use super::{Csi, Item};
 use api::kinds::{CSI_NODE, NODE};
+use api::lifecycle::Subresource;
 use api::{Key, Object, Status};
 use controller_runtime::Api;
-use registry::Subresource;
 
 const NODE_IDS: &str = "csi.volume.kubernetes.io/nodeid";
 

@@ -6,8 +6,8 @@ use k8s_openapi::api::core::v1::{
     PodCertificateProjection, PodSpec, ServiceAccountTokenProjection, VolumeProjection,
 };
 
+use api::token::{DEFAULT_SECONDS, ISSUER};
 pub use controller_runtime::references::Reference;
-use registry::token::{DEFAULT_SECONDS, ISSUER};
 
 /// Every ConfigMap and Secret that the pod refers to, optional ones too.
 pub fn references(spec: &PodSpec) -> BTreeSet<Reference> {

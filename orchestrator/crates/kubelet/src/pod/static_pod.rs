@@ -80,8 +80,7 @@ pub(crate) fn from_manifest(
     lifecycle::before_create(&POD, &mut pod, &uid, now).map_err(|it| it.message)?;
     POD.scheme().set_defaults(&mut pod);
     // Only Services have limits that depend on the cluster.
-    let registry::Config { service_cidr, node_ports, .. } = registry::Config::default();
-    let causes = validate::create(&POD, &pod, validate::Limits { service_cidr, node_ports });
+    let causes = validate::create(&POD, &pod, validate::Limits::default());
     if !causes.is_empty() {
         return Err(Status::invalid(&POD, pod.name(), causes).message);
     }

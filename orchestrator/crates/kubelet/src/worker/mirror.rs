@@ -13,10 +13,10 @@ use crate::node;
 use crate::pod::static_pod::{mirror_of, mirrors};
 use api::kinds::mirror_pod::is_mirror;
 use api::kinds::{NODE, POD};
+use api::lifecycle::{DeleteOptions, Subresource};
 use api::{Key, Object, Status};
 use controller_runtime::Severity;
 use controller_runtime::api::uid_precondition;
-use registry::{DeleteOptions, Subresource};
 
 /// The pause after a refusal doubles from the first to the second.
 const RETRY_MIN_MS: i64 = 250;

@@ -59,6 +59,7 @@ use super::probes::Target;
 use super::{Shared, cgroup, volumes};
 use api::kinds::POD;
 use api::kinds::mirror_pod::is_mirror;
+use api::lifecycle::{DeleteOptions, Preconditions};
 use api::{Key, Object, Status, schema};
 use clock::now_ms;
 use controller_runtime::Severity;
@@ -68,7 +69,6 @@ pub(super) use disk::remove_all;
 use hooks::{HookType, Hooks};
 use image::Images;
 use probing::{ProbeContext, Probes};
-use registry::{DeleteOptions, Preconditions};
 use shim::{ContainerPhase, ContainerState, Shim, ShimError, State, Watch};
 
 pub(super) use links::{links_dir, remove_links};

@@ -19,11 +19,11 @@ use super::hooks::{HookResult, HookType};
 use super::probing::ProbeUpdate;
 use super::{Worker, now_ms, shutdown};
 use api::kinds::{POD, RUNTIME_CLASS};
+use api::lifecycle::Subresource;
 use api::validate::error::list;
 use api::{Key, Object, Status, time};
 use controller_runtime::view::ObjectRef;
 use controller_runtime::{Severity, Source};
-use registry::Subresource;
 
 impl Worker {
     /// Writes the status if it differs from the last one written.

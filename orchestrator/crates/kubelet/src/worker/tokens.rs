@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use super::{Worker, now_ms};
 use crate::pod::references::{Token, tokens};
 use api::kinds::POD;
+use api::token::{BoundObject, Request};
 use api::{Key, Status};
-use registry::token::{BoundObject, Request};
 
 /// No token is kept for longer, however long it lasts.
 const AGE_MAX_MS: i64 = 24 * 3600 * 1000;

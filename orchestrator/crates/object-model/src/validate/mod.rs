@@ -14,3 +14,12 @@ pub struct Limits {
     /// The first and last node port.
     pub node_ports: (u16, u16),
 }
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            service_cidr: "10.96.0.0/12".parse().expect("a valid range"),
+            node_ports: (30_000, 32_767),
+        }
+    }
+}

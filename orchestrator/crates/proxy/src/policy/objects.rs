@@ -80,7 +80,7 @@ impl Objects {
     /// Takes in the next list or the next changes of the pods.
     pub(super) async fn read_pods(&self, reflector: &mut Reflector, dirty: &DirtySet) {
         let parse = |record: Record| {
-            let text = record.value.as_ref().and_then(|value| registry::codec::text(value).ok());
+            let text = record.json().and_then(Result::ok);
             let pod = text.and_then(|text| serde_json::from_slice::<Pod>(&text).ok());
             (record.key, pod.and_then(|pod| PodSummary::of(pod, &self.own_node)))
         };

@@ -9,10 +9,10 @@ use tokio::sync::oneshot;
 use super::Stage;
 use crate::monitoring;
 use api::Cidr;
-use controller_runtime::Context;
 use controllers::GracePeriods;
 use flags::monitoring::{CONTROLLERS, SCHEDULER};
 use flags::{ControllerFlags, IngressPorts, SigningFlags};
+use master_runtime::Context;
 use pki::jwt::SigningKeys;
 
 pub(crate) fn start_scheduler(stage: &Stage, context: &Context) -> anyhow::Result<()> {

@@ -15,10 +15,11 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use apiserver::Pem;
+use controller_runtime::Cache;
 use controller_runtime::view::View;
-use controller_runtime::{Cache, Context};
 use flags::MetricsFlags;
 use host::ranges::Ranges;
+use master_runtime::Context;
 use pki::Identity;
 use registry::Registry;
 use tasks::Tasks;

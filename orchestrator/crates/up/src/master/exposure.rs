@@ -8,8 +8,8 @@ use tokio_util::sync::CancellationToken;
 use super::start::Setup;
 use crate::components::Stage;
 use crate::components::control_plane::{Ingress, start_cloud_controller};
-use controller_runtime::Context;
 use controller_runtime::view::Node;
+use master_runtime::Context;
 
 const RETRY: Duration = Duration::from_secs(1);
 

@@ -13,7 +13,6 @@ use futures_util::future::BoxFuture;
 use super::start::Setup;
 use crate::components::{Stage, wait_until};
 use api::Key;
-use controller_runtime::Context;
 use controller_runtime::view::Namespace;
 use federation::Api;
 use federation::agent::PodNetwork;
@@ -22,6 +21,7 @@ use flags::config::Config;
 use host::data_dir::HUB_FILE;
 use host::record::Record;
 use join::Transport;
+use master_runtime::Context;
 use store_client::{Range, Store, Txn};
 
 /// Exists in the store of a hub.

@@ -18,9 +18,9 @@ use rtnetlink::packet_route::address::{AddressAttribute, CacheInfo};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use controller_runtime::election::Election;
 use host::addresses::{VIP_LABEL, own_addresses};
 use join::Settings;
+use master_runtime::election::Election;
 use store_client::Store;
 
 /// The kernel allows a label 15 bytes.

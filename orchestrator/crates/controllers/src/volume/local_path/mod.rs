@@ -19,7 +19,8 @@ use controller_runtime::local_path::{Action, Order, ROOT_ANNOTATION};
 use controller_runtime::view::{
     Index, Node, ObjectRef, PersistentVolume, PersistentVolumeClaim, StorageClass,
 };
-use controller_runtime::{Api, Cache, Context, Controller, Error, Next, Severity, WorkQueue};
+use controller_runtime::{Cache, Error, Next, Severity, WorkQueue};
+use master_runtime::{Api, Context, Controller};
 use objects::{CLASS, FINALIZER, PROVISIONER, VOLUME_PREFIX, place, unsupported};
 use plan::{State, Step, plan};
 use registry::Subresource;

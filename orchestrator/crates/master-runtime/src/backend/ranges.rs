@@ -1,10 +1,10 @@
 //! Lists and watches as ranges of keys in the store.
 
-use super::{Record, Scope, Sink};
-use crate::bulk;
 use api::Kind;
 use api::kinds::POD;
-use registry::key;
+use controller_runtime::backend::{Failure, Record, Reply, Scope, Sink, Watch};
+use controller_runtime::bulk;
+use registry::{codec, key};
 use store_client::{Entry, EventKind, Range, Store, StoreError, WatchFrom, WatchStream};
 
 /// Objects per page of a list.
@@ -48,7 +48,7 @@ impl Keys {
             return logging::warn!(key = ?entry.key, "a key that names no object is skipped");
         };
         let value = (event == EventKind::Put).then_some(entry.value);
-        sink(Record { key, revision: entry.mod_revision, value });
+        sink(Record::new(key, entry.mod_revision, value, codec::text));
     }
 }
 
@@ -77,12 +77,12 @@ pub(super) async fn list(
     }
 }
 
-pub(crate) struct Watch {
+pub(super) struct RangeWatch {
     keys: Keys,
     stream: WatchStream,
 }
 
-impl Watch {
+impl RangeWatch {
     pub(super) async fn start(
         store: &Store,
         kind: &Kind,
@@ -97,16 +97,20 @@ impl Watch {
             WatchFrom { key, range_end, start_revision: revision + 1, prev_kv: false, progress };
         Ok(Self { keys, stream: store.watch(from).await? })
     }
+}
 
-    pub(super) async fn next(&mut self, sink: Sink<'_>) -> Result<Option<i64>, StoreError> {
-        let Some(batch) = self.stream.recv().await.transpose()? else { return Ok(None) };
-        for event in batch.events {
-            self.keys.deliver(event.entry, event.kind, sink);
-        }
-        Ok(Some(batch.revision))
+impl Watch for RangeWatch {
+    fn next<'a>(&'a mut self, sink: Sink<'a>) -> Reply<'a, Option<i64>, Failure> {
+        Box::pin(async move {
+            let Some(batch) = self.stream.recv().await.transpose()? else { return Ok(None) };
+            for event in batch.events {
+                self.keys.deliver(event.entry, event.kind, sink);
+            }
+            Ok(Some(batch.revision))
+        })
     }
 
-    pub(super) fn request_progress(&mut self) {
+    fn request_progress(&mut self) {
         self.stream.request_progress();
     }
 }

@@ -9,8 +9,8 @@
 //! disturbing the next:
 //!
 //! - Its writes are fenced: each takes effect only while its key is unchanged.
-//! - [`Caches::synced`](crate::Caches::synced) waits until the caches show all that earlier terms
-//!   wrote.
+//! - [`Caches::synced`](controller_runtime::Caches::synced) waits until the caches show all that
+//!   earlier terms wrote.
 //! - What it has subscribed to a cache is dropped when it ends.
 
 use std::sync::Arc;
@@ -19,6 +19,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use controller_runtime::term::TermBounds;
+use registry::Registry;
 use store_client::{Fence, Lease, Range, Session, Store, StoreError, Txn, WatchFrom, prefix_end};
 
 /// Pause after a failure of the store.
@@ -42,10 +44,8 @@ pub struct Election {
 #[derive(Debug, Clone)]
 pub struct Term {
     fence: Fence,
-    /// No earlier term has written after this revision.
-    pub(crate) revision: i64,
+    bounds: TermBounds,
     began: Instant,
-    pub(crate) ended: CancellationToken,
 }
 
 impl Term {
@@ -71,7 +71,7 @@ impl Term {
     }
 
     fn scope<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
-        CURRENT.scope(self.clone(), self.fence.scope(work))
+        CURRENT.scope(self.clone(), self.bounds.scope(self.fence.scope(work)))
     }
 }
 
@@ -94,18 +94,18 @@ impl Election {
     {
         let mut candidate = Candidate::new(self);
         while let Some(term) = candidate.win(stop).await {
-            let _end = term.ended.drop_guard_ref();
-            let mut led = Box::pin(term.scope(async { lead(term.ended.clone()).await }));
+            let _end = term.bounds.ended.drop_guard_ref();
+            let mut led = Box::pin(term.scope(async { lead(term.bounds.ended.clone()).await }));
             let led = tokio::select! {
                 led = &mut led => led,
                 () = term.fence.closed() => {
                     logging::warn!(election = self.prefix, "the lead is lost");
-                    term.ended.cancel();
+                    term.bounds.ended.cancel();
                     led.await
                 }
             };
             // A key that has outlasted a lapse of its lease keeps its place.
-            if led.is_err() || !term.ended.is_cancelled() {
+            if led.is_err() || !term.bounds.ended.is_cancelled() {
                 candidate.resign().await;
             }
             led?;
@@ -115,7 +115,22 @@ impl Election {
     }
 }
 
-/// This process's part in an election.
+/// Runs `work` while `identity` leads a component, or without an identity until `stop`.
+pub(crate) async fn lead<E, F: Future<Output = Result<(), E>>>(
+    registry: &Registry,
+    component: &str,
+    identity: Option<&str>,
+    stop: CancellationToken,
+    mut work: impl FnMut(CancellationToken) -> F,
+) -> Result<(), E> {
+    let Some(identity) = identity else {
+        let _running = registry.register(component);
+        return work(stop).await;
+    };
+    Election::new(registry.store().clone(), component, identity).run(&stop, work).await
+}
+
+/// This process in an election.
 struct Candidate {
     store: Store,
     session: Arc<Session>,
@@ -154,7 +169,8 @@ impl Candidate {
         };
         let (fence, revision) = stop.run_until_cancelled(campaigns).await?;
         logging::info!(election = self.prefix, identity = self.identity, "leading");
-        Some(Term { fence, revision, began: Instant::now(), ended: stop.child_token() })
+        let bounds = TermBounds { revision, ended: stop.child_token() };
+        Some(Term { fence, bounds, began: Instant::now() })
     }
 
     /// Enters the election, and returns at a revision at which no key is older than its own.
@@ -165,7 +181,8 @@ impl Candidate {
             match all.entries.iter().find(|entry| entry.key == key.as_bytes()) {
                 Some(own) if own.lease == lease.id() => {
                     self.entered = Some(lease.id());
-                    if all.entries.iter().all(|one| one.create_revision >= own.create_revision) {
+                    if all.entries.iter().all(|entry| entry.create_revision >= own.create_revision)
+                    {
                         return Ok((
                             Fence::new(key, own.mod_revision, lease.clone()),
                             all.revision,

@@ -5,14 +5,15 @@
 
 use std::collections::BTreeSet;
 
-use crate::view::Index;
-use crate::view::rbac::{
-    Binding, ClusterRole, ClusterRoleBinding, Named, Role, RoleBinding, subject_index,
-};
-use crate::{Cache, Context};
+use crate::Context;
 use api::Key;
 use api::rbac::{Attributes, Rule};
 use api::status::aggregate;
+use controller_runtime::view::Index;
+use controller_runtime::view::rbac::{
+    Binding, ClusterRole, ClusterRoleBinding, Named, Role, RoleBinding, subject_index,
+};
+use controller_runtime::{Cache, Caches};
 use registry::Actor;
 
 /// An authorization decision.
@@ -42,7 +43,11 @@ struct Search<'a, F> {
 
 impl Rbac {
     /// Starts the caches of roles and bindings.
-    pub fn new(Context { caches, .. }: &Context) -> Self {
+    pub fn new(context: &Context) -> Self {
+        Self::of(&context.caches)
+    }
+
+    pub(crate) fn of(caches: &Caches) -> Self {
         Self {
             roles: caches.get(),
             cluster_roles: caches.get(),

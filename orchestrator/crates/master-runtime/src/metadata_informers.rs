@@ -6,10 +6,11 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::{Mutex, RwLock};
 
-use super::cache::AnyCache;
-use super::context::Context;
-use super::view::Meta;
+use crate::Context;
+use crate::election::Term;
 use api::Kind;
+use controller_runtime::cache::AnyCache;
+use controller_runtime::view::Meta;
 
 /// A snapshot of the cache of each kind. Clones are cheap.
 pub type PerKind = Arc<BTreeMap<Kind, Arc<dyn AnyCache>>>;
@@ -35,24 +36,31 @@ impl MetadataInformers {
         filter: fn(&Kind) -> bool,
         changed: impl Fn(&Self, &Kind, Option<&Meta>, Option<&Meta>) + Send + Sync + 'static,
     ) -> Arc<Self> {
-        let (changed, kinds) = (Box::new(changed), RwLock::default());
-        let informers = Arc::new(Self { context: context.clone(), filter, changed, kinds });
+        let informers = Arc::new(Self {
+            context: context.clone(),
+            filter,
+            changed: Box::new(changed),
+            kinds: RwLock::default(),
+        });
         let mut served = context.registry.catalog().follow();
         informers.sync_kinds();
         let (weak, stop) = (Arc::downgrade(&informers), context.token());
-        context.spawn("kinds", async move {
-            while stop
-                .run_until_cancelled(served.changed())
-                .await
-                .is_some_and(|result| result.is_ok())
-            {
-                match weak.upgrade() {
-                    Some(informers) => informers.sync_kinds(),
-                    None => stop.cancelled().await,
+        context.spawn(
+            "kinds",
+            Term::inherit(async move {
+                while stop
+                    .run_until_cancelled(served.changed())
+                    .await
+                    .is_some_and(|result| result.is_ok())
+                {
+                    match weak.upgrade() {
+                        Some(informers) => informers.sync_kinds(),
+                        None => stop.cancelled().await,
+                    }
                 }
-            }
-            Ok::<(), Infallible>(())
-        });
+                Ok::<(), Infallible>(())
+            }),
+        );
         informers
     }
 
@@ -67,7 +75,7 @@ impl MetadataInformers {
         // Caches are shared: an instance with an older catalog must not stop a cache that another
         // has just started.
         static SYNC_LOCK: Mutex<()> = Mutex::new(());
-        let _guard = super::bulk::lock(&SYNC_LOCK);
+        let _guard = controller_runtime::bulk::lock(&SYNC_LOCK);
         let (caches, before) = (&self.context.caches, self.kinds());
         let served = self.context.registry.catalog().now();
         let stored = served.iter().filter(|kind| kind.stored() == *kind && (self.filter)(kind));
@@ -88,5 +96,5 @@ impl MetadataInformers {
 }
 
 fn holds(kinds: &PerKind, cache: &Arc<dyn AnyCache>) -> bool {
-    kinds.values().any(|one| Arc::ptr_eq(one, cache))
+    kinds.values().any(|held| Arc::ptr_eq(held, cache))
 }

@@ -1,0 +1,54 @@
+//! Controllers that read the registry. They run in the loop of [`controller_runtime::controller`].
+
+use std::fmt::Debug;
+
+use tokio_util::sync::CancellationToken;
+
+use crate::Api;
+use controller_runtime::{Error, Next, WorkQueue};
+
+/// A [`controller_runtime::Controller`] that gets the [`Api`] of a master.
+pub trait Controller: Send + Sync + 'static {
+    /// The unit of work: mostly an object's name.
+    type Key: Ord + Clone + Debug + Send + Sync + 'static;
+    /// Its name in logs and events.
+    const NAME: &'static str;
+
+    /// All keys, for the periodic resync.
+    fn keys(&self) -> Vec<Self::Key>;
+
+    /// One run for `key`. All writes go through `api`, which records them for the revision barrier.
+    fn reconcile(
+        &self,
+        key: &Self::Key,
+        api: &Api,
+    ) -> impl Future<Output = Result<Next, Error>> + Send;
+}
+
+/// Runs a controller until `stop`.
+pub async fn run<C: Controller>(
+    controller: &C,
+    work: &WorkQueue<C::Key>,
+    api: &Api,
+    stop: CancellationToken,
+) {
+    controller_runtime::controller::run(&OnMaster { controller, api }, work, api, stop).await;
+}
+
+struct OnMaster<'a, C> {
+    controller: &'a C,
+    api: &'a Api,
+}
+
+impl<C: Controller> controller_runtime::Controller for OnMaster<'_, C> {
+    type Key = C::Key;
+    const NAME: &'static str = C::NAME;
+
+    fn keys(&self) -> Vec<C::Key> {
+        self.controller.keys()
+    }
+
+    async fn reconcile(&self, key: &C::Key, run: &controller_runtime::Api) -> Result<Next, Error> {
+        self.controller.reconcile(key, &self.api.for_run(run)).await
+    }
+}
