@@ -1,21 +1,42 @@
-//! `orchestrator::proxy` as it was released.
+//! `orchestrator::proxy` as it was released. [`::proxy::Config`] explains the settings.
 
-use ::master_runtime::Context;
-pub use ::proxy::{
-    Error, KernelError, Options, ProxyConfig, SHARED_TABLE, claim, install_service_route,
-    preflight, teardown,
-};
+use std::net::SocketAddrV4;
+
+use ::api::Cidr;
+pub use ::proxy::{Error, KernelError, SHARED_TABLE, install_service_route, preflight, teardown};
 use tokio_util::sync::CancellationToken;
 
+use super::client::Context;
+
+/// The proxy's configuration.
+#[derive(Debug, Clone)]
+pub struct ProxyConfig {
+    pub node_name: String,
+    pub cluster_cidr: Cidr,
+    pub service_cidr: Cidr,
+    pub table: String,
+    pub metric: u32,
+}
+
+/// The proxy's settings that have defaults.
+#[derive(Debug, Clone, Copy, Default)]
+#[non_exhaustive]
+pub struct Options {
+    pub name_server: Option<SocketAddrV4>,
+    pub is_master: bool,
+}
+
+/// [`run_with`] the default options.
 #[tasks::boxed]
 pub async fn run(
     context: Context,
     config: ProxyConfig,
     stop: CancellationToken,
 ) -> Result<(), Error> {
-    ::proxy::run(context.into(), config, stop).await
+    run_with(context, config, Options::default(), stop).await
 }
 
+/// Keeps the kernel's table in sync with the Services, until `stop`.
 #[tasks::boxed]
 pub async fn run_with(
     context: Context,
@@ -23,5 +44,19 @@ pub async fn run_with(
     options: Options,
     stop: CancellationToken,
 ) -> Result<(), Error> {
-    ::proxy::run_with(context.into(), config, options, stop).await
+    let config = ::proxy::Config {
+        node_name: config.node_name,
+        cluster_cidr: config.cluster_cidr,
+        service_cidr: config.service_cidr,
+        table: config.table,
+        metric: config.metric,
+        name_server: options.name_server,
+        is_master: options.is_master,
+    };
+    ::proxy::run(context.into(), config, stop).await
+}
+
+#[deprecated(note = "renamed to `install_service_route`")]
+pub async fn claim(service: Cidr, metric: u32) -> std::io::Result<()> {
+    install_service_route(service, metric).await
 }

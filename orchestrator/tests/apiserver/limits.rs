@@ -130,9 +130,9 @@ webhooks:
 /// administrator can remove the webhook, also without priority and fairness.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_overloaded_server_says_429_and_can_be_mended() {
-    let mut options = apiserver::Options::default();
-    options.is_flow_control_disabled = true;
-    let Some(api) = Api::start_with_options(options, |_| ()).await else { return };
+    let Some(api) = Api::start_with(|config| config.is_flow_control_disabled = true).await else {
+        return;
+    };
     let hook = Hook::start(|_, _| Value::Null, None).await;
     api.apply(&[], &hook.fill(SILENT_WEBHOOK)).await.succeeded();
     api.line("create rolebinding all --clusterrole=cluster-admin --user=jane").await;

@@ -33,7 +33,7 @@ use std::path::PathBuf;
 use std::process::{Output, Stdio};
 use std::time::Duration;
 
-use apiserver::{self, Pem, StaticToken};
+use apiserver::{Pem, StaticToken};
 use pki::{Names, Pki, Role};
 use registry::{Actor, Registry};
 use store_client::Store;
@@ -68,13 +68,6 @@ impl Api {
     }
 
     async fn start_with(adjust: impl FnOnce(&mut apiserver::Config)) -> Option<Self> {
-        Self::start_with_options(apiserver::Options::default(), adjust).await
-    }
-
-    async fn start_with_options(
-        options: apiserver::Options,
-        adjust: impl FnOnce(&mut apiserver::Config),
-    ) -> Option<Self> {
         if tests::tools::theirs("kubectl").is_none() {
             tests::skip("apiserver", "needs kubectl: run tests/tools/fetch target/tools");
             return None;
@@ -88,8 +81,7 @@ impl Api {
         let stop = CancellationToken::new();
         let mut config = config(&pki, listener, &node);
         adjust(&mut config);
-        let guard: apiserver::Guard = Box::new(|validator| validator);
-        let server = tokio::spawn(apiserver::run_with(config, options, guard, stop.clone()));
+        let server = tokio::spawn(apiserver::run(config, stop.clone()));
         let api = Self { folder, address, stop, server, node };
         let admin = pki.identity(Role::Admin).expect("issued");
         api.kubeconfig("admin", &pki.ca_pem, &user_files(&admin.cert_path, &admin.key_path));
@@ -224,13 +216,22 @@ fn config(pki: &Pki, listener: TcpListener, node: &store::Node) -> apiserver::Co
             authority: pki.front_proxy_ca_pem.clone(),
         },
         kubelet_client: pem(Role::ApiserverKubeletClient),
-        authority: pki.ca_pem.clone(),
+        ca: pki.ca_pem.clone(),
         tokens: vec![StaticToken { token: "jane-token".into(), user: jane }],
         oidc: None,
         audit: None,
         token_keys: pki.token_keys.clone(),
         registry,
         compact_every: Duration::ZERO,
+        registrar: None,
+        admin_paths: Vec::new(),
+        machine_name: None,
+        machine_ip: None,
+        is_store_embedded: false,
+        identities: None,
+        history_retention: Duration::ZERO,
+        is_flow_control_disabled: false,
+        guard: None,
     }
 }
 

@@ -85,7 +85,7 @@ use api::Status;
 use master_runtime::Context;
 use pki::jwt::SigningKeys;
 use registry::custom::Definitions;
-use registry::{ClaimError, Registry};
+use registry::{ClaimError, Registry, Validator};
 use tasks::{Failure, Tasks};
 
 /// The version of Kubernetes whose API is served.
@@ -103,8 +103,8 @@ pub struct Config {
     pub kubelet_client: Pem,
     /// Its credentials towards extension API servers.
     pub front_proxy: FrontProxy,
-    /// The authority, in PEM, that signs clients' and kubelets' certificates.
-    pub authority: String,
+    /// The CA, in PEM, that signs clients' and kubelets' certificates.
+    pub ca: String,
     /// Static bearer tokens.
     pub tokens: Vec<StaticToken>,
     /// The keys that sign and verify service-account tokens.
@@ -119,12 +119,6 @@ pub struct Config {
     pub advertise: SocketAddr,
     /// How often history is compacted; zero: never.
     pub compact_every: Duration,
-}
-
-/// Further configuration.
-#[derive(Default)]
-#[non_exhaustive]
-pub struct Options {
     /// Admits machines that join; without it none can.
     pub registrar: Option<join::Registrar>,
     /// Further paths, for administrators.
@@ -132,22 +126,27 @@ pub struct Options {
     /// The name of this machine, by which a restarted server replaces its predecessor among the
     /// endpoints.
     pub machine_name: Option<String>,
-    /// The address for other machines, if [`Config::advertise`] serves only this one's pods.
+    /// The address for other machines, if [`Self::advertise`] serves only this one's pods.
     pub machine_ip: Option<IpAddr>,
     /// The store's member runs in this process.
     pub is_store_embedded: bool,
-    /// Successors of [`Config::identity`], for new connections.
+    /// Successors of [`Self::identity`], for new connections.
     pub identities: Option<tokio::sync::watch::Receiver<Pem>>,
     /// How far the history of objects reaches back; zero: there is none.
     pub history_retention: Duration,
     /// Turns API Priority and Fairness off: all clients share the limits on requests in flight.
     pub is_flow_control_disabled: bool,
+    /// Further checks of the clients' writes.
+    pub guard: Option<Guard>,
 }
+
+/// Wraps the validator that every write of a client passes, to add checks to it.
+pub type Guard = Box<dyn FnOnce(Arc<dyn Validator>) -> Arc<dyn Validator> + Send>;
 
 /// Why the server cannot run.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A certificate, key or authority cannot be used.
+    /// A certificate, key or CA cannot be used.
     #[error(transparent)]
     Tls(#[from] BadTls),
     /// The store is not ours to use.
@@ -165,60 +164,29 @@ pub enum Error {
 /// clients have moved and running requests are done, at most a few seconds.
 #[tasks::boxed]
 pub async fn run(config: Config, stop: CancellationToken) -> Result<(), Error> {
-    run_guarded(config, Box::new(|validator| validator), stop).await
-}
-
-/// Wraps the validator that every write of a client passes, to add checks to it.
-pub type Guard =
-    Box<dyn FnOnce(Arc<dyn registry::Validator>) -> Arc<dyn registry::Validator> + Send>;
-
-/// [`run`] with further checks of the clients' writes.
-#[tasks::boxed]
-pub async fn run_guarded(
-    config: Config,
-    guard: Guard,
-    stop: CancellationToken,
-) -> Result<(), Error> {
-    run_with(config, Options::default(), guard, stop).await
-}
-
-/// [`run_guarded`] with further configuration.
-#[tasks::boxed]
-pub async fn run_with(
-    config: Config,
-    options: Options,
-    guard: Guard,
-    stop: CancellationToken,
-) -> Result<(), Error> {
     let caches = Tasks::new();
     let _stop_caches = caches.token().drop_guard();
     let context = Context::new(config.registry.clone(), &caches, &caches);
-    let serving = Box::pin(serve(config, options, guard, &context, stop));
+    let serving = Box::pin(serve(config, &context, stop));
     let served = caches.token().run_until_cancelled(serving).await;
     caches.stop();
     caches.wait(STOP_TIMEOUT).await?;
     served.unwrap_or(Ok(()))
 }
 
-async fn serve(
-    config: Config,
-    options: Options,
-    guard: Guard,
-    context: &Context,
-    leaving: CancellationToken,
-) -> Result<(), Error> {
+async fn serve(config: Config, context: &Context, leaving: CancellationToken) -> Result<(), Error> {
     let opened = leaving.run_until_cancelled(Box::pin(open(&config.registry))).await;
     let Some((definitions, repairing)) = opened.transpose()? else { return Ok(()) };
     // Follows `leaving`, once clients have had time to move.
     let stop = CancellationToken::new();
-    let endpoint = bootstrap::Endpoint::new(&config.registry, config.advertise, &options);
-    let authenticator = Arc::new(tls::authenticator(&config.authority)?);
+    let endpoint = bootstrap::Endpoint::new(&config);
+    let authenticator = Arc::new(tls::authenticator(&config.ca)?);
     let acceptor = tls::acceptor(&config.identity, &authenticator)?;
-    let kubelets = tls::kubelets(&config.kubelet_client, &config.authority)?;
-    let machines = Arc::new(machines::Machines::new(&config, options.registrar.as_ref())?);
+    let kubelets = tls::kubelets(&config.kubelet_client, &config.ca)?;
+    let machines = Arc::new(machines::Machines::new(&config)?);
     let bootstrapped = tokio::sync::watch::Sender::new(false);
     let authorizer = Arc::new(authz::Authorizer::new(context, bootstrapped.subscribe()));
-    let zpages = zpages::ZPages::new(&config, &options);
+    let zpages = zpages::ZPages::new(&config);
     let tokens = bearer::TokenAuthenticator::new(
         config.registry.clone(),
         config.token_keys,
@@ -226,23 +194,24 @@ async fn serve(
         config.oidc,
     );
     let history =
-        registry::history::History::new(config.registry.clone(), options.history_retention);
+        registry::history::History::new(config.registry.clone(), config.history_retention);
+    let guard = config.guard.unwrap_or_else(|| Box::new(|validator| validator));
     let server = Arc::new(dispatch::Server {
         registry: config.registry.validated_by(guard(authorizer.clone())),
         history,
         kubelets,
         machines: machines.clone(),
-        registrar: options.registrar,
+        registrar: config.registrar,
         budgets: eviction::Budgets::new(context),
-        admin_paths: options.admin_paths,
+        admin_paths: config.admin_paths,
         stop: stop.clone(),
         leaving: leaving.clone(),
         quorum: quorum::Quorum::default(),
-        flow_control: flow_control::FlowControl::new(!options.is_flow_control_disabled),
+        flow_control: flow_control::FlowControl::new(!config.is_flow_control_disabled),
         pools: pools::Pools::new(),
         log_searches: log_search::Limits::default(),
         tunnels: tunnels::Tunnels::new(&config.registry, machines.clone()),
-        aggregator: aggregator::Aggregator::new(config.front_proxy, &config.authority)?,
+        aggregator: aggregator::Aggregator::new(config.front_proxy, &config.ca)?,
         documents: documents::DocumentCache::new(config.advertise),
         zpages,
         metrics: request_metrics::RequestMetrics::new(),
@@ -264,9 +233,9 @@ async fn serve(
         stop.cancel();
     };
     let compacting = server.history.compact(config.compact_every, stop.clone());
-    let monitoring = server.quorum.monitor(config.registry.store(), options.is_store_embedded);
+    let monitoring = server.quorum.monitor(config.registry.store(), config.is_store_embedded);
     let monitoring = stop.run_until_cancelled(futures_util::future::join(monitoring, repairing));
-    let renewing = stop.run_until_cancelled(connections.follow_identity(options.identities));
+    let renewing = stop.run_until_cancelled(connections.follow_identity(config.identities));
     let following = definitions.follow(stop.clone());
     let prioritizing = stop.run_until_cancelled(server.flow_control.run(&config.registry));
     let following = futures_util::future::join3(following, prioritizing, aggregator::run(&server));

@@ -87,11 +87,11 @@ impl NodeCredential {
 }
 
 impl Machines {
-    pub(crate) fn new(config: &Config, registrar: Option<&Registrar>) -> Result<Self, BadTls> {
+    pub(crate) fn new(config: &Config) -> Result<Self, BadTls> {
         let connector = |registrar: &Registrar| {
             tls::kubelets(&config.kubelet_client, registrar.kubelet_ca_pem())
         };
-        let kubelets = registrar.map(connector).transpose()?;
+        let kubelets = config.registrar.as_ref().map(connector).transpose()?;
         Ok(Self { store: config.registry.store().clone(), cache: Mutex::default(), kubelets })
     }
 

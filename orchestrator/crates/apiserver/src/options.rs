@@ -13,7 +13,7 @@ use super::route::Query;
 use api::limits::REQUEST_TIMEOUT;
 use api::schema::{self, FieldValidation};
 use api::validate::error::Path;
-use api::{FieldSelector, Kind, LabelSelector, Selector, Status, time};
+use api::{FieldSelector, Kind, LabelSelector, Selector, Status};
 use registry::{
     DeleteOptions, ListOptions, Match, Preconditions, Propagation, WatchOptions, WriteOptions,
 };
@@ -29,7 +29,7 @@ const IGNORE_READ_ERROR: &str = "ignoreStoreReadErrorWithClusterBreakingPotentia
 /// How long a request may take: `timeout` can only shorten the limit.
 pub(crate) fn timeout(query: &Query) -> Result<Duration, Status> {
     let Some(text) = query.get("timeout") else { return Ok(REQUEST_TIMEOUT) };
-    let seconds = time::duration_seconds(text).ok_or_else(|| {
+    let seconds = base::duration::go_seconds(text).ok_or_else(|| {
         Status::bad_request(format!(
             "invalid timeout specified in the request URL - time: invalid duration {text:?}"
         ))

@@ -34,7 +34,7 @@ pub(crate) struct ZPages {
 }
 
 impl ZPages {
-    pub(crate) fn new(config: &Config, options: &super::Options) -> Self {
+    pub(crate) fn new(config: &Config) -> Self {
         let registry::Config { service_cidr, node_ports: (first, last), event_ttl } =
             config.registry.config();
         let mut flags = BTreeMap::from([
@@ -45,7 +45,7 @@ impl ZPages {
             ("authorization-mode", "[Node,RBAC]".into()),
             ("enable-admission-plugins", "[NodeRestriction]".into()),
             ("enable-bootstrap-token-auth", "true".into()),
-            ("enable-priority-and-fairness", (!options.is_flow_control_disabled).to_string()),
+            ("enable-priority-and-fairness", (!config.is_flow_control_disabled).to_string()),
             ("etcd-compaction-interval", format!("{}s", config.compact_every.as_secs())),
             ("event-ttl", format!("{}s", event_ttl.as_secs())),
             ("service-account-issuer", format!("[{ISSUER}]")),

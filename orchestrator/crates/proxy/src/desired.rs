@@ -16,7 +16,7 @@ use super::neighbours::Neighbours;
 use super::plan::{self, Changes, Endpoint, Plan, Protocol, ServicePort};
 use super::reservations::{IngressPorts, Port, Reservations};
 use super::view::{self, Place};
-use super::{COMPONENT, DirtySet, Options, ProxyConfig, conntrack};
+use super::{COMPONENT, Config, DirtySet, conntrack};
 use api::{Key, cluster_dns};
 use controller_runtime::exposure::{self, IngressServer, ReservedPorts};
 use controller_runtime::view::discovery::EndpointSlice;
@@ -33,8 +33,7 @@ type Planned = (plan::Service, Vec<plan::Slice>);
 
 pub(super) struct DesiredState {
     context: Context,
-    config: ProxyConfig,
-    options: Options,
+    config: Config,
     services: Cache<Service>,
     slices: Cache<EndpointSlice>,
     /// Holds this node, whole.
@@ -49,7 +48,7 @@ pub(super) struct DesiredState {
 }
 
 impl DesiredState {
-    pub(super) fn new(context: Context, config: ProxyConfig, options: Options) -> Self {
+    pub(super) fn new(context: Context, config: Config) -> Self {
         Self {
             services: context.caches.get(),
             slices: context.caches.get(),
@@ -63,7 +62,6 @@ impl DesiredState {
             plan: Arc::default(),
             context,
             config,
-            options,
         }
     }
 
@@ -162,7 +160,7 @@ impl DesiredState {
         let taken = ports(&servers);
         let address = node.and_then(exposure::address_of);
         let is_here = |server: &IngressServer| Some(server.address) == address.map(IpAddr::V4);
-        let forwards = !self.options.is_master && address.is_some() && !servers.iter().any(is_here);
+        let forwards = !self.config.is_master && address.is_some() && !servers.iter().any(is_here);
         servers.retain(|server| forwards && server.is_shared);
         let mut forwarded = ports(&servers);
         forwarded.retain(|port| !self.host_ports.has(*port));
@@ -222,7 +220,7 @@ impl DesiredState {
         let here = Place { node: &self.config.node_name, zone };
         let slices = self.slices.by(Index::Service, name);
         let mut slices = Vec::from_iter(slices.iter().filter_map(|slice| view::slice(slice, here)));
-        if let Some(socket) = self.options.name_server.filter(|_| is_built_in_dns(&service)) {
+        if let Some(socket) = self.config.name_server.filter(|_| is_built_in_dns(&service)) {
             // Queries stay on this node; only the port of the metrics follows its slice.
             slices.retain(|slice| slice.ports.iter().all(|port| port.name == "metrics"));
             slices.push(view::name_server(socket));

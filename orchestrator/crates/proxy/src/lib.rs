@@ -20,7 +20,6 @@
 //! table deleted. A kernel that can never take the table ends the proxy at once ([`preflight`]).
 
 mod conntrack;
-mod deprecated;
 mod desired;
 mod guard;
 mod health;
@@ -54,8 +53,6 @@ use nftables::{Notified, Request, Socket};
 use plan::{Changes, Element, Frontend, Plan, Protocol};
 use ruleset::{Ranges, Writer};
 
-#[expect(deprecated, reason = "keeps the released path")]
-pub use crate::deprecated::claim;
 pub use nftables::Error as KernelError;
 
 const COMPONENT: &str = "orchestrator-proxy";
@@ -74,7 +71,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(250);
 
 /// The proxy's configuration.
 #[derive(Debug, Clone)]
-pub struct ProxyConfig {
+pub struct Config {
     pub node_name: String,
     pub cluster_cidr: Cidr,
     pub service_cidr: Cidr,
@@ -82,12 +79,6 @@ pub struct ProxyConfig {
     pub table: String,
     /// The route metric that identifies this cluster's routes.
     pub metric: u32,
-}
-
-/// The proxy's settings that have defaults.
-#[derive(Debug, Clone, Copy, Default)]
-#[non_exhaustive]
-pub struct Options {
     /// This node's own name server. The Service `kube-dns` then leads there, whatever its slice says.
     pub name_server: Option<SocketAddrV4>,
     /// This machine is a master. It leaves the ports of Ingresses to its own ingress proxy, and
@@ -128,24 +119,9 @@ pub fn preflight() -> Result<(), Error> {
     Socket::open().and_then(|mut socket| socket.commit(&table)).map_err(Error::Open)
 }
 
-/// [`run_with`] the default options.
-#[tasks::boxed]
-pub async fn run(
-    context: Context,
-    config: ProxyConfig,
-    stop: CancellationToken,
-) -> Result<(), Error> {
-    run_with(context, config, Options::default(), stop).await
-}
-
 /// Keeps the kernel's table in sync with the Services, until `stop`.
 #[tasks::boxed]
-pub async fn run_with(
-    context: Context,
-    config: ProxyConfig,
-    options: Options,
-    stop: CancellationToken,
-) -> Result<(), Error> {
+pub async fn run(context: Context, config: Config, stop: CancellationToken) -> Result<(), Error> {
     let ranges = Ranges { cluster: config.cluster_cidr, service: config.service_cidr };
     install_service_route(ranges.service, config.metric).await.map_err(Error::Route)?;
     let checked = tokio::task::spawn_blocking(preflight).await;
@@ -153,12 +129,12 @@ pub async fn run_with(
     let route = routes::maintain(ranges.service, config.metric);
     let mut kernel = Kernel::open(&config.table, ranges).map_err(Error::Open)?;
     // At the node's address, the name server would resolve for the whole network.
-    kernel.writer.private = options.name_server.filter(|at| !ranges.cluster.contains(*at.ip()));
+    kernel.writer.private = config.name_server.filter(|at| !ranges.cluster.contains(*at.ip()));
     let mut monitor =
         TableMonitor::open(&config.table).map_err(|error| Error::Open(error.into()))?;
     let node = config.node_name.clone();
-    let policies = policy::enforce(&context, config.clone(), options);
-    let mut desired = DesiredState::new(context.clone(), config, options);
+    let policies = policy::enforce(&context, config.clone());
+    let mut desired = DesiredState::new(context.clone(), config);
     let (own_node, reserved) = (desired.own_node.clone(), desired.reserved.subscribe());
     let report =
         reservations::report(context.api(COMPONENT), own_node, Key::cluster(&node), reserved);

@@ -24,8 +24,8 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 const SHUTDOWN_DELAY: Duration = Duration::from_secs(2);
 
 /// This server among the endpoints.
-pub(crate) struct Endpoint<'a> {
-    registry: &'a Registry,
+pub(crate) struct Endpoint {
+    registry: Registry,
     key: String,
     /// For other machines.
     address: SocketAddr,
@@ -33,13 +33,14 @@ pub(crate) struct Endpoint<'a> {
     pub(super) local: SocketAddr,
 }
 
-impl<'a> Endpoint<'a> {
-    pub(crate) fn new(registry: &'a Registry, local: SocketAddr, options: &crate::Options) -> Self {
+impl Endpoint {
+    pub(crate) fn new(config: &crate::Config) -> Self {
+        let local = config.advertise;
         let address =
-            SocketAddr::new(options.machine_ip.unwrap_or_else(|| local.ip()), local.port());
-        let name = options.machine_name.clone().unwrap_or_else(|| address.ip().to_string());
+            SocketAddr::new(config.machine_ip.unwrap_or_else(|| local.ip()), local.port());
+        let name = config.machine_name.clone().unwrap_or_else(|| address.ip().to_string());
         let key = key::api_server(&format!("{name}:{}", address.port()));
-        Self { registry, key, address, local }
+        Self { registry: config.registry.clone(), key, address, local }
     }
 
     /// Keeps this server's key in the store; never returns.
@@ -96,7 +97,7 @@ impl<'a> Endpoint<'a> {
         let Some((port, ips)) = choose(&servers) else { return Ok(()) };
         let mut object = stored.clone().unwrap_or_else(|| Object::new(kind, &name));
         fill(&mut object, kind, port, &ips);
-        let registry = self.registry;
+        let registry = &self.registry;
         let options = &WriteOptions::strict();
         match stored {
             Some(stored) if stored == object => Ok(()),

@@ -34,7 +34,7 @@ const RETRY: Duration = Duration::from_secs(1);
 /// objects have been written.
 pub(crate) async fn run(
     registry: &Registry,
-    endpoint: &Endpoint<'_>,
+    endpoint: &Endpoint,
     bootstrapped: watch::Sender<bool>,
     stop: &CancellationToken,
 ) {
@@ -59,7 +59,7 @@ pub(crate) async fn run(
 async fn round(
     registry: &Registry,
     actor: &Actor,
-    endpoint: &Endpoint<'_>,
+    endpoint: &Endpoint,
     bootstrapped: &watch::Sender<bool>,
 ) -> Result<(), Status> {
     // The watches start at a revision from before the reads, so that no change is missed.
@@ -77,7 +77,7 @@ async fn round(
 }
 
 /// Creates the missing objects and corrects the changed ones.
-async fn ensure(registry: &Registry, actor: &Actor, endpoint: &Endpoint<'_>) -> Result<(), Status> {
+async fn ensure(registry: &Registry, actor: &Actor, endpoint: &Endpoint) -> Result<(), Status> {
     for name in NAMESPACES {
         create_if_missing(registry, actor, &kinds::NAMESPACE, &Key::cluster(name), |_| {}).await?;
     }

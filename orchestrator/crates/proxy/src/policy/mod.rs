@@ -24,7 +24,7 @@ use std::convert::Infallible;
 use nftables::{Batch, FAMILY_IPV4, Notified, Request, Socket};
 
 use super::guard::TableMonitor;
-use super::{DirtySet, KernelError, Options, ProxyConfig, RETRY, commit, view};
+use super::{Config, DirtySet, KernelError, RETRY, commit, view};
 use api::kinds::POD;
 use api::{Cidr, cluster_dns};
 use compile::Diff;
@@ -49,18 +49,20 @@ pub(super) fn table_name(services: &str) -> String {
 }
 
 /// Enforces the policies until it is dropped.
-pub(super) async fn enforce(
-    context: &Context,
-    config: ProxyConfig,
-    options: Options,
-) -> Result<Infallible, KernelError> {
+pub(super) async fn enforce(context: &Context, config: Config) -> Result<Infallible, KernelError> {
     let policies = context.caches.get::<NetworkPolicy>();
     let dirty = DirtySet::default();
     let marks = dirty.clone();
     policies.subscribe(move |change| marks.add(format!("{POLICY}{}", change.key)));
-    let objects = Objects::follow(context, config.node_name, options.name_server, &dirty).await;
+    let objects = Objects::follow(context, config.node_name, config.name_server, &dirty).await;
     policies.synced().await;
-    let enforcer = Enforcer { policies, objects, dirty, range: config.cluster_cidr, options };
+    let enforcer = Enforcer {
+        policies,
+        objects,
+        dirty,
+        range: config.cluster_cidr,
+        is_master: config.is_master,
+    };
     let Enforcer { policies, objects, dirty, .. } = &enforcer;
     let mut kernel = Kernel { table: table_name(&config.table), socket: None };
     loop {
@@ -88,13 +90,13 @@ struct Enforcer {
     objects: Objects,
     dirty: DirtySet,
     range: Cidr,
-    options: Options,
+    is_master: bool,
 }
 
 impl Enforcer {
     /// The sync loop. Returns when the last policy is gone.
     async fn write(&self, kernel: &mut Kernel) -> Result<(), KernelError> {
-        let Self { policies, objects, dirty, range, options } = self;
+        let Self { policies, objects, dirty, range, is_master } = self;
         let mut monitor = TableMonitor::open(&kernel.table)?;
         let mut state = State::default();
         let mut stale = true;
@@ -115,14 +117,7 @@ impl Enforcer {
                     if stale {
                         table::reset(batch);
                     }
-                    table::update(
-                        batch,
-                        &state.indexed.rules,
-                        &diff,
-                        &changes,
-                        *range,
-                        options.is_master,
-                    );
+                    table::update(batch, &state.indexed.rules, &diff, &changes, *range, *is_master);
                 };
                 stale = !kernel.write(fill).await;
             }

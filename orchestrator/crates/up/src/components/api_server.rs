@@ -54,7 +54,7 @@ impl ApiServer<'_> {
                 authority: pki.front_proxy_ca_pem.clone(),
             },
             kubelet_client: pem(pki.identity(Role::ApiserverKubeletClient)?),
-            authority: pki.ca_pem.clone(),
+            ca: pki.ca_pem.clone(),
             oidc: access::oidc(&flags.access)?,
             audit: access::audit(&flags.access)?,
             tokens: vec![admin_token(pki)],
@@ -62,18 +62,17 @@ impl ApiServer<'_> {
             registry,
             advertise,
             compact_every: Duration::from_secs(flags.compaction_interval),
+            registrar: Some(join::Registrar::new(pki, signing.cluster_signing_duration)?),
+            admin_paths: master.admin_paths,
+            machine_name: master.name,
+            machine_ip: master.ip,
+            is_store_embedded: master.is_store_embedded,
+            identities: master.identities,
+            history_retention: flags.history.retention(),
+            is_flow_control_disabled: flags.flow_control.is_disabled(),
+            guard: master.guard,
         };
-        let mut options = apiserver::Options::default();
-        options.registrar = Some(join::Registrar::new(pki, signing.cluster_signing_duration)?);
-        options.admin_paths = master.admin_paths;
-        options.machine_name = master.name;
-        options.machine_ip = master.ip;
-        options.is_store_embedded = master.is_store_embedded;
-        options.identities = master.identities;
-        options.history_retention = flags.history.retention();
-        options.is_flow_control_disabled = flags.flow_control.is_disabled();
-        let guard = master.guard.unwrap_or_else(|| Box::new(|validator| validator));
-        stage.spawn("API server", apiserver::run_with(config, options, guard, stage.token()));
+        stage.spawn("API server", apiserver::run(config, stage.token()));
         Ok(())
     }
 }

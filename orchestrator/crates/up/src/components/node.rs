@@ -19,7 +19,6 @@ use kubelet::{Dns, KubeletConfig, ServerTls, ShutdownHandle, TeardownConfig};
 use pki::Pki;
 use pki::jwt::SigningKeys;
 use pod_network::{CniOptions, MeshOptions, NetworkConfig};
-use proxy::ProxyConfig;
 
 /// The label of a master's node.
 pub(crate) const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
@@ -144,17 +143,16 @@ impl Proxy<'_> {
     pub(crate) fn start(self, stage: &Stage, context: &Context) -> anyhow::Result<()> {
         let context = context.with_own_metrics();
         monitoring::expose(stage, &PROXY, &context)?;
-        let config = ProxyConfig {
+        let config = proxy::Config {
             node_name: self.node_name.to_owned(),
             cluster_cidr: self.ranges.cluster,
             service_cidr: self.ranges.service,
             table: self.footprint.table.clone(),
             metric: self.footprint.metric,
+            name_server: self.name_server,
+            is_master: self.is_master,
         };
-        let mut options = proxy::Options::default();
-        options.name_server = self.name_server;
-        options.is_master = self.is_master;
-        stage.spawn("proxy", proxy::run_with(context, config, options, stage.token()));
+        stage.spawn("proxy", proxy::run(context, config, stage.token()));
         Ok(())
     }
 }
