@@ -1,9 +1,10 @@
 //! The command line: what can be typed, and how an answer or an error is shown.
 //!
-//! `grammar` lists the sub-commands and `arguments` their flags; `settings` adds the flags of the
-//! configuration file; this file sends each sub-command to the module that does the work. An error is
-//! one line on standard error that names the thing and, where there is one, the way out. Exit codes:
-//! 0 done, 1 refused or failed, 2 the command line or the configuration file was wrong.
+//! `grammar` lists the sub-commands, whose flags are in the crate `flags` and in `arguments`, and
+//! `settings` adds those of the configuration file. This file sends each sub-command to the module
+//! that does the work. An error is one line on standard error that names the thing and, where there
+//! is one, the way out. Exit codes: 0 done, 1 refused or failed, 2 the command line or the
+//! configuration file was wrong.
 
 pub(crate) mod arguments;
 pub mod env;

@@ -28,6 +28,7 @@ const LOCK_POLL: Duration = Duration::from_millis(100);
 const CACHE_BYTES: usize = 4 << 20;
 
 /// Waits for the maintenance lock, which is held until the file is dropped.
+#[tasks::boxed]
 pub async fn lock(data_dir: &Path) -> anyhow::Result<File> {
     let path = data_dir.join(LOCK);
     let unusable = || format!("cannot lock {}", path.display());
@@ -78,14 +79,25 @@ pub async fn with_store_alone<T>(
 }
 
 async fn run_store<T>(
-    mut config: store::config::Config,
+    config: store::config::Config,
     work: impl AsyncFnOnce(&Store) -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
-    config.disk.cache_bytes = CACHE_BYTES;
-    let node = Box::pin(store::Node::start(config)).await.context("store")?;
+    let node = start_store(config).await?;
     let result = work(&Store::from_channel(node.connect())).await;
-    node.shutdown().await;
+    stop_store(node).await;
     result
+}
+
+// Boxed, or each crate that calls the generic functions above would compile the store's start and end.
+#[tasks::boxed]
+async fn start_store(mut config: store::config::Config) -> anyhow::Result<store::Node> {
+    config.disk.cache_bytes = CACHE_BYTES;
+    Box::pin(store::Node::start(config)).await.context("store")
+}
+
+#[tasks::boxed]
+async fn stop_store(node: store::Node) {
+    node.shutdown().await;
 }
 
 /// The cluster that a command works on.
@@ -152,8 +164,9 @@ impl Target {
     }
 
     /// Connects to the running store.
+    #[tasks::boxed]
     pub async fn connect(&self) -> anyhow::Result<Store> {
-        Ok(Box::pin(backend::connect(&self.endpoints(&self.data_dir()?)?)).await?.0)
+        Ok(backend::connect(&self.endpoints(&self.data_dir()?)?).await?.0)
     }
 
     /// The store of the flags, or else that of the last `up`.

@@ -1,4 +1,4 @@
-//! Secrets encrypted at rest: the flag of `up`, and `orchestrator secrets-encrypt`.
+//! Secrets encrypted at rest: what `up --secrets-encryption` does, and `orchestrator secrets-encrypt`.
 //!
 //! The key file in `pki/` decides how Secrets are stored, for `up` and for components that run
 //! alone. The flag only enables encryption in that file: leaving it out later decrypts nothing.

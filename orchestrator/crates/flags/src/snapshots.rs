@@ -26,7 +26,6 @@ pub struct Settings {
     #[arg(long, value_name = "FILE", env = "ORCHESTRATOR_PRIVATE_REGISTRY")]
     pub private_registry: Option<PathBuf>,
     #[command(flatten)]
-    #[doc(hidden)]
     pub config: ConfigFile,
 }
 

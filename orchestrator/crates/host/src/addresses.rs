@@ -9,7 +9,7 @@ use nix::sys::socket::SockaddrStorage;
 
 use crate::footprint::is_bridge;
 use crate::ranges::Ranges;
-use api::Cidr;
+use object_model::Cidr;
 use pki::Names;
 
 /// Ends the label of the API's shared address, as in `eth0:vip`. It is none of the machine's own.

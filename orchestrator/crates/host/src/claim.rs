@@ -14,8 +14,8 @@ use anyhow::Context as _;
 use crate::footprint::{self, Footprint};
 use crate::ranges::{Ranges, RequestedRanges};
 use crate::record::{NodeTrace, Record};
-use api::Cidr;
 use join::{Membership, Transport};
+use object_model::Cidr;
 use pod_network::Route;
 
 /// Another cluster's choice takes a few milliseconds.

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use anyhow::{Context as _, ensure};
 use serde::{Deserialize, Serialize};
 
-use api::Cidr;
+use object_model::Cidr;
 
 /// Smallest part of the Service range that has room for the API's address and a few more.
 const SERVICE_PREFIX_MAX: u8 = 28;

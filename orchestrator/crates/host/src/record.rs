@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 use crate::footprint::Footprint;
 use crate::progress::Progress;
 use crate::ranges::Ranges;
-use api::Cidr;
 use base::file::damaged;
 use kubeconfig::{Caller, Target};
+use object_model::Cidr;
 
 const FILE: &str = "cluster.json";
 

@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::given_flags::Flags;
 use crate::machine::Machine;
-use api::Cidr;
 use flags::LocalFlags;
 use host::{absolute, root};
 use join::Role;
+use object_model::Cidr;
 
 pub(crate) const FILE: &str = "machines.json";
 /// The kernel's limit for a host name.

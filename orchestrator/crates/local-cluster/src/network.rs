@@ -20,8 +20,8 @@ use sha2::{Digest as _, Sha256};
 
 use crate::layout::Layout;
 use crate::machine::Machine;
-use api::Cidr;
 use host::footprint::Footprint;
+use object_model::Cidr;
 use pod_network::resolv_conf::{self, ResolvConf};
 use pod_network::{NetworkConfig, Pool};
 

@@ -20,7 +20,6 @@ use crate::machine::Machine;
 use crate::network::{self, Network};
 use crate::started::{self, Started};
 use crate::{Flags, relay};
-use api::Cidr;
 use flags::LocalFlags;
 use flags::config::Config;
 use host::data_dir::DataDir;
@@ -30,6 +29,7 @@ use host::record::{KubeconfigEntry, Record};
 use host::signals::{ShutdownMode, Signals};
 use host::{claim, notify, root};
 use kubeconfig::{Caller, Entry};
+use object_model::Cidr;
 
 /// Between two looks at the machines, once they are ready.
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);

@@ -168,7 +168,7 @@ impl Snapshotter {
         // A remote store gets a connection of its own, so that a slow disk holds up no watch.
         let (store, is_remote) = match &self.store {
             StoreConfig::Embedded(_) => (self.context.registry.store().clone(), false),
-            StoreConfig::Remote(remote) => (Box::pin(backend::connect(remote)).await?.0, true),
+            StoreConfig::Remote(remote) => (backend::connect(remote).await?.0, true),
         };
         // A member that is cut off would save old data, and retention would remove newer ones.
         store.get(registry::key::FORMAT).await?;

@@ -175,3 +175,28 @@ impl DownOptions {
         flags::Down { data, purge, kubeconfig, grace_period: self.grace_period }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use clap::{Args as _, Command, FromArgMatches as _};
+
+    use super::*;
+
+    #[test]
+    fn the_released_flags_mean_what_those_of_the_program_do() {
+        let changed = "up --api-port 1 --kubelet-port 2 --node-name a --tls-san b --join c --no-node \
+                       --cluster-signing-duration 2d --max-pods 3 --node-monitor-grace-period 20";
+        for line in ["up", changed] {
+            let parse = |grammar: Command| {
+                grammar.try_get_matches_from(line.split_whitespace()).expect("known flags")
+            };
+            let released =
+                parse(UpOptions::augment_args(args::Up::augment_args(Command::new("up"))));
+            let args = args::Up::from_arg_matches(&released).expect("its own flags");
+            let options = UpOptions::from_arg_matches(&released).expect("its own flags");
+            let present = parse(flags::Up::augment_args(Command::new("up")));
+            let present = flags::Up::from_arg_matches(&present).expect("its own flags");
+            assert_eq!(format!("{:?}", options.with(args)), format!("{present:?}"));
+        }
+    }
+}

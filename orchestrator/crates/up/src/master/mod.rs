@@ -194,7 +194,7 @@ impl<'a> Master<'a> {
             outcome => outcome,
         };
         if outcome.is_err() && !self.was_ready {
-            Box::pin(run.member.withdraw(&run.backend.store)).await;
+            run.member.withdraw(&run.backend.store).await;
         }
         run.backend.shutdown().await;
         outcome
@@ -325,7 +325,7 @@ impl<'a> Master<'a> {
             failure = start => failure,
             failure = stages.failed() => Err(failure),
             failure = run.store_failed(self.data) => Err(failure),
-            removal = Box::pin(member.monitor(&backend.store)) => Err(removal),
+            removal = member.monitor(&backend.store) => Err(removal),
             never = shared_keys::follow(&backend.store, data_dir) => match never {},
             change = watch.changed(&mut self.overlaps) => Ok(Outcome::Restart(change)),
             mode = self.signals.next() => {

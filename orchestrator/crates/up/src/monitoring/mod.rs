@@ -1,9 +1,8 @@
 //! `--expose-metrics`: the ports at which Prometheus scrapes the components that have no server of
 //! their own.
 //!
-//! Each [`Job`] has the port and the name that it has in a cluster of kubeadm. `server` answers at
-//! the port from the component's own registry. Our components are no pods, so no selector finds
-//! them; `discovery` keeps a Service with their addresses instead.
+//! `server` answers at the port of a [`Job`] from the component's own registry. Our components are no
+//! pods, so no selector finds them; `discovery` keeps a Service with their addresses instead.
 
 mod discovery;
 mod server;
