@@ -28,7 +28,7 @@ pub mod cidr {
 }
 
 pub mod claim {
-    pub use ::api::claim::{AllocationRequest, Choice, Claim, Pool};
+    pub use ::api::claim::{AllocationRequest, AllocationRequest as Choice, Claim, Pool};
 }
 
 pub mod cluster_dns {
@@ -62,10 +62,10 @@ pub mod kinds {
         PRIORITY_LEVEL_CONFIGURATION, REPLICA_SET, REPLICATION_CONTROLLER, RESOURCE_CLAIM,
         RESOURCE_CLAIM_TEMPLATE, RESOURCE_QUOTA, RESOURCE_SLICE, ROLE, ROLE_BINDING, RUNTIME_CLASS,
         Resource, SCALE, SECRET, SERVICE, SERVICE_ACCOUNT, SERVICE_CIDR, STATEFUL_SET,
-        STORAGE_CLASS, STORAGE_VERSION_MIGRATION, Strategy, Subresource,
+        STORAGE_CLASS, STORAGE_VERSION_MIGRATION, Strategy, SubresourceInfo as Subresource,
         VALIDATING_ADMISSION_POLICY, VALIDATING_ADMISSION_POLICY_BINDING,
         VALIDATING_WEBHOOK_CONFIGURATION, VOLUME_ATTACHMENT, VOLUME_ATTRIBUTES_CLASS, built_in,
-        group_version, maturity, pod_of_template, qualified, version_priority,
+        group_version, pod_of_template, qualified, version_priority as maturity, version_priority,
     };
 
     pub mod api_service {
@@ -76,7 +76,9 @@ pub mod kinds {
         pub use ::api::kinds::certificates::signer;
 
         pub mod pod_request {
-            pub use ::api::kinds::certificates::pod_request::{decision, second, status_time};
+            pub use ::api::kinds::certificates::pod_request::{
+                decision, status_time as second, status_time,
+            };
         }
 
         pub mod request {
@@ -95,7 +97,9 @@ pub mod kinds {
     }
 
     pub mod endpoints {
-        pub use ::api::kinds::endpoints::{SKIP_MIRROR, unfit, validate_endpoint_ip};
+        pub use ::api::kinds::endpoints::{
+            SKIP_MIRROR, validate_endpoint_ip as unfit, validate_endpoint_ip,
+        };
     }
 
     pub mod flow_control {
@@ -141,19 +145,19 @@ pub mod kinds {
 
     pub mod usage {
         pub use ::api::kinds::usage::{
-            in_scope, is_about, is_counted, matches_resource, may_grow, missing_constraints, of,
-            show, unstated,
+            in_scope, is_counted, matches_resource as is_about, matches_resource, may_grow,
+            missing_constraints, missing_constraints as unstated, of, show,
         };
     }
 }
 
 pub mod lifecycle {
     pub use ::api::lifecycle::{
-        DeleteOptions, Deletion, FOREGROUND, ORPHAN, Part, Preconditions, Propagation,
-        SUFFIX_ALPHABET, SUFFIX_LENGTH, before_create, before_delete, begin,
-        clear_resource_version, decide, dedup_owner_references, drop_repeated_owners,
-        ends_with_update, generated_name, mark_as_deleting, merge, scale,
-        should_delete_during_update,
+        DeleteOptions, Deletion, FOREGROUND, ORPHAN, Preconditions, Propagation, SUFFIX_ALPHABET,
+        SUFFIX_LENGTH, Subresource as Part, before_create, before_create as begin, before_delete,
+        before_delete as decide, clear_resource_version, dedup_owner_references,
+        dedup_owner_references as drop_repeated_owners, generated_name, mark_as_deleting, merge,
+        scale, should_delete_during_update as ends_with_update, should_delete_during_update,
     };
 }
 
@@ -202,8 +206,9 @@ pub mod rbac {
 
 pub mod resources {
     pub use ::api::resources::{
-        Amounts, Container, ContainerStatusResources, Granted, PodResources, QosClass, RESIZABLE,
-        ResourceList, Resources, add, raise, read, scalar,
+        Container, ContainerStatusResources, ContainerStatusResources as Granted, PodResources,
+        QosClass, RESIZABLE, ResourceList as Amounts, ResourceList, Resources, add, raise, read,
+        scalar,
     };
 }
 
@@ -214,8 +219,9 @@ pub mod schedule {
 pub mod schema {
     pub use ::api::schema::{
         DELETE_OPTIONS, Definition, Field, FieldValidation, METADATA, Published, SCALE, Shape,
-        check, decoding_error, definitions, field, get, refusal, salvage, same, same_field,
-        semantic_eq, semantic_eq_field, typed, unknown_field, unknown_fields, unknown_fields_of,
+        check, decoding_error, decoding_error as refusal, definitions, field, get, salvage,
+        semantic_eq as same, semantic_eq, semantic_eq_field as same_field, semantic_eq_field,
+        typed, unknown_field, unknown_fields, unknown_fields_of,
     };
 }
 

@@ -2,8 +2,8 @@
 
 pub use ::registry::{
     Actor, Attempt, Catalog, ClaimError, Config, ContinueToken, DeleteOptions, Deleted, Encoded,
-    Event, FORMATS, Item, List, ListEnd, ListOptions, Listing, Match, Part, Preconditions,
-    Propagation, Registry, Validator, Warnings, Watch, WatchOptions, WriteOptions, claim,
+    Event, FORMATS, Item, List, ListEnd, ListOptions, Listing, Match, Preconditions, Propagation,
+    Registry, Subresource as Part, Validator, Warnings, Watch, WatchOptions, WriteOptions, claim,
     fill_type, parse_revision,
 };
 
@@ -13,7 +13,8 @@ pub mod annotations {
 
 pub mod codec {
     pub use ::registry::codec::{
-        decode, decode_bytes, decode_or_skip, encode, present, sight, store_error, text,
+        decode, decode_bytes, decode_or_skip, decode_or_skip as sight, encode, present,
+        store_error, text,
     };
 }
 

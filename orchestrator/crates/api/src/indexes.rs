@@ -134,7 +134,7 @@ fn range(part: &str, completions: i64) -> Result<(i64, i64), String> {
         Ok(number)
     };
     match *part.split('-').collect::<Vec<_>>() {
-        [one] => number(one).map(|one| (one, one)),
+        [one] => number(one).map(|index| (index, index)),
         [first, last] => match (number(first)?, number(last)?) {
             (first, last) if first >= last => Err(order(first, last)),
             range => Ok(range),

@@ -53,7 +53,9 @@ impl Cache {
 }
 
 fn translate(pattern: &str) -> String {
-    let (mut ours, mut rest, mut in_class) = (String::new(), pattern, false);
+    let mut ours = String::new();
+    let mut rest = pattern;
+    let mut in_class = false;
     while let Some(first) = rest.chars().next() {
         if let Some(quoted) = rest.strip_prefix("\\Q") {
             let literal;
@@ -63,14 +65,15 @@ fn translate(pattern: &str) -> String {
         }
         let through = |end: &str| rest.find(end).map_or(rest.len(), |at| at + end.len());
         let length = match first {
-            '\\' if ["\\p{", "\\P{", "\\x{"].iter().any(|one| rest.starts_with(one)) => {
+            '\\' if ["\\p{", "\\P{", "\\x{"].iter().any(|prefix| rest.starts_with(prefix)) => {
                 through("}")
             }
             '\\' => 1 + rest[1..].chars().next().map_or(0, char::len_utf8),
             '[' if in_class && rest.starts_with("[:") && rest.contains(":]") => through(":]"),
-            '[' if !in_class => {
-                ["[^]", "[]"].iter().find(|one| rest.starts_with(**one)).map_or(1, |one| one.len())
-            }
+            '[' if !in_class => ["[^]", "[]"]
+                .iter()
+                .find(|opening| rest.starts_with(**opening))
+                .map_or(1, |opening| opening.len()),
             _ => first.len_utf8(),
         };
         let token;
@@ -108,7 +111,7 @@ pub(crate) fn syntax_error(pattern: &str) -> Option<String> {
     ];
     let error = base::regex::check_syntax(&translate(pattern)).err()?.to_string();
     let why = error.rsplit_once("error: ")?.1;
-    SHARED.iter().any(|one| why.contains(one)).then(|| format!("error parsing regexp: {why}"))
+    SHARED.iter().any(|shared| why.contains(shared)).then(|| format!("error parsing regexp: {why}"))
 }
 
 #[cfg(test)]
@@ -137,8 +140,8 @@ mod tests {
 
     #[test]
     fn all_compiled_patterns_together_are_bounded() {
-        let (mut cache, large) =
-            (super::Cache::default(), super::compile(".{200}").expect("valid"));
+        let mut cache = super::Cache::default();
+        let large = super::compile(".{200}").expect("valid");
         for nth in 0..1000 {
             cache.insert(&nth.to_string(), Ok(large.clone()));
             assert!(cache.compiled.len() * large.bytes() <= super::CACHE_BYTES_MAX);

@@ -32,7 +32,7 @@ pub fn render(
     columns: bool,
     now: Timestamp,
 ) -> Value {
-    let rows: Vec<Value> = objects.iter().map(|one| row(kind, one, include, now)).collect();
+    let rows: Vec<Value> = objects.iter().map(|object| row(kind, object, include, now)).collect();
     json!({
         "kind": "Table", "apiVersion": "meta.k8s.io/v1", "metadata": {},
         "columnDefinitions": columns.then(|| definitions(kind)),
@@ -53,7 +53,7 @@ fn definitions(kind: &Kind) -> Vec<Value> {
         .collect();
     let mut all = kind.table_convertor().column_definitions();
     for column in all.iter_mut().filter(|column| column["description"] == "") {
-        if let Some([.., format, text]) = described.iter().find(|one| column["name"] == one[1]) {
+        if let Some([.., format, text]) = described.iter().find(|line| column["name"] == line[1]) {
             column["format"] = format.as_str().into();
             column["description"] = text.as_str().into();
         }
@@ -90,7 +90,7 @@ pub(crate) fn shown(kind: &Kind, value: Value) -> Value {
         .as_array()
         .expect("a list")
         .iter()
-        .map(|one| one[1].clone())
+        .map(|pair| pair[1].clone())
         .collect()
 }
 

@@ -5,9 +5,6 @@
 
 use std::net::Ipv4Addr;
 
-#[expect(deprecated, reason = "old names")]
-pub use crate::deprecated::Choice;
-
 /// A cluster IP or node port that is allocated to one object.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Claim {

@@ -14,21 +14,12 @@ use crate::kind::strategy::{
 use crate::kind::{Kind, Resource};
 use crate::lifecycle::{DeleteOptions, Subresource};
 use crate::object::Object;
-use crate::resources::{ContainerStatusResources, PodResources, ResourceList, Resources};
+use crate::resources::{ContainerStatusResources, PodResources, Resources};
 use crate::selector::Requirement;
 use crate::status::{Cause, Status};
 use crate::table::{Layout, PLAIN};
 use crate::validate::Limits;
 use crate::validate::error::Causes;
-
-#[deprecated(note = "renamed to `ResourceList`")]
-pub type Amounts = ResourceList;
-
-#[deprecated(note = "renamed to `ContainerStatusResources`")]
-pub type Granted = ContainerStatusResources;
-
-#[deprecated(note = "renamed to `AllocationRequest`")]
-pub type Choice = AllocationRequest;
 
 impl Resource {
     #[deprecated(note = "renamed to `cluster_scoped`")]

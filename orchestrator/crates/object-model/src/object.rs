@@ -185,7 +185,7 @@ impl Object {
             return self.add_item(pointer, item);
         }
         let rest: Vec<Value> =
-            self.items(pointer).iter().filter(|one| *one != item).cloned().collect();
+            self.items(pointer).iter().filter(|other| *other != item).cloned().collect();
         if rest.is_empty() {
             self.remove(pointer);
         } else {
@@ -338,7 +338,7 @@ impl Object {
     pub fn remove_finalizer(&mut self, name: &str) -> bool {
         let before = self.items("/metadata/finalizers");
         let after: Vec<Value> =
-            before.iter().filter(|one| one.as_str() != Some(name)).cloned().collect();
+            before.iter().filter(|finalizer| finalizer.as_str() != Some(name)).cloned().collect();
         let removed = after.len() < before.len();
         if after.is_empty() {
             self.remove("/metadata/finalizers");
@@ -388,7 +388,7 @@ impl Object {
     /// Sets or replaces the condition of the same `type` in `status.conditions`.
     pub fn set_condition(&mut self, condition: Value) {
         let mut all = self.items("/status/conditions").to_vec();
-        match all.iter_mut().find(|one| one.get("type") == condition.get("type")) {
+        match all.iter_mut().find(|existing| existing.get("type") == condition.get("type")) {
             Some(one) => *one = condition,
             None => all.push(condition),
         }
@@ -404,9 +404,10 @@ pub fn escape(step: &str) -> String {
 /// The steps of a JSON pointer. They are so short that a plain loop is faster than `str::split`.
 fn steps(mut pointer: &str) -> impl Iterator<Item = Cow<'_, str>> {
     std::iter::from_fn(move || {
-        let (rest, mut is_escaped) = (pointer.strip_prefix('/')?, false);
+        let rest = pointer.strip_prefix('/')?;
+        let mut is_escaped = false;
         let end =
-            rest.bytes().inspect(|byte| is_escaped |= *byte == b'~').position(|it| it == b'/');
+            rest.bytes().inspect(|byte| is_escaped |= *byte == b'~').position(|byte| byte == b'/');
         let step;
         (step, pointer) = rest.split_at(end.unwrap_or(rest.len()));
         Some(if is_escaped { unescape(step) } else { step.into() })

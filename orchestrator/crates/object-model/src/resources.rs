@@ -12,9 +12,6 @@ use serde::{Deserialize, Deserializer};
 use super::object::Object;
 use super::quantity::Quantity;
 
-#[expect(deprecated, reason = "old names")]
-pub use crate::deprecated::{Amounts, Granted};
-
 /// Quantities by resource name.
 pub type ResourceList = BTreeMap<String, Quantity>;
 
@@ -23,7 +20,9 @@ pub const RESIZABLE: [&str; 2] = ["cpu", "memory"];
 
 /// An amount as messages give it: millicores for CPU, whole units for anything else.
 pub fn scalar(amounts: &ResourceList, name: &str) -> i64 {
-    amounts.get(name).map_or(0, |one| if name == "cpu" { one.milli() } else { one.units() })
+    amounts
+        .get(name)
+        .map_or(0, |amount| if name == "cpu" { amount.milli() } else { amount.units() })
 }
 
 /// The requests and limits of a container or a pod.
@@ -185,15 +184,15 @@ fn common(classes: impl IntoIterator<Item = QosClass>) -> QosClass {
 
 impl From<&v1::PodSpec> for PodResources {
     fn from(spec: &v1::PodSpec) -> Self {
-        let resources = |one: &Option<v1::ResourceRequirements>| {
-            one.as_ref().map_or_else(Resources::default, |one| Resources {
-                requests: amounts(one.requests.as_ref()),
-                limits: amounts(one.limits.as_ref()),
+        let resources = |requirements: &Option<v1::ResourceRequirements>| {
+            requirements.as_ref().map_or_else(Resources::default, |given| Resources {
+                requests: amounts(given.requests.as_ref()),
+                limits: amounts(given.limits.as_ref()),
             })
         };
-        let container = |one: &v1::Container| Container {
-            resources: resources(&one.resources),
-            restart_policy: one.restart_policy.clone().unwrap_or_default(),
+        let container = |container: &v1::Container| Container {
+            resources: resources(&container.resources),
+            restart_policy: container.restart_policy.clone().unwrap_or_default(),
         };
         Self {
             init_containers: spec.init_containers.iter().flatten().map(container).collect(),
@@ -223,15 +222,15 @@ impl PodResources {
         let both = |one, other| pod.items(one).iter().chain(pod.items(other));
         let mut statuses: BTreeMap<_, _> =
             both("/status/containerStatuses", "/status/initContainerStatuses")
-                .map(|one| {
+                .map(|status| {
                     (
-                        one["name"].as_str(),
-                        ContainerStatusResources::deserialize(one).unwrap_or_default(),
+                        status["name"].as_str(),
+                        ContainerStatusResources::deserialize(status).unwrap_or_default(),
                     )
                 })
                 .collect();
         let granted = both("/spec/containers", "/spec/initContainers")
-            .map(|one| statuses.remove(&one["name"].as_str()).unwrap_or_default());
+            .map(|container| statuses.remove(&container["name"].as_str()).unwrap_or_default());
         Self::of(pod).effective(&granted.collect::<Vec<_>>())
     }
 
@@ -355,7 +354,8 @@ mod tests {
     #[test]
     fn classes_follow_requests_and_limits() {
         let with = |all: &[Value]| {
-            let containers: Vec<Value> = all.iter().map(|one| json!({"resources": one})).collect();
+            let containers: Vec<Value> =
+                all.iter().map(|resources| json!({"resources": resources})).collect();
             pod(json!({"containers": containers})).qos_class()
         };
         let full = json!({"limits": {"cpu": "1", "memory": "1Gi"}});

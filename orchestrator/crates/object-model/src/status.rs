@@ -390,7 +390,7 @@ pub fn success(code: u16) -> Value {
 pub fn aggregate(errors: &[String]) -> String {
     let mut seen = std::collections::BTreeSet::new();
     let distinct: Vec<&str> =
-        errors.iter().map(String::as_str).filter(|one| seen.insert(*one)).collect();
+        errors.iter().map(String::as_str).filter(|error| seen.insert(*error)).collect();
     match distinct.as_slice() {
         [one] => (*one).to_owned(),
         many => format!("[{}]", many.join(", ")),

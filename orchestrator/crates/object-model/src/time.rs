@@ -3,36 +3,11 @@
 
 use jiff::Timestamp;
 
+pub use base::duration::go_seconds as duration_seconds;
+
 /// Reads an RFC 3339 time.
 pub fn parse(text: &str) -> Option<Timestamp> {
     text.parse().ok()
-}
-
-/// Reads a duration as Go writes it, such as `1h30m`, in seconds.
-pub fn duration_seconds(text: &str) -> Option<f64> {
-    let (sign, mut rest) = match text.strip_prefix(['+', '-']) {
-        Some(rest) if text.starts_with('-') => (-1.0, rest),
-        Some(rest) => (1.0, rest),
-        None => (1.0, text),
-    };
-    let (mut seconds, mut open) = (0.0, rest != "0");
-    while open {
-        let digit = |one: char| one.is_ascii_digit() || one == '.';
-        let (number, after) = rest.split_at(rest.find(|one: char| !digit(one))?);
-        let (unit, after) = after.split_at(after.find(digit).unwrap_or(after.len()));
-        let factor = match unit {
-            "ns" => 1e-9,
-            "us" | "µs" | "μs" => 1e-6,
-            "ms" => 1e-3,
-            "s" => 1.0,
-            "m" => 60.0,
-            "h" => 3600.0,
-            _ => return None,
-        };
-        seconds += number.parse::<f64>().ok()? * factor;
-        (rest, open) = (after, !after.is_empty());
-    }
-    Some(sign * seconds)
 }
 
 /// Puts a duration of OpenAPI, which may also be `7d` or `2 hours`, into Go's syntax.
@@ -53,11 +28,11 @@ pub fn openapi_duration(text: &str) -> Option<String> {
         return Some(text.to_owned());
     }
     let (mut rest, mut total) = (text, None::<u64>);
-    while let Some(start) = rest.find(|one: char| one.is_ascii_digit()) {
-        let after = rest[start..].trim_start_matches(|one: char| one.is_ascii_digit());
+    while let Some(start) = rest.find(|letter: char| letter.is_ascii_digit()) {
+        let after = rest[start..].trim_start_matches(|letter: char| letter.is_ascii_digit());
         let count: u64 = rest[start..rest.len() - after.len()].parse().ok()?;
         let word =
-            after.trim_start().split(|one: char| !one.is_alphabetic()).next()?.to_lowercase();
+            after.trim_start().split(|letter: char| !letter.is_alphabetic()).next()?.to_lowercase();
         if let Some((.., each)) =
             UNITS.iter().find(|(short, long, _)| short.contains(&&*word) || word.starts_with(long))
         {

@@ -68,11 +68,14 @@ impl Request {
             (&info.subject_pki.subject_public_key.data, &parsed.signature_value.data);
         #[expect(deprecated, reason = "ring has no post-quantum algorithms")]
         let known = rustls::crypto::ring::default_provider().signature_verification_algorithms.all;
-        if !known.iter().any(|one| one.verify_signature(key, info.raw, signature).is_ok()) {
+        if !known
+            .iter()
+            .any(|algorithm| algorithm.verify_signature(key, info.raw, signature).is_ok())
+        {
             return Err("x509: the signature is wrong, or of an unsupported algorithm".to_owned());
         }
         let organizations =
-            info.subject.iter_organization().map(|one| one.as_str().map(str::to_owned));
+            info.subject.iter_organization().map(|name| name.as_str().map(str::to_owned));
         let mut request = Self {
             common_name: common_name(&info.subject).unwrap_or_default(),
             organizations: organizations
@@ -82,10 +85,11 @@ impl Request {
             public_key: info.subject_pki.raw.to_vec(),
             ..Self::default()
         };
-        let extensions = info.iter_attributes().flat_map(|one| match one.parsed_attribute() {
-            ParsedCriAttribute::ExtensionRequest(requested) => requested.extensions.as_slice(),
-            _ => &[],
-        });
+        let extensions =
+            info.iter_attributes().flat_map(|attribute| match attribute.parsed_attribute() {
+                ParsedCriAttribute::ExtensionRequest(requested) => requested.extensions.as_slice(),
+                _ => &[],
+            });
         for extension in extensions {
             if let ParsedExtension::SubjectAlternativeName(names) = extension.parsed_extension() {
                 request.name_types = names.general_names.iter().map(name_type).collect();

@@ -92,7 +92,8 @@ impl Registry {
     async fn free_address(&self) -> Result<std::net::Ipv4Addr, Status> {
         let range = self.config().service_cidr;
         // Neither the address of the network nor its broadcast address.
-        let (first, last) = (1, range.size().saturating_sub(2));
+        let first = 1;
+        let last = range.size().saturating_sub(2);
         let path = |n: u64| Some(key::claim(&Claim::ServiceAddress(range.nth(n)?)));
         // The first addresses go last: they are for Services that name theirs, such as cluster DNS.
         let named = if range.size() > 16 { (range.size() / 16).clamp(16, 256) } else { 0 };

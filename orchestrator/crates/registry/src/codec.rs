@@ -15,9 +15,6 @@ use api::failure::Failure;
 use api::{Kind, Object, Status};
 use store_client::{Entry, StoreError};
 
-#[expect(deprecated, reason = "keeps the former path")]
-pub use crate::deprecated::sight;
-
 /// Encodes an object for the store.
 pub fn encode(object: &Object) -> Bytes {
     let mut bytes = Vec::with_capacity(4096);

@@ -54,7 +54,8 @@ impl<'a> Change<'a> {
         after: Option<&'a Object>,
     ) -> Self {
         let (unchanged, acquire, release) = (Vec::new(), Vec::new(), Vec::new());
-        let (kind, author) = (kind.stored(), Author::default());
+        let kind = kind.stored();
+        let author = Author::default();
         Self { kind, key, before, after, lease: 0, unchanged, acquire, release, author }
     }
 
@@ -166,7 +167,7 @@ impl Registry {
             }
             match self.store().txn(txn).await {
                 Err(StoreError::NoSpace) if value.is_none() => {}
-                Err(StoreError::Refused(why)) if why.contains("too many operations") => {}
+                Err(error) if error.has_too_many_operations() => {}
                 response => return response,
             }
         }

@@ -106,7 +106,8 @@ async fn tick(store: &Store, clock: Clock, ticks_kept: i64) -> Result<Clock, Sto
     }
     let time = clock.time + 1;
     if clock.revision > 0 && time > ticks_kept {
-        let is_kept = |key: Option<&Entry>| key.is_some_and(|it| it.version >= time - ticks_kept);
+        let is_kept =
+            |key: Option<&Entry>| key.is_some_and(|entry| entry.version >= time - ticks_kept);
         let first_kept = match ticks_kept {
             0 => clock.revision,
             _ => bisect(store, key::COMPACT, 1..clock.revision, &is_kept).await?,

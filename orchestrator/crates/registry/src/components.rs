@@ -26,6 +26,7 @@ impl Registry {
     pub async fn is_running(&self, component: &str) -> Result<bool, StoreError> {
         let candidates = self.store().range(&Range::prefix(key::election(component))).await?;
         let local = self.shared.components.lock();
-        Ok(candidates.count > 0 || local.get(component).is_some_and(|one| one.strong_count() > 0))
+        Ok(candidates.count > 0
+            || local.get(component).is_some_and(|handle| handle.strong_count() > 0))
     }
 }

@@ -22,7 +22,7 @@ impl Registry {
         mut object: Object,
         options: &WriteOptions,
     ) -> Result<Object, Status> {
-        let write = Write { registry: self, actor, kind, part: Subresource::Main, options };
+        let write = Write { registry: self, actor, kind, subresource: Subresource::Main, options };
         fill_type(kind, &mut object)?;
         object.remove("/metadata/deletionTimestamp");
         object.remove("/metadata/deletionGracePeriodSeconds");
@@ -44,7 +44,7 @@ impl Registry {
         config: &Object,
         options: &WriteOptions,
     ) -> Result<Object, Status> {
-        let write = Write { registry: self, actor, kind, part: Subresource::Main, options };
+        let write = Write { registry: self, actor, kind, subresource: Subresource::Main, options };
         let mut object = write.apply(None, config, false).await?;
         check_name(key, &object)?;
         if !object.uid().is_empty() {
@@ -82,7 +82,8 @@ impl Write<'_> {
     }
 
     async fn create_named(&self, mut object: Object, generated: bool) -> Result<Object, Status> {
-        let (Self { registry, options, .. }, kind) = (*self, self.kind.hub());
+        let Self { registry, options, .. } = *self;
+        let kind = self.kind.hub();
         registry.choose_class(kind, &mut object).await?;
         registry.admit_create(self.actor, kind, &mut object).await?;
         Box::pin(self.mutate_new(&mut object, generated)).await?;
@@ -109,7 +110,9 @@ impl Write<'_> {
 
     /// Runs mutating admission on a new object. A generated name is hidden from the hooks.
     async fn mutate_new(&self, object: &mut Object, generated: bool) -> Result<(), Status> {
-        let (registry, hub, mut key) = (self.registry, self.kind.hub(), object.key());
+        let registry = self.registry;
+        let hub = self.kind.hub();
+        let mut key = object.key();
         if generated {
             key.name.clear();
         }
@@ -130,7 +133,8 @@ impl Write<'_> {
     }
 
     async fn insert(&self, mut object: Object) -> Result<Object, Status> {
-        let (Self { registry, actor, options, .. }, kind) = (*self, self.kind.stored());
+        let Self { registry, actor, options, .. } = *self;
+        let kind = self.kind.stored();
         let mut claims = allocate::Plan::new(kind, None, &object);
         let key = Key::of(&object);
         super::check_scope(kind, &key)?;
@@ -173,7 +177,9 @@ impl Write<'_> {
 /// The `AlreadyExists` error for a name that `holder` has.
 fn already_exists(kind: &Kind, key: &Key, holder: Option<Entry>) -> Status {
     let mut status = Status::already_exists(kind, &key.name);
-    if holder.is_some_and(|entry| super::codec::decode(&entry).is_ok_and(|one| one.is_deleting())) {
+    if holder.is_some_and(|entry| {
+        super::codec::decode(&entry).is_ok_and(|existing| existing.is_deleting())
+    }) {
         status.message.insert_str(0, "object is being deleted: ");
     }
     status

@@ -65,7 +65,8 @@ impl Definitions {
         let options = WatchOptions { tell_complete: true, ..WatchOptions::default() };
         let mut changes = self.registry.watch(&CUSTOM_RESOURCE_DEFINITION, None, options).await?;
         self.refused.clear();
-        let (mut seen, mut result) = (BTreeSet::new(), Ok(()));
+        let mut seen = BTreeSet::new();
+        let mut result = Ok(());
         while let Some(event) = changes.recv().await.transpose()? {
             match event {
                 Event::Added(definition) | Event::Modified(definition) => {
@@ -144,7 +145,8 @@ impl Definitions {
 
     /// Serves the kinds of a definition, unless its names are taken.
     async fn serve(&mut self, definition: &Object) -> Result<(), Status> {
-        let (name, generation) = (definition.name(), definition.generation());
+        let name = definition.name();
+        let generation = definition.generation();
         let is_new = self.writes_status && !custom::is_established(definition);
         let _establishing =
             if is_new { Some(self.registry.catalog().establishing.lock().await) } else { None };
@@ -181,7 +183,8 @@ impl Definitions {
             }
             Ok(())
         };
-        let (kind, key) = (&CUSTOM_RESOURCE_DEFINITION, definition.key());
+        let kind = &CUSTOM_RESOURCE_DEFINITION;
+        let key = definition.key();
         match self.registry.modify(&actor, kind, &key, Subresource::Status, change).await {
             Err(status) if !status.is_not_found() => Err(status),
             Ok(_) | Err(_) => Ok(()),
@@ -201,11 +204,12 @@ fn conflict(definition: &Object, served: &Kinds, own: &[Kind]) -> Option<Conflic
         let same = |kind: &&Kind| {
             kind.plural == name
                 || kind.singular == name
-                || kind.short_names.iter().any(|one| one == name)
+                || kind.short_names.iter().any(|short| short == name)
         };
         others.iter().any(same)
     };
-    let is_kind = |name: &str| others.iter().any(|one| one.kind == name || one.list_kind == name);
+    let is_kind =
+        |name: &str| others.iter().any(|other| other.kind == name || other.list_kind == name);
     let named = |field: &str| definition.text(&format!("/spec/names/{field}")).unwrap_or("");
     let conflict =
         |field: &str, is_taken: bool, reason| is_taken.then(|| (reason, named(field).into()));
@@ -235,7 +239,9 @@ fn accept(definition: &mut Object, conflict: Option<&Conflict>, now: Timestamp) 
     definition.set("/status/acceptedNames", names);
     let mut stored = definition.items("/status/storedVersions").to_vec();
     let versions = definition.items("/spec/versions").iter();
-    let new = versions.filter(|one| one["storage"] == true).map(|one| one["name"].clone());
+    let new = versions
+        .filter(|version| version["storage"] == true)
+        .map(|version| version["name"].clone());
     let new: Vec<Value> = new.filter(|name| !stored.contains(name)).collect();
     if !new.is_empty() {
         stored.extend(new);

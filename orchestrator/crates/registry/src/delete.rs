@@ -25,7 +25,8 @@ impl Registry {
     ) -> Result<Deleted, Status> {
         let (guess, entry) = self.guess_entry(kind.stored(), key).await?;
         let result = self.delete_from(actor, kind, key, entry, options).await;
-        let object = result.as_ref().map(|(Deleted::Waiting(it) | Deleted::Gone(it))| it);
+        let object =
+            result.as_ref().map(|(Deleted::Waiting(object) | Deleted::Gone(object))| object);
         match self.check_guess(kind.stored(), key, guess, object).await? {
             Some(current) => self.delete_from(actor, kind, key, current, options).await,
             None => result,
@@ -40,29 +41,14 @@ impl Registry {
         mut entry: Entry,
         options: &DeleteOptions,
     ) -> Result<Deleted, Status> {
-        let (own, kind) = (kind, kind.stored());
+        let own = kind;
+        let kind = kind.stored();
         for _ in 0..ATTEMPTS_MAX {
             let current = match codec::decode(&entry) {
                 Err(_) if options.ignore_read_error => bare(kind, key, &entry),
                 read => read?,
             };
-            let how = WriteOptions {
-                dry_run: options.dry_run,
-                warnings: options.warnings.clone(),
-                ..WriteOptions::default()
-            };
-            let attempt = Attempt {
-                actor,
-                kind,
-                part: Subresource::Main,
-                before: Some(&current),
-                after: None,
-                options: &how,
-            };
-            self.validate_admission(&attempt).await?;
-            let write =
-                Write { registry: self, actor, kind: own, part: Subresource::Main, options: &how };
-            Box::pin(write.admit_delete(key, &current, options)).await?;
+            self.admit_deletion(actor, own, key, &current, options).await?;
             let after = match lifecycle::before_delete(kind, &current, options, super::now())? {
                 Deletion::Wait => return Ok(Deleted::Waiting(self.present(own, current).await?)),
                 Deletion::Mark(marked) => Some(marked),
@@ -88,7 +74,8 @@ impl Registry {
             match done {
                 Outcome::Done(revision) => {
                     logging::debug!(kind = kind.kind, %key, user = actor.user, "deleted");
-                    let (is_gone, mut object) = (after.is_none(), after.unwrap_or(current));
+                    let is_gone = after.is_none();
+                    let mut object = after.unwrap_or(current);
                     object.set_resource_version(revision);
                     if is_gone && kind.delete_strategy().supports_graceful_delete() {
                         lifecycle::mark_as_deleting(&mut object, 0, super::now());
@@ -106,6 +93,34 @@ impl Registry {
             }
         }
         Err(Status::modified(kind, &key.name))
+    }
+
+    /// Runs built-in admission on the storage version, then the hooks on the version `kind`.
+    async fn admit_deletion(
+        &self,
+        actor: &Actor,
+        kind: &Kind,
+        key: &Key,
+        current: &Object,
+        options: &DeleteOptions,
+    ) -> Result<(), Status> {
+        let how = WriteOptions {
+            dry_run: options.dry_run,
+            warnings: options.warnings.clone(),
+            ..WriteOptions::default()
+        };
+        let attempt = Attempt {
+            actor,
+            kind: kind.stored(),
+            part: Subresource::Main,
+            before: Some(current),
+            after: None,
+            options: &how,
+        };
+        self.validate_admission(&attempt).await?;
+        let write =
+            Write { registry: self, actor, kind, subresource: Subresource::Main, options: &how };
+        Box::pin(write.admit_delete(key, current, options)).await
     }
 
     /// Removes a pod in two writes, so that watchers see its `deletionTimestamp` first. `None` if
@@ -126,7 +141,8 @@ impl Registry {
         {
             return Ok(None);
         }
-        let (key, mut marked) = (&current.key(), current.clone());
+        let key = &current.key();
+        let mut marked = current.clone();
         lifecycle::mark_as_deleting(&mut marked, 0, super::now());
         match self
             .commit(&Change::new(kind, key, Some(current), Some(&marked)).by(actor, None))
@@ -180,7 +196,7 @@ impl Registry {
                 Ok(_) | Err(_) => {}
             }
         }
-        Ok(listing.end().expect("told after the last object").clone())
+        Ok(listing.end().expect("the listing has been read to its end").clone())
     }
 }
 

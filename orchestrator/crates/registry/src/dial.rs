@@ -91,7 +91,8 @@ impl Dialer {
         let deadline = Instant::now() + TIMEOUT;
         let tunnels = self.tunnels.lock().clone();
         let tunnels = tunnels.and_then(|tunnels| tunnels.upgrade());
-        let (mut attempts, first) = (Vec::new(), rand::random_range(0..endpoints.len().max(1)));
+        let mut attempts = Vec::new();
+        let first = rand::random_range(0..endpoints.len().max(1));
         for endpoint in endpoints[first..].iter().chain(&endpoints[..first]).take(ENDPOINTS_MAX) {
             attempts.push(by_any_route(endpoint, tunnels.as_deref(), tls, deadline));
         }
@@ -139,7 +140,8 @@ async fn secure(
 
 /// The first success. The next attempt begins when one fails, or after `head_start`.
 async fn race(attempts: Vec<Attempt<'_>>, head_start: Duration) -> Result<Stream, String> {
-    let (mut waiting, mut running) = (attempts.into_iter(), FuturesUnordered::new());
+    let mut waiting = attempts.into_iter();
+    let mut running = FuturesUnordered::new();
     let mut failures = Vec::new();
     loop {
         running.extend(waiting.next());
@@ -205,7 +207,8 @@ mod tests {
         let other = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let endpoint =
             Endpoint { address: other.local_addr().expect("bound"), node: Some("n".into()) };
-        let (dialer, tunnels) = (Dialer::default(), Arc::new(Open) as Arc<dyn Tunnels>);
+        let dialer = Dialer::default();
+        let tunnels = Arc::new(Open) as Arc<dyn Tunnels>;
         dialer.use_tunnels(&tunnels);
         let stream = dialer.dial(&[endpoint], None).await.expect("connected");
         drop(other);

@@ -56,7 +56,8 @@ impl Registry {
             let host = service.text("/spec/externalName").unwrap_or_default();
             return Ok(Destination::Host(host.to_owned(), port));
         }
-        let is_meant = |one: &&Value| one["port"] == port && one["protocol"] == "TCP";
+        let is_meant =
+            |candidate: &&Value| candidate["port"] == port && candidate["protocol"] == "TCP";
         let port = service.items("/spec/ports").iter().find(is_meant).ok_or_else(|| {
             Status::unavailable(format!("no service port {port} found for service {name:?}"))
         })?;
@@ -94,8 +95,8 @@ impl Registry {
 fn usable(slices: &[Object], port: &str) -> Vec<Endpoint> {
     let (mut ready, mut serving) = (Vec::new(), Vec::new());
     for slice in slices {
-        let named = slice.items("/ports").iter().find(|one| text(one, "name") == port);
-        let number = named.and_then(|one| u16::try_from(one["port"].as_u64()?).ok());
+        let named = slice.items("/ports").iter().find(|candidate| text(candidate, "name") == port);
+        let number = named.and_then(|named| u16::try_from(named["port"].as_u64()?).ok());
         for one in slice.items("/endpoints") {
             let ip = one["addresses"][0].as_str().and_then(|ip| ip.parse().ok());
             let Some((ip, number)) = ip.zip(number) else { continue };
@@ -134,7 +135,7 @@ mod tests {
             let ports = json!([{"name": "metrics", "port": 9090}, {"name": "https", "port": 8443}]);
             let slice = json!({"ports": ports, "endpoints": Vec::from_iter(endpoints)});
             let found = usable(&[Object::from_value(slice).expect("an object")], "https");
-            found.iter().map(|one| one.address.to_string()).collect()
+            found.iter().map(|endpoint| endpoint.address.to_string()).collect()
         };
         assert_eq!(
             [1, 2, 3].map(chosen),

@@ -111,7 +111,9 @@ impl Encoded {
                 (rewritten.as_str(), object)
             }
         };
-        let text = compressor.and_then(|it| it.compress(text)).unwrap_or_else(|| Text::plain(text));
+        let text = compressor
+            .and_then(|compressor| compressor.compress(text))
+            .unwrap_or_else(|| Text::plain(text));
         Some(Arc::new(Self {
             indexed: indexed_value(kind, &object).map(Box::from),
             selectable: Selectable::of(kind, &object).into(),
@@ -158,7 +160,8 @@ impl Encoded {
 
     /// Appends its JSON, with or without `apiVersion` and `kind`.
     pub fn write_json(&self, typed: bool, to: &mut Vec<u8>) {
-        let (json, kind) = (self.transcoded(&self.json, transcode::json), &self.kind);
+        let json = self.transcoded(&self.json, transcode::json);
+        let kind = &self.kind;
         // With room for the type, and for the end of a watch event.
         to.reserve(json.len() + 128);
         to.push(b'{');
@@ -267,7 +270,8 @@ pub(crate) mod tests {
     /// Random objects of every kind, plain and compressed, with and without mistyped values.
     #[test]
     fn text_is_served_as_its_tree_would_be() {
-        let (mut random, mut compressor) = (StdRng::seed_from_u64(1), Compressor::default());
+        let mut random = StdRng::seed_from_u64(1);
+        let mut compressor = Compressor::default();
         for kind in kinds::built_in() {
             for round in 0..6 {
                 let mistyped = if round < 4 || kind != kind.stored() { 0.0 } else { 0.1 };

@@ -66,7 +66,7 @@ pub use self::options::{
 };
 pub use self::watch::{Event, Watch};
 pub use self::write::fill_type;
-pub use api::lifecycle::{DeleteOptions, Part, Preconditions, Propagation, Subresource};
+pub use api::lifecycle::{DeleteOptions, Preconditions, Propagation, Subresource};
 use api::lifecycle::{SUFFIX_ALPHABET, SUFFIX_LENGTH, generated_name, scale};
 use api::validate::Limits;
 use api::{Key, Kind, Object, Status};
@@ -181,7 +181,9 @@ impl Registry {
     pub async fn find_readable(&self, kind: &Kind, key: &Key) -> Result<Option<Object>, Status> {
         let entry = self.store().get(key::object(kind, key)).await;
         let entry = entry.map_err(|error| codec::store_error(&error))?;
-        Ok(entry.and_then(|it| codec::decode_or_skip(kind, &it.key, &it.value, it.mod_revision)))
+        Ok(entry.and_then(|entry| {
+            codec::decode_or_skip(kind, &entry.key, &entry.value, entry.mod_revision)
+        }))
     }
 
     /// The revision of the store's last write.
@@ -190,15 +192,15 @@ impl Registry {
         self.revision(0).await.map_err(|error| codec::store_error(&error))
     }
 
-    /// One part of one object: its Scale for [`Subresource::Scale`], the object otherwise.
+    /// A subresource of an object: its Scale for [`Subresource::Scale`], the object otherwise.
     pub async fn get_part(
         &self,
         kind: &Kind,
         key: &Key,
-        part: Subresource,
+        subresource: Subresource,
     ) -> Result<Object, Status> {
         let object = self.get(kind, key).await?;
-        Ok(match part {
+        Ok(match subresource {
             Subresource::Scale => scale(kind, &object),
             _ => object,
         })

@@ -355,9 +355,10 @@ impl Listing {
 
     /// The next objects in the watch cache, and whether more follow.
     fn cached_chunk(&self) -> Option<(Vec<Fetched>, bool)> {
-        let (state, end) =
-            (self.cache.as_ref()?.state(), store_client::prefix_end(self.prefix.as_bytes()));
-        let (mut found, mut bytes) = (Vec::new(), 0);
+        let state = self.cache.as_ref()?.state();
+        let end = store_client::prefix_end(self.prefix.as_bytes());
+        let mut found = Vec::new();
+        let mut bytes = 0;
         for (key, object) in state.range((&self.next, &end), &self.topic, self.revision)? {
             if bytes >= READ_BYTES || found.len() == self.needed() {
                 return Some((found, true));

@@ -24,7 +24,7 @@ use super::dial::{Dialer, Stream, Tls};
 use super::endpoints::{Destination, service_host};
 use api::limits::WEBHOOK_ANSWER_BYTES_MAX;
 use api::validate::error::text;
-use pki::bundle;
+use base::tls::bundle;
 
 /// Clients that are kept, each with its connections.
 const CLIENTS_MAX: usize = 256;

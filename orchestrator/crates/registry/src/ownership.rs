@@ -70,7 +70,8 @@ impl Write<'_> {
         if old == new {
             return;
         }
-        let sent = if self.part == Subresource::Main { Managers::from_request(new) } else { None };
+        let sent =
+            if self.subresource == Subresource::Main { Managers::from_request(new) } else { None };
         match sent.or_else(|| Managers::read(old)).filter(|managers| !managers.0.is_empty()) {
             Some(managers) => self.record(managers, old, new).await,
             None => drop(new.remove(MANAGED_FIELDS)),
@@ -98,7 +99,8 @@ impl Write<'_> {
         config: &Object,
         force: bool,
     ) -> Result<Object, Status> {
-        let (of, config) = (Type::of(self.kind), self.applied_fields(config)?);
+        let of = Type::of(self.kind);
+        let config = self.applied_fields(config)?;
         let mut managers = live.and_then(Managers::read).unwrap_or_default();
         if let Some(live) = live.filter(|_| managers.0.is_empty()) {
             let all = self.compare(self.kind, &self.empty(), live).changed;
@@ -110,7 +112,8 @@ impl Write<'_> {
 
         let applier = self.identity(self.manager(), None);
         let last = managers.0.remove(&applier).unwrap_or_default();
-        let (api_version, fields) = (self.kind.api_version(), of.fields(config.as_value()));
+        let api_version = self.kind.api_version();
+        let fields = of.fields(config.as_value());
         let mut entry = Entry { api_version, time: last.time.clone(), fields };
         let merged = object(of.merge(live.as_value(), config.as_value()));
         let owners: Vec<&Entry> = managers.0.values().chain([&entry]).collect();
@@ -127,7 +130,7 @@ impl Write<'_> {
         if new != live {
             entry.time = time::seconds(super::now());
         }
-        if applier.name == last_applied::MANAGER && self.part == Subresource::Main {
+        if applier.name == last_applied::MANAGER && self.subresource == Subresource::Main {
             let free = last_applied::unchanged(of, &live);
             taken.iter_mut().for_each(|(_, fields)| fields.subtract(&free));
             last_applied::update(&mut new, &config);
@@ -143,7 +146,7 @@ impl Write<'_> {
 
     /// Checks an apply configuration, and returns the fields that this sub-resource may set.
     fn applied_fields(&self, config: &Object) -> Result<Object, Status> {
-        let (of, api_version, kind) = match self.part {
+        let (of, api_version, kind) = match self.subresource {
             Subresource::Scale => {
                 (Type::definition(schema::SCALE), "autoscaling/v1".into(), "Scale")
             }
@@ -156,7 +159,8 @@ impl Write<'_> {
             return Err(Status::bad_request("metadata.managedFields must be nil"));
         }
         of.validate(config.as_value()).map_err(|why| {
-            let (namespace, name) = (config.namespace().unwrap_or(""), config.name());
+            let namespace = config.namespace().unwrap_or("");
+            let name = config.name();
             let which = format!("{namespace}/{name}; {}", config.gvk());
             Status::new(500, "", format!("failed to create typed patch object ({which}): {why}"))
         })?;
@@ -174,7 +178,7 @@ impl Write<'_> {
             fields.iter().for_each(|field| drop(applied_fields.remove(field)));
             applied_fields
         };
-        let mut applied_fields = match self.part {
+        let mut applied_fields = match self.subresource {
             Subresource::Scale => {
                 only("/spec/replicas", self.kind.update_strategy().replicas_paths().0)
             }
@@ -210,7 +214,8 @@ impl Write<'_> {
         let Some(first) = self.version(&last.api_version).filter(|_| !dropped.is_empty()) else {
             return Ok(merged);
         };
-        let (of, whole) = (Type::of(&first), self.in_version(&first, &merged).await?);
+        let of = Type::of(&first);
+        let whole = self.in_version(&first, &merged).await?;
         // Conversion needs the object's identity, also for a partial object.
         let identified = |value| {
             let mut pruned = object(value);
@@ -219,9 +224,9 @@ impl Write<'_> {
             }
             pruned
         };
-        let (mut pruned, mut at) =
-            (identified(of.without(whole.as_value(), &last.fields)), first.clone());
-        let mut others: BTreeSet<&String> = owners.iter().map(|one| &one.api_version).collect();
+        let mut pruned = identified(of.without(whole.as_value(), &last.fields));
+        let mut at = first.clone();
+        let mut others: BTreeSet<&String> = owners.iter().map(|owner| &owner.api_version).collect();
         others.remove(&last.api_version);
         for version in [&last.api_version].into_iter().chain(others) {
             let Some(kind) = self.version(version) else { continue };
@@ -249,7 +254,7 @@ impl Write<'_> {
         own: &Comparison,
     ) -> Result<Vec<(Manager, FieldSet)>, Status> {
         let versions: BTreeSet<_> =
-            managers.0.values().map(|one| one.api_version.clone()).collect();
+            managers.0.values().map(|owner| owner.api_version.clone()).collect();
         let mut taken = Vec::new();
         for version in versions {
             let converted;
@@ -297,7 +302,7 @@ impl Write<'_> {
     }
 
     fn ignores_status(&self) -> bool {
-        self.part == Subresource::Main && self.kind.has_status()
+        self.subresource == Subresource::Main && self.kind.has_status()
     }
 
     fn add_update(&self, managers: &mut Managers, name: &str, changed: FieldSet) {
@@ -310,7 +315,7 @@ impl Write<'_> {
     }
 
     fn identity(&self, name: &str, updates: Option<String>) -> Manager {
-        Manager { name: name.to_owned(), updates, subresource: self.part.name().to_owned() }
+        Manager { name: name.to_owned(), updates, subresource: self.subresource.name().to_owned() }
     }
 
     /// The field manager: the one that the options name, or else the component's.

@@ -127,7 +127,8 @@ impl Registry {
 
     /// The compares and writes that charge a change to its quotas; an error if it exceeds one.
     pub(super) async fn charge(&self, change: &Change<'_>) -> Result<Charge, Status> {
-        let (mut txn, mut seen) = (change.reset_bound(), ReadRevisions::default());
+        let mut txn = change.reset_bound();
+        let mut seen = ReadRevisions::default();
         let mut reports = Vec::new();
         let Some((namespace, after)) = change.charged() else {
             return Ok(Charge { txn, seen, reports });
@@ -206,7 +207,8 @@ fn encode(used: &ResourceList) -> String {
 
 /// The additional usage of a change, for the resources that a quota limits.
 fn requested(quota: &Object, change: &Change<'_>, after: &Object) -> Result<ResourceList, String> {
-    let (kind, hard) = (change.kind, hard(quota));
+    let kind = change.kind;
+    let hard = hard(quota);
     let counted = |object: &Object| {
         usage::in_scope(quota, kind, object).then(|| usage::of(kind, object, super::now()))
     };

@@ -26,7 +26,8 @@ impl Registry {
 
     /// [`Self::get`] for a reader of its labels: other fields may be missing.
     pub(super) async fn get_labels(&self, kind: &Kind, key: &Key) -> Result<Object, Status> {
-        let (entry, labels) = (self.entry(kind, key).await?, Projection::new(["/metadata/labels"]));
+        let entry = self.entry(kind, key).await?;
+        let labels = Projection::new(["/metadata/labels"]);
         let partial = std::str::from_utf8(&entry.value).ok().and_then(|text| labels.parse(text));
         partial.map_or_else(|| codec::decode(&entry), Ok)
     }
@@ -53,7 +54,7 @@ impl Registry {
         while let Some(object) = listing.next().await? {
             items.push(object);
         }
-        let end = listing.end().expect("told after the last object").clone();
+        let end = listing.end().expect("the listing has been read to its end").clone();
         Ok(List { items, end })
     }
 }

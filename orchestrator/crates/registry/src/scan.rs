@@ -62,7 +62,7 @@ impl<'a> Scanner<'a> {
             let key = this.string()?;
             if this.strict
                 && let Some(name) = key.plain()
-                && previous.replace(name).is_some_and(|it: &str| it.bytes().ge(name.bytes()))
+                && previous.replace(name).is_some_and(|last: &str| last.bytes().ge(name.bytes()))
             {
                 return None;
             }
@@ -114,7 +114,8 @@ impl<'a> Scanner<'a> {
             [b't', b'r', b'u', b'e', ..] | [b'n', b'u', b'l', b'l', ..] => 4,
             [b'f', b'a', b'l', b's', b'e', ..] => 5,
             rest => {
-                let is_numeric = |it: &&u8| matches!(it, b'0'..=b'9' | b'-' | b'+' | b'.' | b'e');
+                let is_numeric =
+                    |byte: &&u8| matches!(byte, b'0'..=b'9' | b'-' | b'+' | b'.' | b'e');
                 let length = rest.iter().take_while(is_numeric).count();
                 serde_json::from_slice::<Number>(&rest[..length]).ok()?;
                 length
@@ -163,7 +164,7 @@ fn ordinary_bytes(bytes: &[u8]) -> usize {
             return nth * 8 + found.trailing_zeros() as usize / 8;
         }
     }
-    words.len() * 8 + tail.iter().take_while(|it| !matches!(it, b'"' | b'\\' | ..b' ')).count()
+    words.len() * 8 + tail.iter().take_while(|byte| !matches!(byte, b'"' | b'\\' | ..b' ')).count()
 }
 
 /// The fields that a partial parse keeps, by name. Without any, a value is kept whole.

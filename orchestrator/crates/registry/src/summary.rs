@@ -37,9 +37,10 @@ pub(crate) fn of(object: &Object) -> Object {
         "Pod" => {
             keep(OF_POD);
             for list in CONTAINERS {
-                let containers = object.items(list).iter().filter(|one| one["ports"].is_array());
                 let containers =
-                    containers.map(|one| only(one, &["name", "ports", "restartPolicy"]));
+                    object.items(list).iter().filter(|container| container["ports"].is_array());
+                let containers = containers
+                    .map(|container| only(container, &["name", "ports", "restartPolicy"]));
                 let containers: Vec<Value> = containers.collect();
                 if !containers.is_empty() {
                     summary.set(list, containers);

@@ -72,7 +72,8 @@ pub fn common_audiences(
     if own.is_empty() {
         own.push(ISSUER.to_owned());
     }
-    let common: Vec<_> = own.iter().filter(|one| accepted.contains(one)).cloned().collect();
+    let common: Vec<_> =
+        own.iter().filter(|audience| accepted.contains(audience)).cloned().collect();
     if common.is_empty() {
         let (own, accepted) = (quoted(&own), quoted(accepted));
         let why = format!("token audiences {own} is invalid for the target audiences {accepted}");
@@ -107,10 +108,11 @@ impl Registry {
         if let Some(bound) = &request.bound_object_ref {
             self.bind_token(account, bound, &mut private).await?;
         }
-        let (now, life) = (super::now(), request.expiration_seconds);
+        let now = super::now();
+        let life = request.expiration_seconds;
         let expires = now.checked_add(SignedDuration::from_secs(life)).map_err(Status::internal)?;
         let mut accepted_until = expires.as_second();
-        let for_the_api = request.audiences.iter().all(|one| one == ISSUER);
+        let for_the_api = request.audiences.iter().all(|audience| audience == ISSUER);
         if life == AUTOMOUNT_SECONDS && for_the_api && private.get("pod").is_some() {
             private["warnafter"] = accepted_until.into();
             accepted_until = now.as_second() + EXTENDED_SECONDS;
@@ -192,7 +194,8 @@ impl Registry {
             return Err("service account token is not valid yet".into());
         }
         let private = &claims[PRIVATE];
-        let (namespace, account) = (text(private, "namespace"), &private["serviceaccount"]);
+        let namespace = text(private, "namespace");
+        let account = &private["serviceaccount"];
         // A token that is bound to a pod names the pod's node too, but does not depend on it.
         let bound = bindable().into_iter().find(|kind| private.get(&kind.singular).is_some());
         for kind in bound.into_iter().chain([&*SERVICE_ACCOUNT]) {
@@ -232,7 +235,9 @@ impl Registry {
         Box::pin(self.note_use(&secret)).await;
         let marked = secret.label("kubernetes.io/legacy-token-invalid-since").unwrap_or_default();
         let account = self.find(&SERVICE_ACCOUNT, &Key::namespaced(namespace, name)).await?;
-        if !marked.is_empty() || account.is_none_or(|one| one.is_deleting() || one.uid() != uid) {
+        if !marked.is_empty()
+            || account.is_none_or(|account| account.is_deleting() || account.uid() != uid)
+        {
             return Err(INVALIDATED.into());
         }
         Ok(of_account(namespace, name, uid))
@@ -249,7 +254,8 @@ impl Registry {
             secret.set_label(LAST_USED, &today);
             Ok(())
         };
-        let (actor, key) = (Actor::system("system:apiserver"), secret.key());
+        let actor = Actor::system("system:apiserver");
+        let key = secret.key();
         // Without webhooks, which may be what is authenticating.
         let registry = self.admitted();
         if let Err(error) =

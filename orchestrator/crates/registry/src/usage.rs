@@ -46,9 +46,10 @@ impl Registry {
     /// limits.
     #[tasks::boxed]
     pub async fn count_usage(&self, quota: &Object, kind: &Kind) -> Result<ResourceList, Status> {
-        let (counts, id) = (&self.shared.usage_counts, (quota.key(), kind.clone()));
+        let counts = &self.shared.usage_counts;
+        let id = (quota.key(), kind.clone());
         let kept = counts.all().remove(&id);
-        if let Some(mut count) = kept.filter(|it| it.quota.get("/spec") == quota.get("/spec"))
+        if let Some(mut count) = kept.filter(|count| count.quota.get("/spec") == quota.get("/spec"))
             && self.catch_up(&mut count, kind).await.is_some()
         {
             return Ok(counts.keep(id, count));
@@ -93,7 +94,8 @@ impl UsageCounts {
 
     /// Returns the count's total.
     fn keep(&self, id: (Key, Kind), count: Count) -> ResourceList {
-        let (total, mut all) = (count.total(), self.all());
+        let total = count.total();
+        let mut all = self.all();
         if all.len() >= COUNTS_MAX {
             all.clear();
         }
@@ -140,7 +142,8 @@ impl Count {
     }
 
     fn total(&self) -> ResourceList {
-        let (mut used, now) = (self.used.clone(), super::now().as_second());
+        let mut used = self.used.clone();
+        let now = super::now().as_second();
         for Terminating { deadline, before, after } in self.terminating.values() {
             resources::add(&mut used, if now > *deadline { after } else { before });
         }

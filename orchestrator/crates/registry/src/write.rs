@@ -32,7 +32,7 @@ pub(super) struct Write<'a> {
     pub actor: &'a Actor,
     /// In the request's API version.
     pub kind: &'a Kind,
-    pub part: Subresource,
+    pub subresource: Subresource,
     pub options: &'a WriteOptions,
 }
 
@@ -46,21 +46,21 @@ enum Source<'a> {
 }
 
 impl Registry {
-    /// Replaces a part of an object. With a `resourceVersion` only if nobody wrote in between.
+    /// Replaces an object or subresource; with a `resourceVersion`, only if nobody wrote since.
     #[tasks::boxed]
     pub async fn update(
         &self,
         actor: &Actor,
         kind: &Kind,
         key: &Key,
-        part: Subresource,
+        subresource: Subresource,
         object: Object,
         options: &WriteOptions,
     ) -> Result<Object, Status> {
-        let spare = (part == Subresource::Main
+        let spare = (subresource == Subresource::Main
             && kind.stored().update_strategy().allow_create_on_update())
         .then(|| object.clone());
-        match (self.update_existing(actor, kind, key, part, object, options).await, spare) {
+        match (self.update_existing(actor, kind, key, subresource, object, options).await, spare) {
             (Err(status), Some(object)) if status.is_not_found() => {
                 self.create_by_update(actor, kind, object, options).await
             }
@@ -90,30 +90,30 @@ impl Registry {
         actor: &Actor,
         kind: &Kind,
         key: &Key,
-        part: Subresource,
+        subresource: Subresource,
         mut object: Object,
         options: &WriteOptions,
     ) -> Result<Object, Status> {
-        fill_type(part.kind(kind), &mut object)?;
-        options.warn(schema::check(part.kind(kind), &mut object, options.field_validation)?);
+        fill_type(subresource.kind(kind), &mut object)?;
+        options.warn(schema::check(subresource.kind(kind), &mut object, options.field_validation)?);
         check_name(key, &object)?;
 
-        let write = Write { registry: self, actor, kind, part, options };
+        let write = Write { registry: self, actor, kind, subresource, options };
         write.change(key, Source::Edit(&mut |_| Ok(object.clone()))).await
     }
 
-    /// Changes a part of an object by a patch.
+    /// Changes an object or subresource by a patch.
     #[tasks::boxed]
     pub async fn patch(
         &self,
         actor: &Actor,
         kind: &Kind,
         key: &Key,
-        part: Subresource,
+        subresource: Subresource,
         change: &Patch,
         options: &WriteOptions,
     ) -> Result<Object, Status> {
-        let sent = part.kind(kind);
+        let sent = subresource.kind(kind);
         let mut apply = |current: &Object| {
             let mut next = patched(sent, current, change)?;
             if next.name().is_empty() {
@@ -123,42 +123,42 @@ impl Registry {
             fill_type(sent, &mut next)?;
             options.warn(check_patched(sent, &mut next, change, options.field_validation)?);
             // A uid is a precondition of an update, but a field like any other in a patch.
-            if part != Subresource::Scale && !next.uid().is_empty() {
+            if subresource != Subresource::Scale && !next.uid().is_empty() {
                 let mut causes = Causes::default();
                 causes.unchanged(current, &next, "/metadata/uid");
                 causes.into_result(kind.hub(), &key.name)?;
             }
             Ok(next)
         };
-        let write = Write { registry: self, actor, kind, part, options };
+        let write = Write { registry: self, actor, kind, subresource, options };
         write.change(key, Source::Edit(&mut apply)).await
     }
 
-    /// Server-side apply of a configuration to a part of an object that exists.
+    /// Server-side apply of a configuration to an object or subresource that exists.
     #[tasks::boxed]
     pub async fn apply(
         &self,
         actor: &Actor,
         kind: &Kind,
         key: &Key,
-        part: Subresource,
+        subresource: Subresource,
         config: &Object,
         options: &WriteOptions,
     ) -> Result<Object, Status> {
         check_name(key, config)?;
-        let write = Write { registry: self, actor, kind, part, options };
+        let write = Write { registry: self, actor, kind, subresource, options };
         write.change(key, Source::Apply { config, force: options.force }).await
     }
 
-    /// Changes a part of an object by a function, retrying on conflict. The function sees the whole
-    /// object; changes outside the part are ignored. An object that comes out unchanged is not
+    /// Changes an object by a function, retrying on conflict. The function sees the whole object;
+    /// changes outside the subresource are ignored. An object that comes out unchanged is not
     /// written.
     pub async fn modify(
         &self,
         actor: &Actor,
         kind: &Kind,
         key: &Key,
-        part: Subresource,
+        subresource: Subresource,
         mut change: impl FnMut(&mut Object) -> Result<(), Status> + Send,
     ) -> Result<Object, Status> {
         let mut edit = |current: &Object| {
@@ -167,7 +167,7 @@ impl Registry {
             Ok(next)
         };
         let options = &WriteOptions::default();
-        let write = Write { registry: self, actor, kind, part, options };
+        let write = Write { registry: self, actor, kind, subresource, options };
         write.change(key, Source::Modify(&mut edit)).await
     }
 }
@@ -176,7 +176,8 @@ impl Write<'_> {
     /// Reads, changes and writes, retrying on conflict: upstream's `GuaranteedUpdate`.
     #[tasks::boxed]
     async fn change<'s>(&self, key: &'s Key, mut source: Source<'s>) -> Result<Object, Status> {
-        let (registry, kind) = (self.registry, self.kind.stored());
+        let registry = self.registry;
+        let kind = self.kind.stored();
         let (guess, entry) = registry.guess_entry(kind, key).await?;
         let result = self.change_from(key, entry, &mut source).await;
         match registry.check_guess(kind, key, guess, result.as_ref()).await? {
@@ -191,8 +192,9 @@ impl Write<'_> {
         mut entry: Entry,
         source: &mut Source<'_>,
     ) -> Result<Object, Status> {
-        let Self { registry, actor, part, .. } = *self;
-        let (hub, kind) = (self.kind.hub(), self.kind.stored());
+        let Self { registry, actor, subresource, .. } = *self;
+        let hub = self.kind.hub();
+        let kind = self.kind.stored();
         for _ in 0..ATTEMPTS_MAX {
             let mut stored = codec::decode(&entry)?;
             let current = if hub.scheme().custom_resource().is_some() {
@@ -221,9 +223,9 @@ impl Write<'_> {
             let next = registry.convert(hub, kind, next).await?;
             match self.replace(key, &stored, next).await? {
                 Written::Done(object) => {
-                    logging::debug!(kind = kind.kind, %key, ?part, user = actor.user, "written");
+                    logging::debug!(kind = kind.kind, %key, part = ?subresource, user = actor.user, "written");
                     let object = registry.present(self.kind, object).await?;
-                    return Ok(if part == Subresource::Scale {
+                    return Ok(if subresource == Subresource::Scale {
                         lifecycle::scale(hub, &object)
                     } else {
                         object
@@ -238,26 +240,27 @@ impl Write<'_> {
 
     /// The updated object, with its `managedFields`.
     async fn next(&self, current: &Object, source: &mut Source<'_>) -> Result<Object, Status> {
-        let (Self { registry, kind, part, .. }, hub) = (*self, self.kind.hub());
+        let (Self { registry, kind, subresource, .. }, hub) = (*self, self.kind.hub());
         let live = registry.converted(hub, kind, current).await?;
         let (mut desired, applied) = match source {
-            Source::Edit(edit) | Source::Modify(edit) if part == Subresource::Scale => {
+            Source::Edit(edit) | Source::Modify(edit) if subresource == Subresource::Scale => {
                 (edit(&lifecycle::scale(hub, &live))?, None)
             }
             Source::Edit(edit) | Source::Modify(edit) => (edit(&live)?, None),
             Source::Apply { config, force } => {
                 let mut whole = self.apply(Some(&live), config, *force).await?;
                 let managers = whole.remove(MANAGED_FIELDS);
-                let scale = (part == Subresource::Scale).then(|| lifecycle::scale(hub, &whole));
+                let scale =
+                    (subresource == Subresource::Scale).then(|| lifecycle::scale(hub, &whole));
                 (scale.unwrap_or(whole), Some(managers))
             }
         };
-        check_preconditions(hub, part, current, &desired)?;
+        check_preconditions(hub, subresource, current, &desired)?;
         if kind != hub {
             normalize(kind, &mut desired);
             desired = registry.convert(kind, hub, desired).await?;
         }
-        if part == Subresource::Main && !matches!(source, Source::Modify(_)) {
+        if subresource == Subresource::Main && !matches!(source, Source::Modify(_)) {
             super::admission::complete_update(hub, current, &mut desired);
         }
         let mut next = self.merge(current, desired);
@@ -276,7 +279,7 @@ impl Write<'_> {
 
     /// An object of the hub as the writer sends it: in its version, or as a Scale.
     pub(super) async fn as_sent(&self, object: &Object) -> Result<Object, Status> {
-        if self.part == Subresource::Scale {
+        if self.subresource == Subresource::Scale {
             return Ok(lifecycle::scale(self.kind.hub(), object));
         }
         self.registry.convert(self.kind.hub(), self.kind, object.clone()).await
@@ -284,7 +287,7 @@ impl Write<'_> {
 
     /// Runs mutating admission on the updated object. No manager owns the fields that it changes.
     async fn mutate(&self, key: &Key, current: &Object, next: &mut Object) -> Result<(), Status> {
-        let Some(admission) = self.admission("UPDATE", self.part.name(), key).await? else {
+        let Some(admission) = self.admission("UPDATE", self.subresource.name(), key).await? else {
             return Ok(());
         };
         let (old, mut new) = (self.as_sent(current).await?, self.as_sent(next).await?);
@@ -292,7 +295,7 @@ impl Write<'_> {
         if let Some(mutated) = admission.mutate(Some(&old), Some(&new)).await? {
             let mutated = self.registry.convert(self.kind, self.kind.hub(), mutated).await?;
             let unmutated = std::mem::replace(next, self.merge(current, mutated));
-            if self.part != Subresource::Main {
+            if self.subresource != Subresource::Main {
                 next.copy(&unmutated, MANAGED_FIELDS);
             }
         }
@@ -309,7 +312,8 @@ impl Write<'_> {
             return Box::pin(self.authorize_params(old, new)).await;
         }
         let key = new.key();
-        let Some(admission) = self.admission(operation, self.part.name(), &key).await? else {
+        let Some(admission) = self.admission(operation, self.subresource.name(), &key).await?
+        else {
             return Ok(());
         };
         let old = match old {
@@ -319,38 +323,39 @@ impl Write<'_> {
         admission.validate(old.as_ref(), Some(&self.as_sent(new).await?)).await
     }
 
-    /// Merges the part that may be written into the current object.
+    /// Merges the fields that may be written into the current object.
     fn merge(&self, current: &Object, mut desired: Object) -> Object {
         let kind = self.kind.hub();
         if matches!(
-            self.part,
+            self.subresource,
             Subresource::Main | Subresource::EphemeralContainers | Subresource::Resize
         ) {
             self.options.warn(Vec::from_iter(lifecycle::dedup_owner_references(&mut desired)));
             kind.update_strategy().prepare_for_update(current, &mut desired);
         }
-        if self.part != Subresource::Scale {
+        if self.subresource != Subresource::Scale {
             normalize(kind, &mut desired);
         }
-        if matches!(self.part, Subresource::Status | Subresource::Approval) {
+        if matches!(self.subresource, Subresource::Status | Subresource::Approval) {
             kind.update_strategy().prepare_for_status_update(current, &mut desired, super::now());
         }
-        lifecycle::merge(kind, self.part, current, desired)
+        lifecycle::merge(kind, self.subresource, current, desired)
     }
 
     fn validate(&self, current: &Object, next: &Object) -> Result<(), Status> {
-        let (Self { registry, part, options, .. }, kind) = (*self, self.kind.hub());
-        let mut causes = validate::update(kind, part, current, next, registry.limits());
+        let Self { registry, subresource, options, .. } = *self;
+        let kind = self.kind.hub();
+        let mut causes = validate::update(kind, subresource, current, next, registry.limits());
         causes.extend(validate::version(self.kind, Some(current), next));
         if !causes.is_empty() {
-            return Err(match part {
+            return Err(match subresource {
                 Subresource::Scale if kind.scheme().custom_resource().is_none() => {
                     Status::invalid_as("autoscaling", "Scale", current.name(), causes)
                 }
                 _ => Status::invalid(kind, current.name(), causes),
             });
         }
-        match part {
+        match subresource {
             Subresource::Main => {
                 if !kind.has_generation || next.generation() != current.generation() {
                     options.warn(kind.validation().spec_warnings(next));
@@ -373,7 +378,8 @@ impl Write<'_> {
         current: &Object,
         mut next: Object,
     ) -> Result<Written, Status> {
-        let (registry, kind) = (self.registry, self.kind.stored());
+        let registry = self.registry;
+        let kind = self.kind.stored();
         let mut claims = allocate::Plan::new(kind, Some(current), &next);
         registry.allocate(kind, &mut claims, &mut next).await?;
         let ends = lifecycle::should_delete_during_update(kind, &next);
@@ -486,7 +492,7 @@ pub(super) fn check_name(key: &Key, object: &Object) -> Result<(), Status> {
 /// The uid and `resourceVersion` that the writer names must be those of the current object.
 fn check_preconditions(
     kind: &Kind,
-    part: Subresource,
+    subresource: Subresource,
     current: &Object,
     desired: &Object,
 ) -> Result<(), Status> {
@@ -495,7 +501,7 @@ fn check_preconditions(
     if !uid.is_empty() && uid != current.uid() {
         return Err(other_uid(kind, name, uid, current.uid()));
     }
-    if part == Subresource::Main && !current.is_deleting() {
+    if subresource == Subresource::Main && !current.is_deleting() {
         let mut causes = Causes::default();
         for field in ["/metadata/deletionTimestamp", "/metadata/deletionGracePeriodSeconds"] {
             if desired.get(field).is_some() {
@@ -507,7 +513,7 @@ fn check_preconditions(
     match desired.text("/metadata/resourceVersion").unwrap_or("") {
         "" | "0"
             if !kind.update_strategy().allow_unconditional_update()
-                && part != Subresource::Scale =>
+                && subresource != Subresource::Scale =>
         {
             let cause = validate::invalid_value(
                 "metadata.resourceVersion",

@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::{Registry, key};
 use api::{Key, Kind, Object, Status};
@@ -35,17 +35,14 @@ struct Generations {
 }
 
 impl LastWritten {
-    fn lock(&self) -> MutexGuard<'_, Generations> {
-        self.0.lock()
-    }
-
     /// Keeps a value that has no lease.
     pub(super) fn put(&self, path: String, value: &[u8], revision: i64) {
         self.take(&path);
         if value.len() > VALUE_BYTES_MAX {
             return;
         }
-        let (value, mut all) = (Bytes::copy_from_slice(value), self.lock());
+        let value = Bytes::copy_from_slice(value);
+        let mut all = self.0.lock();
         if all.newer_bytes > GENERATION_BYTES {
             (all.older, all.newer_bytes) = (std::mem::take(&mut all.newer), 0);
         }
@@ -56,7 +53,7 @@ impl LastWritten {
     /// Removes and returns an entry, which lacks `create_revision` and `version`. So a guess is used
     /// once: of racing writers, all but the first read the store.
     pub(super) fn take(&self, path: &str) -> Option<Entry> {
-        let mut all = self.lock();
+        let mut all = self.0.lock();
         let newer = all.newer.remove_entry(path);
         all.newer_bytes -= newer.as_ref().map_or(0, |(_, (value, _))| size(path, value));
         let (key, (value, mod_revision)) = newer.or_else(|| all.older.remove_entry(path))?;

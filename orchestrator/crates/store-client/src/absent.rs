@@ -4,7 +4,9 @@ use super::Store;
 use super::connection::Connection;
 
 /// The error of every call.
-pub(super) const MESSAGE: &str = "this machine has joined as a node and has no access to the store";
+#[derive(Debug, thiserror::Error)]
+#[error("this machine has joined as a node and has no access to the store")]
+pub(super) struct NoStore;
 
 impl Store {
     /// A handle whose every call fails at once, for a node that may use only the Kubernetes API.
@@ -22,7 +24,10 @@ mod tests {
     async fn calls_fail_for_good_and_say_why() {
         let store = Store::absent();
         for error in [store.get("a").await.err(), store.lease_grant(1).await.err()] {
-            assert!(matches!(&error, Some(StoreError::Config(why)) if why == MESSAGE), "{error:?}");
+            assert!(
+                matches!(&error, Some(StoreError::Config(why)) if *why == NoStore.to_string()),
+                "{error:?}"
+            );
         }
     }
 }

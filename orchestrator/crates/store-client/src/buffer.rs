@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{Entry, StoreError, WatchBatch, WatchEvent};
@@ -70,16 +70,13 @@ impl Queues {
 impl WatchBuffers {
     /// The queue of a new watch.
     pub(super) fn open(self: &Arc<Self>) -> BufferReceiver {
-        let mut queues = self.lock();
+        let mut queues = self.0.lock();
         queues.last_watch += 1;
-        let (watch, queue) = (queues.last_watch, Queue::default());
+        let watch = queues.last_watch;
+        let queue = Queue::default();
         let filled = Arc::clone(&queue.filled);
         queues.by_watch.insert(watch, queue);
         BufferReceiver { watch, filled, all: Arc::clone(self) }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Queues> {
-        self.0.lock()
     }
 
     /// Buffers a batch or the final error. False when the watcher is gone or was cancelled.
@@ -93,7 +90,7 @@ impl WatchBuffers {
         item: Result<WatchBatch, StoreError>,
         bytes_max: usize,
     ) -> bool {
-        let mut queues = self.lock();
+        let mut queues = self.0.lock();
         let tick = queues.tick();
         let Some(queue) = queues.by_watch.get_mut(&watch).filter(|queue| queue.end.is_none())
         else {
@@ -121,14 +118,15 @@ impl WatchBuffers {
 
     /// Removes the next batch of a watch, or returns its final error.
     fn take(&self, watch: u64) -> Option<Result<WatchBatch, StoreError>> {
-        let mut queues = self.lock();
+        let mut queues = self.0.lock();
         let tick = queues.tick();
         let queue = queues.by_watch.get_mut(&watch)?;
         let Some((batch, bytes)) = queue.batches.pop_front() else {
             return queue.end.clone().map(Err);
         };
         queue.bytes -= bytes;
-        let (before, more) = (queue.tick, !queue.batches.is_empty());
+        let before = queue.tick;
+        let more = !queue.batches.is_empty();
         queue.tick = tick;
         queues.waiting.remove(&(before, watch));
         if more {
@@ -139,7 +137,7 @@ impl WatchBuffers {
     }
 
     fn close(&self, watch: u64) {
-        let mut queues = self.lock();
+        let mut queues = self.0.lock();
         let Some(queue) = queues.by_watch.remove(&watch) else { return };
         queues.waiting.remove(&(queue.tick, watch));
         queues.bytes -= queue.bytes;
@@ -219,7 +217,7 @@ mod tests {
         }
         assert!(!kept);
         assert!(matches!(all.take(sleeper.watch), Some(Err(StoreError::Overrun))));
-        assert_eq!(all.lock().bytes, 0, "nothing is kept for who was cut off");
+        assert_eq!(all.0.lock().bytes, 0, "nothing is kept for who was cut off");
     }
 
     #[test]
@@ -240,7 +238,7 @@ mod tests {
         assert!(matches!(all.take(watcher.watch), Some(Err(StoreError::FutureRevision))));
         assert!(!all.put(watcher.watch, batch(2, 1)), "nothing follows the end");
         drop(watcher);
-        let queues = all.lock();
+        let queues = all.0.lock();
         assert!(queues.by_watch.is_empty() && queues.waiting.is_empty() && queues.bytes == 0);
     }
 }

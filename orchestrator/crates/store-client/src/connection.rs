@@ -84,7 +84,8 @@ impl Connection {
             return Some(Self::One(first.channel));
         }
         let (choice, current) = watch::channel(first);
-        let (call_failed, mut task) = (Arc::new(Notify::new()), JoinSet::new());
+        let call_failed = Arc::new(Notify::new());
+        let mut task = JoinSet::new();
         task.spawn(monitor(endpoints, choice, Arc::clone(&call_failed)));
         Some(Self::Several(Arc::new(Failover { current, call_failed, _monitor: task })))
     }
@@ -111,10 +112,7 @@ impl Service<Request<Body>> for Connection {
                 send(channel.clone(), request).boxed()
             }
             Self::Several(failover) => Arc::clone(failover).send(request).boxed(),
-            Self::Absent => {
-                let refusal = tonic::Status::unavailable(super::absent::MESSAGE);
-                std::future::ready(Err(refusal.into())).boxed()
-            }
+            Self::Absent => std::future::ready(Err(super::absent::NoStore.into())).boxed(),
         }
     }
 }

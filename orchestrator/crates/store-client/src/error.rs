@@ -4,7 +4,11 @@
 //! effect, *unavailable* had no effect and may be retried, and *unknown* may have had an effect, so
 //! only a caller that can read the outcome back may continue.
 
+use std::error::Error;
+
 use tonic::Code;
+
+use super::absent::NoStore;
 
 /// Failure of one call to the store.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -62,6 +66,12 @@ impl StoreError {
         matches!(self, Self::Unavailable(_))
     }
 
+    /// True when a transaction exceeded `--max-txn-ops`, which etcd tells only by its text.
+    #[doc(hidden)]
+    pub fn has_too_many_operations(&self) -> bool {
+        matches!(self, Self::Refused(text) if text.contains("too many operations"))
+    }
+
     /// True when a response exceeded the gRPC message size limit.
     pub(super) fn is_response_too_large(&self) -> bool {
         matches!(self, Self::Refused(text) if text.contains("message length too large"))
@@ -77,8 +87,8 @@ impl StoreError {
         if text.contains("required revision is a future revision") {
             return Self::FutureRevision;
         }
-        if text.contains(super::absent::MESSAGE) {
-            return Self::Config(super::absent::MESSAGE.to_owned());
+        if is_caused_by::<NoStore>(status) {
+            return Self::Config(NoStore.to_string());
         }
         if text.contains("requested lease not found") {
             return Self::LeaseNotFound;
@@ -116,17 +126,12 @@ impl StoreError {
 fn never_ran(status: &tonic::Status) -> bool {
     const BEFORE_PROPOSAL: [&str; 3] =
         ["etcdserver: no leader", "etcdserver: too many requests", "etcdserver: server stopped"];
-    if BEFORE_PROPOSAL.iter().any(|text| status.message().contains(text)) {
-        return true;
-    }
-    let mut cause = std::error::Error::source(status);
-    while let Some(error) = cause {
-        if error.is::<tonic::ConnectError>() {
-            return true;
-        }
-        cause = error.source();
-    }
-    false
+    BEFORE_PROPOSAL.iter().any(|text| status.message().contains(text))
+        || is_caused_by::<tonic::ConnectError>(status)
+}
+
+fn is_caused_by<E: Error + 'static>(status: &tonic::Status) -> bool {
+    std::iter::successors(status.source(), |&cause| cause.source()).any(|cause| cause.is::<E>())
 }
 
 #[cfg(test)]

@@ -28,7 +28,8 @@ pub(super) struct GetBatcher {
 
 impl GetBatcher {
     pub(super) fn start(channel: Connection) -> Self {
-        let ((queue, queued), mut task) = (mpsc::channel(PENDING_MAX), JoinSet::new());
+        let (queue, queued) = mpsc::channel(PENDING_MAX);
+        let mut task = JoinSet::new();
         task.spawn(run(channel, queued));
         Self { queue, _task: task }
     }

@@ -16,7 +16,6 @@
 
 mod absent;
 mod connection;
-mod deprecated;
 mod error;
 mod fence;
 mod session;
@@ -53,9 +52,6 @@ use self::transform::Transform;
 pub use self::transform::Transformer;
 pub use self::txn::{Txn, TxnResponse};
 pub use self::watch::{EventKind, WatchBatch, WatchEvent, WatchFrom, WatchStream};
-
-#[expect(deprecated, reason = "keeps the former path")]
-pub use crate::deprecated::{RangeAnswer, TxnAnswer};
 
 type WatchClient = pb::watch_client::WatchClient<Connection>;
 
@@ -171,7 +167,7 @@ pub fn prefix_end(prefix: &[u8]) -> Bytes {
 /// TLS settings for a store that requires them, as PEM text.
 #[derive(Clone)]
 pub struct Tls {
-    /// The authority that signed the store's certificate.
+    /// The CA that signed the store's certificate.
     pub ca: Vec<u8>,
     /// Our certificate chain and its key.
     pub identity: Option<(Vec<u8>, Vec<u8>)>,
@@ -299,7 +295,8 @@ impl Store {
     }
 
     async fn write(&self, txn: Txn) -> Result<TxnResponse, StoreError> {
-        let (mut kv, mut request) = (kv(&self.channel), txn.into_request());
+        let mut kv = kv(&self.channel);
+        let mut request = txn.into_request();
         self.transform.write(&mut request)?;
         if let Connection::Several(_) = self.channel {
             for pause in RETRY_PAUSES_MS {
@@ -417,7 +414,8 @@ fn kv(channel: &Connection) -> KvClient<Connection> {
 /// Runs a transaction that cannot write.
 async fn read_only(channel: &Connection, txn: &Txn) -> Result<TxnResponse, StoreError> {
     let response = retry_read(|| {
-        let (mut kv, request) = (kv(channel), txn.clone().into_request());
+        let mut kv = kv(channel);
+        let request = txn.clone().into_request();
         async move { kv.txn(request).await }
     });
     response.await.map(TxnResponse::from_wire)

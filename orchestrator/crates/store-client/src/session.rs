@@ -46,7 +46,8 @@ impl Store {
     pub fn session(&self) -> Arc<Session> {
         let mut shared = self.session.lock();
         shared.upgrade().unwrap_or_else(|| {
-            let ((current, lease), mut task) = (watch::channel(None), JoinSet::new());
+            let (current, lease) = watch::channel(None);
+            let mut task = JoinSet::new();
             task.spawn(run(self.clone(), current));
             let session = Arc::new(Session { lease, _task: task });
             *shared = Arc::downgrade(&session);

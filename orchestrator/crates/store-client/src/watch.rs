@@ -213,7 +213,8 @@ fn chunks(batch: WatchBatch) -> Vec<WatchBatch> {
     let mut chunks: Vec<WatchBatch> = Vec::new();
     let mut bytes = 0;
     for event in batch.events {
-        let (revision, more) = (event.entry.mod_revision, buffer::event_size(&event));
+        let revision = event.entry.mod_revision;
+        let more = buffer::event_size(&event);
         match chunks.last_mut() {
             Some(chunk) if chunk.revision == revision || bytes + more <= CHUNK_BYTES => {
                 chunk.revision = revision;
@@ -251,7 +252,8 @@ mod tests {
         let events =
             vec![event(3, 1), event(4, large), event(5, large), event(5, large), event(7, 1)];
         let split = chunks(WatchBatch { revision: 7, events });
-        let split: Vec<_> = split.iter().map(|one| (one.revision, one.events.len())).collect();
+        let split: Vec<_> =
+            split.iter().map(|batch| (batch.revision, batch.events.len())).collect();
         assert_eq!(split, [(4, 2), (5, 2), (7, 1)]);
         let report = chunks(WatchBatch { revision: 9, events: Vec::new() });
         assert_eq!((report.len(), report[0].revision), (1, 9));

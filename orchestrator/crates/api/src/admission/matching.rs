@@ -91,5 +91,5 @@ fn matches(rule: &Value, request: &Attributes<'_>, kind: &Kind) -> bool {
 }
 
 fn has(words: &Value, word: &str) -> bool {
-    list(words).iter().any(|one| one == "*" || one == word)
+    list(words).iter().any(|listed| listed == "*" || listed == word)
 }

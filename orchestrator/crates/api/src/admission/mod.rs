@@ -57,7 +57,7 @@ pub fn hooks(policies: &[Object], bindings: &[Object], configurations: &[Object]
     let mut hooks = Vec::new();
     for policy in policies.iter().map(Policy::compile).map(Arc::new) {
         for binding in
-            bindings.iter().filter(|one| one.text("/spec/policyName") == Some(&policy.name))
+            bindings.iter().filter(|binding| binding.text("/spec/policyName") == Some(&policy.name))
         {
             let spec = &binding.as_value()["spec"];
             let criteria = [&policy.spec["matchConstraints"], &spec["matchResources"]]
@@ -71,9 +71,9 @@ pub fn hooks(policies: &[Object], bindings: &[Object], configurations: &[Object]
             ));
         }
     }
-    for spec in configurations.iter().flat_map(|one| one.items("/webhooks")) {
-        let (name, action) =
-            (spec["name"].as_str().unwrap_or(""), Action::Webhook(Conditions::compile(spec)));
+    for spec in configurations.iter().flat_map(|configuration| configuration.items("/webhooks")) {
+        let name = spec["name"].as_str().unwrap_or("");
+        let action = Action::Webhook(Conditions::compile(spec));
         hooks.push(hook(name, spec, spec, vec![Criteria::of_webhook(spec)], action));
     }
     hooks

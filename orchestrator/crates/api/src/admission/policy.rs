@@ -74,7 +74,7 @@ impl Conditions {
         Self(
             list(&spec["matchConditions"])
                 .iter()
-                .map(|one| compile(spec, one, "expression"))
+                .map(|condition| compile(spec, condition, "expression"))
                 .collect(),
         )
     }
@@ -84,8 +84,8 @@ impl Conditions {
         if self.0.is_empty() {
             return Ok(true);
         }
-        let (mut evaluator, mut errors) =
-            (input.evaluator(cel::CONDITIONS_BUDGET, &[]), Vec::new());
+        let mut evaluator = input.evaluator(cel::CONDITIONS_BUDGET, &[]);
+        let mut errors = Vec::new();
         for condition in &self.0 {
             match evaluator.eval_bool(condition) {
                 Ok(true) => {}
@@ -144,16 +144,18 @@ impl Policy {
         let spec = &policy.as_value()["spec"];
         let named = |field: &str, name, expression| {
             let all = list(&spec[field]).iter();
-            all.map(|one| (text(one, name).to_owned(), compile(spec, one, expression))).collect()
+            all.map(|entry| (text(entry, name).to_owned(), compile(spec, entry, expression)))
+                .collect()
         };
-        let validation = |one: &Value| {
-            let message =
-                one.get("messageExpression").map(|_| compile(spec, one, "messageExpression"));
-            (compile(spec, one, "expression"), message)
+        let validation = |validation: &Value| {
+            let message = validation
+                .get("messageExpression")
+                .map(|_| compile(spec, validation, "messageExpression"));
+            (compile(spec, validation, "expression"), message)
         };
-        let mutation = |one: &Value| match one.get("jsonPatch") {
+        let mutation = |mutation: &Value| match mutation.get("jsonPatch") {
             Some(patch) => (compile(spec, patch, "expression"), true),
-            None => (compile(spec, &one["applyConfiguration"], "expression"), false),
+            None => (compile(spec, &mutation["applyConfiguration"], "expression"), false),
         };
         Self {
             name: policy.name().to_owned(),

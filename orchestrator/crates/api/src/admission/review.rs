@@ -38,7 +38,7 @@ const REASONS: [&str; 21] = [
 /// Builds a review in the first of the webhook's `versions` that this server supports.
 pub fn new(group: &str, kind: &str, versions: &Value, request: Value) -> Value {
     let version =
-        list(versions).iter().filter_map(Value::as_str).find(|one| VERSIONS.contains(one));
+        list(versions).iter().filter_map(Value::as_str).find(|version| VERSIONS.contains(version));
     let mut review =
         json!({"apiVersion": format!("{group}/{}", version.unwrap_or("v1")), "kind": kind});
     review["request"] = request;
@@ -47,8 +47,10 @@ pub fn new(group: &str, kind: &str, versions: &Value, request: Value) -> Value {
 
 /// Extracts a review's `response`. Only `v1` requires a matching uid, group, version and kind.
 pub fn response(review: &Value, reply: &Value) -> Result<Value, String> {
-    let response =
-        reply.get("response").filter(|one| one.is_object()).ok_or("webhook response was absent")?;
+    let response = reply
+        .get("response")
+        .filter(|response| response.is_object())
+        .ok_or("webhook response was absent")?;
     let gvk = |of| format!("{}, Kind={}", text(of, "apiVersion"), text(of, "kind"));
     let (expected, got) = (text(&review["request"], "uid"), text(response, "uid"));
     if is_strict(review) && expected != got {
@@ -97,15 +99,15 @@ pub fn denied_status(webhook: &str, status: &Value) -> Status {
     let message = format!("admission webhook {webhook:?} denied the request{why}");
     let refusal = Status::new(code.unwrap_or(0).max(400), reason(status), message);
     let Some(details) = status.get("details") else { return refusal };
-    let cause = |one| Cause {
-        reason: reason(one),
-        message: text(one, "message").into(),
-        field: text(one, "field").into(),
+    let cause = |cause| Cause {
+        reason: reason(cause),
+        message: text(cause, "message").into(),
+        field: text(cause, "field").into(),
     };
     let [name, group, kind, uid] =
-        ["name", "group", "kind", "uid"].map(|one| text(details, one).to_owned());
+        ["name", "group", "kind", "uid"].map(|field| text(details, field).to_owned());
     let retry_after_seconds =
-        details["retryAfterSeconds"].as_u64().and_then(|one| one.try_into().ok());
+        details["retryAfterSeconds"].as_u64().and_then(|seconds| seconds.try_into().ok());
     let causes = list(&details["causes"]).iter().map(cause).collect();
     refusal.with(Details { name, group, kind, uid, causes, retry_after_seconds })
 }

@@ -61,6 +61,6 @@ fn is_named(spec: &Value, kind: &Kind) -> bool {
         [("apiGroups", &kind.group), ("apiVersions", &kind.version), ("resources", &kind.plural)];
     let rules = list(&spec["matchConstraints"]["resourceRules"]);
     rules.iter().any(|rule| {
-        names.iter().all(|&(field, name)| list(&rule[field]).iter().any(|one| one == name))
+        names.iter().all(|&(field, name)| list(&rule[field]).iter().any(|listed| listed == name))
     })
 }

@@ -109,8 +109,9 @@ impl<'a> Evaluator<'a> {
             return Ok(Value::Opaque(Arc::new(next)));
         }
         self.charge(CHECK_COST)?;
-        let recorded =
-            self.authorizer.and_then(|one| one.checks().entry(next.check).or_default().clone());
+        let recorded = self
+            .authorizer
+            .and_then(|authorizer| authorizer.checks().entry(next.check).or_default().clone());
         let (allowed, reason) =
             recorded.ok_or_else(|| Error::Failed("too many authorization checks".into()))?;
         let decision = [

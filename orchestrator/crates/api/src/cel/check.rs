@@ -147,8 +147,8 @@ impl<'a> Scope<'a> {
                 .zip([first, &value])
                 .map(|(name, of)| (name.as_str(), range.part(of, ONE))),
         );
-        let (filter, body) =
-            (filter.as_ref().map(|one| self.node(one)).transpose()?, self.node(body)?);
+        let filter = filter.as_ref().map(|filter| self.node(filter)).transpose()?;
+        let body = self.node(body)?;
         self.0.truncate(outer);
         filter.as_ref().map(boolean).transpose()?;
         // `overhead` is the per-item cost of the macro's expansion.
@@ -230,7 +230,7 @@ fn call(name: &str, method: bool, args: &[Estimate]) -> Checked {
 /// The cost of a call without its arguments, and the size of its result.
 fn price(name: &str, args: &[Estimate]) -> (Count, Count) {
     let scan = |size: Count| Saturating(size.0.div_ceil(10));
-    let is_text = |one: &Estimate| matches!(one.of.name, "string" | "bytes");
+    let is_text = |estimate: &Estimate| matches!(estimate.of.name, "string" | "bytes");
     let item = |list: &Estimate| list.of.params.first().map(|item| list.part(item, ZERO));
     let item_bytes = |list: &Estimate| item(list).filter(is_text).map_or(ZERO, |item| item.size);
     match (name, args) {

@@ -136,7 +136,8 @@ impl Compiler<'_> {
             }
             None => None,
         };
-        let node = named_type.map_or_else(|| self.lower(expression), |one| Ok(Node::Literal(one)));
+        let node =
+            named_type.map_or_else(|| self.lower(expression), |literal| Ok(Node::Literal(literal)));
         self.depth -= 1;
         node
     }
@@ -206,7 +207,7 @@ impl Compiler<'_> {
                 body,
             );
         }
-        if let Some(Expr::Ident(library)) = receiver.map(|one| &one.expr)
+        if let Some(Expr::Ident(library)) = receiver.map(|receiver| &receiver.expr)
             && functions::exists(&format!("{library}.{name}"))
         {
             (name, receiver) = (format!("{library}.{name}"), None);
@@ -259,7 +260,8 @@ impl Compiler<'_> {
     ) -> Compiled {
         let (range, outer) = (self.node(range)?, self.bound.len());
         self.bound.extend(names);
-        let (filter, body) = (filter.map(|one| self.node(one)).transpose()?, self.node(body)?);
+        let (filter, body) =
+            (filter.map(|filter| self.node(filter)).transpose()?, self.node(body)?);
         let names = self.bound.split_off(outer);
         Ok(Node::Comprehension(Box::new(Comprehension { kind, range, names, filter, body })))
     }

@@ -114,14 +114,14 @@ impl<'a> Evaluator<'a> {
         match value {
             Value::String(text) => self.charge(text.len()),
             Value::Bytes(bytes) => self.charge(bytes.len()),
-            Value::List(items) => items.iter().try_for_each(|one| self.charge_within(one, depth)),
+            Value::List(items) => items.iter().try_for_each(|item| self.charge_within(item, depth)),
             Value::Map(fields) => fields.map.iter().try_for_each(|(key, one)| {
                 self.charge_within(&key.into(), depth)?;
                 self.charge_within(one, depth)
             }),
-            other => {
-                as_optional(other).flatten().map_or(Ok(()), |one| self.charge_within(one, depth))
-            }
+            other => as_optional(other)
+                .flatten()
+                .map_or(Ok(()), |inner| self.charge_within(inner, depth)),
         }
     }
 
@@ -136,7 +136,7 @@ impl<'a> Evaluator<'a> {
             Node::Variable(name) => {
                 let found = self.bound.iter().rfind(|(bound, _)| bound == name);
                 found
-                    .map(|one| one.1.clone())
+                    .map(|binding| binding.1.clone())
                     .ok_or_else(|| Error::Failed(format!("no such attribute(s): {name}")))
             }
             Node::Select(of, name) if self.is_variables(of) => self.variable(name),
@@ -161,7 +161,7 @@ impl<'a> Evaluator<'a> {
                 let mut made = Vec::new();
                 for (key, one, maybe) in entries {
                     let key = value::key(self.eval(key)?)?;
-                    made.extend(self.part(one, *maybe)?.map(|one| (key, one)));
+                    made.extend(self.part(one, *maybe)?.map(|value| (key, value)));
                 }
                 Ok(value::map(made))
             }
@@ -185,8 +185,11 @@ impl<'a> Evaluator<'a> {
         if let Some(known) = self.evaluated.get(name) {
             return known.clone();
         }
-        let (_, program) =
-            self.variables.iter().find(|one| one.0 == name).ok_or_else(|| no_such_key(name))?;
+        let (_, program) = self
+            .variables
+            .iter()
+            .find(|variable| variable.0 == name)
+            .ok_or_else(|| no_such_key(name))?;
         // The result if the variable refers to itself.
         self.evaluated.insert(name, Err(no_such_key(name)));
         let inner = self.bound.split_off(self.declared);

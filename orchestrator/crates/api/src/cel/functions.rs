@@ -178,9 +178,9 @@ fn search(name: &str, args: &[Value]) -> Outcome {
 /// The items and entries at all depths of a value whose size has been charged.
 fn count_items(value: &Value) -> usize {
     match value {
-        Value::List(items) => items.iter().map(|one| 1 + count_items(one)).sum(),
+        Value::List(items) => items.iter().map(|item| 1 + count_items(item)).sum(),
         // A hash table takes as much for an entry as a list for several items.
-        Value::Map(fields) => fields.map.values().map(|one| 4 + count_items(one)).sum(),
+        Value::Map(fields) => fields.map.values().map(|field| 4 + count_items(field)).sum(),
         other => as_optional(other).flatten().map_or(0, count_items),
     }
 }
@@ -225,7 +225,7 @@ fn surcharge(name: &str, args: &[Value]) -> usize {
 /// Whether there is such a function or operator.
 pub(super) fn exists(name: &str) -> bool {
     if !name.starts_with(char::is_alphabetic)
-        && name.contains(|one: char| !one.is_alphanumeric() && one != '_')
+        && name.contains(|letter: char| !letter.is_alphanumeric() && letter != '_')
     {
         return true;
     }

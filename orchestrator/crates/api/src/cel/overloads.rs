@@ -18,7 +18,8 @@ static OVERLOADS: LazyLock<Overloads> = LazyLock::new(|| {
     for line in include_str!("overloads.txt").lines() {
         let columns: Vec<&str> = line.split(" ; ").collect();
         for instance in columns.get(2).unwrap_or(&"dyn").split(' ') {
-            let mut types: Vec<_> = columns[1].split(' ').map(|one| parse(one, instance)).collect();
+            let mut types: Vec<_> =
+                columns[1].split(' ').map(|param| parse(param, instance)).collect();
             let result = types.pop().expect("a split has a part");
             for name in columns[0].split(' ') {
                 all.entry(name).or_default().push((result.clone(), types.clone()));
@@ -34,7 +35,7 @@ fn parse(text: &'static str, instance: &'static str) -> Type {
         None => Type::plain(text),
         Some((name, params)) => {
             let params = params.splitn(if name == "map" { 2 } else { 1 }, ',');
-            Type::generic(name, params.map(|one| parse(one, instance)).collect())
+            Type::generic(name, params.map(|param| parse(param, instance)).collect())
         }
     }
 }
@@ -62,17 +63,20 @@ pub(super) fn resolve(name: &str, method: bool, args: &[&Type]) -> Result<Type, 
 fn bind(expected: &Type, given: &Type, bound: &mut Bindings) -> bool {
     if matches!(expected.name, "A" | "B") {
         let general = bound.get(expected.name).unwrap_or(given).unify(given);
-        return general.map(|one| bound.insert(expected.name, one)).is_some();
+        return general.map(|general| bound.insert(expected.name, general)).is_some();
     }
     if expected.name == given.name {
         return expected.params.iter().zip(&given.params).all(|(one, arg)| bind(one, arg, bound));
     }
     expected.unify(given).is_some()
-        && expected.params.iter().all(|one| bind(one, &Type::DYN, bound))
+        && expected.params.iter().all(|param| bind(param, &Type::DYN, bound))
 }
 
 fn substitute(result: &Type, bound: &Bindings) -> Type {
     bound.get(result.name).cloned().unwrap_or_else(|| {
-        Type::generic(result.name, result.params.iter().map(|one| substitute(one, bound)).collect())
+        Type::generic(
+            result.name,
+            result.params.iter().map(|param| substitute(param, bound)).collect(),
+        )
     })
 }

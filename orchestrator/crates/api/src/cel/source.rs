@@ -6,11 +6,11 @@ pub(super) fn normalize(mut rest: &str) -> String {
     let mut out = String::new();
     while let Some(first) = rest.chars().next() {
         if rest.starts_with("//") {
-            rest = rest.trim_start_matches(|one| one != '\n');
+            rest = rest.trim_start_matches(|letter| letter != '\n');
             continue;
         }
         if let Some(quote) =
-            ["'''", "\"\"\"", "'", "\""].into_iter().find(|one| rest.starts_with(one))
+            ["'''", "\"\"\"", "'", "\""].into_iter().find(|quote| rest.starts_with(quote))
         {
             rest = string(&rest[quote.len()..], quote, &mut out);
             continue;
@@ -29,7 +29,7 @@ pub(super) fn normalize(mut rest: &str) -> String {
 
 /// The operators, commas and opening brackets of a normalized expression; rather too many than too few.
 pub(super) fn count_operators(normalized: &str) -> usize {
-    let is_operator = |one: char| one.is_ascii_punctuation() && !"_)]}".contains(one);
+    let is_operator = |letter: char| letter.is_ascii_punctuation() && !"_)]}".contains(letter);
     let outside_strings = normalized.split('"').step_by(2);
     outside_strings.map(|code| code.matches(is_operator).count() + code.matches("in").count()).sum()
 }

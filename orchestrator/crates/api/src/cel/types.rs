@@ -38,7 +38,7 @@ impl Type {
 
     pub(super) fn generic(name: &'static str, params: Vec<Self>) -> Self {
         Some(Self { params, ..Self::plain(name) })
-            .filter(|one| one.parts() <= PARTS_MAX)
+            .filter(|generic| generic.parts() <= PARTS_MAX)
             .unwrap_or(Self::DYN)
     }
 
@@ -73,9 +73,9 @@ impl Type {
 
     /// The more general of two types, if one can stand for the other.
     pub(super) fn unify(&self, other: &Self) -> Option<Self> {
-        let nullable = |one: &Self| {
+        let nullable = |candidate: &Self| {
             let never = ["bool", "bytes", "double", "int", "list", "map", "string", "type", "uint"];
-            (!never.contains(&one.name)).then(|| one.clone())
+            (!never.contains(&candidate.name)).then(|| candidate.clone())
         };
         match (self.name, other.name) {
             ("dyn", _) | (_, "dyn") => Some(Self::DYN),
@@ -129,7 +129,7 @@ impl Type {
         let (mut fields, mut bytes_min) = (BTreeMap::new(), 2);
         for (name, property) in entries(schema, "properties") {
             let field = Self::of_schema(property, false);
-            if list(&schema["required"]).iter().any(|one| one == name)
+            if list(&schema["required"]).iter().any(|required| required == name)
                 && property["default"].is_null()
             {
                 bytes_min += name.len() as u64 + field.bytes_min + 4;
@@ -143,7 +143,7 @@ impl Type {
                         .or_insert_with(|| Self::of_schema(&json!({"type": "string"}), false));
                 }
             };
-            let declared = fields.remove("metadata").and_then(|one| one.fields);
+            let declared = fields.remove("metadata").and_then(|metadata| metadata.fields);
             let mut metadata = Arc::unwrap_or_clone(declared.unwrap_or_default());
             strings(["name", "generateName"], &mut metadata);
             strings(["apiVersion", "kind"], &mut fields);
@@ -165,7 +165,8 @@ impl Type {
 
     /// `outer` lists the enclosing definitions, to cut off recursive ones.
     fn of_definition(name: &str, outer: &[&str]) -> Self {
-        let definition = schema::get(name).filter(|one| !one.opaque && !outer.contains(&name));
+        let definition =
+            schema::get(name).filter(|definition| !definition.opaque && !outer.contains(&name));
         let Some(definition) = definition else { return Self::DYN };
         let (outer, fields) = ([outer, &[name]].concat(), definition.fields.iter());
         Self::object(

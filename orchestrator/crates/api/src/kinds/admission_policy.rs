@@ -80,8 +80,8 @@ impl Validation for Policies {
         }
         webhook::conditions(spec, &path, causes);
         let known = variables(spec, &path, causes);
-        let expression = |one: &Value, field: &str, path: &Path, causes: &mut Causes| {
-            webhook::expression(spec, &known, text(one, field), &path.child(field), causes);
+        let expression = |owner: &Value, field: &str, path: &Path, causes: &mut Causes| {
+            webhook::expression(spec, &known, text(owner, field), &path.child(field), causes);
         };
         match self {
             Self::Mutating => mutations(spec, &path, &expression, causes),
@@ -118,7 +118,7 @@ impl TableConvertor for Policies {
                     policy.items("/spec/validations").len() + policy.items("/spec/mutations").len();
                 let kind = policy
                     .get("/spec/paramKind")
-                    .map(|one| format!("{}/{}", text(one, "apiVersion"), text(one, "kind")));
+                    .map(|kind| format!("{}/{}", text(kind, "apiVersion"), text(kind, "kind")));
                 vec![
                     name(policy),
                     count.into(),
@@ -140,7 +140,7 @@ fn variables<'a>(spec: &'a Value, path: &Path, causes: &mut Causes) -> Vec<&'a s
     let mut known = Vec::new();
     for (path, variable) in items(spec, "variables", path) {
         let (name, field) = (text(variable, "name"), path.child("name"));
-        let is_word = name.bytes().all(|one| one.is_ascii_alphanumeric() || one == b'_');
+        let is_word = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
         if name.trim().is_empty() {
             causes.required(&field, "name is not specified");
         } else if !is_word || name.starts_with(|first: char| first.is_ascii_digit()) {

@@ -102,8 +102,8 @@ impl Validation for ApiServices {
                 );
             }
         }
-        let (has_bundle, field) =
-            (!text(spec, "caBundle").is_empty(), path.child("insecureSkipTLSVerify"));
+        let has_bundle = !text(spec, "caBundle").is_empty();
+        let field = path.child("insecureSkipTLSVerify");
         match spec.get("service") {
             Some(service) => webhook::service(service, &path.child("service"), causes),
             None if has_bundle => causes.invalid_without_value(
@@ -147,10 +147,10 @@ const LAYOUT: Layout = Layout {
     cells: |api, now| {
         let service = api
             .get("/spec/service")
-            .map(|one| format!("{}/{}", text(one, "namespace"), text(one, "name")));
+            .map(|service| format!("{}/{}", text(service, "namespace"), text(service, "name")));
         let available = match api
             .condition("Available")
-            .map(|one| (text(one, "status"), text(one, "reason")))
+            .map(|condition| (text(condition, "status"), text(condition, "reason")))
         {
             None => "Unknown".to_owned(),
             Some((status @ "True", _) | (status, "")) => status.to_owned(),

@@ -117,7 +117,7 @@ fn check_schedule(spec: &Value, before: Option<&Object>, path: &Path, causes: &m
         causes.invalid(path, schedule, &why);
     }
     let names_zone = |schedule: &str| schedule.contains("TZ");
-    let did = before.and_then(|one| one.text("/spec/schedule")).is_some_and(names_zone);
+    let did = before.and_then(|before| before.text("/spec/schedule")).is_some_and(names_zone);
     if names_zone(schedule) && !did {
         let why = "cannot use TZ or CRON_TZ in schedule, use timeZone field instead";
         causes.invalid(path, schedule, why);
@@ -128,7 +128,8 @@ fn check_schedule(spec: &Value, before: Option<&Object>, path: &Path, causes: &m
 }
 
 fn check_zone(zone: &str, path: &Path, causes: &mut Causes) {
-    let letter = |one: char| one.is_ascii_alphanumeric() || matches!(one, '.' | '-' | '_' | '+');
+    let letter =
+        |letter: char| letter.is_ascii_alphanumeric() || matches!(letter, '.' | '-' | '_' | '+');
     let strange = |part: &str| {
         matches!(part, "" | "." | "..")
             || part.starts_with('-')

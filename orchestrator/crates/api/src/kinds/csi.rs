@@ -107,7 +107,7 @@ impl TableConvertor for Drivers {
                 let flag = |field: &str| Value::from(object.flag(&format!("/spec/{field}")));
                 let audiences = object.items("/spec/tokenRequests").iter();
                 let audiences: Vec<String> =
-                    audiences.map(|one| text(one, "audience").to_owned()).collect();
+                    audiences.map(|request| text(request, "audience").to_owned()).collect();
                 vec![
                     name(object),
                     flag("attachRequired"),
@@ -359,8 +359,8 @@ impl Validation for Attachments {
 
     fn validate_status_update(&self, _: &Object, after: &Object, causes: &mut Causes) {
         for field in ["attachError", "detachError"] {
-            let (error, path) =
-                (&after.as_value()["status"][field], Path::root("status").child(field));
+            let error = &after.as_value()["status"][field];
+            let path = Path::root("status").child(field);
             causes.max_bytes(error, "message", &path, ERROR_BYTES_MAX);
             causes.between(error, "errorCode", &path, 0..=i32::MAX.into());
         }

@@ -37,7 +37,7 @@ impl Scheme for EndpointSlices {
             fill_unset(port, "protocol", "TCP");
         }
         each(slice.fields_mut(), "endpoints")
-            .for_each(|one| drop(one.remove("deprecatedTopology")));
+            .for_each(|endpoint| drop(endpoint.remove("deprecatedTopology")));
     }
 }
 

@@ -14,9 +14,6 @@ use crate::table::{Layout, age, column, name};
 use crate::validate::error::{Causes, PROTOCOLS, Path, items, list, text};
 use crate::validate::{Limits, ip, names};
 
-#[expect(deprecated, reason = "old names")]
-pub use crate::deprecated::unfit;
-
 /// The label of Endpoints from which no slices are made.
 pub const SKIP_MIRROR: &str = "endpointslice.kubernetes.io/skip-mirror";
 

@@ -110,7 +110,8 @@ fn check_limit(limit: &Value, kind: &str, path: &Path, causes: &mut Causes) {
         }
     }
     let bounds = ["/min/storage", "/max/storage"];
-    if kind == "PersistentVolumeClaim" && bounds.iter().all(|one| limit.pointer(one).is_none()) {
+    if kind == "PersistentVolumeClaim" && bounds.iter().all(|bound| limit.pointer(bound).is_none())
+    {
         let why = "either minimum or maximum storage value is required, but neither was provided";
         causes.required(&path.child("limits"), why);
     }
@@ -224,7 +225,7 @@ mod tests {
     fn bounds_fit_each_other() {
         let errors = |limit: Value| {
             let all = messages(check, json!({"spec": {"limits": [limit]}}));
-            all.iter().map(|one| one.replace("spec.limits[0].", "")).collect::<Vec<_>>()
+            all.iter().map(|error| error.replace("spec.limits[0].", "")).collect::<Vec<_>>()
         };
         let fine = json!({"type": "Pod", "min": {"cpu": "1"}, "max": {"cpu": "2"}});
         assert!(errors(fine).is_empty());

@@ -49,8 +49,9 @@ pub fn api_reference(pod: &Object) -> Option<&'static str> {
     } else {
         list(&spec["volumes"]).iter().find_map(|volume| {
             let projections = list(&volume["projected"]["sources"]);
-            is_set(volume, &VOLUMES)
-                .or_else(|| projections.iter().find_map(|one| is_set(one, &PROJECTIONS)))
+            is_set(volume, &VOLUMES).or_else(|| {
+                projections.iter().find_map(|projection| is_set(projection, &PROJECTIONS))
+            })
         })
     }
 }
@@ -62,7 +63,7 @@ pub fn uses_secrets(pod: &Object) -> bool {
     let of_drivers = volumes
         .flat_map(|volume| volume.values())
         .flat_map(|source| [&source["secretRef"], &source["nodePublishSecretRef"]]);
-    of_drivers.chain(list(&spec["imagePullSecrets"])).any(|one| !text(one, "name").is_empty())
+    of_drivers.chain(list(&spec["imagePullSecrets"])).any(|secret| !text(secret, "name").is_empty())
         || list(&spec["volumes"]).iter().any(|volume| !volume["azureFile"].is_null())
         || names_any(spec, "secret")
 }
@@ -71,14 +72,16 @@ pub fn uses_secrets(pod: &Object) -> bool {
 fn names_any(spec: &Value, source: &str) -> bool {
     let (whole, one_key) = (format!("{source}Ref"), format!("{source}KeyRef"));
     let in_container = |container: &Value| {
-        list(&container["envFrom"]).iter().any(|one| !one[&whole].is_null())
-            || list(&container["env"]).iter().any(|one| !one["valueFrom"][&one_key].is_null())
+        list(&container["envFrom"]).iter().any(|source| !source[&whole].is_null())
+            || list(&container["env"])
+                .iter()
+                .any(|variable| !variable["valueFrom"][&one_key].is_null())
     };
     let in_volume = |volume: &Value| {
         list(&volume["projected"]["sources"])
             .iter()
             .chain([volume])
-            .any(|one| !one[source].is_null())
+            .any(|owner| !owner[source].is_null())
     };
     let lists = ["initContainers", "containers", "ephemeralContainers"];
     lists.iter().flat_map(|field| list(&spec[field])).any(in_container)

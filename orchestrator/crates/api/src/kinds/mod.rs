@@ -60,14 +60,11 @@ mod workload;
 
 use std::sync::LazyLock;
 
-pub use self::SubresourceInfo as Subresource;
 pub use self::component_status::COMPONENT_STATUS;
 pub use self::pod::of_template as pod_of_template;
 pub use self::set::Kinds;
 pub use self::strategy::ClassChoice;
 pub use self::webhook::GROUP as ADMISSION_GROUP;
-#[expect(deprecated, reason = "old names")]
-pub use crate::deprecated::maturity;
 #[expect(deprecated, reason = "old names")]
 pub use object_model::kind::Strategy;
 pub use object_model::kind::{

@@ -54,7 +54,7 @@ impl CreateStrategy for Namespaces {
 
     fn prepare_for_create(&self, namespace: &mut Object) {
         let mut all = namespace.items("/spec/finalizers").to_vec();
-        if !all.iter().any(|one| one == FINALIZER) {
+        if !all.iter().any(|finalizer| finalizer == FINALIZER) {
             all.push(FINALIZER.into());
             namespace.set("/spec/finalizers", all);
         }

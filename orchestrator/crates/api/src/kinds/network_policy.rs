@@ -291,8 +291,8 @@ mod tests {
             let rule = json!({"from": [{"ipBlock": {"cidr": cidr}}]});
             Object::from_value(json!({"spec": {"ingress": [rule]}})).expect("an object")
         };
-        let (old, moved) =
-            (policy("10.0.0.1/8"), json!({"to": [{"ipBlock": {"cidr": "10.0.0.1/8"}}]}));
+        let old = policy("10.0.0.1/8");
+        let moved = json!({"to": [{"ipBlock": {"cidr": "10.0.0.1/8"}}]});
         let new = Object::from_value(json!({"spec": {"egress": [moved]}})).expect("an object");
         for (before, faults) in [(None, 1), (Some(&old), 0)] {
             let mut causes = Causes::default();

@@ -69,8 +69,9 @@ impl Validation for Nodes {
     }
 
     fn validate_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
-        let (old, new, path) =
-            (&before.as_value()["spec"], &after.as_value()["spec"], Path::root("spec"));
+        let old = &before.as_value()["spec"];
+        let new = &after.as_value()["spec"];
+        let path = Path::root("spec");
         let changed = |field: &str| !old[field].is_null() && old[field] != new[field];
         if changed("podCIDRs") {
             let why = "node updates may not change podCIDR except from \"\" to valid";
@@ -161,7 +162,8 @@ fn check_status(node: &Object, causes: &mut Causes) {
 
 fn feature_name(name: &str) -> Vec<String> {
     let is_word = |word: &str| {
-        word.starts_with(char::is_alphabetic) && word.bytes().all(|one| one.is_ascii_alphanumeric())
+        word.starts_with(char::is_alphabetic)
+            && word.bytes().all(|byte| byte.is_ascii_alphanumeric())
     };
     let why = if name.len() > names::SUBDOMAIN_MAX {
         "must be no more than 253 characters"

@@ -303,12 +303,15 @@ fn check_status(status: &Value, path: &Path, causes: &mut Causes) {
     }
     for field in ["allocatedResourceStatuses", "allocatedResources"] {
         for (name, value) in entries(status, field) {
-            let (path, wrong, key) = (path.child(field), names::qualified_name(name), json!(name));
+            let path = path.child(field);
+            let wrong = names::qualified_name(name);
+            let key = json!(name);
             if wrong.is_empty() && pod::is_native(name) {
                 causes.supported(&path, Some(&key), &["storage"]);
             }
             causes.invalid_all(&path, name, wrong);
-            if field == "allocatedResourceStatuses" && !RESIZING.iter().any(|one| value == one) {
+            if field == "allocatedResourceStatuses" && !RESIZING.iter().any(|known| value == known)
+            {
                 causes.unsupported(&path, &key, &RESIZING);
             }
         }

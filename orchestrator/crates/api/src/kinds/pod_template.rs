@@ -56,7 +56,7 @@ const LAYOUT: Layout = Layout {
     cells: |object, _| {
         let of_all = |field: &str| {
             let all = object.items("/template/spec/containers").iter();
-            Value::from(all.map(|one| text(one, field)).collect::<Vec<_>>().join(","))
+            Value::from(all.map(|container| text(container, field)).collect::<Vec<_>>().join(","))
         };
         let labels = object.get("/template/metadata/labels").map(LabelSelector::from_map);
         let labels = labels.map(|labels| labels.to_text());

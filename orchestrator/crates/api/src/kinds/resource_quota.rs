@@ -102,7 +102,7 @@ impl Validation for ResourceQuotas {
     fn validate_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
         let scopes = |quota: &Object| {
             let all = quota.items("/spec/scopes").iter();
-            all.filter_map(|one| Some(one.as_str()?.to_owned())).collect::<BTreeSet<_>>()
+            all.filter_map(|scope| Some(scope.as_str()?.to_owned())).collect::<BTreeSet<_>>()
         };
         if scopes(before) != scopes(after) {
             causes.unchanged(before, after, "/spec/scopes");

@@ -167,10 +167,10 @@ const LAYOUT: Layout = Layout { columns: COLUMNS, cells };
 fn cells(binding: &Object, now: Timestamp) -> Vec<Value> {
     let role = |field| binding.text(&format!("/roleRef/{field}")).unwrap_or("");
     let subjects = |kind: &str| {
-        let all = binding.items("/subjects").iter().filter(|one| text(one, "kind") == kind);
-        let given = all.map(|one| match kind {
-            "ServiceAccount" => format!("{}/{}", text(one, "namespace"), text(one, "name")),
-            _ => text(one, "name").to_owned(),
+        let all = binding.items("/subjects").iter().filter(|subject| text(subject, "kind") == kind);
+        let given = all.map(|subject| match kind {
+            "ServiceAccount" => format!("{}/{}", text(subject, "namespace"), text(subject, "name")),
+            _ => text(subject, "name").to_owned(),
         });
         Value::from(given.collect::<Vec<_>>().join(", "))
     };

@@ -49,7 +49,7 @@ impl Kinds {
 
     /// Adds a kind, or replaces the one with the same group, version and name.
     pub fn insert(&mut self, kind: Kind) {
-        match self.0.iter_mut().find(|one| **one == kind) {
+        match self.0.iter_mut().find(|known| **known == kind) {
             Some(one) => *one = kind,
             None => self.0.push(kind),
         }
@@ -57,6 +57,6 @@ impl Kinds {
 
     /// Removes a kind.
     pub fn remove(&mut self, kind: &Kind) {
-        self.0.retain(|one| one != kind);
+        self.0.retain(|known| known != kind);
     }
 }

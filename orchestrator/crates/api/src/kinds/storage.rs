@@ -36,7 +36,7 @@ pub(super) fn access_modes(spec: &Value, path: &Path, missing: &str, causes: &mu
     if alone
         && modes
             .iter()
-            .any(|mode| mode != "ReadWriteOncePod" && known.iter().any(|one| mode == one))
+            .any(|mode| mode != "ReadWriteOncePod" && known.iter().any(|known| mode == known))
     {
         causes.forbidden(&path, "may not use ReadWriteOncePod with other access modes");
     }
@@ -88,7 +88,7 @@ pub(super) fn class(object: &Object) -> &str {
 pub(super) fn short_modes(object: &Object, pointer: &str) -> Value {
     let modes = object.items(pointer);
     let shown = SHOWN.iter().map(|nth| ACCESS_MODES[*nth]);
-    let shown = shown.filter(|(mode, _)| modes.iter().any(|one| one == mode));
+    let shown = shown.filter(|(mode, _)| modes.iter().any(|given| given == mode));
     shown.map(|(_, short)| short).collect::<Vec<_>>().join(",").into()
 }
 

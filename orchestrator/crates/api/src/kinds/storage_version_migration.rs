@@ -73,7 +73,7 @@ impl TableConvertor for Migrations {
 impl_defaults!(Migrations: Scheme, CreateStrategy, DeleteStrategy, Allocation);
 
 fn holds(object: &Object, kind: &str) -> bool {
-    object.condition(kind).is_some_and(|one| one["status"] == "True")
+    object.condition(kind).is_some_and(|condition| condition["status"] == "True")
 }
 
 const LAYOUT: Layout = Layout {

@@ -12,9 +12,6 @@ use crate::resources::{PodResources, QosClass, ResourceList};
 use crate::validate::error::{list, text};
 use crate::{Object, Quantity};
 
-#[expect(deprecated, reason = "old names")]
-pub use crate::deprecated::{is_about, unstated};
-
 const COMPUTE: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
 const OF_CLASS: &str = ".storageclass.storage.k8s.io/";
 
@@ -33,7 +30,7 @@ fn count_names(kind: &Kind) -> impl Iterator<Item = String> {
         &SECRET,
         &SERVICE,
     ];
-    let plain = legacy.iter().any(|one| ***one == *kind).then(|| kind.plural.clone());
+    let plain = legacy.iter().any(|counted| ***counted == *kind).then(|| kind.plural.clone());
     plain.into_iter().chain([format!("count/{}", kind.resource())])
 }
 
@@ -52,7 +49,7 @@ pub fn matches_resource(name: &str, kind: &Kind) -> bool {
         ("", "persistentvolumeclaims") => name == "requests.storage" || name.contains(OF_CLASS),
         _ => false,
     };
-    particular || count_names(kind).any(|one| one == name)
+    particular || count_names(kind).any(|counted| counted == name)
 }
 
 /// The quota usage of one object.
@@ -88,8 +85,8 @@ fn of_pod(pod: &Object, now: Timestamp) -> ResourceList {
     if stuck || POD.scheme().terminal_phase(pod).is_some() {
         return ResourceList::new();
     }
-    let (resources, mut usage) =
-        (PodResources::effective_of(pod), ResourceList::from([("pods".into(), count(1))]));
+    let resources = PodResources::effective_of(pod);
+    let mut usage = ResourceList::from([("pods".into(), count(1))]);
     for (name, amount) in resources.requests {
         usage.extend([(format!("requests.{name}"), amount), (name, amount)]);
     }
@@ -156,8 +153,13 @@ pub fn in_scope(quota: &Object, kind: &Kind, object: &Object) -> bool {
     let mut plain = quota.items("/spec/scopes").iter().filter_map(Value::as_str);
     let mut selected = quota.items("/spec/scopeSelector/matchExpressions").iter();
     plain.all(|scope| holds(scope, "Exists", &[]))
-        && selected
-            .all(|one| holds(text(one, "scopeName"), text(one, "operator"), list(&one["values"])))
+        && selected.all(|selector| {
+            holds(
+                text(selector, "scopeName"),
+                text(selector, "operator"),
+                list(&selector["values"]),
+            )
+        })
 }
 
 fn crosses_namespaces(pod: &Object) -> bool {
@@ -165,7 +167,7 @@ fn crosses_namespaces(pod: &Object) -> bool {
         let terms = |how| {
             pod.items(&format!("/spec/affinity/{side}/{how}DuringSchedulingIgnoredDuringExecution"))
         };
-        let preferred = terms("preferred").iter().map(|one| &one["podAffinityTerm"]);
+        let preferred = terms("preferred").iter().map(|term| &term["podAffinityTerm"]);
         let mut all = terms("required").iter().chain(preferred);
         all.any(|term| {
             !list(&term["namespaces"]).is_empty() || !term["namespaceSelector"].is_null()
@@ -182,8 +184,9 @@ pub fn missing_constraints(pod: &Object, hard: &ResourceList) -> Vec<String> {
         let (side, resource) = name.split_once('.').unwrap_or(("requests", name));
         let containers =
             pod.items("/spec/containers").iter().chain(pod.items("/spec/initContainers"));
-        let silent = containers.filter(|one| one["resources"][side][resource].is_null());
-        let mut names: Vec<_> = silent.map(|one| text(one, "name")).collect();
+        let silent =
+            containers.filter(|container| container["resources"][side][resource].is_null());
+        let mut names: Vec<_> = silent.map(|container| text(container, "name")).collect();
         names.sort_unstable();
         let needed = matches!(resource, "cpu" | "memory") && !names.is_empty();
         needed.then(|| format!("{name} for: {}", names.join(",")))

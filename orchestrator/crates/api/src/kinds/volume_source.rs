@@ -212,8 +212,8 @@ fn iscsi(source: &Value, owner: Owner<'_>, parent: &Path, causes: &mut Causes) {
     if let Some(secret) = source.get("secretRef").filter(|_| !of_pod) {
         causes.require_fields(secret, &["name"], &path.child("secretRef"));
     }
-    let (Owner::Pod(name) | Owner::PersistentVolume(name), portal) =
-        (owner, text(source, "targetPortal"));
+    let (Owner::Pod(name) | Owner::PersistentVolume(name)) = owner;
+    let portal = text(source, "targetPortal");
     if initiator.is_some() && name.len() + 1 + portal.len() > ISCSI_NAME_MAX {
         let why = "Total length of <volume name>:<iscsi.targetPortal> must be under 64 characters \
                    if iscsi.initiatorName is specified.";

@@ -198,7 +198,7 @@ pub(super) fn reviews(versions: &Value, path: &Path, causes: &mut Causes) {
             causes.invalid_all(&field, given, names::dns_1035_label(given));
         }
     }
-    if !versions.iter().any(|version| REVIEWS.iter().any(|one| version == one)) {
+    if !versions.iter().any(|version| REVIEWS.iter().any(|known| version == known)) {
         let why = format!("must include at least one of {}", REVIEWS.join(", "));
         causes.invalid(path, versions.to_vec(), &why);
     }
@@ -217,7 +217,7 @@ pub(super) fn rule(rule: &Value, path: &Path, causes: &mut Causes) {
         if all.is_empty() {
             causes.required(&path, "");
         }
-        if all.len() > 1 && all.iter().any(|one| one == "*") {
+        if all.len() > 1 && all.iter().any(|item| item == "*") {
             let why = format!("if '*' is present, must not specify other {words}");
             causes.invalid(&path, all.to_vec(), &why);
         }
@@ -236,7 +236,7 @@ pub(super) fn rule(rule: &Value, path: &Path, causes: &mut Causes) {
 /// Validates resources and subresources: `pods`, `pods/status`, `*/scale`, `*/*`.
 fn resources(rule: &Value, path: &Path, causes: &mut Causes) {
     let given = rule.get("resources").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
-    let all: Vec<&str> = given.iter().map(|one| one.as_str().unwrap_or("")).collect();
+    let all: Vec<&str> = given.iter().map(|item| item.as_str().unwrap_or("")).collect();
     if all.is_empty() {
         causes.required(path, "");
     }
@@ -257,7 +257,7 @@ fn resources(rule: &Value, path: &Path, causes: &mut Causes) {
         causes.invalid(path, given.to_vec(), why);
     }
     // Upstream looks only at the last one.
-    if all.contains(&"*") && all.iter().rfind(|one| !one.contains('/')) != Some(&"*") {
+    if all.contains(&"*") && all.iter().rfind(|resource| !resource.contains('/')) != Some(&"*") {
         let why = "if '*' is present, must not specify other resources without subresources";
         causes.invalid(path, given.to_vec(), why);
     }
@@ -354,7 +354,7 @@ mod tests {
         let mut hooks = Object::from_value(json!({"webhooks": [hook]})).expect("an object");
         Webhooks::Mutating.set_defaults(&mut hooks);
         let all = messages(check, hooks.into_value());
-        all.iter().map(|one| one.replace("webhooks[0].", "")).collect()
+        all.iter().map(|error| error.replace("webhooks[0].", "")).collect()
     }
 
     #[test]

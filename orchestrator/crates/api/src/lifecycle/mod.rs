@@ -23,10 +23,6 @@ use super::status::Status;
 use super::{schema, time};
 pub use object_model::lifecycle::*;
 
-pub use self::Subresource as Part;
-#[expect(deprecated, reason = "old names")]
-pub use crate::deprecated::{begin, decide, drop_repeated_owners, ends_with_update};
-
 /// Longest name that `generateName` makes, so that it is still a DNS label.
 const GENERATED_MAX: usize = 63;
 /// Letters and digits of generated names: no vowels, so that no word appears.
@@ -211,8 +207,9 @@ pub fn dedup_owner_references(object: &mut Object) -> Option<String> {
         .as_array_mut()
         .filter(|all| all.len() > 1)?;
     let mut seen = std::collections::BTreeSet::new();
-    let repeated: Vec<Value> = owners.extract_if(.., |one| !seen.insert(one.to_string())).collect();
-    let uids: Vec<&str> = repeated.iter().filter_map(|one| one["uid"].as_str()).collect();
+    let repeated: Vec<Value> =
+        owners.extract_if(.., |owner| !seen.insert(owner.to_string())).collect();
+    let uids: Vec<&str> = repeated.iter().filter_map(|owner| owner["uid"].as_str()).collect();
     (!uids.is_empty()).then(|| {
         format!(
             ".metadata.ownerReferences contains duplicate entries; API server dedups owner \

@@ -94,7 +94,8 @@ impl Managers {
     /// Bounds the number of updaters: the oldest of each version become `ancient-changes`.
     pub fn cap_updaters(&mut self) {
         self.0.retain(|_, entry| !entry.fields.is_empty());
-        let updaters = |all: &Self| all.0.keys().filter(|one| one.updates.is_some()).count();
+        let updaters =
+            |all: &Self| all.0.keys().filter(|manager| manager.updates.is_some()).count();
         let Some(mut excess) = updaters(self).checked_sub(UPDATERS_MAX) else { return };
         let mut oldest: Vec<Manager> = self.0.keys().cloned().collect();
         oldest.sort_by_key(|manager| self.0[manager].time.clone());
@@ -157,7 +158,10 @@ impl fmt::Display for Manager {
 pub fn conflict(taken: &[(Manager, FieldSet)]) -> Option<Status> {
     /// Further conflicts are only counted: each repeats the keys above it, which may be long.
     const LISTED_BYTES_MAX: usize = 1 << 20;
-    let (mut causes, mut lines, mut count, mut bytes) = (Vec::new(), Vec::new(), 0, 0);
+    let mut causes = Vec::new();
+    let mut lines = Vec::new();
+    let mut count = 0;
+    let mut bytes = 0;
     for (manager, fields) in taken.iter().filter(|(_, fields)| !fields.is_empty()) {
         lines.push(format!("conflicts with {manager}:"));
         count += fields.count();

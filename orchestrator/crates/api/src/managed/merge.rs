@@ -84,7 +84,10 @@ fn merge_items(live: &[Child<'_, '_>], config: &[Child<'_, '_>]) -> Value {
     let mut present: BTreeMap<&str, &Value> = BTreeMap::new();
     for item in live {
         // Items with the same key are replaced, not merged.
-        present.entry(&item.element).and_modify(|one| *one = &Value::Null).or_insert(item.value);
+        present
+            .entry(&item.element)
+            .and_modify(|value| *value = &Value::Null)
+            .or_insert(item.value);
     }
     let stated: BTreeSet<&str> = config.iter().map(|item| item.element.as_str()).collect();
     let is_shared = |item: &Child<'_, '_>| present.contains_key(item.element.as_str());

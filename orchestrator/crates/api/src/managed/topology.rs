@@ -61,7 +61,9 @@ impl<'a> Type<'a> {
 
     fn built_in(shape: &'a Shape, field: Option<&'a Field>) -> Self {
         match shape {
-            Shape::Ref(name) => Self::marked(name, field.and_then(|one| one.map_type.as_deref())),
+            Shape::Ref(name) => {
+                Self::marked(name, field.and_then(|field| field.map_type.as_deref()))
+            }
             Shape::Any => Self::Deduced,
             _ => Self::BuiltIn(shape, field),
         }

@@ -135,9 +135,9 @@ impl Type<'_> {
         let Some(children) = self.children(value) else {
             return (value.is_array() || value.is_object()).then(String::new);
         };
-        children
-            .iter()
-            .find_map(|one| Some(set::show(&one.element) + &one.of.first_atomic(one.value)?))
+        children.iter().find_map(|child| {
+            Some(set::show(&child.element) + &child.of.first_atomic(child.value)?)
+        })
     }
 
     /// Why a value cannot be applied, as `.path: reason`.
@@ -163,7 +163,9 @@ impl Type<'_> {
     }
 
     fn validate_items(self, items: &[Value]) -> Result<(), String> {
-        let (keys, of, mut seen) = (self.keys(), self.item(), BTreeSet::new());
+        let keys = self.keys();
+        let of = self.item();
+        let mut seen = BTreeSet::new();
         for (nth, item) in items.iter().enumerate() {
             let Some(keys) = &keys else {
                 of.validate(item).map_err(|why| format!("[{nth}]{why}"))?;

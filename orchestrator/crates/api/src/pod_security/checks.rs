@@ -176,7 +176,7 @@ impl<'a> Pod<'a> {
     }
 
     fn containers_where(&self, field: &str, wrong: impl Fn(&Value) -> bool) -> Option<String> {
-        Some(self.containers(|one| wrong(setting(one, field)).then(String::new))?.who)
+        Some(self.containers(|container| wrong(setting(container, field)).then(String::new))?.who)
     }
 
     /// The pod and the containers whose security context has a forbidden value in `field`.
@@ -185,7 +185,7 @@ impl<'a> Pod<'a> {
         field: &str,
         forbidden: impl Fn(&Value) -> Option<String>,
     ) -> Option<Offenders> {
-        let containers = self.containers(|one| forbidden(setting(one, field)));
+        let containers = self.containers(|container| forbidden(setting(container, field)));
         let Some(own) = forbidden(setting(self.spec, field)) else { return containers };
         let who =
             containers.as_ref().map_or_else(|| "pod".into(), |all| format!("pod and {}", all.who));
@@ -221,8 +221,8 @@ impl<'a> Pod<'a> {
 
     fn app_armor(&self) -> Option<Violation> {
         let about = |key: &str| key.starts_with("container.apparmor.security.beta.kubernetes.io/");
-        let (fields, annotations) =
-            (self.setters("appArmorProfile", unconfined), self.annotations(about, ""));
+        let fields = self.setters("appArmorProfile", unconfined);
+        let annotations = self.annotations(about, "");
         let (mut who, mut values) =
             fields.map(|all| (vec![all.who], all.values)).unwrap_or_default();
         who.extend((!annotations.is_empty()).then(|| plural("annotation", &annotations)));
@@ -237,8 +237,8 @@ impl<'a> Pod<'a> {
     }
 
     fn added(&self, allowed: &[&str]) -> Option<String> {
-        let Offenders { who, values, .. } = self.containers(|one| {
-            let added = texts(list(setting(one, "capabilities.add")));
+        let Offenders { who, values, .. } = self.containers(|container| {
+            let added = texts(list(setting(container, "capabilities.add")));
             added.into_iter().filter(|name| !allowed.contains(&name.as_str()))
         })?;
         Some(format!(
@@ -248,8 +248,9 @@ impl<'a> Pod<'a> {
     }
 
     fn capabilities(&self) -> Option<Violation> {
-        let keep = self
-            .containers_where("capabilities.drop", |all| !list(all).iter().any(|one| one == "ALL"));
+        let keep = self.containers_where("capabilities.drop", |all| {
+            !list(all).iter().any(|capability| capability == "ALL")
+        });
         let keep =
             keep.map(|who| format!("{who} must set securityContext.capabilities.drop=[\"ALL\"]"));
         let details: Vec<_> = keep.into_iter().chain(self.added(&["NET_BIND_SERVICE"])).collect();
@@ -257,8 +258,9 @@ impl<'a> Pod<'a> {
     }
 
     fn host_namespaces(&self) -> Option<Violation> {
-        let shared =
-            ["hostNetwork", "hostPID", "hostIPC"].into_iter().filter(|one| self.spec[one] == true);
+        let shared = ["hostNetwork", "hostPID", "hostIPC"]
+            .into_iter()
+            .filter(|field| self.spec[field] == true);
         let shared: Vec<_> = shared.map(|field| format!("{field}=true")).collect();
         (!shared.is_empty()).then(|| ("host namespaces", shared.join(", ")))
     }
@@ -279,8 +281,9 @@ impl<'a> Pod<'a> {
     }
 
     fn host_ports(&self) -> Option<Violation> {
-        let Offenders { who, verb, values } = self.containers(|one| {
-            let ports = list(&one["ports"]).iter().filter_map(|port| port["hostPort"].as_i64());
+        let Offenders { who, verb, values } = self.containers(|container| {
+            let ports =
+                list(&container["ports"]).iter().filter_map(|port| port["hostPort"].as_i64());
             ports.filter(|port| *port != 0).map(|port| port.to_string())
         })?;
         Some((
@@ -291,14 +294,14 @@ impl<'a> Pod<'a> {
 
     fn probe_hosts(&self) -> Option<Violation> {
         const WHAT: &str = "probe or lifecycle host";
-        let found = self.containers(|one| {
+        let found = self.containers(|container| {
             let probes =
-                ["livenessProbe", "readinessProbe", "startupProbe"].map(|field| &one[field]);
-            let hooks = ["postStart", "preStop"].map(|field| &one["lifecycle"][field]);
+                ["livenessProbe", "readinessProbe", "startupProbe"].map(|field| &container[field]);
+            let hooks = ["postStart", "preStop"].map(|field| &container["lifecycle"][field]);
             let calls = probes
                 .into_iter()
                 .chain(hooks)
-                .flat_map(|one| [&one["httpGet"], &one["tcpSocket"]]);
+                .flat_map(|handler| [&handler["httpGet"], &handler["tcpSocket"]]);
             calls.map(|call| text(call, "host").to_owned()).filter(|host| !host.is_empty())
         })?;
         Some((WHAT, found.using(WHAT)))
@@ -321,7 +324,7 @@ impl<'a> Pod<'a> {
         };
         let fields = ["type", "user", "role"];
         let who = self
-            .setters("seLinuxOptions", |own| fields.iter().find_map(|one| wrong(own, one)))?
+            .setters("seLinuxOptions", |own| fields.iter().find_map(|field| wrong(own, field)))?
             .who;
         let details = fields.into_iter().filter_map(|field| {
             let values = self.setters("seLinuxOptions", |own| wrong(own, field))?.values;
@@ -341,7 +344,7 @@ impl<'a> Pod<'a> {
     fn seccomp_annotations(&self) -> Option<Violation> {
         let about =
             |key: &str| match key.strip_prefix("container.seccomp.security.alpha.kubernetes.io/") {
-                Some(name) => self.all_containers().any(|one| one["name"] == name),
+                Some(name) => self.all_containers().any(|container| container["name"] == name),
                 None => key == "seccomp.security.alpha.kubernetes.io/pod",
             };
         let all = Some(self.annotations(about, "docker/default")).filter(|all| !all.is_empty())?;
@@ -359,14 +362,14 @@ impl<'a> Pod<'a> {
     }
 
     fn no_seccomp(&self) -> Option<Violation> {
-        let (who, types) =
-            (self.containers_without("seccompProfile")?, r#""RuntimeDefault" or "Localhost""#);
+        let who = self.containers_without("seccompProfile")?;
+        let types = r#""RuntimeDefault" or "Localhost""#;
         let why = format!("pod or {who} must set securityContext.seccompProfile.type to {types}");
         Some(("seccompProfile", why))
     }
 
     fn sysctls(&self) -> Option<Violation> {
-        let names = list(setting(self.spec, "sysctls")).iter().map(|one| text(one, "name"));
+        let names = list(setting(self.spec, "sysctls")).iter().map(|sysctl| text(sysctl, "name"));
         let names: Vec<_> = names.filter(|name| !self.allows(SYSCTLS, name)).collect();
         (!names.is_empty()).then(|| ("forbidden sysctls", names.join(", ")))
     }

@@ -24,9 +24,6 @@ pub use self::published::Published;
 pub use self::same::{semantic_eq, semantic_eq_field};
 use super::kinds;
 
-#[expect(deprecated, reason = "old names")]
-pub use crate::deprecated::{refusal, same, same_field};
-
 static DATA: &[u8] = include_bytes!("definitions.json.gz");
 
 /// The definition of the metadata of every object.

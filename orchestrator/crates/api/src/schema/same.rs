@@ -63,7 +63,7 @@ fn equal(shape: &Shape, one: &Value, other: &Value) -> bool {
 
 /// Compares two values after parsing; a value that does not parse equals only itself.
 fn read<T: PartialEq>(one: &Value, other: &Value, read: impl Fn(&Value) -> Option<T>) -> bool {
-    one == other || read(one).is_some_and(|one| read(other) == Some(one))
+    one == other || read(one).is_some_and(|parsed| read(other) == Some(parsed))
 }
 
 /// Absent, null, or a list or map without content.

@@ -177,7 +177,7 @@ pub(crate) fn one_per_family(all: &[&str]) -> bool {
 
 /// Validates an interface address: an address with a prefix length.
 pub(crate) fn of_interface(text: &str) -> Vec<String> {
-    match Range::parse_sloppy(text).map(|one| format!("{}/{}", one.address, one.length)) {
+    match Range::parse_sloppy(text).map(|range| format!("{}/{}", range.address, range.length)) {
         None => vec![
             "must be a valid address in CIDR form, (e.g. 10.9.8.7/24 or 2001:db8::1/64)".into(),
         ],

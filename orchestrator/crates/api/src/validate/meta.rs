@@ -156,9 +156,9 @@ pub(crate) fn check_change(before: &Object, after: &Object, causes: &mut Causes)
         return;
     }
     let had: BTreeSet<&str> = before.finalizers().collect();
-    let new: Vec<&str> = after.finalizers().filter(|one| !had.contains(one)).collect();
+    let new: Vec<&str> = after.finalizers().filter(|finalizer| !had.contains(finalizer)).collect();
     if !new.is_empty() {
-        let quoted: Vec<String> = new.iter().map(|one| format!("{one:?}")).collect();
+        let quoted: Vec<String> = new.iter().map(|finalizer| format!("{finalizer:?}")).collect();
         let why = format!(
             "no new finalizers can be added if the object is being deleted, found new finalizers \
              []string{{{}}}",

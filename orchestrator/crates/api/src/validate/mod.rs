@@ -74,7 +74,8 @@ pub fn update(
 
 /// Drops the causes that the object had before, also where their item has moved in its list.
 fn ratchet(causes: &mut Vec<Cause>, known: Vec<Cause>) {
-    let (same, gone): (Vec<_>, Vec<_>) = known.into_iter().partition(|one| causes.contains(one));
+    let (same, gone): (Vec<_>, Vec<_>) =
+        known.into_iter().partition(|cause| causes.contains(cause));
     let without_indexes = |cause: &Cause| {
         let steps = cause.field.split(['[', ']']).filter(|step| step.parse::<usize>().is_err());
         (steps.collect::<String>(), cause.message.replace(&cause.field, ""))
@@ -83,7 +84,7 @@ fn ratchet(causes: &mut Vec<Cause>, known: Vec<Cause>) {
     causes.retain(|cause| !same.contains(cause));
     causes.retain(|cause| {
         let cause = without_indexes(cause);
-        gone.iter().position(|one| *one == cause).map(|nth| gone.swap_remove(nth)).is_none()
+        gone.iter().position(|known| *known == cause).map(|nth| gone.swap_remove(nth)).is_none()
     });
 }
 

@@ -332,7 +332,8 @@ impl Resource {
     #[must_use]
     pub fn with_subresource(self, name: &'static str) -> Self {
         let (group, version) = (self.group.clone(), self.version.clone());
-        let (kind, verbs) = (self.kind.clone(), GET_PATCH_UPDATE);
+        let kind = self.kind.clone();
+        let verbs = GET_PATCH_UPDATE;
         self.with(SubresourceInfo { name, group, version, kind, verbs })
     }
 
@@ -349,13 +350,14 @@ impl Resource {
     #[must_use]
     pub fn with_scale(self) -> Self {
         let (group, version) = ("autoscaling".into(), "v1".into());
-        let (kind, verbs) = ("Scale".into(), GET_PATCH_UPDATE);
+        let kind = "Scale".into();
+        let verbs = GET_PATCH_UPDATE;
         self.with(SubresourceInfo { name: "scale", group, version, kind, verbs })
     }
 
     fn with(mut self, one: SubresourceInfo) -> Self {
         self.subresources.push(one);
-        self.subresources.sort_by_key(|one| one.name);
+        self.subresources.sort_by_key(|subresource| subresource.name);
         self
     }
 

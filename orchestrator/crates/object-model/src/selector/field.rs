@@ -83,7 +83,7 @@ impl FieldSelector {
 /// The selectable fields of a kind, each with its JSON pointer.
 fn selectable(kind: &Kind) -> impl Iterator<Item = (&str, &str)> {
     let custom =
-        kind.scheme().custom_resource().into_iter().flat_map(|one| one.selectable_fields());
+        kind.scheme().custom_resource().into_iter().flat_map(|custom| custom.selectable_fields());
     METADATA
         .iter()
         .chain(kind.scheme().field_selectors())

@@ -60,7 +60,7 @@ fn or_none<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(
 impl Requirement {
     /// Whether a label with this value, or its absence, meets the requirement.
     pub fn matches(&self, value: Option<&str>) -> bool {
-        let named = |value| self.values.iter().any(|one| one == value);
+        let named = |value| self.values.iter().any(|listed| listed == value);
         match self.operator {
             Operator::Equals | Operator::In => value.is_some_and(named),
             Operator::NotEquals | Operator::NotIn => !value.is_some_and(named),
@@ -121,23 +121,28 @@ impl LabelSelector {
 
     /// Whether the object's labels fulfil every condition.
     pub fn matches(&self, object: &Object) -> bool {
-        self.requirements.iter().all(|one| one.matches(object.label(&one.key)))
+        self.requirements
+            .iter()
+            .all(|requirement| requirement.matches(object.label(&requirement.key)))
     }
 
     /// Whether the labels that a function looks up are selected.
     pub(super) fn matches_by<'a>(&self, label: impl Fn(&str) -> Option<&'a str>) -> bool {
-        self.requirements.iter().all(|one| one.matches(label(&one.key)))
+        self.requirements.iter().all(|requirement| requirement.matches(label(&requirement.key)))
     }
 
     /// Whether some labels fulfil every condition.
     pub fn matches_map(&self, labels: &BTreeMap<String, String>) -> bool {
-        self.requirements.iter().all(|one| one.matches(labels.get(&one.key).map(String::as_str)))
+        self.requirements.iter().all(|requirement| {
+            requirement.matches(labels.get(&requirement.key).map(String::as_str))
+        })
     }
 
     /// Whether a JSON map of labels fulfils every condition.
     pub fn matches_labels(&self, labels: Option<&Value>) -> bool {
-        self.requirements.iter().all(|one| {
-            one.matches(labels.and_then(|all| all.get(&one.key)).and_then(Value::as_str))
+        self.requirements.iter().all(|requirement| {
+            requirement
+                .matches(labels.and_then(|all| all.get(&requirement.key)).and_then(Value::as_str))
         })
     }
 
@@ -214,7 +219,7 @@ impl LabelSelector {
     /// The text form, sorted by label: `a=b,c in (d,e),!f`.
     pub fn to_text(&self) -> String {
         let mut sorted: Vec<&Requirement> = self.requirements.iter().collect();
-        sorted.sort_by_key(|one| &one.key);
+        sorted.sort_by_key(|requirement| &requirement.key);
         let parts: Vec<String> = sorted.into_iter().map(Requirement::to_text).collect();
         parts.join(",")
     }

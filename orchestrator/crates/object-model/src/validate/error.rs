@@ -184,14 +184,14 @@ impl Causes {
     /// The value must be in `known`; absence is left to defaults and [`Causes::required`].
     pub fn supported(&mut self, field: &Path, value: Option<&Value>, known: &[&str]) {
         let Some(value) = value else { return };
-        if !known.iter().any(|one| value == one) {
+        if !known.iter().any(|allowed| value == allowed) {
             self.unsupported(field, value, known);
         }
     }
 
     /// An `Unsupported value` error that lists the `known` values.
     pub fn unsupported(&mut self, field: &Path, value: &Value, known: &[&str]) {
-        let quoted: Vec<String> = known.iter().map(|one| format!("{one:?}")).collect();
+        let quoted: Vec<String> = known.iter().map(|allowed| format!("{allowed:?}")).collect();
         let message =
             format!("Unsupported value: {}: supported values: {}", show(value), quoted.join(", "));
         self.push(cause("FieldValueNotSupported", &field.0, message));

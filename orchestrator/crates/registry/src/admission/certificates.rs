@@ -25,7 +25,7 @@ pub(super) fn check_subject(attempt: &Attempt<'_>) -> Result<(), Status> {
     if is_new
         && signer(attempt.object()) == CLIENT_SIGNER
         && parse(attempt.object())
-            .is_ok_and(|own| own.organizations.iter().any(|one| one == MASTERS))
+            .is_ok_and(|own| own.organizations.iter().any(|group| group == MASTERS))
     {
         let why = format!("use of {CLIENT_SIGNER} signer with {MASTERS} group is not allowed");
         return Err(attempt.forbidden(&why));
@@ -36,7 +36,7 @@ pub(super) fn check_subject(attempt: &Attempt<'_>) -> Result<(), Status> {
 /// Checks `notBefore` here because the kind's own validation has no clock.
 pub(super) fn check_start(attempt: &Attempt<'_>) -> Result<(), Status> {
     const SKEW_SECONDS: i64 = 300;
-    let (request, start) = (attempt.object(), |one: &Object| status_time(one, "notBefore"));
+    let (request, start) = (attempt.object(), |request: &Object| status_time(request, "notBefore"));
     if attempt.kind == &*POD_CERTIFICATE_REQUEST
         && attempt.before.and_then(start).is_none()
         && start(request).is_some_and(|at| (at - crate::now().as_second()).abs() >= SKEW_SECONDS)

@@ -88,7 +88,7 @@ fn bounded(kind: &str, object: &Object, is_pod: bool) -> Vec<Resources> {
             .containers
             .into_iter()
             .chain(spec.init_containers)
-            .map(|one| one.resources)
+            .map(|container| container.resources)
             .collect(),
         ("Pod", true) => vec![Resources { requests: spec.requests(), limits: spec.limits() }],
         ("PersistentVolumeClaim", false) => {
@@ -99,7 +99,8 @@ fn bounded(kind: &str, object: &Object, is_pod: bool) -> Vec<Resources> {
 }
 
 fn violations(limit: &Value, own: &Resources) -> Vec<String> {
-    let (kind, mut found) = (text(limit, "type"), Vec::new());
+    let kind = text(limit, "type");
+    let mut found = Vec::new();
     let is_claim = kind == PERSISTENT_VOLUME_CLAIM.kind;
     let (request, cap) = (("request", &own.requests), ("limit", &own.limits));
     // The first of each pair is required.
@@ -122,8 +123,8 @@ fn violations(limit: &Value, own: &Resources) -> Vec<String> {
     }
     for (name, most) in resources::read(&limit["maxLimitRequestRatio"]).iter().filter(|_| !is_claim)
     {
-        let milli =
-            [&own.requests, &own.limits].map(|side| side.get(name).map_or(0, |one| one.milli()));
+        let milli = [&own.requests, &own.limits]
+            .map(|side| side.get(name).map_or(0, |amount| amount.milli()));
         let why = match milli.map(i128::from) {
             [0, _] => "no request is specified or request is 0".to_owned(),
             [_, 0] => "no limit is specified or limit is 0".to_owned(),

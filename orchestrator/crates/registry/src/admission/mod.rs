@@ -34,7 +34,7 @@ pub struct Attempt<'a> {
     pub actor: &'a Actor,
     /// The kind, in the version whose rules apply.
     pub kind: &'a Kind,
-    /// The part that is written.
+    /// The subresource that is written.
     pub part: Subresource,
     /// The stored object; none for a create.
     pub before: Option<&'a Object>,
@@ -168,7 +168,8 @@ impl Registry {
         self.check_resize(attempt).await?;
         // A real write is charged to its quotas when it is committed.
         if attempt.options.dry_run {
-            let (Attempt { kind, before, after, .. }, key) = (*attempt, attempt.object().key());
+            let Attempt { kind, before, after, .. } = *attempt;
+            let key = attempt.object().key();
             Box::pin(self.charge(&Change::new(kind, &key, before, after))).await?;
         }
         Ok(())
@@ -260,9 +261,15 @@ impl Write<'_> {
         before: Option<&Object>,
         after: &Object,
     ) -> Result<(), Status> {
-        let Self { registry, actor, kind, part, options, .. } = *self;
-        let attempt =
-            Attempt { actor, kind: kind.hub(), part, before, after: Some(after), options };
+        let Self { registry, actor, kind, subresource, options, .. } = *self;
+        let attempt = Attempt {
+            actor,
+            kind: kind.hub(),
+            part: subresource,
+            before,
+            after: Some(after),
+            options,
+        };
         Box::pin(registry.validate_admission(&attempt)).await
     }
 }

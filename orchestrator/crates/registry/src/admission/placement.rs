@@ -16,7 +16,7 @@ pub(super) fn taint_not_ready(node: &mut Object) {
     if !node
         .items("/spec/taints")
         .iter()
-        .any(|one| one["key"] == taint["key"] && one["effect"] == taint["effect"])
+        .any(|existing| existing["key"] == taint["key"] && existing["effect"] == taint["effect"])
     {
         node.add_item("/spec/taints", &taint);
     }
@@ -47,7 +47,8 @@ impl Registry {
             return Ok(());
         }
         let all = self.list(&PRIORITY_CLASS, None, &ListOptions::default()).await?.items;
-        match all.iter().find(|one| is_default(one) && one.name() != attempt.object().name()) {
+        match all.iter().find(|other| is_default(other) && other.name() != attempt.object().name())
+        {
             Some(other) => Err(attempt.forbidden(&format!(
                 "PriorityClass {} is already marked as default. Only one default can exist",
                 other.name()
@@ -67,7 +68,7 @@ impl Registry {
             claim
                 .items("/status/allocation/devices/results")
                 .iter()
-                .position(|one| one["adminAccess"] == true)
+                .position(|result| result["adminAccess"] == true)
         };
         let mut requests = claim
             .items("/spec/devices/requests")
@@ -76,7 +77,7 @@ impl Registry {
         let (field, nth) = match attempt.before.map(granted) {
             None => (
                 "spec.devices.requests",
-                requests.position(|one| one["exactly"]["adminAccess"] == true),
+                requests.position(|request| request["exactly"]["adminAccess"] == true),
             ),
             Some(None) => ("status.allocation.devices.results", granted(claim)),
             Some(Some(_)) => return Ok(()),

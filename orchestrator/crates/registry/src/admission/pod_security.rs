@@ -59,7 +59,8 @@ impl Registry {
 
     async fn check_existing_pods(&self, attempt: &Attempt<'_>) -> Result<(), Status> {
         let Some(before) = attempt.before else { return Ok(()) };
-        let (old, new) = (policy(before).enforce, policy(attempt.object()).enforce);
+        let old = policy(before).enforce;
+        let new = policy(attempt.object()).enforce;
         if new.level == Level::Privileged || (new.minor == old.minor && new.level <= old.level) {
             return Ok(());
         }

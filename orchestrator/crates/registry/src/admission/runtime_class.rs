@@ -22,8 +22,8 @@ impl Registry {
 }
 
 fn apply(pod: &mut Object, class: &serde_json::Value) -> Result<(), String> {
-    let (own, fixed) =
-        (resources::read(&pod.as_value()["spec"]["overhead"]), &class["overhead"]["podFixed"]);
+    let own = resources::read(&pod.as_value()["spec"]["overhead"]);
+    let fixed = &class["overhead"]["podFixed"];
     if !own.is_empty() && own != resources::read(fixed) {
         let why = if fixed.is_null() {
             "Pod Overhead set without corresponding RuntimeClass defined Overhead"
@@ -36,8 +36,8 @@ fn apply(pod: &mut Object, class: &serde_json::Value) -> Result<(), String> {
         pod.set("/spec/overhead", fixed.clone());
     }
     for (key, value) in entries(&class["scheduling"], "nodeSelector") {
-        let (field, value) =
-            (format!("/spec/nodeSelector/{}", escape(key)), value.as_str().unwrap_or(""));
+        let field = format!("/spec/nodeSelector/{}", escape(key));
+        let value = value.as_str().unwrap_or("");
         if let Some(own) = pod.text(&field).filter(|own| *own != value) {
             return Err(format!(
                 "conflict: runtimeClass.scheduling.nodeSelector[{key}] = {value}; \

@@ -44,7 +44,8 @@ impl Registry {
         if attempt.part != Subresource::EphemeralContainers {
             return Ok(());
         }
-        let (pod, mut added) = (attempt.object(), Object::new(&POD, &attempt.object().key()));
+        let pod = attempt.object();
+        let mut added = Object::new(&POD, &attempt.object().key());
         added.copy(pod, "/spec/ephemeralContainers");
         let account = Box::pin(self.account_of(pod)).await?;
         check_secrets(&added, &account).map_err(|why| attempt.forbidden(&why))
@@ -77,7 +78,7 @@ fn check_mirror(pod: &Object) -> Result<(), &'static str> {
         Err("a mirror pod may not reference service accounts")
     } else if mirror_pod::uses_secrets(pod) {
         Err("a mirror pod may not reference secrets")
-    } else if projections.any(|one| !one["serviceAccountToken"].is_null()) {
+    } else if projections.any(|projection| !projection["serviceAccountToken"].is_null()) {
         Err("a mirror pod may not use ServiceAccountToken volume projections")
     } else {
         Ok(())
@@ -87,7 +88,7 @@ fn check_mirror(pod: &Object) -> Result<(), &'static str> {
 fn mount_token(pod: &mut Object) {
     let mut volumes = pod.items("/spec/volumes").to_vec();
     let present =
-        volumes.iter().map(|one| text(one, "name")).find(|n| n.starts_with(VOLUME_PREFIX));
+        volumes.iter().map(|volume| text(volume, "name")).find(|n| n.starts_with(VOLUME_PREFIX));
     let name = present.map_or_else(|| generate_name(VOLUME_PREFIX), str::to_owned);
     let mut needed = false;
     for field in ["initContainers", "containers"] {
@@ -116,7 +117,8 @@ fn check_secrets(pod: &Object, account: &Object) -> Result<(), String> {
         return Ok(());
     }
     let check = |what: &str, location: String, name: &Value| {
-        let listed = account.items(&format!("/{what}s")).iter().any(|one| one["name"] == *name);
+        let listed =
+            account.items(&format!("/{what}s")).iter().any(|reference| reference["name"] == *name);
         if name.is_null() || listed {
             return Ok(());
         }

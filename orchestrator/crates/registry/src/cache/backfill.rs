@@ -45,7 +45,8 @@ impl Cache {
             key::parse(&self.kind, &entry.key)?;
             Encoded::cached(&self.kind, entry, &recent, Some(&mut compressor))
         };
-        let (mut changes, mut bytes) = (Vec::new(), 0);
+        let mut changes = Vec::new();
+        let mut bytes = 0;
         stream.request_progress();
         while bytes <= 2 * HISTORY_BYTES_MAX {
             let Ok(batch) = timeout(PROGRESS_INTERVAL, stream.recv()).await else {

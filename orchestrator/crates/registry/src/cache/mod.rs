@@ -68,7 +68,7 @@ type Running = (Arc<Cache>, JoinSet<()>);
 impl Caches {
     /// The cache of a kind, if it runs.
     pub(super) fn get(&self, kind: &Kind) -> Option<Arc<Cache>> {
-        let running = lock(&self.running);
+        let running = self.running.lock();
         let cache = &running.get(kind)?.0;
         cache.used.store(true, Relaxed);
         (cache.kind.is(kind) && cache.runs()).then(|| Arc::clone(cache))
@@ -76,7 +76,7 @@ impl Caches {
 
     /// The cache of a kind, started if necessary. `None` during the pause after a failure.
     pub(super) fn start(&self, registry: &Registry, kind: &Kind) -> Option<Arc<Cache>> {
-        let mut running = lock(&self.running);
+        let mut running = self.running.lock();
         running.retain(|_, (_, task)| task.try_join_next().is_none());
         if !running.get(kind).is_some_and(|(cache, _)| cache.kind.is(kind)) {
             let (reflector, mut task) = (Reflector::new(registry, kind), JoinSet::new());
@@ -91,7 +91,8 @@ impl Caches {
     /// The cache of a kind once it has all objects; `None` if it fails. For readers that would
     /// otherwise each read the whole kind from the store, as all nodes would after a restart.
     pub(super) async fn filled(&self, registry: &Registry, kind: &Kind) -> Option<Arc<Cache>> {
-        let is_lost = || lock(&self.running).get(kind).is_some_and(|it| it.0.lost.load(Relaxed));
+        let is_lost =
+            || self.running.lock().get(kind).is_some_and(|running| running.0.lost.load(Relaxed));
         if registry.cache(kind).is_none() && is_lost() {
             sleep(PAUSE_LOST + POLL).await;
         }
@@ -102,7 +103,7 @@ impl Caches {
 
     /// Records that this process wrote an object of the kind at `revision`.
     pub(super) fn note_write(&self, kind: &Kind, revision: i64) {
-        if let Some((cache, _)) = lock(&self.running).get(kind) {
+        if let Some((cache, _)) = self.running.lock().get(kind) {
             cache.written.fetch_max(revision, Relaxed);
         }
     }
@@ -132,7 +133,7 @@ pub(super) struct Cache {
 
 impl Cache {
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
+        self.state.lock()
     }
 
     pub(super) fn last_change(&self) -> i64 {
@@ -155,7 +156,7 @@ impl Cache {
         let found = state.range((from, to), topic, revision)?;
         let found: Vec<_> = found.map(|(_, one)| Arc::clone(one)).collect();
         drop(state);
-        Some(found.iter().map(|one| one.decode()).collect())
+        Some(found.iter().map(|encoded| encoded.decode()).collect())
     }
 
     /// Waits briefly for a revision, and returns whether it was reached.
@@ -318,7 +319,8 @@ impl Reflector {
         let put =
             batch.events.iter().map(|event| (event.kind == EventKind::Put).then_some(&event.entry));
         let objects: Vec<_> = put.map(|entry| self.encode(entry?)).collect();
-        let (mut state, mut changed) = (self.cache.state(), BTreeSet::new());
+        let mut state = self.cache.state();
+        let mut changed = BTreeSet::new();
         for (event, object) in batch.events.iter().zip(objects) {
             state.apply(event.entry.mod_revision, own_key(&event.entry), object, &mut changed);
         }
@@ -368,10 +370,6 @@ impl Drop for Reflector {
 /// A copy of the key, which does not keep the store's whole response alive.
 fn own_key(entry: &Entry) -> Bytes {
     Bytes::copy_from_slice(&entry.key)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }
 
 #[cfg(test)]

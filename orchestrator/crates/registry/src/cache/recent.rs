@@ -9,8 +9,6 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
-use super::lock;
-
 /// Bytes of encodings for one kind: a list of 10,000 running pods fits.
 const BYTES_MAX: usize = 40 << 20;
 
@@ -30,14 +28,14 @@ struct Queue {
 
 impl RecentEncodings {
     pub(crate) fn get_or_make(&self, memo: &Memo, make: impl FnOnce() -> Vec<u8>) -> Arc<Vec<u8>> {
-        let mut memo = lock(&memo.0);
+        let mut memo = memo.0.lock();
         if let Some(kept) = memo.upgrade() {
             return kept;
         }
         // A copy, because an allocator need not free the spare capacity of a shrunk buffer.
         let made = Arc::new(Vec::from(make().as_slice()));
         *memo = Arc::downgrade(&made);
-        let mut queue = lock(&self.0);
+        let mut queue = self.0.lock();
         queue.bytes += made.len();
         queue.oldest_first.push_back(Arc::clone(&made));
         while queue.bytes > BYTES_MAX
@@ -49,7 +47,7 @@ impl RecentEncodings {
     }
 
     pub(super) fn clear(&self) {
-        *lock(&self.0) = Queue::default();
+        *self.0.lock() = Queue::default();
     }
 }
 

@@ -48,8 +48,8 @@ impl Change {
         if !self.key.starts_with(prefix.as_bytes()) {
             return None;
         }
-        let selected = |one: &&Arc<Encoded>| one.matches(selector);
-        let item = |one: &Arc<Encoded>| Item::Encoded(Arc::clone(one));
+        let selected = |encoded: &&Arc<Encoded>| encoded.matches(selector);
+        let item = |encoded: &Arc<Encoded>| Item::Encoded(Arc::clone(encoded));
         match (self.old.as_ref().filter(selected), self.new.as_ref().filter(selected)) {
             (None, None) => None,
             (None, Some(new)) => Some(Event::Added(item(new))),
@@ -65,7 +65,7 @@ impl Change {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.objects().map(|one| one.bytes()).sum()
+        self.objects().map(|encoded| encoded.bytes()).sum()
     }
 
     /// The topics, other than [`Topic::All`], that the change may belong to.
@@ -82,7 +82,7 @@ impl Change {
 
     /// The distinct indexed values before and after the change.
     fn values(&self) -> impl Iterator<Item = &str> {
-        let [old, new] = [&self.old, &self.new].map(|one| one.as_ref()?.indexed.as_deref());
+        let [old, new] = [&self.old, &self.new].map(|side| side.as_ref()?.indexed.as_deref());
         old.into_iter().chain(new.filter(|_| old != new))
     }
 
@@ -91,11 +91,12 @@ impl Change {
         if *topic == Topic::Summaries {
             return self.summarized();
         }
-        self.objects().any(|one| belongs(&self.key, one, topic)).then(|| Arc::clone(self))
+        self.objects().any(|encoded| belongs(&self.key, encoded, topic)).then(|| Arc::clone(self))
     }
 
     fn summarized(&self) -> Option<Arc<Self>> {
-        let [old, new] = [&self.old, &self.new].map(|one| one.as_ref().map(|one| one.summary()));
+        let [old, new] =
+            [&self.old, &self.new].map(|side| side.as_ref().map(|encoded| encoded.summary()));
         if let (Some(old), Some(new)) = (&old, &new)
             && !old.differs(new)
         {
@@ -299,7 +300,7 @@ impl State {
         topic: &Topic,
         after: i64,
     ) -> Option<(Vec<Arc<Change>>, i64)> {
-        let changes = self.candidates(topic, after)?.filter_map(|one| one.within(topic));
+        let changes = self.candidates(topic, after)?.filter_map(|change| change.within(topic));
         Some((changes.collect(), self.revision.max(after)))
     }
 
@@ -344,10 +345,13 @@ impl State {
             Topic::Field(value) => {
                 let now = self.by_field.get(value).into_iter();
                 let changed: BTreeMap<_, _> = later
-                    .filter(|it| (keys.0..keys.1).contains(&&*it.key))
-                    .filter_map(|it| self.by_key.get_key_value(&it.key))
+                    .filter(|change| (keys.0..keys.1).contains(&&*change.key))
+                    .filter_map(|change| self.by_key.get_key_value(&change.key))
                     .collect();
-                (Box::new(now.flat_map(move |it| between(it, keys))), Box::new(changed.into_iter()))
+                (
+                    Box::new(now.flat_map(move |entries| between(entries, keys))),
+                    Box::new(changed.into_iter()),
+                )
             }
             _ => (seek(&self.objects, keys, topic), seek(&self.by_key, keys, topic)),
         };
@@ -450,7 +454,8 @@ mod tests {
         let (namespace, name) = key.split_once('/').expect("two parts");
         let mut object = Object::new(kind, &Key::namespaced(namespace, name));
         field.iter().for_each(|(field, value)| object.set(field, *value));
-        let (revision, mut changed) = (state.revision + 1, BTreeSet::new());
+        let revision = state.revision + 1;
+        let mut changed = BTreeSet::new();
         let entry = entry(kind, &object, revision);
         let new = field.and_then(|_| Encoded::cached(kind, &entry, &Arc::default(), None));
         state.apply(revision, entry.key, new, &mut changed);
@@ -474,7 +479,8 @@ mod tests {
 
     #[test]
     fn a_change_wakes_only_the_watchers_of_its_namespace() {
-        let (a, p) = (Topic::of(&POD, Some("a"), &Selector::default()), topic("metadata.name=p"));
+        let a = Topic::of(&POD, Some("a"), &Selector::default());
+        let p = topic("metadata.name=p");
         let mut state = watching(&[a.clone(), p.clone()]);
         assert_eq!(put(&mut state, "ab/q", NODE, ""), []);
         assert_eq!(put(&mut state, "ab/p", NODE, ""), [p]);
@@ -503,7 +509,9 @@ mod tests {
     /// Random writes. At each kept revision, every index yields what a filter of all objects does.
     #[test]
     fn a_list_by_index_has_the_objects_that_matched_at_its_revision() {
-        let (mut random, mut state, mut past) = (StdRng::seed_from_u64(1), watching(&[]), vec![]);
+        let mut random = StdRng::seed_from_u64(1);
+        let mut state = watching(&[]);
+        let mut past = vec![];
         let mut pick = |among: [&'static str; 3]| among[random.random_range(0..3)];
         for step in 0..200 {
             let key = format!("{}/{}", pick(["a", "a-b", "b"]), pick(["o", "p", "pp"]));
@@ -514,7 +522,8 @@ mod tests {
         let by_key = ["metadata.name=p", "metadata.namespace=a"];
         let both = by_key.join(",");
         for fields in ["", "spec.nodeName=", "spec.nodeName=n1", by_key[0], by_key[1], &both] {
-            let (topic, selector) = (topic(fields), selector(&POD, fields));
+            let topic = topic(fields);
+            let selector = selector(&POD, fields);
             for (revision, objects) in &past[50..] {
                 let from = key::prefix(&POD, None) + pick(["", "a/p\0", "b/p"]);
                 let keys = (from.as_bytes(), ALL_KEYS.1);
@@ -532,7 +541,8 @@ mod tests {
     /// Random writes. A state that is loaded late and extended twice equals one that saw them all.
     #[test]
     fn an_extended_history_serves_as_one_that_was_kept() {
-        let (mut random, mut kept) = (StdRng::seed_from_u64(1), watching(&[]));
+        let mut random = StdRng::seed_from_u64(1);
+        let mut kept = watching(&[]);
         let mut pick = |among: [&'static str; 3]| among[random.random_range(0..3)];
         for step in 0..59 {
             let node = (step % 4 > 0).then_some((NODE, pick(["", "n1", "n2"])));
@@ -543,14 +553,20 @@ mod tests {
         late.advance(60);
         let serve = |state: &mut State, topic: &Topic, at| {
             state.index(topic, at)?;
-            let changes = state.changes(topic, at, 100)?.0.into_iter().map(|it| it.revision);
+            let changes =
+                state.changes(topic, at, 100)?.0.into_iter().map(|change| change.revision);
             let objects = state.range(ALL_KEYS, topic, at)?.map(|(_, one)| Arc::as_ptr(one));
             Some((Vec::from_iter(changes), Vec::from_iter(objects)))
         };
         let topics = ["", "spec.nodeName=n1", "metadata.namespace=a,metadata.name=p"].map(topic);
         for after in [40, 20] {
-            let copy = |it: &Arc<Change>| {
-                Change::new(it.revision, it.key.clone(), it.old.clone(), it.new.clone())
+            let copy = |change: &Arc<Change>| {
+                Change::new(
+                    change.revision,
+                    change.key.clone(),
+                    change.old.clone(),
+                    change.new.clone(),
+                )
             };
             let earlier = kept.history.since(after).expect("kept").take(20).map(copy);
             late.prepend(after, earlier.collect());
@@ -566,7 +582,8 @@ mod tests {
 
     #[test]
     fn slices_are_found_by_their_service() {
-        let (mut state, kind) = (watching(&[]), &*ENDPOINT_SLICE);
+        let mut state = watching(&[]);
+        let kind = &*ENDPOINT_SLICE;
         for (namespace, service) in [("a", "web"), ("a", "db"), ("b", "web")] {
             let mut slice = Object::new(kind, &Key::namespaced(namespace, service));
             let labels = serde_json::json!({"kubernetes.io/service-name": service});
@@ -575,7 +592,8 @@ mod tests {
             let slice = Encoded::cached(kind, &entry, &Arc::default(), None);
             state.load(entry.key, slice.expect("readable"));
         }
-        let (from, web) = (key::prefix(kind, Some("a")).into_bytes(), Topic::Field("web".into()));
+        let from = key::prefix(kind, Some("a")).into_bytes();
+        let web = Topic::Field("web".into());
         let to = prefix_end(&from);
         let found = state.range((&from, &to), &web, 1).expect("the current revision");
         let found = Vec::from_iter(found.map(|(_, one)| one.decode().key()));
@@ -591,7 +609,8 @@ mod tests {
         let topics = Vec::from_iter((0..size).map(|nth| of(&format!("{field}={nth}"))));
         let mut state = watching(&topics);
         for nth in (0..3 * size).chain(0..3 * size) {
-            let (key, value) = (format!("a/{nth:04}"), (nth / 3).to_string());
+            let key = format!("a/{nth:04}");
+            let value = (nth / 3).to_string();
             write(&mut state, kind, &key, Some((pointer, &value)));
         }
         let before = state.revision;

@@ -55,7 +55,9 @@ impl Text {
 fn decompress(frame: &[u8], dictionary: &[u8]) -> Option<String> {
     let mut text = Vec::with_capacity(get_frame_content_size(frame).ok()??.try_into().ok()?);
     DECOMPRESSOR
-        .with_borrow_mut(|it| it.decompress_using_dict(&mut text, frame, dictionary))
+        .with_borrow_mut(|decompressor| {
+            decompressor.decompress_using_dict(&mut text, frame, dictionary)
+        })
         .ok()?;
     String::from_utf8(text).ok()
 }
@@ -77,12 +79,13 @@ impl Compressor {
     pub(crate) fn compress(&mut self, text: &str) -> Option<Text> {
         self.uses += 1;
         let mut compressed = self.with_current(text);
-        let is_poor = |it: &Text| it.bytes() * RATIO_MIN > text.len() && self.uses > USES_MIN;
+        let is_poor =
+            |compressed: &Text| compressed.bytes() * RATIO_MIN > text.len() && self.uses > USES_MIN;
         if compressed.as_ref().is_none_or(is_poor) {
             self.replace_dictionary(text.as_bytes());
             compressed = self.with_current(text);
         }
-        compressed.filter(|it| it.bytes() < text.len())
+        compressed.filter(|compressed| compressed.bytes() < text.len())
     }
 
     /// The size of the dictionaries.
@@ -127,7 +130,8 @@ mod tests {
         let mut random = StdRng::seed_from_u64(1);
         let mut noise =
             |length| -> String { (0..length).map(|_| random.random_range('a'..='z')).collect() };
-        let (mut compressor, mut kept) = (Compressor::default(), Vec::new());
+        let mut compressor = Compressor::default();
+        let mut kept = Vec::new();
         for _ in 0..3 {
             let (head, tail) = (noise(1000), noise(1900));
             for _ in 0..100 {

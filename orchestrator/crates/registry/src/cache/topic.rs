@@ -10,7 +10,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::{Cache, Change, lock};
+use super::{Cache, Change};
 use crate::endpoints::SERVICE_NAME_LABEL;
 use crate::key;
 use api::kinds::ENDPOINT_SLICE;
@@ -73,14 +73,14 @@ pub(super) struct Watchers(Mutex<BTreeMap<Topic, (usize, watch::Sender<()>)>>);
 
 impl Watchers {
     pub(super) fn wake<'a>(&self, topics: impl IntoIterator<Item = &'a Topic>) {
-        let watchers = lock(&self.0);
+        let watchers = self.0.lock();
         for (_, waker) in topics.into_iter().filter_map(|topic| watchers.get(topic)) {
             waker.send_replace(());
         }
     }
 
     pub(super) fn wake_all(&self) {
-        lock(&self.0).values().for_each(|(_, waker)| waker.send_replace(()));
+        self.0.lock().values().for_each(|(_, waker)| waker.send_replace(()));
     }
 }
 
@@ -95,7 +95,7 @@ pub(crate) struct Subscription {
 impl Subscription {
     /// Subscribes to the changes after a revision, if the cache's history reaches back to it.
     pub(crate) fn new(cache: &Arc<Cache>, topic: &Topic, after: i64) -> Option<Self> {
-        let mut watchers = lock(&cache.watchers.0);
+        let mut watchers = cache.watchers.0.lock();
         cache.state().index(topic, after)?;
         let (count, waker) = watchers.entry(topic.clone()).or_default();
         *count += 1;
@@ -122,7 +122,7 @@ impl Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        let mut watchers = lock(&self.cache.watchers.0);
+        let mut watchers = self.cache.watchers.0.lock();
         let Some((count, _)) = watchers.get_mut(&self.topic) else { return };
         *count -= 1;
         if *count == 0 {

@@ -32,7 +32,8 @@ impl Admission<'_> {
         new: Option<&Object>,
     ) -> Result<Option<HookCall<'a>>, Status> {
         let Some(version) = self.matches(hook, old, new).await? else { return Ok(None) };
-        let (own, sent) = (self.attributes.kind, new.or(old).expect("a request has an object"));
+        let own = self.attributes.kind;
+        let sent = new.or(old).expect("a request has an object");
         let kind = (sent.kind() == own.kind).then_some(version);
         let mut objects = [None, None];
         for (seen, object) in objects.iter_mut().zip([old, new]) {
@@ -43,7 +44,10 @@ impl Admission<'_> {
         }
         let original = objects[1].clone();
         // Patches and expressions count on `resources: {}` and the like.
-        objects.iter_mut().flatten().for_each(|one| protobuf::as_go_writes(one.as_value_mut()));
+        objects
+            .iter_mut()
+            .flatten()
+            .for_each(|object| protobuf::as_go_writes(object.as_value_mut()));
         let [old, new] = objects;
         let request = self.request(version, sent, new.as_ref().or(old.as_ref()).unwrap_or(sent));
         let call = HookCall { admission: self, hook, kind, new, old, sent: original, request };
@@ -189,10 +193,12 @@ impl HookCall<'_> {
     }
 
     async fn exchange(&self, mutating: bool) -> Result<(Value, Vec<Value>), String> {
-        let (spec, mut request) = (&self.hook.spec, self.request.clone());
+        let spec = &self.hook.spec;
+        let mut request = self.request.clone();
         request["uid"] = crate::new_uid().into();
         for (field, object) in [("object", &self.new), ("oldObject", &self.old)] {
-            request[field] = object.as_ref().map(|one| self.with_nulls(one).into_value()).into();
+            request[field] =
+                object.as_ref().map(|object| self.with_nulls(object).into_value()).into();
         }
         let sent_review = review::new(
             "admission.k8s.io",

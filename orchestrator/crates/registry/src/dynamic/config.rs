@@ -70,7 +70,8 @@ impl Registry {
             &kinds::VALIDATING_ADMISSION_POLICY_BINDING,
             &kinds::VALIDATING_WEBHOOK_CONFIGURATION,
         ];
-        let (writes, everything) = (latest.writes.load(SeqCst), ListOptions::default());
+        let writes = latest.writes.load(SeqCst);
+        let everything = ListOptions::default();
         let sources = join_all(all.map(|kind| self.source(kind))).await;
         let lists = try_join_all(all.map(|kind| self.list(kind, None, &everything))).await?;
         let [mutating, validating] = [&lists[..3], &lists[3..]]

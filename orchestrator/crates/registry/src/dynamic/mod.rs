@@ -57,8 +57,8 @@ impl<'a> Write<'a> {
         if kind.group == ADMISSION_GROUP || !registry.calls_hooks {
             return Ok(None);
         }
-        let (hooks, attributes) =
-            (registry.hooks().await?, Attributes { kind, subresource, operation, name: &key.name });
+        let hooks = registry.hooks().await?;
+        let attributes = Attributes { kind, subresource, operation, name: &key.name };
         let mut all = hooks.mutating.iter().chain(&hooks.validating);
         Ok(all.any(|hook| hook.criteria[0].may_match(&attributes)).then(|| {
             Box::new(Admission {
@@ -132,7 +132,7 @@ impl Registry {
         sent: Object,
         options: &WriteOptions,
     ) -> Result<Object, Status> {
-        let write = Write { registry: self, actor, kind, part: Subresource::Main, options };
+        let write = Write { registry: self, actor, kind, subresource: Subresource::Main, options };
         let operation = if sent.kind().ends_with("Options") { "CONNECT" } else { "CREATE" };
         let Some(admission) = write.admission(operation, subresource, key).await? else {
             return Ok(sent);
@@ -150,7 +150,9 @@ impl Admission<'_> {
         old: Option<&Object>,
         new: Option<&Object>,
     ) -> Result<Option<Object>, Status> {
-        let (mut mutated, mut invoked, mut again) = (None, Vec::new(), BTreeSet::new());
+        let mut mutated = None;
+        let mut invoked = Vec::new();
+        let mut again = BTreeSet::new();
         for first in [true, false] {
             for (nth, hook) in self.hooks.mutating.iter().enumerate() {
                 if !first && !again.contains(&nth) {
@@ -175,7 +177,8 @@ impl Admission<'_> {
         new: Option<&Object>,
     ) -> Result<(), Status> {
         // Every policy warns and audits, also after another has refused.
-        let (mut webhooks, mut verdict) = (Vec::new(), Ok(()));
+        let mut webhooks = Vec::new();
+        let mut verdict = Ok(());
         for hook in &self.hooks.validating {
             let Some(call) = Box::pin(self.call(hook, old, new)).await? else { continue };
             match &hook.action {
@@ -201,7 +204,7 @@ impl Admission<'_> {
             let selected = match self.attributes.operation {
                 // The options of a connection cannot have labels.
                 "CONNECT" => criteria.objects.is_everything(),
-                _ => old.into_iter().chain(new).any(|one| criteria.objects.matches(one)),
+                _ => old.into_iter().chain(new).any(|object| criteria.objects.matches(object)),
             };
             let version = criteria.version(&self.attributes, &self.versions);
             let Some(version) = version.filter(|_| selected) else { return Ok(None) };

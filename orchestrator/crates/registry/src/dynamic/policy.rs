@@ -33,7 +33,8 @@ impl Write<'_> {
         let Some(validator) = self.registry.validator.as_ref().filter(|_| !unchanged) else {
             return Ok(());
         };
-        let (spec, kinds) = (&new.as_value()["spec"], self.registry.catalog().now());
+        let spec = &new.as_value()["spec"];
+        let kinds = self.registry.catalog().now();
         let (policy, namespace, name) = match (spec.get("paramRef"), spec.get("paramKind")) {
             (None, None) => return Ok(()),
             (None, Some(_)) => (Some(new.clone()), "*", "*"),
@@ -99,7 +100,7 @@ impl Admission<'_> {
         let argument = |name: &str| check.get(name).map(String::as_str);
         let [verb, group, resource, subresource, namespace, name] =
             ["check", "group", "resource", "subresource", "namespace", "name"]
-                .map(|one| argument(one).unwrap_or(""));
+                .map(|field| argument(field).unwrap_or(""));
         let attributes = rbac::Attributes {
             verb,
             group,
@@ -110,7 +111,7 @@ impl Admission<'_> {
             path: argument("path"),
             ..rbac::Attributes::default()
         };
-        let account = argument("serviceAccount").and_then(|one| one.split_once(':')).map(
+        let account = argument("serviceAccount").and_then(|account| account.split_once(':')).map(
             |(namespace, name)| Actor {
                 user: user::of_account(namespace, name),
                 groups: user::account_groups(namespace),
@@ -126,12 +127,14 @@ impl HookCall<'_> {
         let (name, binding) = (&policy.name, &self.hook.name);
         let namespace = self.admission.namespace_object().await?;
         let actions = self.hook.spec["validationActions"].as_array();
-        let does = |action: &str| actions.is_some_and(|all| all.iter().any(|one| one == action));
+        let does =
+            |action: &str| actions.is_some_and(|all| all.iter().any(|listed| listed == action));
         let mut verdict = Ok(());
         for params in self.params(policy).await? {
             let input = Input { namespace, params: params.as_ref(), ..self.input() };
             let (denials, annotations) = self.admission.evaluate(|| policy.validate(input)).await?;
-            for denial in denials.iter().filter(|one| !(one.is_error && self.hook.fails_open)) {
+            for denial in denials.iter().filter(|denial| !(denial.is_error && self.hook.fails_open))
+            {
                 let message = &denial.message;
                 if does("Audit") {
                     self.admission.audit(json!({
@@ -166,8 +169,8 @@ impl HookCall<'_> {
         let (admission, Some(mut object)) = (self.admission, self.new.clone()) else {
             return Ok(None);
         };
-        let (namespace, of) =
-            (admission.namespace_object().await?, self.kind.map_or(Type::Deduced, Type::of));
+        let namespace = admission.namespace_object().await?;
+        let of = self.kind.map_or(Type::Deduced, Type::of);
         for params in self.params(policy).await? {
             let input = Input { namespace, params: params.as_ref(), ..self.input() };
             let hold = || policy.conditions.matches(Input { object: Some(&object), ..input });

@@ -73,9 +73,12 @@ impl History {
         key: &Key,
         options: &ChangesOptions,
     ) -> Result<Changes, Status> {
-        let (path, newest) = (key::object(kind, key), self.registry.newest_revision().await?);
+        let path = key::object(kind, key);
+        let newest = self.registry.newest_revision().await?;
         let mut revision = options.from.map_or(newest, |from| from.min(newest));
-        let (mut items, mut bytes, mut has_existed) = (Vec::new(), 0, options.from.is_some());
+        let mut items = Vec::new();
+        let mut bytes = 0;
+        let mut has_existed = options.from.is_some();
         for _ in 0..STEPS_MAX {
             let write = match self.step(&path, revision).await {
                 Ok(Step::Passed(passed)) if passed > options.first_revision => {
@@ -87,7 +90,8 @@ impl History {
                 Err(error) => return Err(codec::store_error(&error)),
             };
             has_existed |= write.is_some();
-            let Some(write) = write.filter(|it| Some(it.stamp.time()) >= options.since) else {
+            let Some(write) = write.filter(|write| Some(write.stamp.time()) >= options.since)
+            else {
                 if !has_existed {
                     self.registry.entry(kind, key).await?;
                 }
@@ -97,8 +101,12 @@ impl History {
                 break;
             }
             revision = write.revision - 1;
-            bytes +=
-                write.before.iter().chain(&write.after).map(|it| it.value.len()).sum::<usize>();
+            bytes += write
+                .before
+                .iter()
+                .chain(&write.after)
+                .map(|entry| entry.value.len())
+                .sum::<usize>();
             items.extend(self.describe(kind, &write, options).await?);
         }
         Ok(Changes { items, next: Some(revision) })

@@ -54,7 +54,8 @@ fn compare(path: &str, old: Option<&Value>, new: Option<&Value>, found: &mut Vec
         let names: BTreeSet<&String> =
             sides().filter_map(Value::as_object).flat_map(|fields| fields.keys()).collect();
         for name in &names {
-            let [old, new] = [old, new].map(|side| side?.get(name).filter(|it| !it.is_null()));
+            let [old, new] =
+                [old, new].map(|side| side?.get(name).filter(|value| !value.is_null()));
             compare(&field_path(path, name), old, new, found);
         }
         // `emptyDir: {}` means something, `annotations: {}` does not.
@@ -149,9 +150,9 @@ mod tests {
 
     fn show(changes: &[Value]) -> Vec<String> {
         let side = |value: Option<&Value>| value.map_or_else(|| "-".into(), Value::to_string);
-        let line = |it: &Value| {
-            let path = it["path"].as_str().expect("a path");
-            format!("{path} {} {}", side(it.get("old")), side(it.get("new")))
+        let line = |difference: &Value| {
+            let path = difference["path"].as_str().expect("a path");
+            format!("{path} {} {}", side(difference.get("old")), side(difference.get("new")))
         };
         changes.iter().map(line).collect()
     }

@@ -72,15 +72,18 @@ impl History {
     /// The oldest time that can be read.
     #[tasks::boxed]
     pub async fn oldest(&self) -> Result<Timestamp, Status> {
-        let (newest, now) = (self.registry.newest_revision().await?, super::now());
-        let oldest = self.oldest_stamp(newest, now).await.map_err(|it| codec::store_error(&it))?;
+        let newest = self.registry.newest_revision().await?;
+        let now = super::now();
+        let oldest =
+            self.oldest_stamp(newest, now).await.map_err(|error| codec::store_error(&error))?;
         Ok(oldest.map_or(now, |stamp| stamp.time().min(now)))
     }
 
     /// The revision that was the newest at a time.
     #[tasks::boxed]
     pub async fn revision_at(&self, at: Timestamp) -> Result<i64, Status> {
-        let (newest, now) = (self.registry.newest_revision().await?, super::now());
+        let newest = self.registry.newest_revision().await?;
+        let now = super::now();
         if is_future(at, now) {
             let (at, now) = (time::seconds(at), time::seconds(now));
             let why = format!("{at} is in the future: the cluster's time is {now}");

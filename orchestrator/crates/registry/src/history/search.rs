@@ -84,7 +84,7 @@ impl History {
         }
         let compacted = bisect(self.registry.store(), key::STAMP, 1..newest, &|_| true).await?;
         let mut oldest =
-            self.first_stamp(compacted, newest, &|it| it.revision >= compacted).await?;
+            self.first_stamp(compacted, newest, &|stamp| stamp.revision >= compacted).await?;
         if let Some(future) = oldest.take_if(|stamp| is_future(stamp.time(), now)) {
             let is_past = |stamp: &Stamp| !is_future(stamp.time(), now);
             oldest = self.first_stamp(future.revision, newest, &is_past).await?;
@@ -109,8 +109,9 @@ impl History {
         revisions: std::ops::Range<i64>,
         holds: &(dyn Fn(&Stamp) -> bool + Sync),
     ) -> Result<i64, StoreError> {
-        let holds =
-            |entry: Option<&Entry>| entry.and_then(Stamp::decode).is_some_and(|it| holds(&it));
+        let holds = |entry: Option<&Entry>| {
+            entry.and_then(Stamp::decode).is_some_and(|stamp| holds(&stamp))
+        };
         bisect(self.registry.store(), key::STAMP, revisions, &holds).await
     }
 }

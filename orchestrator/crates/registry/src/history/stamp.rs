@@ -121,7 +121,8 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_senders_own_writes_name_the_impersonator() {
-        let (jane, controller) = (Actor::new("jane", &[]), Actor::component("job-controller"));
+        let jane = Actor::new("jane", &[]);
+        let controller = Actor::component("job-controller");
         let stamp = |actor, field_manager| {
             let stamp = Stamp::new(Author { actor, field_manager });
             (stamp.manager().to_owned(), stamp.impersonator)

@@ -79,10 +79,10 @@ fn encode_message(message: &'static Message, value: &mut Value) {
 fn descend(ty: &Type, value: &mut Value) {
     match (ty, value) {
         (Type::List(item), Value::Array(items)) => {
-            items.iter_mut().for_each(|one| descend(item, one))
+            items.iter_mut().for_each(|element| descend(item, element))
         }
         (Type::Map(item), Value::Object(items)) => {
-            items.values_mut().for_each(|one| descend(item, one))
+            items.values_mut().for_each(|element| descend(item, element))
         }
         (Type::Message(id), value) => encode_message(id.get(), value),
         _ => {}

@@ -270,7 +270,9 @@ fn quantity(bytes: &[u8], name: &'static str) -> Result<Value, Malformed> {
 }
 
 fn int_or_string(bytes: &[u8], name: &'static str) -> Result<Value, Malformed> {
-    let (mut is_text, mut number_value, mut text) = (false, 0, String::new());
+    let mut is_text = false;
+    let mut number_value = 0;
+    let mut text = String::new();
     let mut reader = Reader::new(bytes);
     while let Some((number, payload)) = reader.next()? {
         match number {

@@ -15,7 +15,8 @@ static UNKNOWN: Layout = Layout { members: Vec::new(), unset: Vec::new() };
 
 /// Appends the object in protobuf, without an envelope.
 pub(crate) fn protobuf(kind: &Kind, text: &str, revision: i64, to: &mut Vec<u8>) {
-    let (layout, mut from) = (layout_of(kind), Scanner::new(text));
+    let layout = layout_of(kind);
+    let mut from = Scanner::new(text);
     let written = from.object(|from, key| match (key.plain(), metadata_of(layout)) {
         (Some("metadata"), Some((number, metadata))) => encode::nested(number, to, |to| {
             encode::delimited(RESOURCE_VERSION, revision.to_string().as_bytes(), to);
@@ -28,9 +29,11 @@ pub(crate) fn protobuf(kind: &Kind, text: &str, revision: i64, to: &mut Vec<u8>)
 
 /// Appends the object in JSON with Go's unset fields, without `apiVersion` and `kind`.
 pub(crate) fn json(kind: &Kind, text: &str, revision: i64, to: &mut Vec<u8>) {
-    let (layout, version) = (layout_of(kind), format!("\"resourceVersion\":\"{revision}\""));
+    let layout = layout_of(kind);
+    let version = format!("\"resourceVersion\":\"{revision}\"");
     let metadata = metadata_of(layout).map_or(&UNKNOWN, |(_, metadata)| metadata);
-    let (mut from, omitted) = (Scanner::new(text), ["apiVersion", "kind"]);
+    let mut from = Scanner::new(text);
+    let omitted = ["apiVersion", "kind"];
     let written = json_object(unset(layout), &omitted, &mut from, to, |name, from, to| {
         if name != Some("metadata") {
             return json_member(layout, name, from, to);

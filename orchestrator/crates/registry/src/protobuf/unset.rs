@@ -30,7 +30,8 @@ pub(super) struct Unset {
 
 impl Unset {
     pub(super) fn of(field: &Field) -> Option<Self> {
-        let (name, zero) = (field.name, when_unset(field)?);
+        let name = field.name;
+        let zero = when_unset(field)?;
         let mut filled = zero.clone();
         fill_value(&field.ty, &mut filled);
         Some(Self { name, zero, member: format!("\"{name}\":{filled}") })
@@ -72,10 +73,10 @@ fn fill_value(ty: &Type, value: &mut Value) {
     match (ty, value) {
         (Type::Message(id), value) => fill_message(id.get(), value),
         (Type::List(item), Value::Array(items)) => {
-            items.iter_mut().for_each(|one| fill_value(item, one));
+            items.iter_mut().for_each(|element| fill_value(item, element));
         }
         (Type::Map(item), Value::Object(items)) => {
-            items.values_mut().for_each(|one| fill_value(item, one));
+            items.values_mut().for_each(|element| fill_value(item, element));
         }
         _ => {}
     }

@@ -17,9 +17,6 @@ use crate::validate::{condition, names};
 use crate::x509::{self, CERTIFICATE, Request};
 use crate::{Object, bytes, time};
 
-#[expect(deprecated, reason = "old names")]
-pub use crate::deprecated::second;
-
 const HOUR: i64 = 3600;
 /// The least time between the refresh of a certificate and either end of its life.
 const MARGIN: i64 = 600;
@@ -312,7 +309,7 @@ const LAYOUT: Layout = Layout {
             ["podName", "serviceAccountName", "nodeName", "signerName"]
                 .map(|field| Value::from(text(spec, field))),
         );
-        cells.push(decision(request).map_or("Pending", |one| text(one, "type")).into());
+        cells.push(decision(request).map_or("Pending", |condition| text(condition, "type")).into());
         let pairs = entries(spec, "unverifiedUserAnnotations")
             .map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or("")));
         cells.push(joined(&pairs.collect::<Vec<_>>(), "<none>"));

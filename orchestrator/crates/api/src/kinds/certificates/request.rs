@@ -169,7 +169,9 @@ impl Validation for SigningRequests {
             let why = format!("updates may not {verb} a condition of type {kind:?}");
             causes.forbidden(&Path::root("status.conditions"), &why);
         }
-        let (field, old, new) = (Path::root("status.certificate"), issued(before), issued(after));
+        let field = Path::root("status.certificate");
+        let old = issued(before);
+        let new = issued(after);
         if old == new {
             return;
         }

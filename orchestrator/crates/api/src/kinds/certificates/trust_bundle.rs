@@ -50,8 +50,8 @@ impl Validation for TrustBundles {
         if !signer.is_empty() {
             check_signer(signer, causes);
         }
-        let (field, text) =
-            (Path::root("spec.trustBundle"), bundle.text("/spec/trustBundle").unwrap_or(""));
+        let field = Path::root("spec.trustBundle");
+        let text = bundle.text("/spec/trustBundle").unwrap_or("");
         if text.len() > BYTES_MAX {
             causes.too_long(&field, BYTES_MAX);
         } else if let Err(why) = check_anchors(text) {

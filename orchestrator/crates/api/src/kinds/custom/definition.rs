@@ -64,8 +64,9 @@ impl Scheme for Definitions {
 impl CreateStrategy for Definitions {
     fn initial_status(&self, definition: &Object) -> Option<Value> {
         let versions = definition.items("/spec/versions").iter();
-        let stored = versions.filter(|one| one.get("storage").is_some_and(|set| set == true));
-        let stored: Vec<&str> = stored.map(|one| text(one, "name")).collect();
+        let stored =
+            versions.filter(|version| version.get("storage").is_some_and(|set| set == true));
+        let stored: Vec<&str> = stored.map(|version| text(version, "name")).collect();
         Some(json!({
             "acceptedNames": {"kind": "", "plural": ""}, "storedVersions": stored,
         }))
@@ -118,7 +119,7 @@ impl_defaults!(Definitions: Allocation);
 
 /// Whether objects of the kind are served.
 pub fn is_established(definition: &Object) -> bool {
-    definition.condition("Established").is_some_and(|one| text(one, "status") == "True")
+    definition.condition("Established").is_some_and(|condition| text(condition, "status") == "True")
 }
 
 fn check(definition: &Object, causes: &mut Causes) {
@@ -161,10 +162,12 @@ fn versions(spec: &Value, path: &Path, causes: &mut Causes) {
     if count > VERSIONS_MAX {
         causes.too_many(&path.child("versions"), count, VERSIONS_MAX);
     }
-    let (mut seen, mut stored, mut unique) = (BTreeSet::new(), 0, true);
+    let mut seen = BTreeSet::new();
+    let mut stored = 0;
+    let mut unique = true;
     // A schema that all versions share is checked once, under the name that upstream has for it.
     let mut schemas =
-        list(&spec["versions"]).iter().map(|one| one.pointer("/schema/openAPIV3Schema"));
+        list(&spec["versions"]).iter().map(|version| version.pointer("/schema/openAPIV3Schema"));
     let shared =
         schemas.next().flatten().filter(|first| schemas.all(|other| other == Some(*first)));
     if let Some(schema) = shared {

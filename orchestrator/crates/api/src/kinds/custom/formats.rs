@@ -55,8 +55,8 @@ pub(super) fn allows(format: &str, text: &str) -> bool {
         "k8sshortname" => names::dns_label(text).is_empty(),
         "mac" => [(':', 2), ('-', 2), ('.', 4), (' ', text.len())].into_iter().any(
             |(separator, digits)| {
-                let is_group = |one: &str| {
-                    one.len() == digits && one.bytes().all(|one| one.is_ascii_hexdigit())
+                let is_group = |group: &str| {
+                    group.len() == digits && group.bytes().all(|byte| byte.is_ascii_hexdigit())
                 };
                 text.split(separator).all(is_group)
                     && [12, 16, 40].contains(&(text.split(separator).count() * digits))
@@ -64,7 +64,7 @@ pub(super) fn allows(format: &str, text: &str) -> bool {
         ),
         "rgbcolor" => {
             text.strip_prefix("rgb(").and_then(|rest| rest.strip_suffix(')')).is_some_and(|all| {
-                all.split(',').map(|one| one.trim().parse::<u8>().is_ok()).eq([true; 3])
+                all.split(',').map(|channel| channel.trim().parse::<u8>().is_ok()).eq([true; 3])
             })
         }
         "ssn" => is_match!(text, r"^\d{3}[- ]\d\d[- ]\d{4}$"),
@@ -107,8 +107,10 @@ fn is_credit_card(text: &str) -> bool {
 
 /// The sum of the weighted digits, numbered from the last. `X` is ten.
 fn checksum(text: &str, weigh: fn(u32, u32) -> u32) -> u32 {
-    let digits =
-        text.chars().rev().filter_map(|one| if one == 'X' { Some(10) } else { one.to_digit(10) });
+    let digits = text
+        .chars()
+        .rev()
+        .filter_map(|letter| if letter == 'X' { Some(10) } else { letter.to_digit(10) });
     (0..).zip(digits).map(|(nth, digit)| weigh(nth, digit)).sum()
 }
 

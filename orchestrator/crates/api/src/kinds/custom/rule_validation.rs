@@ -84,8 +84,8 @@ impl Walk<'_> {
         let old =
             if rule["optionalOldSelf"] == true { this.clone().optional() } else { this.clone() };
         let variables = [("self", this), ("oldSelf", &old)];
-        let (program, count) =
-            (Program::compile(given, &DECLARED), at.count.unwrap_or_else(|| this.count_max()));
+        let program = Program::compile(given, &DECLARED);
+        let count = at.count.unwrap_or_else(|| this.count_max());
         let checked = match program.check(&variables) {
             Ok((of, _)) if !of.may_be("bool") => {
                 Err("cel expression must evaluate to a bool".into())

@@ -214,8 +214,8 @@ impl Rule {
 
     fn report(&self, at: &Cursor<'_>, why: &str, causes: &mut Causes) {
         let further = text(&self.spec, "fieldPath").replace("['", "[").replace("']", "]");
-        let (path, value) =
-            (error_path((at.path.clone() + &further).trim_start_matches('.')), at.new.0);
+        let path = error_path((at.path.clone() + &further).trim_start_matches('.'));
+        let value = at.new.0;
         match text(&self.spec, "reason") {
             "FieldValueForbidden" => causes.forbidden(&path, why),
             "FieldValueRequired" => causes.required(&path, why),

@@ -135,7 +135,7 @@ fn node(schema: &Value, position: &str, path: &Path, causes: &mut Causes) {
 
 /// The checks that also apply inside branches.
 fn keywords(schema: &Value, path: &Path, causes: &mut Causes) {
-    causes.supported(&path.child("type"), schema.get("type").filter(|one| is_set(one)), &TYPES);
+    causes.supported(&path.child("type"), schema.get("type").filter(|value| is_set(value)), &TYPES);
     for word in UNSUPPORTED.into_iter().filter(|word| is_set(&schema[word])) {
         causes.forbidden(&path.child(word), &format!("{word} is not supported"));
     }
@@ -212,7 +212,9 @@ fn topology(schema: &Value, path: &Path, causes: &mut Causes) {
 }
 
 fn keys(schema: &Value, path: &Path, causes: &mut Causes) {
-    let (item, keys, field) = (&schema["items"], list(&schema[LIST_KEYS]), path.child(LIST_KEYS));
+    let item = &schema["items"];
+    let keys = list(&schema[LIST_KEYS]);
+    let field = path.child(LIST_KEYS);
     let when = format!("if parent array's {LIST_TYPE} is map");
     if keys.is_empty() {
         causes.required(&field, &format!("must not be empty if {LIST_TYPE} is map"));
@@ -226,10 +228,8 @@ fn keys(schema: &Value, path: &Path, causes: &mut Causes) {
         if keys[..nth].contains(key) {
             return causes.invalid(&field, keys, "must not contain duplicate entries");
         }
-        let (path, since) = (
-            path.child("items.properties").key(name),
-            format!("this property is in {LIST_KEYS}, so it"),
-        );
+        let path = path.child("items.properties").key(name);
+        let since = format!("this property is in {LIST_KEYS}, so it");
         if matches!(text(property, "type"), "array" | "object") {
             causes.invalid(&path.child("type"), "object", &format!("must be a scalar type {when}"));
         }
@@ -296,7 +296,7 @@ fn complete((schema, path): (&Value, &Path), (branch, at): (&Value, &Path), caus
         complete((&schema["items"], &path.child("items")), (items, &at.child("items")), causes);
     }
     for (name, inner) in entries(branch, "properties") {
-        let [path, at] = [path, at].map(|one| one.child("properties").key(name));
+        let [path, at] = [path, at].map(|parent| parent.child("properties").key(name));
         complete((&schema["properties"][name], &path), (inner, &at), causes);
     }
 }

@@ -119,14 +119,19 @@ impl Structure {
         if let Some(known) = several("enum")
             && !known.contains(value)
         {
-            let word = |one: &Value| one.as_str().map_or_else(|| one.to_string(), str::to_owned);
+            let word = |allowed: &Value| {
+                allowed.as_str().map_or_else(|| allowed.to_string(), str::to_owned)
+            };
             let words: Vec<String> = known.iter().map(word).collect();
             let words: Vec<&str> = words.iter().map(String::as_str).collect();
             causes.unsupported(&error_path(path), value, &words);
         }
-        several("allOf").into_iter().flatten().for_each(|one| self.value(one, value, path, causes));
+        several("allOf")
+            .into_iter()
+            .flatten()
+            .for_each(|schema| self.value(schema, value, path, causes));
         let passing =
-            |all: &Vec<Value>| all.iter().filter(|one| self.passes(one, value, path)).count();
+            |all: &Vec<Value>| all.iter().filter(|schema| self.passes(schema, value, path)).count();
         if several("anyOf").is_some_and(|all| passing(all) == 0) {
             let why = format!("{path:?} must validate at least one schema (anyOf)");
             causes.invalid(&error_path(path), "", &why);
@@ -206,7 +211,9 @@ impl Structure {
         let mut seen = BTreeSet::new();
         for (nth, item) in items.iter().enumerate() {
             let path = format!("{path}[{nth}]");
-            if let Some(identity) = identity(item).filter(|one| !seen.insert(one.to_string())) {
+            if let Some(identity) =
+                identity(item).filter(|identity| !seen.insert(identity.to_string()))
+            {
                 causes.duplicate(&error_path(&path), identity);
             }
             if let Some(schema) = schema.get("items") {
@@ -235,7 +242,7 @@ impl Structure {
         let pattern = text(schema, "pattern");
         // A pattern that does not compile matches everything.
         if !pattern.is_empty()
-            && crate::pattern::compile(pattern).is_ok_and(|it| !it.is_match(actual))
+            && crate::pattern::compile(pattern).is_ok_and(|regex| !regex.is_match(actual))
         {
             let why = format!("{path} in body should match '{pattern}'");
             causes.invalid(&error_path(path), actual, &why);
@@ -350,7 +357,8 @@ fn whole_numbers(value: &mut Value) {
         Value::Array(items) => items.iter_mut().for_each(whole_numbers),
         Value::Object(fields) => fields.values_mut().for_each(whole_numbers),
         Value::Number(number) if number.is_f64() => {
-            if let Some(whole) = number.as_f64().and_then(|one| one.to_string().parse::<i64>().ok())
+            if let Some(whole) =
+                number.as_f64().and_then(|float| float.to_string().parse::<i64>().ok())
             {
                 *number = whole.into();
             }
@@ -461,10 +469,11 @@ fn default_fields(schema: &Value, fields: &mut Map<String, Value>) {
 
 fn repeats_defaults(schema: &Value, is_repeated: bool) -> bool {
     let mut named = schema["properties"].as_object().into_iter().flat_map(Map::values);
-    let mut each = ["items", "additionalProperties"].into_iter().filter_map(|it| schema.get(it));
+    let mut each =
+        ["items", "additionalProperties"].into_iter().filter_map(|keyword| schema.get(keyword));
     is_repeated && schema.get("default").is_some()
-        || named.any(|one| repeats_defaults(one, is_repeated))
-        || each.any(|one| repeats_defaults(one, true))
+        || named.any(|child| repeats_defaults(child, is_repeated))
+        || each.any(|child| repeats_defaults(child, true))
 }
 
 /// What [`default`] would leave of `room` bytes of memory; `None` if it needs more.

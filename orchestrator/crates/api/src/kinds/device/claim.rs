@@ -92,7 +92,9 @@ impl<'a> Requests<'a> {
             let name = text(request, "name");
             all.insert(vec![name]);
             all.extend(
-                list(&request["firstAvailable"]).iter().map(|one| vec![name, text(one, "name")]),
+                list(&request["firstAvailable"])
+                    .iter()
+                    .map(|subrequest| vec![name, text(subrequest, "name")]),
             );
         }
         Self(all)
@@ -133,11 +135,11 @@ pub(super) fn check_status(before: &Object, after: &Object, causes: &mut Causes)
     for (path, device) in set(status, "devices", usize::MAX, &ID, path, causes) {
         common::device_id(device, &path, causes);
         // An unchanged entry is not checked against the allocation again.
-        if !list(&old["devices"]).iter().take(LIST_MAX).any(|one| one == device)
+        if !list(&old["devices"]).iter().take(LIST_MAX).any(|known| known == device)
             && !results
                 .iter()
                 .take(LIST_MAX)
-                .any(|one| ID.iter().all(|part| one[part] == device[part]))
+                .any(|result| ID.iter().all(|part| result[part] == device[part]))
         {
             causes.invalid(&path, device.clone(), "must be an allocated device in the claim");
         }

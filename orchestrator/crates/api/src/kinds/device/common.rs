@@ -99,7 +99,7 @@ pub(super) fn attribute_name(name: &str, field: &str, parent: &Path, causes: &mu
         causes.too_long(path, 32);
     }
     if id.bytes().next().is_none_or(|first| first.is_ascii_digit())
-        || !id.bytes().all(|one| one.is_ascii_alphanumeric() || one == b'_')
+        || !id.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
     {
         causes.invalid(path, id, IDENTIFIER_TEXT);
     }

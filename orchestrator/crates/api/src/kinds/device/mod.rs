@@ -178,7 +178,7 @@ impl_defaults!(Devices: CreateStrategy, DeleteStrategy, Allocation);
 fn default_claim(spec: &mut Fields) {
     let one = |request: &mut Fields| {
         fill(request, "allocationMode", "ExactCount");
-        each(request, "tolerations").for_each(|one| fill(one, "operator", "Equal"));
+        each(request, "tolerations").for_each(|toleration| fill(toleration, "operator", "Equal"));
         if request["allocationMode"] == "ExactCount" {
             fill_zero(request, "count", 1);
         }
@@ -192,8 +192,8 @@ fn default_claim(spec: &mut Fields) {
 const CLAIMS: Layout = Layout {
     columns: &[column("Name"), column("State"), column("Age")],
     cells: |object, now| {
-        let (deleted, allocated) =
-            (object.is_deleting(), object.get("/status/allocation").is_some());
+        let deleted = object.is_deleting();
+        let allocated = object.get("/status/allocation").is_some();
         let reserved = !object.items("/status/reservedFor").is_empty();
         let states = [
             ("deleted", deleted),

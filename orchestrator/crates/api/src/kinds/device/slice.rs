@@ -35,7 +35,7 @@ pub(super) fn check(spec: &Value, path: &Path, causes: &mut Causes) {
         all => causes.invalid(path, braced(all), &format!("{one}, but multiple fields are set")),
     }
     if let Some(selector) =
-        spec.get("nodeSelector").filter(|one| list(&one["nodeSelectorTerms"]).len() != 1)
+        spec.get("nodeSelector").filter(|selector| list(&selector["nodeSelectorTerms"]).len() != 1)
     {
         let why = "must have exactly one node selector term";
         causes.invalid_field(selector, "nodeSelectorTerms", &path.child("nodeSelector"), why);
@@ -43,7 +43,8 @@ pub(super) fn check(spec: &Value, path: &Path, causes: &mut Causes) {
     if spec.get("sharedCounters").is_some() && spec.get("devices").is_some() {
         causes.invalid(path, "", "only one of `sharedCounters` or `devices` is allowed");
     }
-    let is_plain = |one: &Value| one["taints"].is_null() && one["consumesCounters"].is_null();
+    let is_plain =
+        |device: &Value| device["taints"].is_null() && device["consumesCounters"].is_null();
     let max = if list(&spec["devices"]).iter().all(is_plain) { 128 } else { 64 };
     for (path, one) in set(spec, "devices", max, &["name"], path, causes) {
         device(one, &path, causes);
@@ -235,7 +236,7 @@ fn range(range: &Value, default: &str, capacity: &str, path: &Path, causes: &mut
         return refuse(field, value, "must be greater than or equal to 0");
     }
     let whole = all.iter().all(|(_, one)| Quantity::from_units(amount(one).units()) == amount(one));
-    let count = |one| if whole { amount(one).units() } else { amount(one).milli() };
+    let count = |quantity| if whole { amount(quantity).units() } else { amount(quantity).milli() };
     for value in [default, max].into_iter().filter(|value| !value.is_empty()) {
         if (count(value) - count(min)).checked_rem(count(step)) != Some(0) {
             refuse(

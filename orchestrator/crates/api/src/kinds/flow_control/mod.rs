@@ -179,7 +179,7 @@ fn choice(
     let (all, path) = (list(&rule[field]), path.child(field));
     if all.is_empty() {
         causes.required(&path, missing);
-    } else if all.len() > 1 && all.iter().any(|one| one == "*") {
+    } else if all.len() > 1 && all.iter().any(|item| item == "*") {
         causes.invalid(&path, all, &format!("if '*' is present, must not specify other {noun}"));
     }
 }
@@ -230,7 +230,7 @@ const SCHEMAS: Layout = Layout {
             object.int("/spec/matchingPrecedence").into(),
             or_none(object.text("/spec/distinguisherMethod/type")),
             age(object, now),
-            object.condition("Dangling").map_or("?", |one| text(one, "status")).into(),
+            object.condition("Dangling").map_or("?", |condition| text(condition, "status")).into(),
         ]
     },
 };

@@ -67,7 +67,7 @@ fn target(metric: &Value, measured: Option<&Value>) -> String {
     };
     let wanted = |field: &str| metric.get(source)?.get("target")?.get(field);
     let current = |field: &str| {
-        let value = measured.and_then(|one| one.get(source)?.get("current")?.get(field));
+        let value = measured.and_then(|metric| metric.get(source)?.get("current")?.get(field));
         value.map_or_else(|| "<unknown>".to_owned(), text)
     };
     let average = wanted("averageValue").map(text);
@@ -76,8 +76,8 @@ fn target(metric: &Value, measured: Option<&Value>) -> String {
         (Some(wanted), Some(name)) => format!("{name}: {}/{wanted}", current("averageValue")),
         (None, Some(name)) => {
             let percent = |value: &Value| format!("{value}%");
-            let current = measured.and_then(|one| {
-                one.get(source)?.get("current")?.get("averageUtilization").map(percent)
+            let current = measured.and_then(|metric| {
+                metric.get(source)?.get("current")?.get("averageUtilization").map(percent)
             });
             let wanted = wanted("averageUtilization").map(percent);
             let current = current.as_deref().unwrap_or("<unknown>");

@@ -185,7 +185,8 @@ pub(super) fn to_v2(mut autoscaler: Object) -> Object {
         read(STATUSES).and_then(|all| metrics_to_v2(&all, &STATUS_SOURCES, "MetricStatus"));
     let conditions = read(CONDITIONS).and_then(|all: Value| {
         let all = all.as_array()?.iter();
-        all.map(|one| well_typed(one.clone(), "HorizontalPodAutoscalerCondition")).collect()
+        all.map(|condition| well_typed(condition.clone(), "HorizontalPodAutoscalerCondition"))
+            .collect()
     });
     let behavior = read(BEHAVIOR).and_then(|all: Value| {
         let behavior = recased(&all, char::to_ascii_lowercase);
@@ -263,7 +264,7 @@ fn metrics_to_v2(metrics: &Value, sources: &[Source], definition: &str) -> Optio
     metrics
         .as_array()?
         .iter()
-        .map(|one| well_typed(metric_to_v2(one, sources)?, definition))
+        .map(|metric| well_typed(metric_to_v2(metric, sources)?, definition))
         .collect()
 }
 

@@ -39,8 +39,9 @@ pub(super) fn check(autoscaler: &Object, before: Option<&Object>, causes: &mut C
     };
     let path = Path::root("spec");
     let number = |field: &str| spec.get(field).and_then(Value::as_i64);
-    let (min, max, field) =
-        (number("minReplicas"), number("maxReplicas"), path.child("maxReplicas"));
+    let min = number("minReplicas");
+    let max = number("maxReplicas");
+    let field = path.child("maxReplicas");
     causes.not_negative(&path.child("minReplicas"), spec.get("minReplicas"));
     match max.unwrap_or(0) {
         0 => causes.required(&field, ""),
@@ -138,7 +139,8 @@ fn check_metric(metric: &Value, version: Version, path: &Path, causes: &mut Caus
     }
     // Only the first source is looked into, in the order of the API's definition.
     let order = ["object", "external", "pods", "resource", "containerResource"];
-    let present: Vec<&str> = order.into_iter().filter(|one| metric.get(one).is_some()).collect();
+    let present: Vec<&str> =
+        order.into_iter().filter(|source| metric.get(source).is_some()).collect();
     if let Some(first) = present.first() {
         check_source(first, &metric[first], version, &path.child(first), causes);
     }
@@ -147,7 +149,7 @@ fn check_metric(metric: &Value, version: Version, path: &Path, causes: &mut Caus
         causes.required(&path.child(wanted), why);
     }
     if present.len() != 1 {
-        for other in present.iter().filter(|one| Some(**one) != wanted) {
+        for other in present.iter().filter(|source| Some(**source) != wanted) {
             causes.forbidden(&path.child(other), "must populate the given metric source only");
         }
     }
@@ -345,7 +347,7 @@ mod tests {
             json!({"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 5}});
         let wrong = |metric: Value| {
             let all = errors(json!({"metrics": [metric]}));
-            all.iter().map(|one| one.replace("spec.metrics[0].", "")).collect::<Vec<_>>()
+            all.iter().map(|error| error.replace("spec.metrics[0].", "")).collect::<Vec<_>>()
         };
         assert!(wrong(json!({"type": "Resource", "resource": resource})).is_empty());
         assert_eq!(
@@ -380,7 +382,7 @@ mod tests {
         let policy = |kind: &str, value: i64, period: i64| json!({"type": kind, "value": value, "periodSeconds": period});
         let wrong = |rules: Value| {
             let all = errors(json!({"behavior": {"scaleUp": rules}}));
-            all.iter().map(|one| one.replace("spec.behavior.scaleUp.", "")).collect::<Vec<_>>()
+            all.iter().map(|error| error.replace("spec.behavior.scaleUp.", "")).collect::<Vec<_>>()
         };
         assert!(wrong(json!({"policies": [policy("Pods", 1, 1800)]})).is_empty());
         assert_eq!(

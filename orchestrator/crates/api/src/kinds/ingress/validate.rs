@@ -86,7 +86,8 @@ pub(super) fn check_new(ingress: &Object, causes: &mut Causes) {
 
 /// Validates the load balancer addresses in the status.
 pub(super) fn check_status(before: &Object, after: &Object, causes: &mut Causes) {
-    let known: BTreeSet<&str> = before.items(POINTS).iter().map(|one| text(one, "ip")).collect();
+    let known: BTreeSet<&str> =
+        before.items(POINTS).iter().map(|point| text(point, "ip")).collect();
     let path = Path::root("status").child("loadBalancer").child("ingress");
     for (nth, point) in after.items(POINTS).iter().enumerate() {
         let path = path.item(nth);
@@ -261,7 +262,8 @@ mod tests {
             "tls": [{"hosts": ["a.b", "*.a.b", "*"], "secretName": "A"}, {"secretName": ""}],
         });
         let errors = errors(spec, None);
-        let fields: Vec<&str> = errors.iter().filter_map(|one| one.split(": ").next()).collect();
+        let fields: Vec<&str> =
+            errors.iter().filter_map(|error| error.split(": ").next()).collect();
         assert_eq!(
             fields,
             [

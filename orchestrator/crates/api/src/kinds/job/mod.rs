@@ -183,7 +183,7 @@ fn validate_indexed_name(job: &Object, causes: &mut Causes) {
 
 /// Whether a condition is true.
 fn is_true(job: &Object, condition: &str) -> bool {
-    job.condition(condition).is_some_and(|one| one["status"] == "True")
+    job.condition(condition).is_some_and(|found| found["status"] == "True")
 }
 
 const LAYOUT: Layout = Layout {
@@ -215,12 +215,12 @@ const LAYOUT: Layout = Layout {
 };
 
 fn status_cell(job: &Object) -> &'static str {
-    let ended = ["Complete", "Failed"].into_iter().find(|one| is_true(job, one));
+    let ended = ["Complete", "Failed"].into_iter().find(|condition| is_true(job, condition));
     let underway = ["Suspended", "FailureTarget", "SuccessCriteriaMet"];
     match ended {
         Some(ended) => ended,
         None if job.is_deleting() => "Terminating",
-        None => underway.into_iter().find(|one| is_true(job, one)).unwrap_or("Running"),
+        None => underway.into_iter().find(|condition| is_true(job, condition)).unwrap_or("Running"),
     }
 }
 
@@ -319,7 +319,7 @@ mod tests {
             let cells = shown(&kinds::JOB, json!({"spec": spec, "status": status}));
             cells.as_array().expect("a list")[1..4]
                 .iter()
-                .map(|one| one.as_str().unwrap_or("?").to_owned())
+                .map(|cell| cell.as_str().unwrap_or("?").to_owned())
                 .collect::<Vec<_>>()
         };
         let started = json!({"startTime": "2026-01-01T00:00:00Z", "succeeded": 1});

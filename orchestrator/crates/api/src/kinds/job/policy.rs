@@ -24,7 +24,7 @@ fn count(value: &Value, field: &str) -> usize {
 fn choice(owner: &Value, field: &str, known: &[&str], path: &Path, causes: &mut Causes) {
     let path = path.child(field);
     if text(owner, field).is_empty() {
-        let quoted: Vec<String> = known.iter().map(|one| format!("{one:?}")).collect();
+        let quoted: Vec<String> = known.iter().map(|value| format!("{value:?}")).collect();
         causes.required(&path, &format!("valid values: [{}]", quoted.join(" ")));
     } else {
         causes.supported(&path, owner.get(field), known);

@@ -207,7 +207,9 @@ mod tests {
     fn indexes_need_their_mode() {
         let fields = |more: Value| {
             let errors = errors(more).into_iter();
-            errors.map(|one| one.split(": ").next().unwrap_or("").to_owned()).collect::<Vec<_>>()
+            errors
+                .map(|error| error.split(": ").next().unwrap_or("").to_owned())
+                .collect::<Vec<_>>()
         };
         assert_eq!(fields(json!({"backoffLimitPerIndex": 1})), ["spec.backoffLimitPerIndex"]);
         let indexed = |mut more: Value| {

@@ -103,7 +103,7 @@ impl Change<'_> {
         let (complete, failed) = (is("Complete"), is("Failed"));
         let (met, target) = (is("SuccessCriteriaMet"), is("FailureTarget"));
         let lost = ["Failed", "Complete", "FailureTarget"].into_iter();
-        for condition in lost.filter(|one| was(one) && !is(one)) {
+        for condition in lost.filter(|condition| was(condition) && !is(condition)) {
             let why = format!("cannot disable the terminal {condition}=True condition");
             causes.invalid_without_value(&status("conditions"), &why);
         }
@@ -260,7 +260,7 @@ mod tests {
     }
 
     fn conditions(all: &[&str]) -> Value {
-        all.iter().map(|one| json!({"type": one, "status": "True"})).collect()
+        all.iter().map(|kind| json!({"type": kind, "status": "True"})).collect()
     }
 
     #[test]

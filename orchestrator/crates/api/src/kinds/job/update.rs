@@ -71,7 +71,7 @@ fn check_template(before: &Object, after: &Object, path: &Path, causes: &mut Cau
         for list in ["containers", "initContainers"] {
             let names = |template: &Value| {
                 let all = template.pointer(&format!("/spec/{list}")).and_then(Value::as_array);
-                all.into_iter().flatten().map(|one| one["name"].clone()).collect::<Vec<_>>()
+                all.into_iter().flatten().map(|item| item["name"].clone()).collect::<Vec<_>>()
             };
             for nth in 0..if names(&old) == names(&new) { names(&new).len() } else { 0 } {
                 take_over(&mut old, &new, &format!("/spec/{list}/{nth}/resources"));

@@ -98,7 +98,10 @@ impl Summary {
     fn of(pod: &Object) -> Self {
         let phase = pod.text("/status/phase").unwrap_or("");
         let mut reason = pod.text("/status/reason").filter(|reason| !reason.is_empty());
-        if pod.condition("PodScheduled").is_some_and(|one| one["reason"] == "SchedulingGated") {
+        if pod
+            .condition("PodScheduled")
+            .is_some_and(|condition| condition["reason"] == "SchedulingGated")
+        {
             reason = Some("SchedulingGated");
         }
         let mut sum = Self {

@@ -168,13 +168,13 @@ fn has_valid_name(image: &str) -> bool {
     let is_host = |host: &str| {
         (host.contains(['.', ':']) || host.contains(char::is_uppercase))
             && host.starts_with(|first: char| first.is_ascii_alphanumeric() || first == '[')
-            && host.chars().all(|one| one.is_ascii_alphanumeric() || ".-:[]".contains(one))
+            && host.chars().all(|letter| letter.is_ascii_alphanumeric() || ".-:[]".contains(letter))
     };
     let path =
         name.split_once('/').filter(|(host, _)| is_host(host)).map_or(name, |(_, path)| path);
-    let is_plain = |one: char| one.is_ascii_lowercase() || one.is_ascii_digit();
+    let is_plain = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit();
     let is_separator =
-        |run: &str| matches!(run, "." | "_" | "__") || run.chars().all(|one| one == '-');
+        |run: &str| matches!(run, "." | "_" | "__") || run.chars().all(|letter| letter == '-');
     path.len() <= 255
         && path.split('/').all(|part| {
             part.starts_with(is_plain)
@@ -233,7 +233,7 @@ fn apply_volume(volume: &mut Fields) {
     }
     volume_source::default(volume);
     if let Some(claim) =
-        inner(volume, "ephemeral").and_then(|one| inner(one, "volumeClaimTemplate"))
+        inner(volume, "ephemeral").and_then(|ephemeral| inner(ephemeral, "volumeClaimTemplate"))
     {
         persistent_volume_claim::default_spec(claim);
     }

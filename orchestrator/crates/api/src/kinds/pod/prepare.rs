@@ -34,7 +34,7 @@ pub(super) fn create(pod: &mut Object) {
             continue;
         };
         each(terms, REQUIRED).for_each(merge);
-        each(terms, PREFERRED).filter_map(|one| inner(one, "podAffinityTerm")).for_each(merge);
+        each(terms, PREFERRED).filter_map(|term| inner(term, "podAffinityTerm")).for_each(merge);
     }
     apparmor_fields(spec, &metadata["annotations"]);
     pod.set("/metadata", metadata);
@@ -102,7 +102,7 @@ fn pod_level_resources(pod: &mut Object) {
             .containers
             .iter()
             .chain(&all.init_containers)
-            .all(|one| one.resources.limits.contains_key(name))
+            .all(|container| container.resources.limits.contains_key(name))
         {
             limit = limit.or_else(|| limited.get(name).max(request));
         }
@@ -125,8 +125,11 @@ pub(super) fn status(before: &Object, after: &mut Object) {
         }
     }
     let old = before.items("/status/conditions").iter();
-    let mut generations: BTreeMap<&str, &Value> =
-        old.filter_map(|one| Some((text(one, "type"), one.get("observedGeneration")?))).collect();
+    let mut generations: BTreeMap<&str, &Value> = old
+        .filter_map(|condition| {
+            Some((text(condition, "type"), condition.get("observedGeneration")?))
+        })
+        .collect();
     for condition in each(status, "conditions") {
         if let Some(old) = condition.get("type").and_then(|kind| generations.remove(kind.as_str()?))
         {

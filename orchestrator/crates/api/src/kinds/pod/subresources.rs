@@ -23,7 +23,11 @@ pub(super) fn merge(subresource: Subresource, current: &Object, desired: &Object
     }
     for at in LISTS.map(|name| format!("/spec/{name}")) {
         let (old, new) = (current.items(&at), desired.items(&at));
-        if old.iter().map(|one| &one["name"]).ne(new.iter().map(|one| &one["name"])) {
+        if old
+            .iter()
+            .map(|container| &container["name"])
+            .ne(new.iter().map(|container| &container["name"]))
+        {
             // Take the changed list whole, so that validation rejects it.
             next.copy(desired, &at);
             continue;
@@ -78,7 +82,9 @@ fn check_resize(before: &Object, after: &Object, causes: &mut Causes) {
         causes.forbidden(&spec, "only cpu and memory resources are mutable at pod-level");
     }
     for name in LISTS {
-        let (old, new, path) = (list(&old[name]), list(&new[name]), spec.child(name));
+        let old = list(&old[name]);
+        let new = list(&new[name]);
+        let path = spec.child(name);
         if old.len() != new.len() {
             causes.forbidden(&path, &format!("{name} may not be added or removed on resize"));
             continue;

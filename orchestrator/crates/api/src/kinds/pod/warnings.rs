@@ -161,7 +161,9 @@ fn ports(spec: &Value, path: &Path, all: &mut Vec<String>) {
         .take(COMPARED_MAX)
         .collect();
     for (nth, (path, port)) in ports.iter().enumerate() {
-        let (name, address, earlier) = (text(port, "name"), text(port, "hostIP"), &ports[..nth]);
+        let name = text(port, "name");
+        let address = text(port, "hostIP");
+        let earlier = &ports[..nth];
         if !address.is_empty() && port["hostPort"].is_null() {
             let (number, protocol) = (&port["containerPort"], text(port, "protocol"));
             all.push(format!(

@@ -35,9 +35,14 @@ fn external_ip(service: &Object) -> Value {
     match service.text("/spec/type") {
         Some("ExternalName") => or_none(service.text("/spec/externalName")),
         Some("LoadBalancer") => {
-            let given = service.items("/status/loadBalancer/ingress").iter().filter_map(|one| {
-                one.get("ip").or_else(|| one.get("hostname"))?.as_str().map(str::to_owned)
-            });
+            let given =
+                service.items("/status/loadBalancer/ingress").iter().filter_map(|ingress| {
+                    ingress
+                        .get("ip")
+                        .or_else(|| ingress.get("hostname"))?
+                        .as_str()
+                        .map(str::to_owned)
+                });
             let mut all: Vec<String> = given.collect();
             all.append(&mut addresses);
             joined(&all, "<pending>")

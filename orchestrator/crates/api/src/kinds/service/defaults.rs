@@ -36,12 +36,12 @@ pub(super) fn apply(service: &mut Object) {
         fill_unset(spec, "internalTrafficPolicy", "Cluster");
     }
     if let Some(balancer) = inner(service.fields_mut(), "status")
-        .and_then(|one| inner(one, "loadBalancer"))
+        .and_then(|status| inner(status, "loadBalancer"))
         .filter(|_| kind == "LoadBalancer")
     {
         each(balancer, "ingress")
-            .filter(|one| one.contains_key("ip"))
-            .for_each(|one| fill_unset(one, "ipMode", "VIP"));
+            .filter(|ingress| ingress.contains_key("ip"))
+            .for_each(|ingress| fill_unset(ingress, "ipMode", "VIP"));
     }
 }
 

@@ -188,7 +188,7 @@ fn addresses(spec: &Value, path: &Path, causes: &mut Causes) {
         .iter()
         .filter(|(broken, _)| *broken)
         .for_each(|(_, why)| causes.invalid(&field, json!(all), why));
-    for (nth, address) in all.iter().copied().enumerate().filter(|one| *one != (0, "None")) {
+    for (nth, address) in all.iter().copied().enumerate().filter(|entry| *entry != (0, "None")) {
         let other = if address.contains(':') { "IPv4" } else { "IPv6" };
         if let Some(why) = ip::address_error(address) {
             causes.invalid(&field.item(nth), address, why);

@@ -126,8 +126,9 @@ impl Custom {
         let schema = version.pointer("/schema/openAPIV3Schema").cloned();
         let schema = compile(schema.unwrap_or_else(|| json!({"type": "object"})));
         let versions = definition.items("/spec/versions").iter();
-        let versions =
-            versions.map(|one| super::group_version(&resource.group, text(one, "name"))).collect();
+        let versions = versions
+            .map(|version| super::group_version(&resource.group, text(version, "name")))
+            .collect();
         let selectable = version["selectableFields"].as_array().into_iter().flatten();
         let selectable = selectable.map(|field| text(field, "jsonPath"));
         let selectable = selectable
@@ -183,7 +184,7 @@ impl Custom {
 
     /// Whether its definition has this version, served or not.
     pub fn defines(&self, api_version: &str) -> bool {
-        self.versions.iter().any(|one| one == api_version)
+        self.versions.iter().any(|known| known == api_version)
     }
 }
 
@@ -191,7 +192,7 @@ fn resource(definition: &Object, version: &str) -> Resource {
     let text = |field: &str| definition.text(&format!("/spec/{field}")).unwrap_or("").to_owned();
     let texts = |field: &str| {
         let all = definition.items(&format!("/spec/names/{field}")).iter();
-        all.filter_map(|one| Some(one.as_str()?.to_owned())).collect()
+        all.filter_map(|name| Some(name.as_str()?.to_owned())).collect()
     };
     let (group, kind, plural) = (text("group"), text("names/kind"), text("names/plural"));
     let package: Vec<&str> = group.rsplit('.').collect();
@@ -225,8 +226,9 @@ fn deprecation(definition: &Object, version: &Value, resource: &Resource) -> Opt
     }
     let Resource { group, version, kind, .. } = resource;
     let all = definition.items("/spec/versions").iter();
-    let usable = all.filter(|one| one["served"] == true && one["deprecated"] != true);
-    let best = usable.map(|one| text(one, "name")).max_by_key(|name| version_priority(name));
+    let usable = all.filter(|version| version["served"] == true && version["deprecated"] != true);
+    let best =
+        usable.map(|version| text(version, "name")).max_by_key(|name| version_priority(name));
     let newer = best.filter(|name| version_priority(name) > version_priority(version));
     let advice = newer.map(|name| format!("; use {group}/{name} {kind}")).unwrap_or_default();
     Some(format!("{group}/{version} {kind} is deprecated{advice}"))
@@ -245,17 +247,17 @@ fn finalizer_warnings<'a>(added: impl Iterator<Item = &'a str>) -> Vec<String> {
 }
 
 fn columns(version: &Value) -> Vec<Column> {
-    let column = |one: &Value| {
-        let path = text(one, "jsonPath");
+    let column = |spec: &Value| {
+        let path = text(spec, "jsonPath");
         let default_description =
             format!("Custom resource definition column (in JSONPath format): {path}");
-        let description = Some(text(one, "description")).filter(|text| !text.is_empty());
+        let description = Some(text(spec, "description")).filter(|text| !text.is_empty());
         let definition = json!({
-            "name": text(one, "name"), "type": text(one, "type"), "format": text(one, "format"),
+            "name": text(spec, "name"), "type": text(spec, "type"), "format": text(spec, "format"),
             "description": description.unwrap_or(&default_description),
-            "priority": one.get("priority").and_then(Value::as_i64).unwrap_or(0),
+            "priority": spec.get("priority").and_then(Value::as_i64).unwrap_or(0),
         });
-        Column { definition, form: text(one, "type").to_owned(), path: JsonPath::parse(path) }
+        Column { definition, form: text(spec, "type").to_owned(), path: JsonPath::parse(path) }
     };
     let named = version.get("additionalPrinterColumns").and_then(Value::as_array);
     let age = json!({"name": "Age", "type": "date", "jsonPath": ".metadata.creationTimestamp"});
@@ -335,7 +337,7 @@ impl Scheme for Custom {
             self.stored.as_ref().and_then(|kind| kind.scheme().custom_resource()).unwrap_or(self);
         if let Some(written) = [self, stored]
             .into_iter()
-            .find(|one| one.resource.api_version() == object.api_version())
+            .find(|version| version.resource.api_version() == object.api_version())
         {
             written.set_defaults(&mut object);
         }
@@ -374,9 +376,8 @@ impl UpdateStrategy for Custom {
         let pointer = self.scale.as_ref().and_then(|scale| scale.selector.as_deref());
         match pointer.and_then(|pointer| object.get(pointer)) {
             Some(Value::String(text)) => text.clone(),
-            Some(selector) => {
-                LabelSelector::from_json(selector).map_or_else(String::new, |one| one.to_text())
-            }
+            Some(selector) => LabelSelector::from_json(selector)
+                .map_or_else(String::new, |selector| selector.to_text()),
             None => String::new(),
         }
     }
@@ -414,7 +415,9 @@ impl TableConvertor for Custom {
         let name = json!({
             "name": "Name", "type": "string", "format": "name", "description": "", "priority": 0,
         });
-        std::iter::once(name).chain(self.columns.iter().map(|one| one.definition.clone())).collect()
+        std::iter::once(name)
+            .chain(self.columns.iter().map(|column| column.definition.clone()))
+            .collect()
     }
 
     fn cells(&self, object: &Object, now: Timestamp) -> Vec<Value> {

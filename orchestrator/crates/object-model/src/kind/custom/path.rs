@@ -137,8 +137,9 @@ fn condition(text: &str) -> Option<Step> {
     if rest.is_empty() {
         return Some(Step::Where(path, None));
     }
-    let operator =
-        ["==", "!=", "<=", ">=", "<", ">"].into_iter().find(|one| rest.starts_with(one))?;
+    let operator = ["==", "!=", "<=", ">=", "<", ">"]
+        .into_iter()
+        .find(|operator| rest.starts_with(operator))?;
     let value = rest[operator.len()..].trim();
     let value = quoted(value).map_or_else(|| value.parse().ok(), |text| Some(text.into()))?;
     Some(Step::Where(path, Some((operator, value))))

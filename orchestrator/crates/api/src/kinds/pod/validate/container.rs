@@ -248,7 +248,7 @@ fn devices(container: &Value, volumes: &BTreeMap<&str, &Value>, path: &Path, cau
     for ((own, own_path), (other, other_path)) in [(mounts, devices), (devices, mounts)] {
         for (field, theirs, how) in [("name", "name", ""), (own_path, other_path, " as a path")] {
             let taken: BTreeSet<&str> =
-                list(&container[other]).iter().map(|one| text(one, theirs)).collect();
+                list(&container[other]).iter().map(|entry| text(entry, theirs)).collect();
             for (path, one) in
                 items(container, own, path).filter(|(_, one)| taken.contains(text(one, field)))
             {
@@ -266,11 +266,9 @@ fn devices(container: &Value, volumes: &BTreeMap<&str, &Value>, path: &Path, cau
 fn resize_policy(container: &Value, spec: &Value, path: &Path, causes: &mut Causes) {
     let mut seen = BTreeSet::new();
     for (item, policy) in items(container, "resizePolicy", path) {
-        let (path, resource, restart) = (
-            path.child("resizePolicy"),
-            text(policy, "resourceName"),
-            text(policy, "restartPolicy"),
-        );
+        let path = path.child("resizePolicy");
+        let resource = text(policy, "resourceName");
+        let restart = text(policy, "restartPolicy");
         if !seen.insert(resource) {
             causes.duplicate(&item, resource);
         }

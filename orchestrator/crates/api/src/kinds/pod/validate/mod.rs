@@ -169,13 +169,13 @@ fn resource_claims<'a>(spec: &'a Value, path: &Path, causes: &mut Causes) -> BTr
 /// Variables are read from files of emptyDir volumes only.
 fn environment_files(spec: &Value, path: &Path, causes: &mut Causes) {
     let volumes: BTreeMap<&str, &Value> =
-        list(&spec["volumes"]).iter().map(|one| (text(one, "name"), one)).collect();
+        list(&spec["volumes"]).iter().map(|volume| (text(volume, "name"), volume)).collect();
     for (path, variable) in
         all_containers(spec, path).flat_map(|(path, one)| items(one, "env", &path))
     {
         let Some(file) = variable["valueFrom"].get("fileKeyRef") else { continue };
-        let (path, name) =
-            (path.child("valueFrom.fileKeyRef.volumeName"), text(file, "volumeName"));
+        let path = path.child("valueFrom.fileKeyRef.volumeName");
+        let name = text(file, "volumeName");
         match volumes.get(name).map(|volume| volume.get("emptyDir")) {
             None => causes.not_found(&path, name),
             Some(None) => causes.invalid(&path, name, "referenced volume must be of type emptyDir"),

@@ -95,7 +95,7 @@ fn user_name(name: &str) -> Vec<String> {
     const NOT_IN_USER: &str = r#""/\:;|=,+*?<>@[]"#;
     let unreadable = [
         (name.is_empty(), "be an empty string"),
-        (name.contains(|one: char| one.is_ascii_control()), "contain control characters"),
+        (name.contains(|letter: char| letter.is_ascii_control()), "contain control characters"),
         (name.matches('\\').count() > 1, "contain more than one backslash"),
     ];
     if let Some((_, why)) = unreadable.iter().find(|(holds, _)| *holds) {
@@ -106,7 +106,7 @@ fn user_name(name: &str) -> Vec<String> {
     let is_domain = |domain: &str| {
         let netbios = (1..=15).contains(&domain.len())
             && !domain.starts_with('.')
-            && !domain.contains(|one| r#"/:*?"<>|"#.contains(one));
+            && !domain.contains(|letter| r#"/:*?"<>|"#.contains(letter));
         netbios || domain.to_lowercase().split('.').all(|label| names::dns_label(label).is_empty())
     };
     let characters = format!("User cannot contain the following characters: {NOT_IN_USER}");
@@ -122,7 +122,7 @@ fn user_name(name: &str) -> Vec<String> {
             !user.is_empty() && user.trim_matches(['.', ' ']).is_empty(),
             "User cannot contain only periods or spaces",
         ),
-        (user.contains(|one| NOT_IN_USER.contains(one)), characters.as_str()),
+        (user.contains(|letter| NOT_IN_USER.contains(letter)), characters.as_str()),
     ];
     rules
         .iter()

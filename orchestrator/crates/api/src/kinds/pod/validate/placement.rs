@@ -228,7 +228,8 @@ fn label_keys(term: &Value, path: &Path, causes: &mut Causes) {
         entries(selector, "matchLabels").map(|(key, _)| key.as_str()).collect();
     let keys: BTreeMap<&str, usize> =
         strings(term, fields[0], path).map(|(_, key)| key).zip(0..).collect();
-    for key in list(&selector["matchExpressions"]).iter().map(|one| text(one, "key")) {
+    for key in list(&selector["matchExpressions"]).iter().map(|expression| text(expression, "key"))
+    {
         if !seen.insert(key)
             && let Some(nth) = keys.get(key)
         {

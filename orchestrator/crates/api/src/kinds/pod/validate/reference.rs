@@ -114,7 +114,7 @@ pub(super) fn resource(reference: &Value, in_file: bool, path: &Path, causes: &m
         _ if pages => (&BYTES[..], "hugepages"),
         _ => return,
     };
-    if !known.iter().any(|one| divisor == one) {
+    if !known.iter().any(|allowed| divisor == allowed) {
         let all = if what == "cpu" { "1m and 1".to_owned() } else { BYTES.join(", ") };
         let why = format!("only divisor's values {all} are supported with the {what} resource");
         causes.invalid(&path.child("divisor"), name, &why);

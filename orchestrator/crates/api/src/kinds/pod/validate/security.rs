@@ -56,7 +56,7 @@ pub(super) fn of_container(container: &Value, own_users: bool, path: &Path, caus
         causes.invalid(&path, context.clone(), why);
     }
     let added = context.pointer("/capabilities/add").and_then(Value::as_array);
-    if added.is_some_and(|all| all.iter().any(|one| one == "CAP_SYS_ADMIN")) {
+    if added.is_some_and(|all| all.iter().any(|capability| capability == "CAP_SYS_ADMIN")) {
         let why = "cannot set `allowPrivilegeEscalation` to false and `capabilities.Add` \
                    CAP_SYS_ADMIN";
         causes.invalid(&path, context.clone(), why);
@@ -118,8 +118,9 @@ fn profiles(context: &Value, path: &Path, causes: &mut Causes) {
     super::os::windows_options(&context["windowsOptions"], path, causes);
     for (field, name) in [("seccompProfile", "seccomp"), ("appArmorProfile", "AppArmor")] {
         let Some(profile) = context.get(field) else { continue };
-        let (path, kind, is_seccomp) =
-            (path.child(field), text(profile, "type"), name == "seccomp");
+        let path = path.child(field);
+        let kind = text(profile, "type");
+        let is_seccomp = name == "seccomp";
         let file = path.child("localhostProfile");
         if kind.is_empty() {
             causes.required(&path.child("type"), &format!("type is required when {field} is set"));

@@ -33,17 +33,21 @@ pub(in super::super) fn check(before: &Object, after: &Object, causes: &mut Caus
     let containers: BTreeMap<&str, &Value> =
         all_containers(spec, path).map(|(_, one)| (text(one, "name"), one)).collect();
     let spec_of = |status: &Value| containers.get(text(status, "name")).copied();
-    let mut rules = containers.values().flat_map(|one| list(&one["restartPolicyRules"]));
+    let mut rules =
+        containers.values().flat_map(|container| list(&container["restartPolicyRules"]));
     let all_restart = rules.any(|rule| rule["action"] == "RestartAllContainers");
     for field in ["containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses"] {
-        let alive = list(&status[field]).iter().filter(|one| one["state"]["terminated"].is_null());
-        let alive: BTreeSet<&str> = alive.map(|one| text(one, "name")).collect();
+        let alive = list(&status[field])
+            .iter()
+            .filter(|container| container["state"]["terminated"].is_null());
+        let alive: BTreeSet<&str> = alive.map(|container| text(container, "name")).collect();
         for (path, was) in
             items(old, field, path).filter(|(_, was)| alive.contains(text(was, "name")))
         {
             let Some(end) = was["state"].get("terminated") else { continue };
             let restarts = all_restart
-                || spec_of(was).is_some_and(|one| restarts(one, spec, &end["exitCode"]));
+                || spec_of(was)
+                    .is_some_and(|container| restarts(container, spec, &end["exitCode"]));
             if !restarts || field.starts_with("ephemeral") {
                 causes.forbidden(
                     &path.child("state"),
@@ -86,7 +90,7 @@ fn user(user: &Value, path: &Path, causes: &mut Causes) {
 
 fn addresses(status: &Value, first: &str, path: &Path, causes: &mut Causes) {
     let field = &format!("{first}s");
-    let all: Vec<&str> = list(&status[field]).iter().map(|one| text(one, "ip")).collect();
+    let all: Vec<&str> = list(&status[field]).iter().map(|entry| text(entry, "ip")).collect();
     for (nth, address) in all.iter().enumerate() {
         let path = path.child(field).item(nth);
         causes.invalid_all(&path, address, ip::address(address));
@@ -106,7 +110,7 @@ fn addresses(status: &Value, first: &str, path: &Path, causes: &mut Causes) {
 
 fn claims(status: &Value, spec: &Value, path: &Path, causes: &mut Causes) {
     let known: BTreeSet<&str> =
-        list(&spec["resourceClaims"]).iter().map(|one| text(one, "name")).collect();
+        list(&spec["resourceClaims"]).iter().map(|claim| text(claim, "name")).collect();
     for (path, claim) in items(status, "resourceClaimStatuses", path) {
         if !known.contains(text(claim, "name")) {
             let why = "must match the name of an entry in `spec.resourceClaims`";
@@ -133,7 +137,10 @@ fn extended_claim(
     let (fields, mut seen) = (["containerName", "resourceName", "requestName"], BTreeSet::new());
     for (item, mapping) in items(claim, "requestMappings", path) {
         let key @ [container, resource, _] = fields.map(|field| text(mapping, field));
-        match containers.get(container).map(|one| one["resources"]["requests"].get(resource)) {
+        match containers
+            .get(container)
+            .map(|container| container["resources"]["requests"].get(resource))
+        {
             None => causes.invalid_field(mapping, "containerName", &item, NO_CONTAINER),
             Some(None) => causes.invalid_field(mapping, "resourceName", &item, NO_RESOURCE),
             Some(Some(_)) => {}
@@ -165,11 +172,12 @@ fn allocated(
         (Some(container), Some(claim)) => {
             let (claim, request) = claim.split_once('/').unwrap_or((claim, ""));
             let extended = &status["extendedResourceClaimStatus"];
-            let is_own = |one: &Value| one["name"] == claim && text(one, "request") == request;
-            let is_mapped = |one: &Value| {
+            let is_own =
+                |entry: &Value| entry["name"] == claim && text(entry, "request") == request;
+            let is_mapped = |mapping: &Value| {
                 extended["resourceClaimName"] == claim
-                    && one["containerName"] == container["name"]
-                    && one["requestName"] == request
+                    && mapping["containerName"] == container["name"]
+                    && mapping["requestName"] == request
             };
             if !list(&container["resources"]["claims"]).iter().any(is_own)
                 && !list(&extended["requestMappings"]).iter().any(is_mapped)

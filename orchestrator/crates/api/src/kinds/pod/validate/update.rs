@@ -87,7 +87,9 @@ fn deadline(old: &Value, new: &Value, causes: &mut Causes) {
 
 /// Tolerations may be added; of an existing one only `tolerationSeconds` may change.
 fn tolerations(old: &Value, new: &Value, causes: &mut Causes) {
-    let facts = |one: &Value| ["key", "operator", "value", "effect"].map(|f| one.get(f).cloned());
+    let facts = |toleration: &Value| {
+        ["key", "operator", "value", "effect"].map(|f| toleration.get(f).cloned())
+    };
     let path = Path::root("spec");
     let left: Vec<_> = items(new, "tolerations", &path).map(|(_, one)| facts(one)).collect();
     if items(old, "tolerations", &path).any(|(_, one)| !left.contains(&facts(one))) {
