@@ -24,6 +24,8 @@ impl Api {
             signer: pki.signer(),
             root_ca: pki.ca_pem,
             token_keys: pki.token_keys,
+            grace_periods: controllers::GracePeriods::default(),
+            is_hub: false,
         };
         let context = Context::new(self.registry(), &tasks, &tasks);
         let (registry, stop) = (context.registry.clone(), tasks.token());

@@ -139,13 +139,14 @@ impl Cluster {
         cluster.tasks.spawn("scheduler", &root, scheduler::run(context.clone()));
         let key = rcgen::KeyPair::generate().expect("a key").serialize_pem();
         let token_keys = pki::jwt::SigningKeys::from_pem(&key).expect("usable");
-        let config =
-            controllers::Config { root_ca: "the authority".to_owned(), signer: None, token_keys };
-        cluster.tasks.spawn(
-            "controllers",
-            &root,
-            controllers::run_with(context.clone(), config, grace_periods),
-        );
+        let config = controllers::Config {
+            root_ca: "the authority".to_owned(),
+            signer: None,
+            token_keys,
+            grace_periods,
+            is_hub: false,
+        };
+        cluster.tasks.spawn("controllers", &root, controllers::run(context.clone(), config));
         cluster
     }
 

@@ -79,9 +79,7 @@ mod tests;
 mod volume;
 mod tokens;
 mod zones;
-mod deprecated;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -99,10 +97,7 @@ use master_runtime::{Context, Controller, controller};
 use pki::Signer;
 use pki::jwt::SigningKeys;
 
-#[expect(deprecated, reason = "keeps the released path")]
-pub use crate::deprecated::Patience;
-
-/// The keys and certificates that the controllers need.
+/// The settings of the controllers.
 #[derive(Debug, Clone)]
 pub struct Config {
     /// The cluster's CA certificate as PEM, for the ConfigMap `kube-root-ca.crt` of each namespace.
@@ -111,6 +106,11 @@ pub struct Config {
     pub token_keys: SigningKeys,
     /// Signs certificates; `None` if this process does not have the CA's key.
     pub signer: Option<Signer>,
+    /// How long they wait for a node.
+    pub grace_periods: GracePeriods,
+    /// The cluster is a federation's hub, whose objects are templates: no controller makes a pod,
+    /// binds a volume or writes the status of a workload.
+    pub is_hub: bool,
 }
 
 /// How long the controllers wait before they act on an unresponsive or missing node.
@@ -129,41 +129,19 @@ impl Default for GracePeriods {
     }
 }
 
-/// Runs all controllers until the context's token ends.
+/// Runs the controllers until the context's token ends.
+#[tasks::boxed]
 pub async fn run(context: Context, config: Config) -> Result<(), Error> {
-    Box::pin(run_with(context, config, GracePeriods::default())).await
-}
-
-/// [`run`] with custom grace periods.
-#[tasks::boxed]
-pub async fn run_with(
-    context: Context,
-    config: Config,
-    grace_periods: GracePeriods,
-) -> Result<(), Error> {
-    lead(&context, &|| all(&context, &config, grace_periods)).await
-}
-
-/// Runs the controllers of a federation's hub, whose objects are templates: none makes a pod,
-/// binds a volume or writes the status of a workload.
-#[tasks::boxed]
-pub async fn run_for_hub(context: Context, config: Config) -> Result<(), Error> {
-    for kind in [&*DEPLOYMENT, &*REPLICA_SET, &*STATEFUL_SET, &*DAEMON_SET, &*CRON_JOB] {
-        context.caches.keep_only_metadata(kind);
+    if config.is_hub {
+        for kind in [&*DEPLOYMENT, &*REPLICA_SET, &*STATEFUL_SET, &*DAEMON_SET, &*CRON_JOB] {
+            context.caches.keep_only_metadata(kind);
+        }
     }
-    let ttl = || vec![runner(&context, job::JobController::ttl_only)];
-    lead(&context, &|| [of_api(&context, &config), ttl()].concat()).await
-}
-
-async fn lead(
-    context: &Context,
-    controllers: &(dyn Fn() -> Vec<Arc<dyn Drive>> + Sync),
-) -> Result<(), Error> {
     // Each term has new controllers, as a new process would: one that stands by queues nothing.
     let work = |term: CancellationToken| {
         let mut running = JoinSet::new();
-        for one in controllers() {
-            running.spawn(Term::inherit(one.drive(term.clone())));
+        for start in all(&context, &config) {
+            running.spawn(Term::inherit(start(term.clone())));
         }
         async move {
             running.join_all().await;
@@ -173,17 +151,18 @@ async fn lead(
     context.lead("controllers", work).await
 }
 
-fn all(context: &Context, config: &Config, grace_periods: GracePeriods) -> Vec<Arc<dyn Drive>> {
-    [of_workloads(context, config, grace_periods), of_api(context, config)].concat()
+fn all(context: &Context, config: &Config) -> Vec<Runner> {
+    let mut runners = match config.is_hub {
+        true => vec![runner(context, job::JobController::ttl_only)],
+        false => of_workloads(context, config),
+    };
+    runners.extend(of_api(context, config));
+    runners
 }
 
 /// The controllers of pods, and of the nodes, volumes and Services that pods use.
-fn of_workloads(
-    context: &Context,
-    config: &Config,
-    grace_periods: GracePeriods,
-) -> Vec<Arc<dyn Drive>> {
-    let GracePeriods { silent_node, missing_node } = grace_periods;
+fn of_workloads(context: &Context, config: &Config) -> Vec<Runner> {
+    let GracePeriods { silent_node, missing_node } = config.grace_periods;
     vec![
         runner(context, deployment::DeploymentController::new),
         runner(context, replicaset::ReplicaSetController::<ReplicaSet>::new),
@@ -213,7 +192,7 @@ fn of_workloads(
 }
 
 /// The controllers that keep the API itself in order.
-fn of_api(context: &Context, config: &Config) -> Vec<Arc<dyn Drive>> {
+fn of_api(context: &Context, config: &Config) -> Vec<Runner> {
     let root_ca = config.root_ca.clone();
     vec![
         runner(context, |context| namespace::NamespaceController::new(context, config.clone())),
@@ -230,39 +209,26 @@ fn of_api(context: &Context, config: &Config) -> Vec<Arc<dyn Drive>> {
     ]
 }
 
-/// A controller with its work queue and its own context.
-struct Runner<C: Controller> {
-    context: Context,
-    controller: C,
-    work: WorkQueue<C::Key>,
-}
+/// Runs a controller until the token of its term ends.
+type Runner = Box<dyn FnOnce(CancellationToken) -> BoxFuture<'static, ()>>;
 
-/// A [`Runner`] of any controller type.
-trait Drive: Send + Sync {
-    /// Runs until `term` ends.
-    fn drive(self: Arc<Self>, term: CancellationToken) -> BoxFuture<'static, ()>;
-}
-
+/// Makes a controller, with a context of its own.
 fn runner<C: Controller>(
     context: &Context,
     new: impl FnOnce(&Context) -> (C, WorkQueue<C::Key>),
-) -> Arc<dyn Drive> {
+) -> Runner {
     let context = context.separate();
     let (controller, work) = new(&context);
-    Arc::new(Runner { context, controller, work })
-}
-
-impl<C: Controller> Drive for Runner<C> {
-    fn drive(self: Arc<Self>, term: CancellationToken) -> BoxFuture<'static, ()> {
+    Box::new(|term| {
         Box::pin(async move {
             // An unsynced cache would show owners and pods as missing. Wait only for the caches
             // that this controller reads.
-            if term.run_until_cancelled(self.context.caches.synced()).await.is_some() {
-                let api = self.context.api(C::NAME);
-                controller::run(&self.controller, &self.work, &api, term).await;
+            if term.run_until_cancelled(context.caches.synced()).await.is_some() {
+                let api = context.api(C::NAME);
+                controller::run(&controller, &work, &api, term).await;
             }
         })
-    }
+    })
 }
 
 /// An event handler that enqueues the key of each changed object.

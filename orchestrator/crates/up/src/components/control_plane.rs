@@ -43,13 +43,8 @@ impl Controllers<'_> {
         }
         let context = context.with_own_metrics();
         monitoring::expose(stage, &CONTROLLERS, &context)?;
-        let config = controllers::Config { root_ca, token_keys, signer };
-        let controllers = if is_hub {
-            controllers::run_for_hub(context, config)
-        } else {
-            controllers::run_with(context, config, grace_periods)
-        };
-        stage.spawn("controllers", controllers);
+        let config = controllers::Config { root_ca, token_keys, signer, grace_periods, is_hub };
+        stage.spawn("controllers", controllers::run(context, config));
         Ok(())
     }
 }
