@@ -7,6 +7,7 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
+use crate::enqueue::enqueue_changes;
 use api::kinds::certificates::request::{
     CLIENT_SIGNER, NODE_CLIENT_SIGNER, NODE_SERVER_SIGNER, issued, parse,
 };
@@ -41,7 +42,7 @@ pub(super) struct CertificateController {
 impl CertificateController {
     pub(super) fn new(context: &Context, signer: Option<Signer>) -> (Self, WorkQueue<Key>) {
         let (work, requests) = (WorkQueue::default(), context.caches.any(&CSR));
-        super::enqueue_changes(&*requests, &work);
+        enqueue_changes(&*requests, &work);
         (Self { requests, rbac: Rbac::new(context), signer }, work)
     }
 

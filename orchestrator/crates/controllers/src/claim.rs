@@ -8,13 +8,11 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::Value;
-
 use super::parallel;
 use super::summaries::Delta;
-use api::kinds::POD;
+use crate::write;
 use api::{Kind, LabelSelector, Object, Status};
-use controller_runtime::view::{Index, Meta, ObjectRef, Pod, View};
+use controller_runtime::view::{Index, Meta, ObjectRef, Pod, Typed, View};
 use controller_runtime::{Cache, Error, Next};
 use master_runtime::Api;
 use registry::Subresource;
@@ -138,23 +136,33 @@ impl OwnerChanges {
     }
 }
 
+/// Adopts and releases among all [`candidates`], and returns the owner's objects.
+pub(super) async fn owned<T: Typed>(
+    cache: &Cache<T>,
+    meta: &Meta,
+    owner: &ObjectRef,
+    selector: &LabelSelector,
+    api: &Api,
+) -> Result<Vec<Arc<T>>, Error> {
+    execute(classify(meta, selector, candidates(cache, meta, selector)), owner, api).await
+}
+
 /// A reconcile that only adopts and releases. The next one finds the result in the cache.
 pub(super) async fn reconcile(
     claim: Claim<Pod>,
     owner: &ObjectRef,
     api: &Api,
 ) -> Result<Next, Error> {
-    execute(claim, owner, &POD, api).await?;
+    execute(claim, owner, api).await?;
     Ok(Next::After(RECHECK))
 }
 
 /// Adopts and releases, and returns the owner's objects. The owner is read from the store before it
 /// adopts: if it was deleted meanwhile, it must neither adopt objects that would then be garbage
 /// collected, nor replace the objects it has orphaned.
-pub(super) async fn execute<T: View>(
+pub(super) async fn execute<T: Typed>(
     claim: Claim<T>,
     owner: &ObjectRef,
-    kind: &Kind,
     api: &Api,
 ) -> Result<Vec<Arc<T>>, Error> {
     let Claim { mut owned, adopt, release, finalizer } = claim;
@@ -164,16 +172,20 @@ pub(super) async fn execute<T: View>(
             return Err(Status::modified(&owner.kind, &owner.key.name).into());
         }
     }
-    let owner = (owner, finalizer);
-    parallel::each(&adopt, |one| change_owner(one.meta(), owner, kind, api, true)).await?;
-    parallel::each(&release, |one| change_owner(one.meta(), owner, kind, api, false)).await?;
+    for (objects, adopts) in [(&adopt, true), (&release, false)] {
+        parallel::each(objects, |object| {
+            change_owner(object.meta(), owner, finalizer, T::kind(), api, adopts)
+        })
+        .await?;
+    }
     owned.extend(adopt);
     Ok(owned)
 }
 
 async fn change_owner(
     meta: &Meta,
-    (owner, finalizer): (&ObjectRef, Option<&str>),
+    owner: &ObjectRef,
+    finalizer: Option<&str>,
     kind: &Kind,
     api: &Api,
     adopt: bool,
@@ -185,28 +197,15 @@ async fn change_owner(
         if adopt && object.controller().is_some() {
             return Err(Status::conflict(kind, &meta.name, "somebody else manages it now"));
         }
-        let uid = |one: &Value| one.get("uid").and_then(Value::as_str).map(str::to_owned);
-        let mut owners = object.items("/metadata/ownerReferences").to_vec();
-        owners.retain(|one| uid(one).as_deref() != Some(&owner.uid));
-        if adopt {
-            owners.push(owner.controller_reference());
-        }
+        write::replace_owners(object, &[&owner.uid], adopt.then(|| owner.controller_reference()));
         match finalizer {
             Some(finalizer) if adopt => object.add_finalizer(finalizer),
             Some(finalizer) => drop(object.remove_finalizer(finalizer)),
             None => {}
         }
-        if owners.is_empty() {
-            object.remove("/metadata/ownerReferences");
-        } else {
-            object.set("/metadata/ownerReferences", owners);
-        }
         Ok(())
     };
-    match api.modify(kind, &meta.key(), Subresource::Main, change).await {
-        Err(Error::Refused(status)) if status.is_not_found() => Ok(()),
-        done => done.map(drop),
-    }
+    write::ignore_not_found(api.modify(kind, &meta.key(), Subresource::Main, change).await)
 }
 
 #[cfg(test)]

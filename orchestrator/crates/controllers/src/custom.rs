@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use crate::enqueue::enqueue_changes;
+use crate::write;
 use api::kinds::CUSTOM_RESOURCE_DEFINITION;
 use api::kinds::custom::FINALIZER;
 use api::{Key, Kind, Object};
@@ -21,12 +23,7 @@ impl CrdFinalizer {
     pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
         let work: WorkQueue<Key> = WorkQueue::default();
         let definitions = context.caches.any(&CUSTOM_RESOURCE_DEFINITION);
-        let queue = work.clone();
-        definitions.subscribe_meta(Box::new(move |old, new| {
-            if let Some(meta) = new.or(old) {
-                queue.add(meta.key());
-            }
-        }));
+        enqueue_changes(&*definitions, &work);
         let (queue, cached) = (work.clone(), Arc::clone(&definitions));
         let is_custom = |kind: &Kind| kind.scheme().openapi_schema().is_some();
         let objects = MetadataInformers::follow(context, is_custom, move |_, kind, _, new| {
@@ -64,8 +61,7 @@ impl Controller for CrdFinalizer {
                 return outcome.map(|()| Next::Await);
             }
         }
-        super::garbage::remove_finalizer(&CUSTOM_RESOURCE_DEFINITION, &definition, FINALIZER, api)
-            .await?;
+        write::remove_finalizer(&CUSTOM_RESOURCE_DEFINITION, &definition, FINALIZER, api).await?;
         Ok(Next::Await)
     }
 }

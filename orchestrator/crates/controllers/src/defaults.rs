@@ -3,6 +3,7 @@
 
 use serde_json::json;
 
+use crate::enqueue::enqueue_object;
 use api::kinds::{CONFIG_MAP, SERVICE_ACCOUNT};
 use api::{Key, Kind, Object};
 use controller_runtime::view::{Meta, Namespace};
@@ -23,7 +24,7 @@ impl NamespaceDefaultsController {
     pub(super) fn new(context: &Context, root_ca: String) -> (Self, WorkQueue<Key>) {
         let work = WorkQueue::default();
         let namespaces: Cache<Namespace> = context.caches.get();
-        namespaces.subscribe(super::enqueue_object(&work));
+        namespaces.subscribe(enqueue_object(&work));
         let watched: [(&'static Kind, &str); 2] =
             [(&SERVICE_ACCOUNT, ACCOUNT), (&CONFIG_MAP, ROOT_CA)];
         for (kind, name) in watched {

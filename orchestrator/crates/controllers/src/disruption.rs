@@ -8,7 +8,8 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::json;
 
-use super::{count, enqueue_object, has_same_membership};
+use super::count;
+use crate::enqueue::{enqueue_object, has_same_membership};
 use api::kinds::{DEPLOYMENT, REPLICA_SET};
 use api::{Key, Object, time};
 use controller_runtime::condition::{Condition, set_budget_condition, set_pod_condition};

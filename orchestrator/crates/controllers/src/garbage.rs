@@ -23,13 +23,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use serde_json::Value;
 
 use super::catch_up::CatchUp;
 use super::parallel;
+use crate::write;
 use api::kinds::POD;
 use api::{Key, Kind, Object};
-use controller_runtime::api::uid_precondition;
 use controller_runtime::view::{Meta, ObjectRef, OwnerReference, Pod};
 use controller_runtime::{AnyCache, Cache, Error, Next, Severity, WorkQueue};
 use master_runtime::metadata_informers::PerKind;
@@ -295,10 +294,9 @@ impl GarbageCollector {
             Action::Keep => Ok(()),
             Action::Drop(lost) => drop_owners(kind, meta, &lost, api).await,
             Action::Delete(propagation) => {
-                let mut options = uid_precondition(&meta.uid);
-                options.propagation = propagation;
                 // An update since the cached version may have changed the owners.
-                options.preconditions.resource_version = Some(meta.revision.to_string());
+                let mut options = write::if_unchanged(meta);
+                options.propagation = propagation;
                 api.delete(kind, &meta.key(), &options).await
             }
         }
@@ -377,7 +375,7 @@ impl GarbageCollector {
         let (all, uid) =
             (dependents(&self.kinds.kinds(), &meta.uid), std::slice::from_ref(&meta.uid));
         parallel::each(&all, |(kind, owned)| drop_owners(kind, owned, uid, api)).await?;
-        remove_finalizer(kind, meta, ORPHAN, api).await
+        write::remove_finalizer(kind, meta, ORPHAN, api).await
     }
 
     /// Removes the `foregroundDeletion` finalizer once no dependent blocks the deletion.
@@ -385,7 +383,7 @@ impl GarbageCollector {
         let all = self.kinds.kinds();
         let blockers_of = |one: &Meta| blockers(&one.uid, dependents(&all, &one.uid));
         if blockers_of(meta).iter().all(|one| waits_for(one, &meta.uid, &blockers_of)) {
-            return remove_finalizer(kind, meta, FOREGROUND, api).await;
+            return write::remove_finalizer(kind, meta, FOREGROUND, api).await;
         }
         Ok(())
     }
@@ -420,46 +418,9 @@ fn waits_for(one: &Meta, uid: &str, blockers_of: &dyn Fn(&Meta) -> Vec<Meta>) ->
 }
 
 async fn drop_owners(kind: &Kind, meta: &Meta, uids: &[String], api: &Api) -> Result<(), Error> {
-    let change = |object: &mut Object| {
-        if object.uid() == meta.uid {
-            let mut owners = object.items("/metadata/ownerReferences").to_vec();
-            owners.retain(|one| {
-                let uid = one.get("uid").and_then(Value::as_str).unwrap_or_default();
-                !uids.iter().any(|lost| lost == uid)
-            });
-            if owners.is_empty() {
-                object.remove("/metadata/ownerReferences");
-            } else {
-                object.set("/metadata/ownerReferences", owners);
-            }
-        }
-        Ok(())
-    };
-    ignore_not_found(api.modify(kind, &meta.key(), Subresource::Main, change).await)
-}
-
-/// Removes a finalizer, unless the object was deleted or replaced.
-pub(super) async fn remove_finalizer(
-    kind: &Kind,
-    meta: &Meta,
-    finalizer: &str,
-    api: &Api,
-) -> Result<(), Error> {
-    let change = |object: &mut Object| {
-        if object.uid() == meta.uid {
-            object.remove_finalizer(finalizer);
-        }
-        Ok(())
-    };
-    ignore_not_found(api.modify(kind, &meta.key(), Subresource::Main, change).await)
-}
-
-/// Treats `NotFound` as success: a deleted object needs no update.
-fn ignore_not_found(done: Result<Object, Error>) -> Result<(), Error> {
-    match done {
-        Err(Error::Refused(status)) if status.is_not_found() => Ok(()),
-        done => done.map(drop),
-    }
+    let uids = Vec::from_iter(uids.iter().map(String::as_str));
+    let change = |stored: &mut Object| write::replace_owners(stored, &uids, None);
+    write::ignore_not_found(write::edit(kind, meta, Subresource::Main, &change, api).await)
 }
 
 #[cfg(test)]

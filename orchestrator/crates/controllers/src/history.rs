@@ -10,9 +10,9 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use super::{claim, template};
+use crate::write;
 use api::kinds::CONTROLLER_REVISION;
 use api::{Key, LabelSelector, Object};
-use controller_runtime::api::uid_precondition;
 use controller_runtime::view::{ControllerRevision, Meta, ObjectRef};
 use controller_runtime::{Cache, Error};
 use master_runtime::Api;
@@ -64,7 +64,7 @@ pub(super) fn template_of(revision: &ControllerRevision) -> Value {
 }
 
 /// The oldest unused revisions beyond the history limit.
-pub(super) fn expired(
+fn expired(
     revisions: &[Arc<ControllerRevision>],
     in_use: impl Fn(&ControllerRevision) -> bool,
     limit: i64,
@@ -85,9 +85,7 @@ impl RevisionOwner<'_> {
         cache: &Cache<ControllerRevision>,
         api: &Api,
     ) -> Result<Vec<Arc<ControllerRevision>>, Error> {
-        let all = claim::candidates(cache, self.meta, self.selector);
-        let claim = claim::classify(self.meta, self.selector, all);
-        let mut all = claim::execute(claim, self.owner, &CONTROLLER_REVISION, api).await?;
+        let mut all = claim::owned(cache, self.meta, self.owner, self.selector, api).await?;
         let order =
             |one: &Arc<ControllerRevision>| (one.revision, one.meta.created, one.meta.name.clone());
         all.sort_by_cached_key(order);
@@ -95,14 +93,9 @@ impl RevisionOwner<'_> {
             Step::UpToDate => return Ok(all),
             Step::Renumber(old, number) => {
                 all.retain(|one| !Arc::ptr_eq(one, &old));
-                let renumber = |object: &mut Object| {
-                    if object.uid() == old.meta.uid {
-                        object.set("/revision", number);
-                    }
-                    Ok(())
-                };
-                let key = old.meta.key();
-                api.modify(&CONTROLLER_REVISION, &key, Subresource::Main, renumber).await?
+                let renumber = |stored: &mut Object| stored.set("/revision", number);
+                write::edit(&CONTROLLER_REVISION, &old.meta, Subresource::Main, &renumber, api)
+                    .await?
             }
             Step::Create(number) => self.create(number, api).await?,
         };
@@ -160,10 +153,15 @@ impl RevisionOwner<'_> {
     }
 }
 
-/// Deletes revisions.
-pub(super) async fn delete(revisions: &[Arc<ControllerRevision>], api: &Api) -> Result<(), Error> {
-    for one in revisions {
-        api.delete(&CONTROLLER_REVISION, &one.meta.key(), &uid_precondition(&one.meta.uid)).await?;
+/// Deletes the [`expired`] revisions.
+pub(super) async fn prune(
+    revisions: &[Arc<ControllerRevision>],
+    in_use: impl Fn(&ControllerRevision) -> bool,
+    limit: i64,
+    api: &Api,
+) -> Result<(), Error> {
+    for revision in expired(revisions, in_use, limit) {
+        write::delete(&*revision, api).await?;
     }
     Ok(())
 }

@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use serde_json::json;
 
+use crate::enqueue::enqueue_changes;
+use crate::write;
 use api::kinds::{IP_ADDRESS, SERVICE_CIDR};
 use api::{Key, Object};
-use controller_runtime::api::uid_precondition;
 use controller_runtime::condition::{Condition, set_condition};
 use controller_runtime::view::{Index, IpAddress, Service, View as _};
 use controller_runtime::{AnyCache, Cache, Error, Next, WorkQueue};
@@ -29,8 +30,8 @@ impl IpAddressController {
     pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
         let (caches, work) = (&context.caches, WorkQueue::default());
         let (addresses, ranges) = (caches.get::<IpAddress>(), caches.any(&SERVICE_CIDR));
-        super::enqueue_changes(&addresses, &work);
-        super::enqueue_changes(&*ranges, &work);
+        enqueue_changes(&addresses, &work);
+        enqueue_changes(&*ranges, &work);
         let (services, queue) = (caches.get::<Service>(), work.clone());
         services.subscribe(move |change| {
             for service in change.sides() {
@@ -79,7 +80,7 @@ impl Controller for IpAddressController {
             (Some(address), service) => {
                 let is_ours = address.meta.labels.get(MANAGED_BY).is_some_and(|by| by == MANAGER);
                 if is_ours && service.is_none_or(|service| service.meta.key() != address.parent()) {
-                    api.delete(&IP_ADDRESS, key, &uid_precondition(&address.meta.uid)).await?;
+                    write::delete(&*address, api).await?;
                 }
             }
             (None, None) => {}

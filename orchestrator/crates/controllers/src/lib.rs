@@ -54,6 +54,7 @@ mod deployment;
 mod dice;
 mod disruption;
 mod endpointslice;
+mod enqueue;
 mod eviction;
 mod garbage;
 mod heartbeat;
@@ -78,6 +79,7 @@ mod template;
 mod tests;
 mod volume;
 mod tokens;
+mod write;
 mod zones;
 
 use std::time::Duration;
@@ -87,11 +89,10 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use api::Key;
 use api::kinds::{CRON_JOB, DAEMON_SET, DEPLOYMENT, REPLICA_SET, STATEFUL_SET};
-use api::{Key, Kind, Object};
-use controller_runtime::selectors::Selecting;
 use controller_runtime::view::{Meta, ReplicaSet, ReplicationController, View};
-use controller_runtime::{AnyCache, Change, Error, WorkQueue};
+use controller_runtime::{Error, WorkQueue};
 use master_runtime::election::Term;
 use master_runtime::{Context, Controller, controller};
 use pki::Signer;
@@ -231,53 +232,6 @@ fn runner<C: Controller>(
     })
 }
 
-/// An event handler that enqueues the key of each changed object.
-fn enqueue_object<T: View>(
-    work: &WorkQueue<Key>,
-) -> impl Fn(&Change<'_, T>) + Send + Sync + 'static {
-    let work = work.clone();
-    move |change| work.add(change.key.clone())
-}
-
-/// Enqueues the key of each object that changes in an untyped cache.
-fn enqueue_changes(cache: &dyn AnyCache, work: &WorkQueue<Key>) {
-    let work = work.clone();
-    cache.subscribe_meta(Box::new(move |old, new| {
-        new.or(old).into_iter().for_each(|meta| work.add(meta.key()));
-    }));
-}
-
-/// An event handler that enqueues the controller of each changed object, if it is of `kind`. For an
-/// orphan it enqueues the owners that may adopt it, which are those of `adopters` that select it.
-fn enqueue_owner<T: View>(
-    work: &WorkQueue<Key>,
-    kind: &'static Kind,
-    adopters: Selecting,
-) -> impl Fn(&Change<'_, T>) + Send + Sync + 'static {
-    let work = work.clone();
-    move |change| {
-        let [old, new] = [change.old, change.new].map(|side| side.map(|object| object.meta()));
-        let is_same = old.zip(new).is_some_and(|(old, new)| has_same_membership(old, new));
-        for meta in old.filter(|_| !is_same).into_iter().chain(new) {
-            match meta.controller() {
-                Some(owner) if owner.kind == kind.kind => {
-                    work.add(Key::namespaced(&meta.namespace, &owner.name));
-                }
-                None if !is_same => {
-                    let owners = adopters.matching(&meta.namespace, &meta.labels);
-                    owners.into_iter().for_each(|key| work.add(key));
-                }
-                _ => {}
-            }
-        }
-    }
-}
-
-/// Whether an update leaves an object with the same owners, and matched by the same selectors.
-fn has_same_membership(old: &Meta, new: &Meta) -> bool {
-    old.uid == new.uid && old.owners == new.owners && old.labels == new.labels
-}
-
 /// Counts objects that a reconcile reads from the store towards its pacing. Each costs as much as
 /// many visits in a cache.
 fn count_store_reads(objects: usize) {
@@ -291,16 +245,4 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 fn count(number: usize) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
-}
-
-/// Sets counters of a status. Kubernetes leaves zeros out.
-fn set_counts(object: &mut Object, counts: &[(&str, i64)]) {
-    for (field, number) in counts {
-        let pointer = format!("/status/{field}");
-        if *number == 0 {
-            object.remove(&pointer);
-        } else {
-            object.set(&pointer, *number);
-        }
-    }
 }

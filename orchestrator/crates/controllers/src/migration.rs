@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use jiff::SignedDuration;
 
+use crate::enqueue::enqueue_changes;
 use api::kinds::{
     CUSTOM_RESOURCE_DEFINITION as DEFINITION, STORAGE_VERSION_MIGRATION as MIGRATION,
 };
@@ -27,7 +28,7 @@ pub(super) struct MigrationController(Arc<dyn AnyCache>);
 impl MigrationController {
     pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
         let (work, migrations) = (WorkQueue::default(), context.caches.any(&MIGRATION));
-        super::enqueue_changes(&*migrations, &work);
+        enqueue_changes(&*migrations, &work);
         (Self(migrations), work)
     }
 }

@@ -22,7 +22,9 @@ use tokio::time::Instant;
 
 use super::heartbeat::Silence;
 use super::zones::{INTERVAL, Zones};
-use api::kinds::{NODE, POD};
+use crate::write;
+use api::kinds::NODE;
+use api::validate::error::text;
 use api::{Key, Object, time};
 use controller_runtime::condition::{Condition, set_condition};
 use controller_runtime::view::{Effect, Index, Lease, Node, ObjectRef, Pod, Taint};
@@ -36,6 +38,7 @@ const LEASES: &str = "kube-node-lease";
 const KUBELET_CONDITIONS: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
 pub(super) const NOT_READY: &str = "node.kubernetes.io/not-ready";
 pub(super) const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
+pub(super) const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 const CORDON: &str = "node.kubernetes.io/unschedulable";
 /// Conditions that keep new pods away while true.
 const PRESSURES: [(&str, &str); 4] = [
@@ -162,18 +165,11 @@ impl Controller for NodeLifecycleController {
             return Ok(next);
         }
         let change = |object: &mut Object| {
-            if object.uid() == node.meta.uid
-                && let Some(new) = taints(&node, evicts, object.items("/spec/taints"), &now)
-            {
-                if new.is_empty() {
-                    object.remove("/spec/taints");
-                } else {
-                    object.set("/spec/taints", new);
-                }
+            if let Some(new) = taints(&node, evicts, object.items("/spec/taints"), &now) {
+                write::set_list(object, "/spec/taints", new);
             }
-            Ok(())
         };
-        api.modify(&NODE, key, Subresource::Main, change).await?;
+        write::edit(&NODE, &node.meta, Subresource::Main, &change, api).await?;
         Ok(next)
     }
 }
@@ -209,19 +205,18 @@ fn taints(node: &Node, evicts: bool, present: &[Value], now: &str) -> Option<Vec
     }
     desired.retain(|(_, effect)| evicts || *effect != NoExecute);
     for (condition, key) in PRESSURES {
-        if node.condition(condition).is_some_and(|one| one.status == "True") {
+        if node.condition(condition).is_some_and(|pressure| pressure.is_true()) {
             desired.push((key, NoSchedule));
         }
     }
     if node.spec.unschedulable {
         desired.push((CORDON, NoSchedule));
     }
-    let text = |taint: &Value, field: &str| taint[field].as_str().unwrap_or_default().to_owned();
     let mut new: Vec<Value> = Vec::new();
     for taint in present {
         let key = text(taint, "key");
         let effect = text(taint, "effect");
-        let ours = match key.as_str() {
+        let ours = match key {
             NOT_READY | UNREACHABLE => effect != Effect::PreferNoSchedule.text(),
             _ if effect != NoSchedule.text() => false,
             key => key == CORDON || PRESSURES.iter().any(|(_, one)| *one == key),
@@ -286,18 +281,9 @@ impl NodeLifecycleController {
         let marks = ready.map(|pod| async move {
             let condition =
                 Condition { kind: "Ready", status: "False", reason: "NodeNotReady", message: "" };
-            let change = |object: &mut Object| {
-                if object.uid() == pod.meta.uid {
-                    set_condition(object, condition, now);
-                }
-                Ok(())
-            };
             let about = ObjectRef::to(&**pod);
             api.report(&about, Severity::Warning, condition.reason, "Node is not ready".to_owned());
-            match api.modify(&POD, &pod.meta.key(), Subresource::Status, change).await {
-                Err(Error::Refused(status)) if status.is_not_found() => Ok(()),
-                done => done.map(drop),
-            }
+            write::status(&**pod, &|stored| _ = set_condition(stored, condition, now), api).await
         });
         join_all(marks).await.into_iter().collect()
     }

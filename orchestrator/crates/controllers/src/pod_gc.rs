@@ -17,6 +17,7 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::node::OUT_OF_SERVICE;
 use super::parallel;
 use api::kinds::{NODE, POD};
 use api::{Key, Object};
@@ -28,7 +29,6 @@ use controller_runtime::{Cache, Error, Next, WorkQueue};
 use master_runtime::{Api, Context, Controller};
 use registry::Subresource;
 
-const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 const TERMINATED_MAX: usize = 12_500;
 /// Pods that end within this time are counted together.
 const BATCH_PERIOD: Duration = Duration::from_secs(20);

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
 use super::parallel::{self, IN_FLIGHT_MAX};
-use crate::has_same_membership;
+use crate::enqueue::has_same_membership;
+use crate::write;
 use api::kinds::POD;
-use controller_runtime::api::uid_precondition;
 use controller_runtime::view::{ObjectRef, Pod};
 use controller_runtime::{Change, Error, Severity};
 use master_runtime::Api;
@@ -45,13 +45,6 @@ pub(super) fn on_lifecycle_change(
     }
 }
 
-/// A failed pod creation or deletion, with the reason for its event and condition.
-#[derive(Debug)]
-pub(super) struct PodControlError {
-    pub(super) reason: &'static str,
-    pub(super) error: Error,
-}
-
 /// A pod built from an owner's template. The server generates the suffix of its name.
 pub(super) fn from_template(template: &Value, owner: &ObjectRef) -> Value {
     let mut metadata = json!({
@@ -74,7 +67,7 @@ pub(super) fn from_template(template: &Value, owner: &ObjectRef) -> Value {
 pub(super) async fn slow_start<E, F: Future<Output = Result<(), E>>>(
     count: usize,
     act: impl Fn(usize) -> F,
-) -> (usize, Option<E>) {
+) -> (usize, Result<(), E>) {
     let (mut done, mut batch) = (0, 1);
     while done < count {
         let next = done..count.min(done + batch);
@@ -83,11 +76,11 @@ pub(super) async fn slow_start<E, F: Future<Output = Result<(), E>>>(
         let good = all.iter().filter(|one| one.is_ok()).count();
         done += good;
         if good < size {
-            return (done, all.into_iter().find_map(Result::err));
+            return (done, all.into_iter().collect());
         }
         batch = IN_FLIGHT_MAX.min(batch * 2);
     }
-    (done, None)
+    (done, Ok(()))
 }
 
 /// Creates `count` pods with slow start. Returns how many were created. That a terminating
@@ -97,9 +90,11 @@ pub(super) async fn create(
     count: usize,
     pod: impl Fn(usize) -> Value + Send + Sync,
     api: &Api,
-) -> (usize, Option<PodControlError>) {
-    let (created, failure) = slow_start(count, |nth| create_one(owner, pod(nth), api)).await;
-    (created, failure.filter(|failure| !is_namespace_terminating(&failure.error)))
+) -> (usize, Result<(), Error>) {
+    match slow_start(count, |nth| create_one(owner, pod(nth), api)).await {
+        (created, Err(error)) if is_namespace_terminating(&error) => (created, Ok(())),
+        outcome => outcome,
+    }
 }
 
 pub(super) fn is_namespace_terminating(error: &Error) -> bool {
@@ -109,7 +104,7 @@ pub(super) fn is_namespace_terminating(error: &Error) -> bool {
 }
 
 /// Creates one pod and records an event.
-async fn create_one(owner: &ObjectRef, pod: Value, api: &Api) -> Result<(), PodControlError> {
+async fn create_one(owner: &ObjectRef, pod: Value, api: &Api) -> Result<(), Error> {
     match api.create(&POD, pod).await {
         Ok(pod) => {
             let message = format!("Created pod: {}", pod.name());
@@ -121,23 +116,18 @@ async fn create_one(owner: &ObjectRef, pod: Value, api: &Api) -> Result<(), PodC
                 let message = format!("Error creating: {error}");
                 api.report(owner, Severity::Warning, "FailedCreate", message);
             }
-            Err(PodControlError { reason: "FailedCreate", error })
+            Err(error)
         }
     }
 }
 
 /// Deletes pods and records events. Returns the first failure.
-pub(super) async fn delete(
-    pods: &[Arc<Pod>],
-    owner: &ObjectRef,
-    api: &Api,
-) -> Option<PodControlError> {
-    let error = parallel::each(pods, |pod| delete_one(pod, owner, api)).await.err()?;
-    Some(PodControlError { reason: "FailedDelete", error })
+pub(super) async fn delete(pods: &[Arc<Pod>], owner: &ObjectRef, api: &Api) -> Result<(), Error> {
+    parallel::each(pods, |pod| delete_one(pod, owner, api)).await
 }
 
 async fn delete_one(pod: &Pod, owner: &ObjectRef, api: &Api) -> Result<(), Error> {
-    match api.delete(&POD, &pod.meta.key(), &uid_precondition(&pod.meta.uid)).await {
+    match write::delete(pod, api).await {
         Ok(()) => {
             let message = format!("Deleted pod: {}", pod.meta.name);
             api.report(owner, Severity::Normal, "SuccessfulDelete", message);
@@ -171,4 +161,17 @@ pub(super) fn terminated_early(pod: &Pod, now: Timestamp) -> bool {
             .meta
             .created
             .is_some_and(|at| now.duration_since(at).unsigned_abs() < POD_LIFETIME_MIN)
+}
+
+/// What is left of a back-off that began with a failure at `failed`. Pods are replaced after it.
+pub(super) fn backoff_left(
+    backoff: Duration,
+    failed: Timestamp,
+    now: Timestamp,
+) -> Option<Duration> {
+    if controller_runtime::clock::is_ahead(failed, now) {
+        return None;
+    }
+    let left = SignedDuration::try_from(backoff).ok()? - now.duration_since(failed);
+    left.is_positive().then(|| left.unsigned_abs())
 }

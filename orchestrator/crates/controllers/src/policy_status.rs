@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::enqueue::enqueue_changes;
 use api::admission::type_checking;
 use api::kinds::VALIDATING_ADMISSION_POLICY;
 use api::{Key, Object};
@@ -16,7 +17,7 @@ impl PolicyStatusController {
     pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
         let (work, policies) =
             (WorkQueue::default(), context.caches.any(&VALIDATING_ADMISSION_POLICY));
-        super::enqueue_changes(&*policies, &work);
+        enqueue_changes(&*policies, &work);
         (Self(policies), work)
     }
 }

@@ -11,6 +11,7 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 
 use super::{claim, lock};
+use crate::enqueue::owners_or_adopters;
 use api::{Key, Kind, LabelSelector};
 use controller_runtime::selectors::Selecting;
 use controller_runtime::view::{Index, Meta, Pod};
@@ -93,7 +94,8 @@ impl<S: Default> Summaries<S> {
             if readers.is_empty() {
                 return;
             }
-            let sets = change.sides().flat_map(|pod| sets_of(&pod.meta, kind, &adopters));
+            let sets =
+                change.sides().flat_map(|pod| owners_or_adopters(&pod.meta, kind, &adopters));
             let of_sets = sets.filter_map(|set| readers.get(&set));
             of_sets.for_each(|readers| record(readers, change.key, change.new));
         });
@@ -218,16 +220,5 @@ impl<S> Kept<S> {
 fn record(readers: &[Weak<Changes>], key: &Key, pod: Option<&Arc<Pod>>) {
     for changes in readers.iter().filter_map(Weak::upgrade) {
         lock(&changes).insert(key.name.clone(), pod.cloned());
-    }
-}
-
-/// The set of this kind that controls a pod, or those that may adopt it.
-fn sets_of(pod: &Meta, kind: &Kind, adopters: &Selecting) -> Vec<Key> {
-    match pod.controller() {
-        Some(owner) if owner.kind == kind.kind => {
-            vec![Key::namespaced(&pod.namespace, &owner.name)]
-        }
-        Some(_) => Vec::new(),
-        None => adopters.matching(&pod.namespace, &pod.labels),
     }
 }

@@ -23,7 +23,8 @@ pub(super) fn same(one: &Value, other: &Value) -> bool {
     if images(one).ne(images(other)) {
         return false;
     }
-    if one["spec"] == other["spec"] && unhashed_metadata(one) == unhashed_metadata(other) {
+    let metadata = |template: &Value| without_hash(&template["metadata"], "/labels");
+    if one["spec"] == other["spec"] && metadata(one) == metadata(other) {
         return true;
     }
     let (one, other) = (complete(one), complete(other));
@@ -35,20 +36,18 @@ fn images(template: &Value) -> impl Iterator<Item = &str> {
     containers.map(|container| container["image"].as_str().unwrap_or_default())
 }
 
-fn unhashed_metadata(template: &Value) -> Value {
-    let mut metadata = template["metadata"].clone();
-    if let Some(labels) = metadata.get_mut("labels").and_then(Value::as_object_mut) {
+/// A copy of `value` without the hash label in the map at `labels`.
+fn without_hash(value: &Value, labels: &str) -> Value {
+    let mut value = value.clone();
+    if let Some(labels) = value.pointer_mut(labels).and_then(Value::as_object_mut) {
         labels.remove(HASH_LABEL);
     }
-    metadata
+    value
 }
 
 /// A template without its hash label and with all defaults of its pods.
 fn complete(template: &Value) -> Value {
-    let mut template = template.clone();
-    if let Some(labels) = template.pointer_mut("/metadata/labels").and_then(Value::as_object_mut) {
-        labels.remove(HASH_LABEL);
-    }
+    let mut template = without_hash(template, "/metadata/labels");
     if template.get("metadata").is_none_or(Value::is_null) {
         template["metadata"] = json!({});
     }
@@ -58,11 +57,12 @@ fn complete(template: &Value) -> Value {
 
 /// The hash of a template. A different `collisions` count gives a different hash.
 pub(super) fn hash(template: &Value, collisions: i64) -> String {
-    let mut text = canonical(template).to_string();
+    let canonical = normalize(&without_hash(template, "/metadata/labels")).unwrap_or_default();
+    let mut text = canonical.to_string();
     if collisions > 0 {
         text.push_str(&collisions.to_string());
     }
-    // FNV-1a. JSON objects keep their keys sorted or as given; sorted here by `canonical`.
+    // FNV-1a. JSON objects keep their keys sorted or as given; sorted here by `normalize`.
     let hash = text
         .bytes()
         .fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
@@ -85,14 +85,6 @@ pub(super) async fn count_collision(owner: &ObjectRef, seen: i64, api: &Api) -> 
         Ok(())
     };
     api.modify(&owner.kind, &owner.key, Subresource::Status, count).await.map(drop)
-}
-
-fn canonical(template: &Value) -> Value {
-    let mut template = template.clone();
-    if let Some(labels) = template.pointer_mut("/metadata/labels").and_then(Value::as_object_mut) {
-        labels.remove(HASH_LABEL);
-    }
-    normalize(&template).unwrap_or(Value::Null)
 }
 
 /// Sorts keys, and drops nulls and empty metadata, labels and annotations. Other empty objects

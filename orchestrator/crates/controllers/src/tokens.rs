@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Config;
+use crate::write;
 use api::kinds::secret::{ACCOUNT_NAME, ACCOUNT_TOKEN, ACCOUNT_UID};
 use api::kinds::{SECRET, SERVICE_ACCOUNT};
 use api::{Key, Object, Status, bytes, time};
@@ -123,10 +124,10 @@ async fn unlist(secret: &Key, name: &str, uid: &str, api: &Api) -> Result<Next, 
         Ok(())
     };
     let account = Key { name: name.into(), ..secret.clone() };
-    match api.modify(&SERVICE_ACCOUNT, &account, Subresource::Main, change).await {
-        Err(Error::Refused(status)) if status.is_not_found() => Ok(Next::Await),
-        done => done.map(|_| Next::Await),
-    }
+    write::ignore_not_found(
+        api.modify(&SERVICE_ACCOUNT, &account, Subresource::Main, change).await,
+    )?;
+    Ok(Next::Await)
 }
 
 /// Deletes a bootstrap token whose expiration has passed or cannot be parsed.

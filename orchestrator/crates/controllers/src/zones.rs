@@ -69,8 +69,8 @@ impl Zones {
 }
 
 fn zone_of(node: &Node) -> [String; 2] {
-    ["region", "zone"].map(|part| {
-        let label = |domain: &str| node.meta.labels.get(&format!("{domain}.kubernetes.io/{part}"));
+    ["region", "zone"].map(|level| {
+        let label = |domain: &str| node.meta.labels.get(&format!("{domain}.kubernetes.io/{level}"));
         label("failure-domain.beta").or_else(|| label("topology")).cloned().unwrap_or_default()
     })
 }

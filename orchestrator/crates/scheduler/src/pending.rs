@@ -386,7 +386,7 @@ impl SchedulingQueue {
 }
 
 fn backoff(attempts: u32) -> Duration {
-    BACKOFF_INITIAL.saturating_mul(1_u32.checked_shl(attempts).unwrap_or(u32::MAX)).min(BACKOFF_MAX)
+    base::backoff::delay(BACKOFF_INITIAL, BACKOFF_MAX, attempts)
 }
 
 #[cfg(test)]

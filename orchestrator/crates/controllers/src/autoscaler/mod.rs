@@ -19,9 +19,10 @@ use tokio::time::Instant;
 use self::behavior::{History, WITHIN_RANGE};
 use self::metrics::{MetricsClient, Proposal};
 use self::replicas::Workload;
+use super::Config;
 use super::apiserver::Client;
 use super::memo::Memo;
-use super::{Config, set_counts};
+use crate::write;
 use api::kinds::{HORIZONTAL_POD_AUTOSCALER as AUTOSCALER, POD};
 use api::selector::LabelSelector;
 use api::validate::error::text;
@@ -156,7 +157,7 @@ impl Reconciliation<'_> {
         );
         let (current, (min, max)) =
             (scale.int("/spec/replicas").unwrap_or(0), behavior::bounds(self.spec));
-        set_counts(&mut self.next, &[("currentReplicas", current)]);
+        write::set_counts(&mut self.next, &[("currentReplicas", current)]);
         self.next.set("/status/observedGeneration", self.next.generation());
         self.next.set("/status/currentMetrics", Value::Null);
         // Autoscaling is disabled if the target was scaled to zero by anyone but this autoscaler.
@@ -182,7 +183,7 @@ impl Reconciliation<'_> {
             self.normalize(current, &proposal)
         };
         if desired == current
-            || Box::pin(self.rescale(&kind, &scale.key(), (current, desired), &why)).await
+            || Box::pin(self.rescale(&kind, &scale.key(), current, desired, &why)).await
         {
             self.next.set("/status/desiredReplicas", desired);
         }
@@ -319,7 +320,8 @@ impl Reconciliation<'_> {
         &mut self,
         kind: &Kind,
         key: &Key,
-        (current, desired): (i64, i64),
+        current: i64,
+        desired: i64,
         why: &str,
     ) -> bool {
         let change = |scale: &mut Object| {

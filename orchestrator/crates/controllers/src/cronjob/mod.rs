@@ -15,7 +15,8 @@ use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 
 use self::plan::{Plan, ScheduleEdit, zone};
-use super::{enqueue_object, enqueue_owner};
+use crate::enqueue::{enqueue_object, enqueue_owner};
+use crate::write;
 use api::kinds::{CRON_JOB, JOB};
 use api::lifecycle::Propagation;
 use api::{Key, Object, time};
@@ -24,7 +25,6 @@ use controller_runtime::selectors::Selecting;
 use controller_runtime::view::{CronJob, CronJobStatus, Index, Job, ObjectRef, Reference};
 use controller_runtime::{Cache, Error, Next, Severity, WorkQueue};
 use master_runtime::{Api, Context, Controller};
-use registry::Subresource;
 
 /// A Job's annotation with its scheduled time, in the CronJob's time zone.
 const SCHEDULED_TIMESTAMP: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
@@ -62,8 +62,8 @@ impl CronJobController {
         api: &Api,
     ) -> Result<BTreeSet<String>, Error> {
         let mut gone = BTreeSet::new();
-        let seen = |one: &&Reference| !jobs.iter().any(|job| job.meta.uid == one.uid);
-        for one in cron.status.active.iter().filter(seen) {
+        let is_uncached = |one: &&Reference| !jobs.iter().any(|job| job.meta.uid == one.uid);
+        for one in cron.status.active.iter().filter(is_uncached) {
             let job = api.get(&JOB, &Key::namespaced(&cron.meta.namespace, &one.name)).await?;
             if job.is_none_or(|job| job.uid() != one.uid) {
                 gone.insert(one.uid.clone());
@@ -121,7 +121,9 @@ impl Executor<'_> {
         if let Some(due) = create {
             done = self.create(due, &mut status).await.and(done);
         }
-        self.write_status(&status).await?;
+        if status != self.cron.status {
+            write::status(self.cron, &|stored| fill_status(stored, &status), self.api).await?;
+        }
         done
     }
 
@@ -163,22 +165,6 @@ impl Executor<'_> {
             }
         }
     }
-
-    async fn write_status(&self, status: &CronJobStatus) -> Result<(), Error> {
-        if *status == self.cron.status {
-            return Ok(());
-        }
-        let change = |object: &mut Object| {
-            if object.uid() == self.owner.uid {
-                fill_status(object, status);
-            }
-            Ok(())
-        };
-        match self.api.modify(&CRON_JOB, &self.owner.key, Subresource::Status, change).await {
-            Err(Error::Refused(status)) if status.is_not_found() => Ok(()),
-            done => done.map(drop),
-        }
-    }
 }
 
 fn fill_status(object: &mut Object, status: &CronJobStatus) {
@@ -189,18 +175,12 @@ fn fill_status(object: &mut Object, status: &CronJobStatus) {
             "name": one.name, "uid": one.uid, "resourceVersion": one.resource_version,
         })
     };
-    let active: Vec<Value> = status.active.iter().map(reference).collect();
-    let time = |at: Option<Timestamp>| at.map(|at| time::seconds(at).into());
-    for (field, value) in [
-        ("active", Some(Value::from(active)).filter(|_| !status.active.is_empty())),
-        ("lastScheduleTime", time(status.last_schedule_time)),
-        ("lastSuccessfulTime", time(status.last_successful_time)),
+    write::set_list(object, "/status/active", status.active.iter().map(reference).collect());
+    for (pointer, at) in [
+        ("/status/lastScheduleTime", status.last_schedule_time),
+        ("/status/lastSuccessfulTime", status.last_successful_time),
     ] {
-        let pointer = format!("/status/{field}");
-        match value {
-            Some(value) => object.set(&pointer, value),
-            None => drop(object.remove(&pointer)),
-        }
+        write::set_optional(object, pointer, at.map(time::seconds));
     }
 }
 

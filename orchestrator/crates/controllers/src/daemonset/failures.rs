@@ -6,24 +6,23 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 
+use crate::pods::backoff_left;
 use controller_runtime::view::Meta;
 
-const BACKOFF_INITIAL: SignedDuration = SignedDuration::from_secs(1);
-const BACKOFF_MAX: SignedDuration = SignedDuration::from_mins(15);
+const BACKOFF_INITIAL: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_mins(15);
+/// A failure is forgotten after twice the longest backoff.
+const RETENTION: SignedDuration = SignedDuration::from_mins(30);
 
 /// The last failure and its backoff, by DaemonSet UID, generation and node name.
 #[derive(Debug, Default)]
-pub(super) struct FailedPodBackoff(BTreeMap<(String, i64, String), (Timestamp, SignedDuration)>);
+pub(super) struct FailedPodBackoff(BTreeMap<(String, i64, String), (Timestamp, Duration)>);
 
 impl FailedPodBackoff {
     /// The backoff that remains before a failed pod may be deleted.
     pub(super) fn remaining(&self, set: &Meta, node: &str, now: Timestamp) -> Option<Duration> {
         let (last, wait) = self.0.get(&(set.uid.clone(), set.generation, node.to_owned()))?;
-        if controller_runtime::clock::is_ahead(*last, now) {
-            return None;
-        }
-        let remaining = *wait - now.duration_since(*last);
-        Duration::try_from(remaining).ok().filter(|remaining| !remaining.is_zero())
+        backoff_left(*wait, *last, now)
     }
 
     /// Whether a failure is recorded for the node.
@@ -33,15 +32,15 @@ impl FailedPodBackoff {
 
     /// Drops the entries without a recent failure.
     pub(super) fn expire(&mut self, now: Timestamp) {
-        self.0.retain(|_, (last, _)| now.duration_since(*last) < BACKOFF_MAX * 2);
+        self.0.retain(|_, (last, _)| now.duration_since(*last) < RETENTION);
     }
 
     /// Records that a failed pod is being deleted, and doubles the backoff.
     pub(super) fn record(&mut self, set: &Meta, node: &str, now: Timestamp) {
         let entry = self.0.entry((set.uid.clone(), set.generation, node.to_owned()));
-        let next =
-            |(_, wait): &mut (Timestamp, SignedDuration)| (now, (*wait * 2).min(BACKOFF_MAX));
-        entry.and_modify(|one| *one = next(one)).or_insert((now, BACKOFF_INITIAL));
+        let (last, wait) = entry.or_default();
+        *last = now;
+        *wait = base::backoff::doubled(*wait, BACKOFF_INITIAL, BACKOFF_MAX);
     }
 }
 

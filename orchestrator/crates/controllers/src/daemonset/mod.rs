@@ -18,15 +18,16 @@ use self::failures::FailedPodBackoff;
 use self::plan::Plan;
 use self::tracker::{Tracker, may_change_fit};
 use self::verdict::Policy;
-use super::{claim, enqueue_object, enqueue_owner, history, lock, pods, set_counts};
-use api::kinds::{DAEMON_SET, POD};
+use super::{claim, history, lock, pods};
+use crate::enqueue::{enqueue_object, enqueue_owner};
+use crate::write;
+use api::kinds::DAEMON_SET;
 use api::{Key, Object, object};
 use controller_runtime::view::{
     ControllerRevision, DaemonSet, DaemonSetStatus, NAME_FIELD, Node, ObjectRef, Pod,
 };
 use controller_runtime::{Cache, Error, Next, Severity, WorkQueue};
 use master_runtime::{Api, Context, Controller};
-use registry::Subresource;
 
 /// Label of pods and ControllerRevisions with the hash of the template.
 const HASH_LABEL: &str = "controller-revision-hash";
@@ -125,8 +126,7 @@ impl Controller for DaemonSetController {
             let hash = hash(one);
             hash.as_ref() == Some(&present) || plan.hashes.contains(&hash)
         };
-        let limit = set.spec.revision_history_limit;
-        history::delete(&history::expired(&revisions, used, limit), api).await?;
+        history::prune(&revisions, used, set.spec.revision_history_limit, api).await?;
         Ok(plan.next.map_or(Next::Await, Next::After))
     }
 }
@@ -142,7 +142,7 @@ impl DaemonSetController {
     ) -> Result<(), Error> {
         let (adopt, release) = (plan.adopt.clone(), plan.release.clone());
         let claim = claim::Claim { owned: Vec::new(), adopt, release, finalizer: None };
-        claim::execute(claim, owner, &POD, api).await?;
+        claim::execute(claim, owner, api).await?;
         for pod in &plan.ended {
             let (node, failed) = (pod.target_node().unwrap_or(""), pod.phase == "Failed");
             let (severity, reason, word, what) = if failed {
@@ -157,21 +157,12 @@ impl DaemonSetController {
             api.report(owner, severity, reason, message);
         }
         let pod = |nth: usize| pod_for(template, owner, &plan.create[nth]);
-        let (_, pod_error) = pods::create(owner, plan.create.len(), pod, api).await;
-        let pod_error = pod_error.or(pods::delete(&plan.delete, owner, api).await);
+        let (_, created) = pods::create(owner, plan.create.len(), pod, api).await;
+        let deleted = pods::delete(&plan.delete, owner, api).await;
         if plan.status != set.status {
-            let change = |object: &mut Object| {
-                if object.uid() == set.meta.uid {
-                    fill_status(object, &plan.status);
-                }
-                Ok(())
-            };
-            match api.modify(&DAEMON_SET, &owner.key, Subresource::Status, change).await {
-                Err(Error::Refused(status)) if status.is_not_found() => {}
-                done => drop(done?),
-            }
+            write::status(set, &|stored| fill_status(stored, &plan.status), api).await?;
         }
-        pod_error.map_or(Ok(()), |pod_error| Err(pod_error.error))
+        created.and(deleted)
     }
 }
 
@@ -190,7 +181,7 @@ fn fill_status(object: &mut Object, status: &DaemonSetStatus) {
         ("numberAvailable", status.number_available),
         ("numberUnavailable", status.number_unavailable),
     ];
-    set_counts(object, &counts);
+    write::set_counts(object, &counts);
 }
 
 /// The set's pod template, plus revision labels and the tolerations of every daemon pod.

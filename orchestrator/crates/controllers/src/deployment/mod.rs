@@ -14,11 +14,12 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use self::rollout::{NewSet, Plan, PlannedSet};
+use super::claim;
 use super::template::{self, HASH_LABEL};
-use super::{claim, enqueue_object, enqueue_owner, set_counts};
+use crate::enqueue::{controller_key, enqueue_object, enqueue_owner};
+use crate::write;
 use api::kinds::{DEPLOYMENT, REPLICA_SET};
 use api::{Key, Object};
-use controller_runtime::api::uid_precondition;
 use controller_runtime::view::{Deployment, DeploymentStatus, Index, ObjectRef, Pod, ReplicaSet};
 use controller_runtime::{Cache, Error, Next, Severity, WorkQueue};
 use master_runtime::{Api, Context, Controller};
@@ -47,11 +48,7 @@ impl DeploymentController {
             (work.clone(), this.sets.clone(), this.deployments.clone());
         this.pods.subscribe(move |change| {
             let Some(pod) = change.old.filter(|_| change.new.is_none()) else { return };
-            let Some(owner) = pod.meta.controller().filter(|one| one.kind == REPLICA_SET.kind)
-            else {
-                return;
-            };
-            let set = sets.get(&Key::namespaced(&pod.meta.namespace, &owner.name));
+            let set = controller_key(&pod.meta, &REPLICA_SET).and_then(|key| sets.get(&key));
             if let Some(owner) = set.as_ref().and_then(|set| set.meta.controller()) {
                 let key = Key::namespaced(&pod.meta.namespace, &owner.name);
                 if deployments.get(&key).is_some_and(|one| recreates(&one)) {
@@ -94,9 +91,8 @@ impl Controller for DeploymentController {
             api.report(&owner, Severity::Warning, "SelectingAll", message.to_owned());
             return Ok(Next::Await);
         }
-        let all = claim::candidates(&self.sets, &deployment.meta, &deployment.spec.selector);
-        let claim = claim::classify(&deployment.meta, &deployment.spec.selector, all);
-        let sets = claim::execute(claim, &owner, &REPLICA_SET, api).await?;
+        let selector = &deployment.spec.selector;
+        let sets = claim::owned(&self.sets, &deployment.meta, &owner, selector, api).await?;
         let old_pods = recreates(&deployment) && self.old_pods(&deployment, &sets);
         let plan = rollout::plan(&deployment, &sets, old_pods);
         let executor = Executor { deployment: &deployment, owner: &owner, api };
@@ -128,8 +124,7 @@ impl Executor<'_> {
             }
         }
         for set in &plan.cleanup {
-            let options = uid_precondition(&set.meta.uid);
-            self.api.delete(&REPLICA_SET, &set.meta.key(), &options).await?;
+            write::delete(&**set, self.api).await?;
         }
         Ok(())
     }
@@ -181,9 +176,6 @@ impl Executor<'_> {
     async fn change(&self, set: &PlannedSet, newest: bool) -> Result<(), Error> {
         let meta = &set.set.meta;
         let change = |object: &mut Object| {
-            if object.uid() != meta.uid {
-                return Ok(());
-            }
             if set.is_scaled() {
                 object.set("/spec/replicas", set.replicas);
             }
@@ -193,9 +185,8 @@ impl Executor<'_> {
             for (name, text) in &set.annotations {
                 object.set_annotation(name, text);
             }
-            Ok(())
         };
-        self.api.modify(&REPLICA_SET, &meta.key(), Subresource::Main, change).await?;
+        write::edit(&REPLICA_SET, meta, Subresource::Main, &change, self.api).await?;
         if set.is_scaled() {
             self.report_scaled(&meta.name, set.set.spec.replicas, set.replicas);
         }
@@ -216,13 +207,10 @@ impl Executor<'_> {
             return Ok(());
         }
         let change = |object: &mut Object| {
-            if object.uid() != self.owner.uid {
-                return Ok(());
-            }
             if let Some(revision) = revision {
                 object.set_annotation(rollout::REVISION, revision);
             }
-            set_counts(
+            write::set_counts(
                 object,
                 &[
                     ("replicas", status.replicas),
@@ -240,12 +228,8 @@ impl Executor<'_> {
             conditions.extend(own.map(status::to_value));
             object.set("/status/terminatingReplicas", status.terminating_replicas);
             object.set("/status/conditions", conditions);
-            Ok(())
         };
-        match self.api.modify(&DEPLOYMENT, &self.owner.key, Subresource::Status, change).await {
-            Err(Error::Refused(status)) if status.is_not_found() => Ok(()),
-            done => done.map(drop),
-        }
+        write::status(self.deployment, &change, self.api).await
     }
 }
 

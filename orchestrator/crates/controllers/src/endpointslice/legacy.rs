@@ -13,8 +13,9 @@ use serde_json::{Value, json};
 use super::desired::{self, Labels};
 use super::tracker::{Tracker, has_pods};
 use super::{enqueue_services, is_managed_by, lock, mirror, report};
+use crate::enqueue::enqueue_object;
+use crate::write::{set_annotation, set_list};
 use api::kinds::ENDPOINTS;
-use api::object::escape;
 use api::{Key, Object};
 use controller_runtime::api::uid_precondition;
 use controller_runtime::view::discovery::{Endpoint, EndpointSlice, Endpoints, SubsetsDigest};
@@ -45,7 +46,7 @@ impl EndpointsController {
         let tracker = Tracker::new(caches.get(), caches.get());
         let (work, endpoints, slices) = (tracker.work.clone(), caches.get(), caches.get());
         let this = Self { tracker, endpoints, slices, orphans: Arc::default() };
-        this.endpoints.subscribe(crate::enqueue_object(&work));
+        this.endpoints.subscribe(enqueue_object(&work));
         enqueue_services(&this.slices, mirror::MANAGER, &work);
         let (orphans, endpoints) = (Arc::clone(&this.orphans), this.endpoints.clone());
         let queue = work.clone();
@@ -193,11 +194,7 @@ impl<'a> DesiredEndpoints<'a> {
 
     pub(super) fn apply(&self, endpoints: &mut Object) {
         endpoints.set("/metadata/labels", json!(self.labels));
-        let annotation = format!("/metadata/annotations/{}", escape(OVER_CAPACITY));
-        match self.is_truncated {
-            true => endpoints.set(&annotation, "truncated"),
-            false => _ = endpoints.remove(&annotation),
-        }
+        set_annotation(endpoints, OVER_CAPACITY, self.is_truncated.then_some("truncated"));
         let subsets = self.subsets.iter().map(|(ports, addresses)| {
             let [ready, others] = [true, false].map(|ready| {
                 let side = addresses.iter().filter(|one| one.conditions.ready == ready);
@@ -207,9 +204,6 @@ impl<'a> DesiredEndpoints<'a> {
                 [("addresses", ready), ("notReadyAddresses", others), ("ports", ports.clone())];
             Value::from_iter(lists.into_iter().filter(|(_, list)| !list.is_empty()))
         });
-        match self.subsets.is_empty() {
-            true => _ = endpoints.remove("/subsets"),
-            false => endpoints.set("/subsets", Value::from_iter(subsets)),
-        }
+        set_list(endpoints, "/subsets", subsets.collect());
     }
 }

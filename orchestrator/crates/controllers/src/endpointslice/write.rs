@@ -6,11 +6,10 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::desired::Labels;
+use crate::write;
 use api::kinds::ENDPOINT_SLICE;
-use api::object::escape;
 use api::{Object, Status};
 use controller_runtime::Error;
-use controller_runtime::api::uid_precondition;
 use controller_runtime::view::discovery::EndpointSlice;
 use controller_runtime::view::{Meta, TRIGGER_TIME_ANNOTATION};
 use master_runtime::Api;
@@ -70,11 +69,8 @@ impl Content {
         slice.set("/endpoints", Value::from_iter(endpoints));
         slice.set("/ports", self.ports.clone());
         slice.set("/metadata/labels", json!(self.labels));
-        let annotation = format!("/metadata/annotations/{}", escape(TRIGGER_TIME_ANNOTATION));
-        match self.triggered {
-            Some(time) => slice.set(&annotation, api::time::seconds(time)),
-            None => _ = slice.remove(&annotation),
-        }
+        let triggered = self.triggered.map(api::time::seconds);
+        write::set_annotation(slice, TRIGGER_TIME_ANNOTATION, triggered.as_deref());
     }
 }
 
@@ -96,9 +92,8 @@ impl Action {
                 api.modify(&ENDPOINT_SLICE, &slice.meta.key(), Subresource::Main, change).await?
             }
             Self::Delete(slice) => {
-                let meta = &slice.meta;
-                api.delete(&ENDPOINT_SLICE, &meta.key(), &uid_precondition(&meta.uid)).await?;
-                return Ok((meta.name.clone(), None));
+                write::delete(&*slice, api).await?;
+                return Ok((slice.meta.name.clone(), None));
             }
         };
         Ok((written.name().to_owned(), written.resource_version()))

@@ -7,11 +7,11 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::count;
-use controller_runtime::clock;
+use crate::pods::backoff_left;
 use controller_runtime::view::Pod;
 
-const BACKOFF_INITIAL: SignedDuration = SignedDuration::from_secs(10);
-const BACKOFF_MAX: SignedDuration = SignedDuration::from_mins(10);
+const BACKOFF_INITIAL: Duration = Duration::from_secs(10);
+const BACKOFF_MAX: Duration = Duration::from_mins(10);
 /// The backoff reaches its maximum after this many failures.
 const FAILURES_MAX: usize = 7;
 
@@ -27,13 +27,11 @@ pub(super) fn finished_at(pod: &Pod) -> Timestamp {
 
 /// The backoff that remains after `failures` consecutive failures, the latest at `last`.
 pub(super) fn remaining(failures: i64, last: Timestamp, now: Timestamp) -> Option<Duration> {
-    if failures <= 0 || clock::is_ahead(last, now) {
+    if failures <= 0 {
         return None;
     }
-    let doublings = u32::try_from(failures - 1).unwrap_or(u32::MAX).min(6);
-    let wait = (BACKOFF_INITIAL * (1 << doublings)).min(BACKOFF_MAX);
-    let remaining = wait - now.duration_since(last);
-    Duration::try_from(remaining).ok().filter(|remaining| !remaining.is_zero())
+    let doublings = u32::try_from(failures - 1).unwrap_or(u32::MAX);
+    backoff_left(base::backoff::delay(BACKOFF_INITIAL, BACKOFF_MAX, doublings), last, now)
 }
 
 /// The failures of a Job since its last success. The record outlives their pods; after a restart of

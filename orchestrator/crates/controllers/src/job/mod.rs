@@ -23,11 +23,12 @@ use serde_json::{Value, json};
 use self::backoff::Backoff;
 use self::plan::{NewPod, Plan};
 use self::unsettled::UnsettledPods;
-use super::{claim, enqueue_object, enqueue_owner, garbage, parallel, pods, set_counts};
+use super::{claim, parallel, pods};
+use crate::enqueue::{enqueue_object, enqueue_owner};
+use crate::write;
 use api::kinds::{JOB, POD};
 use api::lifecycle::Propagation;
 use api::{Key, Object, object, time};
-use controller_runtime::api::uid_precondition;
 use controller_runtime::view::{Condition, Job, JobStatus, ObjectRef, Pod};
 use controller_runtime::{Cache, Error, Next, Severity, WorkQueue};
 use master_runtime::{Api, Context, Controller};
@@ -111,7 +112,7 @@ impl Controller for JobController {
         let mut claim = claim::classify(&job.meta, &job.spec.selector, all);
         claim.finalizer = Some(FINALIZER);
         let adopts = !claim.adopt.is_empty();
-        let pods = claim::execute(claim, &owner, &POD, api).await?;
+        let pods = claim::execute(claim, &owner, api).await?;
         if adopts {
             // Only the next reconcile sees the finalizers of the adopted pods.
             return Ok(Next::Await);
@@ -138,10 +139,9 @@ async fn delete_after_ttl(job: &Job, end: &Condition, api: &Api) -> Result<Next,
     {
         return Ok(Next::After(left));
     }
-    let mut options = uid_precondition(&job.meta.uid);
-    options.propagation = Some(Propagation::Foreground);
     // The TTL may just have been changed.
-    options.preconditions.resource_version = Some(job.meta.revision.to_string());
+    let mut options = write::if_unchanged(&job.meta);
+    options.propagation = Some(Propagation::Foreground);
     api.delete(&JOB, &job.meta.key(), &options).await?;
     Ok(Next::Await)
 }
@@ -157,15 +157,11 @@ impl Executor<'_> {
     async fn execute(&self, mut plan: Plan) -> Result<(), Error> {
         let Self { job, owner, api } = *self;
         // Return early on failure: a pod that still runs must not be counted as finished.
-        if let Some(pod_error) = pods::delete(&plan.stop, owner, api).await {
-            return Err(pod_error.error);
-        }
+        pods::delete(&plan.stop, owner, api).await?;
         release(&plan.surplus, api).await?;
-        if let Some(pod_error) = pods::delete(&plan.surplus, owner, api).await {
-            return Err(pod_error.error);
-        }
+        pods::delete(&plan.surplus, owner, api).await?;
         let pod = |nth: usize| pod_for(job, owner, plan.create[nth]);
-        let (made, pod_error) = pods::create(owner, plan.create.len(), pod, api).await;
+        let (made, created) = pods::create(owner, plan.create.len(), pod, api).await;
         plan.status.active -= super::count(plan.create.len() - made);
         if plan.status != job.status {
             // Counters that were raised from an outdated status would lose or repeat pods.
@@ -176,13 +172,13 @@ impl Executor<'_> {
             }
         }
         release(&plan.release, api).await?;
-        pod_error.map_or(Ok(()), |pod_error| Err(pod_error.error))
+        created
     }
 }
 
 /// Removes the tracking finalizer from pods.
 async fn release(pods: &[Arc<Pod>], api: &Api) -> Result<(), Error> {
-    parallel::each(pods, |pod| garbage::remove_finalizer(&POD, &pod.meta, FINALIZER, api)).await
+    parallel::each(pods, |pod| write::remove_finalizer(&POD, &pod.meta, FINALIZER, api)).await
 }
 
 /// The events for the conditions that change with a new status.
@@ -214,7 +210,7 @@ fn events(job: &Job, status: &JobStatus) -> Vec<(Severity, String, String)> {
 fn fill_status(object: &mut Object, status: &JobStatus) {
     let counts =
         [("active", status.active), ("succeeded", status.succeeded), ("failed", status.failed)];
-    set_counts(object, &counts);
+    write::set_counts(object, &counts);
     object.set("/status/ready", status.ready);
     object.set("/status/terminating", status.terminating);
     let mut uncounted = json!({});
@@ -233,11 +229,7 @@ fn fill_status(object: &mut Object, status: &JobStatus) {
         ("completedIndexes", completed),
         ("failedIndexes", status.failed_indexes.clone()),
     ] {
-        let pointer = format!("/status/{field}");
-        match text {
-            Some(text) => object.set(&pointer, text),
-            None => drop(object.remove(&pointer)),
-        }
+        write::set_optional(object, &format!("/status/{field}"), text);
     }
     if !status.conditions.is_empty() {
         let conditions: Vec<Value> = status.conditions.iter().map(condition).collect();

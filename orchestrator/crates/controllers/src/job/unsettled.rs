@@ -10,7 +10,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::FINALIZER;
-use crate::has_same_membership;
+use crate::enqueue::{controller_key, has_same_membership};
 use api::Key;
 use api::kinds::JOB;
 use controller_runtime::Cache;
@@ -55,6 +55,5 @@ fn is_settled(pod: &Pod) -> bool {
 }
 
 fn job_of(pod: &Pod) -> Option<Key> {
-    let owner = pod.meta.controller().filter(|owner| owner.kind == JOB.kind)?;
-    Some(Key::namespaced(&pod.meta.namespace, &owner.name))
+    controller_key(&pod.meta, &JOB)
 }

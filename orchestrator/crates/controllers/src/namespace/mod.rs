@@ -15,6 +15,7 @@ use self::remains::RemainingContent;
 use super::apiserver::Client;
 use super::catch_up::CatchUp;
 use super::{Config, parallel};
+use crate::write;
 use api::kinds::{EVENT, NAMESPACE, POD};
 use api::{Key, Kind, Object};
 use controller_runtime::condition::{Condition, set_condition};
@@ -174,7 +175,9 @@ async fn finalize(namespace: &Namespace, api: &Api) -> Result<(), Error> {
         all.retain(|one| one != FINALIZER);
         object.set("/spec/finalizers", all);
     };
-    change(namespace, Subresource::Finalize, release, api).await
+    let written =
+        write::edit(&NAMESPACE, &namespace.meta, Subresource::Finalize, &release, api).await;
+    write::ignore_not_found(written)
 }
 
 /// Reports in the namespace's conditions what still blocks its deletion.
@@ -189,26 +192,7 @@ async fn update_conditions(
             set_condition(object, Condition { kind, status, reason, message }, now);
         }
     };
-    change(namespace, Subresource::Status, set_conditions, api).await
-}
-
-/// Updates a namespace, unless it was deleted or recreated.
-async fn change(
-    namespace: &Namespace,
-    part: Subresource,
-    edit: impl Fn(&mut Object) + Send + Sync,
-    api: &Api,
-) -> Result<(), Error> {
-    let guarded = |object: &mut Object| {
-        if object.uid() == namespace.meta.uid {
-            edit(object);
-        }
-        Ok(())
-    };
-    match api.modify(&NAMESPACE, &namespace.meta.key(), part, guarded).await {
-        Err(Error::Refused(status)) if status.is_not_found() => Ok(()),
-        done => done.map(drop),
-    }
+    write::status(namespace, &set_conditions, api).await
 }
 
 fn options() -> DeleteOptions {

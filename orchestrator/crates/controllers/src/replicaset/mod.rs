@@ -12,10 +12,12 @@ mod tests;
 use serde_json::json;
 
 use self::plan::Planner;
-use super::pods::{self, PodControlError};
-use super::{claim, enqueue_object, enqueue_owner};
+use super::claim;
+use super::pods;
+use crate::enqueue::{enqueue_object, enqueue_owner};
+use crate::write;
 use api::kinds::REPLICA_SET;
-use api::{Key, Object, time};
+use api::{Key, Kind, Object, time};
 use controller_runtime::view::{
     Index, ObjectRef, Pod, ReplicaSet, ReplicaSetStatus, ReplicationController, Typed,
 };
@@ -89,33 +91,34 @@ impl<T: Replicated> Controller for ReplicaSetController<T> {
             return claim::reconcile(claim, &owner, api).await;
         }
         let pod = |_| pods::from_template(&set.spec.template, &owner);
-        let (_, pod_error) = pods::create(&owner, plan.create, pod, api).await;
-        let pod_error = pod_error.or(pods::delete(&plan.delete, &owner, api).await);
-        write_status(set, &owner, plan.status, pod_error.as_ref(), api).await?;
-        match pod_error {
-            Some(PodControlError { error, .. }) => Err(error),
-            None => Ok(plan.next.map_or(Next::Await, Next::After)),
-        }
+        let (_, created) = pods::create(&owner, plan.create, pod, api).await;
+        let deleted = pods::delete(&plan.delete, &owner, api).await;
+        let failure = match (&created, &deleted) {
+            (Err(error), _) => Some(("FailedCreate", error)),
+            (_, Err(error)) => Some(("FailedDelete", error)),
+            _ => None,
+        };
+        write_status(set, T::kind(), plan.status, failure, api).await?;
+        created.and(deleted)?;
+        Ok(plan.next.map_or(Next::Await, Next::After))
     }
 }
 
+/// `failure` has the reason and the error for the condition `ReplicaFailure`.
 async fn write_status(
     set: &ReplicaSet,
-    owner: &ObjectRef,
+    kind: &Kind,
     status: ReplicaSetStatus,
-    pod_error: Option<&PodControlError>,
+    failure: Option<(&str, &Error)>,
     api: &Api,
 ) -> Result<(), Error> {
     let failing = status.conditions.iter().any(|one| one.kind == "ReplicaFailure");
-    if status == set.status && failing == pod_error.is_some() {
+    if status == set.status && failing == failure.is_some() {
         return Ok(());
     }
     let now = time::seconds(api.now());
     let change = |object: &mut Object| {
-        if object.uid() != set.meta.uid {
-            return Ok(());
-        }
-        super::set_counts(
+        write::set_counts(
             object,
             &[
                 ("replicas", status.replicas),
@@ -124,13 +127,13 @@ async fn write_status(
                 ("availableReplicas", status.available_replicas),
             ],
         );
-        if owner.kind == *REPLICA_SET {
+        if *kind == *REPLICA_SET {
             object.set("/status/terminatingReplicas", status.terminating_replicas);
         }
         object.set("/status/replicas", status.replicas);
         object.set("/status/observedGeneration", status.observed_generation);
-        match pod_error {
-            Some(PodControlError { reason, error }) if !failing => object.set_condition(json!({
+        match failure {
+            Some((reason, error)) if !failing => object.set_condition(json!({
                 "type": "ReplicaFailure", "status": "True", "lastTransitionTime": now,
                 "reason": reason, "message": error.to_string(),
             })),
@@ -141,10 +144,6 @@ async fn write_status(
             }
             _ => {}
         }
-        Ok(())
     };
-    match api.modify(&owner.kind, &owner.key, Subresource::Status, change).await {
-        Err(Error::Refused(status)) if status.is_not_found() => Ok(()),
-        done => done.map(drop),
-    }
+    write::ignore_not_found(write::edit(kind, &set.meta, Subresource::Status, &change, api).await)
 }

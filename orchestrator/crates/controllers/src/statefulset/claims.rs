@@ -15,6 +15,7 @@ use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 
 use super::plan::is_in_range;
+use crate::write;
 use api::kinds::{PERSISTENT_VOLUME_CLAIM, POD, STATEFUL_SET};
 use api::{Key, Kind, Object};
 use controller_runtime::view::{
@@ -120,31 +121,15 @@ impl Claims<'_> {
             self.api.report(self.owner, Severity::Warning, "ConflictingController", message);
         }
         let pod = ObjectRef::to(pod);
-        let change = |object: &mut Object| {
-            if object.uid() != claim.uid {
-                return Ok(());
-            }
-            let mut all = object.items("/metadata/ownerReferences").to_vec();
-            all.retain(|one| {
-                one["uid"] != self.owner.uid.as_str() && one["uid"] != pod.uid.as_str()
-            });
-            all.extend(owners.set.then(|| self.owner.controller_reference()));
-            all.extend(owners.pod.then(|| pod.controller_reference()));
-            if all.is_empty() {
-                object.remove("/metadata/ownerReferences");
-            } else {
-                object.set("/metadata/ownerReferences", all);
-            }
-            Ok(())
+        let change = |stored: &mut Object| {
+            let desired =
+                owners.set.then_some(self.owner).into_iter().chain(owners.pod.then_some(&pod));
+            let references = desired.map(ObjectRef::controller_reference);
+            write::replace_owners(stored, &[&self.owner.uid, &pod.uid], references);
         };
-        match self
-            .api
-            .modify(&PERSISTENT_VOLUME_CLAIM, &claim.key(), Subresource::Main, change)
-            .await
-        {
-            Err(Error::Refused(status)) if status.is_not_found() => Ok(()),
-            done => done.map(drop),
-        }
+        let written =
+            write::edit(&PERSISTENT_VOLUME_CLAIM, claim, Subresource::Main, &change, self.api);
+        write::ignore_not_found(written.await)
     }
 
     /// The claims of a pod that exist.

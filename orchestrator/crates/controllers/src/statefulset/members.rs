@@ -58,7 +58,8 @@ impl Members {
     /// Counts a pod, and returns the time until it is available. `update` names the update revision.
     pub(super) fn count(
         &mut self,
-        (set, update): (&StatefulSet, &str),
+        set: &StatefulSet,
+        update: &str,
         delta: Delta,
         pod: &Arc<Pod>,
         at: Timestamp,

@@ -17,10 +17,11 @@ use self::claims::Claims;
 use self::members::Members;
 use self::plan::{NewPod, Plan, Revisions};
 use super::summaries::Summaries;
-use super::{claim, enqueue_object, enqueue_owner, history, parallel, pods, set_counts};
+use super::{claim, history, parallel, pods};
+use crate::enqueue::{enqueue_object, enqueue_owner};
+use crate::write;
 use api::kinds::{POD, STATEFUL_SET};
 use api::{Key, Object, object};
-use controller_runtime::api::uid_precondition;
 use controller_runtime::view::{
     ControllerRevision, ObjectRef, PersistentVolumeClaim, Pod, StatefulSet, StatefulSetStatus,
 };
@@ -127,8 +128,7 @@ impl Controller for StatefulSetController {
             [names.current, names.update].contains(&one.meta.name.as_str())
                 || plan.revisions.contains(&one.meta.name)
         };
-        let limit = set.spec.revision_history_limit;
-        history::delete(&history::expired(&revisions, used, limit), api).await?;
+        history::prune(&revisions, used, set.spec.revision_history_limit, api).await?;
         Ok(next)
     }
 }
@@ -146,35 +146,32 @@ struct Executor<'a> {
 impl Executor<'_> {
     async fn execute(&self, plan: &Plan) -> Result<(), Error> {
         let done = self.change_pods(plan).await;
-        self.write_status(&plan.status).await?;
+        if plan.status != self.set.status {
+            write::status(self.set, &|stored| fill_status(stored, &plan.status), self.api).await?;
+        }
         done
     }
 
     async fn change_pods(&self, plan: &Plan) -> Result<(), Error> {
         parallel::each(&plan.delete, |pod| self.delete(pod)).await?;
         parallel::each(&plan.label, |pod| self.label(pod)).await?;
-        let (_, pod_error) =
+        let (_, created) =
             pods::slow_start(plan.create.len(), |nth| self.create(plan.create[nth])).await;
-        pod_error.map_or(Ok(()), Err)
+        created
     }
 
     async fn delete(&self, pod: &Pod) -> Result<(), Error> {
-        let deleted =
-            self.api.delete(&POD, &pod.meta.key(), &uid_precondition(&pod.meta.uid)).await;
-        self.report("Delete", &pod.meta.name, deleted)
+        self.report("Delete", &pod.meta.name, write::delete(pod, self.api).await)
     }
 
     /// Sets the identity labels, name and index, on an adopted pod.
     async fn label(&self, pod: &Pod) -> Result<(), Error> {
         let ordinal = plan::ordinal(self.set, &pod.meta).unwrap_or_default().to_string();
         let change = |object: &mut Object| {
-            if object.uid() == pod.meta.uid {
-                object.set_label(NAME_LABEL, &pod.meta.name);
-                object.set_label(INDEX_LABEL, &ordinal);
-            }
-            Ok(())
+            object.set_label(NAME_LABEL, &pod.meta.name);
+            object.set_label(INDEX_LABEL, &ordinal);
         };
-        let updated = self.api.modify(&POD, &pod.meta.key(), Subresource::Main, change).await;
+        let updated = write::edit(&POD, &pod.meta, Subresource::Main, &change, self.api).await;
         self.report("Update", &pod.meta.name, updated.map(drop))
     }
 
@@ -213,22 +210,6 @@ impl Executor<'_> {
         self.api.report(self.owner, severity, &reason, message);
         done
     }
-
-    async fn write_status(&self, status: &StatefulSetStatus) -> Result<(), Error> {
-        if *status == self.set.status {
-            return Ok(());
-        }
-        let change = |object: &mut Object| {
-            if object.uid() == self.owner.uid {
-                fill_status(object, status);
-            }
-            Ok(())
-        };
-        match self.api.modify(&STATEFUL_SET, &self.owner.key, Subresource::Status, change).await {
-            Err(Error::Refused(status)) if status.is_not_found() => Ok(()),
-            done => done.map(drop),
-        }
-    }
 }
 
 fn fill_status(object: &mut Object, status: &StatefulSetStatus) {
@@ -237,7 +218,7 @@ fn fill_status(object: &mut Object, status: &StatefulSetStatus) {
         ("currentReplicas", status.current_replicas),
         ("updatedReplicas", status.updated_replicas),
     ];
-    set_counts(object, &counts);
+    write::set_counts(object, &counts);
     object.set("/status/replicas", status.replicas);
     object.set("/status/availableReplicas", status.available_replicas);
     object.set("/status/observedGeneration", status.observed_generation);

@@ -93,7 +93,7 @@ pub(super) fn plan(
         related: &[],
         version: hash((set.meta.generation, revisions.update)),
         count: &|all: &mut Members, delta, pod, at| {
-            all.count((set, revisions.update), delta, pod, at)
+            all.count(set, revisions.update, delta, pod, at)
         },
         now,
     };

@@ -9,10 +9,12 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::{count_store_reads, enqueue_object};
+use crate::count_store_reads;
+use crate::enqueue::enqueue_object;
+use crate::node::OUT_OF_SERVICE;
+use crate::write;
 use api::kinds::{CSI_DRIVER, NODE, VOLUME_ATTACHMENT};
 use api::{Key, Object};
-use controller_runtime::api::uid_precondition;
 use controller_runtime::key_index::KeyIndex;
 use controller_runtime::view::{
     CsiVolume, Index, ObjectRef, PersistentVolume, PersistentVolumeClaim, Pod, VolumeAttachment,
@@ -143,10 +145,7 @@ async fn sync_attachment(
 ) -> Result<Next, Error> {
     let (key, name) = (Key::cluster(one.node()), json!(csi.unique_name()));
     if let Some(node) = api.get(&NODE, &key).await? {
-        let dead = node
-            .items("/spec/taints")
-            .iter()
-            .any(|taint| taint["key"] == "node.kubernetes.io/out-of-service");
+        let dead = node.items("/spec/taints").iter().any(|taint| taint["key"] == OUT_OF_SERVICE);
         let held =
             |node: &Object| !needed && !dead && node.items("/status/volumesInUse").contains(&name);
         let entry = json!({"name": name, "devicePath": ""});
@@ -162,7 +161,7 @@ async fn sync_attachment(
         }
     }
     if !needed && !one.meta.is_deleting() {
-        api.delete(&VOLUME_ATTACHMENT, &one.meta.key(), &uid_precondition(&one.meta.uid)).await?;
+        write::delete(one, api).await?;
     }
     Ok(Next::Await)
 }

@@ -128,7 +128,7 @@ impl ClaimController {
     }
 
     /// Whether a scheduled pod uses the claim.
-    async fn in_use(&self, claim: &PersistentVolumeClaim) -> Result<bool, Error> {
+    async fn in_use(&self, claim: &PersistentVolumeClaim) -> bool {
         self.pods.wait_for(claim.meta.revision).await;
         // A pod that is deleted in the foreground waits for the claims that it owns.
         let has_stopped = |pod: &Pod| {
@@ -136,7 +136,7 @@ impl ClaimController {
                 && pod.meta.grace == 0
                 && claim.meta.is_controlled_by(&pod.meta.uid)
         };
-        Ok(self.users(claim).iter().any(|pod| !pod.node.is_empty() && !has_stopped(pod)))
+        self.users(claim).iter().any(|pod| !pod.node.is_empty() && !has_stopped(pod))
     }
 
     /// The pods that use a claim, except those whose ephemeral volume merely has the same name.

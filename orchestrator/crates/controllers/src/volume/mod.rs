@@ -26,13 +26,17 @@ async fn protect<T: Typed>(
     api: &Api,
     object: &T,
     finalizer: &str,
-    in_use: impl Future<Output = Result<bool, Error>>,
+    in_use: impl Future<Output = bool>,
 ) -> Result<bool, Error> {
-    let (deleting, has) = (object.meta().is_deleting(), object.meta().has_finalizer(finalizer));
-    if deleting != has || (deleting && in_use.await?) {
+    let is_protected = object.meta().has_finalizer(finalizer);
+    let needs_change = match object.meta().is_deleting() {
+        true => is_protected && !in_use.await,
+        false => !is_protected,
+    };
+    if !needs_change {
         return Ok(false);
     }
-    let change = |stored: &mut Object| match has {
+    let change = |stored: &mut Object| match is_protected {
         true => _ = stored.remove_finalizer(finalizer),
         false => stored.add_finalizer(finalizer),
     };

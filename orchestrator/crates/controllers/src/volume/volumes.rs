@@ -2,7 +2,7 @@
 
 use super::plan::{self, VolumeStep};
 use super::protect;
-use crate::enqueue_object;
+use crate::enqueue::enqueue_object;
 use api::kinds::storage::{BOUND_BY_CONTROLLER, VOLUME_PROTECTION};
 use api::object::escape;
 use api::{Key, Object, time};
@@ -48,7 +48,7 @@ impl Controller for VolumeController {
         let claim = volume.claim().and_then(|key| self.claims.get(&key));
         let step = plan::volume(&volume, claim.as_deref());
         let in_use = step == VolumeStep::Phase("Bound");
-        if protect(api, &*volume, VOLUME_PROTECTION, async { Ok(in_use) }).await? {
+        if protect(api, &*volume, VOLUME_PROTECTION, async { in_use }).await? {
             return Ok(Next::Await);
         }
         match step {

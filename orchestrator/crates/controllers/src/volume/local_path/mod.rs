@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
+use crate::write;
 use api::kinds::{NODE, PERSISTENT_VOLUME, STORAGE_CLASS};
 use api::quantity::Format;
 use api::{Key, Object};
-use controller_runtime::api::uid_precondition;
 use controller_runtime::local_path::{Action, Order, ROOT_ANNOTATION};
 use controller_runtime::view::{
     Index, Node, ObjectRef, PersistentVolume, PersistentVolumeClaim, StorageClass,
@@ -226,8 +226,7 @@ impl LocalPathProvisioner {
             Step::Order(action) => directory.order(action, path.to_owned(), api).await,
             Step::Withdraw => directory.write(None, api).await,
             Step::DeleteVolume => {
-                let mut unchanged = uid_precondition(&volume.meta.uid);
-                unchanged.preconditions.resource_version = Some(volume.meta.revision.to_string());
+                let unchanged = write::if_unchanged(&volume.meta);
                 api.delete(&PERSISTENT_VOLUME, &volume.meta.key(), &unchanged).await
             }
             Step::RemoveFinalizer => {

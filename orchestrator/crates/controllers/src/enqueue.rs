@@ -1,0 +1,60 @@
+//! Event handlers that map the changes of a cache to work queue keys.
+
+use api::{Key, Kind};
+use controller_runtime::selectors::Selecting;
+use controller_runtime::view::{Meta, View};
+use controller_runtime::{AnyCache, Change, WorkQueue};
+
+/// An event handler that enqueues the key of each changed object.
+pub(super) fn enqueue_object<T: View>(
+    work: &WorkQueue<Key>,
+) -> impl Fn(&Change<'_, T>) + Send + Sync + 'static {
+    let work = work.clone();
+    move |change| work.add(change.key.clone())
+}
+
+/// Enqueues the key of each object that changes in an untyped cache.
+pub(super) fn enqueue_changes(cache: &dyn AnyCache, work: &WorkQueue<Key>) {
+    let work = work.clone();
+    cache.subscribe_meta(Box::new(move |old, new| {
+        new.or(old).into_iter().for_each(|meta| work.add(meta.key()));
+    }));
+}
+
+/// An event handler that enqueues the controller of each changed object, if it is of `kind`. For an
+/// orphan it enqueues the owners that may adopt it, which are those of `adopters` that select it.
+pub(super) fn enqueue_owner<T: View>(
+    work: &WorkQueue<Key>,
+    kind: &'static Kind,
+    adopters: Selecting,
+) -> impl Fn(&Change<'_, T>) + Send + Sync + 'static {
+    let work = work.clone();
+    move |change| {
+        let [old, new] = [change.old, change.new].map(|side| side.map(|object| object.meta()));
+        let is_same = old.zip(new).is_some_and(|(old, new)| has_same_membership(old, new));
+        for meta in old.filter(|_| !is_same).into_iter().chain(new) {
+            if !is_same || meta.controller().is_some() {
+                owners_or_adopters(meta, kind, &adopters).into_iter().for_each(|key| work.add(key));
+            }
+        }
+    }
+}
+
+/// Whether an update leaves an object with the same owners, and matched by the same selectors.
+pub(super) fn has_same_membership(old: &Meta, new: &Meta) -> bool {
+    old.uid == new.uid && old.owners == new.owners && old.labels == new.labels
+}
+
+/// The key of an object's controller, if that is of `kind`.
+pub(super) fn controller_key(object: &Meta, kind: &Kind) -> Option<Key> {
+    let owner = object.controller().filter(|owner| owner.kind == kind.kind)?;
+    Some(Key::namespaced(&object.namespace, &owner.name))
+}
+
+/// An object's controller if that is of `kind`; for an orphan, the `adopters` that select it.
+pub(super) fn owners_or_adopters(object: &Meta, kind: &Kind, adopters: &Selecting) -> Vec<Key> {
+    match object.controller() {
+        Some(_) => Vec::from_iter(controller_key(object, kind)),
+        None => adopters.matching(&object.namespace, &object.labels),
+    }
+}
