@@ -135,36 +135,7 @@ pub mod selectors {
     pub use ::controller_runtime::selectors::{Selecting, SelectorIndex, rarest};
 }
 
-pub mod view {
-    pub use ::controller_runtime::view::{
-        Affinity, ClaimUse, ClusterTrustBundle, Condition, Container, ContainerPort,
-        ControllerRevision, CronJob, CronJobStatus, CsiNode, CsiVolume, DaemonSet, DaemonSetStatus,
-        Deployment, DeploymentStatus, Effect, EndpointSlice, Exit, FailurePolicy, FailureRule,
-        HostPort, Index, Ingress, IngressClass, IntOrPercent, IpAddress, Job, JobSpec, JobStatus,
-        Lease, Meta, NAME_FIELD, Namespace, NetworkPolicy, Node, NodeAffinity, NodeSelectorTerm,
-        NodeTerm, Object, ObjectRef, Owner, OwnerReference, PersistentVolume,
-        PersistentVolumeClaim, Pod, PodAffinityTerm, PodDisruptionBudget, PodTerm, PolicyRule,
-        PreferredSchedulingTerm, PreferredTerm, Reference, ReplicaSet, ReplicaSetStatus,
-        ReplicationController, SERVICE_NAME_LABEL, Service, ServicePort, Share, Spread,
-        StatefulSet, StatefulSetStatus, StorageClass, Strategy, SuccessPolicy, SuccessRule,
-        TRIGGER_TIME_ANNOTATION, Taint, TargetPort, Toleration, TopologySpreadConstraint, Typed,
-        Uncounted, View, VolumeAttachment,
-    };
-
-    pub mod discovery {
-        pub use ::controller_runtime::view::discovery::{
-            Endpoint, EndpointConditions, EndpointList, EndpointSlice, Endpoints, Names,
-            SliceIndex, SubsetsDigest, TargetRef, hash,
-        };
-    }
-
-    pub mod rbac {
-        pub use ::controller_runtime::view::rbac::{
-            Aggregation, Binding, ClusterRole, ClusterRoleBinding, Named, Role, RoleBinding, Rules,
-            subject_index,
-        };
-    }
-}
+pub mod view;
 
 pub mod visits {
     pub use ::controller_runtime::visits::{add, total};

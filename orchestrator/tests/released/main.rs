@@ -10,6 +10,8 @@
     reason = "generated from rustdoc's JSON of the releases"
 )]
 
+mod views;
+
 /// The compiler makes this check.
 fn mentions_every_released_name() {
     include!("names.txt")

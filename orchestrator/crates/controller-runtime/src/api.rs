@@ -150,7 +150,7 @@ impl Api {
     }
 
     /// Sets a condition on a pod that gives the reason for its disruption, then deletes the pod.
-    pub async fn disrupt(
+    pub async fn disrupt_pod(
         &self,
         pod: &Pod,
         why: Condition<'_>,

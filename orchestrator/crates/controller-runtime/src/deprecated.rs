@@ -4,35 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::Cache;
-use crate::view::{
-    NodeSelectorTerm, OwnerReference, PersistentVolume, PersistentVolumeClaim, PodAffinityTerm,
-    PreferredSchedulingTerm, TopologySpreadConstraint, View,
-};
+use crate::view::{PersistentVolume, PersistentVolumeClaim, View};
 use api::{Key, Object, Status};
-
-/// The former name of [`NodeSelectorTerm`].
-#[deprecated(note = "renamed to `NodeSelectorTerm`")]
-pub type NodeTerm = NodeSelectorTerm;
-
-/// The former name of [`OwnerReference`].
-#[deprecated(note = "renamed to `OwnerReference`")]
-pub type Owner = OwnerReference;
-
-/// The former name of [`PodAffinityTerm`].
-#[deprecated(note = "renamed to `PodAffinityTerm`")]
-pub type PodTerm = PodAffinityTerm;
-
-/// The former name of [`PreferredSchedulingTerm`].
-#[deprecated(note = "renamed to `PreferredSchedulingTerm`")]
-pub type PreferredTerm = PreferredSchedulingTerm;
-
-/// The former name of [`crate::view::IntOrPercent`].
-#[deprecated(note = "renamed to `IntOrPercent`")]
-pub use crate::view::IntOrPercent as Share;
-
-/// The former name of [`TopologySpreadConstraint`].
-#[deprecated(note = "renamed to `TopologySpreadConstraint`")]
-pub type Spread = TopologySpreadConstraint;
 
 impl<T: View> Cache<T> {
     /// The former name of [`Self::get_well_formed`].

@@ -120,7 +120,7 @@ impl Controller for TaintEvictionController {
                     reason: "DeletionByTaintManager",
                     message: "Taint manager: deleting due to NoExecute taint",
                 };
-                api.disrupt(&pod, why, None).await?;
+                api.disrupt_pod(&pod, why, None).await?;
                 Ok(Next::Await)
             }
         }

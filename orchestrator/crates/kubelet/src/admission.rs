@@ -101,7 +101,7 @@ pub(super) fn check_ports(
         pod.typed()
             .ok()
             .filter(|pod: &Pod| !pod.is_terminal())
-            .map(|pod| HostPort::of_pod(&pod))
+            .map(|pod| pod.requested_ports())
             .unwrap_or_default()
     };
     let (wanted, mut held) = (ports(pod), others.flat_map(|other| ports(&other)));

@@ -12,7 +12,7 @@ use api::rbac::Attributes;
 use api::user::Actor;
 use api::{Key, Kind, Object, Status};
 use controller_runtime::condition::Condition;
-use controller_runtime::view::{ObjectRef, Pod, Typed};
+use controller_runtime::view::{ObjectRef, Typed, released::Pod};
 use controller_runtime::{Backend, Error, Severity};
 use pki::jwt::SigningKeys;
 use registry::Registry;
@@ -117,14 +117,14 @@ impl Api {
         self.plain.update(seen, subresource, change).await
     }
 
-    /// See [`controller_runtime::Api::disrupt`].
+    /// See [`controller_runtime::Api::disrupt_pod`].
     pub async fn disrupt(
         &self,
         pod: &Pod,
         why: Condition<'_>,
         grace: Option<i64>,
     ) -> Result<(), Error> {
-        self.plain.disrupt(pod, why, grace).await
+        self.plain.disrupt_pod(&pod.clone().into(), why, grace).await
     }
 
     /// See [`controller_runtime::Api::delete`].

@@ -37,7 +37,7 @@ impl<'a> AttachLimits<'a> {
         let (storage, name) = (&snapshot.storage, &snapshot.names[slot]);
         let Some(node) = storage.csi_nodes.get(&Key::cluster(name)) else { return false };
         let staying =
-            snapshot.residents[slot].values().filter(|pod| !evicted.releases_claims_of(pod));
+            snapshot.on_node[slot].values().filter(|pod| !evicted.releases_claims_of(pod));
         let used = staying.flat_map(|pod| volumes(storage, pod));
         let attachments = storage.attachments.get(name).into_iter().flat_map(|all| all.values());
         let attached = attachments.filter_map(|one| of_volume(storage, one.volume()?));

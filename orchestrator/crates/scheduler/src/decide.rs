@@ -13,10 +13,6 @@ use super::search::Search;
 use super::snapshot::Snapshot;
 use controller_runtime::view::Pod;
 
-pub use crate::deprecated::Waiting;
-#[expect(deprecated, reason = "keeps the released path")]
-pub use crate::deprecated::decide;
-
 /// Why a node cannot run a pod.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {

@@ -105,7 +105,7 @@ impl<'a> CycleState<'a> {
             named_nodes: named_nodes(pod),
             node_selector: pod.node_selector.iter().map(domains::of_label).collect(),
             requests: names.chain([PODS]).map(request).filter(|one| one.amount > 0).collect(),
-            ports: HostPort::of_pod(pod),
+            ports: pod.requested_ports(),
             claims: Claims::new(snapshot, pod).map_err(unusable)?,
             attach_limits: AttachLimits::new(snapshot, pod),
             topology_spread: TopologySpread::new(snapshot, pod, "DoNotSchedule"),
@@ -136,7 +136,7 @@ impl<'a> CycleState<'a> {
         if node.unschedulable {
             let key = "node.kubernetes.io/unschedulable".to_owned();
             let cordon = Taint { key, effect: Effect::NoSchedule, ..Taint::default() };
-            if !pod.tolerations.iter().any(|one| one.tolerates(&cordon)) {
+            if !pod.tolerates(&cordon) {
                 return Some(Reason::Unschedulable);
             }
         }
@@ -197,7 +197,7 @@ impl<'a> CycleState<'a> {
         for (sum, request) in evicted.amounts.iter_mut().zip(&self.requests) {
             *sum += sign * requested(other, request.name);
         }
-        evicted.ports += sign * self.conflicts(&HostPort::of_pod(other));
+        evicted.ports += sign * self.conflicts(&other.requested_ports());
         if !other.claims.is_empty() {
             add(&mut evicted.with_claims, &other.meta.uid.as_str(), sign);
         }

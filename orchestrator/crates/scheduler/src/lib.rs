@@ -42,7 +42,7 @@ mod domains;
 mod placed;
 mod fingerprint;
 mod instruments;
-mod deprecated;
+mod released;
 #[cfg(test)]
 mod tests;
 
@@ -302,7 +302,7 @@ impl Scheduler {
         let mut deletes = Vec::new();
         for victim in victims.iter().filter(|victim| !victim.meta.is_deleting()) {
             deletes.push(async move {
-                self.api.disrupt(victim, why, None).await?;
+                self.api.disrupt_pod(victim, why, None).await?;
                 let message = format!("Preempted by pod {} on node {node}", pod.meta.uid);
                 self.report(&ObjectRef::to(&**victim), Severity::Normal, "Preempted", message);
                 Ok::<(), Error>(())
@@ -326,7 +326,7 @@ impl Scheduler {
         match self.pods.get(&key).filter(|seen| seen.meta.uid == pod.meta.uid) {
             // The pod is bound after all: the response was lost, or another client bound it.
             Some(seen) if !seen.node.is_empty() && !seen.is_terminal() => {
-                state.snapshot.add_pod(&seen, &seen.node)
+                state.snapshot.assign(&seen, &seen.node)
             }
             _ => _ = state.snapshot.remove_pod(&pod.meta.uid),
         }

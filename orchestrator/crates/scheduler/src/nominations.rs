@@ -27,7 +27,7 @@ impl Nomination {
         match self.preempts {
             _ if self.pod.priority < priority => _ = snapshot.remove_pod(&self.pod.meta.uid),
             true => snapshot.nominate(&self.pod, &self.node),
-            false => snapshot.add_pod(&self.pod, &self.node),
+            false => snapshot.assign(&self.pod, &self.node),
         }
     }
 }

@@ -25,10 +25,6 @@ use super::decide::PendingReason;
 use super::fingerprint::{Fingerprint, fingerprint};
 use api::Key;
 
-pub use crate::deprecated::Change;
-#[expect(deprecated, reason = "keeps the released path")]
-pub use crate::deprecated::Pending;
-
 /// The first and the longest backoff after a failed attempt.
 const BACKOFF_INITIAL: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);

@@ -167,7 +167,7 @@ fn lower_priority<'a>(snapshot: &'a Snapshot, slot: usize, pod: &Pod) -> Vec<&'a
     if snapshot.lowest_priority() >= Some(pod.priority) {
         return Vec::new();
     }
-    let residents = snapshot.residents[slot].values();
+    let residents = snapshot.on_node[slot].values();
     controller_runtime::visits::add(residents.len());
     let mut lower_priority: Vec<_> = residents.filter(|one| one.priority < pod.priority).collect();
     lower_priority.sort_by_key(|one| importance(one));

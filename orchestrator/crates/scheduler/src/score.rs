@@ -69,7 +69,7 @@ fn normalize(part: i64, whole: i64) -> i64 {
 
 fn soft_taints(snapshot: &Snapshot, slot: usize, pod: &Pod) -> i64 {
     let soft = |taint: &&Taint| taint.effect == Effect::PreferNoSchedule;
-    let open = |taint: &&Taint| !pod.tolerations.iter().any(|one| one.tolerates(taint));
+    let open = |taint: &&Taint| !pod.tolerates(taint);
     let count = snapshot.traits[slot].taints.iter().filter(soft).filter(open).count();
     i64::try_from(count).unwrap_or(i64::MAX)
 }

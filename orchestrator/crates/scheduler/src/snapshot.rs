@@ -25,10 +25,7 @@ use api::resources::ResourceList;
 use api::{Key, Quantity};
 use controller_runtime::selectors::SelectorIndex;
 pub(super) use controller_runtime::view::HostPort;
-use controller_runtime::view::{Node, Pod, PodDisruptionBudget, Taint};
-
-#[expect(deprecated, reason = "keeps the released path")]
-pub use crate::deprecated::{Traits, scored};
+use controller_runtime::view::{Node, Pod, PodDisruptionBudget, Taint, released};
 
 /// The requests that scoring assumes for a pod without any. With zero, a node full of such pods
 /// would score like an empty node.
@@ -129,8 +126,10 @@ pub struct Snapshot {
     pub ports: Vec<Vec<HostPort>>,
     /// Pod counts by the UID of their controller.
     pub owners: Vec<BTreeMap<String, i64>>,
+    /// The pods given to [`Self::add_pod`], by their uid. The scheduler itself leaves it empty.
+    pub residents: Vec<BTreeMap<String, Arc<released::Pod>>>,
     /// Pods by their uid.
-    pub residents: Vec<BTreeMap<String, Arc<Pod>>>,
+    pub(super) on_node: Vec<BTreeMap<String, Arc<Pod>>>,
     /// The labels of each namespace.
     pub(super) namespaces: BTreeMap<String, BTreeMap<String, String>>,
     pub(super) storage: Storage,
@@ -166,6 +165,7 @@ impl Snapshot {
             self.extended.push(BTreeMap::new());
             self.ports.push(Vec::new());
             self.owners.push(BTreeMap::new());
+            self.on_node.push(BTreeMap::new());
             self.residents.push(BTreeMap::new());
             self.journal.push();
             self.domains.set(self.names.len() - 1, None);
@@ -243,7 +243,7 @@ impl Snapshot {
 
     fn count_node(&mut self, slot: usize, sign: i64) {
         self.counters.add(self, slot, None, Count::new(sign, false));
-        let residents = self.residents[slot].keys().filter_map(|uid| self.placed.get(uid));
+        let residents = self.on_node[slot].keys().filter_map(|uid| self.placed.get(uid));
         for placed in Vec::from_iter(residents.cloned()) {
             self.count_in_domains(&placed, sign);
         }
@@ -275,13 +275,13 @@ impl Snapshot {
     }
 
     /// Counts an assumed or bound pod on a node.
-    pub fn add_pod(&mut self, pod: &Arc<Pod>, node: &str) {
+    pub(super) fn assign(&mut self, pod: &Arc<Pod>, node: &str) {
         // Most updates are of a pod's status, and change no count.
         if let Some(placed) = self.placed.get_mut(&pod.meta.uid)
             && !placed.is_nominated
             && self.names[placed.slot] == node
             && counts_alike(&placed.pod, pod)
-            && let Some(resident) = self.residents[placed.slot].get_mut(&pod.meta.uid)
+            && let Some(resident) = self.on_node[placed.slot].get_mut(&pod.meta.uid)
         {
             // The start time ranks the victims of preemption.
             if placed.pod.started != pod.started {
@@ -303,8 +303,8 @@ impl Snapshot {
         let slot = self.slot(node);
         let placed = Placed { pod: Arc::clone(pod), slot, is_nominated };
         self.count(&placed, 1);
-        self.ports[slot].extend(HostPort::of_pod(pod));
-        self.residents[slot].insert(pod.meta.uid.clone(), Arc::clone(pod));
+        self.ports[slot].extend(pod.requested_ports());
+        self.on_node[slot].insert(pod.meta.uid.clone(), Arc::clone(pod));
         self.placed.insert(placed);
     }
 
@@ -312,8 +312,9 @@ impl Snapshot {
     pub fn remove_pod(&mut self, uid: &str) -> bool {
         let Some(placed) = self.placed.remove(uid) else { return false };
         self.count(&placed, -1);
+        self.on_node[placed.slot].remove(uid);
         self.residents[placed.slot].remove(uid);
-        for port in &HostPort::of_pod(&placed.pod) {
+        for port in &placed.pod.requested_ports() {
             let ports = &mut self.ports[placed.slot];
             let at =
                 ports.iter().position(|one| one == port).expect("a placed pod's ports are listed");
@@ -373,16 +374,6 @@ impl Snapshot {
             "ephemeral-storage" => self.ephemeral.capacity[slot],
             _ => self.traits[slot].extended.get(resource).copied().unwrap_or(0),
         }
-    }
-
-    /// Every placed pod, with its slot.
-    pub fn placed(&self) -> impl Iterator<Item = (usize, &Pod)> {
-        self.placed.iter().map(|placed| (placed.slot, &*placed.pod))
-    }
-
-    /// The placed pods with pod affinity or anti-affinity.
-    pub fn placed_with_affinity(&self) -> impl Iterator<Item = (usize, &Pod)> {
-        self.placed().filter(|(_, pod)| pod.affinity.is_about_pods())
     }
 
     /// The lowest priority of any placed pod.

@@ -69,7 +69,7 @@ impl State {
         // The chosen node, and why the pod waits unless it stays in flight.
         let (node, why) = match &action {
             Action::Bind(node) => {
-                self.snapshot.add_pod(pod, node);
+                self.snapshot.assign(pod, node);
                 (Some(node), None)
             }
             Action::BindVolumes(node, bindings) => {
@@ -268,7 +268,7 @@ impl State {
         self.pending.remove(change.key);
         let is_resized = change.old.is_some_and(|old| old.requests != pod.requests);
         let freed = self.end_nomination(pod).filter(|was| is_resized || *was != pod.node);
-        self.snapshot.add_pod(pod, &pod.node);
+        self.snapshot.assign(pod, &pod.node);
         if let Some(node) = freed {
             self.room_freed(&node, now);
         }

@@ -44,7 +44,7 @@ fn snapshot(nodes: &[Node], placed: &[(&Pod, &str)]) -> Snapshot {
         snapshot.set_node(node);
     }
     for (pod, node) in placed {
-        snapshot.add_pod(&Pod::clone(pod).into(), node);
+        snapshot.assign(&Pod::clone(pod).into(), node);
     }
     snapshot
 }
@@ -130,7 +130,7 @@ fn siblings_spread_and_equals_go_by_name() {
         let pod = pod(&format!("p{nth}"), owner.clone());
         let slot = schedule_pod(&state, &pod).expect("there is room");
         let name = state.names[slot].clone();
-        state.add_pod(&pod.clone().into(), &name);
+        state.assign(&pod.clone().into(), &name);
         order.push(name);
     }
     assert_eq!(order, ["a", "b", "c", "a", "b", "c"]);

@@ -53,7 +53,7 @@ impl CsiNode {
     }
 }
 
-super::sets::view!(VolumeAttachment, CsiNode);
+view!(VolumeAttachment, CsiNode);
 
 /// A volume as its driver knows it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -92,5 +92,5 @@ impl CsiVolume {
 }
 
 fn digest(parts: &[&str]) -> String {
-    Sha256::digest(parts.concat()).iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(Sha256::digest(parts.concat()))
 }

@@ -51,4 +51,4 @@ impl PodDisruptionBudget {
     }
 }
 
-super::sets::view!(PodDisruptionBudget);
+view!(PodDisruptionBudget);

@@ -16,16 +16,6 @@ pub struct Object {
     pub meta: Meta,
 }
 
-impl View for Object {
-    fn meta(&self) -> &Meta {
-        &self.meta
-    }
-
-    fn meta_mut(&mut self) -> &mut Meta {
-        &mut self.meta
-    }
-}
-
 /// A Namespace.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub struct Namespace {
@@ -43,16 +33,6 @@ pub struct NamespaceSpec {
     /// `kubernetes` stands for the removal of its content.
     #[serde(default, deserialize_with = "or_default")]
     pub finalizers: Vec<String>,
-}
-
-impl View for Namespace {
-    fn meta(&self) -> &Meta {
-        &self.meta
-    }
-
-    fn meta_mut(&mut self) -> &mut Meta {
-        &mut self.meta
-    }
 }
 
 /// A Service.
@@ -181,13 +161,7 @@ pub enum TargetPort {
 }
 
 impl View for Service {
-    fn meta(&self) -> &Meta {
-        &self.meta
-    }
-
-    fn meta_mut(&mut self) -> &mut Meta {
-        &mut self.meta
-    }
+    meta_field!();
 
     fn index(&self, add: &mut dyn FnMut(Index, &str)) {
         if !matches!(self.spec.cluster_ip.as_str(), "" | "None") {
@@ -225,12 +199,4 @@ pub struct LeaseSpec {
     pub renew_time: Option<Timestamp>,
 }
 
-impl View for Lease {
-    fn meta(&self) -> &Meta {
-        &self.meta
-    }
-
-    fn meta_mut(&mut self) -> &mut Meta {
-        &mut self.meta
-    }
-}
+view!(Object, Namespace, Lease);

@@ -72,12 +72,4 @@ pub struct Reference {
     pub resource_version: String,
 }
 
-impl View for CronJob {
-    fn meta(&self) -> &Meta {
-        &self.meta
-    }
-
-    fn meta_mut(&mut self) -> &mut Meta {
-        &mut self.meta
-    }
-}
+view!(CronJob);

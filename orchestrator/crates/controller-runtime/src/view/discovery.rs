@@ -48,13 +48,7 @@ impl EndpointSlice {
 }
 
 impl View for EndpointSlice {
-    fn meta(&self) -> &Meta {
-        &self.meta
-    }
-
-    fn meta_mut(&mut self) -> &mut Meta {
-        &mut self.meta
-    }
+    meta_field!();
 
     fn index(&self, add: &mut dyn FnMut(Index, &str)) {
         if let Some(service) = self.service() {
@@ -227,16 +221,6 @@ pub struct Endpoints {
     pub subsets: SubsetsDigest,
 }
 
-impl View for Endpoints {
-    fn meta(&self) -> &Meta {
-        &self.meta
-    }
-
-    fn meta_mut(&mut self) -> &mut Meta {
-        &mut self.meta
-    }
-}
-
 /// A hash of the subsets of an Endpoints object, whatever their order and that of their addresses.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct SubsetsDigest(u64);
@@ -376,6 +360,8 @@ fn pack_field<'a>(out: &mut String, items: impl IntoIterator<Item = &'a str>) {
     }
     out.push(FIELD_END);
 }
+
+view!(Endpoints);
 
 #[cfg(test)]
 mod tests {

@@ -1,6 +1,6 @@
 //! Host ports, about which scheduler and kubelet must agree.
 
-use super::{ContainerPort, Pod};
+use super::ContainerPort;
 
 /// A port on a node's own addresses.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -14,18 +14,13 @@ pub struct HostPort {
 }
 
 impl HostPort {
-    fn of(port: &ContainerPort) -> Self {
+    pub(super) fn of(port: &ContainerPort) -> Self {
         let every = matches!(port.host_ip.as_str(), "" | "0.0.0.0" | "::");
         Self {
             protocol: port.protocol.clone(),
             port: port.host_port,
             ip: if every { String::new() } else { port.host_ip.clone() },
         }
-    }
-
-    /// The host ports a pod asks for.
-    pub fn of_pod(pod: &Pod) -> Vec<Self> {
-        pod.host_ports.iter().map(Self::of).collect()
     }
 
     /// Whether both cannot be used on one node.

@@ -35,4 +35,4 @@ impl IpAddress {
     }
 }
 
-super::sets::view!(IpAddress);
+view!(IpAddress);

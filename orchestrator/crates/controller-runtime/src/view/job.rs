@@ -217,12 +217,4 @@ impl Job {
     }
 }
 
-impl View for Job {
-    fn meta(&self) -> &Meta {
-        &self.meta
-    }
-
-    fn meta_mut(&mut self) -> &mut Meta {
-        &mut self.meta
-    }
-}
+view!(Job);

@@ -7,11 +7,33 @@
 //! Parsing is lenient where Kubernetes is: unknown fields are skipped and `null` means absent. Of an
 //! object with a type error the rest is read, and [`Meta::malformed`] says so.
 
+/// The accessors of a [`View`] whose metadata is its field `meta`.
+macro_rules! meta_field {
+    () => {
+        fn meta(&self) -> &Meta {
+            &self.meta
+        }
+
+        fn meta_mut(&mut self) -> &mut Meta {
+            &mut self.meta
+        }
+    };
+}
+
+/// Implements [`View`] for structs without an index of their own.
+macro_rules! view {
+    ($($view:ty),*) => {
+        $(impl View for $view {
+            meta_field!();
+        })*
+    };
+}
+
 mod attachment;
 mod budget;
 mod core;
 mod cron_job;
-mod deprecated;
+
 pub mod discovery;
 mod host_port;
 mod ip_address;
@@ -21,6 +43,8 @@ mod networking;
 mod node;
 mod pod;
 pub mod rbac;
+#[doc(hidden)]
+pub mod released;
 mod sets;
 mod storage;
 mod topology;
@@ -67,11 +91,6 @@ use super::backend::Scope;
 use super::{AnyCache, Cache, Caches};
 use api::kinds::{self, Kind};
 use api::schema;
-
-#[expect(deprecated, reason = "keeps the released view")]
-pub use self::deprecated::EndpointSlice;
-#[expect(deprecated, reason = "keeps the former path")]
-pub use crate::deprecated::{NodeTerm, Owner, PodTerm, PreferredTerm, Share, Spread};
 
 /// A secondary way to find objects in a cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -201,7 +220,7 @@ typed! {
 }
 
 /// Reads `null` as the default: Go clients write it for empty lists and maps.
-pub(super) fn or_default<'de, D, T>(deserializer: D) -> Result<T, D::Error>
+pub fn or_default<'de, D, T>(deserializer: D) -> Result<T, D::Error>
 where
     D: Deserializer<'de>,
     T: Default + Deserialize<'de>,

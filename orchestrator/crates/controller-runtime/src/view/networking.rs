@@ -85,4 +85,4 @@ pub struct PolicyPeer {
     pub ip_block: Option<IPBlock>,
 }
 
-super::sets::view!(Ingress, IngressClass, NetworkPolicy);
+view!(Ingress, IngressClass, NetworkPolicy);

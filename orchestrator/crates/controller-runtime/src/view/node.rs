@@ -149,12 +149,4 @@ impl Toleration {
     }
 }
 
-impl View for Node {
-    fn meta(&self) -> &Meta {
-        &self.meta
-    }
-
-    fn meta_mut(&mut self) -> &mut Meta {
-        &mut self.meta
-    }
-}
+view!(Node);

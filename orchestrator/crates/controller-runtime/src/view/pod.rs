@@ -8,15 +8,12 @@ use serde::Deserialize;
 use super::storage::{ClaimUse, RawVolume};
 use super::topology::{PodAffinity, TopologySpreadConstraint};
 use super::workload::Condition;
-use super::{Index, Meta, View, or_default, time};
+use super::{HostPort, Index, Meta, Taint, View, or_default, time};
 use api::resources::{self, ContainerStatusResources, PodResources, ResourceList, Resources};
 use api::selector::{Operator, Requirement, map_matches};
 
 /// The one field of nodes that terms can name.
 pub const NAME_FIELD: &str = "metadata.name";
-/// Where [`Pod::images`] are kept among the annotations, since the released struct takes no new
-/// field. No stored annotation can have this name.
-const IMAGES: &str = " images";
 
 /// A pod.
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -50,6 +47,9 @@ pub struct Pod {
     pub requests: ResourceList,
     /// Its ordinary containers.
     pub containers: Vec<Container>,
+    /// The image of each init container and container. Only the scheduler reads them, so a bound
+    /// pod has none.
+    pub images: Vec<String>,
     /// Ports of the node that it takes while it runs.
     pub host_ports: Vec<ContainerPort>,
     /// Ports that its sidecars declare.
@@ -226,6 +226,22 @@ impl NodeSelector {
 }
 
 impl Affinity {
+    pub(super) fn allows_node(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {
+        self.node_affinity.required.as_ref().is_none_or(|required| required.holds(name, labels))
+    }
+
+    /// The node that the first requirement on names lists, if it lists only one.
+    pub(super) fn only_node(&self) -> Option<&str> {
+        let terms = &self.node_affinity.required.as_ref()?.node_selector_terms;
+        let mut fields = terms.iter().flat_map(|term| &term.match_fields);
+        let names =
+            fields.find(|field| field.key == NAME_FIELD && field.operator == Operator::In)?;
+        match names.values.as_slice() {
+            [only] => Some(only),
+            _ => None,
+        }
+    }
+
     /// Whether it has a term about other pods.
     pub fn is_about_pods(&self) -> bool {
         [&self.pod_affinity, &self.pod_anti_affinity] != [&PodAffinity::default(); 2]
@@ -233,11 +249,6 @@ impl Affinity {
 }
 
 impl Pod {
-    /// The image of each init container and container, for as long as the pod has no node.
-    pub fn images(&self) -> impl Iterator<Item = &str> {
-        self.meta.annotation(IMAGES).unwrap_or_default().split_whitespace()
-    }
-
     /// The ports of its containers, then those of its sidecars.
     pub fn ports(&self) -> impl Iterator<Item = &ContainerPort> {
         self.containers.iter().flat_map(|container| &container.ports).chain(&self.sidecar_ports)
@@ -245,28 +256,23 @@ impl Pod {
 
     /// Whether its node selector and its required affinity allow a node.
     pub fn selects_node(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {
-        map_matches(&self.node_selector, labels)
-            && self
-                .affinity
-                .node_affinity
-                .required
-                .as_ref()
-                .is_none_or(|required| required.holds(name, labels))
+        map_matches(&self.node_selector, labels) && self.affinity.allows_node(name, labels)
     }
 
     /// The node that it is bound to, or the only node that its affinity allows, as for a
     /// DaemonSet's pod.
     pub fn target_node(&self) -> Option<&str> {
-        if !self.node.is_empty() {
-            return Some(&self.node);
-        }
-        let terms = &self.affinity.node_affinity.required.as_ref()?.node_selector_terms;
-        let names = terms.iter().flat_map(|term| &term.match_fields);
-        let mut names = names.filter(|one| one.key == NAME_FIELD && one.operator == Operator::In);
-        match names.next()?.values.as_slice() {
-            [only] => Some(only),
-            _ => None,
-        }
+        if self.node.is_empty() { self.affinity.only_node() } else { Some(&self.node) }
+    }
+
+    /// The ports of its node that it asks for.
+    pub fn requested_ports(&self) -> Vec<HostPort> {
+        self.host_ports.iter().map(HostPort::of).collect()
+    }
+
+    /// Whether one of its tolerations matches the taint.
+    pub fn tolerates(&self, taint: &Taint) -> bool {
+        self.tolerations.iter().any(|toleration| toleration.tolerates(taint))
     }
 
     /// It has ended and will not run again.
@@ -296,13 +302,7 @@ impl Pod {
 }
 
 impl View for Pod {
-    fn meta(&self) -> &Meta {
-        &self.meta
-    }
-
-    fn meta_mut(&mut self) -> &mut Meta {
-        &mut self.meta
-    }
+    meta_field!();
 
     fn index(&self, add: &mut dyn FnMut(Index, &str)) {
         if !self.node.is_empty() {
@@ -361,6 +361,13 @@ struct RawSpec {
     hostname: String,
     #[serde(deserialize_with = "or_default")]
     subdomain: String,
+}
+
+impl RawSpec {
+    fn images(&self) -> Vec<String> {
+        let all = self.init_containers.iter().chain(&self.containers);
+        all.map(|container| container.image.clone()).filter(|image| !image.is_empty()).collect()
+    }
 }
 
 #[derive(Default, Deserialize)]
@@ -481,12 +488,8 @@ impl RawStatus {
 
 impl From<Raw> for Pod {
     fn from(raw: Raw) -> Self {
-        let Raw { mut metadata, spec, status } = raw;
-        if spec.node_name.is_empty() {
-            let all = spec.init_containers.iter().chain(&spec.containers);
-            let images: Vec<&str> = all.map(|one| one.image.as_str()).collect();
-            metadata.annotations.insert(IMAGES.to_owned(), images.join(" "));
-        }
+        let Raw { metadata, spec, status } = raw;
+        let images = if spec.node_name.is_empty() { spec.images() } else { Vec::new() };
         let granted = spec.containers.iter().chain(&spec.init_containers);
         let granted: Vec<ContainerStatusResources> =
             granted.map(|one| status.granted(&one.name)).collect();
@@ -525,6 +528,7 @@ impl From<Raw> for Pod {
             preempts: spec.preemption_policy != "Never",
             nominated: status.nominated_node_name,
             containers,
+            images,
             host_ports,
             sidecar_ports,
             host_network: spec.host_network,

@@ -39,13 +39,7 @@ pub struct Aggregation {
 }
 
 impl<const CLUSTER: bool> View for Rules<CLUSTER> {
-    fn meta(&self) -> &Meta {
-        &self.meta
-    }
-
-    fn meta_mut(&mut self) -> &mut Meta {
-        &mut self.meta
-    }
+    meta_field!();
 }
 
 /// A binding of either scope.
@@ -97,13 +91,7 @@ impl<const CLUSTER: bool> Binding<CLUSTER> {
 }
 
 impl<const CLUSTER: bool> View for Binding<CLUSTER> {
-    fn meta(&self) -> &Meta {
-        &self.meta
-    }
-
-    fn meta_mut(&mut self) -> &mut Meta {
-        &mut self.meta
-    }
+    meta_field!();
 
     fn index(&self, add: &mut dyn FnMut(Index, &str)) {
         // A malformed binding grants nothing.

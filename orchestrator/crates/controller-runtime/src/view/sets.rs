@@ -217,20 +217,4 @@ pub struct ControllerRevision {
     pub revision: i64,
 }
 
-macro_rules! view {
-    ($($view:ty),*) => {
-        $(impl View for $view {
-            fn meta(&self) -> &Meta {
-                &self.meta
-            }
-
-            fn meta_mut(&mut self) -> &mut Meta {
-                &mut self.meta
-            }
-        })*
-    };
-}
-
-pub(super) use view;
-
 view!(StatefulSet, DaemonSet, ControllerRevision);

@@ -352,16 +352,10 @@ impl RawVolume {
     }
 }
 
-super::sets::view!(PersistentVolumeClaim, StorageClass);
+view!(PersistentVolumeClaim, StorageClass);
 
 impl View for PersistentVolume {
-    fn meta(&self) -> &Meta {
-        &self.meta
-    }
-
-    fn meta_mut(&mut self) -> &mut Meta {
-        &mut self.meta
-    }
+    meta_field!();
 
     fn index(&self, add: &mut dyn FnMut(Index, &str)) {
         if let Some(claim) = self.claim() {

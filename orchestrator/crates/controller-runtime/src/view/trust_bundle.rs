@@ -4,7 +4,7 @@ use serde::Deserialize;
 
 use super::{Meta, View};
 
-/// Certificates of authorities.
+/// CA certificates.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub struct ClusterTrustBundle {
@@ -25,4 +25,4 @@ pub struct TrustBundleSpec {
     pub trust_bundle: String,
 }
 
-super::sets::view!(ClusterTrustBundle);
+view!(ClusterTrustBundle);

@@ -110,16 +110,6 @@ pub struct ReplicaSetStatus {
     pub conditions: Vec<Condition>,
 }
 
-impl View for ReplicaSet {
-    fn meta(&self) -> &Meta {
-        &self.meta
-    }
-
-    fn meta_mut(&mut self) -> &mut Meta {
-        &mut self.meta
-    }
-}
-
 /// A ReplicationController: a ReplicaSet whose selector is a map of labels.
 #[derive(Debug, Clone, Default)]
 pub struct ReplicationController(pub ReplicaSet);
@@ -278,12 +268,4 @@ pub struct DeploymentStatus {
     pub conditions: Vec<Condition>,
 }
 
-impl View for Deployment {
-    fn meta(&self) -> &Meta {
-        &self.meta
-    }
-
-    fn meta_mut(&mut self) -> &mut Meta {
-        &mut self.meta
-    }
-}
+view!(ReplicaSet, Deployment);

@@ -11,7 +11,7 @@ use super::failures::FailedPodBackoff;
 use crate::claim::{self, Claim};
 use crate::pods::available_in;
 use controller_runtime::clock::is_ahead;
-use controller_runtime::view::{DaemonSet, Effect, Node, Pod, Taint};
+use controller_runtime::view::{DaemonSet, Effect, Node, Pod};
 
 /// A sum over nodes. The first six are those of the status.
 #[derive(Clone, Copy)]
@@ -288,10 +288,10 @@ pub(super) fn fit(model: &Pod, node: &Node) -> Fit {
     if other || !model.selects_node(&node.meta.name, &node.meta.labels) {
         return Fit { should_run: false, should_continue_running: false };
     }
-    let tolerated = |taint: &Taint| model.tolerations.iter().any(|one| one.tolerates(taint));
+
     let has_untolerated = |effects: &[Effect]| {
         let mut taints = node.spec.taints.iter();
-        taints.any(|taint| effects.contains(&taint.effect) && !tolerated(taint))
+        taints.any(|taint| effects.contains(&taint.effect) && !model.tolerates(taint))
     };
     let should_continue_running = !has_untolerated(&[Effect::NoExecute]);
     Fit {

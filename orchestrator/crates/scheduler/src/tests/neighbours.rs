@@ -131,7 +131,7 @@ fn the_search_goes_on_until_a_node_breaks_no_budget() {
     for nth in 0..=100 {
         let (name, app) = (nth.to_string(), if nth < 100 { "kept" } else { "free" });
         state.snapshot.set_node(&node(&name, json!({"status": {"allocatable": {"pods": "1"}}})));
-        state.snapshot.add_pod(&labelled(&name, app, json!({})).into(), &name);
+        state.snapshot.assign(&labelled(&name, app, json!({})).into(), &name);
     }
     assert_eq!(outcome(&mut state, ranked("p", 9)), "100");
 }
@@ -141,7 +141,7 @@ fn of_equals_the_one_that_started_last_is_the_victim() {
     let mut state = full_node();
     for (name, second) in [("low", 2), ("mid", 1)] {
         let started = Timestamp::from_second(second).ok();
-        state.snapshot.add_pod(&Pod { started, ..ranked(name, 1) }.into(), "a");
+        state.snapshot.assign(&Pod { started, ..ranked(name, 1) }.into(), "a");
     }
     assert_eq!(outcome(&mut state, ranked("p", 9)), "low");
 }
@@ -154,7 +154,7 @@ fn a_preemptor_waits_only_for_pods_that_were_preempted() {
             pod("mid", json!({"spec": {"priority": 2}, "status": {"conditions": [condition]}}));
         stopping.meta.deleted = Some(Timestamp::UNIX_EPOCH);
         let mut state = full_node();
-        state.snapshot.add_pod(&stopping.into(), "a");
+        state.snapshot.assign(&stopping.into(), "a");
         assert_eq!(outcome(&mut state, Pod { nominated: "a".into(), ..ranked("p", 9) }), victims);
     }
 }

@@ -106,7 +106,7 @@ fn a_node_takes_no_more_volumes_than_its_driver_attaches() {
 fn crowded() -> (State, Arc<Pod>) {
     let mut state = cluster();
     for name in ["a", "b"] {
-        state.snapshot.add_pod(&pod(name, requesting(json!({"cpu": "1500m"}))).into(), name);
+        state.snapshot.assign(&pod(name, requesting(json!({"cpu": "1500m"}))).into(), name);
     }
     let mut preemptor = Pod { priority: 9, ..pod("db", requesting(json!({"cpu": "1"}))) };
     preemptor.meta.labels.insert("app".into(), "db".into());
@@ -126,7 +126,7 @@ fn a_nominated_pod_repels_but_does_not_attract() {
     let refusal = decision(&state.snapshot, &with("podAffinity"));
     assert!(refusal.contains("2 node(s) didn't match pod affinity rules"), "{refusal}");
     assert_eq!(decision(&state.snapshot, &with("podAntiAffinity")), "b");
-    state.snapshot.add_pod(&preemptor, "a");
+    state.snapshot.assign(&preemptor, "a");
     assert_eq!(decision(&state.snapshot, &with("podAffinity")), "a", "once it is bound");
 }
 
@@ -162,7 +162,7 @@ fn siblings_spread_over_zones_before_nodes() {
     let order = ["p", "q", "r"].map(|name| {
         let pod = pod(name, owner.clone());
         let node = decision(&state, &pod);
-        state.add_pod(&pod.into(), &node);
+        state.assign(&pod.into(), &node);
         node
     });
     assert_eq!(order, ["a1", "b1", "a2"]);
@@ -195,7 +195,7 @@ fn a_claim_for_one_pod_is_taken_over_only_by_preemption() {
     let [holder, second] = ["p", "q"].map(|name| consumer(state, name, "data"));
     let claim = state.snapshot.storage.claims.values_mut().next().expect("it was made");
     Arc::make_mut(claim).spec.access_modes = vec!["ReadWriteOncePod".into()];
-    state.snapshot.add_pod(&holder, "b");
+    state.snapshot.assign(&holder, "b");
     assert!(binding(state, &second).contains("2 node(s) unavailable due to PersistentVolumeClaim"));
     let action = state.schedule(&Pod { priority: 9, ..Pod::clone(&second) }.into(), Instant::now());
     assert!(

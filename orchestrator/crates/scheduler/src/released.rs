@@ -1,41 +1,13 @@
-//! Aliases that keep released names compiling.
+//! Released methods that the scheduler does not call. Only this crate can define them.
 
 use std::sync::Arc;
 use std::time::Instant;
 
-use crate::decide::{PendingReason, schedule_pod};
+use crate::decide::PendingReason;
 use crate::pending::{ClusterEvent, SchedulingQueue};
-use crate::snapshot::{NodeAttributes, Requests, Snapshot, non_zero_requests};
+use crate::snapshot::Snapshot;
 use api::Key;
-use controller_runtime::view::Pod;
-
-// Enums are re-exported, because variants cannot be imported through a type alias.
-#[deprecated(note = "renamed to `PendingReason`")]
-#[doc(hidden)]
-pub use crate::decide::PendingReason as Waiting;
-#[deprecated(note = "renamed to `ClusterEvent`")]
-#[doc(hidden)]
-pub use crate::pending::ClusterEvent as Change;
-
-/// The former name of [`SchedulingQueue`].
-#[deprecated(note = "renamed to `SchedulingQueue`")]
-pub type Pending = SchedulingQueue;
-
-/// The former name of [`NodeAttributes`].
-#[deprecated(note = "renamed to `NodeAttributes`")]
-pub type Traits = NodeAttributes;
-
-/// The former name of [`schedule_pod`].
-#[deprecated(note = "renamed to `schedule_pod`")]
-pub fn decide(snapshot: &Snapshot, pod: &Pod) -> Result<usize, PendingReason> {
-    schedule_pod(snapshot, pod)
-}
-
-/// The former name of [`non_zero_requests`].
-#[deprecated(note = "renamed to `non_zero_requests`")]
-pub fn scored(requests: &Requests) -> (i64, i64) {
-    non_zero_requests(requests)
-}
+use controller_runtime::view::released::Pod;
 
 impl PendingReason {
     /// The former name of [`Self::may_be_resolved_by`].
@@ -66,6 +38,26 @@ impl SchedulingQueue {
 }
 
 impl Snapshot {
+    /// Counts an assumed or bound pod on a node.
+    pub fn add_pod(&mut self, pod: &Arc<Pod>, node: &str) {
+        self.assign(&Arc::new(Pod::clone(pod).into()), node);
+        let slot = self.placed.get(&pod.meta.uid).expect("it was just assigned").slot;
+        self.residents[slot].insert(pod.meta.uid.clone(), Arc::clone(pod));
+    }
+
+    /// Every placed pod, with its slot.
+    pub fn placed(&self) -> impl Iterator<Item = (usize, &Pod)> {
+        self.placed.iter().filter_map(|placed| {
+            let pod = self.residents[placed.slot].get(&placed.pod.meta.uid)?;
+            Some((placed.slot, &**pod))
+        })
+    }
+
+    /// The placed pods with pod affinity or anti-affinity.
+    pub fn placed_with_affinity(&self) -> impl Iterator<Item = (usize, &Pod)> {
+        self.placed().filter(|(_, pod)| pod.affinity.is_about_pods())
+    }
+
     /// The former name of [`Self::add_pod`].
     #[deprecated(note = "renamed to `add_pod`")]
     pub fn place(&mut self, pod: &Arc<Pod>, node: &str) {
