@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use parking_lot::Mutex;
 use serde_json::json;
 
-use crate::lock;
 use api::Key;
 use api::rbac::Rule;
 use controller_runtime::selectors::SelectorIndex;
@@ -27,15 +26,18 @@ impl AggregationController {
 
     fn of(roles: Cache<ClusterRole>) -> (Self, WorkQueue<Key>) {
         let work = WorkQueue::default();
-        let (queue, index) = (work.clone(), Mutex::new(SelectorIndex::default()));
+        let queue = work.clone();
+        let index = Mutex::new(SelectorIndex::default());
         roles.subscribe(move |change| {
-            let mut index = lock(&index);
+            let mut index = index.lock();
             let [old, new] = [change.old, change.new].map(|role| {
                 let rule = role.and_then(|role| role.aggregation_rule.as_ref());
                 rule.into_iter().flat_map(|rule| &rule.cluster_role_selectors).enumerate()
             });
             old.for_each(|(nth, _)| index.remove(&(change.key.clone(), nth)));
-            new.for_each(|(nth, it)| index.insert((change.key.clone(), nth), "", it.clone()));
+            new.for_each(|(nth, selector)| {
+                index.insert((change.key.clone(), nth), "", selector.clone())
+            });
             let selecting = change.sides().flat_map(|role| index.matching("", &role.meta.labels));
             selecting.for_each(|(key, _)| queue.add(key));
             queue.add(change.key.clone());
@@ -47,11 +49,12 @@ impl AggregationController {
     /// that select each other would never agree on it.
     fn plan(&self, role: &ClusterRole) -> Option<Vec<Rule>> {
         let selectors = role.aggregation_rule.as_ref()?.cluster_role_selectors.iter();
-        let mut selected = Vec::from_iter(selectors.flat_map(|it| self.roles.matching("", it)));
+        let mut selected =
+            Vec::from_iter(selectors.flat_map(|selector| self.roles.matching("", selector)));
         selected
             .retain(|other| other.meta.name != role.meta.name && other.meta.malformed.is_none());
-        let (rules, mut distinct) =
-            (selected.iter().flat_map(|other| &other.rules), BTreeSet::new());
+        let rules = selected.iter().flat_map(|other| &other.rules);
+        let mut distinct = BTreeSet::new();
         let rules = rules.filter(|rule| distinct.insert(*rule)).cloned().collect();
         (distinct != role.rules.iter().collect()).then_some(rules)
     }

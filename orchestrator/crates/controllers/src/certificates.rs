@@ -41,7 +41,8 @@ pub(super) struct CertificateController {
 
 impl CertificateController {
     pub(super) fn new(context: &Context, signer: Option<Signer>) -> (Self, WorkQueue<Key>) {
-        let (work, requests) = (WorkQueue::default(), context.caches.any(&CSR));
+        let work = WorkQueue::default();
+        let requests = context.caches.any(&CSR);
         enqueue_changes(&*requests, &work);
         (Self { requests, rbac: Rbac::new(context), signer }, work)
     }
@@ -150,7 +151,8 @@ fn is_expired(object: &Object, now: Timestamp) -> bool {
 
 /// Parses the request and checks it against the rules of its signer.
 fn validate(object: &Object) -> Result<Request, String> {
-    let (request, mut usages) = (parse(object)?, texts(object.items("/spec/usages")));
+    let request = parse(object)?;
+    let mut usages = texts(object.items("/spec/usages"));
     let serves = signer(object) == NODE_SERVER_SIGNER;
     let purpose = if serves { "server auth" } else { "client auth" };
     let signs = usages.iter().any(|usage| usage == "digital signature");

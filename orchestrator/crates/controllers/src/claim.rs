@@ -53,8 +53,8 @@ pub(super) fn with_orphans<T: View>(
     let mut orphans = cache.unmanaged_matching(&owner.namespace, selector);
     if !orphans.is_empty() {
         // An object with a non-controller reference to the owner is in both lists.
-        let named: HashSet<&str> = all.iter().map(|one| one.meta().uid.as_str()).collect();
-        orphans.retain(|one| !named.contains(one.meta().uid.as_str()));
+        let named: HashSet<&str> = all.iter().map(|object| object.meta().uid.as_str()).collect();
+        orphans.retain(|orphan| !named.contains(orphan.meta().uid.as_str()));
     }
     all.extend(orphans);
     all
@@ -131,7 +131,7 @@ impl OwnerChanges {
             return None;
         }
         let [adopt, release] =
-            [&self.adopt, &self.release].map(|it| it.values().cloned().collect());
+            [&self.adopt, &self.release].map(|pods| pods.values().cloned().collect());
         Some(Claim { owned: Vec::new(), adopt, release, finalizer: None })
     }
 }

@@ -24,12 +24,14 @@ impl CrdFinalizer {
         let work: WorkQueue<Key> = WorkQueue::default();
         let definitions = context.caches.any(&CUSTOM_RESOURCE_DEFINITION);
         enqueue_changes(&*definitions, &work);
-        let (queue, cached) = (work.clone(), Arc::clone(&definitions));
+        let queue = work.clone();
+        let cached = Arc::clone(&definitions);
         let is_custom = |kind: &Kind| kind.scheme().openapi_schema().is_some();
         let objects = MetadataInformers::follow(context, is_custom, move |_, kind, _, new| {
             // A definition is named `<plural>.<group>`, like its resource.
             let key = Key::cluster(kind.resource());
-            if new.is_none() && cached.meta(&key).is_some_and(|one| one.is_deleting()) {
+            if new.is_none() && cached.meta(&key).is_some_and(|definition| definition.is_deleting())
+            {
                 queue.add(key);
             }
         });

@@ -49,7 +49,7 @@ impl Controller for NamespaceDefaultsController {
     }
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
-        let ending = |one: &Namespace| one.meta.is_deleting();
+        let ending = |namespace: &Namespace| namespace.meta.is_deleting();
         if self.namespaces.get(key).is_none_or(|namespace| ending(&namespace)) {
             return Ok(Next::Await);
         }

@@ -99,7 +99,8 @@ impl Worth {
             "Unknown" => 1,
             _ => 0,
         };
-        let cost = pod.meta.annotation(DELETION_COST).and_then(|it| it.parse().ok()).unwrap_or(0);
+        let cost =
+            pod.meta.annotation(DELETION_COST).and_then(|text| text.parse().ok()).unwrap_or(0);
         Self { is_bound: !pod.node.is_empty(), phase, is_ready: pod.is_ready(), cost }
     }
 }

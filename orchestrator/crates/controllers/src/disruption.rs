@@ -35,10 +35,8 @@ pub(super) struct DisruptionController {
 
 impl DisruptionController {
     pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
-        let (work, this) = (
-            WorkQueue::default(),
-            Self { budgets: context.caches.get(), pods: context.caches.get() },
-        );
+        let work = WorkQueue::default();
+        let this = Self { budgets: context.caches.get(), pods: context.caches.get() };
         let budgets = this.budgets.selecting(|budget| budget.spec.selector.clone());
         this.budgets.subscribe(enqueue_object(&work));
         let queue = work.clone();
@@ -105,7 +103,8 @@ impl Controller for DisruptionController {
 /// The summed desired replicas of the pods' controllers. A ReplicaSet counts as its Deployment.
 async fn expected_scale(pods: &[Arc<Pod>], api: &Api) -> Result<i64, Error> {
     let kinds = api.context().registry.catalog().now();
-    let (mut seen, mut scales) = (BTreeSet::new(), BTreeMap::new());
+    let mut seen = BTreeSet::new();
+    let mut scales = BTreeMap::new();
     for pod in pods {
         let Some(owner) = pod.meta.controller().filter(|owner| seen.insert(&owner.uid)) else {
             continue;
@@ -125,7 +124,7 @@ async fn expected_scale(pods: &[Arc<Pod>], api: &Api) -> Result<i64, Error> {
             .filter(|above| kind == &*REPLICA_SET && above.kind == DEPLOYMENT.kind)
         {
             let deployment = api.get(&DEPLOYMENT, &sibling_key(above.name)).await?;
-            found = deployment.filter(|one| one.uid() == above.uid).ok_or_else(unknown)?;
+            found = deployment.filter(|live| live.uid() == above.uid).ok_or_else(unknown)?;
         }
         scales.insert(
             found.uid().to_owned(),
@@ -153,7 +152,8 @@ fn fill_status(
     };
     let recent =
         |at: &&String| time::parse(at).is_some_and(|at| now.duration_since(at) < DELETION_TIMEOUT);
-    let (mut healthy, mut disrupted) = (0, BTreeMap::new());
+    let mut healthy = 0;
+    let mut disrupted = BTreeMap::new();
     for pod in pods.iter().filter(|pod| !pod.meta.is_deleting()) {
         match budget.status.disrupted_pods.get(&pod.meta.name).filter(recent) {
             Some(at) => drop(disrupted.insert(&pod.meta.name, at)),
@@ -181,7 +181,8 @@ pub(super) struct StaleDisruptionController(Cache<Pod>);
 
 impl StaleDisruptionController {
     pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
-        let (work, this) = (WorkQueue::default(), Self(context.caches.get()));
+        let work = WorkQueue::default();
+        let this = Self(context.caches.get());
         let queue = work.clone();
         this.0.subscribe(move |change| {
             if change.new.is_some_and(|pod| targeted_at(pod).is_some()) {

@@ -38,14 +38,17 @@ impl TaintEvictionController {
         let work = WorkQueue::default();
         let patient_until = Term::current().map_or_else(Instant::now, |term| term.began() + grace);
         let this = Self { pods: context.caches.get(), taints: Arc::default(), patient_until };
-        let (queue, taints) = (work.clone(), Arc::clone(&this.taints));
+        let queue = work.clone();
+        let taints = Arc::clone(&this.taints);
         this.pods.subscribe(move |change| {
             let taints = taints.lock();
             if change.new.is_some_and(|pod| taints.contains_key(&pod.node)) {
                 queue.add(change.key.clone());
             }
         });
-        let (queue, pods, taints) = (work.clone(), this.pods.clone(), Arc::clone(&this.taints));
+        let queue = work.clone();
+        let pods = this.pods.clone();
+        let taints = Arc::clone(&this.taints);
         context.caches.get::<Node>().subscribe(move |change| {
             let mut taints = taints.lock();
             let old = taints.remove(&change.key.name).unwrap_or_default();
@@ -58,7 +61,7 @@ impl TaintEvictionController {
                 .collect();
             for taint in &mut new {
                 let seen =
-                    old.iter().find(|one| one.key == taint.key).and_then(|one| one.time_added);
+                    old.iter().find(|seen| seen.key == taint.key).and_then(|seen| seen.time_added);
                 taint.time_added.get_or_insert_with(|| seen.unwrap_or_else(Timestamp::now));
             }
             if old != new {
@@ -129,10 +132,14 @@ impl Controller for TaintEvictionController {
 
 /// Until when a pod tolerates a node's taints; `None` means for ever.
 fn tolerated_until(pod: &Pod, taints: &[Taint], now: Timestamp) -> Option<Timestamp> {
-    let bound = pod.condition("PodScheduled").and_then(|one| one.transition).or(pod.meta.created);
+    let bound = pod
+        .condition("PodScheduled")
+        .and_then(|scheduled| scheduled.transition)
+        .or(pod.meta.created);
     let until = |taint: &Taint| {
         let since = taint.time_added.max(bound).unwrap_or(now);
-        let Some(first) = pod.tolerations.iter().find(|one| one.tolerates(taint)) else {
+        let Some(first) = pod.tolerations.iter().find(|toleration| toleration.tolerates(taint))
+        else {
             return Some(Timestamp::MIN);
         };
         let seconds = first.toleration_seconds?.max(0);

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::catch_up::CatchUp;
 use super::parallel;
@@ -65,8 +65,9 @@ impl GarbageCollector {
     pub(super) fn new(context: &Context) -> (Self, WorkQueue<Node>) {
         let work: WorkQueue<Node> = WorkQueue::default();
         let deleted = Arc::<Mutex<VecDeque<String>>>::default();
-        let (queue, seen, registry) =
-            (work.clone(), Arc::clone(&deleted), context.registry.clone());
+        let queue = work.clone();
+        let seen = Arc::clone(&deleted);
+        let registry = context.registry.clone();
         let is_started = Arc::<AtomicBool>::default();
         let started = Arc::clone(&is_started);
         // Kinds that expire by themselves have neither owners nor dependents.
@@ -97,7 +98,7 @@ impl GarbageCollector {
                 let left = dependents(&all, &old.uid);
                 // The cache of a kind that is no longer served empties without any deletion.
                 let is_served =
-                    || registry.catalog().now().iter().any(|it| it.storage == kind.storage);
+                    || registry.catalog().now().iter().any(|served| served.storage == kind.storage);
                 if !left.is_empty() && kind.scheme().custom_resource().is_some() && is_served() {
                     let mut seen = seen.lock();
                     seen.push_front(old.uid.clone());
@@ -115,12 +116,10 @@ impl GarbageCollector {
                 }
             }
         });
-        let (pods, absent, catch_up) = (context.caches.get(), Mutex::default(), CatchUp::default());
+        let pods = context.caches.get();
+        let absent = Mutex::default();
+        let catch_up = CatchUp::default();
         (Self { kinds, deleted, absent, is_started, pods, catch_up }, work)
-    }
-
-    fn absent(&self) -> MutexGuard<'_, BTreeSet<(Node, String)>> {
-        self.absent.lock()
     }
 }
 
@@ -185,7 +184,8 @@ impl Controller for GarbageCollector {
 
     fn keys(&self) -> Vec<Node> {
         self.is_started.store(true, Ordering::SeqCst);
-        let (all, mut nodes) = (self.kinds.kinds(), Vec::new());
+        let all = self.kinds.kinds();
+        let mut nodes = Vec::new();
         for (kind, cache) in all.iter().filter(|(kind, _)| *kind != &*POD) {
             let metas = cache.keys().into_iter().filter_map(|key| cache.meta(&key));
             let due = metas.filter(|meta| has_gc_finalizer(meta) || !has_solid_owners(&all, meta));
@@ -256,14 +256,12 @@ enum Action {
 /// Decides by the states of the owners. `has_dependents` is whether the object is an owner itself.
 fn decide(meta: &Meta, owners: &[(String, OwnerState)], has_dependents: bool) -> Action {
     let with = |state: OwnerState| {
-        let those = owners.iter().filter(move |(_, one)| *one == state);
+        let those = owners.iter().filter(move |(_, own)| *own == state);
         those.map(|(uid, _)| uid.clone()).collect::<Vec<_>>()
     };
-    let (present, waiting, absent) = (
-        with(OwnerState::Present),
-        with(OwnerState::WaitingForDependents),
-        with(OwnerState::Absent),
-    );
+    let present = with(OwnerState::Present);
+    let waiting = with(OwnerState::WaitingForDependents);
+    let absent = with(OwnerState::Absent);
     if !present.is_empty() {
         let lost: Vec<String> = absent.into_iter().chain(waiting).collect();
         return if lost.is_empty() { Action::Keep } else { Action::Drop(lost) };
@@ -304,7 +302,8 @@ impl GarbageCollector {
 
     /// An owner in another namespace counts as absent, which would otherwise go unexplained.
     fn warn_of_namespace(&self, kind: &Kind, meta: &Meta, owner: &OwnerReference, api: &Api) {
-        let (all, namespace) = (self.kinds.kinds(), &meta.namespace);
+        let all = self.kinds.kinds();
+        let namespace = &meta.namespace;
         let Some((_, cache)) = owner_kind(&all, owner) else { return };
         if cache.namespace_of(&owner.uid).is_some_and(|own| !own.is_empty() && own != *namespace) {
             let OwnerReference { api_version, name, uid, .. } = owner;
@@ -356,13 +355,13 @@ impl GarbageCollector {
             return Ok(waits(cached.is_deleting(), cached.has_finalizer(FOREGROUND)));
         }
         let identity = ((kind.clone(), key.clone()), owner.uid.clone());
-        if self.absent().contains(&identity) {
+        if self.absent.lock().contains(&identity) {
             return Ok(OwnerState::Absent);
         }
         if let Some(live) = api.get(kind, &key).await?.filter(|live| live.uid() == owner.uid) {
             return Ok(waits(live.is_deleting(), live.has_finalizer(FOREGROUND)));
         }
-        let mut absent = self.absent();
+        let mut absent = self.absent.lock();
         if absent.len() >= DELETED_MAX {
             absent.clear();
         }
@@ -372,8 +371,8 @@ impl GarbageCollector {
 
     /// Removes the object's reference from its dependents, then its `orphan` finalizer.
     async fn orphan(&self, kind: &Kind, meta: &Meta, api: &Api) -> Result<(), Error> {
-        let (all, uid) =
-            (dependents(&self.kinds.kinds(), &meta.uid), std::slice::from_ref(&meta.uid));
+        let all = dependents(&self.kinds.kinds(), &meta.uid);
+        let uid = std::slice::from_ref(&meta.uid);
         parallel::each(&all, |(kind, owned)| drop_owners(kind, owned, uid, api)).await?;
         write::remove_finalizer(kind, meta, ORPHAN, api).await
     }
@@ -381,8 +380,8 @@ impl GarbageCollector {
     /// Removes the `foregroundDeletion` finalizer once no dependent blocks the deletion.
     async fn foreground(&self, kind: &Kind, meta: &Meta, api: &Api) -> Result<(), Error> {
         let all = self.kinds.kinds();
-        let blockers_of = |one: &Meta| blockers(&one.uid, dependents(&all, &one.uid));
-        if blockers_of(meta).iter().all(|one| waits_for(one, &meta.uid, &blockers_of)) {
+        let blockers_of = |owner: &Meta| blockers(&owner.uid, dependents(&all, &owner.uid));
+        if blockers_of(meta).iter().all(|blocker| waits_for(blocker, &meta.uid, &blockers_of)) {
             return write::remove_finalizer(kind, meta, FOREGROUND, api).await;
         }
         Ok(())
@@ -397,15 +396,15 @@ fn blockers(uid: &str, dependents: Vec<(Kind, Meta)>) -> Vec<Meta> {
     dependents.into_iter().map(|(_, meta)| meta).filter(blocks).collect()
 }
 
-/// Whether the foreground deletion of `one` waits, directly or transitively, for the object `uid`.
-fn waits_for(one: &Meta, uid: &str, blockers_of: &dyn Fn(&Meta) -> Vec<Meta>) -> bool {
-    let mut seen = BTreeSet::from([one.uid.clone()]);
-    let mut left = vec![one.clone()];
-    while let Some(one) = left.pop() {
-        if !is_deleting_dependents(&one) {
+/// Whether the foreground deletion of `object` waits, directly or transitively, for the object `uid`.
+fn waits_for(object: &Meta, uid: &str, blockers_of: &dyn Fn(&Meta) -> Vec<Meta>) -> bool {
+    let mut seen = BTreeSet::from([object.uid.clone()]);
+    let mut left = vec![object.clone()];
+    while let Some(object) = left.pop() {
+        if !is_deleting_dependents(&object) {
             continue;
         }
-        for next in blockers_of(&one) {
+        for next in blockers_of(&object) {
             if next.uid == uid {
                 return true;
             }

@@ -46,10 +46,11 @@ enum Step {
 
 fn step(revisions: &[Arc<ControllerRevision>], present: &Value) -> Step {
     let next = revisions.last().map_or(1, |last| last.revision + 1);
-    let same = revisions.iter().rev().find(|one| template::same(&template_of(one), present));
+    let same =
+        revisions.iter().rev().find(|revision| template::same(&template_of(revision), present));
     match same {
-        Some(one) if one.revision + 1 == next => Step::UpToDate,
-        Some(one) => Step::Renumber(Arc::clone(one), next),
+        Some(same) if same.revision + 1 == next => Step::UpToDate,
+        Some(same) => Step::Renumber(Arc::clone(same), next),
         None => Step::Create(next),
     }
 }
@@ -73,7 +74,7 @@ fn expired(
     if revisions.len() <= limit {
         return Vec::new();
     }
-    let mut idle: Vec<_> = revisions.iter().filter(|one| !in_use(one)).cloned().collect();
+    let mut idle: Vec<_> = revisions.iter().filter(|revision| !in_use(revision)).cloned().collect();
     idle.truncate(idle.len().saturating_sub(limit));
     idle
 }
@@ -86,13 +87,14 @@ impl RevisionOwner<'_> {
         api: &Api,
     ) -> Result<Vec<Arc<ControllerRevision>>, Error> {
         let mut all = claim::owned(cache, self.meta, self.owner, self.selector, api).await?;
-        let order =
-            |one: &Arc<ControllerRevision>| (one.revision, one.meta.created, one.meta.name.clone());
+        let order = |revision: &Arc<ControllerRevision>| {
+            (revision.revision, revision.meta.created, revision.meta.name.clone())
+        };
         all.sort_by_cached_key(order);
         let present = match step(&all, self.template) {
             Step::UpToDate => return Ok(all),
             Step::Renumber(old, number) => {
-                all.retain(|one| !Arc::ptr_eq(one, &old));
+                all.retain(|revision| !Arc::ptr_eq(revision, &old));
                 let renumber = |stored: &mut Object| stored.set("/revision", number);
                 write::edit(&CONTROLLER_REVISION, &old.meta, Subresource::Main, &renumber, api)
                     .await?
@@ -113,10 +115,10 @@ impl RevisionOwner<'_> {
                 let taken = api.get(&CONTROLLER_REVISION, &key).await?;
                 // If the revision is ours, the cache is stale and the next reconcile sees it.
                 let ours = |taken: &Object| {
-                    let same = taken.typed().is_ok_and(|one: ControllerRevision| {
-                        template::same(&template_of(&one), self.template)
+                    let same = taken.typed().is_ok_and(|revision: ControllerRevision| {
+                        template::same(&template_of(&revision), self.template)
                     });
-                    same && taken.controller().is_some_and(|one| one.uid == self.owner.uid)
+                    same && taken.controller().is_some_and(|owner| owner.uid == self.owner.uid)
                 };
                 if taken.is_some_and(|taken| !ours(&taken)) {
                     template::count_collision(self.owner, self.collisions, api).await?;

@@ -28,11 +28,14 @@ pub(super) struct IpAddressController {
 
 impl IpAddressController {
     pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
-        let (caches, work) = (&context.caches, WorkQueue::default());
-        let (addresses, ranges) = (caches.get::<IpAddress>(), caches.any(&SERVICE_CIDR));
+        let caches = &context.caches;
+        let work = WorkQueue::default();
+        let addresses = caches.get::<IpAddress>();
+        let ranges = caches.any(&SERVICE_CIDR);
         enqueue_changes(&addresses, &work);
         enqueue_changes(&*ranges, &work);
-        let (services, queue) = (caches.get::<Service>(), work.clone());
+        let services = caches.get::<Service>();
+        let queue = work.clone();
         services.subscribe(move |change| {
             for service in change.sides() {
                 service.index(&mut |_, address| queue.add(Key::cluster(address)));
@@ -68,7 +71,8 @@ impl Controller for IpAddressController {
         let service = self.services.by(Index::Address, &key.name).pop();
         match (self.addresses.get(key), service) {
             (None, Some(service)) => {
-                let (mut address, meta) = (Object::new(&IP_ADDRESS, key), &service.meta);
+                let mut address = Object::new(&IP_ADDRESS, key);
+                let meta = &service.meta;
                 let family = if key.name.contains(':') { "IPv6" } else { "IPv4" };
                 address.set_label("ipaddress.kubernetes.io/ip-family", family);
                 address.set_label(MANAGED_BY, MANAGER);

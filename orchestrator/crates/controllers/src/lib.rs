@@ -85,13 +85,11 @@ mod zones;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use parking_lot::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use api::Key;
 use api::kinds::{CRON_JOB, DAEMON_SET, DEPLOYMENT, REPLICA_SET, STATEFUL_SET};
-use controller_runtime::view::{Meta, ReplicaSet, ReplicationController, View};
+use controller_runtime::view::{ReplicaSet, ReplicationController};
 use controller_runtime::{Error, WorkQueue};
 use master_runtime::election::Term;
 use master_runtime::{Context, Controller, controller};
@@ -237,10 +235,6 @@ fn runner<C: Controller>(
 fn count_store_reads(objects: usize) {
     const VISITS_PER_READ: usize = 16;
     controller_runtime::visits::add(objects * VISITS_PER_READ);
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }
 
 fn count(number: usize) -> i64 {

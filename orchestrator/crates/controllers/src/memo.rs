@@ -62,7 +62,8 @@ impl<V: PartialEq> Memo<V> {
 
     /// Drops all other versions, and returns the objects that have no value yet.
     fn retain<'a>(&mut self, objects: &[(u64, &'a Meta)]) -> Vec<(u64, &'a Meta)> {
-        let (mut kept, mut missing) = (HashMap::with_capacity(objects.len()), Vec::new());
+        let mut kept = HashMap::with_capacity(objects.len());
+        let mut missing = Vec::new();
         for &(version, meta) in objects {
             match self.by_version.remove(&version) {
                 Some(value) => _ = kept.insert(version, value),

@@ -27,7 +27,8 @@ pub(super) struct MigrationController(Arc<dyn AnyCache>);
 
 impl MigrationController {
     pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
-        let (work, migrations) = (WorkQueue::default(), context.caches.any(&MIGRATION));
+        let work = WorkQueue::default();
+        let migrations = context.caches.any(&MIGRATION);
         enqueue_changes(&*migrations, &work);
         (Self(migrations), work)
     }
@@ -42,16 +43,16 @@ impl Controller for MigrationController {
     }
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
-        let is_open = |one: &Object| {
+        let is_open = |migration: &Object| {
             ["Succeeded", "Failed"]
                 .iter()
-                .all(|end| one.condition(end).is_none_or(|end| end["status"] != "True"))
+                .all(|end| migration.condition(end).is_none_or(|end| end["status"] != "True"))
         };
         let Some(migration) = api.get(&MIGRATION, key).await?.filter(is_open) else {
             return Ok(Next::Await);
         };
-        let (kinds, named) =
-            (api.context().registry.catalog().now(), &migration.as_value()["spec"]["resource"]);
+        let kinds = api.context().registry.catalog().now();
+        let named = &migration.as_value()["spec"]["resource"];
         let kind = kinds.iter().find(|kind| {
             kind.group == text(named, "group") && kind.plural == text(named, "resource")
         });
@@ -95,7 +96,8 @@ impl Controller for MigrationController {
 async fn migrate(kind: &Kind, api: &Api) -> Result<(), Error> {
     let (Context { registry, caches, .. }, name) = (api.context(), Key::cluster(kind.resource()));
     let definition = api.get(&DEFINITION, &name).await?;
-    let (cache, actor) = (caches.any(kind), Actor::component(MigrationController::NAME));
+    let cache = caches.any(kind);
+    let actor = Actor::component(MigrationController::NAME);
     let fresh = tokio::time::timeout(RECHECK, cache.wait_for(registry.newest_revision().await?));
     fresh.await.map_err(|_| Status::unavailable("the objects have not been read yet"))?;
     for key in cache.keys() {
@@ -114,7 +116,8 @@ async fn migrate(kind: &Kind, api: &Api) -> Result<(), Error> {
     let Some(before) = definition else { return Ok(()) };
     let narrow = |now: &mut Object| {
         let mut versions = before.items("/spec/versions").iter();
-        let is_stored = versions.any(|one| one["storage"] == true && one["name"] == kind.version);
+        let is_stored =
+            versions.any(|version| version["storage"] == true && version["name"] == kind.version);
         if !is_stored || (now.uid(), now.generation()) != (before.uid(), before.generation()) {
             return Err(Status::modified(&DEFINITION, &name.name));
         }

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -73,7 +73,8 @@ impl NodeLifecycleController {
             zones: Arc::default(),
             grace,
         };
-        let (queue, heartbeats) = (work.clone(), Arc::clone(&this.heartbeats));
+        let queue = work.clone();
+        let heartbeats = Arc::clone(&this.heartbeats);
         let zones = Arc::clone(&this.zones);
         this.nodes.subscribe(move |change| {
             let (old, new) = (change.old.map(AsRef::as_ref), change.new.map(AsRef::as_ref));
@@ -108,24 +109,20 @@ impl NodeLifecycleController {
         (this, work)
     }
 
-    fn heartbeats(&self) -> MutexGuard<'_, BTreeMap<String, Silence>> {
-        self.heartbeats.lock()
-    }
-
     /// Checks a node's silence against the store, if that is due.
     async fn is_unreachable(&self, name: &str, api: &Api) -> Result<bool, Error> {
-        let silence = self.heartbeats().get(name).copied();
+        let silence = self.heartbeats.lock().get(name).copied();
         let Some(before) = silence.filter(|silence| silence.due <= now()) else { return Ok(false) };
         let newest = api.context().registry.newest_revision().await?;
         tokio::join!(self.leases.wait_for(newest), self.nodes.wait_for(newest));
-        let mut heartbeats = self.heartbeats();
+        let mut heartbeats = self.heartbeats.lock();
         let unbroken = heartbeats.get_mut(name).filter(|silence| **silence == before);
         Ok(unbroken.is_some_and(|silence| silence.confirm(now(), self.grace)))
     }
 
     /// Requeues a node for its next check.
     fn next_check(&self, name: &str) -> Next {
-        let due = self.heartbeats().get(name).map(|silence| silence.due);
+        let due = self.heartbeats.lock().get(name).map(|silence| silence.due);
         due.map_or(Next::Await, |due| Next::After(due.saturating_duration_since(now())))
     }
 }
@@ -185,7 +182,7 @@ enum Readiness {
 }
 
 fn readiness(node: &Node) -> Readiness {
-    match node.condition("Ready").map(|one| one.status.as_str()) {
+    match node.condition("Ready").map(|ready| ready.status.as_str()) {
         Some("True") => Readiness::Ready,
         Some("False") => Readiness::NotReady,
         Some(_) => Readiness::Unknown,
@@ -219,9 +216,9 @@ fn taints(node: &Node, evicts: bool, present: &[Value], now: &str) -> Option<Vec
         let ours = match key {
             NOT_READY | UNREACHABLE => effect != Effect::PreferNoSchedule.text(),
             _ if effect != NoSchedule.text() => false,
-            key => key == CORDON || PRESSURES.iter().any(|(_, one)| *one == key),
+            key => key == CORDON || PRESSURES.iter().any(|(_, pressure)| *pressure == key),
         };
-        let at = desired.iter().position(|(one, how)| *one == key && how.text() == effect);
+        let at = desired.iter().position(|(wanted, how)| *wanted == key && how.text() == effect);
         match at {
             // An existing taint keeps its `timeAdded`.
             Some(at) => {

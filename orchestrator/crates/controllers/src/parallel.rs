@@ -16,8 +16,10 @@ pub(super) fn each<'a, T: Sync, F: Future<Output = Result<(), Error>> + Send + '
     act: impl Fn(&'a T) -> F + Send + 'a,
 ) -> BoxFuture<'a, Result<(), Error>> {
     Box::pin(async move {
-        let (mut waiting, mut running) = (items.iter(), FuturesUnordered::new());
-        let (mut outcome, mut server_errors) = (Ok(()), 0);
+        let mut waiting = items.iter();
+        let mut running = FuturesUnordered::new();
+        let mut outcome = Ok(());
+        let mut server_errors = 0;
         loop {
             let room = IN_FLIGHT_MAX - running.len() - server_errors;
             running.extend(waiting.by_ref().take(room).map(&act));

@@ -54,11 +54,14 @@ pub(super) struct PodGc {
 
 impl PodGc {
     pub(super) fn new(context: &Context, quarantine: Duration) -> (Self, WorkQueue<Task>) {
-        let (work, caches) = (WorkQueue::default(), &context.caches);
-        let (pods, nodes) = (caches.get(), caches.get());
+        let work = WorkQueue::default();
+        let caches = &context.caches;
+        let pods = caches.get();
+        let nodes = caches.get();
         let terminated = KeyIndex::of(&pods, creation_of_terminated);
         let this = Self { pods, nodes, terminated, missing: Mutex::default(), quarantine };
-        let (queue, nodes) = (work.clone(), this.nodes.clone());
+        let queue = work.clone();
+        let nodes = this.nodes.clone();
         this.pods.subscribe(move |change| {
             if let Some(task) = task(change.latest()).filter(|task| is_needed(task, &nodes)) {
                 queue.add(task);
@@ -84,7 +87,8 @@ impl PodGc {
     }
 
     async fn sweep(&self, name: &str, api: &Api) -> Result<Next, Error> {
-        let (key, pods) = (Key::cluster(name), || self.pods.by(Index::Node, name));
+        let key = Key::cluster(name);
+        let pods = || self.pods.by(Index::Node, name);
         let node = self.nodes.get(&key);
         match self.quarantine_left(name, node.is_none() && self.pods.count(Index::Node, name) > 0) {
             Some(left) if !left.is_zero() => return Ok(Next::After(left)),

@@ -68,12 +68,13 @@ pub(super) async fn slow_start<E, F: Future<Output = Result<(), E>>>(
     count: usize,
     act: impl Fn(usize) -> F,
 ) -> (usize, Result<(), E>) {
-    let (mut done, mut batch) = (0, 1);
+    let mut done = 0;
+    let mut batch = 1;
     while done < count {
         let next = done..count.min(done + batch);
         let size = next.len();
         let all = join_all(next.map(&act)).await;
-        let good = all.iter().filter(|one| one.is_ok()).count();
+        let good = all.iter().filter(|result| result.is_ok()).count();
         done += good;
         if good < size {
             return (done, all.into_iter().collect());

@@ -15,8 +15,8 @@ pub(super) struct PolicyStatusController(Arc<dyn AnyCache>);
 
 impl PolicyStatusController {
     pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
-        let (work, policies) =
-            (WorkQueue::default(), context.caches.any(&VALIDATING_ADMISSION_POLICY));
+        let work = WorkQueue::default();
+        let policies = context.caches.any(&VALIDATING_ADMISSION_POLICY);
         enqueue_changes(&*policies, &work);
         (Self(policies), work)
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde_json::{Map, Value};
 
 use super::count;
@@ -44,8 +44,10 @@ struct Usages {
 
 impl ResourceQuotaController {
     pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
-        let (work, quotas) = (WorkQueue::default(), context.caches.any(&RESOURCE_QUOTA));
-        let (queue, all) = (work.clone(), Arc::clone(&quotas));
+        let work = WorkQueue::default();
+        let quotas = context.caches.any(&RESOURCE_QUOTA);
+        let queue = work.clone();
+        let all = Arc::clone(&quotas);
         let recount = move |namespace: &str| {
             all.keys_in(namespace).into_iter().for_each(|key| queue.add_after(key, BATCH_PERIOD));
         };
@@ -74,10 +76,6 @@ impl ResourceQuotaController {
         (Self { quotas, objects, pods: context.caches.get(), usages: Mutex::default() }, work)
     }
 
-    fn usages(&self) -> MutexGuard<'_, BTreeMap<Key, Usages>> {
-        self.usages.lock()
-    }
-
     /// The used amount of each resource that the quota limits.
     async fn recount(
         &self,
@@ -85,8 +83,10 @@ impl ResourceQuotaController {
         usages: &mut Usages,
         api: &Api,
     ) -> Result<ResourceList, Error> {
-        let (namespace, now) = (quota.namespace().unwrap_or_default(), api.now());
-        let (hard, mut used) = (resources::read(&usages.spec["hard"]), ResourceList::new());
+        let namespace = quota.namespace().unwrap_or_default();
+        let now = api.now();
+        let hard = resources::read(&usages.spec["hard"]);
+        let mut used = ResourceList::new();
         for (kind, cache) in self.objects.kinds().iter() {
             let names =
                 Vec::from_iter(hard.keys().filter(|name| usage::matches_resource(name, kind)));
@@ -155,13 +155,13 @@ impl Controller for ResourceQuotaController {
     }
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
-        let known = self.usages().remove(key);
+        let known = self.usages.lock().remove(key);
         let Some(quota) = api.get(&RESOURCE_QUOTA, key).await? else { return Ok(Next::Await) };
         let spec = &quota.as_value()["spec"];
         let mut usages = known.filter(|known| known.spec == *spec).unwrap_or_default();
         usages.spec = spec.clone();
         let used = Box::pin(self.recount(&quota, &mut usages, api)).await;
-        self.usages().insert(key.clone(), usages);
+        self.usages.lock().insert(key.clone(), usages);
         let used: Map<String, Value> = used?
             .iter()
             .map(|(name, amount)| (name.clone(), usage::show(name, *amount).into()))

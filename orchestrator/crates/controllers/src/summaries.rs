@@ -10,7 +10,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 
-use super::{claim, lock};
+use super::claim;
 use crate::enqueue::owners_or_adopters;
 use api::{Key, Kind, LabelSelector};
 use controller_runtime::selectors::Selecting;
@@ -90,7 +90,7 @@ impl<S: Default> Summaries<S> {
         let this = Self { pods: pods.clone(), readers: Arc::default(), kept: Mutex::default() };
         let readers = Arc::clone(&this.readers);
         pods.subscribe(move |change| {
-            let readers = lock(&readers);
+            let readers = readers.lock();
             if readers.is_empty() {
                 return;
             }
@@ -109,10 +109,11 @@ impl<S: Default> Summaries<S> {
         read: impl FnOnce(&mut S) -> R,
     ) -> (R, Option<Duration>) {
         let key = query.set.key();
-        let earlier = lock(&self.kept).remove(&key).filter(|kept| kept.answers(query));
+        let earlier = self.kept.lock().remove(&key).filter(|kept| kept.answers(query));
         let size: usize = query.sets().map(|set| self.pods.count(Index::Owner, &set.uid)).sum();
         if size < KEPT_MIN {
-            let (mut summary, pods) = (S::default(), self.list(query));
+            let mut summary = S::default();
+            let pods = self.list(query);
             let add = |pod| (query.count)(&mut summary, Delta::Add, pod, query.now);
             let next = pods.iter().filter_map(add).min();
             return (read(&mut summary), next);
@@ -120,26 +121,26 @@ impl<S: Default> Summaries<S> {
         let mut kept = earlier.unwrap_or_else(|| self.start(query));
         let next = kept.update(query);
         let result = read(&mut kept.summary);
-        lock(&self.kept).insert(key, kept);
+        self.kept.lock().insert(key, kept);
         (result, next)
     }
 
     /// Has a pod counted again, as if it had changed.
     pub(super) fn touch(&self, set: &Key, pod: &Key) {
-        if let Some(readers) = lock(&self.readers).get(set) {
+        if let Some(readers) = self.readers.lock().get(set) {
             record(readers, pod, self.pods.get(pod).as_ref());
         }
     }
 
     /// Drops the summary of a set.
     pub(super) fn forget(&self, set: &Key) {
-        lock(&self.kept).remove(set);
+        self.kept.lock().remove(set);
     }
 
     /// Drops all summaries.
     pub(super) fn resync(&self) {
-        lock(&self.kept).clear();
-        lock(&self.readers).retain(|_, all| all.iter().any(|one| one.strong_count() > 0));
+        self.kept.lock().clear();
+        self.readers.lock().retain(|_, all| all.iter().any(|reader| reader.strong_count() > 0));
     }
 
     fn start(&self, query: &Query<'_, S>) -> Kept<S> {
@@ -151,9 +152,9 @@ impl<S: Default> Summaries<S> {
         };
         // Before the list, so that no change is missed.
         for set in query.sets() {
-            let mut readers = lock(&self.readers);
+            let mut readers = self.readers.lock();
             let readers = readers.entry(set.key()).or_default();
-            readers.retain(|one| one.strong_count() > 0);
+            readers.retain(|reader| reader.strong_count() > 0);
             readers.push(Arc::downgrade(&kept.changes));
         }
         for pod in self.list(query) {
@@ -190,7 +191,7 @@ impl<S> Kept<S> {
 
     /// Counts the changed and the expired pods again, and returns the time until the next expiry.
     fn update(&mut self, query: &Query<'_, S>) -> Option<Duration> {
-        let mut changes = std::mem::take(&mut *lock(&self.changes));
+        let mut changes = std::mem::take(&mut *self.changes.lock());
         for (_, name) in self.expiries.iter().take_while(|(at, _)| *at <= query.now) {
             changes.entry(name.clone()).or_insert_with(|| Some(Arc::clone(&self.counted[name].0)));
         }
@@ -219,6 +220,6 @@ impl<S> Kept<S> {
 
 fn record(readers: &[Weak<Changes>], key: &Key, pod: Option<&Arc<Pod>>) {
     for changes in readers.iter().filter_map(Weak::upgrade) {
-        lock(&changes).insert(key.name.clone(), pod.cloned());
+        changes.lock().insert(key.name.clone(), pod.cloned());
     }
 }

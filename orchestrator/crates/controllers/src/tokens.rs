@@ -32,9 +32,11 @@ pub(super) struct TokensController {
 
 impl TokensController {
     pub(super) fn new(context: &Context, config: Config) -> (Self, WorkQueue<Task>) {
-        let (work, secrets) = (WorkQueue::default(), context.caches.any(&SECRET));
+        let work = WorkQueue::default();
+        let secrets = context.caches.any(&SECRET);
         let by_account = KeyIndex::default();
-        let (queue, index) = (work.clone(), by_account.clone());
+        let queue = work.clone();
+        let index = by_account.clone();
         secrets.subscribe_meta(Box::new(move |old, new| {
             if let Some(secret) = new.or(old) {
                 index.replace(&secret.key(), old.and_then(account_of), new.and_then(account_of));
@@ -117,7 +119,7 @@ impl TokensController {
 
 async fn unlist(secret: &Key, name: &str, uid: &str, api: &Api) -> Result<Next, Error> {
     let change = |account: &mut Object| {
-        let listed = account.items("/secrets").iter().find(|one| one["name"] == secret.name);
+        let listed = account.items("/secrets").iter().find(|entry| entry["name"] == secret.name);
         if let Some(entry) = listed.filter(|_| account.uid() == uid).cloned() {
             account.set_item("/secrets", &entry, false);
         }

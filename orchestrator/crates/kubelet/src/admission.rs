@@ -16,7 +16,7 @@ use super::pod::storage::EVICTED;
 use super::pod::support::is_safe_sysctl;
 use api::resources::{self, PodResources, QosClass, ResourceList, scalar};
 use api::{Object, Quantity};
-use controller_runtime::view::{HostPort, Pod, Taint, Toleration};
+use controller_runtime::view::{Pod, Taint, Toleration};
 
 /// Why a pod is rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]

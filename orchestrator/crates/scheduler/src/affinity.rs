@@ -80,7 +80,8 @@ fn terms_of(pod: &Pod, generation: u64) -> impl Iterator<Item = PlacedTerm> {
     let scoring = preferences(pod).chain(needs).map(|(term, weight)| (term, Some(weight)));
     let repelling = pod.affinity.pod_anti_affinity.required.iter().map(|term| (term, None));
     scoring.chain(repelling).map(move |(term, weight)| {
-        let (selector, key) = (PodSelector::new(term, pod), fingerprint(&term.topology_key));
+        let selector = PodSelector::new(term, pod);
+        let key = fingerprint(&term.topology_key);
         let id = fingerprint((&selector, key, weight));
         PlacedTerm { id, selector, weight, pods: 0, counts: DomainCounts::new(key, generation) }
     })
@@ -89,7 +90,7 @@ fn terms_of(pod: &Pod, generation: u64) -> impl Iterator<Item = PlacedTerm> {
 fn preferences(pod: &Pod) -> impl Iterator<Item = (&PodAffinityTerm, i64)> {
     let sides = [(&pod.affinity.pod_affinity, 1), (&pod.affinity.pod_anti_affinity, -1)];
     sides.into_iter().flat_map(|(side, sign)| {
-        side.preferred.iter().map(move |one| (&one.pod_affinity_term, sign * one.weight))
+        side.preferred.iter().map(move |term| (&term.pod_affinity_term, sign * term.weight))
     })
 }
 
@@ -110,7 +111,8 @@ pub(super) struct InterPodAffinity<'a> {
 impl<'a> InterPodAffinity<'a> {
     pub(super) fn new(snapshot: &'a Snapshot, pod: &Pod) -> Self {
         let count = |term: &PodAffinityTerm, selectors| {
-            let (subject, key) = (Subject::Matching(selectors), fingerprint(&term.topology_key));
+            let subject = Subject::Matching(selectors);
+            let key = fingerprint(&term.topology_key);
             Query { subject, key, nodes: NodeFilter::default() }.count(snapshot)
         };
         let alone = |term| count(term, vec![PodSelector::new(term, pod)]);
@@ -121,7 +123,7 @@ impl<'a> InterPodAffinity<'a> {
             snapshot.terms.selecting(snapshot, pod).partition(|term| term.weight.is_none());
         Self {
             snapshot,
-            selects_itself: all.iter().all(|one| one.matches(snapshot, pod)),
+            selects_itself: all.iter().all(|selector| selector.matches(snapshot, pod)),
             required: required.iter().map(|term| count(term, all.clone())).collect(),
             avoided: pod.affinity.pod_anti_affinity.required.iter().map(alone).collect(),
             preferred: preferences(pod).map(|(term, weight)| (alone(term), weight)).collect(),
@@ -133,22 +135,25 @@ impl<'a> InterPodAffinity<'a> {
     /// Why the pod may not go to a node.
     pub(super) fn filter(&self, slot: usize, evicted: &Evicted<'_>) -> Option<Reason> {
         let domains = &self.snapshot.domains;
-        let (mut is_near, mut is_first) = (true, self.selects_itself);
-        for one in &self.required {
-            let Some(here) = one.counts.at(domains, slot) else { return Some(Reason::PodAffinity) };
-            let has_company = here.certain > evicted.counted_by(one.id);
+        let mut is_near = true;
+        let mut is_first = self.selects_itself;
+        for counter in &self.required {
+            let Some(here) = counter.counts.at(domains, slot) else {
+                return Some(Reason::PodAffinity);
+            };
+            let has_company = here.certain > evicted.counted_by(counter.id);
             is_near &= has_company;
-            is_first &= !has_company && one.counts.occupied == usize::from(here.certain > 0);
+            is_first &= !has_company && counter.counts.occupied == usize::from(here.certain > 0);
         }
         let is_taken = |id, counts: &DomainCounts| {
             counts.at(domains, slot).is_some_and(|here| here.all > evicted.counted_by(id))
         };
         if !is_near && !is_first {
             Some(Reason::PodAffinity)
-        } else if self.avoided.iter().any(|one| is_taken(one.id, &one.counts)) {
+        } else if self.avoided.iter().any(|counter| is_taken(counter.id, &counter.counts)) {
             Some(Reason::PodAntiAffinity)
         } else {
-            let is_repelled = self.repelling.iter().any(|one| is_taken(one.id, &one.counts));
+            let is_repelled = self.repelling.iter().any(|term| is_taken(term.id, &term.counts));
             is_repelled.then_some(Reason::ExistingAntiAffinity)
         }
     }
@@ -156,8 +161,8 @@ impl<'a> InterPodAffinity<'a> {
     /// A node's score: the weights of the matching affinity terms minus those of anti-affinity
     /// terms.
     pub(super) fn score(&self, slot: usize) -> i64 {
-        let own = self.preferred.iter().map(|(one, weight)| (&one.counts, *weight));
-        let theirs = self.scoring.iter().filter_map(|one| Some((&one.counts, one.weight?)));
+        let own = self.preferred.iter().map(|(counter, weight)| (&counter.counts, *weight));
+        let theirs = self.scoring.iter().filter_map(|term| Some((&term.counts, term.weight?)));
         let domains = &self.snapshot.domains;
         own.chain(theirs)
             .filter_map(|(counts, weight)| Some(counts.at(domains, slot)?.certain * weight))
@@ -182,25 +187,27 @@ impl<'a> InterPodAffinity<'a> {
 
     /// Equal for pods that the filter treats alike.
     pub(super) fn shape(&self, pod: &Pod) -> Fingerprint {
-        let own = of_all(self.counters().map(|one| one.id));
+        let own = of_all(self.counters().map(|counter| counter.id));
         // Equal pods must stay equal when the labels of a namespace change. So this has the
         // namespace and the match of labels, and not `selects_itself`.
         let namespace = (!self.allows_all()).then_some(&pod.meta.namespace);
         let matches_itself = pod.affinity.pod_affinity.required.iter().all(|term| {
-            PodSelector::new(term, pod).labels.is_some_and(|one| one.matches_map(&pod.meta.labels))
+            PodSelector::new(term, pod)
+                .labels
+                .is_some_and(|selector| selector.matches_map(&pod.meta.labels))
         });
-        let theirs = of_all(self.repelling.iter().map(|one| one.id));
+        let theirs = of_all(self.repelling.iter().map(|term| term.id));
         fingerprint((own, self.required.len(), namespace, matches_itself, theirs))
     }
 
     /// Changes when the filter may judge an unchanged node differently. Without evictions it only
     /// matters which domains are empty.
     pub(super) fn version(&self, with_evictions: bool) -> Fingerprint {
-        let own = self.counters().map(|one| &one.counts);
-        let all = own.chain(self.repelling.iter().map(|one| &one.counts));
-        let changed =
-            all.map(|one| if with_evictions { one.changed } else { one.occupancy_changed });
-        let occupied = self.required.iter().map(|one| one.counts.occupied.min(2));
+        let own = self.counters().map(|counter| &counter.counts);
+        let all = own.chain(self.repelling.iter().map(|term| &term.counts));
+        let changed = all
+            .map(|counts| if with_evictions { counts.changed } else { counts.occupancy_changed });
+        let occupied = self.required.iter().map(|counter| counter.counts.occupied.min(2));
         fingerprint((of_all(changed), of_all(occupied), self.selects_itself))
     }
 }

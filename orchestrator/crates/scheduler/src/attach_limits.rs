@@ -34,13 +34,15 @@ impl<'a> AttachLimits<'a> {
         if self.0.is_empty() {
             return false;
         }
-        let (storage, name) = (&snapshot.storage, &snapshot.names[slot]);
+        let storage = &snapshot.storage;
+        let name = &snapshot.names[slot];
         let Some(node) = storage.csi_nodes.get(&Key::cluster(name)) else { return false };
         let staying =
             snapshot.on_node[slot].values().filter(|pod| !evicted.releases_claims_of(pod));
         let used = staying.flat_map(|pod| volumes(storage, pod));
         let attachments = storage.attachments.get(name).into_iter().flat_map(|all| all.values());
-        let attached = attachments.filter_map(|one| of_volume(storage, one.volume()?));
+        let attached =
+            attachments.filter_map(|attachment| of_volume(storage, attachment.volume()?));
         let present: BTreeSet<Volume<'_>> = used.chain(attached).collect();
         self.0.iter().filter(|volume| !present.contains(*volume)).any(|(driver, _)| {
             let count = present.union(&self.0).filter(|(other, _)| other == driver).count();

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::domains::{Count, DomainCounts, TopologyKey};
 use super::filter::{required_terms, tolerates_node};
@@ -42,7 +42,8 @@ impl PodSelector {
         let mut labels = term.label_selector.clone();
         for (key, operator) in same.chain(different) {
             if let (Some(labels), Some(value)) = (&mut labels, owner.meta.labels.get(key)) {
-                let (key, values) = (key.clone(), vec![value.clone()]);
+                let key = key.clone();
+                let values = vec![value.clone()];
                 labels.requirements.push(Requirement { key, operator, values });
             }
         }
@@ -50,7 +51,8 @@ impl PodSelector {
     }
 
     pub(super) fn matches(&self, snapshot: &Snapshot, pod: &Pod) -> bool {
-        let (namespace, none) = (&pod.meta.namespace, BTreeMap::new());
+        let namespace = &pod.meta.namespace;
+        let none = BTreeMap::new();
         let by_labels = |selector: &LabelSelector| {
             selector.matches_map(snapshot.namespaces.get(namespace).unwrap_or(&none))
         };
@@ -72,7 +74,7 @@ impl Hash for PodSelector {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.namespaces.hash(state);
         for selector in [&self.namespace_selector, &self.labels] {
-            selector.as_ref().map(|one| of_requirements(&one.requirements)).hash(state);
+            selector.as_ref().map(|selector| of_requirements(&selector.requirements)).hash(state);
         }
     }
 }
@@ -96,7 +98,8 @@ impl NodeFilter {
     }
 
     fn matches(&self, snapshot: &Snapshot, slot: usize) -> bool {
-        let (name, node) = (&snapshot.names[slot], &snapshot.traits[slot]);
+        let name = &snapshot.names[slot];
+        let node = &snapshot.traits[slot];
         self.keys.iter().all(|key| snapshot.domains.get(slot, *key).is_some())
             && map_matches(&self.labels, &node.labels)
             && self
@@ -132,7 +135,7 @@ impl Subject {
         match self {
             Self::Nodes | Self::OwnedBy(_) => &[],
             Self::Matching(all) => all,
-            Self::Staying(one) => std::slice::from_ref(one),
+            Self::Staying(selector) => std::slice::from_ref(selector),
         }
     }
 
@@ -158,7 +161,8 @@ pub(super) struct Query {
 impl Query {
     /// The current answer.
     pub(super) fn count(self, snapshot: &Snapshot) -> Arc<Counter> {
-        let (id, mut kept) = (fingerprint(&self), snapshot.counters.lock());
+        let id = fingerprint(&self);
+        let mut kept = snapshot.counters.0.lock();
         let counter = match kept.iter().rposition(|counter| counter.id == id) {
             Some(at) => kept.remove(at),
             None => Arc::new(Counter::new(snapshot, id, self)),
@@ -205,9 +209,11 @@ impl Counter {
             (Subject::Nodes, _) => pod.is_none(),
             (_, None) => false,
             (Subject::OwnedBy(uid), Some(pod)) => pod.meta.is_controlled_by(uid),
-            (Subject::Matching(all), Some(pod)) => all.iter().all(|one| one.matches(snapshot, pod)),
-            (Subject::Staying(one), Some(pod)) => {
-                !pod.meta.is_deleting() && one.matches(snapshot, pod)
+            (Subject::Matching(all), Some(pod)) => {
+                all.iter().all(|selector| selector.matches(snapshot, pod))
+            }
+            (Subject::Staying(selector), Some(pod)) => {
+                !pod.meta.is_deleting() && selector.matches(snapshot, pod)
             }
         };
         is_subject && self.query.nodes.matches(snapshot, slot)
@@ -225,7 +231,9 @@ pub(super) struct Counters(Mutex<Vec<Arc<Counter>>>);
 impl Counters {
     /// Adds to the counters that include a pod on a node, or with `None` the node itself.
     pub(super) fn add(&self, snapshot: &Snapshot, slot: usize, pod: Option<&Pod>, more: Count) {
-        for counter in self.lock().iter_mut().filter(|one| one.includes(snapshot, slot, pod)) {
+        for counter in
+            self.0.lock().iter_mut().filter(|counter| counter.includes(snapshot, slot, pod))
+        {
             Arc::make_mut(counter).add(snapshot, slot, more);
         }
     }
@@ -236,20 +244,17 @@ impl Counters {
         old: &BTreeMap<String, String>,
         new: &BTreeMap<String, String>,
     ) {
-        self.lock().retain(|counter| {
+        self.0.lock().retain(|counter| {
             let selectors = counter.query.subject.selectors().iter();
-            let mut selectors = selectors.filter_map(|one| one.namespace_selector.as_ref());
-            selectors.all(|one| one.matches_map(old) == one.matches_map(new))
+            let mut selectors =
+                selectors.filter_map(|selector| selector.namespace_selector.as_ref());
+            selectors.all(|selector| selector.matches_map(old) == selector.matches_map(new))
         });
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<Arc<Counter>>> {
-        self.0.lock()
     }
 }
 
 impl Clone for Counters {
     fn clone(&self) -> Self {
-        Self(Mutex::new(self.lock().clone()))
+        Self(Mutex::new(self.0.lock().clone()))
     }
 }

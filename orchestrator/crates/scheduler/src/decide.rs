@@ -151,7 +151,9 @@ impl PendingReason {
             Self::Gated | Self::Malformed(_) => false,
             _ if event == ClusterEvent::Nodes => true,
             Self::Claim { .. } | Self::Volumes => event == ClusterEvent::Storage,
-            Self::Nodes { reasons, .. } => reasons.keys().any(|one| one.may_be_resolved_by(event)),
+            Self::Nodes { reasons, .. } => {
+                reasons.keys().any(|reason| reason.may_be_resolved_by(event))
+            }
         }
     }
 }

@@ -104,7 +104,11 @@ impl<'a> CycleState<'a> {
             pod,
             named_nodes: named_nodes(pod),
             node_selector: pod.node_selector.iter().map(domains::of_label).collect(),
-            requests: names.chain([PODS]).map(request).filter(|one| one.amount > 0).collect(),
+            requests: names
+                .chain([PODS])
+                .map(request)
+                .filter(|request| request.amount > 0)
+                .collect(),
             ports: pod.requested_ports(),
             claims: Claims::new(snapshot, pod).map_err(unusable)?,
             attach_limits: AttachLimits::new(snapshot, pod),
@@ -132,7 +136,9 @@ impl<'a> CycleState<'a> {
     }
 
     fn filter_attributes(&self, slot: usize) -> Option<Reason> {
-        let (snapshot, pod, node) = (self.snapshot, self.pod, &self.snapshot.traits[slot]);
+        let snapshot = self.snapshot;
+        let pod = self.pod;
+        let node = &self.snapshot.traits[slot];
         if node.unschedulable {
             let key = "node.kubernetes.io/unschedulable".to_owned();
             let cordon = Taint { key, effect: Effect::NoSchedule, ..Taint::default() };
@@ -202,9 +208,10 @@ impl<'a> CycleState<'a> {
             add(&mut evicted.with_claims, &other.meta.uid.as_str(), sign);
         }
         let counters = self.topology_spread.counters().chain(self.affinities.counters());
-        let counters = counters.filter(|one| one.includes(self.snapshot, slot, Some(other)));
+        let counters =
+            counters.filter(|counter| counter.includes(self.snapshot, slot, Some(other)));
         // Equal terms share a counter.
-        let ids = BTreeSet::from_iter(counters.map(|one| one.id));
+        let ids = BTreeSet::from_iter(counters.map(|counter| counter.id));
         for id in ids.into_iter().chain(self.affinities.repelling_terms(other)) {
             add(&mut evicted.counts, &id, sign);
         }
@@ -213,8 +220,8 @@ impl<'a> CycleState<'a> {
     /// Whether evictions could lift a node's rejection.
     pub(super) fn is_resolvable(&self, slot: usize, rejection: &Rejection) -> bool {
         match rejection {
-            Rejection::Resources(_) => self.requests.iter().all(|one| {
-                one.name == PODS || one.amount <= self.snapshot.capacity(slot, one.name)
+            Rejection::Resources(_) => self.requests.iter().all(|request| {
+                request.name == PODS || request.amount <= self.snapshot.capacity(slot, request.name)
             }),
             Rejection::Local(reason) | Rejection::Dependent(reason) => {
                 *reason != Reason::PodAffinity && reason.may_be_resolved_by(ClusterEvent::Room)
@@ -228,7 +235,8 @@ impl<'a> CycleState<'a> {
         rejections: impl IntoIterator<Item = (&'r Rejection, &'r usize)>,
         rest: Reason,
     ) -> PendingReason {
-        let (mut reasons, mut left) = (BTreeMap::new(), self.snapshot.node_count);
+        let mut reasons = BTreeMap::new();
+        let mut left = self.snapshot.node_count;
         for (rejection, nodes) in rejections {
             left -= nodes;
             for reason in self.reasons(rejection) {
@@ -261,8 +269,8 @@ impl<'a> CycleState<'a> {
             &self.node_selector,
             required_terms(self.pod).map(of_node_terms),
             of_tolerations(&self.pod.tolerations),
-            of_all(self.ports.iter().map(|one| (&one.protocol, one.port, &one.ip))),
-            of_all(self.requests.iter().map(|one| (one.name, one.amount))),
+            of_all(self.ports.iter().map(|port| (&port.protocol, port.port, &port.ip))),
+            of_all(self.requests.iter().map(|request| (request.name, request.amount))),
             self.topology_spread.shape(),
             self.affinities.shape(self.pod),
         ))
@@ -277,12 +285,12 @@ impl<'a> CycleState<'a> {
     /// The class in which the pod waits.
     pub(super) fn class(&self, why: &PendingReason, is_nominated: bool) -> Class {
         let pod = self.pod;
-        let claims = of_all(pod.claims.iter().map(|one| (&pod.meta.namespace, &one.name)));
+        let claims = of_all(pod.claims.iter().map(|claim| (&pod.meta.namespace, &claim.name)));
         // With the lasting reasons in the class, all of its pods get a new message when those change.
         let lasting = match why {
             PendingReason::Nodes { nodes: 1.., reasons } => {
                 let lasting =
-                    reasons.keys().filter(|one| !one.may_be_resolved_by(ClusterEvent::Room));
+                    reasons.keys().filter(|reason| !reason.may_be_resolved_by(ClusterEvent::Room));
                 Some(of_all(lasting.map(std::mem::discriminant)))
             }
             _ => None,
@@ -318,7 +326,8 @@ fn named_nodes(pod: &Pod) -> Option<BTreeSet<&str>> {
     let mut names = BTreeSet::new();
     for term in required_terms(pod)? {
         let mut fields = term.match_fields.iter();
-        let field = fields.find(|one| one.key == NAME_FIELD && one.operator == Operator::In)?;
+        let field =
+            fields.find(|field| field.key == NAME_FIELD && field.operator == Operator::In)?;
         names.extend(field.values.iter().map(String::as_str));
     }
     Some(names)
@@ -327,5 +336,5 @@ fn named_nodes(pod: &Pod) -> Option<BTreeSet<&str>> {
 /// Whether no taint keeps a pod with these tolerations off a node.
 pub(super) fn tolerates_node(tolerations: &[Toleration], node: &NodeAttributes) -> bool {
     let mut hard = node.taints.iter().filter(|taint| taint.effect != Effect::PreferNoSchedule);
-    hard.all(|taint| tolerations.iter().any(|one| one.tolerates(taint)))
+    hard.all(|taint| tolerations.iter().any(|toleration| toleration.tolerates(taint)))
 }

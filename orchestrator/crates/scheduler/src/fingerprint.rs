@@ -23,7 +23,10 @@ pub(super) fn of_all(values: impl IntoIterator<Item = impl Hash>) -> Fingerprint
 }
 
 pub(super) fn of_requirements(all: &[Requirement]) -> Fingerprint {
-    of_all(all.iter().map(|one| (&one.key, one.operator as u8, &one.values)))
+    of_all(
+        all.iter()
+            .map(|requirement| (&requirement.key, requirement.operator as u8, &requirement.values)),
+    )
 }
 
 pub(super) fn of_node_terms(terms: &[NodeSelectorTerm]) -> Fingerprint {
@@ -32,7 +35,9 @@ pub(super) fn of_node_terms(terms: &[NodeSelectorTerm]) -> Fingerprint {
 }
 
 pub(super) fn of_tolerations(all: &[Toleration]) -> Fingerprint {
-    of_all(all.iter().map(|one| (&one.key, &one.operator, &one.value, &one.effect)))
+    of_all(all.iter().map(|toleration| {
+        (&toleration.key, &toleration.operator, &toleration.value, &toleration.effect)
+    }))
 }
 
 #[derive(Default)]

@@ -53,7 +53,7 @@ use futures_util::FutureExt as _;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -106,12 +106,6 @@ struct Attempt {
     waited: Option<(std::time::Instant, usize)>,
 }
 
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    // A panic under the lock is a bug and is logged. The state is updated incrementally, so the
-    // next event for the same pod or node corrects it.
-    state.lock()
-}
-
 impl Scheduler {
     /// Emits an event. Its source is the name by which pods ask for this scheduler.
     fn report(&self, about: &ObjectRef, severity: Severity, reason: &str, message: String) {
@@ -144,9 +138,10 @@ impl Scheduler {
     }
 
     fn follow<T: Typed>(&self, apply: fn(&mut State, &Change<'_, T>, std::time::Instant)) {
-        let (state, woken) = (Arc::clone(&self.state), Arc::clone(&self.woken));
+        let state = Arc::clone(&self.state);
+        let woken = Arc::clone(&self.woken);
         self.api.context().caches.get::<T>().subscribe(move |change| {
-            let mut state = lock(&state);
+            let mut state = state.lock();
             apply(&mut state, change, Instant::now().into_std());
             if !state.pending.is_empty() {
                 woken.notify_one();
@@ -168,7 +163,7 @@ impl Scheduler {
                 tokio::task::yield_now().await;
             }
             let wake =
-                lock(&self.state).pending.wake_at().filter(|_| actions.len() < IN_FLIGHT_MAX);
+                self.state.lock().pending.wake_at().filter(|_| actions.len() < IN_FLIGHT_MAX);
             let alarm = async {
                 match wake {
                     Some(at) => tokio::time::sleep_until(at.into()).await,
@@ -187,7 +182,7 @@ impl Scheduler {
     /// Runs a scheduling cycle for the next pod in the queue.
     fn next_action(&self) -> Option<(Action, Attempt)> {
         let now = Instant::now().into_std();
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let state = &mut *state;
         loop {
             let key = state.pending.pop(now)?;
@@ -195,7 +190,8 @@ impl Scheduler {
                 state.pending.remove(&key);
                 continue;
             };
-            let (action, waited) = (state.schedule(&pod, now), state.pending.waited(&key));
+            let action = state.schedule(&pod, now);
+            let waited = state.pending.waited(&key);
             if pod.gates.is_empty() {
                 self.instruments.searched(now.elapsed());
             }
@@ -252,7 +248,7 @@ impl Scheduler {
         }
         // Caches that lag further have lost their watch, and every write is a compare-and-swap.
         let _ = tokio::time::timeout(BARRIER, Box::pin(self.wait_for_caches(binds_volumes))).await;
-        lock(&self.state).prepared(&pod, prepared.ok(), Instant::now().into_std());
+        self.state.lock().prepared(&pod, prepared.ok(), Instant::now().into_std());
     }
 
     /// Returns once the state shows all that was written so far to pods, and if asked to claims
@@ -263,8 +259,8 @@ impl Scheduler {
         if !with_volumes {
             return self.pods.wait_for(revision).await;
         }
-        let (claims, volumes) =
-            (caches.get::<PersistentVolumeClaim>(), caches.get::<PersistentVolume>());
+        let claims = caches.get::<PersistentVolumeClaim>();
+        let volumes = caches.get::<PersistentVolume>();
         tokio::join!(
             self.pods.wait_for(revision),
             claims.wait_for(revision),
@@ -322,7 +318,8 @@ impl Scheduler {
         };
         logging::debug!(pod = %key, node, %error, "not bound");
         self.report_write_error(pod, r#"Bind plugin "DefaultBinder""#, &error).await;
-        let (mut state, now) = (lock(&self.state), Instant::now().into_std());
+        let mut state = self.state.lock();
+        let now = Instant::now().into_std();
         match self.pods.get(&key).filter(|seen| seen.meta.uid == pod.meta.uid) {
             // The pod is bound after all: the response was lost, or another client bound it.
             Some(seen) if !seen.node.is_empty() && !seen.is_terminal() => {
@@ -352,8 +349,8 @@ impl Scheduler {
     /// Records a `FailedScheduling` event, and sets the pod's `PodScheduled` condition and
     /// nominated node.
     async fn report_failure(&self, pod: &Pod, reason: &str, message: String, nominated: &str) {
-        let is_reported = pod.condition("PodScheduled").is_some_and(|one| {
-            one.status == "False" && one.reason == reason && one.message == message
+        let is_reported = pod.condition("PodScheduled").is_some_and(|old| {
+            old.status == "False" && old.reason == reason && old.message == message
         });
         self.report(&ObjectRef::to(pod), Severity::Warning, "FailedScheduling", message.clone());
         if is_reported && pod.nominated == nominated {

@@ -67,8 +67,8 @@ impl Nominations {
     /// Makes the snapshot hold the nominations that count for a pod of this priority.
     pub(super) fn count_for(&mut self, snapshot: &mut Snapshot, priority: i32) {
         let (low, high) = (self.priority.min(priority), self.priority.max(priority));
-        for (_, one) in self.all.range((low, String::new())..(high, String::new())) {
-            one.update(snapshot, priority);
+        for (_, nomination) in self.all.range((low, String::new())..(high, String::new())) {
+            nomination.update(snapshot, priority);
         }
         self.priority = priority;
     }

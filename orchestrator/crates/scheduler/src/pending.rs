@@ -142,7 +142,8 @@ impl SchedulingQueue {
     /// Starts the time of a pod's wait anew: it has arrived, or lost its last gate.
     pub(crate) fn start_clock(&mut self, key: &Key, now: Instant) {
         if let Some(entry) = self.pods.get_mut(key) {
-            (entry.since, entry.pops) = (Some(now), 0);
+            entry.since = Some(now);
+            entry.pops = 0;
         }
     }
 
@@ -168,7 +169,8 @@ impl SchedulingQueue {
         }
         let (_, key) = self.active.pop_first()?;
         let entry = self.pods.get_mut(&key).expect("an active pod is pending");
-        (entry.state, entry.seen) = (State::InFlight, Some(self.events));
+        entry.state = State::InFlight;
+        entry.seen = Some(self.events);
         entry.pops += 1;
         entry.skips_backoff = false;
         Some(key)
@@ -310,7 +312,8 @@ impl SchedulingQueue {
         let key = self.first_of(class)?.clone();
         self.detach(&key);
         let entry = self.pods.get_mut(&key)?;
-        (entry.tries_for, entry.is_successor) = (Some(class), is_successor);
+        entry.tries_for = Some(class);
+        entry.is_successor = is_successor;
         Some(key)
     }
 

@@ -88,7 +88,8 @@ impl PlacedPods {
         namespace: Option<&str>,
         property: Property<'_>,
     ) -> impl Iterator<Item = Fingerprint> + Clone {
-        let (property, namespace) = (short_hash(property), namespace.map(short_hash));
+        let property = short_hash(property);
+        let namespace = namespace.map(short_hash);
         let first = (property, namespace.unwrap_or(0), 0);
         let last = (property, namespace.unwrap_or(u32::MAX), Fingerprint::MAX);
         self.index.range(first..=last).map(|(.., uid)| *uid)
@@ -102,7 +103,8 @@ impl PlacedPods {
 }
 
 fn entries(pod: &Pod) -> impl Iterator<Item = Entry> {
-    let (namespace, uid) = (short_hash(&pod.meta.namespace), fingerprint(&pod.meta.uid));
+    let namespace = short_hash(&pod.meta.namespace);
+    let uid = fingerprint(&pod.meta.uid);
     let labels = pod.meta.labels.iter().map(|(key, value)| Property::Label(key, value));
     labels
         .chain(pod.meta.controller().map(|owner| Property::Owner(&owner.uid)))

@@ -52,7 +52,8 @@ struct Candidate {
 impl From<Preemption> for Candidate {
     fn from(Preemption { slot, victims, violations }: Preemption) -> Self {
         let first = victims.iter().map(|victim| importance(victim)).min();
-        let priorities = victims.iter().map(|one| i64::from(one.priority) - i64::from(i32::MIN));
+        let priorities =
+            victims.iter().map(|victim| i64::from(victim.priority) - i64::from(i32::MIN));
         Self {
             violations,
             highest_priority: first.map(|(priority, _)| priority.0),
@@ -85,7 +86,8 @@ impl VictimSearch {
         cycle: &CycleState<'_>,
         nominated: &str,
     ) -> Result<Preemption, String> {
-        let (snapshot, pod) = (cycle.snapshot, cycle.pod);
+        let snapshot = cycle.snapshot;
+        let pod = cycle.pod;
         if !pod.preempts {
             return Err(NEVER.to_owned());
         }
@@ -108,7 +110,7 @@ impl VictimSearch {
             return Ok(select_victims(cycle, best.slot).expect("a kept outcome still holds"));
         }
         let rejections =
-            outcomes.iter().filter_map(|(one, nodes)| Some((one.as_ref().err()?, nodes)));
+            outcomes.iter().filter_map(|(outcome, nodes)| Some((outcome.as_ref().err()?, nodes)));
         Err(cycle.fit_error(rejections, Reason::Unresolvable).to_string())
     }
 
@@ -118,7 +120,8 @@ impl VictimSearch {
         let shape = fingerprint((cycle.shape(), cycle.pod.priority));
         let version = cycle.version(true).map(|rest| fingerprint((rest, self.budgets_version)));
         let results = self.outcomes.get(journal, shape, version);
-        let (mut positions, mut examined) = (self.start..self.start + journal.order.len(), 0);
+        let mut positions = self.start..self.start + journal.order.len();
+        let mut examined = 0;
         while (examined < EXAMINED_MIN || !are_enough(&results.tally))
             && let Some(slot) = results.next_unknown(journal, &mut positions)
         {
@@ -137,7 +140,7 @@ impl VictimSearch {
 }
 
 fn are_enough(outcomes: &BTreeMap<Outcome, usize>) -> bool {
-    let rejections = outcomes.keys().rev().take_while(|one| one.is_err()).count();
+    let rejections = outcomes.keys().rev().take_while(|outcome| outcome.is_err()).count();
     outcomes.len() - rejections >= CANDIDATES
         && matches!(outcomes.keys().next(), Some(Ok(Candidate { violations: 0, .. })))
 }
@@ -154,7 +157,7 @@ pub(super) fn unresolvable(pod: &Pod, nodes: usize) -> String {
 
 fn is_preempted(pod: &Pod) -> bool {
     pod.meta.is_deleting()
-        && pod.condition("DisruptionTarget").is_some_and(|one| one.reason == REASON)
+        && pod.condition("DisruptionTarget").is_some_and(|target| target.reason == REASON)
 }
 
 /// A sort key that puts the most important pod first: highest priority, then earliest start.
@@ -169,8 +172,9 @@ fn lower_priority<'a>(snapshot: &'a Snapshot, slot: usize, pod: &Pod) -> Vec<&'a
     }
     let residents = snapshot.on_node[slot].values();
     controller_runtime::visits::add(residents.len());
-    let mut lower_priority: Vec<_> = residents.filter(|one| one.priority < pod.priority).collect();
-    lower_priority.sort_by_key(|one| importance(one));
+    let mut lower_priority: Vec<_> =
+        residents.filter(|other| other.priority < pod.priority).collect();
+    lower_priority.sort_by_key(|other| importance(other));
     lower_priority
 }
 
@@ -186,17 +190,17 @@ fn select_victims(cycle: &CycleState<'_>, slot: usize) -> Result<Preemption, Rej
     if lower_priority.is_empty() {
         return Err(reject(Reason::NoVictims));
     }
-    for &one in &lower_priority {
-        cycle.evict(&mut evicted, slot, one, 1);
+    for &other in &lower_priority {
+        cycle.evict(&mut evicted, slot, other, 1);
     }
     if let Some(rejection) = cycle.filter(slot, &evicted) {
         return Err(rejection);
     }
-    for (one, protected) in protected_first(cycle.snapshot, lower_priority) {
-        cycle.evict(&mut evicted, slot, one, -1);
+    for (other, protected) in protected_first(cycle.snapshot, lower_priority) {
+        cycle.evict(&mut evicted, slot, other, -1);
         if cycle.filter(slot, &evicted).is_some() {
-            cycle.evict(&mut evicted, slot, one, 1);
-            found.victims.push(Arc::clone(one));
+            cycle.evict(&mut evicted, slot, other, 1);
+            found.victims.push(Arc::clone(other));
             found.violations += usize::from(protected);
         }
     }
@@ -205,7 +209,8 @@ fn select_victims(cycle: &CycleState<'_>, slot: usize) -> Result<Preemption, Rej
 
 /// Marks the pods for which no budget has a disruption left, and moves them to the front.
 fn protected_first<'a>(snapshot: &Snapshot, pods: Vec<&'a Arc<Pod>>) -> Vec<(&'a Arc<Pod>, bool)> {
-    let (mut left, mut marked) = (BTreeMap::new(), Vec::new());
+    let mut left = BTreeMap::new();
+    let mut marked = Vec::new();
     for pod in pods {
         let mut protected = false;
         for key in snapshot.budget_selectors.matching(&pod.meta.namespace, &pod.meta.labels) {

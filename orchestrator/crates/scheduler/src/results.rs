@@ -155,7 +155,8 @@ impl<V: Ord + Clone> Results<V> {
         for bits in [&mut self.known, &mut self.dependent] {
             bits.resize(journal.order.len().div_ceil(WORD), 0);
         }
-        (self.generation, self.version) = (journal.generation, version);
+        self.generation = journal.generation;
+        self.version = version;
     }
 
     fn forget(&mut self, at: usize) {

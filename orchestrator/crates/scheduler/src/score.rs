@@ -28,7 +28,8 @@ pub(super) fn select_host(cycle: &CycleState<'_>, feasible: &[usize]) -> Option<
     if feasible.len() < 2 {
         return feasible.first().copied();
     }
-    let (snapshot, pod) = (cycle.snapshot, cycle.pod);
+    let snapshot = cycle.snapshot;
+    let pod = cycle.pod;
     let requests = Requests::from(&pod.requests);
     let (cpu, memory) = non_zero_requests(&requests);
     let slots = || feasible.iter().copied();
@@ -37,7 +38,8 @@ pub(super) fn select_host(cycle: &CycleState<'_>, feasible: &[usize]) -> Option<
         Vec::from_iter(slots().map(|slot| node_affinity_score(snapshot, slot, pod)));
     let pod_affinity = Vec::from_iter(slots().map(|slot| cycle.affinities.score(slot)));
     let spread = spread_counts(snapshot, pod, feasible);
-    let (taints_max, node_affinity_max) = (*taints.iter().max()?, *node_affinity.iter().max()?);
+    let taints_max = *taints.iter().max()?;
+    let node_affinity_max = *node_affinity.iter().max()?;
     let spread_max = spread.iter().max()?.unwrap_or(0);
     // The least crowded node gets the full score, however many pods it has.
     let spread_top = FULL + normalize(*spread.iter().flatten().min().unwrap_or(&0), spread_max);
@@ -82,17 +84,17 @@ fn node_affinity_score(snapshot: &Snapshot, slot: usize, pod: &Pod) -> i64 {
 
 /// The `LeastAllocated` score: the mean percentage of CPU and memory that would stay free.
 fn least_allocated(used: (i64, i64), capacity: (i64, i64)) -> i64 {
-    let part = |used: i64, capacity: i64| {
+    let percent = |used: i64, capacity: i64| {
         if capacity <= 0 || used > capacity { 0 } else { normalize(capacity - used, capacity) }
     };
-    i64::midpoint(part(used.0, capacity.0), part(used.1, capacity.1))
+    i64::midpoint(percent(used.0, capacity.0), percent(used.1, capacity.1))
 }
 
 /// The `BalancedAllocation` score: how evenly CPU and memory would be used, in percent.
 fn balanced(used: (i64, i64), capacity: (i64, i64)) -> i64 {
-    let part = |used: i64, capacity: i64| {
+    let percent = |used: i64, capacity: i64| {
         if capacity <= 0 { FULL } else { normalize(used, capacity).min(FULL) }
     };
-    let apart = (part(used.0, capacity.0) - part(used.1, capacity.1)).abs();
+    let apart = (percent(used.0, capacity.0) - percent(used.1, capacity.1)).abs();
     FULL - apart / 2
 }

@@ -39,13 +39,15 @@ impl Search {
         cycle: &CycleState<'_>,
         nominated: &str,
     ) -> Result<usize, PendingReason> {
-        let (snapshot, none) = (cycle.snapshot, Evicted::default());
+        let snapshot = cycle.snapshot;
+        let none = Evicted::default();
         if let Some(slot) = snapshot.node(nominated)
             && cycle.filter(slot, &none).is_none()
         {
             return Ok(slot);
         }
-        let (mut feasible, mut of_named) = (Vec::new(), BTreeMap::new());
+        let mut feasible = Vec::new();
+        let mut of_named = BTreeMap::new();
         let rejections = if let Some(names) = &cycle.named_nodes {
             for slot in names.iter().filter_map(|name| snapshot.node(name)) {
                 match cycle.filter(slot, &none) {
@@ -66,7 +68,8 @@ impl Search {
         cycle: &CycleState<'_>,
         feasible: &mut Vec<usize>,
     ) -> &BTreeMap<Rejection, usize> {
-        let (journal, none) = (&cycle.snapshot.journal, Evicted::default());
+        let journal = &cycle.snapshot.journal;
+        let none = Evicted::default();
         let enough = self.enough.max(nodes_for_preferences(cycle));
         let results = self.rejections.get(journal, cycle.shape(), cycle.version(false));
         let mut positions = self.start..self.start + journal.order.len();
@@ -90,7 +93,8 @@ impl Search {
 /// The nodes that a pod prefers may be rare, so for such a pod as many are scored as upstream scores
 /// by default: half of a small cluster, and a tenth of 5,000 nodes.
 fn nodes_for_preferences(cycle: &CycleState<'_>) -> usize {
-    let (affinity, nodes) = (&cycle.pod.affinity, cycle.snapshot.node_count);
+    let affinity = &cycle.pod.affinity;
+    let nodes = cycle.snapshot.node_count;
     if affinity.node_affinity.preferred.is_empty() && affinity.pod_affinity.preferred.is_empty() {
         return 0;
     }

@@ -255,7 +255,8 @@ impl Snapshot {
         name: &str,
         labels: Option<&BTreeMap<String, String>>,
     ) -> bool {
-        let (old, none) = (self.namespaces.remove(name).unwrap_or_default(), BTreeMap::new());
+        let old = self.namespaces.remove(name).unwrap_or_default();
+        let none = BTreeMap::new();
         self.namespaces.extend(labels.map(|labels| (name.to_owned(), labels.clone())));
         let new = labels.unwrap_or(&none);
         if old != *new && self.placed.has_any_in(name) {
@@ -287,7 +288,8 @@ impl Snapshot {
             if placed.pod.started != pod.started {
                 self.journal.record(Some(placed.slot));
             }
-            (placed.pod, *resident) = (Arc::clone(pod), Arc::clone(pod));
+            placed.pod = Arc::clone(pod);
+            *resident = Arc::clone(pod);
         } else {
             self.insert_pod(pod, node, false);
         }
@@ -316,8 +318,10 @@ impl Snapshot {
         self.residents[placed.slot].remove(uid);
         for port in &placed.pod.requested_ports() {
             let ports = &mut self.ports[placed.slot];
-            let at =
-                ports.iter().position(|one| one == port).expect("a placed pod's ports are listed");
+            let at = ports
+                .iter()
+                .position(|used| used == port)
+                .expect("a placed pod's ports are listed");
             ports.swap_remove(at);
         }
         self.release(placed.slot);
@@ -325,7 +329,8 @@ impl Snapshot {
     }
 
     fn count(&mut self, placed: &Placed, sign: i64) {
-        let (slot, requests) = (placed.slot, Requests::from(&placed.pod.requests));
+        let slot = placed.slot;
+        let requests = Requests::from(&placed.pod.requests);
         let scored = non_zero_requests(&requests);
         self.journal.record(Some(slot));
         self.count_in_domains(placed, sign);

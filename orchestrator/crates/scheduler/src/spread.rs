@@ -33,13 +33,14 @@ struct Constraint<'a> {
 
 impl<'a> TopologySpread<'a> {
     pub(super) fn new(snapshot: &'a Snapshot, pod: &'a Pod, when_unsatisfiable: &str) -> Self {
-        let specs = || pod.spread.iter().filter(|one| one.when_unsatisfiable == when_unsatisfiable);
+        let specs =
+            || pod.spread.iter().filter(|spec| spec.when_unsatisfiable == when_unsatisfiable);
         let count = |spec: &'a TopologySpreadConstraint| {
             let mut nodes = match spec.node_affinity_policy.as_str() {
                 "Ignore" => NodeFilter::default(),
                 _ => NodeFilter::selected_by(pod),
             };
-            nodes.keys = specs().map(|one| fingerprint(&one.term.topology_key)).collect();
+            nodes.keys = specs().map(|spec| fingerprint(&spec.term.topology_key)).collect();
             nodes.tolerations =
                 (spec.node_taints_policy == "Honor").then(|| pod.tolerations.clone());
             let mut selector = PodSelector::new(&spec.term, pod);
@@ -58,30 +59,38 @@ impl<'a> TopologySpread<'a> {
 
     /// Why the pod may not go to a node.
     pub(super) fn filter(&self, slot: usize, evicted: &Evicted<'_>) -> Option<Reason> {
-        self.constraints.iter().find_map(|one| {
-            let Some(here) = one.pods.counts.at(&self.snapshot.domains, slot) else {
+        self.constraints.iter().find_map(|constraint| {
+            let Some(here) = constraint.pods.counts.at(&self.snapshot.domains, slot) else {
                 return Some(Reason::SpreadLabel);
             };
-            let gone = evicted.counted_by(one.pods.id);
+            let gone = evicted.counted_by(constraint.pods.id);
             // Evictions may make this domain the emptiest.
-            let minimum = one.minimum.min(here.certain - gone);
-            (here.all - gone > minimum + one.slack).then_some(Reason::Spread)
+            let minimum = constraint.minimum.min(here.certain - gone);
+            (here.all - gone > minimum + constraint.slack).then_some(Reason::Spread)
         })
     }
 
     /// The counters that the filter reads.
     pub(super) fn counters(&self) -> impl Iterator<Item = &Arc<Counter>> {
-        self.constraints.iter().map(|one| &one.pods)
+        self.constraints.iter().map(|constraint| &constraint.pods)
     }
 
     /// Equal for pods that the filter treats alike.
     pub(super) fn shape(&self) -> Fingerprint {
-        of_all(self.constraints.iter().map(|one| (one.pods.id, one.slack, one.spec.min_domains)))
+        of_all(
+            self.constraints.iter().map(|constraint| {
+                (constraint.pods.id, constraint.slack, constraint.spec.min_domains)
+            }),
+        )
     }
 
     /// Changes when the filter may judge an unchanged node differently.
     pub(super) fn version(&self) -> Fingerprint {
-        of_all(self.constraints.iter().map(|one| (one.pods.counts.changed, one.minimum)))
+        of_all(
+            self.constraints
+                .iter()
+                .map(|constraint| (constraint.pods.counts.changed, constraint.minimum)),
+        )
     }
 }
 
@@ -104,8 +113,10 @@ pub(super) fn spread_counts(
     };
     let Some(owner) = pod.meta.controller().filter(|_| pod.spread.is_empty()) else {
         let soft = TopologySpread::new(snapshot, pod, "ScheduleAnyway").constraints.into_iter();
-        let parts = Vec::from_iter(soft.map(|one| weigh(one.pods, one.domains, one.spec.max_skew)));
-        let sum = |slot: usize| parts.iter().map(|part| part(slot)).sum::<Option<f64>>();
+        let weights = Vec::from_iter(soft.map(|constraint| {
+            weigh(constraint.pods, constraint.domains, constraint.spec.max_skew)
+        }));
+        let sum = |slot: usize| weights.iter().map(|weight| weight(slot)).sum::<Option<f64>>();
         return feasible.iter().map(|&slot| sum(slot).map(round)).collect();
     };
     let siblings = |key| {

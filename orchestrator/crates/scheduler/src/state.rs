@@ -59,7 +59,8 @@ pub(super) enum Action {
 impl State {
     /// Schedules a pod that was popped from the queue, and assumes it on the chosen node.
     pub(super) fn schedule(&mut self, pod: &Arc<Pod>, now: Instant) -> Action {
-        let (key, uid) = (pod.meta.key(), &pod.meta.uid);
+        let key = pod.meta.key();
+        let uid = &pod.meta.uid;
         let was_nominated = self.nominated.remove(pod);
         self.snapshot.remove_pod(uid);
         self.nominated.count_for(&mut self.snapshot, pod.priority);
@@ -126,7 +127,8 @@ impl State {
     }
 
     fn nominate(&mut self, pod: &Arc<Pod>, node: &str, preempts: bool, class: Class) {
-        let (pod, node) = (Arc::clone(pod), node.to_owned());
+        let pod = Arc::clone(pod);
+        let node = node.to_owned();
         self.nominated.insert(&mut self.snapshot, Nomination { pod, node, preempts, class });
     }
 
@@ -144,7 +146,8 @@ impl State {
     /// The writes that prepare a pod's node have ended, and the caches show them. `why` it waits
     /// now; `None` if they have failed.
     pub(super) fn prepared(&mut self, pod: &Pod, why: Option<PendingReason>, now: Instant) {
-        let (key, uid) = (pod.meta.key(), &pod.meta.uid);
+        let key = pod.meta.key();
+        let uid = &pod.meta.uid;
         if self.snapshot.storage.assumed.remove(uid).is_some() && why.is_none() {
             self.pending.requeue_on(ClusterEvent::Storage, now);
         }
@@ -175,8 +178,8 @@ impl State {
 
     pub(super) fn budget_changed(&mut self, change: &Change<'_, PodDisruptionBudget>) {
         mirror(&mut self.snapshot.budgets, change);
-        let (index, namespace) =
-            (&mut self.snapshot.budget_selectors, &change.latest().meta.namespace);
+        let index = &mut self.snapshot.budget_selectors;
+        let namespace = &change.latest().meta.namespace;
         match change.new.and_then(|budget| budget.spec.selector.clone()) {
             Some(selector) => index.insert(change.key.clone(), namespace, selector),
             None => index.remove(change.key),
@@ -226,7 +229,8 @@ impl State {
         change: &Change<'_, VolumeAttachment>,
         now: Instant,
     ) {
-        let (node, all) = (change.latest().node(), &mut self.snapshot.storage.attachments);
+        let node = change.latest().node();
+        let all = &mut self.snapshot.storage.attachments;
         mirror(all.entry(node.to_owned()).or_default(), change);
         if change.new.is_none() {
             if all[node].is_empty() {
@@ -308,7 +312,8 @@ fn claim_uses(pod: Option<&Arc<Pod>>) -> impl Iterator<Item = (Key, Key)> {
 /// Binds a pod to a feasible node, or its volumes first.
 fn bind(cycle: &CycleState<'_>, slot: usize) -> Action {
     let snapshot = cycle.snapshot;
-    let (node, labels) = (snapshot.names[slot].clone(), &snapshot.traits[slot].labels);
+    let node = snapshot.names[slot].clone();
+    let labels = &snapshot.traits[slot].labels;
     let mut bindings = cycle.claims.bindings(&node, labels).expect("the node has passed");
     if bindings.is_empty() {
         return Action::Bind(node);

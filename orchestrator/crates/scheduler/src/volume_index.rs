@@ -28,12 +28,12 @@ enum Nodes {
 
 impl Nodes {
     fn of(term: &NodeSelectorTerm) -> Vec<Self> {
-        let lists_values = |one: &&Requirement| one.operator == Operator::In;
+        let lists_values = |requirement: &&Requirement| requirement.operator == Operator::In;
         if let Some(names) = term.match_fields.iter().find(lists_values) {
             return names.values.iter().cloned().map(Self::Named).collect();
         }
         let labels = term.match_expressions.iter().filter(lists_values);
-        let Some(label) = labels.min_by_key(|one| one.key != "kubernetes.io/hostname") else {
+        let Some(label) = labels.min_by_key(|label| label.key != "kubernetes.io/hostname") else {
             return vec![Self::All];
         };
         label.values.iter().map(|value| Self::Labelled(label.key.clone(), value.clone())).collect()

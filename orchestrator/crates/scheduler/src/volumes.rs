@@ -40,7 +40,9 @@ impl Storage {
     /// The assumed bindings, each with its node.
     fn assumptions(&self) -> impl Iterator<Item = (&str, &Binding)> {
         let all = self.assumed.values();
-        all.flat_map(|(node, bindings)| bindings.iter().map(move |one| (node.as_str(), one)))
+        all.flat_map(|(node, bindings)| {
+            bindings.iter().map(move |binding| (node.as_str(), binding))
+        })
     }
 
     /// The choice that has been made for a claim, written or assumed.
@@ -91,7 +93,8 @@ impl<'a> Claims<'a> {
             users: Vec::new(),
         };
         for used in &pod.claims {
-            let (claim, name) = (usable(storage, pod, used)?, &used.name);
+            let claim = usable(storage, pod, used)?;
+            let name = &used.name;
             let volume = &claim.spec.volume_name;
             let class = claim.class().and_then(|class| storage.classes.get(&Key::cluster(class)));
             if claim.is_bound() {
@@ -112,7 +115,7 @@ impl<'a> Claims<'a> {
             }
             let has_it = |other: &&Pod| {
                 other.meta.namespace == pod.meta.namespace
-                    && other.claims.iter().any(|one| one.name == *name)
+                    && other.claims.iter().any(|used| used.name == *name)
             };
             if claim.spec.access_modes == ["ReadWriteOncePod"] {
                 let others = snapshot.placed.with(Some(&pod.meta.namespace), Property::Claim(name));
@@ -147,7 +150,7 @@ impl<'a> Claims<'a> {
             };
             if !volume.map_or_else(
                 || class.provisions_for(labels),
-                |one| one.is_accessible_from(node, labels),
+                |volume| volume.is_accessible_from(node, labels),
             ) {
                 return Err(Reason::NoVolume);
             }

@@ -48,7 +48,8 @@ pub struct CsiNode {
 impl CsiNode {
     /// The most volumes of a driver that the node can have attached, if there is a limit.
     pub fn attach_limit(&self, driver: &str) -> Option<usize> {
-        let entry = self.spec["drivers"].as_array()?.iter().find(|one| one["name"] == driver)?;
+        let entry =
+            self.spec["drivers"].as_array()?.iter().find(|entry| entry["name"] == driver)?;
         usize::try_from(entry["allocatable"]["count"].as_u64()?).ok()
     }
 }

@@ -165,7 +165,7 @@ impl<'de> Deserialize<'de> for EndpointList {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let all = Vec::<RawEndpoint<'_>>::deserialize(deserializer)?;
         let mut fields = String::new();
-        all.iter().for_each(|one| one.pack(&mut fields));
+        all.iter().for_each(|endpoint| endpoint.pack(&mut fields));
         let conditions = all.iter().map(RawEndpoint::conditions).collect();
         Ok(Self { conditions, fields: fields.as_str().into() })
     }
@@ -185,7 +185,7 @@ impl SliceIndex {
         terms: fn(&EndpointSlice) -> BTreeSet<u64>,
     ) {
         let Some(key) = new.or(old).map(|slice| Arc::new(slice.meta.key())) else { return };
-        let [old, new] = [old, new].map(|side| side.map(|it| terms(it)).unwrap_or_default());
+        let [old, new] = [old, new].map(|side| side.map(|slice| terms(slice)).unwrap_or_default());
         // All terms of a slice share one copy of its key.
         let known = old.first().and_then(|term| self.find(*term).find(|known| **known == key));
         let key = known.cloned().unwrap_or(key);
@@ -229,9 +229,10 @@ impl SubsetsDigest {
     /// Adds addresses that have these ports.
     pub fn add<'a>(&mut self, ports: &[Value], addresses: impl Iterator<Item = Endpoint<'a>>) {
         let ports = hash(ports);
-        for one in addresses {
-            let address = (one.address(), one.hostname, one.node_name, one.target_ref);
-            self.0 = self.0.wrapping_add(hash((ports, one.conditions.ready, address)));
+        for endpoint in addresses {
+            let address =
+                (endpoint.address(), endpoint.hostname, endpoint.node_name, endpoint.target_ref);
+            self.0 = self.0.wrapping_add(hash((ports, endpoint.conditions.ready, address)));
         }
     }
 }
@@ -242,7 +243,7 @@ impl<'de> Deserialize<'de> for SubsetsDigest {
         for subset in Vec::<RawSubset<'_>>::deserialize(deserializer)? {
             let ports = subset.ports.unwrap_or_default();
             for (all, ready) in [(subset.addresses, true), (subset.not_ready_addresses, false)] {
-                digest.add(&ports, all.iter().flatten().map(|one| one.as_address(ready)));
+                digest.add(&ports, all.iter().flatten().map(|raw| raw.as_address(ready)));
             }
         }
         Ok(digest)
@@ -311,7 +312,8 @@ struct RawReference<'a> {
 impl RawEndpoint<'_> {
     fn conditions(&self) -> EndpointConditions {
         let RawConditions { ready, serving, terminating } = self.conditions.unwrap_or_default();
-        let (ready, terminating) = (ready.unwrap_or(true), terminating.unwrap_or(false));
+        let ready = ready.unwrap_or(true);
+        let terminating = terminating.unwrap_or(false);
         EndpointConditions { ready, serving: serving.unwrap_or(ready), terminating }
     }
 
@@ -342,8 +344,10 @@ impl RawEndpoint<'_> {
         for field in [&self.hostname, &self.node_name, &self.zone] {
             pack_field(out, [text(field)]);
         }
-        for hint in self.hints.as_ref().map_or([&None; 2], |it| [&it.for_zones, &it.for_nodes]) {
-            pack_field(out, hint.iter().flatten().map(|one| text(&one.name)));
+        for hint in
+            self.hints.as_ref().map_or([&None; 2], |hints| [&hints.for_zones, &hints.for_nodes])
+        {
+            pack_field(out, hint.iter().flatten().map(|target| text(&target.name)));
         }
         let TargetRef { api_version, kind, namespace, name, uid, field_path } = self.target_ref();
         for field in [api_version, kind, namespace, name, uid, field_path] {

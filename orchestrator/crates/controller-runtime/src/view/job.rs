@@ -203,7 +203,10 @@ impl Job {
 
     /// The condition of a type, if it is true.
     pub fn condition(&self, kind: &str) -> Option<&Condition> {
-        self.status.conditions.iter().find(|one| one.kind == kind && one.is_true())
+        self.status
+            .conditions
+            .iter()
+            .find(|condition| condition.kind == kind && condition.is_true())
     }
 
     /// The condition that says how it ended, if it has.

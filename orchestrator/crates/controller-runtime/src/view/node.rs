@@ -132,7 +132,7 @@ impl Node {
 
     /// A condition by its type.
     pub fn condition(&self, kind: &str) -> Option<&Condition> {
-        self.status.conditions.iter().find(|one| one.kind == kind)
+        self.status.conditions.iter().find(|condition| condition.kind == kind)
     }
 }
 

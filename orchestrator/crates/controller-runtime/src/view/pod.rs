@@ -202,8 +202,10 @@ impl NodeSelectorTerm {
     pub fn holds(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {
         let Self { match_expressions: expressions, match_fields: fields } = self;
         !(expressions.is_empty() && fields.is_empty())
-            && expressions.iter().all(|one| one.matches(labels.get(&one.key).map(String::as_str)))
-            && fields.iter().all(|one| one.key == NAME_FIELD && one.matches(Some(name)))
+            && expressions
+                .iter()
+                .all(|label| label.matches(labels.get(&label.key).map(String::as_str)))
+            && fields.iter().all(|field| field.key == NAME_FIELD && field.matches(Some(name)))
     }
 }
 
@@ -287,7 +289,7 @@ impl Pod {
 
     /// A condition by its type.
     pub fn condition(&self, kind: &str) -> Option<&Condition> {
-        self.conditions.iter().find(|one| one.kind == kind)
+        self.conditions.iter().find(|condition| condition.kind == kind)
     }
 
     /// Its `Ready` condition is true.
@@ -297,7 +299,7 @@ impl Pod {
 
     /// Since when it is ready, if it is.
     pub fn ready_since(&self) -> Option<Timestamp> {
-        self.condition("Ready").filter(|one| one.is_true())?.transition
+        self.condition("Ready").filter(|ready| ready.is_true())?.transition
     }
 }
 
@@ -457,30 +459,31 @@ struct RawEnd {
 impl RawStatus {
     fn granted(&self, container: &str) -> ContainerStatusResources {
         let mut all = self.container_statuses.iter().chain(&self.init_container_statuses);
-        all.find(|one| one.name == container).map_or_else(
+        all.find(|status| status.name == container).map_or_else(
             ContainerStatusResources::default,
-            |one| ContainerStatusResources {
-                allocated_resources: one.allocated_resources.clone(),
-                resources: one.resources.clone(),
+            |status| ContainerStatusResources {
+                allocated_resources: status.allocated_resources.clone(),
+                resources: status.resources.clone(),
             },
         )
     }
 
     /// When the last of the containers that run together ended, if all have.
     fn finished(&self, sidecars: &[String]) -> Option<Timestamp> {
-        let beside = self.init_container_statuses.iter().filter(|one| sidecars.contains(&one.name));
+        let beside =
+            self.init_container_statuses.iter().filter(|status| sidecars.contains(&status.name));
         let mut last = None;
-        for one in self.container_statuses.iter().chain(beside) {
-            last = last.max(Some(one.state.terminated.as_ref()?.finished_at?));
+        for status in self.container_statuses.iter().chain(beside) {
+            last = last.max(Some(status.state.terminated.as_ref()?.finished_at?));
         }
         last
     }
 
     fn failures(&self) -> Vec<Exit> {
         let all = self.container_statuses.iter().chain(&self.init_container_statuses);
-        let failed = all.filter_map(|one| {
-            let code = one.state.terminated.as_ref()?.exit_code;
-            (code != 0).then(|| Exit { container: one.name.clone(), code })
+        let failed = all.filter_map(|status| {
+            let code = status.state.terminated.as_ref()?.exit_code;
+            (code != 0).then(|| Exit { container: status.name.clone(), code })
         });
         failed.collect()
     }
@@ -492,17 +495,22 @@ impl From<Raw> for Pod {
         let images = if spec.node_name.is_empty() { spec.images() } else { Vec::new() };
         let granted = spec.containers.iter().chain(&spec.init_containers);
         let granted: Vec<ContainerStatusResources> =
-            granted.map(|one| status.granted(&one.name)).collect();
-        let sidecars = spec.init_containers.iter().filter(|one| one.restart_policy == "Always");
-        let beside: Vec<String> = sidecars.clone().map(|one| one.name.clone()).collect();
-        let (finished, failures) = (status.finished(&beside), status.failures());
-        let mut addresses: Vec<String> = status.pod_ips.into_iter().map(|one| one.ip).collect();
+            granted.map(|container| status.granted(&container.name)).collect();
+        let sidecars =
+            spec.init_containers.iter().filter(|container| container.restart_policy == "Always");
+        let beside: Vec<String> =
+            sidecars.clone().map(|container| container.name.clone()).collect();
+        let finished = status.finished(&beside);
+        let failures = status.failures();
+        let mut addresses: Vec<String> =
+            status.pod_ips.into_iter().map(|address| address.ip).collect();
         if addresses.is_empty() && !status.pod_ip.is_empty() {
             addresses.push(status.pod_ip);
         }
         addresses.retain(|ip| !ip.is_empty());
-        let sidecar_ports = sidecars.clone().flat_map(|one| one.ports.clone()).collect();
-        let host_ports = sidecars.chain(&spec.containers).flat_map(|one| &one.ports);
+        let sidecar_ports =
+            sidecars.clone().flat_map(|container| container.ports.clone()).collect();
+        let host_ports = sidecars.chain(&spec.containers).flat_map(|container| &container.ports);
         let host_ports = host_ports.filter(|port| port.host_port > 0).cloned().collect();
         let split = |all: Vec<RawContainer>| all.into_iter().map(RawContainer::split).unzip();
         let (containers, running) = split(spec.containers);
@@ -515,7 +523,11 @@ impl From<Raw> for Pod {
         };
         Self {
             requests: resources.effective(&granted).requests,
-            claims: spec.volumes.into_iter().filter_map(|one| one.claim(&metadata.name)).collect(),
+            claims: spec
+                .volumes
+                .into_iter()
+                .filter_map(|volume| volume.claim(&metadata.name))
+                .collect(),
             meta: metadata,
             node: spec.node_name,
             scheduler: spec.scheduler_name,
@@ -537,8 +549,12 @@ impl From<Raw> for Pod {
             phase: status.phase,
             conditions: status.conditions,
             addresses,
-            restarts: status.container_statuses.iter().map(|one| one.restart_count).sum(),
-            init_restarts: status.init_container_statuses.iter().map(|one| one.restart_count).sum(),
+            restarts: status.container_statuses.iter().map(|status| status.restart_count).sum(),
+            init_restarts: status
+                .init_container_statuses
+                .iter()
+                .map(|status| status.restart_count)
+                .sum(),
             started: status.start_time,
             finished,
             failures,

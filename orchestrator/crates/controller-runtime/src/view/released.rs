@@ -143,7 +143,7 @@ impl Pod {
 
     /// A condition by its type.
     pub fn condition(&self, kind: &str) -> Option<&Condition> {
-        self.conditions.iter().find(|one| one.kind == kind)
+        self.conditions.iter().find(|condition| condition.kind == kind)
     }
 
     /// Its `Ready` condition is true.
@@ -153,7 +153,7 @@ impl Pod {
 
     /// Since when it is ready, if it is.
     pub fn ready_since(&self) -> Option<Timestamp> {
-        self.condition("Ready").filter(|one| one.is_true())?.transition
+        self.condition("Ready").filter(|ready| ready.is_true())?.transition
     }
 }
 

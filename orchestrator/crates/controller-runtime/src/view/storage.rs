@@ -196,7 +196,7 @@ impl PersistentVolumeClaim {
                     .spec
                     .selector
                     .as_ref()
-                    .is_none_or(|one| one.matches_map(&volume.meta.labels))
+                    .is_none_or(|selector| selector.matches_map(&volume.meta.labels))
                 && volume.mismatch(self).is_none()
         });
         suitable.min_by_key(|volume| (volume.spec.access_modes.len(), volume.size()))
@@ -264,7 +264,11 @@ impl PersistentVolume {
 
     /// Whether a node can mount it.
     pub fn is_accessible_from(&self, node: &str, labels: &BTreeMap<String, String>) -> bool {
-        self.spec.node_affinity.required.as_ref().is_none_or(|one| one.holds(node, labels))
+        self.spec
+            .node_affinity
+            .required
+            .as_ref()
+            .is_none_or(|required| required.holds(node, labels))
     }
 
     /// Why it does not satisfy a claim.
@@ -275,7 +279,8 @@ impl PersistentVolume {
 
     /// A mismatch that rules the volume out even when it is reserved for the claim.
     fn hard_mismatch(&self, claim: &PersistentVolumeClaim) -> Option<&'static str> {
-        let (has, wants) = (&self.spec, &claim.spec);
+        let has = &self.spec;
+        let wants = &claim.spec;
         let faults = [
             (self.meta.is_deleting(), "the volume is marked for deletion"),
             (self.size() < claim.size(), "requested PV is too small"),
@@ -301,8 +306,9 @@ impl StorageClass {
 
     /// Whether a volume can be made for a node with these labels.
     pub fn provisions_for(&self, labels: &BTreeMap<String, String>) -> bool {
-        let has =
-            |one: &TopologyLabel| labels.get(&one.key).is_some_and(|own| one.values.contains(own));
+        let has = |label: &TopologyLabel| {
+            labels.get(&label.key).is_some_and(|own| label.values.contains(own))
+        };
         let allowed = &self.allowed_topologies;
         self.provisioner != "kubernetes.io/no-provisioner"
             && (allowed.is_empty()

@@ -52,8 +52,9 @@ impl MetricsClient<'_> {
     }
 
     async fn resource(&self, source: &Value) -> anyhow::Result<Proposal> {
-        let (resource, container, target) =
-            (text(source, "name"), text(source, "container"), &source["target"]);
+        let resource = text(source, "name");
+        let container = text(source, "container");
+        let target = &source["target"];
         let percent = target["averageUtilization"].as_i64().unwrap_or(100);
         let (goal, measure) = match milli(&target["averageValue"]) {
             Some(value) => (MetricTarget::Average(value), "usage"),
@@ -75,8 +76,8 @@ impl MetricsClient<'_> {
             "memory" => Quantity::from_units(average / 1000).to_text(Format::Binary),
             _ => show(average),
         };
-        let (mut name, mut status) =
-            (format!("{resource} resource"), json!({"averageValue": average}));
+        let mut name = format!("{resource} resource");
+        let mut status = json!({"averageValue": average});
         if let MetricTarget::Utilization { .. } = goal {
             let whose = if container.is_empty() { "" } else { " container" };
             name = format!("{resource}{whose} resource utilization (percentage of request)");
@@ -89,9 +90,9 @@ impl MetricsClient<'_> {
         let name = text(&source["metric"], "name");
         let items = self.custom(source, &["pods", "*"], self.selector).await;
         let items = items.with_context(|| format!("unable to get metric {name}"))?;
-        let read = |one: &Value| {
-            let reading = PodMetric { value: milli(&one["value"])?, cpu_since: None };
-            Some((text(&one["describedObject"], "name").to_owned(), reading))
+        let read = |item: &Value| {
+            let reading = PodMetric { value: milli(&item["value"])?, cpu_since: None };
+            Some((text(&item["describedObject"], "name").to_owned(), reading))
         };
         let readings: PodMetrics = items.iter().filter_map(read).collect();
         let goal = milli(&source["target"]["averageValue"]).context("no average value is set")?;
@@ -105,14 +106,17 @@ impl MetricsClient<'_> {
     }
 
     async fn object(&self, source: &Value) -> anyhow::Result<Proposal> {
-        let (name, described) = (text(&source["metric"], "name"), &source["describedObject"]);
-        let (kind, object) = (super::kind_of(self.api, described)?, text(described, "name"));
+        let name = text(&source["metric"], "name");
+        let described = &source["describedObject"];
+        let kind = super::kind_of(self.api, described)?;
+        let object = text(described, "name");
         let items = match kind.resource().as_str() {
             // The namespace is always the autoscaler's own.
             "namespaces" => self.custom(source, &["metrics"], "").await,
             resource => self.custom(source, &[resource, object], "").await,
         };
-        let (kind, namespace) = (&kind.kind, self.namespace);
+        let kind = &kind.kind;
+        let namespace = self.namespace;
         let items = items.with_context(|| {
             format!("unable to get metric {name} on {kind} {namespace}/{object}")
         })?;
@@ -126,8 +130,9 @@ impl MetricsClient<'_> {
     }
 
     async fn external(&self, source: &Value) -> anyhow::Result<Proposal> {
-        let (name, labels, namespace) =
-            (text(&source["metric"], "name"), labels(source)?, self.namespace);
+        let name = text(&source["metric"], "name");
+        let labels = labels(source)?;
+        let namespace = self.namespace;
         let path = ["external.metrics.k8s.io", "v1beta1", "namespaces", namespace, name];
         let items = self.items("external", &path, &[("labelSelector", &labels)]).await;
         let items = items.with_context(|| {
@@ -149,7 +154,8 @@ impl MetricsClient<'_> {
         target: &Value,
         is_average: bool,
     ) -> anyhow::Result<Proposal> {
-        let total = sum(items.iter().map(|one| &one["value"])).context("a metric has no value")?;
+        let total =
+            sum(items.iter().map(|item| &item["value"])).context("a metric has no value")?;
         let field = if is_average { "averageValue" } else { "value" };
         let target = milli(&target[field])
             .context("neither a value target nor an average value target was set")?;
@@ -200,8 +206,8 @@ impl MetricsClient<'_> {
 fn reading(pod: &Value, resource: &str, container: &str) -> Option<PodMetric> {
     let counted = list(&pod["containers"])
         .iter()
-        .filter(|one| container.is_empty() || one["name"] == container);
-    let value = sum(counted.map(|one| &one["usage"][resource]))?;
+        .filter(|entry| container.is_empty() || entry["name"] == container);
+    let value = sum(counted.map(|entry| &entry["usage"][resource]))?;
     let window: SignedDuration = text(pod, "window").parse().unwrap_or_default();
     let since = time::parse(text(pod, "timestamp"))?.checked_sub(window).ok();
     Some(PodMetric { value, cpu_since: since.filter(|_| resource == "cpu") })
@@ -209,7 +215,7 @@ fn reading(pod: &Value, resource: &str, container: &str) -> Option<PodMetric> {
 
 /// The sum in thousandths; `None` if there are no values or one is not a quantity.
 fn sum<'a>(quantities: impl Iterator<Item = &'a Value>) -> Option<i64> {
-    quantities.map(milli).reduce(|sum, one| Some(sum?.saturating_add(one?)))?
+    quantities.map(milli).reduce(|sum, value| Some(sum?.saturating_add(value?)))?
 }
 
 fn labels(source: &Value) -> anyhow::Result<String> {

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -61,7 +61,8 @@ struct AutoscalerState {
 
 impl AutoscalerController {
     pub(super) fn new(context: &Context, config: Config) -> (Self, WorkQueue<Key>) {
-        let (work, autoscalers) = (WorkQueue::default(), context.caches.any(&AUTOSCALER));
+        let work = WorkQueue::default();
+        let autoscalers = context.caches.any(&AUTOSCALER);
         let queue = work.clone();
         // Ignore status updates: every reconcile makes one.
         autoscalers.subscribe_meta(Box::new(move |old, new| {
@@ -69,17 +70,11 @@ impl AutoscalerController {
                 new.or(old).into_iter().for_each(|meta| queue.add(meta.key()));
             }
         }));
-        let (pods, client) = (context.caches.get(), Client::new(config, Self::NAME));
-        let (states, selectors) = (Mutex::default(), Mutex::default());
+        let pods = context.caches.get();
+        let client = Client::new(config, Self::NAME);
+        let states = Mutex::default();
+        let selectors = Mutex::default();
         (Self { autoscalers, pods, client, started: Instant::now(), states, selectors }, work)
-    }
-
-    fn selectors(&self) -> MutexGuard<'_, SelectorIndex<Key>> {
-        self.selectors.lock()
-    }
-
-    fn states(&self) -> MutexGuard<'_, BTreeMap<Key, AutoscalerState>> {
-        self.states.lock()
     }
 }
 
@@ -93,8 +88,8 @@ impl Controller for AutoscalerController {
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
         let Some(object) = api.get(&AUTOSCALER, key).await? else {
-            self.states().remove(key);
-            self.selectors().remove(key);
+            self.states.lock().remove(key);
+            self.selectors.lock().remove(key);
             return Ok(Next::Await);
         };
         let mut run = Reconciliation {
@@ -117,7 +112,8 @@ impl Controller for AutoscalerController {
 
 /// The kind of a `CrossVersionObjectReference`, whose version need not be served.
 fn kind_of(api: &Api, reference: &Value) -> Result<Kind, Status> {
-    let (version, name) = (text(reference, "apiVersion"), text(reference, "kind"));
+    let version = text(reference, "apiVersion");
+    let name = text(reference, "kind");
     let group = version.split_once('/').map_or("", |(group, _)| group);
     let kinds = api.context().registry.catalog().now();
     let kind = kinds
@@ -161,7 +157,8 @@ impl Reconciliation<'_> {
         self.next.set("/status/observedGeneration", self.next.generation());
         self.next.set("/status/currentMetrics", Value::Null);
         // Autoscaling is disabled if the target was scaled to zero by anyone but this autoscaler.
-        let idle = self.next.condition(AT_ZERO).is_some_and(|one| one["status"] == "True");
+        let idle =
+            self.next.condition(AT_ZERO).is_some_and(|condition| condition["status"] == "True");
         let (desired, why) = if current == 0 && !idle {
             self.set_condition(
                 ACTIVE,
@@ -208,7 +205,7 @@ impl Reconciliation<'_> {
             LabelSelector::parse(text).map_err(|why| ("InvalidSelector", why.message))?;
         let namespace = self.next.namespace().unwrap_or_default();
         let pods = self.controller.pods.matching(namespace, &selector);
-        let mut selectors = self.controller.selectors();
+        let mut selectors = self.controller.selectors.lock();
         selectors.insert(self.next.key(), namespace, selector);
         let overlapping: BTreeSet<Key> =
             pods.iter().flat_map(|pod| selectors.matching(namespace, &pod.meta.labels)).collect();
@@ -240,7 +237,8 @@ impl Reconciliation<'_> {
         scale: &Object,
         current: i64,
     ) -> Result<Option<Proposal>, Error> {
-        let (api, selector) = (self.api, scale.text("/status/selector").unwrap_or_default());
+        let api = self.api;
+        let selector = scale.text("/status/selector").unwrap_or_default();
         let selected = self.select(selector).map_err(|(reason, message)| {
             self.set_condition(ACTIVE, false, (reason, &message));
             self.report(Severity::Warning, reason, message);
@@ -262,7 +260,9 @@ impl Reconciliation<'_> {
             selector,
             workload,
         };
-        let (mut statuses, mut proposals, mut failure) = (Vec::new(), Vec::new(), None);
+        let mut statuses = Vec::new();
+        let mut proposals = Vec::new();
+        let mut failure = None;
         for metric in self.next.items("/spec/metrics") {
             match metrics_client.propose(metric).await {
                 Ok(proposal) => {
@@ -280,8 +280,8 @@ impl Reconciliation<'_> {
         self.next.set("/status/currentMetrics", statuses);
         let all = self.next.items("/spec/metrics").len();
         let invalid = format!("invalid metrics ({} invalid out of {all})", all - proposals.len());
-        let largest = proposals.into_iter().rev().max_by_key(|one| one.replicas);
-        let largest = largest.filter(|one| failure.is_none() || one.replicas >= current);
+        let largest = proposals.into_iter().rev().max_by_key(|proposal| proposal.replicas);
+        let largest = largest.filter(|proposal| failure.is_none() || proposal.replicas >= current);
         if let Some(Proposal { name, .. }) = &largest {
             let message =
                 format!("the HPA was able to successfully calculate a replica count from {name}");
@@ -351,7 +351,7 @@ impl Reconciliation<'_> {
     }
 
     fn with_state<T>(&self, work: impl FnOnce(&mut AutoscalerState, i64) -> T) -> T {
-        let mut all = self.controller.states();
+        let mut all = self.controller.states.lock();
         let state = all.entry(self.next.key()).or_default();
         if state.uid != self.next.uid() {
             *state =

@@ -140,8 +140,10 @@ impl Workload {
     }
 
     fn is_starting(&self, pod: &Pod, measured_since: Timestamp) -> Option<bool> {
-        let (ready, started) = (pod.condition("Ready")?, pod.started?);
-        let (unready, turned) = (ready.status == "False", ready.transition?);
+        let ready = pod.condition("Ready")?;
+        let started = pod.started?;
+        let unready = ready.status == "False";
+        let turned = ready.transition?;
         Some(if self.now.duration_since(started) < CPU_INITIALIZATION {
             unready || measured_since < turned
         } else {
@@ -183,8 +185,9 @@ pub(super) fn resources_only(pod: &Object) -> Object {
     let mut spec = pick(&pod.as_value()["spec"], &["resources", "overhead"]);
     for list in ["containers", "initContainers"] {
         let containers = pod.items(&format!("/spec/{list}")).iter();
-        spec[list] =
-            containers.map(|one| pick(one, &["name", "resources", "restartPolicy"])).collect();
+        spec[list] = containers
+            .map(|container| pick(container, &["name", "resources", "restartPolicy"]))
+            .collect();
     }
     Object::from_value(json!({"spec": spec})).expect("it is a JSON object")
 }
@@ -196,13 +199,13 @@ fn request(name: &str, pod: &Object, resource: &str, container: &str) -> anyhow:
             .with_context(|| format!("missing pod-level request for {resource} in Pod {name}"));
     }
     let sidecars =
-        pod.items("/spec/initContainers").iter().filter(|one| one["restartPolicy"] == "Always");
+        pod.items("/spec/initContainers").iter().filter(|entry| entry["restartPolicy"] == "Always");
     let all = pod.items("/spec/containers").iter().chain(sidecars);
     let mut sum = None;
-    for one in all.filter(|one| container.is_empty() || one["name"] == container) {
-        let own = text(one, "name");
+    for entry in all.filter(|entry| container.is_empty() || entry["name"] == container) {
+        let own = text(entry, "name");
         let missing = || format!("missing request for {resource} in container {own} of Pod {name}");
-        let request = milli(&one["resources"]["requests"][resource]).with_context(missing)?;
+        let request = milli(&entry["resources"]["requests"][resource]).with_context(missing)?;
         sum = Some(request.saturating_add(sum.unwrap_or(0)));
     }
     sum.with_context(|| format!("container {container} not found in Pod {name}"))

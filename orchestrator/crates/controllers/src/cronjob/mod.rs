@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use self::plan::{Plan, ScheduleEdit, zone};
@@ -49,10 +49,6 @@ impl CronJobController {
         (this, work)
     }
 
-    fn edits(&self) -> MutexGuard<'_, BTreeMap<Key, ScheduleEdit>> {
-        self.edits.lock()
-    }
-
     /// The UIDs in `status.active` whose Jobs no longer exist. Reads the store, because a stale
     /// cache could let a Job start while another still runs.
     async fn missing_jobs(
@@ -62,11 +58,11 @@ impl CronJobController {
         api: &Api,
     ) -> Result<BTreeSet<String>, Error> {
         let mut gone = BTreeSet::new();
-        let is_uncached = |one: &&Reference| !jobs.iter().any(|job| job.meta.uid == one.uid);
-        for one in cron.status.active.iter().filter(is_uncached) {
-            let job = api.get(&JOB, &Key::namespaced(&cron.meta.namespace, &one.name)).await?;
-            if job.is_none_or(|job| job.uid() != one.uid) {
-                gone.insert(one.uid.clone());
+        let is_uncached = |active: &&Reference| !jobs.iter().any(|job| job.meta.uid == active.uid);
+        for active in cron.status.active.iter().filter(is_uncached) {
+            let job = api.get(&JOB, &Key::namespaced(&cron.meta.namespace, &active.name)).await?;
+            if job.is_none_or(|job| job.uid() != active.uid) {
+                gone.insert(active.uid.clone());
             }
         }
         Ok(gone)
@@ -83,7 +79,7 @@ impl Controller for CronJobController {
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
         let Some(cron) = self.crons.get_well_formed(key) else {
-            self.edits().remove(key);
+            self.edits.lock().remove(key);
             return Ok(Next::Await);
         };
         let mut jobs = self.jobs.by(Index::Owner, &cron.meta.uid);
@@ -93,7 +89,7 @@ impl Controller for CronJobController {
             &cron,
             &jobs,
             &gone,
-            self.edits().entry(key.clone()).or_default(),
+            self.edits.lock().entry(key.clone()).or_default(),
             api.now(),
         );
         let next = plan.next.map_or(Next::Await, Next::After);
@@ -169,10 +165,10 @@ impl Executor<'_> {
 
 fn fill_status(object: &mut Object, status: &CronJobStatus) {
     let namespace = object.namespace().unwrap_or("").to_owned();
-    let reference = |one: &Reference| {
+    let reference = |job: &Reference| {
         json!({
             "kind": JOB.kind, "apiVersion": JOB.api_version(), "namespace": namespace,
-            "name": one.name, "uid": one.uid, "resourceVersion": one.resource_version,
+            "name": job.name, "uid": job.uid, "resourceVersion": job.resource_version,
         })
     };
     write::set_list(object, "/status/active", status.active.iter().map(reference).collect());

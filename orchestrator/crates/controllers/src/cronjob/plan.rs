@@ -102,7 +102,7 @@ pub(super) fn plan(
         }
     }
     let known = |uid: &String| {
-        plan.status.active.iter().chain(&cron.status.active).any(|one| one.uid == *uid)
+        plan.status.active.iter().chain(&cron.status.active).any(|job| job.uid == *uid)
     };
     let unexpected = jobs.iter().filter(|job| job.end().is_none() && !known(&job.meta.uid));
     let unexpected: Vec<_> = unexpected.map(|job| job.meta.name.clone()).collect();
@@ -133,18 +133,19 @@ impl Plan {
 
     /// Brings the list of active Jobs up to date.
     fn sync_active_jobs(&mut self, jobs: &[Arc<Job>], gone: &BTreeSet<String>, now: Timestamp) {
-        for one in std::mem::take(&mut self.status.active) {
-            let ended = jobs.iter().find(|job| job.meta.uid == one.uid).and_then(|job| job.end());
+        for active in std::mem::take(&mut self.status.active) {
+            let ended =
+                jobs.iter().find(|job| job.meta.uid == active.uid).and_then(|job| job.end());
             match ended {
                 Some(end) => {
-                    let Reference { name, .. } = one;
+                    let Reference { name, .. } = active;
                     let message = format!("Saw completed job: {name}, condition: {}", end.kind);
                     self.info("SawCompletedJob", message);
                 }
-                None if gone.contains(&one.uid) => {
-                    self.info("MissingJob", format!("Active job went missing: {}", one.name));
+                None if gone.contains(&active.uid) => {
+                    self.info("MissingJob", format!("Active job went missing: {}", active.name));
                 }
-                None => self.status.active.push(one),
+                None => self.status.active.push(active),
             }
         }
         let ends = jobs.iter().filter(|job| job.condition("Complete").is_some());
@@ -206,13 +207,14 @@ impl Plan {
         }
         let name = job_name(cron, at);
         let active = &mut self.status.active;
-        if cron.status.last_schedule_time == Some(at) || active.iter().any(|one| one.name == name) {
+        if cron.status.last_schedule_time == Some(at) || active.iter().any(|job| job.name == name) {
             return;
         }
         // The controller created the Job and crashed before it updated the status.
         if let Some(job) = jobs.iter().find(|job| job.meta.name == name) {
             if job.end().is_none() {
-                let (uid, resource_version) = (job.meta.uid.clone(), job.meta.revision.to_string());
+                let uid = job.meta.uid.clone();
+                let resource_version = job.meta.revision.to_string();
                 active.push(Reference { name, uid, resource_version });
             }
             self.status.last_schedule_time = Some(at);
@@ -226,7 +228,8 @@ impl Plan {
             }
             "Replace" => {
                 let replaced = std::mem::take(active);
-                let is_one = |job: &&Arc<Job>| replaced.iter().any(|one| one.uid == job.meta.uid);
+                let is_one =
+                    |job: &&Arc<Job>| replaced.iter().any(|active| active.uid == job.meta.uid);
                 self.replace.extend(jobs.iter().filter(is_one).cloned());
             }
             _ => {}

@@ -18,7 +18,7 @@ use self::failures::FailedPodBackoff;
 use self::plan::Plan;
 use self::tracker::{Tracker, may_change_fit};
 use self::verdict::Policy;
-use super::{claim, history, lock, pods};
+use super::{claim, history, pods};
 use crate::enqueue::{enqueue_object, enqueue_owner};
 use crate::write;
 use api::kinds::DAEMON_SET;
@@ -59,7 +59,9 @@ impl DaemonSetController {
     pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
         let work = WorkQueue::default();
         let caches = &context.caches;
-        let (sets, nodes, pods) = (caches.get(), caches.get::<Node>(), caches.get::<Pod>());
+        let sets = caches.get();
+        let nodes = caches.get::<Node>();
+        let pods = caches.get::<Pod>();
         let this = Self {
             tracker: Tracker::new(&sets, &nodes, &pods),
             sets,
@@ -70,7 +72,8 @@ impl DaemonSetController {
         this.sets.subscribe(enqueue_object(&work));
         this.revisions.subscribe(enqueue_owner(&work, &DAEMON_SET, adopters.clone()));
         pods.subscribe(pods::on_lifecycle_change(enqueue_owner(&work, &DAEMON_SET, adopters)));
-        let (queue, sets) = (work.clone(), this.sets.clone());
+        let queue = work.clone();
+        let sets = this.sets.clone();
         nodes.subscribe(move |change| {
             if may_change_fit(change) {
                 sets.keys().into_iter().for_each(|key| queue.add(key));
@@ -86,7 +89,7 @@ impl Controller for DaemonSetController {
 
     fn keys(&self) -> Vec<Key> {
         self.tracker.resync();
-        lock(&self.failures).expire(jiff::Timestamp::now());
+        self.failures.lock().expire(jiff::Timestamp::now());
         self.sets.keys()
     }
 
@@ -112,18 +115,18 @@ impl Controller for DaemonSetController {
             hash_label: HASH_LABEL,
         };
         let revisions = revisions.revisions(&self.revisions, api).await?;
-        let hash = |one: &ControllerRevision| one.meta.labels.get(HASH_LABEL).cloned();
+        let hash = |revision: &ControllerRevision| revision.meta.labels.get(HASH_LABEL).cloned();
         let present = revisions.last().and_then(|last| hash(last)).unwrap_or_default();
 
         let template = template_for(&set, &present);
         let plan = {
-            let failures = lock(&self.failures);
+            let failures = self.failures.lock();
             self.tracker.plan(&Policy::new(&set, &present, &template, &failures, api.now()))
         };
         self.execute(&plan, &set, &template, &owner, api).await?;
 
-        let used = |one: &ControllerRevision| {
-            let hash = hash(one);
+        let used = |revision: &ControllerRevision| {
+            let hash = hash(revision);
             hash.as_ref() == Some(&present) || plan.hashes.contains(&hash)
         };
         history::prune(&revisions, used, set.spec.revision_history_limit, api).await?;
@@ -140,13 +143,15 @@ impl DaemonSetController {
         owner: &ObjectRef,
         api: &Api,
     ) -> Result<(), Error> {
-        let (adopt, release) = (plan.adopt.clone(), plan.release.clone());
+        let adopt = plan.adopt.clone();
+        let release = plan.release.clone();
         let claim = claim::Claim { owned: Vec::new(), adopt, release, finalizer: None };
         claim::execute(claim, owner, api).await?;
         for pod in &plan.ended {
-            let (node, failed) = (pod.target_node().unwrap_or(""), pod.phase == "Failed");
+            let node = pod.target_node().unwrap_or("");
+            let failed = pod.phase == "Failed";
             let (severity, reason, word, what) = if failed {
-                lock(&self.failures).record(&set.meta, node, api.now());
+                self.failures.lock().record(&set.meta, node, api.now());
                 (Severity::Warning, "FailedDaemonPod", "failed", "kill")
             } else {
                 (Severity::Normal, "SucceededDaemonPod", "succeeded", "delete")
@@ -200,8 +205,8 @@ fn template_for(set: &DaemonSet, hash: &str) -> Value {
         DAEMON_TOLERATIONS.into_iter().chain(on_host.then_some(HOST_NETWORK_TOLERATION))
     {
         let new = json!({"key": key, "operator": "Exists", "effect": effect});
-        let same = |one: &&mut Value| {
-            ["key", "operator", "effect"].iter().all(|field| one[*field] == new[*field])
+        let same = |old: &&mut Value| {
+            ["key", "operator", "effect"].iter().all(|field| old[*field] == new[*field])
         };
         match tolerations.iter_mut().find(same) {
             // Drops `tolerationSeconds`: a daemon tolerates the taint for ever.

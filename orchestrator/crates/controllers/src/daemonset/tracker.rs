@@ -13,9 +13,9 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 
+use super::HASH_LABEL;
 use super::plan::{Plan, PodsByNode, Verdicts};
 use super::verdict::Policy;
-use super::{HASH_LABEL, lock};
 use crate::claim;
 use api::kinds::DAEMON_SET;
 use api::{Key, LabelSelector};
@@ -68,13 +68,13 @@ impl Tracker {
         let state = Arc::clone(&this.state);
         sets.subscribe(move |change| {
             if change.new.is_none() {
-                lock(&state).judged.remove(&id_of(&change.latest().meta));
+                state.lock().judged.remove(&id_of(&change.latest().meta));
             }
         });
         let state = Arc::clone(&this.state);
         nodes.subscribe(move |change| {
             if may_change_fit(change) {
-                for judged in lock(&state).judged.values_mut() {
+                for judged in state.lock().judged.values_mut() {
                     judged.changed.insert(change.key.name.clone());
                 }
             }
@@ -85,7 +85,7 @@ impl Tracker {
             let orphan = change.new.filter(|pod| pod.meta.controller().is_none());
             if old.is_some() || new.is_some() || orphan.is_some() {
                 // Under one lock, or a plan could find the node without its pod.
-                let mut state = lock(&state);
+                let mut state = state.lock();
                 old.into_iter().for_each(|(set, pod)| state.remove(&set, pod));
                 new.into_iter().for_each(|(set, pod)| state.insert(&set, pod));
                 orphan.into_iter().for_each(|pod| state.note_orphan(&pod.meta));
@@ -96,13 +96,15 @@ impl Tracker {
 
     /// Drops all verdicts.
     pub(super) fn resync(&self) {
-        lock(&self.state).judged.clear();
+        self.state.lock().judged.clear();
     }
 
     /// Plans one reconcile.
     pub(super) fn plan(&self, policy: &Policy<'_>) -> Plan {
-        let (meta, selector) = (&policy.set.meta, &policy.set.spec.selector);
-        let (set, mut state) = (id_of(meta), lock(&self.state));
+        let meta = &policy.set.meta;
+        let selector = &policy.set.spec.selector;
+        let set = id_of(meta);
+        let mut state = self.state.lock();
         let mut adopt = Vec::new();
         if state.judged.get(&set).is_none_or(|judged| judged.without_orphans.is_none()) {
             let orphans = self.pods.unmanaged_matching(&meta.namespace, selector);
@@ -122,7 +124,7 @@ impl Tracker {
 
     #[cfg(test)]
     pub(super) fn is_empty(&self) -> bool {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         state.pods.is_empty() && state.judged.is_empty()
     }
 }
@@ -140,7 +142,7 @@ impl State {
         self.mark_changed(set, pod);
         let Some(pods) = self.pods.get_mut(set) else { return };
         let Some(on_node) = pods.by_node.get_mut(node_of(pod)) else { return };
-        on_node.retain(|one| one.meta.name != pod.meta.name);
+        on_node.retain(|other| other.meta.name != pod.meta.name);
         if on_node.is_empty() {
             pods.by_node.remove(node_of(pod));
         }
@@ -191,7 +193,7 @@ impl State {
 impl SetPods {
     fn contains(&self, pod: &Pod) -> bool {
         let mut on_node = self.by_node.get(node_of(pod)).into_iter().flatten();
-        on_node.any(|one| one.meta.name == pod.meta.name)
+        on_node.any(|other| other.meta.name == pod.meta.name)
     }
 }
 

@@ -40,18 +40,20 @@ impl DeploymentController {
             sets: context.caches.get(),
             pods: context.caches.get(),
         };
-        let adopters = this.deployments.selecting(|one| Some(one.spec.selector.clone()));
+        let adopters =
+            this.deployments.selecting(|deployment| Some(deployment.spec.selector.clone()));
         this.deployments.subscribe(enqueue_object(&work));
         this.sets.subscribe(enqueue_owner(&work, &DEPLOYMENT, adopters));
         // `Recreate` waits until the last old pod is gone, which no ReplicaSet status shows.
-        let (queue, sets, deployments) =
-            (work.clone(), this.sets.clone(), this.deployments.clone());
+        let queue = work.clone();
+        let sets = this.sets.clone();
+        let deployments = this.deployments.clone();
         this.pods.subscribe(move |change| {
             let Some(pod) = change.old.filter(|_| change.new.is_none()) else { return };
             let set = controller_key(&pod.meta, &REPLICA_SET).and_then(|key| sets.get(&key));
             if let Some(owner) = set.as_ref().and_then(|set| set.meta.controller()) {
                 let key = Key::namespaced(&pod.meta.namespace, &owner.name);
-                if deployments.get(&key).is_some_and(|one| recreates(&one)) {
+                if deployments.get(&key).is_some_and(|deployment| recreates(&deployment)) {
                     queue.add(key);
                 }
             }
@@ -222,9 +224,9 @@ impl Executor<'_> {
             );
             object.set("/status/observedGeneration", status.observed_generation);
             // Keep the stored conditions of other writers: they may be newer than the cache.
-            let own = status.conditions.iter().filter(|one| status::is_own(&one.kind));
+            let own = status.conditions.iter().filter(|condition| status::is_own(&condition.kind));
             let mut conditions = object.items("/status/conditions").to_vec();
-            conditions.retain(|one| !one["type"].as_str().is_some_and(status::is_own));
+            conditions.retain(|stored| !stored["type"].as_str().is_some_and(status::is_own));
             conditions.extend(own.map(status::to_value));
             object.set("/status/terminatingReplicas", status.terminating_replicas);
             object.set("/status/conditions", conditions);

@@ -34,10 +34,10 @@ pub(super) fn status(
         .iter()
         .chain(&plan.old)
         .flat_map(|set| &set.set.status.conditions)
-        .find(|one| one.kind == FAILURE);
+        .find(|condition| condition.kind == FAILURE);
     match failure {
         Some(failure) => set(&mut status.conditions, failure.clone(), now),
-        None => status.conditions.retain(|one| one.kind != FAILURE),
+        None => status.conditions.retain(|condition| condition.kind != FAILURE),
     }
     let wake = deadline(deployment, &status.conditions).and_then(|at| {
         // One second more, because stored times are truncated to seconds.
@@ -104,11 +104,11 @@ fn available(deployment: &Deployment, status: &DeploymentStatus) -> Condition {
 
 fn progress(deployment: &Deployment, plan: &Plan, status: &mut DeploymentStatus, now: Timestamp) {
     if !has_deadline(deployment) {
-        status.conditions.retain(|one| one.kind != PROGRESSING);
+        status.conditions.retain(|condition| condition.kind != PROGRESSING);
         return;
     }
     let current = find(&status.conditions).cloned();
-    let reason = current.as_ref().map_or("", |one| one.reason.as_str());
+    let reason = current.as_ref().map_or("", |current| current.reason.as_str());
     if deployment.spec.paused {
         if reason != PAUSED && reason != TIMED_OUT {
             let message = "Deployment is paused".to_owned();
@@ -172,7 +172,7 @@ fn deadline(deployment: &Deployment, conditions: &[Condition]) -> Option<i64> {
 }
 
 fn find(conditions: &[Condition]) -> Option<&Condition> {
-    conditions.iter().find(|one| one.kind == PROGRESSING)
+    conditions.iter().find(|condition| condition.kind == PROGRESSING)
 }
 
 fn condition(kind: &str, status: &str, reason: &str, message: String) -> Condition {
@@ -192,7 +192,7 @@ fn set(conditions: &mut Vec<Condition>, mut new: Condition, now: Timestamp) {
     let now = Timestamp::from_second(now.as_second()).unwrap_or(now);
     new.update = Some(now);
     new.transition = Some(now);
-    match conditions.iter_mut().find(|one| one.kind == new.kind) {
+    match conditions.iter_mut().find(|old| old.kind == new.kind) {
         Some(old) if old.status == new.status && old.reason == new.reason => {}
         Some(old) => {
             if old.status == new.status {
@@ -206,8 +206,8 @@ fn set(conditions: &mut Vec<Condition>, mut new: Condition, now: Timestamp) {
 
 /// Sets `Progressing` with a new update time, which restarts the progress deadline.
 fn replace(conditions: &mut Vec<Condition>, reason: &str, message: String, now: Timestamp) {
-    let transition = find(conditions).filter(|one| one.is_true()).and_then(|one| one.transition);
-    conditions.retain(|one| one.kind != PROGRESSING);
+    let transition = find(conditions).filter(|old| old.is_true()).and_then(|old| old.transition);
+    conditions.retain(|condition| condition.kind != PROGRESSING);
     set(conditions, condition(PROGRESSING, "True", reason, message), now);
     if let (Some(transition), Some(last)) = (transition, conditions.last_mut()) {
         last.transition = Some(transition);

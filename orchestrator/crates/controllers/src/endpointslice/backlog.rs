@@ -65,7 +65,9 @@ impl<S: Default> Backlog<S> {
     pub(super) fn pause(&mut self, service: &Key, state: S, cost: usize, now: Instant) {
         if let Some(entry) = self.0.get_mut(service) {
             let pause = PAUSE_PER_ENDPOINT * u32::try_from(cost).unwrap_or(u32::MAX);
-            (entry.batch.state, entry.last_run, entry.pause) = (state, now, pause.min(PAUSE_MAX));
+            entry.batch.state = state;
+            entry.last_run = now;
+            entry.pause = pause.min(PAUSE_MAX);
         }
     }
 

@@ -20,7 +20,8 @@ pub(super) type PortNumbers = Vec<Option<i64>>;
 /// A pod's endpoint, without zone and hints; `None` if it has no address of this family.
 pub(super) fn endpoint<'a>(service: &Service, family: &str, pod: &'a Pod) -> Option<Endpoint<'a>> {
     let ip = pod.addresses.iter().find(|ip| ip.contains(':') == (family == "IPv6"))?;
-    let (serving, terminating) = (pod.is_ready(), pod.meta.is_deleting());
+    let serving = pod.is_ready();
+    let terminating = pod.meta.is_deleting();
     let ready = service.spec.publish_not_ready_addresses || (serving && !terminating);
     let (namespace, name, uid) = (&pod.meta.namespace, &pod.meta.name, &pod.meta.uid);
     (!pod.is_terminal()).then(|| Endpoint {
@@ -72,8 +73,8 @@ pub(super) fn port_numbers(service: &Service, pod: &Pod) -> PortNumbers {
         None => Some(port.port),
         Some(TargetPort::Number(number)) => Some(*number),
         Some(TargetPort::Name(name)) => {
-            let named = pod.ports().find(|one| one.name == *name && one.protocol == protocol(port));
-            named.map(|one| one.container_port.into())
+            let named = pod.ports().find(|own| own.name == *name && own.protocol == protocol(port));
+            named.map(|own| own.container_port.into())
         }
     };
     service.spec.ports.iter().map(resolve).collect()

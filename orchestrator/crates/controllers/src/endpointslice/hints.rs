@@ -62,9 +62,11 @@ impl Capacity {
         if self.by_zone.len() > zones.len() {
             return Err(format!("Insufficient number of endpoints {counts}"));
         }
-        let (total, endpoints) = (self.by_zone.values().sum::<i64>() as f64, zones.len() as f64);
+        let total = self.by_zone.values().sum::<i64>() as f64;
+        let endpoints = zones.len() as f64;
         // How many endpoints each zone has beyond those that it should.
-        let (mut surplus, mut least) = (BTreeMap::new(), 0.0);
+        let mut surplus = BTreeMap::new();
+        let mut least = 0.0;
         for (zone, cpu) in &self.by_zone {
             let fair = *cpu as f64 / total * endpoints;
             let minimum = (fair * (1.0 / (1.0 + OVERLOAD_MAX))).ceil();
@@ -116,11 +118,11 @@ pub(super) fn set<'a: 'b, 'b>(
     capacity: &'a Capacity,
     endpoints: impl Iterator<Item = &'b mut Endpoint<'a>>,
 ) {
-    let ready = endpoints.filter(|one| one.conditions.ready);
+    let ready = endpoints.filter(|endpoint| endpoint.conditions.ready);
     if is_automatic(service) {
         let mut ready = Vec::from_iter(ready);
-        ready.sort_by_cached_key(|one| one.address());
-        let zones = Vec::from_iter(ready.iter().map(|one| one.zone));
+        ready.sort_by_cached_key(|endpoint| endpoint.address());
+        let zones = Vec::from_iter(ready.iter().map(|endpoint| endpoint.zone));
         for (endpoint, zone) in ready.into_iter().zip(capacity.allocate(&zones).unwrap_or_default())
         {
             endpoint.for_zones = Names::one(zone);

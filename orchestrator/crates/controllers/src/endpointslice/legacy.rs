@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::desired::{self, Labels};
 use super::tracker::{Tracker, has_pods};
-use super::{enqueue_services, is_managed_by, lock, mirror, report};
+use super::{enqueue_services, is_managed_by, mirror, report};
 use crate::enqueue::enqueue_object;
 use crate::write::{set_annotation, set_list};
 use api::kinds::ENDPOINTS;
@@ -44,17 +44,20 @@ pub(crate) struct EndpointsController {
 impl EndpointsController {
     pub(crate) fn new(Context { caches, .. }: &Context) -> (Self, WorkQueue<Key>) {
         let tracker = Tracker::new(caches.get(), caches.get());
-        let (work, endpoints, slices) = (tracker.work.clone(), caches.get(), caches.get());
+        let work = tracker.work.clone();
+        let endpoints = caches.get();
+        let slices = caches.get();
         let this = Self { tracker, endpoints, slices, orphans: Arc::default() };
         this.endpoints.subscribe(enqueue_object(&work));
         enqueue_services(&this.slices, mirror::MANAGER, &work);
-        let (orphans, endpoints) = (Arc::clone(&this.orphans), this.endpoints.clone());
+        let orphans = Arc::clone(&this.orphans);
+        let endpoints = this.endpoints.clone();
         let queue = work.clone();
         this.tracker.services.subscribe(move |change| {
             if change.new.is_none()
                 && let Some(orphan) = endpoints.get(change.key)
             {
-                lock(&orphans).insert(change.key.clone(), orphan.meta.uid.clone());
+                orphans.lock().insert(change.key.clone(), orphan.meta.uid.clone());
                 queue.add(change.key.clone());
             }
         });
@@ -62,7 +65,8 @@ impl EndpointsController {
     }
 
     async fn publish(&self, service: &Service, pods: &[Arc<Pod>], api: &Api) -> Result<(), Error> {
-        let (key, desired) = (service.meta.key(), DesiredEndpoints::new(service, pods));
+        let key = service.meta.key();
+        let desired = DesiredEndpoints::new(service, pods);
         let (written, reason, what) = match self.endpoints.get(&key) {
             Some(cached) if desired.matches(&cached) => return Ok(()),
             Some(_) => {
@@ -126,7 +130,7 @@ impl Controller for EndpointsController {
         if let Err(wait) = self.tracker.begin(key, Instant::now()) {
             return Ok(Next::After(wait));
         }
-        let orphan = lock(&self.orphans).remove(key);
+        let orphan = self.orphans.lock().remove(key);
         let service = self.tracker.services.get(key);
         let selecting = service.as_deref().filter(|service| has_pods(service));
         let pods = selecting.map(|service| self.tracker.pods_of(service)).unwrap_or_default();
@@ -138,7 +142,7 @@ impl Controller for EndpointsController {
             let deleted = api.delete(&ENDPOINTS, key, &uid_precondition(&uid)).await;
             // A conflict means that they were replaced. After any other failure the retry needs the UID.
             if deleted.as_ref().is_err_and(|error| !error.is_routine()) {
-                lock(&self.orphans).entry(key.clone()).or_insert(uid);
+                self.orphans.lock().entry(key.clone()).or_insert(uid);
             }
             deleted?;
         }
@@ -163,8 +167,9 @@ impl<'a> DesiredEndpoints<'a> {
             (numbers.is_empty() || numbers.iter().any(Option::is_some))
                 .then_some((endpoint, numbers))
         });
-        let ready = all.clone().filter(|(one, _)| one.conditions.ready);
-        let not_ready = all.filter(|(one, _)| !one.conditions.ready && !one.conditions.terminating);
+        let ready = all.clone().filter(|(endpoint, _)| endpoint.conditions.ready);
+        let not_ready = all
+            .filter(|(endpoint, _)| !endpoint.conditions.ready && !endpoint.conditions.terminating);
         let (mut listed, mut groups) = (ready.chain(not_ready), BTreeMap::<_, Vec<_>>::new());
         for (endpoint, numbers) in listed.by_ref().take(ADDRESSES_MAX) {
             groups.entry(numbers).or_default().push(endpoint);
@@ -197,7 +202,7 @@ impl<'a> DesiredEndpoints<'a> {
         set_annotation(endpoints, OVER_CAPACITY, self.is_truncated.then_some("truncated"));
         let subsets = self.subsets.iter().map(|(ports, addresses)| {
             let [ready, others] = [true, false].map(|ready| {
-                let side = addresses.iter().filter(|one| one.conditions.ready == ready);
+                let side = addresses.iter().filter(|endpoint| endpoint.conditions.ready == ready);
                 Vec::from_iter(side.map(desired::address_json))
             });
             let lists =

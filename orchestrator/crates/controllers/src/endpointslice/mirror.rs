@@ -62,7 +62,9 @@ fn mirrored(endpoints: &Object) -> Vec<(Content, EndpointList)> {
         for (address_type, endpoints) in by_family(subset) {
             let cached = serde_json::from_value(endpoints.clone().into()).unwrap_or_default();
             let endpoints = endpoints.into_iter().map(Item::New).collect();
-            let (labels, ports, triggered) = (labels.clone(), ports.clone(), None);
+            let labels = labels.clone();
+            let ports = ports.clone();
+            let triggered = None;
             contents.push((Content { address_type, labels, endpoints, ports, triggered }, cached));
         }
     }
@@ -71,7 +73,8 @@ fn mirrored(endpoints: &Object) -> Vec<(Content, EndpointList)> {
 
 fn by_family(subset: &Value) -> BTreeMap<&'static str, Vec<Value>> {
     let mut families = BTreeMap::<_, Vec<_>>::new();
-    let side = |field: &str, ready: bool| list(&subset[field]).iter().map(move |one| (one, ready));
+    let side =
+        |field: &str, ready: bool| list(&subset[field]).iter().map(move |address| (address, ready));
     let addresses = side("addresses", true).chain(side("notReadyAddresses", false));
     for (address, ready) in addresses.take(ADDRESSES_MAX) {
         let mut endpoint = json!({"addresses": [address["ip"]], "conditions": {"ready": ready}});

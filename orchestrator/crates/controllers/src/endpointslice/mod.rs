@@ -28,7 +28,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use futures_util::{StreamExt as _, stream};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use api::Key;
 use api::selector::map_matches;
@@ -82,18 +82,19 @@ impl EndpointSliceController {
         let zones = Arc::clone(&this.zones);
         this.tracker.services.subscribe(move |change| {
             match change.new.is_some_and(|service| hints::is_automatic(service)) {
-                true => lock(&zones).services.insert(change.key.clone()),
-                false => lock(&zones).services.remove(change.key),
+                true => zones.lock().services.insert(change.key.clone()),
+                false => zones.lock().services.remove(change.key),
             };
         });
-        let (tracker, zones) = (Arc::clone(&this.tracker), Arc::clone(&this.zones));
+        let tracker = Arc::clone(&this.tracker);
+        let zones = Arc::clone(&this.zones);
         this.nodes.subscribe(move |change| {
             let (old, new) = (change.old.map(Arc::as_ref), change.new.map(Arc::as_ref));
             if old.and_then(Node::zone) != new.and_then(Node::zone) {
                 let pods = tracker.pods.by(Index::Node, &change.key.name);
                 pods.iter().for_each(|pod| tracker.pod_changed(pod));
             }
-            let mut zones = lock(&zones);
+            let mut zones = zones.lock();
             if zones.capacity.update(old, new) {
                 zones.services.iter().for_each(|key| tracker.work.add(key.clone()));
             }
@@ -127,7 +128,7 @@ impl EndpointSliceController {
             (pod, node)
         };
         let pods = pods.into_iter().map(with_node).collect();
-        let capacity = lock(&self.zones).capacity.clone();
+        let capacity = self.zones.lock().capacity.clone();
         Ok((Input { service, slices, scope, pods, capacity }, placement))
     }
 
@@ -165,7 +166,8 @@ impl Controller for EndpointSliceController {
             Ok(run) => run,
             Err(next) => return Ok(next),
         };
-        let (service, actions) = (&input.service, input.plan());
+        let service = &input.service;
+        let actions = input.plan();
         // A resync is no news. Without a write, the reason is told when the Service has changed.
         let is_news = !actions.is_empty()
             || input.slices.iter().all(|slice| slice.meta.revision < service.meta.revision);
@@ -207,10 +209,11 @@ fn report(service: &Service, reason: &str, what: &str, error: &Error, api: &Api)
 fn report_hints(input: &Input, api: &Api) {
     let service = &*input.service;
     let family = if service.spec.ip_families == ["IPv6"] { "IPv6" } else { "IPv4" };
-    let ready = input.endpoints(family).into_iter().filter(|(one, _)| one.conditions.ready);
-    let zones = Vec::from_iter(ready.map(|(one, _)| one.zone));
+    let ready =
+        input.endpoints(family).into_iter().filter(|(endpoint, _)| endpoint.conditions.ready);
+    let zones = Vec::from_iter(ready.map(|(endpoint, _)| endpoint.zone));
     let mut published = input.slices.iter().flat_map(|slice| slice.endpoints.iter());
-    let had = published.any(|one| !one.for_zones.is_empty());
+    let had = published.any(|endpoint| !endpoint.for_zones.is_empty());
     let (severity, reason, text) = match input.capacity.allocate(&zones) {
         Ok(_) if had => return,
         Ok(_) => (
@@ -221,8 +224,4 @@ fn report_hints(input: &Input, api: &Api) {
         Err(why) => (Severity::Warning, "TopologyAwareHintsDisabled", why),
     };
     api.report(&ObjectRef::to(service), severity, reason, format!("{text}, addressType: {family}"));
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }

@@ -30,7 +30,8 @@ impl Placement {
             return None;
         }
         let indexed = std::mem::replace(&mut self.indexed, slices.to_vec());
-        let mut indexed = BTreeMap::from_iter(indexed.iter().map(|it| (&it.meta.name, it)));
+        let mut indexed =
+            BTreeMap::from_iter(indexed.iter().map(|slice| (&slice.meta.name, slice)));
         for new in slices {
             let old = indexed.remove(&new.meta.name);
             if !old.is_some_and(|old| Arc::ptr_eq(old, new)) {

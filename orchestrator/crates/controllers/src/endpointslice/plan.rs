@@ -51,7 +51,7 @@ impl Input {
         let Service { meta, spec, .. } = &*self.service;
         let mut actions = Vec::new();
         for family in ["IPv4", "IPv6"] {
-            let is_desired = spec.ip_families.iter().any(|one| one == family)
+            let is_desired = spec.ip_families.iter().any(|own| own == family)
                 || (spec.ip_families.is_empty() && family == "IPv4");
             let slices = self.slices.iter().filter(|slice| slice.address_type == family);
             // Slices of an earlier Service of the same name would not be deleted with this one.
@@ -80,7 +80,8 @@ impl Input {
     }
 
     fn plan_family(&self, family: &'static str, own: Vec<&Arc<EndpointSlice>>) -> Vec<Action> {
-        let (service, mut groups) = (&*self.service, Groups::new());
+        let service = &*self.service;
+        let mut groups = Groups::new();
         for (endpoint, pod) in self.endpoints(family) {
             let group =
                 groups.entry(desired::port_numbers(service, pod)).or_insert_with_key(|at| Group {
@@ -89,7 +90,8 @@ impl Input {
                 });
             group.by_pod.insert(&pod.meta.name, (endpoint, pod));
         }
-        let mut drafts = Vec::from_iter(own.into_iter().map(|it| self.refresh(it, &mut groups)));
+        let mut drafts =
+            Vec::from_iter(own.into_iter().map(|slice| self.refresh(slice, &mut groups)));
         for group in groups.values().filter(|group| !group.by_pod.is_empty()) {
             place(group, &mut drafts);
         }
@@ -106,7 +108,9 @@ impl Input {
         let own = [(SERVICE_NAME_LABEL, &*service.meta.name), (MANAGED_BY_LABEL, MANAGER)];
         let labels = desired::labels(service, &own);
         let writes = kept.into_iter().filter_map(|draft| self.write(draft, family, &labels));
-        writes.chain(empty.iter().filter_map(|it| it.stored.cloned()).map(Action::Delete)).collect()
+        writes
+            .chain(empty.iter().filter_map(|draft| draft.stored.cloned()).map(Action::Delete))
+            .collect()
     }
 
     /// Updates or removes the endpoints that a slice has, and takes them out of their group.
@@ -115,17 +119,18 @@ impl Input {
         if self.scope.as_ref().is_some_and(|scope| !scope.slices.contains(&slice.meta.name)) {
             return draft;
         }
-        let numbers =
-            Vec::from_iter(self.service.spec.ports.iter().map(|port| {
-                slice.ports.iter().find(|one| one["name"] == port.name)?["port"].as_i64()
-            }));
+        let numbers = Vec::from_iter(self.service.spec.ports.iter().map(|port| {
+            slice.ports.iter().find(|stored| stored["name"] == port.name)?["port"].as_i64()
+        }));
         let mut group = groups.get_mut(&numbers).filter(|group| group.ports == slice.ports);
         let mut items = Vec::new();
         for (nth, old) in slice.endpoints.iter().enumerate() {
             let name = old.target_ref.name;
             if self.scope.as_ref().is_some_and(|scope| !scope.pods.contains(name)) {
                 items.push(Item::Stored(nth));
-            } else if let Some((new, pod)) = group.as_mut().and_then(|it| it.by_pod.remove(name)) {
+            } else if let Some((new, pod)) =
+                group.as_mut().and_then(|group| group.by_pod.remove(name))
+            {
                 if (old.target_ref, old.conditions.serving) != (new.target_ref, pod.is_ready()) {
                     draft.triggered_by(pod);
                 }
@@ -164,7 +169,9 @@ fn place<'a>(group: &'a Group<'_>, drafts: &mut Vec<Draft<'a>>) {
     let mut rest = group.by_pod.values();
     for draft in drafts.iter_mut().filter(|draft| draft.edited.is_some()) {
         let room = draft.room(&group.ports);
-        rest.by_ref().take(room).for_each(|(one, pod)| draft.push(&group.ports, one, pod));
+        rest.by_ref()
+            .take(room)
+            .for_each(|(endpoint, pod)| draft.push(&group.ports, endpoint, pod));
     }
     while rest.len() > 0 {
         let count = rest.len().min(SLICE_MAX);
@@ -173,7 +180,9 @@ fn place<'a>(group: &'a Group<'_>, drafts: &mut Vec<Draft<'a>>) {
             drafts.push(Draft::default());
             drafts.len() - 1
         });
-        rest.by_ref().take(count).for_each(|(one, pod)| drafts[nth].push(&group.ports, one, pod));
+        rest.by_ref()
+            .take(count)
+            .for_each(|(endpoint, pod)| drafts[nth].push(&group.ports, endpoint, pod));
     }
 }
 

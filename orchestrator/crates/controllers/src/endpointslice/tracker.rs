@@ -8,7 +8,6 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use super::backlog::{Backlog, Batch};
-use super::lock;
 use super::plan::SLICE_MAX;
 use api::{Key, LabelSelector};
 use controller_runtime::selectors::Selecting;
@@ -30,8 +29,14 @@ impl<S: Default + Send + 'static> Tracker<S> {
         let selectors = services.selecting(|service: &Service| {
             has_pods(service).then(|| LabelSelector::from_map(&json!(service.spec.selector)))
         });
-        let (work, backlog, has_run) = Default::default();
-        let this = Arc::new(Self { services, pods, work, selectors, backlog, has_run });
+        let this = Arc::new(Self {
+            services,
+            pods,
+            work: WorkQueue::default(),
+            selectors,
+            backlog: Mutex::default(),
+            has_run: AtomicBool::new(false),
+        });
         let tracker = Arc::clone(&this);
         this.services.subscribe(move |change| {
             tracker.forget(change.key);
@@ -51,7 +56,7 @@ impl<S: Default + Send + 'static> Tracker<S> {
             return;
         }
         for service in self.selectors.matching(&pod.meta.namespace, &pod.meta.labels) {
-            if lock(&self.backlog).add(&service, &pod.meta.name, Instant::now()) {
+            if self.backlog.lock().add(&service, &pod.meta.name, Instant::now()) {
                 self.work.add(service);
             }
         }
@@ -60,20 +65,20 @@ impl<S: Default + Send + 'static> Tracker<S> {
     /// Begins a run, or returns how long it has to wait. The run reads the caches only after this.
     pub(super) fn begin(&self, service: &Key, now: Instant) -> Result<Batch<S>, Duration> {
         self.has_run.store(true, Ordering::SeqCst);
-        lock(&self.backlog).begin(service, now)
+        self.backlog.lock().begin(service, now)
     }
 
     /// Ends the run of a Service with `size` pods. See [`Backlog::pause`].
     pub(super) fn end(&self, service: &Key, size: usize, state: S, cost: usize) {
         match size > SLICE_MAX {
-            true => lock(&self.backlog).pause(service, state, cost, Instant::now()),
+            true => self.backlog.lock().pause(service, state, cost, Instant::now()),
             false => self.forget(service),
         }
     }
 
     /// See [`Backlog::forget`].
     pub(super) fn forget(&self, service: &Key) {
-        lock(&self.backlog).forget(service);
+        self.backlog.lock().forget(service);
     }
 
     pub(super) fn pods_of(&self, service: &Service) -> Vec<Arc<Pod>> {

@@ -17,7 +17,7 @@ const FAILURES_MAX: usize = 7;
 
 /// The best estimate of when a pod finished.
 pub(super) fn finished_at(pod: &Pod) -> Timestamp {
-    let unready = pod.condition("Ready").filter(|one| one.status == "False");
+    let unready = pod.condition("Ready").filter(|ready| ready.status == "False");
     let deletion_requested =
         pod.meta.deleted.map(|end| end - SignedDuration::from_secs(pod.meta.grace));
     let ended =

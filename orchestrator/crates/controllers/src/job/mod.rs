@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use self::backoff::Backoff;
@@ -78,10 +78,6 @@ impl JobController {
         let (this, work) = Self::new(context);
         (Self { runs_jobs: false, ..this }, work)
     }
-
-    fn backoffs(&self) -> MutexGuard<'_, BTreeMap<Key, (String, Backoff)>> {
-        self.backoffs.lock()
-    }
 }
 
 impl Controller for JobController {
@@ -93,7 +89,7 @@ impl Controller for JobController {
     }
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
-        let previous = self.backoffs().remove(key);
+        let previous = self.backoffs.lock().remove(key);
         let unsettled = self.unsettled.for_reconcile(key);
         let Some(job) = self.jobs.get_well_formed(key) else { return Ok(Next::Await) };
         if let Some(end) = job.end() {
@@ -119,7 +115,7 @@ impl Controller for JobController {
         }
         let (_, mut backoff) = previous.unwrap_or_default();
         let plan = plan::plan(&job, &pods, &mut backoff, api.now());
-        self.backoffs().insert(key.clone(), (job.meta.uid.clone(), backoff));
+        self.backoffs.lock().insert(key.clone(), (job.meta.uid.clone(), backoff));
         let next = plan.next.map_or(Next::Await, Next::After);
         Executor { job: &job, owner: &owner, api }.execute(plan).await?;
         Ok(next)
@@ -253,7 +249,7 @@ fn condition(condition: &Condition) -> Value {
 fn pod_for(job: &Job, owner: &ObjectRef, new: NewPod) -> Value {
     let mut pod = pods::from_template(&job.spec.template, owner);
     let mut finalizers = pod["metadata"]["finalizers"].as_array().cloned().unwrap_or_default();
-    if !finalizers.iter().any(|one| one == FINALIZER) {
+    if !finalizers.iter().any(|finalizer| finalizer == FINALIZER) {
         finalizers.push(FINALIZER.into());
     }
     pod["metadata"]["finalizers"] = finalizers.into();
@@ -287,7 +283,7 @@ fn add_index_env(pod: &mut Value) {
     for list in ["initContainers", "containers"] {
         for container in pod["spec"][list].as_array_mut().into_iter().flatten() {
             let mut all = container["env"].as_array().cloned().unwrap_or_default();
-            if !all.iter().any(|one| one["name"] == INDEX_VARIABLE) {
+            if !all.iter().any(|given| given["name"] == INDEX_VARIABLE) {
                 all.push(variable.clone());
                 container["env"] = all.into();
             }

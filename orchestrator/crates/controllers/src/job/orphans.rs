@@ -20,13 +20,15 @@ impl OrphanPodController {
     pub(in super::super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
         let work = WorkQueue::default();
         let this = Self { jobs: context.caches.get(), pods: context.caches.get() };
-        let (queue, jobs) = (work.clone(), this.jobs.clone());
+        let queue = work.clone();
+        let jobs = this.jobs.clone();
         this.pods.subscribe(move |change| {
             if change.new.is_some_and(|pod| is_orphaned(&jobs, pod)) {
                 queue.add(change.key.clone());
             }
         });
-        let (queue, pods) = (work.clone(), this.pods.clone());
+        let queue = work.clone();
+        let pods = this.pods.clone();
         this.jobs.subscribe(move |change| {
             if change.new.is_none_or(|job| job.end().is_some()) {
                 let all = pods.by(Index::Owner, &change.latest().meta.uid);

@@ -88,8 +88,8 @@ pub(super) fn plan(job: &Job, pods: &[Arc<Pod>], backoff: &mut Backoff, now: Tim
         }
     }
     let gone = || plan.stop.iter().chain(&plan.surplus);
-    let (left, ready) =
-        (pod_counts.active.len() - gone().count(), gone().filter(|pod| pod.is_ready()));
+    let left = pod_counts.active.len() - gone().count();
+    let ready = gone().filter(|pod| pod.is_ready());
     plan.status.active = count(left + plan.create.len());
     plan.status.ready =
         count(pod_counts.active.iter().filter(|pod| pod.is_ready()).count() - ready.count());
@@ -127,7 +127,7 @@ fn set_final_conditions(plan: &mut Plan, end: &Outcome, now: Timestamp) {
 }
 
 fn is_true(status: &JobStatus, kind: &str) -> bool {
-    status.conditions.iter().any(|one| one.kind == kind && one.is_true())
+    status.conditions.iter().any(|condition| condition.kind == kind && condition.is_true())
 }
 
 fn set(
@@ -145,7 +145,7 @@ fn set(
         transition: Some(now),
         update: None,
     };
-    match status.conditions.iter_mut().find(|one| one.kind == kind) {
+    match status.conditions.iter_mut().find(|old| old.kind == kind) {
         Some(old) => *old = new,
         None => status.conditions.push(new),
     }
@@ -251,8 +251,8 @@ impl<'a> PodCounts<'a> {
                     .union(&indexes.filter(|index| !except.contains(*index)).collect())
             };
             let failed = self.status.failed_indexes.as_deref().unwrap_or("");
-            let (succeeded, lost) =
-                (&self.status.completed_indexes, Indexes::below(failed, completions));
+            let succeeded = &self.status.completed_indexes;
+            let lost = Indexes::below(failed, completions);
             let completed = with(succeeded, &|pod| pod.phase == "Succeeded", &lost);
             self.failed_indexes = with(failed, &|pod| self.fails_its_index(pod), &completed);
             self.completed = completed;
@@ -405,7 +405,8 @@ impl<'a> PodCounts<'a> {
 
     /// Active pods to delete: those with an invalid or duplicate index, and more up to `at_least`.
     fn surplus(&self, at_least: usize) -> Vec<Arc<Pod>> {
-        let (mut gone, mut left) = (Vec::new(), self.active.clone());
+        let mut gone = Vec::new();
+        let mut left = self.active.clone();
         if self.job.is_indexed() {
             let mut by_index: BTreeMap<Option<i64>, Vec<&Arc<Pod>>> = BTreeMap::new();
             for pod in left.drain(..) {
@@ -415,7 +416,8 @@ impl<'a> PodCounts<'a> {
                 let spare = pods.len() - usize::from(index.is_some());
                 let spare = pods_to_delete(&pods, spare);
                 left.extend(
-                    pods.into_iter().filter(|pod| !spare.iter().any(|one| Arc::ptr_eq(one, pod))),
+                    pods.into_iter()
+                        .filter(|pod| !spare.iter().any(|other| Arc::ptr_eq(other, pod))),
                 );
                 gone.extend(spare);
             }
@@ -456,7 +458,8 @@ impl<'a> PodCounts<'a> {
         wait: &mut Option<Duration>,
     ) -> Vec<NewPod> {
         let last = self.last_failures();
-        let (mut create, mut waits) = (Vec::new(), Vec::new());
+        let mut create = Vec::new();
+        let mut waits = Vec::new();
         for index in self.open_indexes(missing) {
             let before = last.get(&index);
             let failures = before.map_or((0, 0), |pod| {
@@ -489,9 +492,9 @@ impl<'a> PodCounts<'a> {
             let Some(index) = self.index(pod).filter(|index| !closed.contains(*index)) else {
                 continue;
             };
-            let one = last.entry(index).or_insert(pod);
-            if rank(pod) >= rank(one) {
-                *one = pod;
+            let latest = last.entry(index).or_insert(pod);
+            if rank(pod) >= rank(latest) {
+                *latest = pod;
             }
         }
         last

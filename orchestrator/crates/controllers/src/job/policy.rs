@@ -47,15 +47,18 @@ fn match_rule(rule: &FailureRule, pod: &Pod) -> Option<String> {
         return Some(format!("Container {container} for pod {name} failed with exit code {code}"));
     }
     let patterns = &rule.on_pod_conditions;
-    let matching = pod.conditions.iter().find(|one| {
-        patterns.iter().any(|pattern| pattern.kind == one.kind && pattern.status == one.status)
+    let matching = pod.conditions.iter().find(|condition| {
+        patterns
+            .iter()
+            .any(|pattern| pattern.kind == condition.kind && pattern.status == condition.status)
     })?;
     Some(format!("Pod {name} has condition {}", matching.kind))
 }
 
 /// The message for the first success policy rule that the succeeded indexes meet.
 pub(super) fn match_success_policy(job: &Job, succeeded: &Indexes) -> Option<String> {
-    let (policy, completions) = (job.spec.success_policy.as_ref()?, job.spec.completions?);
+    let policy = job.spec.success_policy.as_ref()?;
+    let completions = job.spec.completions?;
     let holds = policy.rules.iter().position(|rule| match &rule.succeeded_indexes {
         _ if succeeded.is_empty() => false,
         Some(text) => {

@@ -62,7 +62,7 @@ async fn list_remote(api: &Api) -> Result<Vec<Object>, Error> {
     let mut services = registry.list(&API_SERVICE, None, &ListOptions::default()).await?.items;
     services.retain(api_service::is_remote);
     // All versions of a group serve the same objects: use the preferred version.
-    services.sort_by_key(|one| Reverse(one.int("/spec/versionPriority")));
+    services.sort_by_key(|service| Reverse(service.int("/spec/versionPriority")));
     Ok(services)
 }
 
@@ -87,18 +87,18 @@ pub(super) async fn delete_content(
                 continue;
             }
         };
-        for resource in list(&found["resources"]).iter().filter(|one| is_content(one)) {
+        for resource in list(&found["resources"]).iter().filter(|resource| is_content(resource)) {
             let plural = text(resource, "name");
             if !seen.insert((group, plural.to_owned())) {
                 continue;
             }
             let path = [group, version, "namespaces", &namespace.name, plural];
             match delete_all(client, api, &path, resource).await {
-                Ok(left) => list(&left["items"]).iter().for_each(|one| {
+                Ok(left) => list(&left["items"]).iter().for_each(|object| {
                     remains.count(
                         plural,
                         group,
-                        table::texts(list(&one["metadata"]["finalizers"])),
+                        table::texts(list(&object["metadata"]["finalizers"])),
                     );
                 }),
                 Err(why) => remains.failures.push(format!("{why:#}")),
@@ -116,7 +116,7 @@ fn is_content(resource: &Value) -> bool {
 }
 
 fn allows(resource: &Value, verb: &str) -> bool {
-    list(&resource["verbs"]).iter().any(|one| one == verb)
+    list(&resource["verbs"]).iter().any(|allowed| allowed == verb)
 }
 
 /// Deletes a collection, at once or object by object, and returns the list of remaining objects.
@@ -141,8 +141,8 @@ async fn delete_all(
         }
     };
     if send("deletecollection", None).await?.is_none() {
-        for one in list(&send("list", None).await?.unwrap_or_default()["items"]) {
-            send("delete", Some(text(&one["metadata"], "name"))).await?;
+        for object in list(&send("list", None).await?.unwrap_or_default()["items"]) {
+            send("delete", Some(text(&object["metadata"], "name"))).await?;
         }
     }
     Ok(send("list", None).await?.unwrap_or_default())

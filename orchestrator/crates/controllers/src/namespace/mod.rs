@@ -45,20 +45,23 @@ impl NamespaceController {
         namespaces.subscribe(move |change| {
             // Ignore status updates: an error message that differs each time would cause a hot
             // loop.
-            let [old, new] = [change.old, change.new]
-                .map(|side| side.filter(|one| needs_finalization(one)).map(|one| &one.meta.uid));
+            let [old, new] = [change.old, change.new].map(|side| {
+                side.filter(|namespace| needs_finalization(namespace))
+                    .map(|namespace| &namespace.meta.uid)
+            });
             if old != new {
                 queue.add(change.key.clone());
             }
         });
-        let (queue, cached) = (work.clone(), namespaces.clone());
+        let queue = work.clone();
+        let cached = namespaces.clone();
         let content = MetadataInformers::follow(context, is_content, move |_, _, old, new| {
             if old.zip(new).is_some_and(|(old, new)| is_same_content(old, new)) {
                 return;
             }
             let Some(meta) = new.or(old) else { return };
             let key = Key::cluster(&meta.namespace);
-            if cached.get(&key).is_some_and(|one| one.meta.is_deleting()) {
+            if cached.get(&key).is_some_and(|namespace| namespace.meta.is_deleting()) {
                 queue.add(key);
             }
         });
@@ -83,7 +86,8 @@ fn is_same_content(old: &Meta, new: &Meta) -> bool {
 
 /// Whether the namespace is terminating and waits for this controller.
 fn needs_finalization(namespace: &Namespace) -> bool {
-    namespace.meta.is_deleting() && namespace.spec.finalizers.iter().any(|one| one == FINALIZER)
+    namespace.meta.is_deleting()
+        && namespace.spec.finalizers.iter().any(|finalizer| finalizer == FINALIZER)
 }
 
 /// Whether a kind counts as namespace content. Events do not: they are many and block nothing, so
@@ -101,7 +105,9 @@ impl Controller for NamespaceController {
     }
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
-        let Some(namespace) = self.namespaces.get(key).filter(|one| needs_finalization(one)) else {
+        let Some(namespace) =
+            self.namespaces.get(key).filter(|namespace| needs_finalization(namespace))
+        else {
             return Ok(Next::Await);
         };
         // While an extension server is slow, the namespace may be finalized by hand and recreated.
@@ -115,7 +121,8 @@ impl Controller for NamespaceController {
 
 impl NamespaceController {
     async fn gone(&self, namespace: &Namespace) {
-        let (key, mut steps) = (namespace.meta.key(), self.namespaces.revisions());
+        let key = namespace.meta.key();
+        let mut steps = self.namespaces.revisions();
         while self.namespaces.get(&key).is_some_and(|now| now.meta.uid == namespace.meta.uid) {
             steps.changed().await.expect("the cache holds the sender");
         }
@@ -124,14 +131,16 @@ impl NamespaceController {
     async fn delete_content(&self, namespace: &Namespace, api: &Api) -> Result<Next, Error> {
         // The registry admits no new object to a terminating namespace, by a compare in the same
         // transaction. So caches that have reached the namespace's revision hold all its content.
-        let (name, content) = (&namespace.meta.name, self.content.kinds());
+        let name = &namespace.meta.name;
+        let content = self.content.kinds();
         self.pods.wait_for(namespace.meta.revision).await;
         let pods = self.pods.in_namespace(name);
         let has_pods = !pods.is_empty();
         if !has_pods {
             self.catch_up.wait_for(&content, namespace.meta.revision).await;
         }
-        let (mut remains, mut outcome) = (RemainingContent::default(), Ok(()));
+        let mut remains = RemainingContent::default();
+        let mut outcome = Ok(());
         let mut live = vec![(&*POD, remains.survey(&POD, pods.iter().map(|pod| &pod.meta)))];
         drop(pods);
         for (kind, cache) in content.iter() {
@@ -155,7 +164,8 @@ impl NamespaceController {
         let next = if has_pods {
             Next::Await
         } else {
-            let (client, meta) = (&self.client, &namespace.meta);
+            let client = &self.client;
+            let meta = &namespace.meta;
             let services = self.services.as_of(meta.revision, api).await?;
             Box::pin(aggregated::delete_content(client, api, &services, meta, &mut remains)).await
         };
@@ -172,7 +182,7 @@ impl NamespaceController {
 async fn finalize(namespace: &Namespace, api: &Api) -> Result<(), Error> {
     let release = |object: &mut Object| {
         let mut all = object.items("/spec/finalizers").to_vec();
-        all.retain(|one| one != FINALIZER);
+        all.retain(|finalizer| finalizer != FINALIZER);
         object.set("/spec/finalizers", all);
     };
     let written =
@@ -186,7 +196,8 @@ async fn update_conditions(
     remains: &RemainingContent,
     api: &Api,
 ) -> Result<(), Error> {
-    let (texts, now) = (remains.conditions(), api.now());
+    let texts = remains.conditions();
+    let now = api.now();
     let set_conditions = |object: &mut Object| {
         for (kind, status, reason, message) in &texts {
             set_condition(object, Condition { kind, status, reason, message }, now);

@@ -59,8 +59,9 @@ pub(super) struct ReplicaSetController<T> {
 impl<T: Replicated> ReplicaSetController<T> {
     pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
         let work = WorkQueue::default();
-        let (sets, pods) = (context.caches.get::<T>(), context.caches.get::<Pod>());
-        let adopters = sets.selecting(|one| Some(one.set().spec.selector.clone()));
+        let sets = context.caches.get::<T>();
+        let pods = context.caches.get::<Pod>();
+        let adopters = sets.selecting(|object| Some(object.set().spec.selector.clone()));
         let planner = Planner::new(&pods, T::kind(), &adopters);
         sets.subscribe(enqueue_object(&work));
         pods.subscribe(pods::on_lifecycle_change(enqueue_owner(&work, T::kind(), adopters)));
@@ -82,10 +83,11 @@ impl<T: Replicated> Controller for ReplicaSetController<T> {
             self.planner.forget(key);
             return Ok(Next::Await);
         };
-        let (owner, set) = (ObjectRef::to(&*object), object.set());
+        let owner = ObjectRef::to(&*object);
+        let set = object.set();
         let siblings = set.meta.controller().map(|owner| self.sets.by(Index::Owner, &owner.uid));
-        let mut related = Vec::from_iter(siblings.iter().flatten().map(|one| one.meta()));
-        related.retain(|one| one.uid != set.meta.uid && one.namespace == set.meta.namespace);
+        let mut related = Vec::from_iter(siblings.iter().flatten().map(|other| other.meta()));
+        related.retain(|other| other.uid != set.meta.uid && other.namespace == set.meta.namespace);
         let plan = self.planner.plan(set, &related, api.now());
         if let Some(claim) = plan.claim {
             return claim::reconcile(claim, &owner, api).await;
@@ -112,7 +114,7 @@ async fn write_status(
     failure: Option<(&str, &Error)>,
     api: &Api,
 ) -> Result<(), Error> {
-    let failing = status.conditions.iter().any(|one| one.kind == "ReplicaFailure");
+    let failing = status.conditions.iter().any(|condition| condition.kind == "ReplicaFailure");
     if status == set.status && failing == failure.is_some() {
         return Ok(());
     }
@@ -139,7 +141,7 @@ async fn write_status(
             })),
             None if failing => {
                 let mut all = object.items("/status/conditions").to_vec();
-                all.retain(|one| one["type"] != "ReplicaFailure");
+                all.retain(|condition| condition["type"] != "ReplicaFailure");
                 object.set("/status/conditions", all);
             }
             _ => {}

@@ -62,7 +62,8 @@ impl Planner {
 
     /// `related` are the other sets of the same Deployment.
     pub(super) fn plan(&self, set: &ReplicaSet, related: &[&Meta], now: Timestamp) -> Plan {
-        let (meta, spec) = (&set.meta, &set.spec);
+        let meta = &set.meta;
+        let spec = &set.spec;
         let query = Query {
             set: meta,
             selector: &spec.selector,
@@ -97,7 +98,9 @@ impl Planner {
         surplus: usize,
         now: Timestamp,
     ) -> Vec<Arc<Pod>> {
-        let (set, selector, desired) = (&set.meta, &set.spec.selector, set.spec.replicas);
+        let selector = &set.spec.selector;
+        let desired = set.spec.replicas;
+        let set = &set.meta;
         let count = |order: &mut DeletionOrder, delta, pod: &Arc<Pod>, _| {
             let is_of = |set: &Meta| pod.meta.is_controlled_by(&set.uid);
             let is_own = is_of(set) && selector.matches_map(&pod.meta.labels);

@@ -40,7 +40,7 @@ pub(super) fn possible_sets(claim: &str) -> impl Iterator<Item = &str> {
 /// The volume claim templates, with their names.
 pub(super) fn templates(set: &StatefulSet) -> impl Iterator<Item = (&str, &Value)> {
     let all = set.spec.volume_claim_templates.iter();
-    all.filter_map(|one| Some((one.pointer("/metadata/name")?.as_str()?, one)))
+    all.filter_map(|template| Some((template.pointer("/metadata/name")?.as_str()?, template)))
 }
 
 /// Whether the StatefulSet or the pod should own a claim.
@@ -53,32 +53,38 @@ struct Owners {
 }
 
 fn owners(claim: &Meta, set: &StatefulSet, pod: &Meta) -> Option<Owners> {
-    let is = |one: &OwnerReference, kind: &Kind, name: &str| {
-        one.kind == kind.kind && one.api_version == kind.api_version() && one.name == name
+    let is = |owner: &OwnerReference, kind: &Kind, name: &str| {
+        owner.kind == kind.kind && owner.api_version == kind.api_version() && owner.name == name
     };
-    let of_set = |one: &&OwnerReference| is(one, &STATEFUL_SET, &set.meta.name);
-    let of_pod = |one: &&OwnerReference| is(one, &POD, &pod.name);
+    let of_set = |owner: &&OwnerReference| is(owner, &STATEFUL_SET, &set.meta.name);
+    let of_pod = |owner: &&OwnerReference| is(owner, &POD, &pod.name);
     let all = || claim.owners.iter();
-    if all().filter(of_set).any(|one| one.uid != set.meta.uid)
-        || all().filter(of_pod).any(|one| one.uid != pod.uid)
+    if all().filter(of_set).any(|owner| owner.uid != set.meta.uid)
+        || all().filter(of_pod).any(|owner| owner.uid != pod.uid)
     {
         // The claim belongs to an earlier set or pod of that name, and is deleted with it.
         return None;
     }
     let policy = &set.spec.persistent_volume_claim_retention_policy;
-    let (deleted, scaled) = (policy.when_deleted == "Delete", policy.when_scaled == "Delete");
-    let beyond = !is_in_range(set, pod);
-    let others = all().any(|one| one.controller && !of_set(&one) && !of_pod(&one));
-    let conflict = others && (deleted || scaled);
+    let deleted = policy.when_deleted == "Delete";
+    let scaled = policy.when_scaled == "Delete";
+    let is_scaled_away = !is_in_range(set, pod);
+    let has_other_controller =
+        all().any(|owner| owner.controller && !of_set(&owner) && !of_pod(&owner));
+    let conflict = has_other_controller && (deleted || scaled);
     let desired = Owners {
-        set: deleted && !(scaled && beyond) && !conflict,
-        pod: scaled && beyond && !conflict,
+        set: deleted && !(scaled && is_scaled_away) && !conflict,
+        pod: scaled && is_scaled_away && !conflict,
         conflict,
     };
-    let has =
-        Owners { set: all().any(|one| of_set(&one)), pod: all().any(|one| of_pod(&one)), conflict };
-    let half = all().any(|one| !one.controller && (of_set(&one) || of_pod(&one)));
-    (has != desired || half).then_some(desired)
+    let has = Owners {
+        set: all().any(|owner| of_set(&owner)),
+        pod: all().any(|owner| of_pod(&owner)),
+        conflict,
+    };
+    let has_plain_reference =
+        all().any(|owner| !owner.controller && (of_set(&owner) || of_pod(&owner)));
+    (has != desired || has_plain_reference).then_some(desired)
 }
 
 /// Creates a StatefulSet's claims and maintains their owner references.
@@ -139,15 +145,17 @@ impl Claims<'_> {
 
     /// Whether a new pod must wait for the claims that its predecessor owned to be deleted.
     pub(super) fn are_stale(&self, pod: &str) -> bool {
-        let of_pod = |one: &OwnerReference| one.kind == POD.kind && one.name == pod;
+        let of_pod = |owner: &OwnerReference| owner.kind == POD.kind && owner.name == pod;
         self.of(pod).any(|claim| claim.meta.owners.iter().any(of_pod))
     }
 
     /// Makes the claims that a pod lacks.
     pub(super) async fn create(&self, pod: &str) -> Result<(), Error> {
-        let missing = templates(self.set).filter(|(one, _)| self.get(&name(one, pod)).is_none());
-        let create = |(one, template): (&str, &Value)| {
-            let (name, claim) = (name(one, pod), claim_for(self.set, one, template, pod));
+        let missing =
+            templates(self.set).filter(|(prefix, _)| self.get(&name(prefix, pod)).is_none());
+        let create = |(prefix, template): (&str, &Value)| {
+            let name = name(prefix, pod);
+            let claim = claim_for(self.set, prefix, template, pod);
             async move {
                 let made = self.api.create(&PERSISTENT_VOLUME_CLAIM, claim).await;
                 let whose = format!("Pod {pod} in StatefulSet {}", self.owner.key.name);

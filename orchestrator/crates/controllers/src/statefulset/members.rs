@@ -69,7 +69,8 @@ impl Members {
         if !self.owner_changes.count(&set.meta, &set.spec.selector, delta, pod) {
             return None;
         }
-        let (is_ready, stays) = (pod.phase == "Running" && pod.is_ready(), !pod.meta.is_deleting());
+        let is_ready = pod.phase == "Running" && pod.is_ready();
+        let stays = !pod.meta.is_deleting();
         let wait = available_in(pod, set.spec.min_ready_seconds, at).filter(|_| is_ready);
         let is_healthy = is_ready && wait.is_none() && stays;
         let is_replica = range(set).contains(&ordinal);
@@ -114,7 +115,9 @@ impl Members {
     /// The ordinals of the desired replicas that have no pod, in ascending order.
     pub(super) fn missing(&self, desired: Range<i64>) -> impl Iterator<Item = i64> {
         let starts = [desired.start].into_iter().chain(self.gaps.iter().copied());
-        starts.flat_map(move |start| (start..desired.end).take_while(|it| !self.has_replica(*it)))
+        starts.flat_map(move |start| {
+            (start..desired.end).take_while(|ordinal| !self.has_replica(*ordinal))
+        })
     }
 
     fn has_replica(&self, ordinal: i64) -> bool {

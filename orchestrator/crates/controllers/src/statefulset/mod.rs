@@ -48,7 +48,8 @@ pub(super) struct StatefulSetController {
 impl StatefulSetController {
     pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
         let work = WorkQueue::default();
-        let (sets, pods) = (context.caches.get::<StatefulSet>(), context.caches.get::<Pod>());
+        let sets = context.caches.get::<StatefulSet>();
+        let pods = context.caches.get::<Pod>();
         let adopters = sets.selecting(|set| Some(set.spec.selector.clone()));
         let this = Self {
             sets,
@@ -61,9 +62,12 @@ impl StatefulSetController {
         pods.subscribe(pods::on_lifecycle_change(enqueue_owner(&work, &STATEFUL_SET, adopters)));
         // A new pod may be waiting for the deletion of its predecessor's claims, and a pending one
         // needs a deleted claim again.
-        let (queue, sets, members) = (work.clone(), this.sets.clone(), Arc::clone(&this.members));
+        let queue = work.clone();
+        let sets = this.sets.clone();
+        let members = Arc::clone(&this.members);
         this.claims.subscribe(move |change| {
-            let [old, new] = [change.old, change.new].map(|it| it.map(|it| &it.meta.owners));
+            let [old, new] =
+                [change.old, change.new].map(|side| side.map(|claim| &claim.meta.owners));
             if old == new {
                 return;
             }
@@ -110,7 +114,8 @@ impl Controller for StatefulSetController {
         };
         let revisions = revisions.revisions(&self.revisions, api).await?;
         let update = revisions.last().expect("the present template has a revision");
-        let current = revisions.iter().find(|one| one.meta.name == set.status.current_revision);
+        let current =
+            revisions.iter().find(|revision| revision.meta.name == set.status.current_revision);
         let current = current.unwrap_or(update);
 
         let names = Revisions { current: &current.meta.name, update: &update.meta.name };
@@ -124,9 +129,9 @@ impl Controller for StatefulSetController {
         claims.sync(&plan.changed).await.inspect_err(|_| self.members.forget(key))?;
         Executor { set: &set, owner: &owner, current, update, claims, api }.execute(&plan).await?;
 
-        let used = |one: &ControllerRevision| {
-            [names.current, names.update].contains(&one.meta.name.as_str())
-                || plan.revisions.contains(&one.meta.name)
+        let used = |revision: &ControllerRevision| {
+            [names.current, names.update].contains(&revision.meta.name.as_str())
+                || plan.revisions.contains(&revision.meta.name)
         };
         history::prune(&revisions, used, set.spec.revision_history_limit, api).await?;
         Ok(next)
@@ -253,7 +258,7 @@ fn pod_for(
         })
         .collect();
     let given = pod.pointer("/spec/volumes").and_then(Value::as_array).cloned().unwrap_or_default();
-    let other = |one: &Value| volumes.iter().all(|volume| volume["name"] != one["name"]);
+    let other = |given: &Value| volumes.iter().all(|volume| volume["name"] != given["name"]);
     let rest: Vec<Value> = given.into_iter().filter(other).collect();
     volumes.extend(rest);
     if !volumes.is_empty() {

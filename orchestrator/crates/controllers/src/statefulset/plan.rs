@@ -133,7 +133,9 @@ impl<'a> Planner<'a> {
     }
 
     fn status(&self) -> StatefulSetStatus {
-        let of = |name: &str| self.members.revisions.get(name).map_or(0, |it| it.not_terminating);
+        let of = |name: &str| {
+            self.members.revisions.get(name).map_or(0, |counts| counts.not_terminating)
+        };
         StatefulSetStatus {
             replicas: count(self.members.len()),
             ready_replicas: self.members.ready,
@@ -171,13 +173,14 @@ impl<'a> Planner<'a> {
     /// Creates missing pods and deletes finished pods, in ascending order. Returns whether the
     /// reconcile may continue.
     fn scale_up(&self, plan: &mut Plan) -> bool {
-        let (members, most) = (self.members, burst(self.members.len()));
+        let members = self.members;
+        let most = burst(self.members.len());
         let missing = || members.missing(self.range.clone());
         let unhealthy = members.replicas.unhealthy.keys().next().copied();
         let awaited = missing().take(1).chain(unhealthy).min().filter(|_| self.ordered);
         let last = awaited.unwrap_or(i64::MAX);
         let new = |ordinal| NewPod { ordinal, is_updated: self.is_updated(ordinal) };
-        plan.create.extend(missing().take_while(|it| *it <= last).take(most).map(new));
+        plan.create.extend(missing().take_while(|ordinal| *ordinal <= last).take(most).map(new));
         plan.label.extend(members.unlabelled.range(..last).map(|(_, pod)| Arc::clone(pod)));
         for (_, pod) in members.ended.range(..=last) {
             if terminated_early(pod, self.now) {

@@ -39,11 +39,13 @@ pub(crate) struct AttachDetachController {
 impl AttachDetachController {
     pub(crate) fn new(Context { caches, .. }: &Context) -> (Self, WorkQueue<Key>) {
         let attachments: Cache<VolumeAttachment> = caches.get();
-        let by_node = KeyIndex::of(&attachments, |one| Some(one.node().to_owned()));
+        let by_node = KeyIndex::of(&attachments, |attachment| Some(attachment.node().to_owned()));
         let this = Self {
             volumes: caches.get(),
             claims: caches.get(),
-            by_volume: KeyIndex::of(&attachments, |one| one.volume().map(str::to_owned)),
+            by_volume: KeyIndex::of(&attachments, |attachment| {
+                attachment.volume().map(str::to_owned)
+            }),
             attachments,
             pods: caches.get(),
         };
@@ -53,7 +55,8 @@ impl AttachDetachController {
         this.attachments.subscribe(move |change| {
             change.latest().volume().into_iter().for_each(|name| queue.add(Key::cluster(name)))
         });
-        let (queue, volumes) = (work.clone(), this.volumes.clone());
+        let queue = work.clone();
+        let volumes = this.volumes.clone();
         this.pods.subscribe(move |change| {
             let pod = change.latest();
             for claim in &pod.claims {
@@ -64,16 +67,18 @@ impl AttachDetachController {
                 }
             }
         });
-        let (queue, volumes) = (work.clone(), this.volumes.clone());
+        let queue = work.clone();
+        let volumes = this.volumes.clone();
         caches.any(&CSI_DRIVER).subscribe_meta(Box::new(move |_, _| {
             volumes.keys().into_iter().for_each(|key| queue.add(key))
         }));
-        let (queue, attachments) = (work.clone(), this.attachments.clone());
+        let queue = work.clone();
+        let attachments = this.attachments.clone();
         caches.any(&NODE).subscribe_meta(Box::new(move |old, new| {
-            if old.map(|one| &one.uid) != new.map(|one| &one.uid) {
+            if old.map(|node| &node.uid) != new.map(|node| &node.uid) {
                 let keys = old.or(new).into_iter().flat_map(|node| by_node.get(&node.name));
-                for one in keys.filter_map(|key| attachments.get(&key)) {
-                    one.volume().into_iter().for_each(|name| queue.add(Key::cluster(name)));
+                for attachment in keys.filter_map(|key| attachments.get(&key)) {
+                    attachment.volume().into_iter().for_each(|name| queue.add(Key::cluster(name)));
                 }
             }
         }));
@@ -110,12 +115,13 @@ impl Controller for AttachDetachController {
         let driver = api.get(&CSI_DRIVER, &Key::cluster(&csi.driver)).await?;
         let required = driver.is_none_or(|driver| driver.flag("/spec/attachRequired"));
         let mut desired = if required { self.users(&volume) } else { BTreeMap::new() };
-        let (names, mut next) = (self.by_volume.get(&key.name), Next::Await);
+        let names = self.by_volume.get(&key.name);
+        let mut next = Next::Await;
         let present: Vec<_> = names.iter().filter_map(|name| self.attachments.get(name)).collect();
         count_store_reads(present.len());
-        for one in &present {
-            let needed = desired.remove(one.node()).is_some();
-            next = next.sooner(Box::pin(sync_attachment(one, csi, needed, api)).await?);
+        for attachment in &present {
+            let needed = desired.remove(attachment.node()).is_some();
+            next = next.sooner(Box::pin(sync_attachment(attachment, csi, needed, api)).await?);
         }
         let exclusive = !volume.spec.access_modes.iter().any(|mode| mode.ends_with("Many"));
         for (nth, (node, pod)) in desired.into_iter().enumerate() {
@@ -138,12 +144,13 @@ impl Controller for AttachDetachController {
 /// Updates the node's `volumesAttached`, and deletes an attachment that is neither needed nor
 /// mounted.
 async fn sync_attachment(
-    one: &VolumeAttachment,
+    attachment: &VolumeAttachment,
     csi: &CsiVolume,
     needed: bool,
     api: &Api,
 ) -> Result<Next, Error> {
-    let (key, name) = (Key::cluster(one.node()), json!(csi.unique_name()));
+    let key = Key::cluster(attachment.node());
+    let name = json!(csi.unique_name());
     if let Some(node) = api.get(&NODE, &key).await? {
         let dead = node.items("/spec/taints").iter().any(|taint| taint["key"] == OUT_OF_SERVICE);
         let held =
@@ -152,7 +159,11 @@ async fn sync_attachment(
         // In one write, so that the kubelet either has marked it in use or will not see it attached.
         let show = |node: &mut Object| {
             if !held(node) {
-                node.set_item("/status/volumesAttached", &entry, needed && one.is_attached());
+                node.set_item(
+                    "/status/volumesAttached",
+                    &entry,
+                    needed && attachment.is_attached(),
+                );
             }
             Ok(())
         };
@@ -160,8 +171,8 @@ async fn sync_attachment(
             return Ok(Next::After(RECHECK));
         }
     }
-    if !needed && !one.meta.is_deleting() {
-        write::delete(one, api).await?;
+    if !needed && !attachment.meta.is_deleting() {
+        write::delete(attachment, api).await?;
     }
     Ok(Next::Await)
 }

@@ -30,9 +30,12 @@ impl AvailableVolumes {
         &self,
         claim: &PersistentVolumeClaim,
     ) -> Option<Arc<PersistentVolume>> {
-        let (wanted_class, wanted_size) = (claim.class().unwrap_or_default(), claim.size());
-        let (mut found, mut resume_at) = (None, Some(0));
-        let (selector, mut skipped) = (claim.spec.selector.as_ref(), 0);
+        let wanted_class = claim.class().unwrap_or_default();
+        let wanted_size = claim.size();
+        let mut found = None;
+        let mut resume_at = Some(0);
+        let selector = claim.spec.selector.as_ref();
+        let mut skipped = 0;
         while let Some(modes) = resume_at.take() {
             let first = (wanted_class.to_owned(), modes, wanted_size);
             self.by_rank.walk(first, |(class, modes, size), key| {
@@ -44,7 +47,7 @@ impl AvailableVolumes {
                     resume_at = Some(*modes);
                     return false;
                 }
-                found = self.volumes.get(key).filter(|one| claim.best_match([one]).is_some());
+                found = self.volumes.get(key).filter(|volume| claim.best_match([volume]).is_some());
                 skipped += usize::from(found.is_none() && selector.is_some());
                 found.is_none() && skipped < SKIPPED_MAX
             });

@@ -11,7 +11,6 @@ use super::available::AvailableVolumes;
 use super::plan::{self, ClaimStep};
 use super::protect;
 use super::waiting::WaitingClaims;
-use crate::lock;
 use api::kinds::storage::{BIND_COMPLETED, BOUND_BY_CONTROLLER, CLAIM_PROTECTION};
 use api::kinds::{PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM};
 use api::{Key, Object, Quantity};
@@ -71,7 +70,8 @@ pub(crate) struct ClaimController {
 
 impl ClaimController {
     pub(crate) fn new(context: &Context) -> (Self, WorkQueue<Task>) {
-        let (work, caches) = (WorkQueue::default(), &context.caches);
+        let work = WorkQueue::default();
+        let caches = &context.caches;
         let unbound = KeyIndex::of(&caches.get(), Named::by);
         let this = Self {
             claims: caches.get(),
@@ -89,7 +89,8 @@ impl ClaimController {
         let wake = move |named| {
             unbound.get(&named).into_iter().for_each(|key| queue.add(Task::Claim(key)))
         };
-        let (queue, wake_for_volume) = (work.clone(), wake.clone());
+        let queue = work.clone();
+        let wake_for_volume = wake.clone();
         this.volumes.subscribe(move |change| {
             let claims = change.sides().filter_map(|volume| volume.claim());
             claims.for_each(|key| queue.add(Task::Claim(key)));
@@ -145,7 +146,7 @@ impl ClaimController {
         pods.retain(|pod| {
             pod.claims
                 .iter()
-                .any(|it| it.name == meta.name && it.check_owner(&pod.meta, meta).is_ok())
+                .any(|used| used.name == meta.name && used.check_owner(&pod.meta, meta).is_ok())
         });
         pods
     }
@@ -162,12 +163,13 @@ impl Controller for ClaimController {
     async fn reconcile(&self, task: &Task, api: &Api) -> Result<Next, Error> {
         match task {
             Task::Offer(key) => {
-                let claim = self.volumes.get(key).and_then(|it| lock(&self.waiting).offer(&it));
+                let claim =
+                    self.volumes.get(key).and_then(|volume| self.waiting.lock().offer(&volume));
                 claim.into_iter().for_each(|key| self.work.add(Task::Claim(key)));
                 Ok(Next::Await)
             }
             Task::Claim(key) => {
-                let offered = lock(&self.waiting).begin_sync(key);
+                let offered = self.waiting.lock().begin_sync(key);
                 let synced = self.sync(key, api).await;
                 offered.into_iter().for_each(|volume| self.work.add(Task::Offer(volume)));
                 synced
@@ -197,13 +199,13 @@ impl ClaimController {
         if claim.spec.volume_name.is_empty() && !claim.is_bound() {
             // It waits before it looks, so that it misses no volume that comes in between.
             if !class.as_deref().is_some_and(StorageClass::waits_for_consumer) {
-                lock(&self.waiting).insert(&claim);
+                self.waiting.lock().insert(&claim);
             }
             let mut volumes = self.volumes.by(Index::Claim, &key.to_string());
             volumes.extend(self.available.best_match(&claim));
             let step = plan::unbound_claim(&claim, class.as_deref(), &volumes);
             if matches!(step, ClaimStep::Bind(_)) {
-                lock(&self.waiting).remove(key);
+                self.waiting.lock().remove(key);
             }
             match step {
                 ClaimStep::Bind(volume) if volume.spec.claim_ref.is_none() => {
@@ -308,9 +310,10 @@ async fn bind(
         true => ("False", "PodUsingPVC", "A pod is currently referencing this PVC"),
         false => ("True", "NoPodsUsingPVC", "No pods are currently referencing this PVC"),
     };
-    let (unused, seen) = (Condition { kind: "Unused", status, reason, message }, &claim.status);
+    let unused = Condition { kind: "Unused", status, reason, message };
+    let seen = &claim.status;
     let is_reported =
-        seen.conditions.iter().any(|it| it.kind == unused.kind && it.status == status);
+        seen.conditions.iter().any(|old| old.kind == unused.kind && old.status == status);
     if is_reported && seen.phase == "Bound" && seen.access_modes == volume.spec.access_modes {
         return Ok(());
     }

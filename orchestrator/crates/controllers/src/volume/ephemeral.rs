@@ -24,7 +24,8 @@ impl EphemeralVolumeController {
                 queue.add(change.key.clone());
             }
         });
-        let (queue, pods) = (work.clone(), this.pods.clone());
+        let queue = work.clone();
+        let pods = this.pods.clone();
         this.claims.subscribe(move |change| {
             if change.new.is_none() {
                 pods.by(Index::Claim, &change.key.to_string())
@@ -53,7 +54,8 @@ impl Controller for EphemeralVolumeController {
         let Some(pod) = self.pods.get_well_formed(key).filter(|pod| pod.is_active()) else {
             return Ok(Next::Await);
         };
-        let (about, namespace) = (ObjectRef::to(&*pod), &pod.meta.namespace);
+        let about = ObjectRef::to(&*pod);
+        let namespace = &pod.meta.namespace;
         for used in &pod.claims {
             let Some(mut claim) = used.template.clone() else { continue };
             let failed = |why: String| {

@@ -93,7 +93,8 @@ pub(super) fn volume(
     volume: &PersistentVolume,
     claim: Option<&PersistentVolumeClaim>,
 ) -> VolumeStep {
-    if volume.meta.malformed.is_some() || claim.is_some_and(|it| it.meta.malformed.is_some()) {
+    if volume.meta.malformed.is_some() || claim.is_some_and(|claim| claim.meta.malformed.is_some())
+    {
         return VolumeStep::Wait;
     }
     if volume.spec.claim_ref.as_ref().is_none_or(|claim| claim.uid.is_empty()) {

@@ -22,7 +22,8 @@ impl VolumeController {
         let work = WorkQueue::default();
         let this = Self { volumes: context.caches.get(), claims: context.caches.get() };
         this.volumes.subscribe(enqueue_object(&work));
-        let (queue, volumes) = (work.clone(), this.volumes.clone());
+        let queue = work.clone();
+        let volumes = this.volumes.clone();
         this.claims.subscribe(move |change| {
             volumes
                 .by(Index::Claim, &change.key.to_string())

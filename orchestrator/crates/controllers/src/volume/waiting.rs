@@ -26,7 +26,8 @@ pub(super) struct WaitingClaims {
 
 impl WaitingClaims {
     pub(super) fn insert(&mut self, claim: &Arc<PersistentVolumeClaim>) {
-        let (key, rank) = (claim.meta.key(), rank(claim));
+        let key = claim.meta.key();
+        let rank = rank(claim);
         self.remove(&key);
         let selector = claim.spec.selector.clone().unwrap_or_default();
         self.groups.insert(rank.0.clone(), claim.class().unwrap_or_default(), selector);

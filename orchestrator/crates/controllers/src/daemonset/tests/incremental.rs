@@ -4,7 +4,7 @@ use parking_lot::Mutex;
 
 use super::*;
 use crate::count;
-use crate::daemonset::lock;
+
 use crate::dice::Dice;
 
 const NODES: usize = 6;
@@ -147,16 +147,16 @@ fn a_pod_counts_once_while_its_event_is_under_way() {
     let shared = Arc::clone(&tracker);
     // This handler runs after the cache has changed, and before the tracker's.
     pods.subscribe(move |_| {
-        let Some(tracker) = lock(&shared).take() else { return };
+        let Some(tracker) = shared.lock().take() else { return };
         let failures = FailedPodBackoff::default();
         let plan = tracker.plan(&Policy::new(&set, "h1", &set.spec.template, &failures, now));
         assert!(plan.create.is_empty() && plan.delete.is_empty());
     });
     let subscribed = Tracker::new(&Cache::default(), nodes, pods);
-    *lock(&tracker) = Some(subscribed);
+    *tracker.lock() = Some(subscribed);
     world.patch("p1", &json!({"metadata": {"ownerReferences": null}}));
     assert_eq!(names(&world.plan().adopt), ["p1"]);
-    assert!(lock(&tracker).is_none(), "the handler has planned");
+    assert!(tracker.lock().is_none(), "the handler has planned");
 }
 
 #[test]

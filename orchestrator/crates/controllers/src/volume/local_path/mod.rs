@@ -72,8 +72,10 @@ pub(crate) struct LocalPathProvisioner {
 
 impl LocalPathProvisioner {
     pub(crate) fn new(context: &Context) -> (Self, WorkQueue<Item>) {
-        let (work, caches) = (WorkQueue::default(), &context.caches);
-        let (claims, volumes) = (caches.get(), caches.get());
+        let work = WorkQueue::default();
+        let caches = &context.caches;
+        let claims = caches.get();
+        let volumes = caches.get();
         let this = Self { claims, volumes, classes: caches.get(), nodes: caches.get() };
         let queue = work.clone();
         this.claims.subscribe(move |change| {
@@ -81,13 +83,22 @@ impl LocalPathProvisioner {
         });
         let queue = work.clone();
         this.volumes.subscribe(move |change| {
-            change.sides().filter_map(|one| Item::of_volume(one)).for_each(|item| queue.add(item));
+            change
+                .sides()
+                .filter_map(|volume| Item::of_volume(volume))
+                .for_each(|item| queue.add(item));
         });
-        let (queue, claims) = (work.clone(), this.claims.clone());
+        let queue = work.clone();
+        let claims = this.claims.clone();
         this.classes.subscribe(move |_| {
-            claims.list().iter().flat_map(|one| Item::of_claim(one)).for_each(|it| queue.add(it));
+            claims
+                .list()
+                .iter()
+                .flat_map(|claim| Item::of_claim(claim))
+                .for_each(|item| queue.add(item));
         });
-        let (queue, first_offer) = (work.clone(), Once::new());
+        let queue = work.clone();
+        let first_offer = Once::new();
         this.nodes.subscribe(move |change| {
             if change.latest().meta.annotation(ROOT_ANNOTATION).is_some() {
                 first_offer.call_once(|| queue.add(Item::Class));
@@ -163,7 +174,8 @@ impl LocalPathProvisioner {
             // An order must not look abandoned because its claim or volume has not arrived yet.
             self.claims.wait_for(node.meta.revision).await;
         }
-        let (node, order) = (node.as_deref(), order.as_ref());
+        let node = node.as_deref();
+        let order = order.as_ref();
         let uid = directory.volume.strip_prefix(VOLUME_PREFIX);
         let claim = uid.and_then(|uid| self.claims.by(Index::Uid, uid).pop());
         if order.is_some() {
@@ -218,7 +230,8 @@ impl LocalPathProvisioner {
         let claim = volume.claim().and_then(|key| self.claims.get(&key));
         let mut state = State::of(volume, claim.as_deref());
         if state == State::Destroyed && !node_exists {
-            let (node, path) = (&directory.node, path.display());
+            let node = &directory.node;
+            let path = path.display();
             warn(format!("node {node} does not exist, so {path} is left on its disk"));
             state = State::Abandoned;
         }
