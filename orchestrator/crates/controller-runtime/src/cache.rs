@@ -88,15 +88,11 @@ struct Inner<T> {
 struct Objects<T> {
     slots: Vec<Option<Arc<T>>>,
     indexer: Indexer,
+    /// What an object is found by, besides its name.
+    terms: fn(&T) -> Terms,
 }
 
-impl<T: View> Objects<T> {
-    fn terms(object: &T) -> Terms {
-        let mut terms = Terms::of(object.meta());
-        object.index(&mut |index, value| terms.add(index, value));
-        terms
-    }
-
+impl<T> Objects<T> {
     fn at(&self, slot: Slot) -> &Arc<T> {
         self.slots[slot].as_ref().expect("an indexed slot holds an object")
     }
@@ -106,10 +102,10 @@ impl<T: View> Objects<T> {
     }
 
     fn insert(&mut self, key: &Key, object: &Arc<T>) -> Option<Arc<T>> {
-        let terms = Self::terms(object);
+        let terms = (self.terms)(object);
         let slot = match self.indexer.get(key) {
             Some(slot) => {
-                self.indexer.update(key, &Self::terms(self.at(slot)), &terms);
+                self.indexer.update(key, &(self.terms)(self.at(slot)), &terms);
                 slot
             }
             None => self.indexer.insert(key, &terms),
@@ -122,7 +118,7 @@ impl<T: View> Objects<T> {
 
     fn remove(&mut self, key: &Key) -> Option<Arc<T>> {
         let old = self.slots[self.indexer.get(key)?].take()?;
-        self.indexer.remove(key, &Self::terms(&old));
+        self.indexer.remove(key, &(self.terms)(&old));
         Some(old)
     }
 }
@@ -133,13 +129,32 @@ pub(super) enum Event<T> {
     Delete(Key),
 }
 
+impl<T> Event<T> {
+    pub(super) fn into_put(self) -> Option<(Key, Arc<T>)> {
+        match self {
+            Self::Put(key, object) => Some((key, object)),
+            Self::Delete(_) => None,
+        }
+    }
+}
+
 fn is_wanted<T>((_, until): &Subscription<T>) -> bool {
     !until.as_ref().is_some_and(CancellationToken::is_cancelled)
 }
 
 impl<T: View> Default for Cache<T> {
     fn default() -> Self {
-        let objects = Objects { slots: Vec::new(), indexer: Indexer::default() };
+        Self::indexed_by(|object| {
+            let mut terms = Terms::of(object.meta());
+            object.index(&mut |index, value| terms.add(index, value));
+            terms
+        })
+    }
+}
+
+impl<T> Cache<T> {
+    pub(super) fn indexed_by(terms: fn(&T) -> Terms) -> Self {
+        let objects = Objects { slots: Vec::new(), indexer: Indexer::default(), terms };
         Self {
             inner: Arc::new(Inner {
                 objects: RwLock::new(objects),
@@ -149,9 +164,7 @@ impl<T: View> Default for Cache<T> {
             }),
         }
     }
-}
 
-impl<T: View> Cache<T> {
     fn read<R>(&self, look: impl FnOnce(&Objects<T>) -> R) -> R {
         look(&self.inner.objects.read())
     }
@@ -174,15 +187,21 @@ impl<T: View> Cache<T> {
         self.read(|objects| objects.get(key).cloned())
     }
 
-    /// The object of this name, unless it is malformed: a controller must not act on a partial
-    /// spec.
-    pub fn get_well_formed(&self, key: &Key) -> Option<Arc<T>> {
-        self.get(key).filter(|object| object.meta().malformed.is_none())
-    }
-
     /// Every object, by name.
     pub fn list(&self) -> Vec<Arc<T>> {
         self.find(&|indexer| indexer.iter().map(|(_, slot)| slot).collect())
+    }
+
+    /// The names and objects of a namespace, or all. That of cluster-wide objects is empty.
+    pub(super) fn entries(&self, namespace: Option<&str>) -> Vec<(Key, Arc<T>)> {
+        self.read(|objects| {
+            let entry =
+                |(key, slot): (&Arc<Key>, Slot)| (Key::clone(key), Arc::clone(objects.at(slot)));
+            match namespace {
+                Some(namespace) => objects.indexer.iter_namespace(namespace).map(entry).collect(),
+                None => objects.indexer.iter().map(entry).collect(),
+            }
+        })
     }
 
     /// Every object's name.
@@ -207,6 +226,121 @@ impl<T: View> Cache<T> {
             return Vec::new();
         }
         self.find(&|indexer| indexer.in_namespace(namespace))
+    }
+
+    /// The revision that the cache reflects; 0 before the first list.
+    pub fn revision(&self) -> i64 {
+        *self.inner.revision.borrow()
+    }
+
+    /// A receiver of the cache's revision, for short-lived observers: a subscriber cannot be
+    /// removed.
+    pub fn revisions(&self) -> watch::Receiver<i64> {
+        self.inner.revision.subscribe()
+    }
+
+    /// Returns once the cache has reached `revision`. On a node, if that is the revision of another
+    /// kind's write, this takes until the next bookmark; [`Caches::as_of`](crate::Caches::as_of)
+    /// does not wait for it.
+    pub async fn wait_for(&self, revision: i64) {
+        wait_for(self.revisions(), &self.inner.progress_requested, revision).await;
+    }
+
+    /// Returns once the first list has been read.
+    pub async fn synced(&self) {
+        synced(self.revisions()).await;
+    }
+
+    /// Calls `subscriber` for every object there is and then for every change, in order. It must be
+    /// quick and must not subscribe itself. Within a term, it is dropped after that term.
+    pub fn subscribe(&self, subscriber: impl Fn(&Change<'_, T>) + Send + Sync + 'static) {
+        self.add_subscriber(Box::new(subscriber), TermBounds::current().map(|term| term.ended));
+    }
+
+    pub(super) fn add_subscriber(
+        &self,
+        subscriber: Subscriber<T>,
+        until: Option<CancellationToken>,
+    ) {
+        let mut subscribers = bulk::lock(&self.inner.subscribers);
+        let present = self.read(|objects| {
+            let all = objects.indexer.iter();
+            all.map(|(key, slot)| (Arc::clone(key), Arc::clone(objects.at(slot))))
+                .collect::<Vec<_>>()
+        });
+        let replay = || {
+            for (key, object) in &present {
+                subscriber(&Change { key, old: None, new: Some(object) });
+            }
+        };
+        bulk::run(present.len(), Box::new(replay));
+        subscribers.retain(is_wanted);
+        subscribers.push((subscriber, until));
+    }
+
+    /// Notifies when a caller waits for a revision beyond the cache's.
+    pub(super) fn progress_requested(&self) -> Arc<Notify> {
+        Arc::clone(&self.inner.progress_requested)
+    }
+
+    /// Applies events that bring the cache to `revision`.
+    pub(super) fn apply(&self, events: Vec<Event<T>>, revision: i64) {
+        let mut subscribers = bulk::lock(&self.inner.subscribers);
+        subscribers.retain(is_wanted);
+        for event in events {
+            match event {
+                Event::Put(key, object) => {
+                    let old = self.write(|objects| objects.insert(&key, &object));
+                    let change = Change { key: &key, old: old.as_ref(), new: Some(&object) };
+                    subscribers.iter().for_each(|(subscriber, _)| subscriber(&change));
+                }
+                Event::Delete(key) => {
+                    let Some(old) = self.write(|objects| objects.remove(&key)) else { continue };
+                    let change = Change { key: &key, old: Some(&old), new: None };
+                    subscribers.iter().for_each(|(subscriber, _)| subscriber(&change));
+                }
+            }
+        }
+        drop(subscribers);
+        self.inner.revision.send_if_modified(|seen| {
+            let moved = revision > *seen;
+            *seen = revision.max(*seen);
+            moved
+        });
+    }
+
+    /// Replaces the contents with a list at `revision`, and notifies subscribers of the
+    /// differences.
+    pub(super) fn replace_by(
+        &self,
+        listed: Vec<(Key, Arc<T>)>,
+        revision: i64,
+        is_same: fn(&T, &T) -> bool,
+    ) {
+        let mut events = Vec::new();
+        self.read(|objects| {
+            let present: BTreeSet<&Key> = listed.iter().map(|(key, _)| key).collect();
+            for (key, _) in objects.indexer.iter() {
+                if !present.contains(&**key) {
+                    events.push(Event::Delete(Key::clone(key)));
+                }
+            }
+            for (key, object) in listed {
+                let known = objects.get(&key);
+                if known.is_none_or(|known| !is_same(known, &object)) {
+                    events.push(Event::Put(key, object));
+                }
+            }
+        });
+        self.apply(events, revision);
+    }
+}
+
+impl<T: View> Cache<T> {
+    /// The object of this name, unless it is malformed: a controller must not act on a partial
+    /// spec.
+    pub fn get_well_formed(&self, key: &Key) -> Option<Arc<T>> {
+        self.get(key).filter(|object| object.meta().malformed.is_none())
     }
 
     /// Every object found by a secondary index, by name.
@@ -270,102 +404,9 @@ impl<T: View> Cache<T> {
         self.apply(vec![Event::Delete(key.clone())], self.revision() + 1);
     }
 
-    /// The revision that the cache reflects; 0 before the first list.
-    pub fn revision(&self) -> i64 {
-        *self.inner.revision.borrow()
-    }
-
-    /// A receiver of the cache's revision, for short-lived observers: a subscriber cannot be
-    /// removed.
-    pub fn revisions(&self) -> watch::Receiver<i64> {
-        self.inner.revision.subscribe()
-    }
-
-    /// Returns once the cache has reached `revision`. On a node, if that is the revision of another
-    /// kind's write, this takes until the next bookmark; [`Caches::as_of`](crate::Caches::as_of)
-    /// does not wait for it.
-    pub async fn wait_for(&self, revision: i64) {
-        wait_for(self.revisions(), &self.inner.progress_requested, revision).await;
-    }
-
-    /// Returns once the first list has been read.
-    pub async fn synced(&self) {
-        synced(self.revisions()).await;
-    }
-
-    /// Calls `subscriber` for every object there is and then for every change, in order. It must be
-    /// quick and must not subscribe itself. Within a term, it is dropped after that term.
-    pub fn subscribe(&self, subscriber: impl Fn(&Change<'_, T>) + Send + Sync + 'static) {
-        self.add_subscriber(Box::new(subscriber));
-    }
-
-    fn add_subscriber(&self, subscriber: Subscriber<T>) {
-        let mut subscribers = bulk::lock(&self.inner.subscribers);
-        let present = self.read(|objects| {
-            let all = objects.indexer.iter();
-            all.map(|(key, slot)| (Arc::clone(key), Arc::clone(objects.at(slot))))
-                .collect::<Vec<_>>()
-        });
-        let replay = || {
-            for (key, object) in &present {
-                subscriber(&Change { key, old: None, new: Some(object) });
-            }
-        };
-        bulk::run(present.len(), Box::new(replay));
-        subscribers.retain(is_wanted);
-        subscribers.push((subscriber, TermBounds::current().map(|term| term.ended)));
-    }
-
-    /// Notifies when a caller waits for a revision beyond the cache's.
-    pub(super) fn progress_requested(&self) -> Arc<Notify> {
-        Arc::clone(&self.inner.progress_requested)
-    }
-
-    /// Applies events that bring the cache to `revision`.
-    pub(super) fn apply(&self, events: Vec<Event<T>>, revision: i64) {
-        let mut subscribers = bulk::lock(&self.inner.subscribers);
-        subscribers.retain(is_wanted);
-        for event in events {
-            match event {
-                Event::Put(key, object) => {
-                    let old = self.write(|objects| objects.insert(&key, &object));
-                    let change = Change { key: &key, old: old.as_ref(), new: Some(&object) };
-                    subscribers.iter().for_each(|(subscriber, _)| subscriber(&change));
-                }
-                Event::Delete(key) => {
-                    let Some(old) = self.write(|objects| objects.remove(&key)) else { continue };
-                    let change = Change { key: &key, old: Some(&old), new: None };
-                    subscribers.iter().for_each(|(subscriber, _)| subscriber(&change));
-                }
-            }
-        }
-        drop(subscribers);
-        self.inner.revision.send_if_modified(|seen| {
-            let moved = revision > *seen;
-            *seen = revision.max(*seen);
-            moved
-        });
-    }
-
-    /// Replaces the contents with a list at `revision`, and notifies subscribers of the
-    /// differences.
+    /// [`Self::replace_by`] the objects' revisions.
     pub(super) fn replace(&self, listed: Vec<(Key, Arc<T>)>, revision: i64) {
-        let mut events = Vec::new();
-        self.read(|objects| {
-            let present: BTreeSet<&Key> = listed.iter().map(|(key, _)| key).collect();
-            for (key, _) in objects.indexer.iter() {
-                if !present.contains(&**key) {
-                    events.push(Event::Delete(Key::clone(key)));
-                }
-            }
-            for (key, object) in listed {
-                let known = objects.get(&key);
-                if known.is_none_or(|known| known.meta().revision != object.meta().revision) {
-                    events.push(Event::Put(key, object));
-                }
-            }
-        });
-        self.apply(events, revision);
+        self.replace_by(listed, revision, |old, new| old.meta().revision == new.meta().revision);
     }
 }
 

@@ -105,8 +105,6 @@ impl<K: Ord + Clone> Default for WorkQueue<K> {
 
 impl<K: Ord + Clone> WorkQueue<K> {
     fn queue(&self) -> MutexGuard<'_, MeasuredQueue<K>> {
-        // The queue's own assertions are the only panics under this lock; they mean a bug that the
-        // log shows, and the sets they guard are still usable.
         self.inner.queue.lock()
     }
 
@@ -126,7 +124,8 @@ impl<K: Ord + Clone> WorkQueue<K> {
 
     /// Takes out the next ready key of a queue that no loop runs, such as a test's.
     pub fn pop(&self) -> Option<K> {
-        let (mut queue, now) = (self.queue(), now());
+        let mut queue = self.queue();
+        let now = now();
         let key = queue.next(now)?;
         queue.done(key.clone(), Outcome::Settled, now, now);
         Some(key)
@@ -160,7 +159,7 @@ pub async fn run<C: Controller>(
     api: &Api,
     stop: CancellationToken,
 ) {
-    run_workers(controller, work, api, stop).await;
+    run_any(controller, work, api, stop).await;
 }
 
 /// A [`Controller`] as a trait object, so that the loop is compiled once for each type of key and not
@@ -189,60 +188,104 @@ impl<C: Controller> AnyController<C::Key> for C {
     }
 }
 
-async fn run_workers<K: Ord + Clone + Debug>(
+async fn run_any<K: Ord + Clone + Debug + Send + Sync>(
     controller: &dyn AnyController<K>,
     work: &WorkQueue<K>,
     api: &Api,
     stop: CancellationToken,
 ) {
-    // An earlier term of leadership may have ended in the middle of runs.
-    work.queue().change(now(), Queue::recover);
-    let series = Series::of(api.context().metrics(), controller.name());
-    work.queue().report_as(Some(series));
-    let _reporting = Reporting(work);
-    let mut resync = tokio::time::interval(RESYNC);
+    let workers =
+        Workers { name: controller.name(), count: WORKERS, metrics: api.context().metrics() };
+    let run = |key| attempt(controller, key, api).boxed();
+    tokio::select! {
+        biased;
+        () = stop.cancelled() => {}
+        () = resync(controller, work, api) => {}
+        () = workers.run(work, &run) => {}
+    }
+}
+
+/// Adds all keys now, from time to time, and after each jump of the clock.
+async fn resync<K: Ord + Clone>(controller: &dyn AnyController<K>, work: &WorkQueue<K>, api: &Api) {
+    let mut due = tokio::time::interval(RESYNC);
     let mut clock_jumps = api.context().clock_jumps();
-    let mut running = FuturesUnordered::new();
     loop {
-        // Runs that write nothing never wait, and a resync has thousands of them.
-        tokio::task::coop::consume_budget().await;
-        while running.len() < WORKERS {
-            let began = now();
-            let Some(key) = work.queue().next(began) else { break };
-            running.push(attempt(controller, key, api).map(move |ended| (ended, began)));
-        }
-        // While all workers are busy no timer is needed: the end of a run wakes the loop.
-        let wake = work.queue().wake_at().filter(|_| running.len() < WORKERS);
-        let alarm = async {
-            match wake {
-                Some(at) => tokio::time::sleep_until(at.into()).await,
-                None => std::future::pending().await,
-            }
-        };
         tokio::select! {
-            () = stop.cancelled() => return,
-            () = work.inner.added.notified() => {}
-            () = alarm => {}
-            Some(((key, outcome, visited), began)) = running.next(), if !running.is_empty() => {
-                let (mut queue, now) = (work.queue(), now());
-                queue.change(now, |queue| queue.cool_down(&key, began, visited));
-                queue.done(key, outcome, began, now);
-            }
-            Ok(()) = clock_jumps.changed() => resync.reset_immediately(),
-            _ = resync.tick() => {
+            Ok(()) = clock_jumps.changed() => due.reset_immediately(),
+            _ = due.tick() => {
                 let keys = controller.keys().into_iter();
                 work.queue().change(now(), |queue| keys.for_each(|key| queue.add(key)));
+                work.inner.added.notify_one();
             }
         }
     }
 }
 
-/// One run and its barrier. Also returns how many objects the run visited.
-async fn attempt<K: Debug>(
-    controller: &dyn AnyController<K>,
-    key: K,
-    api: &Api,
-) -> (K, Outcome, usize) {
+/// The loop without resync and barrier, which is all that a controller of another cluster can use.
+pub struct Workers<'a> {
+    /// The controller's name.
+    pub name: &'static str,
+    /// Keys that run at the same time.
+    pub count: usize,
+    /// Where the queue is measured.
+    pub metrics: &'a metrics::Registry,
+}
+
+/// A run that has ended.
+pub struct Finished<K> {
+    /// Its key.
+    pub key: K,
+    /// Whether the key runs again.
+    pub outcome: Outcome,
+    /// The [`visits`] by which the key is paced.
+    pub visited: usize,
+}
+
+impl Workers<'_> {
+    /// Calls `run` for the keys of `work`, until it is dropped.
+    pub async fn run<'a, K: Ord + Clone>(
+        &self,
+        work: &WorkQueue<K>,
+        run: &(dyn Fn(K) -> BoxFuture<'a, Finished<K>> + Sync),
+    ) {
+        // An earlier term of leadership may have ended in the middle of runs.
+        work.queue().change(now(), Queue::recover);
+        let series = Series::of(self.metrics, self.name);
+        work.queue().report_as(Some(series));
+        let _reporting = Reporting(work);
+        let mut running = FuturesUnordered::new();
+        loop {
+            // Runs that write nothing never wait, and a resync has thousands of them.
+            tokio::task::coop::consume_budget().await;
+            while running.len() < self.count {
+                let began = now();
+                let Some(key) = work.queue().next(began) else { break };
+                running.push(run(key).map(move |ended| (ended, began)));
+            }
+            // While all workers are busy no timer is needed: the end of a run wakes the loop.
+            let wake = work.queue().wake_at().filter(|_| running.len() < self.count);
+            let alarm = async {
+                match wake {
+                    Some(at) => tokio::time::sleep_until(at.into()).await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                () = work.inner.added.notified() => {}
+                () = alarm => {}
+                Some((Finished { key, outcome, visited }, began)) = running.next() => {
+                    let mut queue = work.queue();
+                    let now = now();
+                    queue.change(now, |queue| queue.cool_down(&key, began, visited));
+                    queue.done(key, outcome, began, now);
+                }
+            }
+        }
+    }
+}
+
+/// One run and its barrier.
+async fn attempt<K: Debug>(controller: &dyn AnyController<K>, key: K, api: &Api) -> Finished<K> {
     let api = api.fresh();
     let mut visited = 0;
     let run = count_visits(controller.reconcile(&key, &api), &mut visited);
@@ -268,7 +311,7 @@ async fn attempt<K: Debug>(
             Outcome::Failed(now.into_std())
         }
     };
-    (key, outcome, visited)
+    Finished { key, outcome, visited }
 }
 
 /// Adds up the visits of one future. Between its polls, the thread's count belongs to others.

@@ -114,13 +114,18 @@ impl Indexer {
     }
 
     /// The objects of a namespace, by name. Cluster-wide objects have the empty namespace.
-    pub(super) fn in_namespace(&self, namespace: &str) -> Vec<Slot> {
-        let namespace = Some(namespace.to_owned()).filter(|it| !it.is_empty());
+    pub(super) fn iter_namespace(
+        &self,
+        namespace: &str,
+    ) -> impl Iterator<Item = (&Arc<Key>, Slot)> {
+        let namespace = (!namespace.is_empty()).then(|| namespace.to_owned());
         let first = Key { namespace, name: String::new() };
-        let from = self.by_key.range::<Key, _>(&first..);
-        from.take_while(|(key, _)| key.namespace == first.namespace)
-            .map(|(_, slot)| *slot)
-            .collect()
+        let from = self.by_key.range::<Key, _>(&first..).map(|(key, slot)| (key, *slot));
+        from.take_while(move |(key, _)| key.namespace == first.namespace)
+    }
+
+    pub(super) fn in_namespace(&self, namespace: &str) -> Vec<Slot> {
+        self.iter_namespace(namespace).map(|(_, slot)| slot).collect()
     }
 
     /// The objects that have any of the terms, by name.

@@ -87,10 +87,7 @@ impl<T: View> Informer<T> {
     }
 
     fn replace(&self, listed: Vec<Event<T>>, revision: i64) {
-        let objects = listed.into_iter().filter_map(|event| match event {
-            Event::Put(key, object) => Some((key, object)),
-            Event::Delete(_) => None,
-        });
+        let objects = listed.into_iter().filter_map(Event::into_put);
         self.cache.replace(objects.collect(), revision);
     }
 

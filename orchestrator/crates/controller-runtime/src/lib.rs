@@ -21,6 +21,7 @@ pub mod key_index;
 pub mod local_path;
 pub mod node_lease;
 pub mod node_pods;
+pub mod projection;
 pub mod queue;
 mod queue_metrics;
 pub mod references;

@@ -220,7 +220,7 @@ impl<K: Ord + Clone> Queue<K> {
 
 /// The wait after so many earlier failures in a row.
 pub fn backoff(failures: u32) -> Duration {
-    BACKOFF_MIN.saturating_mul(1_u32.checked_shl(failures).unwrap_or(u32::MAX)).min(BACKOFF_MAX)
+    base::backoff::delay(BACKOFF_MIN, BACKOFF_MAX, failures)
 }
 
 #[cfg(test)]

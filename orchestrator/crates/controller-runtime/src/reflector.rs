@@ -1,4 +1,4 @@
-//! List, then watch: the one loop behind every cache, on either back end.
+//! List, then watch: the one loop behind every cache, on either back end or in another cluster.
 //!
 //! ```text
 //!            ┌────── expired (410), pause ────┐
@@ -8,15 +8,18 @@
 //!                             └─ lost, pause ─┘  resumes after the last delivered revision
 //! ```
 //!
-//! All masters count the same revisions, so a node's watch resumes at whichever it reaches.
+//! All masters count the same revisions, so a node's watch resumes at whichever it reaches. Any
+//! other [`ListWatch`] says itself whether it can resume.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
 
-use super::backend::{Backend, Failure, Record, Scope, Sink, Watch};
-use api::Kind;
+use super::backend::{Backend, Failure, Record, Reply, Scope, Sink, Watch};
+use api::{Kind, Status};
+use base::backoff;
 
 /// Bounds of the back-off after consecutive failures.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -24,18 +27,45 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The upper bound while a server refuses: it has to answer each attempt, from every node.
 const REFUSED_PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// Follows the objects of one kind and scope.
-pub struct Reflector {
-    backend: Backend,
-    kind: Kind,
-    scope: Scope,
+/// Objects that can be listed and watched, as client-go's `ListerWatcher`.
+pub trait ListWatch: Send {
+    /// One object of a list, or one change of a watch.
+    type Item;
+    /// For how long it must work before the back-off starts anew.
+    const STABLE_AFTER: Duration = Duration::ZERO;
+
+    /// Delivers all objects, and returns their revision, which is positive.
+    fn list<'a>(&'a mut self, sink: Sink<'a, Self::Item>) -> Reply<'a, i64, Failure>;
+
+    /// Delivers the next changes after `revision`, and returns the revision that they reach. `None`
+    /// if the watch has ended in order; the next call opens another.
+    fn watch<'a>(
+        &'a mut self,
+        revision: i64,
+        sink: Sink<'a, Self::Item>,
+    ) -> Reply<'a, Option<i64>, Failure>;
+
+    /// Closes the watch after a failure, and logs that. `last_pause` is zero as an outage begins.
+    fn failed(&mut self, error: &Status, last_pause: Duration) -> Recovery;
+}
+
+/// How a reflector goes on after a failure.
+pub struct Recovery {
+    /// The watch cannot be resumed.
+    pub lists_again: bool,
+    /// The upper bound of the back-off.
+    pub pause_max: Duration,
+}
+
+/// Follows the objects of one kind and scope, or those of another source.
+pub struct Reflector<S = Scoped> {
+    source: S,
     /// Everything up to this revision is delivered; `None` while a list is due.
     revision: Option<i64>,
-    watch: Option<Box<dyn Watch>>,
-    /// Makes the watch ask for the newest revision.
-    progress_requested: Arc<Notify>,
-    /// The last pause; zero if the last attempt has succeeded.
+    /// The pause after the last failure; zero before the first.
     pause: Duration,
+    /// The first success after the last failure.
+    works_since: Option<Instant>,
 }
 
 /// What has happened to the objects.
@@ -50,86 +80,140 @@ pub struct Update<T> {
     pub revision: i64,
 }
 
-impl Backend {
-    /// A reflector that has not read anything yet.
-    pub fn reflector(&self, kind: &Kind, scope: Scope) -> Reflector {
-        Reflector {
-            backend: self.clone(),
-            kind: kind.clone(),
-            scope,
-            revision: None,
-            watch: None,
-            progress_requested: Arc::default(),
-            pause: Duration::ZERO,
-        }
+impl<S: ListWatch> From<S> for Reflector<S> {
+    fn from(source: S) -> Self {
+        Self { source, revision: None, pause: Duration::ZERO, works_since: None }
     }
 }
 
-impl Reflector {
-    pub(super) fn with_progress_on(self, progress_requested: Arc<Notify>) -> Self {
-        Self { progress_requested, ..self }
-    }
-
-    /// The next update, each record as `parse` reads it. The first is a list. A failure is logged;
+impl<S: ListWatch> Reflector<S> {
+    /// The next update, each item as `parse` reads it. The first is a list. A failure is logged;
     /// the call after it pauses, and resumes without a gap.
     pub async fn next<T: Send>(
         &mut self,
-        mut parse: impl FnMut(Record) -> T + Send,
+        mut parse: impl FnMut(S::Item) -> T + Send,
     ) -> Result<Update<T>, Failure> {
-        let (mut items, is_list) = (Vec::new(), self.revision.is_none());
-        let revision = self.advance(&mut |record| items.push(parse(record))).await?;
+        let is_list = self.revision.is_none();
+        let mut items = Vec::new();
+        let revision = self.advance(&mut |item| items.push(parse(item))).await?;
         Ok(Update { items, is_list, revision })
     }
 
     #[tasks::boxed]
-    async fn advance<'s>(&'s mut self, sink: Sink<'s>) -> Result<i64, Failure> {
-        if !self.pause.is_zero() {
+    async fn advance<'s>(&'s mut self, sink: Sink<'s, S::Item>) -> Result<i64, Failure> {
+        if self.works_since.is_none() && !self.pause.is_zero() {
             // Nodes that lost their master together do not come back together.
-            tokio::time::sleep(self.pause.mul_f64(rand::random_range(0.5..1.0))).await;
+            sleep(backoff::jitter(self.pause)).await;
         }
         let reached = match self.revision {
-            None => self.backend.0.list(&self.kind, &self.scope, sink).await,
+            None => self.source.list(sink).await,
             Some(revision) => self.watch_after(revision, sink).await,
         };
         match &reached {
-            Ok(revision) => (self.revision, self.pause) = (Some(*revision), Duration::ZERO),
-            Err(failure) => self.back_off(failure),
+            Ok(revision) => {
+                self.revision = Some(*revision);
+                self.works_since.get_or_insert_with(Instant::now);
+            }
+            Err(failure) => self.back_off(&failure.status),
         }
         reached
     }
 
-    async fn watch_after(&mut self, revision: i64, sink: Sink<'_>) -> Result<i64, Failure> {
+    async fn watch_after(
+        &mut self,
+        revision: i64,
+        sink: Sink<'_, S::Item>,
+    ) -> Result<i64, Failure> {
         loop {
-            let watch = match &mut self.watch {
-                Some(watch) => watch,
-                none => none.insert(self.backend.0.watch(&self.kind, &self.scope, revision).await?),
-            };
-            tokio::select! {
-                () = self.progress_requested.notified() => watch.request_progress(),
-                reached = watch.next(sink) => match reached? {
-                    Some(reached) => return Ok(reached.max(revision)),
-                    // A server ends every watch after some time.
-                    None => {
-                        self.watch = None;
-                        tokio::time::sleep(PAUSE_MIN).await;
-                    }
-                },
+            match self.source.watch(revision, sink).await? {
+                Some(reached) => return Ok(reached.max(revision)),
+                // A server ends every watch after some time.
+                None => sleep(PAUSE_MIN).await,
             }
         }
     }
 
-    fn back_off(&mut self, Failure { status: error, .. }: &Failure) {
-        let (kind, scope) = (&self.kind.kind, &self.scope);
+    fn back_off(&mut self, error: &Status) {
+        if self.works_since.take().is_some_and(|since| since.elapsed() >= S::STABLE_AFTER) {
+            self.pause = Duration::ZERO;
+        }
+        let recovery = self.source.failed(error, self.pause);
+        if recovery.lists_again {
+            self.revision = None;
+        }
+        self.pause = backoff::doubled(self.pause, PAUSE_MIN, recovery.pause_max);
+    }
+}
+
+/// The objects of one kind and scope in this cluster.
+pub struct Scoped {
+    backend: Backend,
+    kind: Kind,
+    scope: Scope,
+    watch: Option<Box<dyn Watch>>,
+    /// Makes the watch ask for the newest revision.
+    progress_requested: Arc<Notify>,
+}
+
+impl Backend {
+    /// A reflector that has not read anything yet.
+    pub fn reflector(&self, kind: &Kind, scope: Scope) -> Reflector {
+        Reflector::from(Scoped {
+            backend: self.clone(),
+            kind: kind.clone(),
+            scope,
+            watch: None,
+            progress_requested: Arc::default(),
+        })
+    }
+}
+
+impl Reflector {
+    pub(super) fn with_progress_on(mut self, progress_requested: Arc<Notify>) -> Self {
+        self.source.progress_requested = progress_requested;
+        self
+    }
+}
+
+impl ListWatch for Scoped {
+    type Item = Record;
+
+    fn list<'a>(&'a mut self, sink: Sink<'a>) -> Reply<'a, i64, Failure> {
+        self.backend.0.list(&self.kind, &self.scope, sink)
+    }
+
+    fn watch<'a>(&'a mut self, revision: i64, sink: Sink<'a>) -> Reply<'a, Option<i64>, Failure> {
+        Box::pin(async move {
+            let watch = match &mut self.watch {
+                Some(watch) => watch,
+                none => none.insert(self.backend.0.watch(&self.kind, &self.scope, revision).await?),
+            };
+            let reached = loop {
+                tokio::select! {
+                    () = self.progress_requested.notified() => watch.request_progress(),
+                    reached = watch.next(sink) => break reached?,
+                }
+            };
+            if reached.is_none() {
+                self.watch = None;
+            }
+            Ok(reached)
+        })
+    }
+
+    fn failed(&mut self, error: &Status, last_pause: Duration) -> Recovery {
+        self.watch = None;
+        let kind = &self.kind.kind;
+        let scope = &self.scope;
         if error.is_expired() {
             logging::info!(kind, ?scope, "history is compacted, listing again");
-            self.revision = None;
-        } else if self.pause == PAUSE_MIN && !matches!(scope, Scope::Named(_)) {
+        } else if last_pause == PAUSE_MIN && !matches!(scope, Scope::Named(_)) {
             // Once for an outage, and not for a change of master, which the first retry mends.
             logging::warn!(kind, ?scope, %error, "the watch is lost, resuming");
         } else {
             logging::debug!(kind, ?scope, %error, "the watch is lost, resuming");
         }
-        let longest = if error.code < 500 { REFUSED_PAUSE_MAX } else { PAUSE_MAX };
-        (self.watch, self.pause) = (None, (self.pause * 2).clamp(PAUSE_MIN, longest));
+        let pause_max = if error.code < 500 { REFUSED_PAUSE_MAX } else { PAUSE_MAX };
+        Recovery { lists_again: error.is_expired(), pause_max }
     }
 }

@@ -4,6 +4,7 @@ use futures_util::future::{BoxFuture, join_all};
 
 use crate::Api;
 pub use crate::membership::session::run;
+use crate::reconcile::Runner;
 use api::Cidr;
 
 /// The addresses of a member's pods and Services.
@@ -28,6 +29,7 @@ pub(crate) struct Agent {
     pub(crate) local: Api,
     /// `None` if the member takes no part in Services across clusters.
     pub(crate) network: Option<PodNetwork>,
+    pub(crate) runner: Runner,
 }
 
 impl Agent {

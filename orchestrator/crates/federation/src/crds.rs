@@ -3,8 +3,8 @@
 use serde_json::Value;
 
 use crate::connection::other;
-use crate::controller::retry;
 use crate::names::{CRD, FIELD_MANAGER};
+use crate::reconcile::retry;
 use crate::{Api, Error};
 use api::Object;
 

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 
-use crate::cache::Cache;
-use crate::controller::retry;
 use crate::member::Member;
 use crate::membership::{access, approver, certificate, health};
 use crate::names::{CLUSTER_PROFILE, SYSTEM_NAMESPACE};
+use crate::reconcile::{Runner, retry};
 use crate::{Api, crds, placement, protection, services};
+use controller_runtime::projection::Projection;
 
 /// The default port of a hub's API.
 pub const PORT: u16 = 7443;
@@ -24,8 +24,9 @@ const CRDS: &[&str] =
 #[derive(Clone)]
 pub(crate) struct Hub {
     pub(crate) api: Api,
+    pub(crate) runner: Runner,
     /// By [`Member::key`]. It is synced before any controller starts.
-    pub(crate) members: Cache<Member>,
+    pub(crate) members: Projection<Member>,
 }
 
 /// Gives a cluster the kinds and roles of a hub, and returns when members can join.
@@ -40,16 +41,20 @@ pub async fn install(api: &Api) {
 
 /// Runs the hub's controllers until it is dropped. A member may be silent for `grace_period`.
 #[tasks::boxed]
-pub async fn run(api: Api, grace_period: Duration) {
+pub async fn run(api: Api, grace_period: Duration, metrics: metrics::Registry) {
     let profiles = CLUSTER_PROFILE.list_path(Some(SYSTEM_NAMESPACE));
-    let hub = Hub { members: Cache::new(&api, profiles, |profile| Member::of(&profile)), api };
+    let hub = Hub {
+        members: api.project(profiles, |profile| Member::of(&profile)),
+        api,
+        runner: Runner(metrics),
+    };
     let controllers = async {
         hub.members.synced().await;
         let controllers: Vec<BoxFuture<'_, ()>> = vec![
-            Box::pin(approver::run(&hub.api)),
-            Box::pin(access::run(&hub.api, grace_period)),
-            Box::pin(health::run(&hub.api, grace_period)),
-            Box::pin(protection::run(&hub.api)),
+            Box::pin(approver::run(&hub)),
+            Box::pin(access::run(&hub, grace_period)),
+            Box::pin(health::run(&hub, grace_period)),
+            Box::pin(protection::run(&hub)),
             Box::pin(placement::run(&hub)),
             Box::pin(services::hub::run(&hub)),
         ];

@@ -9,18 +9,16 @@ pub mod commands;
 pub mod hub;
 pub mod names;
 
-mod cache;
 mod connection;
-mod controller;
 mod crds;
 mod embedded;
+mod list_watch;
 mod member;
 mod placement;
 mod membership;
 mod protection;
-mod reflector;
+mod reconcile;
 mod services;
-mod watches;
 mod work;
 
 pub use self::connection::Api;

@@ -4,25 +4,28 @@
 //! the volume controllers, which would remove the finalizer, do not run.
 
 use crate::Api;
-use crate::cache::Cache;
-use crate::controller::{Reconciled, WorkQueue};
+use crate::hub::Hub;
 use crate::names::Kind;
+use crate::reconcile::Reconciled;
 use api::Object;
 use api::kinds::storage::{CLAIM_PROTECTION, VOLUME_PROTECTION};
+use controller_runtime::WorkQueue;
 
 const CLAIM: Kind = Kind::new("v1", "PersistentVolumeClaim", "persistentvolumeclaims");
 const VOLUME: Kind = Kind::new("v1", "PersistentVolume", "persistentvolumes");
 
-pub(crate) async fn run(api: &Api) {
-    tokio::join!(follow(api, CLAIM, CLAIM_PROTECTION), follow(api, VOLUME, VOLUME_PROTECTION));
+pub(crate) async fn run(hub: &Hub) {
+    tokio::join!(follow(hub, CLAIM, CLAIM_PROTECTION), follow(hub, VOLUME, VOLUME_PROTECTION));
 }
 
-async fn follow(api: &Api, kind: Kind, finalizer: &str) {
-    let deleting = Cache::new(api, kind.list_path(None), |it| it.is_deleting().then_some(()));
+async fn follow(hub: &Hub, kind: Kind, finalizer: &str) {
+    let api = &hub.api;
+    let deleting = api.project(kind.list_path(None), |it| it.is_deleting().then_some(()));
     let queue = WorkQueue::default();
     let changes = queue.clone();
     deleting.on_change(move |key, _, _| changes.add(kind.path(key)));
-    let controller = queue.run("protection", 4, |path| Box::pin(release(api, path, finalizer)));
+    let controller =
+        hub.runner.run("protection", 4, &queue, |path| Box::pin(release(api, path, finalizer)));
     tokio::join!(deleting.run(), controller);
 }
 

@@ -58,6 +58,8 @@ const MOVED_TARGETS: &[(&str, &str)] = &[
     ("orchestrator::client::backend::stored", "orchestrator::master_runtime::backend::ranges"),
     ("orchestrator::client::election", "orchestrator::master_runtime::election"),
     ("orchestrator::etcd", "orchestrator::store_client"),
+    ("orchestrator::federation::controller", "orchestrator::federation::reconcile"),
+    ("orchestrator::federation::reflector", "orchestrator::federation::list_watch"),
     ("orchestrator::rest", "orchestrator::component_client"),
     ("orchestrator::kubelet::images", "orchestrator::images"),
     ("orchestrator::kubelet::network", "orchestrator::pod_network"),

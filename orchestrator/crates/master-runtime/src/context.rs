@@ -43,9 +43,7 @@ impl Context {
     }
 
     /// Adds the registry again to a context that was derived from this one.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_plain(&self, plain: controller_runtime::Context) -> Self {
+    fn with_plain(&self, plain: controller_runtime::Context) -> Self {
         Self::around(plain, self.registry.clone())
     }
 

@@ -36,7 +36,7 @@ impl Args {
         });
         let mut terminate = signal(SignalKind::terminate())?;
         tokio::select! {
-            () = agent::run(local, network) => {}
+            () = agent::run(local, network, metrics::Registry::default()) => {}
             _ = terminate.recv() => {}
             interrupted = tokio::signal::ctrl_c() => interrupted?,
         }

@@ -7,16 +7,17 @@ use serde_json::{Value, json};
 
 use super::token::JOINERS;
 use super::{KEY_ANNOTATION, MEMBERS, USER_PREFIX, lease_key, user};
-use crate::cache::Cache;
 use crate::connection::found;
-use crate::controller::{Reconciled, WorkQueue};
+use crate::hub::Hub;
 use crate::member::Member;
 use crate::names::{
     API_VERSION, CLUSTER_PROFILE, GROUP, Kind, LEASE, NAMESPACE, SYSTEM_NAMESPACE,
     member_namespace, member_of_namespace,
 };
+use crate::reconcile::Reconciled;
 use crate::{Api, Error};
 use api::{Key, Object};
+use controller_runtime::WorkQueue;
 
 const RBAC: &str = "rbac.authorization.k8s.io/v1";
 const CLUSTER_ROLE: Kind = Kind::new(RBAC, "ClusterRole", "clusterroles");
@@ -67,11 +68,12 @@ pub(crate) async fn install(api: &Api) -> Result<(), Error> {
     apply(api, FLOW_SCHEMA, &Key::cluster("federation-member-leases"), schema).await
 }
 
-pub(crate) async fn run(api: &Api, grace_period: Duration) {
-    let profiles = Cache::new(api, CLUSTER_PROFILE.list_path(Some(SYSTEM_NAMESPACE)), |profile| {
+pub(crate) async fn run(hub: &Hub, grace_period: Duration) {
+    let api = &hub.api;
+    let profiles = api.project(CLUSTER_PROFILE.list_path(Some(SYSTEM_NAMESPACE)), |profile| {
         Some((profile.is_deleting(), profile.annotation(KEY_ANNOTATION).map(str::to_owned)))
     });
-    let leases = Cache::new(api, LEASE.list_path(None), |_| Some(()));
+    let leases = api.project(LEASE.list_path(None), |_| Some(()));
     let queue = WorkQueue::default();
     let (changed, lost) = (queue.clone(), queue.clone());
     profiles.on_change(move |key, _, _| changed.add(key.name.clone()));
@@ -81,7 +83,8 @@ pub(crate) async fn run(api: &Api, grace_period: Duration) {
             lost.add(name.to_owned());
         }
     });
-    let controller = queue.run("access", 4, |name| Box::pin(reconcile(api, name, grace_period)));
+    let controller =
+        hub.runner.run("access", 4, &queue, |name| Box::pin(reconcile(api, name, grace_period)));
     tokio::join!(profiles.run(), leases.run(), controller);
 }
 

@@ -8,12 +8,13 @@ use serde_json::json;
 use super::certificate::{CSR, LABELS_ANNOTATION, MEMBER_LABEL, SIGNER, key_hash};
 use super::token::JOINERS;
 use super::{KEY_ANNOTATION, MEMBERS, access, parse_name, user};
-use crate::cache::Cache;
-use crate::controller::{Reconciled, WorkQueue};
+use crate::hub::Hub;
 use crate::member::Member;
 use crate::names::{CLUSTER_PROFILE, SYSTEM_NAMESPACE};
+use crate::reconcile::Reconciled;
 use crate::{Api, Error};
 use api::{Key, Object, bytes, x509};
+use controller_runtime::WorkQueue;
 use user_client::with_query;
 
 /// The label by which a ClusterProfile names its manager.
@@ -21,13 +22,17 @@ pub(crate) const MANAGER_LABEL: &str = "x-k8s.io/cluster-manager";
 const MANAGER: &str = "orchestrator";
 const POLL: Duration = Duration::from_millis(100);
 
-pub(crate) async fn run(api: &Api) {
+pub(crate) async fn run(hub: &Hub) {
+    let api = &hub.api;
     let path = with_query(&CSR.list_path(None), &[("labelSelector", MEMBER_LABEL)]);
-    let pending = Cache::new(api, path, |request| is_pending(&request).then_some(()));
+    let pending = api.project(path, |request| is_pending(&request).then_some(()));
     let queue = WorkQueue::default();
     let changes = queue.clone();
     pending.on_change(move |key, _, _| changes.add(key.clone()));
-    tokio::join!(pending.run(), queue.run("approver", 4, |key| Box::pin(reconcile(api, key))));
+    tokio::join!(
+        pending.run(),
+        hub.runner.run("approver", 4, &queue, |key| Box::pin(reconcile(api, key)))
+    );
 }
 
 fn is_pending(request: &Object) -> bool {

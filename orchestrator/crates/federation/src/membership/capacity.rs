@@ -1,38 +1,39 @@
 //! What a member's schedulable nodes offer, and what their pods leave of it.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::Api;
-use crate::cache::{Cache, lock};
+use crate::list_watch::Collection;
 use crate::member::Capacity;
 use crate::names::NODE;
-use crate::reflector::{self, Sink};
 use api::quantity::Format;
 use api::resources::{self, PodResources, ResourceList};
-use api::{Key, Object, Quantity};
+use api::{Object, Quantity};
+use controller_runtime::projection::{Observed, Projection};
+use controller_runtime::reflector::Reflector;
 use user_client::with_query;
 
 const RUNNING_PODS: &str = "spec.nodeName!=,status.phase!=Succeeded,status.phase!=Failed";
 
 pub(super) struct Tracker {
     api: Api,
-    nodes: Cache<Capacity>,
+    nodes: Projection<Capacity>,
     pods: Pods,
 }
 
 impl Tracker {
     pub(super) fn new(api: &Api) -> Self {
-        let nodes = Cache::new(api, NODE.list_path(None), |node| allocatable(&node));
+        let nodes = api.project(NODE.list_path(None), |node| allocatable(&node));
         Self { api: api.clone(), nodes, pods: Pods::default() }
     }
 
     pub(super) async fn run(&self) {
         let pods = with_query("/api/v1/pods", &[("fieldSelector", RUNNING_PODS)]);
-        tokio::join!(self.nodes.run(), reflector::run(&self.api, &pods, &self.pods));
+        tokio::join!(self.nodes.run(), self.pods.follow(Collection::new(&self.api, &pods)));
     }
 
     pub(super) async fn synced(&self) {
@@ -62,15 +63,15 @@ fn amounts(list: &ResourceList) -> Capacity {
 
 #[derive(Default)]
 struct Pods {
-    /// The node and the requests of each pod. Names are kept as hashes, to save memory.
-    requests: Mutex<HashMap<u64, (u64, Capacity)>>,
+    /// By pod. Names are kept as hashes, to save memory.
+    requests: Mutex<HashMap<u64, Demand>>,
     synced: watch::Sender<bool>,
 }
 
 impl Pods {
     fn report(&self, nodes: HashMap<u64, Capacity>) -> BTreeMap<String, String> {
         let mut free = nodes.clone();
-        for (node, requests) in lock(&self.requests).values() {
+        for Demand { node, requests } in self.requests.lock().values() {
             if let Some(left) = free.get_mut(node) {
                 *left = combine(*left, *requests, |left, taken| left.saturating_sub(taken).max(0));
             }
@@ -88,23 +89,47 @@ impl Pods {
         }
         report
     }
+
+    async fn follow(&self, pods: Collection) {
+        let mut reflector = Reflector::from(pods);
+        loop {
+            if let Ok(update) = reflector.next(Demand::by_pod).await {
+                self.apply(update.items, update.is_list);
+            }
+        }
+    }
+
+    fn apply(&self, changes: Vec<(u64, Option<Demand>)>, is_list: bool) {
+        let mut requests = self.requests.lock();
+        if is_list {
+            requests.clear();
+        }
+        for (pod, demand) in changes {
+            match demand {
+                Some(demand) => requests.insert(pod, demand),
+                None => requests.remove(&pod),
+            };
+        }
+        if is_list {
+            self.synced.send_replace(true);
+        }
+    }
 }
 
-impl Sink for Pods {
-    fn put(&self, pod: Object) {
-        let node = hash(pod.text("/spec/nodeName").unwrap_or_default());
-        let requests = Capacity { pods: 1, ..amounts(&PodResources::of(&pod).requests()) };
-        lock(&self.requests).insert(hash(pod.key()), (node, requests));
-    }
+/// What a pod takes of its node.
+#[derive(Clone, Copy)]
+struct Demand {
+    node: u64,
+    requests: Capacity,
+}
 
-    fn remove(&self, key: &Key) {
-        lock(&self.requests).remove(&hash(key));
-    }
-
-    fn listed(&self, keys: &BTreeSet<Key>) {
-        let listed: HashSet<u64> = keys.iter().map(hash).collect();
-        lock(&self.requests).retain(|pod, _| listed.contains(pod));
-        self.synced.send_replace(true);
+impl Demand {
+    fn by_pod((key, pod): Observed) -> (u64, Option<Self>) {
+        let demand = pod.map(|pod| Self {
+            node: hash(pod.text("/spec/nodeName").unwrap_or_default()),
+            requests: Capacity { pods: 1, ..amounts(&PodResources::of(&pod).requests()) },
+        });
+        (hash(key), demand)
     }
 }
 
@@ -125,24 +150,28 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use api::Key;
 
     #[test]
     fn pods_take_only_from_their_own_node() {
         let pods = Pods::default();
+        let mut listed = Vec::new();
         for (name, node, cpu) in [("a", "one", "3"), ("b", "two", "500m"), ("c", "cordoned", "1")] {
             let containers = json!([{"resources": {"requests": {"cpu": cpu, "memory": "1Gi"}}}]);
             let spec = json!({"nodeName": node, "containers": containers});
-            pods.put(
-                Object::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap(),
-            );
+            listed.push(Demand::by_pod((
+                Key::cluster(name),
+                Object::from_value(json!({"spec": spec})),
+            )));
         }
+        pods.apply(listed.clone(), true);
         let node = Capacity { cpu_millis: 2000, memory_bytes: 4 << 30, pods: 10 };
         let free = || {
             let report = pods.report([(hash("one"), node), (hash("two"), node)].into());
             ["free-cpu", "free-memory", "free-pods"].map(|name| report[name].clone())
         };
         assert_eq!(free(), ["1500m", "6Gi", "18"]);
-        pods.listed(&[Key::cluster("b")].into());
+        pods.apply(vec![listed[1]], true);
         assert_eq!(free(), ["3500m", "7Gi", "19"]);
     }
 }

@@ -12,11 +12,12 @@ use serde_json::{Value, json};
 
 use super::{REPORT_ANNOTATION, lease_key};
 use crate::Api;
-use crate::cache::{Cache, lock};
-use crate::controller::{Reconciled, WorkQueue};
+use crate::hub::Hub;
 use crate::member::{HEALTHY, Member};
 use crate::names::{CLUSTER_PROFILE, GROUP, LEASE, member_of_namespace};
+use crate::reconcile::Reconciled;
 use api::Object;
+use controller_runtime::WorkQueue;
 use controller_runtime::condition::{Condition, set_condition};
 
 const REPORT_BYTES_MAX: usize = 1024;
@@ -33,8 +34,9 @@ const SILENT: Condition<'static> = Condition {
     message: "The member has stopped renewing its Lease.",
 };
 
-pub(crate) async fn run(api: &Api, grace_period: Duration) {
-    let leases = Cache::new(api, LEASE.list_path(None), |lease| Some(renew_time(&lease)));
+pub(crate) async fn run(hub: &Hub, grace_period: Duration) {
+    let api = &hub.api;
+    let leases = api.project(LEASE.list_path(None), |lease| Some(renew_time(&lease)));
     let queue = WorkQueue::default();
     let changes = queue.clone();
     leases.on_change(move |key, _, _| {
@@ -43,7 +45,10 @@ pub(crate) async fn run(api: &Api, grace_period: Duration) {
         }
     });
     let monitor = Monitor { api, grace_period, heartbeats: Mutex::default() };
-    tokio::join!(leases.run(), queue.run("health", 4, |name| Box::pin(monitor.reconcile(name))));
+    tokio::join!(
+        leases.run(),
+        hub.runner.run("health", 4, &queue, |name| Box::pin(monitor.reconcile(name)))
+    );
 }
 
 fn renew_time(lease: &Object) -> Option<String> {
@@ -61,7 +66,7 @@ impl Monitor<'_> {
     async fn reconcile(&self, name: String) -> Reconciled {
         let path = CLUSTER_PROFILE.path(&Member::key(&name));
         let Some(before) = self.api.get(&path).await?.filter(|it| !it.is_deleting()) else {
-            lock(&self.heartbeats).remove(&name);
+            self.heartbeats.lock().remove(&name);
             return Ok(None);
         };
         let Some(lease) = self.api.get(&LEASE.path(&lease_key(&name))).await? else {
@@ -72,7 +77,9 @@ impl Monitor<'_> {
         if was_healthy.is_none() && renewed.is_none() {
             return Ok(None);
         }
-        let left = lock(&self.heartbeats)
+        let left = self
+            .heartbeats
+            .lock()
             .entry(name.clone())
             .or_insert_with(|| Heartbeat::first(renewed.clone(), was_healthy, now))
             .observe(renewed, now, self.grace_period);

@@ -13,10 +13,11 @@ use super::capacity::Tracker;
 use super::credential::{Credential, REQUESTED, STOPPED};
 use super::{REPORT_ANNOTATION, lease_key};
 use crate::agent::{Agent, PodNetwork};
-use crate::cache::Cache;
 use crate::names::{LEASE, NAMESPACE, SECRET, SYSTEM_NAMESPACE, member_namespace};
+use crate::reconcile::Runner;
 use crate::{Api, Error};
 use api::Key;
+use controller_runtime::projection::Projection;
 use tasks::Tasks;
 use user_client::with_query;
 
@@ -27,18 +28,19 @@ const RENEWAL_CHECK: Duration = Duration::from_secs(10);
 
 /// Runs the agent of the cluster `local` whenever that is a member, until it is dropped.
 #[tasks::boxed]
-pub async fn run(local: Api, network: Option<PodNetwork>) {
+pub async fn run(local: Api, network: Option<PodNetwork>, metrics: metrics::Registry) {
+    let runner = Runner(metrics);
     let key = Credential::secret_key();
     let selector = format!("metadata.name={}", key.name);
     let path =
         with_query(&SECRET.list_path(Some(SYSTEM_NAMESPACE)), &[("fieldSelector", &selector)]);
-    let secrets = Cache::new(&local, path, |secret| Some(Credential::of(&secret)));
+    let secrets = local.project(path, |secret| Some(Credential::of(&secret)));
     let changed = changes(&secrets);
     let sessions = async {
         loop {
             let session = async {
                 if let Some(credential) = secrets.get(&key)
-                    && let Err(error) = Box::pin(serve(&local, network, &credential)).await
+                    && let Err(error) = Box::pin(serve(&local, network, &runner, &credential)).await
                 {
                     logging::error!(secret = %key, %error, "the federation's agent cannot run");
                 }
@@ -53,7 +55,7 @@ pub async fn run(local: Api, network: Option<PodNetwork>) {
     tokio::join!(secrets.run(), sessions);
 }
 
-fn changes<T: PartialEq + Send + Sync + 'static>(cache: &Cache<T>) -> Arc<Notify> {
+fn changes<T: PartialEq + Send + Sync + 'static>(cache: &Projection<T>) -> Arc<Notify> {
     let changed = Arc::new(Notify::new());
     let notify = Arc::clone(&changed);
     cache.on_change(move |_, _, _| notify.notify_one());
@@ -63,6 +65,7 @@ fn changes<T: PartialEq + Send + Sync + 'static>(cache: &Cache<T>) -> Arc<Notify
 async fn serve(
     local: &Api,
     network: Option<PodNetwork>,
+    runner: &Runner,
     credential: &Credential,
 ) -> Result<(), Error> {
     if credential.leaving.as_deref() == Some(REQUESTED) {
@@ -83,6 +86,7 @@ async fn serve(
         hub,
         local: local.clone(),
         network,
+        runner: runner.clone(),
     };
     let (capacity, (refusals, mut is_refused)) = (Tracker::new(local), watch::channel(false));
     // A watch outlasts its permission, and would show a removed member its successor's objects.
@@ -95,7 +99,7 @@ async fn serve(
         }
     };
     // The Lease goes when the member is removed, and a heartbeat then finds that out at once.
-    let leases = Cache::new(&agent.hub, LEASE.list_path(Some(&agent.namespace)), |_| Some(()));
+    let leases = agent.hub.project(LEASE.list_path(Some(&agent.namespace)), |_| Some(()));
     let wake = changes(&leases);
     tokio::join!(
         controllers,

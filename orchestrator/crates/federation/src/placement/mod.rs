@@ -26,16 +26,17 @@ pub(crate) use self::dry_run::dry_run;
 pub(crate) use self::overview::overview;
 use self::plan::{Index, Input, Policy, Template};
 use self::templates::{Lookup, Templates};
-use crate::cache::{Cache, lock};
 use crate::connection::other;
-use crate::controller::{Reconciled, WorkQueue};
 use crate::hub::Hub;
 use crate::member::Member;
 use crate::names::{API_VERSION, Kind, NAMESPACE, WORK, member_of_namespace};
+use crate::reconcile::Reconciled;
 use crate::work::model::Work;
 use crate::work::pod_security::{self, Labels};
 use crate::work::resource::ObjectId;
 use api::Key;
+use controller_runtime::WorkQueue;
+use controller_runtime::projection::Projection;
 
 pub(crate) const CRDS: &str = include_str!("crds.yaml");
 
@@ -53,9 +54,9 @@ struct Placer {
     queue: WorkQueue<ObjectId>,
     templates: Arc<Templates>,
     /// An unreadable policy stops placement in its namespace: to skip it would delete its copies.
-    policies: Cache<Result<Arc<Policy>, String>>,
+    policies: Projection<Result<Arc<Policy>, String>>,
     /// By namespace.
-    pod_security: Cache<Labels>,
+    pod_security: Projection<Labels>,
     index: Mutex<Index>,
     /// The highest `resourceVersion` of a Work in `index`.
     indexed_version: AtomicI64,
@@ -73,19 +74,19 @@ pub(crate) async fn run(hub: &Hub) {
         hub: hub.clone(),
         templates: Templates::new(&hub.api, queue.clone()),
         queue,
-        policies: Cache::new(&hub.api, POLICY.list_path(None), |policy| {
-            Some(Policy::of(&policy).map(Arc::new))
-        }),
-        pod_security: Cache::new(&hub.api, NAMESPACE.list_path(None), |namespace| {
-            Some(pod_security::labels(&namespace))
-        }),
+        policies: hub
+            .api
+            .project(POLICY.list_path(None), |policy| Some(Policy::of(&policy).map(Arc::new))),
+        pod_security: hub
+            .api
+            .project(NAMESPACE.list_path(None), |namespace| Some(pod_security::labels(&namespace))),
         index: Mutex::default(),
         indexed_version: AtomicI64::new(0),
         written: Mutex::default(),
         warned: Mutex::default(),
         connected_since: Mutex::default(),
     });
-    let works = Cache::new(&hub.api, WORK.list_path(None), |work| {
+    let works = hub.api.project(WORK.list_path(None), |work| {
         Some((Arc::new(Work::of(&work)?), work.resource_version()?))
     });
     let this = Arc::clone(&placer);
@@ -110,7 +111,9 @@ pub(crate) async fn run(hub: &Hub) {
     });
     let place = async {
         tokio::join!(works.synced(), placer.policies.synced());
-        placer.queue.run("placement", WORKERS, |id| Box::pin(placer.reconcile(id))).await;
+        hub.runner
+            .run("placement", WORKERS, &placer.queue, |id| Box::pin(placer.reconcile(id)))
+            .await;
     };
     tokio::join!(
         works.run(),
@@ -124,16 +127,16 @@ pub(crate) async fn run(hub: &Hub) {
 impl Placer {
     fn work_changed(&self, key: &Key, id: &ObjectId, work: Option<&Arc<Work>>) {
         let Some(member) = key.namespace.as_deref().and_then(member_of_namespace) else { return };
-        let changes = lock(&self.index).set(id, member, work);
+        let changes = self.index.lock().set(id, member, work);
         changes.required.into_iter().for_each(|id| self.queue.add(id));
         changes.released.into_iter().for_each(|id| self.queue.add_after(id, RELEASE_DELAY));
         self.queue.add(id.clone());
     }
 
     fn member_changed(&self, name: &str, old: Option<&Member>, new: Option<&Member>) {
-        let before = *lock(&self.connected_since);
+        let before = *self.connected_since.lock();
         let since = plan::connected_since(before, &self.members(), Timestamp::now());
-        *lock(&self.connected_since) = since;
+        *self.connected_since.lock() = since;
         let concerned = self.policies.all().into_iter().filter(|(_, policy)| {
             let selects = |it| policy.as_deref().is_ok_and(|policy| policy.selects(it));
             since != before || old.into_iter().chain(new).any(selects)
@@ -141,14 +144,14 @@ impl Placer {
         for namespace in BTreeSet::from_iter(concerned.filter_map(|(key, _)| key.namespace)) {
             self.templates.enqueue_for_policies(&namespace);
         }
-        lock(&self.index).placed_in(name).into_iter().for_each(|id| self.queue.add(id));
+        self.index.lock().placed_in(name).into_iter().for_each(|id| self.queue.add(id));
     }
 
     async fn reconcile(&self, id: ObjectId) -> Reconciled {
         let template = match self.templates.get(&id) {
             _ if self.awaits_own_write(&id) => return Ok(Some(CACHE_POLL)),
             Lookup::Found(template) => Some(template),
-            Lookup::Unknown if !lock(&self.index).works(&id).is_empty() => {
+            Lookup::Unknown if !self.index.lock().works(&id).is_empty() => {
                 return Ok(Some(CACHE_POLL));
             }
             Lookup::Unknown => return Ok(None),
@@ -176,7 +179,7 @@ impl Placer {
 
     fn awaits_own_write(&self, id: &ObjectId) -> bool {
         let (mut written, indexed) =
-            (lock(&self.written), self.indexed_version.load(Ordering::Acquire));
+            (self.written.lock(), self.indexed_version.load(Ordering::Acquire));
         let waits =
             written.get(id).is_some_and(|(it, at)| *it > indexed && at.elapsed() < WRITE_WAIT);
         if !waits {
@@ -194,7 +197,7 @@ impl Placer {
         let namespaces = template.iter().flat_map(|it| it.policy_namespaces());
         let policies = namespaces.flat_map(|namespace| self.policies.in_namespace(namespace));
         let policies: Vec<_> = policies.map(|(_, it)| (*it).clone()).collect::<Result<_, _>>()?;
-        let index = lock(&self.index);
+        let index = self.index.lock();
         let find_policy = |key: &Key| self.policies.get(key).map(|it| (*it).clone()).transpose();
         Ok(Input {
             policy: template.as_ref().and_then(|template| Policy::choose(&policies, template)),
@@ -203,7 +206,7 @@ impl Placer {
             pod_security,
             members: self.members(),
             works: index.works(&id),
-            connected_since: *lock(&self.connected_since),
+            connected_since: *self.connected_since.lock(),
             now: Timestamp::now(),
             template,
             id,

@@ -7,22 +7,21 @@ use parking_lot::Mutex;
 
 use super::plan::Template;
 use crate::Api;
-use crate::cache::{Cache, lock};
-use crate::controller::WorkQueue;
 use crate::names::CRD;
-use crate::watches::{WatchGuard, Watches};
 use crate::work::resource::{ObjectId, Resource, list_path};
 use api::Key;
+use controller_runtime::WorkQueue;
+use controller_runtime::projection::{Projection, ProjectionSet, Started};
 
 /// `None` for a kind that is defined and not served.
-type Watched = Option<(Cache<Template>, WatchGuard)>;
+type Watched = Option<Started<Template>>;
 
 pub(super) struct Templates {
     api: Api,
     changed: WorkQueue<ObjectId>,
-    watches: Watches,
+    watches: ProjectionSet,
     by_resource: Mutex<BTreeMap<String, Watched>>,
-    crds: Cache<Option<Resource>>,
+    crds: Projection<Option<Resource>>,
     /// The UIDs of templates that were deleted with the policy `Orphan`, until their Works say so.
     orphaned: Arc<Mutex<BTreeMap<ObjectId, String>>>,
 }
@@ -39,10 +38,10 @@ impl Templates {
         let templates = Arc::new(Self {
             api: api.clone(),
             changed,
-            watches: Watches::default(),
+            watches: ProjectionSet::default(),
             by_resource: Mutex::default(),
             orphaned: Arc::default(),
-            crds: Cache::new(api, CRD.list_path(None), |crd| Some(Resource::of_crd(&crd))),
+            crds: api.project(CRD.list_path(None), |crd| Some(Resource::of_crd(&crd))),
         });
         for resource in Resource::built_in() {
             templates.replace(&resource.name, Some(Some(templates.watch(&resource))));
@@ -63,8 +62,8 @@ impl Templates {
     pub(super) fn get(&self, id: &ObjectId) -> Lookup {
         let namespace = Some(id.namespace.clone()).filter(|it| !it.is_empty());
         let key = Key { namespace, name: id.name.clone() };
-        let (is_synced, template) = match lock(&self.by_resource).get(&id.resource) {
-            Some(Some((cache, _))) => (cache.is_synced(), cache.get(&key)),
+        let (is_synced, template) = match self.by_resource.lock().get(&id.resource) {
+            Some(Some(cache)) => (cache.is_synced(), cache.get(&key)),
             Some(None) => (false, None),
             None => (self.crds.is_synced(), None),
         };
@@ -73,11 +72,11 @@ impl Templates {
 
     /// Call it after [`Self::get`], or a deletion may be seen without its policy.
     pub(super) fn orphaned(&self, id: &ObjectId) -> Option<String> {
-        lock(&self.orphaned).get(id).cloned()
+        self.orphaned.lock().get(id).cloned()
     }
 
     pub(super) fn forget_orphaned(&self, id: &ObjectId, uid: &str) {
-        let mut orphaned = lock(&self.orphaned);
+        let mut orphaned = self.orphaned.lock();
         if orphaned.get(id).is_some_and(|known| known == uid) {
             orphaned.remove(id);
         }
@@ -85,14 +84,14 @@ impl Templates {
 
     /// Enqueues the templates that a policy in `namespace` may select.
     pub(super) fn enqueue_for_policies(&self, namespace: &str) {
-        for (cache, _) in lock(&self.by_resource).values().flatten() {
+        for cache in self.by_resource.lock().values().flatten() {
             let templates = cache.in_namespace(namespace).into_iter().chain(cache.cluster_scoped());
             templates.for_each(|(_, template)| self.changed.add(template.id.clone()));
         }
     }
 
     pub(super) fn enqueue_namespace(&self, namespace: &str) {
-        for (cache, _) in lock(&self.by_resource).values().flatten() {
+        for cache in self.by_resource.lock().values().flatten() {
             cache
                 .in_namespace(namespace)
                 .iter()
@@ -100,14 +99,14 @@ impl Templates {
         }
     }
 
-    fn watch(&self, resource: &Resource) -> (Cache<Template>, WatchGuard) {
+    fn watch(&self, resource: &Resource) -> Started<Template> {
         let (resource, changed) = (Arc::new(resource.clone()), self.changed.clone());
         let path = list_path(&resource.name, &resource.version, "");
         let (orphaned, queue) = (Arc::clone(&self.orphaned), changed.clone());
-        let cache = Cache::new(&self.api, path, move |object| {
+        let cache = self.api.project(path, move |object| {
             if object.is_deleting() && object.has_finalizer("orphan") {
                 let id = ObjectId::new(&resource.name, object.namespace(), object.name());
-                lock(&orphaned).insert(id.clone(), object.uid().to_owned());
+                orphaned.lock().insert(id.clone(), object.uid().to_owned());
                 queue.add(id);
             }
             Template::of(&resource, object)
@@ -115,16 +114,16 @@ impl Templates {
         cache.on_change(move |_, old, new| {
             new.or(old).into_iter().for_each(|template| changed.add(template.id.clone()));
         });
-        (cache.clone(), self.watches.start(Box::pin(async move { cache.run().await })))
+        self.watches.start(cache)
     }
 
     fn replace(&self, resource: &str, new: Option<Watched>) {
         let old = match new {
-            Some(new) => lock(&self.by_resource).insert(resource.to_owned(), new),
-            None => lock(&self.by_resource).remove(resource),
+            Some(new) => self.by_resource.lock().insert(resource.to_owned(), new),
+            None => self.by_resource.lock().remove(resource),
         };
         // The old watch may end before it has seen their deletion.
-        for (_, template) in old.flatten().map(|(cache, _)| cache.all()).unwrap_or_default() {
+        for (_, template) in old.flatten().map(|cache| cache.all()).unwrap_or_default() {
             self.changed.add(template.id.clone());
         }
     }

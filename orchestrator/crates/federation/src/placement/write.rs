@@ -10,7 +10,6 @@ use super::Placer;
 use super::plan::{Action, Input, Template};
 use super::templates::Lookup;
 use crate::Error;
-use crate::cache::lock;
 use crate::connection::found;
 use crate::names::{FIELD_MANAGER, Kind, WORK, member_namespace};
 use crate::work::model::{Spec, Work};
@@ -65,7 +64,7 @@ impl Placer {
             (Action::Amend(..) | Action::Remove, None) => return Ok(()),
         };
         let write = (work.resource_version().unwrap_or(0), Instant::now());
-        let mut written = lock(&self.written);
+        let mut written = self.written.lock();
         written.entry(input.id.clone()).and_modify(|it| *it = write.max(*it)).or_insert(write);
         Ok(())
     }
@@ -106,7 +105,7 @@ impl Placer {
         input: &Input,
         warnings: &[(&'static str, String)],
     ) -> Result<(), Error> {
-        let before = lock(&self.warned).remove(&input.id).unwrap_or_default();
+        let before = self.warned.lock().remove(&input.id).unwrap_or_default();
         let Some(template) = input.template.as_ref().filter(|_| !warnings.is_empty()) else {
             return Ok(());
         };
@@ -126,7 +125,7 @@ impl Placer {
                 _ => {}
             }
         }
-        lock(&self.warned).insert(input.id.clone(), warned);
+        self.warned.lock().insert(input.id.clone(), warned);
         Ok(())
     }
 }

@@ -17,12 +17,13 @@ use super::{
     EXPORTED_NETWORK, EXPORTED_SERVICE, IMPORTED_NETWORK, IMPORTED_SERVICE, network_key, spec,
     write_spec,
 };
-use crate::cache::{Cache, lock};
-use crate::controller::{Reconciled, WorkQueue};
 use crate::hub::Hub;
 use crate::member::Member;
 use crate::names::{Kind, member_namespace, member_of_namespace};
+use crate::reconcile::Reconciled;
 use api::{Key, Object};
+use controller_runtime::WorkQueue;
+use controller_runtime::projection::Projection;
 use pod_network::ClusterNetwork;
 
 /// A change of one network is written to all members, so changes are collected for this long.
@@ -40,14 +41,14 @@ enum Task {
 struct Controller<'a> {
     hub: &'a Hub,
     queue: WorkQueue<Task>,
-    networks: Cache<ClusterNetwork>,
+    networks: Projection<ClusterNetwork>,
     /// The digest, and the ranges that the member was admitted with.
-    admissions: Cache<(String, Option<Ranges>)>,
-    exports: Cache<Export>,
+    admissions: Projection<(String, Option<Ranges>)>,
+    exports: Projection<Export>,
     /// By member.
     counted: Arc<Mutex<BTreeMap<String, Quota>>>,
     /// The digest.
-    imports: Cache<String>,
+    imports: Projection<String>,
     /// By member. It is ahead of `admissions`.
     admitted: Mutex<BTreeMap<String, Ranges>>,
 }
@@ -59,11 +60,11 @@ pub(crate) async fn run(hub: &Hub) {
     let this = &Controller {
         hub,
         queue: WorkQueue::default(),
-        networks: Cache::new(api, EXPORTED_NETWORK.list_path(None), spec),
-        admissions: Cache::new(api, IMPORTED_NETWORK.list_path(None), read_admission),
-        exports: Cache::new(api, EXPORTED_SERVICE.list_path(None), read_export),
+        networks: api.project(EXPORTED_NETWORK.list_path(None), spec),
+        admissions: api.project(IMPORTED_NETWORK.list_path(None), read_admission),
+        exports: api.project(EXPORTED_SERVICE.list_path(None), read_export),
         counted: Arc::default(),
-        imports: Cache::new(api, IMPORTED_SERVICE.list_path(None), digested),
+        imports: api.project(IMPORTED_SERVICE.list_path(None), digested),
         admitted: Mutex::default(),
     };
     this.subscribe();
@@ -71,9 +72,12 @@ pub(crate) async fn run(hub: &Hub) {
     let reconcile = async {
         tokio::join!(networks.synced(), admissions.synced(), exports.synced(), imports.synced());
         let stored = admissions.all().into_iter();
-        lock(&this.admitted)
+        this.admitted
+            .lock()
             .extend(stored.filter_map(|(key, it)| Some((member_of(&key)?.to_owned(), it.1?))));
-        this.queue.run("services", WORKERS, |task| Box::pin(this.reconcile(task))).await;
+        hub.runner
+            .run("services", WORKERS, &this.queue, |task| Box::pin(this.reconcile(task)))
+            .await;
     };
     tokio::join!(networks.run(), admissions.run(), exports.run(), imports.run(), reconcile);
 }
@@ -101,7 +105,7 @@ impl Controller<'_> {
         self.admissions.on_change(move |_, _, _| queue.add_after(Task::Networks, NETWORK_BATCH));
         let (queue, counted) = (self.queue.clone(), Arc::clone(&self.counted));
         self.exports.on_change(move |key, _, new| {
-            let (mut counted, Some(member)) = (lock(&counted), member_of(key)) else { return };
+            let (mut counted, Some(member)) = (counted.lock(), member_of(key)) else { return };
             let mut quota = counted.remove(member).unwrap_or_default();
             let next = quota.update(&key.name, new.is_some());
             counted.extend((!quota.accepted.is_empty()).then(|| (member.to_owned(), quota)));
@@ -147,7 +151,7 @@ impl Controller<'_> {
 
     /// Judges the members in the order in which they have joined.
     fn admit(&self) -> (Networks, BTreeMap<String, String>) {
-        let (mut members, mut admitted) = (self.hub.members.all(), lock(&self.admitted));
+        let (mut members, mut admitted) = (self.hub.members.all(), self.admitted.lock());
         members.sort_by_key(|(_, member)| member.joined);
         let claims = members.into_iter().filter_map(|(Key { name: member, .. }, _)| {
             let network = (*self.networks.get(&network_key(&member_namespace(&member)))?).clone();
@@ -169,11 +173,11 @@ impl Controller<'_> {
         let (mut exports, mut connected, mut others) = (Vec::new(), Vec::new(), Vec::new());
         for (_, member) in self.hub.members.all() {
             let key = Key::namespaced(member_namespace(&member.name), name);
-            let Some((pods, _)) = lock(&self.admitted).get(&member.name).copied() else {
+            let Some((pods, _)) = self.admitted.lock().get(&member.name).copied() else {
                 others.push(key);
                 continue;
             };
-            if lock(&self.counted).get(&member.name).is_some_and(|it| it.accepted.contains(name)) {
+            if self.counted.lock().get(&member.name).is_some_and(|it| it.accepted.contains(name)) {
                 exports.extend(self.exports.get(&key).map(|export| (member, pods, export)));
             }
             connected.push(key);

@@ -18,8 +18,8 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use self::plan::ranges::Admission;
-use crate::controller::Reconciled;
 use crate::names::{API_VERSION, Kind};
+use crate::reconcile::Reconciled;
 use crate::{Api, Error};
 use api::{Key, Object};
 

@@ -9,38 +9,34 @@ use serde_json::json;
 use super::decide::{CLUSTER_SET, MANAGED_LABEL, is_placed};
 use super::model::Spec;
 use super::resource::{ObjectId, Resource, list_path};
-use crate::cache::{Cache, lock};
 use crate::connection::found;
-use crate::controller::WorkQueue;
 use crate::names::CRD;
-use crate::watches::{WatchGuard, Watches};
 use crate::{Api, Error};
 use api::Object;
+use controller_runtime::WorkQueue;
+use controller_runtime::projection::{ProjectionSet, Started};
 use user_client::with_query;
 
 pub(super) struct Copies {
     api: Api,
     /// Gets the name of the Work of each copy that changes.
     changed: WorkQueue<String>,
-    watches: Watches,
+    watches: ProjectionSet,
     by_path: Mutex<BTreeMap<String, Weak<KindWatch>>>,
 }
 
 /// The watch of one kind, which ends when the last Work of that kind drops it.
-pub(super) struct KindWatch {
-    resource_versions: Cache<String>,
-    _guard: WatchGuard,
-}
-
-impl KindWatch {
-    pub(super) fn is_synced(&self) -> bool {
-        self.resource_versions.is_synced()
-    }
-}
+/// It keeps each copy's `resourceVersion`.
+pub(super) type KindWatch = Started<String>;
 
 impl Copies {
     pub(super) fn new(api: &Api, changed: WorkQueue<String>) -> Self {
-        Self { api: api.clone(), changed, watches: Watches::default(), by_path: Mutex::default() }
+        Self {
+            api: api.clone(),
+            changed,
+            watches: ProjectionSet::default(),
+            by_path: Mutex::default(),
+        }
     }
 
     pub(super) async fn run(&self) {
@@ -49,21 +45,18 @@ impl Copies {
 
     pub(super) fn watch(&self, spec: &Spec) -> Arc<KindWatch> {
         let path = copies_path(&spec.object.resource, &spec.version);
-        let mut by_path = lock(&self.by_path);
+        let mut by_path = self.by_path.lock();
         if let Some(watch) = by_path.get(&path).and_then(Weak::upgrade) {
             return watch;
         }
-        let cache = Cache::new(&self.api, path.clone(), |copy| {
+        let cache = self.api.project(path.clone(), |copy| {
             copy.text("/metadata/resourceVersion").map(str::to_owned)
         });
         let (changed, resource) = (self.changed.clone(), spec.object.resource.clone());
         cache.on_change(move |key, _, _| {
             changed.add(ObjectId::new(&resource, key.namespace.as_deref(), &key.name).work_name());
         });
-        let watch = Arc::new(KindWatch {
-            resource_versions: cache.clone(),
-            _guard: self.watches.start(Box::pin(async move { cache.run().await })),
-        });
+        let watch = Arc::new(self.watches.start(cache));
         by_path.retain(|_, watch| watch.strong_count() > 0);
         by_path.insert(path, Arc::downgrade(&watch));
         watch

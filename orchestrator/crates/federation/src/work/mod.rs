@@ -30,11 +30,12 @@ use self::owners::DataOwners;
 use self::resource::{NAMESPACES, ObjectId};
 use crate::Error;
 use crate::agent::Agent;
-use crate::cache::{Cache, lock};
 use crate::connection::found;
-use crate::controller::{Reconciled, WorkQueue};
 use crate::names::{Kind, WORK};
+use crate::reconcile::Reconciled;
 use api::{Key, Object};
+use controller_runtime::WorkQueue;
+use controller_runtime::projection::Projection;
 
 const AUTOSCALER: Kind =
     Kind::new("autoscaling/v2", "HorizontalPodAutoscaler", "horizontalpodautoscalers");
@@ -72,9 +73,9 @@ struct Progress {
 /// Queues and `progress` are keyed by the name of the Work.
 struct Applier<'a> {
     agent: &'a Agent,
-    orders: Cache<Order>,
+    orders: Projection<Order>,
     /// The target of each autoscaler of the member.
-    autoscalers: Cache<ObjectId>,
+    autoscalers: Projection<ObjectId>,
     copies: Copies,
     namespaces: Arc<Namespaces>,
     data_owners: DataOwners,
@@ -87,10 +88,10 @@ pub(crate) async fn run(agent: &Agent) {
     let applies = WorkQueue::default();
     let applier = Applier {
         agent,
-        orders: Cache::new(&agent.hub, WORK.list_path(Some(&agent.namespace)), Order::of),
-        autoscalers: Cache::new(&agent.local, AUTOSCALER.list_path(None), |autoscaler| {
-            ObjectId::scaled_by(&autoscaler)
-        }),
+        orders: agent.hub.project(WORK.list_path(Some(&agent.namespace)), Order::of),
+        autoscalers: agent
+            .local
+            .project(AUTOSCALER.list_path(None), |autoscaler| ObjectId::scaled_by(&autoscaler)),
         copies: Copies::new(&agent.local, applies.clone()),
         namespaces: Arc::new(Namespaces::new(&agent.local)),
         data_owners: DataOwners::default(),
@@ -112,15 +113,18 @@ pub(crate) async fn run(agent: &Agent) {
     });
     let apply = async {
         tokio::join!(applier.autoscalers.synced(), applier.orders.synced());
-        let works = applies.run("work", WORKERS, |name| Box::pin(applier.reconcile(name)));
-        tokio::join!(works, applier.namespaces.run());
+        let works =
+            agent.runner.run("work", WORKERS, &applies, |name| Box::pin(applier.reconcile(name)));
+        tokio::join!(works, applier.namespaces.run(&agent.runner));
     };
     tokio::join!(
         applier.orders.run(),
         applier.autoscalers.run(),
         applier.copies.run(),
         apply,
-        applier.reports.run("work-status", WORKERS, |name| Box::pin(applier.report(name))),
+        agent
+            .runner
+            .run("work-status", WORKERS, &applier.reports, |name| Box::pin(applier.report(name))),
     );
 }
 
@@ -178,10 +182,10 @@ impl Progress {
 impl Applier<'_> {
     async fn reconcile(&self, name: String) -> Reconciled {
         let Some(order) = self.orders.get(&self.key(&name)) else {
-            lock(&self.progress).remove(&name);
+            self.progress.lock().remove(&name);
             return Ok(None);
         };
-        let mut progress = Progress::resume(lock(&self.progress).get(&name), Arc::clone(&order));
+        let mut progress = Progress::resume(self.progress.lock().get(&name), Arc::clone(&order));
         let waits = !progress.is_attempted
             && progress.received.elapsed() < DEPENDENCY_WAIT
             && order.after.iter().any(|dependency| self.attempted(dependency).is_none());
@@ -198,7 +202,7 @@ impl Applier<'_> {
                 ..progress.report.clone()
             });
         }
-        lock(&self.progress).insert(name.clone(), progress);
+        self.progress.lock().insert(name.clone(), progress);
         self.reports.add(name);
         result
     }
@@ -305,7 +309,7 @@ impl Applier<'_> {
 
     /// A Work's present order, with the outcome of the latest attempt at it.
     fn attempted(&self, name: &str) -> Option<(Arc<Order>, Report)> {
-        let (order, progress) = (self.orders.get(&self.key(name))?, lock(&self.progress));
+        let (order, progress) = (self.orders.get(&self.key(name))?, self.progress.lock());
         let progress =
             progress.get(name).filter(|it| it.is_attempted && it.order.is_same(&order))?;
         Some((order, progress.report.clone()))

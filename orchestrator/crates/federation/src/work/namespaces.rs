@@ -10,11 +10,11 @@ use serde_json::json;
 use super::decide::MANAGED_LABEL;
 use super::model::Spec;
 use super::pod_security::{Labels, labels, secured};
-use crate::cache::{Cache, lock};
-use crate::controller::{Reconciled, WorkQueue};
 use crate::names::NAMESPACE;
+use crate::reconcile::{Reconciled, Runner};
 use crate::{Api, Error};
 use api::{Key, Object};
+use controller_runtime::WorkQueue;
 
 /// Slows the exchange with a local controller that undoes each change of the labels.
 const REPAIR_DELAY: Duration = Duration::from_millis(250);
@@ -35,17 +35,18 @@ impl Namespaces {
     }
 
     /// Runs until it is dropped. All Works must have been counted.
-    pub(super) async fn run(&self) {
-        let live = Cache::new(&self.api, NAMESPACE.list_path(None), |it| Some(labels(&it)));
+    pub(super) async fn run(&self, runner: &Runner) {
+        let live = self.api.project(NAMESPACE.list_path(None), |it| Some(labels(&it)));
         let queue = self.queue.clone();
         live.on_change(move |key, _, _| queue.add_after(key.name.clone(), REPAIR_DELAY));
-        let follow = self.queue.run("pod-security", 2, |name| Box::pin(self.reconcile(name)));
+        let follow =
+            runner.run("pod-security", 2, &self.queue, |name| Box::pin(self.reconcile(name)));
         tokio::join!(live.run(), follow);
     }
 
     /// Counts the change of a Work.
     pub(super) fn replace(&self, old: Option<Demand>, new: Option<Demand>) {
-        let mut demands = lock(&self.demands);
+        let mut demands = self.demands.lock();
         if let Some(new) = new {
             if !demands.contains_key(&new) {
                 self.queue.add(new.0.clone());
@@ -102,7 +103,7 @@ impl Namespaces {
     }
 
     fn demands_in(&self, name: &str) -> Vec<Labels> {
-        let demands = lock(&self.demands);
+        let demands = self.demands.lock();
         let from = demands.range((name.to_owned(), Labels::new())..).map(|(demand, _)| demand);
         from.take_while(|it| it.0 == name).map(|it| it.1.clone()).collect()
     }

@@ -41,7 +41,7 @@ impl Controllers<'_> {
         if let Some(period) = flags.node_monitor_grace_period {
             grace_periods.silent_node = period;
         }
-        let context = context.with_own_metrics();
+        let context = context.clone();
         monitoring::expose(stage, &CONTROLLERS, &context)?;
         let config = controllers::Config { root_ca, token_keys, signer, grace_periods, is_hub };
         stage.spawn("controllers", controllers::run(context, config));

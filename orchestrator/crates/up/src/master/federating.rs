@@ -75,7 +75,8 @@ pub(super) async fn start_hub(
     let api = own_api(setup, address)?()?;
     federation::hub::install(&api).await;
     let grace_period = setup.config.flags.hub.member_grace_period.unwrap_or(GRACE_PERIOD);
-    let run = move || federation::hub::run(api.clone(), grace_period);
+    let metrics = context.metrics().clone();
+    let run = move || federation::hub::run(api.clone(), grace_period, metrics.clone());
     stage.spawn("federation hub", lead(context.separate(), "federation-hub", run));
     Ok(())
 }
@@ -105,7 +106,8 @@ pub(super) fn start_agent(
         let joined = wait_until(&namespaces, || namespaces.get(&key).is_some());
         if context.token().run_until_cancelled(joined).await.is_some() {
             let api = connect()?;
-            let run = move || federation::agent::run(api.clone(), Some(network));
+            let metrics = context.metrics().clone();
+            let run = move || federation::agent::run(api.clone(), Some(network), metrics.clone());
             lead(context, "federation-agent", run).await?;
         }
         anyhow::Ok(())

@@ -74,7 +74,9 @@ impl Setup<'_> {
             token_keys: self.pki.token_keys.clone(),
             is_hub: self.is_hub,
         };
-        controllers.start(control, &context)?;
+        // The queues of the federation are measured with those of the controllers.
+        let of_controllers = context.with_own_metrics();
+        controllers.start(control, &of_controllers)?;
         // The node's heartbeat is an object in this namespace, which the API server makes.
         let namespaces: Cache<Namespace> = context.caches.get();
         let lease_namespace = Key::cluster(LEASE_NAMESPACE);
@@ -91,9 +93,9 @@ impl Setup<'_> {
 
         let api = listeners.api.local_addr()?;
         if self.is_hub {
-            return Box::pin(federating::start_hub(self, api, &context, control)).await;
+            return Box::pin(federating::start_hub(self, api, &of_controllers, control)).await;
         }
-        federating::start_agent(self, api, &context, control)?;
+        federating::start_agent(self, api, &of_controllers, control)?;
         let Some(listener) = &listeners.kubelet else {
             return exposure::start_for_other_nodes(self, &context, control);
         };

@@ -3,14 +3,15 @@
 use serde_json::json;
 
 use super::{Shared, WORKERS, enqueue_by_hub_name, set_condition, write_status};
-use crate::cache::Cache;
 use crate::connection::found;
-use crate::controller::{Reconciled, WorkQueue};
+use crate::reconcile::Reconciled;
 use crate::services::plan::export::{Progress, conditions, export, restrict};
 use crate::services::plan::model::{Cause, Export, digest};
 use crate::services::{EXPORTED_SERVICE, SERVICE_EXPORT, network_key, spec, write_spec};
 use crate::{Api, Error};
 use api::{Key, Object};
+use controller_runtime::WorkQueue;
+use controller_runtime::projection::Projection;
 
 const NO_RANGE: &str =
     "the agent does not know this cluster's pod range; start it with --cluster-cidr";
@@ -18,9 +19,9 @@ const NO_RANGE: &str =
 struct Exporter<'a> {
     shared: &'a Shared<'a>,
     /// The ServiceExports.
-    requests: Cache<Object>,
+    requests: Projection<Object>,
     /// The digests of what the hub has.
-    sent: Cache<String>,
+    sent: Projection<String>,
 }
 
 /// Runs until it is dropped.
@@ -29,15 +30,18 @@ pub(super) async fn run(shared: &Shared<'_>) {
     let digested = |object| Some(digest(&json!(spec::<Export>(object))));
     let this = &Exporter {
         shared,
-        requests: Cache::new(&agent.local, SERVICE_EXPORT.list_path(None), Some),
-        sent: Cache::new(&agent.hub, EXPORTED_SERVICE.list_path(Some(&agent.namespace)), digested),
+        requests: agent.local.project(SERVICE_EXPORT.list_path(None), Some),
+        sent: agent.hub.project(EXPORTED_SERVICE.list_path(Some(&agent.namespace)), digested),
     };
     let queue = WorkQueue::default();
     this.subscribe(&queue);
     let reconcile = async {
         tokio::join!(this.requests.synced(), this.sent.synced());
         tokio::join!(shared.admissions.synced(), shared.imports.synced());
-        queue.run("service-export", WORKERS, |key| Box::pin(this.reconcile(key))).await;
+        agent
+            .runner
+            .run("service-export", WORKERS, &queue, |key| Box::pin(this.reconcile(key)))
+            .await;
     };
     tokio::join!(this.requests.run(), this.sent.run(), reconcile);
 }

@@ -7,16 +7,17 @@ use serde_json::json;
 
 use super::local::{Group, Grouped, selected};
 use super::{Shared, WORKERS, enqueue_by_hub_name, set_condition, write_status};
-use crate::cache::Cache;
 use crate::connection::{found, other};
-use crate::controller::{Reconciled, WorkQueue};
 use crate::names::{Kind, NAMESPACE};
+use crate::reconcile::Reconciled;
 use crate::services::plan::export::is_headless;
 use crate::services::plan::import::{self as plan, IMPORT_LABEL, SOURCE_CLUSTER_LABEL};
 use crate::services::plan::model::{Cause, EXPORTED_ENDPOINTS_MAX, Import, service_key};
 use crate::services::{ENDPOINT_SLICE, IMPORTED_SERVICE, SERVICE, SERVICE_IMPORT};
 use crate::{Api, Error};
 use api::{Key, Object};
+use controller_runtime::WorkQueue;
+use controller_runtime::projection::Projection;
 
 /// An object as JSON, which takes a fraction of the memory of its tree.
 #[derive(PartialEq, Eq)]
@@ -26,7 +27,7 @@ struct Importer<'a> {
     shared: &'a Shared<'a>,
     queue: WorkQueue<Key>,
     /// Those that are not terminating.
-    namespaces: Cache<()>,
+    namespaces: Projection<()>,
     imports: Grouped<Text>,
     services: Grouped<Text>,
     slices: Grouped<Text>,
@@ -41,7 +42,7 @@ pub(super) async fn run(shared: &Shared<'_>) {
     let this = &Importer {
         shared,
         queue: WorkQueue::default(),
-        namespaces: Cache::new(local, NAMESPACE.list_path(None), active),
+        namespaces: local.project(NAMESPACE.list_path(None), active),
         imports: made(SERVICE_IMPORT),
         services: made(SERVICE),
         slices: made(ENDPOINT_SLICE),
@@ -57,7 +58,10 @@ pub(super) async fn run(shared: &Shared<'_>) {
             slices.synced()
         );
         _ = shared.routed.subscribe().wait_for(Option::is_some).await;
-        let work = this.queue.run("service-import", WORKERS, |key| Box::pin(this.reconcile(key)));
+        let work = shared
+            .agent
+            .runner
+            .run("service-import", WORKERS, &this.queue, |key| Box::pin(this.reconcile(key)));
         tokio::join!(this.follow_routes(), work);
     };
     tokio::join!(this.namespaces.run(), imports.run(), services.run(), slices.run(), reconcile);

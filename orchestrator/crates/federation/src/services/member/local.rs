@@ -8,18 +8,18 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::Api;
-use crate::cache::{Cache, lock};
 use crate::names::Kind;
 use crate::services::plan::export::{Service, subset};
 use crate::services::plan::import::IMPORT_LABEL;
 use crate::services::plan::model::Subset;
 use crate::services::{ENDPOINT_SLICE, SERVICE};
 use api::{Key, Object};
+use controller_runtime::projection::Projection;
 use controller_runtime::view::SERVICE_NAME_LABEL;
 use user_client::with_query;
 
 pub(super) struct LocalServices {
-    services: Cache<Service>,
+    services: Projection<Service>,
     slices: Grouped<Subset>,
     needed: Notify,
 }
@@ -28,7 +28,7 @@ impl LocalServices {
     pub(super) fn new(api: &Api) -> Self {
         let own = |kind| selected(kind, None, &format!("!{IMPORT_LABEL}"));
         Self {
-            services: Cache::new(api, own(SERVICE), |service| Some(Service::of(&service))),
+            services: api.project(own(SERVICE), |service| Some(Service::of(&service))),
             slices: Grouped::new(api, own(ENDPOINT_SLICE), SERVICE_NAME_LABEL, |it| subset(&it)),
             needed: Notify::new(),
         }
@@ -47,7 +47,7 @@ impl LocalServices {
     }
 
     /// Calls `handler` with a Service whenever it or its endpoints have changed.
-    pub(super) fn on_change(&self, handler: impl Fn(&Key) + Clone + Send + 'static) {
+    pub(super) fn on_change(&self, handler: impl Fn(&Key) + Clone + Send + Sync + 'static) {
         self.slices.on_change(handler.clone());
         self.services.on_change(move |key, _, _| handler(key));
     }
@@ -58,7 +58,7 @@ pub(super) type Group<T> = BTreeMap<String, Arc<T>>;
 
 /// A cache of objects that name their Service in a label.
 pub(super) struct Grouped<T> {
-    pub(super) cache: Cache<(Key, Arc<T>)>,
+    pub(super) cache: Projection<(Key, Arc<T>)>,
     groups: Arc<Mutex<BTreeMap<Key, Group<T>>>>,
 }
 
@@ -69,14 +69,14 @@ impl<T: PartialEq + Send + Sync + 'static> Grouped<T> {
         label: &'static str,
         project: fn(Object) -> T,
     ) -> Self {
-        let cache = Cache::new(api, path, move |object| {
+        let cache = api.project(path, move |object| {
             let service = Key::namespaced(object.namespace()?, object.label(label)?);
             Some((service, Arc::new(project(object))))
         });
         let this = Self { cache, groups: Arc::default() };
         let groups = Arc::clone(&this.groups);
         this.cache.on_change(move |key, old, new| {
-            let mut groups = lock(&groups);
+            let mut groups = groups.lock();
             if let Some((service, mut group)) = old.and_then(|it| groups.remove_entry(&it.0)) {
                 group.remove(&key.name);
                 groups.extend((!group.is_empty()).then_some((service, group)));
@@ -90,15 +90,15 @@ impl<T: PartialEq + Send + Sync + 'static> Grouped<T> {
     }
 
     pub(super) fn of(&self, service: &Key) -> Group<T> {
-        lock(&self.groups).get(service).cloned().unwrap_or_default()
+        self.groups.lock().get(service).cloned().unwrap_or_default()
     }
 
     pub(super) fn services(&self) -> Vec<Key> {
-        lock(&self.groups).keys().cloned().collect()
+        self.groups.lock().keys().cloned().collect()
     }
 
     /// Calls `handler` with the Service of each changed object.
-    pub(super) fn on_change(&self, handler: impl Fn(&Key) + Send + 'static) {
+    pub(super) fn on_change(&self, handler: impl Fn(&Key) + Send + Sync + 'static) {
         self.cache.on_change(move |_, old, new| {
             old.into_iter().chain(new).for_each(|(service, _)| handler(service));
         });

@@ -17,22 +17,23 @@ use super::{
     IMPORTED_NETWORK, IMPORTED_SERVICE, MEMBER_CRDS, SERVICE_EXPORT, SERVICE_IMPORT, spec,
 };
 use crate::agent::Agent;
-use crate::cache::Cache;
 use crate::connection::{found, other};
-use crate::controller::{Reconciled, WorkQueue, retry};
 use crate::names::Kind;
+use crate::reconcile::{Reconciled, retry};
 use crate::{Api, Error, crds};
 use api::{Cidr, Key, Object};
+use controller_runtime::WorkQueue;
 use controller_runtime::condition::{self, set_pod_condition};
+use controller_runtime::projection::Projection;
 
 const WORKERS: usize = 4;
 
 /// What the three controllers share.
 struct Shared<'a> {
     agent: &'a Agent,
-    admissions: Cache<Admission>,
+    admissions: Projection<Admission>,
     /// By [`Shared::hub_key`].
-    imports: Cache<Import>,
+    imports: Projection<Import>,
     services: LocalServices,
     /// The other clusters to which the nodes have routes; `None` until that is known.
     routed: watch::Sender<Option<network::PodRanges>>,
@@ -45,8 +46,8 @@ pub(crate) async fn run(agent: &Agent) {
     let namespace = Some(agent.namespace.as_str());
     let shared = Shared {
         agent,
-        admissions: Cache::new(&agent.hub, IMPORTED_NETWORK.list_path(namespace), spec),
-        imports: Cache::new(&agent.hub, IMPORTED_SERVICE.list_path(namespace), spec),
+        admissions: agent.hub.project(IMPORTED_NETWORK.list_path(namespace), spec),
+        imports: agent.hub.project(IMPORTED_SERVICE.list_path(namespace), spec),
         services: LocalServices::new(&agent.local),
         routed: watch::Sender::new(None),
     };
@@ -92,7 +93,7 @@ impl Shared<'_> {
 
 /// Queues a Service whenever its object on the hub changes.
 fn enqueue_by_hub_name<T: PartialEq + Send + Sync + 'static>(
-    cache: &Cache<T>,
+    cache: &Projection<T>,
     queue: &WorkQueue<Key>,
 ) {
     let queue = queue.clone();

@@ -9,13 +9,14 @@ use tokio::time::sleep;
 
 use super::Shared;
 use crate::agent::{Agent, PodNetwork};
-use crate::cache::Cache;
 use crate::connection::other;
-use crate::controller::{Reconciled, WorkQueue};
 use crate::names::{FIELD_MANAGER, NODE};
+use crate::reconcile::Reconciled;
 use crate::services::{CONFIG_MAP, EXPORTED_NETWORK, network_key, spec, write_spec};
 use crate::{Api, Error};
 use api::{Cidr, Object};
+use controller_runtime::WorkQueue;
+use controller_runtime::projection::Projection;
 use pod_network::{ClusterNetwork, ClusterSet};
 use user_client::with_query;
 
@@ -48,14 +49,15 @@ fn is_ours(map: &Object) -> bool {
 }
 
 async fn keep_report(agent: &Agent) {
-    let nodes = &Cache::new(&agent.local, NODE.list_path(None), |node| range_and_address(&node));
-    let reports = &Cache::new(&agent.hub, EXPORTED_NETWORK.list_path(Some(&agent.namespace)), spec);
+    let nodes = &agent.local.project(NODE.list_path(None), |node| range_and_address(&node));
+    let reports = &agent.hub.project(EXPORTED_NETWORK.list_path(Some(&agent.namespace)), spec);
     let queue = WorkQueue::default();
     let (for_nodes, for_reports) = (queue.clone(), queue.clone());
     nodes.on_change(move |_, _, _| for_nodes.add_after((), NODE_BATCH));
     reports.on_change(move |_, _, _| for_reports.add(()));
     queue.add(());
-    let reconcile = queue.run("network-export", 1, |()| Box::pin(report(agent, nodes, reports)));
+    let reconcile =
+        agent.runner.run("network-export", 1, &queue, |()| Box::pin(report(agent, nodes, reports)));
     tokio::join!(nodes.run(), reports.run(), reconcile);
 }
 
@@ -69,8 +71,8 @@ fn range_and_address(node: &Object) -> Option<(Cidr, Ipv4Addr)> {
 
 async fn report(
     agent: &Agent,
-    nodes: &Cache<(Cidr, Ipv4Addr)>,
-    reports: &Cache<ClusterNetwork>,
+    nodes: &Projection<(Cidr, Ipv4Addr)>,
+    reports: &Projection<ClusterNetwork>,
 ) -> Reconciled {
     tokio::join!(nodes.synced(), reports.synced());
     let key = network_key(&agent.namespace);
@@ -92,7 +94,7 @@ async fn keep_config_map(shared: &Shared<'_>) {
     let named = format!("metadata.name={}", key.name);
     let path = CONFIG_MAP.list_path(key.namespace.as_deref());
     let maps =
-        &Cache::new(&shared.agent.local, with_query(&path, &[("fieldSelector", &named)]), |map| {
+        &shared.agent.local.project(with_query(&path, &[("fieldSelector", &named)]), |map| {
             serde_json::from_str(map.get("/data")?[ClusterSet::DATA_KEY].as_str()?).ok()
         });
     let queue = WorkQueue::default();
@@ -100,10 +102,13 @@ async fn keep_config_map(shared: &Shared<'_>) {
     maps.on_change(move |_, _, _| for_maps.add(()));
     shared.admissions.on_change(move |_, _, _| for_admissions.add(()));
     queue.add(());
-    tokio::join!(maps.run(), queue.run("network-import", 1, |()| Box::pin(connect(shared, maps))));
+    tokio::join!(
+        maps.run(),
+        shared.agent.runner.run("network-import", 1, &queue, |()| Box::pin(connect(shared, maps)))
+    );
 }
 
-async fn connect(shared: &Shared<'_>, maps: &Cache<ClusterSet>) -> Reconciled {
+async fn connect(shared: &Shared<'_>, maps: &Projection<ClusterSet>) -> Reconciled {
     maps.synced().await;
     let Some(wanted) = wanted(shared) else { return Ok(None) };
     let key = ClusterSet::config_map();
