@@ -53,7 +53,8 @@ impl ExposedNodes {
         let (shared, old) = self.by_name.remove_entry(name).unzip();
         let name = shared.unwrap_or_else(|| name.into());
         let new = node.filter(|node| is_ours(node) && exposure::is_included(node));
-        let new = new.map(|it| ExposedNode { node: Arc::clone(it), ports: ReservedPorts::of(it) });
+        let new =
+            new.map(|node| ExposedNode { node: Arc::clone(node), ports: ReservedPorts::of(node) });
         let [before, after] =
             [&old, &new].map(|side| side.as_ref().map(ExposedNode::groups).unwrap_or_default());
         for group in before.difference(&after) {
@@ -91,7 +92,7 @@ impl ExposedNodes {
     pub(super) fn candidates(&self, service: &Service) -> Vec<Arc<Node>> {
         let requested = service.spec.load_balancer_ip.as_str();
         let published = service.status.load_balancer["ingress"].as_array().into_iter().flatten();
-        let addresses = published.filter_map(|one| one["ip"].as_str()).chain([requested]);
+        let addresses = published.filter_map(|point| point["ip"].as_str()).chain([requested]);
         let addresses = addresses.filter_map(|text| text.parse().ok()).map(Group::Address);
         let mut names = BTreeSet::from_iter(addresses.flat_map(|group| self.members(&group)));
         names.extend(self.by_name.keys().next());

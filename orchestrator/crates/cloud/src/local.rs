@@ -10,7 +10,7 @@ use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::exposed_nodes::{ExposedNodes, is_ours, port_name};
 use super::{Call, Instance, Provider};
@@ -36,7 +36,7 @@ struct LoadBalancer {
 
 impl State {
     fn release(&mut self, service: &Key) {
-        for port in self.balancers.remove(service).into_iter().flat_map(|one| one.ports) {
+        for port in self.balancers.remove(service).into_iter().flat_map(|balancer| balancer.ports) {
             self.owners.remove(&port);
         }
     }
@@ -86,10 +86,6 @@ impl Local {
         Self { has_routes, ..self }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
     /// Whether this provider added the route. The cluster's other routes reject, or use loopback.
     fn is_node_route(&self, route: &Route) -> bool {
         route.metric == self.metric && route.link.as_ref().is_some_and(|link| link != "lo")
@@ -108,21 +104,25 @@ fn addresses<'a>(
         return unavailable("there are no available nodes for LoadBalancer");
     }
     let requested = &service.spec.load_balancer_ip;
-    let mut nodes = Vec::from_iter(nodes.filter_map(|it| Some((it, exposure::address_of(it)?))));
+    let mut nodes =
+        Vec::from_iter(nodes.filter_map(|node| Some((node, exposure::address_of(node)?))));
     nodes.retain(|(_, address)| requested.is_empty() || requested.parse() == Ok(*address));
     if nodes.is_empty() && !requested.is_empty() {
         return unavailable("loadBalancerIP can only be the address of a node");
     }
     let published = service.status.load_balancer["ingress"].as_array();
-    let (mut addresses, mut refusal, mut is_waiting) = (Vec::new(), None, false);
+    let mut addresses = Vec::new();
+    let mut refusal = None;
+    let mut is_waiting = false;
     for (node, address) in nodes.into_iter().filter(|(node, _)| exposure::is_ready(node)) {
-        let (reserved, mut ports) = (exposed.reserved_ports(node), service.spec.ports.iter());
+        let reserved = exposed.reserved_ports(node);
+        let mut ports = service.spec.ports.iter();
         let refused = |port| Some((port, reserved.refused.get(&port_name(port))?));
         if ports.clone().all(|port| reserved.load_balancers.contains(&port_name(port))) {
             addresses.push((node.meta.name.as_str(), IpAddr::from(address)));
         } else if let Some((port, why)) = ports.find_map(refused) {
             refusal = Some(format!("{} port {} of {address}: {why}", port.protocol, port.port));
-        } else if published.into_iter().flatten().any(|one| one["ip"] == address.to_string()) {
+        } else if published.into_iter().flatten().any(|point| point["ip"] == address.to_string()) {
             // It serves, and is about to answer for a new port.
             return Err(ErrorKind::WouldBlock.into());
         } else {
@@ -158,18 +158,19 @@ impl Provider for Local {
         service: &'a Service,
         nodes: &'a [Arc<Node>],
     ) -> Call<'a, Vec<IpAddr>> {
-        Box::pin(ready(self.state().ensure(service, nodes)))
+        Box::pin(ready(self.state.lock().ensure(service, nodes)))
     }
 
     fn update_node(&self, name: &str, node: Option<&Arc<Node>>) -> Option<Vec<Key>> {
-        let State { owners, balancers, nodes } = &mut *self.state();
+        let State { owners, balancers, nodes } = &mut *self.state.lock();
         let ports = nodes.update(name, node);
-        let reaches = |key: &&Key| balancers[*key].last_node.as_deref().is_none_or(|it| name <= it);
+        let reaches =
+            |key: &&Key| balancers[*key].last_node.as_deref().is_none_or(|last| name <= last);
         Some(ports.iter().filter_map(|port| owners.get(port)).filter(reaches).cloned().collect())
     }
 
     fn candidate_nodes(&self, service: &Service) -> Option<Vec<Arc<Node>>> {
-        Some(self.state().nodes.candidates(service))
+        Some(self.state.lock().nodes.candidates(service))
     }
 
     fn checks_health(&self) -> bool {
@@ -177,11 +178,11 @@ impl Provider for Local {
     }
 
     fn begin_term(&self) {
-        *self.state() = State::default();
+        *self.state.lock() = State::default();
     }
 
     fn delete_load_balancer<'a>(&'a self, service: &'a Key) -> Call<'a, ()> {
-        self.state().release(service);
+        self.state.lock().release(service);
         Box::pin(ready(Ok(())))
     }
 
@@ -244,7 +245,7 @@ mod tests {
             node(4, "True", &json!({"refused": {"TCP/80": "in use"}})),
         ];
         let outcome = |service: &Service, nodes: &[_]| {
-            State::default().ensure(service, nodes).map_err(|it| it.kind())
+            State::default().ensure(service, nodes).map_err(|error| error.kind())
         };
         assert_eq!(outcome(&service, &nodes), Ok(vec![IpAddr::from([192, 0, 2, 1])]));
         assert_eq!(outcome(&service, &nodes[1..]), Err(ErrorKind::WouldBlock));

@@ -19,7 +19,8 @@ pub(super) struct NodeController {
 
 impl NodeController {
     pub(super) fn new(context: &Context, provider: Arc<dyn Provider>) -> (Self, WorkQueue<Key>) {
-        let (this, work) = (Self { provider, nodes: context.caches.get() }, WorkQueue::default());
+        let this = Self { provider, nodes: context.caches.get() };
+        let work = WorkQueue::default();
         let queue = work.clone();
         this.nodes.subscribe(move |change| queue.add(change.key.clone()));
         (this, work)

@@ -40,8 +40,11 @@ impl RouteController {
         provider: Arc<dyn Provider>,
         cluster: Cidr,
     ) -> (Self, WorkQueue<Item>) {
-        let (by_range, work) = (KeyIndex::default(), WorkQueue::default());
-        let (queue, index, has_routes) = (work.clone(), by_range.clone(), provider.has_routes());
+        let by_range = KeyIndex::default();
+        let work = WorkQueue::default();
+        let queue = work.clone();
+        let index = by_range.clone();
+        let has_routes = provider.has_routes();
         nodes.subscribe(move |change| {
             let [old, new] = [change.old, change.new].map(|node| route(node?, cluster));
             if has_routes && old != new {
@@ -63,7 +66,8 @@ impl RouteController {
             Ok(false) => return Ok(()),
             Ok(true) => ("False", "RouteCreated", "RouteController created a route"),
             Err(error) => {
-                let (about, why) = (ObjectRef::to(&*node), error.to_string());
+                let about = ObjectRef::to(&*node);
+                let why = error.to_string();
                 api.report(&about, Severity::Warning, "FailedToCreateRoute", why);
                 ("True", "NoRouteCreated", "RouteController failed to create a route")
             }
@@ -91,8 +95,8 @@ impl RouteController {
 /// A node's range and address. Only parts of the cluster's range are routed.
 fn route(node: &Node, cluster: Cidr) -> Option<(Cidr, Ipv4Addr)> {
     let pods: Cidr = node.spec.pod_cidr.parse().ok()?;
-    let mut internal = node.status.addresses.iter().filter(|one| one["type"] == "InternalIP");
-    let via = internal.find_map(|one| one["address"].as_str()?.parse().ok())?;
+    let mut internal = node.status.addresses.iter().filter(|entry| entry["type"] == "InternalIP");
+    let via = internal.find_map(|entry| entry["address"].as_str()?.parse().ok())?;
     (cluster.overlaps(pods) && pods.size() < cluster.size()).then_some((pods, via))
 }
 

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::{Provider, failed};
@@ -45,29 +45,34 @@ impl ServiceController {
     ) -> (Self, WorkQueue<Key>) {
         let work = WorkQueue::default();
         let managed = Arc::new(Mutex::new(BTreeSet::new()));
-        let (queue, keys) = (work.clone(), Arc::clone(&managed));
+        let queue = work.clone();
+        let keys = Arc::clone(&managed);
         services.subscribe(move |change| {
             match change.new.is_some_and(|service| is_managed(service)) {
-                true => lock(&keys).insert(change.key.clone()),
-                false => lock(&keys).remove(change.key),
+                true => keys.lock().insert(change.key.clone()),
+                false => keys.lock().remove(change.key),
             };
             if change.sides().any(|service| service.wants_load_balancer() || is_managed(service)) {
                 queue.add(change.key.clone());
             }
         });
-        let (queue, all, cloud) = (work.clone(), nodes.clone(), Arc::clone(&provider));
+        let queue = work.clone();
+        let all = nodes.clone();
+        let cloud = Arc::clone(&provider);
         nodes.subscribe(move |change| {
             if change.old.zip(change.new).is_none_or(|(old, new)| ReservedPorts::differ(old, new)) {
                 let wait = batch_period(&all);
                 let affected = cloud.update_node(&change.key.name, change.new);
-                let affected = affected.unwrap_or_else(|| lock(&managed).iter().cloned().collect());
+                let affected = affected.unwrap_or_else(|| managed.lock().iter().cloned().collect());
                 affected.into_iter().for_each(|key| queue.add_after(key, wait));
             }
         });
-        let (queue, all, known) = (work.clone(), nodes.clone(), services.clone());
+        let queue = work.clone();
+        let all = nodes.clone();
+        let known = services.clone();
         slices.subscribe(move |change| {
             let service = change.latest().service().and_then(|key| known.get(&key));
-            if let Some(service) = service.filter(|it| is_managed(it))
+            if let Some(service) = service.filter(|service| is_managed(service))
                 && service.spec.external_traffic_policy == "Local"
             {
                 queue.add_after(service.meta.key(), batch_period(&all));
@@ -95,8 +100,9 @@ impl ServiceController {
         {
             let slices = self.slices.by(Index::Service, &service.meta.key().to_string());
             let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter());
-            let serving = endpoints.filter(|one| one.conditions.ready || one.conditions.serving);
-            let hosts: BTreeSet<_> = serving.map(|one| one.node_name).collect();
+            let serving = endpoints
+                .filter(|endpoint| endpoint.conditions.ready || endpoint.conditions.serving);
+            let hosts: BTreeSet<_> = serving.map(|endpoint| endpoint.node_name).collect();
             let hosts = hosts.into_iter().filter_map(|name| self.nodes.get(&Key::cluster(name)));
             let hosts = Vec::from_iter(hosts.filter(|node| is_included(node)));
             // Without endpoints it keeps an address: some programs wait for theirs before they start.
@@ -111,7 +117,7 @@ impl ServiceController {
 
     /// Records or clears a Service's failure, and returns the previous failure.
     fn record_failure(&self, key: Key, failure: Option<String>) -> Option<String> {
-        let mut failures = lock(&self.failures);
+        let mut failures = self.failures.lock();
         match failure {
             Some(failure) => failures.insert(key, failure),
             None => failures.remove(&key),
@@ -152,14 +158,10 @@ impl ServiceController {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
-}
-
 /// The load balancer status. It lists the ports, so that the proxy forwards only granted ports.
 fn status(service: &Service, addresses: &[IpAddr]) -> Value {
     let ports =
-        service.spec.ports.iter().map(|it| json!({"port": it.port, "protocol": it.protocol}));
+        service.spec.ports.iter().map(|port| json!({"port": port.port, "protocol": port.protocol}));
     let ports: Value = ports.collect();
     let points = addresses.iter().map(|ip| json!({"ip": ip, "ipMode": "VIP", "ports": ports}));
     json!({"ingress": points.collect::<Value>()})
@@ -186,12 +188,13 @@ async fn release(service: &Service, api: &Api) -> Result<(), Error> {
 /// Releases the Services to which an earlier run gave `address`, or no address yet.
 #[tasks::boxed]
 pub async fn withdraw(context: &Context, address: IpAddr) -> Result<(), Error> {
-    let (services, api) = (context.caches.get::<Service>(), context.api(ServiceController::NAME));
+    let services = context.caches.get::<Service>();
+    let api = context.api(ServiceController::NAME);
     services.synced().await;
     for service in services.list() {
         let points = service.status.load_balancer["ingress"].as_array();
         let has_it =
-            |points: &Vec<Value>| points.iter().any(|one| one["ip"] == address.to_string());
+            |points: &Vec<Value>| points.iter().any(|point| point["ip"] == address.to_string());
         if is_managed(&service) && points.is_none_or(has_it) {
             release(&service, &api).await?;
         }
@@ -217,8 +220,10 @@ impl Controller for ServiceController {
                 // `kubectl replace` drops the finalizer and keeps the status.
                 let ports = &service.status.load_balancer["ingress"][0]["ports"];
                 if service.status.address().is_none() || ports.is_array() {
-                    api.update(&*service, Subresource::Main, |it| it.add_finalizer(FINALIZER))
-                        .await?;
+                    api.update(&*service, Subresource::Main, |object| {
+                        object.add_finalizer(FINALIZER)
+                    })
+                    .await?;
                 }
             }
             unwanted => {

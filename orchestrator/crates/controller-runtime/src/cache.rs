@@ -510,7 +510,8 @@ mod tests {
         let log = Arc::new(Mutex::new(Vec::new()));
         let sink = Arc::clone(&log);
         cache.subscribe(move |change| {
-            let side = |object: Option<&Arc<Object>>| object.map_or(0, |one| one.meta.revision);
+            let side =
+                |object: Option<&Arc<Object>>| object.map_or(0, |object| object.meta.revision);
             let line = format!("{} {}→{}", change.key.name, side(change.old), side(change.new));
             sink.lock().push(line);
         });
@@ -556,7 +557,8 @@ mod tests {
     #[test]
     fn the_label_index_finds_what_a_scan_finds() {
         let cache = Cache::default();
-        let names = |all: Vec<Arc<Object>>| all.iter().map(|it| it.meta.key()).collect::<Vec<_>>();
+        let names =
+            |all: Vec<Arc<Object>>| all.iter().map(|object| object.meta.key()).collect::<Vec<_>>();
         for step in 0..200 {
             cache.put(labelled(step % 11, step % 3, step % 4));
             cache.delete(&Key::namespaced("ns", (step % 29).to_string()));

@@ -29,17 +29,18 @@ pub fn check_and_decrement(budget: &mut Object, pod: &str, now: Timestamp) -> Re
         .map(|field| count(budget, field));
     if allowed <= 0 {
         const NOT_NOW: &str = "does not allow evicting pods currently";
-        let why =
-            match budget.condition("DisruptionAllowed").filter(|one| one["reason"] == "SyncFailed")
-            {
-                Some(failed) => {
-                    format!("{NOT_NOW} because it failed sync: {}", text(failed, "message"))
-                }
-                None if healthy <= desired => {
-                    format!("needs {desired} healthy pods and has {healthy} currently")
-                }
-                None => NOT_NOW.to_owned(),
-            };
+        let why = match budget
+            .condition("DisruptionAllowed")
+            .filter(|condition| condition["reason"] == "SyncFailed")
+        {
+            Some(failed) => {
+                format!("{NOT_NOW} because it failed sync: {}", text(failed, "message"))
+            }
+            None if healthy <= desired => {
+                format!("needs {desired} healthy pods and has {healthy} currently")
+            }
+            None => NOT_NOW.to_owned(),
+        };
         return Err(refusal(budget, &why, None));
     }
     budget.set(&format!("/status/disruptedPods/{pod}"), time::seconds(now));

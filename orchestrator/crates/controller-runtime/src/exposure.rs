@@ -52,13 +52,13 @@ pub fn provider_of(node: &Node) -> Option<&str> {
 
 /// Whether load balancers may lead to the node.
 pub fn is_included(node: &Node) -> bool {
-    !node.meta.is_deleting() && node.meta.labels.get(EXCLUDED).is_none_or(|it| it == "false")
+    !node.meta.is_deleting() && node.meta.labels.get(EXCLUDED).is_none_or(|value| value == "false")
 }
 
 /// The address at which a node is exposed: its first IPv4 `InternalIP`.
 pub fn address_of(node: &Node) -> Option<Ipv4Addr> {
-    let mut internal = node.status.addresses.iter().filter(|one| one["type"] == "InternalIP");
-    internal.find_map(|one| one["address"].as_str()?.parse().ok())
+    let mut internal = node.status.addresses.iter().filter(|entry| entry["type"] == "InternalIP");
+    internal.find_map(|entry| entry["address"].as_str()?.parse().ok())
 }
 
 /// Whether a node's `Ready` condition is true.
@@ -151,7 +151,7 @@ impl IngressServer {
         let api = slices.get(&Key::namespaced(API_SLICE.0, API_SLICE.1));
         let serves_api = |server: &Self| {
             let mut endpoints = api.iter().flat_map(|slice| slice.endpoints.iter());
-            endpoints.any(|one| one.address().parse() == Ok(server.address))
+            endpoints.any(|endpoint| endpoint.address().parse() == Ok(server.address))
         };
         let api_tells = all.iter().any(serves_api);
         for server in all.iter_mut().filter(|server| !server.node.is_empty()) {
@@ -182,7 +182,7 @@ impl IngressServer {
             address: meta.annotation(SERVER_ADDRESS)?.parse().ok()?,
             ports: slice.ports.iter().filter_map(port).collect(),
             is_shared: !slice.endpoints.is_empty(),
-            is_ready: slice.endpoints.iter().all(|one| one.conditions.ready),
+            is_ready: slice.endpoints.iter().all(|endpoint| endpoint.conditions.ready),
         })
     }
 
@@ -212,9 +212,10 @@ mod tests {
     use crate::view::View;
 
     fn cache<T: View>(objects: impl IntoIterator<Item = Value>) -> Cache<T> {
-        let objects = objects.into_iter().map(|it| serde_json::from_value(it).expect("valid"));
+        let objects = objects.into_iter().map(|json| serde_json::from_value(json).expect("valid"));
         let cache = Cache::default();
-        cache.replace(objects.map(|it: T| (it.meta().key(), Arc::new(it))).collect(), 1);
+        cache
+            .replace(objects.map(|object: T| (object.meta().key(), Arc::new(object))).collect(), 1);
         cache
     }
 
@@ -229,7 +230,8 @@ mod tests {
             let conditions = json!([{"type": "Ready", "status": status}]);
             json!({"metadata": {"name": name}, "status": {"conditions": conditions}})
         }));
-        let ready = IngressServer::all(&slices, &nodes).into_iter().filter(|one| one.is_ready);
-        assert_eq!(Vec::from_iter(ready.map(|one| one.node)), ["", "up"]);
+        let ready =
+            IngressServer::all(&slices, &nodes).into_iter().filter(|server| server.is_ready);
+        assert_eq!(Vec::from_iter(ready.map(|server| server.node)), ["", "up"]);
     }
 }

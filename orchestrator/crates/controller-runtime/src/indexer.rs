@@ -162,7 +162,9 @@ impl Indexer {
             return;
         }
         let Some((key, &slot)) = self.by_key.get_key_value(key) else { return };
-        let (key, old, new) = (Arc::clone(key), old.sorted(), new.sorted());
+        let key = Arc::clone(key);
+        let old = old.sorted();
+        let new = new.sorted();
         for term in old.iter().filter(|term| new.binary_search(term).is_err()) {
             self.unlink(term, &key);
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Bound::{Included, Unbounded};
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::view::View;
 use super::{Cache, visits};
@@ -30,8 +30,8 @@ impl<V: Ord + Clone + Send + 'static> KeyIndex<V> {
         let this = Self::default();
         let index = this.clone();
         cache.subscribe(move |change| {
-            let [old, new] =
-                [change.old, change.new].map(|side| side.map_or_else(I::default, |it| values(it)));
+            let [old, new] = [change.old, change.new]
+                .map(|side| side.map_or_else(I::default, |object| values(object)));
             index.replace(change.key, old, new);
         });
         this
@@ -40,7 +40,7 @@ impl<V: Ord + Clone + Send + 'static> KeyIndex<V> {
     /// Records that the values of an object have changed.
     pub fn replace<I: IntoIterator<Item = V> + PartialEq>(&self, key: &Key, old: I, new: I) {
         if old != new {
-            let mut entries = self.entries();
+            let mut entries = self.0.lock();
             for old in old {
                 entries.remove(&(old, key.clone()));
             }
@@ -66,21 +66,17 @@ impl<V: Ord + Clone + Send + 'static> KeyIndex<V> {
 
     /// Visits the objects in order from the value `first`, for as long as `visit` returns true.
     pub fn walk(&self, first: V, mut visit: impl FnMut(&V, &Key) -> bool) {
-        let entries = self.entries();
+        let entries = self.0.lock();
         let rest = entries.range((Included((first, Key::cluster(""))), Unbounded));
         visits::add(rest.take_while(|(value, key)| visit(value, key)).count());
     }
 
     /// All objects but the `kept` with the highest values.
     pub fn all_but_last(&self, kept: usize) -> Vec<Key> {
-        let entries = self.entries();
+        let entries = self.0.lock();
         let surplus = entries.len().saturating_sub(kept);
         visits::add(surplus);
         entries.iter().take(surplus).map(|(_, key)| key.clone()).collect()
-    }
-
-    fn entries(&self) -> MutexGuard<'_, BTreeSet<(V, Key)>> {
-        self.0.lock()
     }
 }
 
@@ -100,8 +96,9 @@ mod tests {
             cache.put(object);
             cache.delete(&Key::namespaced("ns", (step % 29).to_string()));
             let scan = |value| {
-                let all = cache.list().into_iter().filter(move |one| one.meta.generation == value);
-                all.map(|one| one.meta.key())
+                let all =
+                    cache.list().into_iter().filter(move |object| object.meta.generation == value);
+                all.map(|object| object.meta.key())
             };
             assert_eq!(index.get(&2), Vec::from_iter(scan(2)));
             assert_eq!(index.first(&1, 2), Vec::from_iter(scan(1).take(2)));

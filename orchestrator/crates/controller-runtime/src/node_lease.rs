@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::Backend;
@@ -41,7 +41,8 @@ impl NodeLease {
         actor: &Actor,
         node_uid: Option<&str>,
     ) -> Result<(), Status> {
-        let (name, now) = (self.key.name.as_str(), time::micros(Timestamp::now()));
+        let name = self.key.name.as_str();
+        let now = time::micros(Timestamp::now());
         let refresh = |lease: &mut Object| {
             if let Some(uid) = node_uid {
                 let node = json!({"apiVersion": "v1", "kind": "Node", "name": name, "uid": uid});
@@ -52,7 +53,7 @@ impl NodeLease {
             lease.set("/spec/renewTime", now.as_str());
             Ok(())
         };
-        let last = self.last().take();
+        let last = self.last.lock().take();
         let renewed = match last {
             Some(last) => {
                 backend.modify_seen(actor, &LEASE, last, Subresource::Main, refresh).await
@@ -68,11 +69,7 @@ impl NodeLease {
             renewed => renewed?,
         };
         lease.remove("/metadata/managedFields");
-        *self.last() = Some(lease);
+        *self.last.lock() = Some(lease);
         Ok(())
-    }
-
-    fn last(&self) -> MutexGuard<'_, Option<Object>> {
-        self.last.lock()
     }
 }

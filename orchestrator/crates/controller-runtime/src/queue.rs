@@ -122,7 +122,8 @@ impl<K: Ord + Clone> Queue<K> {
     pub(crate) fn cool_down(&mut self, key: &K, began: Instant, visits: usize) {
         if visits > VISITS_FREE {
             let wait = COOLDOWN_PER_VISIT * u32::try_from(visits).unwrap_or(u32::MAX);
-            let (until, changes_max) = (began + wait.min(COOLDOWN_MAX), visits / VISITS_PER_CHANGE);
+            let until = began + wait.min(COOLDOWN_MAX);
+            let changes_max = visits / VISITS_PER_CHANGE;
             self.cooling.insert(key.clone(), Cooldown { until, changes: 0, changes_max });
             self.cooling_until.insert((until, key.clone()));
         }

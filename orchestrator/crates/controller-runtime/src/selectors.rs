@@ -47,7 +47,8 @@ impl<K: Ord + Clone> SelectorIndex<K> {
     pub fn insert(&mut self, key: K, namespace: &str, selector: LabelSelector) {
         self.remove(&key);
         let indexed = |term: &String| self.by_term.get(term).map_or(0, BTreeSet::len);
-        let choices = selector.requirements.iter().filter_map(|one| terms(namespace, one));
+        let choices =
+            selector.requirements.iter().filter_map(|required| terms(namespace, required));
         let rarest = choices.min_by_key(|terms| terms.iter().map(indexed).sum::<usize>());
         let terms = rarest.unwrap_or_else(|| vec![namespace.to_owned()]);
         for term in &terms {
@@ -94,8 +95,11 @@ pub fn rarest<'a, I: Iterator + Clone>(
     with_label: impl Fn(&'a str, &'a str) -> I + Copy,
 ) -> Option<Vec<I::Item>> {
     let indexed = selector.requirements.iter();
-    let indexed = indexed.filter(|one| matches!(one.operator, Operator::Equals | Operator::In));
-    let lists = indexed.map(|one| one.values.iter().flat_map(move |it| with_label(&one.key, it)));
+    let indexed =
+        indexed.filter(|required| matches!(required.operator, Operator::Equals | Operator::In));
+    let lists = indexed.map(|required| {
+        required.values.iter().flat_map(move |value| with_label(&required.key, value))
+    });
     let lists = Vec::from_iter(lists);
     // Reading the lists in step finds the shortest without reading the others to their ends.
     let mut rests = lists.clone();

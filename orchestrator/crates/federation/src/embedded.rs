@@ -12,14 +12,16 @@ use api::Object;
 
 /// The text of one field of a JSON object.
 pub(crate) fn field<'a>(json: &'a [u8], name: &str) -> Result<&'a [u8], Error> {
-    let (key, parts) = (format!("\"{name}\""), children(json)?);
+    let key = format!("\"{name}\"");
+    let parts = children(json)?;
     let pair = parts.chunks(2).find(|pair| pair[0] == key.as_bytes());
     pair.and_then(|pair| pair.get(1).copied()).ok_or_else(|| other(format!("{key} is missing")))
 }
 
 /// The texts of an array's items, or of an object's keys and values in turn. `null` has none.
 pub(crate) fn children(json: &[u8]) -> Result<Vec<&[u8]>, Error> {
-    let (mut children, mut rest) = (Vec::new(), json);
+    let mut children = Vec::new();
+    let mut rest = json;
     while let [b'[' | b'{' | b',' | b':', next @ ..] = rest.trim_ascii_start() {
         if matches!(next.trim_ascii_start(), [b']' | b'}', ..]) {
             break;

@@ -66,5 +66,6 @@ impl Capacity {
 /// One of the federation's own entries in a ClusterProfile's `status.properties`.
 pub(crate) fn property<'a>(profile: &'a Object, name: &str) -> Option<&'a str> {
     let name = format!("{name}.{GROUP}");
-    profile.items("/status/properties").iter().find(|it| it["name"] == name)?["value"].as_str()
+    profile.items("/status/properties").iter().find(|entry| entry["name"] == name)?["value"]
+        .as_str()
 }

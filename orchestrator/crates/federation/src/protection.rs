@@ -20,7 +20,7 @@ pub(crate) async fn run(hub: &Hub) {
 
 async fn follow(hub: &Hub, kind: Kind, finalizer: &str) {
     let api = &hub.api;
-    let deleting = api.project(kind.list_path(None), |it| it.is_deleting().then_some(()));
+    let deleting = api.project(kind.list_path(None), |object| object.is_deleting().then_some(()));
     let queue = WorkQueue::default();
     let changes = queue.clone();
     deleting.on_change(move |key, _, _| changes.add(kind.path(key)));

@@ -44,7 +44,8 @@ impl MetadataInformers {
         });
         let mut served = context.registry.catalog().follow();
         informers.sync_kinds();
-        let (weak, stop) = (Arc::downgrade(&informers), context.token());
+        let weak = Arc::downgrade(&informers);
+        let stop = context.token();
         context.spawn(
             "kinds",
             Term::inherit(async move {
@@ -76,7 +77,8 @@ impl MetadataInformers {
         // has just started.
         static SYNC_LOCK: Mutex<()> = Mutex::new(());
         let _guard = controller_runtime::bulk::lock(&SYNC_LOCK);
-        let (caches, before) = (&self.context.caches, self.kinds());
+        let caches = &self.context.caches;
+        let before = self.kinds();
         let served = self.context.registry.catalog().now();
         let stored = served.iter().filter(|kind| kind.stored() == *kind && (self.filter)(kind));
         let now: PerKind = Arc::new(stored.map(|kind| (kind.clone(), caches.any(kind))).collect());

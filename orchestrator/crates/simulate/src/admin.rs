@@ -39,7 +39,7 @@ pub(crate) struct Admin {
     /// `HOST:PORT`.
     server: String,
     /// In PEM.
-    authority: String,
+    ca: String,
     connections: component_client::Group,
 }
 
@@ -57,7 +57,7 @@ impl Admin {
             client,
             prefix: prefix.to_owned(),
             server: format!("{}:{}", url.host().unwrap_or_default(), url.port_u16().unwrap_or(443)),
-            authority: roots.iter().map(|root| x509::to_pem("CERTIFICATE", root)).collect(),
+            ca: roots.iter().map(|root| x509::to_pem("CERTIFICATE", root)).collect(),
             connections: component_client::Group::default(),
         })
     }
@@ -105,12 +105,13 @@ impl Admin {
 
     /// A client with a new certificate of the node.
     pub(crate) async fn connect_as(&self, node: &Object, tasks: &Tasks) -> anyhow::Result<Backend> {
-        let (key, mut params) = (KeyPair::generate()?, CertificateParams::default());
+        let key = KeyPair::generate()?;
+        let mut params = CertificateParams::default();
         let subject = &mut params.distinguished_name;
         subject.push(DnType::CommonName, format!("{}{}", user::NODE_PREFIX, node.name()));
         subject.push(DnType::OrganizationName, user::NODES);
         let certificate = self.issue(node, &params.serialize_request(&key)?.pem()?).await?;
-        let tls = component_client::tls(&self.authority, &certificate, &key.serialize_pem())?;
+        let tls = component_client::tls(&self.ca, &certificate, &key.serialize_pem())?;
         let servers = vec![self.server.clone()];
         Ok(Backend::api(component_client::Client::in_group(&self.connections, servers, tls, tasks)))
     }
@@ -131,8 +132,8 @@ impl Admin {
         });
         self.create(REQUESTS, &request).await?.context("another has requested its certificate")?;
         let approved = json!({"type": "Approved", "status": "True", "reason": "SimulatedNode"});
-        let (path, patch) =
-            (format!("{REQUESTS}/{name}"), json!({"status": {"conditions": [approved]}}));
+        let path = format!("{REQUESTS}/{name}");
+        let patch = json!({"status": {"conditions": [approved]}});
         let approval = format!("{path}/approval");
         retry(|| self.client.patch(&approval, "application/merge-patch+json", &patch)).await?;
         let start = Instant::now();
@@ -167,7 +168,7 @@ impl Admin {
             }
             created => created?,
         };
-        Ok(Object::from_value(stored).filter(|it| it.label(LABEL) == Some(&self.prefix)))
+        Ok(Object::from_value(stored).filter(|node| node.label(LABEL) == Some(&self.prefix)))
     }
 
     async fn delete_own(&self, collection: &str) -> Result<usize, Error> {
@@ -190,11 +191,13 @@ impl Admin {
 
     async fn names(&self, collection: &str, selector: &str) -> Result<Vec<String>, Error> {
         let first = format!("{collection}?limit=500&labelSelector={}", escape(selector));
-        let (mut path, mut names) = (first.clone(), Vec::new());
+        let mut path = first.clone();
+        let mut names = Vec::new();
         loop {
             let page = retry(|| self.client.get(&path, METADATA_LIST)).await?;
-            names
-                .extend(list(&page["items"]).iter().map(|it| text(&it["metadata"], "name").into()));
+            names.extend(
+                list(&page["items"]).iter().map(|item| text(&item["metadata"], "name").into()),
+            );
             match text(&page["metadata"], "continue") {
                 "" => return Ok(names),
                 token => path = format!("{first}&continue={}", escape(token)),

@@ -116,7 +116,8 @@ async fn simulate(args: Args, count: u16, admin: &Admin, tasks: &Tasks) -> anyho
 
 /// Returns only when no Node is being created any more, so that the removal misses none.
 async fn add_nodes(simulation: &Arc<Simulation>, admin: &Admin, count: u16) -> anyhow::Result<()> {
-    let (stop, mut outcome) = (simulation.tasks.token(), Ok(()));
+    let stop = simulation.tasks.token();
+    let mut outcome = Ok(());
     let numbers = stream::iter((1..=count).take_while(|_| !stop.is_cancelled()));
     let mut added =
         numbers.map(|nth| add_node(simulation, admin, nth)).buffer_unordered(NODES_AT_ONCE);
@@ -130,8 +131,8 @@ async fn add_nodes(simulation: &Arc<Simulation>, admin: &Admin, count: u16) -> a
 }
 
 async fn add_node(simulation: &Arc<Simulation>, admin: &Admin, nth: u16) -> anyhow::Result<()> {
-    let (tasks, object) =
-        (&simulation.tasks, admin.create_node(&simulation.template.node(nth)).await?);
+    let tasks = &simulation.tasks;
+    let object = admin.create_node(&simulation.template.node(nth)).await?;
     let start = async {
         let backend = admin.connect_as(&object, tasks).await?;
         let node = SimulatedNode::new(Arc::clone(simulation), nth, &object, backend);

@@ -34,7 +34,9 @@ impl SimulatedNode {
         node: &Object,
         backend: Backend,
     ) -> Self {
-        let (key, uid, actor) = (node.key(), node.uid().to_owned(), Actor::component("kubelet"));
+        let key = node.key();
+        let uid = node.uid().to_owned();
+        let actor = Actor::component("kubelet");
         Self { simulation, nth, key, uid, backend, actor }
     }
 
@@ -73,7 +75,8 @@ impl SimulatedNode {
 
     /// Returns if the server does not know the node's certificate, as after it has expired.
     async fn keep_lease(&self) {
-        let (lease, mut was_renewed) = (NodeLease::new(&self.key.name), false);
+        let lease = NodeLease::new(&self.key.name);
+        let mut was_renewed = false;
         loop {
             let renewed = lease.renew(&self.backend, &self.actor, Some(&self.uid)).await;
             let pause = match &renewed {

@@ -55,7 +55,9 @@ impl Host {
         }
         // A real pod that tolerates every taint must neither get traffic nor seem to do its work.
         let mut tolerations = pod.items("/spec/tolerations").iter();
-        if self.is_tainted && !tolerations.any(|one| one["key"] == Node::SIMULATED_LABEL) {
+        if self.is_tainted
+            && !tolerations.any(|toleration| toleration["key"] == Node::SIMULATED_LABEL)
+        {
             return report(Phase::Pending).filter(|_| pod.text("/status/reason") != Some(REFUSED));
         }
         let is_current = is_running
@@ -104,7 +106,7 @@ pub(crate) fn has_ended(pod: &Object) -> bool {
 }
 
 fn holds(pod: &Object, condition: &str) -> bool {
-    pod.condition(condition).is_some_and(|it| it["status"] == "True")
+    pod.condition(condition).is_some_and(|found| found["status"] == "True")
 }
 
 fn passes_gates(pod: &Object) -> bool {

@@ -19,7 +19,8 @@ use controller_runtime::node_pods::{self, Change};
 
 /// Looks after the node's pods, one write at a time, until it is dropped.
 pub(crate) async fn run(node: &SimulatedNode) {
-    let (template, (sender, changes)) = (&node.simulation.template, mpsc::channel(1));
+    let template = &node.simulation.template;
+    let (sender, changes) = mpsc::channel(1);
     let host = Host {
         address: template.address(node.nth),
         is_tainted: template.is_tainted,
@@ -47,7 +48,8 @@ impl Pods<'_> {
         // No address is given before the first list has shown those in use.
         let mut is_synced = false;
         loop {
-            let next = self.due.values().min_by_key(|(at, _)| *at).filter(|_| is_synced).cloned();
+            let next =
+                if is_synced { self.due.values().min_by_key(|(at, _)| *at).cloned() } else { None };
             let next = async {
                 let (at, pod) = next?;
                 sleep_until(at).await;
@@ -79,7 +81,8 @@ impl Pods<'_> {
 
     /// Takes the pod's next step. The watch shows the result, which leads to the step after it.
     async fn sync(&mut self, pod: Arc<Object>) {
-        let (node, key) = (self.node, pod.key());
+        let node = self.node;
+        let key = pod.key();
         self.due.remove(&key);
         let _permit = node.simulation.pod_writes.acquire().await;
         let done = match self.host.next_step(&pod, Timestamp::now()) {
@@ -100,11 +103,15 @@ impl Pods<'_> {
     }
 
     async fn report(&mut self, seen: &Object, phase: Phase) -> Result<(), Status> {
-        let (node, host, mut starts) = (self.node, self.host, false);
+        let node = self.node;
+        let host = self.host;
+        let mut starts = false;
         let full = || Status::unavailable("it has no address left for a pod");
-        let address = (phase == Phase::Running)
-            .then(|| self.addresses.assign(seen).ok_or_else(full))
-            .transpose()?;
+        let address = if phase == Phase::Running {
+            Some(self.addresses.assign(seen).ok_or_else(full)?)
+        } else {
+            None
+        };
         let change = |pod: &mut Object| {
             if pod.uid() != seen.uid() || has_ended(pod) {
                 return Err(Status::not_found(&POD, pod.name()));
@@ -143,18 +150,33 @@ impl Addresses {
     }
 
     fn assign(&mut self, pod: &Object) -> Option<Ipv4Addr> {
-        let [a, b, c, _] = self.node.octets();
-        let address = match self.held.get(&pod.key()) {
-            _ if pod.flag("/spec/hostNetwork") => self.node,
-            Some(held) if held.octets()[..3] == [a, b, c] && *held != self.node => *held,
-            _ => {
-                let is_free = |d: &u8| self.held.values().all(|it| it.octets() != [a, b, c, *d]);
-                self.last = (self.last + 1..u8::MAX).chain(2..=self.last).find(is_free)?;
-                Ipv4Addr::new(a, b, c, self.last)
-            }
+        let address = if pod.flag("/spec/hostNetwork") {
+            self.node
+        } else if let Some(&held) = self.held.get(&pod.key())
+            && self.is_for_pods(held)
+        {
+            held
+        } else {
+            self.next_free()?
         };
         self.held.insert(pod.key(), address);
         Some(address)
+    }
+
+    fn is_for_pods(&self, address: Ipv4Addr) -> bool {
+        address != self.node && address.octets()[..3] == self.node.octets()[..3]
+    }
+
+    fn next_free(&mut self) -> Option<Ipv4Addr> {
+        let [a, b, c, _] = self.node.octets();
+        for last in (self.last + 1..u8::MAX).chain(2..=self.last) {
+            let address = Ipv4Addr::new(a, b, c, last);
+            if self.held.values().all(|held| *held != address) {
+                self.last = last;
+                return Some(address);
+            }
+        }
+        None
     }
 }
 

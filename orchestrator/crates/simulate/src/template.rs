@@ -47,7 +47,8 @@ impl Template {
 
     /// A Node without its status.
     pub(crate) fn node(&self, nth: u16) -> Object {
-        let (args, name) = (&self.args, name(&self.args.prefix, nth));
+        let args = &self.args;
+        let name = name(&self.args.prefix, nth);
         let mut node = Object::new(&NODE, &Key::cluster(&name));
         node.set_label(Node::SIMULATED_LABEL, &args.prefix);
         node.set_label("kubernetes.io/hostname", &name);
@@ -75,7 +76,8 @@ impl Template {
 
     /// Sets the status of a healthy node.
     pub(crate) fn set_status(&self, node: &mut Object, nth: u16, now: Timestamp) {
-        let (args, pods) = (&self.args, self.args.max_pods.to_string());
+        let args = &self.args;
+        let pods = self.args.max_pods.to_string();
         let basic = [
             ("cpu", &*args.cpu),
             ("memory", &args.memory),

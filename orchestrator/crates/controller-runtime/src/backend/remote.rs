@@ -365,7 +365,8 @@ fn escape(text: &str) -> impl std::fmt::Display {
 
 fn collection(kind: &Kind, namespace: Option<&str>) -> String {
     let root = if kind.group.is_empty() { "api" } else { "apis" };
-    let (version, plural) = (kind.api_version(), &kind.plural);
+    let version = kind.api_version();
+    let plural = &kind.plural;
     match namespace.filter(|_| kind.namespaced) {
         Some(namespace) => format!("/{root}/{version}/namespaces/{}/{plural}", escape(namespace)),
         None => format!("/{root}/{version}/{plural}"),

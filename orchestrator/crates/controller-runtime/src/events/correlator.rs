@@ -173,7 +173,9 @@ mod tests {
         let mut correlator = Correlator::default();
         let names: Vec<String> = ["c", "b", "a"]
             .iter()
-            .map(|one| correlator.correlate(&group(one), "", "m", at(0)).expect("is written").name)
+            .map(|about| {
+                correlator.correlate(&group(about), "", "m", at(0)).expect("is written").name
+            })
             .collect();
         assert!(names.is_sorted(), "{names:?}");
         assert_eq!(names[0], "p.de0b6b3a7640000");

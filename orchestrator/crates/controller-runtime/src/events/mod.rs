@@ -115,7 +115,8 @@ impl Recorder {
             severity,
             reason: reason.to_owned(),
         };
-        let (field, about) = (source.field.to_owned(), about.clone());
+        let field = source.field.to_owned();
+        let about = about.clone();
         let report = Report { group, field, message, about, at: Timestamp::now() };
         if self.queue.try_send(report).is_err() {
             self.dropped.fetch_add(1, Ordering::Relaxed);

@@ -26,7 +26,7 @@ impl Args {
     pub(super) async fn run(self) -> anyhow::Result<()> {
         logging::to_stderr(&self.log_level)?;
         let local = self.target.connect().await?;
-        if !Credential::read(&local).await?.is_some_and(|it| it.has_joined()) {
+        if !Credential::read(&local).await?.is_some_and(|credential| credential.has_joined()) {
             logging::info!("waiting for `orchestrator federation join`");
         }
         let network = self.cluster_cidr.map(|cluster_cidr| PodNetwork {

@@ -28,7 +28,8 @@ pub struct Args {
 
 impl Args {
     pub(super) async fn run(self) -> anyhow::Result<()> {
-        let (hub, mut changes) = (self.target.hub().await?, BTreeMap::new());
+        let hub = self.target.hub().await?;
+        let mut changes = BTreeMap::new();
         let namespace = match (self.namespace.as_deref(), &hub) {
             (Some(namespace), _) => namespace,
             (None, Api::Kubeconfig(client)) => client.namespace(),
@@ -65,11 +66,16 @@ fn read_policies(file: &str) -> anyhow::Result<Vec<Object>> {
     read.with_context(|| format!("cannot read {file}"))?;
     let parse = || object_files::parse::objects(file, &object_files::text::decode(&bytes)?);
     let declared =
-        object_files::on_a_large_stack(parse)?.map_err(|it| anyhow!(it.in_file(file)))?;
-    let (policies, others): (Vec<_>, Vec<_>) =
-        declared.into_iter().map(|it| it.object).partition(|it| it.kind() == POLICY.kind);
+        object_files::on_a_large_stack(parse)?.map_err(|error| anyhow!(error.in_file(file)))?;
+    let (policies, others): (Vec<_>, Vec<_>) = declared
+        .into_iter()
+        .map(|entry| entry.object)
+        .partition(|object| object.kind() == POLICY.kind);
     ensure!(!policies.is_empty(), "{file} has no {}", POLICY.kind);
-    ensure!(policies.iter().all(|it| !it.name().is_empty()), "{file}: a policy has no name");
+    ensure!(
+        policies.iter().all(|policy| !policy.name().is_empty()),
+        "{file}: a policy has no name"
+    );
     if !others.is_empty() {
         print(&format!(
             "Only the policies of {file} count; other objects are as the hub has them."

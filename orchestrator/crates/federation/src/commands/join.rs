@@ -54,7 +54,7 @@ impl Args {
             "this cluster is a hub; name the one that is to join with --context or --kubeconfig"
         );
         let hub = connect(server, &token, &tasks)?;
-        certificate::authority(&hub).await.map_err(|error| explain(server, &error))?;
+        certificate::ca(&hub).await.map_err(|error| explain(server, &error))?;
         let credential = self.prepare(&local, &token.pin).await?;
         let credential =
             credential.renew(&hub, &local, &self.label.iter().cloned().collect()).await?;
@@ -63,8 +63,8 @@ impl Args {
         published.context("cannot install the CRD of ClusterProperty")??;
         print(&format!("{name} has joined the federation at https://{server}."));
 
-        let (hub, profile) =
-            (credential.connect(&tasks)?, CLUSTER_PROFILE.path(&Member::key(name)));
+        let hub = credential.connect(&tasks)?;
+        let profile = CLUSTER_PROFILE.path(&Member::key(name));
         let deadline = Instant::now() + AGENT_TIMEOUT;
         if wait_for(&hub, &profile, AGENT_TIMEOUT, is_healthy).await {
             while !warn_of_ranges(&hub, name).await? {
@@ -105,10 +105,10 @@ impl Args {
 
     /// Stores a key before the hub learns of it, so that an interrupted join loses no name.
     async fn prepare(&self, local: &Api, pin: &Fingerprint) -> anyhow::Result<Credential> {
-        let (name, server) = (self.name.clone(), self.server.clone());
+        let name = self.name.clone();
+        let server = self.server.clone();
         if let Some(old) = Credential::read(local).await? {
-            let is_same =
-                old.name == name && Fingerprint::of_pem(&old.authority).as_ref() == Some(pin);
+            let is_same = old.name == name && Fingerprint::of_pem(&old.ca).as_ref() == Some(pin);
             ensure!(
                 old.leaving.is_none() && (is_same || !old.has_joined()),
                 "this cluster is the member {} of https://{}; run `orchestrator federation leave` first",
@@ -126,7 +126,7 @@ impl Args {
     }
 }
 
-/// The token is sent only to a server that shows the pinned authority.
+/// The token is sent only to a server that shows the pinned CA.
 fn connect(server: &str, token: &Token, tasks: &Tasks) -> anyhow::Result<Api> {
     // A pinned handshake shows a key. This one is used for nothing else.
     let key = MachineKey::open(&tempfile::tempdir()?.path().join("key"))?;

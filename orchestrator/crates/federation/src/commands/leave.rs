@@ -81,7 +81,8 @@ pub struct Remove {
 
 impl Remove {
     pub(super) async fn run(self) -> anyhow::Result<()> {
-        let (hub, name) = (self.target.hub().await?, &self.name);
+        let hub = self.target.hub().await?;
+        let name = &self.name;
         let path = CLUSTER_PROFILE.path(&Member::key(name));
         ensure!(hub.get(&path).await?.is_some(), "no member is named {name}");
         hub.delete(&path, None).await?;

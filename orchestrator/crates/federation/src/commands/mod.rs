@@ -142,16 +142,10 @@ fn print_table<const N: usize>(head: [&str; N], mut rows: Vec<[String; N]>) {
 }
 
 fn table_lines<const N: usize>(rows: &[[String; N]]) -> Vec<String> {
-    let widths: [usize; N] = std::array::from_fn(|nth| {
-        let widths = rows.iter().map(|row| printable(&row[nth]).chars().count());
-        widths.max().unwrap_or(0).min(COLUMN_WIDTH_MAX)
-    });
-    let line = |row: &[String; N]| {
-        let cells =
-            row.iter().zip(widths).map(|(it, width)| format!("{:width$}   ", printable(it)));
-        String::from_iter(cells).trim_end().to_owned()
-    };
-    rows.iter().map(line).collect()
+    base::table::render_separated(rows, "   ", COLUMN_WIDTH_MAX)
+        .lines()
+        .map(str::to_owned)
+        .collect()
 }
 
 #[cfg(test)]

@@ -32,7 +32,7 @@ impl Args {
         if let Some(token) = &self.revoke {
             return revoke(&hub, token).await;
         }
-        let pin = Fingerprint::of_pem(&certificate::authority(&hub).await?);
+        let pin = Fingerprint::of_pem(&certificate::ca(&hub).await?);
         let pin = pin.context("the hub's authority cannot be read")?;
         let token = Token { pin, bootstrap: BootstrapToken::generate() };
         // Expiry is stored in whole seconds.
@@ -66,8 +66,10 @@ async fn revoke(hub: &Api, token: &str) -> anyhow::Result<()> {
 
 /// Reads the `--ttl` of a token, be it for clusters or for machines.
 pub fn parse_ttl(text: &str) -> Result<Duration, &'static str> {
-    const TEN_YEARS: f64 = 87_600.0 * 3600.0;
-    let is_valid = |seconds: &f64| *seconds == 0.0 || (1.0..=TEN_YEARS).contains(seconds);
-    let seconds = api::time::duration_seconds(text).filter(is_valid);
-    seconds.map(Duration::from_secs_f64).ok_or("expected 0, or a duration from 1s to 87600h")
+    const TEN_YEARS: Duration = Duration::from_secs(87_600 * 3600);
+    let is_valid =
+        |ttl: &Duration| ttl.is_zero() || (Duration::from_secs(1)..=TEN_YEARS).contains(ttl);
+    base::duration::parse(text)
+        .filter(is_valid)
+        .ok_or("expected 0, or a duration from 1s to 87600h")
 }

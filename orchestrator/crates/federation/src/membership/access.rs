@@ -75,7 +75,8 @@ pub(crate) async fn run(hub: &Hub, grace_period: Duration) {
     });
     let leases = api.project(LEASE.list_path(None), |_| Some(()));
     let queue = WorkQueue::default();
-    let (changed, lost) = (queue.clone(), queue.clone());
+    let changed = queue.clone();
+    let lost = queue.clone();
     profiles.on_change(move |key, _, _| changed.add(key.name.clone()));
     // The Lease also goes when its namespace is deleted by mistake.
     leases.on_change(move |key, _, new| {
@@ -119,7 +120,8 @@ async fn reconcile(api: &Api, name: String, grace_period: Duration) -> Reconcile
 
 async fn grant(api: &Api, name: &str, user: &str) -> Result<(), Error> {
     apply(api, ROLE_BINDING, &role_binding(name), binding(MEMBER_ROLE, "User", user)).await?;
-    let (role, mut rules) = (own_role(name), certificate_rules());
+    let role = own_role(name);
+    let mut rules = certificate_rules();
     rules.push(rule("multicluster.x-k8s.io", CLUSTER_PROFILE.plural, "get delete", Some(name)));
     apply(api, CLUSTER_ROLE, &role, json!({"rules": rules})).await?;
     apply(api, CLUSTER_ROLE_BINDING, &role, binding(&role.name, "User", user)).await
@@ -143,7 +145,8 @@ async fn revoke(api: &Api, name: &str) -> Reconciled {
 async fn clear_finalizers(api: &Api, namespace: &str) -> Result<(), Error> {
     for kind in WRITABLE {
         let mut held = Vec::new();
-        let mut add = |it: Object| held.extend(it.finalizers().next().map(|_| it.key()));
+        let mut add =
+            |object: Object| held.extend(object.finalizers().next().map(|_| object.key()));
         api.list_each(&kind.list_path(Some(namespace)), &mut add).await?;
         for key in held {
             found(api.merge(&kind.path(&key), &json!({"metadata": {"finalizers": null}})).await)?;

@@ -159,8 +159,10 @@ mod tests {
             change(&mut request);
             Applicant::of(&request).is_some()
         };
-        assert!(!is_considered(&|it| it.set_label(MEMBER_LABEL, "us")));
-        assert!(!is_considered(&|it| it.set("/spec/signerName", "kubernetes.io/kubelet-serving")));
+        assert!(!is_considered(&|request| request.set_label(MEMBER_LABEL, "us")));
+        assert!(!is_considered(
+            &|request| request.set("/spec/signerName", "kubernetes.io/kubelet-serving")
+        ));
         for (sender, expected) in [(user("eu", &hash), true), (user("us", &hash), false)] {
             let renewal = |it: &mut Object| {
                 it.set("/spec/groups", [MEMBERS]);

@@ -43,7 +43,8 @@ impl Tracker {
 
     /// The properties of the member's ClusterProfile.
     pub(super) fn report(&self) -> BTreeMap<String, String> {
-        self.pods.report(self.nodes.all().iter().map(|(key, it)| (hash(&key.name), **it)).collect())
+        self.pods
+            .report(self.nodes.all().iter().map(|(key, node)| (hash(&key.name), **node)).collect())
     }
 }
 

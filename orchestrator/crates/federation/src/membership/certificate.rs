@@ -32,11 +32,11 @@ pub(crate) fn new_key() -> Result<String, Error> {
 
 /// Half the SHA-256 of a public key in DER.
 pub(super) fn key_hash(public_key: &[u8]) -> String {
-    Sha256::digest(public_key)[..16].iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&Sha256::digest(public_key)[..16])
 }
 
-/// The certificate of the hub's authority, in PEM.
-pub(crate) async fn authority(hub: &Api) -> Result<String, Error> {
+/// The certificate of the hub's CA, in PEM.
+pub(crate) async fn ca(hub: &Api) -> Result<String, Error> {
     let map = hub.get("/api/v1/namespaces/kube-public/configmaps/kube-root-ca.crt").await?;
     let pem = map.as_ref().and_then(|map| map.text("/data/ca.crt"));
     pem.map(str::to_owned).ok_or_else(|| other("the hub has not published its authority yet"))

@@ -26,7 +26,7 @@ pub(crate) struct Credential {
     pub(crate) name: String,
     /// `HOST:PORT`.
     pub(crate) server: String,
-    pub(crate) authority: String,
+    pub(crate) ca: String,
     pub(crate) key: String,
     /// Empty until the hub has admitted the key.
     pub(crate) certificate: String,
@@ -60,7 +60,7 @@ impl Credential {
         Self {
             name: data("name"),
             server: data("server"),
-            authority: data("ca.crt"),
+            ca: data("ca.crt"),
             key: data("tls.key"),
             certificate: data("tls.crt"),
             renew_at: time::parse(&data("renew-at")).unwrap_or_default(),
@@ -68,9 +68,9 @@ impl Credential {
         }
     }
 
-    /// The id of the federation, which lasts as long as the hub's authority.
+    /// The id of the federation, which lasts as long as the hub's CA.
     pub(crate) fn cluster_set(&self) -> String {
-        let pin = Fingerprint::of_pem(&self.authority).map(|it| it.to_string());
+        let pin = Fingerprint::of_pem(&self.ca).map(|pin| pin.to_string());
         pin.unwrap_or_default().chars().take(16).collect()
     }
 
@@ -78,7 +78,7 @@ impl Credential {
         let data = [
             ("name", &self.name),
             ("server", &self.server),
-            ("ca.crt", &self.authority),
+            ("ca.crt", &self.ca),
             ("tls.key", &self.key),
             ("tls.crt", &self.certificate),
             ("renew-at", &time::seconds(self.renew_at)),
@@ -93,8 +93,7 @@ impl Credential {
 
     /// The hub, with the member's rights. Its connection ends with `tasks`.
     pub(crate) fn connect(&self, tasks: &Tasks) -> Result<Api, Error> {
-        let tls =
-            component_client::tls(&self.authority, &self.certificate, &self.key).map_err(other)?;
+        let tls = component_client::tls(&self.ca, &self.certificate, &self.key).map_err(other)?;
         Ok(Api::Hub(component_client::Client::new(vec![self.server.clone()], tls, tasks)))
     }
 
@@ -105,12 +104,12 @@ impl Credential {
         local: &Api,
         labels: &BTreeMap<String, String>,
     ) -> Result<Self, Error> {
-        let authority = certificate::authority(hub).await?;
+        let ca = certificate::ca(hub).await?;
         let certificate = certificate::obtain(hub, &self.name, &self.key, labels).await?;
         let end = expiry(&certificate).ok_or_else(|| other("the certificate cannot be read"))?;
         let now = Timestamp::now();
         let renew_at = now + (end.duration_since(now) / 2).max(RENEWAL_PAUSE_MIN);
-        let renewed = Self { authority, certificate, renew_at, ..self.clone() };
+        let renewed = Self { ca, certificate, renew_at, ..self.clone() };
         local.merge(&Self::path(), &renewed.to_secret()).await?;
         Ok(renewed)
     }

@@ -65,15 +65,17 @@ impl Monitor<'_> {
     /// Reads from the server, so that a lagging cache makes no member unhealthy.
     async fn reconcile(&self, name: String) -> Reconciled {
         let path = CLUSTER_PROFILE.path(&Member::key(&name));
-        let Some(before) = self.api.get(&path).await?.filter(|it| !it.is_deleting()) else {
+        let Some(before) = self.api.get(&path).await?.filter(|profile| !profile.is_deleting())
+        else {
             self.heartbeats.lock().remove(&name);
             return Ok(None);
         };
         let Some(lease) = self.api.get(&LEASE.path(&lease_key(&name))).await? else {
             return Ok(None);
         };
-        let was_healthy = before.condition(HEALTHY).map(|it| it["status"] == "True");
-        let (renewed, now) = (renew_time(&lease), Instant::now());
+        let was_healthy = before.condition(HEALTHY).map(|health| health["status"] == "True");
+        let renewed = renew_time(&lease);
+        let now = Instant::now();
         if was_healthy.is_none() && renewed.is_none() {
             return Ok(None);
         }

@@ -76,7 +76,8 @@ async fn serve(
     }
     let tasks = Tasks::new();
     let _disconnect = tasks.token().drop_guard();
-    let (name, hub) = (credential.name.clone(), credential.connect(&tasks)?);
+    let name = credential.name.clone();
+    let hub = credential.connect(&tasks)?;
     logging::info!(name, hub = credential.server, "this cluster is a member of a federation");
     let namespace = member_namespace(&name);
     let agent = Agent {
@@ -148,7 +149,7 @@ async fn heartbeat(agent: &Agent, capacity: &Tracker) -> Result<Duration, Error>
     // Unlike the version, an object needs the cluster's store.
     agent.local.get(&NAMESPACE.path(&Key::cluster(SYSTEM_NAMESPACE))).await.map_err(own)?;
     let version = agent.local.get("/version").await.map_err(own)?;
-    let version = version.as_ref().and_then(|it| it.text("/gitVersion")).unwrap_or_default();
+    let version = version.as_ref().and_then(|info| info.text("/gitVersion")).unwrap_or_default();
     let mut patch = json!({"spec": {"renewTime": api::time::micros(Timestamp::now())}});
     if timeout(REPORT_TIMEOUT, capacity.synced()).await.is_ok() {
         let mut report = capacity.report();

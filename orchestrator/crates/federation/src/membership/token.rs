@@ -1,6 +1,6 @@
 //! The token with which a cluster joins, `member:PIN:ID.SECRET`.
 //!
-//! `PIN` is the fingerprint of the hub's authority. `ID.SECRET` is a bootstrap token whose group may
+//! `PIN` is the fingerprint of the hub's CA. `ID.SECRET` is a bootstrap token whose group may
 //! ask for a member's certificate.
 
 use std::fmt;
@@ -23,7 +23,8 @@ pub(crate) struct Token {
 impl Token {
     /// The Secret on the hub that makes it valid.
     pub(crate) fn to_secret(&self, expires: Option<Timestamp>) -> Value {
-        let (id, whole) = (self.bootstrap.id(), self.bootstrap.reveal());
+        let id = self.bootstrap.id();
+        let whole = self.bootstrap.reveal();
         let mut data = json!({
             "token-id": id,
             "token-secret": whole.rsplit('.').next(),

@@ -23,7 +23,7 @@ pub(crate) async fn dry_run(
 ) -> Result<Overview<4>, Error> {
     let mut snapshot = Snapshot { now: Timestamp::now(), ..Snapshot::default() };
     let stored = hub.list(&POLICY.list_path(None)).await?;
-    let unchanged = stored.iter().filter(|it| !changes.contains_key(&it.key()));
+    let unchanged = stored.iter().filter(|policy| !changes.contains_key(&policy.key()));
     for policy in unchanged.chain(changes.values().flatten()) {
         snapshot.policies.insert(policy.key(), Arc::new(Policy::of(policy).map_err(other)?));
     }
@@ -43,12 +43,13 @@ pub(crate) async fn dry_run(
 
 /// The templates of some namespaces, and those of none.
 async fn templates(hub: &Api, namespaces: &BTreeSet<&str>) -> Result<Vec<Arc<Template>>, Error> {
-    let (mut templates, mut resources) = (Vec::new(), Vec::from_iter(Resource::built_in()));
+    let mut templates = Vec::new();
+    let mut resources = Vec::from_iter(Resource::built_in());
     hub.list_each(&CRD.list_path(None), &mut |crd| resources.extend(Resource::of_crd(&crd)))
         .await?;
     for resource in resources.into_iter().map(Arc::new) {
         let mut add = |object: Object| {
-            if object.namespace().is_none_or(|it| namespaces.contains(it)) {
+            if object.namespace().is_none_or(|name| namespaces.contains(name)) {
                 templates.extend(Template::of(&resource, object).map(Arc::new));
             }
         };

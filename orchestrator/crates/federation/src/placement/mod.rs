@@ -104,7 +104,8 @@ pub(crate) async fn run(hub: &Hub) {
     let this = Arc::downgrade(&placer);
     hub.members.on_change(move |key, old, new| {
         // Free capacity matters only when replicas are added.
-        let [before, after] = [old, new].map(|it| it.map(|it| (&it.labels, it.unhealthy_since)));
+        let [before, after] =
+            [old, new].map(|side| side.map(|member| (&member.labels, member.unhealthy_since)));
         if let Some(this) = this.upgrade().filter(|_| before != after) {
             this.member_changed(&key.name, old, new);
         }
@@ -138,7 +139,7 @@ impl Placer {
         let since = plan::connected_since(before, &self.members(), Timestamp::now());
         *self.connected_since.lock() = since;
         let concerned = self.policies.all().into_iter().filter(|(_, policy)| {
-            let selects = |it| policy.as_deref().is_ok_and(|policy| policy.selects(it));
+            let selects = |member| policy.as_deref().is_ok_and(|policy| policy.selects(member));
             since != before || old.into_iter().chain(new).any(selects)
         });
         for namespace in BTreeSet::from_iter(concerned.filter_map(|(key, _)| key.namespace)) {
@@ -178,10 +179,11 @@ impl Placer {
     }
 
     fn awaits_own_write(&self, id: &ObjectId) -> bool {
-        let (mut written, indexed) =
-            (self.written.lock(), self.indexed_version.load(Ordering::Acquire));
-        let waits =
-            written.get(id).is_some_and(|(it, at)| *it > indexed && at.elapsed() < WRITE_WAIT);
+        let mut written = self.written.lock();
+        let indexed = self.indexed_version.load(Ordering::Acquire);
+        let waits = written
+            .get(id)
+            .is_some_and(|(version, at)| *version > indexed && at.elapsed() < WRITE_WAIT);
         if !waits {
             written.remove(id);
         }
@@ -194,11 +196,13 @@ impl Placer {
         template: Option<Arc<Template>>,
         pod_security: Labels,
     ) -> Result<Input, String> {
-        let namespaces = template.iter().flat_map(|it| it.policy_namespaces());
+        let namespaces = template.iter().flat_map(|template| template.policy_namespaces());
         let policies = namespaces.flat_map(|namespace| self.policies.in_namespace(namespace));
-        let policies: Vec<_> = policies.map(|(_, it)| (*it).clone()).collect::<Result<_, _>>()?;
+        let policies: Vec<_> =
+            policies.map(|(_, policy)| (*policy).clone()).collect::<Result<_, _>>()?;
         let index = self.index.lock();
-        let find_policy = |key: &Key| self.policies.get(key).map(|it| (*it).clone()).transpose();
+        let find_policy =
+            |key: &Key| self.policies.get(key).map(|policy| (*policy).clone()).transpose();
         Ok(Input {
             policy: template.as_ref().and_then(|template| Policy::choose(&policies, template)),
             orphaned: self.templates.orphaned(&id),

@@ -49,7 +49,8 @@ impl Templates {
         let weak = Arc::downgrade(&templates);
         templates.crds.on_change(move |key, _, crd| {
             let Some(templates) = weak.upgrade() else { return };
-            let watched = crd.map(|served| served.as_ref().map(|it| templates.watch(it)));
+            let watched =
+                crd.map(|served| served.as_ref().map(|resource| templates.watch(resource)));
             templates.replace(&key.name, watched);
         });
         templates
@@ -60,7 +61,7 @@ impl Templates {
     }
 
     pub(super) fn get(&self, id: &ObjectId) -> Lookup {
-        let namespace = Some(id.namespace.clone()).filter(|it| !it.is_empty());
+        let namespace = Some(id.namespace.clone()).filter(|name| !name.is_empty());
         let key = Key { namespace, name: id.name.clone() };
         let (is_synced, template) = match self.by_resource.lock().get(&id.resource) {
             Some(Some(cache)) => (cache.is_synced(), cache.get(&key)),
@@ -95,14 +96,16 @@ impl Templates {
             cache
                 .in_namespace(namespace)
                 .iter()
-                .for_each(|(_, it)| self.changed.add(it.id.clone()));
+                .for_each(|(_, template)| self.changed.add(template.id.clone()));
         }
     }
 
     fn watch(&self, resource: &Resource) -> Started<Template> {
-        let (resource, changed) = (Arc::new(resource.clone()), self.changed.clone());
+        let resource = Arc::new(resource.clone());
+        let changed = self.changed.clone();
         let path = list_path(&resource.name, &resource.version, "");
-        let (orphaned, queue) = (Arc::clone(&self.orphaned), changed.clone());
+        let orphaned = Arc::clone(&self.orphaned);
+        let queue = changed.clone();
         let cache = self.api.project(path, move |object| {
             if object.is_deleting() && object.has_finalizer("orphan") {
                 let id = ObjectId::new(&resource.name, object.namespace(), object.name());

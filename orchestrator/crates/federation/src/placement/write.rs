@@ -42,7 +42,8 @@ impl Placer {
 
     async fn write_work(&self, input: &Input, member: &str, action: &Action) -> Result<(), Error> {
         let key = Key::namespaced(member_namespace(member), input.id.work_name());
-        let (api, old) = (&self.hub.api, input.works.get(member));
+        let api = &self.hub.api;
+        let old = input.works.get(member);
         let work = match (action, old) {
             (Action::Write(order, manifest), None) => {
                 let work =
@@ -65,7 +66,10 @@ impl Placer {
         };
         let write = (work.resource_version().unwrap_or(0), Instant::now());
         let mut written = self.written.lock();
-        written.entry(input.id.clone()).and_modify(|it| *it = write.max(*it)).or_insert(write);
+        written
+            .entry(input.id.clone())
+            .and_modify(|last| *last = write.max(*last))
+            .or_insert(write);
         Ok(())
     }
 

@@ -72,9 +72,9 @@ pub(crate) async fn run(hub: &Hub) {
     let reconcile = async {
         tokio::join!(networks.synced(), admissions.synced(), exports.synced(), imports.synced());
         let stored = admissions.all().into_iter();
-        this.admitted
-            .lock()
-            .extend(stored.filter_map(|(key, it)| Some((member_of(&key)?.to_owned(), it.1?))));
+        this.admitted.lock().extend(
+            stored.filter_map(|(key, admission)| Some((member_of(&key)?.to_owned(), admission.1?))),
+        );
         hub.runner
             .run("services", WORKERS, &this.queue, |task| Box::pin(this.reconcile(task)))
             .await;
@@ -93,7 +93,8 @@ fn read_export(object: Object) -> Option<Export> {
 }
 
 fn read_admission(object: Object) -> Option<(String, Option<Ranges>)> {
-    let (key, admission) = (object.key(), spec::<Admission>(object)?);
+    let key = object.key();
+    let admission = spec::<Admission>(object)?;
     Some((digest(&json!(admission)), admission.clusters.get(member_of(&key)?).map(ranges_of)))
 }
 
@@ -103,17 +104,21 @@ impl Controller<'_> {
         self.networks.on_change(move |_, _, _| queue.add_after(Task::Networks, NETWORK_BATCH));
         let queue = self.queue.clone();
         self.admissions.on_change(move |_, _, _| queue.add_after(Task::Networks, NETWORK_BATCH));
-        let (queue, counted) = (self.queue.clone(), Arc::clone(&self.counted));
+        let queue = self.queue.clone();
+        let counted = Arc::clone(&self.counted);
         self.exports.on_change(move |key, _, new| {
             let (mut counted, Some(member)) = (counted.lock(), member_of(key)) else { return };
             let mut quota = counted.remove(member).unwrap_or_default();
             let next = quota.update(&key.name, new.is_some());
             counted.extend((!quota.accepted.is_empty()).then(|| (member.to_owned(), quota)));
-            next.into_iter().chain([key.name.clone()]).for_each(|it| queue.add(Task::Service(it)));
+            next.into_iter()
+                .chain([key.name.clone()])
+                .for_each(|name| queue.add(Task::Service(name)));
         });
         let queue = self.queue.clone();
         self.imports.on_change(move |key, _, _| queue.add(Task::Service(key.name.clone())));
-        let (queue, exports) = (self.queue.clone(), self.exports.clone());
+        let queue = self.queue.clone();
+        let exports = self.exports.clone();
         self.hub.members.on_change(move |key, old, new| {
             if old.map(is_healthy) != new.map(is_healthy) {
                 queue.add_after(Task::Networks, NETWORK_BATCH);
@@ -142,8 +147,8 @@ impl Controller<'_> {
             let spec = json!(admission);
             let wanted = digest(&spec);
             let mut keys =
-                Vec::from_iter(members.iter().map(|it| network_key(&member_namespace(it))));
-            keys.retain(|key| self.admissions.get(key).is_none_or(|it| it.0 != wanted));
+                Vec::from_iter(members.iter().map(|member| network_key(&member_namespace(member))));
+            keys.retain(|key| self.admissions.get(key).is_none_or(|stored| stored.0 != wanted));
             result = result.and(self.write(IMPORTED_NETWORK, &keys, &spec).await);
         }
         result
@@ -151,15 +156,17 @@ impl Controller<'_> {
 
     /// Judges the members in the order in which they have joined.
     fn admit(&self) -> (Networks, BTreeMap<String, String>) {
-        let (mut members, mut admitted) = (self.hub.members.all(), self.admitted.lock());
+        let mut members = self.hub.members.all();
+        let mut admitted = self.admitted.lock();
         members.sort_by_key(|(_, member)| member.joined);
         let claims = members.into_iter().filter_map(|(Key { name: member, .. }, _)| {
             let network = (*self.networks.get(&network_key(&member_namespace(&member)))?).clone();
             Some(Claim { network, admitted: admitted.get(&member).copied(), member })
         });
         let (clusters, refused) = admit(claims.collect());
-        let ranges =
-            BTreeMap::from_iter(clusters.iter().map(|(name, it)| (name.clone(), ranges_of(it))));
+        let ranges = BTreeMap::from_iter(
+            clusters.iter().map(|(name, network)| (name.clone(), ranges_of(network))),
+        );
         if *admitted != ranges {
             *admitted = ranges;
             for (export, _) in self.exports.all() {
@@ -170,14 +177,21 @@ impl Controller<'_> {
     }
 
     async fn reconcile_service(&self, name: &str) -> Reconciled {
-        let (mut exports, mut connected, mut others) = (Vec::new(), Vec::new(), Vec::new());
+        let mut exports = Vec::new();
+        let mut connected = Vec::new();
+        let mut others = Vec::new();
         for (_, member) in self.hub.members.all() {
             let key = Key::namespaced(member_namespace(&member.name), name);
             let Some((pods, _)) = self.admitted.lock().get(&member.name).copied() else {
                 others.push(key);
                 continue;
             };
-            if self.counted.lock().get(&member.name).is_some_and(|it| it.accepted.contains(name)) {
+            if self
+                .counted
+                .lock()
+                .get(&member.name)
+                .is_some_and(|quota| quota.accepted.contains(name))
+            {
                 exports.extend(self.exports.get(&key).map(|export| (member, pods, export)));
             }
             connected.push(key);
@@ -192,8 +206,11 @@ impl Controller<'_> {
         let mut result = Ok(None);
         for (mut keys, import) in [(connected, merged), (others, Import::default())] {
             let spec = json!(import);
-            let (wanted, is_removal) = (digest(&spec), import.clusters.is_empty());
-            keys.retain(|key| self.imports.get(key).map_or(!is_removal, |it| *it != wanted));
+            let wanted = digest(&spec);
+            let is_removal = import.clusters.is_empty();
+            keys.retain(|key| {
+                self.imports.get(key).map_or(!is_removal, |stored| *stored != wanted)
+            });
             result = result.and(self.write(IMPORTED_SERVICE, &keys, &spec).await);
         }
         result

@@ -52,7 +52,8 @@ impl Copies {
         let cache = self.api.project(path.clone(), |copy| {
             copy.text("/metadata/resourceVersion").map(str::to_owned)
         });
-        let (changed, resource) = (self.changed.clone(), spec.object.resource.clone());
+        let changed = self.changed.clone();
+        let resource = spec.object.resource.clone();
         cache.on_change(move |key, _, _| {
             changed.add(ObjectId::new(&resource, key.namespace.as_deref(), &key.name).work_name());
         });

@@ -54,7 +54,7 @@ pub(super) fn risk(copy: &Object) -> Option<String> {
     if matches!(copy.kind(), "Service" | "Ingress") {
         return None;
     }
-    let finalizer = copy.finalizers().find(|it| !is_of_kubernetes(it))?;
+    let finalizer = copy.finalizers().find(|name| !is_of_kubernetes(name))?;
     Some(format!("it has the finalizer {finalizer}"))
 }
 
@@ -67,8 +67,10 @@ fn is_of_kubernetes(finalizer: &str) -> bool {
 
 /// Whether a claim is that of an ephemeral volume, which ends with its pod like an `emptyDir`.
 pub(super) fn is_ephemeral(claim: &str, pod: &Object) -> bool {
-    let mut volumes = pod.items("/spec/volumes").iter().filter(|it| it["ephemeral"].is_object());
-    pod.kind() == "Pod" && volumes.any(|it| claim == format!("{}-{}", pod.name(), text(it, "name")))
+    let mut volumes =
+        pod.items("/spec/volumes").iter().filter(|volume| volume["ephemeral"].is_object());
+    pod.kind() == "Pod"
+        && volumes.any(|volume| claim == format!("{}-{}", pod.name(), text(volume, "name")))
 }
 
 #[cfg(test)]

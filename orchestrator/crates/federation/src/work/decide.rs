@@ -103,7 +103,9 @@ pub(super) fn configuration(
         data::inherit_retention(&mut config, live);
         config.copy(live, "/metadata/resourceVersion");
         // An autoscaler scales neither to zero nor from it.
-        if is_autoscaled && [live, &config].iter().all(|it| it.int("/spec/replicas") > Some(0)) {
+        if is_autoscaled
+            && [live, &config].iter().all(|object| object.int("/spec/replicas") > Some(0))
+        {
             config.copy(live, "/spec/replicas");
         }
         data::retain_if_scaled_back(&mut config, live);
@@ -179,7 +181,10 @@ mod tests {
         let both = |live: &Object| [false, true].map(|delete| step("secrets", delete, live));
         let mut live = copy(1, None, false);
         assert_eq!(both(&live), ["Apply", "Delete"]);
-        assert_eq!([CRDS, "namespaces"].map(|it| step(it, true, &live)), ["Deleted"; 2]);
+        assert_eq!(
+            [CRDS, "namespaces"].map(|resource| step(resource, true, &live)),
+            ["Deleted"; 2]
+        );
         live.set_annotation(TEMPLATE_UID, "unknown to a restored hub");
         assert_eq!(both(&live), ["Apply", "Deleted"]);
         live.set_annotation(CLUSTER_SET, "an earlier federation");
@@ -211,8 +216,9 @@ mod tests {
     fn a_job_that_is_created_again_runs_again() {
         let mut live = copy(1, None, false);
         let steps = |live: &Object| {
-            [JOBS, "pods"]
-                .map(|it| decide("ours", &order(it, false), &Report::default(), Some(live)))
+            [JOBS, "pods"].map(|resource| {
+                decide("ours", &order(resource, false), &Report::default(), Some(live))
+            })
         };
         assert_eq!(steps(&live), [Step::Apply, Step::Apply]);
         live.set_annotation(TEMPLATE_UID, "deleted while the member was away");
@@ -224,7 +230,7 @@ mod tests {
     #[test]
     fn a_copy_with_data_goes_with_its_template_or_when_the_member_deletes_it() {
         let (live, mut spec) = (copy(1, None, false), order("secrets", true));
-        let [kept, deleted] = [Phase::Kept, Phase::Deleted].map(|it| Report::new(&spec, it));
+        let [kept, deleted] = [Phase::Kept, Phase::Deleted].map(|phase| Report::new(&spec, phase));
         assert_eq!(decide("ours", &spec, &kept, Some(&live)), Step::Delete);
         spec.keep_data = true;
         assert_eq!(decide("ours", &spec, &Report::default(), Some(&live)), Step::Withdraw);

@@ -102,7 +102,8 @@ pub(crate) async fn run(agent: &Agent) {
     applier.orders.on_change(move |_, old, new| {
         namespaces.replace(old.and_then(Order::demand), new.and_then(Order::demand));
     });
-    let (queue, reports) = (applies.clone(), applier.reports.clone());
+    let queue = applies.clone();
+    let reports = applier.reports.clone();
     applier.orders.on_change(move |key, old, new| match old.zip(new) {
         Some((old, new)) if old.is_same(new) => reports.add(key.name.clone()),
         _ => queue.add(key.name.clone()),
@@ -137,14 +138,16 @@ impl Order {
 
     /// Whether both ask for the same. A restored hub uses a revision again, hence the digest.
     fn is_same(&self, other: &Self) -> bool {
-        let [one, other] = [&self.work, &other.work]
-            .map(|it| (&it.uid, it.spec.revision, &it.spec.digest, it.spec.delete, it.spec.kept));
+        let [one, other] = [&self.work, &other.work].map(|work| {
+            (&work.uid, work.spec.revision, &work.spec.digest, work.spec.delete, work.spec.kept)
+        });
         one == other
     }
 
     /// The pod security that it asks for.
     fn demand(&self) -> Option<Demand> {
-        let (spec, id) = (&self.work.spec, &self.work.spec.object);
+        let spec = &self.work.spec;
+        let id = &self.work.spec.object;
         if id.resource == NAMESPACES && !spec.delete {
             return Some((id.name.clone(), pod_security::labels(&self.manifest.parse())));
         }
@@ -154,15 +157,15 @@ impl Order {
 
 impl Progress {
     fn resume(earlier: Option<&Self>, order: Arc<Order>) -> Self {
-        match earlier.filter(|it| it.order.work.uid == order.work.uid) {
+        match earlier.filter(|earlier| earlier.order.work.uid == order.work.uid) {
             Some(same) if same.order.is_same(&order) => Self { order, ..same.clone() },
             earlier => Self {
                 received: Instant::now(),
                 applied: None,
                 repaired: None,
-                report: earlier.map_or(&order.work.report, |it| &it.report).clone(),
+                report: earlier.map_or(&order.work.report, |earlier| &earlier.report).clone(),
                 is_attempted: false,
-                watch: earlier.and_then(|it| it.watch.clone()),
+                watch: earlier.and_then(|earlier| earlier.watch.clone()),
                 order,
             },
         }
@@ -209,7 +212,8 @@ impl Applier<'_> {
 
     async fn carry_out(&self, progress: &mut Progress) -> Reconciled {
         let order = Arc::clone(&progress.order);
-        let (spec, local) = (&order.work.spec, &self.agent.local);
+        let spec = &order.work.spec;
+        let local = &self.agent.local;
         let was_watched = progress.watch.as_ref().is_some_and(|watch| watch.is_synced());
         let path = spec.object.path(&spec.version);
         let live = local.get(&path).await?;
@@ -265,9 +269,14 @@ impl Applier<'_> {
     /// Applies the manifest if it is new, or if the copy has changed since the last apply.
     async fn apply(&self, progress: &mut Progress, live: Option<Object>) -> Reconciled {
         let order = Arc::clone(&progress.order);
-        let (spec, id) = (&order.work.spec, &order.work.spec.object);
+        let spec = &order.work.spec;
+        let id = &order.work.spec.object;
         let is_autoscaled = id.has_replicas()
-            && self.autoscalers.in_namespace(&id.namespace).iter().any(|(_, it)| **it == *id);
+            && self
+                .autoscalers
+                .in_namespace(&id.namespace)
+                .iter()
+                .any(|(_, target)| **target == *id);
         let state = |copy: &Object| Some((fingerprint(copy), is_autoscaled));
         if let Some(copy) = live.as_ref().filter(|copy| state(copy) == progress.applied) {
             progress.record(Report::of_copy(spec, copy));
@@ -309,9 +318,10 @@ impl Applier<'_> {
 
     /// A Work's present order, with the outcome of the latest attempt at it.
     fn attempted(&self, name: &str) -> Option<(Arc<Order>, Report)> {
-        let (order, progress) = (self.orders.get(&self.key(name))?, self.progress.lock());
+        let order = self.orders.get(&self.key(name))?;
+        let progress = self.progress.lock();
         let progress =
-            progress.get(name).filter(|it| it.is_attempted && it.order.is_same(&order))?;
+            progress.get(name).filter(|known| known.is_attempted && known.order.is_same(&order))?;
         Some((order, progress.report.clone()))
     }
 

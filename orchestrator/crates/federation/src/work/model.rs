@@ -152,7 +152,7 @@ impl Spec {
     /// with its custom object, and needs neither an owner reference nor a finalizer for that.
     pub(crate) fn is_data(&self) -> bool {
         let resource = self.object.resource.as_str();
-        let is_custom = self.dependencies.iter().any(|it| it.resource == CRDS);
+        let is_custom = self.dependencies.iter().any(|id| id.resource == CRDS);
         matches!(resource, CLAIMS | VOLUMES) || (is_custom && !is_federation_resource(resource))
     }
 
@@ -171,8 +171,8 @@ impl Report {
         let counts = Counts::of(&spec.object, copy);
         Self {
             generation: copy.generation(),
-            replicas: counts.map(|it| it.desired),
-            available_replicas: counts.map(|it| it.available),
+            replicas: counts.map(|counts| counts.desired),
+            available_replicas: counts.map(|counts| counts.available),
             object_status: JsonText::from(copy.as_value()["status"].clone()),
             ..Self::new(spec, Phase::of(&spec.object, copy))
         }

@@ -36,7 +36,8 @@ impl Namespaces {
 
     /// Runs until it is dropped. All Works must have been counted.
     pub(super) async fn run(&self, runner: &Runner) {
-        let live = self.api.project(NAMESPACE.list_path(None), |it| Some(labels(&it)));
+        let live =
+            self.api.project(NAMESPACE.list_path(None), |namespace| Some(labels(&namespace)));
         let queue = self.queue.clone();
         live.on_change(move |key, _, _| queue.add_after(key.name.clone(), REPAIR_DELAY));
         let follow =
@@ -63,7 +64,8 @@ impl Namespaces {
 
     /// Applies `config`, after preparing its namespace.
     pub(super) async fn apply(&self, spec: &Spec, config: &Object) -> Result<Object, Error> {
-        let (name, path) = (&spec.object.namespace, spec.object.path(&spec.version));
+        let name = &spec.object.namespace;
+        let path = spec.object.path(&spec.version);
         // The Work may be gone by now, and count no more.
         let demands = [self.demands_in(name), vec![spec.pod_security.clone()]].concat();
         if demands.iter().all(Labels::is_empty) {
@@ -105,6 +107,8 @@ impl Namespaces {
     fn demands_in(&self, name: &str) -> Vec<Labels> {
         let demands = self.demands.lock();
         let from = demands.range((name.to_owned(), Labels::new())..).map(|(demand, _)| demand);
-        from.take_while(|it| it.0 == name).map(|it| it.1.clone()).collect()
+        from.take_while(|(namespace, _)| namespace == name)
+            .map(|(_, labels)| labels.clone())
+            .collect()
     }
 }

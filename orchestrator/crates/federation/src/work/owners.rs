@@ -49,18 +49,21 @@ impl DataOwners {
         since: Instant,
     ) -> Result<Option<String>, Error> {
         let mut latest = self.0.lock().await;
-        if latest.as_ref().is_none_or(|it| it.began < since || it.ended.elapsed() > SURVEY_AGE_MAX)
+        if latest
+            .as_ref()
+            .is_none_or(|survey| survey.began < since || survey.ended.elapsed() > SURVEY_AGE_MAX)
         {
             let began = Instant::now();
             let owned = follow(api, edges_of_data(api).await?).await?;
             *latest = Some(Survey { began, ended: Instant::now(), owned });
         }
-        Ok(latest.as_ref().and_then(|it| it.owned.get(uid).cloned()))
+        Ok(latest.as_ref().and_then(|survey| survey.owned.get(uid).cloned()))
     }
 }
 
 async fn edges_of_data(api: &Api) -> Result<Vec<Edge>, Error> {
-    let (mut edges, mut custom) = (Vec::new(), Vec::new());
+    let mut edges = Vec::new();
+    let mut custom = Vec::new();
     let mut add =
         |data: Object| edges.extend(edges_of(&data, &format!("{} {}", data.kind(), data.key())));
     let mut add_crd = |crd: Object| {
@@ -94,14 +97,16 @@ async fn follow(api: &Api, mut edges: Vec<Edge>) -> Result<BTreeMap<String, Stri
         if owned.contains_key(&uid) {
             continue;
         }
-        let owner = match resources.iter().find(|it| it.group == group && it.kind == kind) {
-            Some(it)
-                if it.verbs.iter().any(|verb| verb == "get") && can_own(it, &dependent, &name) =>
-            {
-                api.get(&it.path(dependent.namespace.as_deref(), Some(&name))).await?
-            }
-            _ => None,
-        };
+        let owner =
+            match resources.iter().find(|served| served.group == group && served.kind == kind) {
+                Some(it)
+                    if it.verbs.iter().any(|verb| verb == "get")
+                        && can_own(it, &dependent, &name) =>
+                {
+                    api.get(&it.path(dependent.namespace.as_deref(), Some(&name))).await?
+                }
+                _ => None,
+            };
         match owner.filter(|owner| owner.uid() == uid) {
             Some(pod) if is_ephemeral(&dependent.name, &pod) => continue,
             Some(owner) => edges.extend(edges_of(&owner, &data)),

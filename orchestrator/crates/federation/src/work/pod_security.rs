@@ -28,7 +28,8 @@ pub(crate) fn labels(namespace: &Object) -> Labels {
 
 /// The namespace with its own labels, tightened by each of `demands`.
 pub(super) fn secured(namespace: &Object, demands: &[Labels]) -> Object {
-    let (own, mut secured) = (own_labels(namespace), namespace.clone());
+    let own = own_labels(namespace);
+    let mut secured = namespace.clone();
     let strictest = demands.iter().fold(own.clone(), tighten);
     if strictest != own || namespace.annotation(OWN_LABELS).is_some() {
         set_labels(&mut secured, &strictest);
@@ -59,8 +60,8 @@ fn own_labels(namespace: &Object) -> Labels {
 fn is_set_by_agent(namespace: &Object, label: &str) -> bool {
     let field = format!("/fieldsV1/f:metadata/f:labels/f:{}", escape(label));
     let entries = namespace.items("/metadata/managedFields").iter();
-    let mut entries = entries.filter(|it| it.pointer(&field).is_some()).peekable();
-    entries.peek().is_some() && entries.all(|it| it["manager"] == FIELD_MANAGER)
+    let mut entries = entries.filter(|entry| entry.pointer(&field).is_some()).peekable();
+    entries.peek().is_some() && entries.all(|entry| entry["manager"] == FIELD_MANAGER)
 }
 
 /// It never writes `privileged`, which would lift a default level of the member's API server.

@@ -74,9 +74,9 @@ impl Resource {
 
     /// The kind that a CRD serves, if possible in its storage version, which needs no conversion.
     pub(crate) fn of_crd(crd: &Object) -> Option<Self> {
-        crd.condition("Established").filter(|it| it["status"] == "True")?;
-        let served = crd.items("/spec/versions").iter().filter(|it| it["served"] == true);
-        let version = served.max_by_key(|it| it["storage"] == true)?;
+        crd.condition("Established").filter(|condition| condition["status"] == "True")?;
+        let served = crd.items("/spec/versions").iter().filter(|version| version["served"] == true);
+        let version = served.max_by_key(|version| version["storage"] == true)?;
         let kind = crd.text("/spec/names/kind")?;
         (!is_federation_resource(crd.name()) || kind == "ServiceExport").then(|| Self {
             name: crd.name().to_owned(),
@@ -159,8 +159,9 @@ pub(crate) fn group_of(api_version: &str) -> &str {
 
 /// The same in every process and release.
 pub(crate) fn hash(parts: &[&str]) -> u64 {
-    let digest =
-        parts.iter().fold(Sha256::new(), |it, part| it.chain_update(part).chain_update([0]));
+    let digest = parts
+        .iter()
+        .fold(Sha256::new(), |digest, part| digest.chain_update(part).chain_update([0]));
     digest.finalize().iter().take(8).fold(0, |hash, byte| (hash << 8) | u64::from(*byte))
 }
 

@@ -5,16 +5,18 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::Deserialize as _;
 
 use super::{Input, Policy, Template};
 use crate::member::{Capacity, Member};
+use crate::work::model::Work;
 use crate::work::resource::hash;
 use api::resources::{PodResources, ResourceList, scalar};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Part {
+pub(super) struct Allocation {
     pub(super) share: i64,
     /// What the member is to run now: at least its share.
     pub(super) replicas: i64,
@@ -27,78 +29,113 @@ pub(super) fn divide<'a>(
     template: &Template,
     policy: &Policy,
     total: i64,
-) -> Vec<(&'a Member, Part)> {
+) -> Vec<(&'a Member, Allocation)> {
     let shares = shares(input, template, policy, total);
     let share_of = |member: &Member| shares.get(member.name.as_str()).copied();
-    let covered = input.members.iter().filter_map(|member| {
-        let (work, share) = (input.active_work(member)?, share_of(member)?);
-        let available = work.report.available_replicas.filter(|_| work.phase().is_observed());
-        // An autoscaler may want fewer than the share, and then no more will come.
-        let is_complete =
-            work.spec.replicas >= Some(share) && available >= work.report.replicas.max(Some(1));
-        Some(if is_healthy(member) && !is_complete { share.min(available?) } else { share })
-    });
-    let mut lacking = total - covered.sum::<i64>();
-    let mut parts = Vec::new();
+    let mut lacking = total;
+    for member in &input.members {
+        if let Some(work) = input.active_work(member)
+            && let Some(share) = share_of(member)
+        {
+            lacking -= covered(member, work, share);
+        }
+    }
+    let mut allocations = Vec::new();
     // Replicas that are known to run are kept first.
-    let (healthy, silent): (Vec<_>, Vec<_>) = input.members.iter().partition(|it| is_healthy(it));
-    for member in healthy.into_iter().chain(silent) {
-        let (work, share) = (input.active_work(member), share_of(member).unwrap_or(0));
-        let running = work.and_then(|it| it.spec.replicas.min(it.report.available_replicas));
-        let kept = (running.unwrap_or(0) - share).min(lacking).max(0);
+    let (healthy, silent): (Vec<&Member>, Vec<_>) =
+        input.members.iter().map(Arc::as_ref).partition(|member| is_healthy(member));
+    for &member in healthy.iter().chain(&silent) {
+        let work = input.active_work(member);
+        let share = share_of(member).unwrap_or(0);
+        let ordered = work.and_then(|work| work.spec.replicas).unwrap_or(0);
+        let available = work.and_then(|work| work.report.available_replicas).unwrap_or(0);
+        let surplus = ordered.min(available) - share;
+        let kept = surplus.min(lacking).max(0);
         lacking -= kept;
+        let replicas = share + kept;
         // A copy that will be kept for its claims first gives up its replicas.
-        let drains = template.deletes_claims && work.is_some_and(|it| it.spec.replicas > Some(0));
-        if share + kept > 0 || drains || (policy.selects(member) && work.is_some()) {
-            parts.push((&**member, Part { share, replicas: share + kept }));
+        let drains = template.deletes_claims && ordered > 0;
+        let keeps_copy = policy.selects(member) && work.is_some();
+        if replicas > 0 || drains || keeps_copy {
+            allocations.push((member, Allocation { share, replicas }));
         }
     }
     // A workload that starts without replicas needs one copy, for its status.
-    if parts.is_empty() && total == 0 {
-        let first = input.members.iter().find(|it| is_healthy(it) && share_of(it).is_some());
-        parts.extend(first.map(|member| (&**member, Part { share: 0, replicas: 0 })));
+    if allocations.is_empty() && total == 0 {
+        let first = healthy.into_iter().find(|member| share_of(member).is_some());
+        allocations.extend(first.map(|member| (member, Allocation { share: 0, replicas: 0 })));
     }
-    parts
+    allocations
 }
 
-fn shares<'a>(
-    input: &'a Input,
-    template: &Template,
-    policy: &Policy,
-    total: i64,
-) -> BTreeMap<&'a str, i64> {
-    let weight = |it: &Member| policy.placement.weights.get(&it.name).copied().unwrap_or(1);
-    let present = |member: &Member| {
-        input.active_work(member).and_then(|it| it.spec.share.or(it.spec.replicas)).unwrap_or(0)
-    };
-    let split = |total: i64, members: &[&'a Member]| {
-        let each = |of: &dyn Fn(&Member) -> i64| Vec::from_iter(members.iter().map(|it| of(it)));
-        let shares = match policy.placement.dynamic_weight {
-            None => apportion(total, &each(&weight)),
-            Some(_) => adjust(total, &each(&present), || {
-                let requests = requests(template);
-                each(&|member| fitting(member.free, &requests))
-            }),
-        };
-        BTreeMap::from_iter(members.iter().map(|it| it.name.as_str()).zip(shares))
-    };
-    let members = input.members.iter().map(|it| &**it);
-    let mut members = Vec::from_iter(members.filter(|it| policy.selects(it) && weight(it) > 0));
-    // Ties go to the first, so each workload has its own order, and single replicas spread out.
-    members.sort_by_cached_key(|it| hash(&[&input.id.namespace, &input.id.name, &it.name]));
-    let (healthy, mut silent): (Vec<&Member>, Vec<_>) =
-        members.iter().partition(|it| is_healthy(it));
-    if silent.is_empty() {
-        return split(total, &healthy);
+/// How much of a member's share no other member need stand in for.
+fn covered(member: &Member, work: &Work, share: i64) -> i64 {
+    if !is_healthy(member) {
+        return share;
     }
-    // A silent member keeps its share and gets no more, until it is evicted in favour of healthy ones.
-    silent.retain(|it| healthy.is_empty() || input.eviction(it).is_none_or(|at| at > input.now));
-    let before = Vec::from_iter(members.iter().map(|it| present(it)));
-    let shrunk = apportion(total.min(before.iter().sum()), &before);
-    let mut shares = BTreeMap::from_iter(members.iter().map(|it| it.name.as_str()).zip(shrunk));
-    shares.retain(|name, _| silent.iter().any(|it| it.name == *name));
-    shares.extend(split(total - shares.values().sum::<i64>(), &healthy));
+    if !work.phase().is_observed() {
+        return 0;
+    }
+    let available = work.report.available_replicas.unwrap_or(0);
+    let is_ordered = work.spec.replicas.is_some_and(|ordered| ordered >= share);
+    // An autoscaler may want fewer than the share, and then no more will come.
+    let wanted = work.report.replicas.unwrap_or(0).max(1);
+    if is_ordered && available >= wanted { share } else { share.min(available) }
+}
+
+/// By member.
+type Shares<'a> = BTreeMap<&'a str, i64>;
+
+fn shares<'a>(input: &'a Input, template: &Template, policy: &Policy, total: i64) -> Shares<'a> {
+    let mut members: Vec<&Member> = input.members.iter().map(Arc::as_ref).collect();
+    members.retain(|member| policy.selects(member) && weight(policy, member) > 0);
+    // Ties go to the first, so each workload has its own order, and single replicas spread out.
+    members.sort_by_cached_key(|member| hash(&[&input.id.namespace, &input.id.name, &member.name]));
+    let mut shares = shares_of_silent(input, &members, total);
+    let rest = total - shares.values().sum::<i64>();
+
+    members.retain(|member| is_healthy(member));
+    let of_healthy = if policy.placement.dynamic_weight.is_some() {
+        adjust(rest, &present_shares(input, &members), || {
+            let requests = requests(template);
+            members.iter().map(|member| fitting(member.free, &requests)).collect()
+        })
+    } else {
+        let weights: Vec<_> = members.iter().map(|member| weight(policy, member)).collect();
+        apportion(rest, &weights)
+    };
+    shares.extend(members.iter().map(|member| member.name.as_str()).zip(of_healthy));
     shares
+}
+
+/// A silent member keeps its share and gets no more, until it is evicted in favour of healthy ones.
+fn shares_of_silent<'a>(input: &Input, members: &[&'a Member], total: i64) -> Shares<'a> {
+    let mut shares = Shares::new();
+    let healthy = members.iter().filter(|member| is_healthy(member)).count();
+    if healthy == members.len() {
+        return shares;
+    }
+    let before = present_shares(input, members);
+    let shrunk = apportion(total.min(before.iter().sum()), &before);
+    for (member, share) in members.iter().zip(shrunk) {
+        let is_evicted = healthy > 0 && input.eviction(member).is_some_and(|at| at <= input.now);
+        if !is_healthy(member) && !is_evicted {
+            shares.insert(&member.name, share);
+        }
+    }
+    shares
+}
+
+fn present_shares(input: &Input, members: &[&Member]) -> Vec<i64> {
+    let present = |member: &Member| {
+        let spec = &input.active_work(member)?.spec;
+        spec.share.or(spec.replicas)
+    };
+    members.iter().map(|member| present(member).unwrap_or(0)).collect()
+}
+
+fn weight(policy: &Policy, member: &Member) -> i64 {
+    policy.placement.weights.get(&member.name).copied().unwrap_or(1)
 }
 
 pub(super) fn is_healthy(member: &Member) -> bool {

@@ -25,7 +25,8 @@ pub(crate) struct Changes {
 
 impl Index {
     pub(crate) fn set(&mut self, id: &ObjectId, member: &str, new: Option<&Arc<Work>>) -> Changes {
-        let (key, mut changes) = ((id.clone(), member.to_owned()), Changes::default());
+        let key = (id.clone(), member.to_owned());
+        let mut changes = Changes::default();
         let old = match new {
             Some(new) => self.works.insert(key, Arc::clone(new)),
             None => self.works.remove(&key),
@@ -55,15 +56,15 @@ impl Index {
     /// By member.
     pub(crate) fn works(&self, id: &ObjectId) -> BTreeMap<String, Arc<Work>> {
         let from = self.works.range((id.clone(), String::new())..);
-        let works = from.take_while(|(key, _)| key.0 == *id);
-        works.map(|(key, work)| (key.1.clone(), Arc::clone(work))).collect()
+        let works = from.take_while(|((template, _), _)| template == id);
+        works.map(|((_, member), work)| (member.clone(), Arc::clone(work))).collect()
     }
 
     /// The members and policies of the Works that depend on an object.
     pub(crate) fn dependents(&self, id: &ObjectId) -> Vec<(String, String)> {
         let from = self.dependents.range((id.clone(), String::new(), String::new())..);
-        let dependents = from.take_while(|(key, _)| key.0 == *id);
-        dependents.map(|(key, _)| (key.1.clone(), key.2.clone())).collect()
+        let dependents = from.take_while(|((dependency, ..), _)| dependency == id);
+        dependents.map(|((_, member, policy), _)| (member.clone(), policy.clone())).collect()
     }
 
     /// The value of [`super::Input::required_in`].
@@ -84,6 +85,6 @@ impl Index {
 
     /// The templates that have a Work in a member.
     pub(crate) fn placed_in(&self, member: &str) -> Vec<ObjectId> {
-        self.works.keys().filter(|key| key.1 == member).map(|key| key.0.clone()).collect()
+        self.works.keys().filter(|(_, place)| place == member).map(|(id, _)| id.clone()).collect()
     }
 }

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 
-use self::divide::{Part, divide, is_healthy};
+use self::divide::{Allocation, divide, is_healthy};
 pub(super) use self::index::Index;
 pub(super) use self::policy::{ADMIN_NAMESPACE, Policy};
 pub(super) use self::preview::Snapshot;
@@ -82,7 +82,7 @@ struct Target<'a> {
     template: &'a Template,
     policy: &'a Policy,
     /// `None` unless replicas are divided.
-    part: Option<Part>,
+    allocation: Option<Allocation>,
     /// Whether it is there only because another object names it.
     is_dependency: bool,
     pod_security: &'a Labels,
@@ -92,7 +92,9 @@ struct Target<'a> {
 type Targets<'a> = BTreeMap<&'a str, Target<'a>>;
 
 pub(super) fn plan(input: &Input) -> Plan {
-    let (mut plan, mut copies, targets) = (Plan::default(), Vec::new(), input.targets());
+    let mut plan = Plan::default();
+    let mut copies = Vec::new();
+    let targets = input.targets();
     let mut absent = input.divided_replicas().unwrap_or(0);
     if let Some(policy) = &input.policy
         && input.template.is_some()
@@ -115,7 +117,9 @@ pub(super) fn plan(input: &Input) -> Plan {
         };
         if is_healthy(member) {
             copies.extend(copy);
-            absent -= target.and_then(|target| target.part).map_or(0, |part| part.share);
+            absent -= target
+                .and_then(|target| target.allocation)
+                .map_or(0, |allocation| allocation.share);
         }
     }
     let Some(template) = &input.template else { return plan };
@@ -142,16 +146,21 @@ impl Input {
         let mut targets = BTreeMap::new();
         let Some(template) = &self.template else { return targets };
         let pod_security = &self.pod_security;
-        let target =
-            |policy, part| Target { template, policy, part, is_dependency: false, pod_security };
+        let target = |policy, allocation| Target {
+            template,
+            policy,
+            allocation,
+            is_dependency: false,
+            pod_security,
+        };
         for (member, policy) in &self.required_in {
             let Some(policy) = policy.as_deref() else { continue };
             targets.insert(member.as_str(), Target { is_dependency: true, ..target(policy, None) });
         }
         let Some(policy) = &self.policy else { return targets };
         if let Some(total) = self.divided_replicas() {
-            for (member, part) in divide(self, template, policy, total) {
-                targets.insert(&member.name, target(policy, Some(part)));
+            for (member, allocation) in divide(self, template, policy, total) {
+                targets.insert(&member.name, target(policy, Some(allocation)));
             }
             return targets;
         }
@@ -164,11 +173,15 @@ impl Input {
     }
 
     fn selects_a_member(&self) -> bool {
-        self.policy.as_ref().is_some_and(|policy| self.members.iter().any(|it| policy.selects(it)))
+        self.policy
+            .as_ref()
+            .is_some_and(|policy| self.members.iter().any(|member| policy.selects(member)))
     }
 
     fn divided_replicas(&self) -> Option<i64> {
-        self.policy.as_ref().filter(|policy| policy.divides() && self.selects_a_member())?;
+        if !self.policy.as_ref()?.divides() || !self.selects_a_member() {
+            return None;
+        }
         self.template.as_ref()?.replicas
     }
 
@@ -191,14 +204,14 @@ impl Input {
 impl Target<'_> {
     /// A copy whose order is yet to be written.
     fn pending(&self, work: Option<&Work>) -> CopyStatus {
-        let desired = self.part.map(|part| part.share).or(self.template.replicas);
+        let desired = self.allocation.map(|allocation| allocation.share).or(self.template.replicas);
         let none = Report::default();
         CopyStatus::new(Phase::Pending, desired, work.map_or(&none, |work| &work.report))
     }
 
     fn reported(&self, work: &Work) -> CopyStatus {
-        let desired = match self.part {
-            Some(part) if part.replicas > part.share => Some(part.share),
+        let desired = match self.allocation {
+            Some(allocation) if allocation.replicas > allocation.share => Some(allocation.share),
             // An autoscaler may have changed them.
             _ if work.phase().is_observed() => work.report.replicas,
             _ => work.spec.replicas,
@@ -206,24 +219,40 @@ impl Target<'_> {
         CopyStatus::new(work.phase(), desired, &work.report)
     }
 
+    /// Whether a Work that has the right manifest needs no other change.
+    fn is_settled(&self, work: &Work) -> bool {
+        let spec = &work.spec;
+        let can_release = !spec.former_dependencies.is_empty() && work.phase() >= Phase::Ready;
+        spec.policy == self.policy.name
+            && spec.share == self.allocation.map(|allocation| allocation.share)
+            && spec.is_dependency == self.is_dependency
+            && spec.kept.is_none()
+            && spec.pod_security == *self.pod_security
+            && !can_release
+    }
+
     /// The order for a manifest, in place of the one in `work`.
     fn spec(&self, manifest: &Object, digest: String, work: Option<&Work>) -> Spec {
-        let Self { template, policy, part, .. } = self;
+        let Self { template, policy, allocation, .. } = self;
         let is_same = |work: &Work| work.spec.digest == digest && !work.spec.delete;
         let dependencies = template.dependencies(manifest);
         // Old pods use the old ConfigMaps until the rollout has ended.
         let rolling = work.filter(|work| !is_same(work) || work.phase() < Phase::Ready);
         let former = rolling.into_iter().flat_map(|work| work.spec.all_dependencies());
-        let former = former.filter(|it| !dependencies.contains(it)).take(FORMER_DEPENDENCIES_MAX);
+        let former = former.filter(|id| !dependencies.contains(id)).take(FORMER_DEPENDENCIES_MAX);
         Spec {
             object: template.id.clone(),
             version: template.resource.version.clone(),
             kind: template.resource.kind.clone(),
             template_uid: template.uid.clone(),
             policy: policy.name.clone(),
-            revision: work.map_or(1, |work| work.spec.revision + i64::from(!is_same(work))),
+            revision: match work {
+                None => 1,
+                Some(work) if is_same(work) => work.spec.revision,
+                Some(work) => work.spec.revision + 1,
+            },
             replicas: template.replicas.and_then(|_| manifest.int("/spec/replicas")),
-            share: part.map(|part| part.share),
+            share: allocation.map(|allocation| allocation.share),
             former_dependencies: BTreeSet::from_iter(former.cloned()),
             dependencies,
             digest,
@@ -237,24 +266,18 @@ impl Target<'_> {
 impl Plan {
     /// Brings a member's Work up to date. The digest shows without a manifest that it is.
     fn deliver(&mut self, member: &Member, target: &Target<'_>, work: Option<&Work>) -> CopyStatus {
-        let Target { template, policy, part, is_dependency, pod_security } = *target;
+        let Target { template, policy, allocation, pod_security, .. } = *target;
         let patch = policy.patch(template, member);
         // In earlier releases the same inputs gave a manifest that did not retain its claims.
         let edition =
             if template.id.resource == STATEFUL_SETS && !patch.is_empty() { " 2" } else { "" };
         let patch = Value::from(patch);
-        let replicas = part.map(|part| part.replicas);
+        let replicas = allocation.map(|allocation| allocation.replicas);
         let inputs =
             format!("{} {} {patch}{edition}", template.manifest_hash, Value::from(replicas));
         let digest = format!("{:016x}", hash(&[&inputs]));
         let current = work.filter(|work| work.spec.digest == digest && !work.spec.delete);
-        let is_settled = current.is_some_and(|work| {
-            (&work.spec.policy, work.spec.share) == (&policy.name, part.map(|part| part.share))
-                && (work.spec.is_dependency, work.spec.kept) == (is_dependency, None)
-                && work.spec.pod_security == *pod_security
-                && (work.spec.former_dependencies.is_empty() || work.phase() < Phase::Ready)
-        });
-        if !is_settled {
+        if !current.is_some_and(|work| target.is_settled(work)) {
             let known = self.manifests.get(&digest).cloned();
             match known.map_or_else(|| template.render(patch, replicas).map(Arc::new), Ok) {
                 Ok(manifest) => {
@@ -281,7 +304,7 @@ impl Plan {
 
     /// Even a Work that gets no new manifest follows the pod security of its namespace.
     fn amend(&mut self, member: &Member, work: &Work, kept: Option<Kept>, pod_security: &Labels) {
-        if (work.spec.kept, &work.spec.pod_security) != (kept, pod_security) {
+        if work.spec.kept != kept || work.spec.pod_security != *pod_security {
             self.actions.push((member.name.clone(), Action::Amend(kept, pod_security.clone())));
         }
     }

@@ -85,7 +85,8 @@ impl Policy {
 
     /// The policy that selects the template most closely; of equals, the first by name.
     pub(crate) fn choose(policies: &[Arc<Self>], template: &Template) -> Option<Arc<Self>> {
-        let matching = policies.iter().filter_map(|it| Some((it.matches(template)?, it)));
+        let matching =
+            policies.iter().filter_map(|policy| Some((policy.matches(template)?, policy)));
         let best = matching.min_by_key(|&(how, policy)| (Reverse(how), &policy.name));
         best.filter(|_| !template.is_withdrawn).map(|(_, policy)| Arc::clone(policy))
     }
@@ -93,7 +94,7 @@ impl Policy {
     fn matches(&self, template: &Template) -> Option<Match> {
         let how = match &self.resource_selectors[..] {
             [] => Some(Match::Everything),
-            selectors => selectors.iter().filter_map(|it| it.matches(template)).max(),
+            selectors => selectors.iter().filter_map(|selector| selector.matches(template)).max(),
         };
         // The hub's own roles and Secrets lie among the administrators' objects.
         how.filter(|how| !self.is_admins || *how >= Match::Labels)
@@ -112,14 +113,17 @@ impl Policy {
         if template.id.namespace.is_empty() && !self.is_admins {
             return Vec::new();
         }
-        let overrides = self.overrides.iter().filter(|it| {
-            selects(&it.cluster_names, &it.cluster_selector, member)
-                && match &it.resource_selectors[..] {
-                    [] => self.matches(template).is_some(),
-                    selectors => selectors.iter().any(|it| it.matches(template).is_some()),
-                }
-        });
-        overrides.flat_map(|it| it.patch.iter().cloned()).collect()
+        let mut patch = Vec::new();
+        for rule in &self.overrides {
+            let is_for_template = match &rule.resource_selectors[..] {
+                [] => self.matches(template).is_some(),
+                selectors => selectors.iter().any(|selector| selector.matches(template).is_some()),
+            };
+            if is_for_template && selects(&rule.cluster_names, &rule.cluster_selector, member) {
+                patch.extend_from_slice(&rule.patch);
+            }
+        }
+        patch
     }
 }
 
@@ -127,7 +131,10 @@ impl ResourceSelector {
     fn matches(&self, template: &Template) -> Option<Match> {
         let matches = self.name.as_ref().is_none_or(|name| *name == template.id.name)
             && self.kind.as_ref().is_none_or(|kind| *kind == template.resource.kind)
-            && self.api_version.as_ref().is_none_or(|it| group_of(it) == template.id.group())
+            && self
+                .api_version
+                .as_ref()
+                .is_none_or(|version| group_of(version) == template.id.group())
             && self.label_selector.matches_map(&template.labels);
         matches.then(|| match self {
             Self { name: Some(_), .. } => Match::Name,

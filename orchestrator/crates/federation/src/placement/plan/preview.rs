@@ -29,8 +29,10 @@ pub(crate) struct Snapshot {
 impl Snapshot {
     /// A row for each copy that changes: its namespace, `deployment/web`, its member, the change.
     pub(crate) fn preview(&mut self) -> Overview<4> {
-        let before = Vec::from_iter(self.templates.iter().map(|it| self.index.works(&it.id)));
-        let (mut rows, mut notes) = (Vec::new(), BTreeSet::new());
+        let before =
+            Vec::from_iter(self.templates.iter().map(|template| self.index.works(&template.id)));
+        let mut rows = Vec::new();
+        let mut notes = BTreeSet::new();
         for _ in 0..ROUNDS_MAX {
             if !self.advance(&mut notes) {
                 break;
@@ -38,9 +40,9 @@ impl Snapshot {
         }
         for (template, before) in self.templates.iter().zip(before) {
             let after = self.index.works(&template.id);
-            for Member { name, .. } in self.members.iter().map(|it| &**it) {
-                let [old, new] = [&before, &after]
-                    .map(|it| it.get(name).filter(|it| !it.spec.delete).map(|it| &**it));
+            for Member { name, .. } in self.members.iter().map(Arc::as_ref) {
+                let old = before.get(name).map(Arc::as_ref).filter(|work| !work.spec.delete);
+                let new = after.get(name).map(Arc::as_ref).filter(|work| !work.spec.delete);
                 let Some(change) = describe(old, new) else { continue };
                 notes.extend(new.and_then(Work::kept).map(Kept::legend));
                 rows.push([template.id.namespace.clone(), title(template), name.clone(), change]);
@@ -64,8 +66,9 @@ impl Snapshot {
                 _ => None,
             }));
             for (member, action) in plan.actions {
-                let answers = self.members.iter().any(|it| it.name == member && is_healthy(it));
-                let old = input.works.get(&member).map(|it| (**it).clone()).unwrap_or_default();
+                let answers =
+                    self.members.iter().any(|known| known.name == member && is_healthy(known));
+                let old = input.works.get(&member).map(|work| (**work).clone()).unwrap_or_default();
                 self.index.set(&input.id, &member, carry_out(old, action, answers).as_ref());
                 has_changed = true;
             }
@@ -75,7 +78,9 @@ impl Snapshot {
 
     fn input(&self, template: &Arc<Template>) -> Input {
         let policies = self.policies.iter().filter(|(key, _)| {
-            template.policy_namespaces().any(|it| key.namespace.as_deref() == Some(it))
+            template
+                .policy_namespaces()
+                .any(|namespace| key.namespace.as_deref() == Some(namespace))
         });
         let policies = Vec::from_iter(policies.map(|(_, policy)| Arc::clone(policy)));
         let find_policy = |key: &Key| Ok::<_, Infallible>(self.policies.get(key).cloned());
@@ -99,12 +104,16 @@ fn carry_out(mut work: Work, action: Action, answers: bool) -> Option<Arc<Work>>
     match action {
         Action::Write(spec, Some(_)) => {
             if answers && spec.revision != work.spec.revision {
-                let (replicas, ready) = (spec.replicas, Report::new(&spec, Phase::Ready));
+                let replicas = spec.replicas;
+                let ready = Report::new(&spec, Phase::Ready);
                 work.report = Report { replicas, available_replicas: replicas, ..ready };
             }
             work.spec = *spec;
         }
-        Action::Amend(kept, labels) => (work.spec.kept, work.spec.pod_security) = (kept, labels),
+        Action::Amend(kept, labels) => {
+            work.spec.kept = kept;
+            work.spec.pod_security = labels;
+        }
         Action::Write(_, None) | Action::Remove => return None,
     }
     Some(Arc::new(work))
@@ -112,17 +121,19 @@ fn carry_out(mut work: Work, action: Action, answers: bool) -> Option<Arc<Work>>
 
 fn describe(old: Option<&Work>, new: Option<&Work>) -> Option<String> {
     let Some(Work { spec: new, .. }) = new else {
-        return old.filter(|it| !it.spec.object.contains_objects()).map(|_| "withdraw".to_owned());
+        return old
+            .filter(|work| !work.spec.object.contains_objects())
+            .map(|_| "withdraw".to_owned());
     };
-    let old = old.map(|it| &it.spec);
+    let old = old.map(|work| &work.spec);
     let verb = match (old, new.kept) {
         (None, _) => "add".to_owned(),
-        (Some(old), _) if (&old.digest, old.kept) == (&new.digest, new.kept) => return None,
+        (Some(old), _) if old.digest == new.digest && old.kept == new.kept => return None,
         (Some(_), Some(why)) => format!("keep: {why:?}"),
         (Some(old), None) if old.kept.is_some() => "place again".to_owned(),
         (Some(_), None) => "update".to_owned(),
     };
-    Some(match (old.and_then(|it| it.replicas).unwrap_or(0), new.replicas) {
+    Some(match (old.and_then(|spec| spec.replicas).unwrap_or(0), new.replicas) {
         (from, Some(to)) if from != to => format!("{verb}, replicas {from} -> {to}"),
         _ => verb,
     })

@@ -46,7 +46,8 @@ pub(super) struct CopyStatus {
 
 impl CopyStatus {
     pub(super) fn new(phase: Phase, desired: Option<i64>, report: &Report) -> Self {
-        let (desired, status) = (desired.unwrap_or(0), report.object_status.parse());
+        let desired = desired.unwrap_or(0);
+        let status = report.object_status.parse();
         Self { phase, desired: desired.clamp(0, COUNT_MAX), generation: report.generation, status }
     }
 
@@ -63,8 +64,8 @@ pub(super) fn aggregate(template: &Template, copies: &[CopyStatus], absent: i64)
     }
     let old = template.status.parse();
     // A custom object that no operator has seen yet has no status, and is behind the others.
-    let worst = copies.iter().min_by_key(|it| (it.phase, !it.status.fields().is_empty()));
-    let worst = worst.filter(|it| it.phase.is_observed());
+    let worst = copies.iter().min_by_key(|copy| (copy.phase, !copy.status.fields().is_empty()));
+    let worst = worst.filter(|copy| copy.phase.is_observed());
     let mut status = worst.map_or_else(|| old.clone(), |copy| translated(template, copy));
     match template.id.resource.as_str() {
         _ if template.id.has_replicas() => replicas(template, copies, absent, &mut status),
@@ -75,13 +76,14 @@ pub(super) fn aggregate(template: &Template, copies: &[CopyStatus], absent: i64)
         "pods" => status = pod(&old, &status),
         // A claim may stay pending in a member that runs none of its pods.
         CLAIMS => {
-            let best = copies.iter().max_by_key(|it| it.phase);
-            status = translated(template, best.filter(|it| it.phase.is_observed())?);
+            let best = copies.iter().max_by_key(|copy| copy.phase);
+            status = translated(template, best.filter(|copy| copy.phase.is_observed())?);
         }
         "services" | "ingresses.networking.k8s.io" if worst.is_some() || copies.is_empty() => {
             // A member may have reported any JSON here.
             status.set("/loadBalancer", json!({}));
-            for address in copies.iter().flat_map(|it| it.status.items("/loadBalancer/ingress")) {
+            for address in copies.iter().flat_map(|copy| copy.status.items("/loadBalancer/ingress"))
+            {
                 status.add_item("/loadBalancer/ingress", address);
             }
         }
@@ -113,19 +115,19 @@ fn translated(template: &Template, copy: &CopyStatus) -> Object {
 }
 
 fn replicas(template: &Template, copies: &[CopyStatus], absent: i64, status: &mut Object) {
-    let desired = i128::from(copies.iter().map(|it| it.desired).sum::<i64>() + absent);
+    let desired = i128::from(copies.iter().map(|copy| copy.desired).sum::<i64>() + absent);
     let wanted = i128::from(template.replicas.unwrap_or(0));
     let mut set = |field: &str, sum: i64, rounding: i128| {
         let scaled = (i128::from(sum) * wanted + rounding).checked_div(desired);
-        let count = scaled.and_then(|it| it.try_into().ok()).unwrap_or(sum);
+        let count = scaled.and_then(|count| count.try_into().ok()).unwrap_or(sum);
         set_count(status, field, count);
     };
     // These are rounded up and the others down, so rounding never finishes a rollout.
     for field in ["/replicas", "/unavailableReplicas", "/terminatingReplicas"] {
-        set(field, copies.iter().map(|it| it.count(field)).sum(), desired - 1);
+        set(field, copies.iter().map(|copy| copy.count(field)).sum(), desired - 1);
     }
     for field in PROGRESS_COUNTS {
-        set(field, copies.iter().map(|it| it.count(field).min(it.desired)).sum(), 0);
+        set(field, copies.iter().map(|copy| copy.count(field).min(copy.desired)).sum(), 0);
     }
 }
 
@@ -133,7 +135,8 @@ fn replicas(template: &Template, copies: &[CopyStatus], absent: i64, status: &mu
 fn daemon_set(copies: &[CopyStatus], status: &mut Object) {
     const DESIRED: &str = "/desiredNumberScheduled";
     add_up(copies, status, DAEMON_COUNTS);
-    let desired = copies.iter().map(|it| it.count(DESIRED).max(i64::from(!it.phase.is_observed())));
+    let desired =
+        copies.iter().map(|copy| copy.count(DESIRED).max(i64::from(!copy.phase.is_observed())));
     set_count(status, DESIRED, if copies.is_empty() { 1 } else { desired.sum() });
 }
 
@@ -142,12 +145,12 @@ fn job(old: &Object, worst: &CopyStatus, copies: &[CopyStatus]) -> Object {
     let mut status = old.clone();
     let is_finished = worst.phase.is_finished();
     add_up(if is_finished { &[] } else { copies }, &mut status, &["/active", "/ready"]);
-    let succeeded = copies.iter().map(|it| it.count("/succeeded")).min().unwrap_or(0);
-    let failed = copies.iter().map(|it| it.count("/failed")).sum();
+    let succeeded = copies.iter().map(|copy| copy.count("/succeeded")).min().unwrap_or(0);
+    let failed = copies.iter().map(|copy| copy.count("/failed")).sum();
     for (field, count) in [("/succeeded", succeeded), ("/failed", failed)] {
         set_count(&mut status, field, count.max(old.int(field).unwrap_or(0)));
     }
-    let times = |field| copies.iter().filter_map(move |it| it.status.text(field));
+    let times = |field| copies.iter().filter_map(move |copy| copy.status.text(field));
     if let Some(start) = old.text("/startTime").or_else(|| times("/startTime").min()) {
         status.set("/startTime", start);
         if worst.phase == Phase::Complete {
@@ -156,7 +159,7 @@ fn job(old: &Object, worst: &CopyStatus, copies: &[CopyStatus]) -> Object {
     }
     // The conditions that announce an end could not be taken back if another copy ended otherwise.
     let conditions = worst.status.items("/conditions").iter();
-    let conditions = conditions.filter(|it| is_finished || it["type"] == "Suspended");
+    let conditions = conditions.filter(|condition| is_finished || condition["type"] == "Suspended");
     status.set("/conditions", json!(Vec::from_iter(conditions)));
     status
 }
@@ -179,7 +182,7 @@ fn pod(old: &Object, worst: &Object) -> Object {
 
 fn add_up(copies: &[CopyStatus], status: &mut Object, fields: &[&str]) {
     for field in fields {
-        set_count(status, field, copies.iter().map(|it| it.count(field)).sum());
+        set_count(status, field, copies.iter().map(|copy| copy.count(field)).sum());
     }
 }
 
@@ -197,6 +200,8 @@ fn is_equivalent(one: &Value, other: &Value) -> bool {
         let mut fields = [one, other].into_iter().filter_map(Value::as_object).flatten();
         return fields.all(|(name, _)| is_equivalent(&one[name], &other[name]));
     }
-    let is_zero = |it: &Value| it.is_null() || *it == 0 || (it.is_array() && list(it).is_empty());
+    let is_zero = |value: &Value| {
+        value.is_null() || *value == 0 || (value.is_array() && list(value).is_empty())
+    };
     one == other || (is_zero(one) && is_zero(other))
 }

@@ -81,7 +81,7 @@ impl Template {
         self.policy_namespace.as_deref().into_iter().chain(admins)
     }
 
-    /// The manifest for one member, with its overrides and its part of divided replicas.
+    /// The manifest for one member, with its overrides and its allocation of divided replicas.
     pub(super) fn render(&self, patch: Value, replicas: Option<i64>) -> Result<Object, String> {
         let mut plain = self.manifest.parse();
         let mut fixed = vec!["/apiVersion", "/kind", "/metadata/name", "/metadata/namespace"];
@@ -104,7 +104,10 @@ impl Template {
         if replicas.is_some() {
             data::retain_when_scaled(&mut patched);
         }
-        if ["/spec/replicas", "/spec/ordinals"].iter().any(|it| patched.get(it) != plain.get(it)) {
+        if ["/spec/replicas", "/spec/ordinals"]
+            .iter()
+            .any(|field| patched.get(field) != plain.get(field))
+        {
             data::retain_from_now_on(&mut patched);
         }
         Ok(patched)

@@ -92,8 +92,11 @@ fn reason_to_keep(input: &Input, targets: &Targets<'_>, work: &Work) -> Option<K
 /// Whether a healthy target has a copy, which must be ready if that of `work` serves.
 fn has_successor(input: &Input, targets: &Targets<'_>, work: &Work) -> bool {
     let serves = work.report.phase >= Phase::Ready || work.report.available_replicas > Some(0);
-    let members =
-        input.members.iter().filter(|it| is_healthy(it) && targets.contains_key(&*it.name));
-    let mut phases = members.filter_map(|it| input.active_work(it)).map(|it| it.phase());
+    let members = input
+        .members
+        .iter()
+        .filter(|member| is_healthy(member) && targets.contains_key(&*member.name));
+    let mut phases =
+        members.filter_map(|member| input.active_work(member)).map(|work| work.phase());
     phases.any(|phase| if serves { phase >= Phase::Ready } else { phase.is_observed() })
 }

@@ -65,18 +65,20 @@ impl Exporter<'_> {
         let queue = queue.clone();
         let enqueue = move |key: &Key| queue.add(key.clone());
         self.shared.services.on_change(enqueue.clone());
-        let (requests, enqueue_request) = (self.requests.clone(), enqueue.clone());
+        let requests = self.requests.clone();
+        let enqueue_request = enqueue.clone();
         self.requests.on_change(move |key, _, _| enqueue_request(key));
         self.shared.admissions.on_change(move |_, old, new| {
-            if old.map(|it| &it.refusal) != new.map(|it| &it.refusal) {
+            if old.map(|admission| &admission.refusal) != new.map(|admission| &admission.refusal) {
                 requests.all().iter().for_each(|(key, _)| enqueue(key));
             }
         });
     }
 
     async fn reconcile(&self, key: Key) -> Reconciled {
-        let (agent, hub_key) = (self.shared.agent, self.shared.hub_key(&key));
-        let Some(request) = self.requests.get(&key).filter(|it| !it.is_deleting()) else {
+        let agent = self.shared.agent;
+        let hub_key = self.shared.hub_key(&key);
+        let Some(request) = self.requests.get(&key).filter(|request| !request.is_deleting()) else {
             return self.send(&hub_key, None).await;
         };
         let (export, progress) = self.plan(&request).await;
@@ -93,8 +95,9 @@ impl Exporter<'_> {
     async fn plan(&self, request: &Object) -> (Option<Export>, Progress) {
         let Shared { agent, admissions, services, .. } = self.shared;
         let (service, slices) = services.get(&request.key()).await;
-        let refusal =
-            admissions.get(&network_key(&agent.namespace)).and_then(|it| it.refusal.clone());
+        let refusal = admissions
+            .get(&network_key(&agent.namespace))
+            .and_then(|admission| admission.refusal.clone());
         match (export(request, service.as_deref(), &slices), agent.network, refusal) {
             (Err(cause), ..) => (None, Progress::Invalid(cause)),
             (_, None, _) => (None, Progress::Refused(NO_RANGE.to_owned())),
@@ -107,7 +110,8 @@ impl Exporter<'_> {
     }
 
     async fn send(&self, key: &Key, export: Option<Export>) -> Reconciled {
-        let (hub, spec) = (&self.shared.agent.hub, export.map(|export| json!(export)));
+        let hub = &self.shared.agent.hub;
+        let spec = export.map(|export| json!(export));
         if self.sent.get(key).as_deref() == spec.as_ref().map(digest).as_ref() {
             return Ok(None);
         }

@@ -49,7 +49,7 @@ pub(super) async fn run(shared: &Shared<'_>) {
     };
     this.subscribe();
     let [imports, services, slices] =
-        [&this.imports, &this.services, &this.slices].map(|it| &it.cache);
+        [&this.imports, &this.services, &this.slices].map(|grouped| &grouped.cache);
     let reconcile = async {
         tokio::join!(
             this.namespaces.synced(),
@@ -124,7 +124,8 @@ impl Importer<'_> {
     }
 
     async fn reconcile(&self, key: Key) -> Reconciled {
-        let (agent, hub_key) = (self.shared.agent, self.shared.hub_key(&key));
+        let agent = self.shared.agent;
+        let hub_key = self.shared.hub_key(&key);
         let Some(import) = self.shared.imports.get(&hub_key) else {
             return self.remove_unrouted_slices(&key).await;
         };
@@ -166,7 +167,7 @@ impl Importer<'_> {
                 backends.truncate(EXPORTED_ENDPOINTS_MAX);
             } else {
                 let pods = self.shared.routed_range(cluster);
-                backends.retain(|it| pods.is_some_and(|pods| pods.contains(it.address)));
+                backends.retain(|backend| pods.is_some_and(|pods| pods.contains(backend.address)));
             }
         }
         import
@@ -178,7 +179,9 @@ impl Importer<'_> {
         let owner = self.find(SERVICE_IMPORT, key, &mut self.imports.of(key)).await?;
         let mut service = self.find(SERVICE, &derived, &mut self.services.of(key)).await?;
         // A Service can neither gain nor lose its address.
-        if let Some(unfit) = service.take_if(|it| is_headless(it) != import.properties.headless) {
+        if let Some(unfit) =
+            service.take_if(|present| is_headless(present) != import.properties.headless)
+        {
             delete(&self.shared.agent.local, SERVICE, &unfit).await?;
         }
         let wanted = plan::derived_service(key, import, owner.as_ref());
@@ -188,7 +191,8 @@ impl Importer<'_> {
 
     /// A slice of one cluster that is refused does not hold up those of the others.
     async fn write_slices(&self, import: &Import, owner: &Object) -> Reconciled {
-        let (mut cached, mut result) = (self.slices.of(&owner.key()), Ok(None));
+        let mut cached = self.slices.of(&owner.key());
+        let mut result = Ok(None);
         for wanted in plan::slices(import, owner) {
             let present = self.find(ENDPOINT_SLICE, &wanted.key(), &mut cached).await?;
             result = result.and(self.apply(ENDPOINT_SLICE, present, &wanted).await.map(|_| None));

@@ -29,7 +29,9 @@ impl LocalServices {
         let own = |kind| selected(kind, None, &format!("!{IMPORT_LABEL}"));
         Self {
             services: api.project(own(SERVICE), |service| Some(Service::of(&service))),
-            slices: Grouped::new(api, own(ENDPOINT_SLICE), SERVICE_NAME_LABEL, |it| subset(&it)),
+            slices: Grouped::new(api, own(ENDPOINT_SLICE), SERVICE_NAME_LABEL, |slice| {
+                subset(&slice)
+            }),
             needed: Notify::new(),
         }
     }
@@ -77,7 +79,9 @@ impl<T: PartialEq + Send + Sync + 'static> Grouped<T> {
         let groups = Arc::clone(&this.groups);
         this.cache.on_change(move |key, old, new| {
             let mut groups = groups.lock();
-            if let Some((service, mut group)) = old.and_then(|it| groups.remove_entry(&it.0)) {
+            if let Some((service, mut group)) =
+                old.and_then(|(service, _)| groups.remove_entry(service))
+            {
                 group.remove(&key.name);
                 groups.extend((!group.is_empty()).then_some((service, group)));
             }

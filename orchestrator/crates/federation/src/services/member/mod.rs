@@ -98,7 +98,7 @@ fn enqueue_by_hub_name<T: PartialEq + Send + Sync + 'static>(
 ) {
     let queue = queue.clone();
     cache.on_change(move |key, _, _| {
-        service_key(&key.name).into_iter().for_each(|it| queue.add(it))
+        service_key(&key.name).into_iter().for_each(|service| queue.add(service))
     });
 }
 

@@ -52,7 +52,8 @@ async fn keep_report(agent: &Agent) {
     let nodes = &agent.local.project(NODE.list_path(None), |node| range_and_address(&node));
     let reports = &agent.hub.project(EXPORTED_NETWORK.list_path(Some(&agent.namespace)), spec);
     let queue = WorkQueue::default();
-    let (for_nodes, for_reports) = (queue.clone(), queue.clone());
+    let for_nodes = queue.clone();
+    let for_reports = queue.clone();
     nodes.on_change(move |_, _, _| for_nodes.add_after((), NODE_BATCH));
     reports.on_change(move |_, _, _| for_reports.add(()));
     queue.add(());
@@ -64,8 +65,8 @@ async fn keep_report(agent: &Agent) {
 fn range_and_address(node: &Object) -> Option<(Cidr, Ipv4Addr)> {
     let mut ranges = node.items("/spec/podCIDRs").iter().filter_map(Value::as_str);
     let mut internal =
-        node.items("/status/addresses").iter().filter(|it| it["type"] == "InternalIP");
-    let address = internal.find_map(|it| it["address"].as_str()?.parse().ok())?;
+        node.items("/status/addresses").iter().filter(|entry| entry["type"] == "InternalIP");
+    let address = internal.find_map(|entry| entry["address"].as_str()?.parse().ok())?;
     Some((ranges.find_map(|range| range.parse().ok())?, address))
 }
 
@@ -98,7 +99,8 @@ async fn keep_config_map(shared: &Shared<'_>) {
             serde_json::from_str(map.get("/data")?[ClusterSet::DATA_KEY].as_str()?).ok()
         });
     let queue = WorkQueue::default();
-    let (for_maps, for_admissions) = (queue.clone(), queue.clone());
+    let for_maps = queue.clone();
+    let for_admissions = queue.clone();
     maps.on_change(move |_, _, _| for_maps.add(()));
     shared.admissions.on_change(move |_, _, _| for_admissions.add(()));
     queue.add(());
@@ -113,7 +115,8 @@ async fn connect(shared: &Shared<'_>, maps: &Projection<ClusterSet>) -> Reconcil
     let Some(wanted) = wanted(shared) else { return Ok(None) };
     let key = ClusterSet::config_map();
     let present = maps.get(&key).unwrap_or_default();
-    let (before, after) = (pod_ranges(&present), pod_ranges(&wanted));
+    let before = pod_ranges(&present);
+    let after = pod_ranges(&wanted);
     let mut kept = before.clone();
     kept.retain(|name, range| after.get(name) == Some(range));
     if kept != before {
@@ -121,7 +124,7 @@ async fn connect(shared: &Shared<'_>, maps: &Projection<ClusterSet>) -> Reconcil
         sleep(NODES_FOLLOW).await;
     }
     if *present != wanted {
-        if shared.agent.local.get(&CONFIG_MAP.path(&key)).await?.is_some_and(|it| !is_ours(&it)) {
+        if shared.agent.local.get(&CONFIG_MAP.path(&key)).await?.is_some_and(|map| !is_ours(&map)) {
             return Err(other(format!("the ConfigMap {key} is this cluster's own; rename it")));
         }
         let fields = json!({"metadata": {"labels": {MANAGED_BY: FIELD_MANAGER}},

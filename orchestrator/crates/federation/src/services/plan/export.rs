@@ -72,8 +72,8 @@ pub(crate) fn is_headless(service: &Object) -> bool {
 /// The IPv4 endpoints of an EndpointSlice that serve.
 pub(crate) fn subset(slice: &Object) -> Subset {
     let endpoints = slice.items("/endpoints").iter().filter_map(|endpoint| {
-        let (is, text) =
-            (&endpoint["conditions"], |field: &str| endpoint[field].as_str().map(Box::from));
+        let is = &endpoint["conditions"];
+        let text = |field: &str| endpoint[field].as_str().map(Box::from);
         let terminating = is["ready"] == false;
         if terminating && (is["serving"] != true || is["terminating"] != true) {
             return None;
@@ -106,7 +106,7 @@ pub(crate) fn export(
     if let Some(why) = service.unsupported {
         return Err(Cause::new("InvalidServiceType", why));
     }
-    let map = |pointer| request.get(pointer).and_then(|it| BTreeMap::deserialize(it).ok());
+    let map = |pointer| request.get(pointer).and_then(|field| BTreeMap::deserialize(field).ok());
     let export = Export {
         created: String::new(),
         properties: Properties {
@@ -131,7 +131,9 @@ pub(crate) fn problem(Export { properties, backends, .. }: &Export) -> Option<St
     let protocols = backends.ports.iter().flat_map(|port| &port.app_protocol);
     let mut keys = properties.labels.keys().chain(properties.annotations.keys()).chain(protocols);
     keys.find_map(|key| first(key, names::qualified_name(key)))
-        .or_else(|| properties.labels.values().find_map(|it| first(it, names::label_value(it))))
+        .or_else(|| {
+            properties.labels.values().find_map(|value| first(value, names::label_value(value)))
+        })
         .or_else(|| backends.ports.iter().find_map(of_port))
         .or_else(|| out_of_bounds(properties, backends).map(str::to_owned))
 }

@@ -25,7 +25,8 @@ pub(crate) fn derived_key(import: &Key) -> Key {
 /// `owner` is the ServiceImport, which is made after it.
 pub(crate) fn derived_service(key: &Key, import: &Import, owner: Option<&Object>) -> Object {
     let mut spec = shared_spec(&import.properties);
-    let ports = import.ports.iter().map(|it| Port { name: port_name(it, import), ..it.clone() });
+    let ports =
+        import.ports.iter().map(|port| Port { name: port_name(port, import), ..port.clone() });
     spec["ports"] = json!(Vec::from_iter(ports));
     spec["ipFamilyPolicy"] = json!("SingleStack");
     if import.properties.headless {
@@ -50,14 +51,15 @@ pub(crate) fn service_import(key: &Key, import: &Import, derived: &Object) -> Ob
 /// One slice for each subset of each cluster. `owner` is the ServiceImport.
 pub(crate) fn slices(import: &Import, owner: &Object) -> Vec<Object> {
     let key = owner.key();
-    let (derived, mut slices) = (derived_key(&key).name, Vec::new());
+    let derived = derived_key(&key).name;
+    let mut slices = Vec::new();
     for (cluster, backends) in &import.clusters {
         for subset in &backends.subsets {
             let ports = target_ports(import, backends, subset);
             if ports.is_empty() && !import.properties.headless {
                 continue;
             }
-            let endpoints = subset.endpoints.iter().map(|it| endpoint(it, import));
+            let endpoints = subset.endpoints.iter().map(|listed| endpoint(listed, import));
             let labels = json!({
                 SERVICE_NAME_LABEL: derived, MCS_NAME_LABEL: key.name, SOURCE_CLUSTER_LABEL: cluster,
                 "endpointslice.kubernetes.io/managed-by": GROUP,
@@ -77,10 +79,12 @@ pub(crate) fn slices(import: &Import, owner: &Object) -> Vec<Object> {
 /// Whether `present` has all of `wanted`. It may have further fields, such as defaults.
 pub(crate) fn is_current(present: &Value, wanted: &Value) -> bool {
     match wanted {
-        Value::Object(fields) => fields.iter().all(|(name, it)| is_current(&present[name], it)),
+        Value::Object(fields) => {
+            fields.iter().all(|(name, field)| is_current(&present[name], field))
+        }
         Value::Array(items) => {
             present.as_array().map_or(0, Vec::len) == items.len()
-                && items.iter().enumerate().all(|(nth, it)| is_current(&present[nth], it))
+                && items.iter().enumerate().all(|(nth, item)| is_current(&present[nth], item))
         }
         _ => present == wanted,
     }
@@ -89,8 +93,8 @@ pub(crate) fn is_current(present: &Value, wanted: &Value) -> bool {
 /// A cluster serves those ports of the import whose number its own Service has.
 fn target_ports(import: &Import, backends: &Backends, subset: &Subset) -> Vec<Port> {
     let target = |port: &Port| {
-        let exported = backends.ports.iter().find(|it| it.has_number_of(port))?;
-        let target = subset.ports.iter().find(|it| it.name == exported.name)?;
+        let exported = backends.ports.iter().find(|offered| offered.has_number_of(port))?;
+        let target = subset.ports.iter().find(|offered| offered.name == exported.name)?;
         Some(Port { name: port_name(port, import), port: target.port, ..port.clone() })
     };
     import.ports.iter().filter_map(target).collect()
@@ -105,7 +109,8 @@ fn port_name(port: &Port, import: &Import) -> String {
 fn endpoint(endpoint: &Endpoint, import: &Import) -> Value {
     let Endpoint { address, terminating, hostname, zone, node } = endpoint;
     let hint = |place: Option<&str>| json!([{"name": place.unwrap_or(ELSEWHERE)}]);
-    let (zone, node) = (zone.as_deref(), node.as_deref());
+    let zone = zone.as_deref();
+    let node = node.as_deref();
     let hints = match import.properties.traffic_distribution.as_deref() {
         Some("PreferClose" | "PreferSameZone") => json!({"forZones": hint(zone)}),
         Some("PreferSameNode") => json!({"forZones": hint(zone), "forNodes": hint(node)}),
@@ -120,7 +125,7 @@ fn endpoint(endpoint: &Endpoint, import: &Import) -> Value {
 /// The fields that a Service and a ServiceImport have alike.
 fn shared_spec(properties: &Properties) -> Value {
     let affinity =
-        properties.affinity_seconds.map(|it| json!({"clientIP": {"timeoutSeconds": it}}));
+        properties.affinity_seconds.map(|seconds| json!({"clientIP": {"timeoutSeconds": seconds}}));
     without_nulls(json!({
         "ipFamilies": ["IPv4"],
         "sessionAffinity": if affinity.is_some() { "ClientIP" } else { "None" },

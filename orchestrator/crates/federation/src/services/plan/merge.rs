@@ -73,7 +73,8 @@ pub(crate) fn merge(mut sources: Vec<Source<'_>>) -> Import {
 
 fn conflict(sources: &[Source<'_>]) -> Option<Cause> {
     let (oldest, others) = sources.split_first()?;
-    let (mut reasons, mut members) = (BTreeSet::new(), Vec::new());
+    let mut reasons = BTreeSet::new();
+    let mut members = Vec::new();
     for other in others {
         let found = differences(oldest.export, other.export);
         members.extend((!found.is_empty()).then_some(other.member));
@@ -89,8 +90,10 @@ fn conflict(sources: &[Source<'_>]) -> Option<Cause> {
 
 /// The reasons of the condition `Conflict`.
 fn differences(one: &Export, other: &Export) -> Vec<&'static str> {
-    let [ports, other_ports] = [one, other].map(|it| BTreeSet::from_iter(&it.backends.ports));
-    let (one, other) = (&one.properties, &other.properties);
+    let [ports, other_ports] =
+        [one, other].map(|export| BTreeSet::from_iter(&export.backends.ports));
+    let one = &one.properties;
+    let other = &other.properties;
     let timeouts = one.affinity_seconds.zip(other.affinity_seconds);
     let all = [
         ("PortConflict", ports != other_ports),

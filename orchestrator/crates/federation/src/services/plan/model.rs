@@ -135,7 +135,7 @@ impl Backends {
 
     /// Keeps at most `max` endpoints, the ready ones first.
     pub(crate) fn truncate(&mut self, max: usize) {
-        let mut ready = self.endpoints().filter(|it| !it.terminating).count().min(max);
+        let mut ready = self.endpoints().filter(|endpoint| !endpoint.terminating).count().min(max);
         let mut terminating = max - ready;
         self.retain(|endpoint| {
             let room = if endpoint.terminating { &mut terminating } else { &mut ready };
@@ -156,7 +156,7 @@ pub(crate) fn service_key(hub_name: &str) -> Option<Key> {
     let (name, namespace) = hub_name.split_once('.')?;
     [name, namespace]
         .iter()
-        .all(|it| dns_label(it).is_empty())
+        .all(|label| dns_label(label).is_empty())
         .then(|| Key::namespaced(namespace, name))
 }
 

@@ -55,14 +55,15 @@ pub(crate) fn ranges_of(network: &ClusterNetwork) -> Ranges {
 pub(crate) fn admit(mut claims: Vec<Claim>) -> (Networks, BTreeMap<String, String>) {
     let is_new = |claim: &Claim| claim.admitted != Some(ranges_of(&claim.network));
     claims.sort_by_key(is_new);
-    let (mut admitted, mut refused) = (Networks::new(), BTreeMap::new());
+    let mut admitted = Networks::new();
+    let mut refused = BTreeMap::new();
     for claim in claims {
         match refusal(&claim.network, is_new(&claim), &admitted) {
             Some(why) => _ = refused.insert(claim.member, why),
             None => _ = admitted.insert(claim.member, claim.network),
         }
     }
-    let pod_ranges = Vec::from_iter(admitted.values().map(|it| it.cluster_cidr));
+    let pod_ranges = Vec::from_iter(admitted.values().map(|network| network.cluster_cidr));
     for network in admitted.values_mut() {
         let own = network.cluster_cidr;
         network.nodes.retain(|pods, address| {
@@ -71,7 +72,8 @@ pub(crate) fn admit(mut claims: Vec<Claim>) -> (Networks, BTreeMap<String, Strin
                 && !pod_ranges.iter().any(|range| range.contains(*address))
         });
     }
-    let share = fair_share(admitted.values().map(|it| it.nodes.len()).collect(), NODES_MAX);
+    let share =
+        fair_share(admitted.values().map(|network| network.nodes.len()).collect(), NODES_MAX);
     for network in admitted.values_mut() {
         network.nodes = std::mem::take(&mut network.nodes).into_iter().take(share).collect();
     }
@@ -96,7 +98,8 @@ fn refusal(new: &ClusterNetwork, checks_nodes: bool, admitted: &Networks) -> Opt
         return Some(format!("UDP port {port} is reserved; to share Services, raise --vxlan-port"));
     }
     let pods = new.cluster_cidr;
-    let is_private = PRIVATE.iter().flat_map(|it| it.parse()).any(|it| is_within(pods, it));
+    let is_private =
+        PRIVATE.iter().flat_map(|range| range.parse()).any(|range| is_within(pods, range));
     let problem = if is_private && pods.prefix_length() <= PREFIX_MAX {
         overlap(pods, checks_nodes, admitted)
     } else {
@@ -111,7 +114,7 @@ fn refusal(new: &ClusterNetwork, checks_nodes: bool, admitted: &Networks) -> Opt
     }
     admitted.iter().find_map(|(name, other)| {
         let theirs = other.cluster_cidr;
-        if let Some(services) = new.service_cidr.filter(|it| it.overlaps(theirs)) {
+        if let Some(services) = new.service_cidr.filter(|range| range.overlaps(theirs)) {
             return Some(format!(
                 "the Service range {services} overlaps the pod range {theirs} of cluster {name}; \
                  to share Services, give this cluster another --service-cidr"
@@ -130,7 +133,7 @@ fn overlap(pods: Cidr, checks_nodes: bool, admitted: &Networks) -> Option<String
     admitted.iter().find_map(|(name, other)| {
         let taken = if other.cluster_cidr.overlaps(pods) {
             format!("pod range {}", other.cluster_cidr)
-        } else if let Some(services) = other.service_cidr.filter(|it| it.overlaps(pods)) {
+        } else if let Some(services) = other.service_cidr.filter(|range| range.overlaps(pods)) {
             format!("Service range {services}")
         } else {
             format!("node {}", checks_nodes.then(|| node_in(other, pods))??)
