@@ -13,7 +13,7 @@ use flags::config::{StoreConfig, StoreListen};
 use host::record::StoreAccess;
 use pki::{Pki, Role};
 use store::config::{PeerRules, PeerTlsConfig, TlsConfig, Url};
-use store_client::{Range, Store, StoreError, Tls, WatchFrom};
+use store_client::{Range, Store, Tls, WatchFrom};
 
 /// How long a remote store may take to answer for the first time.
 const REACH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -153,23 +153,6 @@ pub fn is_out_of_reach(config: &StoreConfig, error: &anyhow::Error) -> bool {
 /// Whether the embedded store itself has refused to start.
 pub fn is_failure_to_start(error: &anyhow::Error) -> bool {
     error.is::<store::StartError>()
-}
-
-/// Whether a component has failed because the store had no quorum, or did not answer.
-pub fn is_for_lack_of_quorum(error: &anyhow::Error) -> bool {
-    is_caused_by(error, &StoreError::Unavailable(String::new()))
-        || is_caused_by(error, &StoreError::Unknown(String::new()))
-}
-
-/// Whether a write has failed because the store is at its quota.
-pub fn is_for_lack_of_space(error: &anyhow::Error) -> bool {
-    is_caused_by(error, &StoreError::NoSpace)
-}
-
-/// By text, since the registry turns the store's errors into a `Status`, which keeps only that.
-fn is_caused_by(error: &anyhow::Error, cause: &StoreError) -> bool {
-    let text = format!("{error:#}");
-    text.contains(&cause.to_string()) || text.contains(&registry::codec::store_error(cause).message)
 }
 
 /// Connects to a running store and waits for its first response, so that a wrong address or

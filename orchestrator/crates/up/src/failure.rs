@@ -7,7 +7,12 @@ use std::path::PathBuf;
 
 use nix::errno::Errno;
 
+use api::Status;
 use cluster_store::backend;
+use join::version;
+use registry::ClaimError;
+use registry::codec::store_error;
+use store_client::StoreError;
 use tasks::FailureWithCause;
 
 /// The embedded store has stopped while it ran.
@@ -50,6 +55,45 @@ pub(crate) fn is_disk_full(error: &anyhow::Error) -> bool {
     })
 }
 
+/// Whether the store had no quorum, or did not answer.
+pub(crate) fn is_for_lack_of_quorum(error: &anyhow::Error) -> bool {
+    let unavailable = store_error(&StoreError::Unavailable(String::new()));
+    // Other timeouts have the same code and reason.
+    let unanswered = store_error(&StoreError::Unknown(String::new()));
+    causes(error)
+        .filter_map(status_of)
+        .any(|status| status.code == unavailable.code || status == unanswered)
+}
+
+/// Whether a write has failed because the store is at its quota.
+pub(crate) fn is_for_lack_of_space(error: &anyhow::Error) -> bool {
+    let no_space = store_error(&StoreError::NoSpace);
+    causes(error).filter_map(status_of).any(|status| status == no_space)
+}
+
+/// An error of the store or the registry, as the API reports it. An `#[error(transparent)]` variant
+/// leaves its content out of the chain of sources, so each one must be opened here.
+fn status_of(cause: &(dyn Error + 'static)) -> Option<Status> {
+    if let Some(error) = cause.downcast_ref::<apiserver::Error>() {
+        return match error {
+            apiserver::Error::Claim(error) => status_of(error),
+            apiserver::Error::Store(status) => Some(status.clone()),
+            // A cache waits for a store that is out of reach.
+            apiserver::Error::Caches(_) | apiserver::Error::Tls(_) => None,
+        };
+    }
+    if let Some(ClaimError::Store(error)) = cause.downcast_ref::<ClaimError>() {
+        return Some(store_error(error));
+    }
+    if let Some(version::Error::Store(error)) = cause.downcast_ref::<version::Error>() {
+        return Some(store_error(error));
+    }
+    if let Some(error) = cause.downcast_ref::<StoreError>() {
+        return Some(store_error(error));
+    }
+    cause.downcast_ref::<Status>().cloned()
+}
+
 /// The error and its sources, then those of the component that has failed.
 fn causes(error: &anyhow::Error) -> impl Iterator<Item = &(dyn Error + 'static)> {
     let component = error.downcast_ref::<ComponentFailure>();
@@ -66,6 +110,38 @@ mod tests {
         root.spawn_typed(name, &root, std::future::ready(Err(cause)));
         root.stopping().await;
         ComponentFailure { failure: root.take_failure_with_cause(), log: "/log".into() }.into()
+    }
+
+    /// The forms in which an error of the store ends a run.
+    async fn forms_of(cause: &StoreError) -> Vec<anyhow::Error> {
+        let claim = || ClaimError::Store(cause.clone());
+        let status = || store_error(cause);
+        vec![
+            anyhow::Error::new(cause.clone()).context("cannot read"),
+            status().into(),
+            claim().into(),
+            version::Error::Store(cause.clone()).into(),
+            failure_of("API server", apiserver::Error::Claim(claim()).into()).await,
+            failure_of("API server", apiserver::Error::Store(status()).into()).await,
+            failure_of("scheduler", controller_runtime::Error::Refused(status()).into()).await,
+        ]
+    }
+
+    #[tokio::test]
+    async fn a_lack_of_quorum_or_space_is_known_in_every_wrapper_and_not_by_its_text() {
+        for (cause, lacks_quorum, lacks_space) in [
+            (StoreError::Unavailable("no leader".to_owned()), true, false),
+            (StoreError::Unknown("timed out".to_owned()), true, false),
+            (StoreError::NoSpace, false, true),
+            (StoreError::Denied("no role".to_owned()), false, false),
+        ] {
+            for error in forms_of(&cause).await {
+                assert_eq!(is_for_lack_of_quorum(&error), lacks_quorum, "{error:#}");
+                assert_eq!(is_for_lack_of_space(&error), lacks_space, "{error:#}");
+            }
+            let quoted = anyhow::Error::msg(cause.to_string());
+            assert!(!is_for_lack_of_quorum(&quoted) && !is_for_lack_of_space(&quoted));
+        }
     }
 
     #[tokio::test]

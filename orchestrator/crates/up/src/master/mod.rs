@@ -26,13 +26,11 @@ use anyhow::Context as _;
 
 use self::start::{Listeners, Setup};
 use crate::components::stages::Stages;
-use crate::failure::StoreStopped;
+use crate::failure::{StoreStopped, is_for_lack_of_quorum, is_for_lack_of_space};
 use crate::{Outcome, stall};
 use api::Cidr;
 use cluster_status::check;
-use cluster_store::backend::{
-    Backend, Waiting, is_for_lack_of_quorum, is_for_lack_of_space, is_out_of_reach,
-};
+use cluster_store::backend::{Backend, Waiting, is_out_of_reach};
 use cluster_store::{secrets_encrypt, shared_keys};
 use flags::config::{Config, StoreConfig};
 use host::data_dir::{DataDir, LOG_FILE};
@@ -213,14 +211,14 @@ impl<'a> Master<'a> {
         progress: &mut Progress,
     ) -> anyhow::Result<Outcome> {
         tokio::select! {
-                    settled = run.member.settle(&run.backend.store) => settled?,
-                    failure = run.store_failed(self.data) => return Err(failure),
-                    change = run.watch.changed(&mut self.overlaps) => return Ok(Outcome::Restart(change)),
-                    mode = self.signals.next() => {
-                        notify::stopping();
-        return self.stop_without_components(mode, progress).await;
-                    }
-                }
+            settled = run.member.settle(&run.backend.store) => settled?,
+            failure = run.store_failed(self.data) => return Err(failure),
+            change = run.watch.changed(&mut self.overlaps) => return Ok(Outcome::Restart(change)),
+            mode = self.signals.next() => {
+                notify::stopping();
+                return self.stop_without_components(mode, progress).await;
+            }
+        }
         let encryption = &self.config.flags.store.encryption;
         let data_dir = self.data.path();
         let store =
