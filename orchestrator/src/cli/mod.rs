@@ -28,6 +28,7 @@ use std::process::ExitCode;
 
 use self::grammar::Command;
 use self::settings::Failure;
+use host::progress::ERROR;
 use up::standalone;
 
 /// Runs the sub-command named by the process's arguments.
@@ -126,10 +127,10 @@ fn print_version(version: &str) -> anyhow::Result<()> {
 
 fn explain(failure: Failure, words: &[OsString]) -> String {
     match failure {
-        Failure::Settings(message) => format!("error: {message}"),
+        Failure::Settings(message) => format!("{ERROR}{message}"),
         Failure::Usage(error) => kubectl::explain(&error, words)
             .or_else(|| k3s::explain(&error, words))
-            .map_or_else(|| one_line(&error.to_string()), |hint| format!("error: {hint}")),
+            .map_or_else(|| one_line(&error.to_string()), |hint| format!("{ERROR}{hint}")),
     }
 }
 
@@ -144,7 +145,7 @@ fn one_line(text: &str) -> String {
 
 /// One line, causes joined by colons, whatever the depth of the chain.
 fn print_error(error: &anyhow::Error) {
-    print_note(&format!("error: {error:#}"));
+    print_note(&format!("{ERROR}{error:#}"));
 }
 
 /// Prints to standard error. The text may quote a server, an image or a pod.

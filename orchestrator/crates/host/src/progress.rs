@@ -3,6 +3,20 @@
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
+// A local cluster reads these texts in the output of its machines.
+
+/// Begins a warning.
+pub const WARNING: &str = "warning: ";
+/// Begins the line of the error that ends the program.
+pub const ERROR: &str = "error: ";
+/// Part of the line by which `up` says that its machine is ready.
+pub const IS_READY: &str = "is ready";
+/// The warning of a master that has exactly one other.
+pub const TWO_MASTERS: &str =
+    "two masters tolerate no failure: the cluster stops when either does; join a third";
+/// Part of the warning of a master that waits for a place in the store.
+pub const CANNOT_JOIN_YET: &str = "this master cannot join yet";
+
 /// Prints steps. Output that nobody reads any more (a closed pipe) is no reason to stop a cluster, so
 /// errors of writing are dropped.
 #[derive(Debug)]
@@ -39,7 +53,7 @@ impl Progress {
 
     /// Prints a warning.
     pub fn warn(&self, text: &str) {
-        self.print(&format!("  warning: {text}"));
+        self.print(&format!("  {WARNING}{text}"));
     }
 
     /// Prints a line, which may quote a pod, a registry or another machine.

@@ -26,6 +26,7 @@ use nix::unistd::Pid;
 use crate::given_flags::Flags;
 use host::data_dir::DataDir;
 use host::footprint::Footprint;
+use host::progress::ERROR;
 use host::record::Record;
 use join::{Membership, Role};
 use kubelet::{RunningPods, TeardownConfig};
@@ -143,7 +144,7 @@ impl Machine {
         tokio::process::Command::from(command).spawn()?;
         let mut line = String::new();
         BufReader::new(reader).read_line(&mut line)?;
-        ensure!(line == HOLDING, "{}", line.trim_start_matches("error: ").trim_end());
+        ensure!(line == HOLDING, "{}", line.trim_start_matches(ERROR).trim_end());
         Ok(())
     }
 
@@ -202,7 +203,7 @@ impl Machine {
     pub(crate) async fn run(&self, args: &[&str]) -> anyhow::Result<String> {
         let output = self.orchestrator(args)?.kill_on_drop(true).output().await?;
         let error = String::from_utf8_lossy(&output.stderr);
-        let error = error.lines().last().unwrap_or_default().trim_start_matches("error: ");
+        let error = error.lines().last().unwrap_or_default().trim_start_matches(ERROR);
         ensure!(output.status.success(), "{}: {error}", self.name);
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }

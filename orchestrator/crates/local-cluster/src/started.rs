@@ -9,12 +9,10 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::machine::{Machine, POLL};
-use host::progress::Progress;
+use host::progress::{CANNOT_JOIN_YET, ERROR, IS_READY, Progress, TWO_MASTERS, WARNING};
 
-/// Part of the line by which `up` says that its machine is ready.
-const READY: &str = "is ready";
 /// Parts of the warnings that masters print while they join side by side.
-const TRANSIENT: [&str; 2] = ["two masters tolerate no failure", "this master cannot join yet"];
+const TRANSIENT: [&str; 2] = [TWO_MASTERS, CANNOT_JOIN_YET];
 /// A start that takes longer is reported.
 const SLOW: Duration = Duration::from_secs(15);
 
@@ -68,12 +66,12 @@ impl Started {
         while self.output.read_line(&mut self.line).is_ok() && self.line.ends_with('\n') {
             let line = std::mem::take(&mut self.line);
             let is_lasting = |warning: &&str| !TRANSIENT.iter().any(|part| warning.contains(part));
-            if let Some(warning) = line.trim().strip_prefix("warning: ").filter(is_lasting) {
+            if let Some(warning) = line.trim().strip_prefix(WARNING).filter(is_lasting) {
                 progress.warn(&format!("{}: {warning}", self.machine.name));
-            } else if let Some(error) = line.trim().strip_prefix("error: ") {
+            } else if let Some(error) = line.trim().strip_prefix(ERROR) {
                 self.error = Some(error.to_owned());
             }
-            self.is_ready |= line.contains(READY);
+            self.is_ready |= line.contains(IS_READY);
         }
         let Some(status) = ended else { return Ok(()) };
         let reason = self.error.take().unwrap_or_else(|| format!("`up` has ended ({status})"));

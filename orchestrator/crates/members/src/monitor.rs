@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use crate::roster::Roster;
 use crate::{LocalMember, is_reachable, read_roster, unreachable};
 use cluster_store::member_file::{MemberFile, MemberState};
-use host::progress::Progress;
+use host::progress::{Progress, TWO_MASTERS};
 use store_client::Store;
 
 const POLL: Duration = Duration::from_secs(1);
@@ -21,9 +21,6 @@ const ASK_INTERVAL: Duration = Duration::from_secs(10);
 const TIMEOUTS_TO_CATCH_UP: u32 = 20;
 /// So many polls without a leader are more than an election.
 const LEADERLESS_POLLS: u32 = 5;
-
-pub(crate) const TWO_MASTERS: &str =
-    "two masters tolerate no failure: the cluster stops when either does; join a third";
 
 /// The learner that the leader is waiting for.
 struct Learner {

@@ -21,7 +21,7 @@ use cluster_store::member_file::{MemberFile, MemberState, has_data};
 use cluster_store::secrets_encrypt;
 use host::data_dir::STORE;
 use host::notify;
-use host::progress::Progress;
+use host::progress::{CANNOT_JOIN_YET, Progress};
 use store_client::Store;
 
 const POLL: Duration = Duration::from_millis(50);
@@ -83,8 +83,7 @@ impl LocalMember {
             Some(status) if status.code < 500 && status.code != 429 => error,
             _ => Waiting(format!("{error:#}")).into(),
         });
-        let admitted: Admitted =
-            serde_json::from_value(answer.context("this master cannot join yet")?)?;
+        let admitted: Admitted = serde_json::from_value(answer.context(CANNOT_JOIN_YET)?)?;
         secrets_encrypt::key_file(&self.data_dir).import(admitted.encryption_config.as_deref())?;
         MemberState::Joining.record(&self.data_dir)?;
         let store = self.data_dir.join(STORE);

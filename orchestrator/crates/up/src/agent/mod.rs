@@ -21,7 +21,7 @@ use controller_runtime::Context;
 use flags::config::Config;
 use host::data_dir::{DataDir, LOG_FILE};
 use host::footprint::Footprint;
-use host::progress::Progress;
+use host::progress::{IS_READY, Progress};
 use host::ranges::{Ranges, RequestedRanges};
 use host::record::{NodeTrace, Record};
 use host::signals::{ShutdownMode, Signals};
@@ -215,9 +215,9 @@ fn announce(progress: &mut Progress, state: &str, again: bool) {
     notify::ready("The node is ready");
     let total = progress.total();
     if again {
-        return progress.print(&format!("The node is ready again after {total}."));
+        return progress.print(&format!("The node {IS_READY} again after {total}."));
     }
-    progress.print(&format!("The node is ready after {total}."));
+    progress.print(&format!("The node {IS_READY} after {total}."));
     if !notify::is_service() {
         progress.print("Ctrl-C stops the pods and this process; pressed twice, the pods stay.");
     }

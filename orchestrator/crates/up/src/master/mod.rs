@@ -35,7 +35,7 @@ use cluster_store::{secrets_encrypt, shared_keys};
 use flags::config::{Config, StoreConfig};
 use host::data_dir::{DataDir, LOG_FILE};
 use host::footprint::Footprint;
-use host::progress::Progress;
+use host::progress::{IS_READY, Progress};
 use host::ranges::Ranges;
 use host::record::{KubeconfigEntry, NodeTrace, Record};
 use host::signals::{ShutdownMode, Signals};
@@ -312,7 +312,8 @@ impl<'a> Master<'a> {
             is_ready.set(true);
             notify::ready("The cluster is ready");
             if self.was_ready {
-                progress.print(&format!("The cluster is ready again after {}.", progress.total()));
+                progress
+                    .print(&format!("The cluster {IS_READY} again after {}.", progress.total()));
             } else {
                 print_ready(progress, &kubeconfig, &setup);
             }
@@ -515,20 +516,22 @@ fn print_ready(progress: &Progress, kubeconfig: &KubeconfigEntry, setup: &Setup<
         let total = progress.total();
         let path = path.display();
         return progress
-            .print(&format!("The cluster is ready after {total}; its kubeconfig is {path}."));
+            .print(&format!("The cluster {IS_READY} after {total}; its kubeconfig is {path}."));
     }
     if setup.is_hub {
         let total = progress.total();
         let path = path.display();
         return progress.print(&format!(
-            "The hub is ready after {total}; context \"{context}\" in {path} is current.\n  \
+            "The hub {IS_READY} after {total}; context \"{context}\" in {path} is current.\n  \
              orchestrator federation token     lets clusters join\n  \
              orchestrator federation status    the members, and what runs where\n\
              Ctrl-C stops this process; the members go on without it."
         ));
     }
-    progress
-        .print(&format!("The cluster is ready after {}. In a second terminal:", progress.total()));
+    progress.print(&format!(
+        "The cluster {IS_READY} after {}. In a second terminal:",
+        progress.total()
+    ));
     progress.print(&format!(
         "  orchestrator get nodes    or kubectl; context \"{context}\" in {} is current",
         path.display()
