@@ -9,7 +9,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::json;
 
 use super::count;
-use crate::enqueue::{enqueue_object, has_same_membership};
+use crate::enqueue::{enqueue_if, enqueue_object, has_same_membership, keys_if};
 use api::kinds::{DEPLOYMENT, REPLICA_SET};
 use api::{Key, Object, time};
 use controller_runtime::condition::{Condition, set_budget_condition, set_pod_condition};
@@ -183,12 +183,7 @@ impl StaleDisruptionController {
     pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
         let work = WorkQueue::default();
         let this = Self(context.caches.get());
-        let queue = work.clone();
-        this.0.subscribe(move |change| {
-            if change.new.is_some_and(|pod| targeted_at(pod).is_some()) {
-                queue.add(change.key.clone());
-            }
-        });
+        this.0.subscribe(enqueue_if(&work, |pod| targeted_at(pod).is_some()));
         (this, work)
     }
 }
@@ -205,8 +200,7 @@ impl Controller for StaleDisruptionController {
     const NAME: &'static str = DisruptionController::NAME;
 
     fn keys(&self) -> Vec<Key> {
-        let all = self.0.list().into_iter();
-        all.filter(|pod| targeted_at(pod).is_some()).map(|pod| pod.meta.key()).collect()
+        keys_if(&self.0, |pod| targeted_at(pod).is_some())
     }
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {

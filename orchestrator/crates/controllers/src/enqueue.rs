@@ -2,8 +2,8 @@
 
 use api::{Key, Kind};
 use controller_runtime::selectors::Selecting;
-use controller_runtime::view::{Meta, View};
-use controller_runtime::{AnyCache, Change, WorkQueue};
+use controller_runtime::view::{Index, Meta, View};
+use controller_runtime::{AnyCache, Cache, Change, WorkQueue};
 
 /// An event handler that enqueues the key of each changed object.
 pub(super) fn enqueue_object<T: View>(
@@ -11,6 +11,34 @@ pub(super) fn enqueue_object<T: View>(
 ) -> impl Fn(&Change<'_, T>) + Send + Sync + 'static {
     let work = work.clone();
     move |change| work.add(change.key.clone())
+}
+
+/// An event handler that enqueues each new or updated object that `is_due`.
+pub(super) fn enqueue_if<T: View>(
+    work: &WorkQueue<Key>,
+    is_due: impl Fn(&T) -> bool + Send + Sync + 'static,
+) -> impl Fn(&Change<'_, T>) + Send + Sync + 'static {
+    let work = work.clone();
+    move |change| {
+        if change.new.is_some_and(|object| is_due(object)) {
+            work.add(change.key.clone());
+        }
+    }
+}
+
+/// The keys for a resync of the same objects as [`enqueue_if`].
+pub(super) fn keys_if<T: View>(cache: &Cache<T>, is_due: impl Fn(&T) -> bool) -> Vec<Key> {
+    cache.list().iter().filter(|object| is_due(object)).map(|object| object.meta().key()).collect()
+}
+
+/// Enqueues the objects that an index finds.
+pub(super) fn enqueue_by<T: View>(
+    work: &WorkQueue<Key>,
+    cache: &Cache<T>,
+    index: Index,
+    value: &str,
+) {
+    cache.by(index, value).iter().for_each(|object| work.add(object.meta().key()));
 }
 
 /// Enqueues the key of each object that changes in an untyped cache.

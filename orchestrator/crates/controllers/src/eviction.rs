@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::node::{NOT_READY, UNREACHABLE};
+use crate::enqueue::{enqueue_by, enqueue_if};
 use api::Key;
 use controller_runtime::condition::Condition;
 use controller_runtime::view::{Effect, Index, Node, ObjectRef, Pod, Taint};
@@ -38,14 +39,9 @@ impl TaintEvictionController {
         let work = WorkQueue::default();
         let patient_until = Term::current().map_or_else(Instant::now, |term| term.began() + grace);
         let this = Self { pods: context.caches.get(), taints: Arc::default(), patient_until };
-        let queue = work.clone();
         let taints = Arc::clone(&this.taints);
-        this.pods.subscribe(move |change| {
-            let taints = taints.lock();
-            if change.new.is_some_and(|pod| taints.contains_key(&pod.node)) {
-                queue.add(change.key.clone());
-            }
-        });
+        this.pods
+            .subscribe(enqueue_if(&work, move |pod: &Pod| taints.lock().contains_key(&pod.node)));
         let queue = work.clone();
         let pods = this.pods.clone();
         let taints = Arc::clone(&this.taints);
@@ -65,8 +61,7 @@ impl TaintEvictionController {
                 taint.time_added.get_or_insert_with(|| seen.unwrap_or_else(Timestamp::now));
             }
             if old != new {
-                let pods = pods.by(Index::Node, &change.key.name);
-                pods.iter().for_each(|pod| queue.add(pod.meta.key()));
+                enqueue_by(&queue, &pods, Index::Node, &change.key.name);
             }
             if !new.is_empty() {
                 taints.insert(change.key.name.clone(), new);

@@ -12,7 +12,7 @@ use crate::enqueue::has_same_membership;
 use crate::write;
 use api::kinds::POD;
 use controller_runtime::view::{ObjectRef, Pod};
-use controller_runtime::{Change, Error, Severity};
+use controller_runtime::{Change, Error};
 use master_runtime::Api;
 
 /// A pod that its node rejects at once is not replaced in a tight loop.
@@ -104,42 +104,22 @@ pub(super) fn is_namespace_terminating(error: &Error) -> bool {
     causes.any(|cause| cause.reason == "NamespaceTerminating")
 }
 
-/// Creates one pod and records an event.
 async fn create_one(owner: &ObjectRef, pod: Value, api: &Api) -> Result<(), Error> {
-    match api.create(&POD, pod).await {
-        Ok(pod) => {
-            let message = format!("Created pod: {}", pod.name());
-            api.report(owner, Severity::Normal, "SuccessfulCreate", message);
-            Ok(())
-        }
-        Err(error) => {
-            if !is_namespace_terminating(&error) {
-                let message = format!("Error creating: {error}");
-                api.report(owner, Severity::Warning, "FailedCreate", message);
-            }
-            Err(error)
-        }
-    }
+    let created = match api.create(&POD, pod).await {
+        Err(error) if is_namespace_terminating(&error) => return Err(error),
+        created => created.map(|pod| format!("Created pod: {}", pod.name())),
+    };
+    write::report(owner, "Create", created, "Error creating", api)
 }
 
 /// Deletes pods and records events. Returns the first failure.
 pub(super) async fn delete(pods: &[Arc<Pod>], owner: &ObjectRef, api: &Api) -> Result<(), Error> {
-    parallel::each(pods, |pod| delete_one(pod, owner, api)).await
-}
-
-async fn delete_one(pod: &Pod, owner: &ObjectRef, api: &Api) -> Result<(), Error> {
-    match write::delete(pod, api).await {
-        Ok(()) => {
-            let message = format!("Deleted pod: {}", pod.meta.name);
-            api.report(owner, Severity::Normal, "SuccessfulDelete", message);
-            Ok(())
-        }
-        Err(error) => {
-            let message = format!("Error deleting: {error}");
-            api.report(owner, Severity::Warning, "FailedDelete", message);
-            Err(error)
-        }
-    }
+    parallel::each(pods, |pod| async move {
+        let deleted = write::delete(&**pod, api).await;
+        let deleted = deleted.map(|()| format!("Deleted pod: {}", pod.meta.name));
+        write::report(owner, "Delete", deleted, "Error deleting", api)
+    })
+    .await
 }
 
 /// How long until a ready pod counts as available; `None` when it does.

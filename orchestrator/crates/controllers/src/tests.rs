@@ -7,6 +7,7 @@ use futures_util::FutureExt as _;
 use serde_json::{Value, json};
 
 use super::*;
+use api::Key;
 use controller_runtime::view::discovery::Endpoints;
 use controller_runtime::view::{
     ControllerRevision, DaemonSet, Deployment, Job, Lease, Node, PersistentVolume,

@@ -6,9 +6,9 @@ use serde_json::Value;
 
 use api::object::escape;
 use api::{Kind, Object};
-use controller_runtime::Error;
 use controller_runtime::api::uid_precondition;
-use controller_runtime::view::{Meta, Typed};
+use controller_runtime::view::{Meta, ObjectRef, Typed};
+use controller_runtime::{Error, Severity};
 use master_runtime::Api;
 use registry::{DeleteOptions, Subresource};
 
@@ -67,6 +67,23 @@ pub(super) fn ignore_not_found(written: Result<Object, Error>) -> Result<(), Err
         Err(Error::Refused(status)) if status.is_not_found() => Ok(()),
         written => written.map(drop),
     }
+}
+
+/// Records a write as an event of `owner`: `Successful<verb>` with the message in `outcome`, or
+/// `Failed<verb>` with `failure` and the error, which is passed on.
+pub(super) fn report(
+    owner: &ObjectRef,
+    verb: &str,
+    outcome: Result<String, Error>,
+    failure: &str,
+    api: &Api,
+) -> Result<(), Error> {
+    let message = outcome.inspect_err(|error| {
+        let message = format!("{failure}: {error}");
+        api.report(owner, Severity::Warning, &format!("Failed{verb}"), message);
+    })?;
+    api.report(owner, Severity::Normal, &format!("Successful{verb}"), message);
+    Ok(())
 }
 
 /// Sets a field, or removes it for `None`.

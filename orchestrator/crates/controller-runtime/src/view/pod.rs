@@ -479,6 +479,12 @@ impl RawStatus {
         last
     }
 
+    fn addresses(&self) -> Vec<String> {
+        let listed = self.pod_ips.iter().map(|address| &address.ip);
+        let all = listed.chain(self.pod_ips.is_empty().then_some(&self.pod_ip));
+        all.filter(|ip| !ip.is_empty()).cloned().collect()
+    }
+
     fn failures(&self) -> Vec<Exit> {
         let all = self.container_statuses.iter().chain(&self.init_container_statuses);
         let failed = all.filter_map(|status| {
@@ -502,12 +508,7 @@ impl From<Raw> for Pod {
             sidecars.clone().map(|container| container.name.clone()).collect();
         let finished = status.finished(&beside);
         let failures = status.failures();
-        let mut addresses: Vec<String> =
-            status.pod_ips.into_iter().map(|address| address.ip).collect();
-        if addresses.is_empty() && !status.pod_ip.is_empty() {
-            addresses.push(status.pod_ip);
-        }
-        addresses.retain(|ip| !ip.is_empty());
+        let addresses = status.addresses();
         let sidecar_ports =
             sidecars.clone().flat_map(|container| container.ports.clone()).collect();
         let host_ports = sidecars.chain(&spec.containers).flat_map(|container| &container.ports);

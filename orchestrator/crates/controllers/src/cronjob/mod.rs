@@ -23,7 +23,7 @@ use api::{Key, Object, time};
 use controller_runtime::api::uid_precondition;
 use controller_runtime::selectors::Selecting;
 use controller_runtime::view::{CronJob, CronJobStatus, Index, Job, ObjectRef, Reference};
-use controller_runtime::{Cache, Error, Next, Severity, WorkQueue};
+use controller_runtime::{Cache, Error, Next, WorkQueue};
 use master_runtime::{Api, Context, Controller};
 
 /// A Job's annotation with its scheduled time, in the CronJob's time zone.
@@ -127,39 +127,30 @@ impl Executor<'_> {
         for job in jobs {
             let mut options = uid_precondition(&job.meta.uid);
             options.propagation = Some(Propagation::Background);
-            if let Err(error) = self.api.delete(&JOB, &job.meta.key(), &options).await {
-                let message = format!("Deleted job: {error}");
-                self.api.report(self.owner, Severity::Warning, "FailedDelete", message);
-                return Err(error);
-            }
-            let message = format!("Deleted job {}", job.meta.name);
-            self.api.report(self.owner, Severity::Normal, "SuccessfulDelete", message);
+            let deleted = self.api.delete(&JOB, &job.meta.key(), &options).await;
+            let deleted = deleted.map(|()| format!("Deleted job {}", job.meta.name));
+            write::report(self.owner, "Delete", deleted, "Deleted job", self.api)?;
         }
         Ok(())
     }
 
     async fn create(&self, due: Timestamp, status: &mut CronJobStatus) -> Result<(), Error> {
-        match self.api.create(&JOB, job_for(self.cron, self.owner, due)).await {
+        let created = match self.api.create(&JOB, job_for(self.cron, self.owner, due)).await {
             Ok(job) => {
-                let message = format!("Created job {}", job.name());
-                self.api.report(self.owner, Severity::Normal, "SuccessfulCreate", message);
                 status.active.push(Reference {
                     name: job.name().to_owned(),
                     uid: job.uid().to_owned(),
                     resource_version: job.resource_version().unwrap_or(0).to_string(),
                 });
                 status.last_schedule_time = Some(due);
-                Ok(())
+                Ok(format!("Created job {}", job.name()))
             }
             // Another owner has the name, or the cache is stale and the next reconcile sees the
             // Job.
-            Err(Error::Refused(status)) if status.is_already_exists() => Err(status.into()),
-            Err(error) => {
-                let message = format!("Error creating job: {error}");
-                self.api.report(self.owner, Severity::Warning, "FailedCreate", message);
-                Err(error)
-            }
-        }
+            Err(Error::Refused(status)) if status.is_already_exists() => return Err(status.into()),
+            Err(error) => Err(error),
+        };
+        write::report(self.owner, "Create", created, "Error creating job", self.api)
     }
 }
 

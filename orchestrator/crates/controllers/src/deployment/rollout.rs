@@ -16,7 +16,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::template;
+use super::{recreates, template};
 use api::validate::names::SUBDOMAIN_MAX;
 use controller_runtime::view::{Deployment, IntOrPercent, ReplicaSet};
 
@@ -109,7 +109,7 @@ pub(super) struct Bounds {
 impl Bounds {
     pub(super) fn of(deployment: &Deployment) -> Self {
         let strategy = &deployment.spec.strategy;
-        if strategy.kind == "Recreate" {
+        if recreates(deployment) {
             return Self { surge: 0, unavailable: 0 };
         }
         let replicas = deployment.spec.replicas;
@@ -175,10 +175,7 @@ pub(super) fn plan(deployment: &Deployment, sets: &[Arc<ReplicaSet>], old_pods: 
 /// one.
 fn sorted(deployment: &Deployment, sets: &[Arc<ReplicaSet>]) -> Plan {
     let mut sets: Vec<PlannedSet> = sets.iter().cloned().map(PlannedSet::new).collect();
-    sets.sort_by(|one, other| {
-        let age = |set: &PlannedSet| (set.set.meta.created, set.set.meta.name.clone());
-        age(one).cmp(&age(other))
-    });
+    sets.sort_by_cached_key(|set| (set.set.meta.created, set.set.meta.name.clone()));
     let present =
         |set: &PlannedSet| template::same(&set.set.spec.template, &deployment.spec.template);
     let new = sets.iter().position(present).map(|at| sets.remove(at));
@@ -187,7 +184,7 @@ fn sorted(deployment: &Deployment, sets: &[Arc<ReplicaSet>]) -> Plan {
 
 fn new_set_replicas(plan: &Plan, deployment: &Deployment, bounds: Bounds) -> i64 {
     let present = plan.new.as_ref().map_or(0, |new| new.replicas);
-    if deployment.spec.strategy.kind == "Recreate" {
+    if recreates(deployment) {
         return deployment.spec.replicas;
     }
     let pods: i64 = plan.old.iter().chain(&plan.new).map(|set| set.replicas).sum();
@@ -350,7 +347,7 @@ fn scale(plan: &mut Plan, deployment: &Deployment, bounds: Bounds) {
         plan.old.iter_mut().for_each(|set| set.replicas = 0);
         return;
     }
-    if deployment.spec.strategy.kind != "Recreate" {
+    if !recreates(deployment) {
         let mut active: Vec<&mut PlannedSet> =
             plan.old.iter_mut().chain(&mut plan.new).filter(|set| set.replicas > 0).collect();
         scale_proportionally(&mut active, deployment, bounds);

@@ -26,8 +26,13 @@ pub(super) fn status(
     now: Timestamp,
 ) -> (DeploymentStatus, Option<Duration>) {
     let mut status = counts(deployment, plan);
-    let available = available(deployment, &status);
-    set(&mut status.conditions, available, now);
+    let least = deployment.spec.replicas - Bounds::of(deployment).unavailable();
+    let (holds, reason, message) = if status.available_replicas >= least {
+        ("True", "MinimumReplicasAvailable", "Deployment has minimum availability.")
+    } else {
+        ("False", "MinimumReplicasUnavailable", "Deployment does not have minimum availability.")
+    };
+    set(&mut status.conditions, condition(AVAILABLE, holds, reason, message.to_owned()), now);
     progress(deployment, plan, &mut status, now);
     let failure = plan
         .new
@@ -80,25 +85,6 @@ fn counts(deployment: &Deployment, plan: &Plan) -> DeploymentStatus {
         observed_generation: deployment.meta.generation,
         collision_count: deployment.status.collision_count,
         conditions: deployment.status.conditions.clone(),
-    }
-}
-
-fn available(deployment: &Deployment, status: &DeploymentStatus) -> Condition {
-    let least = deployment.spec.replicas - Bounds::of(deployment).unavailable();
-    if status.available_replicas >= least {
-        condition(
-            AVAILABLE,
-            "True",
-            "MinimumReplicasAvailable",
-            "Deployment has minimum availability.".to_owned(),
-        )
-    } else {
-        condition(
-            AVAILABLE,
-            "False",
-            "MinimumReplicasUnavailable",
-            "Deployment does not have minimum availability.".to_owned(),
-        )
     }
 }
 

@@ -1,9 +1,8 @@
 //! Removes the tracking finalizer from pods whose Job is gone, has finished, or no longer owns
 //! them.
 
-use std::sync::Arc;
-
 use super::{FINALIZER, release};
+use crate::enqueue::{enqueue_if, keys_if};
 use api::Key;
 use api::kinds::JOB;
 use controller_runtime::view::{Index, Job, Pod};
@@ -11,22 +10,17 @@ use controller_runtime::{Cache, Error, Next, WorkQueue};
 use master_runtime::{Api, Context, Controller};
 
 /// Releases pods that no Job will count.
-pub(in super::super) struct OrphanPodController {
+pub(crate) struct OrphanPodController {
     jobs: Cache<Job>,
     pods: Cache<Pod>,
 }
 
 impl OrphanPodController {
-    pub(in super::super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
+    pub(crate) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
         let work = WorkQueue::default();
         let this = Self { jobs: context.caches.get(), pods: context.caches.get() };
-        let queue = work.clone();
         let jobs = this.jobs.clone();
-        this.pods.subscribe(move |change| {
-            if change.new.is_some_and(|pod| is_orphaned(&jobs, pod)) {
-                queue.add(change.key.clone());
-            }
-        });
+        this.pods.subscribe(enqueue_if(&work, move |pod| is_orphaned(&jobs, pod)));
         let queue = work.clone();
         let pods = this.pods.clone();
         this.jobs.subscribe(move |change| {
@@ -62,13 +56,11 @@ impl Controller for OrphanPodController {
     const NAME: &'static str = "job-orphan-controller";
 
     fn keys(&self) -> Vec<Key> {
-        let all = self.pods.list().into_iter();
-        all.filter(|pod| is_orphaned(&self.jobs, pod)).map(|pod| pod.meta.key()).collect()
+        keys_if(&self.pods, |pod| is_orphaned(&self.jobs, pod))
     }
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
-        let pod: Option<Arc<Pod>> = self.pods.get(key);
-        if let Some(pod) = pod.filter(|pod| is_orphaned(&self.jobs, pod)) {
+        if let Some(pod) = self.pods.get(key).filter(|pod| is_orphaned(&self.jobs, pod)) {
             release(&[pod], api).await?;
         }
         Ok(Next::Await)

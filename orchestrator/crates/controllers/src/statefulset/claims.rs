@@ -159,20 +159,12 @@ impl Claims<'_> {
             async move {
                 let made = self.api.create(&PERSISTENT_VOLUME_CLAIM, claim).await;
                 let whose = format!("Pod {pod} in StatefulSet {}", self.owner.key.name);
-                match made {
-                    Err(Error::Refused(status)) if status.is_already_exists() => Ok(()),
-                    Err(error) => {
-                        let message =
-                            format!("Create Claim {name} for {whose} failed error: {error}");
-                        self.api.report(self.owner, Severity::Warning, "FailedCreate", message);
-                        Err(error)
-                    }
-                    Ok(_) => {
-                        let message = format!("Create Claim {name} {whose} success");
-                        self.api.report(self.owner, Severity::Normal, "SuccessfulCreate", message);
-                        Ok(())
-                    }
-                }
+                let made = match made {
+                    Err(Error::Refused(status)) if status.is_already_exists() => return Ok(()),
+                    made => made.map(|_| format!("Create Claim {name} {whose} success")),
+                };
+                let failure = format!("Create Claim {name} for {whose} failed error");
+                write::report(self.owner, "Create", made, &failure, self.api)
             }
         };
         try_join_all(missing.map(create)).await.map(drop)

@@ -25,7 +25,7 @@ use api::{Key, Object, object};
 use controller_runtime::view::{
     ControllerRevision, ObjectRef, PersistentVolumeClaim, Pod, StatefulSet, StatefulSetStatus,
 };
-use controller_runtime::{Cache, Error, Next, Severity, WorkQueue};
+use controller_runtime::{Cache, Error, Next, WorkQueue};
 use master_runtime::{Api, Context, Controller};
 use registry::Subresource;
 
@@ -200,20 +200,9 @@ impl Executor<'_> {
     }
 
     fn report(&self, verb: &str, pod: &str, done: Result<(), Error>) -> Result<(), Error> {
-        let set = &self.owner.key.name;
-        let (severity, reason, message) = match &done {
-            Ok(()) => {
-                let message = format!("{verb} Pod {pod} in StatefulSet {set} successful");
-                (Severity::Normal, format!("Successful{verb}"), message)
-            }
-            Err(error) => {
-                let message =
-                    format!("{verb} Pod {pod} in StatefulSet {set} failed error: {error}");
-                (Severity::Warning, format!("Failed{verb}"), message)
-            }
-        };
-        self.api.report(self.owner, severity, &reason, message);
-        done
+        let action = format!("{verb} Pod {pod} in StatefulSet {}", self.owner.key.name);
+        let done = done.map(|()| format!("{action} successful"));
+        write::report(self.owner, verb, done, &format!("{action} failed error"), self.api)
     }
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::count_store_reads;
-use crate::enqueue::enqueue_object;
+use crate::enqueue::{enqueue_by, enqueue_object};
 use crate::node::OUT_OF_SERVICE;
 use crate::write;
 use api::kinds::{CSI_DRIVER, NODE, VOLUME_ATTACHMENT};
@@ -60,11 +60,8 @@ impl AttachDetachController {
         this.pods.subscribe(move |change| {
             let pod = change.latest();
             for claim in &pod.claims {
-                for volume in
-                    volumes.by(Index::Claim, &format!("{}/{}", pod.meta.namespace, claim.name))
-                {
-                    queue.add(volume.meta.key());
-                }
+                let claim = format!("{}/{}", pod.meta.namespace, claim.name);
+                enqueue_by(&queue, &volumes, Index::Claim, &claim);
             }
         });
         let queue = work.clone();

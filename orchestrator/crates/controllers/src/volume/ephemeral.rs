@@ -2,6 +2,7 @@
 
 use serde_json::json;
 
+use crate::enqueue::{enqueue_by, enqueue_if, keys_if};
 use api::Key;
 use api::kinds::PERSISTENT_VOLUME_CLAIM;
 use controller_runtime::view::{Index, ObjectRef, PersistentVolumeClaim, Pod};
@@ -18,19 +19,12 @@ impl EphemeralVolumeController {
     pub(crate) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
         let work = WorkQueue::default();
         let this = Self { pods: context.caches.get(), claims: context.caches.get() };
-        let queue = work.clone();
-        this.pods.subscribe(move |change| {
-            if has_ephemeral_volume(change.latest()) {
-                queue.add(change.key.clone());
-            }
-        });
+        this.pods.subscribe(enqueue_if(&work, has_ephemeral_volume));
         let queue = work.clone();
         let pods = this.pods.clone();
         this.claims.subscribe(move |change| {
             if change.new.is_none() {
-                pods.by(Index::Claim, &change.key.to_string())
-                    .iter()
-                    .for_each(|pod| queue.add(pod.meta.key()));
+                enqueue_by(&queue, &pods, Index::Claim, &change.key.to_string());
             }
         });
         (this, work)
@@ -46,8 +40,7 @@ impl Controller for EphemeralVolumeController {
     const NAME: &'static str = "ephemeral-volume-controller";
 
     fn keys(&self) -> Vec<Key> {
-        let pods = self.pods.list().into_iter().filter(|pod| has_ephemeral_volume(pod));
-        pods.map(|pod| pod.meta.key()).collect()
+        keys_if(&self.pods, has_ephemeral_volume)
     }
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {

@@ -2,7 +2,7 @@
 
 use super::plan::{self, VolumeStep};
 use super::protect;
-use crate::enqueue::enqueue_object;
+use crate::enqueue::{enqueue_by, enqueue_object};
 use api::kinds::storage::{BOUND_BY_CONTROLLER, VOLUME_PROTECTION};
 use api::object::escape;
 use api::{Key, Object, time};
@@ -25,10 +25,7 @@ impl VolumeController {
         let queue = work.clone();
         let volumes = this.volumes.clone();
         this.claims.subscribe(move |change| {
-            volumes
-                .by(Index::Claim, &change.key.to_string())
-                .iter()
-                .for_each(|volume| queue.add(volume.meta.key()));
+            enqueue_by(&queue, &volumes, Index::Claim, &change.key.to_string());
         });
         (this, work)
     }
