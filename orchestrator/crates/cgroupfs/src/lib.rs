@@ -103,8 +103,9 @@ pub fn has_controller(name: &str) -> bool {
 
 /// Whether cgroups are mounted read-only, as in a container without privileges.
 pub fn is_read_only() -> bool {
-    let read_only =
-        |root: &PathBuf| statvfs(root).is_ok_and(|it| it.flags().contains(FsFlags::ST_RDONLY));
+    let read_only = |root: &PathBuf| {
+        statvfs(root).is_ok_and(|stats| stats.flags().contains(FsFlags::ST_RDONLY))
+    };
     controller("cpu").iter().any(read_only)
 }
 
@@ -164,12 +165,12 @@ fn controller(name: &str) -> Option<PathBuf> {
     if is_v2() {
         let mount = PathBuf::from(MOUNT);
         let all = std::fs::read_to_string(mount.join("cgroup.controllers")).unwrap_or_default();
-        return all.split_whitespace().any(|one| one == name).then_some(mount);
+        return all.split_whitespace().any(|controller| controller == name).then_some(mount);
     }
     // Some hosts mount two together, as `cpu,cpuacct`.
     roots().into_iter().find(|root| {
         let mounted = root.file_name().unwrap_or_default().to_string_lossy();
-        mounted.split(',').any(|one| one == name)
+        mounted.split(',').any(|controller| controller == name)
     })
 }
 

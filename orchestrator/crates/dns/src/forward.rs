@@ -15,7 +15,7 @@ use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::net::{DnsError, NetError};
 use hickory_resolver::proto::op::ResponseCode;
 use hickory_resolver::proto::rr::{Name, Record, RecordType};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::cache::{Cache, Question};
@@ -67,9 +67,9 @@ pub(super) struct Servers(Mutex<BTreeMap<SocketAddr, Arc<Server>>>);
 impl Servers {
     /// How many responses in their caches are `wanted`.
     pub(super) fn count_cached(&self, wanted: impl Fn(&UpstreamResponse) -> bool) -> usize {
-        let (servers, now) = (lock(&self.0).clone(), Instant::now());
+        let (servers, now) = (self.0.lock().clone(), Instant::now());
         let count = |server: &Arc<Server>| {
-            lock(&server.cache).responses(now).filter(|response| wanted(response)).count()
+            server.cache.lock().responses(now).filter(|response| wanted(response)).count()
         };
         servers.values().map(count).sum()
     }
@@ -127,26 +127,26 @@ impl Forwarder {
     /// Asks a server's cache, and then the server.
     async fn ask(&self, server: &Server, question: &Question, is_last: bool) -> UpstreamResponse {
         let began = Instant::now();
-        if let Some(response) = lock(&server.cache).get(question, began) {
+        if let Some(response) = server.cache.lock().get(question, began) {
             self.instruments.cached(&response);
             return response;
         }
         let mut response = server.lookup(&question.0, question.1, is_last).await;
         self.instruments.forwarded(&response, began.elapsed());
-        lock(&server.cache).put(question.clone(), &mut response, Instant::now());
+        server.cache.lock().put(question.clone(), &mut response, Instant::now());
         response
     }
 
     /// The node's resolvers as they are now.
     fn resolvers(&self) -> Vec<SocketAddr> {
-        let mut last = lock(&self.resolvers);
+        let mut last = self.resolvers.lock();
         if let Some((resolvers, _)) = last.as_ref().filter(|(_, at)| at.elapsed() < RECHECK) {
             return resolvers.clone();
         }
         let now = (self.read_resolvers)();
         if last.as_ref().is_none_or(|(before, _)| *before != now) {
             // On another network, cached answers may be wrong.
-            lock(&self.servers.0).clear();
+            self.servers.0.lock().clear();
             if now.is_empty() {
                 logging::warn!("this node has no resolvers: only names of the cluster are known");
             }
@@ -156,7 +156,7 @@ impl Forwarder {
     }
 
     fn server(&self, address: SocketAddr) -> Option<Arc<Server>> {
-        let mut servers = lock(&self.servers.0);
+        let mut servers = self.servers.0.lock();
         if let Some(server) = servers.get(&address) {
             return Some(Arc::clone(server));
         }
@@ -174,7 +174,7 @@ impl Forwarder {
 impl Server {
     /// The last server of a list gets all the time that the client has.
     async fn lookup(&self, name: &Name, kind: RecordType, is_last: bool) -> UpstreamResponse {
-        let is_suspect = lock(&self.silent).is_some_and(|at| at.elapsed() < SUSPECT_FOR);
+        let is_suspect = self.silent.lock().is_some_and(|at| at.elapsed() < SUSPECT_FOR);
         let patience = match (is_last, is_suspect) {
             (true, _) => 2 * TIMEOUT,
             (false, true) => SHORT_TIMEOUT,
@@ -201,18 +201,14 @@ impl Server {
             Err(error) => {
                 logging::debug!(%error, "a name server does not answer");
                 if !is_suspect {
-                    *lock(&self.silent) = Some(Instant::now());
+                    *self.silent.lock() = Some(Instant::now());
                 }
                 return UpstreamResponse::failed();
             }
         };
-        *lock(&self.silent) = None;
+        *self.silent.lock() = None;
         response
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }
 
 /// A resolver for one server, which repeats by TCP what was truncated.

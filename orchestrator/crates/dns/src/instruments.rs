@@ -79,7 +79,7 @@ impl Default for Instruments {
 impl Instruments {
     /// A query is answered by `response`, which repeats its question, in so many bytes.
     pub(super) fn answered(&self, query: Received, response: &Message, bytes: usize) {
-        let kind = response.queries.first().map_or("other", |one| type_name(one.query_type()));
+        let kind = response.queries.first().map_or("other", |query| type_name(query.query_type()));
         self.requests.with([SERVER, ZONE, IPV4, query.protocol, kind]).inc();
         if response.edns.as_ref().is_some_and(|edns| edns.flags().dnssec_ok) {
             self.dnssec_requests.with([SERVER, ZONE]).inc();

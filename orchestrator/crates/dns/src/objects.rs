@@ -126,8 +126,8 @@ impl Objects for Caches {
 
     fn node_addresses(&self, name: &str) -> Vec<IpAddr> {
         let Some(node) = self.nodes.get(&Key::cluster(name)) else { return Vec::new() };
-        let internal = node.status.addresses.iter().filter(|one| one["type"] == "InternalIP");
-        internal.filter_map(|one| one["address"].as_str()?.parse().ok()).collect()
+        let internal = node.status.addresses.iter().filter(|entry| entry["type"] == "InternalIP");
+        internal.filter_map(|entry| entry["address"].as_str()?.parse().ok()).collect()
     }
 }
 

@@ -132,7 +132,8 @@ impl<O: Objects> Responder<O> {
 /// Shuffles the addresses, since clients take the first. CNAME records stay in front.
 fn shuffled(mut records: Vec<Record>) -> Vec<Record> {
     use rand::seq::SliceRandom as _;
-    let first = records.iter().take_while(|one| one.record_type() == RecordType::CNAME).count();
+    let first =
+        records.iter().take_while(|record| record.record_type() == RecordType::CNAME).count();
     records[first..].shuffle(&mut rand::rng());
     records
 }

@@ -60,7 +60,11 @@ impl Sockets {
     /// Serves queries. Never returns.
     pub(super) async fn serve(self, responder: Arc<Names>) {
         let datagrams = serve_datagrams(Arc::new(self.datagrams), &responder);
-        tokio::join!(datagrams, serve_streams(&self.streams, &responder));
+        let serve = |stream, _| serve_stream(stream, Arc::clone(&responder));
+        tokio::select! {
+            () = datagrams => {}
+            _ = base::accept::serve(&self.streams, STREAMS_MAX, serve) => {}
+        }
     }
 }
 
@@ -122,25 +126,8 @@ async fn send(
     responder.count(query, response, bytes.len());
 }
 
-async fn serve_streams(listener: &TcpListener, responder: &Arc<Names>) {
-    let mut streams = JoinSet::new();
-    loop {
-        tokio::select! {
-            accepted = listener.accept(), if streams.len() < STREAMS_MAX => match accepted {
-                Ok((stream, _)) => {
-                    let responder = Arc::clone(responder);
-                    streams.spawn(async move { serve_stream(stream, &responder).await });
-                }
-                // Most likely out of file descriptors: wait for connections to close.
-                Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
-            },
-            Some(_) = streams.join_next(), if !streams.is_empty() => {}
-        }
-    }
-}
-
 /// Serves one TCP connection until the client closes it or idles.
-async fn serve_stream(mut stream: TcpStream, responder: &Names) -> io::Result<()> {
+async fn serve_stream(mut stream: TcpStream, responder: Arc<Names>) -> io::Result<()> {
     loop {
         let request = tokio::time::timeout(IDLE, async {
             let mut request = vec![0; usize::from(stream.read_u16().await?)];

@@ -150,9 +150,9 @@ impl Zone {
     /// [`Self::domain_of`], if that is served here. Another implementation of multi-cluster Services
     /// may have the cluster set's: outside a federation, or if the administrator says so.
     fn served_domain(&self, name: &Name, objects: &impl Objects, custom: &Custom) -> Option<&Name> {
-        self.domain_of(name).filter(|it| {
-            **it == self.domain
-                || (objects.has_namespace(FEDERATION_NAMESPACE) && !custom.overrides(name, it))
+        self.domain_of(name).filter(|domain| {
+            **domain == self.domain
+                || (objects.has_namespace(FEDERATION_NAMESPACE) && !custom.overrides(name, domain))
         })
     }
 
@@ -250,7 +250,8 @@ impl Zone {
         let aliased = !before.is_empty();
         match (found, kind) {
             (Entry::Targets(targets), RecordType::A | RecordType::AAAA) => {
-                let addresses: BTreeSet<IpAddr> = targets.iter().map(|one| one.address).collect();
+                let addresses: BTreeSet<IpAddr> =
+                    targets.iter().map(|target| target.address).collect();
                 let data =
                     addresses.into_iter().map(address).filter(|data| data.record_type() == kind);
                 before.extend(data.map(|data| record(name, TTL, data)));
@@ -472,7 +473,7 @@ fn endpoints(
 
 /// The host name and address of each endpoint whose `ready` condition is true or absent.
 fn ready(slice: &EndpointSlice) -> impl Iterator<Item = (String, IpAddr)> {
-    let ready = slice.endpoints.iter().filter(|one| one.conditions.ready);
+    let ready = slice.endpoints.iter().filter(|endpoint| endpoint.conditions.ready);
     ready.flat_map(|endpoint| {
         endpoint.addresses.iter().filter_map(move |address| {
             let address: IpAddr = address.parse().ok()?;

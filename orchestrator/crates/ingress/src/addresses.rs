@@ -48,16 +48,18 @@ impl Addresses {
     /// them. While no proxy is ready, as during the restart of the only one, all of them count.
     pub(super) fn of(&self, scheme: Scheme) -> Vec<IpAddr> {
         let mut servers = IngressServer::all(&self.slices, &self.nodes);
-        servers.retain(|one| one.ports.contains_key(scheme.name()));
-        if servers.iter().any(|one| one.is_ready) {
-            servers.retain(|one| one.is_ready);
+        servers.retain(|server| server.ports.contains_key(scheme.name()));
+        if servers.iter().any(|server| server.is_ready) {
+            servers.retain(|server| server.is_ready);
         }
-        let ports = servers.iter().map(|one| ReservedPorts::name("TCP", one.ports[scheme.name()]));
+        let ports =
+            servers.iter().map(|server| ReservedPorts::name("TCP", server.ports[scheme.name()]));
         let nodes = ports.flat_map(|port| self.forwarding.first(&port, ADDRESSES_MAX));
         let nodes = BTreeSet::from_iter(nodes).into_iter().filter_map(|key| self.nodes.get(&key));
         let others = nodes.filter_map(|node| exposure::address_of(&node).map(IpAddr::from));
         let mut all = Vec::new();
-        for address in servers.iter().map(|one| one.address).chain(others).take(ADDRESSES_MAX) {
+        for address in servers.iter().map(|server| server.address).chain(others).take(ADDRESSES_MAX)
+        {
             all.extend((!all.contains(&address)).then_some(address));
         }
         all

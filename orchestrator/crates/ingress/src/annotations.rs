@@ -88,7 +88,10 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) fn text(&mut self, name: &str) -> Option<&'a str> {
-        self.0.remove(format!("{PREFIX}{name}").as_str()).map(str::trim).filter(|it| !it.is_empty())
+        self.0
+            .remove(format!("{PREFIX}{name}").as_str())
+            .map(str::trim)
+            .filter(|value| !value.is_empty())
     }
 
     fn with<T>(
@@ -114,8 +117,11 @@ impl<'a> Reader<'a> {
     }
 
     fn seconds(&mut self, name: &str) -> Result<Option<Duration>, String> {
-        let seconds: Option<u32> = self.with(name, |it| it.trim_end_matches('s').parse().ok())?;
-        Ok(seconds.filter(|it| *it > 0).map(|seconds| Duration::from_secs(seconds.into())))
+        let seconds: Option<u32> =
+            self.with(name, |text| text.trim_end_matches('s').parse().ok())?;
+        Ok(seconds
+            .filter(|seconds| *seconds > 0)
+            .map(|seconds| Duration::from_secs(seconds.into())))
     }
 }
 

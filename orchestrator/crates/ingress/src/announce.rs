@@ -86,7 +86,9 @@ impl Announcer {
         }
         let unready = |slice: &mut Object| {
             let mut endpoints = slice.items("/endpoints").to_vec();
-            endpoints.iter_mut().for_each(|one| one["conditions"] = json!({"ready": false}));
+            endpoints
+                .iter_mut()
+                .for_each(|endpoint| endpoint["conditions"] = json!({"ready": false}));
             slice.set("/endpoints", endpoints);
             Ok(())
         };
@@ -96,6 +98,8 @@ impl Announcer {
     /// Whether any other proxy listens.
     pub(super) fn has_others(&self) -> bool {
         let servers = IngressServer::all(&self.slices, &self.nodes);
-        servers.iter().any(|one| one.node != self.server.node && one.address != self.server.address)
+        servers
+            .iter()
+            .any(|server| server.node != self.server.node && server.address != self.server.address)
     }
 }

@@ -16,7 +16,6 @@ use hyper::upgrade::{OnUpgrade, Upgraded};
 use parking_lot::Mutex;
 use tokio::time::{Instant, Sleep};
 
-use super::lock;
 use super::server::Client;
 use super::upstream::{Lease, without_waker};
 
@@ -59,7 +58,7 @@ impl Body for RequestBody {
             return Poll::Ready(None);
         };
         let frame = ready!(Pin::new(body).poll_frame(cx)).transpose().map_err(io::Error::other)?;
-        *lock(&upload.last_frame) = Instant::now();
+        *upload.last_frame.lock() = Instant::now();
         let length = frame.as_ref().and_then(Frame::data_ref).map_or(0, Bytes::len);
         *bytes_left = bytes_left.checked_sub(length as u64).ok_or_else(|| {
             upload.too_large.store(true, Ordering::Relaxed);
@@ -95,7 +94,7 @@ impl Watchdog {
         let timer = self.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(self.timeout)));
         loop {
             ready!(timer.as_mut().poll(cx));
-            match self.upload.as_ref().map(|upload| *lock(&upload.last_frame) + self.timeout) {
+            match self.upload.as_ref().map(|upload| *upload.last_frame.lock() + self.timeout) {
                 Some(later) if later > timer.deadline() => timer.as_mut().reset(later),
                 _ => return Poll::Ready(()),
             }
@@ -180,7 +179,8 @@ impl Body for ResponseBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.text.is_none() && self.download.as_ref().is_none_or(|it| it.body.is_end_stream())
+        self.text.is_none()
+            && self.download.as_ref().is_none_or(|download| download.body.is_end_stream())
     }
 
     fn size_hint(&self) -> SizeHint {

@@ -46,7 +46,9 @@ impl Builder {
         table.https_port = https_port;
         Self {
             table: watch::Sender::new(table),
-            by_class: KeyIndex::of(&objects.ingresses, |it| Some(class_of(it).map(str::to_owned))),
+            by_class: KeyIndex::of(&objects.ingresses, |ingress| {
+                Some(class_of(ingress).map(str::to_owned))
+            }),
             by_reference: KeyIndex::default(),
             budget: Budget::default(),
             dirty: BTreeSet::new(),
@@ -67,11 +69,14 @@ impl Builder {
         });
         self.objects.classes.subscribe(move |change| {
             classes.add(Changed::Class(Some(change.key.name.clone())));
-            if change.sides().any(|it| it.meta.annotation(DEFAULT_ANNOTATION) == Some("true")) {
+            if change.sides().any(|class| class.meta.annotation(DEFAULT_ANNOTATION) == Some("true"))
+            {
                 classes.add(Changed::Class(None));
             }
         });
-        self.backends.services.subscribe(move |it| services.add(Changed::Service(it.key.clone())));
+        self.backends
+            .services
+            .subscribe(move |change| services.add(Changed::Service(change.key.clone())));
         self.backends.slices.subscribe(move |change| {
             for service in change.sides().filter_map(|slice| slice.service()) {
                 slices.add(Changed::Slices(service));
@@ -100,7 +105,9 @@ impl Builder {
     /// It changes all or none: while one is missing, a less guarded rule would take its requests.
     pub(super) async fn update(&mut self) -> Result<BTreeSet<Key>, Status> {
         let compiled = self.compile_dirty();
-        for secret in Vec::from_iter(compiled.values().flatten().flat_map(|it| secrets_of(it))) {
+        for secret in
+            Vec::from_iter(compiled.values().flatten().flat_map(|ingress| secrets_of(ingress)))
+        {
             self.secrets.refresh(&secret).await?;
             self.maybe_unused.insert(Changed::Secret(secret));
         }
@@ -139,10 +146,10 @@ impl Builder {
     /// newest that find no room.
     fn compile_by_age(&mut self, keys: Vec<Key>) -> BTreeMap<Key, Option<Arc<Compiled>>> {
         let mut all = Vec::from_iter(keys.into_iter().map(|key| (self.objects.ours(&key), key)));
-        all.sort_by_key(|(ingress, _)| ingress.as_ref().map(|it| it.meta.created));
+        all.sort_by_key(|(ingress, _)| ingress.as_ref().map(|ingress| ingress.meta.created));
         let compiled = all.into_iter().map(|(ingress, key)| {
             let compiled = ingress.map(|ingress| self.compile(&key, ingress));
-            self.budget.record(&key, compiled.as_ref().map(|it| &it.allowance));
+            self.budget.record(&key, compiled.as_ref().map(|compiled| &compiled.allowance));
             (key, compiled)
         });
         compiled.collect()
@@ -203,7 +210,11 @@ impl Builder {
         for tls in spec.tls.as_deref().unwrap_or_default() {
             let mut certificate = None;
             if let Some(name) = &tls.secret_name {
-                match self.secrets.get(&meta.namespace, name).and_then(|it| it.certificate()) {
+                match self
+                    .secrets
+                    .get(&meta.namespace, name)
+                    .and_then(|secret| secret.certificate())
+                {
                     Ok(found) => certificate = Some(found),
                     Err(why) => {
                         warnings.push(("DefaultCertificate", format!("Secret {name:?}: {why}")));
@@ -219,7 +230,8 @@ impl Builder {
         }
         listed.iter().for_each(|(host, _)| _ = of_rules.remove(host));
         for host in of_rules {
-            let valid = certificates.iter().find(|one| tls::is_valid_for(one, host));
+            let valid =
+                certificates.iter().find(|certificate| tls::is_valid_for(certificate, host));
             implied.extend(valid.map(|valid| (host.clone(), Arc::clone(valid))));
         }
     }
@@ -247,6 +259,7 @@ fn secrets_of(ingress: &Compiled) -> impl Iterator<Item = Key> {
 fn references(ingress: Option<&Compiled>) -> BTreeSet<Changed> {
     let Some(ingress) = ingress else { return BTreeSet::new() };
     let services = ingress.rules.iter().filter_map(|rule| rule.backend.service.as_ref());
-    let services = services.map(|it| Key::namespaced(&ingress.source.meta.namespace, &it.name));
+    let services =
+        services.map(|service| Key::namespaced(&ingress.source.meta.namespace, &service.name));
     services.map(Changed::Service).chain(secrets_of(ingress).map(Changed::Secret)).collect()
 }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::lock;
 use api::Key;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,12 +33,12 @@ pub(super) struct Changes {
 
 impl Changes {
     pub(super) fn add(&self, object: Changed) {
-        lock(&self.objects).insert(object);
+        self.objects.lock().insert(object);
         self.added.notify_one();
     }
 
     pub(super) fn take(&self) -> BTreeSet<Changed> {
-        std::mem::take(&mut lock(&self.objects))
+        std::mem::take(&mut self.objects.lock())
     }
 
     pub(super) async fn added(&self) {

@@ -39,9 +39,10 @@ impl Cors {
             let yes = HeaderValue::from_static("true");
             headers.push((header::ACCESS_CONTROL_ALLOW_CREDENTIALS, yes));
         }
-        let restricts = |list: &&str| list.split(',').all(|one| one.trim() != "*");
+        let restricts = |list: &&str| list.split(',').all(|origin| origin.trim() != "*");
         let origins = read.text("cors-allow-origin").filter(restricts).map(|list| {
-            let pattern = |one: &str| regex::escape(one.trim()).replacen(r"\*", "[a-z0-9-]+", 1);
+            let pattern =
+                |origin: &str| regex::escape(origin.trim()).replacen(r"\*", "[a-z0-9-]+", 1);
             let patterns: Vec<_> = list.split(',').map(pattern).collect();
             allowance.spend(|| Regex::for_text(&format!("(?i)^(?:{})$", patterns.join("|"))))
         });

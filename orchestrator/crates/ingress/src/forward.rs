@@ -14,11 +14,11 @@ use tokio::sync::watch;
 
 use super::annotations::Options;
 use super::body::{RequestBody, ResponseBody};
+use super::headers;
 use super::path::{Normalized, redirect_target};
 use super::server::{Client, Scheme};
 use super::table::{Route, Table};
 use super::upstream::{Backend, Protocol};
-use super::{headers, lock};
 
 /// The path of ACME HTTP-01 challenges, which cert-manager serves before a certificate exists.
 const ACME: &[u8] = b"/.well-known/acme-challenge/";
@@ -118,7 +118,7 @@ fn find(
     if let Some(to) = &options.forwarded_prefix {
         let prefix = match to.to_str().ok().filter(|to| to.contains('$')) {
             Some(to) => {
-                pattern.rewrite(&path.bytes, to).and_then(|it| it.parse().ok()).ok_or(BAD)?
+                pattern.rewrite(&path.bytes, to).and_then(|path| path.parse().ok()).ok_or(BAD)?
             }
             None => to.clone(),
         };
@@ -202,7 +202,7 @@ async fn proxy(
         let backend_side = hyper::upgrade::on(&mut response);
         let backend_side =
             response.body_mut().upgraded(backend_side).await.ok_or(StatusCode::BAD_GATEWAY)?;
-        *lock(&client.tunnel) = Some((client_side, backend_side));
+        *client.tunnel.lock() = Some((client_side, backend_side));
     } else {
         headers::strip(response.headers_mut(), |_| false);
     }
@@ -219,7 +219,7 @@ fn choose(route: &Route, head: &Parts) -> (Arc<Backend>, Option<usize>) {
     let canary =
         route.canary.as_deref().filter(|canary| !canary.backend.current().endpoints.is_empty());
     let affinity = route.ingress.options.affinity.as_ref();
-    if let Some(id) = affinity.and_then(|it| headers::cookie(&head.headers, &it.name)) {
+    if let Some(id) = affinity.and_then(|affinity| headers::cookie(&head.headers, &affinity.name)) {
         for backend in [route].into_iter().chain(canary).map(|route| route.backend.current()) {
             if let Some(nth) = backend.endpoints.iter().position(|endpoint| endpoint.id == id) {
                 return (backend, Some(nth));

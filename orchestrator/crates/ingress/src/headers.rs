@@ -13,7 +13,8 @@ pub(super) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> 
 
 fn items(headers: &HeaderMap, name: HeaderName, separator: u8) -> impl Iterator<Item = &str> {
     let values = headers.get_all(name).into_iter();
-    let items = values.flat_map(move |value| value.as_bytes().split(move |it| *it == separator));
+    let items =
+        values.flat_map(move |value| value.as_bytes().split(move |byte| *byte == separator));
     items.filter_map(|item| str::from_utf8(item.trim_ascii()).ok())
 }
 

@@ -43,7 +43,6 @@ use std::io;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 use announce::Announcer;
@@ -305,8 +304,4 @@ impl Proxy<'_> {
 
 fn scheme_of(ingress: &Ingress) -> Scheme {
     if ingress.spec.tls.as_ref().is_none_or(Vec::is_empty) { Scheme::Http } else { Scheme::Https }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }

@@ -31,7 +31,9 @@ impl LoadBalancers {
     pub(super) fn new(services: Cache<Service>, nodes: &Cache<Node>, config: Config) -> Self {
         Self {
             config,
-            services_by_address: KeyIndex::of(&services, |it| it.status.address()?.parse().ok()),
+            services_by_address: KeyIndex::of(&services, |service| {
+                service.status.address()?.parse().ok()
+            }),
             nodes_by_address: KeyIndex::of(nodes, address_of),
             services,
             claims: BTreeSet::new(),
@@ -71,7 +73,7 @@ impl LoadBalancers {
             .spec
             .ports
             .iter()
-            .find(|one| one.protocol == "TCP" && one.port == i64::from(port))?;
+            .find(|exposed| exposed.protocol == "TCP" && exposed.port == i64::from(port))?;
         let Some(address) = service.status.address() else { return Some(Claim::Waits) };
         let address: IpAddr = address.parse().ok()?;
         let is_at_node = !self.nodes_by_address.first(&address, 1).is_empty();

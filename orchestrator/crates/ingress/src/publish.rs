@@ -11,8 +11,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::addresses::Addresses;
 use super::classes::{CONTROLLER, Classified, class_of, is_ours};
+use super::scheme_of;
 use super::server::Scheme;
-use super::{lock, scheme_of};
 use api::kinds::INGRESS_CLASS;
 use api::kinds::ingress::DEFAULT_ANNOTATION;
 use api::validate::names::dns_subdomain;
@@ -62,7 +62,7 @@ impl Publisher {
             .subscribe(move |change| statuses.add(Item::Status(change.key.clone())));
         let served = Arc::clone(&this.served);
         routed.subscribe(move |change| {
-            lock(&served).insert(change.key.clone(), change.new.map(|it| scheme_of(it)));
+            served.lock().insert(change.key.clone(), change.new.map(|ingress| scheme_of(ingress)));
             routes.add(Item::Status(change.key.clone()));
         });
         let work = this.work.clone();
@@ -75,9 +75,11 @@ impl Publisher {
     /// Chooses the addresses anew, and queues the Ingresses for which they have changed.
     fn update_addresses(&self) {
         for scheme in [Scheme::Http, Scheme::Https] {
-            let (mut published, now) = (lock(&self.published), self.addresses.of(scheme));
+            let (mut published, now) = (self.published.lock(), self.addresses.of(scheme));
             if published.insert(scheme, now.clone()) != Some(now) {
-                for (key, _) in lock(&self.served).iter().filter(|(_, it)| **it == Some(scheme)) {
+                for (key, _) in
+                    self.served.lock().iter().filter(|(_, served)| **served == Some(scheme))
+                {
                     self.work.add(Item::Status(key.clone()));
                 }
             }
@@ -86,7 +88,7 @@ impl Publisher {
 
     async fn publish(&self, key: &Key, api: &Api) -> Result<(), Error> {
         let (ingress, served) =
-            (self.objects.ingresses.get(key), lock(&self.served).get(key).copied());
+            (self.objects.ingresses.get(key), self.served.lock().get(key).copied());
         if let Some(ingress) = &ingress {
             self.report_missing_class(ingress, api);
         }
@@ -94,7 +96,7 @@ impl Publisher {
             let wanted = scheme.map(|scheme| self.addresses_of(scheme)).unwrap_or_default();
             write_status(&ingress, &wanted, api).await?;
         }
-        let mut all = lock(&self.served);
+        let mut all = self.served.lock();
         if served == Some(None) && all.get(key) == Some(&None) {
             all.remove(key);
         }
@@ -103,10 +105,10 @@ impl Publisher {
 
     /// The first proxy does not wait for a batch of changes.
     fn addresses_of(&self, scheme: Scheme) -> Vec<IpAddr> {
-        if lock(&self.published).get(&scheme).is_none_or(Vec::is_empty) {
+        if self.published.lock().get(&scheme).is_none_or(Vec::is_empty) {
             self.update_addresses();
         }
-        lock(&self.published)[&scheme].clone()
+        self.published.lock()[&scheme].clone()
     }
 
     /// Tells the author of an Ingress whose class does not exist how to have it served.
@@ -160,7 +162,7 @@ pub(super) async fn withdraw(
 ) -> Result<(), Error> {
     for ingress in objects.ingresses.keys().iter().filter_map(|key| objects.ours(key)) {
         let mut points = ingress.status.load_balancer["ingress"].as_array().into_iter().flatten();
-        if points.any(|one| one["ip"] == address.to_string()) {
+        if points.any(|point| point["ip"] == address.to_string()) {
             write_status(&ingress, &[], api).await?;
         }
     }

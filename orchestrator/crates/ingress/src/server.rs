@@ -28,7 +28,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::table::Table;
 use super::upstream::Stream;
-use super::{forward, lock, tls};
+use super::{forward, tls};
 
 /// Connections of one listener; further ones wait in the backlog.
 const CONNECTIONS_MAX: usize = 16_384;
@@ -41,7 +41,6 @@ const IDLE: Duration = Duration::from_secs(60);
 /// `TCP_USER_TIMEOUT`: the kernel drops a peer that neither reads nor answers keep-alive probes.
 const UNRESPONSIVE_MS: u32 = 120_000;
 const KEEP_ALIVE_S: u32 = 60;
-const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// How often idle connections to backends are looked at.
 const SWEEP: Duration = Duration::from_secs(5);
 
@@ -163,22 +162,10 @@ struct Listener {
 impl Listener {
     async fn accept(self: Arc<Self>, socket: TcpListener) {
         let mut connections = JoinSet::new();
-        loop {
-            let accepted = tokio::select! {
-                () = self.closed.cancelled() => break,
-                Some(_) = connections.join_next() => continue,
-                accepted = socket.accept(), if connections.len() < CONNECTIONS_MAX => accepted,
-            };
-            match accepted {
-                Ok((stream, from)) => {
-                    connections.spawn(Arc::clone(&self).open(stream, from.ip().to_canonical()));
-                }
-                Err(error) => {
-                    logging::warn!(%error, "cannot accept a connection");
-                    sleep(ACCEPT_RETRY).await;
-                }
-            }
-        }
+        let open =
+            |stream, from: SocketAddr| Arc::clone(&self).open(stream, from.ip().to_canonical());
+        let accepting = base::accept::serve_in(&mut connections, &socket, CONNECTIONS_MAX, open);
+        self.closed.run_until_cancelled(accepting).await;
         drop(socket);
         while connections.join_next().await.is_some() {}
     }
@@ -197,7 +184,7 @@ impl Listener {
             active: AtomicBool::new(false),
         });
         self.serve(stream, &client).await?;
-        let Some((client_side, backend_side)) = lock(&client.tunnel).take() else { return Ok(()) };
+        let Some((client_side, backend_side)) = client.tunnel.lock().take() else { return Ok(()) };
         let client_side = client_side.await.map_err(io::Error::other)?;
         let (mut client_side, mut backend_side) =
             (TokioIo::new(client_side), TokioIo::new(backend_side));

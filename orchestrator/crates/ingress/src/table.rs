@@ -148,8 +148,11 @@ impl Table {
             let old = self.entries.remove(&key);
             old.iter().for_each(|old| self.unlink(old));
             new.iter().for_each(|new| self.link(new));
-            let rules = old.iter().chain(&new).flat_map(|it| &it.routes).map(|route| &route.rule);
-            paths.extend(rules.map(|it| (host_key(&it.host).to_owned(), it.path.precedence())));
+            let rules =
+                old.iter().chain(&new).flat_map(|ingress| &ingress.routes).map(|route| &route.rule);
+            paths.extend(
+                rules.map(|rule| (host_key(&rule.host).to_owned(), rule.path.precedence())),
+            );
             left.extend(old);
             self.entries.extend(new.map(|new| (key.clone(), new)));
             affected.insert(key);
@@ -165,7 +168,11 @@ impl Table {
             }
         }
         for name in left.iter().flat_map(Entry::hosts).map(|host| host_key(host)) {
-            if self.hosts.get(name).is_some_and(|it| it.paths.is_empty() && it.listed.is_empty()) {
+            if self
+                .hosts
+                .get(name)
+                .is_some_and(|host| host.paths.is_empty() && host.listed.is_empty())
+            {
                 self.hosts.remove(name);
             }
         }
@@ -190,7 +197,7 @@ impl Table {
         for (name, certificate) in entry.listed.iter().rev() {
             let host = self.host(name);
             host.listed.insert(rank());
-            host.certificates.extend(certificate.clone().map(|it| (rank(), it)));
+            host.certificates.extend(certificate.clone().map(|certificate| (rank(), certificate)));
         }
         for (name, certificate) in &entry.implied {
             self.host(name).implied.insert(rank(), Arc::clone(certificate));
@@ -243,7 +250,8 @@ impl Table {
         let mut routes = Routes::default();
         for (name, list) in names(host).zip(&mut routes.lists) {
             let Some(found) = self.hosts.get(name) else { continue };
-            let make = || found.paths.values().rev().filter_map(|one| one.route.clone()).collect();
+            let make =
+                || found.paths.values().rev().filter_map(|path| path.route.clone()).collect();
             *list = Some(Arc::clone(found.routes.get_or_init(make)));
             let is_listed = !name.is_empty() && !found.listed.is_empty();
             if name == host {

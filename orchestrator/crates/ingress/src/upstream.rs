@@ -29,7 +29,7 @@ use tokio_rustls::TlsConnector;
 
 use super::annotations::Options;
 use super::body::{RequestBody, ResponseBody, Watchdog};
-use super::{lock, server};
+use super::server;
 use pki::unverified;
 
 /// Attempts for one request, as in ingress-nginx.
@@ -75,20 +75,21 @@ impl SharedBackend {
     }
 
     pub(super) fn current(&self) -> Arc<Backend> {
-        Arc::clone(&lock(&self.0))
+        Arc::clone(&self.0.lock())
     }
 
     /// The endpoints that stay keep their connections.
     pub(super) fn set_endpoints(&self, addresses: BTreeSet<SocketAddr>) {
         let Backend { endpoints: old, protocol, next_index } = &*self.current();
-        let endpoint = |address| match old.binary_search_by_key(&address, |one| one.address) {
-            Ok(nth) => Arc::clone(&old[nth]),
-            Err(_) => Arc::new(Endpoint::new(address)),
-        };
+        let endpoint =
+            |address| match old.binary_search_by_key(&address, |endpoint| endpoint.address) {
+                Ok(nth) => Arc::clone(&old[nth]),
+                Err(_) => Arc::new(Endpoint::new(address)),
+            };
         let endpoints = addresses.into_iter().map(endpoint).collect();
         let backend =
             Backend { endpoints, protocol: *protocol, next_index: Arc::clone(next_index) };
-        *lock(&self.0) = Arc::new(backend);
+        *self.0.lock() = Arc::new(backend);
     }
 }
 
@@ -195,7 +196,7 @@ impl Endpoint {
     /// Drops the pooled connections that the backend has closed or that have been idle too long.
     pub(super) fn close_idle(&self) {
         for pool in &self.idle {
-            lock(pool).retain_mut(|connection| {
+            pool.lock().retain_mut(|connection| {
                 connection.sweeps += 1;
                 connection.sweeps <= SWEEPS_MAX && connection.is_usable()
             });
@@ -203,7 +204,7 @@ impl Endpoint {
     }
 
     fn take_idle(&self, protocol: Protocol) -> Option<Http1> {
-        if protocol.http2 { None } else { lock(&self.idle[usize::from(protocol.tls)]).pop() }
+        if protocol.http2 { None } else { self.idle[usize::from(protocol.tls)].lock().pop() }
     }
 
     async fn connect(&self, protocol: Protocol, within: Duration) -> io::Result<Connection> {
@@ -313,7 +314,7 @@ impl Lease {
             && connection.is_usable()
         {
             connection.sweeps = 0;
-            let mut pool = lock(&self.endpoint.idle[usize::from(connection.tls)]);
+            let mut pool = self.endpoint.idle[usize::from(connection.tls)].lock();
             if pool.len() < IDLE_MAX {
                 pool.push(connection);
             }

@@ -83,7 +83,7 @@ pub(super) fn check_spec(pod: &Object) -> Result<(), Rejection> {
         });
     }
     let sysctls = pod.items("/spec/securityContext/sysctls").iter();
-    match sysctls.filter_map(|one| one["name"].as_str()).find(|name| !is_safe_sysctl(name)) {
+    match sysctls.filter_map(|sysctl| sysctl["name"].as_str()).find(|name| !is_safe_sysctl(name)) {
         Some(name) => Err(Rejection {
             reason: "SysctlForbidden".into(),
             message: format!("forbidden sysctl: {name:?} not allowlisted"),
@@ -105,7 +105,7 @@ pub(super) fn check_ports(
             .unwrap_or_default()
     };
     let (wanted, mut held) = (ports(pod), others.flat_map(|other| ports(&other)));
-    if wanted.is_empty() || !held.any(|port| wanted.iter().any(|one| one.conflicts(&port))) {
+    if wanted.is_empty() || !held.any(|port| wanted.iter().any(|wanted| wanted.conflicts(&port))) {
         return Ok(());
     }
     let why = "node(s) didn't have free ports for the requested pod ports";
@@ -125,7 +125,7 @@ pub(super) fn check_pressure(
         let taint = Taint { key: "node.kubernetes.io/memory-pressure".into(), ..Taint::default() };
         let tolerates = |toleration: &serde_json::Value| {
             serde_json::from_value(toleration.clone())
-                .is_ok_and(|it: Toleration| it.tolerates(&taint))
+                .is_ok_and(|toleration: Toleration| toleration.tolerates(&taint))
         };
         PodResources::of(pod).qos_class() != QosClass::BestEffort
             || pod.items("/spec/tolerations").iter().any(tolerates)

@@ -65,7 +65,8 @@ pub(super) fn resize(cgroup: &str, limits: &PodLimits) -> io::Result<()> {
 
 fn set_limits(cgroup: &str, limits: &PodLimits) -> io::Result<()> {
     let unlimited = if is_v2() { "max" } else { "-1" };
-    let text = |limit: Option<i64>| limit.map_or_else(|| unlimited.to_owned(), |it| it.to_string());
+    let text =
+        |limit: Option<i64>| limit.map_or_else(|| unlimited.to_owned(), |limit| limit.to_string());
     let period = if is_v2() { format!(" {CPU_PERIOD_US}") } else { String::new() };
     let memory = set(cgroup, "memory", "memory.limit_in_bytes", "memory.max", &text(limits.memory));
     let cpu =

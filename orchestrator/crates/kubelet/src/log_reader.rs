@@ -103,7 +103,7 @@ impl LogReader {
             let mut line = Vec::new();
             while reader.read_until(b'\n', &mut line).await? > 0 {
                 let text = line.strip_suffix(b"\n").unwrap_or(&line);
-                if let Some(one) = entry(text).filter(|one| filter.admits(one)) {
+                if let Some(one) = entry(text).filter(|entry| filter.admits(entry)) {
                     lines.see(&one);
                 }
                 line.clear();

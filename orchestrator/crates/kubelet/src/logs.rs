@@ -219,7 +219,7 @@ mod tests {
         let entries = || LOG.lines().filter_map(|line| entry(line.as_bytes()));
         let count = Filter::new(&query, now, 0);
         let mut lines = Lines::default();
-        entries().filter(|one| count.admits(one)).for_each(|one| lines.see(&one));
+        entries().filter(|entry| count.admits(entry)).for_each(|entry| lines.see(&entry));
         let mut filter = Filter::new(&query, now, lines.count);
         let mut out = Vec::new();
         for one in entries() {

@@ -81,14 +81,14 @@ async fn keep_lease(shared: &Shared) {
 
 /// Repeats a write until it succeeds. A failure is logged unless it is the same as before.
 async fn retry<F: Future<Output = Result<(), Status>>>(failure: &str, write: impl Fn() -> F) {
-    let (mut pause, mut logged) = (RETRY, String::new());
+    let mut backoff = base::backoff::Backoff::new(RETRY, RETRY_MAX);
+    let mut logged = String::new();
     while let Err(error) = write().await {
         if error.message != logged {
             logging::warn!(%error, "{failure}");
             logged = error.message;
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(RETRY_MAX);
+        backoff.wait().await;
     }
 }
 
@@ -130,11 +130,11 @@ fn is_current(shared: &Shared, node: &Node) -> bool {
     let pressures = shared.evictions.pressures.borrow();
     let shows = |pressure: &Pressure| {
         let condition = node.condition(pressure.condition());
-        condition.is_some_and(|it| it.is_true()) == pressures.contains(pressure)
+        condition.is_some_and(|condition| condition.is_true()) == pressures.contains(pressure)
     };
     let ready = if not_ready(shared).is_some() { "False" } else { "True" };
     node.status.allocatable == allocatable(&shared.options.node, node.status.capacity.clone())
-        && node.condition("Ready").is_some_and(|it| it.status == ready)
+        && node.condition("Ready").is_some_and(|condition| condition.status == ready)
         && Pressure::ALL.iter().all(shows)
         && super::peers::is_labelled(node, &shared.options.network)
 }
@@ -255,8 +255,10 @@ fn conditions(
     let now = time::seconds(now);
     let condition = |kind: &str, holds: bool, (reason, message): (&str, &str)| {
         let status = if holds { "True" } else { "False" };
-        let same = old.iter().find(|one| one["type"] == kind && one["status"] == status);
-        let since = same.and_then(|one| one["lastTransitionTime"].as_str()).unwrap_or(&now);
+        let same =
+            old.iter().find(|condition| condition["type"] == kind && condition["status"] == status);
+        let since =
+            same.and_then(|condition| condition["lastTransitionTime"].as_str()).unwrap_or(&now);
         json!({
             "type": kind, "status": status, "reason": format!("Kubelet{reason}"),
             "message": message, "lastHeartbeatTime": now, "lastTransitionTime": since,
@@ -271,7 +273,7 @@ fn conditions(
     } else {
         condition("Ready", true, ("Ready", "kubelet is posting ready status"))
     });
-    let others = old.iter().filter(|one| own.iter().all(|own| one["type"] != own["type"]));
+    let others = old.iter().filter(|other| own.iter().all(|own| other["type"] != own["type"]));
     own.iter().chain(others).cloned().collect()
 }
 

@@ -39,7 +39,7 @@ pub(super) fn label(options: &Options) -> Option<(&'static str, &'static str)> {
 /// Whether the Node has its [`label`].
 pub(super) fn is_labelled(node: &Node, options: &Options) -> bool {
     label(options)
-        .is_none_or(|(name, value)| node.meta.labels.get(name).is_some_and(|it| it == value))
+        .is_none_or(|(name, value)| node.meta.labels.get(name).is_some_and(|label| label == value))
 }
 
 /// Connects this node to the others, until it is dropped.
@@ -136,7 +136,8 @@ impl OwnNode {
         (is_other && is_routable && fits).then(|| Peer {
             pod_cidr,
             address,
-            is_encapsulated: self.has_vxlan && transport.is_some_and(|it| it == VXLAN),
+            is_encapsulated: self.has_vxlan
+                && transport.is_some_and(|transport| transport == VXLAN),
             is_probed: transport.is_some() && is_ready(node),
         })
     }
@@ -154,7 +155,8 @@ async fn report(shared: &Shared, kind: &'static str, options: &MeshOptions, peer
     loop {
         let report = prober.next().await;
         let node = shared.nodes.get(&key);
-        let is_shown = node.is_some_and(|node| node.condition(kind).is_some_and(|it| it.is_true()));
+        let is_shown = node
+            .is_some_and(|node| node.condition(kind).is_some_and(|condition| condition.is_true()));
         if report == written && is_shown == report.is_some() {
             continue;
         }
@@ -214,7 +216,7 @@ mod tests {
                     "conditions": [{"type": "Ready", "status": ready}]},
             });
             let peer = own.peer(&serde_json::from_value(node.clone()).expect("a node"));
-            assert_eq!(peer.map(|it| (it.is_encapsulated, it.is_probed)), expected, "{node}");
+            assert_eq!(peer.map(|peer| (peer.is_encapsulated, peer.is_probed)), expected, "{node}");
         }
     }
 }

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::Notify;
 
@@ -48,7 +48,7 @@ pub(super) struct Attempt {
 impl Running {
     /// Records a worker's current pod object and container states.
     pub(super) fn publish(&self, object: &Arc<Object>, state: &State) {
-        let mut pods = self.lock();
+        let mut pods = self.pods.lock();
         let key = object.key();
         // A terminating pod must not overwrite its replacement of the same name.
         let replaced = pods.get(&key).is_some_and(|entry| {
@@ -57,7 +57,9 @@ impl Running {
         });
         if !replaced {
             let before = pods.remove(&key).filter(|entry| entry.object.uid() == object.uid());
-            let ran = |id| before.iter().any(|entry| running_ids(&entry.state).any(|it| it == id));
+            let ran = |id| {
+                before.iter().any(|entry| running_ids(&entry.state).any(|running| running == id))
+            };
             if !running_ids(state).all(ran) {
                 self.started.notify_one();
             }
@@ -73,8 +75,9 @@ impl Running {
 
     /// The uids of the pods that have neither succeeded nor failed.
     pub(super) fn live_uids(&self) -> BTreeSet<String> {
-        let pods = self.lock();
-        let live = pods.values().filter(|it| POD.scheme().terminal_phase(&it.object).is_none());
+        let pods = self.pods.lock();
+        let live =
+            pods.values().filter(|entry| POD.scheme().terminal_phase(&entry.object).is_none());
         live.map(|entry| entry.object.uid().to_owned()).collect()
     }
 
@@ -91,14 +94,15 @@ impl Running {
             ProbeResult::Failure(_) => "failed",
             ProbeResult::Unknown(_) => "unknown",
         };
-        if let Some(entry) = self.lock().get_mut(key) {
+        if let Some(entry) = self.pods.lock().get_mut(key) {
             *entry.probes.entry((container.to_owned(), probe, result)).or_default() += 1;
         }
     }
 
     /// Every pod with the counts of its probes.
     pub(super) fn probe_counts(&self) -> Vec<(Arc<Object>, ProbeCounts)> {
-        self.lock()
+        self.pods
+            .lock()
             .values()
             .map(|entry| (Arc::clone(&entry.object), entry.probes.clone()))
             .collect()
@@ -106,7 +110,7 @@ impl Running {
 
     /// Forgets a pod, unless another of the same name took its place.
     pub(super) fn forget(&self, key: &Key, uid: &str) {
-        let mut pods = self.lock();
+        let mut pods = self.pods.lock();
         if pods.get(key).is_some_and(|entry| entry.object.uid() == uid) {
             pods.remove(key);
         }
@@ -114,14 +118,14 @@ impl Running {
 
     /// The container's latest attempt; `None` if the pod or the container is unknown.
     pub(super) fn attempt(&self, key: &Key, container: &str) -> Option<Attempt> {
-        let pods = self.lock();
+        let pods = self.pods.lock();
         let entry = pods.get(key)?;
         let named = |list: &str| {
             entry
                 .object
                 .items(list)
                 .iter()
-                .any(|one| one.get("name").and_then(Value::as_str) == Some(container))
+                .any(|spec| spec.get("name").and_then(Value::as_str) == Some(container))
         };
         if !named("/spec/containers")
             && !named("/spec/initContainers")
@@ -136,11 +140,12 @@ impl Running {
         ]
         .iter()
         .flat_map(|list| entry.object.items(list))
-        .find(|one| one.get("name").and_then(Value::as_str) == Some(container))
-        .and_then(|one| one.pointer("/state/waiting/reason"))
+        .find(|status| status.get("name").and_then(Value::as_str) == Some(container))
+        .and_then(|status| status.pointer("/state/waiting/reason"))
         .and_then(Value::as_str);
-        let latest = latest_attempt(&entry.state, container).map(|(_, one)| one);
-        let awaits_restart = latest.and_then(|one| exit_status(&one.phase)).and(waiting).is_some();
+        let latest = latest_attempt(&entry.state, container).map(|(_, latest)| latest);
+        let awaits_restart =
+            latest.and_then(|latest| exit_status(&latest.phase)).and(waiting).is_some();
         let waiting = match waiting.unwrap_or("ContainerCreating") {
             "ErrImagePull" => "image can't be pulled",
             "ImagePullBackOff" => "trying and failing to pull image",
@@ -148,15 +153,16 @@ impl Running {
         };
         Some(Attempt {
             uid: entry.object.uid().to_owned(),
-            latest: latest.map(|one| one.attempt),
-            previous: latest.and_then(|one| one.attempt.checked_sub((!awaits_restart).into())),
+            latest: latest.map(|latest| latest.attempt),
+            previous: latest
+                .and_then(|latest| latest.attempt.checked_sub((!awaits_restart).into())),
             waiting: waiting.to_owned(),
         })
     }
 
     /// The uid of the pod and the id of the container, if that runs.
     pub(super) fn container(&self, key: &Key, container: &str) -> Option<(String, String)> {
-        let pods = self.lock();
+        let pods = self.pods.lock();
         let entry = pods.get(key)?;
         let (id, one) = latest_attempt(&entry.state, container)?;
         let runs = one.phase == ContainerPhase::Running;
@@ -165,45 +171,46 @@ impl Running {
 
     /// Whether the container's input ends with that of its first client.
     pub(super) fn has_stdin_once(&self, key: &Key, container: &str) -> bool {
-        self.lock().get(key).is_some_and(|entry| {
+        self.pods.lock().get(key).is_some_and(|entry| {
             ["/spec/containers", "/spec/initContainers", "/spec/ephemeralContainers"]
                 .iter()
                 .flat_map(|list| entry.object.items(list))
-                .any(|one| one["name"] == container && one["stdinOnce"] == true)
+                .any(|spec| spec["name"] == container && spec["stdinOnce"] == true)
         })
     }
 
     /// The uid of the pod and the process that holds its namespaces, while a container runs.
     pub(super) fn sandbox(&self, key: &Key) -> Option<(String, i32)> {
-        let pods = self.lock();
+        let pods = self.pods.lock();
         let Entry { object, state, .. } = pods.get(key)?;
-        let runs = state.containers.values().any(|one| one.phase == ContainerPhase::Running);
+        let runs =
+            state.containers.values().any(|container| container.phase == ContainerPhase::Running);
         runs.then(|| (object.uid().to_owned(), state.pid))
     }
 
     /// Whether that very attempt still runs.
     pub(super) fn is_running(&self, key: &Key, container: &str, attempt: u32) -> bool {
-        let pods = self.lock();
+        let pods = self.pods.lock();
         pods.get(key).and_then(|entry| latest_attempt(&entry.state, container)).is_some_and(
-            |(_, one)| {
-                one.attempt == attempt
-                    && matches!(one.phase, ContainerPhase::Running | ContainerPhase::Starting)
+            |(_, state)| {
+                state.attempt == attempt
+                    && matches!(state.phase, ContainerPhase::Running | ContainerPhase::Starting)
             },
         )
     }
 
     /// Every pod with its containers.
     pub(super) fn states(&self) -> Vec<(Arc<Object>, State)> {
-        self.lock().values().map(|entry| (Arc::clone(&entry.object), entry.state.clone())).collect()
+        self.pods
+            .lock()
+            .values()
+            .map(|entry| (Arc::clone(&entry.object), entry.state.clone()))
+            .collect()
     }
 
     /// Every pod's object.
     pub(super) fn objects(&self) -> Vec<Value> {
-        self.lock().values().map(|entry| entry.object.as_value().clone()).collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Entry>> {
-        self.pods.lock()
+        self.pods.lock().values().map(|entry| entry.object.as_value().clone()).collect()
     }
 }
 
@@ -211,7 +218,7 @@ fn running_ids(state: &State) -> impl Iterator<Item = &String> {
     state
         .containers
         .iter()
-        .filter(|(_, one)| one.phase == ContainerPhase::Running)
+        .filter(|(_, container)| container.phase == ContainerPhase::Running)
         .map(|(id, _)| id)
 }
 

@@ -25,7 +25,6 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
@@ -111,23 +110,9 @@ impl Server {
     /// Serves until `stop`; responses in progress are cut off.
     pub(super) async fn run(self, listener: TcpListener, stop: CancellationToken) {
         let server = Arc::new(self);
-        let mut connections = JoinSet::new();
-        loop {
-            let room = connections.len() < KUBELET_CONNECTIONS_MAX;
-            tokio::select! {
-                () = stop.cancelled() => return,
-                Some(_) = connections.join_next(), if !connections.is_empty() => {}
-                accepted = listener.accept(), if room => match accepted {
-                    Ok((stream, _)) => {
-                        connections.spawn(Arc::clone(&server).serve(stream));
-                    }
-                    Err(error) => {
-                        logging::warn!(%error, "the kubelet's server cannot accept");
-                        tokio::time::sleep(Duration::from_millis(100)).await;
-                    }
-                },
-            }
-        }
+        let serve = |stream, _| Arc::clone(&server).serve(stream);
+        stop.run_until_cancelled(base::accept::serve(&listener, KUBELET_CONNECTIONS_MAX, serve))
+            .await;
     }
 
     async fn serve(self: Arc<Self>, stream: TcpStream) {
@@ -201,8 +186,10 @@ impl Server {
             ["pods"] => self.pods(),
             ["configz"] => document("application/json", node::configz(&self.shared).to_string()),
             ["stats", "summary"] => {
-                let brief =
-                    head.uri.query().is_some_and(|it| it.contains("only_cpu_and_memory=true"));
+                let brief = head
+                    .uri
+                    .query()
+                    .is_some_and(|query| query.contains("only_cpu_and_memory=true"));
                 document("application/json", self.stats.summary(&self.shared, !brief).await)
             }
             ["stats", "usage"] => {

@@ -75,7 +75,7 @@ impl PodWorkers {
             let is_ready = || {
                 let node = shared.nodes.get(&key);
                 node.is_some_and(|node| {
-                    node.condition("Ready").is_some_and(|it| it.status == "True")
+                    node.condition("Ready").is_some_and(|ready| ready.status == "True")
                 })
             };
             while is_ready() && changes.changed().await.is_ok() {}

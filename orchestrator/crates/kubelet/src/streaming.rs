@@ -119,7 +119,8 @@ async fn serve(
 ) {
     let Messages { sink, stream } = messages;
     let mut client = StreamSession { protocol, options, sink, stream, early: None };
-    let first = [Output::Stdout, Output::Stderr].into_iter().find(|one| client.options.wants(*one));
+    let first =
+        [Output::Stdout, Output::Stderr].into_iter().find(|output| client.options.wants(*output));
     if !client.send(protocol.begin(first)).await {
         return;
     }

@@ -81,6 +81,10 @@ const MOVED_TARGETS: &[(&str, &str)] = &[
     ("orchestrator::up::snapshot::scheduled", "orchestrator::snapshot::scheduled"),
     ("orchestrator::up::status::probes", "orchestrator::host::data_dir"),
     ("orchestrator::up::vip", "orchestrator::up::master::vip"),
+    ("orchestrator::kubelet::worker::config", "orchestrator::kubelet::worker::volume_manager"),
+    ("orchestrator::kubelet::worker::image", "orchestrator::kubelet::worker::pull_secrets"),
+    ("orchestrator::kubelet::worker::sandbox", "orchestrator::kubelet::worker::record"),
+    ("orchestrator::kubelet::worker::status", "orchestrator::kubelet::worker::hooks"),
 ];
 
 /// The log starts anew at this size; the one before is kept as `….1`.

@@ -18,7 +18,8 @@ const MOUNT: &str = "/sys/fs/cgroup";
 /// helper only: it changes the working directory.
 pub(super) fn protect(spec: &Value, pid: i32) -> io::Result<()> {
     let mounts = || spec["mounts"].as_array().into_iter().flatten();
-    let is_wanted = mounts().any(|it| it["type"] == "cgroup" && super::mounts::is_read_only(it));
+    let is_wanted =
+        mounts().any(|mount| mount["type"] == "cgroup" && super::mounts::is_read_only(mount));
     // A volume there has the access that the pod asks for.
     let is_in_volume = |path: &Path| {
         let binds = mounts().filter(|mount| mount["type"] == "bind");

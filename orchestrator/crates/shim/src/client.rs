@@ -152,7 +152,7 @@ impl Shim {
             Ok(serde_json::from_str(&line)?)
         };
         match timeout(REQUEST_TIMEOUT, exchange).await {
-            Ok(Ok(Response::Error { message })) => Err(ShimError::Refused(message)),
+            Ok(Ok(Response::Error { message, .. })) => Err(ShimError::Refused(message)),
             Ok(outcome) => outcome.map_err(ShimError::Gone),
             Err(_) => Err(ShimError::Gone(io::ErrorKind::TimedOut.into())),
         }

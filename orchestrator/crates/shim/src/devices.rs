@@ -52,8 +52,8 @@ mod tests {
     #[test]
     fn devices_are_listed_and_those_of_every_container_left_out() {
         let found = of(Path::new("/dev"));
-        let names: Vec<&str> = found.iter().filter_map(|one| one["path"].as_str()).collect();
+        let names: Vec<&str> = found.iter().filter_map(|device| device["path"].as_str()).collect();
         assert!(!names.iter().any(|name| name.starts_with("/dev/pts") || *name == "/dev/null"));
-        assert!(found.iter().all(|one| one["type"] == "c" || one["type"] == "b"));
+        assert!(found.iter().all(|device| device["type"] == "c" || device["type"] == "b"));
     }
 }

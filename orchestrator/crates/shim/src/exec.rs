@@ -101,7 +101,7 @@ impl Shim {
             }
             Report::Failed(message) => {
                 self.execs.remove(&client);
-                self.send(client, &Response::Error { message });
+                self.send(client, &Response::error(&message));
             }
         }
         self.forget_early_exits();

@@ -80,7 +80,8 @@ impl PodExecutor {
         if let Some((filter, capabilities)) = &self.sandbox {
             filter.load().map_err(|error| format!("cannot load the seccomp filter: {error}"))?;
             // With no_new_privs it has no others, and a profile need not allow the calls for this.
-            if spec.process().as_ref().and_then(|it| it.no_new_privileges()) != Some(true) {
+            if spec.process().as_ref().and_then(|process| process.no_new_privileges()) != Some(true)
+            {
                 drop_privileges(capabilities, create_syscall().as_ref())
                     .map_err(|error| format!("cannot drop capabilities: {error}"))?;
             }

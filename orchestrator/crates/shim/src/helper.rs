@@ -98,7 +98,9 @@ pub(super) fn exit_now(code: i32) -> ! {
 fn reset_signals() -> nix::Result<()> {
     let default = SigAction::new(SigHandler::SigDfl, SaFlags::empty(), SigSet::empty());
     // A shell starts background jobs with SIGQUIT ignored, which is the stop signal of some images.
-    for signal in Signal::iterator().filter(|it| !matches!(it, Signal::SIGKILL | Signal::SIGSTOP)) {
+    for signal in
+        Signal::iterator().filter(|signal| !matches!(signal, Signal::SIGKILL | Signal::SIGSTOP))
+    {
         // SAFETY: the default action runs no code of ours.
         #[expect(unsafe_code, reason = "sigaction is unsafe for handlers; this sets none")]
         unsafe { sigaction(signal, &default) }?;

@@ -59,7 +59,7 @@ fn destinations(root: &Path, mounts: &[Value]) -> io::Result<Vec<PathBuf>> {
     let mut places: Vec<PathBuf> = mounts.iter().map(|mount| given(mount).to_owned()).collect();
     for _ in 0..ROUNDS_MAX {
         let before = places.clone();
-        for (nth, mount) in mounts.iter().enumerate().filter(|(_, it)| it["type"] == "bind") {
+        for (nth, mount) in mounts.iter().enumerate().filter(|(_, mount)| mount["type"] == "bind") {
             places[nth] = follow(root, given(mount), &places, Some(nth))?;
         }
         if places == before {

@@ -192,12 +192,40 @@ pub(super) enum Response {
     Error {
         /// Why.
         message: String,
+        /// Older shims leave it out.
+        #[serde(default)]
+        cause: Option<Cause>,
     },
 }
 
+/// Why a request was not done.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Cause {
+    /// The shim cannot read the request, so it is older than the kubelet.
+    UnknownRequest,
+    /// Any other, also one that a later shim names.
+    #[serde(other)]
+    Failed,
+}
+
 impl Response {
+    /// Whether the shim is too old for the request.
+    pub(super) fn is_unknown_request(&self) -> bool {
+        match self {
+            Self::Error { cause: Some(cause), .. } => *cause == Cause::UnknownRequest,
+            // A shim that names no cause passes on the words of serde. They cannot change any more.
+            Self::Error { cause: None, message } => message.starts_with("unknown variant"),
+            _ => false,
+        }
+    }
+
+    pub(super) fn unknown_request(error: &serde_json::Error) -> Self {
+        Self::Error { message: error.to_string(), cause: Some(Cause::UnknownRequest) }
+    }
+
     pub(super) fn error(error: &impl ToString) -> Self {
-        Self::Error { message: error.to_string() }
+        Self::Error { message: error.to_string(), cause: Some(Cause::Failed) }
     }
 }
 

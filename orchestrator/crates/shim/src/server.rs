@@ -243,7 +243,7 @@ impl Shim {
         let Some(line) = client.read_line() else { return };
         match serde_json::from_slice::<Request>(&line) {
             Ok(request) => self.handle(id, request),
-            Err(error) => self.send(id, &Response::error(&error)),
+            Err(error) => self.send(id, &Response::unknown_request(&error)),
         }
     }
 
@@ -278,7 +278,7 @@ impl Shim {
                 self.done = true;
                 Response::Ok
             }
-            Request::Shutdown => Response::Error { message: "a container still runs".to_owned() },
+            Request::Shutdown => Response::error(&"a container still runs"),
         };
         self.send(client, &response);
     }
@@ -357,7 +357,7 @@ impl Shim {
                 let finished_ms = now_ms();
                 let phase = ContainerPhase::Failed { message: message.clone(), finished_ms };
                 self.finish(id, phase);
-                Response::Error { message }
+                Response::error(&message)
             }
         };
         self.forget_early_exits();
@@ -441,13 +441,13 @@ impl Shim {
         }
         match outcome {
             Ok(()) => Response::Ok,
-            Err(message) => Response::Error { message },
+            Err(message) => Response::error(&message),
         }
     }
 
     fn forget(&mut self, id: &str) -> Response {
         if self.live.contains_key(id) {
-            return Response::Error { message: format!("container {id} runs") };
+            return Response::error(&format!("container {id} runs"));
         }
         self.state.containers.remove(id);
         self.changed = true;
@@ -457,8 +457,11 @@ impl Shim {
     /// Publishes the state: to the file for later kubelets, and to the current watchers.
     fn publish(&mut self) {
         let write = || -> io::Result<()> {
-            std::fs::write("state.json.new", serde_json::to_vec(&self.state)?)?;
-            std::fs::rename("state.json.new", STATE_FILE)
+            base::file::write_unsynced(
+                STATE_FILE.as_ref(),
+                &serde_json::to_vec(&self.state)?,
+                0o666,
+            )
         };
         if let Err(error) = write() {
             let _ = writeln!(io::stderr(), "shim: {STATE_FILE}: {error}");

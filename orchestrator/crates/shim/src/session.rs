@@ -99,14 +99,12 @@ impl Shim {
                 let files = std::mem::take(&mut exit.files);
                 Session::connect(streams, files, exit).map_err(ShimError::Gone)
             }
-            Response::Error { message } if message.contains("unknown variant") => {
-                Err(ShimError::Refused(
-                    "this pod was started by an older version, which can run nothing in its \
+            response if response.is_unknown_request() => Err(ShimError::Refused(
+                "this pod was started by an older version, which can run nothing in its \
                      containers: delete the pod, so that a new one takes its place"
-                        .to_owned(),
-                ))
-            }
-            Response::Error { message } => Err(ShimError::Refused(message)),
+                    .to_owned(),
+            )),
+            Response::Error { message, .. } => Err(ShimError::Refused(message)),
             other => Err(ShimError::Refused(format!("unexpected answer {other:?}"))),
         }
     }
@@ -182,7 +180,7 @@ impl Exit {
     pub async fn code(&mut self) -> Result<i32, ShimError> {
         match self.read_response().await.map_err(ShimError::Gone)? {
             Response::Exited { code } => Ok(code),
-            Response::Error { message } => Err(ShimError::Refused(message)),
+            Response::Error { message, .. } => Err(ShimError::Refused(message)),
             other => Err(ShimError::Refused(format!("unexpected answer {other:?}"))),
         }
     }
@@ -266,6 +264,18 @@ mod tests {
     use tokio::net::UnixListener;
 
     use super::*;
+
+    #[test]
+    fn the_cause_of_an_error_counts_and_not_its_words() {
+        let is_unknown = |line: &str| {
+            serde_json::from_str::<Response>(line).expect("a response").is_unknown_request()
+        };
+        let line = |response| serde_json::to_string::<Response>(&response).expect("is JSON");
+        let error = serde_json::from_str::<Request>("{}").expect_err("is no request");
+        assert!(is_unknown(&line(Response::unknown_request(&error))));
+        assert!(!is_unknown(&line(Response::error(&"unknown variant: no such program"))));
+        assert!(!is_unknown(r#"{"answer":"error","message":"","cause":"of-a-later-shim"}"#));
+    }
 
     #[tokio::test]
     async fn a_shim_of_an_older_version_says_what_to_do() {

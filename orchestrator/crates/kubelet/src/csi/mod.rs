@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::PodSpec;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::{SetOnce, watch};
 use tokio::time::Instant;
@@ -155,12 +155,16 @@ impl Csi {
     }
 
     fn register_again(&self) {
-        self.state().drivers.keys().for_each(|socket| self.work.add(Item::Socket(socket.clone())));
+        self.state
+            .lock()
+            .drivers
+            .keys()
+            .for_each(|socket| self.work.add(Item::Socket(socket.clone())));
     }
 
     /// Publishes every volume again, which marks it as in use in the Node's status.
     fn publish_again(&self) {
-        for (volume, users) in &mut self.state().volumes {
+        for (volume, users) in &mut self.state.lock().volumes {
             let published = users.values_mut().filter_map(|usage| usage.outcome.as_mut());
             published.flatten().for_each(|published| published.again = Some(Instant::now()));
             self.work.add(Item::Volume(volume.clone()));
@@ -169,9 +173,10 @@ impl Csi {
 
     /// Prepares the kubelet's directory if the pod mounts it, as driver pods do.
     pub(super) fn prepare_for(&self, spec: &PodSpec) -> std::io::Result<()> {
-        let mut paths = spec.volumes.iter().flatten().filter_map(|one| one.host_path.as_ref());
-        if paths.any(|one| std::path::Path::new(&one.path).starts_with(&self.root.0)) {
-            let _one_at_a_time = self.state();
+        let mut paths =
+            spec.volumes.iter().flatten().filter_map(|volume| volume.host_path.as_ref());
+        if paths.any(|source| std::path::Path::new(&source.path).starts_with(&self.root.0)) {
+            let _one_at_a_time = self.state.lock();
             self.root.prepare()?;
             let _ = self.needed.set(());
         }
@@ -186,7 +191,7 @@ impl Csi {
         name: &str,
         mount: Mount,
     ) -> Option<Result<Published, String>> {
-        let (user, mut state) = ((mount.pod.uid().to_owned(), name.to_owned()), self.state());
+        let (user, mut state) = ((mount.pod.uid().to_owned(), name.to_owned()), self.state.lock());
         let usage = state.volumes.entry(volume.clone()).or_default().entry(user).or_default();
         if usage.mount.replace(Arc::new(mount)).is_none() {
             self.work.add(Item::Volume(volume));
@@ -199,7 +204,7 @@ impl Csi {
     /// all are unmounted.
     pub(super) fn release(&self, is_finished: impl Fn(&str) -> bool) -> bool {
         let mut done = true;
-        for (volume, users) in &mut self.state().volumes {
+        for (volume, users) in &mut self.state.lock().volumes {
             for (_, usage) in users.iter_mut().filter(|((uid, _), _)| is_finished(uid)) {
                 done = false;
                 if !std::mem::replace(&mut usage.released, true) {
@@ -215,13 +220,11 @@ impl Csi {
         self.changes.subscribe()
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
     /// One pod's failure does not hold up the others.
     async fn sync(&self, volume: &CsiVolume, api: &Api) -> anyhow::Result<Next> {
-        let Some(users) = self.state().volumes.get(volume).cloned() else { return Ok(Next::Await) };
+        let Some(users) = self.state.lock().volumes.get(volume).cloned() else {
+            return Ok(Next::Await);
+        };
         let operation = Operation { csi: self, api, volume };
         let (mut next, mut failure) = (Next::Await, None);
         for (user, usage) in &users {
@@ -232,10 +235,10 @@ impl Csi {
             }
         }
         let unused = |state: &State| state.volumes.get(volume).is_some_and(BTreeMap::is_empty);
-        if unused(&self.state()) {
-            self.state().watches.end(volume);
+        if unused(&self.state.lock()) {
+            self.state.lock().watches.end(volume);
             Box::pin(operation.unstage()).await?;
-            let mut state = self.state();
+            let mut state = self.state.lock();
             if unused(&state) {
                 state.volumes.remove(volume);
             }
@@ -251,12 +254,16 @@ impl Csi {
     ) -> anyhow::Result<Next> {
         if usage.released {
             operation.unpublish(user).await?;
-            self.state().volumes.get_mut(operation.volume).and_then(|users| users.remove(user));
+            self.state
+                .lock()
+                .volumes
+                .get_mut(operation.volume)
+                .and_then(|users| users.remove(user));
             return Ok(Next::Await);
         }
         let Some(mount) = &usage.mount else { return Ok(Next::Await) };
         let set_outcome = |outcome| {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             if let Some(usage) =
                 state.volumes.get_mut(operation.volume).and_then(|users| users.get_mut(user))
             {
@@ -286,7 +293,7 @@ impl Controller for Csi {
     const NAME: &'static str = "kubelet";
 
     fn keys(&self) -> Vec<Item> {
-        self.state().volumes.keys().cloned().map(Item::Volume).chain([Item::Scan]).collect()
+        self.state.lock().volumes.keys().cloned().map(Item::Volume).chain([Item::Scan]).collect()
     }
 
     async fn reconcile(&self, item: &Item, api: &Api) -> Result<Next, Error> {

@@ -125,7 +125,10 @@ impl Operation<'_> {
             return Ok(Value::Null);
         };
         let modes = texts(driver.items("/spec/volumeLifecycleModes"));
-        ensure!(modes.iter().any(|one| one == mode), "{refusal} (only supports {modes:?})");
+        ensure!(
+            modes.iter().any(|supported| supported == mode),
+            "{refusal} (only supports {modes:?})"
+        );
         Ok(driver.into_value()["spec"].take())
     }
 
@@ -147,7 +150,7 @@ impl Operation<'_> {
             // The attach/detach controller removes a volume from this list before detaching it.
             let mut attached = node.items("/status/volumesAttached").iter();
             ensure!(
-                attached.any(|one| one["name"] == self.volume.unique_name()),
+                attached.any(|volume| volume["name"] == self.volume.unique_name()),
                 "volume is not yet attached according to node status"
             );
         }
@@ -178,7 +181,8 @@ impl Operation<'_> {
         let key = Key::cluster(self.volume.attachment(&self.csi.node));
         self.watch(&VOLUME_ATTACHMENT, &key);
         let found = self.api.get(&VOLUME_ATTACHMENT, &key).await?;
-        let found: VolumeAttachment = found.and_then(|one| one.typed().ok()).unwrap_or_default();
+        let found: VolumeAttachment =
+            found.and_then(|object| object.typed().ok()).unwrap_or_default();
         match text(&found.status["attachError"], "message") {
             _ if found.is_attached() => Ok(strings(&found.status["attachmentMetadata"])),
             "" => bail!(Unattached(key)),
@@ -259,7 +263,7 @@ impl Operation<'_> {
             for condition in claim
                 .items("/status/conditions")
                 .iter()
-                .filter(|one| text(one, "type").contains("Resiz"))
+                .filter(|condition| text(condition, "type").contains("Resiz"))
             {
                 stored.set_item("/status/conditions", condition, false);
             }

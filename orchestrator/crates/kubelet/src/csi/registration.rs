@@ -47,7 +47,7 @@ impl Driver {
 
 impl Csi {
     pub(super) fn driver(&self, name: &str) -> anyhow::Result<Driver> {
-        let found = self.state().drivers.values().find(|one| one.name == name).cloned();
+        let found = self.state.lock().drivers.values().find(|driver| driver.name == name).cloned();
         found.with_context(|| {
             format!("driver name {name} not found in the list of registered CSI drivers")
         })
@@ -60,7 +60,7 @@ impl Csi {
             Some((path, (file.ino(), file.mtime(), file.mtime_nsec())))
         };
         let new: Sockets = self.root.sockets().filter_map(identify).collect();
-        let old = std::mem::replace(&mut self.state().sockets, new.clone());
+        let old = std::mem::replace(&mut self.state.lock().sockets, new.clone());
         for path in old.keys().chain(new.keys()).filter(|path| old.get(*path) != new.get(*path)) {
             self.work.add(Item::Socket(path.clone()));
         }
@@ -77,7 +77,7 @@ impl Csi {
         let notified =
             rpc::call(socket, "/pluginregistration.Registration/NotifyRegistrationStatus", status)
                 .await;
-        let (driver, mut state) = (driver?, self.state());
+        let (driver, mut state) = (driver?, self.state.lock());
         state.drivers.retain(|_, old| old.name != driver.name);
         for volume in state.volumes.keys().filter(|volume| volume.driver == driver.name) {
             self.work.add(Item::Volume(volume.clone()));
@@ -87,25 +87,26 @@ impl Csi {
     }
 
     async fn deregister(&self, socket: &Path, api: &Api) -> anyhow::Result<()> {
-        let Some(driver) = self.state().drivers.get(socket).cloned() else { return Ok(()) };
+        let Some(driver) = self.state.lock().drivers.get(socket).cloned() else { return Ok(()) };
         Box::pin(self.publish_node_info(&driver.name, None, &Strings::new(), api)).await?;
-        self.state().drivers.remove(socket);
+        self.state.lock().drivers.remove(socket);
         Ok(())
     }
 
     async fn install(&self, socket: &Path, info: PluginInfo, api: &Api) -> anyhow::Result<Driver> {
         let PluginInfo { kind, name, endpoint, supported_versions } = info;
         ensure!(kind == "CSIPlugin", "no handler registered for plugin type: {kind}");
-        let current =
-            supported_versions.iter().any(|one| one.trim_start_matches('v').starts_with("1."));
+        let current = supported_versions
+            .iter()
+            .any(|version| version.trim_start_matches('v').starts_with("1."));
         ensure!(current, "CSI driver {name} supports no version 1.x: {supported_versions:?}");
         let endpoint =
             if endpoint.is_empty() { socket.into() } else { self.root.on_node(&endpoint) };
         let mut driver = Driver { name, endpoint, capabilities: Vec::new() };
         let can: NodeGetCapabilitiesResponse = driver.call("NodeGetCapabilities", ()).await?;
-        driver
-            .capabilities
-            .extend(can.capabilities.into_iter().filter_map(|one| Some(one.rpc?.value)));
+        driver.capabilities.extend(
+            can.capabilities.into_iter().filter_map(|capability| Some(capability.rpc?.value)),
+        );
         let node: NodeGetInfoResponse = driver.call("NodeGetInfo", ()).await?;
         let topology = node.accessible_topology.unwrap_or_default().segments;
         let keys: Vec<&String> = topology.keys().collect();
@@ -146,7 +147,7 @@ impl Csi {
         for add in [None, entry] {
             let list = |object: &mut Object| {
                 let mut all = object.items("/spec/drivers").to_vec();
-                all.retain(|one| one["name"] != name || Some(one) == entry);
+                all.retain(|driver| driver["name"] != name || Some(driver) == entry);
                 all.extend(add.filter(|entry| !all.contains(entry)).cloned());
                 object.set("/spec/drivers", all);
                 // It may be left from an earlier Node of this name.

@@ -57,7 +57,9 @@ impl Root {
     }
 
     pub(crate) fn redirect(&self, spec: &mut PodSpec) {
-        for source in spec.volumes.iter_mut().flatten().filter_map(|one| one.host_path.as_mut()) {
+        for source in
+            spec.volumes.iter_mut().flatten().filter_map(|volume| volume.host_path.as_mut())
+        {
             source.path = self.on_node(&source.path).to_string_lossy().into_owned();
         }
     }
@@ -125,7 +127,7 @@ impl Root {
         };
         std::fs::remove_dir(self.0.join(point)).or_else(gone)?;
         std::fs::remove_file(self.0.join(point).with_file_name(RECORD)).or_else(gone)?;
-        for above in Path::new(point).ancestors().skip(1).filter(|one| one.iter().count() > 1) {
+        for above in Path::new(point).ancestors().skip(1).filter(|path| path.iter().count() > 1) {
             // It stays while other volumes are in it.
             let _ = std::fs::remove_dir(self.0.join(above));
         }
@@ -140,11 +142,11 @@ impl Root {
         };
         let name = |path: &Path| Some(path.file_name()?.to_str()?.to_owned());
         let staged = children(self.0.join("plugins/kubernetes.io/csi")).flat_map(children);
-        let mut all: Vec<_> = staged.filter_map(|one| Some((read(&one)?, None))).collect();
+        let mut all: Vec<_> = staged.filter_map(|dir| Some((read(&dir)?, None))).collect();
         for pod in children(self.0.join("pods")) {
             all.extend(
                 children(pod.join(OF_POD))
-                    .filter_map(|one| Some((read(&one)?, name(&pod).zip(name(&one))))),
+                    .filter_map(|dir| Some((read(&dir)?, name(&pod).zip(name(&dir))))),
             );
         }
         all

@@ -25,7 +25,7 @@ impl Csi {
 /// A unit that the driver leaves out is zero, as upstream.
 fn disk(response: &NodeGetVolumeStatsResponse) -> Disk {
     let of = |unit| {
-        let found = response.usage.iter().find(|one| one.unit == unit);
+        let found = response.usage.iter().find(|usage| usage.unit == unit);
         let VolumeUsage { available, total, used, .. } = found.cloned().unwrap_or_default();
         [total, available, used].map(|count| count.try_into().unwrap_or(0))
     };

@@ -28,7 +28,6 @@ use tokio_util::sync::CancellationToken;
 pub use self::policy::{Amount, Policy, Signal};
 pub(crate) use self::policy::{Pressure, Resource};
 use self::rank::Candidate;
-pub(crate) use self::rank::LOW_ON_RESOURCE;
 use self::tracker::{Assessment, Shortage, Tracker};
 pub use self::writers::Writers;
 pub(crate) use self::writers::marked;
@@ -75,7 +74,8 @@ impl Evictions {
 
     /// Reports that the pod holds no more resources.
     pub(crate) fn reclaimed(&self, uid: &str) {
-        self.victim.send_if_modified(|victim| victim.take_if(|(it, _)| it == uid).is_some());
+        self.victim
+            .send_if_modified(|victim| victim.take_if(|(chosen, _)| chosen == uid).is_some());
     }
 }
 

@@ -14,7 +14,7 @@ use api::Object;
 use api::resources::{self, PodResources, scalar};
 
 /// How the message of every node-pressure eviction begins.
-pub(crate) const LOW_ON_RESOURCE: &str = "The node was low on resource: ";
+pub(super) const LOW_ON_RESOURCE: &str = "The node was low on resource: ";
 
 /// A pod that may be evicted, with its usage of the resource that is short.
 #[derive(Debug)]

@@ -124,7 +124,8 @@ impl Tracker {
 
 impl Threshold {
     fn update(&mut self, Observation { available, capacity }: Observation, now: Duration) {
-        let reclaim = self.minimum_reclaim.filter(|_| self.is_due).map_or(0, |it| it.of(capacity));
+        let reclaim =
+            self.minimum_reclaim.filter(|_| self.is_due).map_or(0, |amount| amount.of(capacity));
         let is_met = available < self.amount.of(capacity).saturating_add(reclaim);
         self.met_since = is_met.then(|| self.met_since.unwrap_or(now));
         self.is_due = self.met_since.is_some_and(|since| now.saturating_sub(since) >= self.grace);
@@ -182,7 +183,7 @@ mod tests {
         let short = [(Signal::Pids, 0), (Signal::NodeFsInodes, 0), (Signal::AllocatableMemory, 0)];
         let found = observe(&mut tracker, 0, &short);
         assert_eq!(found.pressures, Pressure::ALL.into());
-        assert_eq!(found.shortage.map(|it| it.signal), Some(Signal::AllocatableMemory));
+        assert_eq!(found.shortage.map(|shortage| shortage.signal), Some(Signal::AllocatableMemory));
         assert_eq!(observe(&mut tracker, 1, &[]), Assessment::default());
     }
 

@@ -43,8 +43,12 @@ pub(crate) enum Profile {
 
 impl Profile {
     pub(crate) fn of(spec: &PodSpec, container: &Container) -> Self {
-        let own = container.security_context.as_ref().and_then(|it| it.app_armor_profile.as_ref());
-        let pod = spec.security_context.as_ref().and_then(|it| it.app_armor_profile.as_ref());
+        let own = container
+            .security_context
+            .as_ref()
+            .and_then(|context| context.app_armor_profile.as_ref());
+        let pod =
+            spec.security_context.as_ref().and_then(|context| context.app_armor_profile.as_ref());
         match own.or(pod).map(|profile| (profile.type_.as_str(), &profile.localhost_profile)) {
             Some(("Localhost", name)) => Self::Localhost(name.clone().unwrap_or_default()),
             Some(("Unconfined", _)) => Self::Unconfined,

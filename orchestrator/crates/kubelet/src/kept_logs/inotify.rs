@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use nix::errno::Errno;
 use nix::{NixPath as _, libc};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
@@ -51,7 +51,7 @@ impl Inotify {
 
     /// Watches a directory, if it exists and is not watched yet.
     pub(super) fn watch(&self, directory: &Path) {
-        let (Some(file), mut directories) = (&self.file, self.directories()) else { return };
+        let (Some(file), mut directories) = (&self.file, self.directories.lock()) else { return };
         match add_watch(file.get_ref(), directory) {
             Ok(watch) => drop(directories.insert(watch, directory.to_owned())),
             Err(Errno::ENOENT) => {}
@@ -73,7 +73,7 @@ impl Inotify {
     fn read(&self, mut file: &File) -> io::Result<Vec<Event>> {
         let mut bytes = vec![0; READ_BYTES];
         let length = file.read(&mut bytes)?;
-        let (mut directories, mut rest) = (self.directories(), &bytes[..length]);
+        let (mut directories, mut rest) = (self.directories.lock(), &bytes[..length]);
         let mut events = Vec::new();
         while let Some((watch, mask, name)) = split_event(&mut rest) {
             let path = directories.get(&watch).map(|directory| directory.join(name));
@@ -98,10 +98,6 @@ impl Inotify {
         if !self.has_failed.swap(true, Ordering::Relaxed) {
             logging::info!(%error, "containers' logs are polled: raise the limits of fs.inotify");
         }
-    }
-
-    fn directories(&self) -> MutexGuard<'_, BTreeMap<i32, PathBuf>> {
-        self.directories.lock()
     }
 }
 
@@ -146,6 +142,6 @@ mod tests {
         assert_eq!(inotify.next().await, [Event::Written(log.clone()), Event::Created(log)]);
         drop(dir);
         assert_eq!(inotify.next().await, []);
-        assert!(inotify.directories().is_empty() && !inotify.has_failed());
+        assert!(inotify.directories.lock().is_empty() && !inotify.has_failed());
     }
 }

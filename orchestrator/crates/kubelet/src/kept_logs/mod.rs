@@ -119,7 +119,9 @@ impl KeptLogs {
         let changed = Arc::new(Notify::new());
         let notify = Arc::clone(&changed);
         self.namespaces.subscribe(move |change| {
-            if change.old.map(|it| &it.meta.uid) != change.new.map(|it| &it.meta.uid) {
+            if change.old.map(|namespace| &namespace.meta.uid)
+                != change.new.map(|namespace| &namespace.meta.uid)
+            {
                 notify.notify_one();
             }
         });

@@ -42,7 +42,8 @@ pub(crate) fn allocatable(options: &NodeOptions, mut capacity: ResourceList) -> 
             "ephemeral-storage" => options.eviction.hard.get(&Signal::NodeFs),
             _ => None,
         };
-        let threshold = Quantity::from_units(threshold.map_or(0, |it| it.of(amount.units())));
+        let threshold =
+            Quantity::from_units(threshold.map_or(0, |threshold| threshold.of(amount.units())));
         *amount = amount.minus(options.reserved(name)).minus(threshold).max(Quantity::ZERO);
     }
     capacity

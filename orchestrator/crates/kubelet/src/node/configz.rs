@@ -54,7 +54,9 @@ pub(crate) fn configz(shared: &Shared) -> Value {
 fn quantities(list: &ResourceList) -> BTreeMap<&str, String> {
     let format =
         |name| if matches!(name, "cpu" | "pid") { Format::Decimal } else { Format::Binary };
-    list.iter().map(|(name, it)| (name.as_str(), it.to_text(format(name.as_str())))).collect()
+    list.iter()
+        .map(|(name, amount)| (name.as_str(), amount.to_text(format(name.as_str()))))
+        .collect()
 }
 
 /// As Go writes a duration: `1h0m0s`, `5m0s`, `1.5s`.

@@ -56,7 +56,9 @@ pub(super) fn apply(node: &mut Object, options: &NodeOptions, marks: &[Mark]) {
     let added = new.taints.iter().filter(|taint| !old.taints.contains(taint));
     let mut taints = node.items("/spec/taints").to_vec();
     for changed in dropped.chain(added.clone()) {
-        taints.retain(|it| (&it["key"], &it["effect"]) != (&changed["key"], &changed["effect"]));
+        taints.retain(|taint| {
+            (&taint["key"], &taint["effect"]) != (&changed["key"], &changed["effect"])
+        });
     }
     taints.extend(added.cloned());
     if taints.is_empty() {

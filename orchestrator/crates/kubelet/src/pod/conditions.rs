@@ -36,7 +36,9 @@ type ConditionResult = Result<&'static str, (&'static str, String)>;
 pub(super) fn conditions(input: &ConditionInput<'_>, last: &Value) -> Vec<Value> {
     let old = last.get("conditions").and_then(Value::as_array).cloned().unwrap_or_default();
     // Keep the conditions owned by others (readiness gates, schedulers).
-    let foreign = |one: &&Value| !KUBELET_CONDITIONS.contains(&one["type"].as_str().unwrap_or(""));
+    let foreign = |condition: &&Value| {
+        !KUBELET_CONDITIONS.contains(&condition["type"].as_str().unwrap_or(""))
+    };
     let others: Vec<Value> = old.iter().filter(foreign).cloned().collect();
     let containers_ready = containers_ready(input);
     let ready = containers_ready.clone().and_then(|_| readiness_gates(input.spec, &others));
@@ -59,7 +61,9 @@ fn names_where<'a>(
     holds: impl Fn(&Value, &DesiredContainer) -> bool + 'a,
 ) -> impl Iterator<Item = &'a str> {
     let pairs = statuses.iter().zip(desired);
-    pairs.filter(move |(status, one)| holds(status, one)).map(|(_, one)| one.name.as_str())
+    pairs
+        .filter(move |(status, desired)| holds(status, desired))
+        .map(|(_, desired)| desired.name.as_str())
 }
 
 fn containers_ready(input: &ConditionInput<'_>) -> ConditionResult {
@@ -69,8 +73,8 @@ fn containers_ready(input: &ConditionInput<'_>) -> ConditionResult {
         _ if input.failing => return Err(("PodFailed", String::new())),
         _ => {}
     }
-    let unready = names_where(input.init, &input.desired_pod.init, |status, one| {
-        one.sidecar && status["ready"] != true
+    let unready = names_where(input.init, &input.desired_pod.init, |status, desired| {
+        desired.sidecar && status["ready"] != true
     })
     .chain(names_where(input.main, &input.desired_pod.main, |status, _| status["ready"] != true));
     let unready: Vec<&str> = unready.collect();
@@ -89,7 +93,7 @@ fn readiness_gates(spec: &PodSpec, others: &[Value]) -> ConditionResult {
         .flatten()
         .filter_map(|gate| {
             let kind = gate.condition_type.as_str();
-            match others.iter().find(|one| one["type"] == kind) {
+            match others.iter().find(|condition| condition["type"] == kind) {
                 None => Some(format!(
                     "corresponding condition of pod readiness gate \"{kind}\" does not exist."
                 )),
@@ -114,10 +118,11 @@ fn initialized(input: &ConditionInput<'_>) -> ConditionResult {
     if input.main_started {
         return Ok("");
     }
-    let incomplete: Vec<&str> = names_where(input.init, &input.desired_pod.init, |status, one| {
-        status[if one.sidecar { "started" } else { "ready" }] != true
-    })
-    .collect();
+    let incomplete: Vec<&str> =
+        names_where(input.init, &input.desired_pod.init, |status, desired| {
+            status[if desired.sidecar { "started" } else { "ready" }] != true
+        })
+        .collect();
     if incomplete.is_empty() {
         return Ok("");
     }
@@ -137,8 +142,8 @@ fn condition(
     };
     let since = old
         .iter()
-        .find(|one| one["type"] == kind && one["status"] == status)
-        .and_then(|one| one.get("lastTransitionTime"))
+        .find(|condition| condition["type"] == kind && condition["status"] == status)
+        .and_then(|condition| condition.get("lastTransitionTime"))
         .cloned()
         .unwrap_or_else(|| input.now.into());
     let mut value = json!({

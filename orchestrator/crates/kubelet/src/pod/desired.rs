@@ -159,14 +159,17 @@ impl DesiredPod {
         });
         let begun = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
         let list = |containers: &[Container], init| {
-            containers.iter().map(|one| DesiredContainer::of(one, policy, init)).collect()
+            containers
+                .iter()
+                .map(|container| DesiredContainer::of(container, policy, init))
+                .collect()
         };
         Self {
             init: list(spec.init_containers.as_deref().unwrap_or_default(), true),
             main: list(&spec.containers, false),
             ephemeral: ephemeral(spec)
                 .iter()
-                .map(|one| DesiredContainer::of(one, RestartPolicy::Never, false))
+                .map(|container| DesiredContainer::of(container, RestartPolicy::Never, false))
                 .collect(),
             grace_ms,
             deleting: deleting.or_else(|| terminate.then_some(grace_ms)),

@@ -135,7 +135,8 @@ fn extract(
     let set = map.and_then(|map| map.get(name)).and_then(|text| Quantity::parse(&text.0));
     let amount = set.filter(|set| !set.is_zero()).unwrap_or(otherwise);
     let divisor = resource.divisor.as_ref().and_then(|text| Quantity::parse(&text.0));
-    let divisor = divisor.filter(|one| !one.is_zero()).unwrap_or_else(|| Quantity::from_units(1));
+    let divisor =
+        divisor.filter(|divisor| !divisor.is_zero()).unwrap_or_else(|| Quantity::from_units(1));
     // Only CPU comes in fractions.
     let (amount, divisor) = match name {
         "cpu" => (amount.milli(), divisor.milli()),

@@ -45,7 +45,7 @@ impl PodLimits {
         let resources = PodResources::from(spec);
         let limit = |name: &str| {
             let mut all = resources.containers.iter().chain(&resources.init_containers);
-            all.all(|one| scalar(&one.resources.limits, name) > 0)
+            all.all(|container| scalar(&container.resources.limits, name) > 0)
                 .then(|| scalar(&resources.limits(), name))
         };
         let quota = |milli: i64| (milli.saturating_mul(CPU_PERIOD_US) / 1000).max(1000);

@@ -392,7 +392,7 @@ fn oom_score(input: &SpecInput<'_>) -> i64 {
                 .init_containers
                 .iter()
                 .flatten()
-                .any(|it| it.name == input.container.name);
+                .any(|container| container.name == input.container.name);
             if is_init && input.container.restart_policy.as_deref() == Some("Always") {
                 request = request.max(input.spec.containers.iter().map(memory).min().unwrap_or(0));
             }

@@ -10,7 +10,8 @@ const MINUTE_DIGITS: usize = 8;
 /// The pod's controller, and the Deployment or CronJob above it, each as `Kind/name`.
 pub(crate) fn owners(pod: &Object) -> Vec<String> {
     let Some(owner) = pod.controller() else { return Vec::new() };
-    let is_minute = |it: &str| it.len() == MINUTE_DIGITS && it.bytes().all(|b| b.is_ascii_digit());
+    let is_minute =
+        |text: &str| text.len() == MINUTE_DIGITS && text.bytes().all(|b| b.is_ascii_digit());
     let above = match owner.kind {
         "ReplicaSet" => pod.label("pod-template-hash").and_then(|hash| {
             Some(format!("Deployment/{}", owner.name.strip_suffix(hash)?.strip_suffix('-')?))

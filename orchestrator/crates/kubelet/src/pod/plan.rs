@@ -19,6 +19,7 @@
 mod state;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 pub use self::state::{CrashBackoff, FAILED_MOUNT, PlanState, PodFailure, StartFailure};
 use super::desired::{DesiredContainer, DesiredPod, RestartAction};
@@ -27,8 +28,8 @@ use shim::{ContainerPhase, ContainerState, State};
 #[expect(deprecated, reason = "keeps the released paths")]
 pub use crate::deprecated::{Crash, Failure, Memory, Seen, Wait, ended, newest, over, runs};
 
-const BACKOFF_FIRST_MS: i64 = 10_000;
-const BACKOFF_MAX_MS: i64 = 300_000;
+const BACKOFF_FIRST: Duration = Duration::from_secs(10);
+const BACKOFF_MAX: Duration = Duration::from_secs(300);
 const BACKOFF_RESET_MS: i64 = 600_000;
 
 /// The observed state of the pod, other than the shim's container states.
@@ -169,6 +170,18 @@ pub fn is_finished(desired_pod: &DesiredPod, state: &State) -> bool {
         || desired_pod.main.iter().all(|desired| stays_exited(desired, false))
 }
 
+/// The backoff that follows `last_ms`, for restarts and for image pulls. Users see these steps, so
+/// they are upstream's, without jitter.
+pub(crate) fn next_backoff_ms(last_ms: i64) -> i64 {
+    let last = Duration::from_millis(u64::try_from(last_ms).unwrap_or(0));
+    as_ms(base::backoff::doubled(last, BACKOFF_FIRST, BACKOFF_MAX))
+}
+
+/// A duration in the planner's unit.
+pub(crate) fn as_ms(duration: Duration) -> i64 {
+    i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
+}
+
 /// Plans the next steps.
 pub fn plan(
     desired_pod: &DesiredPod,
@@ -296,7 +309,7 @@ impl Planner<'_> {
     fn run_main(&mut self, round_ms: i64) {
         for desired in &self.desired_pod.main {
             let latest = latest_attempt(self.state, &desired.name);
-            let previous_round = latest.is_some_and(|(_, one)| one.started_ms < round_ms);
+            let previous_round = latest.is_some_and(|(_, latest)| latest.started_ms < round_ms);
             let started = self.step(desired, previous_round);
             let hooked = latest.is_some_and(|(id, _)| self.observed.hooked.contains(id));
             if hooked || (started && desired.post_start) {
@@ -353,7 +366,7 @@ impl Planner<'_> {
         let ran_long = finished - container.started_ms >= BACKOFF_RESET_MS;
         let delay_ms = match known {
             _ if ran_long => 0,
-            Some(last) => (last.delay_ms * 2).clamp(BACKOFF_FIRST_MS, BACKOFF_MAX_MS),
+            Some(last) => next_backoff_ms(last.delay_ms),
             // First exit, or the count was lost with a kubelet or node restart: begin anew.
             None => 0,
         };
@@ -371,7 +384,7 @@ impl Planner<'_> {
     fn prune_old_attempts(&mut self) {
         for (id, container) in &self.state.containers {
             let latest =
-                latest_attempt(self.state, &container.name).map_or(0, |(_, one)| one.attempt);
+                latest_attempt(self.state, &container.name).map_or(0, |(_, latest)| latest.attempt);
             if container.attempt + 1 < latest && exit_status(&container.phase).is_some() {
                 self.plan.actions.push(Action::Forget { id: id.clone() });
             }

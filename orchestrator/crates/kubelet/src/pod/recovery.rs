@@ -12,12 +12,12 @@ use shim::{ContainerPhase, ContainerState, State};
 /// The latest attempt of each container that has ever started. One whose exit the status does not
 /// show counts as lost at `now_ms`.
 pub(crate) fn state_of(status: &Value, now_ms: i64) -> State {
-    let container = |(id, attempt, one): (String, u32, &Value)| {
+    let container = |(id, attempt, reported): (String, u32, &Value)| {
         let time = |state: &Value, field| {
             text(state, field).parse().map_or(now_ms, |at: Timestamp| at.as_millisecond())
         };
-        let number = |value: &Value| value.as_i64().and_then(|it| i32::try_from(it).ok());
-        let (started_ms, phase) = match termination(one) {
+        let number = |value: &Value| value.as_i64().and_then(|number| i32::try_from(number).ok());
+        let (started_ms, phase) = match termination(reported) {
             Some(end) => {
                 let phase = ContainerPhase::Exited {
                     code: number(&end["exitCode"]).unwrap_or(0),
@@ -29,11 +29,11 @@ pub(crate) fn state_of(status: &Value, now_ms: i64) -> State {
             }
             None => {
                 let lost = ContainerPhase::Lost { finished_ms: now_ms };
-                (time(&one["state"]["running"], "startedAt"), lost)
+                (time(&reported["state"]["running"], "startedAt"), lost)
             }
         };
         let [name, image, image_id] =
-            ["name", "image", "imageID"].map(|it| text(one, it).to_owned());
+            ["name", "image", "imageID"].map(|field| text(reported, field).to_owned());
         (id, ContainerState { name, attempt, image, image_id, pid: 0, started_ms, phase })
     };
     State { containers: started(status).map(container).collect(), ..State::default() }
@@ -59,7 +59,8 @@ pub(crate) fn catch_up(state: &mut State, status: &Value, now_ms: i64) {
 
 /// The termination messages of the latest attempts, by id.
 pub(crate) fn messages_of(status: &Value) -> BTreeMap<String, String> {
-    let message = |(id, _, one)| Some((id, text(termination(one)?, "message").to_owned()));
+    let message =
+        |(id, _, reported)| Some((id, text(termination(reported)?, "message").to_owned()));
     started(status).filter_map(message).collect()
 }
 
@@ -67,10 +68,10 @@ pub(crate) fn messages_of(status: &Value) -> BTreeMap<String, String> {
 fn started(status: &Value) -> impl Iterator<Item = (String, u32, &Value)> {
     let lists = ["initContainerStatuses", "containerStatuses", "ephemeralContainerStatuses"];
     let all = lists.into_iter().flat_map(|name| list(&status[name]));
-    all.filter(|one| !text(one, "containerID").is_empty()).map(|one| {
-        let attempt = one["restartCount"].as_u64().and_then(|count| u32::try_from(count).ok());
+    all.filter(|reported| !text(reported, "containerID").is_empty()).map(|reported| {
+        let attempt = reported["restartCount"].as_u64().and_then(|count| u32::try_from(count).ok());
         let attempt = attempt.unwrap_or(0);
-        (id(text(one, "name"), attempt), attempt, one)
+        (id(text(reported, "name"), attempt), attempt, reported)
     })
 }
 
@@ -103,7 +104,8 @@ mod tests {
             ],
         });
         let state = state_of(&status, 9000);
-        let phases = state.containers.iter().map(|(id, one)| (id.as_str(), one.phase.clone()));
+        let phases =
+            state.containers.iter().map(|(id, container)| (id.as_str(), container.phase.clone()));
         let exited = ContainerPhase::Exited { code: 3, signal: 0, oom: false, finished_ms: 2000 };
         let lost = ContainerPhase::Lost { finished_ms: 9000 };
         assert_eq!(

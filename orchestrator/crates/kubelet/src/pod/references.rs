@@ -35,7 +35,8 @@ pub struct Token {
 impl Token {
     /// The token that a projection requests.
     pub fn of(source: &ServiceAccountTokenProjection) -> Self {
-        let audience = source.audience.as_deref().filter(|one| !one.is_empty()).unwrap_or(ISSUER);
+        let audience =
+            source.audience.as_deref().filter(|audience| !audience.is_empty()).unwrap_or(ISSUER);
         let seconds = source.expiration_seconds.unwrap_or(DEFAULT_SECONDS);
         Self { audience: audience.to_owned(), seconds }
     }

@@ -29,7 +29,7 @@ pub fn step(old: &Container, new: &Container) -> Option<Step> {
         ["requests", "limits"].iter().any(|side| amount(old, side, name) != amount(new, side, name))
     };
     let step = |name: &str| {
-        let policy = new.resize_policy.iter().flatten().find(|one| one.resource_name == name);
+        let policy = new.resize_policy.iter().flatten().find(|policy| policy.resource_name == name);
         match policy {
             Some(policy) if policy.restart_policy == "RestartContainer" => Step::Restart,
             _ => Step::InPlace,
@@ -47,7 +47,9 @@ pub fn assign(spec: &mut PodSpec, of: impl Fn(&str) -> Option<ResourceRequiremen
 
 /// Gives `spec` all the resources of `source`.
 pub fn copy(spec: &mut PodSpec, source: &PodSpec) {
-    assign(spec, |name| containers(source).find(|one| one.name == name)?.resources.clone());
+    assign(spec, |name| {
+        containers(source).find(|container| container.name == name)?.resources.clone()
+    });
     spec.resources.clone_from(&source.resources);
 }
 
@@ -55,13 +57,18 @@ pub fn copy(spec: &mut PodSpec, source: &PodSpec) {
 pub fn reported(status: &Value, id: &str) -> Option<ResourceRequirements> {
     let mut all =
         list(&status["containerStatuses"]).iter().chain(list(&status["initContainerStatuses"]));
-    serde_json::from_value(all.find(|one| one["containerID"] == id)?["resources"].clone()).ok()
+    serde_json::from_value(
+        all.find(|container| container["containerID"] == id)?["resources"].clone(),
+    )
+    .ok()
 }
 
 /// The text of an event about a resize to `spec`.
 pub fn event_text(what: &str, spec: &PodSpec, generation: i64, error: &str) -> String {
     let brief = |all: &[Container]| -> Value {
-        all.iter().map(|one| json!({"name": one.name, "resources": one.resources})).collect()
+        all.iter()
+            .map(|container| json!({"name": container.name, "resources": container.resources}))
+            .collect()
     };
     let mut summary = json!({"containers": brief(&spec.containers), "generation": generation});
     if let Some(init) = &spec.init_containers {

@@ -63,12 +63,15 @@ pub(crate) fn from_manifest(
     bytes: &[u8],
     origin: &Origin<'_>,
 ) -> Result<(Object, Vec<String>), String> {
-    let mut pod = parse(&text_of(bytes)?)?;
+    let mut pod = parse(
+        &base::text::decode(bytes).map_err(|error| format!("it {error}: save it as UTF-8"))?,
+    )?;
     // Hashed before any default is set, so that an upgrade with new defaults restarts nothing.
     let Origin { file, node, cluster, now } = *origin;
     let mut uid = sha256_hex(&json!([cluster, node, file, pod.as_value()]).to_string());
     uid.truncate(32);
-    let warnings = schema::check(&POD, &mut pod, FieldValidation::Warn).map_err(|it| it.message)?;
+    let warnings =
+        schema::check(&POD, &mut pod, FieldValidation::Warn).map_err(|error| error.message)?;
     if pod.name().is_empty() {
         return Err("invalid pod: name is needed for the pod".to_owned());
     }
@@ -77,7 +80,7 @@ pub(crate) fn from_manifest(
     if let Some(resource) = api_reference(&pod) {
         return Err(format!("static pods may not reference {resource}"));
     }
-    lifecycle::before_create(&POD, &mut pod, &uid, now).map_err(|it| it.message)?;
+    lifecycle::before_create(&POD, &mut pod, &uid, now).map_err(|error| error.message)?;
     POD.scheme().set_defaults(&mut pod);
     // Only Services have limits that depend on the cluster.
     let causes = validate::create(&POD, &pod, validate::Limits::default());
@@ -85,21 +88,6 @@ pub(crate) fn from_manifest(
         return Err(Status::invalid(&POD, pod.name(), causes).message);
     }
     Ok((pod, warnings))
-}
-
-/// Decodes UTF-8, or the UTF-16 that Windows saves, with or without a byte order mark.
-fn text_of(bytes: &[u8]) -> Result<String, String> {
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(unit).collect();
-        String::from_utf16(&units).map_err(|error| error.to_string())
-    };
-    let text = match bytes {
-        [0xff, 0xfe, ..] | [1..=0xff, 0, ..] => utf16(u16::from_le_bytes)?,
-        [0xfe, 0xff, ..] | [0, 1..=0xff, ..] => utf16(u16::from_be_bytes)?,
-        _ => String::from_utf8(bytes.to_vec())
-            .map_err(|error| format!("{error}: save it as UTF-8"))?,
-    };
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 
 /// Blanks the lines that separate YAML documents, of which all but one must be empty.

@@ -65,7 +65,7 @@ pub fn status(input: &StatusInput<'_>, last: &Value) -> Value {
         containers
             .iter()
             .zip(desired)
-            .map(|(one, desired)| container(input, one, desired))
+            .map(|(spec, desired)| container(input, spec, desired))
             .collect()
     };
     let main = list(&input.spec.containers, &input.wish.main);
@@ -155,22 +155,22 @@ fn phase(input: &StatusInput<'_>, init: &[Value]) -> &'static str {
         if deleted || is_finished(desired_pod, state) {
             let succeeded = |desired: &DesiredContainer| {
                 let end = latest_attempt(state, &desired.name)
-                    .and_then(|(_, one)| exit_status(&one.phase));
+                    .and_then(|(_, latest)| exit_status(&latest.phase));
                 end.is_some_and(|(code, _)| code == 0)
             };
             return if desired_pod.main.iter().all(succeeded) { "Succeeded" } else { "Failed" };
         }
     }
     let started = |desired: &DesiredContainer| {
-        latest_attempt(state, &desired.name).is_some_and(|(id, one)| {
-            one.attempt > 0 || (one.phase != ContainerPhase::Starting && !(input.starting)(id))
+        latest_attempt(state, &desired.name).is_some_and(|(id, latest)| {
+            latest.attempt > 0
+                || (latest.phase != ContainerPhase::Starting && !(input.starting)(id))
         })
     };
     let initialized = main_started(input)
-        || init
-            .iter()
-            .zip(&desired_pod.init)
-            .all(|(status, one)| status[if one.sidecar { "started" } else { "ready" }] == true);
+        || init.iter().zip(&desired_pod.init).all(|(status, desired)| {
+            status[if desired.sidecar { "started" } else { "ready" }] == true
+        });
     if initialized && desired_pod.main.iter().all(started) { "Running" } else { "Pending" }
 }
 
@@ -183,16 +183,17 @@ fn container(input: &StatusInput<'_>, spec: &Container, desired: &DesiredContain
     let latest = latest_attempt(input.state, &spec.name);
     let (state, last) = states(input, spec, latest);
     let id = latest.map_or("", |(id, _)| id.as_str());
-    let running = latest.is_some_and(|(_, one)| one.phase == ContainerPhase::Running)
+    let running = latest.is_some_and(|(_, latest)| latest.phase == ContainerPhase::Running)
         && !(input.starting)(id);
-    let succeeded =
-        latest.and_then(|(_, one)| exit_status(&one.phase)).is_some_and(|(code, _)| code == 0);
+    let succeeded = latest
+        .and_then(|(_, latest)| exit_status(&latest.phase))
+        .is_some_and(|(code, _)| code == 0);
     let before_main = !desired.sidecar && input.wish.init.contains(desired);
     let mut value = json!({
         "name": spec.name,
-        "image": latest.map_or_else(|| spec.image.as_deref().unwrap_or(""), |(_, one)| &one.image),
-        "imageID": latest.map_or("", |(_, one)| &one.image_id),
-        "restartCount": latest.map_or(0, |(_, one)| one.attempt),
+        "image": latest.map_or_else(|| spec.image.as_deref().unwrap_or(""), |(_, latest)| &latest.image),
+        "imageID": latest.map_or("", |(_, latest)| &latest.image_id),
+        "restartCount": latest.map_or(0, |(_, latest)| latest.attempt),
         "ready": if before_main { succeeded } else { running && (input.ready)(id) },
         "started": running && (before_main || (input.started)(id)),
         "state": state,
@@ -239,12 +240,16 @@ pub(crate) fn reported_container_id(status: &Value, uid: &str, id: &str) -> Stri
     let former = format!("{RUNTIME}://{uid}/{id}");
     let mut all =
         list(&status["containerStatuses"]).iter().chain(list(&status["initContainerStatuses"]));
-    if all.any(|one| one["containerID"] == former) { former } else { container_id(uid, id) }
+    if all.any(|container| container["containerID"] == former) {
+        former
+    } else {
+        container_id(uid, id)
+    }
 }
 
 pub(super) fn sha256_hex(text: &str) -> String {
     let digest = ring::digest::digest(&ring::digest::SHA256, text.as_bytes());
-    digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(digest)
 }
 
 fn states(
@@ -260,8 +265,8 @@ fn states(
         }
         json!({"waiting": inner})
     };
-    let previous = latest.and_then(|(_, one)| {
-        let before = super::plan::id(name, one.attempt.checked_sub(1)?);
+    let previous = latest.and_then(|(_, latest)| {
+        let before = super::plan::id(name, latest.attempt.checked_sub(1)?);
         let container = input.state.containers.get(&before)?;
         Some(terminated(input, &before, container))
     });
@@ -448,7 +453,7 @@ mod tests {
             .as_array()
             .expect("a list")
             .iter()
-            .find(|one| one["type"] == kind)
+            .find(|condition| condition["type"] == kind)
             .expect("is there")
     }
 

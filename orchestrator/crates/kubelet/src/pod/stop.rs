@@ -126,7 +126,9 @@ impl Planner<'_> {
         let later = desired_pod.init[nth + 1..].iter().filter(|desired| desired.sidecar);
         desired_pod.main.iter().chain(later).any(|desired| {
             let mut containers = self.state.containers.values();
-            containers.any(|one| one.name == desired.name && exit_status(&one.phase).is_none())
+            containers.any(|container| {
+                container.name == desired.name && exit_status(&container.phase).is_none()
+            })
         })
     }
 

@@ -82,7 +82,7 @@ pub(crate) fn exceeded_signal(spec: &PodSpec, usage: &Usage) -> Option<(&'static
         return Some((of_pod, why));
     }
     let init = spec.init_containers.iter().flatten();
-    let sidecars = init.filter(|one| one.restart_policy.as_deref() == Some("Always"));
+    let sidecars = init.filter(|container| container.restart_policy.as_deref() == Some("Always"));
     spec.containers.iter().chain(sidecars).find_map(|container| {
         let (limit, text) = container_limit(container)?;
         let used = usage.containers.get(&container.name).copied().unwrap_or(0);
@@ -152,7 +152,8 @@ mod tests {
             let spec = json!({"containers": [], "volumes": [volume], "priority": priority});
             serde_json::from_value(spec).expect("a spec")
         };
-        let watched = [spec("1", 0), spec("0", 0), spec("1", CRITICAL)].map(|one| is_limited(&one));
+        let watched =
+            [spec("1", 0), spec("0", 0), spec("1", CRITICAL)].map(|spec| is_limited(&spec));
         assert_eq!(watched, [true, false, false]);
     }
 }

@@ -303,7 +303,8 @@ fn walk(support: &Support, value: &Value, path: &str, found: &mut Vec<String>) {
             }
         }
         (Amounts(known), Value::Object(amounts)) => {
-            let nonzero = |amount| Quantity::from_json(amount).is_none_or(|one| !one.is_zero());
+            let nonzero =
+                |amount| Quantity::from_json(amount).is_none_or(|amount| !amount.is_zero());
             let unknown = amounts.iter().filter(|(name, amount)| {
                 !known.contains(&name.as_str()) && !name.contains('/') && nonzero(amount)
             });

@@ -169,8 +169,9 @@ async fn run_exec_probe(action: &ExecAction, target: &Target, limit: Duration) -
 /// Only variables with a literal value in the spec are expanded.
 fn probe_command(action: &ExecAction, container: &Container) -> Result<Vec<String>, String> {
     let variables = container.env.iter().flatten();
-    let literal: BTreeMap<&str, &str> =
-        variables.filter_map(|one| Some((one.name.as_str(), one.value.as_deref()?))).collect();
+    let literal: BTreeMap<&str, &str> = variables
+        .filter_map(|variable| Some((variable.name.as_str(), variable.value.as_deref()?)))
+        .collect();
     let budget = Budget::new("the probe's command", COMMAND_BYTES_MAX);
     let expand = |word: &String| budget.expand(word, |name| literal.get(name).copied());
     action.command.iter().flatten().map(|word| expand(word).map_err(|error| error.0)).collect()

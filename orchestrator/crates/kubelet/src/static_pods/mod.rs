@@ -85,7 +85,9 @@ impl StaticPods {
     pub(crate) fn worker_exited(&mut self, pod: &Object) {
         self.dirty |= is_static(pod);
         // The watch may not have reported the removal yet.
-        if is_mirror(pod) && self.mirrors.get(&pod.key()).is_some_and(|it| it.uid() == pod.uid()) {
+        if is_mirror(pod)
+            && self.mirrors.get(&pod.key()).is_some_and(|known| known.uid() == pod.uid())
+        {
             self.mirrors.remove(&pod.key());
         }
     }
@@ -129,9 +131,12 @@ impl PodWorkers {
             if !self.shared.pod_dir(pod.uid()).exists() || self.updates.contains_key(pod.uid()) {
                 continue;
             }
-            let mirror = self.static_pods.mirrors.get(&pod.key()).filter(|it| mirrors(it, &pod));
+            let mirror =
+                self.static_pods.mirrors.get(&pod.key()).filter(|mirror| mirrors(mirror, &pod));
             // Only the node decides that a static pod has ended.
-            if let Some(mirror) = mirror.filter(|it| POD.scheme().terminal_phase(it).is_none()) {
+            if let Some(mirror) =
+                mirror.filter(|mirror| POD.scheme().terminal_phase(mirror).is_none())
+            {
                 Arc::make_mut(&mut pod).copy(mirror, "/status");
             }
             self.start_worker(PodUpdate::new(pod));

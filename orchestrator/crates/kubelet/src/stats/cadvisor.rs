@@ -165,7 +165,9 @@ fn disks_v2(stat: &str) -> Disks {
     let disk = |line: &str| {
         let (number, counts) = line.split_once(' ')?;
         let count = |key: &str| {
-            counts.split(' ').find_map(|it| it.strip_prefix(key)?.strip_prefix('=')?.parse().ok())
+            counts
+                .split(' ')
+                .find_map(|field| field.strip_prefix(key)?.strip_prefix('=')?.parse().ok())
         };
         Some((number.to_owned(), DISK.map(|(_, _, key)| count(key).unwrap_or(0.0))))
     };

@@ -166,12 +166,13 @@ pub(crate) struct Traffic {
 /// The interfaces but `lo` in the network namespace of a process, which is named as in `/proc`.
 pub(crate) fn interfaces(process: &str) -> Vec<Interface> {
     let text = std::fs::read_to_string(format!("/proc/{process}/net/dev")).unwrap_or_default();
-    text.lines().filter_map(interface).filter(|one| one.name != "lo").collect()
+    text.lines().filter_map(interface).filter(|interface| interface.name != "lo").collect()
 }
 
 fn interface(line: &str) -> Option<Interface> {
     let (name, counts) = line.trim().split_once(':')?;
-    let counts: Vec<u64> = counts.split_whitespace().map_while(|it| it.parse().ok()).collect();
+    let counts: Vec<u64> =
+        counts.split_whitespace().map_while(|count| count.parse().ok()).collect();
     let traffic = |column: usize| {
         let &[bytes, packets, errors, dropped] = counts.get(column..)?.first_chunk()?;
         Some(Traffic { bytes, packets, errors, dropped })

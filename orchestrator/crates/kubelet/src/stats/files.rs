@@ -41,7 +41,7 @@ impl PodFiles {
             logs.insert(name.clone(), vec![log_dir.join(name)]);
         }
         let volume = |name: &String| (name.clone(), vec![dir.join("volumes").join(name)]);
-        let volumes = storage::volumes(spec).map(|one| volume(&one.name)).collect();
+        let volumes = storage::volumes(spec).map(|source| volume(&source.name)).collect();
         Self { layers, logs, volumes, mounted: vec![dir.join("etc"), dir.join("messages")] }
     }
 

@@ -120,8 +120,9 @@ impl Sample {
         };
         count(counters::ROOT.to_owned(), 0);
         for (object, mut state) in shared.running.states() {
-            state.containers.retain(|_, one| one.phase == ContainerPhase::Running);
-            let Some(since) = state.containers.values().map(|one| one.started_ms).min() else {
+            state.containers.retain(|_, container| container.phase == ContainerPhase::Running);
+            let Some(since) = state.containers.values().map(|container| container.started_ms).min()
+            else {
                 continue;
             };
             let class = PodResources::of(&object).qos_class();

@@ -67,17 +67,18 @@ fn network(process: &str, time: &str) -> Value {
         })
     };
     let all: Vec<Value> = counters::interfaces(process).into_iter().map(of).collect();
-    let mut stats = all.iter().find(|one| one["name"] == "eth0").cloned().unwrap_or_default();
+    let mut stats =
+        all.iter().find(|interface| interface["name"] == "eth0").cloned().unwrap_or_default();
     (stats["time"], stats["interfaces"]) = (time.into(), all.into());
     stats
 }
 
 fn of_pod(sample: &Sample, Pod { object, cgroup, state }: &Pod) -> Value {
-    let containers = state.containers.iter().map(|(id, one)| {
+    let containers = state.containers.iter().map(|(id, container)| {
         let mut stats = usage(sample, &format!("{cgroup}/{id}"));
-        stats["name"] = one.name.as_str().into();
+        stats["name"] = container.name.as_str().into();
         stats["startTime"] =
-            Timestamp::from_millisecond(one.started_ms).ok().map(time::seconds).into();
+            Timestamp::from_millisecond(container.started_ms).ok().map(time::seconds).into();
         stats
     });
     let mut stats = usage(sample, cgroup);
@@ -107,8 +108,9 @@ fn add_storage(stats: &mut Value, Pod { object, state, .. }: &Pod, shared: &Shar
         stats["containers"][nth]["rootfs"] = measure(own.join("containers").join(id).join("upper"));
         stats["containers"][nth]["logs"] = measure(logs.join(&one.name));
     }
-    let on_disk =
-        |one: &&Value| one.get("emptyDir").is_some_and(|it| text(it, "medium").is_empty());
+    let on_disk = |volume: &&Value| {
+        volume.get("emptyDir").is_some_and(|source| text(source, "medium").is_empty())
+    };
     let volumes = object.items("/spec/volumes").iter().filter(on_disk).map(|volume| {
         let mut stats = measure(own.join("volumes").join(text(volume, "name")));
         stats["name"] = volume["name"].clone();

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::oneshot;
 
@@ -91,15 +91,22 @@ impl VolumeMetrics {
     /// Records that a pod needs a volume.
     pub(crate) fn desired(&self, uid: &str, name: &str, plugin: &'static str) {
         let volume = Volume { plugin, is_mounted: false, claim: None };
-        self.lock().entry(uid.to_owned()).or_default().entry(name.to_owned()).or_insert(volume);
+        self.pods
+            .lock()
+            .entry(uid.to_owned())
+            .or_default()
+            .entry(name.to_owned())
+            .or_insert(volume);
     }
 
     /// Records that a [desired](Self::desired) volume is mounted.
     pub(crate) fn mounted(&self, uid: &str, name: &str, claim: Option<Claim>) {
-        if let Some(volume) = self.lock().get_mut(uid).and_then(|pod| pod.get_mut(name)) {
+        if let Some(volume) = self.pods.lock().get_mut(uid).and_then(|pod| pod.get_mut(name)) {
             volume.is_mounted = true;
             // This is repeated for each container's start, and a measurement may be under way.
-            if volume.claim.as_ref().map(|it| &it.meter) != claim.as_ref().map(|it| &it.meter) {
+            if volume.claim.as_ref().map(|claim| &claim.meter)
+                != claim.as_ref().map(|claim| &claim.meter)
+            {
                 volume.claim = claim;
             }
         }
@@ -107,7 +114,7 @@ impl VolumeMetrics {
 
     /// Forgets the volumes of a pod that needs them no more.
     pub(crate) fn release(&self, uid: &str) {
-        self.lock().remove(uid);
+        self.pods.lock().remove(uid);
     }
 
     /// Records an operation by upstream's name for it, such as `volume_mount`.
@@ -138,7 +145,7 @@ impl VolumeMetrics {
 
     fn report_counts(&self, page: &mut Page) {
         let mut counts = BTreeMap::<&str, [u32; 2]>::new();
-        for volume in self.lock().values().flat_map(BTreeMap::values) {
+        for volume in self.pods.lock().values().flat_map(BTreeMap::values) {
             let [desired, actual] = counts.entry(volume.plugin).or_default();
             *desired += 1;
             *actual += u32::from(volume.is_mounted);
@@ -155,16 +162,14 @@ impl VolumeMetrics {
     /// Each claim once, with the uid of one of its pods and its volume's name there.
     fn claims(&self) -> BTreeMap<Key, (Claim, (String, String))> {
         let mut claims = BTreeMap::new();
-        for (uid, volumes) in &*self.lock() {
-            for (name, claim) in volumes.iter().filter_map(|it| Some((it.0, it.1.claim.clone()?))) {
+        for (uid, volumes) in &*self.pods.lock() {
+            for (name, claim) in
+                volumes.iter().filter_map(|(name, volume)| Some((name, volume.claim.clone()?)))
+            {
                 claims.insert(claim.key.clone(), (claim, (uid.clone(), name.clone())));
             }
         }
         claims
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, BTreeMap<String, Volume>>> {
-        self.pods.lock()
     }
 }
 

@@ -1,7 +1,6 @@
 //! The history on disk: a header, the SHA-256 of the rest, and the history as protobuf.
 
 use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use prost::Message as _;
@@ -26,7 +25,8 @@ pub(super) fn load(path: &Path) -> History {
 }
 
 fn decode(bytes: &[u8]) -> io::Result<History> {
-    let parts = bytes.strip_prefix(HEADER).and_then(|it| it.split_at_checked(SHA256_OUTPUT_LEN));
+    let parts =
+        bytes.strip_prefix(HEADER).and_then(|rest| rest.split_at_checked(SHA256_OUTPUT_LEN));
     let (sum, message) = parts.ok_or_else(|| io::Error::other("unknown format"))?;
     if digest(&SHA256, message).as_ref() != sum {
         return Err(io::Error::other("wrong checksum"));
@@ -36,17 +36,11 @@ fn decode(bytes: &[u8]) -> io::Result<History> {
 
 /// Replaces the file with an encoded history. A failure leaves the old file, and takes no room.
 pub(super) fn save(path: &Path, message: &[u8]) -> io::Result<()> {
-    let fresh = path.with_added_extension("new");
-    let write = || {
-        let mut options = std::fs::File::options();
-        let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&fresh)?;
-        for part in [HEADER, digest(&SHA256, message).as_ref(), message] {
-            file.write_all(part)?;
-        }
-        file.sync_data()?;
-        std::fs::rename(&fresh, path)
-    };
-    write().inspect_err(|_| drop(std::fs::remove_file(&fresh)))
+    let replacement = base::file::Replacement::new(path, 0o600)?;
+    for bytes in [HEADER, digest(&SHA256, message).as_ref(), message] {
+        replacement.file().write_all(bytes)?;
+    }
+    replacement.commit()
 }
 
 #[cfg(test)]

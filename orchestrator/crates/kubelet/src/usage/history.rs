@@ -66,8 +66,8 @@ impl Series {
         self.hour.set(Range::HOUR, now, value);
         let since = Range::HOUR.slot(Range::DAY.slot(now) * Range::DAY.step);
         let recent = (since..=Range::HOUR.slot(now)).filter_map(|slot| self.hour.get(slot));
-        let (count, sum, peak) = recent.fold((0.0, 0.0, value), |(count, sum, peak), it| {
-            (count + 1.0, sum + it, peak.max(it))
+        let (count, sum, peak) = recent.fold((0.0, 0.0, value), |(count, sum, peak), sample| {
+            (count + 1.0, sum + sample, peak.max(sample))
         });
         let is_count = self.metric() == Metric::Restarts;
         self.day.set(Range::DAY, now, if is_count { peak } else { sum / count });
@@ -103,7 +103,7 @@ pub(super) struct Record {
 
 impl Record {
     pub(super) fn record(&mut self, now: i64, container: &str, metric: Metric, value: f32) {
-        let is_it = |one: &Series| one.metric() == metric && one.container == container;
+        let is_it = |series: &Series| series.metric() == metric && series.container == container;
         let index = self.series.iter().position(is_it).unwrap_or_else(|| {
             let (container, metric) = (container.to_owned(), metric.into());
             self.series.reserve_exact(1);
@@ -121,8 +121,9 @@ impl Record {
     }
 
     fn bytes(&self) -> usize {
-        let of =
-            |it: &Series| size_of_val(it) + it.hour.bytes() + it.day.bytes() + it.peaks.bytes();
+        let of = |series: &Series| {
+            size_of_val(series) + series.hour.bytes() + series.day.bytes() + series.peaks.bytes()
+        };
         POD_BYTES + self.series.iter().map(of).sum::<usize>()
     }
 }

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -57,19 +57,19 @@ impl Usage {
 
     /// The time. If the clock was set, the history is moved with it first.
     fn now(&self) -> i64 {
-        let mut known = lock(&self.booted);
+        let mut known = self.booted.lock();
         let now = Timestamp::now().as_second();
         if let (Some(old), Some(new)) = (*known, boot_time(now))
             && (new - old).abs() >= Range::HOUR.step
         {
-            lock(&self.history).shift(new - old);
+            self.history.lock().shift(new - old);
             *known = Some(new);
         }
         now
     }
 
     fn record(&self, now: i64, Sample { node, pods }: Sample) {
-        let mut history = lock(&self.history);
+        let mut history = self.history.lock();
         for (pod, points) in pods {
             let record = history.pod(&pod);
             for (container, metric, value) in points {
@@ -86,7 +86,7 @@ impl Usage {
     }
 
     fn save(&self) {
-        let message = lock(&self.history).encode_to_vec();
+        let message = self.history.lock().encode_to_vec();
         if let Err(error) = file::save(&self.path, &message) {
             logging::warn!(file = %self.path.display(), %error, "the usage history cannot be saved");
         }
@@ -137,7 +137,7 @@ pub(crate) async fn report(shared: &Arc<Shared>, query: &str) -> Result<String, 
     run_blocking(move || {
         let query = Query::parse(&query, shared.usage.now())?;
         let live = shared.running.live_uids();
-        Ok(query.report(&lock(&shared.usage.history), &live))
+        Ok(query.report(&shared.usage.history.lock(), &live))
     })
     .await
 }
@@ -145,8 +145,4 @@ pub(crate) async fn report(shared: &Arc<Shared>, query: &str) -> Result<String, 
 fn boot_time(now: i64) -> Option<i64> {
     let uptime = std::fs::read_to_string("/proc/uptime").ok()?;
     Some(now - uptime.split_once('.')?.0.parse::<i64>().ok()?)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }

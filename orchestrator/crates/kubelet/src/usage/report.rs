@@ -60,7 +60,8 @@ impl Query {
         if !self.of_pods {
             return self.lines(&history.node, &json!({}));
         }
-        let mut pods = Vec::from_iter(history.pods.iter().filter(|it| self.selects(it.0, it.1)));
+        let mut pods =
+            Vec::from_iter(history.pods.iter().filter(|(uid, pod)| self.selects(uid, pod)));
         pods.sort_by_key(|(uid, pod)| Reverse((live.contains(*uid), pod.updated)));
         let mut text = String::new();
         for (uid, pod) in pods {

@@ -45,7 +45,8 @@ impl Reading {
     fn of_cgroup(group: &str) -> Self {
         Self {
             cpu_ns: counters::cpu(group),
-            periods: counters::throttling(group).map(|it| [it.periods, it.throttled_periods]),
+            periods: counters::throttling(group)
+                .map(|counts| [counts.periods, counts.throttled_periods]),
             memory: counters::working_set(group),
             ..Self::default()
         }
@@ -67,7 +68,8 @@ impl Reading {
             (Metric::Disk, self.disk.map(|bytes| bytes as f64)),
         ];
         let sound = |value: &f64| *value >= 0.0;
-        all.into_iter().filter_map(move |(it, value)| Some((it, value.filter(sound)? as f32)))
+        all.into_iter()
+            .filter_map(move |(metric, value)| Some((metric, value.filter(sound)? as f32)))
     }
 }
 
@@ -92,13 +94,13 @@ pub(super) struct Sampler {
 
 impl Sampler {
     pub(super) fn new(node_ip: IpAddr) -> Self {
-        let has_it = |one: &nix::ifaddrs::InterfaceAddress| {
-            let Some(address) = one.address else { return false };
-            let v4 = address.as_sockaddr_in().map(|it| IpAddr::from(it.ip()));
+        let has_it = |interface: &nix::ifaddrs::InterfaceAddress| {
+            let Some(address) = interface.address else { return false };
+            let v4 = address.as_sockaddr_in().map(|socket| IpAddr::from(socket.ip()));
             v4.or_else(|| Some(address.as_sockaddr_in6()?.ip().into())) == Some(node_ip)
         };
         let uplink = nix::ifaddrs::getifaddrs().ok().and_then(|mut all| all.find(has_it));
-        Self { uplink: uplink.map(|one| one.interface_name), sources: Sources::new() }
+        Self { uplink: uplink.map(|interface| interface.interface_name), sources: Sources::new() }
     }
 
     /// Whether a source waits for its second reading.
@@ -148,7 +150,8 @@ impl Pass<'_> {
                 points.extend(self.read((uid, id), &one.name, &locate, &Reading::of_cgroup));
             }
             // A container in a crash loop is hardly ever seen running.
-            let is_latest = latest_attempt(state, &one.name).is_some_and(|(it, _)| it == id);
+            let is_latest =
+                latest_attempt(state, &one.name).is_some_and(|(latest, _)| latest == id);
             if is_latest && (is_running || (one.attempt > 0 && !has_ended)) {
                 points.push((one.name.clone(), Metric::Restarts, one.attempt as f32));
             }
@@ -156,7 +159,10 @@ impl Pass<'_> {
         }
         if runs && !pod.flag("/spec/hostNetwork") {
             let shim = state.pid.to_string();
-            let read = |it: &str| Reading { traffic: traffic(it, |_| true), ..Reading::default() };
+            let read = |process: &str| Reading {
+                traffic: traffic(process, |_| true),
+                ..Reading::default()
+            };
             points.extend(self.read((uid, &shim), "", &|| shim.clone(), &read));
         }
         points
@@ -188,9 +194,9 @@ impl Pass<'_> {
 
 /// The bytes received and sent by some interfaces in the network namespace of a process.
 fn traffic(process: &str, counts: impl Fn(&str) -> bool) -> Option<[u64; 2]> {
-    let all = counters::interfaces(process).into_iter().filter(|one| counts(&one.name));
-    all.map(|one| [one.receive.bytes, one.transmit.bytes])
-        .reduce(|sum, one| [sum[0] + one[0], sum[1] + one[1]])
+    let all = counters::interfaces(process).into_iter().filter(|interface| counts(&interface.name));
+    all.map(|interface| [interface.receive.bytes, interface.transmit.bytes])
+        .reduce(|sum, bytes| [sum[0] + bytes[0], sum[1] + bytes[1]])
 }
 
 #[cfg(test)]

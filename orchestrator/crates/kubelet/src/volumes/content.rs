@@ -109,7 +109,7 @@ impl Files<'_> {
             .context
             .certificates
             .iter()
-            .find(|one| Some(&one.source) == part.pod_certificate.as_ref())
+            .find(|credential| Some(&credential.source) == part.pod_certificate.as_ref())
         {
             let ((key, chain), mut files) =
                 (held.pem.clone().map_err(ConfigError)?, Payload::new());

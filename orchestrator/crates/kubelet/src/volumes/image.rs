@@ -80,7 +80,8 @@ pub(crate) fn mount_image(
     // An overlay without an upper directory needs two lower ones.
     let (at, empty) = (super::directory(pod_dir, volume), pod_dir.join("empty"));
     std::fs::create_dir_all(&empty)?;
-    let lower: Vec<PathBuf> = layers.iter().map(|it| layers_dir.join(it)).chain([empty]).collect();
+    let lower: Vec<PathBuf> =
+        layers.iter().map(|layer| layers_dir.join(layer)).chain([empty]).collect();
     let mounted = namespace::within(shim, || {
         // At the first start nothing is mounted.
         let _ = umount2(&at, MntFlags::MNT_DETACH);
@@ -92,7 +93,7 @@ pub(crate) fn mount_image(
 /// Where the image's files can be read as one tree, in a mount namespace that ends soon.
 fn open_image(declared: &ImageVolumes, at: &Path) -> io::Result<PathBuf> {
     let lower: Vec<PathBuf> =
-        declared.layers.iter().map(|it| declared.layers_dir.join(it)).collect();
+        declared.layers.iter().map(|layer| declared.layers_dir.join(layer)).collect();
     match lower.as_slice() {
         [] => {}
         [only] => return Ok(only.clone()),

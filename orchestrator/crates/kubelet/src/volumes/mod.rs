@@ -165,7 +165,8 @@ pub(super) fn set_up(
                 && volume.nfs.is_none()
         });
         let budget = content::budget(context);
-        let set_up = |one| measured(one, &|| set_up_one(pod, one, pod_dir, context, &budget));
+        let set_up =
+            |volume| measured(volume, &|| set_up_one(pod, volume, pod_dir, context, &budget));
         Vec::from_iter(own.map(set_up))
     };
     let own = namespace::within(shim, work).map_err(disk(pod_dir))?;
@@ -232,7 +233,7 @@ mod tests {
         let found = tmpfs(&spec, Path::new("/pod"), 1 << 20);
         let found: Vec<(String, Option<i64>, Option<u32>)> = found
             .into_iter()
-            .map(|one| (one.path.to_string_lossy().into_owned(), one.size, one.group))
+            .map(|tmpfs| (tmpfs.path.to_string_lossy().into_owned(), tmpfs.size, tmpfs.group))
             .collect();
         let whole = Some(1 << 20);
         let expected = [

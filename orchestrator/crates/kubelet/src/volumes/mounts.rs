@@ -52,10 +52,10 @@ pub(crate) fn binds(input: &MountInput) -> Result<Vec<Bind>, ConfigError> {
         resolved.push(one);
     }
     let failed = |error: io::Error| ConfigError(error.to_string());
-    if resolved.iter().any(|one| one.staged.is_some()) {
+    if resolved.iter().any(|mount| mount.staged.is_some()) {
         stage_mounts(&mut resolved, input)?;
     }
-    binds.extend(resolved.into_iter().map(|one| one.bind));
+    binds.extend(resolved.into_iter().map(|mount| mount.bind));
     let bundle = pod_dir.join("containers").join(&input.id);
     binds.extend(image::make(&input.declared, &bundle, &binds).map_err(failed)?);
     Ok(binds)
@@ -86,12 +86,12 @@ fn own_files(container: &Container, pod_dir: &Path, id: &str) -> Vec<Bind> {
 /// namespace, all others in the pod's.
 fn stage_mounts(resolved: &mut [ResolvedMount], input: &MountInput) -> Result<(), ConfigError> {
     let name = &input.container.name;
-    let open = |one: &ResolvedMount, of_node: bool| {
-        let staged = one.staged.as_ref().filter(|staged| staged.of_node == of_node);
-        staged.map(|staged| stage::open(&one.bind.source, staged, name)).transpose()
+    let open = |mount: &ResolvedMount, of_node: bool| {
+        let staged = mount.staged.as_ref().filter(|staged| staged.of_node == of_node);
+        staged.map(|staged| stage::open(&mount.bind.source, staged, name)).transpose()
     };
     let of_node: Vec<Option<OwnedFd>> =
-        resolved.iter().map(|one| open(one, true)).collect::<Result<_, _>>()?;
+        resolved.iter().map(|mount| open(mount, true)).collect::<Result<_, _>>()?;
     let ready = || {
         let stage = Stage::new(&input.pod_dir, name)?;
         for (one, tree) in resolved.iter_mut().zip(of_node) {

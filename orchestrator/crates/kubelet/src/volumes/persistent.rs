@@ -46,8 +46,8 @@ enum Source {
 
 /// The NFS shares among a pod's volumes, by the names of these.
 pub(crate) fn shares(all: &[Claimed]) -> Vec<(String, Share)> {
-    let share = |one: &Claimed| match &one.source {
-        Source::Nfs(share) => Some((one.name.clone(), share.clone())),
+    let share = |claimed: &Claimed| match &claimed.source {
+        Source::Nfs(share) => Some((claimed.name.clone(), share.clone())),
         Source::Path { .. } => None,
     };
     all.iter().filter_map(share).collect()
@@ -165,7 +165,8 @@ pub(crate) fn substitute(
 ) -> Result<PodSpec, VolumeError> {
     for Claimed { name, source, plugin, .. } in all {
         let failed = |message| VolumeError::SetUp { volume: name.clone(), message };
-        let Some(volume) = spec.volumes.iter_mut().flatten().find(|one| one.name == *name) else {
+        let Some(volume) = spec.volumes.iter_mut().flatten().find(|volume| volume.name == *name)
+        else {
             continue;
         };
         let Source::Path { source, managed, csi } = source else {
@@ -209,7 +210,11 @@ pub(crate) fn report_mounted(
                 Meter::FileSystem(inside.into())
             }),
         };
-        metrics.mounted(uid, name, claim.clone().zip(meter).map(|it| Claim::new(it.0, it.1)));
+        metrics.mounted(
+            uid,
+            name,
+            claim.clone().zip(meter).map(|(key, meter)| Claim::new(key, meter)),
+        );
     }
 }
 
@@ -217,8 +222,10 @@ pub(crate) fn report_mounted(
 /// containers are kept.
 fn apply_fs_group(spec: &PodSpec, path: &Path, done: &Path) -> io::Result<()> {
     let Some(group) = fs_group(spec).filter(|_| !done.exists()) else { return Ok(()) };
-    let policy =
-        spec.security_context.as_ref().and_then(|one| one.fs_group_change_policy.as_deref());
+    let policy = spec
+        .security_context
+        .as_ref()
+        .and_then(|context| context.fs_group_change_policy.as_deref());
     let root = path.metadata()?;
     if policy != Some("OnRootMismatch") || root.gid() != group || root.mode() & 0o2770 != 0o2770 {
         ownership::set_group(&path.canonicalize()?, group, Access::ReadWrite)?;

@@ -6,7 +6,8 @@ use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use serde_json::json;
 use tokio::sync::watch;
 
-use super::{Worker, now_ms};
+use super::ManagedPod;
+use super::clock::now_ms;
 use crate::pod::references::{Credential, projections};
 use api::kinds::certificates::pod_request::{decision, status_time};
 use api::kinds::{NODE, POD_CERTIFICATE_REQUEST as REQUEST, SERVICE_ACCOUNT};
@@ -23,7 +24,7 @@ const RETRY_MS: i64 = 10_000;
 pub(super) struct Certificates {
     all: Vec<(Credential, State)>,
     /// Notifies of changes to requests, while one is open.
-    pub(super) request_changes: Option<watch::Receiver<i64>>,
+    request_changes: Option<watch::Receiver<i64>>,
 }
 
 enum State {
@@ -38,33 +39,41 @@ enum State {
 
 impl Certificates {
     /// Makes every issued certificate due. Once the clock is set back it may not be valid yet.
-    pub(super) fn renew_all(&mut self) {
+    pub(super) fn make_all_due(&mut self) {
         for (_, state) in &mut self.all {
             if let State::Due(at) = state {
                 *at = 0;
             }
         }
     }
-}
 
-impl Worker {
-    /// Requests the certificates that are missing or due. A certificate serves until the next one
-    /// is issued.
-    pub(super) async fn renew_certificates(&mut self) -> Vec<Credential> {
-        let mut all = std::mem::take(&mut self.certificates).all;
-        let parts = self.pod.spec.iter().flat_map(projections);
-        for source in parts.filter_map(|part| part.pod_certificate.clone()).skip(all.len()) {
-            all.push((
-                Credential { source, pem: Err("credential bundle is not issued yet".into()) },
-                State::Due(0),
-            ));
+    /// Each certificate, or why there is none.
+    pub(super) fn current(&self) -> Vec<Credential> {
+        self.all.iter().map(|(credential, _)| credential.clone()).collect()
+    }
+
+    /// Waits until a signer may have decided; `None` if no request is open.
+    pub(super) async fn changed(&mut self) -> Option<()> {
+        self.request_changes.as_mut()?.changed().await.ok()
+    }
+
+    /// Requests the certificates that are missing or due, and returns when to call again. A
+    /// certificate serves until the next one is issued.
+    pub(super) async fn renew(&mut self, pod: &ManagedPod) -> Option<i64> {
+        self.request_changes = None;
+        let sources =
+            projections(pod.spec()).filter_map(|projection| projection.pod_certificate.clone());
+        for source in sources.skip(self.all.len()) {
+            let pem = Err("credential bundle is not issued yet".into());
+            self.all.push((Credential { source, pem }, State::Due(0)));
         }
-        for (credential, state) in &mut all {
+        let mut due_times = Vec::new();
+        for (credential, state) in &mut self.all {
             // Subscribe before reading the request, so that no decision is missed.
-            let config = &self.shared.config;
+            let config = &pod.shared().config;
             let request_changes =
                 config.context.caches.on_node(&REQUEST, &config.node_name).revisions();
-            let due = match (Box::pin(self.advance_certificate(credential, state)).await, &*state) {
+            let due = match (Box::pin(advance(pod, credential, state)).await, &*state) {
                 (Err(error), _) => {
                     if let Err(why) = &mut credential.pem {
                         *why = error.to_string();
@@ -73,62 +82,65 @@ impl Worker {
                 }
                 (_, State::Due(at)) => Some(*at),
                 (_, State::Requested { .. }) => {
-                    self.certificates.request_changes.get_or_insert(request_changes);
+                    self.request_changes.get_or_insert(request_changes);
                     None
                 }
                 (_, State::Refused) => None,
             };
-            self.refresh_ms = self.refresh_ms.into_iter().chain(due).min();
+            due_times.extend(due);
         }
-        self.certificates.all = all;
-        self.certificates.all.iter().map(|(credential, _)| credential.clone()).collect()
+        due_times.into_iter().min()
     }
+}
 
-    async fn advance_certificate(
-        &self,
-        credential: &mut Credential,
-        state: &mut State,
-    ) -> Result<(), Error> {
-        let next = match &*state {
-            State::Due(at) if *at <= now_ms() => {
-                Some(self.request_certificate(&credential.source).await?)
-            }
-            State::Requested { request, private_key } => {
-                match self.shared.backend().find(&REQUEST, request).await? {
-                    Some(request) => apply_decision(&request, private_key, credential),
-                    None => Some(State::Due(now_ms() + RETRY_MS)),
-                }
-            }
-            State::Due(_) | State::Refused => None,
-        };
-        if let Some(next) = next {
-            *state = next;
+async fn advance(
+    pod: &ManagedPod,
+    credential: &mut Credential,
+    state: &mut State,
+) -> Result<(), Error> {
+    let next = match &*state {
+        State::Due(at) if *at <= now_ms() => {
+            Some(request_certificate(pod, &credential.source).await?)
         }
-        Ok(())
+        State::Requested { request, private_key } => {
+            match pod.shared().backend().find(&REQUEST, request).await? {
+                Some(request) => apply_decision(&request, private_key, credential),
+                None => Some(State::Due(now_ms() + RETRY_MS)),
+            }
+        }
+        State::Due(_) | State::Refused => None,
+    };
+    if let Some(next) = next {
+        *state = next;
     }
+    Ok(())
+}
 
-    async fn request_certificate(&self, source: &PodCertificateProjection) -> Result<State, Error> {
-        let (private_key, stub) = generate(&source.key_type).map_err(Error::Malformed)?;
-        let (backend, config) = (self.shared.backend(), &self.shared.config);
-        let name = self.object.text("/spec/serviceAccountName").unwrap_or_default().to_owned();
-        let account = backend.get(&SERVICE_ACCOUNT, &Key { name, ..self.key.clone() }).await?;
-        let node = backend.get(&NODE, &Key::cluster(&config.node_name)).await?;
-        let owner =
-            json!({"apiVersion": "v1", "kind": "Pod", "name": self.key.name, "uid": self.uid});
-        let request = json!({
-            "metadata": {"generateName": "req-", "namespace": self.key.namespace, "ownerReferences": [owner]},
-            "spec": {
-                "signerName": source.signer_name, "stubPKCS10Request": stub,
-                "podName": self.key.name, "podUID": self.uid,
-                "serviceAccountName": account.name(), "serviceAccountUID": account.uid(),
-                "nodeName": node.name(), "nodeUID": node.uid(),
-                "maxExpirationSeconds": source.max_expiration_seconds,
-                "unverifiedUserAnnotations": source.user_annotations,
-            },
-        });
-        let request = config.context.api("kubelet").create(&REQUEST, request).await?.key();
-        Ok(State::Requested { request, private_key })
-    }
+async fn request_certificate(
+    pod: &ManagedPod,
+    source: &PodCertificateProjection,
+) -> Result<State, Error> {
+    let (private_key, stub) = generate(&source.key_type).map_err(Error::Malformed)?;
+    let backend = pod.shared().backend();
+    let config = &pod.shared().config;
+    let name = pod.object().text("/spec/serviceAccountName").unwrap_or_default().to_owned();
+    let account = backend.get(&SERVICE_ACCOUNT, &Key { name, ..pod.key().clone() }).await?;
+    let node = backend.get(&NODE, &Key::cluster(&config.node_name)).await?;
+    let owner =
+        json!({"apiVersion": "v1", "kind": "Pod", "name": pod.key().name, "uid": pod.uid()});
+    let request = json!({
+        "metadata": {"generateName": "req-", "namespace": pod.key().namespace, "ownerReferences": [owner]},
+        "spec": {
+            "signerName": source.signer_name, "stubPKCS10Request": stub,
+            "podName": pod.key().name, "podUID": pod.uid(),
+            "serviceAccountName": account.name(), "serviceAccountUID": account.uid(),
+            "nodeName": node.name(), "nodeUID": node.uid(),
+            "maxExpirationSeconds": source.max_expiration_seconds,
+            "unverifiedUserAnnotations": source.user_annotations,
+        },
+    });
+    let request = config.context.api("kubelet").create(&REQUEST, request).await?.key();
+    Ok(State::Requested { request, private_key })
 }
 
 /// Applies the signer's decision, if there is one, and returns the next state.

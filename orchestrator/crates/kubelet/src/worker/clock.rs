@@ -1,11 +1,12 @@
-//! The worker's clocks, and how its timers follow a jump of the wall clock.
+//! The worker's clocks, and jumps of the wall clock.
 
 use std::sync::LazyLock;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
+use tokio::sync::watch;
 
-use super::Worker;
+use controller_runtime::clock::JumpDetector;
 
 /// The wall clock, in milliseconds since 1970.
 pub(super) fn now_ms() -> i64 {
@@ -18,23 +19,33 @@ pub(super) fn steady_ms() -> i64 {
     i64::try_from(ORIGIN.elapsed().as_millis()).unwrap_or(i64::MAX)
 }
 
-impl Worker {
-    /// The time to plan with. If the clock has jumped, grace periods move with it, and every retry
-    /// and renewal falls due.
-    pub(super) fn follow_clock(&mut self) -> i64 {
-        let (now, jump) = self.clock.now();
-        let now = now.as_millisecond();
-        let Some(jump) = jump else { return now };
-        self.plan_state.follow_clock(i64::try_from(jump.as_millis()).unwrap_or(0), now);
-        self.images.end_backoffs();
-        self.tokens.renew_all();
-        if jump.is_negative() {
-            self.certificates.renew_all();
+/// The wall clock as one worker reads it.
+pub(super) struct Clock {
+    detector: JumpDetector,
+    jumps: watch::Receiver<()>,
+}
+
+impl Clock {
+    pub(super) fn new(jumps: watch::Receiver<()>) -> Self {
+        Self { detector: JumpDetector::default(), jumps }
+    }
+
+    /// The time in milliseconds, and the jump since the last reading, if there was one.
+    pub(super) fn read(&mut self) -> (i64, Option<SignedDuration>) {
+        let (now, jump) = self.detector.now();
+        (now.as_millisecond(), jump)
+    }
+
+    /// Sleeps until `wake_ms`, or until the clock jumps.
+    pub(super) async fn sleep_until(&mut self, wake_ms: Option<i64>) {
+        let sleep = async {
+            let Some(wake_ms) = wake_ms else { return std::future::pending().await };
+            let left_ms = u64::try_from(wake_ms - now_ms()).unwrap_or(0);
+            tokio::time::sleep(Duration::from_millis(left_ms)).await;
+        };
+        tokio::select! {
+            Ok(()) = self.jumps.changed() => {}
+            () = sleep => {}
         }
-        self.refresh_ms = self.refresh_ms.map(|_| 0);
-        if let Some(mirror) = &mut self.mirror {
-            mirror.retry_ms = mirror.retry_ms.map(|_| 0);
-        }
-        now
     }
 }

@@ -1,32 +1,36 @@
-//! Eviction of a pod, for its own storage limits or for the node, and reclaiming its disk.
+//! A pod's files on the node's disk: measuring them against its storage limits, and removing them.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
 
-use super::super::eviction;
-use super::super::pod::plan::{PodFailure, any_running, is_finished};
-use super::super::pod::static_pod::is_critical;
-use super::super::pod::storage::{EVICTED, EVICTION_GRACE_MS, Usage, exceeded_signal, is_limited};
-use super::super::stats::files::PodFiles;
-use super::{Worker, run_blocking};
-use controller_runtime::Severity;
+use super::{ManagedPod, kept_logs, links, run_blocking};
+use crate::pod::plan::{PlanState, PodFailure, any_running};
+use crate::pod::static_pod::is_critical;
+use crate::pod::storage::{EVICTED, EVICTION_GRACE_MS, Usage, exceeded_signal, is_limited};
+use crate::stats::files::PodFiles;
+use crate::volumes;
+use shim::{ContainerState, State};
 
 /// Between two measurements.
 const EVERY: Duration = Duration::from_secs(10);
 
-/// The next measurement, if one is due at all.
-pub(super) type Measuring = JoinSet<Usage>;
+/// Measures the disk usage of one pod.
+#[derive(Default)]
+pub(super) struct DiskMonitor {
+    /// The next measurement, if one is due at all.
+    measuring: JoinSet<Usage>,
+}
 
-impl Worker {
+impl DiskMonitor {
     /// Keeps a measurement scheduled while a pod with a storage limit runs, unless it is critical.
-    pub(super) fn measure_later(&mut self) {
-        let limited = self.pod.spec.as_ref().is_some_and(is_limited) && !is_critical(&self.object);
-        if !limited || !any_running(&self.state) || self.plan_state.failed.is_some() {
+    pub(super) fn follow(&mut self, pod: &ManagedPod, state: &State, plan_state: &PlanState) {
+        let limited = is_limited(pod.spec()) && !is_critical(pod.object());
+        if !limited || !any_running(state) || plan_state.failed.is_some() {
             self.measuring.abort_all();
         } else if self.measuring.is_empty() {
-            let files = self.files();
+            let files = files(pod, state);
             self.measuring.spawn(async move {
                 tokio::time::sleep(EVERY).await;
                 run_blocking(move || files.bytes()).await
@@ -34,66 +38,59 @@ impl Worker {
         }
     }
 
-    fn files(&self) -> PodFiles {
-        let logs = self.shared.log_dir(&self.key, &self.uid);
-        PodFiles::new(&self.dir, &logs, &self.pod.spec.clone().unwrap_or_default(), &self.state)
-    }
-
-    /// Removes the writable layers and `emptyDir` volumes of a pod that has ended; of an evicted
-    /// one, also the logs.
-    pub(super) async fn reclaim_disk(&mut self) {
-        let evicted = self.plan_state.failed.as_ref().is_some_and(|it| it.reason == EVICTED);
-        if evicted {
-            self.release_logs().await;
-        }
-        let paths = if evicted { self.files().all() } else { self.files().scratch() };
-        if let Err(error) = run_blocking(move || remove_all(&paths)).await {
-            logging::warn!(pod = %self.key, %error, "the pod's files are left");
-        }
-        self.shared.evictions.reclaimed(&self.uid);
-    }
-
-    /// Evicts the pod if it uses more than it may.
-    pub(super) fn evict_if_over_limit(&mut self, usage: &Usage) {
-        let exceeded = self.pod.spec.as_ref().and_then(|spec| exceeded_signal(spec, usage));
-        if let Some((signal, message)) = exceeded {
-            self.shared.metrics.evictions.with([signal]).inc();
-            let (reason, grace_ms) = (EVICTED.to_owned(), Some(EVICTION_GRACE_MS));
-            self.fail_evicted(PodFailure { reason, message, grace_ms });
+    /// Waits for the measurement, which has no result if it was called off. Cancel safe.
+    pub(super) async fn next(&mut self) -> Option<Usage> {
+        match self.measuring.join_next().await {
+            Some(measured) => measured.ok(),
+            None => std::future::pending().await,
         }
     }
+}
 
-    /// Evicts the pod for the node's sake, unless it has just finished.
-    pub(super) async fn evict(&mut self, failure: PodFailure) {
-        if is_finished(&self.desired_pod, &self.state) {
-            return self.shared.evictions.reclaimed(&self.uid);
-        }
-        self.fail_evicted(failure);
-        self.reclaim_without_sandbox().await;
-    }
+fn files(pod: &ManagedPod, state: &State) -> PodFiles {
+    PodFiles::new(pod.dir(), &pod.log_dir(), pod.spec(), state)
+}
 
-    /// Completes the eviction of a pod that was killed while no kubelet ran.
-    pub(super) async fn resume_eviction(&mut self) {
-        if let Some(failure) = eviction::marked(&self.dir)
-            && self.plan_state.failed.is_none()
-        {
-            self.fail_evicted(failure);
-            self.reclaim_without_sandbox().await;
-        }
-    }
+/// The failure of a pod that uses more than it may, which is counted as an eviction.
+pub(super) fn check_limits(pod: &ManagedPod, usage: &Usage) -> Option<PodFailure> {
+    let (signal, message) = exceeded_signal(pod.spec(), usage)?;
+    pod.shared().metrics.evictions.with([signal]).inc();
+    Some(PodFailure { reason: EVICTED.to_owned(), message, grace_ms: Some(EVICTION_GRACE_MS) })
+}
 
-    fn fail_evicted(&mut self, failure: PodFailure) {
-        self.event(Severity::Warning, EVICTED, failure.message.clone());
-        self.plan_state.failed = Some(failure);
+/// Removes the writable layers and `emptyDir` volumes of a pod that has ended; of an evicted
+/// one, also the logs.
+pub(super) async fn reclaim(pod: &ManagedPod, state: &State, plan_state: &PlanState) {
+    let evicted = plan_state.failed.as_ref().is_some_and(|failure| failure.reason == EVICTED);
+    if evicted {
+        kept_logs::release(pod, state).await;
     }
+    let paths = if evicted { files(pod, state).all() } else { files(pod, state).scratch() };
+    if let Err(error) = run_blocking(move || remove_all(&paths)).await {
+        logging::warn!(pod = %pod.key(), %error, "the pod's files are left");
+    }
+    pod.shared().evictions.reclaimed(pod.uid());
+}
 
-    /// The disk is reclaimed when the sandbox is released, which needs one.
-    async fn reclaim_without_sandbox(&mut self) {
-        if self.sandbox_ms.is_none() {
-            self.release_sandbox().await;
-            self.reclaim_disk().await;
-        }
-    }
+/// Removes the files of a container that is forgotten; the archive keeps the lines of its log.
+pub(super) async fn remove_container(pod: &ManagedPod, id: &str, container: &ContainerState) {
+    let bundle = pod.dir().join("containers").join(id);
+    let log = pod.log_file(&container.name, container.attempt);
+    let message = volumes::message_file(pod.dir(), id);
+    pod.shared().logs.release(&log).await;
+    run_blocking(move || {
+        let _ = std::fs::remove_dir_all(bundle);
+        let _ = std::fs::remove_file(message);
+    })
+    .await;
+}
+
+/// Removes the pod's directory, its logs and their links; the archive keeps the lines.
+pub(super) async fn remove_pod(pod: &ManagedPod, state: &State) -> Result<(), String> {
+    links::remove_of_pod(pod, state);
+    kept_logs::release(pod, state).await;
+    let paths = [pod.dir().to_owned(), pod.log_dir()];
+    run_blocking(move || remove_all(&paths)).await
 }
 
 /// Removes those of the directories that exist.

@@ -5,53 +5,11 @@
 //! container is published as running.
 
 use std::path::Path;
-use std::time::Duration;
 
-use serde_json::Value;
-
-use super::Worker;
 use shim::{ContainerPhase, ContainerState};
 
-/// How long a status is held back for the shim's report of an exit.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// In the flags of a thread, from the moment that it begins to exit.
 const PF_EXITING: u32 = 0x4;
-
-impl Worker {
-    /// Waits for the shim's next state if a container has exited unreported. Returns whether one came.
-    pub(super) async fn await_exit_report(&mut self) -> bool {
-        let unreported = self.state.containers.values().any(has_unreported_exit);
-        let Some(watch) = self.watch.as_mut().filter(|_| unreported) else { return false };
-        let Ok(state) = tokio::time::timeout(REPORT_TIMEOUT, watch.next()).await else {
-            return false;
-        };
-        self.update_state(state).await;
-        true
-    }
-
-    /// Publishes a container's exit before it is restarted, which may take long.
-    ///
-    /// Only in a pod that always restarts: in others the API may hold a terminated container to that
-    /// state, and would refuse every status after a restart for a resize or by a rule.
-    ///
-    /// Not for a change of the image either: upstream replaces such a container without a status in
-    /// between, so the pod stays ready unless the image has to be pulled or a probe has to pass.
-    pub(super) async fn publish_exit(&mut self, name: &str) {
-        let policy = self.pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref());
-        if policy == Some("Always") && is_running(&self.written, name) && !self.image_changed(name)
-        {
-            self.sync_derived_state();
-            self.write_status().await;
-        }
-    }
-}
-
-/// Whether a pod's status shows the container as running.
-fn is_running(status: &Value, name: &str) -> bool {
-    let lists = ["containerStatuses", "initContainerStatuses"];
-    let mut all = lists.into_iter().filter_map(|list| status[list].as_array()).flatten();
-    all.any(|one| one["name"] == name && one["state"]["running"].is_object())
-}
 
 /// Whether the shim's state says "running" of a container whose process has exited or is exiting.
 pub(super) fn has_unreported_exit(container: &ContainerState) -> bool {

@@ -6,9 +6,11 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::LifecycleHandler;
 use tokio::task::{AbortHandle, JoinSet};
 
-use super::super::pod::plan::Unhealthy;
-use super::super::probes::Target;
-use super::super::probes::http::{Get, GetError};
+use super::{ManagedPod, Sandbox};
+use crate::pod::plan::Unhealthy;
+use crate::probes::Target;
+use crate::probes::http::{Get, GetError};
+use controller_runtime::Severity;
 use shim::{ContainerPhase, State};
 
 /// The timeout of an exec hook. Normally the container ends long before.
@@ -27,11 +29,28 @@ pub(super) enum HookType {
 #[derive(Debug)]
 pub(super) struct HookResult {
     /// The container's id.
-    pub(super) id: String,
+    id: String,
     /// Which hook.
-    pub(super) hook_type: HookType,
+    hook_type: HookType,
     /// An optional warning on success, or the error.
-    pub(super) outcome: Result<Option<String>, String>,
+    outcome: Result<Option<String>, String>,
+}
+
+impl HookResult {
+    /// Emits an event for a failed hook or an HTTP fallback. The hook's output is only logged: it
+    /// may hold data that must not appear in events.
+    pub(super) fn report(&self, pod: &ManagedPod, sandbox: &Sandbox) {
+        let (reason, text) = match (&self.outcome, self.hook_type) {
+            (Ok(None), _) => return,
+            (Ok(Some(notice)), _) => ("LifecycleHTTPFallback", notice.clone()),
+            (Err(_), HookType::PostStart) => ("FailedPostStartHook", "PostStartHook failed".into()),
+            (Err(_), HookType::PreStop) => ("FailedPreStopHook", "PreStopHook failed".into()),
+        };
+        if let Err(error) = &self.outcome {
+            logging::info!(pod = %pod.key(), container = self.id, error, reason);
+        }
+        pod.container_event(sandbox.container_name(&self.id), Severity::Warning, reason, text);
+    }
 }
 
 /// All hooks of a pod.
@@ -65,7 +84,10 @@ impl Hooks {
     /// Ends the hooks of containers that do not run any more.
     pub(super) fn follow(&mut self, state: &State) {
         let runs = |id: &String| {
-            state.containers.get(id).is_some_and(|one| one.phase == ContainerPhase::Running)
+            state
+                .containers
+                .get(id)
+                .is_some_and(|container| container.phase == ContainerPhase::Running)
         };
         self.running.retain(|id, (_, task)| {
             let keep = runs(id);

@@ -13,26 +13,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use k8s_openapi::api::core::v1::{
-    Container, LocalObjectReference, PodSpec, Secret, ServiceAccount,
-};
+use k8s_openapi::api::core::v1::Container;
 use tokio::task::JoinSet;
 
-use super::super::pod::desired::RestartPolicy;
-use super::super::pod::plan::{StartFailure, Unhealthy, latest_attempt};
-use super::super::pod::static_pod::is_static;
-use super::start::{CREATE_RETRY_MS, StartError, create_error};
-use super::{Worker, now_ms, run_blocking};
-use api::Key;
-use api::kinds::{SECRET, SERVICE_ACCOUNT};
+use super::clock::now_ms;
+use super::pull_secrets::{logins, may_use};
+use super::start_error::{CREATE_RETRY_MS, StartError, create_error};
+use super::{ManagedPod, run_blocking};
+use crate::pod::desired::RestartPolicy;
+use crate::pod::plan::{PlanState, StartFailure, Unhealthy, latest_attempt, next_backoff_ms};
 use controller_runtime::Severity;
-use images::registry::Keyring;
-use images::{Cause, Image, ImageError, Login, Progress, PullError, Reference};
-use shim::ContainerPhase;
+use images::{Cause, Image, ImageError, Progress, PullError, Reference};
+use shim::{ContainerPhase, State};
 
-/// The first backoff after a failed pull; it doubles with each failure.
-const BACKOFF_FIRST_MS: i64 = 10_000;
-const BACKOFF_MAX_MS: i64 = 300_000;
 /// How long `ErrImagePull` is shown before `ImagePullBackOff`.
 const FAILURE_SHOWN_MS: i64 = 2_000;
 /// Retry interval under `imagePullPolicy: Never`: the lookup is cheap, and the image may just have
@@ -41,11 +34,9 @@ const NEVER_PULL_RETRY_MS: i64 = 3_000;
 
 /// The images of one pod. Its pulls end with it, unless another pod wants the same.
 #[derive(Default)]
-pub(super) struct Images {
-    /// By container: the image for its next start.
-    ready: BTreeMap<String, (Reference, Image)>,
+pub(super) struct ImagePuller {
     /// By container and volume: the images of its `image` volumes for its next start.
-    pub(super) volumes: BTreeMap<String, BTreeMap<String, Image>>,
+    volumes: BTreeMap<String, BTreeMap<String, Image>>,
     pulls: JoinSet<PullResult>,
     /// By container: finished pulls that are not handled yet.
     ended: BTreeMap<String, PullResult>,
@@ -70,16 +61,15 @@ struct Backoff {
 
 impl Backoff {
     fn after(previous: Option<&Self>, now: i64, message: String) -> Self {
-        let doubled = previous.map_or(BACKOFF_FIRST_MS, |one| one.delay_ms * 2);
-        let delay_ms = doubled.min(BACKOFF_MAX_MS);
+        let delay_ms = next_backoff_ms(previous.map_or(0, |previous| previous.delay_ms));
         Self { delay_ms, until_ms: now + delay_ms, message }
     }
 }
 
-impl Images {
-    /// Takes the image that [`Worker::has_image`] found.
-    pub(super) fn take(&mut self, container: &str) -> Result<(Reference, Image), StartError> {
-        self.ready.remove(container).ok_or_else(|| create_error("the image was not looked for"))
+impl ImagePuller {
+    /// Takes the images of a container's volumes, by volume, that [`Self::ensure`] found.
+    pub(super) fn take_volumes(&mut self, container: &str) -> BTreeMap<String, Image> {
+        self.volumes.remove(container).unwrap_or_default()
     }
 
     /// Lets failed pulls be tried again at once.
@@ -99,162 +89,150 @@ impl Images {
             None => std::future::pending().await,
         }
     }
-}
 
-impl Worker {
-    /// Running containers whose image differs from the spec's. Only those with restart policy
-    /// `Always`: stopping another might finish the pod.
-    pub(super) fn outdated(&self) -> impl Iterator<Item = (String, Unhealthy)> + '_ {
-        let sidecars = self.desired_pod.init.iter().filter(|desired| desired.sidecar);
-        let lasting = self.desired_pod.main.iter().chain(sidecars);
-        lasting.filter(|desired| desired.policy == RestartPolicy::Always).filter_map(
-            move |desired| {
-                let (id, one) = latest_attempt(&self.state, &desired.name)?;
-                let outdated =
-                    one.phase == ContainerPhase::Running && self.image_changed(&desired.name);
-                let why = || Unhealthy { why: "definition changed".to_owned(), grace_ms: None };
-                outdated.then(|| (id.clone(), why()))
-            },
-        )
-    }
-
-    /// Whether the spec names another image than the container last ran.
-    pub(super) fn image_changed(&self, name: &str) -> bool {
-        let image = self.container(name).and_then(|container| container.image.as_deref());
-        let last = latest_attempt(&self.state, name);
-        image.zip(last).is_some_and(|(image, (_, last))| differ(&last.image, image))
-    }
-
-    /// Whether a container's image is here. If not, the container waits: for a pull that is under way,
-    /// or for the next try.
-    pub(super) async fn has_image(&mut self, name: &str) -> bool {
-        let spec = self.pod.spec.clone().unwrap_or_default();
-        let Some(container) = &self.container(name).cloned() else { return false };
-        match Box::pin(self.ensure_images(&spec, container)).await {
-            Ok(Some(found)) => {
-                self.images.ready.insert(name.to_owned(), found);
-                return true;
-            }
+    /// A container's image, if it is here with those of its volumes. If not, the container waits: for
+    /// a pull that is under way, or for the next try.
+    pub(super) async fn ensure(
+        &mut self,
+        pod: &ManagedPod,
+        plan_state: &mut PlanState,
+        container: &Container,
+    ) -> Option<(Reference, Image)> {
+        let name = &container.name;
+        let wait = plan_state.waits.get(name);
+        match Box::pin(self.ensure_images(pod, container, wait)).await {
+            Ok(Some(found)) => return Some(found),
             Ok(None) => {
-                let initializing = spec.init_containers.is_some_and(|all| !all.is_empty());
+                let initializing =
+                    pod.spec().init_containers.as_ref().is_some_and(|all| !all.is_empty());
                 let reason = if initializing { "PodInitializing" } else { "ContainerCreating" };
-                let (failed_ms, until_ms) = (now_ms(), i64::MAX);
-                let wait = StartFailure { reason, message: String::new(), failed_ms, until_ms };
-                self.plan_state.waits.insert(name.to_owned(), wait);
+                let wait = StartFailure {
+                    reason,
+                    message: String::new(),
+                    failed_ms: now_ms(),
+                    until_ms: i64::MAX,
+                };
+                plan_state.waits.insert(name.clone(), wait);
             }
             Err(failure) => {
-                let known = self.plan_state.waits.get(name);
-                if known.is_none_or(|wait| wait.reason != failure.reason) {
+                if wait.is_none_or(|wait| wait.reason != failure.reason) {
                     let text = format!("Error: {}", failure.reason);
-                    self.container_event(name, Severity::Warning, "Failed", text);
+                    pod.container_event(name, Severity::Warning, "Failed", text);
                 }
-                self.fail(name, failure.reason, failure.message, failure.retry_ms);
+                failure.record(plan_state, name);
             }
         }
-        false
+        None
     }
 
     /// The images of a container's volumes one after the other, then its own.
     async fn ensure_images(
         &mut self,
-        spec: &PodSpec,
+        pod: &ManagedPod,
         container: &Container,
+        wait: Option<&StartFailure>,
     ) -> Result<Option<(Reference, Image)>, StartError> {
-        for volume in spec.volumes.iter().flatten() {
+        for volume in pod.spec().volumes.iter().flatten() {
             let mounted =
-                container.volume_mounts.iter().flatten().any(|one| one.name == volume.name);
-            let found = self
-                .images
-                .volumes
-                .get(&container.name)
-                .is_some_and(|all| all.contains_key(&volume.name));
+                container.volume_mounts.iter().flatten().any(|mount| mount.name == volume.name);
+            let found =
+                self.volumes.get(&container.name).is_some_and(|all| all.contains_key(&volume.name));
             let Some(source) = volume.image.clone().filter(|_| mounted && !found) else { continue };
             let desired = Container {
                 image: source.reference,
                 image_pull_policy: source.pull_policy,
                 ..container.clone()
             };
-            let Some((_, image)) = self.ensure_image(&desired).await? else { return Ok(None) };
-            self.images.volumes.entry(desired.name).or_default().insert(volume.name.clone(), image);
+            let Some((_, image)) = self.ensure_image(pod, &desired, wait).await? else {
+                return Ok(None);
+            };
+            self.volumes.entry(desired.name).or_default().insert(volume.name.clone(), image);
         }
-        self.ensure_image(container).await
+        self.ensure_image(pod, container, wait).await
     }
 
     /// The image; `None` while it is being pulled.
     async fn ensure_image(
         &mut self,
+        pod: &ManagedPod,
         container: &Container,
+        wait: Option<&StartFailure>,
     ) -> Result<Option<(Reference, Image)>, StartError> {
         let text = container.image.as_deref().unwrap_or("");
         let reference = Reference::parse(text).map_err(|error| {
             let message = format!("Failed to apply default image tag \"{text}\": {error}");
-            self.event_once(&container.name, Severity::Warning, "InspectFailed", &message);
+            event_once(pod, container, wait, Severity::Warning, "InspectFailed", &message);
             StartError { reason: "InvalidImageName", message, retry_ms: CREATE_RETRY_MS }
         })?;
-        let ended = self.images.ended.remove(&container.name);
+        let ended = self.ended.remove(&container.name);
         if let Some(pulled) = ended.filter(|pulled| pulled.image == text) {
-            return self.finish_pull(pulled).map(|image| Some((reference, image)));
+            return self.finish_pull(pod, pulled).map(|image| Some((reference, image)));
         }
-        let (store, desired) = (self.shared.images.clone(), reference.clone());
+        let store = pod.shared().images.clone();
+        let desired = reference.clone();
         let find = move || {
             let found = store.find(&desired)?;
             found.iter().for_each(|image| store.touch(image));
             Ok::<_, ImageError>(found)
         };
-        let (began, found) = (Instant::now(), run_blocking(find).await);
-        self.shared.metrics.runtime_operation("image_status", began, found.is_ok());
+        let began = Instant::now();
+        let found = run_blocking(find).await;
+        pod.shared().metrics.runtime_operation("image_status", began, found.is_ok());
         let found = found.map_err(create_error)?;
         let policy = container.image_pull_policy.as_deref();
         // An imported image has no newer version in any registry.
         let usable = found.filter(|image| policy != Some("Always") || !image.is_pulled());
         if let Some(image) = usable
-            && self.may_use(&reference, &image).await
+            && may_use(pod, &reference, &image).await
         {
             let text = format!(
                 "Container image \"{text}\" already present on machine and can be accessed by the pod"
             );
-            self.container_event(&container.name, Severity::Normal, "Pulled", text);
+            pod.container_event(&container.name, Severity::Normal, "Pulled", text);
             return Ok(Some((reference, image)));
         }
         if policy == Some("Never") {
             let message = format!(
                 "Container image \"{text}\" is not present with pull policy of Never; import it with: \
                  {}",
-                self.shared.import_hint()
+                pod.shared().import_hint()
             );
-            self.event_once(&container.name, Severity::Warning, "ErrImageNeverPull", &message);
+            event_once(pod, container, wait, Severity::Warning, "ErrImageNeverPull", &message);
             return Err(StartError {
                 reason: "ErrImageNeverPull",
                 message,
                 retry_ms: NEVER_PULL_RETRY_MS,
             });
         }
-        self.pull(container, text, reference).await.map(|()| None)
+        self.pull(pod, container, wait, text, reference).await.map(|()| None)
     }
 
     /// Starts a pull, unless the image is in backoff.
     async fn pull(
         &mut self,
+        pod: &ManagedPod,
         container: &Container,
+        wait: Option<&StartFailure>,
         text: &str,
         reference: Reference,
     ) -> Result<(), StartError> {
         let now = now_ms();
-        if let Some(backoff) = self.images.backoffs.get(text).filter(|one| one.until_ms > now) {
+        if let Some(backoff) = self.backoffs.get(text).filter(|backoff| backoff.until_ms > now) {
             let event = format!("Back-off pulling image \"{text}\"");
             let message = format!("{event}: ErrImagePull: {}", backoff.message);
             let retry_ms = backoff.until_ms - now;
-            self.event_once(&container.name, Severity::Normal, "BackOff", &event);
+            event_once(pod, container, wait, Severity::Normal, "BackOff", &event);
             return Err(StartError { reason: "ImagePullBackOff", message, retry_ms });
         }
         let event = format!("Pulling image \"{text}\"");
-        self.container_event(&container.name, Severity::Normal, "Pulling", event);
+        pod.container_event(&container.name, Severity::Normal, "Pulling", event);
         let begun = Instant::now();
-        let logins = self.logins(&reference).await;
-        let pull = self.shared.puller.pull(&reference, logins, Arc::new(Progress::default()));
-        let (container, image) = (container.name.clone(), text.to_owned());
-        let shared = Arc::clone(&self.shared);
-        self.images.pulls.spawn(async move {
+        let logins = logins(pod, &reference).await;
+        let pull = pod.shared().puller.pull(&reference, logins, Arc::new(Progress::default()));
+        let container = container.name.clone();
+        let image = text.to_owned();
+        let shared = Arc::clone(pod.shared());
+        self.pulls.spawn(async move {
             let outcome = pull.await;
             shared.metrics.runtime_operation("pull_image", begun, outcome.is_ok());
             PullResult { container, image, outcome, took: begun.elapsed() }
@@ -263,122 +241,73 @@ impl Worker {
     }
 
     /// Handles a finished pull: emits its event and updates the backoff.
-    fn finish_pull(&mut self, pulled: PullResult) -> Result<Image, StartError> {
+    fn finish_pull(&mut self, pod: &ManagedPod, pulled: PullResult) -> Result<Image, StartError> {
         let PullResult { container, image: text, outcome, took } = pulled;
         match outcome {
             Ok(image) => {
-                self.images.backoffs.remove(&text);
-                let (took, size) = (duration(took), image.size);
+                self.backoffs.remove(&text);
+                let took = base::duration::format(took);
+                let size = image.size;
                 let event = format!(
                     "Successfully pulled image \"{text}\" in {took} ({took} including waiting). Image \
                      size: {size} bytes."
                 );
-                self.container_event(&container, Severity::Normal, "Pulled", event);
+                pod.container_event(&container, Severity::Normal, "Pulled", event);
                 Ok(image)
             }
             Err(error) => {
                 let mut message = error.to_string();
                 if error.cause() == Cause::Unreachable {
-                    let hint = self.shared.import_hint();
+                    let hint = pod.shared().import_hint();
                     message.push_str(&format!("; an image from a file needs no registry: {hint}"));
                 }
                 let event = format!("Failed to pull image \"{text}\": {message}");
-                self.container_event(&container, Severity::Warning, "Failed", event);
-                let previous = self.images.backoffs.get(&text);
+                pod.container_event(&container, Severity::Warning, "Failed", event);
+                let previous = self.backoffs.get(&text);
                 let backoff = Backoff::after(previous, now_ms(), message.clone());
-                self.images.backoffs.insert(text, backoff);
+                self.backoffs.insert(text, backoff);
                 Err(StartError { reason: "ErrImagePull", message, retry_ms: FAILURE_SHOWN_MS })
             }
         }
     }
+}
 
-    /// An event that is not repeated while the container waits for the same reason.
-    fn event_once(&self, container: &str, severity: Severity, reason: &str, message: &str) {
-        let known = self.plan_state.waits.get(container);
-        if known.is_none_or(|wait| !wait.message.starts_with(message)) {
-            self.container_event(container, severity, reason, message.to_owned());
-        }
+/// An event that is not repeated while the container's `wait` says the same.
+fn event_once(
+    pod: &ManagedPod,
+    container: &Container,
+    wait: Option<&StartFailure>,
+    severity: Severity,
+    reason: &str,
+    message: &str,
+) {
+    if wait.is_none_or(|wait| !wait.message.starts_with(message)) {
+        pod.container_event(&container.name, severity, reason, message.to_owned());
     }
+}
 
-    /// Whether the pod could have pulled the image itself: an image pulled with one pod's Secret is
-    /// not available to pods without it.
-    async fn may_use(&self, reference: &Reference, image: &Image) -> bool {
-        if image.private.is_empty() {
-            return true;
-        }
-        let logins = self.logins(reference).await;
-        logins.iter().any(|login| image.private.contains(&login.credential.fingerprint()))
-    }
+/// Running containers whose image differs from the spec's. Only those with restart policy
+/// `Always`: stopping another might finish the pod.
+pub(super) fn outdated(
+    pod: &ManagedPod,
+    state: &State,
+) -> impl Iterator<Item = (String, Unhealthy)> {
+    let sidecars = pod.desired().init.iter().filter(|desired| desired.sidecar);
+    let lasting = pod.desired().main.iter().chain(sidecars);
+    lasting.filter(|desired| desired.policy == RestartPolicy::Always).filter_map(move |desired| {
+        let (id, latest) = latest_attempt(state, &desired.name)?;
+        let outdated =
+            latest.phase == ContainerPhase::Running && image_changed(pod, state, &desired.name);
+        let why = || Unhealthy { why: "definition changed".to_owned(), grace_ms: None };
+        outdated.then(|| (id.clone(), why()))
+    })
+}
 
-    /// The registry credentials to try: the pod's pull secrets, then the node's.
-    async fn logins(&self, image: &Reference) -> Vec<Login> {
-        let mut keyring = Keyring::default();
-        let mut missing = Vec::new();
-        for name in self.pull_secrets().await {
-            if let Err(error) = self.add_secret(&mut keyring, &name).await {
-                logging::info!(pod = %self.key, secret = name, error, "a pull secret is of no use");
-                missing.push(name);
-            }
-        }
-        if !missing.is_empty() {
-            let text = format!(
-                "Unable to retrieve some image pull secrets ({}); attempting to pull the image may \
-                 not succeed.",
-                missing.join(", ")
-            );
-            self.event(Severity::Warning, "FailedToRetrieveImagePullSecret", text);
-        }
-        let node = Keyring::of_user().unwrap_or_else(|error| {
-            logging::warn!(error, "the node's own credentials cannot be read");
-            Keyring::default()
-        });
-        let login = |private| move |credential| Login { credential, private };
-        let own = keyring.lookup(image).into_iter().map(login(true));
-        own.chain(node.lookup(image).into_iter().map(login(false))).collect()
-    }
-
-    /// The pod's pull secrets, or those of its service account.
-    async fn pull_secrets(&self) -> Vec<String> {
-        let names = |list: Option<Vec<LocalObjectReference>>| -> Vec<String> {
-            let names = list.unwrap_or_default().into_iter().map(|one| one.name);
-            names.filter(|name| !name.is_empty()).collect()
-        };
-        let spec = self.pod.spec.as_ref();
-        let own = names(spec.and_then(|spec| spec.image_pull_secrets.clone()));
-        // A static pod has no service account.
-        if !own.is_empty() || is_static(&self.object) {
-            return own;
-        }
-        let account = spec.and_then(|spec| spec.service_account_name.as_deref());
-        let key = self.namespaced_key(account.unwrap_or("default"));
-        match self.last_known.get(&SERVICE_ACCOUNT, &key).await {
-            Ok(object) => {
-                names(object.typed::<ServiceAccount>().ok().and_then(|one| one.image_pull_secrets))
-            }
-            Err(_) => Vec::new(),
-        }
-    }
-
-    async fn add_secret(&self, keyring: &mut Keyring, name: &str) -> Result<(), String> {
-        let object = self.last_known.get(&SECRET, &self.namespaced_key(name)).await;
-        let object = object.map_err(|error| error.to_string())?;
-        let secret: Secret = object.typed().map_err(|error| error.to_string())?;
-        let data = secret.data.unwrap_or_default();
-        match secret.type_.as_deref() {
-            Some("kubernetes.io/dockerconfigjson") => {
-                keyring.add_config(&data.get(".dockerconfigjson").ok_or("is empty")?.0)
-            }
-            Some("kubernetes.io/dockercfg") => {
-                keyring.add_old_config(&data.get(".dockercfg").ok_or("is empty")?.0)
-            }
-            other => Err(format!("is of type {other:?}")),
-        }
-    }
-
-    /// The key of an object in the pod's namespace.
-    fn namespaced_key(&self, name: &str) -> Key {
-        Key::namespaced(self.key.namespace.as_deref().unwrap_or_default(), name)
-    }
+/// Whether the spec names another image than the container last ran.
+pub(super) fn image_changed(pod: &ManagedPod, state: &State, name: &str) -> bool {
+    let image = pod.container(name).and_then(|container| container.image.as_deref());
+    let last = latest_attempt(state, name);
+    image.zip(last).is_some_and(|(image, (_, last))| differ(&last.image, image))
 }
 
 /// Whether two names are known to mean different images.
@@ -387,41 +316,9 @@ fn differ(one: &str, other: &str) -> bool {
     names.is_some_and(|(one, other)| one != other)
 }
 
-/// A duration as Go prints it, to the millisecond: `823ms`, `1.2s`, `1m2.345s`.
-fn duration(span: Duration) -> String {
-    let millis = span.as_millis();
-    if millis < 1000 {
-        return format!("{millis}ms");
-    }
-    let (minutes, rest) = (millis / 60_000, millis % 60_000);
-    let fraction = format!("{:03}", rest % 1000);
-    let fraction = fraction.trim_end_matches('0');
-    let dot = if fraction.is_empty() { "" } else { "." };
-    let seconds = format!("{}{dot}{fraction}s", rest / 1000);
-    match (minutes / 60, minutes % 60) {
-        (0, 0) => seconds,
-        (0, minutes) => format!("{minutes}m{seconds}"),
-        (hours, minutes) => format!("{hours}h{minutes}m{seconds}"),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn durations_are_those_of_go() {
-        for (millis, text) in [
-            (0, "0ms"),
-            (823, "823ms"),
-            (1200, "1.2s"),
-            (2000, "2s"),
-            (62_345, "1m2.345s"),
-            (3_600_010, "1h0m0.01s"),
-        ] {
-            assert_eq!(duration(Duration::from_millis(millis)), text);
-        }
-    }
 
     #[test]
     fn an_image_is_another_one_only_if_its_full_name_is() {

@@ -4,13 +4,14 @@
 //! Every cluster and every other kubelet of the machine shares the folder, so a link counts as ours
 //! only if it leads to a log of ours.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::Worker;
+use super::ManagedPod;
 use crate::pod::status::container_digest;
 use api::Key;
-use shim::ContainerState;
+use shim::{ContainerState, State};
 
 /// A file's name has at most 255 bytes; `.log` takes four.
 const STEM_MAX: usize = 251;
@@ -36,12 +37,20 @@ pub(crate) fn remove_links(log_dir: &Path, uids: &[String]) {
 }
 
 /// The link to one container's log.
-pub(super) struct LogLink {
+struct LogLink {
     link: PathBuf,
     log: PathBuf,
 }
 
 impl LogLink {
+    fn of(pod: &ManagedPod, id: &str, container: &ContainerState) -> Self {
+        let name = link_name(pod.key(), &container.name, &container_digest(pod.uid(), id));
+        Self {
+            link: links_dir(&pod.shared().config.log_dir).join(name),
+            log: pod.log_file(&container.name, container.attempt),
+        }
+    }
+
     fn create(&self) -> io::Result<()> {
         match std::fs::read_link(&self.link) {
             // A name that was cut short is the same for every attempt of the container.
@@ -54,22 +63,29 @@ impl LogLink {
         std::os::unix::fs::symlink(&self.log, &self.link)
     }
 
-    pub(super) fn remove(&self) {
+    fn remove(&self) {
         if std::fs::read_link(&self.link).is_ok_and(|log| log == self.log) {
             let _ = std::fs::remove_file(&self.link);
         }
     }
 }
 
-impl Worker {
+/// The links of one pod.
+#[derive(Default)]
+pub(super) struct LogLinks {
+    /// The containers, by id, that have been looked at.
+    linked: BTreeSet<String>,
+}
+
+impl LogLinks {
     /// Links the logs of the containers that are new to this worker.
-    pub(super) fn link_logs(&mut self) {
-        let containers = self.state.containers.iter();
+    pub(super) fn follow(&mut self, pod: &ManagedPod, state: &State) {
+        let containers = state.containers.iter();
         let mut new: Vec<_> = containers.filter(|(id, _)| !self.linked.contains(*id)).collect();
         new.sort_by_key(|(_, container)| container.attempt);
         for (id, container) in new {
             self.linked.insert(id.clone());
-            let link = self.log_link(id, container);
+            let link = LogLink::of(pod, id, container);
             if !link.log.exists() {
                 link.remove();
             } else if let Err(error) = link.create() {
@@ -79,12 +95,22 @@ impl Worker {
         }
     }
 
-    pub(super) fn log_link(&self, id: &str, container: &ContainerState) -> LogLink {
-        let name = link_name(&self.key, &container.name, &container_digest(&self.uid, id));
-        LogLink {
-            link: links_dir(&self.shared.config.log_dir).join(name),
-            log: self.log_file(&container.name, container.attempt),
-        }
+    /// Has [`Self::follow`] look at every container again, because its log may be gone.
+    pub(super) fn invalidate(&mut self) {
+        self.linked.clear();
+    }
+
+    /// Removes the link of a container that is forgotten.
+    pub(super) fn forget(&mut self, pod: &ManagedPod, id: &str, container: &ContainerState) {
+        LogLink::of(pod, id, container).remove();
+        self.linked.remove(id);
+    }
+}
+
+/// Removes the links of a pod that is being removed.
+pub(super) fn remove_of_pod(pod: &ManagedPod, state: &State) {
+    for (id, container) in &state.containers {
+        LogLink::of(pod, id, container).remove();
     }
 }
 

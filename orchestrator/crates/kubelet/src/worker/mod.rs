@@ -11,10 +11,12 @@
 //! A worker owns its pod's directory and everything made for it. It begins by adopting the state in
 //! that directory: a shim that outlived an earlier kubelet, or the records of a dead one. It ends
 //! when everything of the pod is removed.
+//!
+//! [`Worker`] only decides the order of steps, and all its methods are in this file. Each of its
+//! fields keeps the state of one concern to itself, and is lent what it needs of the others.
 
 mod certificates;
 mod clock;
-mod config;
 mod devices;
 mod disk;
 mod exits;
@@ -22,85 +24,58 @@ mod hooks;
 mod image;
 mod kept_logs;
 mod links;
+mod managed_pod;
 mod mirror;
 mod offline;
 mod probing;
+mod pull_secrets;
+mod record;
+mod refusal;
 mod resizing;
 mod sandbox;
-mod shutdown;
 mod start;
+mod start_error;
 mod status;
-mod timing;
-mod tokens;
 mod termination;
+mod tokens;
+mod volume_manager;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use k8s_openapi::api::core::v1::{Container, Pod};
 use serde_json::Value;
 use tokio::sync::watch;
 
-use super::admission::Rejection;
-use super::configs::References;
-use super::last_known::LastKnown;
-use super::pod::desired::{DesiredPod, RestartPolicy, ephemeral};
-use super::pod::oci::Qos;
-use super::pod::plan::{
-    Action, Observed, PlanState, PodFailure, StartFailure, any_running, exit_status, id,
-    latest_attempt, plan,
+use crate::pod::plan::{
+    Action, Observed, PlanState, PodFailure, any_running, id, is_finished, plan,
 };
-use super::pod::stop::signal_number;
-use super::pod::{references, resize, static_pod};
-use super::probes::Target;
-use super::{Shared, cgroup, volumes};
+use crate::pod::storage::EVICTED;
+use crate::{Shared, eviction};
 use api::kinds::POD;
-use api::kinds::mirror_pod::is_mirror;
-use api::lifecycle::{DeleteOptions, Preconditions};
-use api::{Key, Object, Status, schema};
-use clock::now_ms;
+use api::{Object, schema};
+use clock::Clock;
 use controller_runtime::Severity;
-use controller_runtime::clock::JumpDetector;
-use disk::Measuring;
-pub(super) use disk::remove_all;
+use disk::DiskMonitor;
 use hooks::{HookType, Hooks};
-use image::Images;
+use image::ImagePuller;
+use links::LogLinks;
+use managed_pod::ManagedPod;
 use probing::{ProbeContext, Probes};
-use shim::{ContainerPhase, ContainerState, Shim, ShimError, State, Watch};
+use resizing::Resizer;
+use sandbox::{Sandbox, SandboxEvent};
+use start::{ContainerStart, stop_signal};
+use status::StatusManager;
+use volume_manager::VolumeManager;
 
+pub(super) use disk::remove_all;
 pub(super) use links::{links_dir, remove_links};
+pub(super) use managed_pod::PodUpdate;
 pub(super) use offline::RunningPod;
-pub(super) use sandbox::{HISTORY_FILES, kill_shim, read_record};
+pub(super) use record::{HISTORY_FILES, read_record};
+pub(super) use sandbox::kill_shim;
 
-/// The pause after a failed write doubles from the first to the second.
-const WRITE_RETRY: Duration = Duration::from_millis(500);
-const WRITE_RETRY_MAX: Duration = Duration::from_secs(4);
-const SIGTERM: i32 = 15;
-const SIGKILL: i32 = 9;
-
-/// The input of a pod worker; only the latest update counts.
-#[derive(Debug, Clone)]
-pub(super) struct PodUpdate {
-    /// The pod as the API has it, or a static pod as its file has it.
-    pub(super) object: Arc<Object>,
-    /// The pod was removed from the API: clean up, and write no status.
-    pub(super) gone: bool,
-    /// The node is shutting down and stops its pods.
-    pub(super) stop: bool,
-    /// The longest grace period that the node's shutdown allows.
-    pub(super) grace_max_ms: Option<i64>,
-    /// Set if admission rejected the pod, which is final.
-    pub(super) rejection: Option<Rejection>,
-}
-
-impl PodUpdate {
-    pub(super) fn new(object: Arc<Object>) -> Self {
-        Self { object, gone: false, stop: false, grace_max_ms: None, rejection: None }
-    }
-}
+/// The pause while a pod's volumes or files cannot be removed.
+const REMOVE_RETRY: Duration = Duration::from_millis(500);
 
 /// How a worker ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -113,58 +88,28 @@ pub(super) enum WorkerExit {
     Detached,
 }
 
+/// What follows one plan.
+enum Next {
+    Plan,
+    /// Wait for a change, at most until this time.
+    Wait(Option<i64>),
+    Exit(WorkerExit),
+}
+
 /// The worker of one pod.
 pub(super) struct Worker {
-    shared: Arc<Shared>,
-    updates: watch::Receiver<PodUpdate>,
-    object: Arc<Object>,
-    key: Key,
-    uid: String,
-    /// The revision at which this worker first saw the pod.
-    first_revision: i64,
-    last_known: LastKnown,
-    /// With the resources that are allocated to it.
-    pod: Pod,
-    ephemeral: Vec<Container>,
-    resizing: resizing::Resizing,
-    dir: PathBuf,
-    cgroup: String,
-    shim: Shim,
-    desired_pod: DesiredPod,
-    state: State,
+    pod: ManagedPod,
     plan_state: PlanState,
-    /// Since when the shim answers and the network is up.
-    sandbox_ms: Option<i64>,
-    address: Option<Ipv4Addr>,
-    watch: Option<Watch>,
+    sandbox: Sandbox,
+    images: ImagePuller,
+    volumes: VolumeManager,
     probes: Probes,
     hooks: Hooks,
-    measuring: Measuring,
-    messages: BTreeMap<String, String>,
-    images: Images,
-    /// ConfigMaps and Secrets, from the first time a container is started.
-    references: Option<References>,
-    tokens: tokens::Tokens,
-    certificates: certificates::Certificates,
-    /// Notifies when trust bundles may have changed, if the pod mounts any.
-    trust_bundles: Option<watch::Receiver<i64>>,
-    /// Notifies a pod that waits for volumes when a CSI driver has published one.
-    published: Option<watch::Receiver<()>>,
-    nfs: volumes::nfs::Mounter,
-    /// The last status that was written.
-    written: Value,
-    retry: bool,
-    /// The writes that have failed in a row.
-    failed_writes: u32,
-    /// When volumes that could not be brought up to date are tried again.
-    refresh_ms: Option<i64>,
-    clock: JumpDetector,
-    clock_jumps: watch::Receiver<()>,
-    /// The containers, by id, whose logs have been linked.
-    linked: BTreeSet<String>,
-    /// Set for a static pod.
-    mirror: Option<mirror::Mirror>,
-    timing: timing::Timing,
+    resizer: Resizer,
+    status: StatusManager,
+    disk: DiskMonitor,
+    log_links: LogLinks,
+    clock: Clock,
 }
 
 impl Worker {
@@ -175,131 +120,171 @@ impl Worker {
         updates: watch::Receiver<PodUpdate>,
         allocated: &Object,
     ) -> Result<Self, serde_json::Error> {
-        let PodUpdate { object, gone, stop, .. } = updates.borrow().clone();
-        let pod: Pod = schema::typed(&POD.definition, allocated)?;
-        let uid = object.uid().to_owned();
-        let spec = pod.spec.clone().unwrap_or_default();
-        let dir = shared.pod_dir(&uid);
+        let pod = ManagedPod::new(shared, updates, schema::typed(&POD.definition, allocated)?);
         Ok(Self {
-            key: object.key(),
-            first_revision: object.resource_version().unwrap_or(1),
-            last_known: LastKnown::new(shared.backend().clone()),
-            cgroup: cgroup::of_pod(&shared.config.cgroup_root, Qos::of(&spec), &uid),
-            shim: Shim::at(&dir),
-            desired_pod: DesiredPod::of(&object, &pod, gone || stop),
-            state: State::default(),
-            ephemeral: Vec::new(),
-            resizing: resizing::Resizing::default(),
-            plan_state: PlanState::with_failure(failed(&object)),
-            sandbox_ms: None,
-            address: None,
-            watch: None,
+            plan_state: PlanState::with_failure(pod.reported_failure()),
+            sandbox: Sandbox::new(pod.dir()),
+            images: ImagePuller::default(),
+            volumes: VolumeManager::default(),
             probes: Probes::default(),
             hooks: Hooks::default(),
-            measuring: Measuring::default(),
-            messages: BTreeMap::new(),
-            images: Images::default(),
-            references: None,
-            trust_bundles: None,
-            published: None,
-            nfs: volumes::nfs::Mounter::default(),
-            tokens: tokens::Tokens::default(),
-            certificates: certificates::Certificates::default(),
-            written: object.get("/status").cloned().unwrap_or(Value::Null),
-            retry: false,
-            failed_writes: 0,
-            refresh_ms: None,
-            clock: JumpDetector::default(),
-            clock_jumps: shared.config.context.clock_jumps(),
-            linked: BTreeSet::new(),
-            mirror: static_pod::is_static(&object).then(mirror::Mirror::default),
-            timing: timing::Timing::new(!dir.exists()),
-            shared,
-            updates,
-            object,
-            uid,
+            resizer: Resizer::default(),
+            status: StatusManager::new(&pod),
+            disk: DiskMonitor::default(),
+            log_links: LogLinks::default(),
+            clock: Clock::new(pod.shared().config.context.clock_jumps()),
             pod,
-            dir,
         })
     }
 
     /// Runs until the pod is gone or the node stops.
     pub(super) async fn run(mut self) -> WorkerExit {
+        // For the metrics, a sync lasts from one wait to the next, however many plans it takes.
+        let mut began = Instant::now();
+        let mut cause = "create";
         self.apply_update();
         self.adopt().await;
-        Box::pin(self.resume_eviction()).await;
-        loop {
-            let end = self.sync_pod().await;
-            if let Some(end) = end {
-                if end == WorkerExit::Removed {
-                    self.end_sync(true);
-                    self.shared.running.forget(&self.key, &self.uid);
-                }
-                return end;
-            }
+        // The pod may have been killed while no kubelet ran.
+        if let Some(failure) = eviction::marked(self.pod.dir())
+            && self.plan_state.failed.is_none()
+        {
+            Box::pin(self.evict_for_node(failure)).await;
         }
+        loop {
+            let wake_ms = match self.sync_pod().await {
+                Next::Plan => continue,
+                Next::Wait(wake_ms) => wake_ms,
+                Next::Exit(WorkerExit::Removed) => break,
+                Next::Exit(exit) => return exit,
+            };
+            self.time_sync(if self.pod.is_terminating() { "kill" } else { cause }, began);
+            let generation = self.pod.generation();
+            if let Some(exit) = self.wait_for_change(wake_ms).await {
+                return exit;
+            }
+            began = Instant::now();
+            cause = if self.pod.generation() == generation { "sync" } else { "update" };
+        }
+        self.time_sync("terminated", began);
+        self.pod.shared().running.forget(self.pod.key(), self.pod.uid());
+        WorkerExit::Removed
     }
 
-    /// One iteration: plans, executes the actions, writes the status, and waits.
-    async fn sync_pod(&mut self) -> Option<WorkerExit> {
-        if self.refresh_ms.is_some_and(|at| at <= now_ms()) {
-            self.refresh().await;
+    fn time_sync(&self, operation: &'static str, began: Instant) {
+        let histogram = self.pod.shared().metrics.pod_worker.with([operation]);
+        histogram.observe(began.elapsed().as_secs_f64());
+    }
+
+    /// Adopts the pod from an earlier kubelet: its running shim, or the state that a dead one
+    /// recorded.
+    async fn adopt(&mut self) {
+        let pod = &self.pod;
+        if !pod.dir().exists() {
+            return;
         }
-        if self.tokens.due_ms().is_some_and(|at| at <= now_ms()) {
-            self.rotate_tokens().await;
+        if self.sandbox.adopt(pod, &mut self.plan_state).await {
+            self.resizer.resume(pod, self.sandbox.state(), self.status.written());
+            self.volumes.adopt(pod, &self.sandbox, &mut self.plan_state).await;
+        } else {
+            self.sandbox.recover_from_disk(pod, &self.plan_state, self.status.written()).await;
         }
-        let nothing_runs = self.state.containers.is_empty() && self.sandbox_ms.is_none();
-        if nothing_runs && self.desired_pod.deleting.is_none() {
-            if self.reject_if_unrunnable().await {
+        if read_record(pod.dir()).is_none() {
+            record::restore_record(pod).await;
+        }
+        self.sync_derived_state();
+    }
+
+    /// Plans, and executes the actions. If there are none, writes the status.
+    async fn sync_pod(&mut self) -> Next {
+        self.volumes.run_due(&self.pod, &self.sandbox, &mut self.plan_state).await;
+        let never_ran = !self.sandbox.has_containers() && !self.sandbox.is_up();
+        if never_ran && !self.pod.is_terminating() {
+            if let Some(refusal) = refusal::check(&self.pod, self.status.written()).await {
+                self.status.refuse(&mut self.pod, self.sandbox.state(), refusal).await;
                 let now = self.follow_clock();
-                return self.wait(self.wake(None, now)).await;
+                return Next::Wait(self.wake_ms(None, now));
             }
             Box::pin(self.recover_history()).await;
         }
         Box::pin(self.resize()).await;
         let now = self.follow_clock();
         let observed = self.observe();
-        let planned = plan(&self.desired_pod, &self.state, &observed, &mut self.plan_state, now);
+        let planned =
+            plan(self.pod.desired(), self.sandbox.state(), &observed, &mut self.plan_state, now);
         let acted = !planned.actions.is_empty();
         for action in planned.actions {
-            if let Some(end) = self.execute(action).await {
-                return Some(end);
+            if let Some(exit) = self.execute(action).await {
+                return Next::Exit(exit);
             }
         }
         self.sync_derived_state();
         if acted {
-            return None;
+            return Next::Plan;
         }
-        let stopping = self.updates.borrow().stop;
-        if stopping && !any_running(&self.state) {
+        if self.pod.node_is_stopping() && !any_running(self.sandbox.state()) {
             // The update may be newer than the plan.
             self.apply_update();
-            return None;
+            return Next::Plan;
         }
-        if Box::pin(self.await_exit_report()).await {
-            return None;
+        if Box::pin(self.sandbox.await_exit_report(&self.pod, &self.plan_state)).await {
+            return Next::Plan;
         }
         self.write_status().await;
-        let wake = self.wake(planned.wake_ms, now);
-        self.wait(wake).await
+        Next::Wait(self.wake_ms(planned.wake_ms, now))
+    }
+
+    /// Takes the containers' history from the pod's status if the node has no record of it, as
+    /// after a restore onto another machine. Otherwise a pod that may run once would run again.
+    async fn recover_history(&mut self) {
+        if self.sandbox.recover_from_status(self.status.written()) {
+            self.status.recover_messages();
+            record::restore_record(&self.pod).await;
+        }
+    }
+
+    /// Takes a resize as far as it can go now.
+    async fn resize(&mut self) {
+        if self.is_stopping() || self.is_finished() {
+            self.resizer = Resizer::default();
+            return;
+        }
+        if self.resizer.allocate(&mut self.pod, self.sandbox.state()).await {
+            // The downward API shows resources.
+            self.refresh_volumes().await;
+        }
+        self.resizer.actuate(&mut self.pod, &self.sandbox).await;
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.pod.is_terminating() || self.plan_state.failed.is_some()
+    }
+
+    fn is_finished(&self) -> bool {
+        is_finished(self.pod.desired(), self.sandbox.state())
+    }
+
+    /// The time to plan with. If the clock has jumped, grace periods move with it, and every retry
+    /// and renewal falls due.
+    fn follow_clock(&mut self) -> i64 {
+        let (now, jump) = self.clock.read();
+        let Some(jump) = jump else { return now };
+        self.plan_state.follow_clock(i64::try_from(jump.as_millis()).unwrap_or(0), now);
+        self.images.end_backoffs();
+        self.volumes.follow_clock(jump);
+        if let Some(mirror) = self.status.mirror() {
+            mirror.end_backoff();
+        }
+        now
     }
 
     fn observe(&self) -> Observed {
-        let ready = self
-            .written
-            .get("conditions")
-            .and_then(Value::as_array)
-            .into_iter()
-            .flatten()
-            .any(|one| one["type"] == "Ready" && one["status"] == "True");
         Observed {
-            sandbox_ms: self.sandbox_ms,
-            ready,
+            sandbox_ms: self.sandbox.up_since_ms(),
+            ready: self.status.shows_ready(),
             started: self.probes.all_started(),
             hooked: self.hooks.hooked(),
-            unhealthy: self
-                .outdated()
-                .chain(self.resizing.to_restart())
+            unhealthy: image::outdated(&self.pod, self.sandbox.state())
+                .chain(self.resizer.to_restart())
                 .chain(self.probes.unhealthy())
                 .chain(self.hooks.unhealthy())
                 .collect(),
@@ -307,61 +292,41 @@ impl Worker {
     }
 
     /// When to sync again if no event arrives.
-    fn wake(&self, planned: Option<i64>, now: i64) -> Option<i64> {
-        let retry =
-            self.retry.then(|| now + i64::try_from(self.write_pause().as_millis()).unwrap_or(0));
-        let all = [planned, retry, self.refresh_ms, self.tokens.due_ms(), self.resizing.retry_ms()];
-        let mirror = self.mirror.as_ref().and_then(|mirror| mirror.retry_ms);
-        all.into_iter().flatten().chain(mirror).min()
-    }
-
-    /// Counts a failed write. Of a series only the second is a warning: a single one is a race with
-    /// the pod's deletion or with a change of master.
-    fn write_failed(&mut self, error: &Status, what: &str) {
-        self.failed_writes = self.failed_writes.saturating_add(1);
-        if self.failed_writes == 2 {
-            logging::warn!(pod = %self.key, %error, "{what}");
-        } else {
-            logging::debug!(pod = %self.key, %error, "{what}");
-        }
-    }
-
-    fn write_pause(&self) -> Duration {
-        let factor = 2_u32.saturating_pow(self.failed_writes.saturating_sub(1));
-        WRITE_RETRY.saturating_mul(factor).min(WRITE_RETRY_MAX)
+    fn wake_ms(&self, planned: Option<i64>, now: i64) -> Option<i64> {
+        let times =
+            [planned, self.status.retry_ms(now), self.volumes.due_ms(), self.resizer.retry_ms()];
+        times.into_iter().flatten().min()
     }
 
     async fn execute(&mut self, action: Action) -> Option<WorkerExit> {
+        let pod = &self.pod;
         match action {
-            Action::MakeSandbox => self.make_sandbox().await,
-            Action::Start { name, attempt } => {
-                Box::pin(self.publish_exit(&name)).await;
-                if self.has_image(&name).await {
-                    self.start(&name, attempt).await;
-                    self.hook(&id(&name, attempt), HookType::PostStart);
-                }
+            Action::MakeSandbox => self.sandbox.create(pod, &mut self.plan_state).await,
+            Action::Start { name, attempt } => self.start(&name, attempt).await,
+            Action::BackOff { name } => {
+                let pod_name = format!("{}_{}({})", pod.key().name, pod.namespace(), pod.uid());
+                let text = format!("Back-off restarting failed container {name} in pod {pod_name}");
+                pod.container_event(&name, Severity::Warning, "BackOff", text);
             }
-            Action::BackOff { name } => self.report_back_off(&name),
             Action::Killing { name, why } => {
-                self.container_event(&name, Severity::Normal, "Killing", why);
+                pod.container_event(&name, Severity::Normal, "Killing", why);
             }
-            Action::PreStop { id } => self.hook(&id, HookType::PreStop),
+            Action::PreStop { id } => self.begin_hook(&id, HookType::PreStop),
             Action::Terminate { id } => {
-                let name = self.state.containers.get(&id).map_or("", |one| one.name.as_str());
-                let signal = stop_signal(self.container(name), &self.dir, &id);
-                self.signal(&id, signal).await;
+                let container = pod.container(self.sandbox.container_name(&id));
+                let signal = stop_signal(container, pod.dir(), &id);
+                self.sandbox.signal(pod, &self.plan_state, &id, signal).await;
             }
-            Action::Kill { id } => self.kill(&id).await,
+            Action::Kill { id } => self.sandbox.kill(pod, &self.plan_state, &id).await,
             Action::Forget { id } => self.forget(&id).await,
             Action::ReleaseSandbox => {
-                self.release_sandbox().await;
-                self.reclaim_disk().await;
-                // The logs may be gone.
-                self.linked.clear();
+                self.release_sandbox_and_disk().await;
+                self.log_links.invalidate();
             }
             Action::Remove => {
-                let update = self.updates.borrow().clone();
-                if update.stop && !update.gone && self.object.deletion_timestamp().is_none() {
+                let update = pod.latest_update();
+                let is_deleted = update.gone || pod.object().deletion_timestamp().is_some();
+                if update.stop && !is_deleted {
                     Box::pin(self.stop_with_node()).await;
                     return Some(WorkerExit::Stopped);
                 }
@@ -371,310 +336,228 @@ impl Worker {
         None
     }
 
-    async fn signal(&mut self, id: &str, signal: i32) {
-        let (began, outcome) = (Instant::now(), self.shim.signal(id, signal).await);
-        self.shared.metrics.runtime_operation("stop_container", began, outcome.is_ok());
-        if let Err(error) = outcome {
-            self.shim_failed(&error).await;
+    async fn start(&mut self, name: &str, attempt: u32) {
+        Box::pin(self.publish_exit(name)).await;
+        let Self { pod, sandbox, images, volumes, plan_state, .. } = self;
+        let Some(container) = pod.container(name) else { return };
+        let Some((reference, image)) = images.ensure(pod, plan_state, container).await else {
+            return;
+        };
+        let start =
+            ContainerStart { pod, container, attempt, sandbox, images, volumes, plan_state };
+        Box::pin(start.run(&reference, image)).await;
+        self.begin_hook(&id(name, attempt), HookType::PostStart);
+    }
+
+    /// Publishes a container's exit before it is restarted, which may take long.
+    ///
+    /// Only in a pod that always restarts: in others the API may hold a terminated container to that
+    /// state, and would refuse every status after a restart for a resize or by a rule.
+    ///
+    /// Not for a change of the image either: upstream replaces such a container without a status in
+    /// between, so the pod stays ready unless the image has to be pulled or a probe has to pass.
+    async fn publish_exit(&mut self, name: &str) {
+        if self.pod.spec().restart_policy.as_deref() == Some("Always")
+            && self.status.shows_running(name)
+            && !image::image_changed(&self.pod, self.sandbox.state(), name)
+        {
+            self.sync_derived_state();
+            self.write_status().await;
         }
     }
 
-    /// Runs a hook of a container that runs, if it has one.
-    fn hook(&mut self, id: &str, hook_type: HookType) {
-        let running = |one: &&ContainerState| one.phase == ContainerPhase::Running;
-        let Some(one) = self.state.containers.get(id).filter(running) else { return };
-        let container = self.container(&one.name).cloned();
-        let Some((container, address)) = container.zip(self.host_or_pod_address()) else { return };
-        let target = Target { id: id.to_owned(), container, address, shim: self.shim.clone() };
-        self.hooks.begin(target, hook_type);
+    fn begin_hook(&mut self, id: &str, hook_type: HookType) {
+        if let Some(target) = self.sandbox.target(&self.pod, id) {
+            self.hooks.begin(target, hook_type);
+        }
     }
 
     async fn forget(&mut self, id: &str) {
-        self.announce_logs();
-        let (began, outcome) = (Instant::now(), self.shim.forget(id).await);
-        self.shared.metrics.runtime_operation("remove_container", began, outcome.is_ok());
-        let Some(container) = self.state.containers.remove(id) else { return };
-        self.log_link(id, &container).remove();
-        self.linked.remove(id);
-        let bundle = self.dir.join("containers").join(id);
-        let log = self.log_file(&container.name, container.attempt);
-        let message = volumes::message_file(&self.dir, id);
-        self.messages.remove(id);
-        self.shared.logs.release(&log).await;
-        run_blocking(move || {
-            let _ = std::fs::remove_dir_all(bundle);
-            let _ = std::fs::remove_file(message);
-        })
-        .await;
-        if let Err(error) = outcome {
-            self.shim_failed(&error).await;
+        let pod = &self.pod;
+        kept_logs::announce(pod, self.sandbox.state());
+        let Some((container, answer)) = self.sandbox.forget(pod, id).await else { return };
+        self.log_links.forget(pod, id, &container);
+        self.status.forget_message(id);
+        disk::remove_container(pod, id, &container).await;
+        if let Err(error) = answer {
+            self.sandbox.shim_failed(pod, &self.plan_state, &error).await;
         }
     }
 
-    fn log_file(&self, container: &str, attempt: u32) -> PathBuf {
-        self.shared.log_dir(&self.key, &self.uid).join(container).join(format!("{attempt}.log"))
+    async fn release_sandbox_and_disk(&mut self) {
+        self.sandbox.release(&self.pod).await;
+        disk::reclaim(&self.pod, self.sandbox.state(), &self.plan_state).await;
     }
 
-    /// Updates the state that derives from the containers' states: probes, hooks, disk measurement,
-    /// links to logs, termination messages, and the view for the server.
-    fn sync_derived_state(&mut self) {
-        let context = ProbeContext {
-            pod: &self.pod,
-            counts: (&self.shared.running, &self.key),
-            shim: &self.shim,
-            state: &self.state,
-            status: &self.written,
-            address: self.host_or_pod_address(),
-            stopping: self.desired_pod.deleting.is_some() || self.plan_state.failed.is_some(),
-            starting: &|id| self.hooks.is_starting(id),
-        };
-        self.probes.follow(&context);
-        self.hooks.follow(&self.state);
-        self.measure_later();
-        self.link_logs();
-        self.announce_logs();
-        for (id, container) in &self.state.containers {
-            let Some((code, _)) = exit_status(&container.phase) else { continue };
-            if self.messages.contains_key(id) {
-                continue;
-            }
-            let text = self.termination_message(id, &container.name, container.attempt, code);
-            self.messages.insert(id.clone(), text);
+    /// Ends the sandbox of a pod whose containers have stopped with the node, and reports how.
+    ///
+    /// Upstream fails every such pod, and leaves the dead objects for a controller to replace. Here a
+    /// pod starts again with the node, unless its restart policy forbids that.
+    async fn stop_with_node(&mut self) {
+        self.sandbox.suspend(&self.pod).await;
+        let has_ended = POD.scheme().terminal_phase(self.pod.object()).is_some();
+        if !self.sandbox.has_containers() || has_ended {
+            return;
         }
-        self.shared.running.publish(&self.object, &self.state);
-    }
-
-    fn host_or_pod_address(&self) -> Option<std::net::IpAddr> {
-        if self.pod.spec.as_ref().and_then(|spec| spec.host_network) == Some(true) {
-            return Some(self.shared.config.node_ip);
+        self.pod.end_termination();
+        self.sync_derived_state();
+        if self.plan_state.failed.is_none() && self.build_status()["phase"] == "Failed" {
+            let failure = PodFailure {
+                reason: "Terminated".to_owned(),
+                message: "Pod was terminated in response to imminent node shutdown.".to_owned(),
+                grace_ms: None,
+            };
+            self.status.set_disruption(&failure);
+            self.plan_state.failed = Some(failure);
         }
-        self.address.map(Into::into)
-    }
-
-    /// The spec of a container of any kind.
-    fn container(&self, name: &str) -> Option<&Container> {
-        let spec = self.pod.spec.as_ref()?;
-        let mut all = super::pod::limits::containers(spec).chain(&self.ephemeral);
-        all.find(|container| container.name == name)
-    }
-
-    /// Ends a sync, waits for a reason for the next one, and begins that.
-    async fn wait(&mut self, wake: Option<i64>) -> Option<WorkerExit> {
-        self.end_sync(false);
-        let generation = self.generation();
-        let exit = self.wait_for_change(wake).await;
-        self.timing.begin_sync(if self.generation() == generation { "sync" } else { "update" });
-        exit
-    }
-
-    /// Waits until something changed or `wake` came.
-    async fn wait_for_change(&mut self, wake: Option<i64>) -> Option<WorkerExit> {
-        let now = now_ms();
-        let sleep = wake.map(|at| Duration::from_millis(u64::try_from(at - now).unwrap_or(0)));
-        let shim = async {
-            match &mut self.watch {
-                Some(watch) => watch.next().await,
-                None => std::future::pending().await,
-            }
-        };
-        let clock = async {
-            match sleep {
-                Some(span) => tokio::time::sleep(span).await,
-                None => std::future::pending().await,
-            }
-        };
-        let certificates =
-            async { self.certificates.request_changes.as_mut()?.changed().await.ok() };
-        let trust_bundles = async { self.trust_bundles.as_mut()?.changed().await.ok() };
-        let published = async { self.published.as_mut()?.changed().await.ok() };
-        let room = async { self.resizing.room.as_mut()?.changed().await.ok() };
-        let references = async {
-            match &mut self.references {
-                Some(references) => references.changed().await,
-                None => std::future::pending().await,
-            }
-        };
-        tokio::select! {
-            changed = self.updates.changed() => {
-                if changed.is_err() {
-                    return Some(WorkerExit::Detached);
-                }
-                let before = self.pod.metadata.clone();
-                self.apply_update();
-                let now = &self.pod.metadata;
-                if (&before.labels, &before.annotations) != (&now.labels, &now.annotations) {
-                    self.refresh().await;
-                }
-            }
-            // The container's start is retried, and picks up the pull's result.
-            name = self.images.pulled() => drop(self.plan_state.waits.remove(&name)),
-            () = references => self.refresh().await,
-            Some(()) = certificates => self.refresh().await,
-            Some(()) = trust_bundles => self.refresh().await,
-            state = shim => self.update_state(state).await,
-            Some(update) = self.probes.next() => self.report_probe(&update),
-            Some(done) = self.hooks.next() => self.report_hook(&done),
-            Some(usage) = self.measuring.join_next() => {
-                // A measurement that was called off has no result.
-                if let Ok(usage) = usage {
-                    self.evict_if_over_limit(&usage);
-                }
-            }
-            failure = self.shared.evictions.of(&self.uid), if self.plan_state.failed.is_none() => {
-                Box::pin(self.evict(failure)).await;
-            }
-            Some(()) = room => {}
-            Some(()) = published => self.refresh().await,
-            Some(()) = self.nfs.next() => self.refresh().await,
-            Ok(()) = self.clock_jumps.changed() => {}
-            () = clock => {}
-        }
-        None
-    }
-
-    /// Takes the next item of the shim's watch, which ends with the shim.
-    async fn update_state(&mut self, state: Option<State>) {
-        match state {
-            Some(state) if state.version > self.state.version => self.state = state,
-            // Stale: a newer state was already fetched directly.
-            Some(_) => {}
-            None => self.handle_shim_loss().await,
-        }
-    }
-
-    fn apply_update(&mut self) {
-        let update = self.updates.borrow_and_update().clone();
-        if let Some(mirror) = &mut self.mirror {
-            // A static pod never changes, so the update is about its mirror pod.
-            mirror.stale = true;
-        } else if update.object.resource_version() >= self.object.resource_version() {
-            self.object = update.object;
-        }
-        match schema::typed(&POD.definition, &self.object) {
-            Ok(pod) => self.update_pod(pod),
-            Err(error) => logging::error!(pod = %self.key, %error, "is no readable pod"),
-        }
-        self.update_desired_pod();
-        // Another writer may have set the phase to Failed, which is final.
-        self.plan_state.failed = self.plan_state.failed.take().or_else(|| failed(&self.object));
-    }
-
-    /// Applies a new version of the pod, except for its resources, which have to be allocated
-    /// first.
-    fn update_pod(&mut self, mut pod: Pod) {
-        if let (Some(new), Some(old)) = (&mut pod.spec, &self.pod.spec) {
-            self.shared.csi.root.redirect(new);
-            let desired = new.clone();
-            resize::copy(new, old);
-            self.resizing.desired = (desired != *new).then_some(desired);
-            self.ephemeral = ephemeral(new);
-            if references::references(new) != references::references(old) {
-                self.references = None;
-                self.refresh_ms = Some(0);
-            }
-        }
-        self.pod = pod;
-    }
-
-    /// The generation of the spec that is acted on. A status write may have returned a newer
-    /// object.
-    fn generation(&self) -> i64 {
-        self.pod.metadata.generation.unwrap_or(0)
-    }
-
-    fn update_desired_pod(&mut self) {
-        let update = self.updates.borrow();
-        // A mirror pod gets a worker only if its static pod is gone, and only to be removed.
-        let terminate = update.gone || update.stop || is_mirror(&self.object);
-        self.desired_pod = DesiredPod::of(&self.object, &self.pod, terminate);
-        if let Some((grace_ms, max_ms)) = self.desired_pod.deleting.zip(update.grace_max_ms) {
-            self.desired_pod.deleting = Some(grace_ms.min(max_ms));
-        }
-        // A container stopped for a resize is restarted, whatever its exit code.
-        for desired in &mut self.desired_pod.main {
-            if latest_attempt(&self.state, &desired.name)
-                .is_some_and(|(id, _)| self.resizing.restarting.contains(id))
-            {
-                desired.policy = RestartPolicy::Always;
-            }
-        }
+        self.write_status().await;
     }
 
     /// Removes the pod's sandbox, volumes and files, then deletes its object.
     async fn remove(&mut self) -> Option<WorkerExit> {
-        (self.probes, self.hooks) = (Probes::default(), Hooks::default());
-        self.release_sandbox().await;
+        self.probes = Probes::default();
+        self.hooks = Hooks::default();
+        self.sandbox.release(&self.pod).await;
         // The final container states belong in the status, since others may keep the object. Write
         // it before removing the files: without them, the next kubelet would know less than the
         // status.
-        if !self.state.containers.is_empty() {
+        if self.sandbox.has_containers() {
             self.sync_derived_state();
             self.write_status().await;
         }
+        let pod = &self.pod;
         // The pod holds its claims until drivers have unmounted them.
-        if !self.shared.csi.release(|uid| uid == self.uid) && !self.updates.borrow().gone {
-            tokio::time::sleep(WRITE_RETRY).await;
-            return self.updates.borrow().stop.then_some(WorkerExit::Stopped);
+        if !pod.shared().csi.release(|uid| uid == pod.uid()) && !pod.is_gone() {
+            tokio::time::sleep(REMOVE_RETRY).await;
+            return pod.node_is_stopping().then_some(WorkerExit::Stopped);
         }
-        if let Err(message) = self.remove_files().await {
-            logging::warn!(pod = %self.key, message, "the pod cannot be removed yet");
-            tokio::time::sleep(WRITE_RETRY).await;
+        if let Err(message) = disk::remove_pod(pod, self.sandbox.state()).await {
+            logging::warn!(pod = %pod.key(), message, "the pod cannot be removed yet");
+            tokio::time::sleep(REMOVE_RETRY).await;
             return None;
         }
-        if self.updates.borrow().gone {
-            return Some(WorkerExit::Removed);
-        }
-        let options = DeleteOptions {
-            grace_period_seconds: Some(0),
-            preconditions: Preconditions { uid: Some(self.uid.clone()), resource_version: None },
-            ..DeleteOptions::default()
+        self.status.delete_pod(pod).await
+    }
+
+    /// Updates all that derives from the containers' states.
+    fn sync_derived_state(&mut self) {
+        let pod = &self.pod;
+        let state = self.sandbox.state();
+        let context = ProbeContext {
+            pod,
+            sandbox: &self.sandbox,
+            status: self.status.written(),
+            stopping: self.is_stopping(),
+            hooks: &self.hooks,
         };
-        match self.shared.backend().delete(&self.shared.actor, &POD, &self.key, &options).await {
-            Ok(_) => Some(WorkerExit::Removed),
-            Err(error) if error.is_not_found() || error.is_conflict() => Some(WorkerExit::Removed),
-            // A webhook may have stopped with the node. The next kubelet deletes the object.
-            Err(_) if self.updates.borrow().stop => Some(WorkerExit::Stopped),
-            Err(error) => {
-                self.write_failed(&error, "the pod's end cannot be confirmed yet");
-                tokio::time::sleep(self.write_pause()).await;
-                None
+        self.probes.follow(&context);
+        self.hooks.follow(state);
+        self.disk.follow(pod, state, &self.plan_state);
+        self.log_links.follow(pod, state);
+        kept_logs::announce(pod, state);
+        self.status.read_messages(pod, state);
+        pod.publish(state);
+    }
+
+    fn build_status(&self) -> Value {
+        let Self { pod, sandbox, plan_state, probes, hooks, .. } = self;
+        let mut status = self.status.build(pod, sandbox, plan_state, probes, hooks);
+        self.resizer.describe(sandbox.state(), &mut status);
+        status
+    }
+
+    async fn write_status(&mut self) {
+        if !self.pod.is_gone() {
+            let new = self.build_status();
+            let resized = self.resizer.restarting();
+            self.status.write(&mut self.pod, self.sandbox.state(), resized, new).await;
+        } else if let Some(mirror) = self.status.mirror() {
+            Box::pin(mirror.terminate(&self.pod)).await;
+        }
+    }
+
+    /// Waits for one change, at most until `wake_ms`, and handles it.
+    async fn wait_for_change(&mut self, wake_ms: Option<i64>) -> Option<WorkerExit> {
+        let shared = Arc::clone(self.pod.shared());
+        let uid = self.pod.uid().to_owned();
+        tokio::select! {
+            changed = self.pod.changed() => {
+                if changed.is_err() {
+                    return Some(WorkerExit::Detached);
+                }
+                let old = self.pod.allocated().metadata.clone();
+                self.apply_update();
+                let new = &self.pod.allocated().metadata;
+                if old.labels != new.labels || old.annotations != new.annotations {
+                    self.refresh_volumes().await;
+                }
+            }
+            event = self.sandbox.next() => match event {
+                SandboxEvent::State(state) => {
+                    self.sandbox.update_state(&self.pod, &self.plan_state, state).await;
+                }
+                SandboxEvent::Mount => self.refresh_volumes().await,
+            },
+            // The container's start is retried, and picks up the pull's result.
+            name = self.images.pulled() => drop(self.plan_state.waits.remove(&name)),
+            () = self.volumes.changed() => self.refresh_volumes().await,
+            Some(update) = self.probes.next() => update.report(&self.pod, &self.sandbox),
+            Some(result) = self.hooks.next() => result.report(&self.pod, &self.sandbox),
+            usage = self.disk.next() => {
+                if let Some(usage) = usage
+                    && let Some(failure) = disk::check_limits(&self.pod, &usage)
+                {
+                    self.evict(failure);
+                }
+            }
+            failure = shared.evictions.of(&uid), if self.plan_state.failed.is_none() => {
+                if self.is_finished() {
+                    shared.evictions.reclaimed(&uid);
+                } else {
+                    Box::pin(self.evict_for_node(failure)).await;
+                }
+            }
+            Some(()) = self.resizer.room() => {}
+            () = self.clock.sleep_until(wake_ms) => {}
+        }
+        None
+    }
+
+    fn apply_update(&mut self) {
+        if let Some(mirror) = self.status.mirror() {
+            // A static pod never changes, so the update is about its mirror pod.
+            mirror.invalidate();
+        }
+        if let Some(change) = self.pod.apply_update() {
+            self.resizer.set_desired(change.resize);
+            if change.has_new_references {
+                self.volumes.forget_references();
             }
         }
-    }
-
-    /// Handles a failed request to the shim, which may be gone.
-    async fn shim_failed(&mut self, error: &ShimError) {
-        logging::warn!(pod = %self.key, %error, "the shim failed");
-        if matches!(error, ShimError::Gone(_)) {
-            self.handle_shim_loss().await;
+        self.pod.update_desired(self.sandbox.state(), self.resizer.restarting());
+        // Another writer may have set the phase to Failed, which is final.
+        if self.plan_state.failed.is_none() {
+            self.plan_state.failed = self.pod.reported_failure();
         }
     }
 
-    fn fail(&mut self, name: &str, reason: &'static str, message: String, retry_ms: i64) {
-        let now = now_ms();
-        let known = self.plan_state.waits.get(name);
-        // The same failure as before: keep its time, and move only the retry.
-        let failed_ms = known
-            .filter(|wait| wait.reason == reason && wait.message == message)
-            .map_or(now, |wait| wait.failed_ms);
-        let wait = StartFailure { reason, message, failed_ms, until_ms: now + retry_ms };
-        self.plan_state.waits.insert(name.to_owned(), wait);
+    async fn refresh_volumes(&mut self) {
+        self.volumes.refresh(&self.pod, &self.sandbox, &mut self.plan_state).await;
     }
-}
 
-/// A container's stop signal: from the pod's spec, else from the image, else SIGTERM.
-fn stop_signal(container: Option<&Container>, pod_dir: &Path, id: &str) -> i32 {
-    let from_spec = container.and_then(|one| one.lifecycle.as_ref()?.stop_signal.clone());
-    let named = from_spec.or_else(|| start::image_stop_signal(pod_dir, id));
-    named.and_then(|name| signal_number(&name)).unwrap_or(SIGTERM)
-}
+    fn evict(&mut self, failure: PodFailure) {
+        self.pod.event(Severity::Warning, EVICTED, failure.message.clone());
+        self.plan_state.failed = Some(failure);
+    }
 
-/// The pod's failure, if its status already has the terminal phase Failed.
-fn failed(object: &Object) -> Option<PodFailure> {
-    let text = |name: &str| object.text(&format!("/status/{name}")).unwrap_or_default().to_owned();
-    let failure =
-        || PodFailure { reason: text("reason"), message: text("message"), grace_ms: None };
-    (text("phase") == "Failed").then(failure)
+    async fn evict_for_node(&mut self, failure: PodFailure) {
+        self.status.set_disruption(&failure);
+        self.evict(failure);
+        // The plan releases only a sandbox that is up.
+        if !self.sandbox.is_up() {
+            self.release_sandbox_and_disk().await;
+        }
+    }
 }
 
 /// Runs `work` on tokio's blocking pool.
@@ -685,14 +568,5 @@ pub(super) async fn run_blocking<T: Send + 'static>(
         Ok(value) => value,
         // Propagate the panic.
         Err(error) => std::panic::resume_unwind(error.into_panic()),
-    }
-}
-
-/// Marks the containers that ran under a dead shim as lost.
-fn mark_lost(state: &mut State) {
-    for container in state.containers.values_mut() {
-        if exit_status(&container.phase).is_none() {
-            container.phase = ContainerPhase::Lost { finished_ms: now_ms() };
-        }
     }
 }

@@ -13,7 +13,9 @@ use tokio::time::timeout;
 
 use super::clock::steady_ms;
 use super::hooks::{HookType, Hooks};
-use super::{read_record, stop_signal};
+use super::read_record;
+use super::sandbox::SIGKILL;
+use super::start::stop_signal;
 use crate::pod::desired::DesiredPod;
 use crate::pod::limits::containers;
 use crate::pod::plan::{Action, Observed, PlanState, any_running, plan};
@@ -74,7 +76,8 @@ impl RunningPod {
     }
 
     async fn terminate(&mut self) {
-        let (mut plan_state, mut hooks) = (PlanState::default(), Hooks::default());
+        let mut plan_state = PlanState::default();
+        let mut hooks = Hooks::default();
         while any_running(&self.state) {
             hooks.follow(&self.state);
             let observed = Observed { hooked: hooks.hooked(), ..Observed::default() };
@@ -109,7 +112,7 @@ impl RunningPod {
             Action::Terminate { id } => {
                 let _ = shim.signal(&id, stop_signal(self.container(&id), &self.dir, &id)).await;
             }
-            Action::Kill { id } => _ = shim.signal(&id, super::SIGKILL).await,
+            Action::Kill { id } => _ = shim.signal(&id, SIGKILL).await,
             _ => {}
         }
     }

@@ -1,23 +1,24 @@
 //! The probe manager of one pod: a task per probe of each running container, and their results.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Container, Pod, Probe};
+use k8s_openapi::api::core::v1::{Container, Probe};
 use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 
-use super::super::pod::desired::millis;
-use super::super::pod::plan::{Unhealthy, latest_attempt};
-use super::super::pod::status::reported_container_id;
-use super::super::probes::{ProbeResult, ProbeType, Schedule, Target, of, run_probe};
 use super::clock::{now_ms, steady_ms};
+use super::{Hooks, ManagedPod, Sandbox};
+use crate::pod::desired::millis;
+use crate::pod::plan::{Unhealthy, latest_attempt};
+use crate::pod::status::reported_container_id;
+use crate::probes::{ProbeResult, ProbeType, Schedule, Target, of, run_probe};
 use crate::running::Running;
 use api::Key;
-use shim::{ContainerPhase, ContainerState, Shim, State};
+use controller_runtime::Severity;
+use shim::{ContainerPhase, ContainerState};
 
 /// Capacity of the queue of probe updates.
 const UPDATES_MAX: usize = 16;
@@ -28,48 +29,60 @@ const TRIES: usize = 3;
 #[derive(Debug)]
 pub(super) struct ProbeUpdate {
     /// The container's id.
-    pub(super) id: String,
+    id: String,
     /// Which probe.
-    pub(super) probe_type: ProbeType,
+    probe_type: ProbeType,
     /// Whether the probe passes, if this result changed that.
     changed: Option<bool>,
     /// The probe's own grace period, for a container that it stops.
     grace_ms: Option<i64>,
     /// The result itself.
-    pub(super) result: ProbeResult,
+    result: ProbeResult,
+}
+
+impl ProbeUpdate {
+    /// Emits an event for a probe result other than success.
+    pub(super) fn report(&self, pod: &ManagedPod, sandbox: &Sandbox) {
+        let probe = self.probe_type.text();
+        let (reason, text) = match &self.result {
+            ProbeResult::Success => return,
+            ProbeResult::Warning(text) => {
+                ("ProbeWarning", format!("{probe} probe warning: {text}"))
+            }
+            ProbeResult::Failure(text) => ("Unhealthy", format!("{probe} probe failed: {text}")),
+            ProbeResult::Unknown(text) => (
+                "Unhealthy",
+                format!("{probe} probe errored and resulted in unknown state: {text}"),
+            ),
+        };
+        pod.container_event(sandbox.container_name(&self.id), Severity::Warning, reason, text);
+    }
 }
 
 /// The pod's state, which decides the probes to run.
 pub(super) struct ProbeContext<'a> {
-    /// The pod.
-    pub(super) pod: &'a Pod,
-    /// Where results are counted, and under which key.
-    pub(super) counts: (&'a Arc<Running>, &'a Key),
-    /// The pod's shim and its container states.
-    pub(super) shim: &'a Shim,
-    pub(super) state: &'a State,
+    pub(super) pod: &'a ManagedPod,
+    pub(super) sandbox: &'a Sandbox,
     /// The last status written, which holds an earlier kubelet's probe results.
     pub(super) status: &'a Value,
-    /// The pod's IP address, once it has one.
-    pub(super) address: Option<IpAddr>,
     /// The containers are being stopped, or soon will be.
     pub(super) stopping: bool,
-    /// Containers whose `postStart` hook runs: they are not probed yet.
-    pub(super) starting: &'a dyn Fn(&str) -> bool,
+    /// A container is not probed while its `postStart` hook runs.
+    pub(super) hooks: &'a Hooks,
 }
 
 impl<'a> ProbeContext<'a> {
     /// Running containers that may have probes: main containers and sidecars.
     fn running(&self) -> BTreeMap<&'a String, (&'a ContainerState, &'a Container)> {
-        let spec = self.pod.spec.as_ref();
-        let init = spec.and_then(|spec| spec.init_containers.as_deref()).unwrap_or_default();
-        let sidecars = init.iter().filter(|one| one.restart_policy.as_deref() == Some("Always"));
-        let main = spec.into_iter().flat_map(|spec| &spec.containers);
+        let spec = self.pod.spec();
+        let init = spec.init_containers.iter().flatten();
+        let sidecars = init.filter(|init| init.restart_policy.as_deref() == Some("Always"));
+        let main = spec.containers.iter();
         main.chain(sidecars)
             .filter_map(|container| {
-                let (id, one) = latest_attempt(self.state, &container.name)?;
-                let up = one.phase == ContainerPhase::Running && !(self.starting)(id);
-                up.then_some((id, (one, container)))
+                let (id, state) = latest_attempt(self.sandbox.state(), &container.name)?;
+                let up = state.phase == ContainerPhase::Running && !self.hooks.is_starting(id);
+                up.then_some((id, (state, container)))
             })
             .collect()
     }
@@ -111,9 +124,9 @@ impl Probes {
             }
             keep
         });
-        for (id, (one, container)) in running {
+        for (id, (state, container)) in running {
             let probes = self.containers.entry(id.clone()).or_insert_with(|| {
-                let uid = context.pod.metadata.uid.as_deref().unwrap_or_default();
+                let uid = context.pod.allocated().metadata.uid.as_deref().unwrap_or_default();
                 let container_id = reported_container_id(context.status, uid, id);
                 ContainerProbes::new(container, context.status, &container_id)
             });
@@ -125,22 +138,25 @@ impl Probes {
                 }
                 keep
             });
-            let Some(address) = context.address else { continue };
+            let Some(address) = context.sandbox.pod_ip(context.pod) else { continue };
             for probe_type in active {
                 if probes.tasks.contains_key(&probe_type) {
                     continue;
                 }
-                let Some(schedule) = probes.schedule(container, probe_type, one.started_ms) else {
+                let Some(schedule) = probes.schedule(container, probe_type, state.started_ms)
+                else {
                     continue;
                 };
                 let target = Target {
                     id: id.clone(),
                     container: container.clone(),
                     address,
-                    shim: context.shim.clone(),
+                    shim: context.sandbox.shim().clone(),
                 };
-                let counts = (Arc::clone(context.counts.0), context.counts.1.clone());
-                let probing = probe(target, probe_type, schedule, self.sender.clone(), counts);
+                let running = Arc::clone(&context.pod.shared().running);
+                let pod = context.pod.key().clone();
+                let probing =
+                    probe(target, probe_type, schedule, self.sender.clone(), running, pod);
                 probes.tasks.insert(probe_type, self.tasks.spawn(probing));
             }
         }
@@ -160,7 +176,11 @@ impl Probes {
 
     /// Every container that is [`Self::started`].
     pub(super) fn all_started(&self) -> BTreeSet<String> {
-        self.containers.iter().filter(|(_, one)| one.started).map(|(id, _)| id.clone()).collect()
+        self.containers
+            .iter()
+            .filter(|(_, probes)| probes.started)
+            .map(|(id, _)| id.clone())
+            .collect()
     }
 
     /// Containers to stop because a startup or liveness probe failed.
@@ -254,11 +274,12 @@ impl ContainerProbes {
 fn reported_readiness(status: &Value, id: &str) -> (bool, bool) {
     let list = |name: &str| status.get(name).and_then(Value::as_array).into_iter().flatten();
     let mut containers = list("containerStatuses").chain(list("initContainerStatuses"));
-    let Some(container) = containers.find(|one| one["containerID"] == id) else {
+    let Some(container) = containers.find(|container| container["containerID"] == id) else {
         return (false, false);
     };
     // The node controller may have marked the whole pod not ready after missed heartbeats.
-    let pod_ready = list("conditions").any(|one| one["type"] == "Ready" && one["status"] == "True");
+    let pod_ready = list("conditions")
+        .any(|condition| condition["type"] == "Ready" && condition["status"] == "True");
     (pod_ready && container["ready"] == true, container["started"] == true)
 }
 
@@ -281,7 +302,8 @@ async fn probe(
     probe_type: ProbeType,
     mut schedule: Schedule,
     updates: mpsc::Sender<ProbeUpdate>,
-    (running, pod): (Arc<Running>, Key),
+    running: Arc<Running>,
+    pod: Key,
 ) {
     let Some(probe) = of(&target.container, probe_type) else { return };
     let grace_ms = probe.termination_grace_period_seconds.map(millis);

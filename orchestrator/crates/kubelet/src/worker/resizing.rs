@@ -1,6 +1,6 @@
 //! Carries out a resize: allocates the desired resources once they fit, then actuates them.
 //!
-//! The worker's `pod` and the record on disk always have the allocated resources. A restarted
+//! The managed pod and the record on disk always have the allocated resources. A restarted
 //! kubelet reads the actuated ones from the pod's status. Cgroups are written here and not by the
 //! shim, so that a pod can be resized whatever version its shim has.
 
@@ -13,30 +13,32 @@ use k8s_openapi::api::core::v1::{Container, PodSpec, ResourceRequirements};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-use super::{Worker, now_ms, run_blocking};
+use super::clock::now_ms;
+use super::record::write_record;
+use super::{ManagedPod, Sandbox, run_blocking};
 use crate::cgroup;
 use crate::pod::limits::{PodLimits, containers};
-use crate::pod::plan::{Unhealthy, is_finished, latest_attempt};
+use crate::pod::plan::{Unhealthy, latest_attempt};
 use crate::pod::resize::{self, IN_PROGRESS, PENDING, Step};
 use crate::pod::status::reported_container_id;
 use api::resources::{PodResources, ResourceList};
 use api::time;
 use api::validate::error::text;
 use controller_runtime::Severity;
-use shim::ContainerPhase;
+use shim::{ContainerPhase, State};
 
 /// Pause after a resize could not be actuated.
 const RETRY_MS: i64 = 2_000;
 
 /// Where a pod's resize stands.
 #[derive(Default)]
-pub(super) struct Resizing {
+pub(super) struct Resizer {
     /// The spec, while its resources are not the allocated ones.
-    pub(super) desired: Option<PodSpec>,
+    desired: Option<PodSpec>,
     /// Notifies a deferred resize when there may be room.
-    pub(super) room: Option<watch::Receiver<BTreeMap<String, ResourceList>>>,
+    room: Option<watch::Receiver<BTreeMap<String, ResourceList>>>,
     /// Containers, by id, that are stopped in order to be resized.
-    pub(super) restarting: BTreeSet<String>,
+    restarting: BTreeSet<String>,
     /// The actuated resources of running containers, by id, where they differ from the allocated
     /// ones.
     actuated: BTreeMap<String, ResourceRequirements>,
@@ -51,7 +53,7 @@ struct Condition {
     message: String,
 }
 
-impl Resizing {
+impl Resizer {
     pub(super) fn retry_ms(&self) -> Option<i64> {
         (self.in_progress.is_some() || (self.desired.is_some() && self.pending.is_none()))
             .then(|| now_ms() + RETRY_MS)
@@ -61,24 +63,92 @@ impl Resizing {
         let why = Unhealthy { why: "resize requires restart".to_owned(), grace_ms: None };
         self.restarting.iter().map(move |id| (id.clone(), why.clone()))
     }
-}
 
-impl Worker {
-    /// Takes a resize as far as it can go now.
-    pub(super) async fn resize(&mut self) {
-        if self.desired_pod.deleting.is_some()
-            || self.plan_state.failed.is_some()
-            || is_finished(&self.desired_pod, &self.state)
-        {
-            self.resizing = Resizing::default();
-            return;
+    /// The ids of the containers that are stopped in order to be resized.
+    pub(super) fn restarting(&self) -> &BTreeSet<String> {
+        &self.restarting
+    }
+
+    /// Sets the spec to resize to; none if the allocated resources are the desired ones.
+    pub(super) fn set_desired(&mut self, spec: Option<PodSpec>) {
+        self.desired = spec;
+    }
+
+    /// Waits until there may be room; `None` unless a resize is deferred.
+    pub(super) async fn room(&mut self) -> Option<()> {
+        self.room.as_mut()?.changed().await.ok()
+    }
+
+    /// Goes on with a resize that an earlier kubelet has begun.
+    pub(super) fn resume(&mut self, pod: &ManagedPod, state: &State, status: &Value) {
+        let behind = running_containers(pod, state).filter_map(|(id, allocated)| {
+            let container_id = reported_container_id(status, pod.uid(), id);
+            let reported = resize::reported(status, &container_id)?;
+            (Some(&reported) != allocated.resources.as_ref()).then(|| (id.clone(), reported))
+        });
+        self.actuated = behind.collect();
+        if !self.actuated.is_empty() || pod.object().condition(IN_PROGRESS).is_some() {
+            let generation = pod.generation();
+            self.in_progress = Some(Condition { generation, ..Condition::default() });
         }
-        self.allocate().await;
-        let Some(last) = self.resizing.in_progress.take() else { return };
-        let (spec, generation) = (self.pod.spec.clone().unwrap_or_default(), last.generation);
-        self.resizing.in_progress = match self.actuate(&spec).await {
-            Ok(()) if self.resizing.restarting.is_empty() => {
-                self.event(
+    }
+
+    /// Allocates the desired resources if they fit. Returns whether the pod has new ones.
+    pub(super) async fn allocate(&mut self, pod: &mut ManagedPod, state: &State) -> bool {
+        let last = self.pending.take();
+        let generation = pod.generation();
+        self.room = None;
+        let Some(desired) = self.desired.clone() else { return false };
+        let room = pod.shared().allocations.changes();
+        let wanted = PodResources::from(&desired);
+        let admitted = if wanted.resources.requested().is_empty() {
+            let admitted = pod.shared().allocations.admit(
+                pod.uid(),
+                wanted.requests(),
+                &pod.shared().allocatable(),
+            );
+            admitted.map_err(|rejection| ("Deferred", rejection.message))
+        } else {
+            Err(("Infeasible", "this node does not honour yet: spec.resources".to_owned()))
+        };
+        if let Err((reason, message)) = admitted {
+            if last.is_none_or(|last| last.generation != generation) {
+                let text = resize::event_text(reason, &desired, generation, &message);
+                pod.event(Severity::Warning, &format!("Resize{reason}"), text);
+            }
+            self.pending = Some(Condition { generation, reason, message });
+            self.room = Some(room);
+            return false;
+        }
+        if let Err(error) = write_record(pod, &desired).await {
+            logging::warn!(pod = %pod.key(), error, "the pod's new resources cannot be recorded");
+            return false;
+        }
+        let running = running_containers(pod, state);
+        let mut actuated: BTreeMap<_, _> = running
+            .map(|(id, container)| (id.clone(), container.resources.clone().unwrap_or_default()))
+            .collect();
+        actuated.append(&mut self.actuated);
+        self.actuated = actuated;
+        self.in_progress = Some(Condition { generation, ..Condition::default() });
+        pod.event(
+            Severity::Normal,
+            "ResizeStarted",
+            resize::event_text("started", &desired, generation, ""),
+        );
+        self.desired = None;
+        pod.set_allocated(desired);
+        true
+    }
+
+    /// Brings the containers to their allocated resources, as far as that can be done now.
+    pub(super) async fn actuate(&mut self, pod: &mut ManagedPod, sandbox: &Sandbox) {
+        let Some(last) = self.in_progress.take() else { return };
+        let spec = pod.spec().clone();
+        let generation = last.generation;
+        self.in_progress = match self.try_actuate(pod, sandbox, &spec).await {
+            Ok(()) if self.restarting.is_empty() => {
+                pod.event(
                     Severity::Normal,
                     "ResizeCompleted",
                     resize::event_text("completed", &spec, generation, ""),
@@ -89,7 +159,7 @@ impl Worker {
             // The text holds the present usage, and would be written again and again.
             Err(_) if !last.reason.is_empty() => Some(last),
             Err(message) => {
-                self.event(
+                pod.event(
                     Severity::Warning,
                     "ResizeError",
                     resize::event_text("error", &spec, generation, &message),
@@ -99,80 +169,24 @@ impl Worker {
         };
     }
 
-    /// Goes on with a resize that an earlier kubelet has begun.
-    pub(super) fn resume_resize(&mut self) {
-        let behind = self.running_containers().filter_map(|(id, allocated)| {
-            let container_id = reported_container_id(&self.written, &self.uid, id);
-            let reported = resize::reported(&self.written, &container_id)?;
-            (Some(&reported) != allocated.resources.as_ref()).then(|| (id.clone(), reported))
-        });
-        self.resizing.actuated = behind.collect();
-        if !self.resizing.actuated.is_empty() || self.object.condition(IN_PROGRESS).is_some() {
-            let generation = self.generation();
-            self.resizing.in_progress = Some(Condition { generation, ..Condition::default() });
-        }
-    }
-
-    fn running_containers(&self) -> impl Iterator<Item = (&String, &Container)> {
-        self.pod.spec.iter().flat_map(containers).filter_map(|container| {
-            let (id, state) = latest_attempt(&self.state, &container.name)?;
-            (state.phase == ContainerPhase::Running).then_some((id, container))
-        })
-    }
-
-    async fn allocate(&mut self) {
-        let (last, generation) = (self.resizing.pending.take(), self.generation());
-        self.resizing.room = None;
-        let Some(desired) = self.resizing.desired.clone() else { return };
-        let (room, wanted) = (self.shared.allocations.changes(), PodResources::from(&desired));
-        let admitted = if wanted.resources.requested().is_empty() {
-            let admitted = self.shared.allocations.admit(
-                &self.uid,
-                wanted.requests(),
-                &self.shared.allocatable(),
-            );
-            admitted.map_err(|rejection| ("Deferred", rejection.message))
-        } else {
-            Err(("Infeasible", "this node does not honour yet: spec.resources".to_owned()))
-        };
-        if let Err((reason, message)) = admitted {
-            if last.is_none_or(|last| last.generation != generation) {
-                let text = resize::event_text(reason, &desired, generation, &message);
-                self.event(Severity::Warning, &format!("Resize{reason}"), text);
-            }
-            self.resizing.pending = Some(Condition { generation, reason, message });
-            self.resizing.room = Some(room);
-            return;
-        }
-        if let Err(error) = self.write_record(&desired).await {
-            logging::warn!(pod = %self.key, error, "the pod's new resources cannot be recorded");
-            return;
-        }
-        let running = self.running_containers();
-        let mut actuated: BTreeMap<_, _> = running
-            .map(|(id, one)| (id.clone(), one.resources.clone().unwrap_or_default()))
-            .collect();
-        actuated.append(&mut self.resizing.actuated);
-        self.resizing.actuated = actuated;
-        self.resizing.in_progress = Some(Condition { generation, ..Condition::default() });
-        self.event(
-            Severity::Normal,
-            "ResizeStarted",
-            resize::event_text("started", &desired, generation, ""),
-        );
-        self.pod.spec = self.resizing.desired.take();
-        // The downward API shows resources.
-        self.refresh().await;
-    }
-
     /// The pod's cgroup has room for the old and the new limits until every container has the new.
-    async fn actuate(&mut self, spec: &PodSpec) -> Result<(), String> {
-        let (state, Resizing { actuated, restarting, .. }) = (&self.state, &mut self.resizing);
+    async fn try_actuate(
+        &mut self,
+        pod: &mut ManagedPod,
+        sandbox: &Sandbox,
+        spec: &PodSpec,
+    ) -> Result<(), String> {
+        let state = sandbox.state();
+        let Self { actuated, restarting, .. } = self;
         actuated.retain(|id, _| {
-            state.containers.get(id).is_some_and(|one| one.phase == ContainerPhase::Running)
+            state
+                .containers
+                .get(id)
+                .is_some_and(|container| container.phase == ContainerPhase::Running)
         });
         let latest = |name: &str| Some(latest_attempt(state, name)?.0);
-        restarting.retain(|id| containers(spec).any(|one| latest(&one.name) == Some(id)));
+        restarting
+            .retain(|id| containers(spec).any(|container| latest(&container.name) == Some(id)));
         let mut old = spec.clone();
         resize::assign(&mut old, |name| actuated.get(latest(name)?).cloned());
         let mut in_place = Vec::new();
@@ -184,54 +198,46 @@ impl Worker {
                 None => _ = actuated.remove(id),
             }
         }
-        self.update_desired_pod();
-        if self.sandbox_ms.is_none() {
+        pod.update_desired(state, restarting);
+        if !sandbox.is_up() {
             return Ok(());
         }
-        let (before, after) = (PodLimits::of(&old), PodLimits::of(spec));
-        if !self.resizing.actuated.is_empty() {
-            self.limit_pod(after.widened(before)).await?;
+        let before = PodLimits::of(&old);
+        let after = PodLimits::of(spec);
+        if !self.actuated.is_empty() {
+            limit_pod(pod, after.widened(before)).await?;
         }
         for (id, new) in in_place {
-            let (group, limits) = (format!("{}/{id}", self.cgroup), PodLimits::of_container(new));
+            let group = pod.container_cgroup(&id);
+            let limits = PodLimits::of_container(new);
             check_usage(&group, &format!("container {:?}", new.name), limits)?;
             let began = Instant::now();
             let resized = run_blocking(move || cgroup::resize(&group, &limits)).await;
-            self.shared.metrics.runtime_operation("update_container", began, resized.is_ok());
+            pod.shared().metrics.runtime_operation("update_container", began, resized.is_ok());
             resized.map_err(|error| error.to_string())?;
-            self.resizing.actuated.remove(&id);
+            self.actuated.remove(&id);
         }
-        if self.resizing.actuated.is_empty() {
-            self.limit_pod(after).await?;
+        if self.actuated.is_empty() {
+            limit_pod(pod, after).await?;
         }
         Ok(())
     }
 
-    async fn limit_pod(&self, limits: PodLimits) -> Result<(), String> {
-        let (group, shared) = (self.cgroup.clone(), Arc::clone(&self.shared));
-        run_blocking(move || {
-            check_usage(&group, "pod", limits)?;
-            let set = shared.metrics.cgroup_operation("update", || cgroup::create(&group, &limits));
-            set.map_err(|error| error.to_string())
-        })
-        .await
-    }
-
     /// Adds the actuated resources and the resize conditions to a status.
-    pub(super) fn describe_resize(&self, status: &mut Value) {
+    pub(super) fn describe(&self, state: &State, status: &mut Value) {
         for list in ["containerStatuses", "initContainerStatuses"] {
-            for one in status.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
-                let id = latest_attempt(&self.state, text(one, "name"));
-                if let Some(actuated) = id.and_then(|(id, _)| self.resizing.actuated.get(id)) {
-                    one["resources"] = json!(actuated);
+            for container in
+                status.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten()
+            {
+                let id = latest_attempt(state, text(container, "name"));
+                if let Some(actuated) = id.and_then(|(id, _)| self.actuated.get(id)) {
+                    container["resources"] = json!(actuated);
                 }
             }
         }
         let Some(conditions) = status["conditions"].as_array_mut() else { return };
-        for (kind, own) in
-            [(PENDING, &self.resizing.pending), (IN_PROGRESS, &self.resizing.in_progress)]
-        {
-            let old = conditions.extract_if(.., |one| one["type"] == kind).last();
+        for (kind, own) in [(PENDING, &self.pending), (IN_PROGRESS, &self.in_progress)] {
+            let old = conditions.extract_if(.., |condition| condition["type"] == kind).last();
             let Some(Condition { generation, reason, message }) = own else { continue };
             let since = old.map_or_else(
                 || time::seconds(Timestamp::now()).into(),
@@ -247,6 +253,27 @@ impl Worker {
             conditions.push(new);
         }
     }
+}
+
+fn running_containers<'a>(
+    pod: &'a ManagedPod,
+    state: &'a State,
+) -> impl Iterator<Item = (&'a String, &'a Container)> {
+    containers(pod.spec()).filter_map(|container| {
+        let (id, latest) = latest_attempt(state, &container.name)?;
+        (latest.phase == ContainerPhase::Running).then_some((id, container))
+    })
+}
+
+async fn limit_pod(pod: &ManagedPod, limits: PodLimits) -> Result<(), String> {
+    let group = pod.cgroup().to_owned();
+    let shared = Arc::clone(pod.shared());
+    run_blocking(move || {
+        check_usage(&group, "pod", limits)?;
+        let set = shared.metrics.cgroup_operation("update", || cgroup::create(&group, &limits));
+        set.map_err(|error| error.to_string())
+    })
+    .await
 }
 
 /// Refuses a memory limit below the current usage, which would cause an OOM kill.

@@ -1,179 +1,127 @@
-//! Starting one container: environment, identity, volumes, then the shim.
+//! Starting one container: image, environment, identity, volumes, then the shim.
 
 use std::path::{Path, PathBuf};
-use std::time::Instant;
 
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 use serde_json::Value;
 
-use super::super::host::{apparmor, seccomp};
-use super::super::pod::env::{ConfigError, PodContext, environment};
-use super::super::pod::oci::{Qos, SpecInput, build, is_privileged, seccomp_profile};
-use super::super::pod::plan::{FAILED_MOUNT, id, latest_attempt};
-use super::super::pod::support::unsupported;
-use super::super::pod::user;
-use super::super::volumes::{self, VolumeError};
-use super::{Worker, run_blocking};
-use api::Status;
+use super::start_error::{StartError, create_error};
+use super::{
+    ImagePuller, ManagedPod, Sandbox, VolumeManager, devices, run_blocking, volume_manager,
+};
+use crate::host::{apparmor, seccomp};
+use crate::pod::env::{ConfigError, PodContext, environment};
+use crate::pod::oci::{Qos, SpecInput, build, is_privileged, seccomp_profile};
+use crate::pod::plan::{FAILED_MOUNT, PlanState, id, latest_attempt};
+use crate::pod::stop::signal_number;
+use crate::pod::support::unsupported;
+use crate::pod::user;
+use crate::volumes::{self, VolumeError};
 use controller_runtime::Severity;
-use images::{Image, Reference};
+use images::{Image, ImageConfig, Reference};
 use shim::{ContainerPhase, StartRequest};
 
-/// The waiting reason of a container whose configuration is missing or wrong.
-pub(super) const CONFIG_ERROR: &str = "CreateContainerConfigError";
-const CONFIG_RETRY_MS: i64 = 3_000;
-pub(super) const CREATE_RETRY_MS: i64 = 10_000;
-
+const SIGTERM: i32 = 15;
 /// Where the OCI image specification puts an image's stop signal in the runtime configuration, which
 /// lives as long as the container does.
 const STOP_SIGNAL: &str = "org.opencontainers.image.stopSignal";
 
 /// The stop signal of the image that a container was started from, if it names one.
-pub(super) fn image_stop_signal(pod_dir: &Path, id: &str) -> Option<String> {
+fn image_stop_signal(pod_dir: &Path, id: &str) -> Option<String> {
     let config = std::fs::read(pod_dir.join("containers").join(id).join("config.json")).ok()?;
     let config: Value = serde_json::from_slice(&config).ok()?;
     config.get("annotations")?.get(STOP_SIGNAL)?.as_str().map(str::to_owned)
 }
 
-/// Why a container was not started: its waiting reason and message, and when to retry.
-pub(super) struct StartError {
-    pub(super) reason: &'static str,
-    pub(super) message: String,
-    pub(super) retry_ms: i64,
+/// A container's stop signal: from the pod's spec, else from the image, else SIGTERM.
+pub(super) fn stop_signal(container: Option<&Container>, pod_dir: &Path, id: &str) -> i32 {
+    let from_spec = container.and_then(|spec| spec.lifecycle.as_ref()?.stop_signal.clone());
+    let named = from_spec.or_else(|| image_stop_signal(pod_dir, id));
+    named.and_then(|name| signal_number(&name)).unwrap_or(SIGTERM)
 }
 
-impl From<ConfigError> for StartError {
-    fn from(error: ConfigError) -> Self {
-        Self { reason: CONFIG_ERROR, message: error.0, retry_ms: CONFIG_RETRY_MS }
-    }
+/// The start of one container's next attempt.
+pub(super) struct ContainerStart<'a> {
+    pub(super) pod: &'a ManagedPod,
+    pub(super) container: &'a Container,
+    pub(super) attempt: u32,
+    pub(super) sandbox: &'a mut Sandbox,
+    pub(super) images: &'a mut ImagePuller,
+    pub(super) volumes: &'a mut VolumeManager,
+    pub(super) plan_state: &'a mut PlanState,
 }
 
-impl From<Status> for StartError {
-    fn from(error: Status) -> Self {
-        Self::from(ConfigError(error.to_string()))
-    }
-}
-
-impl From<VolumeError> for StartError {
-    fn from(error: VolumeError) -> Self {
-        match error {
-            VolumeError::SetUp { .. } => {
-                Self { reason: FAILED_MOUNT, message: error.to_string(), retry_ms: CONFIG_RETRY_MS }
-            }
-            // No event: every CSI volume is pending at first.
-            VolumeError::Pending => {
-                Self { reason: FAILED_MOUNT, message: String::new(), retry_ms: CONFIG_RETRY_MS }
-            }
-            VolumeError::Disk { .. } => create_error(error),
-        }
-    }
-}
-
-pub(super) fn create_error(message: impl ToString) -> StartError {
-    StartError {
-        reason: "CreateContainerError",
-        message: message.to_string(),
-        retry_ms: CREATE_RETRY_MS,
-    }
-}
-
-impl Worker {
-    /// Starts a container's next attempt, or remembers why not.
-    pub(super) async fn start(&mut self, name: &str, attempt: u32) {
-        let spec = self.pod.spec.clone().unwrap_or_default();
-        let Some(container) = &self.container(name).cloned() else { return };
-        match self.try_start(&spec, container, attempt).await {
-            Ok(started) => {
-                self.plan_state.waits.remove(name);
-                if started {
-                    self.container_event(
-                        name,
-                        Severity::Normal,
-                        "Started",
-                        "Container started".into(),
-                    );
-                }
-            }
+impl ContainerStart<'_> {
+    /// Starts the container from `image`, or records why not.
+    pub(super) async fn run(mut self, reference: &Reference, image: Image) {
+        let name = &self.container.name;
+        match self.try_start(reference, image).await {
+            Ok(()) => _ = self.plan_state.waits.remove(name),
             Err(failure) => {
                 let known = self.plan_state.waits.get(name);
                 let changed = known.is_none_or(|wait| wait.message != failure.message);
                 if changed && !failure.message.is_empty() {
-                    self.report(name, &failure);
+                    self.report(&failure);
                 }
-                self.fail(name, failure.reason, failure.message, failure.retry_ms);
+                failure.record(self.plan_state, name);
             }
         }
     }
 
-    fn report(&self, name: &str, failure: &StartError) {
+    fn report(&self, failure: &StartError) {
         if failure.reason == FAILED_MOUNT {
-            self.event(Severity::Warning, FAILED_MOUNT, failure.message.clone());
-            return;
+            self.pod.event(Severity::Warning, FAILED_MOUNT, failure.message.clone());
+        } else {
+            self.event(Severity::Warning, "Failed", format!("Error: {}", failure.message));
         }
-        let text = format!("Error: {}", failure.message);
-        self.container_event(name, Severity::Warning, "Failed", text);
     }
 
-    /// Returns whether the program ran; if not, that counts as an attempt all the same.
-    async fn try_start(
-        &mut self,
-        spec: &PodSpec,
-        container: &Container,
-        attempt: u32,
-    ) -> Result<bool, StartError> {
-        self.check_ephemeral(container)?;
-        let context = self.pod_context().await?;
-        self.shared.csi.prepare_for(spec).map_err(create_error)?;
-        self.set_up_volumes(&context).await?;
-        let spec = &self.with_persistent_volumes(spec.clone()).await?;
-        let (reference, image) = self.images.take(&container.name)?;
-        let volume_use_files = self.mount_images(&container.name).await?;
-        let request = self.request(spec, container, attempt, &reference, image, &context).await?;
-        let mut request = StartRequest { volume_use_files, ..request };
-        self.add_profiles(&mut request.spec, spec, container).await.map_err(create_error)?;
+    fn event(&self, severity: Severity, reason: &str, message: String) {
+        self.pod.container_event(&self.container.name, severity, reason, message);
+    }
+
+    /// Succeeds if the attempt counts, even if its program could not be run.
+    async fn try_start(&mut self, reference: &Reference, image: Image) -> Result<(), StartError> {
+        let name = &self.container.name;
+        self.check_ephemeral()?;
+        let context = self.volumes.pod_context(self.pod, self.sandbox).await?;
+        self.pod.shared().csi.prepare_for(self.pod.spec()).map_err(create_error)?;
+        volume_manager::set_up(self.pod, self.sandbox, &context).await?;
+        let spec = self.volumes.mount_claims(self.pod, self.sandbox).await?;
+        let volume_use_files = self.mount_images().await?;
+        let mut request = self.request(&spec, reference, image, &context).await?;
+        request.volume_use_files = volume_use_files;
+        self.add_profiles(&mut request.spec, &spec).await.map_err(create_error)?;
         let id = request.id.clone();
-        self.filter_devices(&container.name, &id).await.map_err(create_error)?;
-        let began = Instant::now();
-        let outcome = self.shim.start(request).await;
-        self.shared.metrics.runtime_operation("start_container", began, outcome.is_ok());
-        // Fetch the state directly: the watch may lag.
-        match self.shim.state().await {
-            Ok(state) => self.state = state,
-            Err(error) => self.shim_failed(&error).await,
+        devices::filter(self.pod, name, &id).await.map_err(create_error)?;
+        let outcome = self.sandbox.start_container(self.pod, self.plan_state, request).await;
+        let phase = self.sandbox.state().containers.get(&id).map(|created| &created.phase);
+        if phase.is_some() {
+            self.event(Severity::Normal, "Created", "Container created".to_owned());
         }
-        if self.state.containers.contains_key(&id) {
-            let text = "Container created".to_owned();
-            self.container_event(&container.name, Severity::Normal, "Created", text);
-        }
-        let Err(error) = outcome else { return Ok(true) };
-        let message = error.to_string();
-        match self.state.containers.get(&id).map(|one| &one.phase) {
+        match outcome {
+            Ok(()) => self.event(Severity::Normal, "Started", "Container started".to_owned()),
             // It counts as an attempt that ended at once; the restart policy decides what is next.
-            Some(ContainerPhase::Failed { .. }) => {
-                let text =
-                    format!("Error: failed to start container \"{}\": {message}", container.name);
-                self.container_event(&container.name, Severity::Warning, "Failed", text);
-                Ok(false)
+            Err(error) if matches!(phase, Some(ContainerPhase::Failed { .. })) => {
+                let text = format!("Error: failed to start container \"{name}\": {error}");
+                self.event(Severity::Warning, "Failed", text);
             }
-            _ => Err(create_error(message)),
+            Err(error) => return Err(create_error(error)),
         }
+        Ok(())
     }
 
     /// Adds the node's AppArmor and seccomp profiles to a runtime spec. They also hold for the
     /// programs that are run in the container later.
-    async fn add_profiles(
-        &self,
-        oci: &mut Value,
-        spec: &PodSpec,
-        container: &Container,
-    ) -> Result<(), String> {
-        let config = &self.shared.config;
-        let (profile, root) = (apparmor::Profile::of(spec, container), config.cgroup_root.clone());
+    async fn add_profiles(&self, oci: &mut Value, spec: &PodSpec) -> Result<(), String> {
+        let config = &self.pod.shared().config;
+        let profile = apparmor::Profile::of(spec, self.container);
+        let root = config.cgroup_root.clone();
         if let Some(name) = run_blocking(move || profile.prepare(&root)).await? {
             oci["process"]["apparmorProfile"] = name.into();
         }
-        if let Some(name) =
-            seccomp_profile(spec, container).and_then(|it| it.localhost_profile.clone())
+        if let Some(name) = seccomp_profile(spec, self.container)
+            .and_then(|profile| profile.localhost_profile.clone())
         {
             let data_dir = config.data_dir.clone();
             oci["linux"]["seccomp"] = run_blocking(move || seccomp::read(&data_dir, &name)).await?;
@@ -182,12 +130,14 @@ impl Worker {
     }
 
     /// The pod was checked for unsupported fields before it had ephemeral containers.
-    fn check_ephemeral(&self, container: &Container) -> Result<(), ConfigError> {
-        if !self.ephemeral.contains(container) {
+    fn check_ephemeral(&self) -> Result<(), ConfigError> {
+        if !self.pod.is_ephemeral(self.container) {
             return Ok(());
         }
-        let found =
-            unsupported(&serde_json::json!({"containers": [container]}), self.shared.selinux);
+        let found = unsupported(
+            &serde_json::json!({"containers": [self.container]}),
+            self.pod.shared().selinux,
+        );
         let fields = found.join(", ").replace("spec.containers[0].", "");
         if found.is_empty() {
             Ok(())
@@ -198,26 +148,34 @@ impl Worker {
 
     /// The process whose pid namespace a container joins: the pod's pause process, or the target of
     /// an ephemeral container.
-    fn pids_of(&self, spec: &PodSpec, name: &str) -> Result<Option<i32>, ConfigError> {
-        let ephemeral = spec.ephemeral_containers.iter().flatten().find(|one| one.name == name);
-        let target = ephemeral.and_then(|one| one.target_container_name.as_deref());
-        let Some(target) = target.filter(|name| !name.is_empty() && self.state.pause.is_none())
+    fn pids_of(&self, spec: &PodSpec) -> Result<Option<i32>, ConfigError> {
+        let ephemeral = spec
+            .ephemeral_containers
+            .iter()
+            .flatten()
+            .find(|listed| listed.name == self.container.name);
+        let target = ephemeral.and_then(|ephemeral| ephemeral.target_container_name.as_deref());
+        let Some(target) =
+            target.filter(|name| !name.is_empty() && self.sandbox.state().pause.is_none())
         else {
-            return Ok(self.state.pause);
+            return Ok(self.sandbox.state().pause);
         };
-        match latest_attempt(&self.state, target) {
-            Some((_, one)) if one.phase == ContainerPhase::Running => Ok(Some(one.pid)),
+        match latest_attempt(self.sandbox.state(), target) {
+            Some((_, latest)) if latest.phase == ContainerPhase::Running => Ok(Some(latest.pid)),
             _ => Err(ConfigError(format!("unable to find target container {target}"))),
         }
     }
 
     /// Mounts the `image` volumes of a container; returns the lock files that keep their images in
     /// use.
-    async fn mount_images(&mut self, container: &str) -> Result<Vec<PathBuf>, VolumeError> {
-        let (store, mut use_files) = (&self.shared.images, Vec::new());
-        for (volume, image) in self.images.volumes.remove(container).unwrap_or_default() {
-            let (layers_dir, layers) = (store.layers_dir(), store.layer_names(&image));
-            let (dir, shim) = (self.dir.clone(), self.state.pid);
+    async fn mount_images(&mut self) -> Result<Vec<PathBuf>, VolumeError> {
+        let store = &self.pod.shared().images;
+        let mut use_files = Vec::new();
+        for (volume, image) in self.images.take_volumes(&self.container.name) {
+            let layers_dir = store.layers_dir();
+            let layers = store.layer_names(&image);
+            let dir = self.pod.dir().to_owned();
+            let shim = self.sandbox.state().pid;
             run_blocking(move || {
                 let mounted = volumes::mount_image(&layers_dir, &layers, &dir, &volume, shim);
                 mounted.map_err(|error| VolumeError::SetUp { volume, message: error.to_string() })
@@ -228,19 +186,21 @@ impl Worker {
         Ok(use_files)
     }
 
-    /// The spec with paths of the node in the place of its claims.
-    async fn with_persistent_volumes(&mut self, spec: PodSpec) -> Result<PodSpec, VolumeError> {
-        self.published = Some(self.shared.csi.changes());
-        let claimed = volumes::persistent::resolve(&self.shared, &self.last_known, &self.object);
-        let claimed = Box::pin(claimed).await?;
-        self.published = None;
-        self.nfs.mount(volumes::persistent::shares(&claimed), &self.dir, self.state.pid)?;
-        let (dir, shim, metrics) = (self.dir.clone(), self.state.pid, self.shared.volumes.clone());
-        let uid = self.uid.clone();
+    /// Reads the image's configuration, `passwd` and `group`, and makes the container's message file.
+    async fn read_image(
+        &self,
+        image: &Image,
+        id: &str,
+    ) -> Result<(ImageConfig, [Option<String>; 2]), StartError> {
+        let store = self.pod.shared().images.clone();
+        let dir = self.pod.dir().to_owned();
+        let image = image.clone();
+        let id = id.to_owned();
         run_blocking(move || {
-            let spec = volumes::persistent::substitute(spec, &claimed, &dir, &metrics)?;
-            volumes::persistent::report_mounted(&claimed, &uid, &dir, shim, &metrics);
-            Ok(spec)
+            let config = store.config(&image).map_err(create_error)?;
+            let files = ["etc/passwd", "etc/group"].map(|path| store.read_file(&image, path));
+            volumes::make_message_file(&dir, &id)?;
+            Ok((config, files))
         })
         .await
     }
@@ -248,23 +208,15 @@ impl Worker {
     async fn request(
         &self,
         spec: &PodSpec,
-        container: &Container,
-        attempt: u32,
         reference: &Reference,
         image: Image,
         context: &PodContext,
     ) -> Result<StartRequest, StartError> {
+        let Self { container, attempt, .. } = *self;
         let id = id(&container.name, attempt);
-        let store = self.shared.images.clone();
-        let (dir, message) = (self.dir.clone(), id.clone());
-        let prepared = run_blocking(move || {
-            let config = store.config(&image).map_err(create_error)?;
-            let files = ["etc/passwd", "etc/group"].map(|path| store.read_file(&image, path));
-            volumes::make_message_file(&dir, &message)?;
-            Ok::<_, StartError>((store, image, config, files))
-        });
-        let (store, image, config, [passwd, group]) = prepared.await?;
-        let environment = environment(&self.pod, container, context)?;
+        let store = &self.pod.shared().images;
+        let (config, [passwd, group]) = self.read_image(&image, &id).await?;
+        let environment = environment(self.pod.allocated(), container, context)?;
         let identity =
             user::resolve(spec, container, &config.user, passwd.as_deref(), group.as_deref())?;
         let layers = store.layer_names(&image);
@@ -277,12 +229,12 @@ impl Worker {
                 layers_dir: store.layers_dir(),
                 layers: layers.clone(),
             },
-            pod_dir: self.dir.clone(),
+            pod_dir: self.pod.dir().to_owned(),
             id: id.clone(),
-            shim: self.state.pid,
+            shim: self.sandbox.state().pid,
         };
         let binds = run_blocking(move || volumes::binds(&mounts)).await?;
-        let cgroup = format!("{}/{id}", self.cgroup);
+        let cgroup = self.pod.container_cgroup(&id);
         let (mut oci, seccomp) = build(&SpecInput {
             spec,
             container,
@@ -290,12 +242,16 @@ impl Worker {
             environment: &environment,
             user: &identity,
             binds: &binds,
-            shm: if spec.host_ipc == Some(true) { "/dev/shm".into() } else { self.dir.join("shm") },
-            pids_of: self.pids_of(spec, &container.name)?,
-            hostname: &self.hostname(),
+            shm: if spec.host_ipc == Some(true) {
+                "/dev/shm".into()
+            } else {
+                self.pod.dir().join("shm")
+            },
+            pids_of: self.pids_of(spec)?,
+            hostname: &self.pod.hostname(),
             cgroup: &cgroup,
             qos: Qos::of(spec),
-            host: &self.shared.host,
+            host: &self.pod.shared().host,
         })?;
         if !config.stop_signal.is_empty() {
             oci["annotations"][STOP_SIGNAL] = config.stop_signal.as_str().into();
@@ -314,7 +270,7 @@ impl Worker {
             layers,
             use_file: store.use_file(&image),
             volume_use_files: Vec::new(),
-            log: self.log_file(&container.name, attempt),
+            log: self.pod.log_file(&container.name, attempt),
             cgroup,
             seccomp,
             host_devices: is_privileged(container),

@@ -1,55 +1,135 @@
-//! Writing the pod's status, and emitting events about it.
+//! The status manager: builds a pod's status, writes it, and in the end deletes the pod's object.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::super::admission::Rejection;
-use super::super::eviction::LOW_ON_RESOURCE;
-use super::super::pod::conditions::KUBELET_CONDITIONS;
-use super::super::pod::plan::PodFailure;
-use super::super::pod::resize::{IN_PROGRESS, PENDING};
-use super::super::pod::status::{StatusInput, refused, status};
-use super::super::pod::support::unsupported;
-use super::super::probes::ProbeResult;
+use super::clock::now_ms;
 use super::exits::has_unreported_exit;
-use super::hooks::{HookResult, HookType};
-use super::probing::ProbeUpdate;
-use super::{Worker, now_ms, shutdown};
-use api::kinds::{POD, RUNTIME_CLASS};
-use api::lifecycle::Subresource;
+use super::image::image_changed;
+use super::mirror::Mirror;
+use super::refusal::Refusal;
+use super::termination::termination_message;
+use super::{Hooks, ManagedPod, Probes, Sandbox, WorkerExit};
+use crate::pod::conditions::KUBELET_CONDITIONS;
+use crate::pod::plan::{PlanState, PodFailure, as_ms, exit_status};
+use crate::pod::recovery;
+use crate::pod::resize::{IN_PROGRESS, PENDING};
+use crate::pod::status::{StatusInput, status};
+use api::kinds::POD;
+use api::lifecycle::{DeleteOptions, Preconditions, Subresource};
 use api::validate::error::list;
-use api::{Key, Object, Status, time};
-use controller_runtime::view::ObjectRef;
-use controller_runtime::{Severity, Source};
+use api::{Object, Status, time};
+use controller_runtime::Severity;
+use shim::State;
 
-impl Worker {
-    /// Writes the status if it differs from the last one written.
-    pub(super) async fn write_status(&mut self) {
-        if !self.updates.borrow().gone {
-            let new = self.build_status();
-            self.time_start(&new);
-            self.commit_status(new).await;
-        } else if self.mirror.is_some() {
-            Box::pin(self.terminate_mirror()).await;
+/// The pause after a failed write doubles from the first to the second.
+const WRITE_RETRY: Duration = Duration::from_millis(500);
+const WRITE_RETRY_MAX: Duration = Duration::from_secs(4);
+
+/// The status of one pod.
+pub(super) struct StatusManager {
+    written: Value,
+    needs_retry: bool,
+    /// The writes that have failed in a row.
+    failed_writes: u32,
+    /// Termination messages, by the container's id.
+    messages: BTreeMap<String, String>,
+    /// The message of the condition `DisruptionTarget`, if the pod is to have it.
+    disruption: Option<String>,
+    /// Set for a static pod.
+    mirror: Option<Mirror>,
+    /// For the metric of the pod's start, until it runs. None if an earlier kubelet has seen it.
+    first_seen: Option<Instant>,
+}
+
+impl StatusManager {
+    pub(super) fn new(pod: &ManagedPod) -> Self {
+        Self {
+            written: pod.object().get("/status").cloned().unwrap_or(Value::Null),
+            needs_retry: false,
+            failed_writes: 0,
+            messages: BTreeMap::new(),
+            disruption: None,
+            mirror: pod.is_static().then(Mirror::default),
+            first_seen: (!pod.dir().exists()).then(Instant::now),
         }
     }
 
+    /// The last status that was written, by this kubelet or an earlier one.
+    pub(super) fn written(&self) -> &Value {
+        &self.written
+    }
+
+    pub(super) fn shows_ready(&self) -> bool {
+        let mut conditions = list(&self.written["conditions"]).iter();
+        conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
+    }
+
+    pub(super) fn shows_running(&self, container: &str) -> bool {
+        let fields = ["containerStatuses", "initContainerStatuses"];
+        let mut statuses = fields.into_iter().flat_map(|field| list(&self.written[field]));
+        statuses.any(|status| status["name"] == container && status["state"]["running"].is_object())
+    }
+
+    /// Reads the termination messages of the containers that have newly ended.
+    pub(super) fn read_messages(&mut self, pod: &ManagedPod, state: &State) {
+        for (id, container) in &state.containers {
+            if let Some((code, _)) = exit_status(&container.phase)
+                && !self.messages.contains_key(id)
+            {
+                self.messages.insert(id.clone(), termination_message(pod, id, container, code));
+            }
+        }
+    }
+
+    /// Takes the termination messages from the status, because the node has lost their files.
+    pub(super) fn recover_messages(&mut self) {
+        self.messages = recovery::messages_of(&self.written);
+    }
+
+    pub(super) fn forget_message(&mut self, id: &str) {
+        self.messages.remove(id);
+    }
+
+    /// Notes that the pod fails for the node's pressure or shutdown. By `DisruptionTarget` a Job's
+    /// failure policy tells these from the pod's own faults, such as exceeding its storage limit.
+    pub(super) fn set_disruption(&mut self, failure: &PodFailure) {
+        self.disruption = Some(failure.message.clone());
+    }
+
+    /// The mirror pod, if this is a static pod.
+    pub(super) fn mirror(&mut self) -> Option<&mut Mirror> {
+        self.mirror.as_mut()
+    }
+
+    /// When to write again after a failure.
+    pub(super) fn retry_ms(&self, now: i64) -> Option<i64> {
+        let retry_ms = self.needs_retry.then(|| now + as_ms(self.write_pause()));
+        retry_ms.into_iter().chain(self.mirror.as_ref().and_then(Mirror::retry_ms)).min()
+    }
+
     /// The status of the pod. A container whose exit code is not known yet is at least not ready.
-    pub(super) fn build_status(&self) -> Value {
+    pub(super) fn build(
+        &self,
+        pod: &ManagedPod,
+        sandbox: &Sandbox,
+        plan_state: &PlanState,
+        probes: &Probes,
+        hooks: &Hooks,
+    ) -> Value {
+        let state = sandbox.state();
         // One that was stopped for a new image stays ready until its successor runs.
         let exited = |id: &str| {
-            self.state.containers.get(id).is_some_and(|container| {
-                has_unreported_exit(container) && !self.image_changed(&container.name)
+            state.containers.get(id).is_some_and(|container| {
+                has_unreported_exit(container) && !image_changed(pod, state, &container.name)
             })
         };
-        let host_ip = self.shared.config.node_ip.to_string();
-        let address = self.host_or_pod_address().map(|address| address.to_string());
-        let spec = self.pod.spec.clone().unwrap_or_default();
-        let name =
-            format!("{}_{}", self.key.name, self.key.namespace.as_deref().unwrap_or_default());
+        let host_ip = pod.shared().config.node_ip.to_string();
+        let address = sandbox.pod_ip(pod).map(|address| address.to_string());
+        let name = format!("{}_{}", pod.key().name, pod.namespace());
         let messages: BTreeMap<String, String> = self
             .messages
             .iter()
@@ -57,192 +137,144 @@ impl Worker {
             .map(|(id, text)| (id.clone(), text.clone()))
             .collect();
         let input = StatusInput {
-            uid: &self.uid,
+            uid: pod.uid(),
             name: &name,
-            spec: &spec,
-            wish: &self.desired_pod,
-            state: &self.state,
-            memory: &self.plan_state,
-            sandbox: self.sandbox_ms.is_some(),
-            ready: &|id| self.probes.ready(id) && !exited(id),
-            started: &|id| self.probes.started(id),
-            starting: &|id| self.hooks.is_starting(id),
+            spec: pod.spec(),
+            wish: pod.desired(),
+            state,
+            memory: plan_state,
+            sandbox: sandbox.is_up(),
+            ready: &|id| probes.ready(id) && !exited(id),
+            started: &|id| probes.started(id),
+            starting: &|id| hooks.is_starting(id),
             messages: &messages,
             pod_ip: address.as_deref(),
             host_ip: &host_ip,
-            generation: self.generation(),
+            generation: pod.generation(),
             now_ms: now_ms(),
         };
         // Others write conditions too, readiness gates among them.
         let mut last = self.written.clone();
-        last["conditions"] = self.object.items("/status/conditions").into();
-        let mut status = status(&input, &last);
-        self.describe_resize(&mut status);
-        status
+        last["conditions"] = pod.object().items("/status/conditions").into();
+        status(&input, &last)
     }
 
-    /// Returns whether the pod cannot run here, and reports why: rejection by admission fails it,
-    /// unsupported fields keep it Pending.
-    pub(super) async fn reject_if_unrunnable(&mut self) -> bool {
-        let rejection = self.updates.borrow().rejection.clone();
-        let spec = self.object.get("/spec").unwrap_or(&Value::Null);
-        let mut unknown = unsupported(spec, self.shared.selinux);
-        let runtime = self.unsupported_runtime().await;
-        unknown.extend(runtime.clone().unwrap_or_else(|status| Some(status.message)));
-        let (phase, prefix, rejection) = if let Some(rejection) = rejection {
-            ("Failed", "Pod was rejected: ", rejection)
-        } else if unknown.is_empty() {
-            return false;
-        } else {
-            let message = format!("this node does not honour yet: {}", unknown.join(", "));
-            ("Pending", "", Rejection { reason: "UnsupportedFields".to_owned(), message })
-        };
-        let message = format!("{prefix}{}", rejection.message);
-        let generation = self.object.generation();
-        let new = refused(&self.written, phase, &rejection.reason, &message, generation);
-        if new != self.written && !self.retry {
-            self.event(Severity::Warning, &rejection.reason, rejection.message);
+    /// Reports that the pod cannot run here.
+    pub(super) async fn refuse(&mut self, pod: &mut ManagedPod, state: &State, refusal: Refusal) {
+        let Refusal { status, rejection, is_transient } = refusal;
+        if status != self.written && !self.needs_retry {
+            pod.event(Severity::Warning, &rejection.reason, rejection.message);
         }
-        self.shared.running.publish(&self.object, &self.state);
-        self.commit_status(new).await;
-        self.retry |= runtime.is_err_and(|status| status.is_retryable());
-        true
+        pod.publish(state);
+        // A refused pod has no containers, so none is being resized.
+        self.write(pod, state, &BTreeSet::new(), status).await;
+        self.needs_retry |= is_transient;
     }
 
-    /// The handler of the pod's RuntimeClass, unless it means plain Linux containers. A pod that
-    /// asks for a sandboxed runtime must never run without one.
-    async fn unsupported_runtime(&self) -> Result<Option<String>, Status> {
-        let class = self.object.text("/spec/runtimeClassName");
-        let Some(class) = class.filter(|_| POD.scheme().terminal_phase(&self.object).is_none())
-        else {
-            return Ok(None);
-        };
-        let class = self.last_known.get(&RUNTIME_CLASS, &Key::cluster(class)).await?;
-        let handler = class.text("/handler").filter(|own| !["runc", "crun", "youki"].contains(own));
-        Ok(handler.map(|handler| format!("the runtime handler {handler:?}")))
-    }
-
-    async fn commit_status(&mut self, new: Value) {
-        self.retry = false;
-        if self.mirror.is_some() {
-            return Box::pin(self.commit_static_status(new)).await;
+    /// Writes a status if it differs from the last one. `state` and `resized` are for
+    /// [`ManagedPod::update_desired`], since a static pod gets no update from the write.
+    pub(super) async fn write(
+        &mut self,
+        pod: &mut ManagedPod,
+        state: &State,
+        resized: &BTreeSet<String>,
+        new: Value,
+    ) {
+        if let Some(seen) = self.first_seen.take_if(|_| new["phase"] == "Running") {
+            pod.shared().metrics.pod_start.observe(seen.elapsed().as_secs_f64());
         }
+        self.needs_retry = false;
+        let Some(mirror) = &mut self.mirror else { return self.write_to_api(pod, new).await };
+        if new != self.written {
+            pod.set_static_status(&new);
+            self.written = new;
+            // The deadline counts from the start time in the status.
+            pod.update_desired(state, resized);
+            pod.publish(state);
+            mirror.invalidate();
+        }
+        Box::pin(mirror.sync(pod, &self.written)).await;
+    }
+
+    async fn write_to_api(&mut self, pod: &mut ManagedPod, new: Value) {
         // The node controller marks the pods of an unresponsive node not ready, and only their
         // kubelet undoes that.
         let marked =
-            self.object.condition("Ready").is_some_and(|it| it["reason"] == "NodeNotReady");
+            pod.object().condition("Ready").is_some_and(|ready| ready["reason"] == "NodeNotReady");
         if new == self.written && !marked {
             return;
         }
-        let uid = self.uid.clone();
         let change = |object: &mut Object| {
-            if object.uid() != uid {
+            if object.uid() != pod.uid() {
                 return Err(Status::not_found(&POD, object.name()));
             }
             merge_status(object, &new);
-            mark_disruption(object, self.plan_state.failed.as_ref());
+            if let Some(message) = &self.disruption {
+                mark_disruption(object, message);
+            }
             Ok(())
         };
-        let shared = Arc::clone(&self.shared);
+        let shared = pod.shared();
         let backend = shared.backend();
         let written = tokio::select! {
-            written = backend.modify(&shared.actor, &POD, &self.key, Subresource::Status, change) => written,
+            written = backend.modify(&shared.actor, &POD, pod.key(), Subresource::Status, change) => written,
             () = shared.shutdown_write_timeout() => Err(Status::timeout("the node is shutting down")),
         };
         match written {
             Ok(object) => {
-                (self.written, self.failed_writes) = (new, 0);
-                // The write's result may be newer than the last update from the watch.
-                if object.resource_version() > self.object.resource_version() {
-                    self.object = Arc::new(object);
-                }
+                self.written = new;
+                self.failed_writes = 0;
+                pod.set_written(object);
             }
             // The pod was deleted meanwhile; the watch will report that.
             Err(error) if error.is_not_found() => self.written = new,
             Err(error) => {
-                self.write_failed(&error, "the pod's status cannot be written");
-                self.retry = true;
+                self.write_failed(pod, &error, "the pod's status cannot be written");
+                self.needs_retry = true;
             }
         }
     }
 
-    /// Emits an event for a probe result other than success.
-    pub(super) fn report_probe(&self, update: &ProbeUpdate) {
-        let probe = update.probe_type.text();
-        let (reason, text) = match &update.result {
-            ProbeResult::Success => return,
-            ProbeResult::Warning(text) => {
-                ("ProbeWarning", format!("{probe} probe warning: {text}"))
-            }
-            ProbeResult::Failure(text) => ("Unhealthy", format!("{probe} probe failed: {text}")),
-            ProbeResult::Unknown(text) => (
-                "Unhealthy",
-                format!("{probe} probe errored and resulted in unknown state: {text}"),
-            ),
-        };
-        self.container_event(self.name_of(&update.id), Severity::Warning, reason, text);
-    }
-
-    /// Emits an event for a failed hook or an HTTP fallback. The hook's output is only logged: it
-    /// may hold data that must not appear in events.
-    pub(super) fn report_hook(&self, done: &HookResult) {
-        let (reason, text) = match (&done.outcome, done.hook_type) {
-            (Ok(None), _) => return,
-            (Ok(Some(notice)), _) => ("LifecycleHTTPFallback", notice.clone()),
-            (Err(_), HookType::PostStart) => ("FailedPostStartHook", "PostStartHook failed".into()),
-            (Err(_), HookType::PreStop) => ("FailedPreStopHook", "PreStopHook failed".into()),
-        };
-        if let Err(error) = &done.outcome {
-            logging::info!(pod = %self.key, container = done.id, error, reason);
+    /// Deletes the object of a pod of which nothing is left. `None`, after a pause, if that has to be
+    /// tried again.
+    pub(super) async fn delete_pod(&mut self, pod: &ManagedPod) -> Option<WorkerExit> {
+        if pod.is_gone() {
+            return Some(WorkerExit::Removed);
         }
-        self.container_event(self.name_of(&done.id), Severity::Warning, reason, text);
-    }
-
-    /// Emits the `BackOff` event for a container that waits to be restarted.
-    pub(super) fn report_back_off(&self, name: &str) {
-        let namespace = self.key.namespace.as_deref().unwrap_or_default();
-        let text = format!(
-            "Back-off restarting failed container {name} in pod {}_{namespace}({})",
-            self.key.name, self.uid
-        );
-        self.container_event(name, Severity::Warning, "BackOff", text);
-    }
-
-    fn name_of<'a>(&'a self, id: &'a str) -> &'a str {
-        self.state.containers.get(id).map_or(id, |one| one.name.as_str())
-    }
-
-    /// An event about one container of the pod.
-    pub(super) fn container_event(
-        &self,
-        container: &str,
-        severity: Severity,
-        reason: &str,
-        message: String,
-    ) {
-        let init = self.desired_pod.init.iter().any(|desired| desired.name == container);
-        let list = match self.desired_pod.find(container) {
-            Some(_) if init => "initContainers",
-            Some(_) => "containers",
-            None => "ephemeralContainers",
+        let options = DeleteOptions {
+            grace_period_seconds: Some(0),
+            preconditions: Preconditions {
+                uid: Some(pod.uid().to_owned()),
+                resource_version: None,
+            },
+            ..DeleteOptions::default()
         };
-        self.event_at(&format!("spec.{list}{{{container}}}"), severity, reason, message);
+        match pod.shared().backend().delete(&pod.shared().actor, &POD, pod.key(), &options).await {
+            Ok(_) => Some(WorkerExit::Removed),
+            Err(error) if error.is_not_found() || error.is_conflict() => Some(WorkerExit::Removed),
+            // A webhook may have stopped with the node. The next kubelet deletes the object.
+            Err(_) if pod.node_is_stopping() => Some(WorkerExit::Stopped),
+            Err(error) => {
+                self.write_failed(pod, &error, "the pod's end cannot be confirmed yet");
+                tokio::time::sleep(self.write_pause()).await;
+                None
+            }
+        }
     }
 
-    /// An event about the pod as a whole.
-    pub(super) fn event(&self, severity: Severity, reason: &str, message: String) {
-        self.event_at("", severity, reason, message);
+    /// Counts a failed write. Of a series only the second is a warning: a single one is a race with
+    /// the pod's deletion or with a change of master.
+    fn write_failed(&mut self, pod: &ManagedPod, error: &Status, what: &str) {
+        self.failed_writes = self.failed_writes.saturating_add(1);
+        if self.failed_writes == 2 {
+            logging::warn!(pod = %pod.key(), %error, "{what}");
+        } else {
+            logging::debug!(pod = %pod.key(), %error, "{what}");
+        }
     }
 
-    fn event_at(&self, field: &str, severity: Severity, reason: &str, message: String) {
-        let about = ObjectRef {
-            kind: POD.clone(),
-            key: self.key.clone(),
-            uid: self.uid.clone(),
-            revision: self.object.resource_version().unwrap_or(0),
-        };
-        let source = Source { component: "kubelet", host: &self.shared.config.node_name, field };
-        self.shared.config.context.events.report_from(source, &about, severity, reason, message);
+    fn write_pause(&self) -> Duration {
+        base::backoff::delay(WRITE_RETRY, WRITE_RETRY_MAX, self.failed_writes.saturating_sub(1))
     }
 }
 
@@ -261,11 +293,7 @@ pub(super) fn merge_status(pod: &mut Object, new: &Value) {
     }
 }
 
-/// Sets `DisruptionTarget` if the pod fails for the node's pressure or shutdown. By it a Job's
-/// failure policy tells these from the pod's own faults, such as exceeding its storage limit.
-fn mark_disruption(pod: &mut Object, failure: Option<&PodFailure>) {
-    let is_the_nodes = |why: &&str| why.starts_with(LOW_ON_RESOURCE) || *why == shutdown::MESSAGE;
-    let Some(message) = failure.map(|it| it.message.as_str()).filter(is_the_nodes) else { return };
+fn mark_disruption(pod: &mut Object, message: &str) {
     if pod.condition("DisruptionTarget").is_none_or(|known| known["status"] != "True") {
         pod.set_condition(json!({
             "type": "DisruptionTarget", "status": "True", "reason": "TerminationByKubelet",
@@ -278,11 +306,11 @@ fn mark_disruption(pod: &mut Object, failure: Option<&PodFailure>) {
 /// Sets the kubelet's conditions to those in `new`, and leaves all others alone.
 fn merge_conditions(pod: &mut Object, new: &[Value]) {
     for kind in KUBELET_CONDITIONS.into_iter().chain([PENDING, IN_PROGRESS]) {
-        if let Some(condition) = new.iter().find(|one| one["type"] == kind) {
+        if let Some(condition) = new.iter().find(|condition| condition["type"] == kind) {
             pod.set_condition(condition.clone());
         } else if let Some(Value::Array(all)) = pod.as_value_mut().pointer_mut("/status/conditions")
         {
-            all.retain(|one| one["type"] != kind);
+            all.retain(|condition| condition["type"] != kind);
         }
     }
 }

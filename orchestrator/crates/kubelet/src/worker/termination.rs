@@ -4,8 +4,9 @@ use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
 
-use super::super::{logs, volumes};
-use super::Worker;
+use super::ManagedPod;
+use crate::{logs, volumes};
+use shim::ContainerState;
 
 /// A longer message is cut to its last so many bytes.
 const MESSAGE_BYTES: u64 = 4096;
@@ -15,25 +16,22 @@ const LOG_TAIL_LINES: usize = 80;
 /// How much of the log is read for that: each line has a timestamp prefix.
 const LOG_READ_BYTES: u64 = 64 << 10;
 
-impl Worker {
-    /// The container's termination message, or the end of its log where that is asked for.
-    pub(super) fn termination_message(
-        &self,
-        id: &str,
-        name: &str,
-        attempt: u32,
-        code: i32,
-    ) -> String {
-        let file = volumes::message_file(&self.dir, id);
-        let text = tail(&file, MESSAGE_BYTES).unwrap_or_default();
-        let policy = self
-            .container(name)
-            .and_then(|container| container.termination_message_policy.as_deref());
-        if text.is_empty() && policy == Some("FallbackToLogsOnError") && code != 0 {
-            return log_tail(&self.log_file(name, attempt));
-        }
-        String::from_utf8_lossy(&text).into_owned()
+/// The container's termination message, or the end of its log where that is asked for.
+pub(super) fn termination_message(
+    pod: &ManagedPod,
+    id: &str,
+    ended: &ContainerState,
+    code: i32,
+) -> String {
+    let file = volumes::message_file(pod.dir(), id);
+    let text = tail(&file, MESSAGE_BYTES).unwrap_or_default();
+    let policy = pod
+        .container(&ended.name)
+        .and_then(|container| container.termination_message_policy.as_deref());
+    if text.is_empty() && policy == Some("FallbackToLogsOnError") && code != 0 {
+        return log_tail(&pod.log_file(&ended.name, ended.attempt));
     }
+    String::from_utf8_lossy(&text).into_owned()
 }
 
 /// The last `max` bytes of a file. The container controls the file's size, so it is never read

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::{Worker, now_ms};
+use super::ManagedPod;
+use super::clock::now_ms;
 use crate::pod::references::{Token, tokens};
 use api::kinds::POD;
 use api::token::{BoundObject, Request};
@@ -35,7 +36,7 @@ impl Tokens {
     }
 
     /// Makes every token due. After a jump of the clock it may have expired, or not be valid yet.
-    pub(super) fn renew_all(&mut self) {
+    pub(super) fn make_all_due(&mut self) {
         self.0.values_mut().for_each(|held| held.renew_ms = 0);
     }
 
@@ -61,48 +62,33 @@ impl Tokens {
         };
         self.0.insert(wanted, held);
     }
-}
 
-impl Worker {
     /// Fetches the tokens that are missing or due.
-    pub(super) async fn renew_tokens(&mut self) {
-        for wanted in self.pod.spec.as_ref().map(tokens).unwrap_or_default() {
-            if self.tokens.needs(&wanted, now_ms()) {
-                let token = Box::pin(self.fetch_token(&wanted)).await;
-                self.tokens.record(wanted, token, now_ms());
+    pub(super) async fn renew(&mut self, pod: &ManagedPod) {
+        for wanted in tokens(pod.spec()) {
+            if self.needs(&wanted, now_ms()) {
+                let token = Box::pin(fetch(pod, &wanted)).await;
+                self.record(wanted, token, now_ms());
             }
         }
     }
+}
 
-    /// Replaces the tokens that are due in the volumes, also while the pod is terminating.
-    pub(super) async fn rotate_tokens(&mut self) {
-        if self.sandbox_ms.is_none() {
-            self.tokens = Tokens::default();
-            return;
-        }
-        let before = self.tokens.current();
-        self.renew_tokens().await;
-        if self.tokens.current() != before {
-            self.update_volumes().await;
-        }
-    }
-
-    async fn fetch_token(&self, wanted: &Token) -> Result<String, Status> {
-        let name = self.object.text("/spec/serviceAccountName").unwrap_or_default().to_owned();
-        let account = Key { name, ..self.key.clone() };
-        let request = Request {
-            audiences: vec![wanted.audience.clone()],
-            expiration_seconds: wanted.seconds,
-            bound_object_ref: Some(BoundObject {
-                api_version: POD.api_version(),
-                kind: POD.kind.clone(),
-                name: self.key.name.clone(),
-                uid: self.uid.clone(),
-            }),
-        };
-        let keys = &self.shared.config.token_keys;
-        Ok(self.shared.backend().request_token(keys, &account, &request).await?.0)
-    }
+async fn fetch(pod: &ManagedPod, wanted: &Token) -> Result<String, Status> {
+    let name = pod.object().text("/spec/serviceAccountName").unwrap_or_default().to_owned();
+    let account = Key { name, ..pod.key().clone() };
+    let request = Request {
+        audiences: vec![wanted.audience.clone()],
+        expiration_seconds: wanted.seconds,
+        bound_object_ref: Some(BoundObject {
+            api_version: POD.api_version(),
+            kind: POD.kind.clone(),
+            name: pod.key().name.clone(),
+            uid: pod.uid().to_owned(),
+        }),
+    };
+    let keys = &pod.shared().config.token_keys;
+    Ok(pod.shared().backend().request_token(keys, &account, &request).await?.0)
 }
 
 #[cfg(test)]

@@ -80,7 +80,8 @@ impl Rule {
 impl Profile {
     /// The default profile of a container with these capabilities, named as in `CAP_SYS_ADMIN`.
     pub(super) fn runtime_default(capabilities: &[String], abis: [Abi; 2]) -> Self {
-        let has = |name: &str| capabilities.iter().any(|it| it.strip_prefix("CAP_") == Some(name));
+        let has =
+            |name: &str| capabilities.iter().any(|held| held.strip_prefix("CAP_") == Some(name));
         let rules = calls().filter_map(|call| {
             let rule = match call.name {
                 "clone" if !has("SYS_ADMIN") => {
@@ -89,7 +90,11 @@ impl Profile {
                 "clone3" if !has("SYS_ADMIN") => Rule::always(ENOSYS),
                 "socket" => Rule::by_first_argument(INT, &REFUSED_FAMILIES, EPERM, ALLOW),
                 "personality" => Rule::by_first_argument(INT, &PERSONALITIES, ALLOW, EPERM),
-                _ if call.allowed.iter().any(|it| *it == "always" || has(it)) => {
+                _ if call
+                    .allowed
+                    .iter()
+                    .any(|condition| *condition == "always" || has(condition)) =>
+                {
                     Rule::always(ALLOW)
                 }
                 _ => return None,

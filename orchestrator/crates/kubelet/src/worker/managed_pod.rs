@@ -1,0 +1,337 @@
+//! The pod that a worker manages: its latest version, its places on the node, and its events.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, LazyLock};
+
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
+use serde_json::Value;
+use tokio::sync::watch;
+
+use crate::admission::Rejection;
+use crate::last_known::LastKnown;
+use crate::pod::desired::{DesiredPod, RestartPolicy, ephemeral};
+use crate::pod::limits::containers;
+use crate::pod::oci::Qos;
+use crate::pod::plan::{PodFailure, latest_attempt};
+use crate::pod::references::references;
+use crate::pod::{resize, static_pod};
+use crate::{Shared, cgroup};
+use api::kinds::POD;
+use api::kinds::mirror_pod::is_mirror;
+use api::{Key, Object, schema};
+use controller_runtime::view::ObjectRef;
+use controller_runtime::{Severity, Source};
+use shim::State;
+
+/// The input of a pod worker; only the latest update counts.
+#[derive(Debug, Clone)]
+pub(crate) struct PodUpdate {
+    /// The pod as the API has it, or a static pod as its file has it.
+    pub(crate) object: Arc<Object>,
+    /// The pod was removed from the API: clean up, and write no status.
+    pub(crate) gone: bool,
+    /// The node is shutting down and stops its pods.
+    pub(crate) stop: bool,
+    /// The longest grace period that the node's shutdown allows.
+    pub(crate) grace_max_ms: Option<i64>,
+    /// Set if admission rejected the pod, which is final.
+    pub(crate) rejection: Option<Rejection>,
+}
+
+impl PodUpdate {
+    pub(crate) fn new(object: Arc<Object>) -> Self {
+        Self { object, gone: false, stop: false, grace_max_ms: None, rejection: None }
+    }
+}
+
+/// What a new version of the spec asks of the worker.
+pub(super) struct SpecChange {
+    /// The spec, if its resources are not the allocated ones.
+    pub(super) resize: Option<PodSpec>,
+    /// It refers to other ConfigMaps or Secrets than before.
+    pub(super) has_new_references: bool,
+}
+
+/// One pod of this node.
+pub(super) struct ManagedPod {
+    shared: Arc<Shared>,
+    updates: watch::Receiver<PodUpdate>,
+    key: Key,
+    uid: String,
+    is_static: bool,
+    first_revision: i64,
+    dir: PathBuf,
+    cgroup: String,
+    object: Arc<Object>,
+    allocated: Pod,
+    ephemeral: Vec<Container>,
+    desired: DesiredPod,
+    last_known: LastKnown,
+}
+
+impl ManagedPod {
+    pub(super) fn new(
+        shared: Arc<Shared>,
+        updates: watch::Receiver<PodUpdate>,
+        allocated: Pod,
+    ) -> Self {
+        let PodUpdate { object, gone, stop, .. } = updates.borrow().clone();
+        let qos = Qos::of(&allocated.spec.clone().unwrap_or_default());
+        Self {
+            key: object.key(),
+            uid: object.uid().to_owned(),
+            is_static: static_pod::is_static(&object),
+            first_revision: object.resource_version().unwrap_or(1),
+            dir: shared.pod_dir(object.uid()),
+            cgroup: cgroup::of_pod(&shared.config.cgroup_root, qos, object.uid()),
+            ephemeral: Vec::new(),
+            desired: DesiredPod::of(&object, &allocated, gone || stop),
+            last_known: LastKnown::new(shared.backend().clone()),
+            shared,
+            updates,
+            object,
+            allocated,
+        }
+    }
+
+    pub(super) fn shared(&self) -> &Arc<Shared> {
+        &self.shared
+    }
+
+    pub(super) fn key(&self) -> &Key {
+        &self.key
+    }
+
+    pub(super) fn namespace(&self) -> &str {
+        self.key.namespace.as_deref().unwrap_or_default()
+    }
+
+    /// The key of an object in the pod's namespace.
+    pub(super) fn namespaced_key(&self, name: &str) -> Key {
+        Key::namespaced(self.namespace(), name)
+    }
+
+    pub(super) fn uid(&self) -> &str {
+        &self.uid
+    }
+
+    pub(super) fn is_static(&self) -> bool {
+        self.is_static
+    }
+
+    /// The revision at which this worker first saw the pod.
+    pub(super) fn first_revision(&self) -> i64 {
+        self.first_revision
+    }
+
+    pub(super) fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    pub(super) fn log_dir(&self) -> PathBuf {
+        self.shared.log_dir(&self.key, &self.uid)
+    }
+
+    pub(super) fn log_file(&self, container: &str, attempt: u32) -> PathBuf {
+        self.log_dir().join(container).join(format!("{attempt}.log"))
+    }
+
+    pub(super) fn cgroup(&self) -> &str {
+        &self.cgroup
+    }
+
+    pub(super) fn container_cgroup(&self, id: &str) -> String {
+        format!("{}/{id}", self.cgroup)
+    }
+
+    /// The newest version, from an update or from a write of the status.
+    pub(super) fn object(&self) -> &Arc<Object> {
+        &self.object
+    }
+
+    /// The version that is acted on, with the resources that are allocated to it.
+    pub(super) fn allocated(&self) -> &Pod {
+        &self.allocated
+    }
+
+    /// The spec of [`Self::allocated`].
+    pub(super) fn spec(&self) -> &PodSpec {
+        static EMPTY: LazyLock<PodSpec> = LazyLock::new(PodSpec::default);
+        self.allocated.spec.as_ref().unwrap_or(&EMPTY)
+    }
+
+    /// The generation of [`Self::allocated`].
+    pub(super) fn generation(&self) -> i64 {
+        self.allocated.metadata.generation.unwrap_or(0)
+    }
+
+    /// The planner's input.
+    pub(super) fn desired(&self) -> &DesiredPod {
+        &self.desired
+    }
+
+    pub(super) fn last_known(&self) -> &LastKnown {
+        &self.last_known
+    }
+
+    /// The spec of a container of any kind.
+    pub(super) fn container(&self, name: &str) -> Option<&Container> {
+        containers(self.spec()).chain(&self.ephemeral).find(|container| container.name == name)
+    }
+
+    pub(super) fn is_ephemeral(&self, container: &Container) -> bool {
+        self.ephemeral.contains(container)
+    }
+
+    pub(super) fn host_network(&self) -> bool {
+        self.spec().host_network == Some(true)
+    }
+
+    /// The host name inside the pod.
+    pub(super) fn hostname(&self) -> String {
+        if self.host_network() {
+            return self.shared.config.node_name.clone();
+        }
+        let spec = self.spec();
+        let own = spec.hostname_override.clone().or_else(|| spec.hostname.clone());
+        let mut name = own.filter(|name| !name.is_empty()).unwrap_or_else(|| self.key.name.clone());
+        // The kernel's limit; the cut must not leave a dash or a dot at the end.
+        name.truncate(63);
+        name.trim_end_matches(['-', '.']).to_owned()
+    }
+
+    /// The pod's failure, if its status already has the terminal phase Failed.
+    pub(super) fn reported_failure(&self) -> Option<PodFailure> {
+        let text = |name: &str| {
+            self.object.text(&format!("/status/{name}")).unwrap_or_default().to_owned()
+        };
+        let failure =
+            || PodFailure { reason: text("reason"), message: text("message"), grace_ms: None };
+        (text("phase") == "Failed").then(failure)
+    }
+
+    /// Whether its containers are being stopped: for its deletion, or with the node.
+    pub(super) fn is_terminating(&self) -> bool {
+        self.desired.deleting.is_some()
+    }
+
+    /// The latest update, which may not be applied yet.
+    pub(super) fn latest_update(&self) -> PodUpdate {
+        self.updates.borrow().clone()
+    }
+
+    /// [`PodUpdate::gone`] of the latest update.
+    pub(super) fn is_gone(&self) -> bool {
+        self.updates.borrow().gone
+    }
+
+    /// [`PodUpdate::stop`] of the latest update.
+    pub(super) fn node_is_stopping(&self) -> bool {
+        self.updates.borrow().stop
+    }
+
+    /// Waits for an update. Fails once the kubelet has let go of the pod.
+    pub(super) async fn changed(&mut self) -> Result<(), watch::error::RecvError> {
+        self.updates.changed().await
+    }
+
+    /// Applies the latest update, except for its resources, which have to be allocated first.
+    pub(super) fn apply_update(&mut self) -> Option<SpecChange> {
+        let object = Arc::clone(&self.updates.borrow_and_update().object);
+        if !self.is_static && object.resource_version() >= self.object.resource_version() {
+            self.object = object;
+        }
+        let pod = schema::typed(&POD.definition, &self.object)
+            .inspect_err(|error| logging::error!(pod = %self.key, %error, "is no readable pod"))
+            .ok()?;
+        let old = std::mem::replace(&mut self.allocated, pod).spec?;
+        let new = self.allocated.spec.as_mut()?;
+        self.shared.csi.root.redirect(new);
+        let desired = new.clone();
+        resize::copy(new, &old);
+        self.ephemeral = ephemeral(new);
+        Some(SpecChange {
+            resize: (desired != *new).then_some(desired),
+            has_new_references: references(new) != references(&old),
+        })
+    }
+
+    /// Derives [`Self::desired`] anew. `resized` are the ids of containers that stop for a resize.
+    pub(super) fn update_desired(&mut self, state: &State, resized: &BTreeSet<String>) {
+        let update = self.updates.borrow();
+        // A mirror pod gets a worker only if its static pod is gone, and only to be removed.
+        let terminate = update.gone || update.stop || is_mirror(&self.object);
+        self.desired = DesiredPod::of(&self.object, &self.allocated, terminate);
+        if let Some((grace_ms, max_ms)) = self.desired.deleting.zip(update.grace_max_ms) {
+            self.desired.deleting = Some(grace_ms.min(max_ms));
+        }
+        // A container stopped for a resize is restarted, whatever its exit code.
+        for desired in &mut self.desired.main {
+            if latest_attempt(state, &desired.name).is_some_and(|(id, _)| resized.contains(id)) {
+                desired.policy = RestartPolicy::Always;
+            }
+        }
+    }
+
+    /// After a stop with the node the pod is not deleted, so its restart policy decides the phase.
+    pub(super) fn end_termination(&mut self) {
+        self.desired = DesiredPod::of(&self.object, &self.allocated, false);
+    }
+
+    /// Takes a spec whose resources have been allocated.
+    pub(super) fn set_allocated(&mut self, spec: PodSpec) {
+        self.allocated.spec = Some(spec);
+    }
+
+    /// Takes the result of a write, which may be newer than the last update from the watch.
+    pub(super) fn set_written(&mut self, object: Object) {
+        if object.resource_version() > self.object.resource_version() {
+            self.object = Arc::new(object);
+        }
+    }
+
+    /// Sets the status of a static pod, which no update brings.
+    pub(super) fn set_static_status(&mut self, status: &Value) {
+        Arc::make_mut(&mut self.object).set("/status", status.clone());
+        self.allocated.status = serde_json::from_value(status.clone()).ok();
+    }
+
+    /// Shows the pod and its containers to the kubelet's server.
+    pub(super) fn publish(&self, state: &State) {
+        self.shared.running.publish(&self.object, state);
+    }
+
+    /// An event about one container of the pod.
+    pub(super) fn container_event(
+        &self,
+        container: &str,
+        severity: Severity,
+        reason: &str,
+        message: String,
+    ) {
+        let init = self.desired.init.iter().any(|desired| desired.name == container);
+        let list = match self.desired.find(container) {
+            Some(_) if init => "initContainers",
+            Some(_) => "containers",
+            None => "ephemeralContainers",
+        };
+        self.event_at(&format!("spec.{list}{{{container}}}"), severity, reason, message);
+    }
+
+    /// An event about the pod as a whole.
+    pub(super) fn event(&self, severity: Severity, reason: &str, message: String) {
+        self.event_at("", severity, reason, message);
+    }
+
+    fn event_at(&self, field: &str, severity: Severity, reason: &str, message: String) {
+        let about = ObjectRef {
+            kind: POD.clone(),
+            key: self.key.clone(),
+            uid: self.uid.clone(),
+            revision: self.object.resource_version().unwrap_or(0),
+        };
+        let source = Source { component: "kubelet", host: &self.shared.config.node_name, field };
+        self.shared.config.context.events.report_from(source, &about, severity, reason, message);
+    }
+}

@@ -1,0 +1,56 @@
+//! Why a pod cannot run on this node: rejection by admission fails it, unsupported fields keep it
+//! Pending.
+
+use serde_json::Value;
+
+use super::ManagedPod;
+use crate::admission::Rejection;
+use crate::pod::status::refused;
+use crate::pod::support::unsupported;
+use api::kinds::{POD, RUNTIME_CLASS};
+use api::{Key, Status};
+
+/// How a pod that cannot run is reported.
+pub(super) struct Refusal {
+    pub(super) status: Value,
+    /// For the event.
+    pub(super) rejection: Rejection,
+    /// The pod's RuntimeClass could not be read, so the answer may change.
+    pub(super) is_transient: bool,
+}
+
+/// The refusal of a pod, unless it can run. `written` is its present status.
+pub(super) async fn check(pod: &ManagedPod, written: &Value) -> Option<Refusal> {
+    let rejection = pod.latest_update().rejection;
+    let spec = pod.object().get("/spec").unwrap_or(&Value::Null);
+    let mut unknown = unsupported(spec, pod.shared().selinux);
+    let runtime = unsupported_runtime(pod).await;
+    unknown.extend(runtime.clone().unwrap_or_else(|status| Some(status.message)));
+    let (phase, prefix, rejection) = if let Some(rejection) = rejection {
+        ("Failed", "Pod was rejected: ", rejection)
+    } else if unknown.is_empty() {
+        return None;
+    } else {
+        let message = format!("this node does not honour yet: {}", unknown.join(", "));
+        ("Pending", "", Rejection { reason: "UnsupportedFields".to_owned(), message })
+    };
+    let message = format!("{prefix}{}", rejection.message);
+    let generation = pod.object().generation();
+    Some(Refusal {
+        status: refused(written, phase, &rejection.reason, &message, generation),
+        rejection,
+        is_transient: runtime.is_err_and(|status| status.is_retryable()),
+    })
+}
+
+/// The handler of the pod's RuntimeClass, unless it means plain Linux containers. A pod that
+/// asks for a sandboxed runtime must never run without one.
+async fn unsupported_runtime(pod: &ManagedPod) -> Result<Option<String>, Status> {
+    let class = pod.object().text("/spec/runtimeClassName");
+    let Some(class) = class.filter(|_| POD.scheme().terminal_phase(pod.object()).is_none()) else {
+        return Ok(None);
+    };
+    let class = pod.last_known().get(&RUNTIME_CLASS, &Key::cluster(class)).await?;
+    let handler = class.text("/handler").filter(|own| !["runc", "crun", "youki"].contains(own));
+    Ok(handler.map(|handler| format!("the runtime handler {handler:?}")))
+}

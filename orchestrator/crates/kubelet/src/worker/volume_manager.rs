@@ -1,0 +1,289 @@
+//! Sets up a pod's volumes, and keeps them up to date with the objects that they project.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::SignedDuration;
+use k8s_openapi::api::core::v1::PodSpec;
+use tokio::sync::watch;
+
+use super::certificates::Certificates;
+use super::clock::now_ms;
+use super::start_error::CONFIG_ERROR;
+use super::tokens::Tokens;
+use super::{ManagedPod, Sandbox, run_blocking};
+use crate::configs::References;
+use crate::pod::env::PodContext;
+use crate::pod::plan::{FAILED_MOUNT, PlanState};
+use crate::pod::references::{projections, references};
+use crate::pod::services;
+use crate::volumes::{self, VolumeError, persistent};
+use api::quantity::Quantity;
+use api::{Key, Status};
+use controller_runtime::Severity;
+use controller_runtime::view::{ClusterTrustBundle, Service, Typed};
+
+/// The Service by which pods find the API, whatever their namespace.
+const API_SERVICE: (&str, &str) = ("default", "kubernetes");
+/// How long a container waits for the newest Services or trust bundles before it starts with those
+/// that are known.
+const NEWEST_WAIT: Duration = Duration::from_secs(2);
+/// Retry interval after the objects that a running pod refers to could not be read.
+const READ_RETRY_MS: i64 = 5_000;
+/// Retry interval after a running pod's volumes could not be updated. A change of their sources
+/// retries at once.
+const SET_UP_RETRY_MS: i64 = 120_000;
+
+/// The sources of one pod's volumes and environment variables.
+#[derive(Default)]
+pub(super) struct VolumeManager {
+    /// ConfigMaps and Secrets, from the first time a container is started.
+    references: Option<References>,
+    tokens: Tokens,
+    certificates: Certificates,
+    /// Notifies when trust bundles may have changed, if the pod mounts any.
+    trust_bundles: Option<watch::Receiver<i64>>,
+    /// Notifies a pod that waits for volumes when a CSI driver has published one.
+    published: Option<watch::Receiver<()>>,
+    /// When volumes that could not be brought up to date are tried again.
+    refresh_ms: Option<i64>,
+}
+
+impl VolumeManager {
+    /// Collects the current data for this pod's environment variables and volumes.
+    pub(super) async fn pod_context(
+        &mut self,
+        pod: &ManagedPod,
+        sandbox: &Sandbox,
+    ) -> Result<PodContext, Status> {
+        if self.references.is_none() {
+            let all = references(pod.spec());
+            self.references = Some(pod.shared().configs.follow(pod.namespace(), all).await?);
+        }
+        self.tokens.renew(pod).await;
+        let due_ms = self.certificates.renew(pod).await;
+        self.refresh_ms = self.refresh_ms.into_iter().chain(due_ms).min();
+        let trust_bundles = self.follow_trust_bundles(pod).await?;
+        let config = &pod.shared().config;
+        let allocatable = pod.shared().allocatable();
+        let of_node = |name: &str| allocatable.get(name).copied().unwrap_or(Quantity::ZERO);
+        let mut context = PodContext {
+            pod_ip: sandbox.pod_ip(pod).map(|ip| ip.to_string()).unwrap_or_default(),
+            host_ip: config.node_ip.to_string(),
+            node_name: config.node_name.clone(),
+            services: service_variables(pod).await?,
+            tokens: self.tokens.current(),
+            certificates: self.certificates.current(),
+            trust_bundles,
+            node_cpu_milli: of_node("cpu").milli(),
+            node_memory: of_node("memory").units(),
+            node_storage: of_node("ephemeral-storage").units(),
+            ..PodContext::default()
+        };
+        if let Some(references) = &mut self.references {
+            references.fill(&mut context);
+        }
+        Ok(context)
+    }
+
+    /// If the pod mounts ClusterTrustBundles: all of them, at least as recent as the pod.
+    async fn follow_trust_bundles(
+        &mut self,
+        pod: &ManagedPod,
+    ) -> Result<Vec<Arc<ClusterTrustBundle>>, Status> {
+        if projections(pod.spec()).all(|projection| projection.cluster_trust_bundle.is_none()) {
+            return Ok(Vec::new());
+        }
+        let cache = pod.shared().config.context.caches.get::<ClusterTrustBundle>();
+        self.trust_bundles = Some(cache.revisions());
+        let bundles = as_of_pod(pod, None).await;
+        bundles.ok_or_else(|| Status::unavailable("the ClusterTrustBundles have not been read yet"))
+    }
+
+    /// Mounts the pod's claims, and returns its spec with paths of the node in their place.
+    pub(super) async fn mount_claims(
+        &mut self,
+        pod: &ManagedPod,
+        sandbox: &mut Sandbox,
+    ) -> Result<PodSpec, VolumeError> {
+        self.published = Some(pod.shared().csi.changes());
+        let claimed =
+            Box::pin(persistent::resolve(pod.shared(), pod.last_known(), pod.object())).await?;
+        self.published = None;
+        sandbox.mount_shares(pod, persistent::shares(&claimed))?;
+        let spec = pod.spec().clone();
+        let dir = pod.dir().to_owned();
+        let uid = pod.uid().to_owned();
+        let metrics = pod.shared().volumes.clone();
+        let shim = sandbox.state().pid;
+        run_blocking(move || {
+            let spec = persistent::substitute(spec, &claimed, &dir, &metrics)?;
+            persistent::report_mounted(&claimed, &uid, &dir, shim, &metrics);
+            Ok(spec)
+        })
+        .await
+    }
+
+    /// Takes over the volumes of a pod that an earlier kubelet started.
+    pub(super) async fn adopt(
+        &mut self,
+        pod: &ManagedPod,
+        sandbox: &Sandbox,
+        plan_state: &mut PlanState,
+    ) {
+        // Drivers go on expanding and republishing. A failure shows when a container starts.
+        let claimed = persistent::resolve(pod.shared(), pod.last_known(), pod.object());
+        let claimed = Box::pin(claimed).await.unwrap_or_default();
+        let shim = sandbox.state().pid;
+        persistent::report_mounted(&claimed, pod.uid(), pod.dir(), shim, &pod.shared().volumes);
+        // ConfigMaps and Secrets may have changed while no kubelet ran.
+        self.refresh(pod, sandbox, plan_state).await;
+    }
+
+    /// Waits for a reason to [`Self::refresh`]. Cancel safe.
+    pub(super) async fn changed(&mut self) {
+        let trust_bundles = async { self.trust_bundles.as_mut()?.changed().await.ok() };
+        let published = async { self.published.as_mut()?.changed().await.ok() };
+        let references = async {
+            match &mut self.references {
+                Some(references) => references.changed().await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            () = references => {}
+            Some(()) = self.certificates.changed() => {}
+            Some(()) = trust_bundles => {}
+            Some(()) = published => {}
+        }
+    }
+
+    /// Makes a refresh due, which follows the objects that the spec names by then.
+    pub(super) fn forget_references(&mut self) {
+        self.references = None;
+        self.refresh_ms = Some(0);
+    }
+
+    /// Makes retries and renewals due after a jump of the clock.
+    pub(super) fn follow_clock(&mut self, jump: SignedDuration) {
+        self.tokens.make_all_due();
+        if jump.is_negative() {
+            self.certificates.make_all_due();
+        }
+        self.refresh_ms = self.refresh_ms.map(|_| 0);
+    }
+
+    /// When [`Self::run_due`] has work.
+    pub(super) fn due_ms(&self) -> Option<i64> {
+        self.refresh_ms.into_iter().chain(self.tokens.due_ms()).min()
+    }
+
+    /// Runs the retries and renewals that are due.
+    pub(super) async fn run_due(
+        &mut self,
+        pod: &ManagedPod,
+        sandbox: &Sandbox,
+        plan_state: &mut PlanState,
+    ) {
+        if self.refresh_ms.is_some_and(|at| at <= now_ms()) {
+            self.refresh(pod, sandbox, plan_state).await;
+        }
+        if self.tokens.due_ms().is_some_and(|at| at <= now_ms()) {
+            self.rotate_tokens(pod, sandbox).await;
+        }
+    }
+
+    /// Replaces the tokens that are due in the volumes, also while the pod is terminating.
+    async fn rotate_tokens(&mut self, pod: &ManagedPod, sandbox: &Sandbox) {
+        if !sandbox.is_up() {
+            self.tokens = Tokens::default();
+            return;
+        }
+        let before = self.tokens.current();
+        self.tokens.renew(pod).await;
+        if self.tokens.current() != before {
+            self.update(pod, sandbox).await;
+        }
+    }
+
+    /// Handles a change of an object that the pod refers to: retries the containers that wait for
+    /// it, and updates the volumes.
+    pub(super) async fn refresh(
+        &mut self,
+        pod: &ManagedPod,
+        sandbox: &Sandbox,
+        plan_state: &mut PlanState,
+    ) {
+        self.refresh_ms = None;
+        let waits = plan_state.waits.values_mut();
+        for wait in waits.filter(|wait| [FAILED_MOUNT, CONFIG_ERROR].contains(&wait.reason)) {
+            wait.until_ms = 0;
+        }
+        if sandbox.is_up() && !pod.is_terminating() {
+            self.update(pod, sandbox).await;
+        }
+    }
+
+    /// Updates the volumes of a running pod, or schedules a retry.
+    async fn update(&mut self, pod: &ManagedPod, sandbox: &Sandbox) {
+        let context = match self.pod_context(pod, sandbox).await {
+            Ok(context) => context,
+            Err(error) => {
+                logging::warn!(pod = %pod.key(), %error, "the pod's volumes are not brought up to date");
+                self.refresh_ms = Some(now_ms() + READ_RETRY_MS);
+                return;
+            }
+        };
+        if let Err(error) = set_up(pod, sandbox, &context).await {
+            pod.event(Severity::Warning, FAILED_MOUNT, error.to_string());
+            self.refresh_ms = Some(now_ms() + SET_UP_RETRY_MS);
+        }
+    }
+}
+
+/// Creates the pod's volumes and writes their content.
+pub(super) async fn set_up(
+    pod: &ManagedPod,
+    sandbox: &Sandbox,
+    context: &PodContext,
+) -> Result<(), VolumeError> {
+    let dir = pod.dir().to_owned();
+    let metrics = pod.shared().volumes.clone();
+    let pod = pod.allocated().clone();
+    let context = context.clone();
+    let shim = sandbox.state().pid;
+    run_blocking(move || volumes::set_up(&pod, &dir, &context, shim, &metrics)).await
+}
+
+/// The objects of a namespace, or all, at least as recent as the pod. Without a master, those
+/// that are known; `None` if they were never read.
+async fn as_of_pod<T: Typed>(pod: &ManagedPod, namespace: Option<&str>) -> Option<Vec<Arc<T>>> {
+    let caches = &pod.shared().config.context.caches;
+    let newest = Box::pin(caches.as_of(namespace, pod.first_revision()));
+    match tokio::time::timeout(NEWEST_WAIT, newest).await {
+        Ok(Ok(objects)) => Some(objects),
+        _ if caches.get::<T>().revision() == 0 => None,
+        _ => caches.as_of(namespace, 0).await.ok(),
+    }
+}
+
+/// Variables of the Services that were made before the pod, and maybe of later ones.
+async fn service_variables(pod: &ManagedPod) -> Result<Vec<(String, String)>, Status> {
+    let config = &pod.shared().config;
+    let cache = config.context.caches.get::<Service>();
+    let own = match pod.spec().enable_service_links {
+        Some(false) => Some(Vec::new()),
+        _ => as_of_pod::<Service>(pod, Some(pod.namespace())).await,
+    };
+    // A static pod starts without a master.
+    let mut visible = own.or_else(|| pod.is_static().then(Vec::new)).ok_or_else(|| {
+        let message = "services have not yet been read at least once, cannot construct envvars";
+        Status::unavailable(message)
+    })?;
+    let (home, name) = API_SERVICE;
+    if !visible.iter().any(|service| service.meta.name == name) {
+        let api = cache.get(&Key::namespaced(home, name));
+        visible.push(api.unwrap_or_else(|| Arc::new(config.api_service())));
+    }
+    Ok(services::variables(visible.iter().map(AsRef::as_ref)).into_iter().collect())
+}
