@@ -1,15 +1,47 @@
 //! `orchestrator::dns` as it was released.
 
 use std::convert::Infallible;
-use std::net::SocketAddrV4;
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::path::PathBuf;
 
-pub use ::dns::{Config, Custom, Error, Options};
+use ::api::Cidr;
+pub use ::dns::{Custom, Error};
 use ::master_runtime::Context;
 use tokio_util::sync::CancellationToken;
 
+#[derive(Debug, Clone)]
+pub struct Config {
+    pub domain: String,
+    pub cluster_cidr: Cidr,
+    pub service_cidr: Cidr,
+    pub service: Ipv4Addr,
+    pub listen: Ipv4Addr,
+}
+
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Options {
+    pub resolv_conf: Option<PathBuf>,
+    pub custom: Custom,
+}
+
+impl Config {
+    fn with(self, options: Options) -> ::dns::Config {
+        ::dns::Config {
+            domain: self.domain,
+            cluster_cidr: self.cluster_cidr,
+            service_cidr: self.service_cidr,
+            service: self.service,
+            listen: self.listen,
+            resolv_conf: options.resolv_conf,
+            custom: options.custom,
+        }
+    }
+}
+
 #[tasks::boxed]
 pub async fn run(context: Context, config: Config, stop: CancellationToken) -> Result<(), Error> {
-    ::dns::run(context.into(), config, stop).await
+    run_with(context, config, Options::default(), stop).await
 }
 
 #[tasks::boxed]
@@ -19,7 +51,11 @@ pub async fn run_with(
     options: Options,
     stop: CancellationToken,
 ) -> Result<(), Error> {
-    ::dns::run_with(context.into(), config, options, stop).await
+    let server = Server::bind(config.clone())?;
+    let published = publish(context.separate(), config, Some(server.address()));
+    let served = server.run(context, options, stop.clone());
+    let _ = tokio::join!(served, stop.run_until_cancelled(published));
+    Ok(())
 }
 
 #[tasks::boxed]
@@ -28,18 +64,22 @@ pub async fn publish(
     config: Config,
     server: Option<SocketAddrV4>,
 ) -> Result<(), Infallible> {
-    ::dns::publish(context.into(), config, server).await
+    ::dns::publish(context.into(), config.with(Options::default()), server).await
 }
 
-pub struct Server(::dns::Server);
+pub struct Server {
+    config: Config,
+    listener: ::dns::Listener,
+}
 
 impl Server {
     pub fn bind(config: Config) -> Result<Self, Error> {
-        ::dns::Server::bind(config).map(Self)
+        let listener = ::dns::Listener::bind(&config.clone().with(Options::default()))?;
+        Ok(Self { config, listener })
     }
 
     pub fn address(&self) -> SocketAddrV4 {
-        self.0.address()
+        self.listener.address()
     }
 
     #[tasks::boxed]
@@ -49,6 +89,6 @@ impl Server {
         options: Options,
         stop: CancellationToken,
     ) -> Result<(), Infallible> {
-        self.0.run(context.into(), options, stop).await
+        ::dns::run(context.into(), self.config.with(options), self.listener, stop).await
     }
 }

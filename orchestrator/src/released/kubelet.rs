@@ -1,69 +1,22 @@
 //! `orchestrator::kubelet` as it was released.
 
+mod config;
+mod renamed;
+
+pub use self::config::{KubeletConfig, Options, run, run_with};
+pub use crate::released::kubelet::renamed::{AtEnd, Leftovers};
+pub use ::base::resolv_conf::name_servers;
 pub use ::kubelet::{
-    AtEnd, CredentialStatus, DeviceFilter, Dns, KubeletError, Leftovers, NodeOptions, Options,
-    RunningPods, ServerTls, ShutdownGracePeriods, ShutdownHandle, TeardownConfig, locate_volume,
-    name_servers, teardown, teardown_keeping_history,
+    CredentialStatus, DeviceFilter, Dns, KubeletError, NodeOptions, RunningPods, ServerTls,
+    ShutdownGracePeriods, ShutdownHandle, TeardownConfig, locate_volume, teardown,
+    teardown_keeping_history,
 };
 
-use tokio_util::sync::CancellationToken;
-
-pub struct KubeletConfig {
-    pub context: ::master_runtime::Context,
-    pub node_name: String,
-    pub node_ip: std::net::IpAddr,
-    pub data_dir: std::path::PathBuf,
-    pub log_dir: std::path::PathBuf,
-    pub cgroup_root: String,
-    pub program: std::path::PathBuf,
-    pub images: images::Sources,
-    pub network: network::NetworkConfig,
-    pub dns: Dns,
-    pub api_service: (std::net::Ipv4Addr, u16),
-    pub listener: tokio::net::TcpListener,
-    pub tls: ServerTls,
-    pub token_keys: pki::jwt::SigningKeys,
-}
-
-#[tasks::boxed]
-pub async fn run(
-    config: KubeletConfig,
-    stop: CancellationToken,
-    shutdown: ShutdownHandle,
-) -> Result<(), KubeletError> {
-    run_with(config, Options::default(), stop, shutdown).await
-}
-
-#[tasks::boxed]
-pub async fn run_with(
-    config: KubeletConfig,
-    options: Options,
-    stop: CancellationToken,
-    shutdown: ShutdownHandle,
-) -> Result<(), KubeletError> {
-    let config = ::kubelet::KubeletConfig {
-        context: config.context.into(),
-        node_name: config.node_name,
-        node_ip: config.node_ip,
-        data_dir: config.data_dir,
-        log_dir: config.log_dir,
-        cgroup_root: config.cgroup_root,
-        program: config.program,
-        images: config.images,
-        network: config.network,
-        dns: config.dns,
-        api_service: config.api_service,
-        listener: config.listener,
-        tls: config.tls,
-        token_keys: config.token_keys,
-    };
-    ::kubelet::run_with(config, options, stop, shutdown).await
-}
-
 pub mod cgroup {
+    pub use crate::released::kubelet::renamed::{weigh_class, weigh_node};
     pub use ::kubelet::cgroup::{
         child_names, create, is_mounted, is_v2, keep_from_swap, kill_all, of_pod, oom_kills,
-        processes, remove, set_node_weight, update_qos_weight, weigh_class, weigh_node,
+        processes, remove, set_node_weight, update_qos_weight,
     };
 }
 
@@ -78,28 +31,29 @@ pub mod host {
 }
 
 pub mod images {
-    pub use ::kubelet::images::{
+    pub use ::images::{
         Cause, Image, ImageConfig, ImageError, ImageStore, Imported, Login, Progress, PullError,
-        Puller, Reference, ReferenceError, Sources, TESTBOX, follow_links,
+        Puller, Reference, ReferenceError, Sources,
     };
+    pub use ::rootfs::{TESTBOX, follow_links};
 
     pub mod gc {
-        pub use ::kubelet::images::gc::{remove_unused, run};
+        pub use ::images::gc::{remove_unused, run};
     }
 
     pub mod overlay {
-        pub use ::kubelet::images::overlay::mount;
+        pub use ::rootfs::overlay::mount;
     }
 
     pub mod registry {
-        pub use ::kubelet::images::registry::{
+        pub use ::images::registry::{
             Credential, DEFAULT_FILE, Keyring, Registries, RegistryError,
         };
     }
 }
 
 pub mod network {
-    pub use ::kubelet::network::{
+    pub use ::pod_network::{
         ClusterNetwork, ClusterSet, CniOptions, Finding, MeshOptions, Network, NetworkConfig,
         NetworkError, Options, Peer, Peers, Pool, Prober, Report, Route, Routed, SHARED_BRIDGE,
         VXLAN_SUFFIX, Vxlan, admit_masters, alias, claim, in_namespace, list_routes, masquerade,
@@ -108,18 +62,19 @@ pub mod network {
     };
 
     pub mod programs {
-        pub use ::kubelet::network::programs::find;
+        pub use ::pod_network::programs::find;
     }
 
     pub mod resolv_conf {
-        pub use ::kubelet::network::resolv_conf::{ResolvConf, name_servers, of_node, read};
+        pub use ::base::resolv_conf::{ResolvConf, name_servers, of_node, read};
     }
 }
 
 pub mod pod {
 
     pub mod conditions {
-        pub use ::kubelet::pod::conditions::{KUBELET_CONDITIONS, OURS};
+        pub use crate::released::kubelet::renamed::OURS;
+        pub use ::kubelet::pod::conditions::KUBELET_CONDITIONS;
     }
 
     pub mod desired {
@@ -129,9 +84,10 @@ pub mod pod {
     }
 
     pub mod env {
+        pub use crate::released::kubelet::renamed::Surroundings;
         pub use ::kubelet::pod::env::{
-            ConfigError, PodContext, Surroundings, environment, expand, field_value, find,
-            resource_value, resource_value_of,
+            ConfigError, PodContext, environment, expand, field_value, find, resource_value,
+            resource_value_of,
         };
     }
 
@@ -146,16 +102,18 @@ pub mod pod {
     }
 
     pub mod oci {
-        pub use ::kubelet::pod::oci::{
-            Bind, Host, Ingredients, Qos, SpecInput, amount, build, is_privileged,
-        };
+        pub use crate::released::kubelet::renamed::Ingredients;
+        pub use ::kubelet::pod::oci::{Bind, Host, Qos, SpecInput, amount, build, is_privileged};
     }
 
     pub mod plan {
+        pub use crate::released::kubelet::renamed::{
+            Crash, Failure, Memory, Seen, Wait, ended, newest, over, runs,
+        };
         pub use ::kubelet::pod::plan::{
-            Action, Crash, CrashBackoff, FAILED_MOUNT, Failure, Memory, Observed, Plan, PlanState,
-            PodFailure, SANDBOX, Seen, StartFailure, Unhealthy, Wait, any_running, ended,
-            exit_status, id, is_finished, latest_attempt, newest, over, plan, runs,
+            Action, CrashBackoff, FAILED_MOUNT, Observed, Plan, PlanState, PodFailure, SANDBOX,
+            StartFailure, Unhealthy, any_running, exit_status, id, is_finished, latest_attempt,
+            plan,
         };
     }
 
@@ -176,7 +134,8 @@ pub mod pod {
     }
 
     pub mod status {
-        pub use ::kubelet::pod::status::{Known, StatusInput, container_id, refused, status};
+        pub use crate::released::kubelet::renamed::Known;
+        pub use ::kubelet::pod::status::{StatusInput, container_id, refused, status};
     }
 
     pub mod stop {
@@ -195,18 +154,20 @@ pub mod pod {
         pub use ::kubelet::pod::user::{User, resolve};
     }
 
+    #[deprecated(note = "renamed to `desired`")]
     pub mod wish {
-        pub use ::kubelet::pod::wish::{
-            DesiredContainer, DesiredPod, Next, RestartAction, RestartPolicy, Wanted, Wish,
-            ephemeral, millis,
+        pub use crate::released::kubelet::renamed::{Wanted, Wish};
+        pub use ::kubelet::deprecated::Next;
+        pub use ::kubelet::pod::desired::{
+            DesiredContainer, DesiredPod, RestartAction, RestartPolicy, ephemeral, millis,
         };
     }
 }
 
 pub mod probes {
+    pub use crate::released::kubelet::renamed::{Answer, Purpose, Taken, ask};
     pub use ::kubelet::probes::{
-        Answer, ProbeResult, ProbeType, Purpose, Schedule, ScheduleUpdate, Taken, Target, Timing,
-        ask, of, run_probe, timing,
+        ProbeResult, ProbeType, Schedule, ScheduleUpdate, Target, Timing, of, run_probe, timing,
     };
 
     pub mod http {
@@ -215,7 +176,7 @@ pub mod probes {
 }
 
 pub mod shim {
-    pub use ::kubelet::shim::{
+    pub use ::shim::{
         ContainerPhase, ContainerState, ExecRequest, Output, Pipe, SANDBOX_FILE, SOCKET_FILE,
         STATE_FILE, Sandbox, Session, Shim, ShimError, StartRequest, State, Terminal, Tmpfs, Watch,
         WindowSize, log_files, main, read,

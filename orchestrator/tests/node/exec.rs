@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use kubelet::cgroup;
-use kubelet::shim::{ContainerPhase, ExecRequest, Pipe, ShimError, WindowSize};
 use serde_json::json;
+use shim::{ContainerPhase, ExecRequest, Pipe, ShimError, WindowSize};
 
 use crate::in_private_network;
 use crate::shim::Pod;

@@ -12,15 +12,13 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use ::images::Sources;
 use api::kinds::{CONFIG_MAP, NAMESPACE, NODE, POD, SERVICE_ACCOUNT};
 use api::{Key, Object};
-use kubelet::images::Sources;
-use kubelet::network::NetworkConfig;
-use kubelet::{
-    self, Dns, KubeletConfig, ServerTls, ShutdownHandle, TeardownConfig, cgroup, teardown,
-};
+use kubelet::{self, Dns, ServerTls, ShutdownHandle, TeardownConfig, cgroup, teardown};
 use master_runtime::Context;
 use pki::{Names, Pki, Role};
+use pod_network::NetworkConfig;
 use registry::{self, Actor, Config, DeleteOptions, Registry, WriteOptions};
 use serde_json::{Value, json};
 use store_client::Store;
@@ -104,8 +102,7 @@ impl Node {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("a port");
         self.port = listener.local_addr().expect("bound").port();
         let server = self.pki.identity(Role::KubeletServer).expect("is there");
-        let config = KubeletConfig {
-            context: self.context.plain(),
+        let config = kubelet::Config {
             node_name: "node".into(),
             node_ip: IpAddr::V4(Ipv4Addr::LOCALHOST),
             data_dir: self.dir.path().to_owned(),
@@ -116,7 +113,13 @@ impl Node {
             network: network(),
             dns: Dns::default(),
             api_service: (Ipv4Addr::new(10, 96, 0, 1), 443),
-            listener,
+            network_options: pod_network::Options::default(),
+            pod_manifest_path: None,
+            shutdown: kubelet::ShutdownGracePeriods::default(),
+            node: kubelet::NodeOptions::default(),
+            log_retention: log_archive::Retention::default(),
+            log_sinks: log_sink::Options::default(),
+            credentials: kubelet::CredentialStatus::default(),
             token_keys: self.pki.token_keys.clone(),
             tls: ServerTls {
                 certificate: server.cert_pem,
@@ -126,7 +129,13 @@ impl Node {
             },
         };
         let (stop, shutdown) = (CancellationToken::new(), ShutdownHandle::default());
-        let running = Box::pin(kubelet::run(config, stop.clone(), shutdown.clone()));
+        let running = kubelet::run(
+            self.context.clone().into(),
+            config,
+            listener,
+            stop.clone(),
+            shutdown.clone(),
+        );
         let handle = tokio::spawn(async move {
             running.await.expect("the kubelet runs");
         });

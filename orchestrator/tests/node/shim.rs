@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use images::{ImageStore, Reference};
 use k8s_openapi::api::core::v1::PodSpec;
 use kubelet::cgroup;
-use kubelet::images::{ImageStore, Reference};
-use kubelet::network::{Network, NetworkConfig};
 use kubelet::pod::oci::{self, Host, Qos, SpecInput};
 use kubelet::pod::user;
-use kubelet::shim::{ContainerPhase, Sandbox, Shim, StartRequest, State};
+use pod_network::{Network, NetworkConfig};
 use serde_json::{Value, json};
+use shim::{ContainerPhase, Sandbox, Shim, StartRequest, State};
 
 use crate::{in_private_network, program};
 
@@ -410,7 +410,7 @@ fn a_pod_is_reachable_by_its_address_and_unheld_addresses_are_refused() {
         let kind = stray.expect_err("nobody holds it").kind();
         assert_eq!(kind, std::io::ErrorKind::HostUnreachable);
         network.detach("0000-aaaa").await.expect("detaches");
-        kubelet::network::remove("orch-test", &[]).await.expect("removes");
+        pod_network::remove("orch-test", &[]).await.expect("removes");
     });
 }
 

@@ -10,7 +10,7 @@
 //! `kube-dns` Service. Queries for cluster names are never forwarded. `custom` holds the
 //! administrator's own names and forwarders, from flags and from a `config_map`.
 //!
-//! Each node runs a [`Server`] for its own pods, beside the kubelet and not in a pod: it is there
+//! Each node [`run`]s a server for its own pods, beside the kubelet and not in a pod: it is there
 //! before the first pod is, and the same address leads to the next process after a restart. A server
 //! writes nothing; the masters [`publish()`].
 
@@ -62,12 +62,6 @@ pub struct Config {
     pub service: Ipv4Addr,
     /// The address of this node that pods reach.
     pub listen: Ipv4Addr,
-}
-
-/// The name server's settings that have defaults.
-#[derive(Debug, Clone, Default)]
-#[non_exhaustive]
-pub struct Options {
     /// The file that names the upstream servers, instead of `/etc/resolv.conf`.
     pub resolv_conf: Option<PathBuf>,
     /// Own names and forwarders, to which those of the ConfigMap are added.
@@ -81,29 +75,6 @@ pub enum Error {
     Domain(String),
     #[error("cannot listen for questions at {0}")]
     Listen(Ipv4Addr, #[source] io::Error),
-}
-
-/// [`run_with`] the default options.
-#[tasks::boxed]
-pub async fn run(context: Context, config: Config, stop: CancellationToken) -> Result<(), Error> {
-    run_with(context, config, Options::default(), stop).await
-}
-
-/// Serves DNS and publishes the server, until `stop`.
-#[tasks::boxed]
-pub async fn run_with(
-    context: Context,
-    config: Config,
-    options: Options,
-    stop: CancellationToken,
-) -> Result<(), Error> {
-    let server = Server::bind(config.clone())?;
-    let published = publish(context.separate(), config, Some(server.address()));
-    let _ = tokio::join!(
-        server.run(context, options, stop.clone()),
-        stop.run_until_cancelled(published)
-    );
-    Ok(())
 }
 
 /// Maintains the Service `kube-dns` and reports mistakes in the ConfigMap, while this process is
@@ -136,63 +107,61 @@ pub async fn publish(
     context.lead(election, term).await
 }
 
-/// A name server that has its sockets.
-pub struct Server {
-    config: Config,
+/// The sockets of a name server.
+pub struct Listener {
     domain: Name,
     sockets: Sockets,
     address: SocketAddrV4,
 }
 
-impl Server {
-    /// Opens the sockets. Must be called inside a runtime.
-    pub fn bind(config: Config) -> Result<Self, Error> {
+impl Listener {
+    /// Checks the domain and opens the sockets. Must be called inside a runtime.
+    pub fn bind(config: &Config) -> Result<Self, Error> {
         let domain = Name::from_ascii(format!("{}.", config.domain));
         let domain = domain.map_err(|_| Error::Domain(config.domain.clone()))?;
         let failed = |error| Error::Listen(config.listen, error);
         let sockets = Sockets::open(config.listen, PORT).map_err(failed)?;
         let address = SocketAddrV4::new(config.listen, sockets.port().map_err(failed)?);
-        Ok(Self { config, domain, sockets, address })
+        Ok(Self { domain, sockets, address })
     }
 
     /// Where it listens. The port is 53 unless another program has that.
     pub fn address(&self) -> SocketAddrV4 {
         self.address
     }
+}
 
-    /// Answers queries until `stop`.
-    #[tasks::boxed]
-    pub async fn run(
-        self,
-        context: Context,
-        options: Options,
-        stop: CancellationToken,
-    ) -> Result<(), Infallible> {
-        let (Self { config, domain, sockets, .. }, Options { resolv_conf, custom: flags }) =
-            (self, options);
-        let objects = Caches::of(&context);
-        let own = [IpAddr::from(config.service), config.listen.into()];
-        let (current, mut custom) = watch::channel(Arc::default());
-        let resolvers = move || upstream_servers(resolv_conf.as_deref(), &own);
-        let responder = Arc::new(Responder {
-            zone: Zone::new(domain, [config.cluster_cidr, config.service_cidr], config.service),
-            objects: objects.clone(),
-            custom: custom.clone(),
-            forwarder: Forwarder::new(resolvers, context.metrics().get()),
-        });
-        let api = context.api(COMPONENT);
-        let serving = async {
-            // Answer nothing before all is known: a client would keep a wrong NXDOMAIN.
-            let _ = tokio::join!(objects.synced(), custom.changed());
-            sockets.serve(responder).await;
-        };
-        tokio::select! {
-            () = stop.cancelled() => {}
-            () = serving => {}
-            () = config_map::follow(&api, &config.domain, &flags, &current) => {}
-        }
-        Ok(())
+/// Answers the queries that reach `listener`, until `stop`.
+#[tasks::boxed]
+pub async fn run(
+    context: Context,
+    config: Config,
+    listener: Listener,
+    stop: CancellationToken,
+) -> Result<(), Infallible> {
+    let Listener { domain, sockets, .. } = listener;
+    let objects = Caches::of(&context);
+    let own = [IpAddr::from(config.service), config.listen.into()];
+    let (current, mut custom) = watch::channel(Arc::default());
+    let resolvers = move || upstream_servers(config.resolv_conf.as_deref(), &own);
+    let responder = Arc::new(Responder {
+        zone: Zone::new(domain, [config.cluster_cidr, config.service_cidr], config.service),
+        objects: objects.clone(),
+        custom: custom.clone(),
+        forwarder: Forwarder::new(resolvers, context.metrics().get()),
+    });
+    let api = context.api(COMPONENT);
+    let serving = async {
+        // Answer nothing before all is known: a client would keep a wrong NXDOMAIN.
+        let _ = tokio::join!(objects.synced(), custom.changed());
+        sockets.serve(responder).await;
+    };
+    tokio::select! {
+        () = stop.cancelled() => {}
+        () = serving => {}
+        () = config_map::follow(&api, &config.domain, &config.custom, &current) => {}
     }
+    Ok(())
 }
 
 /// The resolvers of the node, or of `file`, except this server itself.

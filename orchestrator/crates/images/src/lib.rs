@@ -48,5 +48,4 @@ pub use error::ImageError;
 pub use progress::Progress;
 pub use pull::{Cause, Login, PullError, Puller, Sources};
 pub use reference::{Reference, ReferenceError};
-pub use rootfs::{TESTBOX, follow_links, overlay};
 pub use store::{Image, ImageConfig, ImageStore, Imported};

@@ -3,7 +3,7 @@
 
 use serde_json::json;
 
-use super::{Config, Options};
+use super::Config;
 use api::kinds::ENDPOINT_SLICE;
 use api::{Key, Object};
 use controller_runtime::exposure::IngressServer;
@@ -23,9 +23,9 @@ pub(super) struct Announcer {
 }
 
 impl Announcer {
-    pub(super) fn new(api: Api, config: Config, options: &Options) -> Self {
+    pub(super) fn new(api: Api, config: &Config) -> Self {
         let lone = || format!("{}-{}", config.advertise, config.http_port).replace(':', "-");
-        let node = options.node_name.as_deref();
+        let node = config.node_name.as_deref();
         Self {
             key: IngressServer::key(&node.map_or_else(lone, str::to_owned)),
             server: IngressServer::new(

@@ -71,7 +71,7 @@ const RETRY: Duration = Duration::from_secs(1);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Where the proxy listens.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub struct Config {
     /// The address to bind.
     pub listen: IpAddr,
@@ -79,30 +79,13 @@ pub struct Config {
     pub advertise: IpAddr,
     pub http_port: u16,
     pub https_port: u16,
-}
-
-/// The proxy's settings that have defaults.
-#[derive(Debug, Clone, Default)]
-#[non_exhaustive]
-pub struct Options {
     /// The node that it runs on. The other nodes forward to it only while that one is ready.
     pub node_name: Option<String>,
 }
 
-/// [`run_with`] the default options.
-#[tasks::boxed]
-pub async fn run(context: Context, config: Config, bound: oneshot::Sender<()>) -> io::Result<()> {
-    run_with(context, config, Options::default(), bound).await
-}
-
 /// Serves until the context stops. `bound` is dropped after the first attempt to bind the ports.
 #[tasks::boxed]
-pub async fn run_with(
-    context: Context,
-    config: Config,
-    options: Options,
-    bound: oneshot::Sender<()>,
-) -> io::Result<()> {
+pub async fn run(context: Context, config: Config, bound: oneshot::Sender<()>) -> io::Result<()> {
     let (caches, routed) = (&context.caches, Cache::default());
     let backends = Backends::new(caches.get(), caches.get());
     let secrets = Secrets::new(caches.any(&SECRET), context.registry.clone());
@@ -112,11 +95,11 @@ pub async fn run_with(
         context: &context,
         objects,
         nodes: caches.get(),
-        announcer: Announcer::new(context.api(Publisher::NAME), config, &options),
+        announcer: Announcer::new(context.api(Publisher::NAME), &config),
         routed: routed.clone(),
         unpublished: BTreeSet::new(),
+        balancers: LoadBalancers::new(caches.get(), &caches.get(), config.clone()),
         config,
-        balancers: LoadBalancers::new(caches.get(), &caches.get(), config),
         server: None,
         port_failures: Vec::new(),
         reported: BTreeMap::new(),
@@ -141,25 +124,11 @@ pub async fn run_with(
     tokio::try_join!(publishing, serving).map(drop)
 }
 
-/// [`withdraw_with`] the default options.
-#[tasks::boxed]
-pub async fn withdraw(
-    context: &Context,
-    advertise: IpAddr,
-) -> Result<(), controller_runtime::Error> {
-    let config = Config { listen: advertise, advertise, http_port: 80, https_port: 443 };
-    withdraw_with(context, config, Options::default()).await
-}
-
 /// Removes what an earlier run has published. The class and the status of Ingresses are left to
 /// the other proxies, if there are any.
 #[tasks::boxed]
-pub async fn withdraw_with(
-    context: &Context,
-    config: Config,
-    options: Options,
-) -> Result<(), controller_runtime::Error> {
-    let announcer = Announcer::new(context.api(Publisher::NAME), config, &options);
+pub async fn withdraw(context: &Context, config: Config) -> Result<(), controller_runtime::Error> {
+    let announcer = Announcer::new(context.api(Publisher::NAME), &config);
     let objects = Classified::new(context);
     context.caches.synced().await;
     announcer.announce(&announcer.server).await?;

@@ -17,9 +17,6 @@ use cgroupfs::{exists, file, set};
 use super::pod::limits::{PodLimits, SHARES_MAX, SHARES_MIN, container_weight, shares, weight};
 use super::pod::oci::{CPU_PERIOD_US, Qos};
 
-#[expect(deprecated, reason = "keeps the released paths")]
-pub use crate::deprecated::{weigh_class, weigh_node};
-
 /// The root cgroup of every kubelet with the cgroupfs driver, and of ours before its root was named
 /// after the data directory. A cgroup below it is ours only if it bears the uid of one of our pods.
 const SHARED_ROOT: &str = "/kubepods";

@@ -1,89 +1,29 @@
-//! Former names of released items, kept as deprecated aliases.
+//! Former names of released methods, which can only be defined beside their types.
 
-use std::io;
+use crate::pod::desired::{DesiredContainer, RestartAction};
+use crate::pod::plan;
+use crate::probes::{Schedule, ScheduleUpdate};
 
-use k8s_openapi::api::core::v1::Probe;
-use shim::{ContainerPhase, ContainerState, State};
-
-use crate::cgroup;
-use crate::pod::desired::{DesiredContainer, DesiredPod, RestartAction};
-use crate::pod::{conditions, env, oci, plan, status};
-use crate::probes::{self, ProbeResult, Schedule, ScheduleUpdate, Target};
-
-#[deprecated(note = "renamed to `ShutdownHandle`")]
-pub type AtEnd = crate::ShutdownHandle;
-
-#[deprecated(note = "renamed to `TeardownConfig`")]
-pub type Leftovers = crate::TeardownConfig;
-
-#[deprecated(note = "renamed to `set_node_weight`")]
-pub fn weigh_node(cgroup_root: &str, processors: i64) -> io::Result<()> {
-    cgroup::set_node_weight(cgroup_root, processors)
-}
-
-#[deprecated(note = "renamed to `update_qos_weight`")]
-pub fn weigh_class(pod_cgroup: &str) -> io::Result<()> {
-    cgroup::update_qos_weight(pod_cgroup)
-}
-
-#[deprecated(note = "renamed to `desired`")]
-pub mod wish {
-    pub use crate::pod::desired::*;
-
-    #[deprecated(note = "renamed to `DesiredPod`")]
-    pub type Wish = DesiredPod;
-
-    #[deprecated(note = "renamed to `DesiredContainer`")]
-    pub type Wanted = DesiredContainer;
-
-    /// [`RestartAction`] with its former variant names, which programs may import.
-    #[deprecated(note = "renamed to `RestartAction`")]
-    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub enum Next {
-        Rest,
-        Again,
-        All,
-    }
+/// [`RestartAction`] with its former variant names, which programs may import.
+#[deprecated(note = "renamed to `RestartAction`")]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Next {
+    Rest,
+    Again,
+    All,
 }
 
 impl DesiredContainer {
     #[deprecated(note = "renamed to `restart_action`")]
     #[expect(deprecated, reason = "returns the former type")]
-    pub fn after(&self, code: i32) -> wish::Next {
+    pub fn after(&self, code: i32) -> Next {
         match self.restart_action(code) {
-            RestartAction::NoRestart => wish::Next::Rest,
-            RestartAction::Restart => wish::Next::Again,
-            RestartAction::RestartAllContainers => wish::Next::All,
+            RestartAction::NoRestart => Next::Rest,
+            RestartAction::Restart => Next::Again,
+            RestartAction::RestartAllContainers => Next::All,
         }
     }
 }
-
-#[deprecated(note = "renamed to `KUBELET_CONDITIONS`")]
-pub const OURS: [&str; 5] = conditions::KUBELET_CONDITIONS;
-
-#[deprecated(note = "renamed to `PodContext`")]
-pub type Surroundings = env::PodContext;
-
-#[deprecated(note = "renamed to `SpecInput`")]
-pub type Ingredients<'a> = oci::SpecInput<'a>;
-
-#[deprecated(note = "renamed to `StatusInput`")]
-pub type Known<'a> = status::StatusInput<'a>;
-
-#[deprecated(note = "renamed to `Observed`")]
-pub type Seen = plan::Observed;
-
-#[deprecated(note = "renamed to `PlanState`")]
-pub type Memory = plan::PlanState;
-
-#[deprecated(note = "renamed to `StartFailure`")]
-pub type Wait = plan::StartFailure;
-
-#[deprecated(note = "renamed to `CrashBackoff`")]
-pub type Crash = plan::CrashBackoff;
-
-#[deprecated(note = "renamed to `PodFailure`")]
-pub type Failure = plan::PodFailure;
 
 impl plan::PlanState {
     #[deprecated(note = "renamed to `with_failure`")]
@@ -92,56 +32,9 @@ impl plan::PlanState {
     }
 }
 
-#[deprecated(note = "renamed to `latest_attempt`")]
-pub fn newest<'a>(state: &'a State, name: &str) -> Option<(&'a String, &'a ContainerState)> {
-    plan::latest_attempt(state, name)
-}
-
-#[deprecated(note = "renamed to `exit_status`")]
-pub fn ended(phase: &ContainerPhase) -> Option<(i32, i64)> {
-    plan::exit_status(phase)
-}
-
-#[deprecated(note = "renamed to `any_running`")]
-pub fn runs(state: &State) -> bool {
-    plan::any_running(state)
-}
-
-#[deprecated(note = "renamed to `is_finished`")]
-pub fn over(desired_pod: &DesiredPod, state: &State) -> bool {
-    plan::is_finished(desired_pod, state)
-}
-
-#[deprecated(note = "renamed to `ProbeType`")]
-pub use crate::probes::ProbeType as Purpose;
-
-#[deprecated(note = "renamed to `ScheduleUpdate`")]
-pub type Taken = ScheduleUpdate;
-
 impl Schedule {
     #[deprecated(note = "renamed to `record`")]
     pub fn take(&mut self, success: bool, now_ms: i64) -> ScheduleUpdate {
         self.record(success, now_ms)
-    }
-}
-
-/// [`ProbeResult`] with its former variant names: a variant with data cannot have an alias.
-#[deprecated(note = "renamed to `ProbeResult`")]
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
-    Good,
-    Doubtful(String),
-    Bad(String),
-    Unasked(String),
-}
-
-#[expect(deprecated, reason = "returns the former type")]
-#[deprecated(note = "renamed to `run_probe`")]
-pub async fn ask(probe: &Probe, target: &Target) -> Answer {
-    match probes::run_probe(probe, target).await {
-        ProbeResult::Success => Answer::Good,
-        ProbeResult::Warning(text) => Answer::Doubtful(text),
-        ProbeResult::Failure(text) => Answer::Bad(text),
-        ProbeResult::Unknown(text) => Answer::Unasked(text),
     }
 }

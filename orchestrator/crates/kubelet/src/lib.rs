@@ -5,8 +5,8 @@
 //! [`eviction`] ends pods when the node runs short, and `shutdown` stops all with the node. `configs`
 //! watches the ConfigMaps and Secrets that pods refer to, `node` maintains the Node and its Lease,
 //! `server` serves the apiserver, with the metrics of `stats` and the history of `usage`. Three
-//! crates are re-exported: [`shim`] holds a pod's processes, [`images`] stores and pulls images,
-//! [`network`] connects pods.
+//! crates do the rest: [`shim`] holds a pod's processes, [`images`] stores and pulls images,
+//! [`pod_network`] connects pods.
 //!
 //! On disk, below the data directory: `pods/<uid>/` (one pod: its shim's socket and state, its
 //! volumes, the bundles of its containers), `kubelet/addresses.json` (pod IP allocations),
@@ -21,7 +21,8 @@ pub mod cgroup;
 pub mod host;
 mod configs;
 mod csi;
-mod deprecated;
+#[doc(hidden)]
+pub mod deprecated;
 mod device_filter;
 pub mod eviction;
 mod kept_logs;
@@ -63,11 +64,6 @@ pub use stats::kubelet::CredentialStatus;
 pub use teardown::{RunningPods, TeardownConfig, teardown, teardown_keeping_history};
 pub use volumes::Dns;
 
-pub use base::resolv_conf::name_servers;
-pub use images;
-pub use pod_network as network;
-pub use shim;
-
 use admission::Allocations;
 use api::Key;
 use api::resources::ResourceList;
@@ -77,22 +73,17 @@ use controller_runtime::node_pods;
 use controller_runtime::view::{Node, Service, ServicePort};
 use controller_runtime::{Backend, Cache, Context};
 use images::{ImageError, ImageStore, Puller, Sources};
-use network::{Network, NetworkConfig, NetworkError};
 use pod::oci::Host;
+use pod_network::{Network, NetworkConfig, NetworkError};
 use pod_workers::PodWorkers;
 use running::Running;
 use server::Server;
-
-#[expect(deprecated, reason = "keeps the released paths")]
-pub use crate::deprecated::{AtEnd, Leftovers};
 
 /// Capacity of the queue of pod changes.
 const CHANGES: usize = 256;
 
 /// How the kubelet is started.
-pub struct KubeletConfig {
-    /// Caches, events, and the store or the API.
-    pub context: Context,
+pub struct Config {
     /// This node's name.
     pub node_name: String,
     /// This node's address, as others reach it.
@@ -113,20 +104,12 @@ pub struct KubeletConfig {
     pub dns: Dns,
     /// Where pods find the API: address and port of the `kubernetes` Service.
     pub api_service: (Ipv4Addr, u16),
-    /// Where the kubelet's own server listens.
-    pub listener: TcpListener,
     /// The server's certificates and admitted clients.
     pub tls: ServerTls,
     /// The keys that sign projected service account tokens; none on a node that has joined.
     pub token_keys: pki::jwt::SigningKeys,
-}
-
-/// The kubelet's settings that have defaults.
-#[derive(Debug, Clone, Default)]
-#[non_exhaustive]
-pub struct Options {
-    /// Of the pod network.
-    pub network: network::Options,
+    /// The pod network's MTU, firewall rules, resolver, and ways to other nodes.
+    pub network_options: pod_network::Options,
     /// The folder or file of static pods; by default `pod-manifests` in the data directory.
     pub pod_manifest_path: Option<PathBuf>,
     /// The time that pods get when the machine shuts down.
@@ -141,7 +124,7 @@ pub struct Options {
     pub credentials: CredentialStatus,
 }
 
-impl KubeletConfig {
+impl Config {
     /// A stand-in for the `kubernetes` Service, until the real one can be read.
     fn api_service(&self) -> Service {
         let (ip, port) = self.api_service;
@@ -198,7 +181,7 @@ impl ShutdownHandle {
         self.stop_pods.send_replace(true);
     }
 
-    /// Makes the shutdown that of the machine: pods stop within [`Options::shutdown`].
+    /// Makes the shutdown that of the machine: pods stop within [`Config::shutdown`].
     pub fn shut_down_node(&self) {
         self.machine.send_replace(true);
     }
@@ -211,8 +194,8 @@ impl ShutdownHandle {
 
 /// State shared by all pod workers.
 struct Shared {
-    config: KubeletConfig,
-    options: Options,
+    context: Context,
+    config: Config,
     actor: Actor,
     configs: Configs,
     images: ImageStore,
@@ -240,7 +223,7 @@ struct Shared {
 
 impl Shared {
     fn backend(&self) -> &Backend {
-        self.config.context.backend()
+        self.context.backend()
     }
 
     /// What pods may request, including the extended resources declared in the Node object.
@@ -248,10 +231,10 @@ impl Shared {
         let node = self.nodes.get(&Key::cluster(&self.config.node_name));
         let mut capacity = node.map(|node| node.status.capacity.clone()).unwrap_or_default();
         capacity.extend(api::resources::read(&node::capacity(
-            &self.options.node,
+            &self.config.node,
             &self.config.data_dir,
         )));
-        node::allocatable(&self.options.node, capacity)
+        node::allocatable(&self.config.node, capacity)
     }
 
     fn pod_dir(&self, uid: &str) -> PathBuf {
@@ -270,26 +253,18 @@ impl Shared {
     }
 }
 
-/// [`run_with`] the default options.
+/// Runs the kubelet, with its server on `listener`, until `stop`. Pods keep running afterwards,
+/// unless [`ShutdownHandle::stop_pods`] was called.
 #[tasks::boxed]
 pub async fn run(
-    config: KubeletConfig,
+    context: Context,
+    config: Config,
+    listener: TcpListener,
     stop: CancellationToken,
     shutdown: ShutdownHandle,
 ) -> Result<(), KubeletError> {
-    run_with(config, Options::default(), stop, shutdown).await
-}
-
-/// Runs the kubelet until `stop`. Pods keep running afterwards, unless
-/// [`ShutdownHandle::stop_pods`] was called.
-#[tasks::boxed]
-pub async fn run_with(
-    config: KubeletConfig,
-    options: Options,
-    stop: CancellationToken,
-    shutdown: ShutdownHandle,
-) -> Result<(), KubeletError> {
-    let (shared, server, listener) = prepare(config, options).await?;
+    let shared = Arc::new(prepare(context, config).await?);
+    let server = Server::new(Arc::clone(&shared)).map_err(KubeletError::Tls)?;
     let port = listener.local_addr().map_or(10250, |address| address.port());
     let (sender, changes) = mpsc::channel(CHANGES);
     // Heartbeats continue while pods stop, so that the node is not marked as dead meanwhile.
@@ -301,7 +276,7 @@ pub async fn run_with(
             node::run(&shared, port, background_stop.clone()),
             server.run(listener, background_stop.clone()),
             Box::pin(local_path::run(&shared, background_stop.clone())),
-            Box::pin(shared.csi.run(shared.config.context.separate(), background_stop.clone())),
+            Box::pin(shared.csi.run(shared.context.separate(), background_stop.clone())),
             background_stop.run_until_cancelled(shared.network.maintain()),
             background_stop.run_until_cancelled(Box::pin(peers::run(&shared))),
             Box::pin(usage::run(&shared, background_stop.clone())),
@@ -309,7 +284,7 @@ pub async fn run_with(
             Box::pin(kept_logs::ship(&shared, &background_stop)),
             images::gc::run(shared.images.clone(), background_stop.clone()),
             node_pods::follow(
-                &shared.config.context,
+                &shared.context,
                 shared.config.node_name.clone(),
                 sender,
                 background_stop.clone()
@@ -325,17 +300,14 @@ pub async fn run_with(
 }
 
 /// Opens everything that can fail before the first pod.
-async fn prepare(
-    mut config: KubeletConfig,
-    options: Options,
-) -> Result<(Arc<Shared>, Server, TcpListener), KubeletError> {
+async fn prepare(context: Context, config: Config) -> Result<Shared, KubeletError> {
     if !cgroup::is_mounted() {
         return Err(KubeletError::NoCgroups);
     }
     host::prepare(&config.data_dir)?;
     let directory =
         |path: PathBuf| move |source| KubeletError::Directory { path: path.clone(), source };
-    for path in ["pods", "kubelet"].map(|part| config.data_dir.join(part)) {
+    for path in ["pods", "kubelet"].map(|name| config.data_dir.join(name)) {
         base::file::create_dir_synced(&path, 0o755).map_err(directory(path))?;
     }
     std::fs::create_dir_all(&config.log_dir).map_err(directory(config.log_dir.clone()))?;
@@ -345,25 +317,19 @@ async fn prepare(
     let images = tokio::task::spawn_blocking(move || ImageStore::open(image_dir));
     let record = config.data_dir.join("kubelet/addresses.json");
     let network =
-        Network::open_with(config.network.clone(), options.network.clone(), &record).await?;
+        Network::open_with(config.network.clone(), config.network_options.clone(), &record).await?;
     let images = match images.await {
         Ok(images) => images?,
         Err(error) => std::panic::resume_unwind(error.into_panic()),
     };
     let running = Arc::new(Running::default());
-
-    // The listener is the server's; everything else of the configuration is shared.
-    let placeholder = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
-        .await
-        .map_err(directory(PathBuf::from("127.0.0.1:0")))?;
-    let listener = std::mem::replace(&mut config.listener, placeholder);
     let actor = Actor {
         user: format!("system:node:{}", config.node_name),
         groups: vec!["system:nodes".to_owned(), "system:authenticated".to_owned()],
         ..Actor::default()
     };
     let puller = Puller::new(images.clone(), config.images.clone());
-    let configs = Configs::new(config.context.backend().clone());
+    let configs = Configs::new(context.backend().clone());
     let (host, selinux) = (host::host(), host::selinux());
     let device_filter = DeviceFilter::load();
     if let Some(error) = device_filter.as_ref().and_then(DeviceFilter::error) {
@@ -372,11 +338,11 @@ async fn prepare(
     let volumes = stats::volumes::VolumeMetrics::default();
     let csi = csi::Csi::new(&config, volumes.clone());
     let usage = usage::Usage::load(config.data_dir.join("kubelet/usage-history"));
-    let nodes = config.context.caches.named(&Key::cluster(&config.node_name));
-    let shared = Shared {
-        logs: kept_logs::KeptLogs::new(&config, &options),
+    let nodes = context.caches.named(&Key::cluster(&config.node_name));
+    Ok(Shared {
+        logs: kept_logs::KeptLogs::new(&context, &config),
         config,
-        options,
+        context,
         actor,
         configs,
         images,
@@ -395,8 +361,5 @@ async fn prepare(
         usage,
         csi,
         shutting_down: CancellationToken::new(),
-    };
-    let shared = Arc::new(shared);
-    let server = Server::new(Arc::clone(&shared)).map_err(KubeletError::Tls)?;
-    Ok((shared, server, listener))
+    })
 }

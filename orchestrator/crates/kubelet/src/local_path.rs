@@ -46,7 +46,7 @@ pub(super) async fn run(shared: &Shared, stop: CancellationToken) {
         let Some(node) = change.new else { return };
         Order::volumes(&node.meta).for_each(|volume| queue.add(volume.to_owned()));
     });
-    controller::run(&directories, &work, &config.context.api(Directories::NAME), stop).await;
+    controller::run(&directories, &work, &shared.context.api(Directories::NAME), stop).await;
 }
 
 struct Directories {

@@ -58,7 +58,7 @@ pub(super) fn event(shared: &Shared, severity: Severity, reason: &str, message: 
     let about =
         ObjectRef { kind: NODE.clone(), key: Key::cluster(name), uid: name.clone(), revision: 0 };
     let source = Source { component: "kubelet", host: name, field: "" };
-    shared.config.context.events.report_from(source, &about, severity, reason, message);
+    shared.context.events.report_from(source, &about, severity, reason, message);
 }
 
 /// Reports a problem that has no pod in the API to show it: in the log, and as an event of the Node.
@@ -133,10 +133,10 @@ fn is_current(shared: &Shared, node: &Node) -> bool {
         condition.is_some_and(|condition| condition.is_true()) == pressures.contains(pressure)
     };
     let ready = if not_ready(shared).is_some() { "False" } else { "True" };
-    node.status.allocatable == allocatable(&shared.options.node, node.status.capacity.clone())
+    node.status.allocatable == allocatable(&shared.config.node, node.status.capacity.clone())
         && node.condition("Ready").is_some_and(|condition| condition.status == ready)
         && Pressure::ALL.iter().all(shows)
-        && super::peers::is_labelled(node, &shared.options.network)
+        && super::peers::is_labelled(node, &shared.config.network_options)
 }
 
 /// Why the node is not ready, if so.
@@ -179,11 +179,11 @@ async fn describe(shared: &Shared, marks: &[Mark]) -> Result<(), Status> {
     let key = Key::cluster(name);
     let describe = |node: &mut Object| {
         for (name, value) in
-            labels(name).into_iter().chain(super::peers::label(&shared.options.network))
+            labels(name).into_iter().chain(super::peers::label(&shared.config.network_options))
         {
             node.set_label(name, value);
         }
-        marks::apply(node, &shared.options.node, marks);
+        marks::apply(node, &shared.config.node, marks);
         super::local_path::announce(node, &shared.config.data_dir);
         // The masters give the ranges; only a kubelet that was started by hand brings its own.
         if node.text("/spec/podCIDR").is_none() {
@@ -211,7 +211,7 @@ async fn try_register(shared: &Shared, port: u16, images: &Value) -> Result<(), 
         let (old, not_ready) = (node.items("/status/conditions"), not_ready(shared));
         let conditions = conditions(old, &pressures, not_ready.as_deref(), Timestamp::now());
         node.set("/status/conditions", conditions);
-        allocatable::report(node, &shared.options.node, &shared.config.data_dir);
+        allocatable::report(node, &shared.config.node, &shared.config.data_dir);
         let addresses = json!([
             {"type": "InternalIP", "address": shared.config.node_ip.to_string()},
             {"type": "Hostname", "address": name},

@@ -44,7 +44,7 @@ pub(super) fn is_labelled(node: &Node, options: &Options) -> bool {
 
 /// Connects this node to the others, until it is dropped.
 pub(super) async fn run(shared: &Shared) {
-    let Some(options) = &shared.options.network.mesh else { return };
+    let Some(options) = &shared.config.network_options.mesh else { return };
     let own = OwnNode {
         name: shared.config.node_name.clone(),
         address: options.address,
@@ -52,7 +52,7 @@ pub(super) async fn run(shared: &Shared) {
         cluster_cidr: shared.config.network.cluster_cidr,
         has_vxlan: options.vxlan.is_some(),
     };
-    let (nodes, peers) = (shared.config.context.caches.summaries::<Node>(), Peers::default());
+    let (nodes, peers) = (shared.context.caches.summaries::<Node>(), Peers::default());
     let handle = peers.clone();
     nodes.subscribe(move |change| {
         let peer = |node: Option<&Arc<Node>>| own.peer(node?);
@@ -149,7 +149,7 @@ async fn report(shared: &Shared, kind: &'static str, options: &MeshOptions, peer
         return;
     }
     let key = Key::cluster(&shared.config.node_name);
-    let api = shared.config.context.separate().api("kubelet");
+    let api = shared.context.separate().api("kubelet");
     let mut prober = Prober::new(&key.name, options, peers.clone());
     let mut written: Option<Report> = None;
     loop {

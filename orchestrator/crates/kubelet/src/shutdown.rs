@@ -59,7 +59,7 @@ impl Shared {
 impl PodWorkers {
     /// Stops the pods if `shutdown` asks for it.
     pub(crate) async fn shut_down(&mut self, shutdown: &ShutdownHandle) {
-        let ShutdownGracePeriods { total, critical } = self.shared.options.shutdown;
+        let ShutdownGracePeriods { total, critical } = self.shared.config.shutdown;
         let (ordinary, critical) = if *shutdown.machine.borrow() && !total.is_zero() {
             (Some(total - critical), Some(critical))
         } else if *shutdown.stop_pods.borrow() {

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::worker::{HISTORY_FILES, RunningPod, kill_shim, links_dir, remove_links};
-use super::{cgroup, host, network};
+use super::{cgroup, host};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use shim::{STATE_FILE, State};
@@ -99,11 +99,11 @@ pub async fn teardown_keeping_history(config: &TeardownConfig) -> Vec<String> {
 async fn remove_node(config: &TeardownConfig, keep: Keep) -> Vec<String> {
     let owned = config.clone();
     let uids = uids(&config.data_dir);
-    let released = network::release(&config.data_dir.join("kubelet")).await;
+    let released = pod_network::release(&config.data_dir.join("kubelet")).await;
     let mut failures = Vec::from_iter(released.iter().map(ToString::to_string));
     let blocking = tokio::task::spawn_blocking(move || remove_pods(&owned, keep)).await;
     failures.extend(blocking.unwrap_or_else(|error| vec![format!("removing the pods: {error}")]));
-    if let Err(error) = network::remove(&config.bridge, &uids).await {
+    if let Err(error) = pod_network::remove(&config.bridge, &uids).await {
         failures.push(error.to_string());
     }
     failures

@@ -20,9 +20,9 @@ use sha2::{Digest as _, Sha256};
 
 use crate::layout::Layout;
 use crate::machine::Machine;
+use base::resolv_conf::{self, ResolvConf};
 use host::footprint::Footprint;
 use object_model::Cidr;
-use pod_network::resolv_conf::{self, ResolvConf};
 use pod_network::{NetworkConfig, Pool};
 
 const ADDRESSES_FILE: &str = "addresses.json";

@@ -15,8 +15,8 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use crate::layout::Layout;
 use crate::network;
 use base::accept;
+use base::resolv_conf;
 use host::record::Record;
-use pod_network::resolv_conf;
 
 const DNS_PORT: u16 = 53;
 const STORE_PORT: u16 = 2379;

@@ -38,7 +38,7 @@ mod sync;
 mod sysctl;
 mod tables;
 
-pub use base::resolv_conf;
+use base::resolv_conf;
 pub use link::in_namespace;
 
 use std::collections::BTreeSet;

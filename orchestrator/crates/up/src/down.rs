@@ -136,13 +136,13 @@ async fn take_down(
     };
     progress.done("pods", &format!("removed, with their {what}"));
     // A shared bridge that is still there serves other pods, and so do the table and routes beside it.
-    let routes = kubelet::network::list_routes().await.unwrap_or_default();
+    let routes = pod_network::list_routes().await.unwrap_or_default();
     if !footprint.is_shared() || routes.iter().all(|route| !footprint.is_on_bridge(route)) {
         match proxy::teardown(&footprint.table) {
             Ok(()) => progress.done("services", "removed from the packet filter"),
             Err(error) => failures.push(format!("{:#}", anyhow::Error::from(error))),
         }
-        let routes = kubelet::network::remove_routes(|route| footprint.owns(route)).await;
+        let routes = pod_network::remove_routes(|route| footprint.owns(route)).await;
         failures.extend(routes.err().map(|error| error.to_string()));
     }
     anyhow::ensure!(

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::process::Command;
 
-use kubelet::shim::Shim;
 use nix::libc;
 use registry::Subresource;
 use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
+use shim::Shim;
 
 use super::*;
 

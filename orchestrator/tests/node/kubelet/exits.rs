@@ -1,9 +1,9 @@
 //! A container that has exited is not published as running or ready.
 
-use kubelet::shim::Shim;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use registry::{Event, Subresource, Watch, WatchOptions};
+use shim::Shim;
 
 use super::*;
 

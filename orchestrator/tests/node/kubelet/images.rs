@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ::images::{ImageStore, Reference};
 use api::kinds::{EVENT, SECRET};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kubelet::images::{ImageStore, Reference};
 use registry::ListOptions;
 use sha2::{Digest, Sha256};
 

@@ -2,9 +2,9 @@
 //!
 //! The tests look with a container's own eyes, through `/proc/<pid>/root`.
 
+use ::images::ImageStore;
 use api::Kind;
 use api::kinds::{EVENT, SECRET, SERVICE};
-use kubelet::images::ImageStore;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns, unshare};
 use registry::{ListOptions, Subresource};

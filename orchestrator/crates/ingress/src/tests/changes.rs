@@ -208,7 +208,13 @@ fn a_new_node_visits_as_much_among_ten_times_the_nodes_and_load_balancers() {
         let mut slice = Object::new(&api::kinds::ENDPOINT_SLICE, &IngressServer::key("proxy"));
         server.write(&mut slice);
         slices.put(parse(slice.as_value()));
-        let config = Config { listen: advertise, advertise, http_port: 80, https_port: 443 };
+        let config = Config {
+            listen: advertise,
+            advertise,
+            http_port: 80,
+            https_port: 443,
+            node_name: None,
+        };
         let mut balancers = LoadBalancers::new(services.clone(), &nodes, config);
         let addresses = Addresses::new(slices, nodes.clone());
         addresses.subscribe(drop);

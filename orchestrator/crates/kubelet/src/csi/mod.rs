@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 use self::operations::{Operation, Unattached};
 pub(super) use self::root::Root;
 use self::root::User;
-use super::KubeletConfig;
+use super::Config;
 use super::stats::volumes::VolumeMetrics;
 use api::kinds::CSI_NODE;
 use api::{Key, Object, Status};
@@ -101,7 +101,7 @@ pub(super) struct Csi {
 }
 
 impl Csi {
-    pub(super) fn new(config: &KubeletConfig, metrics: VolumeMetrics) -> Self {
+    pub(super) fn new(config: &Config, metrics: VolumeMetrics) -> Self {
         let (root, mut state) = (Root::of(&config.data_dir), State::default());
         for (volume, user) in root.records() {
             state

@@ -84,7 +84,7 @@ impl Evictions {
 pub(crate) async fn run(shared: &Arc<Shared>, stop: CancellationToken) {
     let mut manager = Manager {
         shared,
-        tracker: Tracker::new(&shared.options.node.eviction),
+        tracker: Tracker::new(&shared.config.node.eviction),
         started: Instant::now(),
         reported: None,
         evicted: BTreeSet::new(),
@@ -164,7 +164,7 @@ impl Manager<'_> {
             self.evicted.clear();
             return false;
         };
-        let failure = rank::failure(&victim, &shortage, &self.shared.options.node.eviction);
+        let failure = rank::failure(&victim, &shortage, &self.shared.config.node.eviction);
         self.shared.metrics.evictions.with([signal.name()]).inc();
         self.evict(&victim.pod, failure).await;
         true

@@ -13,7 +13,7 @@ use crate::{Shared, host};
 /// Every signal that this kernel and these file systems have.
 pub(crate) fn observe(shared: &Shared) -> Observations {
     let (data_dir, machine) = (&shared.config.data_dir, memory());
-    let limit = machine.capacity - shared.options.node.reserved("memory").units();
+    let limit = machine.capacity - shared.config.node.reserved("memory").units();
     let allocatable = counters::unreclaimable_memory(&shared.config.cgroup_root)
         .map(|used| remainder(limit, used));
     let [node_bytes, node_inodes] = disk(data_dir);

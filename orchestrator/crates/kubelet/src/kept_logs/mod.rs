@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use self::inotify::{Event, Inotify};
 use crate::eviction::Pressure;
 use crate::worker::run_blocking;
-use crate::{KubeletConfig, Options, Shared};
+use crate::{Config, Shared};
 use api::Key;
 use controller_runtime::Cache;
 use controller_runtime::view::Namespace;
@@ -49,13 +49,13 @@ pub(crate) struct KeptLogs {
 }
 
 impl KeptLogs {
-    pub(crate) fn new(config: &KubeletConfig, options: &Options) -> Self {
-        let namespaces: Cache<Namespace> = config.context.caches.get();
+    pub(crate) fn new(context: &controller_runtime::Context, config: &Config) -> Self {
+        let namespaces: Cache<Namespace> = context.caches.get();
         let cache = namespaces.clone();
         let uid = move |name: &str| Some(cache.get(&Key::cluster(name))?.meta.uid.clone());
         let archive =
-            Archive::new(config.data_dir.join(DIRECTORY), options.log_retention, Box::new(uid));
-        if !options.log_sinks.sinks.is_empty() {
+            Archive::new(config.data_dir.join(DIRECTORY), config.log_retention, Box::new(uid));
+        if !config.log_sinks.sinks.is_empty() {
             archive.await_shipping();
         }
         Self {
@@ -176,9 +176,9 @@ async fn pass(shared: &Shared) -> Duration {
 
 /// Ships the logs to the sinks, if there are any, until `stop`.
 pub(crate) async fn ship(shared: &Shared, stop: &CancellationToken) {
-    let Shared { config, options, logs, .. } = shared;
+    let Shared { config, logs, .. } = shared;
     // As a follower, so that new lines are noticed at once.
-    let _following = (!options.log_sinks.sinks.is_empty()).then(|| logs.changed());
+    let _following = (!config.log_sinks.sinks.is_empty()).then(|| logs.changed());
     let (node, dir) = (&config.node_name, &config.data_dir);
-    log_sink::run(&options.log_sinks, &logs.archive, node, dir, &logs.shipped, stop).await;
+    log_sink::run(&config.log_sinks, &logs.archive, node, dir, &logs.shipped, stop).await;
 }

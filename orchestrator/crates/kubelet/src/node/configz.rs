@@ -13,7 +13,7 @@ use api::resources::ResourceList;
 use controller_runtime::view::Taint;
 
 pub(crate) fn configz(shared: &Shared) -> Value {
-    let (config, node) = (&shared.config, &shared.options.node);
+    let (config, node) = (&shared.config, &shared.config.node);
     let (eviction, observed) = (&node.eviction, signals::observe(shared));
     let amounts = |amounts: &BTreeMap<Signal, Amount>| -> Map<String, Value> {
         let text = |(signal, amount): (&Signal, &Amount)| {

@@ -5,9 +5,6 @@ use serde_json::{Value, json};
 
 use super::desired::{DesiredContainer, DesiredPod};
 
-#[expect(deprecated, reason = "keeps the released paths")]
-pub use crate::deprecated::OURS;
-
 /// The pod conditions that the kubelet owns.
 pub const KUBELET_CONDITIONS: [&str; 5] =
     ["PodReadyToStartContainers", "Initialized", "Ready", "ContainersReady", "PodScheduled"];

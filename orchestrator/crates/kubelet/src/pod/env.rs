@@ -10,9 +10,6 @@ use k8s_openapi::api::core::v1::{
 use super::budget::Budget;
 pub use super::fields::{field_value, resource_value, resource_value_of};
 
-#[expect(deprecated, reason = "keeps the released paths")]
-pub use crate::deprecated::Surroundings;
-
 /// For all definitions of a container's variables, also those that later ones replace.
 const ENVIRONMENT_BYTES_MAX: usize = 4 << 20;
 /// What a definition counts besides its name and value.

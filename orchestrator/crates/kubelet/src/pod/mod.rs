@@ -32,6 +32,3 @@ pub mod stop;
 pub mod storage;
 pub mod support;
 pub mod user;
-
-#[expect(deprecated, reason = "keeps the released paths")]
-pub use crate::deprecated::wish;

@@ -15,9 +15,6 @@ use api::quantity::Quantity;
 pub use api::resources::QosClass as Qos;
 use images::ImageConfig;
 
-#[expect(deprecated, reason = "keeps the released paths")]
-pub use crate::deprecated::Ingredients;
-
 /// The default capabilities of container engines.
 const DEFAULT_CAPABILITIES: [&str; 14] = [
     "CAP_AUDIT_WRITE",

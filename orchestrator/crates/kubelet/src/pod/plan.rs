@@ -25,9 +25,6 @@ pub use self::state::{CrashBackoff, FAILED_MOUNT, PlanState, PodFailure, StartFa
 use super::desired::{DesiredContainer, DesiredPod, RestartAction};
 use shim::{ContainerPhase, ContainerState, State};
 
-#[expect(deprecated, reason = "keeps the released paths")]
-pub use crate::deprecated::{Crash, Failure, Memory, Seen, Wait, ended, newest, over, runs};
-
 const BACKOFF_FIRST: Duration = Duration::from_secs(10);
 const BACKOFF_MAX: Duration = Duration::from_secs(300);
 const BACKOFF_RESET_MS: i64 = 600_000;

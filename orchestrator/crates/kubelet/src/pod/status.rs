@@ -19,9 +19,6 @@ use api::time;
 use api::validate::error::list;
 use shim::{ContainerPhase, ContainerState, State};
 
-#[expect(deprecated, reason = "keeps the released paths")]
-pub use crate::deprecated::Known;
-
 const RUNTIME: &str = "orchestrator";
 
 /// The input from which a pod's status is built.

@@ -22,9 +22,6 @@ use super::pod::budget::Budget;
 pub use schedule::{Schedule, ScheduleUpdate};
 use shim::{Shim, ShimError};
 
-#[expect(deprecated, reason = "keeps the released paths")]
-pub use crate::deprecated::{Answer, Purpose, Taken, ask};
-
 /// The type of a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ProbeType {

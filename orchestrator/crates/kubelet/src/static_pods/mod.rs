@@ -52,7 +52,7 @@ pub(crate) struct StaticPods {
 impl StaticPods {
     pub(crate) fn new(shared: &Shared) -> Self {
         let data_dir = &shared.config.data_dir;
-        let path = shared.options.pod_manifest_path.clone().unwrap_or_else(|| {
+        let path = shared.config.pod_manifest_path.clone().unwrap_or_else(|| {
             // Only for the user to find: a missing folder is an empty one.
             let _ = std::fs::create_dir(data_dir.join(FOLDER));
             data_dir.join(FOLDER)

@@ -65,8 +65,8 @@ pub(crate) async fn authorize(
     if shared.scrapers.current(Instant::now()).contains_key(&grant) {
         return Ok(());
     }
-    let config = &shared.config;
-    let user = config.context.review_token(&config.token_keys, token).await;
+    let Shared { context, config, .. } = shared;
+    let user = context.review_token(&config.token_keys, token).await;
     let user = user.map_err(unchecked)?.ok_or_else(unknown)?;
     for &subresource in subresources {
         let wanted = Attributes {
@@ -76,7 +76,7 @@ pub(crate) async fn authorize(
             name: &config.node_name,
             ..Attributes::default()
         };
-        if config.context.review_access(&user, &wanted).await.map_err(unchecked)? {
+        if context.review_access(&user, &wanted).await.map_err(unchecked)? {
             shared.scrapers.admit(grant, Instant::now());
             return Ok(());
         }

@@ -145,7 +145,7 @@ fn running(page: &mut Page, shared: &Shared) {
 
 /// The kubelet of a master has no client certificate. A node renews both of its own in one request.
 fn certificates(page: &mut Page, shared: &Shared) {
-    let CredentialStatus { client_certificate, renew_errors } = &shared.options.credentials;
+    let CredentialStatus { client_certificate, renew_errors } = &shared.config.credentials;
     let help = "Time until the certificate expires; infinite if there is none.";
     for (name, pem) in [
         ("kubelet_certificate_manager_client_ttl_seconds", client_certificate.as_ref()),

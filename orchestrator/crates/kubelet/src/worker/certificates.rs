@@ -72,7 +72,7 @@ impl Certificates {
             // Subscribe before reading the request, so that no decision is missed.
             let config = &pod.shared().config;
             let request_changes =
-                config.context.caches.on_node(&REQUEST, &config.node_name).revisions();
+                pod.shared().context.caches.on_node(&REQUEST, &config.node_name).revisions();
             let due = match (Box::pin(advance(pod, credential, state)).await, &*state) {
                 (Err(error), _) => {
                     if let Err(why) = &mut credential.pem {
@@ -139,7 +139,7 @@ async fn request_certificate(
             "unverifiedUserAnnotations": source.user_annotations,
         },
     });
-    let request = config.context.api("kubelet").create(&REQUEST, request).await?.key();
+    let request = pod.shared().context.api("kubelet").create(&REQUEST, request).await?.key();
     Ok(State::Requested { request, private_key })
 }
 

@@ -332,6 +332,6 @@ impl ManagedPod {
             revision: self.object.resource_version().unwrap_or(0),
         };
         let source = Source { component: "kubelet", host: &self.shared.config.node_name, field };
-        self.shared.config.context.events.report_from(source, &about, severity, reason, message);
+        self.shared.context.events.report_from(source, &about, severity, reason, message);
     }
 }

@@ -132,7 +132,7 @@ impl Worker {
             status: StatusManager::new(&pod),
             disk: DiskMonitor::default(),
             log_links: LogLinks::default(),
-            clock: Clock::new(pod.shared().config.context.clock_jumps()),
+            clock: Clock::new(pod.shared().context.clock_jumps()),
             pod,
         })
     }

@@ -94,7 +94,7 @@ impl VolumeManager {
         if projections(pod.spec()).all(|projection| projection.cluster_trust_bundle.is_none()) {
             return Ok(Vec::new());
         }
-        let cache = pod.shared().config.context.caches.get::<ClusterTrustBundle>();
+        let cache = pod.shared().context.caches.get::<ClusterTrustBundle>();
         self.trust_bundles = Some(cache.revisions());
         let bundles = as_of_pod(pod, None).await;
         bundles.ok_or_else(|| Status::unavailable("the ClusterTrustBundles have not been read yet"))
@@ -258,7 +258,7 @@ pub(super) async fn set_up(
 /// The objects of a namespace, or all, at least as recent as the pod. Without a master, those
 /// that are known; `None` if they were never read.
 async fn as_of_pod<T: Typed>(pod: &ManagedPod, namespace: Option<&str>) -> Option<Vec<Arc<T>>> {
-    let caches = &pod.shared().config.context.caches;
+    let caches = &pod.shared().context.caches;
     let newest = Box::pin(caches.as_of(namespace, pod.first_revision()));
     match tokio::time::timeout(NEWEST_WAIT, newest).await {
         Ok(Ok(objects)) => Some(objects),
@@ -270,7 +270,7 @@ async fn as_of_pod<T: Typed>(pod: &ManagedPod, namespace: Option<&str>) -> Optio
 /// Variables of the Services that were made before the pod, and maybe of later ones.
 async fn service_variables(pod: &ManagedPod) -> Result<Vec<(String, String)>, Status> {
     let config = &pod.shared().config;
-    let cache = config.context.caches.get::<Service>();
+    let cache = pod.shared().context.caches.get::<Service>();
     let own = match pod.spec().enable_service_links {
         Some(false) => Some(Vec::new()),
         _ => as_of_pod::<Service>(pod, Some(pod.namespace())).await,

@@ -62,13 +62,13 @@ impl Ingress {
     /// The receiver resolves once it holds the ports that the present Ingresses need.
     pub(crate) fn start(&self, stage: &Stage, context: Context) -> oneshot::Receiver<()> {
         let (bound, has_ports) = oneshot::channel();
-        stage.spawn("ingress", ingress::run_with(context, self.config(), self.options(), bound));
+        stage.spawn("ingress", ingress::run(context, self.config(), bound));
         has_ports
     }
 
     /// Withdraws the addresses that it has published in an earlier run.
     pub(crate) async fn withdraw(&self, context: &Context) -> anyhow::Result<()> {
-        Ok(ingress::withdraw_with(context, self.config(), self.options()).await?)
+        Ok(ingress::withdraw(context, self.config()).await?)
     }
 
     fn config(&self) -> ingress::Config {
@@ -78,13 +78,8 @@ impl Ingress {
             advertise: if listen.is_unspecified() { self.node_ip } else { listen },
             http_port: self.ports.ingress_http_port.get(),
             https_port: self.ports.ingress_https_port.get(),
+            node_name: self.node_name.clone(),
         }
-    }
-
-    fn options(&self) -> ingress::Options {
-        let mut options = ingress::Options::default();
-        options.node_name.clone_from(&self.node_name);
-        options
     }
 }
 

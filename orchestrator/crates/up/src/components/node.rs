@@ -15,7 +15,7 @@ use flags::{DnsFlags, NodeFlags, ResolverFlags};
 use host::footprint::Footprint;
 use host::ranges::Ranges;
 use images::Sources;
-use kubelet::{Dns, KubeletConfig, ServerTls, ShutdownHandle, TeardownConfig};
+use kubelet::{Dns, ServerTls, ShutdownHandle, TeardownConfig};
 use pki::Pki;
 use pki::jwt::SigningKeys;
 use pod_network::{CniOptions, MeshOptions, NetworkConfig};
@@ -89,9 +89,7 @@ impl Kubelet<'_> {
         network_options.mesh = self.mesh;
         network_options.cni = self.cni;
         let api_service = self.ranges.service.nth(1).context("the Service range is too small")?;
-        let config = KubeletConfig {
-            context,
-            listener,
+        let config = kubelet::Config {
             node_name: self.name.to_owned(),
             node_ip: self.node_ip,
             data_dir: stage.data_dir.clone(),
@@ -115,16 +113,15 @@ impl Kubelet<'_> {
                 client_ca: self.keys.ca.clone(),
                 admitted: [KUBELET_CLIENT.to_owned()].into(),
             },
+            network_options,
+            pod_manifest_path: flags.pods.manifest_path()?,
+            shutdown: flags.pods.shutdown_periods()?,
+            node,
+            log_retention: flags.logs.retention(),
+            log_sinks: flags.logs.sinks.clone(),
+            credentials: self.keys.status.clone(),
         };
-        let mut options = kubelet::Options::default();
-        options.network = network_options;
-        options.pod_manifest_path = flags.pods.manifest_path()?;
-        options.shutdown = flags.pods.shutdown_periods()?;
-        options.node = node;
-        options.log_retention = flags.logs.retention();
-        options.log_sinks = flags.logs.sinks.clone();
-        options.credentials = self.keys.status.clone();
-        stage.spawn("kubelet", kubelet::run_with(config, options, stage.token(), shutdown));
+        stage.spawn("kubelet", kubelet::run(context, config, listener, stage.token(), shutdown));
         Ok(())
     }
 }
@@ -177,14 +174,13 @@ impl NameServer<'_> {
         context: Context,
         publisher: Option<Context>,
     ) -> anyhow::Result<SocketAddrV4> {
-        let config = self.config()?;
-        let server = dns::Server::bind(config.clone())?;
-        let address = server.address();
+        let mut config = self.config()?;
+        let listener = dns::Listener::bind(&config)?;
+        let address = listener.address();
         monitoring::expose(stage, &DNS, &context)?;
-        let mut options = dns::Options::default();
-        options.resolv_conf = self.resolver.checked_resolv_conf()?;
-        options.custom = self.flags.custom(self.resolver.cluster_domain())?;
-        stage.spawn("cluster DNS", server.run(context, options, stage.token()));
+        config.resolv_conf = self.resolver.checked_resolv_conf()?;
+        config.custom = self.flags.custom(self.resolver.cluster_domain())?;
+        stage.spawn("cluster DNS", dns::run(context, config.clone(), listener, stage.token()));
         if let Some(publisher) = publisher {
             stage.spawn("kube-dns", dns::publish(publisher, config, Some(address)));
         }
@@ -199,6 +195,8 @@ impl NameServer<'_> {
             service_cidr: self.ranges.service,
             service: dns_service(self.ranges)?,
             listen: self.listen.unwrap_or(on_bridge),
+            resolv_conf: None,
+            custom: dns::Custom::default(),
         })
     }
 }
