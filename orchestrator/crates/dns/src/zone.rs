@@ -193,8 +193,8 @@ impl Zone {
 
     /// The SOA record of the name's domain, which accompanies every negative response.
     pub(super) fn authority(&self, name: &Name) -> Option<Record> {
-        let (primary, mail) =
-            (self.name_in_zone(&["ns", "dns"]), self.name_in_zone(&["hostmaster"]));
+        let primary = self.name_in_zone(&["ns", "dns"]);
+        let mail = self.name_in_zone(&["hostmaster"]);
         let soa = SOA::new(primary, mail, 1, 7200, 1800, 86_400, TTL);
         Some(record(self.domain_of(name)?, TTL, RData::SOA(soa)))
     }
@@ -408,7 +408,9 @@ fn targets(
     target_filter: TargetFilter<'_>,
     objects: &impl Objects,
 ) -> Option<Entry> {
-    let (spec, namespace, name) = (&service.spec, &*service.meta.namespace, &*service.meta.name);
+    let spec = &service.spec;
+    let namespace = &*service.meta.namespace;
+    let name = &*service.meta.name;
     let host = [import.unwrap_or(name), namespace, "svc"].map(str::to_owned).to_vec();
     let targets: Vec<Target> = match spec.cluster_ip.parse::<IpAddr>() {
         Ok(address) if !matches!(target_filter, TargetFilter::Host(..)) => {

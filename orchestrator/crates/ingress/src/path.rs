@@ -36,7 +36,9 @@ impl<'a> Normalized<'a> {
         if !decoded.windows(2).any(|pair| pair == b"//" || pair == b"/.") {
             return Some(Self { bytes: decoded, has_dot_dot: false });
         }
-        let (mut bytes, mut has_dot_dot, mut directory) = (Vec::new(), false, false);
+        let mut bytes = Vec::new();
+        let mut has_dot_dot = false;
+        let mut directory = false;
         for segment in decoded.split(|byte| *byte == b'/') {
             directory = matches!(segment, b"" | b"." | b"..");
             if segment == b".." {
@@ -161,7 +163,9 @@ pub(super) fn redirect_target(to: &str, request_uri: &str) -> Option<String> {
 
 /// The length of the plain text with which every match of an expression begins.
 fn literal_start(expression: &str) -> usize {
-    let (mut depth, mut in_class, mut bytes) = (0, false, expression.bytes());
+    let mut depth = 0;
+    let mut in_class = false;
+    let mut bytes = expression.bytes();
     while let Some(byte) = bytes.next() {
         match byte {
             b'\\' => _ = bytes.next(),

@@ -186,8 +186,8 @@ impl Listener {
         self.serve(stream, &client).await?;
         let Some((client_side, backend_side)) = client.tunnel.lock().take() else { return Ok(()) };
         let client_side = client_side.await.map_err(io::Error::other)?;
-        let (mut client_side, mut backend_side) =
-            (TokioIo::new(client_side), TokioIo::new(backend_side));
+        let mut client_side = TokioIo::new(client_side);
+        let mut backend_side = TokioIo::new(backend_side);
         tokio::io::copy_bidirectional(&mut client_side, &mut backend_side).await.map(drop)
     }
 

@@ -143,7 +143,9 @@ pub(super) struct Table {
 impl Table {
     /// Adds, replaces or removes Ingresses. Returns those whose warnings may have changed.
     pub(super) fn update(&mut self, changes: Vec<(Key, Option<Entry>)>) -> BTreeSet<Key> {
-        let (mut affected, mut paths, mut left) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
+        let mut affected = BTreeSet::new();
+        let mut paths = BTreeSet::new();
+        let mut left = Vec::new();
         for (key, new) in changes {
             let old = self.entries.remove(&key);
             old.iter().for_each(|old| self.unlink(old));

@@ -70,7 +70,9 @@ impl Controller for Directories {
         let node = api.get(&NODE, &self.node).await?;
         let open = node.and_then(|node| Order::read(&node, volume)).filter(|order| !order.done);
         let Some(order) = open else { return Ok(Next::Await) };
-        let (data_dir, name, mut answer) = (self.data_dir.clone(), volume.clone(), order.clone());
+        let data_dir = self.data_dir.clone();
+        let name = volume.clone();
+        let mut answer = order.clone();
         let answer = run_blocking(move || {
             let failure = carry_out(&data_dir, &name, &answer).err();
             answer.error = failure.map(|error| format!("{}: {error}", answer.path.display()));

@@ -95,8 +95,8 @@ async fn retry<F: Future<Output = Result<(), Status>>>(failure: &str, write: imp
 /// Writes the Node again whenever it is out of date. `images` are those that it lists.
 async fn keep_status(shared: &Shared, port: u16, mut images: Value) {
     let key = Key::cluster(&shared.config.node_name);
-    let (mut nodes, mut pressures) =
-        (shared.nodes.revisions(), shared.evictions.pressures.subscribe());
+    let mut nodes = shared.nodes.revisions();
+    let mut pressures = shared.evictions.pressures.subscribe();
     let mut network = shared.network.problem();
     let mut ticks = tokio::time::interval(HEARTBEAT);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -175,7 +175,9 @@ async fn write_spec(shared: &Shared) -> Result<(), Status> {
 
 /// Creates the Node, or adopts the one that a master or an earlier kubelet has made.
 async fn describe(shared: &Shared, marks: &[Mark]) -> Result<(), Status> {
-    let (backend, actor, name) = (shared.backend(), &shared.actor, &shared.config.node_name);
+    let backend = shared.backend();
+    let actor = &shared.actor;
+    let name = &shared.config.node_name;
     let key = Key::cluster(name);
     let describe = |node: &mut Object| {
         for (name, value) in

@@ -75,8 +75,8 @@ async fn connect_clusters(shared: &Shared, address: Ipv4Addr) {
     let connect = async |set: Option<ClusterSet>| {
         // Until the ConfigMap has been read, the routes of the last run stay.
         let Some(set) = set else { return std::future::pending().await };
-        let (options, peers) =
-            (shared.network.cluster_set_options(address, &set), Peers::default());
+        let options = shared.network.cluster_set_options(address, &set);
+        let peers = Peers::default();
         tokio::join!(
             shared.network.connect_clusters(&options, &set, &peers),
             report(shared, CLUSTER_SET_CONDITION, &options, &peers),

@@ -70,8 +70,8 @@ impl PodWorkers {
         let shared = Arc::clone(&self.shared);
         shared.shutting_down.cancel();
         let not_ready = async {
-            let (key, mut changes) =
-                (Key::cluster(&shared.config.node_name), shared.nodes.revisions());
+            let key = Key::cluster(&shared.config.node_name);
+            let mut changes = shared.nodes.revisions();
             let is_ready = || {
                 let node = shared.nodes.get(&key);
                 node.is_some_and(|node| {

@@ -117,8 +117,8 @@ impl Operation<'_> {
 
     /// The spec of the CSIDriver, which must allow this sort of volume; null without one.
     async fn driver_spec(&self, mount: &Mount) -> anyhow::Result<Value> {
-        let (name, mode) =
-            (&self.volume.driver, mount.persistent.as_ref().map_or("Ephemeral", |_| "Persistent"));
+        let name = &self.volume.driver;
+        let mode = mount.persistent.as_ref().map_or("Ephemeral", |_| "Persistent");
         let refusal = format!("volume mode {mode:?} not supported by driver {name}");
         let Some(driver) = self.api.get(&CSI_DRIVER, &Key::cluster(name)).await? else {
             ensure!(mount.persistent.is_some(), "{refusal} (no CSIDriver object)");

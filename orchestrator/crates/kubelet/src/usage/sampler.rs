@@ -138,7 +138,9 @@ struct Pass<'a> {
 
 impl Pass<'_> {
     fn read_pod(&mut self, shared: &Shared, pod: &Object, state: &State) -> Vec<Point> {
-        let (uid, mut points, mut runs) = (pod.uid(), Vec::new(), false);
+        let uid = pod.uid();
+        let mut points = Vec::new();
+        let mut runs = false;
         let has_ended = POD.scheme().terminal_phase(pod).is_some();
         for (id, one) in &state.containers {
             let is_running = one.phase == ContainerPhase::Running;
