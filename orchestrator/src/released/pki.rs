@@ -1,12 +1,13 @@
 //! `orchestrator::pki` as it was released.
 
+pub use ::base::file::write_atomic;
 pub use ::pki::{
     Error, Identity, Names, Pki, Role, SHARED_FILES, Signer, Stale, node_name, signer,
-    store_client_files, to_sec1, token_keys, write_atomic,
+    store_client_files, to_sec1, token_keys,
 };
 
 pub mod bundle {
-    pub use ::pki::bundle::client;
+    pub use ::base::tls::bundle::client;
 }
 
 pub mod jwt {

@@ -64,7 +64,7 @@ impl Oidc {
         if let Some(pem) = ca {
             let pem = pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(pem);
             let certificates = reqwest::Certificate::from_pem_bundle(pem)?;
-            client = match pki::bundle::client(pem) {
+            client = match base::tls::bundle::client(pem) {
                 // It also accepts a self-signed certificate that is marked as a CA.
                 Ok(tls) if !certificates.is_empty() => client.tls_backend_preconfigured(tls),
                 // Never the system's CAs instead; `build` says what is wrong with these.

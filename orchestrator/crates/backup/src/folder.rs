@@ -187,6 +187,6 @@ mod tests {
 
         write(&path, &manifest, &[], 5, &mut &b"store"[..], 0).expect("saved");
         let listed = list(dir.path()).expect("ours");
-        assert_eq!(Vec::from_iter(listed.iter().map(|metadata| &metadata.name)), ["metadata"]);
+        assert_eq!(Vec::from_iter(listed.iter().map(|listed| &listed.name)), ["one"]);
     }
 }

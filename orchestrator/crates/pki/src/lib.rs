@@ -26,8 +26,6 @@ use std::ops::Range;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-pub use base::file::write_atomic;
-pub use base::tls::bundle;
 use nix::fcntl::{Flock, FlockArg};
 use time::OffsetDateTime;
 
@@ -389,7 +387,8 @@ fn read_required(path: &Path) -> Result<String, Error> {
 
 /// Replaces a file as a whole: readers see the old text or the new one, also after a power cut.
 fn replace(path: &Path, text: &[u8], mode: u32) -> Result<(), Error> {
-    write_atomic(path, text, mode).map_err(|source| Error::File { path: path.to_owned(), source })
+    base::file::write_atomic(path, text, mode)
+        .map_err(|source| Error::File { path: path.to_owned(), source })
 }
 
 #[cfg(test)]
