@@ -20,7 +20,6 @@
 
 mod bridge;
 mod cni;
-mod deprecated;
 mod firewall;
 mod firewalld;
 mod forwarding;
@@ -60,9 +59,6 @@ pub use routes::{Route, remove_route_via, route_via};
 use cni::Cni;
 use object_model::{Cidr, Object};
 use ruleset::Traffic;
-
-#[expect(deprecated, reason = "keeps the released paths")]
-pub use crate::deprecated::{Routed, routed};
 
 /// The bridge of every cluster that an earlier version set up: it may carry pods of several.
 pub const SHARED_BRIDGE: &str = "orch0";
