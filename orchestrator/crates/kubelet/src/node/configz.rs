@@ -1,7 +1,6 @@
 //! `/configz`: the kubelet's settings, as the fields of a `KubeletConfiguration`.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
@@ -10,6 +9,7 @@ use crate::eviction::{Amount, Signal, signals};
 use crate::pod::oci::PIDS_MAX;
 use api::quantity::Format;
 use api::resources::ResourceList;
+use base::duration;
 use controller_runtime::view::Taint;
 
 pub(crate) fn configz(shared: &Shared) -> Value {
@@ -23,7 +23,8 @@ pub(crate) fn configz(shared: &Shared) -> Value {
         amounts.iter().map(text).collect()
     };
     let soft = eviction.soft.iter().map(|(signal, (amount, _))| (*signal, *amount)).collect();
-    let grace = eviction.soft.iter().map(|(signal, (_, grace))| (signal.name(), duration(*grace)));
+    let grace =
+        eviction.soft.iter().map(|(signal, (_, grace))| (signal.name(), duration::format(*grace)));
     json!({"kubeletconfig": {
         "apiVersion": "kubelet.config.k8s.io/v1beta1",
         "kind": "KubeletConfiguration",
@@ -36,14 +37,14 @@ pub(crate) fn configz(shared: &Shared) -> Value {
         "evictionHard": amounts(&eviction.hard),
         "evictionMaxPodGracePeriod": eviction.max_pod_grace_period,
         "evictionMinimumReclaim": amounts(&eviction.minimum_reclaim),
-        "evictionPressureTransitionPeriod": duration(eviction.pressure_transition_period),
+        "evictionPressureTransitionPeriod": duration::format(eviction.pressure_transition_period),
         "evictionSoft": amounts(&soft),
         "evictionSoftGracePeriod": grace.collect::<BTreeMap<_, _>>(),
         "kubeReserved": quantities(&node.kube_reserved),
         "maxPods": node.max_pods,
         "nodeLeaseDurationSeconds": controller_runtime::node_lease::DURATION_SECONDS,
         "nodeStatusMaxImages": super::IMAGES_MAX,
-        "nodeStatusReportFrequency": duration(super::STATUS_EVERY),
+        "nodeStatusReportFrequency": duration::format(super::STATUS_EVERY),
         "podLogsDir": config.log_dir.display().to_string(),
         "podPidsLimit": PIDS_MAX,
         "registerWithTaints": node.taints.iter().map(Taint::to_value).collect::<Value>(),
@@ -57,14 +58,4 @@ fn quantities(list: &ResourceList) -> BTreeMap<&str, String> {
     list.iter()
         .map(|(name, amount)| (name.as_str(), amount.to_text(format(name.as_str()))))
         .collect()
-}
-
-/// As Go writes a duration: `1h0m0s`, `5m0s`, `1.5s`.
-fn duration(span: Duration) -> String {
-    let (minutes, seconds) = (span.as_secs() / 60, span.as_secs_f64() % 60.0);
-    match minutes {
-        0 => format!("{seconds}s"),
-        1..60 => format!("{minutes}m{seconds}s"),
-        _ => format!("{}h{}m{seconds}s", minutes / 60, minutes % 60),
-    }
 }

@@ -4,6 +4,7 @@
 //! time) are read from the previous status.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, PodSpec, VolumeMount};
@@ -303,7 +304,9 @@ fn states(
                 Some(crash) if input.wish.deleting.is_none() && input.memory.failed.is_none() => {
                     let message = format!(
                         "back-off {} restarting failed container={name} pod={}({})",
-                        span(crash.delay_ms),
+                        base::duration::format(Duration::from_millis(
+                            crash.delay_ms.unsigned_abs()
+                        )),
                         input.name,
                         input.uid
                     );
@@ -312,15 +315,6 @@ fn states(
                 _ => (end, previous),
             }
         }
-    }
-}
-
-/// A duration as Go prints it: `10s`, `2m40s`.
-fn span(ms: i64) -> String {
-    let seconds = ms / 1000;
-    match (seconds / 60, seconds % 60) {
-        (0, seconds) => format!("{seconds}s"),
-        (minutes, seconds) => format!("{minutes}m{seconds}s"),
     }
 }
 
