@@ -22,7 +22,7 @@ use bytes::Bytes;
 pub use auth::{Access, AuthOp, AuthRefusal, Login, PasswordHash, Permission, ROOT, Sender, User};
 pub use codec::{DecodeError, decode, decode_role, decode_user, encode, encode_role, encode_user};
 
-pub use crate::deprecated::command::*;
+pub use crate::released::command::*;
 
 /// A point in the history of the whole store. The empty store is at revision 1; each command that
 /// changes a key takes the next one.

@@ -36,7 +36,7 @@ pub mod limits;
 
 #[doc(hidden)]
 pub mod bugs;
-mod deprecated;
+mod released;
 mod histogram;
 mod text;
 mod varint;

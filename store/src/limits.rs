@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-pub use crate::deprecated::limits::*;
+pub use crate::released::limits::*;
 
 /// How deep transactions may be nested. etcd bounds the number of steps only; this keeps recursion
 /// over them within a small stack, and no client is known to nest more than a few levels.

@@ -3,21 +3,19 @@
 //! Notepad and PowerShell on Windows write UTF-16, or UTF-8 behind a byte-order mark. The mark says
 //! which it is, so such a file is read as what it means.
 
+use encoding_rs::{Encoding, UTF_8};
+
 /// The text of a file in UTF-8, without a byte-order mark. What is no text stays as it is, for its
 /// reader to refuse.
 pub(crate) fn to_utf8(bytes: Vec<u8>) -> Vec<u8> {
-    let utf16 = |units: &[u8], unit: fn([u8; 2]) -> u16| {
-        let (pairs, rest) = units.as_chunks::<2>();
-        let units = pairs.iter().map(|pair| unit(*pair));
-        let text: Option<String> = char::decode_utf16(units).map(Result::ok).collect();
-        text.filter(|_| rest.is_empty()).map(String::into_bytes)
-    };
-    let decoded = match &bytes[..] {
-        [0xef, 0xbb, 0xbf, text @ ..] => Some(text.to_vec()),
-        [0xff, 0xfe, units @ ..] => utf16(units, u16::from_le_bytes),
-        [0xfe, 0xff, units @ ..] => utf16(units, u16::from_be_bytes),
-        _ => None,
-    };
+    let decoded = Encoding::for_bom(&bytes).and_then(|(encoding, mark_length)| {
+        let text = &bytes[mark_length..];
+        if encoding == UTF_8 {
+            return Some(text.to_vec());
+        }
+        let text = encoding.decode_without_bom_handling_and_without_replacement(text)?;
+        Some(text.into_owned().into_bytes())
+    });
     decoded.unwrap_or(bytes)
 }
 

@@ -1,5 +1,7 @@
 //! The repository checks itself: what the architecture says is absent is looked for.
 
+mod exports;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -314,7 +316,7 @@ fn modules_of_the_store_use_only_lower_layers() {
     let layer =
         |module: &str| STORE_LAYERS.iter().position(|layer| layer.split(' ').any(|m| m == module));
     let (mut offences, mut arrows) = (Vec::new(), Vec::new());
-    for (path, text) in sources(&["store/src/"], &["store/src/lib.rs", "store/src/deprecated.rs"]) {
+    for (path, text) in sources(&["store/src/"], &["store/src/lib.rs", "store/src/released/"]) {
         let module = path.iter().nth(2).expect("below src").to_string_lossy().replace(".rs", "");
         let own = layer(&module).unwrap_or_else(|| panic!("{module} is missing from STORE_LAYERS"));
         let lines = code(&text).map(|(_, line)| line.split("//").next().unwrap_or(line));
@@ -520,6 +522,11 @@ fn every_case_has_its_tests() {
 fn every_invariant_has_its_tests() {
     checked_rows("store/ARCHITECTURE.md", "## Invariants");
     checked_rows("orchestrator/ARCHITECTURE.md", "## Invariants");
+    let page = "orchestrator/docs/guarantees.md";
+    let text = read(Path::new(page));
+    for heading in some("section", text.lines().filter(|line| line.starts_with("## "))) {
+        checked_rows(page, heading);
+    }
 }
 
 /// Checks the first table below `heading`, and returns the number of its rows.

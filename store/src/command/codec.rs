@@ -541,7 +541,7 @@ mod tests {
     }
 
     pub(super) fn hex(bytes: &[u8]) -> String {
-        bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+        hex::encode(bytes)
     }
 
     /// The bytes are on disk: this test changes only together with a new version byte.

@@ -36,7 +36,7 @@ pub(crate) use places::ResolvedUrls;
 pub use tls::{Identity, PeerRules, PeerTlsConfig, TlsConfig, TlsVersion};
 pub use urls::{ClusterMap, ListenAddress, Url};
 
-pub use crate::deprecated::config::*;
+pub use crate::released::config::*;
 pub use versions::Versions;
 
 /// Why there is no configuration. One line each.

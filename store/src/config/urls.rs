@@ -6,7 +6,7 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-pub use crate::deprecated::config::*;
+pub use crate::released::config::*;
 
 /// `http://host:port`, `https://host:port`, `unix://path` or `unixs://path`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -81,7 +81,7 @@ pub use self::{
     view::{Reader, StoreSizes, View},
 };
 
-pub use crate::deprecated::engine::*;
+pub use crate::released::engine::*;
 use crate::{
     command::{Command, Outcome, RevisionEvents},
     fault::Fault,

@@ -102,8 +102,7 @@ pub fn check_digest(image: &Image<impl Source>) -> Result<(), ImportError> {
     if found == expected {
         return Ok(());
     }
-    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    Err(ImportError::Digest { expected: hex(&expected), found: hex(&found) })
+    Err(ImportError::Digest { expected: hex::encode(expected), found: hex::encode(found) })
 }
 
 /// The small buckets of a file.

@@ -41,7 +41,7 @@ pub use schema::{Bucket, STORAGE_VERSION};
 pub use summary::{HashKv, Status, SummaryError, hash_kv, status};
 pub use write::Sink;
 
-pub use crate::deprecated::image::*;
+pub use crate::released::image::*;
 
 use crate::fault::Fault;
 

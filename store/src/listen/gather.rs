@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, BytesMut};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Buffered output beyond this is written at once: a larger system call would save little.
@@ -55,30 +55,26 @@ pub(super) fn gather<T>(io: T) -> (Gather<T>, GatherControl<T>) {
     (Gather(Arc::clone(&output)), GatherControl(output))
 }
 
-fn lock<T>(output: &Mutex<T>) -> MutexGuard<'_, T> {
-    output.lock()
-}
-
 impl<T: AsyncWrite + Unpin> GatherControl<T> {
     /// Begins a turn: gathers from now on.
     pub(super) fn hold(&self) {
-        let mut output = lock(&self.0);
+        let mut output = self.0.lock();
         (output.held, output.read) = (true, 0);
     }
 
     /// Whether the socket did not take all that was released.
     pub(super) fn is_blocked(&self) -> bool {
-        !lock(&self.0).waiting.is_empty()
+        !self.0.lock().waiting.is_empty()
     }
 
     /// While paused, reads return `Pending` and register no waker.
     pub(super) fn pause_reads(&self, paused: bool) {
-        lock(&self.0).paused = paused;
+        self.0.lock().paused = paused;
     }
 
     /// Sends what was gathered; nothing is held back any more, even if this has to wait.
     pub(super) fn release(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut output = lock(&self.0);
+        let mut output = self.0.lock();
         output.held = false;
         ready!(output.drain(context))?;
         // TLS keeps what the socket had no room for until it is flushed.
@@ -113,7 +109,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for Gather<T> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let mut output = lock(&self.0);
+        let mut output = self.0.lock();
         if output.paused {
             // The driver paused reads, and wakes the task when it resumes them.
             return Poll::Pending;
@@ -135,7 +131,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Gather<T> {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let mut output = lock(&self.0);
+        let mut output = self.0.lock();
         ready!(output.make_room(context))?;
         output.waiting.extend_from_slice(bytes);
         Poll::Ready(Ok(bytes.len()))
@@ -146,7 +142,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Gather<T> {
         context: &mut Context<'_>,
         pieces: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let mut output = lock(&self.0);
+        let mut output = self.0.lock();
         ready!(output.make_room(context))?;
         let before = output.waiting.len();
         pieces.iter().for_each(|piece| output.waiting.extend_from_slice(piece));
@@ -159,7 +155,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Gather<T> {
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut output = lock(&self.0);
+        let mut output = self.0.lock();
         if output.held {
             return Poll::Ready(Ok(()));
         }
@@ -168,7 +164,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Gather<T> {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut output = lock(&self.0);
+        let mut output = self.0.lock();
         ready!(output.drain(context))?;
         Pin::new(&mut output.io).poll_shutdown(context)
     }

@@ -12,7 +12,7 @@ use crate::{
     limits::LEASE_TTL_SECONDS_MAX,
 };
 
-pub use crate::deprecated::lease::*;
+pub use crate::released::lease::*;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lease {

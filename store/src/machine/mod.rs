@@ -48,7 +48,7 @@ use crate::{
     limits::{LEASE_BYTES_OVERHEAD, REPLACED_BYTES_MAX},
 };
 
-pub use crate::deprecated::machine::*;
+pub use crate::released::machine::*;
 
 /// The space quota, and the member whose flag set it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -18,7 +18,7 @@ use crate::{
     fault::{Error, Fault},
 };
 
-pub use crate::deprecated::range::*;
+pub use crate::released::range::*;
 
 /// Receives the rows of a result in their final order. The bytes are borrowed, so that an encoder
 /// copies them only once.

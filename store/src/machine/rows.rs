@@ -18,7 +18,7 @@ use crate::{
     fault::Fault,
 };
 
-pub use crate::deprecated::rows::*;
+pub use crate::released::rows::*;
 
 /// Identifies a version: the main revision, and the sub revision (its index among that revision's
 /// changes).

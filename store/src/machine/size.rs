@@ -12,7 +12,7 @@
 use super::rows::Version;
 use crate::limits::VERSION_BYTES_OVERHEAD;
 
-pub use crate::deprecated::size::*;
+pub use crate::released::size::*;
 
 /// Running totals since the store was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

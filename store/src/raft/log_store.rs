@@ -23,7 +23,7 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 use tokio::time::Instant;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 /// Encoded bytes of recent entries kept in memory.
 const CACHE_BYTES_MAX: usize = 2 << 20;
@@ -119,10 +119,6 @@ impl LogStore {
         Self { wal, shared: Arc::new(Mutex::new(shared)), progress }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Shared> {
-        self.shared.lock()
-    }
-
     /// Entries of `from..until` that the log holds, at least one, up to about `bytes_max`. With
     /// `applies`, the decoded commands are moved out of the cache.
     fn read(
@@ -133,7 +129,7 @@ impl LogStore {
         applies: bool,
     ) -> io::Result<Vec<Entry>> {
         let (from, until, cached) = {
-            let mut shared = self.lock();
+            let mut shared = self.shared.lock();
             let from = from.max(shared.state.purged.map_or(0, |purged| purged.index + 1));
             let until = until.min(shared.state.last.map_or(0, |last| last.index + 1));
             let cached = shared.cache.read(from, until, bytes_max, applies);
@@ -162,7 +158,7 @@ impl LogStore {
         if !self.progress.has_others() {
             return covered;
         }
-        let shared = self.lock();
+        let shared = self.shared.lock();
         let last = shared.state.last.map_or(0, |last| last.index);
         let mut upto = last.saturating_sub(entries).max(shared.kept.reaches(KEPT_BYTES_MAX));
         let abandoned = covered.min(shared.kept.reaches(KEPT_WHILE_SENDING_BYTES_MAX));
@@ -176,7 +172,7 @@ impl LogStore {
     /// Makes the log continue after an installed snapshot. A crash right after the installation
     /// leaves the old log, which may end earlier or diverge.
     pub(crate) async fn align_with_snapshot(&mut self, snapshot: LogId) -> io::Result<()> {
-        let (index, state) = (snapshot.index, self.lock().state);
+        let (index, state) = (snapshot.index, self.shared.lock().state);
         if state.purged.is_some_and(|purged| purged.index >= index) {
             return Ok(());
         }
@@ -192,7 +188,7 @@ impl LogStore {
     /// `--force-new-cluster`: appends a configuration with this member as the only voter. Entries
     /// not known to be committed are kept, since some may have been acknowledged.
     pub(crate) async fn force_new_cluster(&mut self, id: u64, peer: Peer) -> io::Result<()> {
-        let Some(last) = self.lock().state.last else { return Ok(()) };
+        let Some(last) = self.shared.lock().state.last else { return Ok(()) };
         let alone = Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, peer)]));
         let payload = EntryPayload::Membership(alone.expect("a voter with its addresses"));
         let log_id = types::log_id(wal::LogId { index: last.index + 1, ..last });
@@ -295,7 +291,7 @@ impl RaftLogReader<Types> for LogStore {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        Ok(self.lock().state.vote.map(types::vote))
+        Ok(self.shared.lock().state.vote.map(types::vote))
     }
 }
 
@@ -303,7 +299,7 @@ impl RaftLogStorage<Types> for LogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<Types>, io::Error> {
-        let state = self.lock().state;
+        let state = self.shared.lock().state;
         Ok(LogState {
             last_purged_log_id: state.purged.map(types::log_id),
             last_log_id: state.last.map(types::log_id),
@@ -322,7 +318,7 @@ impl RaftLogStorage<Types> for LogStore {
         self.progress.vote_sync.send_replace(VoteSync::Pending);
         self.wal.submit(vec![Record::Vote(saved)], Some(done));
         receiver.await.unwrap_or(Err(Fault::Closed)).map_err(io::Error::other)?;
-        self.lock().state.vote = Some(saved);
+        self.shared.lock().state.vote = Some(saved);
         self.progress.voted(vote);
         self.progress.vote_sync.send_replace(VoteSync::Done { took: began.elapsed() });
         Ok(())
@@ -337,7 +333,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        let state = self.lock().state;
+        let state = self.shared.lock().state;
         // The hint may have outlived entries of a write that a crash tore.
         Ok(state.committed.min(state.last).map(types::log_id))
     }
@@ -362,7 +358,7 @@ impl RaftLogStorage<Types> for LogStore {
             self.wal.submit(records, Some(done))
         };
         let completed = self.wal.completed();
-        let mut shared = self.lock();
+        let mut shared = self.shared.lock();
         for (entry, bytes) in entries.into_iter().zip(sizes) {
             self.progress.appended(&entry);
             shared.state.last = Some(wal_id(&entry.log_id));
@@ -373,7 +369,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
-        let mut shared = self.lock();
+        let mut shared = self.shared.lock();
         let last = last.as_ref().map(wal_id).max(shared.state.purged);
         let since = last.map_or(0, |last| last.index + 1);
         if shared.state.last.is_none_or(|newest| newest.index < since) {
@@ -390,7 +386,7 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         let id = wal_id(&upto);
-        let mut shared = self.lock();
+        let mut shared = self.shared.lock();
         shared.cache.purge(id.index);
         shared.kept.purge(id.index);
         self.progress.purge(id.index);

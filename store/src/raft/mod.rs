@@ -81,4 +81,4 @@ pub use run::{RaftConfig, StartError, start};
 pub use snapshots::{Incoming, Outgoing};
 pub use types::Peer;
 
-pub use crate::deprecated::raft::*;
+pub use crate::released::raft::*;

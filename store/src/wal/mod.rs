@@ -48,7 +48,7 @@ pub use record::Record;
 pub use volatile::VolatileDisk;
 pub use writer::Wal;
 
-pub use crate::deprecated::wal::*;
+pub use crate::released::wal::*;
 
 use bytes::Bytes;
 use std::io;

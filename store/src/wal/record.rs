@@ -275,7 +275,7 @@ mod tests {
         let entry =
             Entry { id: LogId { term: 2, index: 5 }, tag: 1, body: Bytes::from_static(b"put") };
         Record::Entry(entry).encode(&mut bytes, 0x1234_5678, 0xAABB_CCDD, 4096);
-        let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = hex::encode(&bytes);
         assert_eq!(
             &hex[8..],
             concat!(

@@ -21,7 +21,7 @@ pub use message::{
     CatchUp, Create, CreateRefusal, EventSelection, Filters, Message, StreamId, TakeResult,
 };
 
-pub use crate::deprecated::watch::*;
+pub use crate::released::watch::*;
 
 /// A watcher's place in the hub's table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 use crate::command::{Command, DeleteRange, KeyRange, LeaseId, Op, Put, RangeQuery, Txn};
 
-pub use crate::deprecated::needs::*;
+pub use crate::released::needs::*;
 
 /// The kind of access to keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

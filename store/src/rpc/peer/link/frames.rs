@@ -4,7 +4,7 @@ use std::io;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::{Buf as _, BufMut as _, BytesMut};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use prost::Message as _;
 use proto::peer::{Frame, frame::Body};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -97,12 +97,8 @@ struct Unwritten {
 }
 
 impl FrameWriter {
-    fn lock(&self) -> MutexGuard<'_, Unwritten> {
-        self.unwritten.lock()
-    }
-
     pub(super) fn send(&self, id: u64, body: Body, flush: Flush) {
-        let mut unwritten = self.lock();
+        let mut unwritten = self.unwritten.lock();
         encode(id, body, &mut unwritten.bytes);
         unwritten.frames += 1;
         if unwritten.bytes.len() > UNWRITTEN_BYTES_MAX {
@@ -120,7 +116,7 @@ impl FrameWriter {
         loop {
             self.flush.notified().await;
             let empty = Unwritten { bytes, ..Unwritten::default() };
-            bytes = std::mem::replace(&mut *self.lock(), empty).bytes;
+            bytes = std::mem::replace(&mut *self.unwritten.lock(), empty).bytes;
             let write = async {
                 to.write_all(&bytes).await?;
                 to.flush().await
