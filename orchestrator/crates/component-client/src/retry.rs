@@ -10,6 +10,8 @@ use tokio::time::Instant;
 /// As in client-go.
 const RETRIES_MAX: u32 = 10;
 const PATIENCE: Duration = Duration::from_secs(60);
+/// A person waits, or a deadline of half a minute runs.
+const USER_PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// The repetitions of one request.
 #[derive(Debug)]
@@ -17,18 +19,19 @@ pub struct Retries {
     began: Instant,
     count: u32,
     after_server_errors: bool,
+    pause_max: Duration,
 }
 
 impl Retries {
     /// Only after a 429, when nothing was written. A component meets a 5xx by failing over, or by
     /// planning anew.
     pub(crate) fn of_component() -> Self {
-        Self { began: Instant::now(), count: 0, after_server_errors: false }
+        Self { began: Instant::now(), count: 0, after_server_errors: false, pause_max: Duration::MAX }
     }
 
     /// After a 5xx too, as kubectl.
     pub fn of_user() -> Self {
-        Self { after_server_errors: true, ..Self::of_component() }
+        Self { after_server_errors: true, pause_max: USER_PAUSE_MAX, ..Self::of_component() }
     }
 
     /// The pause before the next attempt, or `None` if the caller is to get this response.
@@ -46,6 +49,7 @@ impl Retries {
             return None;
         }
         let pause = Duration::from_secs(headers.get(RETRY_AFTER)?.to_str().ok()?.parse().ok()?);
+        let pause = pause.min(self.pause_max);
         (pause < PATIENCE.saturating_sub(spent)).then_some(pause)
     }
 }
@@ -74,6 +78,7 @@ mod tests {
     fn a_user_also_retries_a_server_error_with_a_delay() {
         assert_eq!(seconds(&Retries::of_user(), 504, "1", 0), Some(1));
         assert_eq!(seconds(&Retries::of_user(), 504, "", 0), None);
+        assert_eq!(seconds(&Retries::of_user(), 429, "90", 0), Some(10));
         assert_eq!(seconds(&Retries::of_user(), 403, "1", 0), None);
     }
 }
