@@ -164,7 +164,7 @@ pub mod pod {
     #[deprecated(note = "renamed to `desired`")]
     pub mod wish {
         pub use crate::released::kubelet::renamed::{Wanted, Wish};
-        pub use ::kubelet::deprecated::Next;
+        pub use ::kubelet::released::Next;
         pub use ::kubelet::pod::desired::{
             DesiredContainer, DesiredPod, RestartAction, RestartPolicy, ephemeral, millis,
         };

@@ -18,9 +18,7 @@ pub fn run_with(args: args::Up, options: &options::UpOptions) -> anyhow::Result<
 }
 
 #[deprecated(note = "renamed to `standalone`")]
-pub mod alone {
-    pub use super::standalone::*;
-}
+pub use self::standalone as alone;
 
 /// `orchestrator check`.
 pub mod check {

@@ -8,7 +8,7 @@ pub mod admission;
 pub mod cel;
 mod pattern;
 pub mod defaults;
-mod deprecated;
+mod released;
 pub mod indexes;
 pub mod kinds;
 pub mod lifecycle;

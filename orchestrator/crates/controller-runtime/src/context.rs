@@ -93,8 +93,10 @@ impl Context {
         &self.metrics
     }
 
-    /// Runs a task that ends with the components, or with the current term.
-    pub fn spawn<E: Display>(
+    /// Runs a task that ends with the components, or with the current term. Its writes are not
+    /// fenced, unless `work` inherits that term.
+    #[doc(hidden)]
+    pub fn spawn_unfenced<E: Display>(
         &self,
         name: &'static str,
         work: impl Future<Output = Result<(), E>> + Send + 'static,

@@ -12,7 +12,7 @@ pub mod cache;
 pub mod clock;
 pub mod condition;
 mod context;
-mod deprecated;
+mod released;
 pub mod disruption;
 pub mod controller;
 pub mod events;

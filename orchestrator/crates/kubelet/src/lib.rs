@@ -22,7 +22,7 @@ pub mod host;
 mod configs;
 mod csi;
 #[doc(hidden)]
-pub mod deprecated;
+pub mod released;
 mod device_filter;
 pub mod eviction;
 mod kept_logs;

@@ -7,7 +7,7 @@ mod api;
 pub mod backend;
 mod context;
 pub mod controller;
-mod deprecated;
+mod released;
 pub mod election;
 pub mod metadata_informers;
 pub mod rbac;

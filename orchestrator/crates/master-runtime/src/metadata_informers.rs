@@ -46,7 +46,7 @@ impl MetadataInformers {
         informers.sync_kinds();
         let weak = Arc::downgrade(&informers);
         let stop = context.token();
-        context.spawn(
+        context.spawn_unfenced(
             "kinds",
             Term::inherit(async move {
                 while stop

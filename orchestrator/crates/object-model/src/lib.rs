@@ -9,7 +9,7 @@ pub mod cidr;
 pub mod claim;
 pub mod cluster_dns;
 pub mod decode;
-mod deprecated;
+mod released;
 pub mod failure;
 pub mod kind;
 pub mod lifecycle;

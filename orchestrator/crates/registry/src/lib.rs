@@ -25,7 +25,7 @@ mod create;
 pub mod custom;
 pub mod compact;
 mod delete;
-mod deprecated;
+mod released;
 pub mod dial;
 mod dynamic;
 pub mod endpoints;

@@ -14,7 +14,7 @@ use self::strategy::{
     UpdateStrategy, Validation,
 };
 #[expect(deprecated, reason = "`Kind::strategy` returns it")]
-pub use crate::deprecated::Strategy;
+pub use crate::released::Strategy;
 
 /// One kind of object. A cheap handle, so that a kind can be removed while it is still in use.
 #[derive(Clone)]
