@@ -31,7 +31,9 @@ class Suite:
 
 
 CRATES = "orchestrator/crates/"
-API = (f"{CRATES}api/", f"{CRATES}apiserver/", f"{CRATES}registry/", f"{CRATES}streams/")
+API = tuple(
+    f"{CRATES}{name}/" for name in ("object-model", "api", "apiserver", "registry", "streams")
+)
 RAFT = ("store/src/raft/", "store/src/wal/", "store/src/cluster/", "store/src/engine/")
 MACHINE = ("store/src/machine/", "store/src/watch/", "store/src/rpc/", "store/src/command")
 
@@ -74,7 +76,7 @@ ALL = (
         "kubectl 1.37, built from source; our `get` and `apply` beside it",
         own="test(/^(transcripts::newest_kubectl|apply::objects_are|get::get_and_describe)/)",
         tools="kubectl-1.37",
-        paths=(*API, f"{CRATES}ctl/", f"{CRATES}apiclient/", "tests/cluster/observe/"),
+        paths=(*API, f"{CRATES}ctl/", f"{CRATES}user-client/", "tests/cluster/observe/"),
         minutes=2.5,
     ),
     Suite(

@@ -1,6 +1,7 @@
 //! The repository checks itself: what the architecture says is absent is looked for.
 
 mod exports;
+mod one_of_each;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -210,7 +211,12 @@ fn pure_folders_touch_neither_clock_nor_chance_nor_world() {
     let orchestrator = Vec::from_iter(orchestrator.iter().map(String::as_str));
     forbid(WORLD, &[&store[..], &orchestrator].concat(), &[]);
     // A result that every replica must compute alike may not depend on the order of a hash map.
-    forbid(&["HashMap", "HashSet"], &[&store[..], &["orchestrator/crates/api/src/"]].concat(), &[]);
+    forbid(
+        &["HashMap", "HashSet"],
+        &[&store[..], &["orchestrator/crates/api/src/", "orchestrator/crates/object-model/src/"]]
+            .concat(),
+        &[],
+    );
 }
 
 #[test]
@@ -228,48 +234,66 @@ fn the_store_takes_time_and_chance_from_one_place() {
 }
 
 /// The orchestrator's crates, from the top down. The components share one layer.
-const LAYERS: [&[&str]; 9] = [
-    &["orchestrator"],
-    &["up"],
-    &[
-        "apiserver",
-        "scheduler",
-        "controllers",
-        "kubelet",
-        "proxy",
-        "dns",
-        "ingress",
-        "cloud",
-        "manifests",
-        "ctl",
-        "dashboard",
-        "simulate",
-        "federation",
-    ],
-    &[
-        "client",
-        "shim",
-        "pod-network",
-        "apiclient",
-        "streams",
-        "backup",
-        "join",
-        "tunnel",
-        "log-sink",
-    ],
-    &["registry", "images", "cgroupfs", "kubeconfig", "object-files", "log-archive"],
-    &["etcd", "pki", "rest", "metrics"],
-    &["allocator", "api", "tasks"],
-    &["logging"],
-    &["base"],
+const LAYERS: [&str; 16] = [
+    "orchestrator",
+    "up",
+    "snapshot",
+    "members",
+    "cluster-store cluster-status local-cluster",
+    "flags",
+    "host",
+    "apiserver scheduler controllers kubelet proxy dns ingress cloud manifests ctl dashboard \
+     simulate federation",
+    "master-runtime join backup",
+    "registry",
+    "controller-runtime user-client tunnel shim pod-network log-sink",
+    "store-client component-client",
+    "api pki pod-health object-files kubeconfig streams log-archive images nftables",
+    "tasks metrics allocator cgroupfs rootfs",
+    "object-model logging",
+    "base",
 ];
+
+/// The crates that a crate of the orchestrator names, without those for its tests.
+fn direct_dependencies(name: &str) -> Vec<String> {
+    let manifest = read(Path::new(&format!("orchestrator/crates/{name}/Cargo.toml")));
+    let product = manifest.split("[dev-dependencies]").next().unwrap_or(&manifest);
+    let names = product.lines().filter_map(|line| line.split(['.', ' ']).next());
+    names.filter(|name| layer(name).is_some()).map(String::from).collect()
+}
+
+fn needs(name: &str, other: &str) -> bool {
+    direct_dependencies(name).iter().any(|direct| direct == other || needs(direct, other))
+}
+
+fn layer(name: &str) -> Option<usize> {
+    LAYERS.iter().position(|layer| layer.split(' ').any(|member| member == name))
+}
+
+#[test]
+fn a_nodes_components_cannot_reach_the_store() {
+    assert!(needs("cloud", "store-client"), "an indirect dependency counts");
+    for name in ["controller-runtime", "kubelet", "proxy", "dns"] {
+        assert!(!needs(name, "store-client"), "{name}");
+    }
+}
+
+#[test]
+fn crates_that_name_no_kind_are_built_without_the_kinds() {
+    for name in ["shim", "images", "pod-network", "log-sink", "streams", "pki", "dashboard"] {
+        assert!(!needs(name, "api"), "{name}");
+    }
+}
 
 #[test]
 fn arrows_between_crates_point_one_way() {
-    let layer = |name: &str| LAYERS.iter().position(|layer| layer.contains(&name));
     let manifests = ending_in("Cargo.toml");
     let manifests = some("crate", manifests.iter().filter(|(p, _)| p.starts_with("orchestrator")));
-    assert_eq!(manifests.len(), LAYERS.concat().len(), "every crate has its place in LAYERS");
+    assert_eq!(
+        manifests.len(),
+        LAYERS.join(" ").split(' ').count(),
+        "every crate has its place in LAYERS"
+    );
     let mut offences = Vec::new();
     for (path, text) in manifests {
         let name = path.parent().and_then(Path::file_name).expect("a folder").to_string_lossy();
@@ -284,11 +308,13 @@ fn arrows_between_crates_point_one_way() {
             }
         }
         let product = tables.split("[dev-dependencies]").next().unwrap_or(tables);
-        if name != "up" && dependencies(product).contains(&"store".to_owned()) {
+        if !["cluster-store", "snapshot"].contains(&&*name)
+            && dependencies(product).contains(&"store".to_owned())
+        {
             offences.push(format!("{name} depends on store"));
         }
     }
-    none("a crate depends only on lower layers, and only `up` on the store", offences);
+    none("a crate depends only on lower layers, and only two on the store", offences);
     forbid(&["orchestrator::", "kubernetes", "Kubernetes"], &["store/"], &[]);
 }
 
@@ -404,8 +430,8 @@ fn only_named_files_run_programs() {
         "orchestrator/crates/kubelet/src/volumes/nfs.rs",
         "orchestrator/crates/kubelet/src/host/apparmor.rs",
         "orchestrator/crates/manifests/src/jsonnet.rs",
-        "orchestrator/crates/up/src/local/machine.rs",
-        "orchestrator/crates/up/src/signals.rs",
+        "orchestrator/crates/local-cluster/src/machine.rs",
+        "orchestrator/crates/host/src/signals.rs",
         "orchestrator/crates/dashboard/src/browser.rs",
         "orchestrator/crates/ctl/src/diff.rs",
     ];
@@ -420,12 +446,9 @@ fn log_targets_start_with_orchestrator() {
     let macros =
         ["error", "warn", "info", "debug", "trace"].map(|level| format!("tracing::{level}!"));
     let words = Vec::from_iter(macros.iter().map(String::as_str).chain(["use tracing::"]));
-    let sources = sources(&["orchestrator/crates/"], &["orchestrator/crates/logging/"]);
-    let offences = sources.iter().flat_map(|(path, text)| {
-        let lines = text.lines().filter(|line| !line.contains("(target: LOG_TARGET"));
-        uses(path, &Vec::from_iter(lines).join("\n"), &words)
-    });
-    none("log with the macros of the crate `logging`", offences.collect());
+    // `base` lies below `logging`, and spells its target out.
+    let except = ["orchestrator/crates/logging/", "orchestrator/crates/base/src/accept.rs"];
+    forbid(&words, &["orchestrator/crates/"], &except);
 }
 
 #[test]

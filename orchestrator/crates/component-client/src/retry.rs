@@ -26,7 +26,12 @@ impl Retries {
     /// Only after a 429, when nothing was written. A component meets a 5xx by failing over, or by
     /// planning anew.
     pub(crate) fn of_component() -> Self {
-        Self { began: Instant::now(), count: 0, after_server_errors: false, pause_max: Duration::MAX }
+        Self {
+            began: Instant::now(),
+            count: 0,
+            after_server_errors: false,
+            pause_max: Duration::MAX,
+        }
     }
 
     /// After a 5xx too, as kubectl.
