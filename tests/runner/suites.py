@@ -159,7 +159,10 @@ ALL = (
         commands=("tests/tools/arm64",),
         needs="Rust's standard library and a C compiler for ARM64",
         packages="gcc-aarch64-linux-gnu libc6-dev-arm64-cross",
-        paths=("Cargo.lock", f"{CRATES}shim/", f"{CRATES}kubelet/", f"{CRATES}pod-network/"),
+        paths=(
+            "Cargo.lock",
+            *(f"{CRATES}{name}/" for name in ("shim", "rootfs", "kubelet", "pod-network")),
+        ),
         minutes=3.5,
     ),
 )

@@ -58,5 +58,6 @@ fn the_store_exports_only_what_is_listed() {
 #[test]
 fn the_facade_names_each_item_and_the_product_does_not_use_it() {
     forbid(&["::*"], &["orchestrator/src/released/", "orchestrator/src/lib.rs"], &[]);
-    forbid(&["released::"], &["orchestrator/src/cli/"], &[]);
+    // `cli` itself re-exports its former items.
+    forbid(&["released::"], &["orchestrator/src/cli/"], &["orchestrator/src/cli/mod.rs"]);
 }

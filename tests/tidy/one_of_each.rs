@@ -4,23 +4,29 @@ use crate::{forbid, none, sources, uses};
 
 /// What to use, the words of a copy, and the paths below `crates/` that may have them.
 const RULES: &[(&str, &[&str], &[&str])] = &[
-    ("base::file", &["fs::rename(", ".persist("], &["base/src/file.rs"]),
+    (
+        "base::file",
+        &["rename(&temporary", "rename(temporary", "rename(&partial", "\"tmp\")", ".persist("],
+        &["base/src/file.rs"],
+    ),
     (
         "base::backoff",
         &[
             "* 2).min(",
-            "saturating_mul(2)",
+            "* 2).clamp(",
             "saturating_mul(1 <<",
             "2_u32.pow(",
             "2u32.pow(",
             "saturating_pow(",
         ],
-        &["base/src/backoff.rs"],
+        // The outbox doubles a size.
+        &["base/src/backoff.rs", "log-sink/src/outbox.rs"],
     ),
     (
         "base::duration",
         &[
             "fn parse_duration",
+            "m{seconds}",
             "strip_suffix('d')",
             "\"ms\" =>",
             "parse::<SignedDuration>",
@@ -30,20 +36,35 @@ const RULES: &[(&str, &[&str], &[&str])] = &[
     ),
     ("base::size", &["\"MiB\"", "\"MB\""], &["base/src/size.rs"]),
     ("base::text", &["decode_utf16", "from_utf16", "encoding_rs"], &["base/src/text.rs"]),
-    ("base::table", &["width$}"], &["base/src/table.rs"]),
-    ("base::accept", &[".accept()"], &["base/src/accept.rs"]),
+    ("base::table", &["width$}"], &["base/src/table.rs", "ctl/src/print/go.rs"]),
+    (
+        "base::accept",
+        &["listener.accept()", ".accept().await", ".accept() =>"],
+        // The shim has no async runtime.
+        &["base/src/accept.rs", "shim/"],
+    ),
     ("hex", &["{byte:02x}", "{b:02x}"], &[]),
     ("parking_lot", &["PoisonError", ".lock().expect("], &[]),
     ("nftables", &["NFNL_SUBSYS_NFTABLES", "NFT_MSG_", "NetlinkNetFilter"], &["nftables/"]),
     (
         "controller-runtime",
-        &["struct Reflector", "struct WorkQueue", "trait Controller"],
-        &["controller-runtime/"],
+        &["struct Reflector", "struct WorkQueue"],
+        &["controller-runtime/", "registry/src/cache/"],
     ),
     (
         "component-client or user-client",
         &["reqwest::", "kube::Client", "http1::handshake", "http2::handshake"],
-        &["component-client/", "user-client/"],
+        // The others speak other protocols, or with other servers than the API server.
+        &[
+            "component-client/",
+            "user-client/",
+            "apiserver/",
+            "ctl/src/files.rs",
+            "images/src/registry/",
+            "ingress/src/upstream.rs",
+            "log-sink/",
+            "tunnel/",
+        ],
     ),
     ("pod-health", &["\"CrashLoopBackOff\"", "\"ImagePullBackOff\""], &["pod-health/", "kubelet/"]),
     ("a field of the component's Config", &["fn run_with"], &[]),
@@ -55,7 +76,8 @@ const RULES: &[(&str, &[&str], &[&str])] = &[
             "message.contains(\"",
             "message.starts_with(\"",
         ],
-        &[],
+        // A shim of 0.1.0 sends only the text.
+        &["shim/src/protocol.rs"],
     ),
 ];
 

@@ -164,10 +164,10 @@ pub mod pod {
     #[deprecated(note = "renamed to `desired`")]
     pub mod wish {
         pub use crate::released::kubelet::renamed::{Wanted, Wish};
-        pub use ::kubelet::released::Next;
         pub use ::kubelet::pod::desired::{
             DesiredContainer, DesiredPod, RestartAction, RestartPolicy, ephemeral, millis,
         };
+        pub use ::kubelet::released::Next;
     }
 }
 
