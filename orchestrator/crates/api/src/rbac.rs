@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::kinds::qualified;
 use super::status::quoted;
 use super::{Kind, Status};
+use object_model::kind::qualified;
 
 /// How many single permissions one role may expand to. The lists in a rule multiply, so a small
 /// object can stand for billions.

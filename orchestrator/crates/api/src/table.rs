@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::Object;
-use super::kinds::Kind;
+use object_model::kind::Kind;
 pub use object_model::table::*;
 
 /// The `includeObject` parameter: how much of each object goes with its row.

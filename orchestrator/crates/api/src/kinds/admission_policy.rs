@@ -4,17 +4,17 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
 
-use super::Resource;
-use super::strategy::{
-    KindStrategy, SPEC_AND_METADATA, Scheme, TableConvertor, UpdateStrategy, Validation,
-    impl_defaults,
-};
 use super::webhook::{self, GROUP};
 use crate::defaults::{each, ensure, fill_unset, inner};
 use crate::table::{Layout, age, column, name, number};
 use crate::validate::error::{Causes, Path, items, list, text};
 use crate::validate::{Limits, condition, meta, names};
 use crate::{LabelSelector, Object};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    KindStrategy, SPEC_AND_METADATA, Scheme, TableConvertor, UpdateStrategy, Validation,
+    impl_defaults,
+};
 
 const ANNOTATIONS_MAX: usize = 20;
 

@@ -2,16 +2,17 @@
 
 use serde_json::{Value, json};
 
-use super::strategy::{
-    CreateStrategy, KindStrategy, SPEC_AND_METADATA, Scheme, TableConvertor, UpdateStrategy,
-    Validation, impl_defaults,
-};
-use super::{Resource, webhook};
+use super::webhook;
 use crate::Object;
 use crate::defaults::{ensure, fill, inner};
 use crate::table::{Layout, age, column, name};
 use crate::validate::error::{Causes, Path, items, text};
 use crate::validate::{Limits, names};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    CreateStrategy, KindStrategy, SPEC_AND_METADATA, Scheme, TableConvertor, UpdateStrategy,
+    Validation, impl_defaults,
+};
 
 const GROUP: &str = "apiregistration.k8s.io";
 

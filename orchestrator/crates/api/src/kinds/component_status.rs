@@ -2,10 +2,10 @@
 
 use std::sync::LazyLock;
 
-use super::strategy::{KindStrategy, TableConvertor, Validation, impl_defaults};
-use super::{Kind, Resource};
 use crate::table::{Layout, column, name};
 use crate::validate::error::text;
+use object_model::kind::strategy::{KindStrategy, TableConvertor, Validation, impl_defaults};
+use object_model::kind::{Kind, Resource};
 
 /// The health of one component. It is not stored, and so not in the catalog.
 pub static COMPONENT_STATUS: LazyLock<Kind> = LazyLock::new(|| Kind::new(ComponentStatuses));

@@ -1,12 +1,12 @@
 //! ConfigMaps: configuration that is not secret.
 
-use super::Resource;
 use super::data::{self, check_immutable, count};
-use super::strategy::{KindStrategy, TableConvertor, Validation, impl_defaults};
 use crate::object::Object;
 use crate::table::{Layout, age, column, name};
 use crate::validate::error::{Causes, Path, entries};
 use crate::validate::{Limits, names};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{KindStrategy, TableConvertor, Validation, impl_defaults};
 
 pub(super) struct ConfigMaps;
 

@@ -3,11 +3,8 @@
 use serde_json::Value;
 
 use super::job::{apply_parts, check_spec, job_warnings};
-use super::strategy::{
-    CreateStrategy, KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
-};
+use super::pod;
 use super::workload::{containers, name_warning, selector, spec, validate_non_negative};
-use super::{Resource, pod};
 use crate::defaults::{fill, inner};
 use crate::object::Object;
 use crate::schedule::{self, Schedule};
@@ -15,6 +12,10 @@ use crate::table::{Layout, age, column, flag, name, number, or_none, wide};
 use crate::time;
 use crate::validate::Limits;
 use crate::validate::error::{Causes, Path, text};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    CreateStrategy, KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
+};
 
 /// A Job's name has at most 63 characters, and includes the scheduled minute as a suffix.
 const NAME_BYTES_MAX: usize = 52;

@@ -4,13 +4,8 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::Resource;
 use super::storage::{INACTIVE, driver_name};
 use super::storage_class::parameters;
-use super::strategy::{
-    CreateStrategy, KindStrategy, SPEC_AND_METADATA, Scheme, TableConvertor, UpdateStrategy,
-    Validation, impl_defaults,
-};
 use super::{node_label, persistent_volume};
 use crate::defaults::{ensure, fill, fill_unset};
 use crate::object::Object;
@@ -18,6 +13,11 @@ use crate::quantity::{self, Quantity};
 use crate::table::{Layout, age, column, flag, joined, name, number, texts};
 use crate::validate::error::{Causes, Path, entries, items, text};
 use crate::validate::{Limits, meta, names};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    CreateStrategy, KindStrategy, SPEC_AND_METADATA, Scheme, TableConvertor, UpdateStrategy,
+    Validation, impl_defaults,
+};
 
 const GROUP: &str = "storage.k8s.io";
 const ERROR_BYTES_MAX: usize = 1024;

@@ -2,21 +2,22 @@
 
 use serde_json::{Value, json};
 
-use super::strategy::{
-    CreateStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
-};
+use super::pod;
 use super::workload::{
     check_status, containers, default_template, int, is_zero_or_unset, selector, spec,
     validate_int_or_percent, validate_non_negative, validate_restart_always,
     validate_selector_and_template,
 };
-use super::{Resource, pod};
 use crate::defaults::{ensure, fill, inner};
 use crate::object::Object;
 use crate::schema;
 use crate::table::{Layout, age, column, joined, name, number, wide};
 use crate::validate::Limits;
 use crate::validate::error::{Causes, Path, entries, text};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    CreateStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
 
 /// Counts the templates a DaemonSet has had, as clients before ControllerRevisions expect.
 const GENERATION: &str = "deprecated.daemonset.template.generation";

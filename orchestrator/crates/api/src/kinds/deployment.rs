@@ -2,20 +2,21 @@
 
 use serde_json::Value;
 
-use super::strategy::{
-    CreateStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
-};
+use super::pod;
 use super::workload::{
     check_status, containers, default_template, int, is_zero_or_unset, name_warning, selector,
     spec, validate_int_or_percent, validate_non_negative, validate_restart_always,
     validate_selector_and_template,
 };
-use super::{Resource, pod};
 use crate::defaults::{ensure, fill, inner};
 use crate::object::Object;
 use crate::table::{Layout, age, column, name, wide};
 use crate::validate::Limits;
 use crate::validate::error::{Causes, Path, text};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    CreateStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
 
 pub(super) struct Deployments;
 

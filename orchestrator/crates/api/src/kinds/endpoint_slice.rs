@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::Resource;
 use super::endpoints::validate_endpoint_address;
-use super::strategy::{
-    CreateStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
-};
 use crate::defaults::{each, fill, fill_unset};
 use crate::object::Object;
 use crate::table::{Layout, age, column, joined, name, texts};
 use crate::validate::error::{Causes, PROTOCOLS, Path, items, strings, text};
 use crate::validate::{Limits, ip, names};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    CreateStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
 
 /// Endpoints, addresses of each, and ports of one slice.
 const ENDPOINTS_MAX: usize = 1000;

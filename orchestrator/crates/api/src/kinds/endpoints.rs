@@ -4,15 +4,15 @@ use std::net::IpAddr;
 
 use serde_json::Value;
 
-use super::Resource;
-use super::strategy::{
-    KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
-};
 use crate::defaults::{each, fill};
 use crate::object::Object;
 use crate::table::{Layout, age, column, name};
 use crate::validate::error::{Causes, PROTOCOLS, Path, items, list, text};
 use crate::validate::{Limits, ip, names};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
 
 /// The label of Endpoints from which no slices are made.
 pub const SKIP_MIRROR: &str = "endpointslice.kubernetes.io/skip-mirror";

@@ -8,15 +8,16 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::strategy::{
-    DeleteStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
-};
-use super::{EVENT, Kind, Resource};
+use super::EVENT;
 use crate::object::Object;
 use crate::table::{Layout, column, name, wide};
 use crate::time;
 use crate::validate::error::{Causes, Path, integer, text};
 use crate::validate::{Limits, names};
+use object_model::kind::strategy::{
+    DeleteStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
+use object_model::kind::{Kind, Resource};
 
 /// Fields by their names in `v1` and in `events.k8s.io/v1`.
 const NAMES: [(&str, &str); 7] = [

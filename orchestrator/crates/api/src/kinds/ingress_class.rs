@@ -2,14 +2,16 @@
 
 use serde_json::Value;
 
-use super::Resource;
 use super::ingress::{self, is_default};
-use super::strategy::{KindStrategy, Scheme, TableConvertor, Validation, impl_defaults};
 use crate::defaults::inner;
 use crate::object::Object;
 use crate::table::{Layout, age, column, or_none};
 use crate::validate::error::{Causes, Path};
 use crate::validate::{Limits, names};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
+};
 
 const CONTROLLER_BYTES_MAX: usize = 250;
 

@@ -2,12 +2,14 @@
 
 use serde_json::Value;
 
-use super::Resource;
-use super::strategy::{KindStrategy, TableConvertor, UpdateStrategy, Validation, impl_defaults};
 use crate::object::Object;
 use crate::table::{Layout, age, column, name};
 use crate::validate::Limits;
 use crate::validate::error::{Causes, Path};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    KindStrategy, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
 
 pub(super) struct Leases;
 

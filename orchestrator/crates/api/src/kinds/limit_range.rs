@@ -4,16 +4,17 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::strategy::{
-    KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
-};
-use super::{Resource, pod, resource_quota};
+use super::{pod, resource_quota};
 use crate::defaults::{Fields, each, ensure, inner};
 use crate::object::Object;
 use crate::quantity::Quantity;
 use crate::table::{CREATED, Layout};
 use crate::validate::error::{Causes, Path, entries, items, text};
 use crate::validate::{Limits, names};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
 
 const AMOUNTS: [&str; 5] = ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"];
 

@@ -2,17 +2,17 @@
 
 use serde_json::{Value, json};
 
-use super::Resource;
-use super::strategy::{
-    CreateStrategy, DeleteStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy,
-    Validation, impl_defaults,
-};
 use crate::defaults::{ensure, fill};
 use crate::object::Object;
 use crate::pod_security::Policy;
 use crate::table::{Layout, age, column, name};
 use crate::validate::error::{Causes, Path};
 use crate::validate::{Limits, meta, names};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    CreateStrategy, DeleteStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy,
+    Validation, impl_defaults,
+};
 
 /// Namespaces the cluster cannot do without.
 const IMMORTAL: [&str; 3] = ["default", "kube-system", "kube-public"];

@@ -2,14 +2,16 @@
 
 use serde_json::Value;
 
-use super::Resource;
-use super::strategy::{KindStrategy, Scheme, TableConvertor, Validation, impl_defaults};
 use crate::LabelSelector;
 use crate::defaults::{each, ensure, fill_unset};
 use crate::object::Object;
 use crate::table::{Layout, age, column, name, or_none};
 use crate::validate::error::{Causes, Path, items, text};
 use crate::validate::{Limits, ip, meta, names};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
+};
 
 /// For each direction, the field of its rules and the field of a rule's peers.
 const DIRECTIONS: [(&str, &str); 2] = [("ingress", "from"), ("egress", "to")];

@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::Resource;
-use super::strategy::{
-    CreateStrategy, KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
-};
 use super::{pod, resource_quota};
 use crate::defaults::ensure;
 use crate::object::Object;
 use crate::table::{Layout, age, column, joined, name, or_none, wide};
 use crate::validate::error::{Causes, Path, entries, items, list, strings, text};
 use crate::validate::{Limits, ip, names};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    CreateStrategy, KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
+};
 
 pub(super) struct Nodes;
 

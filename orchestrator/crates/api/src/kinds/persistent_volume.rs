@@ -4,15 +4,12 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::node_label;
+use super::pod;
 use super::storage::{
     self, CLASS_ANNOTATION, access_modes, class_name, or_unset, phase, positive, short_modes,
     volume_mode,
 };
-use super::strategy::{
-    CreateStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
-};
 use super::volume_source::{self, Owner};
-use super::{Resource, pod};
 use crate::defaults::{ensure, fill, fill_unset};
 use crate::object::Object;
 use crate::quantity;
@@ -20,6 +17,10 @@ use crate::table::{Layout, age, column, name, wide};
 use crate::time;
 use crate::validate::Limits;
 use crate::validate::error::{Causes, Path, entries, text};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    CreateStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
 
 /// The sources, in the order in which upstream looks for them.
 const SOURCES: [&str; 22] = [

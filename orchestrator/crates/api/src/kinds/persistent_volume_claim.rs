@@ -7,16 +7,17 @@ use super::storage::{
     self, CLASS_ANNOTATION, access_modes, class_name, or_unset, phase, positive, short_modes,
     volume_mode,
 };
-use super::strategy::{
-    CreateStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
-};
-use super::{ClassChoice, Resource, STORAGE_CLASS, storage_class};
+use super::{ClassChoice, STORAGE_CLASS, storage_class};
 use crate::defaults::{Fields, ensure, fill, fill_unset, inner};
 use crate::object::Object;
 use crate::quantity::{self, Quantity};
 use crate::table::{Layout, age, column, name, wide};
 use crate::validate::error::{Causes, Path, entries, text};
 use crate::validate::{Limits, meta, names};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    CreateStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
 
 const SIZE: &str = "/spec/resources/requests/storage";
 

@@ -2,15 +2,15 @@
 
 use serde_json::Value;
 
-use super::Resource;
-use super::strategy::{
-    CreateStrategy, KindStrategy, TableConvertor, UpdateStrategy, Validation, impl_defaults,
-};
 use super::workload::{int, validate_int_or_percent};
 use crate::object::Object;
 use crate::table::{Layout, age, column, name, number};
 use crate::validate::error::{Causes, Path};
 use crate::validate::{Limits, condition, meta, names};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    CreateStrategy, KindStrategy, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
 
 pub(super) struct PodDisruptionBudgets;
 

@@ -2,14 +2,17 @@
 
 use serde_json::Value;
 
-use super::strategy::{KindStrategy, Scheme, TableConvertor, Validation, impl_defaults};
-use super::{Resource, pod};
+use super::pod;
 use crate::LabelSelector;
 use crate::defaults::inner;
 use crate::object::Object;
 use crate::table::{Layout, column, name, or_none};
 use crate::validate::Limits;
 use crate::validate::error::{Causes, Path, text};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
+};
 
 pub(super) struct PodTemplates;
 

@@ -2,15 +2,15 @@
 
 use serde_json::Value;
 
-use super::Resource;
-use super::strategy::{
-    CreateStrategy, DeleteStrategy, KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
-};
 use crate::defaults::{fill, fill_unset};
 use crate::object::Object;
 use crate::table::{Layout, age, column, flag, name, number};
 use crate::validate::Limits;
 use crate::validate::error::{Causes, Path};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    CreateStrategy, DeleteStrategy, KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
+};
 
 /// The prefix of class names that are reserved for the system.
 const SYSTEM_PREFIX: &str = "system-";

@@ -3,19 +3,20 @@
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::strategy::{
-    CreateStrategy, KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
-};
+use super::pod;
 use super::workload::{
     check_status, containers, default_template, int, name_warning, selector, spec,
     validate_non_negative, validate_restart_always, validate_selector_and_template,
 };
-use super::{Resource, pod};
 use crate::defaults::{fill, inner};
 use crate::object::Object;
 use crate::table::{Layout, age, column, name, number, wide};
 use crate::validate::Limits;
 use crate::validate::error::{Causes, Path};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    CreateStrategy, KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
+};
 
 pub(super) struct ReplicaSets;
 

@@ -2,20 +2,21 @@
 
 use serde_json::Value;
 
+use super::pod;
 use super::replica_set::{self, ReplicaSets};
-use super::strategy::{
-    CreateStrategy, DeleteStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy,
-    Validation, impl_defaults,
-};
 use super::workload::{
     check_status, spec, validate_non_negative, validate_restart_always, validate_selector_matches,
 };
-use super::{Resource, pod};
 use crate::LabelSelector;
 use crate::object::Object;
 use crate::table::{Layout, or_none};
 use crate::validate::Limits;
 use crate::validate::error::{Causes, Path};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    CreateStrategy, DeleteStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy,
+    Validation, impl_defaults,
+};
 
 pub(super) struct ReplicationControllers;
 

@@ -4,17 +4,17 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::Resource;
 use super::pod;
-use super::strategy::{
-    CreateStrategy, KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
-};
 use crate::defaults::ensure;
 use crate::object::Object;
 use crate::quantity::{self, Quantity};
 use crate::table::{Layout, age, column, name};
 use crate::validate::error::{Causes, Path, entries, items, text};
 use crate::validate::{Limits, names};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    CreateStrategy, KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
+};
 
 /// The compute resources, as quotas name them.
 const COMPUTED: [&str; 9] = [

@@ -2,14 +2,14 @@
 
 use serde_json::Value;
 
-use super::Resource;
-use super::strategy::{
-    KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
-};
 use crate::object::Object;
 use crate::table::{CREATED, Layout};
 use crate::validate::error::{Causes, Path, items};
 use crate::validate::{Limits, meta, names};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
 
 /// The RBAC API group, which `roleRef` and subjects name too.
 pub(super) const GROUP: &str = "rbac.authorization.k8s.io";

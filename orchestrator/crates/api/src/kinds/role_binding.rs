@@ -3,16 +3,16 @@
 use jiff::Timestamp;
 use serde_json::Value;
 
-use super::Resource;
 use super::role::GROUP;
-use super::strategy::{
-    KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
-};
 use crate::defaults::{each, ensure, fill};
 use crate::object::Object;
 use crate::table::{Column, Layout, age, column, name, wide};
 use crate::validate::error::{Causes, Path, text};
 use crate::validate::{Limits, names};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
 
 /// The strategy of `RoleBinding`.
 pub(super) struct RoleBindings;

@@ -1,12 +1,15 @@
 //! `RuntimeClasses`: which runtime runs a pod, where, and at what cost.
 
 use super::node_label;
-use super::strategy::{KindStrategy, TableConvertor, UpdateStrategy, Validation, impl_defaults};
-use super::{Resource, pod};
+use super::pod;
 use crate::object::Object;
 use crate::table::{Layout, age, column, name};
 use crate::validate::error::{Causes, Path, entries};
 use crate::validate::{Limits, names};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    KindStrategy, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
 
 pub(super) struct RuntimeClasses;
 

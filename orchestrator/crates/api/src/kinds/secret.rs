@@ -2,15 +2,17 @@
 
 use serde_json::Value;
 
-use super::Resource;
 use super::data::{self, check_immutable, count};
-use super::strategy::{KindStrategy, Scheme, TableConvertor, Validation, impl_defaults};
 use crate::bytes;
 use crate::defaults::{ensure, fill};
 use crate::object::Object;
 use crate::table::{Layout, age, column, name};
 use crate::validate::error::{Causes, Path, entries};
 use crate::validate::{Limits, names};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
+};
 
 /// The type of Secrets that hold the token of a service account.
 pub const ACCOUNT_TOKEN: &str = "kubernetes.io/service-account-token";

@@ -1,9 +1,9 @@
 //! ServiceAccounts: identities for the processes of pods.
 
-use super::Resource;
-use super::strategy::{CreateStrategy, KindStrategy, UpdateStrategy, impl_defaults};
 use crate::defaults::each;
 use crate::object::Object;
+use object_model::kind::Resource;
+use object_model::kind::strategy::{CreateStrategy, KindStrategy, UpdateStrategy, impl_defaults};
 
 pub(super) struct ServiceAccounts;
 

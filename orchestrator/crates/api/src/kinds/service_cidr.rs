@@ -2,14 +2,14 @@
 
 use std::net::IpAddr;
 
-use super::strategy::{
-    KindStrategy, SPEC_AND_METADATA, TableConvertor, UpdateStrategy, Validation, impl_defaults,
-};
-use super::{Resource, qualified};
 use crate::object::Object;
 use crate::table::{Layout, age, column, name, texts};
 use crate::validate::error::{Causes, Path, text};
 use crate::validate::{Limits, ip, names};
+use object_model::kind::strategy::{
+    KindStrategy, SPEC_AND_METADATA, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
+use object_model::kind::{Resource, qualified};
 
 const GROUP: &str = "networking.k8s.io";
 

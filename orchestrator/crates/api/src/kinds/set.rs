@@ -1,6 +1,7 @@
 //! The kinds that are served at one moment.
 
-use super::{Kind, built_in};
+use super::built_in;
+use object_model::kind::Kind;
 
 /// A set of kinds. Groups are in the order in which clients should try them.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -2,21 +2,22 @@
 
 use serde_json::{Value, json};
 
-use super::strategy::{
-    CreateStrategy, KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
-};
 use super::workload::{
     check_status, containers, default_template, int, is_zero_or_unset, spec,
     validate_int_or_percent, validate_non_negative, validate_restart_always,
     validate_selector_and_template,
 };
-use super::{Resource, persistent_volume_claim, pod};
+use super::{persistent_volume_claim, pod};
 use crate::defaults::{each, ensure, fill, inner};
 use crate::object::Object;
 use crate::schema;
 use crate::table::{Layout, age, column, name, wide};
 use crate::validate::error::{Causes, Path, items, text};
 use crate::validate::{Limits, names};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    CreateStrategy, KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
+};
 
 const SPEC: &str = "io.k8s.api.apps.v1.StatefulSetSpec";
 

@@ -4,14 +4,16 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::Resource;
 use super::node_label;
-use super::strategy::{KindStrategy, Scheme, TableConvertor, Validation, impl_defaults};
 use crate::defaults::fill_unset;
 use crate::object::Object;
 use crate::table::{Layout, age, column};
 use crate::validate::error::{Causes, Path, entries, items, text};
 use crate::validate::{Limits, names};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
+};
 
 /// Mark the class of claims that name none.
 const DEFAULT_ANNOTATIONS: [&str; 2] = [

@@ -1,13 +1,13 @@
 //! `StorageVersionMigrations`: requests to rewrite all objects of a kind in the storage version.
 
-use super::strategy::{
-    KindStrategy, SPEC_AND_METADATA, TableConvertor, UpdateStrategy, Validation, impl_defaults,
-};
-use super::{Resource, qualified};
 use crate::object::Object;
 use crate::table::{Layout, column, name};
 use crate::validate::error::{Causes, Path, text};
 use crate::validate::{Limits, condition, names};
+use object_model::kind::strategy::{
+    KindStrategy, SPEC_AND_METADATA, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
+use object_model::kind::{Resource, qualified};
 
 pub(super) struct Migrations;
 

@@ -4,13 +4,14 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::{
-    CONFIG_MAP, Kind, PERSISTENT_VOLUME_CLAIM, POD, REPLICATION_CONTROLLER, RESOURCE_QUOTA, SECRET,
+    CONFIG_MAP, PERSISTENT_VOLUME_CLAIM, POD, REPLICATION_CONTROLLER, RESOURCE_QUOTA, SECRET,
     SERVICE,
 };
 use crate::quantity::Format;
 use crate::resources::{PodResources, QosClass, ResourceList};
 use crate::validate::error::{list, text};
 use crate::{Object, Quantity};
+use object_model::kind::Kind;
 
 const COMPUTE: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
 const OF_CLASS: &str = ".storageclass.storage.k8s.io/";

@@ -6,10 +6,6 @@ use std::collections::BTreeSet;
 use http::Uri;
 use serde_json::{Value, json};
 
-use super::Resource;
-use super::strategy::{
-    KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
-};
 use crate::admission::declared;
 use crate::admission::review::VERSIONS as REVIEWS;
 use crate::cel::Program;
@@ -18,6 +14,10 @@ use crate::object::Object;
 use crate::table::{Layout, age, column, name, number};
 use crate::validate::error::{Causes, Path, items, text};
 use crate::validate::{Limits, meta, names};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
 
 /// The group of all that configures admission.
 pub const GROUP: &str = "admissionregistration.k8s.io";

@@ -3,10 +3,10 @@
 use jiff::{SignedDuration, Timestamp};
 
 use super::{DeleteOptions, FOREGROUND, ORPHAN, Propagation};
-use crate::kinds::Kind;
 use crate::object::Object;
 use crate::status::Status;
 use crate::time;
+use object_model::kind::Kind;
 
 /// The longest grace period. A century is as good as for ever, and ends at a representable time.
 pub(crate) const GRACE_MAX_S: i64 = 100 * 365 * 86_400;

@@ -17,10 +17,10 @@ use serde_json::{Value, json};
 
 pub(crate) use self::delete::GRACE_MAX_S;
 pub use self::delete::{Deletion, before_delete, mark_as_deleting};
-use super::kinds::Kind;
 use super::object::Object;
 use super::status::Status;
 use super::{schema, time};
+use object_model::kind::Kind;
 pub use object_model::lifecycle::*;
 
 /// Longest name that `generateName` makes, so that it is still a DNS label.

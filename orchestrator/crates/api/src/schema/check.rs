@@ -12,10 +12,10 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
 use super::{FieldValidation, Shape};
-use crate::kinds::Kind;
 use crate::object::Object;
 use crate::status::Status;
 use crate::{bytes, quantity, time};
+use object_model::kind::Kind;
 
 /// How many unknown fields are reported for one object.
 const UNKNOWN_FIELDS_MAX: usize = 100;

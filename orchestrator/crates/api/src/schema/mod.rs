@@ -22,7 +22,6 @@ pub use self::check::{
 };
 pub use self::published::Published;
 pub use self::same::{semantic_eq, semantic_eq_field};
-use super::kinds;
 
 static DATA: &[u8] = include_bytes!("definitions.json.gz");
 
@@ -155,11 +154,16 @@ fn unpack<T: DeserializeOwned>(packed: &[u8]) -> T {
     serde_json::from_slice(&text).expect("the embedded schema is JSON: a test reads it")
 }
 
+/// Whether this is the list of a stable kind that is stored. The kinds use the schema, so it does
+/// not ask them; a test compares the two.
+fn is_served_list(name: &str) -> bool {
+    let unserved = ["alpha", "beta", ".meta.v1.", ".ComponentStatus"];
+    name.ends_with("List") && !unserved.iter().any(|word| name.contains(word))
+}
+
 fn reachable(all: &BTreeMap<String, Value>) -> BTreeMap<String, Definition> {
-    let lists = kinds::built_in().map(|kind| format!("{}List", kind.definition));
-    let kinds = kinds::built_in().map(|kind| kind.definition.clone());
-    let mut waiting: Vec<String> =
-        ROOTS.into_iter().map(str::to_owned).chain(kinds).chain(lists).collect();
+    let lists = all.keys().filter(|name| is_served_list(name)).cloned();
+    let mut waiting: Vec<String> = ROOTS.into_iter().map(str::to_owned).chain(lists).collect();
     let mut found = BTreeMap::new();
     while let Some(name) = waiting.pop() {
         let Some(value) = all.get(&name).filter(|_| !found.contains_key(&name)) else { continue };
@@ -236,7 +240,17 @@ fn read_field(value: &Value) -> Field {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
+    use crate::kinds;
+
+    #[test]
+    fn the_lists_of_the_built_in_kinds_are_kept_and_no_others() {
+        let kept = definitions().keys().filter(|name| is_served_list(name)).cloned();
+        let served = kinds::built_in().map(|kind| format!("{}List", kind.definition));
+        assert_eq!(BTreeSet::from_iter(kept), BTreeSet::from_iter(served));
+    }
 
     #[test]
     fn every_kind_and_reference_is_defined() {

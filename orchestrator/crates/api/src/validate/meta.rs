@@ -6,9 +6,9 @@ use serde_json::Value;
 
 use super::error::{Causes, Path, entries, text};
 use super::names;
-use crate::kinds::Kind;
 use crate::lifecycle::{FOREGROUND, ORPHAN};
 use crate::object::Object;
+use object_model::kind::Kind;
 
 /// The size limit of an object's annotations, keys and values together.
 pub(crate) const ANNOTATIONS_BYTES_MAX: usize = 256 << 10;

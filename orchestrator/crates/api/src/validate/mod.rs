@@ -12,10 +12,10 @@ pub(crate) mod testing;
 
 use self::error::Causes;
 pub use self::error::{invalid_value, required};
-use super::kinds::Kind;
 use super::lifecycle::Subresource;
 use super::object::Object;
 use super::status::Cause;
+use object_model::kind::Kind;
 pub use object_model::validate::*;
 
 /// Validates a new object.

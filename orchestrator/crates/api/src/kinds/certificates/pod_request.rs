@@ -7,15 +7,15 @@ use x509_parser::public_key::PublicKey;
 
 use super::{GROUP, check_signer, signer};
 use crate::defaults::{ensure, fill};
-use crate::kinds::Resource;
-use crate::kinds::strategy::{
-    KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
-};
 use crate::table::{Layout, column, joined, name};
 use crate::validate::error::{Causes, Path, entries, text};
 use crate::validate::{condition, names};
 use crate::x509::{self, CERTIFICATE, Request};
 use crate::{Object, bytes, time};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
 
 const HOUR: i64 = 3600;
 /// The least time between the refresh of a certificate and either end of its life.

@@ -5,15 +5,15 @@ use serde_json::Value;
 
 use super::{BY_SIGNER, GROUP, check_signer, signer};
 use crate::defaults::{each, ensure, fill};
-use crate::kinds::Resource;
-use crate::kinds::strategy::{
-    KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
-};
 use crate::table::{Layout, age, column, name, or_none};
 use crate::validate::error::{Causes, Path, items, text};
 use crate::validate::{Limits, condition, names};
 use crate::x509::{self, CERTIFICATE, Request};
 use crate::{Object, bytes, time};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
 
 /// The signer of users' client certificates.
 pub const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use super::{BY_SIGNER, GROUP, check_signer, signer};
 use crate::Object;
-use crate::kinds::Resource;
-use crate::kinds::strategy::{
-    KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
-};
 use crate::table::{Layout, column, name, or_none};
 use crate::validate::error::{Causes, Path};
 use crate::validate::{Limits, names};
 use crate::x509::{self, CERTIFICATE};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
 
 const BYTES_MAX: usize = 1 << 20;
 

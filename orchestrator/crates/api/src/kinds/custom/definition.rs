@@ -5,16 +5,17 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use crate::defaults::{ensure, fill, inner};
-use crate::kinds::strategy::{
-    CreateStrategy, DeleteStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy,
-    Validation, impl_defaults,
-};
-use crate::kinds::{Resource, webhook};
+use crate::kinds::webhook;
 use crate::limits::VERSIONS_MAX;
 use crate::object::Object;
 use crate::table::{CREATED, Layout};
 use crate::validate::error::{Causes, Path, items, list, text};
 use crate::validate::{Limits, names};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    CreateStrategy, DeleteStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy,
+    Validation, impl_defaults,
+};
 
 /// Keeps a definition until the objects of its kind are gone.
 pub const FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";

@@ -10,17 +10,18 @@ mod slice;
 use jiff::Timestamp;
 use serde_json::Value;
 
-use super::strategy::{
-    KindStrategy, SPEC_AND_METADATA, Scheme, TableConvertor, UpdateStrategy, Validation,
-    impl_defaults,
-};
-use super::{Resource, pod};
+use super::pod;
 use crate::defaults::{Fields, each, ensure, fill, fill_zero, inner};
 use crate::object::Object;
 use crate::table::{Layout, PLAIN, age, column, name};
 use crate::time;
 use crate::validate::error::{Causes, Path, text};
 use crate::validate::{Limits, meta};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    KindStrategy, SPEC_AND_METADATA, Scheme, TableConvertor, UpdateStrategy, Validation,
+    impl_defaults,
+};
 
 /// The kinds of the group.
 pub(super) enum Devices {

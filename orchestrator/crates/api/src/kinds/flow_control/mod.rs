@@ -5,16 +5,16 @@ pub mod bootstrap;
 use serde_json::Value;
 
 use self::bootstrap::{CATCH_ALL, EXEMPT, Specs};
-use super::Resource;
-use super::strategy::{
-    KindStrategy, SPEC_AND_METADATA, Scheme, TableConvertor, UpdateStrategy, Validation,
-    impl_defaults,
-};
 use crate::defaults::{ensure, fill, fill_zero, inner};
 use crate::object::Object;
 use crate::table::{Layout, age, column, name, or_none};
 use crate::validate::error::{Causes, Path, integer, items, list, text};
 use crate::validate::{Limits, condition, names};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    KindStrategy, SPEC_AND_METADATA, Scheme, TableConvertor, UpdateStrategy, Validation,
+    impl_defaults,
+};
 
 const VERBS: &[&str] =
     &["create", "delete", "deletecollection", "get", "list", "patch", "proxy", "update", "watch"];

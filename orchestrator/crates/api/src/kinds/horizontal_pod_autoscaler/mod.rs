@@ -9,15 +9,16 @@ mod validate;
 
 use serde_json::{Value, json};
 
-use super::strategy::{
-    CreateStrategy, KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
-};
-use super::{HORIZONTAL_POD_AUTOSCALER, Kind, Resource};
+use super::HORIZONTAL_POD_AUTOSCALER;
 use crate::defaults::{Fields, ensure, fill, fill_unset, inner};
 use crate::object::Object;
 use crate::table::Layout;
 use crate::validate::Limits;
 use crate::validate::error::{Causes, Path};
+use object_model::kind::strategy::{
+    CreateStrategy, KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
+};
+use object_model::kind::{Kind, Resource};
 
 /// `autoscaling/v2`, the storage version.
 pub(super) struct HorizontalPodAutoscalers;

@@ -10,14 +10,15 @@ use serde_json::{Value, json};
 pub(super) use self::class::status_warnings;
 pub use self::class::{CLASS_ANNOTATION, DEFAULT_ANNOTATION, class, is_default, unserved};
 pub(super) use self::validate::reference;
-use super::strategy::{
-    CreateStrategy, KindStrategy, TableConvertor, UpdateStrategy, Validation, impl_defaults,
-};
-use super::{ClassChoice, INGRESS_CLASS, Resource};
+use super::{ClassChoice, INGRESS_CLASS};
 use crate::object::Object;
 use crate::table::Layout;
 use crate::validate::Limits;
 use crate::validate::error::Causes;
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    CreateStrategy, KindStrategy, TableConvertor, UpdateStrategy, Validation, impl_defaults,
+};
 
 pub(super) struct Ingresses;
 

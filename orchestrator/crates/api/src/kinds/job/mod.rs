@@ -11,17 +11,18 @@ mod update;
 use serde_json::Value;
 
 pub(super) use self::spec::{apply_parts, check as check_spec, warnings as job_warnings};
-use super::strategy::{
-    CreateStrategy, DeleteStrategy, KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
-};
+use super::pod;
 use super::workload::{containers, int, name_warning, selector, spec, validate_selector_matches};
-use super::{Resource, pod};
 use crate::lifecycle::DeleteOptions;
 use crate::object::Object;
 use crate::table::{Layout, age, column, name, wide};
 use crate::time;
 use crate::validate::error::{Causes, Path};
 use crate::validate::{Limits, meta, names};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    CreateStrategy, DeleteStrategy, KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
+};
 
 /// Labels by which a Job knows its pods, each with the pointer to its value in the Job.
 const LABELS: [(&str, &str); 4] = [

@@ -18,16 +18,17 @@ pub(super) use self::validate::{
 };
 pub(super) use self::warnings::warnings;
 use super::priority_class::is_default;
-use super::strategy::{
-    CreateStrategy, DeleteStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy,
-    Validation, impl_defaults,
-};
-use super::{ClassChoice, PRIORITY_CLASS, Resource};
+use super::{ClassChoice, PRIORITY_CLASS};
 use crate::lifecycle::{DeleteOptions, GRACE_MAX_S, Subresource};
 use crate::object::Object;
 use crate::table::Layout;
 use crate::validate::error::{Causes, Path, items, text};
 use crate::validate::{Limits, ip};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    CreateStrategy, DeleteStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy,
+    Validation, impl_defaults,
+};
 
 /// The grace period of a pod that sets none.
 const GRACE_DEFAULT_S: i64 = 30;

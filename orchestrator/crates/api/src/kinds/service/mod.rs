@@ -8,17 +8,17 @@ mod warnings;
 
 use serde_json::{Value, json};
 
-use super::Resource;
-use super::strategy::{
-    Allocation, CreateStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation,
-    impl_defaults,
-};
 use crate::claim::{AllocationRequest, Claim};
 use crate::object::Object;
 use crate::status::Cause;
 use crate::table::Layout;
 use crate::validate::error::Causes;
 use crate::validate::{Limits, names};
+use object_model::kind::Resource;
+use object_model::kind::strategy::{
+    Allocation, CreateStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation,
+    impl_defaults,
+};
 
 pub(super) struct Services;
 
