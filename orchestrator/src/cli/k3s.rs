@@ -74,7 +74,7 @@ const FLAGS: &Table = &[
     ("disable-helm-controller helm-*", "there is no Helm controller; see --manifests-dir"),
     (
         "disable-apiserver disable-scheduler disable-controller-manager disable-kube-proxy",
-        "it cannot be left out, but each part also runs alone, as `orchestrator apiserver` does",
+        "it cannot be left out, but each component also runs alone, as `orchestrator apiserver` does",
     ),
     ("disable-network-policy", "NetworkPolicies are always enforced"),
     ("flannel-* no-flannel", "see --pod-network vxlan|direct, or --no-network for a CNI plugin"),

@@ -1,4 +1,4 @@
-//! The part of `up` in a federation: the controllers of a hub, or else the agent of a member.
+//! The role of `up` in a federation: the controllers of a hub, or else the agent of a member.
 //!
 //! A cluster is a hub from its first start on, or never. Its store says so, and therefore every
 //! master and every snapshot: no controller ever makes pods from a hub's templates.
