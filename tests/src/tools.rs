@@ -46,3 +46,9 @@ pub fn required(name: &str) -> PathBuf {
     theirs(name)
         .unwrap_or_else(|| panic!("{name} is missing: run `tests/tools/fetch target/tools`"))
 }
+
+/// The library that moves the clock of a program which preloads it, where it is installed.
+pub fn libfaketime() -> Option<PathBuf> {
+    let folders = std::fs::read_dir("/usr/lib").ok()?.flatten();
+    folders.map(|folder| folder.path().join("faketime/libfaketimeMT.so.1")).find(|it| it.exists())
+}

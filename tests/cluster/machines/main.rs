@@ -11,3 +11,4 @@ mod node;
 mod pod_network;
 mod services;
 mod tunnel;
+mod upgrade;

@@ -6,6 +6,7 @@ mod discovery;
 mod history;
 mod moving;
 mod recovery;
+mod upgrade;
 
 use std::path::PathBuf;
 use std::process::Command;

@@ -3,13 +3,9 @@
 use nix::sys::signal::Signal;
 
 use super::*;
+use tests::tools::libfaketime;
 
 const TEST: &str = "timers_follow_the_clock_forwards_and_backwards";
-
-fn libfaketime() -> Option<PathBuf> {
-    let folders = std::fs::read_dir("/usr/lib").ok()?.flatten();
-    folders.map(|folder| folder.path().join("faketime/libfaketimeMT.so.1")).find(|it| it.exists())
-}
 
 /// Method: the clock stays within the life of the certificates, which `kubectl` checks by the real
 /// time. They are made under the earliest clock of the test.
