@@ -337,7 +337,7 @@ async fn prepare(context: Context, config: Config) -> Result<Shared, KubeletErro
     }
     let volumes = stats::volumes::VolumeMetrics::default();
     let csi = csi::Csi::new(&config, volumes.clone());
-    let usage = usage::Usage::load(config.data_dir.join("kubelet/usage-history"));
+    let usage = usage::Usage::load(config.data_dir.join("kubelet").join(usage::FILE));
     let nodes = context.caches.named(&Key::cluster(&config.node_name));
     Ok(Shared {
         logs: kept_logs::KeptLogs::new(&context, &config),

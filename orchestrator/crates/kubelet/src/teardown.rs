@@ -79,7 +79,7 @@ impl RunningPods {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Keep {
     Nothing,
-    /// Its logs, and how its containers ended.
+    /// Its logs and usage, and how its containers ended.
     History,
 }
 
@@ -90,7 +90,7 @@ pub async fn teardown(config: &TeardownConfig) -> Vec<String> {
     remove_node(config, Keep::Nothing).await
 }
 
-/// As [`teardown`], but keeps each pod's logs and exit codes for the next kubelet.
+/// As [`teardown`], but keeps each pod's logs, usage and exit codes for the next kubelet.
 #[tasks::boxed]
 pub async fn teardown_keeping_history(config: &TeardownConfig) -> Vec<String> {
     remove_node(config, Keep::History).await
@@ -140,7 +140,7 @@ fn remove_pods(config: &TeardownConfig, keep: Keep) -> Vec<String> {
     remove_links(&config.log_dir, &uids);
     for uid in &uids {
         if keep == Keep::History {
-            remove_all_but_history(&pods.join(uid), &mut failures);
+            remove_all_but(&HISTORY_FILES, &pods.join(uid), &mut failures);
         } else {
             remove_logs(&config.log_dir, uid, &mut failures);
             remove(&pods.join(uid), &mut failures);
@@ -153,17 +153,24 @@ fn remove_pods(config: &TeardownConfig, keep: Keep) -> Vec<String> {
     failures.extend(
         super::csi::Root::of(&config.data_dir).unmount().err().map(|error| error.to_string()),
     );
-    remove(&config.data_dir.join("kubelet"), &mut failures);
+    remove_kubelet_files(&config.data_dir, keep, &mut failures);
     // Only if nobody else's logs are there.
     let _ = std::fs::remove_dir(&config.log_dir);
     let _ = std::fs::remove_dir(links_dir(&config.log_dir));
     failures
 }
 
-fn remove_all_but_history(pod_dir: &Path, failures: &mut Vec<String>) {
-    let entries = std::fs::read_dir(pod_dir).into_iter().flatten().flatten();
-    for entry in entries.filter(|entry| HISTORY_FILES.iter().all(|kept| entry.file_name() != *kept))
-    {
+fn remove_kubelet_files(data_dir: &Path, keep: Keep, failures: &mut Vec<String>) {
+    let directory = data_dir.join("kubelet");
+    match keep {
+        Keep::History => remove_all_but(&[super::usage::FILE], &directory, failures),
+        Keep::Nothing => remove(&directory, failures),
+    }
+}
+
+fn remove_all_but(kept: &[&str], directory: &Path, failures: &mut Vec<String>) {
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    for entry in entries.filter(|entry| kept.iter().all(|name| entry.file_name() != *name)) {
         if std::fs::remove_file(entry.path()).is_err() {
             remove(&entry.path(), failures);
         }
@@ -197,6 +204,19 @@ fn remove(path: &Path, failures: &mut Vec<String>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_purge_removes_the_usage_history() {
+        let data = tempfile::tempdir().expect("a directory");
+        let directory = data.path().join("kubelet");
+        std::fs::create_dir_all(directory.join("cni")).expect("made");
+        std::fs::write(directory.join("usage-history"), "").expect("written");
+        let mut failures = Vec::new();
+        remove_kubelet_files(data.path(), Keep::History, &mut failures);
+        assert!(directory.join("usage-history").exists() && !directory.join("cni").exists());
+        remove_kubelet_files(data.path(), Keep::Nothing, &mut failures);
+        assert!(!directory.exists() && failures.is_empty(), "{failures:?}");
+    }
 
     /// Goal: what cannot be removed is named, and keeps nothing else. Method: a file stands where a
     /// pod's directory should.

@@ -32,6 +32,8 @@ use self::sampler::{Sample, Sampler};
 use crate::Shared;
 use crate::worker::run_blocking;
 
+/// The saved history, in the data directory's `kubelet/`.
+pub(crate) const FILE: &str = "usage-history";
 /// The shortest time between two passes, and so the shortest over which a rate is taken.
 const PAUSE: Duration = Duration::from_secs(1);
 /// A crash loses at most this much of the history. A stop loses nothing.
