@@ -217,6 +217,15 @@ impl Node {
         get(self.port, &self.pki, &identity.cert_pem, &identity.key_pem, path).await
     }
 
+    /// Waits until a log contains `text`.
+    async fn logged(&self, path: &str, text: &str) {
+        let begun = Instant::now();
+        while !self.logs(path).await.1.contains(text) {
+            assert!(begun.elapsed() < WAIT_TIMEOUT, "no {text:?} in {path}");
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    }
+
     /// Deletes every pod, and checks that nothing is left.
     async fn end(mut self) {
         if let Some((handle, stop, _)) = self.kubelet.take() {

@@ -45,6 +45,7 @@ fn a_pod_runs_is_reached_restarted_logged_and_removed() {
         assert_eq!(container(&pod, "/ready"), true);
         assert_eq!(pod.text("/status/qosClass"), Some("BestEffort"));
 
+        node.logged("/containerLogs/default/web/c", "serves").await;
         let (code, text) = node.logs("/containerLogs/default/web/c?tailLines=5").await;
         assert_eq!((code, text.as_str()), (200, "testbox v1 of web serves on port 8080\n"));
         let (code, _) = node.logs("/containerLogs/default/web/nope").await;

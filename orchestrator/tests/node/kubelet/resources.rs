@@ -56,11 +56,7 @@ fn usage_is_measured_and_limits_change_in_place() {
         eater["resources"] = json!({"limits": {"cpu": "500m", "memory": "64Mi"}});
         node.create("p", json!({"containers": [eater]})).await;
         node.running("p").await;
-        let begun = Instant::now();
-        while !node.logs("/containerLogs/default/p/c").await.1.contains("holds 32") {
-            assert!(begun.elapsed() < WAIT_TIMEOUT, "it does not take its memory");
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        node.logged("/containerLogs/default/p/c", "holds 32").await;
         let summary: Value = node.logs("/stats/summary").await.1.parse().expect("is JSON");
         let pod = &summary["pods"][0];
         for (stats, most) in
