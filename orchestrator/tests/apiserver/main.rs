@@ -37,7 +37,7 @@ use apiserver::{Pem, StaticToken};
 use pki::{Names, Pki, Role};
 use registry::{Actor, Registry};
 use store_client::Store;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
 use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
@@ -467,20 +467,30 @@ async fn pages_and_watches() {
     assert!(last.contains("BOOKMARK") && last.contains("k8s.io/initial-events-end"), "{last}");
 
     let mut command = api.command("admin", &["get", "configmaps", "-w", "-o", "name"]);
-    let watching = command.stdout(Stdio::piped()).spawn().expect("kubectl runs");
+    let mut watching = command.stdout(Stdio::piped()).spawn().expect("kubectl runs");
+    let mut output = BufReader::new(watching.stdout.take().expect("piped"));
+    let mut seen = String::new();
+    let mut printed = async |times: usize| {
+        while seen.matches("configmap/c2").count() < times {
+            let read = tokio::time::timeout(PATIENCE, output.read_line(&mut seen)).await;
+            assert_ne!(read.expect("in time").expect("text"), 0, "the watch ended: {seen}");
+        }
+    };
     let waiting = ["wait", "configmap/c1", "--for=delete", "--timeout=30s"];
     let (waited, ()) = tokio::join!(api.kubectl(&waiting), async {
         tokio::time::sleep(Duration::from_secs(1)).await;
+        printed(1).await;
         api.do_(&["label", "configmap", "c2", "seen=yes"]).await;
         api.do_(&["delete", "configmap", "c1"]).await;
     });
     assert!(waited.ok, "{}", waited.err);
+    printed(2).await;
     // A graceful stop ends the watch, and kubectl with it.
     let address = api.address;
     api.end().await;
-    let seen = tokio::time::timeout(PATIENCE, watching.wait_with_output()).await;
-    let seen = said(seen.expect("the watch ended with the server").expect("kubectl ran"));
-    assert_eq!(seen.out.matches("configmap/c2").count(), 2, "{address}: {}", seen.out);
+    let ended = tokio::time::timeout(PATIENCE, output.read_to_string(&mut seen)).await;
+    ended.expect("the watch ended with the server").expect("text");
+    assert_eq!(seen.matches("configmap/c2").count(), 2, "{address}: {seen}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
