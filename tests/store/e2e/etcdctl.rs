@@ -38,6 +38,7 @@ use tests::server::{Program, Server};
 use tests::tools;
 
 use self::formats::{FORMATS, legible};
+use super::watchers::watchers;
 
 fn program() -> Program {
     match std::env::var("TESTS_PEER") {
@@ -107,6 +108,16 @@ struct Watch {
     args: String,
     output: PathBuf,
     lines: usize,
+}
+
+impl Watch {
+    /// Waits until the command has printed its lines.
+    fn printed(&self) -> String {
+        eventually("the watch prints its lines", || {
+            let text = legible(&self.args, &fs::read(&self.output).unwrap_or_default());
+            (text.lines().count() >= self.lines).then_some(text)
+        })
+    }
 }
 
 impl Drop for Watch {
@@ -265,6 +276,7 @@ impl Runner {
 
     /// Starts a command that goes on, with `input` before it on a stdin that stays open.
     fn start(&mut self, args: &str, lines: usize, input: &str) -> Result<String, Box<dyn Error>> {
+        eventually("earlier watches end", || (watchers(&self.server) < 1.0).then_some(()));
         let output = self.dir.path().join("watch.txt");
         let mut child = self
             .command("3.7", args)
@@ -273,19 +285,21 @@ impl Runner {
             .stderr(Stdio::null())
             .spawn()?;
         child.stdin.as_mut().expect("stdin is piped").write_all(input.as_bytes())?;
-        self.watch = Some(Watch { child, args: args.to_owned(), output, lines });
-        // Until the watch is registered, "from now" is not yet now.
-        std::thread::sleep(std::time::Duration::from_millis(500));
+        let watch = Watch { child, args: args.to_owned(), output, lines };
+        if args.starts_with("watch") || args.starts_with("make-mirror") {
+            // Until the watch is registered, "from now" is not yet now.
+            let wanted = f64::from(u8::try_from(input.matches("watch ").count().max(1))?);
+            eventually("its watches begin", || (watchers(&self.server) >= wanted).then_some(()));
+        } else {
+            watch.printed();
+        }
+        self.watch = Some(watch);
         Ok(String::new())
     }
 
     fn end_watch(&mut self) -> Result<String, Box<dyn Error>> {
         let watch = self.watch.take().ok_or("no watch is running")?;
-        let text = eventually("the watch prints its lines", || {
-            let text = legible(&watch.args, &fs::read(&watch.output).unwrap_or_default());
-            (text.lines().count() >= watch.lines).then_some(text)
-        });
-        Ok(self.mask(&text))
+        Ok(self.mask(&watch.printed()))
     }
 }
 

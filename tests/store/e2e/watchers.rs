@@ -122,7 +122,7 @@ async fn who_is_hundreds_of_megabytes_behind_loses_nothing_and_costs_little() {
 }
 
 /// The number of watchers, as the server counts them.
-fn watchers(server: &Server) -> f64 {
+pub(super) fn watchers(server: &Server) -> f64 {
     let (_, page) = http::get(&server.endpoint, "/metrics");
     let line =
         page.lines().find_map(|line| line.strip_prefix("etcd_debugging_mvcc_watcher_total "));
