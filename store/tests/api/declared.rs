@@ -227,12 +227,9 @@ async fn let_through(guarded: &Guarded, path: &str, message: &[u8], user: Option
         let mut answers = grpc.streaming(request, path, Raw).await?.into_inner();
         answers.message().await
     };
-    // Who has to wait, for a lock or for a leader, has been let through.
-    let Ok(answered) = tokio::time::timeout(std::time::Duration::from_millis(500), asked).await
-    else {
-        return true;
-    };
-    match answered {
+    // No sample has to wait: all that queue use one lease, and so one key.
+    let answered = tokio::time::timeout(std::time::Duration::from_secs(20), asked).await;
+    match answered.expect(path) {
         Err(status) => !REFUSALS.contains(&status.message()),
         Ok(Some(answer)) if path.ends_with("/Watch") => {
             !pb::WatchResponse::decode(answer).expect("an answer").canceled

@@ -12,7 +12,6 @@
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
@@ -24,6 +23,7 @@ use proto::authpb;
 use proto::etcdserverpb as pb;
 use proto::v3electionpb as election;
 use proto::v3lockpb as lock;
+use tests::process::PATIENCE;
 use tests::server::{Program, Server};
 use tests::tools;
 use tonic::transport::Channel;
@@ -37,8 +37,6 @@ const NO_TEXT: &str = "@no-text@";
 const NO_TEXT_BYTES: &[u8; 9] = b"@\xff\xfe\xc0\xaf\xed\xa0\x80@";
 /// Larger than any name, and smaller than a request may be.
 const LONG: usize = 20_000;
-/// Who is not answered by then has to wait: for a lock, or for something to watch.
-const WAIT: Duration = Duration::from_millis(700);
 /// Fewer would mean that the descriptors were not read.
 const CASES_MIN: usize = 300;
 
@@ -376,7 +374,7 @@ async fn play(channel: &Channel) -> Vec<String> {
                 None => good,
             };
             let asked = ask(channel, path, no_text(message.encode_to_vec()));
-            let told = match tokio::time::timeout(WAIT, asked).await {
+            let told = match tokio::time::timeout(PATIENCE, asked).await {
                 Err(_) => "has to wait".to_owned(),
                 Ok(Ok(None)) => "the end".to_owned(),
                 Ok(Ok(Some(answer))) => {
