@@ -86,6 +86,7 @@ struct Taken {
     data: BTreeMap<u32, usize>,
     ended: u32,
     refused: u32,
+    has_settings: bool,
     rest: Vec<u8>,
 }
 
@@ -121,6 +122,7 @@ impl Taken {
                     RESET => panic!("stream {stream} was reset: {payload:?}"),
                     SETTINGS if flags & ACK == 0 => {
                         socket.write_all(&frame(SETTINGS, ACK, 0, &[])).expect("taken");
+                        self.has_settings = true;
                     }
                     PING if flags & ACK == 0 => {
                         socket.write_all(&frame(PING, ACK, 0, payload)).expect("taken");
@@ -240,6 +242,8 @@ async fn calls_beyond_all_bounds_are_refused() {
     let before = resident(server.process.pid());
     let mut socket = TcpStream::connect(&server.endpoint).expect("it listens");
     socket.write_all(&[PREFACE, &initial_window(0)].concat()).expect("sent");
+    // Beside the writer, the acknowledgement could land in the middle of a frame.
+    let (_, socket) = read_until(socket, |taken| taken.has_settings && taken.rest.is_empty()).await;
     let asked: Vec<u8> = streams(ASKED).flat_map(|stream| range(stream, "large")).collect();
     let mut writer = socket.try_clone().expect("a socket can be cloned");
     let writing = std::thread::spawn(move || writer.write_all(&asked).expect("taken by and by"));
