@@ -110,12 +110,11 @@ fn a_killed_leader_takes_nothing_with_it() {
             })
         });
         let writers: Vec<_> = writers.collect();
-        let status = eventually("all tell their state", || {
-            ctl(&all, &["endpoint", "status", "-w", "fields"])
+        let leader = eventually("a member leads", || {
+            let status = ctl(&all, &["endpoint", "status", "-w", "fields"])?;
+            let (members, leaders) = (field(&status, "MemberID"), field(&status, "Leader"));
+            members.iter().position(|id| *id == leaders[0])
         });
-        let (members, leaders) = (field(&status, "MemberID"), field(&status, "Leader"));
-        let leader =
-            members.iter().position(|id| *id == leaders[0]).expect("the leader is asked too");
         write_on();
         replicas[leader].process.kill();
         let living: Vec<_> = endpoints
