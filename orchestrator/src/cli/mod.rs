@@ -29,6 +29,7 @@ use std::process::ExitCode;
 use self::grammar::Command;
 use self::settings::Failure;
 use host::progress::ERROR;
+use host::report::Report;
 use up::standalone;
 
 /// Runs the sub-command named by the process's arguments.
@@ -65,14 +66,19 @@ fn main_with_version(version: &str) -> ExitCode {
             return ExitCode::SUCCESS;
         }
         Err(failure) => {
-            print_note(&explain(failure, &words));
+            let line = explain(failure, &words);
+            print_note(&line);
+            Report::Failed(line.trim_start_matches(ERROR).to_owned()).send();
             return ExitCode::from(2);
         }
     };
     if let (Command::Up { .. } | Command::Check(_), Some(note)) = (&args.command, &sources.note) {
         let _ = writeln!(std::io::stdout(), "{note}");
     }
-    sources.warnings.iter().for_each(|warning| print_note(&format!("warning: {warning}")));
+    for warning in &sources.warnings {
+        print_note(&format!("warning: {warning}"));
+        Report::Warning(warning.clone()).send();
+    }
     let run = |command| run(command, version);
     local::run(args.command, &sources.matches, &words, run).unwrap_or_else(|error| {
         print_error(&anyhow::Error::msg(sources.annotate(format!("{error:#}"))));
@@ -146,6 +152,7 @@ fn one_line(text: &str) -> String {
 /// One line, causes joined by colons, whatever the depth of the chain.
 fn print_error(error: &anyhow::Error) {
     print_note(&format!("{ERROR}{error:#}"));
+    Report::Failed(format!("{error:#}")).send();
 }
 
 /// Prints to standard error. The text may quote a server, an image or a pod.

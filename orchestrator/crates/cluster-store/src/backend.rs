@@ -40,6 +40,11 @@ pub struct Peering {
 #[error("{0}")]
 pub struct Waiting(pub String);
 
+/// The context of an error by which a new master has got no place in the store.
+#[derive(Debug, thiserror::Error)]
+#[error("this master cannot join yet")]
+pub struct NotAdmitted;
+
 /// A store in use.
 pub struct Backend {
     /// The client everybody shares.

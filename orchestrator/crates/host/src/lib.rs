@@ -4,7 +4,7 @@
 //! |---|---|
 //! | the data directory | `data_dir` locks it; `record` and `node_name` are files in it; `swap` replaces entries |
 //! | the network | `addresses`; the cluster's `ranges`, their `claim` and its `footprint`; `watch` notices changes |
-//! | this process | `progress` on the terminal, `notify` for systemd, `signals`, the check for `root` |
+//! | this process | `progress` on the terminal, `notify` for systemd, `report` for a local cluster, `signals`, the check for `root` |
 
 pub mod data_dir;
 pub mod record;
@@ -17,6 +17,7 @@ pub mod footprint;
 pub mod watch;
 pub mod progress;
 pub mod notify;
+pub mod report;
 pub mod signals;
 pub mod root;
 

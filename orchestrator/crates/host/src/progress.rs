@@ -3,19 +3,10 @@
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
-// A local cluster reads these texts in the output of its machines.
+use crate::report::Report;
 
-/// Begins a warning.
-pub const WARNING: &str = "warning: ";
 /// Begins the line of the error that ends the program.
 pub const ERROR: &str = "error: ";
-/// Part of the line by which `up` says that its machine is ready.
-pub const IS_READY: &str = "is ready";
-/// The warning of a master that has exactly one other.
-pub const TWO_MASTERS: &str =
-    "two masters tolerate no failure: the cluster stops when either does; join a third";
-/// Part of the warning of a master that waits for a place in the store.
-pub const CANNOT_JOIN_YET: &str = "this master cannot join yet";
 
 /// Prints steps. Output that nobody reads any more (a closed pipe) is no reason to stop a cluster, so
 /// errors of writing are dropped.
@@ -53,7 +44,15 @@ impl Progress {
 
     /// Prints a warning.
     pub fn warn(&self, text: &str) {
-        self.print(&format!("  {WARNING}{text}"));
+        self.warn_transient(text);
+        Report::Warning(text.to_owned()).send();
+    }
+
+    /// Prints a warning that a local cluster does not pass on: it is usual while masters join side
+    /// by side.
+    #[doc(hidden)]
+    pub fn warn_transient(&self, text: &str) {
+        self.print(&format!("  warning: {text}"));
     }
 
     /// Prints a line, which may quote a pod, a registry or another machine.

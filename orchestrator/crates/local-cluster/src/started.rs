@@ -1,7 +1,7 @@
-//! Starts `up` on a machine, and follows what it prints.
+//! Starts `up` on a machine, and follows its reports.
 
 use std::fs::File;
-use std::io::{BufRead as _, BufReader, Seek as _, SeekFrom};
+use std::io::{BufRead as _, BufReader};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
@@ -9,10 +9,9 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::machine::{Machine, POLL};
-use host::progress::{CANNOT_JOIN_YET, ERROR, IS_READY, Progress, TWO_MASTERS, WARNING};
+use host::progress::Progress;
+use host::report::{self, Report};
 
-/// Parts of the warnings that masters print while they join side by side.
-const TRANSIENT: [&str; 2] = [TWO_MASTERS, CANNOT_JOIN_YET];
 /// A start that takes longer is reported.
 const SLOW: Duration = Duration::from_secs(15);
 
@@ -20,9 +19,9 @@ const SLOW: Duration = Duration::from_secs(15);
 pub(crate) struct Started {
     pub(crate) machine: Machine,
     child: tokio::process::Child,
-    output: BufReader<File>,
+    reports: BufReader<File>,
     /// The part of a line that has been written so far.
-    line: String,
+    line: Vec<u8>,
     is_ready: bool,
     error: Option<String>,
 }
@@ -32,15 +31,17 @@ impl Started {
     pub(crate) fn spawn(machine: &Machine, flags: &[&str]) -> anyhow::Result<Self> {
         let spawn = || {
             let file = File::options().create(true).append(true).open(machine.output())?;
-            let mut output = BufReader::new(File::open(machine.output())?);
-            output.seek(SeekFrom::End(0))?;
+            let path = machine.dir().join("reports");
+            File::create(&path)?;
+            let reports = BufReader::new(File::open(&path)?);
             let mut command = machine.orchestrator(&[&["up"], flags].concat())?;
-            anyhow::Ok((command.stdout(file.try_clone()?).stderr(file).spawn()?, output))
+            command.env(report::FILE_VARIABLE, path);
+            anyhow::Ok((command.stdout(file.try_clone()?).stderr(file).spawn()?, reports))
         };
-        let (child, output) = spawn().with_context(|| format!("cannot start {}", machine.name))?;
+        let (child, reports) = spawn().with_context(|| format!("cannot start {}", machine.name))?;
         let machine = machine.clone();
-        let line = String::new();
-        Ok(Self { machine, child, output, line, is_ready: false, error: None })
+        let line = Vec::new();
+        Ok(Self { machine, child, reports, line, is_ready: false, error: None })
     }
 
     /// Waits until it is ready; an error if it ends first.
@@ -60,18 +61,18 @@ impl Started {
         }
     }
 
-    /// Prints the warnings that are new in its output; an error if it has ended.
+    /// Prints its new warnings; an error if it has ended.
     pub(crate) fn poll(&mut self, progress: &Progress) -> anyhow::Result<()> {
         let ended = self.child.try_wait()?;
-        while self.output.read_line(&mut self.line).is_ok() && self.line.ends_with('\n') {
-            let line = std::mem::take(&mut self.line);
-            let is_lasting = |warning: &&str| !TRANSIENT.iter().any(|part| warning.contains(part));
-            if let Some(warning) = line.trim().strip_prefix(WARNING).filter(is_lasting) {
-                progress.warn(&format!("{}: {warning}", self.machine.name));
-            } else if let Some(error) = line.trim().strip_prefix(ERROR) {
-                self.error = Some(error.to_owned());
+        while self.reports.read_until(b'\n', &mut self.line).is_ok() && self.line.ends_with(b"\n") {
+            match serde_json::from_slice(&std::mem::take(&mut self.line)) {
+                Ok(Report::Ready) => self.is_ready = true,
+                Ok(Report::Warning(text)) => {
+                    progress.warn(&format!("{}: {text}", self.machine.name))
+                }
+                Ok(Report::Failed(error)) => self.error = Some(error),
+                Err(_) => {} // A full disk has cut it short.
             }
-            self.is_ready |= line.contains(IS_READY);
         }
         let Some(status) = ended else { return Ok(()) };
         let reason = self.error.take().unwrap_or_else(|| format!("`up` has ended ({status})"));

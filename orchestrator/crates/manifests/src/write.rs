@@ -1,9 +1,12 @@
 //! Applies or deletes one object.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 
 use crate::parse::Document;
 use crate::plan::{self, CREATED_FROM, Id};
+use api::managed::Managers;
 use api::{Key, Kind, Object, Status, user};
 use registry::{
     Actor, DeleteOptions, Preconditions, Propagation, Registry, Subresource, WriteOptions,
@@ -102,15 +105,20 @@ impl Writer<'_> {
         let tried =
             self.registry.apply(&actor(), kind, key, Subresource::Main, config, &options).await;
         let Err(refusal) = tried else { return Ok(()) };
-        for cause in refusal.details.iter().flat_map(|details| &details.causes) {
-            // A `StatusCause` has no field for the manager: Kubernetes quotes it in the message.
-            let is_named = |manager: &str| cause.message.contains(&format!("{manager:?}"));
-            if let Some(other) = others.iter().find(|manager| is_named(manager)) {
-                let master = other.split_once('/').map_or("the first master", |(_, name)| name);
+        let causes = refusal.details.iter().flat_map(|details| &details.causes);
+        let conflicts = causes.filter(|cause| cause.reason == "FieldManagerConflict");
+        let fields: BTreeSet<&String> = conflicts.map(|cause| &cause.field).collect();
+        // Read after the refusal, so that it has the owners that caused it.
+        let Some(live) = self.registry.find(kind, key).await? else { return Ok(()) };
+        for (manager, entry) in Managers::read(&live).unwrap_or_default().0 {
+            if others.contains(&manager.name.as_str())
+                && let Some(field) = entry.fields.paths().find(|field| fields.contains(field))
+            {
+                let master =
+                    manager.name.split_once('/').map_or("the first master", |(_, name)| name);
                 return Err(Status::bad_request(format!(
-                    "the folder of {master} declares {} differently, and was applied later; make \
-                     the files equal, or remove one",
-                    cause.field
+                    "the folder of {master} declares {field} differently, and was applied later; \
+                     make the files equal, or remove one"
                 )));
             }
         }

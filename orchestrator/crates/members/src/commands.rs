@@ -225,7 +225,7 @@ async fn remove(args: &Remove) -> anyhow::Result<()> {
     if let Some(roster) = cluster.roster.as_ref().filter(|_| member.is_some())
         && roster.voters().filter(|voter| voter.name != *name).count() == 2
     {
-        writeln!(out, "warning: {}", host::progress::TWO_MASTERS)?;
+        writeln!(out, "warning: {}", crate::monitor::TWO_MASTERS)?;
     }
     Ok(())
 }

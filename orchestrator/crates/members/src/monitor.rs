@@ -11,9 +11,12 @@ use tokio::time::{Instant, sleep};
 use crate::roster::Roster;
 use crate::{LocalMember, is_reachable, read_roster, unreachable};
 use cluster_store::member_file::{MemberFile, MemberState};
-use host::progress::{Progress, TWO_MASTERS};
+use host::progress::Progress;
 use store_client::Store;
 
+/// The warning of a master that has exactly one other.
+pub(crate) const TWO_MASTERS: &str =
+    "two masters tolerate no failure: the cluster stops when either does; join a third";
 const POLL: Duration = Duration::from_secs(1);
 /// Between two questions to the other masters.
 const ASK_INTERVAL: Duration = Duration::from_secs(10);
@@ -68,7 +71,8 @@ impl LocalMember {
                 }
                 let has_two_voters = roster.voters().count() == 2;
                 if has_two_voters && !had_two_voters {
-                    warn(TWO_MASTERS);
+                    logging::warn!("{TWO_MASTERS}");
+                    Progress::new().warn_transient(TWO_MASTERS);
                 }
                 had_two_voters = has_two_voters;
                 leaderless = if roster.leader_id == 0 { leaderless + 1 } else { 0_u32 };

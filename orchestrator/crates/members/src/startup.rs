@@ -16,12 +16,12 @@ use crate::service::{AdmissionRequest, Admitted, PATH, UpdateRequest};
 use crate::{LocalMember, read_roster, unreachable};
 use api::Status;
 use base::backoff::Backoff;
-use cluster_store::backend::{Peering, Waiting};
+use cluster_store::backend::{NotAdmitted, Peering, Waiting};
 use cluster_store::member_file::{MemberFile, MemberState, has_data};
 use cluster_store::secrets_encrypt;
 use host::data_dir::STORE;
 use host::notify;
-use host::progress::{CANNOT_JOIN_YET, Progress};
+use host::progress::Progress;
 use store_client::Store;
 
 const POLL: Duration = Duration::from_millis(50);
@@ -83,7 +83,7 @@ impl LocalMember {
             Some(status) if status.code < 500 && status.code != 429 => error,
             _ => Waiting(format!("{error:#}")).into(),
         });
-        let admitted: Admitted = serde_json::from_value(answer.context(CANNOT_JOIN_YET)?)?;
+        let admitted: Admitted = serde_json::from_value(answer.context(NotAdmitted)?)?;
         secrets_encrypt::key_file(&self.data_dir).import(admitted.encryption_config.as_deref())?;
         MemberState::Joining.record(&self.data_dir)?;
         let store = self.data_dir.join(STORE);

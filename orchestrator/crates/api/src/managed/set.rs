@@ -100,7 +100,8 @@ impl FieldSet {
     }
 
     /// The members as error messages spell them: `.spec.ports[port=80].name`.
-    pub(super) fn paths(&self) -> Box<dyn Iterator<Item = String> + '_> {
+    #[doc(hidden)]
+    pub fn paths(&self) -> Box<dyn Iterator<Item = String> + '_> {
         let members = self.children.iter().filter(|(_, child)| child.member);
         let below = self
             .children

@@ -42,6 +42,8 @@ pub(super) struct ImagePuller {
     ended: BTreeMap<String, PullResult>,
     /// By image.
     backoffs: BTreeMap<String, Backoff>,
+    /// By container that lacks an image: the reason and the image of its last event.
+    reported: BTreeMap<String, (&'static str, Option<String>)>,
 }
 
 struct PullResult {
@@ -99,8 +101,11 @@ impl ImagePuller {
         container: &Container,
     ) -> Option<(Reference, Image)> {
         let name = &container.name;
-        let wait = plan_state.waits.get(name);
-        match Box::pin(self.ensure_images(pod, container, wait)).await {
+        let ensured = Box::pin(self.ensure_images(pod, container)).await;
+        if ensured.is_ok() {
+            self.reported.remove(name);
+        }
+        match ensured {
             Ok(Some(found)) => return Some(found),
             Ok(None) => {
                 let initializing =
@@ -115,7 +120,7 @@ impl ImagePuller {
                 plan_state.waits.insert(name.clone(), wait);
             }
             Err(failure) => {
-                if wait.is_none_or(|wait| wait.reason != failure.reason) {
+                if plan_state.waits.get(name).is_none_or(|wait| wait.reason != failure.reason) {
                     let text = format!("Error: {}", failure.reason);
                     pod.container_event(name, Severity::Warning, "Failed", text);
                 }
@@ -130,7 +135,6 @@ impl ImagePuller {
         &mut self,
         pod: &ManagedPod,
         container: &Container,
-        wait: Option<&StartFailure>,
     ) -> Result<Option<(Reference, Image)>, StartError> {
         for volume in pod.spec().volumes.iter().flatten() {
             let mounted =
@@ -143,12 +147,12 @@ impl ImagePuller {
                 image_pull_policy: source.pull_policy,
                 ..container.clone()
             };
-            let Some((_, image)) = self.ensure_image(pod, &desired, wait).await? else {
+            let Some((_, image)) = self.ensure_image(pod, &desired).await? else {
                 return Ok(None);
             };
             self.volumes.entry(desired.name).or_default().insert(volume.name.clone(), image);
         }
-        self.ensure_image(pod, container, wait).await
+        self.ensure_image(pod, container).await
     }
 
     /// The image; `None` while it is being pulled.
@@ -156,12 +160,11 @@ impl ImagePuller {
         &mut self,
         pod: &ManagedPod,
         container: &Container,
-        wait: Option<&StartFailure>,
     ) -> Result<Option<(Reference, Image)>, StartError> {
         let text = container.image.as_deref().unwrap_or("");
         let reference = Reference::parse(text).map_err(|error| {
             let message = format!("Failed to apply default image tag \"{text}\": {error}");
-            event_once(pod, container, wait, Severity::Warning, "InspectFailed", &message);
+            self.event_once(pod, container, Severity::Warning, "InspectFailed", &message);
             StartError { reason: "InvalidImageName", message, retry_ms: CREATE_RETRY_MS }
         })?;
         let ended = self.ended.remove(&container.name);
@@ -197,14 +200,14 @@ impl ImagePuller {
                  {}",
                 pod.shared().import_hint()
             );
-            event_once(pod, container, wait, Severity::Warning, "ErrImageNeverPull", &message);
+            self.event_once(pod, container, Severity::Warning, "ErrImageNeverPull", &message);
             return Err(StartError {
                 reason: "ErrImageNeverPull",
                 message,
                 retry_ms: NEVER_PULL_RETRY_MS,
             });
         }
-        self.pull(pod, container, wait, text, reference).await.map(|()| None)
+        self.pull(pod, container, text, reference).await.map(|()| None)
     }
 
     /// Starts a pull, unless the image is in backoff.
@@ -212,7 +215,6 @@ impl ImagePuller {
         &mut self,
         pod: &ManagedPod,
         container: &Container,
-        wait: Option<&StartFailure>,
         text: &str,
         reference: Reference,
     ) -> Result<(), StartError> {
@@ -221,7 +223,7 @@ impl ImagePuller {
             let event = format!("Back-off pulling image \"{text}\"");
             let message = format!("{event}: ErrImagePull: {}", backoff.message);
             let retry_ms = backoff.until_ms - now;
-            event_once(pod, container, wait, Severity::Normal, "BackOff", &event);
+            self.event_once(pod, container, Severity::Normal, "BackOff", &event);
             return Err(StartError { reason: "ImagePullBackOff", message, retry_ms });
         }
         let event = format!("Pulling image \"{text}\"");
@@ -238,6 +240,22 @@ impl ImagePuller {
             PullResult { container, image, outcome, took: begun.elapsed() }
         });
         Ok(())
+    }
+
+    /// An event that is not repeated while the container waits for the same image and reason.
+    fn event_once(
+        &mut self,
+        pod: &ManagedPod,
+        container: &Container,
+        severity: Severity,
+        reason: &'static str,
+        message: &str,
+    ) {
+        let event = (reason, container.image.clone());
+        if self.reported.get(&container.name) != Some(&event) {
+            pod.container_event(&container.name, severity, reason, message.to_owned());
+            self.reported.insert(container.name.clone(), event);
+        }
     }
 
     /// Handles a finished pull: emits its event and updates the backoff.
@@ -269,20 +287,6 @@ impl ImagePuller {
                 Err(StartError { reason: "ErrImagePull", message, retry_ms: FAILURE_SHOWN_MS })
             }
         }
-    }
-}
-
-/// An event that is not repeated while the container's `wait` says the same.
-fn event_once(
-    pod: &ManagedPod,
-    container: &Container,
-    wait: Option<&StartFailure>,
-    severity: Severity,
-    reason: &str,
-    message: &str,
-) {
-    if wait.is_none_or(|wait| !wait.message.starts_with(message)) {
-        pod.container_event(&container.name, severity, reason, message.to_owned());
     }
 }
 

@@ -21,9 +21,10 @@ use controller_runtime::Context;
 use flags::config::Config;
 use host::data_dir::{DataDir, LOG_FILE};
 use host::footprint::Footprint;
-use host::progress::{IS_READY, Progress};
+use host::progress::Progress;
 use host::ranges::{Ranges, RequestedRanges};
 use host::record::{NodeTrace, Record};
+use host::report::Report;
 use host::signals::{ShutdownMode, Signals};
 use host::watch::HostWatch;
 use host::{addresses, claim, node_name, notify};
@@ -214,11 +215,10 @@ fn announce(progress: &mut Progress, state: &str, again: bool) {
     progress.done("node", state);
     notify::ready("The node is ready");
     let total = progress.total();
-    if again {
-        return progress.print(&format!("The node {IS_READY} again after {total}."));
-    }
-    progress.print(&format!("The node {IS_READY} after {total}."));
-    if !notify::is_service() {
+    let word = if again { " again" } else { "" };
+    progress.print(&format!("The node is ready{word} after {total}."));
+    Report::Ready.send();
+    if !again && !notify::is_service() {
         progress.print("Ctrl-C stops the pods and this process; pressed twice, the pods stay.");
     }
 }

@@ -30,14 +30,15 @@ use crate::failure::{StoreStopped, is_for_lack_of_quorum, is_for_lack_of_space};
 use crate::{Outcome, stall};
 use api::Cidr;
 use cluster_status::check;
-use cluster_store::backend::{Backend, Waiting, is_out_of_reach};
+use cluster_store::backend::{Backend, NotAdmitted, Waiting, is_out_of_reach};
 use cluster_store::{secrets_encrypt, shared_keys};
 use flags::config::{Config, StoreConfig};
 use host::data_dir::{DataDir, LOG_FILE};
 use host::footprint::Footprint;
-use host::progress::{IS_READY, Progress};
+use host::progress::Progress;
 use host::ranges::Ranges;
 use host::record::{KubeconfigEntry, NodeTrace, Record};
+use host::report::Report;
 use host::signals::{ShutdownMode, Signals};
 use host::watch::HostWatch;
 use host::{addresses, claim, node_name, notify};
@@ -171,7 +172,11 @@ impl<'a> Master<'a> {
                     let line = format!("waiting for the store: {error:#}");
                     if last_warning.as_ref() != Some(&line) {
                         logging::warn!("{line}");
-                        progress.warn(&line);
+                        if error.is::<NotAdmitted>() {
+                            progress.warn_transient(&line);
+                        } else {
+                            progress.warn(&line);
+                        }
                         last_warning = Some(line);
                     }
                 }
@@ -312,11 +317,11 @@ impl<'a> Master<'a> {
             is_ready.set(true);
             notify::ready("The cluster is ready");
             if self.was_ready {
-                progress
-                    .print(&format!("The cluster {IS_READY} again after {}.", progress.total()));
+                progress.print(&format!("The cluster is ready again after {}.", progress.total()));
             } else {
                 print_ready(progress, &kubeconfig, &setup);
             }
+            Report::Ready.send();
             self.was_ready = true;
             std::future::pending().await
         };
@@ -516,22 +521,20 @@ fn print_ready(progress: &Progress, kubeconfig: &KubeconfigEntry, setup: &Setup<
         let total = progress.total();
         let path = path.display();
         return progress
-            .print(&format!("The cluster {IS_READY} after {total}; its kubeconfig is {path}."));
+            .print(&format!("The cluster is ready after {total}; its kubeconfig is {path}."));
     }
     if setup.is_hub {
         let total = progress.total();
         let path = path.display();
         return progress.print(&format!(
-            "The hub {IS_READY} after {total}; context \"{context}\" in {path} is current.\n  \
+            "The hub is ready after {total}; context \"{context}\" in {path} is current.\n  \
              orchestrator federation token     lets clusters join\n  \
              orchestrator federation status    the members, and what runs where\n\
              Ctrl-C stops this process; the members go on without it."
         ));
     }
-    progress.print(&format!(
-        "The cluster {IS_READY} after {}. In a second terminal:",
-        progress.total()
-    ));
+    progress
+        .print(&format!("The cluster is ready after {}. In a second terminal:", progress.total()));
     progress.print(&format!(
         "  orchestrator get nodes    or kubectl; context \"{context}\" in {} is current",
         path.display()

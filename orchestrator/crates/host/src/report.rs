@@ -1,0 +1,36 @@
+//! What the `up` of a local machine reports to the process that has started it.
+//!
+//! Reports are lines of JSON in a file, because `up` may outlive its reader.
+
+use std::fs::File;
+use std::io::Write as _;
+
+use serde::{Deserialize, Serialize};
+
+/// The environment variable that names the file. Without it nothing is reported.
+pub const FILE_VARIABLE: &str = "ORCHESTRATOR_REPORTS";
+
+/// One line of the file.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Report {
+    /// All components run.
+    Ready,
+    /// A warning to pass on to the user.
+    Warning(String),
+    /// The error with which the process ends.
+    Failed(String),
+}
+
+impl Report {
+    /// Appends it to the file. A failure to do so is no reason to stop a cluster.
+    pub fn send(&self) {
+        let Some(path) = std::env::var_os(FILE_VARIABLE) else { return };
+        let append = || {
+            let line = serde_json::to_string(self)? + "\n";
+            File::options().append(true).open(path)?.write_all(line.as_bytes())
+        };
+        if let Err(error) = append() {
+            logging::warn!(%error, "cannot report to the local cluster");
+        }
+    }
+}
