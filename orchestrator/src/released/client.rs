@@ -1,17 +1,18 @@
 //! `orchestrator::client` as it was released.
 
+pub use self::api::Api;
+pub use self::context::Context;
+pub use self::controller::Controller;
+pub use self::metadata_informers::{MetadataInformers, MetadataInformers as Every};
 pub use ::controller_runtime::{
     AnyCache, Backend, Cache, Caches, Change, Error, Next, Recorder, Severity, Source, WorkQueue,
     WorkQueue as Work,
 };
-pub use ::master_runtime::{
-    Api, Context, Controller, MetadataInformers, MetadataInformers as Every,
-};
 
-pub mod api {
-    pub use ::controller_runtime::api::{Error, uid_precondition, uid_precondition as exactly};
-    pub use ::master_runtime::Api;
-}
+mod context;
+mod pod;
+
+pub mod api;
 
 pub mod backend {
     pub use ::controller_runtime::backend::{Backend, Failure, Record, Scope};
@@ -31,10 +32,7 @@ pub mod condition {
     };
 }
 
-pub mod controller {
-    pub use ::controller_runtime::controller::{Next, WorkQueue, WorkQueue as Work};
-    pub use ::master_runtime::controller::{Controller, run};
-}
+pub mod controller;
 
 pub mod disruption {
     pub use ::controller_runtime::disruption::{check_and_decrement, count};
@@ -49,9 +47,7 @@ pub mod events {
 }
 
 pub mod every {
-    pub use ::master_runtime::metadata_informers::{
-        MetadataInformers, MetadataInformers as Every, PerKind,
-    };
+    pub use super::metadata_informers::{MetadataInformers, MetadataInformers as Every, PerKind};
 }
 
 pub mod exposure {
@@ -71,9 +67,7 @@ pub mod local_path {
     };
 }
 
-pub mod metadata_informers {
-    pub use ::master_runtime::metadata_informers::{MetadataInformers, PerKind};
-}
+pub mod metadata_informers;
 
 pub mod node_lease {
     pub use ::controller_runtime::node_lease::{
@@ -85,8 +79,8 @@ pub mod node_pods {
     use tokio::sync::mpsc::Sender;
     use tokio_util::sync::CancellationToken;
 
+    use super::Context;
     pub use ::controller_runtime::node_pods::{Change, deliver};
-    use ::master_runtime::Context;
     use ::registry::Registry;
     use ::store_client::Store;
 
@@ -98,7 +92,7 @@ pub mod node_pods {
         changes: Sender<Change>,
         stop: CancellationToken,
     ) {
-        controller_runtime::node_pods::follow(context, node, changes, stop).await;
+        controller_runtime::node_pods::follow(&context.for_node(), node, changes, stop).await;
     }
 
     /// [`follow_with`] for a caller that has only a store.
@@ -119,9 +113,7 @@ pub mod queue {
     pub use ::controller_runtime::queue::{Outcome, Queue, backoff};
 }
 
-pub mod rbac {
-    pub use ::master_runtime::rbac::{Decision, Rbac};
-}
+pub mod rbac;
 
 pub mod references {
     pub use ::controller_runtime::references::{Reference, of_spec};

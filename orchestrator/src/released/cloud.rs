@@ -1,3 +1,25 @@
 //! `orchestrator::cloud` as it was released.
 
-pub use ::cloud::{Call, Instance, Local, Provider, run, withdraw};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use crate::client::{Context, Error};
+use ::api::Cidr;
+pub use ::cloud::{Call, Instance, Local, Provider};
+
+/// Runs the controllers of load balancers, nodes and routes with `provider`, until the context's
+/// token ends.
+#[tasks::boxed]
+pub async fn run(
+    context: Context,
+    provider: Arc<dyn Provider>,
+    cluster_cidr: Cidr,
+) -> Result<(), Error> {
+    ::cloud::run(context.for_master(), provider, cluster_cidr).await
+}
+
+/// See [`::cloud::withdraw`].
+#[tasks::boxed]
+pub async fn withdraw(context: &Context, address: IpAddr) -> Result<(), Error> {
+    ::cloud::withdraw(&context.for_master(), address).await
+}

@@ -1,7 +1,7 @@
 //! `orchestrator::controllers` as it was released.
 
+use crate::client::Context;
 use controller_runtime::Error;
-use master_runtime::Context;
 use pki::Signer;
 use pki::jwt::SigningKeys;
 
@@ -30,7 +30,7 @@ impl From<Config> for ::controllers::Config {
 
 /// Runs all controllers until the context's token ends.
 pub async fn run(context: Context, config: Config) -> Result<(), Error> {
-    ::controllers::run(context, config.into()).await
+    ::controllers::run(context.for_master(), config.into()).await
 }
 
 /// [`run`] with custom grace periods.
@@ -40,11 +40,19 @@ pub async fn run_with(
     config: Config,
     grace_periods: GracePeriods,
 ) -> Result<(), Error> {
-    ::controllers::run(context, ::controllers::Config { grace_periods, ..config.into() }).await
+    ::controllers::run(
+        context.for_master(),
+        ::controllers::Config { grace_periods, ..config.into() },
+    )
+    .await
 }
 
 /// Runs the controllers of a federation's hub, whose objects are templates.
 #[tasks::boxed]
 pub async fn run_for_hub(context: Context, config: Config) -> Result<(), Error> {
-    ::controllers::run(context, ::controllers::Config { is_hub: true, ..config.into() }).await
+    ::controllers::run(
+        context.for_master(),
+        ::controllers::Config { is_hub: true, ..config.into() },
+    )
+    .await
 }

@@ -4,9 +4,9 @@ use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::PathBuf;
 
+use crate::client::Context;
 use ::api::Cidr;
 pub use ::dns::{Custom, Error};
-use ::master_runtime::Context;
 use tokio_util::sync::CancellationToken;
 
 #[derive(Debug, Clone)]
@@ -64,7 +64,7 @@ pub async fn publish(
     config: Config,
     server: Option<SocketAddrV4>,
 ) -> Result<(), Infallible> {
-    ::dns::publish(context.into(), config.with(Options::default()), server).await
+    ::dns::publish(context.for_node(), config.with(Options::default()), server).await
 }
 
 pub struct Server {
@@ -89,6 +89,6 @@ impl Server {
         options: Options,
         stop: CancellationToken,
     ) -> Result<(), Infallible> {
-        ::dns::run(context.into(), self.config.with(options), self.listener, stop).await
+        ::dns::run(context.for_node(), self.config.with(options), self.listener, stop).await
     }
 }

@@ -3,7 +3,7 @@
 use std::io;
 use std::net::IpAddr;
 
-use ::master_runtime::Context;
+use crate::client::Context;
 use tokio::sync::oneshot;
 
 #[derive(Debug, Clone, Copy)]
@@ -44,7 +44,7 @@ pub async fn run_with(
     options: Options,
     bound: oneshot::Sender<()>,
 ) -> io::Result<()> {
-    ::ingress::run(context, config.with(options), bound).await
+    ::ingress::run(context.for_master(), config.with(options), bound).await
 }
 
 #[tasks::boxed]
@@ -62,5 +62,5 @@ pub async fn withdraw_with(
     config: Config,
     options: Options,
 ) -> Result<(), controller_runtime::Error> {
-    ::ingress::withdraw(context, config.with(options)).await
+    ::ingress::withdraw(&context.for_master(), config.with(options)).await
 }

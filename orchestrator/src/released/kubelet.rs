@@ -52,30 +52,7 @@ pub mod images {
     }
 }
 
-pub mod network {
-    pub use ::pod_network::{
-        ClusterNetwork, ClusterSet, CniOptions, Finding, MeshOptions, Network, NetworkConfig,
-        NetworkError, Options, Peer, Peers, Pool, Prober, Report, Route, SHARED_BRIDGE,
-        VXLAN_SUFFIX, Vxlan, admit_masters, alias, claim, in_namespace, list_routes, masquerade,
-        plugin_address, preflight, release, remove, remove_route_via, remove_routes, route_via,
-    };
-
-    #[deprecated(note = "renamed to `Route`")]
-    pub type Routed = Route;
-
-    #[deprecated(note = "renamed to `list_routes`")]
-    pub async fn routed() -> Result<Vec<Route>, NetworkError> {
-        list_routes().await
-    }
-
-    pub mod programs {
-        pub use ::pod_network::programs::find;
-    }
-
-    pub mod resolv_conf {
-        pub use ::base::resolv_conf::{ResolvConf, name_servers, of_node, read};
-    }
-}
+pub mod network;
 
 pub mod pod {
 

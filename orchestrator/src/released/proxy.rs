@@ -53,7 +53,7 @@ pub async fn run_with(
         name_server: options.name_server,
         is_master: options.is_master,
     };
-    ::proxy::run(context.into(), config, stop).await
+    ::proxy::run(context.for_node(), config, stop).await
 }
 
 #[deprecated(note = "renamed to `install_service_route`")]

@@ -1,18 +1,24 @@
 //! `orchestrator::scheduler` as it was released.
 
-pub use ::scheduler::run;
+use crate::client::{Context, Error};
+
+/// See [`::scheduler::run`].
+#[tasks::boxed]
+pub async fn run(context: Context) -> Result<(), Error> {
+    ::scheduler::run(context.for_master()).await
+}
 
 /// The decision for one pod.
 pub mod decide {
-    use ::scheduler::snapshot::Snapshot;
-    use controller_runtime::view::released::Pod;
+    use super::snapshot::Snapshot;
+    use crate::client::view::Pod;
 
     pub use self::schedule_pod as decide;
     pub use ::scheduler::decide::{PendingReason, PendingReason as Waiting, Reason};
 
     /// Filters and scores all nodes, and returns the slot of the best node for `pod`.
     pub fn schedule_pod(snapshot: &Snapshot, pod: &Pod) -> Result<usize, PendingReason> {
-        ::scheduler::decide::schedule_pod(snapshot, &pod.clone().into())
+        snapshot.read(|inner| ::scheduler::decide::schedule_pod(inner, &pod.clone().into()))
     }
 }
 
@@ -23,10 +29,4 @@ pub mod pending {
     };
 }
 
-/// The cluster as the scheduler sees it.
-pub mod snapshot {
-    pub use ::scheduler::snapshot::{
-        Column, NodeAttributes, NodeAttributes as Traits, Requests, Snapshot, non_zero_requests,
-        non_zero_requests as scored,
-    };
-}
+pub mod snapshot;

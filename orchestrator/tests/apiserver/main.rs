@@ -196,7 +196,7 @@ fn pki(folder: PathBuf) -> Pki {
         addresses: Vec::new(),
         api_service: IpAddr::V4(Ipv4Addr::new(10, 96, 0, 1)),
     };
-    Pki::open(&folder, &names, time::OffsetDateTime::now_utc()).expect("certificates")
+    Pki::open(&folder, &names, &[], time::OffsetDateTime::now_utc()).expect("certificates")
 }
 
 fn config(pki: &Pki, listener: TcpListener, node: &store::Node) -> apiserver::Config {

@@ -22,10 +22,10 @@ use api::kinds::{
 };
 use api::{Key, Kind, Object, kinds};
 use controller_runtime::view::Pod;
-use controller_runtime::{Cache, Error, Next, WorkQueue};
+use controller_runtime::{Cache, Controller, Error, Next, WorkQueue, controller};
 use controllers::GracePeriods;
 use master_runtime::election::Election;
-use master_runtime::{Api, Context, Controller, controller};
+use master_runtime::{Api, Context};
 use registry::{
     Actor, Config, DeleteOptions, ListOptions, Propagation, Registry, Subresource, WriteOptions,
     claim, custom,
@@ -53,7 +53,7 @@ struct Kubelet {
     pods: Cache<Pod>,
 }
 
-impl Controller for Kubelet {
+impl Controller<Api> for Kubelet {
     type Key = Key;
     const NAME: &'static str = "kubelet";
 

@@ -69,7 +69,7 @@ impl Node {
             addresses: vec![IpAddr::V4(Ipv4Addr::LOCALHOST)],
             api_service: IpAddr::V4(Ipv4Addr::new(10, 96, 0, 1)),
         };
-        let pki = Pki::open(&dir.path().join("pki"), &names, time::OffsetDateTime::now_utc())
+        let pki = Pki::open(&dir.path().join("pki"), &names, &[], time::OffsetDateTime::now_utc())
             .expect("certificates are made");
         for namespace in ["default", "kube-node-lease"] {
             let object = Object::new(&NAMESPACE, &Key::cluster(namespace));
@@ -116,7 +116,6 @@ impl Node {
             network: network(),
             dns: Dns::default(),
             api_service: (Ipv4Addr::new(10, 96, 0, 1), 443),
-            network_options: pod_network::Options::default(),
             pod_manifest_path: None,
             shutdown: kubelet::ShutdownGracePeriods::default(),
             node: kubelet::NodeOptions::default(),
@@ -286,6 +285,11 @@ fn network() -> NetworkConfig {
         bridge: "orch-test".into(),
         owner: "the test".into(),
         metric: u32::MAX,
+        mtu: None,
+        no_firewall_rules: false,
+        resolv_conf: None,
+        mesh: None,
+        cni: None,
     }
 }
 

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::PodSpec;
 use kubelet::cgroup;
 use kubelet::pod::oci::{self, Host, Qos, SpecInput};
 use kubelet::pod::user;
-use pod_network::{Network, NetworkConfig};
+use orchestrator::kubelet::network::{Network, NetworkConfig};
 use serde_json::{Value, json};
 use shim::{ContainerPhase, Sandbox, Shim, StartRequest, State};
 

@@ -51,7 +51,7 @@ async fn found(world: &World) -> (BootstrapToken, [Registrar; 2]) {
         addresses: Vec::new(),
         api_service: [10, 96, 0, 1].into(),
     };
-    let pki = pki::Pki::open(&dir.join("pki"), &names, now).expect("certificates");
+    let pki = pki::Pki::open(&dir.join("pki"), &names, &[], now).expect("certificates");
     let first = range("10.244.0.0/24");
     assert_eq!(join::register_master(&world.registry, "master", dir, &pki, first).await, Ok(first));
     let token = BootstrapToken::generate();

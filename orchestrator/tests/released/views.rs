@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use orchestrator::api::Key;
 use orchestrator::api::kinds::{NAMESPACE, POD, REPLICA_SET};
-use orchestrator::client::Cache;
-use orchestrator::client::Context;
 use orchestrator::client::condition::Condition;
 use orchestrator::client::view::{EndpointSlice, HostPort, Index, Node, Pod};
+use orchestrator::client::{
+    Api, Cache, Context, Controller, Error, MetadataInformers, Next, WorkQueue, controller,
+};
 use orchestrator::controllers;
 use orchestrator::etcd::Store;
 use orchestrator::pki::jwt::SigningKeys;
@@ -68,12 +70,47 @@ fn a_snapshot_schedules_and_lists_released_pods() {
 }
 
 #[test]
+fn what_a_program_writes_into_a_snapshot_counts() {
+    let mut snapshot = Snapshot::default();
+    snapshot.set_node(&node("a", "other:1"));
+    snapshot.set_node(&node("b", "large:1"));
+    let untouched = snapshot.clone();
+    snapshot.pods.capacity[1] = 0;
+    assert_eq!(schedule_pod(&snapshot, &pod("p")), Ok(0));
+    snapshot.ports[0] = HostPort::of_pod(&pod("other"));
+    assert!(schedule_pod(&snapshot, &pod("p")).is_err());
+    assert_eq!(schedule_pod(&untouched, &pod("p")), Ok(1));
+}
+
+#[test]
 fn a_slice_is_found_by_its_addresses() {
     let slices = Cache::<EndpointSlice>::default();
     let endpoints = json!([{"addresses": ["10.0.0.1"]}]);
     let slice = json!({"metadata": {"name": "s"}, "endpoints": endpoints, "ports": null});
     slices.put(serde_json::from_value(slice).expect("a valid slice"));
     assert_eq!(slices.count(Index::Address, "10.0.0.1"), 1);
+}
+
+/// Creates a pod for each ConfigMap.
+struct PodMaker;
+
+impl Controller for PodMaker {
+    type Key = Key;
+    const NAME: &'static str = "pod-maker";
+
+    fn keys(&self) -> Vec<Key> {
+        Vec::new()
+    }
+
+    async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
+        if api.context().caches.get::<Pod>().get(key).is_none() {
+            let metadata = json!({"namespace": key.namespace, "name": key.name});
+            let pod =
+                json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec()});
+            api.create(&POD, pod).await?;
+        }
+        Ok(Next::Await)
+    }
 }
 
 /// Waits for a pod with another UID.
@@ -124,5 +161,18 @@ async fn released_pods_are_cached_and_disrupted_beside_the_controllers() {
     let why = Condition { kind: "DisruptionTarget", status: "True", reason: "Test", message: "" };
     api.disrupt(&first, why, Some(0)).await.expect("the pod is deleted");
     assert!(api.get(&POD, &first.meta.key()).await.expect("the store answers").is_none());
-    pod_other_than(&first.meta.uid, &pods).await;
+    let second = pod_other_than(&first.meta.uid, &pods).await;
+
+    let work = WorkQueue::default();
+    let queue = work.clone();
+    let informers = MetadataInformers::follow(
+        &context,
+        |kind| kind.kind == "ConfigMap",
+        move |_, _, _, new| new.into_iter().for_each(|meta| queue.add(meta.key())),
+    );
+    assert_eq!(informers.kinds().len(), 1);
+    tokio::select! {
+        () = controller::run(&PodMaker, &work, &api, context.token()) => panic!("it has stopped"),
+        made = pod_other_than(&second.meta.uid, &pods) => assert_eq!(made.meta.name, "kube-root-ca.crt"),
+    }
 }

@@ -21,9 +21,9 @@ use tokio_util::sync::CancellationToken;
 
 use api::{Cidr, Key};
 use controller_runtime::view::{Node, Service};
-use controller_runtime::{Error, WorkQueue};
+use controller_runtime::{Controller, Error, WorkQueue, controller};
 pub use local::Local;
-use master_runtime::{Context, Controller, controller};
+use master_runtime::{Api, Context};
 pub use service::withdraw;
 
 /// The future that a provider's methods return.
@@ -131,7 +131,7 @@ async fn lead(
     Ok(())
 }
 
-async fn drive<C: Controller>(
+async fn drive<C: Controller<Api>>(
     context: &Context,
     (controller, work): (C, WorkQueue<C::Key>),
     stop: CancellationToken,

@@ -6,8 +6,8 @@ use super::{Provider, failed};
 use api::lifecycle::Subresource;
 use api::{Key, Object};
 use controller_runtime::view::Node;
-use controller_runtime::{Cache, Error, Next, WorkQueue};
-use master_runtime::{Api, Context, Controller};
+use controller_runtime::{Cache, Controller, Error, Next, WorkQueue};
+use master_runtime::{Api, Context};
 
 /// Keeps pods off a node that waits for this controller.
 const UNINITIALIZED: &str = "node.cloudprovider.kubernetes.io/uninitialized";
@@ -27,7 +27,7 @@ impl NodeController {
     }
 }
 
-impl Controller for NodeController {
+impl Controller<Api> for NodeController {
     type Key = Key;
     const NAME: &'static str = "cloud-node-controller";
 

@@ -12,8 +12,8 @@ use api::{Cidr, Key, Object};
 use controller_runtime::condition::{Condition, set_condition};
 use controller_runtime::key_index::KeyIndex;
 use controller_runtime::view::{Node, ObjectRef};
-use controller_runtime::{Cache, Error, Next, Severity, WorkQueue};
-use master_runtime::{Api, Controller};
+use controller_runtime::{Cache, Controller, Error, Next, Severity, WorkQueue};
+use master_runtime::Api;
 
 pub(super) struct RouteController {
     provider: Arc<dyn Provider>,
@@ -100,7 +100,7 @@ fn route(node: &Node, cluster: Cidr) -> Option<(Cidr, Ipv4Addr)> {
     (cluster.overlaps(pods) && pods.size() < cluster.size()).then_some((pods, via))
 }
 
-impl Controller for RouteController {
+impl Controller<Api> for RouteController {
     type Key = Item;
     const NAME: &'static str = "route-controller";
 

@@ -21,8 +21,8 @@ use controller_runtime::exposure::{
 };
 use controller_runtime::view::discovery::EndpointSlice;
 use controller_runtime::view::{Index, Node, ObjectRef, Service};
-use controller_runtime::{Cache, Error, Next, Severity, WorkQueue};
-use master_runtime::{Api, Context, Controller};
+use controller_runtime::{Cache, Controller, Error, Next, Severity, WorkQueue};
+use master_runtime::{Api, Context};
 
 /// The polling interval of a Service that waits: no event signals that a port has become free.
 const RETRY: Duration = Duration::from_secs(2);
@@ -202,7 +202,7 @@ pub async fn withdraw(context: &Context, address: IpAddr) -> Result<(), Error> {
     Ok(())
 }
 
-impl Controller for ServiceController {
+impl Controller<Api> for ServiceController {
     type Key = Key;
     const NAME: &'static str = "service-controller";
 

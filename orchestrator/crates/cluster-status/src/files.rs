@@ -101,7 +101,7 @@ mod tests {
             addresses: Vec::new(),
             api_service: [10, 96, 0, 1].into(),
         };
-        pki::Pki::open(&dir.path().join("pki"), &names, time::OffsetDateTime::now_utc())
+        pki::Pki::open(&dir.path().join("pki"), &names, &[], time::OffsetDateTime::now_utc())
             .expect("made");
         let after = |days: i64| {
             let now = Timestamp::now() + SignedDuration::from_hours(24 * days);

@@ -63,8 +63,27 @@ impl Next {
     }
 }
 
+/// What a controller writes through: an [`Api`], or a master's extension of it.
+pub trait Writer: Send + Sync {
+    /// The [`Api`] that records its writes.
+    fn api(&self) -> &Api;
+
+    /// The same writer, with its writes recorded by `api`.
+    fn recorded_by(&self, api: &Api) -> Self;
+}
+
+impl Writer for Api {
+    fn api(&self) -> &Api {
+        self
+    }
+
+    fn recorded_by(&self, api: &Api) -> Self {
+        api.clone()
+    }
+}
+
 /// Reconciles the actual state with the desired state, one key at a time.
-pub trait Controller: Sync {
+pub trait Controller<W: Writer>: Sync {
     /// The unit of work: mostly an object's name.
     type Key: Ord + Clone + Debug + Send + Sync + 'static;
     /// Its name in logs and events.
@@ -77,7 +96,7 @@ pub trait Controller: Sync {
     fn reconcile(
         &self,
         key: &Self::Key,
-        api: &Api,
+        api: &W,
     ) -> impl Future<Output = Result<Next, Error>> + Send;
 }
 
@@ -153,13 +172,13 @@ fn now() -> std::time::Instant {
 }
 
 /// Runs a controller until `stop`.
-pub async fn run<C: Controller>(
+pub async fn run<W: Writer, C: Controller<W>>(
     controller: &C,
     work: &WorkQueue<C::Key>,
-    api: &Api,
+    writer: &W,
     stop: CancellationToken,
 ) {
-    run_any(controller, work, api, stop).await;
+    run_any(&WithWriter { controller, writer }, work, writer.api(), stop).await;
 }
 
 /// A [`Controller`] as a trait object, so that the loop is compiled once for each type of key and not
@@ -170,13 +189,18 @@ trait AnyController<K>: Sync {
     fn reconcile<'a>(&'a self, key: &'a K, api: &'a Api) -> BoxFuture<'a, Result<Next, Error>>;
 }
 
-impl<C: Controller> AnyController<C::Key> for C {
+struct WithWriter<'a, C, W> {
+    controller: &'a C,
+    writer: &'a W,
+}
+
+impl<W: Writer, C: Controller<W>> AnyController<C::Key> for WithWriter<'_, C, W> {
     fn name(&self) -> &'static str {
         C::NAME
     }
 
     fn keys(&self) -> Vec<C::Key> {
-        Controller::keys(self)
+        self.controller.keys()
     }
 
     fn reconcile<'a>(
@@ -184,7 +208,7 @@ impl<C: Controller> AnyController<C::Key> for C {
         key: &'a C::Key,
         api: &'a Api,
     ) -> BoxFuture<'a, Result<Next, Error>> {
-        Box::pin(Controller::reconcile(self, key, api))
+        Box::pin(async move { self.controller.reconcile(key, &self.writer.recorded_by(api)).await })
     }
 }
 

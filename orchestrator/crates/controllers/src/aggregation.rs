@@ -10,8 +10,8 @@ use api::Key;
 use api::rbac::Rule;
 use controller_runtime::selectors::SelectorIndex;
 use controller_runtime::view::rbac::ClusterRole;
-use controller_runtime::{Cache, Error, Next, WorkQueue};
-use master_runtime::{Api, Context, Controller};
+use controller_runtime::{Cache, Controller, Error, Next, WorkQueue};
+use master_runtime::{Api, Context};
 use registry::Subresource;
 
 /// Aggregates ClusterRoles.
@@ -60,7 +60,7 @@ impl AggregationController {
     }
 }
 
-impl Controller for AggregationController {
+impl Controller<Api> for AggregationController {
     type Key = Key;
     const NAME: &'static str = "clusterrole-aggregation-controller";
 

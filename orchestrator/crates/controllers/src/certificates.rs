@@ -19,9 +19,9 @@ use api::user::{NODE_PREFIX, NODES};
 use api::x509::Request;
 use api::{Key, Object, Status, bytes, time};
 use controller_runtime::api::uid_precondition;
-use controller_runtime::{AnyCache, Error, Next, WorkQueue};
+use controller_runtime::{AnyCache, Controller, Error, Next, WorkQueue};
 use master_runtime::rbac::Rbac;
-use master_runtime::{Api, Context, Controller};
+use master_runtime::{Api, Context};
 use pki::Signer;
 use registry::{Actor, Subresource};
 
@@ -72,7 +72,7 @@ impl CertificateController {
     }
 }
 
-impl Controller for CertificateController {
+impl Controller<Api> for CertificateController {
     type Key = Key;
     const NAME: &'static str = "certificate-controller";
 

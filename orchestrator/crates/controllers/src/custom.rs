@@ -9,8 +9,8 @@ use api::kinds::CUSTOM_RESOURCE_DEFINITION;
 use api::kinds::custom::FINALIZER;
 use api::{Key, Kind, Object};
 use controller_runtime::condition::{Condition, set_condition};
-use controller_runtime::{AnyCache, Error, Next, WorkQueue};
-use master_runtime::{Api, Context, Controller, MetadataInformers};
+use controller_runtime::{AnyCache, Controller, Error, Next, WorkQueue};
+use master_runtime::{Api, Context, MetadataInformers};
 use registry::Subresource;
 
 /// Finalizes terminating CustomResourceDefinitions.
@@ -39,7 +39,7 @@ impl CrdFinalizer {
     }
 }
 
-impl Controller for CrdFinalizer {
+impl Controller<Api> for CrdFinalizer {
     type Key = Key;
     const NAME: &'static str = "customresourcedefinition-controller";
 

@@ -7,8 +7,8 @@ use crate::enqueue::enqueue_object;
 use api::kinds::{CONFIG_MAP, SERVICE_ACCOUNT};
 use api::{Key, Kind, Object};
 use controller_runtime::view::{Meta, Namespace};
-use controller_runtime::{Cache, Error, Next, WorkQueue};
-use master_runtime::{Api, Context, Controller};
+use controller_runtime::{Cache, Controller, Error, Next, WorkQueue};
+use master_runtime::{Api, Context};
 use registry::Subresource;
 
 const ACCOUNT: &str = "default";
@@ -40,7 +40,7 @@ impl NamespaceDefaultsController {
     }
 }
 
-impl Controller for NamespaceDefaultsController {
+impl Controller<Api> for NamespaceDefaultsController {
     type Key = Key;
     const NAME: &'static str = "namespace-defaults-controller";
 

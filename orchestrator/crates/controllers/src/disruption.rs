@@ -14,8 +14,8 @@ use api::kinds::{DEPLOYMENT, REPLICA_SET};
 use api::{Key, Object, time};
 use controller_runtime::condition::{Condition, set_budget_condition, set_pod_condition};
 use controller_runtime::view::{IntOrPercent, ObjectRef, Pod, PodDisruptionBudget};
-use controller_runtime::{Cache, Error, Next, Severity, WorkQueue};
-use master_runtime::{Api, Context, Controller};
+use controller_runtime::{Cache, Controller, Error, Next, Severity, WorkQueue};
+use master_runtime::{Api, Context};
 use registry::Subresource;
 
 /// A pod that is not deleted this long after its eviction was granted is assumed to stay.
@@ -56,7 +56,7 @@ impl DisruptionController {
     }
 }
 
-impl Controller for DisruptionController {
+impl Controller<Api> for DisruptionController {
     type Key = Key;
     const NAME: &'static str = "disruption-controller";
 
@@ -195,7 +195,7 @@ fn targeted_at(pod: &Pod) -> Option<Timestamp> {
     awaits_deletion.then(|| target.transition.unwrap_or_default())
 }
 
-impl Controller for StaleDisruptionController {
+impl Controller<Api> for StaleDisruptionController {
     type Key = Key;
     const NAME: &'static str = DisruptionController::NAME;
 

@@ -20,9 +20,9 @@ use crate::enqueue::{enqueue_by, enqueue_if};
 use api::Key;
 use controller_runtime::condition::Condition;
 use controller_runtime::view::{Effect, Index, Node, ObjectRef, Pod, Taint};
-use controller_runtime::{Cache, Error, Next, Severity, WorkQueue};
+use controller_runtime::{Cache, Controller, Error, Next, Severity, WorkQueue};
 use master_runtime::election::Term;
-use master_runtime::{Api, Context, Controller};
+use master_runtime::{Api, Context};
 
 /// Evicts pods for `NoExecute` taints.
 pub(super) struct TaintEvictionController {
@@ -75,7 +75,7 @@ fn is_no_execute(taint: &&Taint) -> bool {
     taint.effect == Effect::NoExecute
 }
 
-impl Controller for TaintEvictionController {
+impl Controller<Api> for TaintEvictionController {
     type Key = Key;
     const NAME: &'static str = "taint-eviction-controller";
 

@@ -30,9 +30,9 @@ use crate::write;
 use api::kinds::POD;
 use api::{Key, Kind, Object};
 use controller_runtime::view::{Meta, ObjectRef, OwnerReference, Pod};
-use controller_runtime::{AnyCache, Cache, Error, Next, Severity, WorkQueue};
+use controller_runtime::{AnyCache, Cache, Controller, Error, Next, Severity, WorkQueue};
 use master_runtime::metadata_informers::PerKind;
-use master_runtime::{Api, Context, Controller, MetadataInformers};
+use master_runtime::{Api, Context, MetadataInformers};
 use registry::{Propagation, Subresource};
 
 /// The finalizers of the propagation policies `Foreground` and `Orphan`.
@@ -178,7 +178,7 @@ fn key_of(kind: &Kind, owner: &OwnerReference, meta: &Meta) -> Key {
     }
 }
 
-impl Controller for GarbageCollector {
+impl Controller<Api> for GarbageCollector {
     type Key = Node;
     const NAME: &'static str = "generic-garbage-collector";
 

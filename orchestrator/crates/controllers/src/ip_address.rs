@@ -11,8 +11,8 @@ use api::kinds::{IP_ADDRESS, SERVICE_CIDR};
 use api::{Key, Object};
 use controller_runtime::condition::{Condition, set_condition};
 use controller_runtime::view::{Index, IpAddress, Service, View as _};
-use controller_runtime::{AnyCache, Cache, Error, Next, WorkQueue};
-use master_runtime::{Api, Context, Controller};
+use controller_runtime::{AnyCache, Cache, Controller, Error, Next, WorkQueue};
+use master_runtime::{Api, Context};
 use registry::Subresource;
 
 const MANAGED_BY: &str = "ipaddress.kubernetes.io/managed-by";
@@ -45,7 +45,7 @@ impl IpAddressController {
     }
 }
 
-impl Controller for IpAddressController {
+impl Controller<Api> for IpAddressController {
     type Key = Key;
     const NAME: &'static str = "ipallocator-repair-controller";
 

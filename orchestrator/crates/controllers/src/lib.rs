@@ -3,7 +3,7 @@
 //!
 //! Each controller has a file or folder, and all have one shape: a struct with the caches it reads;
 //! `new`, which maps cache changes to work queue keys; `reconcile`, which reads, plans and writes;
-//! and a pure `plan` with the policy. They run in the loop of [`mod@master_runtime::controller`].
+//! and a pure `plan` with the policy. They run in the loop of [`mod@controller_runtime::controller`].
 //!
 //! A change reaches the keys that it concerns through an index, never by a scan. The controllers of
 //! pod sets then visit only the changed pods. Others may visit all that their key owns: the
@@ -90,9 +90,9 @@ use tokio_util::sync::CancellationToken;
 
 use api::kinds::{CRON_JOB, DAEMON_SET, DEPLOYMENT, REPLICA_SET, STATEFUL_SET};
 use controller_runtime::view::{ReplicaSet, ReplicationController};
-use controller_runtime::{Error, WorkQueue};
+use controller_runtime::{Controller, Error, WorkQueue, controller};
 use master_runtime::election::Term;
-use master_runtime::{Context, Controller, controller};
+use master_runtime::{Api, Context};
 use pki::Signer;
 use pki::jwt::SigningKeys;
 
@@ -212,7 +212,7 @@ fn of_api(context: &Context, config: &Config) -> Vec<Runner> {
 type Runner = Box<dyn FnOnce(CancellationToken) -> BoxFuture<'static, ()>>;
 
 /// Makes a controller, with a context of its own.
-fn runner<C: Controller>(
+fn runner<C: Controller<Api> + Send + 'static>(
     context: &Context,
     new: impl FnOnce(&Context) -> (C, WorkQueue<C::Key>),
 ) -> Runner {

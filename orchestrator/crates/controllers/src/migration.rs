@@ -14,8 +14,8 @@ use api::kinds::{
 use api::validate::error::text;
 use api::{Key, Kind, Object, Status};
 use controller_runtime::condition::{Condition, set_condition};
-use controller_runtime::{AnyCache, Error, Next, WorkQueue};
-use master_runtime::{Api, Context, Controller};
+use controller_runtime::{AnyCache, Controller, Error, Next, WorkQueue};
+use master_runtime::{Api, Context};
 use registry::{Actor, Subresource, WriteOptions};
 
 /// How long a kind may take to appear, and how often it is looked for.
@@ -34,7 +34,7 @@ impl MigrationController {
     }
 }
 
-impl Controller for MigrationController {
+impl Controller<Api> for MigrationController {
     type Key = Key;
     const NAME: &'static str = "storage-version-migrator-controller";
 
@@ -94,7 +94,9 @@ impl Controller for MigrationController {
 
 /// Ends with a conflict if the kind's definition changes meanwhile, or the catalog is behind it.
 async fn migrate(kind: &Kind, api: &Api) -> Result<(), Error> {
-    let (Context { registry, caches, .. }, name) = (api.context(), Key::cluster(kind.resource()));
+    let registry = &api.context().registry;
+    let caches = &api.context().caches;
+    let name = Key::cluster(kind.resource());
     let definition = api.get(&DEFINITION, &name).await?;
     let cache = caches.any(kind);
     let actor = Actor::component(MigrationController::NAME);

@@ -28,8 +28,8 @@ use api::validate::error::text;
 use api::{Key, Object, time};
 use controller_runtime::condition::{Condition, set_condition};
 use controller_runtime::view::{Effect, Index, Lease, Node, ObjectRef, Pod, Taint};
-use controller_runtime::{Cache, Error, Next, Severity, WorkQueue};
-use master_runtime::{Api, Context, Controller};
+use controller_runtime::{Cache, Controller, Error, Next, Severity, WorkQueue};
+use master_runtime::{Api, Context};
 use registry::Subresource;
 
 /// Namespace of the nodes' Leases.
@@ -131,7 +131,7 @@ fn now() -> std::time::Instant {
     Instant::now().into_std()
 }
 
-impl Controller for NodeLifecycleController {
+impl Controller<Api> for NodeLifecycleController {
     type Key = Key;
     const NAME: &'static str = "node-controller";
 

@@ -8,8 +8,8 @@ use jiff::SignedDuration;
 use api::Key;
 use api::kinds::POD_CERTIFICATE_REQUEST;
 use controller_runtime::api::uid_precondition;
-use controller_runtime::{AnyCache, Error, Next, WorkQueue};
-use master_runtime::{Api, Context, Controller};
+use controller_runtime::{AnyCache, Controller, Error, Next, WorkQueue};
+use master_runtime::{Api, Context};
 
 const KEPT: SignedDuration = SignedDuration::from_mins(15);
 
@@ -22,7 +22,7 @@ impl Cleaner {
     }
 }
 
-impl Controller for Cleaner {
+impl Controller<Api> for Cleaner {
     type Key = Key;
     const NAME: &'static str = "podcertificaterequestcleaner";
 

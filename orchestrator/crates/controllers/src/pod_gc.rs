@@ -25,8 +25,8 @@ use controller_runtime::api::uid_precondition;
 use controller_runtime::condition::{Condition, set_pod_condition};
 use controller_runtime::key_index::KeyIndex;
 use controller_runtime::view::{Index, Node, Pod};
-use controller_runtime::{Cache, Error, Next, WorkQueue};
-use master_runtime::{Api, Context, Controller};
+use controller_runtime::{Cache, Controller, Error, Next, WorkQueue};
+use master_runtime::{Api, Context};
 use registry::Subresource;
 
 const TERMINATED_MAX: usize = 12_500;
@@ -108,7 +108,7 @@ impl PodGc {
     }
 }
 
-impl Controller for PodGc {
+impl Controller<Api> for PodGc {
     type Key = Task;
     const NAME: &'static str = "pod-garbage-collector";
 

@@ -6,8 +6,8 @@ use crate::enqueue::enqueue_changes;
 use api::admission::type_checking;
 use api::kinds::VALIDATING_ADMISSION_POLICY;
 use api::{Key, Object};
-use controller_runtime::{AnyCache, Error, Next, WorkQueue};
-use master_runtime::{Api, Context, Controller};
+use controller_runtime::{AnyCache, Controller, Error, Next, WorkQueue};
+use master_runtime::{Api, Context};
 use registry::Subresource;
 
 /// Writes `status.typeChecking` of ValidatingAdmissionPolicies.
@@ -22,7 +22,7 @@ impl PolicyStatusController {
     }
 }
 
-impl Controller for PolicyStatusController {
+impl Controller<Api> for PolicyStatusController {
     type Key = Key;
     const NAME: &'static str = "validatingadmissionpolicy-status";
 

@@ -19,8 +19,8 @@ use api::resources::{self, ResourceList};
 use api::{Key, Kind, Object, Quantity, Status};
 use controller_runtime::view::Pod;
 use controller_runtime::view::discovery::hash;
-use controller_runtime::{AnyCache, Cache, Error, Next, WorkQueue};
-use master_runtime::{Api, Context, Controller, MetadataInformers};
+use controller_runtime::{AnyCache, Cache, Controller, Error, Next, WorkQueue};
+use master_runtime::{Api, Context, MetadataInformers};
 use registry::Subresource;
 
 /// Changes within this time are counted together.
@@ -146,7 +146,7 @@ fn usage_version(pod: &Pod, now: Timestamp) -> u64 {
     hash((&meta.uid, meta.generation, pod.is_terminal(), resized, overdue))
 }
 
-impl Controller for ResourceQuotaController {
+impl Controller<Api> for ResourceQuotaController {
     type Key = Key;
     const NAME: &'static str = "resourcequota-controller";
 

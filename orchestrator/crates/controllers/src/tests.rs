@@ -49,7 +49,10 @@ impl Cluster {
         cluster
     }
 
-    fn start<C: Controller>(&mut self, new: impl FnOnce(&Context) -> (C, WorkQueue<C::Key>)) {
+    fn start<C: Controller<Api> + 'static>(
+        &mut self,
+        new: impl FnOnce(&Context) -> (C, WorkQueue<C::Key>),
+    ) {
         let ((controller, work), api) = (new(&self.context), self.context.api(C::NAME));
         controller.keys().into_iter().for_each(|key| work.add(key));
         while work.pop().is_some() {}
@@ -202,7 +205,7 @@ async fn the_renewal_of_a_lease_causes_no_work() {
 
 #[tokio::test]
 async fn a_start_queues_no_pod_that_is_in_order() {
-    fn queued<C: Controller>((controller, work): (C, WorkQueue<C::Key>)) -> usize {
+    fn queued<C: Controller<Api>>((controller, work): (C, WorkQueue<C::Key>)) -> usize {
         controller.keys().len() + std::iter::from_fn(|| work.pop()).count()
     }
     let cluster = Cluster::new(5);

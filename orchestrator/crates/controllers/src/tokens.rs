@@ -12,8 +12,8 @@ use api::{Key, Object, Status, bytes, time};
 use controller_runtime::api::uid_precondition;
 use controller_runtime::key_index::KeyIndex;
 use controller_runtime::view::Meta;
-use controller_runtime::{AnyCache, Error, Next, WorkQueue};
-use master_runtime::{Api, Context, Controller};
+use controller_runtime::{AnyCache, Controller, Error, Next, WorkQueue};
+use master_runtime::{Api, Context};
 use registry::{Subresource, token};
 
 /// A work queue key.
@@ -63,7 +63,7 @@ fn account_of(secret: &Meta) -> Option<Key> {
     Some(Key::namespaced(&secret.namespace, secret.annotation(ACCOUNT_NAME)?))
 }
 
-impl Controller for TokensController {
+impl Controller<Api> for TokensController {
     type Key = Task;
     const NAME: &'static str = "tokens-controller";
 

@@ -19,8 +19,8 @@ use api::validate::names::dns_subdomain;
 use api::{Key, Object};
 use controller_runtime::api::uid_precondition;
 use controller_runtime::view::{Ingress, ObjectRef};
-use controller_runtime::{Cache, Error, Next, Severity, WorkQueue};
-use master_runtime::{Api, Context, Controller, controller};
+use controller_runtime::{Cache, Controller, Error, Next, Severity, WorkQueue, controller};
+use master_runtime::{Api, Context};
 use registry::Subresource;
 
 const CLASS: &str = "orchestrator";
@@ -183,7 +183,7 @@ async fn write_status(ingress: &Ingress, addresses: &[IpAddr], api: &Api) -> Res
     api.update(ingress, Subresource::Status, set).await
 }
 
-impl Controller for Publisher {
+impl Controller<Api> for Publisher {
     type Key = Item;
     const NAME: &'static str = "ingress-controller";
 

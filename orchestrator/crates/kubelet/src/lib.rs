@@ -108,8 +108,6 @@ pub struct Config {
     pub tls: ServerTls,
     /// The keys that sign projected service account tokens; none on a node that has joined.
     pub token_keys: pki::jwt::SigningKeys,
-    /// The pod network's MTU, firewall rules, resolver, and ways to other nodes.
-    pub network_options: pod_network::Options,
     /// The folder or file of static pods; by default `pod-manifests` in the data directory.
     pub pod_manifest_path: Option<PathBuf>,
     /// The time that pods get when the machine shuts down.
@@ -316,8 +314,7 @@ async fn prepare(context: Context, config: Config) -> Result<Shared, KubeletErro
     let image_dir = config.data_dir.join("images");
     let images = tokio::task::spawn_blocking(move || ImageStore::open(image_dir));
     let record = config.data_dir.join("kubelet/addresses.json");
-    let network =
-        Network::open_with(config.network.clone(), config.network_options.clone(), &record).await?;
+    let network = Network::open(config.network.clone(), &record).await?;
     let images = match images.await {
         Ok(images) => images?,
         Err(error) => std::panic::resume_unwind(error.into_panic()),

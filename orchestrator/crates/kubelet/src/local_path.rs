@@ -55,7 +55,7 @@ struct Directories {
     data_dir: PathBuf,
 }
 
-impl Controller for Directories {
+impl Controller<Api> for Directories {
     /// The name of a volume.
     type Key = String;
     const NAME: &'static str = "kubelet";

@@ -136,7 +136,7 @@ fn is_current(shared: &Shared, node: &Node) -> bool {
     node.status.allocatable == allocatable(&shared.config.node, node.status.capacity.clone())
         && node.condition("Ready").is_some_and(|condition| condition.status == ready)
         && Pressure::ALL.iter().all(shows)
-        && super::peers::is_labelled(node, &shared.config.network_options)
+        && super::peers::is_labelled(node, &shared.config.network)
 }
 
 /// Why the node is not ready, if so.
@@ -181,7 +181,7 @@ async fn describe(shared: &Shared, marks: &[Mark]) -> Result<(), Status> {
     let key = Key::cluster(name);
     let describe = |node: &mut Object| {
         for (name, value) in
-            labels(name).into_iter().chain(super::peers::label(&shared.config.network_options))
+            labels(name).into_iter().chain(super::peers::label(&shared.config.network))
         {
             node.set_label(name, value);
         }

@@ -17,7 +17,7 @@ use controller_runtime::backend::Scope;
 use controller_runtime::condition::{Condition, set_condition};
 use controller_runtime::exposure::{address_of, is_ready};
 use controller_runtime::view::Node;
-use pod_network::{ClusterSet, MeshOptions, Options, Peer, Peers, Prober, Report};
+use pod_network::{ClusterSet, MeshOptions, NetworkConfig, Peer, Peers, Prober, Report};
 
 const LABEL: &str = "orchestrator.local/pod-network";
 const VXLAN: &str = "vxlan";
@@ -27,9 +27,9 @@ const CONDITION: &str = "PeersUnreachable";
 const CLUSTER_SET_CONDITION: &str = "ClusterSetUnreachable";
 
 /// The label that this node must have.
-pub(super) fn label(options: &Options) -> Option<(&'static str, &'static str)> {
-    let value = match options.mesh.as_ref()?.vxlan {
-        _ if options.cni.is_some() => "cni",
+pub(super) fn label(network: &NetworkConfig) -> Option<(&'static str, &'static str)> {
+    let value = match network.mesh.as_ref()?.vxlan {
+        _ if network.cni.is_some() => "cni",
         Some(_) => VXLAN,
         None => "direct",
     };
@@ -37,14 +37,14 @@ pub(super) fn label(options: &Options) -> Option<(&'static str, &'static str)> {
 }
 
 /// Whether the Node has its [`label`].
-pub(super) fn is_labelled(node: &Node, options: &Options) -> bool {
-    label(options)
+pub(super) fn is_labelled(node: &Node, network: &NetworkConfig) -> bool {
+    label(network)
         .is_none_or(|(name, value)| node.meta.labels.get(name).is_some_and(|label| label == value))
 }
 
 /// Connects this node to the others, until it is dropped.
 pub(super) async fn run(shared: &Shared) {
-    let Some(options) = &shared.config.network_options.mesh else { return };
+    let Some(options) = &shared.config.network.mesh else { return };
     let own = OwnNode {
         name: shared.config.node_name.clone(),
         address: options.address,

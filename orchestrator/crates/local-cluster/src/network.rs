@@ -45,12 +45,15 @@ impl Network {
             bridge: footprint.bridge.clone(),
             owner: layout.data_dir.display().to_string(),
             metric: footprint.metric,
+            mtu: None,
+            no_firewall_rules: layout.flags.get("no-firewall-rules").is_some(),
+            resolv_conf: None,
+            mesh: None,
+            cni: None,
         };
-        let mut options = pod_network::Options::default();
-        options.no_firewall_rules = layout.flags.get("no-firewall-rules").is_some();
         pod_network::masquerade(&footprint.table, &footprint.bridge)?;
         let addresses = layout.data_dir.join(ADDRESSES_FILE);
-        let bridge = pod_network::Network::open_with(config, options, &addresses).await?;
+        let bridge = pod_network::Network::open(config, &addresses).await?;
         Ok(Self { bridge, footprint })
     }
 

@@ -6,22 +6,19 @@ use std::sync::Arc;
 use crate::Context;
 use api::{Key, Kind, Object};
 use controller_runtime::Error;
+use controller_runtime::controller::Writer;
 use registry::{DeleteOptions, ListOptions, WriteOptions};
 
 /// A [`controller_runtime::Api`] whose context has the registry.
+#[derive(Clone)]
 pub struct Api {
-    pub(crate) plain: controller_runtime::Api,
+    plain: controller_runtime::Api,
     context: Arc<Context>,
 }
 
 impl Api {
     pub(crate) fn new(context: &Context, component: &'static str) -> Self {
-        Self { plain: context.plain().api(component), context: Arc::new(context.clone()) }
-    }
-
-    /// A client whose writes count for the barrier of `run`.
-    pub(crate) fn for_run(&self, run: &controller_runtime::Api) -> Self {
-        Self { plain: run.clone(), context: Arc::clone(&self.context) }
+        Self { plain: context.plain.api(component), context: Arc::new(context.clone()) }
     }
 
     /// The component's context.
@@ -53,6 +50,16 @@ impl Api {
         let options = WriteOptions::default();
         let bound = self.context.registry.bind(self.actor(), pod, Some(uid), node, &options).await;
         Ok(bound?)
+    }
+}
+
+impl Writer for Api {
+    fn api(&self) -> &controller_runtime::Api {
+        &self.plain
+    }
+
+    fn recorded_by(&self, api: &controller_runtime::Api) -> Self {
+        Self { plain: api.clone(), context: Arc::clone(&self.context) }
     }
 }
 

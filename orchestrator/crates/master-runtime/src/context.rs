@@ -5,7 +5,6 @@ use std::ops::Deref;
 use tokio_util::sync::CancellationToken;
 
 use crate::{Api, backend, election};
-use controller_runtime::{Caches, Recorder};
 use registry::Registry;
 use tasks::Tasks;
 
@@ -14,49 +13,27 @@ use tasks::Tasks;
 pub struct Context {
     /// The registry.
     pub registry: Registry,
-    /// One cache per kind and process.
-    pub caches: Caches,
-    /// The recorder of Events.
-    pub events: Recorder,
-    pub(crate) plain: controller_runtime::Context,
+    /// What a component has on a node too.
+    pub plain: controller_runtime::Context,
 }
 
 impl Context {
     /// A context whose background tasks run in `tasks`, and stop `root` if one fails.
     pub fn new(registry: Registry, tasks: &Tasks, root: &Tasks) -> Self {
         let plain = controller_runtime::Context::new(backend::of(registry.clone()), tasks, root);
-        Self::around(plain, registry)
-    }
-
-    pub(crate) fn around(plain: controller_runtime::Context, registry: Registry) -> Self {
-        Self { registry, caches: plain.caches.clone(), events: plain.events.clone(), plain }
-    }
-
-    /// The same without the registry, for a component that runs on nodes too.
-    #[doc(hidden)]
-    pub fn plain(&self) -> controller_runtime::Context {
-        let mut plain = self.plain.clone();
-        // The fields are public, so they may have been replaced.
-        plain.caches = self.caches.clone();
-        plain.events = self.events.clone();
-        plain
-    }
-
-    /// Adds the registry again to a context that was derived from this one.
-    fn with_plain(&self, plain: controller_runtime::Context) -> Self {
-        Self::around(plain, self.registry.clone())
+        Self { registry, plain }
     }
 
     /// See [`controller_runtime::Context::separate`].
     #[must_use]
     pub fn separate(&self) -> Self {
-        self.with_plain(self.plain().separate())
+        Self { registry: self.registry.clone(), plain: self.plain.separate() }
     }
 
     /// See [`controller_runtime::Context::with_own_metrics`].
     #[must_use]
     pub fn with_own_metrics(&self) -> Self {
-        self.with_plain(self.plain().with_own_metrics())
+        Self { registry: self.registry.clone(), plain: self.plain.with_own_metrics() }
     }
 
     /// See [`controller_runtime::Context::with_leader_election`].
@@ -94,7 +71,7 @@ impl Deref for Context {
 
 impl From<Context> for controller_runtime::Context {
     fn from(context: Context) -> Self {
-        context.plain()
+        context.plain
     }
 }
 

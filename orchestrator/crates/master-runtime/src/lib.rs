@@ -6,13 +6,10 @@
 mod api;
 pub mod backend;
 mod context;
-pub mod controller;
-mod released;
 pub mod election;
 pub mod metadata_informers;
 pub mod rbac;
 
 pub use self::api::Api;
 pub use self::context::Context;
-pub use self::controller::Controller;
 pub use self::metadata_informers::MetadataInformers;

@@ -183,13 +183,9 @@ pub const SHARED_FILES: [&str; 8] = [
 ];
 
 impl Pki {
-    /// Opens the directory, making or renewing what is missing or stale.
-    pub fn open(dir: &Path, names: &Names, now: OffsetDateTime) -> Result<Self, Error> {
-        Self::open_with(dir, names, &[], now)
-    }
-
-    /// [`Pki::open`], with further names and addresses for the API server's certificate.
-    pub fn open_with(
+    /// Opens the directory, making or renewing what is missing or stale. `api_sans` are further
+    /// names and addresses for the API server's certificate.
+    pub fn open(
         dir: &Path,
         names: &Names,
         api_sans: &[String],

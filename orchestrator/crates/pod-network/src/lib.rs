@@ -110,12 +110,6 @@ pub struct NetworkConfig {
     pub owner: String,
     /// The metric that this node's routes are known by.
     pub metric: u32,
-}
-
-/// The pod network's settings that have defaults.
-#[derive(Debug, Clone, Default)]
-#[non_exhaustive]
-pub struct Options {
     /// The MTU of new pods; by default that of the pods that run, or else of the default route.
     pub mtu: Option<u32>,
     /// Leaves the host's firewall alone, and logs the rules that it lacks.
@@ -132,7 +126,6 @@ pub struct Options {
 #[derive(Debug)]
 pub struct Network {
     config: NetworkConfig,
-    options: Options,
     pool: Arc<Pool>,
     /// For the next pod.
     mtu: AtomicU32,
@@ -143,25 +136,15 @@ pub struct Network {
 }
 
 impl Network {
-    /// [`Self::open_with`] the default options.
-    #[tasks::boxed]
-    pub async fn open(config: NetworkConfig, record: &Path) -> Result<Self, NetworkError> {
-        Self::open_with(config, Options::default(), record).await
-    }
-
     /// Reads which pod holds which address, makes the bridge and its routes, and opens the host's
     /// firewall for it. [`Self::maintain`] keeps them so.
     #[tasks::boxed]
-    pub async fn open_with(
-        config: NetworkConfig,
-        options: Options,
-        record: &Path,
-    ) -> Result<Self, NetworkError> {
+    pub async fn open(config: NetworkConfig, record: &Path) -> Result<Self, NetworkError> {
         let pool = Arc::new(recovery::open_pool(&config, record).await?);
         // Where br_netfilter cannot be loaded, preflight says what will not work.
         preflight::bridge_netfilter();
         let folder = record.parent().unwrap_or(record).to_owned();
-        let has_other_pods = match options.cni {
+        let has_other_pods = match config.cni {
             Some(_) => {
                 routes::all().await?.iter().any(|route| route.link.as_ref() == Some(&config.bridge))
             }
@@ -171,11 +154,11 @@ impl Network {
             let remedy = "run `orchestrator down` before --no-network is given or taken back";
             return Err(kernel("this node has another one")(std::io::Error::other(remedy)));
         }
-        let cni = options.cni.clone().map(|cni| Cni::open(cni, config.pod_cidr, &folder));
+        let cni = config.cni.clone().map(|cni| Cni::open(cni, config.pod_cidr, &folder));
         let cni = cni.transpose()?;
         let mtu = AtomicU32::new(bridge::DEFAULT_MTU);
         let problem = watch::Sender::new(cni.as_ref().and_then(Cni::problem));
-        let network = Self { config, options, pool, mtu, folder, cni, problem };
+        let network = Self { config, pool, mtu, folder, cni, problem };
         // `maintain` logs what is wrong with the firewall.
         network.sync().await?;
         Ok(network)
@@ -193,7 +176,7 @@ impl Network {
 
     /// The resolver configuration that pods inherit from the node.
     pub fn resolv_conf(&self) -> resolv_conf::ResolvConf {
-        self.options.resolv_conf.as_deref().map_or_else(resolv_conf::of_node, resolv_conf::read)
+        self.config.resolv_conf.as_deref().map_or_else(resolv_conf::of_node, resolv_conf::read)
     }
 
     /// The node's address on the bridge.

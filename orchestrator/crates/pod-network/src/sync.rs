@@ -66,12 +66,12 @@ impl Network {
 
     /// One sync. Returns what is wrong with the firewall, which does not keep the node from starting.
     pub(crate) async fn sync(&self) -> Result<Vec<String>, NetworkError> {
-        let allowed = !self.options.no_firewall_rules;
+        let allowed = !self.config.no_firewall_rules;
         let mut problems = match self.cni {
             Some(_) => forwarding_problem(forwarding::enable_all()),
             None => self.sync_bridge(allowed).await?,
         };
-        if self.options.mesh.is_some() {
+        if self.config.mesh.is_some() {
             let open =
                 move || firewall::has_marks().then(|| firewall::open(Traffic::Marked, allowed));
             problems.extend(blocking(move || Ok(open().unwrap_or_default())).await?);
@@ -80,8 +80,8 @@ impl Network {
     }
 
     async fn sync_bridge(&self, allowed: bool) -> Result<Vec<String>, NetworkError> {
-        let host = bridge::ensure(&self.config, &self.pool, self.options.mesh.as_ref()).await?;
-        self.mtu.store(self.options.mtu.unwrap_or(host.mtu), Ordering::Relaxed);
+        let host = bridge::ensure(&self.config, &self.pool, self.config.mesh.as_ref()).await?;
+        self.mtu.store(self.config.mtu.unwrap_or(host.mtu), Ordering::Relaxed);
         let bridge = self.config.bridge.clone();
         blocking(move || {
             sysctl::configure_bridge(&bridge).map_err(kernel(bridge.as_str()))?;

@@ -254,7 +254,8 @@ impl Scheduler {
     /// Returns once the state shows all that was written so far to pods, and if asked to claims
     /// and volumes.
     async fn wait_for_caches(&self, with_volumes: bool) {
-        let Context { registry, caches, .. } = self.api.context();
+        let registry = &self.api.context().registry;
+        let caches = &self.api.context().caches;
         let Ok(revision) = registry.newest_revision().await else { return };
         if !with_volumes {
             return self.pods.wait_for(revision).await;

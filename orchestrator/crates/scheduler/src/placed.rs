@@ -58,10 +58,6 @@ impl PlacedPods {
         self.by_uid.get_mut(&fingerprint(uid))
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Placed> {
-        self.by_uid.values().inspect(|_| visits::add(1))
-    }
-
     /// A superset of the pods with a property, in one namespace or in all.
     pub(super) fn with(&self, namespace: Option<&str>, property: Property<'_>) -> Vec<&Placed> {
         self.resolve(self.uids(namespace, property))

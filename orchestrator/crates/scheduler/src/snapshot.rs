@@ -25,7 +25,7 @@ use api::resources::ResourceList;
 use api::{Key, Quantity};
 use controller_runtime::selectors::SelectorIndex;
 pub(super) use controller_runtime::view::HostPort;
-use controller_runtime::view::{Node, Pod, PodDisruptionBudget, Taint, released};
+use controller_runtime::view::{Node, Pod, PodDisruptionBudget, Taint};
 
 /// The requests that scoring assumes for a pod without any. With zero, a node full of such pods
 /// would score like an empty node.
@@ -126,8 +126,6 @@ pub struct Snapshot {
     pub ports: Vec<Vec<HostPort>>,
     /// Pod counts by the UID of their controller.
     pub owners: Vec<BTreeMap<String, i64>>,
-    /// The pods given to [`Self::add_pod`], by their uid. The scheduler itself leaves it empty.
-    pub residents: Vec<BTreeMap<String, Arc<released::Pod>>>,
     /// Pods by their uid.
     pub(super) on_node: Vec<BTreeMap<String, Arc<Pod>>>,
     /// The labels of each namespace.
@@ -166,7 +164,6 @@ impl Snapshot {
             self.ports.push(Vec::new());
             self.owners.push(BTreeMap::new());
             self.on_node.push(BTreeMap::new());
-            self.residents.push(BTreeMap::new());
             self.journal.push();
             self.domains.set(self.names.len() - 1, None);
             self.names.len() - 1
@@ -276,7 +273,7 @@ impl Snapshot {
     }
 
     /// Counts an assumed or bound pod on a node.
-    pub(super) fn assign(&mut self, pod: &Arc<Pod>, node: &str) {
+    pub fn assign(&mut self, pod: &Arc<Pod>, node: &str) {
         // Most updates are of a pod's status, and change no count.
         if let Some(placed) = self.placed.get_mut(&pod.meta.uid)
             && !placed.is_nominated
@@ -315,7 +312,6 @@ impl Snapshot {
         let Some(placed) = self.placed.remove(uid) else { return false };
         self.count(&placed, -1);
         self.on_node[placed.slot].remove(uid);
-        self.residents[placed.slot].remove(uid);
         for port in &placed.pod.requested_ports() {
             let ports = &mut self.ports[placed.slot];
             let at = ports
@@ -361,9 +357,14 @@ impl Snapshot {
         self.slots.get(name).copied().filter(|slot| self.alive[*slot])
     }
 
+    /// The slot of the node on which a pod counts.
+    pub fn slot_of(&self, uid: &str) -> Option<usize> {
+        self.placed.get(uid).map(|placed| placed.slot)
+    }
+
     /// The name of the node on which a pod counts.
     pub(super) fn node_of(&self, uid: &str) -> Option<&String> {
-        self.placed.get(uid).map(|placed| &self.names[placed.slot])
+        self.slot_of(uid).map(|slot| &self.names[slot])
     }
 
     pub(super) fn column(&self, resource: &str) -> Option<&Column> {

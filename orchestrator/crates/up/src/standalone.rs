@@ -317,5 +317,5 @@ fn open_pki(
     let node_name = node_name::resolve(node, &data_dir, &host_name)?;
     let names = addresses::names(&host_name, &node_name, ranges, api)
         .context("cannot list this machine's addresses")?;
-    Ok(Pki::open_with(&data_dir.join("pki"), &names, api_sans, time::OffsetDateTime::now_utc())?)
+    Ok(Pki::open(&data_dir.join("pki"), &names, api_sans, time::OffsetDateTime::now_utc())?)
 }

@@ -10,13 +10,13 @@ pub use self::{
     PodAffinityTerm as PodTerm, PreferredSchedulingTerm as PreferredTerm,
     TopologySpreadConstraint as Spread,
 };
-pub use ::controller_runtime::view::released::Pod;
+pub use super::pod::{HostPort, Pod};
 pub use ::controller_runtime::view::{
     Affinity, ClaimUse, ClusterTrustBundle, Condition, Container, ContainerPort,
     ControllerRevision, CronJob, CronJobStatus, CsiNode, CsiVolume, DaemonSet, DaemonSetStatus,
-    Deployment, DeploymentStatus, Effect, Exit, FailurePolicy, FailureRule, HostPort, Index,
-    Ingress, IngressClass, IntOrPercent, IpAddress, Job, JobSpec, JobStatus, Lease, Meta,
-    NAME_FIELD, Namespace, NetworkPolicy, Node, NodeAffinity, NodeSelectorTerm, Object, ObjectRef,
+    Deployment, DeploymentStatus, Effect, Exit, FailurePolicy, FailureRule, Index, Ingress,
+    IngressClass, IntOrPercent, IpAddress, Job, JobSpec, JobStatus, Lease, Meta, NAME_FIELD,
+    Namespace, NetworkPolicy, Node, NodeAffinity, NodeSelectorTerm, Object, ObjectRef,
     OwnerReference, PersistentVolume, PersistentVolumeClaim, PodAffinityTerm, PodDisruptionBudget,
     PolicyRule, PreferredSchedulingTerm, Reference, ReplicaSet, ReplicaSetStatus,
     ReplicationController, SERVICE_NAME_LABEL, Service, ServicePort, StatefulSet,

@@ -3,13 +3,13 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
+use super::network::{self, NetworkConfig};
+use crate::client::Context;
 use ::images::Sources;
 use ::kubelet::{
     CredentialStatus, Dns, KubeletError, NodeOptions, ServerTls, ShutdownGracePeriods,
     ShutdownHandle,
 };
-use ::master_runtime::Context;
-use ::pod_network::NetworkConfig;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
@@ -33,7 +33,7 @@ pub struct KubeletConfig {
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Options {
-    pub network: pod_network::Options,
+    pub network: network::Options,
     pub pod_manifest_path: Option<PathBuf>,
     pub shutdown: ShutdownGracePeriods,
     pub node: NodeOptions,
@@ -66,12 +66,11 @@ pub async fn run_with(
         cgroup_root: config.cgroup_root,
         program: config.program,
         images: config.images,
-        network: config.network,
+        network: config.network.with(options.network),
         dns: config.dns,
         api_service: config.api_service,
         tls: config.tls,
         token_keys: config.token_keys,
-        network_options: options.network,
         pod_manifest_path: options.pod_manifest_path,
         shutdown: options.shutdown,
         node: options.node,
@@ -79,5 +78,5 @@ pub async fn run_with(
         log_sinks: options.log_sinks,
         credentials: options.credentials,
     };
-    ::kubelet::run(config.context.into(), merged, config.listener, stop, shutdown).await
+    ::kubelet::run(config.context.for_node(), merged, config.listener, stop, shutdown).await
 }

@@ -14,7 +14,8 @@ pub struct HostPort {
 }
 
 impl HostPort {
-    pub(super) fn of(port: &ContainerPort) -> Self {
+    /// The one that a container's port asks for.
+    pub fn of(port: &ContainerPort) -> Self {
         let every = matches!(port.host_ip.as_str(), "" | "0.0.0.0" | "::");
         Self {
             protocol: port.protocol.clone(),

@@ -43,8 +43,6 @@ mod networking;
 mod node;
 mod pod;
 pub mod rbac;
-#[doc(hidden)]
-pub mod released;
 mod sets;
 mod storage;
 mod topology;

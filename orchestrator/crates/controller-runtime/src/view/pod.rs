@@ -228,12 +228,14 @@ impl NodeSelector {
 }
 
 impl Affinity {
-    pub(super) fn allows_node(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {
+    #[doc(hidden)]
+    pub fn allows_node(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {
         self.node_affinity.required.as_ref().is_none_or(|required| required.holds(name, labels))
     }
 
     /// The node that the first requirement on names lists, if it lists only one.
-    pub(super) fn only_node(&self) -> Option<&str> {
+    #[doc(hidden)]
+    pub fn only_node(&self) -> Option<&str> {
         let terms = &self.node_affinity.required.as_ref()?.node_selector_terms;
         let mut fields = terms.iter().flat_map(|term| &term.match_fields);
         let names =

@@ -31,8 +31,8 @@ use controller_runtime::condition::{Condition, set_condition};
 use controller_runtime::selectors::SelectorIndex;
 use controller_runtime::view::discovery::hash;
 use controller_runtime::view::{ObjectRef, Pod};
-use controller_runtime::{AnyCache, Cache, Error, Next, Severity, WorkQueue};
-use master_runtime::{Api, Context, Controller};
+use controller_runtime::{AnyCache, Cache, Controller, Error, Next, Severity, WorkQueue};
+use master_runtime::{Api, Context};
 use registry::Subresource;
 
 const PERIOD: Duration = Duration::from_secs(15);
@@ -78,7 +78,7 @@ impl AutoscalerController {
     }
 }
 
-impl Controller for AutoscalerController {
+impl Controller<Api> for AutoscalerController {
     type Key = Key;
     const NAME: &'static str = "horizontal-pod-autoscaler";
 

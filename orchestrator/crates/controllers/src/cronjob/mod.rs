@@ -23,8 +23,8 @@ use api::{Key, Object, time};
 use controller_runtime::api::uid_precondition;
 use controller_runtime::selectors::Selecting;
 use controller_runtime::view::{CronJob, CronJobStatus, Index, Job, ObjectRef, Reference};
-use controller_runtime::{Cache, Error, Next, WorkQueue};
-use master_runtime::{Api, Context, Controller};
+use controller_runtime::{Cache, Controller, Error, Next, WorkQueue};
+use master_runtime::{Api, Context};
 
 /// A Job's annotation with its scheduled time, in the CronJob's time zone.
 const SCHEDULED_TIMESTAMP: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
@@ -69,7 +69,7 @@ impl CronJobController {
     }
 }
 
-impl Controller for CronJobController {
+impl Controller<Api> for CronJobController {
     type Key = Key;
     const NAME: &'static str = "cronjob-controller";
 

@@ -26,8 +26,8 @@ use api::{Key, Object, object};
 use controller_runtime::view::{
     ControllerRevision, DaemonSet, DaemonSetStatus, NAME_FIELD, Node, ObjectRef, Pod,
 };
-use controller_runtime::{Cache, Error, Next, Severity, WorkQueue};
-use master_runtime::{Api, Context, Controller};
+use controller_runtime::{Cache, Controller, Error, Next, Severity, WorkQueue};
+use master_runtime::{Api, Context};
 
 /// Label of pods and ControllerRevisions with the hash of the template.
 const HASH_LABEL: &str = "controller-revision-hash";
@@ -83,7 +83,7 @@ impl DaemonSetController {
     }
 }
 
-impl Controller for DaemonSetController {
+impl Controller<Api> for DaemonSetController {
     type Key = Key;
     const NAME: &'static str = "daemonset-controller";
 

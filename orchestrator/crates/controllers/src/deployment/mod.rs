@@ -21,8 +21,8 @@ use crate::write;
 use api::kinds::{DEPLOYMENT, REPLICA_SET};
 use api::{Key, Object};
 use controller_runtime::view::{Deployment, DeploymentStatus, Index, ObjectRef, Pod, ReplicaSet};
-use controller_runtime::{Cache, Error, Next, Severity, WorkQueue};
-use master_runtime::{Api, Context, Controller};
+use controller_runtime::{Cache, Controller, Error, Next, Severity, WorkQueue};
+use master_runtime::{Api, Context};
 use registry::Subresource;
 
 /// Reconciles Deployments.
@@ -74,7 +74,7 @@ fn recreates(deployment: &Deployment) -> bool {
     deployment.spec.strategy.kind == "Recreate"
 }
 
-impl Controller for DeploymentController {
+impl Controller<Api> for DeploymentController {
     type Key = Key;
     const NAME: &'static str = "deployment-controller";
 

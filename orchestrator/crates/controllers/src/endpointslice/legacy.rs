@@ -20,8 +20,8 @@ use api::{Key, Object};
 use controller_runtime::api::uid_precondition;
 use controller_runtime::view::discovery::{Endpoint, EndpointSlice, Endpoints, SubsetsDigest};
 use controller_runtime::view::{Index, Pod, Service};
-use controller_runtime::{Cache, Error, Next, WorkQueue};
-use master_runtime::{Api, Context, Controller};
+use controller_runtime::{Cache, Controller, Error, Next, WorkQueue};
+use master_runtime::{Api, Context};
 use registry::Subresource;
 
 /// The most addresses in an Endpoints object.
@@ -42,7 +42,8 @@ pub(crate) struct EndpointsController {
 }
 
 impl EndpointsController {
-    pub(crate) fn new(Context { caches, .. }: &Context) -> (Self, WorkQueue<Key>) {
+    pub(crate) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
+        let caches = &context.caches;
         let tracker = Tracker::new(caches.get(), caches.get());
         let work = tracker.work.clone();
         let endpoints = caches.get();
@@ -118,7 +119,7 @@ impl EndpointsController {
     }
 }
 
-impl Controller for EndpointsController {
+impl Controller<Api> for EndpointsController {
     type Key = Key;
     const NAME: &'static str = "endpoint-controller";
 

@@ -35,9 +35,9 @@ use api::selector::map_matches;
 use backlog::Batch;
 use controller_runtime::view::discovery::EndpointSlice;
 use controller_runtime::view::{Index, Node, ObjectRef, Pod, Service};
-use controller_runtime::{Cache, Error, Next, Severity, WorkQueue};
+use controller_runtime::{Cache, Controller, Error, Next, Severity, WorkQueue};
 use hints::Capacity;
-use master_runtime::{Api, Context, Controller};
+use master_runtime::{Api, Context};
 use placement::Placement;
 use plan::{Input, SLICE_MAX};
 use tracker::{Tracker, has_pods};
@@ -66,7 +66,8 @@ struct Zones {
 }
 
 impl EndpointSliceController {
-    pub(super) fn new(Context { caches, .. }: &Context) -> (Self, WorkQueue<Key>) {
+    pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
+        let caches = &context.caches;
         let tracker = Tracker::new(caches.get(), caches.get());
         let work = tracker.work.clone();
         (Self::follow(tracker, caches.get(), caches.get()), work)
@@ -150,7 +151,7 @@ impl EndpointSliceController {
     }
 }
 
-impl Controller for EndpointSliceController {
+impl Controller<Api> for EndpointSliceController {
     type Key = Key;
     const NAME: &'static str = "endpointslice-controller";
 

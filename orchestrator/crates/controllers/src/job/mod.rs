@@ -30,8 +30,8 @@ use api::kinds::{JOB, POD};
 use api::lifecycle::Propagation;
 use api::{Key, Object, object, time};
 use controller_runtime::view::{Condition, Job, JobStatus, ObjectRef, Pod};
-use controller_runtime::{Cache, Error, Next, Severity, WorkQueue};
-use master_runtime::{Api, Context, Controller};
+use controller_runtime::{Cache, Controller, Error, Next, Severity, WorkQueue};
+use master_runtime::{Api, Context};
 use registry::Subresource;
 
 /// Keeps a finished pod until the Job's status counts it.
@@ -80,7 +80,7 @@ impl JobController {
     }
 }
 
-impl Controller for JobController {
+impl Controller<Api> for JobController {
     type Key = Key;
     const NAME: &'static str = "job-controller";
 

@@ -6,8 +6,8 @@ use crate::enqueue::{enqueue_if, keys_if};
 use api::Key;
 use api::kinds::JOB;
 use controller_runtime::view::{Index, Job, Pod};
-use controller_runtime::{Cache, Error, Next, WorkQueue};
-use master_runtime::{Api, Context, Controller};
+use controller_runtime::{Cache, Controller, Error, Next, WorkQueue};
+use master_runtime::{Api, Context};
 
 /// Releases pods that no Job will count.
 pub(crate) struct OrphanPodController {
@@ -51,7 +51,7 @@ fn is_orphaned(jobs: &Cache<Job>, pod: &Pod) -> bool {
         }
 }
 
-impl Controller for OrphanPodController {
+impl Controller<Api> for OrphanPodController {
     type Key = Key;
     const NAME: &'static str = "job-orphan-controller";
 

@@ -20,8 +20,8 @@ use api::kinds::{EVENT, NAMESPACE, POD};
 use api::{Key, Kind, Object};
 use controller_runtime::condition::{Condition, set_condition};
 use controller_runtime::view::{Meta, Namespace, Pod};
-use controller_runtime::{AnyCache, Cache, Error, Next, WorkQueue};
-use master_runtime::{Api, Context, Controller, MetadataInformers};
+use controller_runtime::{AnyCache, Cache, Controller, Error, Next, WorkQueue};
+use master_runtime::{Api, Context, MetadataInformers};
 use registry::{DeleteOptions, ListOptions, Propagation, Subresource};
 
 /// The finalizer that stands for the removal of the content.
@@ -96,7 +96,7 @@ fn is_content(kind: &Kind) -> bool {
     kind.namespaced && !kind.delete_strategy().has_ttl()
 }
 
-impl Controller for NamespaceController {
+impl Controller<Api> for NamespaceController {
     type Key = Key;
     const NAME: &'static str = "namespace-controller";
 

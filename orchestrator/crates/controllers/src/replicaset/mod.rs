@@ -21,8 +21,8 @@ use api::{Key, Kind, Object, time};
 use controller_runtime::view::{
     Index, ObjectRef, Pod, ReplicaSet, ReplicaSetStatus, ReplicationController, Typed,
 };
-use controller_runtime::{Cache, Error, Next, WorkQueue};
-use master_runtime::{Api, Context, Controller};
+use controller_runtime::{Cache, Controller, Error, Next, WorkQueue};
+use master_runtime::{Api, Context};
 use registry::Subresource;
 
 /// A ReplicaSet or a ReplicationController.
@@ -69,7 +69,7 @@ impl<T: Replicated> ReplicaSetController<T> {
     }
 }
 
-impl<T: Replicated> Controller for ReplicaSetController<T> {
+impl<T: Replicated> Controller<Api> for ReplicaSetController<T> {
     type Key = Key;
     const NAME: &'static str = T::CONTROLLER;
 

@@ -25,8 +25,8 @@ use api::{Key, Object, object};
 use controller_runtime::view::{
     ControllerRevision, ObjectRef, PersistentVolumeClaim, Pod, StatefulSet, StatefulSetStatus,
 };
-use controller_runtime::{Cache, Error, Next, WorkQueue};
-use master_runtime::{Api, Context, Controller};
+use controller_runtime::{Cache, Controller, Error, Next, WorkQueue};
+use master_runtime::{Api, Context};
 use registry::Subresource;
 
 /// Label of a ControllerRevision with the hash of its template.
@@ -88,7 +88,7 @@ impl StatefulSetController {
     }
 }
 
-impl Controller for StatefulSetController {
+impl Controller<Api> for StatefulSetController {
     type Key = Key;
     const NAME: &'static str = "statefulset-controller";
 

@@ -19,8 +19,8 @@ use controller_runtime::key_index::KeyIndex;
 use controller_runtime::view::{
     CsiVolume, Index, ObjectRef, PersistentVolume, PersistentVolumeClaim, Pod, VolumeAttachment,
 };
-use controller_runtime::{Cache, Error, Next, Severity, WorkQueue};
-use master_runtime::{Api, Context, Controller};
+use controller_runtime::{Cache, Controller, Error, Next, Severity, WorkQueue};
+use master_runtime::{Api, Context};
 use registry::Subresource;
 
 /// The requeue delay of a volume that waits to be unmounted.
@@ -37,7 +37,8 @@ pub(crate) struct AttachDetachController {
 }
 
 impl AttachDetachController {
-    pub(crate) fn new(Context { caches, .. }: &Context) -> (Self, WorkQueue<Key>) {
+    pub(crate) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
+        let caches = &context.caches;
         let attachments: Cache<VolumeAttachment> = caches.get();
         let by_node = KeyIndex::of(&attachments, |attachment| Some(attachment.node().to_owned()));
         let this = Self {
@@ -97,7 +98,7 @@ impl AttachDetachController {
     }
 }
 
-impl Controller for AttachDetachController {
+impl Controller<Api> for AttachDetachController {
     type Key = Key;
     const NAME: &'static str = "attachdetach-controller";
 

@@ -19,8 +19,8 @@ use controller_runtime::key_index::KeyIndex;
 use controller_runtime::view::{
     Index, ObjectRef, PersistentVolume, PersistentVolumeClaim, Pod, StorageClass,
 };
-use controller_runtime::{Cache, Error, Next, Severity, WorkQueue};
-use master_runtime::{Api, Context, Controller};
+use controller_runtime::{Cache, Controller, Error, Next, Severity, WorkQueue};
+use master_runtime::{Api, Context};
 use registry::Subresource;
 
 /// The annotations that assign a claim to an external provisioner.
@@ -152,7 +152,7 @@ impl ClaimController {
     }
 }
 
-impl Controller for ClaimController {
+impl Controller<Api> for ClaimController {
     type Key = Task;
     const NAME: &'static str = "persistentvolume-controller";
 

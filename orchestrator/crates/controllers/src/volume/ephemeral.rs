@@ -6,8 +6,8 @@ use crate::enqueue::{enqueue_by, enqueue_if, keys_if};
 use api::Key;
 use api::kinds::PERSISTENT_VOLUME_CLAIM;
 use controller_runtime::view::{Index, ObjectRef, PersistentVolumeClaim, Pod};
-use controller_runtime::{Cache, Error, Next, Severity, WorkQueue};
-use master_runtime::{Api, Context, Controller};
+use controller_runtime::{Cache, Controller, Error, Next, Severity, WorkQueue};
+use master_runtime::{Api, Context};
 
 /// Creates the claims of generic ephemeral volumes.
 pub(crate) struct EphemeralVolumeController {
@@ -35,7 +35,7 @@ fn has_ephemeral_volume(pod: &Pod) -> bool {
     pod.claims.iter().any(|claim| claim.template.is_some())
 }
 
-impl Controller for EphemeralVolumeController {
+impl Controller<Api> for EphemeralVolumeController {
     type Key = Key;
     const NAME: &'static str = "ephemeral-volume-controller";
 

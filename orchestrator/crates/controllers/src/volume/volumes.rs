@@ -7,8 +7,8 @@ use api::kinds::storage::{BOUND_BY_CONTROLLER, VOLUME_PROTECTION};
 use api::object::escape;
 use api::{Key, Object, time};
 use controller_runtime::view::{Index, ObjectRef, PersistentVolume, PersistentVolumeClaim};
-use controller_runtime::{Cache, Error, Next, Severity, WorkQueue};
-use master_runtime::{Api, Context, Controller};
+use controller_runtime::{Cache, Controller, Error, Next, Severity, WorkQueue};
+use master_runtime::{Api, Context};
 use registry::Subresource;
 
 /// The volume half of the PersistentVolume controller, with PV protection.
@@ -31,7 +31,7 @@ impl VolumeController {
     }
 }
 
-impl Controller for VolumeController {
+impl Controller<Api> for VolumeController {
     type Key = Key;
     const NAME: &'static str = "persistentvolume-controller";
 

@@ -288,7 +288,7 @@ impl Csi {
     }
 }
 
-impl Controller for Csi {
+impl Controller<Api> for Csi {
     type Key = Item;
     const NAME: &'static str = "kubelet";
 

@@ -101,7 +101,7 @@ impl<'a> Links<'a> {
     ) -> Result<u32, NetworkError> {
         let (network, options) = (self.network, self.options);
         self.underlay = link_with(handle, options.address).await?;
-        let mtu = mtu(options, network.options.mtu, self.underlay, routes, links);
+        let mtu = mtu(options, network.config.mtu, self.underlay, routes, links);
         let name = self.name.as_str();
         let mut device = links.iter().find(|link| name_of(link) == Some(name));
         let fits = |device| vxlan.is_some_and(|vxlan| has(device, vxlan, options.address));
@@ -181,7 +181,7 @@ impl<'a> Links<'a> {
             }
             None => {
                 let mut route = route.gateway(address).build();
-                let mtu = self.network.options.mtu.map(RouteMetric::Mtu);
+                let mtu = self.network.config.mtu.map(RouteMetric::Mtu);
                 route.attributes.extend(mtu.map(|mtu| RouteAttribute::Metrics(vec![mtu])));
                 (route, format!("route {pod_cidr} via {address}, which must be on the same link"))
             }

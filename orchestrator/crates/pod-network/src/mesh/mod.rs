@@ -328,7 +328,7 @@ impl<'a> Mesh<'a> {
             BTreeSet::from_iter(self.peers.values().map(|peer| peer.address.to_string()));
         sources.extend(self.needs().0.then(|| self.network.config.cluster_cidr.to_string()));
         let folder = self.network.folder.clone();
-        let allowed = !self.network.options.no_firewall_rules;
+        let allowed = !self.network.config.no_firewall_rules;
         let trusted = blocking(move || firewalld::trust_sources(&folder, &sources, allowed));
         trusted.await.err().map(|error| error.to_string())
     }

@@ -82,12 +82,6 @@ impl Kubelet<'_> {
             // As k3s does, unless a flag gives the label another value.
             node.labels.entry(CONTROL_PLANE.to_owned()).or_insert_with(|| "true".to_owned());
         }
-        let mut network_options = pod_network::Options::default();
-        network_options.mtu = flags.network.mtu.map(u32::from);
-        network_options.no_firewall_rules = flags.network.no_firewall_rules;
-        network_options.resolv_conf = flags.network.resolver.checked_resolv_conf()?;
-        network_options.mesh = self.mesh;
-        network_options.cni = self.cni;
         let api_service = self.ranges.service.nth(1).context("the Service range is too small")?;
         let config = kubelet::Config {
             node_name: self.name.to_owned(),
@@ -103,6 +97,11 @@ impl Kubelet<'_> {
                 bridge: self.footprint.bridge.clone(),
                 owner: stage.data_dir.display().to_string(),
                 metric: self.footprint.metric,
+                mtu: flags.network.mtu.map(u32::from),
+                no_firewall_rules: flags.network.no_firewall_rules,
+                resolv_conf: flags.network.resolver.checked_resolv_conf()?,
+                mesh: self.mesh,
+                cni: self.cni,
             },
             dns: self.dns,
             api_service: (api_service, API_SERVICE_PORT),
@@ -113,7 +112,6 @@ impl Kubelet<'_> {
                 client_ca: self.keys.ca.clone(),
                 admitted: [KUBELET_CLIENT.to_owned()].into(),
             },
-            network_options,
             pod_manifest_path: flags.pods.manifest_path()?,
             shutdown: flags.pods.shutdown_periods()?,
             node,

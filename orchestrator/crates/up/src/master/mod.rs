@@ -416,7 +416,7 @@ impl<'a> Master<'a> {
         let known = self.membership.as_ref().map(|known| settings::api_names(&known.settings));
         let sans = [self.config.flags.api.tls_san.clone(), known.unwrap_or_default()].concat();
         let now = time::OffsetDateTime::now_utc();
-        Ok(Pki::open_with(&self.data.path().join("pki"), &names, &sans, now)?)
+        Ok(Pki::open(&self.data.path().join("pki"), &names, &sans, now)?)
     }
 
     /// Writes the kubeconfig; returns its path and context.

@@ -117,7 +117,7 @@ impl Follower {
         let known = self.settings.borrow().clone();
         let new = known.changed(&self.store).await?;
         let now = time::OffsetDateTime::now_utc();
-        let pki = Pki::open_with(&self.pki_dir, &self.names, &api_names(&new), now)?;
+        let pki = Pki::open(&self.pki_dir, &self.names, &api_names(&new), now)?;
         self.identity.send_replace(pem(pki.identity(Role::Apiserver)?));
         self.settings.send_replace(new);
         Ok(())

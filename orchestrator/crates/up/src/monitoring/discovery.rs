@@ -143,7 +143,7 @@ fn scraped_at(node: &Node) -> Option<Ipv4Addr> {
     address_of(node).filter(|_| !node.meta.labels.contains_key(Node::SIMULATED_LABEL))
 }
 
-impl Controller for Publisher {
+impl Controller<Api> for Publisher {
     /// An index of [`JOBS`].
     type Key = usize;
     const NAME: &'static str = NAME;

@@ -19,8 +19,8 @@ use controller_runtime::local_path::{Action, Order, ROOT_ANNOTATION};
 use controller_runtime::view::{
     Index, Node, ObjectRef, PersistentVolume, PersistentVolumeClaim, StorageClass,
 };
-use controller_runtime::{Cache, Error, Next, Severity, WorkQueue};
-use master_runtime::{Api, Context, Controller};
+use controller_runtime::{Cache, Controller, Error, Next, Severity, WorkQueue};
+use master_runtime::{Api, Context};
 use objects::{CLASS, FINALIZER, PROVISIONER, VOLUME_PREFIX, place, unsupported};
 use plan::{State, Step, plan};
 use registry::Subresource;
@@ -109,7 +109,7 @@ impl LocalPathProvisioner {
     }
 }
 
-impl Controller for LocalPathProvisioner {
+impl Controller<Api> for LocalPathProvisioner {
     type Key = Item;
     const NAME: &'static str = "local-path-provisioner";
 

@@ -1,13 +1,13 @@
-//! Controllers that read the registry. They run in the loop of [`controller_runtime::controller`].
+//! The released trait of controllers, which run in the loop of [`controller_runtime::controller`].
 
 use std::fmt::Debug;
 
 use tokio_util::sync::CancellationToken;
 
-use crate::Api;
-use controller_runtime::{Error, Next, WorkQueue};
+use super::{Api, Error};
+pub use ::controller_runtime::controller::{Next, WorkQueue, WorkQueue as Work};
 
-/// A [`controller_runtime::Controller`] that gets the [`Api`] of a master.
+/// Reconciles the actual state with the desired state, one key at a time.
 pub trait Controller: Send + Sync + 'static {
     /// The unit of work: mostly an object's name.
     type Key: Ord + Clone + Debug + Send + Sync + 'static;
@@ -32,15 +32,15 @@ pub async fn run<C: Controller>(
     api: &Api,
     stop: CancellationToken,
 ) {
-    controller_runtime::controller::run(&OnMaster { controller, api }, work, api, stop).await;
+    controller_runtime::controller::run(&Adapter { controller, api }, work, &api.inner, stop).await;
 }
 
-struct OnMaster<'a, C> {
+struct Adapter<'a, C> {
     controller: &'a C,
     api: &'a Api,
 }
 
-impl<C: Controller> controller_runtime::Controller for OnMaster<'_, C> {
+impl<C: Controller> controller_runtime::Controller<master_runtime::Api> for Adapter<'_, C> {
     type Key = C::Key;
     const NAME: &'static str = C::NAME;
 
@@ -48,7 +48,7 @@ impl<C: Controller> controller_runtime::Controller for OnMaster<'_, C> {
         self.controller.keys()
     }
 
-    async fn reconcile(&self, key: &C::Key, run: &controller_runtime::Api) -> Result<Next, Error> {
+    async fn reconcile(&self, key: &C::Key, run: &master_runtime::Api) -> Result<Next, Error> {
         self.controller.reconcile(key, &self.api.for_run(run)).await
     }
 }

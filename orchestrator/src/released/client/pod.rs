@@ -1,20 +1,17 @@
-//! The `Pod` that the library `orchestrator` exports: a frozen copy, which no component reads.
-//!
-//! It is defined here because released methods of `Api`, [`HostPort`] and the scheduler's
-//! `Snapshot` take it, and a method cannot name a type of a higher crate.
+//! The released `Pod` and its host ports.
 
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use serde::Deserialize;
 
-use super::{
-    Affinity, ClaimUse, Condition, Container, ContainerPort, Exit, HostPort, Index, Meta,
-    Toleration, TopologySpreadConstraint, Typed, View,
-};
 use api::kinds::{Kind, POD};
 use api::resources::ResourceList;
 use api::selector::map_matches;
+use controller_runtime::view::{
+    self, Affinity, ClaimUse, Condition, Container, ContainerPort, Exit, Index, Meta, Toleration,
+    TopologySpreadConstraint, Typed, View,
+};
 
 /// Where [`Pod::images`] are kept, since this struct takes no new field. No stored annotation can
 /// have this name.
@@ -22,7 +19,7 @@ const IMAGES: &str = " images";
 
 /// A pod.
 #[derive(Debug, Clone, Default, Deserialize)]
-#[serde(from = "super::Pod")]
+#[serde(from = "view::Pod")]
 pub struct Pod {
     /// Metadata.
     pub meta: Meta,
@@ -83,8 +80,8 @@ pub struct Pod {
 /// Converts in both directions, given the fields that both structs have.
 macro_rules! conversions {
     ($($field:ident),*) => {
-        impl From<super::Pod> for Pod {
-            fn from(mut pod: super::Pod) -> Self {
+        impl From<view::Pod> for Pod {
+            fn from(mut pod: view::Pod) -> Self {
                 if pod.node.is_empty() {
                     pod.meta.annotations.insert(IMAGES.to_owned(), pod.images.join(" "));
                 }
@@ -92,7 +89,7 @@ macro_rules! conversions {
             }
         }
 
-        impl From<Pod> for super::Pod {
+        impl From<Pod> for view::Pod {
             fn from(mut pod: Pod) -> Self {
                 let images = pod.images().map(str::to_owned).collect();
                 pod.meta.annotations.remove(IMAGES);
@@ -158,7 +155,13 @@ impl Pod {
 }
 
 impl View for Pod {
-    meta_field!();
+    fn meta(&self) -> &Meta {
+        &self.meta
+    }
+
+    fn meta_mut(&mut self) -> &mut Meta {
+        &mut self.meta
+    }
 
     fn index(&self, add: &mut dyn FnMut(Index, &str)) {
         if !self.node.is_empty() {
@@ -176,9 +179,28 @@ impl Typed for Pod {
     }
 }
 
+/// See [`view::HostPort`].
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct HostPort {
+    pub protocol: String,
+    pub port: i32,
+    pub ip: String,
+}
+
 impl HostPort {
     /// The host ports a pod asks for.
     pub fn of_pod(pod: &Pod) -> Vec<Self> {
-        pod.host_ports.iter().map(Self::of).collect()
+        let ports = pod.host_ports.iter().map(view::HostPort::of);
+        ports.map(|view::HostPort { protocol, port, ip }| Self { protocol, port, ip }).collect()
+    }
+
+    /// Whether both cannot be used on one node.
+    pub fn conflicts(&self, other: &Self) -> bool {
+        self.to_view().conflicts(&other.to_view())
+    }
+
+    pub(crate) fn to_view(&self) -> view::HostPort {
+        let Self { protocol, port, ip } = self.clone();
+        view::HostPort { protocol, port, ip }
     }
 }
