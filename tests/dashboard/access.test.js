@@ -47,6 +47,8 @@ test("a token logs in, with its own rights", async ({ visit }) => {
   await press(page, "Log in");
   await press(page, "Delete");
   await confirm(page, "Delete");
+  // This notice moves the tabs.
+  await sees(page, "This ConfigMap was deleted");
   await openTab(page, "History");
   await sees(page, `Deleted by system:serviceaccount:${ns}:editor`);
 

@@ -121,6 +121,8 @@ async function report({ page, errors }, name) {
 
 /** Checks the page as it is with axe, in light and dark. `name` names its screenshots. */
 export async function inspect(page, name) {
+  // While a view loads it has no heading, and the one before it is inert.
+  await page.locator("main:not(:has(> [inert])) h1").waitFor();
   if (!(await page.evaluate(() => "axe" in globalThis))) await page.evaluate(axe.source);
   // Only the contrast depends on the colours.
   for (const [colorScheme, rules] of [

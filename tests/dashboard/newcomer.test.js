@@ -18,7 +18,7 @@ test("a newcomer finds why a pod fails, reads its logs when it is gone, and goes
   await orchestrator("apply -f -", JSON.stringify(pod(ns, "broken", [failing])));
 
   await page.goto(`/?ns=${ns}`);
-  await follow(page.getByRole("main"), "broken");
+  await follow(page.getByRole("region", { name: "Needs attention" }), "broken");
   const problem = page.getByRole("region", { name: "Problem" });
   await sees(problem, /code 3/);
   await sees(problem, "cannot open /etc/shop.conf");

@@ -130,6 +130,8 @@ test("the keyboard reaches everything", async ({ page }) => {
   await page.getByRole("option", { name: ns }).waitFor();
   await keyboard.press("Enter");
   await page.getByRole("button", { name: `Namespace: ${ns}` }).waitFor();
+  // A closed dialog may keep the focus until it is removed, and a key in it is no shortcut.
+  await page.locator("dialog").waitFor({ state: "detached" });
   await keyboard.type("gp");
   await lists(page, "alpha", "beta");
   await keyboard.type("/bet");
