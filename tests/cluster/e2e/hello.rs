@@ -25,6 +25,8 @@ fn a_deployment_behind_a_service_from_up_to_purge() {
     run(cluster.kubectl_command("apply -f").arg(MANIFEST));
     cluster.kubectl("rollout status deployment/hello --timeout=60s");
     let url = service_url(&cluster);
+    // The rollout waits neither for the EndpointSlice nor for the proxy.
+    eventually("the Service has its first endpoint", || cluster.http(&url).ok());
     all_pods_answer(&cluster, &url, 3);
 
     a_killed_container_restarts(&cluster);
@@ -66,10 +68,11 @@ fn restarts(pod: &Value) -> u64 {
 
 /// Asks until every pod has told its name.
 fn all_pods_answer(cluster: &Cluster, url: &str, count: usize) {
+    // Listed once: the proxy picks at random, so the time must suffice for many requests.
+    let pods = pods(cluster);
     let mut seen = BTreeSet::new();
     eventually("every pod answers through the Service", || {
         let answer = cluster.http(url).expect("the Service answers");
-        let pods = pods(cluster);
         let from = pods.iter().map(name).find(|name| answer.contains(name));
         seen.insert(from.unwrap_or_else(|| panic!("{answer:?} names no pod")));
         (seen.len() == count).then_some(())
