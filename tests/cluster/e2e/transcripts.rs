@@ -196,10 +196,15 @@ impl Shell {
 }
 
 /// A Go client that ends its own watch, as after `--wait`, sometimes logs that as an error: client-go
-/// chooses at random between the stop signal and the failed read.
+/// chooses at random between the stop signal and the failed read. It also logs a watch that it has
+/// cancelled before the response, because the list already showed what it waited for.
 fn without_cancelled_watches(output: &str) -> String {
     const CANCELLED: &str = "unable to decode an event from the watch stream: context canceled";
-    output.split_inclusive('\n').filter(|line| !line.contains(CANCELLED)).collect()
+    let is_cancelled = |line: &str| {
+        line.contains(CANCELLED)
+            || (line.contains("\"Failed to watch\"") && line.contains("context canceled"))
+    };
+    output.split_inclusive('\n').filter(|line| !is_cancelled(line)).collect()
 }
 
 fn fits(pattern: &str, output: &str) -> bool {
