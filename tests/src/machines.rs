@@ -388,8 +388,18 @@ impl Machine {
     /// Waits until its `up` has ended. The status is known of one that the test has started.
     pub fn wait(&self) -> Option<ExitStatus> {
         let status = lock(&self.process).as_mut().map(Process::wait);
-        eventually(&format!("`up` ends on {}", self.name), || self.pid().is_none().then_some(()));
+        eventually(&format!("`up` ends on {}", self.name), || {
+            (self.pid().is_none() && self.is_unlocked()).then_some(())
+        });
         status
+    }
+
+    /// Whether its data directory is free. `/proc` shows no files of a process whose first thread has
+    /// ended, but the lock stays until the last one has.
+    fn is_unlocked(&self) -> bool {
+        let Ok(file) = std::fs::File::open(self.file("data/lock")) else { return true };
+        // Closing would not unlock it while another thread's fork has a copy.
+        file.try_lock_shared().is_ok() && file.unlock().is_ok()
     }
 
     /// Ends `up` as a crash would. Pods keep running, and its ports refuse connections.
