@@ -222,6 +222,15 @@ fn a_machine_stops_and_starts(cluster: &Machines) {
     node.power_off();
     assert_eq!(cluster.pids_of(&uid), [0; 0], "the pods die with their machine");
     succeeds(&cluster.orchestrator(&["machine", "start", "node-1"]));
+    // While a container starts, the runtime's own processes are counted with it.
+    cluster.eventually_items(
+        "pods --field-selector=spec.nodeName=node-1",
+        "they restart",
+        |pods| {
+            let mut containers = pods.iter().map(|pod| &pod["status"]["containerStatuses"][0]);
+            containers.all(|it| it["restartCount"] != 0 && it["state"]["running"].is_object())
+        },
+    );
     eventually("the pods run again", || (processes(cluster).len() == before.len()).then_some(()));
 }
 
