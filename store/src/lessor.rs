@@ -119,7 +119,8 @@ impl Lessor {
         if lease.deadline <= now {
             return None;
         }
-        let (ttl, has_checkpoint) = (lease.ttl, lease.has_checkpoint);
+        let ttl = lease.ttl;
+        let has_checkpoint = lease.has_checkpoint;
         let given = if Bug::ExpireLeaseEarly.is_seeded() { ttl / 2 } else { ttl };
         self.start(id, ttl, now.saturating_add(given), now);
         self.lease(id).has_checkpoint = has_checkpoint;

@@ -222,7 +222,8 @@ impl Workers {
         security: Security,
         surface: Surface,
     ) -> impl Future<Output = ()> + use<> {
-        let (workers, client) = (self.clone(), self.track_client(surface));
+        let workers = self.clone();
+        let client = self.track_client(surface);
         async move {
             workers.accept(&listener, &security, surface).await;
             // Closing the socket resets the connections in its backlog, which may carry requests.

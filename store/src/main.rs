@@ -202,7 +202,8 @@ fn lock_memory() -> Result<(), LockError> {
 
 /// Scripts read the first line. Under etcd's name there are four, which begin as etcd's do.
 fn version(as_etcd: bool) -> String {
-    let (api, own) = (store::SERVER_VERSION, env!("CARGO_PKG_VERSION"));
+    let api = store::SERVER_VERSION;
+    let own = env!("CARGO_PKG_VERSION");
     let (os, arch) = (std::env::consts::OS, std::env::consts::ARCH);
     if !as_etcd {
         return format!(

@@ -87,7 +87,9 @@ fn grammar() -> io::Result<Command> {
 
 /// Reads groups of entries such as `  --name 'default'`, each with its help in the next line.
 fn server_flags(help: &str) -> Vec<Arg> {
-    let (mut flags, mut group, mut lines) = (Vec::new(), "", help.lines());
+    let mut flags = Vec::new();
+    let mut group = "";
+    let mut lines = help.lines();
     while let Some(line) = lines.next() {
         if !line.starts_with(' ') {
             group = line.trim_end_matches(':');

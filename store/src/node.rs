@@ -196,7 +196,8 @@ impl Node {
         let reader = engine.reader();
 
         let observers = ApplyObservers::new(&config, &reader, gate);
-        let (tasks, stop) = (Tasks::new(), CancellationToken::new());
+        let tasks = Tasks::new();
+        let stop = CancellationToken::new();
         let wal_timings = wal.timings();
         let checkpoints = CountedCheckpoints::new(&config, reader.clone());
         let applying = Applying { observers: observers.clone(), checkpoints };
@@ -355,7 +356,9 @@ async fn serve(
     listeners: Listeners,
     tasks: &Tasks,
 ) -> Result<(Workers, Threads, Vec<SocketAddr>, bool), StartError> {
-    let (raft, reader, stop) = (&member.raft, &member.reader, &member.stopping);
+    let raft = &member.raft;
+    let reader = &member.reader;
+    let stop = &member.stopping;
     let mut leadership = raft.subscribe();
     let extend = config.raft.election_timeout;
     let ApplyObservers { leases, metrics, slow, .. } = observers;
@@ -414,7 +417,8 @@ fn start_cluster_tasks(
         spawn("compaction hash check", corruption::compact_hash_check(own(), every).boxed());
     }
     let ready = member.ready.clone();
-    let (member, is_ready) = (own(), ready.clone());
+    let member = own();
+    let is_ready = ready.clone();
     let data_dir = config.disk.data_dir.clone();
     let publishing = async move {
         if !published {
@@ -444,7 +448,7 @@ fn start_cluster_tasks(
 async fn stagger_checkpoints(member: Arc<Member>) {
     loop {
         let members = member.raft.members();
-        member.reader.stagger_checkpoints(member.ids.member.0, members.iter().map(|one| one.id));
+        member.reader.stagger_checkpoints(member.ids.member.0, members.iter().map(|peer| peer.id));
         member.raft.members_changed(&members).await;
     }
 }
@@ -452,7 +456,8 @@ async fn stagger_checkpoints(member: Arc<Member>) {
 /// Spills everything applied, so that the next start needs no log for it, unless that times out or
 /// fails.
 async fn write_out(reader: &Reader) {
-    let (mut durable, mut fault) = (reader.durable(), reader.fault());
+    let mut durable = reader.durable();
+    let mut fault = reader.fault();
     let wanted = reader.request_spill();
     let written = async {
         tokio::select! {

@@ -97,7 +97,8 @@ impl Jwt {
             Some(text) => duration::parse(text).ok_or_else(|| bad(format!("ttl {text:?}")))?,
         };
         let file = |name: &str| options.get(name).filter(|path| !path.is_empty()).map(read);
-        let (private, public) = (file("priv-key").transpose()?, file("pub-key").transpose()?);
+        let private = file("priv-key").transpose()?;
+        let public = file("pub-key").transpose()?;
         let keys = Keys::new(algorithm, private.as_deref(), public.as_deref())?;
         Ok(Self { algorithm, keys, ttl, validation: validation(algorithm) })
     }

@@ -24,14 +24,15 @@ const BACKOFF_MAX: Duration = Duration::from_secs(300);
 
 async fn compare(me: u64, reader: &Reader, peers: &PeerClient, others: &[PeerAddress]) -> Verdict {
     let snapshot = reader.consistent_snapshot();
-    let (applied, revision) = (snapshot.applied.unwrap_or(0), snapshot.view.revision());
+    let applied = snapshot.applied.unwrap_or(0);
+    let revision = snapshot.view.revision();
     let own = tokio::task::spawn_blocking(move || Fingerprint::of(&snapshot, revision));
     let responses =
-        join_all(others.iter().map(|it| peers.fingerprint(it, applied, revision.0))).await;
+        join_all(others.iter().map(|peer| peers.fingerprint(peer, applied, revision.0))).await;
     let theirs: Vec<_> = others
         .iter()
         .zip(responses)
-        .map(|(it, response)| (it.id, response.ok().flatten()))
+        .map(|(peer, response)| (peer.id, response.ok().flatten()))
         .collect();
     // The runtime is shutting down.
     let Ok(own) = own.await else { return std::future::pending().await };

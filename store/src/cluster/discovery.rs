@@ -142,7 +142,8 @@ fn registered(
     directory: &str,
     own: &str,
 ) -> Result<Option<ClusterMap>, &'static str> {
-    let (size, members) = (format!("{directory}/_config/size"), format!("{directory}/members/"));
+    let size = format!("{directory}/_config/size");
+    let members = format!("{directory}/members/");
     let (_, size) = rows.iter().find(|(key, _)| *key == size).ok_or("size key not found")?;
     let size = size.parse().ok().filter(|size| *size > 0).ok_or("size key is bad")?;
     let rows = rows.iter().filter(|(key, value)| key.starts_with(&members) && value.contains('='));

@@ -78,10 +78,12 @@ async fn join(member: &MemberConfig, dialer: &Dialer, others: &[Url]) -> Result<
     no_duplicates(&member.initial_cluster).map_err(|error| error.to_string())?;
     let mut responses: FuturesUnordered<_> =
         others.iter().map(|url| dialer.members_at(url, JOIN_TIMEOUT)).collect();
-    let (mut unreachable, mut mismatch) = (None, None);
+    let mut unreachable = None;
+    let mut mismatch = None;
     while let Some(response) = responses.next().await {
         let Ok(info) = response.map_err(|reason| unreachable = Some(reason)) else { continue };
-        let (list, member) = (info.clone(), member.clone());
+        let list = info.clone();
+        let member = member.clone();
         match resolving(move || find(&list, &member.initial_cluster, &member.name)).await {
             Ok(ids) if is_bootstrapped(&info, ids) => mismatch = Some(already_bootstrapped(ids)),
             Ok(ids) => return Ok(ids),
@@ -145,10 +147,10 @@ fn find(info: &ClusterInfo, given: &ClusterMap, name: &str) -> Result<Ids, Strin
     })
 }
 
-fn resolve_alike(ones: &[Url], others: &[Url]) -> bool {
-    let resolved = ResolvedUrls::of(ones.iter().chain(others));
-    ones.len() == others.len()
-        && ones.iter().all(|one| others.iter().any(|other| resolved.are_same(one, other)))
+fn resolve_alike(urls: &[Url], others: &[Url]) -> bool {
+    let resolved = ResolvedUrls::of(urls.iter().chain(others));
+    urls.len() == others.len()
+        && urls.iter().all(|url| others.iter().any(|other| resolved.are_same(url, other)))
 }
 
 #[cfg(test)]

@@ -58,7 +58,8 @@ pub(crate) async fn publish_with_retry(member: &Member) {
 /// anything to it. It steps down when most of them have reported that for a few rounds.
 pub(crate) async fn probe(member: Arc<Member>) {
     const BLOCKED_ROUNDS_MAX: u32 = 3;
-    let (mut logged, mut blocked_rounds) = (member.cluster.versions, 0);
+    let mut logged = member.cluster.versions;
+    let mut blocked_rounds = 0;
     loop {
         let others = member.others();
         let responses = join_all(others.iter().map(|other| member.peers.probe(other))).await;
@@ -72,7 +73,8 @@ pub(crate) async fn probe(member: Arc<Member>) {
         }
         member.peers.forget(|id| member.raft.is_removed(id));
         let now = member.cluster_versions();
-        if std::mem::replace(&mut logged, now) != now {
+        if logged != now {
+            logged = now;
             tracing::info!(api = now.api_text(), protocol = now.newest, "updated cluster version");
         }
         tokio::time::sleep(member.election_timeout).await;

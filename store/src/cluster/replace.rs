@@ -36,7 +36,8 @@ pub(crate) async fn replace(
     }
     let urls = member.advertise_peer_urls.iter().map(Url::to_string).collect();
     let mut add = MemberChange::Add { id, urls, learner: false };
-    let (began, mut last_error) = (Instant::now(), String::new());
+    let began = Instant::now();
+    let mut last_error = String::new();
     let mut old_id = None;
     while began.elapsed() < DEADLINE {
         tokio::time::sleep(PAUSE).await;
@@ -71,8 +72,9 @@ fn find_self(
     old_id: Option<MemberId>,
 ) -> Result<Option<usize>, String> {
     let has_url = |member: &MemberInfo| member.urls.iter().any(|url| own.contains(url));
-    let exact =
-        members.iter().position(|it| has_url(it) && (it.name == name || it.name.is_empty()));
+    let exact = members
+        .iter()
+        .position(|listed| has_url(listed) && (listed.name == name || listed.name.is_empty()));
     if exact.is_some() || old_id.is_some() {
         return Ok(exact.or_else(|| members.iter().position(|member| Some(member.id) == old_id)));
     }

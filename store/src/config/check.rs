@@ -143,7 +143,8 @@ fn listen(options: &RawOptions) -> Result<ListenConfig, ConfigError> {
     if client_urls.is_empty() {
         return Err(invalid("--listen-client-urls is empty: nobody could connect"));
     }
-    let is_in_both = |url: &&Url| client_urls.iter().any(|it| it == *url || it.shares_socket(url));
+    let is_in_both =
+        |url: &&Url| client_urls.iter().any(|client| client == *url || client.shares_socket(url));
     if let Some(url) = client_http_urls.iter().find(is_in_both) {
         return Err(invalid(format!(
             "{url} is in --listen-client-urls and in --listen-client-http-urls; choose one"

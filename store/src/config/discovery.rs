@@ -56,8 +56,10 @@ pub(super) fn read(options: &RawOptions) -> Option<Discovery> {
 }
 
 fn checked(options: &RawOptions) -> Result<Option<Discovery>, ConfigError> {
-    let (domain, name) = (options.set("discovery-srv"), options.set("discovery-srv-name"));
-    let (token, endpoints) = (options.set("discovery-token"), options.set("discovery-endpoints"));
+    let domain = options.set("discovery-srv");
+    let name = options.set("discovery-srv-name");
+    let token = options.set("discovery-token");
+    let endpoints = options.set("discovery-endpoints");
     if [options.set("initial-cluster"), domain, endpoints].iter().flatten().count() > 1 {
         return Err(invalid(
             "multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \
@@ -84,10 +86,12 @@ fn service(
     token: &str,
     endpoints: &str,
 ) -> Result<DiscoveryService, ConfigError> {
-    let pair = |one: &str, other: &str| match (options.set(one), options.set(other)) {
-        (Some(one), Some(other)) => Ok(Some((one.to_owned(), other.to_owned()))),
+    let pair = |first: &str, second: &str| match (options.set(first), options.set(second)) {
+        (Some(first), Some(second)) => Ok(Some((first.to_owned(), second.to_owned()))),
         (None, None) => Ok(None),
-        _ => Err(invalid(format!("--{one} and --{other} must both be present or both be absent"))),
+        _ => {
+            Err(invalid(format!("--{first} and --{second} must both be present or both be absent")))
+        }
     };
     let identity = pair("discovery-cert", "discovery-key")?;
     let ca_file = options.set("discovery-cacert").map(PathBuf::from);

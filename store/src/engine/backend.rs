@@ -186,7 +186,8 @@ impl DbDirectory {
     /// Makes an empty database beside the one in use, where there is room for so many bytes.
     pub(super) fn draft(&self, draft: Draft, bytes: u64) -> Result<Arc<Store>, Fault> {
         // A small one takes no room that matters, and small disks are defragmented too.
-        let (name, spared) = (draft.name(), bytes.min(DEFRAGMENT_SPARED_BYTES));
+        let name = draft.name();
+        let spared = bytes.min(DEFRAGMENT_SPARED_BYTES);
         let file = spare_room(&*self.disk, bytes, spared).and_then(|()| self.disk.create(name));
         let file = file.map_err(|error| self.fault("create", name, error))?;
         let store = self.store(name, file, false)?;
@@ -248,7 +249,8 @@ impl DbDirectory {
     }
 
     fn store(&self, name: &str, file: Arc<dyn File>, check: bool) -> Result<Arc<Store>, Fault> {
-        let (bytes, pace) = (Arc::new(AtomicU64::new(0)), Arc::new(Pace::new(&self.syncs)));
+        let bytes = Arc::new(AtomicU64::new(0));
+        let pace = Arc::new(Pace::new(&self.syncs));
         let written = Arc::default();
         let file = DatabaseFile {
             file,
@@ -284,7 +286,8 @@ impl DbDirectory {
 
 /// Refuses an optional write if it would take disk space that the store may soon need.
 fn spare_room(disk: &dyn Disk, bytes: u64, spared: u64) -> io::Result<()> {
-    let (needed, free) = (bytes.saturating_add(spared), disk.free_bytes()?);
+    let needed = bytes.saturating_add(spared);
+    let free = disk.free_bytes()?;
     if free < needed {
         let text = format!("{needed} bytes must be free on the disk, and {free} are");
         return Err(io::Error::new(io::ErrorKind::StorageFull, text));

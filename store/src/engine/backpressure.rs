@@ -76,7 +76,8 @@ impl Backpressure {
     pub(super) fn new(limits: RunLimits, memtable_bytes: usize) -> Self {
         let frozen = memtable_bytes as f64 * MEMTABLES_FROZEN_MAX as f64;
         let slack = (frozen / limits.bytes.max(1) as f64).max(0.02);
-        let (last, owed) = (Duration::ZERO, Duration::ZERO);
+        let last = Duration::ZERO;
+        let owed = Duration::ZERO;
         let state = State { filled: 0.0, checkpoint: None, last, owed, held_up: None };
         Self { limits, slack, state: Mutex::new(state) }
     }
@@ -87,7 +88,8 @@ impl Backpressure {
 
     /// What an entry has added to a run, in parts of a full one.
     pub(super) fn share(&self, added: &[Arc<RevisionEvents>]) -> f64 {
-        let (mut versions, mut bytes) = (0, 0);
+        let mut versions = 0;
+        let mut bytes = 0;
         for event in added.iter().flat_map(|revised| &revised.events) {
             versions += 1;
             bytes += event.kv.key.len() + event.kv.value.len();

@@ -66,7 +66,8 @@ pub(super) struct StoredVersion {
 impl Base {
     pub(super) fn open(store: &Arc<Store>, revision: Revision) -> Result<Arc<Self>, Fault> {
         let read = store.database.begin_read()?;
-        let (cur, hist) = (read.open_table(CUR)?, read.open_table(HIST)?);
+        let cur = read.open_table(CUR)?;
+        let hist = read.open_table(HIST)?;
         let stored = Some(Stored { cur, hist, store: Arc::clone(store) });
         Ok(Arc::new(Self { stored, revision }))
     }

@@ -222,7 +222,9 @@ fn each_current(
     shared: &Shared,
     mut write: impl FnMut(&[u8], &[u8]) -> Result<(), Fault>,
 ) -> Result<(), Fault> {
-    let (mut row, mut rows, all) = (Vec::new(), 0_usize, run.key_count().max(1));
+    let mut row = Vec::new();
+    let mut rows = 0_usize;
+    let all = run.key_count().max(1);
     run.newest(&mut |newest| {
         record::write_cur(&mut row, &newest.meta, newest.value);
         write(newest.key, &row)?;
@@ -238,7 +240,8 @@ fn each_current(
 fn write_history(transaction: &WriteTransaction, run: &Run, shared: &Shared) -> Result<(), Fault> {
     let mut hist = transaction.open_table(HIST)?;
     let mut end = hist.upper_bound_mut(Bound::<&[u8; 12]>::Unbounded)?;
-    let (mut rows, all) = (0_usize, run.len().max(1));
+    let mut rows = 0_usize;
+    let all = run.len().max(1);
     run.records(Revision(0), run.revision, &mut |at, record| {
         end.insert_before(&hist_key(at), record)?;
         rows += 1;

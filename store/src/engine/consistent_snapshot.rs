@@ -83,7 +83,8 @@ impl View {
 
     /// Versions are forgotten by a mark and removed later, so rows of forgotten ones are met.
     fn is_forgotten(&self, row: &HistRow<'_>) -> Result<bool, Fault> {
-        let (at, compacted) = (row.meta.at, self.compacted());
+        let at = row.meta.at;
+        let compacted = self.compacted();
         if at.main > compacted || self.swept == compacted {
             return Ok(false);
         }

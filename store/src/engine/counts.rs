@@ -162,7 +162,8 @@ impl Counts {
                     self.total += 1;
                     let live = &mut Arc::make_mut(&mut self.live)[bucket];
                     *live += 1;
-                    let (live, max) = (u64::from(*live), self.bucket_max());
+                    let live = u64::from(*live);
+                    let max = self.bucket_max();
                     // One that could not be split at once is tried again when it has grown some more.
                     if live > max && (live - max - 1).is_multiple_of((max / 8).max(1)) {
                         overfull.push(event.kv.key.clone());
@@ -246,7 +247,8 @@ impl Counts {
     /// keys follow.
     fn join_small(&mut self) {
         let max = self.bucket_max();
-        let (mut fences, mut live) = (Vec::new(), Vec::<u32>::new());
+        let mut fences = Vec::new();
+        let mut live = Vec::<u32>::new();
         for (fence, keys) in self.fences.iter().zip(&*self.live) {
             match live.last_mut() {
                 Some(last) if u64::from(*last) + u64::from(*keys) <= max => *last += keys,
@@ -271,7 +273,7 @@ impl Counts {
 
     /// These counts with other buckets.
     pub(super) fn with_buckets(&self, fences: Vec<Bytes>, live: Vec<u32>) -> Result<Self, Fault> {
-        let ascend = fences.is_sorted_by(|one, next| one < next);
+        let ascend = fences.is_sorted_by(|fence, next| fence < next);
         if fences.first().is_none_or(|first| !first.is_empty())
             || !ascend
             || fences.len() != live.len()
@@ -285,7 +287,8 @@ impl Counts {
 
     /// Reads what checkpoints have written.
     pub(super) fn read(table: &impl ReadableTable<&'static [u8], u32>) -> Result<Self, Fault> {
-        let (mut fences, mut live) = (Vec::new(), Vec::new());
+        let mut fences = Vec::new();
+        let mut live = Vec::new();
         for row in table.range::<&[u8]>(..)? {
             let (fence, keys) = row?;
             fences.push(Bytes::copy_from_slice(fence.value()));

@@ -144,7 +144,8 @@ impl Copy<'_> {
             if keys.is_empty() {
                 break;
             }
-            let (from, mut to) = (read.open_table(CUR)?, write.open_table(CUR)?);
+            let from = read.open_table(CUR)?;
+            let mut to = write.open_table(CUR)?;
             for key in keys {
                 let row = from
                     .get(&key[..])?
@@ -241,7 +242,8 @@ impl Copy<'_> {
 
     /// The copy must be as long as the original.
     fn check(&self) -> Result<(), Fault> {
-        let (from, to) = (self.from.database.begin_read()?, self.to.database.begin_read()?);
+        let from = self.from.database.begin_read()?;
+        let to = self.to.database.begin_read()?;
         let versions = (from.open_table(HIST)?.len()?, to.open_table(HIST)?.len()?);
         let keys = (from.open_table(CUR)?.len()?, to.open_table(CUR)?.len()?);
         if versions.0 != versions.1 || keys.0 != keys.1 {

@@ -102,7 +102,8 @@ fn read_history(base: &Base, revision: Revision) -> Result<u64, Fault> {
     let mut versions = 0;
     base.versions(Revision(0), Revision(i64::MAX), &mut |row| {
         versions += 1;
-        let (meta, links) = (&row.meta, &row.meta.links);
+        let meta = &row.meta;
+        let links = &row.meta.links;
         if meta.at.main > revision {
             return Err(wrong("a version is newer than the store", meta.at.main));
         }

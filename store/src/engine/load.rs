@@ -155,7 +155,8 @@ impl Loader {
         &self,
         leases: &BTreeMap<LeaseId, (i64, i64)>,
     ) -> Result<(LeaseChanges, Counts), Fault> {
-        let (mut touched, mut counts) = (LeaseChanges::default(), Counts::default());
+        let mut touched = LeaseChanges::default();
+        let mut counts = Counts::default();
         touched.leases = leases.iter().map(|(id, seconds)| (*id, Some(*seconds))).collect();
         let read = self.store.database.begin_read()?;
         for row in read.open_table(CUR)?.range::<&[u8]>(..)? {
@@ -189,7 +190,9 @@ impl Loader {
             let links = links::after(prior.as_ref().map(|prior| &prior.meta), |older| {
                 earlier.links(&metas, older)
             })?;
-            let (create, version, lease) = (kv.create, kv.version, kv.lease);
+            let create = kv.create;
+            let version = kv.version;
+            let lease = kv.lease;
             let meta = Meta { at, create, version, lease, links };
             let cost = size::cost(&kv.key, &kv.value);
             self.count(&meta, cost, prior);

@@ -30,7 +30,7 @@ pub fn exists(directory: &Path) -> bool {
 
 /// Whether a directory holds no member's identity. A database that cannot be read may hold one.
 pub(crate) fn is_blank(directory: &Path) -> bool {
-    !exists(directory) || db_dir(directory).and_then(|it| it.is_blank()).unwrap_or(false)
+    !exists(directory) || db_dir(directory).and_then(|dir| dir.is_blank()).unwrap_or(false)
 }
 
 fn db_dir(directory: &Path) -> Result<DbDirectory, Fault> {
@@ -144,7 +144,8 @@ fn check_history(
     checked: &mut Checked,
     progress: &mut dyn FnMut(u64),
 ) -> Result<(), Fault> {
-    let (mut last, mut dead) = (Version::NONE, 0);
+    let mut last = Version::NONE;
+    let mut dead = 0;
     let hist = database.begin_read()?.open_table(HIST)?;
     for row in hist.range::<&record::HistKey>(..)? {
         let (key, row) = row?;
@@ -181,7 +182,8 @@ fn check_history(
 /// Every newest version is in the history, the same there.
 fn check_current(database: &Database, checked: &mut Checked) -> Result<(), Fault> {
     let read = database.begin_read()?;
-    let (cur, hist) = (read.open_table(CUR)?, read.open_table(HIST)?);
+    let cur = read.open_table(CUR)?;
+    let hist = read.open_table(HIST)?;
     for row in cur.range::<&[u8]>(..)? {
         let (key, row) = row?;
         let Ok((meta, place)) = record::read_cur(row.value()) else {
@@ -273,7 +275,9 @@ fn version_line(meta: &crate::machine::rows::Meta, key: &[u8], value: &str) -> S
     let written = if meta.is_tombstone() {
         write!(text, " deleted")
     } else {
-        let (create, version, lease) = (meta.create, meta.version, meta.lease.0);
+        let create = meta.create;
+        let version = meta.version;
+        let lease = meta.lease.0;
         write!(text, " create={create} version={version} lease={lease:x} value={value}")
     };
     written.expect("a string takes everything");

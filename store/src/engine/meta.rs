@@ -194,7 +194,8 @@ fn read_auth(transaction: &ReadTransaction) -> Result<Auth, Fault> {
         return Ok(Auth::default());
     }
     let [enabled, revision] = read(&meta, "auth", u64::from_le_bytes)?;
-    let (mut users, mut roles) = (Vec::new(), Vec::new());
+    let mut users = Vec::new();
+    let mut roles = Vec::new();
     for row in transaction.open_table(AUTH_USER)?.range::<&str>(..)? {
         let row = Bytes::copy_from_slice(row?.1.value());
         users.push(command::decode_user(row).map_err(|_| missing("user"))?);
@@ -266,7 +267,8 @@ pub(super) fn open(database: &Database) -> Result<Opened, Fault> {
         Some(_) => Ok(Some(read(&meta, name, u64::from_le_bytes)?).map(|[index]| index)),
         None => Ok::<_, Fault>(None),
     };
-    let (applied, installed) = (index("applied")?, index("installed")?);
+    let applied = index("applied")?;
+    let installed = index("installed")?;
     let raft = meta.get("raft")?.ok_or_else(|| missing("raft"))?;
     let [revision] = read(&meta, "revision", i64::from_le_bytes)?.map(Revision);
     let [compacted] = read(&meta, "compacted", i64::from_le_bytes)?.map(Revision);

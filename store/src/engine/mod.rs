@@ -170,7 +170,8 @@ impl Engine {
         let db_dir = DbDirectory::open(config.storage.clone(), config.cache_bytes)?;
         let store = db_dir.database(config.identity)?;
         let found = meta::open(&store.database)?;
-        let (identity, installed) = (found.identity, found.installed);
+        let identity = found.identity;
+        let installed = found.installed;
         let (contents, backlog) = opening::open(&db_dir, store, found, config.bucket_keys)?;
         let shared = Shared::new(contents, identity, config.memtable_bytes, config.run);
         let reader = Reader { shared: Arc::new(shared), db_dir };
@@ -197,7 +198,9 @@ impl Engine {
         let schedule = Schedule::new(config);
         let sealed = backlog.sealed;
         let worker = Worker::new(Arc::clone(&shared), db_dir.clone(), writer, schedule, sealed);
-        let (age, next, last) = (config.spill_age, backlog.next_run, backlog.spilled);
+        let age = config.spill_age;
+        let next = backlog.next_run;
+        let last = backlog.spilled;
         let spiller = Spiller::new(shared, db_dir, age, next, last);
         self.threads.push(start("checkpoint", move || worker.run())?);
         self.threads.push(start("spill", move || spiller.run())?);

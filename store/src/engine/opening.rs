@@ -64,7 +64,8 @@ pub(super) fn open(
         base: Base::open(&store, written.revision)?,
         recent: Arc::new(Log::default()),
     });
-    let (state, counts) = (found.state, spilled.counts.clone());
+    let state = found.state;
+    let counts = spilled.counts.clone();
     let current = Current {
         tables,
         revision: state.revision,
@@ -73,11 +74,14 @@ pub(super) fn open(
         counts: counts.clone(),
         metadata: Arc::new(Metadata::of(&state)),
     };
-    let (applied, raft) = (spilled.applied, spilled.raft.clone());
+    let applied = spilled.applied;
+    let raft = spilled.raft.clone();
     let core = Core { state, counts, applied, raft, dirty: false };
     let mut sealed = VecDeque::from(recovered.runs);
     let contents = Contents { core, current, durable, open: sealed.pop_back() };
-    let (progress, next_run, retired) = (found.progress, recovered.next, Retired::default());
+    let progress = found.progress;
+    let next_run = recovered.next;
+    let retired = Retired::default();
     let backlog = Backlog { store, progress, written, sealed, spilled, next_run, retired };
     Ok((contents, backlog))
 }

@@ -118,9 +118,11 @@ impl Run {
     ) -> Result<Option<Loaded>, Fault> {
         let size = file.size().map_err(|error| Fault::io("measure a run", error))?;
         let mut run = Self::new(file, number);
-        let (mut last, mut after) = (None::<SpillState>, None);
+        let mut last = None::<SpillState>;
+        let mut after = None;
         // Blocks of a spill whose state record has not come yet.
-        let (mut pending, mut end) = (Vec::new(), 0);
+        let mut pending = Vec::new();
+        let mut end = 0;
         while let Some(found) = block::read(&*run.file, end, size)? {
             end = found.end;
             if found.block.len() > 0 {
@@ -326,7 +328,8 @@ impl Run {
     fn found(&self, version_ref: VersionRef) -> Result<StoredVersion, Fault> {
         let mut buffer = Vec::new();
         let row = self.read(version_ref, &mut buffer)?;
-        let (meta, length) = (row.meta, row.value.len());
+        let meta = row.meta;
+        let length = row.value.len();
         // The value is the end of the record, so it can stay where it is.
         let record = Bytes::from(buffer);
         Ok(StoredVersion { meta, value: record.slice(record.len() - length..) })
@@ -440,7 +443,8 @@ impl Run {
 
     /// How many different keys of a range are in it, counted up to `max`.
     pub(super) fn keys_in(&self, range: &KeyRange, max: u64) -> u64 {
-        let (mut cursor, mut keys) = (self.cursor(range, self.revision), 0);
+        let mut cursor = self.cursor(range, self.revision);
+        let mut keys = 0;
         while keys < max && cursor.key().is_some() {
             cursor.advance();
             keys += 1;

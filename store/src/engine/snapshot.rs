@@ -39,7 +39,9 @@ pub(super) fn note(
     revised: &RevisionEvents,
 ) -> Result<(), Fault> {
     counts.note(revised, &|range, half| {
-        let (mut live, mut met, mut found) = (0, 0, None);
+        let mut live = 0;
+        let mut met = 0;
+        let mut found = None;
         tables.scan_all(range, revised.revision, &mut |row| {
             let is_live = !row.meta.is_tombstone();
             if is_live && live == half || met == half.saturating_mul(KEYS_MET_PER_PASSED) {

@@ -56,7 +56,8 @@ impl Spiller {
         next: u64,
         last: SpillState,
     ) -> Self {
-        let (spilled, retired) = (Instant::now(), Retired::default());
+        let spilled = Instant::now();
+        let retired = Retired::default();
         Self { shared, db_dir, age, next, last, spilled, retired }
     }
 
@@ -115,8 +116,8 @@ impl Spiller {
         if let Some(barrier) = self.shared.log_barrier.get() {
             barrier().map_err(|fault| Fault::io("write the log", std::io::Error::other(fault)))?;
         }
-        let (mut spill_state, encoded) =
-            (frozen.spill_state.clone(), spill_state::encode(&frozen.spill_state, &self.last));
+        let mut spill_state = frozen.spill_state.clone();
+        let encoded = spill_state::encode(&frozen.spill_state, &self.last);
         let before = into.map(|open| {
             let Open { run, spill_state: earlier } = *open;
             let later = std::mem::replace(&mut spill_state.touched, earlier.touched);

@@ -111,7 +111,8 @@ impl Tables {
         after: Revision,
         upto: Revision,
     ) -> Result<i64, Fault> {
-        let (mut growth, mut next) = (0, after.next());
+        let mut growth = 0;
+        let mut next = after.next();
         let logged_from = self.first_logged().unwrap_or_else(|| self.stored().next());
         let stored_upto = upto.min(Revision(logged_from.0 - 1));
         self.versions(next, stored_upto, &mut |row| {
@@ -149,7 +150,8 @@ impl Tables {
         let mut cursors: Vec<Cursor<'_>> =
             memtables.chain(runs).filter(|cursor| cursor.key().is_some()).collect();
         let mut walk = self.base.walk(range)?;
-        let (mut key, mut buffer) = (Vec::new(), Vec::new());
+        let mut key = Vec::new();
+        let mut buffer = Vec::new();
         while let Some(nth) = newest(&cursors) {
             key.clear();
             key.extend_from_slice(cursors[nth].key().expect("it stands on the smallest key"));

@@ -182,7 +182,8 @@ impl View {
         query: &RangeQuery,
         sink: &mut impl RowSink,
     ) -> Result<Summary, Error> {
-        let (compacted, current) = (self.compacted(), self.revision());
+        let compacted = self.compacted();
+        let current = self.revision();
         range::execute_into(&self.current.rows(), compacted, current, query, sink)
     }
 
@@ -215,7 +216,8 @@ impl View {
         let from = from.max(Revision::FIRST.next());
         let current = &self.current;
         let upto = self.revision();
-        let (tables, compacted) = (&current.tables, current.compacted);
+        let tables = &current.tables;
+        let compacted = current.compacted;
         Ok(history::read(tables, from, upto, compacted, budget, with_replaced)?)
     }
 
@@ -253,7 +255,8 @@ impl View {
 
     /// A digest of all versions up to a revision; 0 asks for the newest. Reads the whole history.
     pub fn hash_kv(&self, upto: Revision) -> Result<Digest, Error> {
-        let (current, compacted) = (self.revision(), self.compacted());
+        let current = self.revision();
+        let compacted = self.compacted();
         let upto = if upto.0 == 0 { current } else { upto };
         if upto.0 < 0 {
             // No version is that old; etcd says so with the hash of nothing.

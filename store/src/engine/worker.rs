@@ -56,8 +56,10 @@ impl Worker {
         schedule: Schedule,
         sealed: VecDeque<Open>,
     ) -> Self {
-        let (written, seen) = (Instant::now(), None);
-        let (seal, requested) = (false, false);
+        let written = Instant::now();
+        let seen = None;
+        let seal = false;
+        let requested = false;
         Self { shared, db_dir, writer, schedule, sealed, seal, requested, written, seen, idle: 0 }
     }
 
@@ -185,7 +187,9 @@ impl Worker {
     /// seals the run if it is large or holds up a compaction.
     fn after_idle_interval(&mut self, phase: Phase) {
         let core = self.shared.core();
-        let (applied, sizes, compacted) = (core.applied, core.state.sizes, core.state.compacted);
+        let applied = core.applied;
+        let sizes = core.state.sizes;
+        let compacted = core.state.compacted;
         drop(core);
         if std::mem::replace(&mut self.seen, applied) != applied {
             self.idle = 0;

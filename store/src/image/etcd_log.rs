@@ -62,7 +62,8 @@ pub struct LogSummary {
 /// Reads the log in a directory; `applied` is the last entry that the database holds.
 pub fn read(directory: &Path, applied: u64) -> Result<LogSummary, LogError> {
     let fail = |source| LogError::Io { path: directory.into(), source };
-    let (mut files, mut is_closed) = (Vec::new(), true);
+    let mut files = Vec::new();
+    let mut is_closed = true;
     for entry in fs::read_dir(directory).map_err(fail)? {
         let path = entry.map_err(fail)?.path();
         is_closed &= path.extension().is_none_or(|extension| extension != "tmp");
@@ -106,7 +107,8 @@ impl Log {
         let fail = |source| LogError::Io { path: path.into(), source };
         let file = File::open(path).map_err(fail)?;
         let size = file.metadata().map_err(fail)?.len();
-        let (mut reader, mut offset) = (BufReader::new(file), 0);
+        let mut reader = BufReader::new(file);
+        let mut offset = 0;
         loop {
             let damaged = |what| Err(LogError::Damaged { path: path.into(), offset, what });
             let (frame, length) = frame(&mut reader, size - offset).map_err(fail)?;
@@ -128,7 +130,9 @@ impl Log {
 
     /// Takes a record; false if its checksum does not hold.
     fn record(&mut self, record: &[u8]) -> Result<bool, Malformed> {
-        let (mut kind, mut crc, mut data) = (0, 0, &[][..]);
+        let mut kind = 0;
+        let mut crc = 0;
+        let mut data = &[][..];
         for field in Fields(record) {
             match field? {
                 (1, value) => kind = value.number()?,
@@ -180,7 +184,10 @@ impl Log {
 
     /// An entry replaces what stood at its index, and all after it.
     fn entry(&mut self, data: &[u8]) -> Result<(), Malformed> {
-        let (mut kind, mut term, mut index, mut is_empty) = (NORMAL, 0, 0, true);
+        let mut kind = NORMAL;
+        let mut term = 0;
+        let mut index = 0;
+        let mut is_empty = true;
         for field in Fields(data) {
             match field? {
                 (1, value) => kind = value.number()?,

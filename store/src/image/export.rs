@@ -129,7 +129,11 @@ fn members(raft: &raft::ClusterState, attributes: &[Member]) -> impl Iterator<It
 
 fn meta(snapshot: &ConsistentSnapshot, raft: &raft::ClusterState) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let ids = |voters: bool| -> Vec<u64> {
-        raft.members.iter().filter(|it| it.has_vote() == voters).map(|member| member.id).collect()
+        raft.members
+            .iter()
+            .filter(|member| member.has_vote() == voters)
+            .map(|member| member.id)
+            .collect()
     };
     let mut meta = BTreeMap::from([
         // etcd takes no index and no term of zero for a response.

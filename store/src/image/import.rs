@@ -161,7 +161,10 @@ impl SmallBuckets {
     /// The members that the file knows, with their peer URLs.
     #[must_use]
     pub fn peer_urls(&self) -> BTreeMap<u64, Vec<String>> {
-        self.members.iter().map(|it| (it.attributes.id.0, it.peer_urls.clone())).collect()
+        self.members
+            .iter()
+            .map(|member| (member.attributes.id.0, member.peer_urls.clone()))
+            .collect()
     }
 
     /// Whether one of them is a learner.
@@ -203,7 +206,8 @@ pub fn import(
         (is_swept, compacted) = (false, revision);
     }
     let mut loader = Loader::create(storage, identity, compacted)?;
-    let (mut versions, mut last) = (0, Version::NONE);
+    let mut versions = 0;
+    let mut last = Version::NONE;
     image.walk_only(Bucket::KEY, &mut |entry: &Entry<'_>| {
         let (Some(value), [_]) = (entry.value, entry.path) else { return Ok(()) };
         let (at, is_tombstone, stored) = version(entry.key, value, last)?;
@@ -225,11 +229,13 @@ pub fn import(
     // etcd counts changes from one; a file of an old version may hold no number.
     let auth = small.auth_revision.max(1);
     let auth = Auth::restore(small.auth_enabled, auth, small.users, small.roles);
-    let (leases, alarms) = (small.leases, small.alarms);
+    let leases = small.leases;
+    let alarms = small.alarms;
     let count = leases.len();
     let applied = options.cluster.as_ref().map(|cluster| cluster.at.index);
-    let raft =
-        options.cluster.map_or_else(Bytes::new, |it| raft::bootstrap_state(it.voters, it.at));
+    let raft = options
+        .cluster
+        .map_or_else(Bytes::new, |cluster| raft::bootstrap_state(cluster.voters, cluster.at));
     loader.finish(LoadedFacts { revision, is_swept, leases, alarms, auth, raft, applied })?;
     Ok(Imported { revision: revision.0, compacted: compacted.0, versions, leases: count })
 }

@@ -127,7 +127,8 @@ impl Element {
             let [flags, pos, key, value] = [0, 4, 8, 12].map(|at| word(bytes, at));
             Self { flags, pos, key, value, child: 0 }
         } else {
-            let (pos, key) = (word(bytes, 0), word(bytes, 4));
+            let pos = word(bytes, 0);
+            let key = word(bytes, 4);
             Self { flags: 0, pos, key, value: 0, child: long(bytes, 8) }
         }
     }

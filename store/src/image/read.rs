@@ -205,7 +205,8 @@ impl<S: Source> Image<S> {
 
     /// A page with what overflows from it.
     fn load(&self, id: u64, header: &Header) -> Result<Vec<u8>, ReadError> {
-        let (size, pages) = (u64::from(self.meta.page_size), u64::from(header.overflow) + 1);
+        let size = u64::from(self.meta.page_size);
+        let pages = u64::from(header.overflow) + 1;
         let max = match header.flags {
             page::LEAF => IMAGE_LEAF_BYTES_MAX,
             page::BRANCH => IMAGE_BRANCH_BYTES_MAX,
@@ -367,7 +368,8 @@ impl<'a> Elements<'a> {
         let elements = Self { page, bytes, is_leaf: header.flags == page::LEAF, count };
         // Elements that shared their bytes could make gigabytes of a small file.
         let sizes = (0..count).map(|nth| elements.element(nth));
-        let held: u64 = sizes.map(|one| u64::from(one.key) + u64::from(one.value)).sum();
+        let held: u64 =
+            sizes.map(|element| u64::from(element.key) + u64::from(element.value)).sum();
         if held > (bytes.len() - HEADER - count * ELEMENT) as u64 {
             return Err(ReadError::Damaged { page, what: "its elements hold more than it does" });
         }
@@ -380,7 +382,8 @@ impl<'a> Elements<'a> {
     }
 
     fn get(&self, nth: usize) -> Result<(Element, &'a [u8], &'a [u8]), ReadError> {
-        let (at, element) = (HEADER + nth * ELEMENT, self.element(nth));
+        let at = HEADER + nth * ELEMENT;
+        let element = self.element(nth);
         let size = |length: u32| usize::try_from(length).expect("32 bits fit");
         let key = self
             .bytes

@@ -176,7 +176,9 @@ pub(super) fn encode_lease((id, ttl, remaining): Lease) -> Vec<u8> {
 }
 
 pub(super) fn read_lease(bytes: &[u8]) -> Result<Lease, Malformed> {
-    let (mut id, mut ttl, mut remaining) = (0, 0, 0);
+    let mut id = 0;
+    let mut ttl = 0;
+    let mut remaining = 0;
     for field in Fields(bytes) {
         match field? {
             (1, value) => id = value.signed()?,
@@ -203,7 +205,8 @@ pub(super) fn encode_alarm(alarm: Alarm) -> Vec<u8> {
 
 /// Reads a key of the bucket `alarm`; none for a kind that says nothing.
 pub(super) fn read_alarm(bytes: &[u8]) -> Result<Option<Alarm>, Malformed> {
-    let (mut member, mut kind) = (0, 0);
+    let mut member = 0;
+    let mut kind = 0;
     for field in Fields(bytes) {
         match field? {
             (1, value) => member = value.number()?,
@@ -328,7 +331,8 @@ pub(super) fn encode_role(name: &str, permissions: &[Permission]) -> Vec<u8> {
 }
 
 pub(super) fn read_role(bytes: &[u8]) -> Result<(String, Vec<Permission>), Malformed> {
-    let (mut name, mut permissions) = (String::new(), Vec::new());
+    let mut name = String::new();
+    let mut permissions = Vec::new();
     for field in Fields(bytes) {
         match field? {
             (1, value) => name = value.text()?,
@@ -340,7 +344,9 @@ pub(super) fn read_role(bytes: &[u8]) -> Result<(String, Vec<Permission>), Malfo
 }
 
 fn read_permission(bytes: &[u8]) -> Result<Permission, Malformed> {
-    let (mut kind, mut key, mut end) = (0, &[][..], &[][..]);
+    let mut kind = 0;
+    let mut key = &[][..];
+    let mut end = &[][..];
     for field in Fields(bytes) {
         match field? {
             (1, value) => kind = value.number()?,

@@ -161,7 +161,8 @@ pub(super) struct Compaction {
 }
 
 pub(super) fn compaction(image: &Image<impl Source>) -> Result<Compaction, SummaryError> {
-    let (mut scheduled, mut finished) = (Revision(-1), Revision(-1));
+    let mut scheduled = Revision(-1);
+    let mut finished = Revision(-1);
     image.walk_only(Bucket::META, &mut |entry| {
         let (Some(value), [_]) = (entry.value, entry.path) else { return Ok(()) };
         let place = match entry.key {

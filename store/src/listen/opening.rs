@@ -20,7 +20,8 @@ pub(super) struct Sniffed<T> {
 impl<T: AsyncRead + Unpin> Sniffed<T> {
     /// Reads until the bytes are the preface, differ from it, or end.
     pub(super) async fn read(mut io: T) -> io::Result<Self> {
-        let (mut read, mut until) = ([0; PREFACE.len()], 0);
+        let mut read = [0; PREFACE.len()];
+        let mut until = 0;
         while until < read.len() && PREFACE.starts_with(&read[..until]) {
             match io.read(&mut read[until..]).await? {
                 0 => break,

@@ -103,7 +103,7 @@ fn parts(path: &Path) -> (String, String) {
 fn tidy_up(path: &Path, rotation: Rotation) -> io::Result<()> {
     let mut old = put_aside(path)?;
     // Names tell the time: the newest first.
-    old.sort_by(|one, other| other.cmp(one));
+    old.sort_by(|left, right| right.cmp(left));
     let keep = if rotation.files == 0 { old.len() } else { rotation.files.min(old.len()) };
     for file in old.split_off(keep) {
         std::fs::remove_file(file)?;

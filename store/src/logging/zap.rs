@@ -33,7 +33,8 @@ where
         let mut fields = Fields::new(matches!(self, Self::Console));
         event.record(&mut fields);
         let Fields { message, rest, .. } = fields;
-        let (level, caller) = (level(*meta.level()), Caller(meta));
+        let level = level(*meta.level());
+        let caller = Caller(meta);
         match self {
             Self::Json => {
                 write!(out, "{{\"level\":\"{level}\",\"ts\":\"")?;

@@ -177,8 +177,10 @@ impl<R: RowsMut> Draft<'_, R> {
     /// The live versions of a range. Unless `with_values` is set, values are omitted when they are
     /// too large to keep for watchers.
     fn live(&mut self, range: &KeyRange, with_values: bool) -> Result<Vec<LiveVersion>, Fault> {
-        let (rows, at) = (self.rows, self.next());
-        let (mut found, mut arena) = (Vec::new(), range::Arena::default());
+        let rows = self.rows;
+        let at = self.next();
+        let mut found = Vec::new();
+        let mut arena = range::Arena::default();
         let mut add = |meta: Meta, key: RowBytes<'_>, value: RowBytes<'_>| {
             let replaced = Replaced::new(&meta, key.as_slice(), value.as_slice());
             self.replaced_bytes += value.as_slice().len();

@@ -127,7 +127,9 @@ fn window(
     count: Count<'_>,
     visit: &mut dyn FnMut(&Row<'_>) -> Result<(), Fault>,
 ) -> Result<Summary, Fault> {
-    let (mut seen, mut taken, mut beyond) = (0, 0, None);
+    let mut seen = 0;
+    let mut taken = 0;
+    let mut beyond = None;
     rows.scan(&query.range, at, &mut |row| {
         if passes(query, &row.meta) {
             if taken == rows_max {

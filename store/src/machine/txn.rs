@@ -109,7 +109,9 @@ fn holds(rows: &impl super::rows::Rows, at: Revision, compare: &Compare) -> Resu
         });
     }
     let with_value = matches!(compare.target, CompareTarget::Value(_));
-    let (mut any, mut all, mut arena) = (false, true, super::range::Arena::default());
+    let mut any = false;
+    let mut all = true;
+    let mut arena = super::range::Arena::default();
     rows.scan(&compare.range, at, &mut |row| {
         any = true;
         all = meets(compare, &arena.keep(rows, row, with_value)?);

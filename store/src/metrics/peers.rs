@@ -10,8 +10,9 @@ use crate::rpc::{Member, PeerStats, SnapshotStats};
 pub(super) fn render(page: &mut Page, member: &Member) {
     let others = member.others();
     let peers: Vec<_> =
-        others.iter().map(|it| (format!("{:x}", it.id), member.peers.stats(it))).collect();
-    let receives = peers.iter().any(|(_, it)| it.snapshots_received.in_flight.load(Relaxed) > 0);
+        others.iter().map(|peer| (format!("{:x}", peer.id), member.peers.stats(peer))).collect();
+    let receives =
+        peers.iter().any(|(_, stats)| stats.snapshots_received.in_flight.load(Relaxed) > 0);
     let name = "etcd_server_snapshot_apply_in_progress_total";
     page.gauge(name, "1 while a snapshot is received and installed.", u8::from(receives));
     if peers.is_empty() {
@@ -19,28 +20,28 @@ pub(super) fn render(page: &mut Page, member: &Member) {
     }
     let me = format!("{:x}", member.ids.member.0);
     let mut by = ByPeer { page, peers, local: Some(&me), label: "Remote" };
-    by.numbers("active_peers", Kind::Gauge, "1 if it answers.", |it| {
-        it.active.load(Relaxed).into()
+    by.numbers("active_peers", Kind::Gauge, "1 if it answers.", |stats| {
+        stats.active.load(Relaxed).into()
     });
-    by.numbers("disconnected_peers_total", Kind::Counter, "Times it was lost.", |it| {
-        it.disconnects.load(Relaxed)
+    by.numbers("disconnected_peers_total", Kind::Counter, "Times it was lost.", |stats| {
+        stats.disconnects.load(Relaxed)
     });
 
     (by.local, by.label) = (None, "To");
-    by.numbers("peer_sent_bytes_total", Kind::Counter, "Bytes of calls to it.", |it| {
-        it.sent_bytes.load(Relaxed)
+    by.numbers("peer_sent_bytes_total", Kind::Counter, "Bytes of calls to it.", |stats| {
+        stats.sent_bytes.load(Relaxed)
     });
-    by.numbers("peer_sent_failures_total", Kind::Counter, "Calls that failed.", |it| {
-        it.sent_failures.load(Relaxed)
+    by.numbers("peer_sent_failures_total", Kind::Counter, "Calls that failed.", |stats| {
+        stats.sent_failures.load(Relaxed)
     });
-    by.times("peer_round_trip_time_seconds", "Time of each probe.", |it| &it.round_trips);
-    by.snapshots("send", |it| &it.snapshots_sent);
+    by.times("peer_round_trip_time_seconds", "Time of each probe.", |stats| &stats.round_trips);
+    by.snapshots("send", |stats| &stats.snapshots_sent);
 
     by.label = "From";
-    by.numbers("peer_received_bytes_total", Kind::Counter, "Bytes of its calls.", |it| {
-        it.received_bytes.load(Relaxed)
+    by.numbers("peer_received_bytes_total", Kind::Counter, "Bytes of its calls.", |stats| {
+        stats.received_bytes.load(Relaxed)
     });
-    by.snapshots("receive", |it| &it.snapshots_received);
+    by.snapshots("receive", |stats| &stats.snapshots_received);
 }
 
 /// Writes families of `etcd_network_*` with a sample for each peer.
@@ -72,15 +73,15 @@ impl ByPeer<'_> {
 
     fn snapshots(&mut self, verb: &str, of: fn(&PeerStats) -> &SnapshotStats) {
         let name = |what| format!("snapshot_{verb}_{what}");
-        self.numbers(&name("success"), Kind::Counter, "Snapshots installed.", |it| {
-            of(it).durations.count()
+        self.numbers(&name("success"), Kind::Counter, "Snapshots installed.", |stats| {
+            of(stats).durations.count()
         });
-        self.numbers(&name("failures"), Kind::Counter, "Snapshots broken off.", |it| {
-            of(it).failures.load(Relaxed)
+        self.numbers(&name("failures"), Kind::Counter, "Snapshots broken off.", |stats| {
+            of(stats).failures.load(Relaxed)
         });
-        self.numbers(&name("inflights_total"), Kind::Gauge, "Snapshots under way.", |it| {
-            of(it).in_flight.load(Relaxed)
+        self.numbers(&name("inflights_total"), Kind::Gauge, "Snapshots under way.", |stats| {
+            of(stats).in_flight.load(Relaxed)
         });
-        self.times(&name("total_duration_seconds"), "Time of each.", |it| &of(it).durations);
+        self.times(&name("total_duration_seconds"), "Time of each.", |stats| &of(stats).durations);
     }
 }

@@ -60,7 +60,8 @@ pub(super) async fn bootstrap(
     config: &Config,
     random: &Random,
 ) -> Result<Bootstrapped, StartError> {
-    let (data_dir, dialer) = (&config.disk.data_dir, Dialer::new(config));
+    let data_dir = &config.disk.data_dir;
+    let dialer = Dialer::new(config);
     let unusable = |error: std::io::Error| StartError::Directory {
         path: data_dir.clone(),
         reason: error.to_string(),
@@ -71,7 +72,8 @@ pub(super) async fn bootstrap(
         Some(_) => rejoin::requested(data_dir).map_err(unusable)?,
         None => None,
     };
-    let (mut member, discovery) = (config.member.clone(), config.cluster.discovery.as_ref());
+    let mut member = config.member.clone();
+    let discovery = config.cluster.discovery.as_ref();
     let force_new = config.cluster.force_new_cluster;
     let ids = match new {
         true => identify(&mut member, discovery, &dialer, repair.as_deref(), random).await?,
@@ -161,7 +163,8 @@ fn first_members(
     kept: Vec<raft::ClusterMember>,
     force_new: bool,
 ) -> BTreeMap<u64, Peer> {
-    let mut members: BTreeMap<_, _> = kept.into_iter().map(|it| (it.id, it.urls)).collect();
+    let mut members: BTreeMap<_, _> =
+        kept.into_iter().map(|member| (member.id, member.urls)).collect();
     if members.is_empty() && derive(member) == ids && !(member.existing && member.has_others()) {
         members = ids::founders(&member.initial_cluster, &member.cluster_token);
     }

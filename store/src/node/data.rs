@@ -76,7 +76,8 @@ fn warn_if_open(path: &Path) {
     let mode = found.permissions().mode() & 0o777;
     if mode & 0o077 != 0 {
         let what = if mode & 0o022 != 0 { "change" } else { "read" };
-        let (path, mode) = (path.display().to_string(), format!("{mode:o}"));
+        let path = path.display().to_string();
+        let mode = format!("{mode:o}");
         tracing::warn!(path, mode, "others can {what} the data; 0700 is safer");
     }
 }
@@ -126,7 +127,9 @@ async fn open_now(
     salt: u32,
 ) -> Result<Data, StartError> {
     let identity = Identity { cluster: derived.cluster, member: derived.member.0 };
-    let (disk, pace, segment_bytes) = (config.disk.clone(), config.pace, segment_bytes(config));
+    let disk = config.disk.clone();
+    let pace = config.pace;
+    let segment_bytes = segment_bytes(config);
     let devices = config.devices.clone();
     let opened = tokio::task::spawn_blocking(move || {
         let (database, log): (_, Arc<dyn wal::Disk>) = match (&devices, directories) {

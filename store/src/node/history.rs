@@ -40,7 +40,7 @@ impl Start {
             Some(disk) if !starts_over => HistoryRecord::read(&**disk)?,
             // A supervisor restarts a fenced member with the same flags.
             Some(disk) if !is_empty => {
-                HistoryRecord::read(&**disk).ok().flatten().filter(|it| it.fenced)
+                HistoryRecord::read(&**disk).ok().flatten().filter(|record| record.fenced)
             }
             _ => None,
         };
@@ -73,12 +73,14 @@ impl Start {
 
 /// Members of different releases compare this hash: never change it.
 fn hash(snapshot: &ConsistentSnapshot) -> Result<u64, Fault> {
-    let (view, mut hash) = (&snapshot.view, Sha1::new());
+    let view = &snapshot.view;
+    let mut hash = Sha1::new();
     let leases = snapshot.leases.iter().flat_map(|(id, ttl, _)| [id.0, *ttl]);
     for number in [view.revision().0, view.compacted().0].into_iter().chain(leases) {
         hash.update(number.to_be_bytes());
     }
-    let (index, auth) = (snapshot.applied.unwrap_or(0), &snapshot.auth);
+    let index = snapshot.applied.unwrap_or(0);
+    let auth = &snapshot.auth;
     for number in [index, auth.revision(), auth.enabled().into(), view.alarms().len() as u64] {
         hash.update(number.to_be_bytes());
     }

@@ -38,8 +38,8 @@ impl Export {
         }
         let stopped = self.dir.open(context)?;
         Context::report("counting what the backup will hold");
-        let (snapshot, version) =
-            (stopped.consistent_snapshot(), format!("{}.0", self.etcd_version));
+        let snapshot = stopped.consistent_snapshot();
+        let version = format!("{}.0", self.etcd_version);
         // Of several members, the one that has most has all that was acknowledged.
         Context::report(&format!("the last log entry in it is {}", snapshot.applied.unwrap_or(0)));
         let export = image::Export::measure_for(snapshot, &version)?;
@@ -90,7 +90,8 @@ impl image::Sink for ProgressWriter {
         let before = self.written / PROGRESS_EVERY;
         self.written += bytes.len() as u64;
         if self.written / PROGRESS_EVERY > before {
-            let (written, all) = (print::bytes(self.written), print::bytes(self.all));
+            let written = print::bytes(self.written);
+            let all = print::bytes(self.all);
             Context::report(&format!("{written} of {all} written"));
         }
         Ok(())

@@ -46,7 +46,8 @@ impl Verify {
             entry(checked.written)
         ))?;
         if checked.applied != checked.written {
-            let (versions, last) = (checked.in_runs, entry(checked.applied));
+            let versions = checked.in_runs;
+            let last = entry(checked.applied);
             print::line(&format!("runs on top of it: {versions} versions, log entry {last}"))?;
         }
         raft::describe(checked.raft.clone())?;
@@ -256,7 +257,8 @@ impl DumpDb {
             let tables = maintenance::TABLES.join(", ");
             return Err(Failure::new(format!("there is no table `{}`: {tables}", self.table)));
         }
-        let (mut printed, mut rows) = (Ok(()), 0);
+        let mut printed = Ok(());
+        let mut rows = 0;
         retry_while_locked(context, || {
             maintenance::dump(&dir.db(), &self.table, self.values, &mut |text| {
                 printed = print::line(text);

@@ -195,7 +195,8 @@ fn run(command: Command) -> Result<(), Failure> {
         Action::DumpLog(dump) => dump.run(&context),
         Action::DumpDb(dump) => dump.run(&context),
         Action::Version => {
-            let (own, api) = (env!("CARGO_PKG_VERSION"), crate::rpc::API_VERSION);
+            let own = env!("CARGO_PKG_VERSION");
+            let api = crate::rpc::API_VERSION;
             let api = api.rsplit_once('.').map_or(api, |(minor, _)| minor);
             writeln!(std::io::stdout(), "store version: {own}\nAPI version: {api}")?;
             Ok(())

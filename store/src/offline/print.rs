@@ -110,7 +110,8 @@ fn table(fields: &[Field], shown: &[String]) -> String {
 /// A number of bytes as people say it: powers of a thousand, two digits at least.
 pub(super) fn bytes(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
-    let (mut unit, mut scale) = (0, 1_u64);
+    let mut unit = 0;
+    let mut scale = 1_u64;
     while bytes / scale >= 1000 {
         scale *= 1000;
         unit += 1;

@@ -71,7 +71,8 @@ impl DataDir {
             let storage = Storage::Directory(self.db());
             Engine::open(EngineConfig::new(storage, Identity::default()))
         })?;
-        let (identity, reader) = (engine.identity(), engine.reader());
+        let identity = engine.identity();
+        let reader = engine.reader();
         let Some(disk) = self.disk(context)? else {
             let text = format!("the log is missing: {} is no directory", self.wal().display());
             return Err(Failure::new(text));

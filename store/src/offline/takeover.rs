@@ -98,7 +98,8 @@ pub(crate) fn etcd_peers(data_dir: &Path) -> Vec<String> {
 /// Takes over etcd's data, if there are any and none of ours.
 pub fn take_over(data_dir: &Path, wal_dir: &Path) -> Result<(), TakeoverError> {
     let member = data_dir.join("member");
-    let (live, aside) = (member.join("snap/db"), member.join("snap/db.before-store"));
+    let live = member.join("snap/db");
+    let aside = member.join("snap/db.before-store");
     let database = member.join("db");
     if maintenance::exists(&database) {
         return match live.is_file() {
@@ -115,7 +116,8 @@ pub fn take_over(data_dir: &Path, wal_dir: &Path) -> Result<(), TakeoverError> {
     let context = Context { format: Format::Simple, timeout: DATA_DIRECTORY_LOCK_TIMEOUT };
     let failed = |failure: super::Failure| TakeoverError::Unusable(failure.text);
     let data = restore::EtcdData::open(etcds, wal_dir, &context).map_err(failed)?;
-    let (node, founder) = (data.log.node, data.founder());
+    let node = data.log.node;
+    let founder = data.founder();
     if data.small.has_learner() || !founder.cluster.voters.contains_key(&node) {
         return Err(TakeoverError::OneOfSeveral);
     }

@@ -177,7 +177,8 @@ impl Checkpoints for EngineCheckpoints {
 
     fn snapshot(&self) -> Option<(Checkpoint, ConsistentSnapshot)> {
         let snapshot = self.reader.consistent_snapshot();
-        let (index, raft_state) = (snapshot.applied?, snapshot.raft.clone());
+        let index = snapshot.applied?;
+        let raft_state = snapshot.raft.clone();
         Some((Checkpoint { index, raft_state }, snapshot))
     }
 

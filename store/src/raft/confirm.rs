@@ -36,12 +36,16 @@ pub(super) async fn read_index(
     time_limit: Duration,
 ) -> Result<u64, Unavailable> {
     const NO_LEADER: Unavailable = Unavailable::NoLeader { leader: None };
-    let term = progress.elected_term().filter(|term| requester.is_none_or(|it| it.term == *term));
-    let (term, follower) = (term.ok_or(NO_LEADER)?, requester.map(|it| it.member));
+    let term = progress
+        .elected_term()
+        .filter(|term| requester.is_none_or(|requester| requester.term == *term));
+    let term = term.ok_or(NO_LEADER)?;
+    let follower = requester.map(|requester| requester.member);
     let confirmed = async {
         // Until then the commit index may be lower than an earlier leader's.
         progress.wait_for_later_term(term - 1).await;
-        let (index, round) = (progress.committed(), progress.acks.next_round());
+        let index = progress.committed();
+        let round = progress.acks.next_round();
         let is_confirmed =
             || progress.quorum_acked(term, follower).is_some_and(|acked| acked.round >= round);
         let mut acks = progress.acks.subscribe();
@@ -59,22 +63,26 @@ pub(super) async fn read_index(
 /// Runs until dropped.
 pub(super) async fn request_acks(progress: Arc<Progress>, peers: impl Peers) {
     let mut wanted = progress.acks.wanted.subscribe();
-    let (mut calls, mut asked) = (FuturesUnordered::new(), BTreeSet::new());
+    let mut calls = FuturesUnordered::new();
+    let mut asked = BTreeSet::new();
     loop {
         tokio::select! {
             biased;
             Some(member) = calls.next() => drop(asked.remove(&member)),
             _ = wanted.changed() => {}
         }
-        let (round, now) = (*wanted.borrow_and_update(), progress.leadership());
+        let round = *wanted.borrow_and_update();
+        let now = progress.leadership();
         // A leader without a quorum must not keep its followers from electing another.
-        if !now.ready || progress.quorum_acked(now.term, None).is_some_and(|it| it.round >= round) {
+        if !now.ready || progress.quorum_acked(now.term, None).is_some_and(|ack| ack.round >= round)
+        {
             continue;
         }
         let members = progress.newest();
-        for voter in members.iter().filter(|it| it.has_vote() && it.id != progress.me()) {
+        for voter in members.iter().filter(|member| member.has_vote() && member.id != progress.me())
+        {
             let has_acked =
-                progress.acks.of(voter.id, now.term).is_some_and(|it| it.round >= round);
+                progress.acks.of(voter.id, now.term).is_some_and(|ack| ack.round >= round);
             if !has_acked && asked.insert(voter.id) {
                 let to = PeerAddress { id: voter.id, urls: voter.urls.clone() };
                 calls.push(request_ack(&progress, &peers, to, now.term));

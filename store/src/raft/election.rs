@@ -55,7 +55,9 @@ pub(super) async fn run<S: StateMachine>(
     let random = Random::from_system();
     let draw = || Timeouts { election: election_timeout, jitter: random.fraction() };
     let mut votes = progress.vote_sync.subscribe();
-    let (mut timeouts, mut began, mut sync) = (draw(), Instant::now(), Duration::ZERO);
+    let mut timeouts = draw();
+    let mut began = Instant::now();
+    let mut sync = Duration::ZERO;
     let mut led_term = progress.leadership().term;
     loop {
         let now = progress.leadership();

@@ -38,7 +38,8 @@ impl Heartbeats {
         let (accepted, queue) = mpsc::channel(QUEUED_MAX);
         let reverted = progress.reverted.clone();
         let deliver = ReceiverStream::new(queue).for_each_concurrent(UNANSWERED_MAX, move |next| {
-            let (raft, reverted) = (raft.clone(), reverted.clone());
+            let raft = raft.clone();
+            let reverted = reverted.clone();
             async move {
                 // A heartbeat follows the last entry that this member has acknowledged.
                 if let Ok(AppendEntriesResponse::Conflict) = raft.append_entries(next).await {

@@ -161,7 +161,8 @@ impl<S: StateMachine> PeerHandler for Inbound<S> {
         append: AppendEntries,
     ) -> BoxFuture<'_, Result<AppendEntriesReply, Unavailable>> {
         Box::pin(async move {
-            let (vote, last) = (append.vote, append.last());
+            let vote = append.vote;
+            let last = append.last();
             if self.heartbeats.accept(&append) {
                 return Ok(AppendEntriesReply::Matched(last));
             }

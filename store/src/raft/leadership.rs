@@ -208,7 +208,8 @@ impl Progress {
 
     /// A vote was saved, and no other member knows of it yet.
     pub(crate) fn voted(&self, vote: &Vote) {
-        let (term, leader) = (vote.leader_id.term, vote.leader_id.voted_for);
+        let term = vote.leader_id.term;
+        let leader = vote.leader_id.voted_for;
         if vote.committed && leader == self.me {
             self.elected.store(term, Ordering::Release);
         }

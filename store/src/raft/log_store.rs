@@ -172,7 +172,8 @@ impl LogStore {
     /// Makes the log continue after an installed snapshot. A crash right after the installation
     /// leaves the old log, which may end earlier or diverge.
     pub(crate) async fn align_with_snapshot(&mut self, snapshot: LogId) -> io::Result<()> {
-        let (index, state) = (snapshot.index, self.shared.lock().state);
+        let index = snapshot.index;
+        let state = self.shared.lock().state;
         if state.purged.is_some_and(|purged| purged.index >= index) {
             return Ok(());
         }
@@ -228,7 +229,8 @@ impl Cache {
         let Some(first) = self.first() else { return Vec::new() };
         let skip = usize::try_from(from.saturating_sub(first)).unwrap_or(usize::MAX);
         let count = usize::try_from(until.saturating_sub(from.max(first))).unwrap_or(usize::MAX);
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         for cached in self.entries.iter_mut().skip(skip).take(count) {
             entries.push(cached.entry.clone());
             if applies && let EntryPayload::Normal(batch) = &mut cached.entry.payload {

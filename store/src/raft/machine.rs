@@ -322,7 +322,8 @@ impl<C: Checkpoints> RaftSnapshotBuilder<Types> for Builder<C> {
             Some(checkpoint) => snapshot(&checkpoint, Contents::Named),
             // Nothing is applied yet: the snapshot of an empty state.
             None => {
-                let (meta, snapshot) = (SnapshotMetaOf::<Types>::default(), Contents::Named);
+                let meta = SnapshotMetaOf::<Types>::default();
+                let snapshot = Contents::Named;
                 Ok(SnapshotOf::<Types, Contents<C>> { meta, snapshot })
             }
         }

@@ -165,7 +165,8 @@ impl<S: StateMachine> MembershipChanger<S> {
     /// Whether a member reaches the present end of the log within an election timeout (section 4.2.1
     /// of the Raft dissertation). Its lag alone does not tell: a few entries can be many megabytes.
     async fn has_caught_up(&self, id: u64) -> bool {
-        let (last, matched) = (self.progress.last(), self.match_index(id));
+        let last = self.progress.last();
+        let matched = self.match_index(id);
         let is_near = |matched| self.is_active(id) && matched + CAUGHT_UP_BEHIND_MAX >= last;
         if Bug::PromoteWithoutData.is_seeded() {
             return is_near(matched.unwrap_or(0));
@@ -325,7 +326,7 @@ fn is_safe(
     is_active: &dyn Fn(u64) -> bool,
 ) -> Result<(), MemberChangeError> {
     let voters: Vec<u64> =
-        now.iter().filter(|member| !member.is_learner()).map(|it| it.id).collect();
+        now.iter().filter(|member| !member.is_learner()).map(|member| member.id).collect();
     let started = voters.iter().filter(|id| has_started(**id)).count();
     let reached = voters.iter().filter(|id| is_active(**id)).count();
     let majority = |of: usize| of / 2 + 1;
@@ -347,9 +348,9 @@ fn is_safe(
         MemberChange::Remove(id) if voters.contains(id) => {
             let left = voters.len() - 1;
             // Joining members count in etcd, but cannot commit the change here.
-            let voting = || now.iter().filter(|it| it.has_vote() && it.id != *id);
+            let voting = || now.iter().filter(|member| member.has_vote() && member.id != *id);
             let commits =
-                voting().filter(|it| is_active(it.id)).count() >= majority(voting().count());
+                voting().filter(|voter| is_active(voter.id)).count() >= majority(voting().count());
             if started - usize::from(has_started(*id)) < majority(left) {
                 Err(MemberChangeError::TooFewStarted)
             } else if is_active(*id) && (reached - 1 < majority(left) || !commits) {

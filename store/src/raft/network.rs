@@ -183,7 +183,8 @@ impl<P: Peers, C: Checkpoints> RaftNetworkV2<Types> for Connection<P, C> {
             let error = Unreachable::from_string("a snapshot without contents");
             return Err(StreamingError::Unreachable(error));
         };
-        let (member, entry) = (format!("{:x}", self.to.id), snapshot.meta.last_log_id);
+        let member = format!("{:x}", self.to.id);
+        let entry = snapshot.meta.last_log_id;
         let entry = entry.map_or(0, |last| last.index);
         let _entries_after_it = self.progress.sending.begin(entry);
         tracing::info!(member, entry, "sending a snapshot to a member that needs older entries");

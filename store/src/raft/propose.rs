@@ -225,7 +225,8 @@ impl Callers {
             return Some(batch);
         }
         let commands = batch.commands().expect("this member has encoded them");
-        let (mut rest, mut kept) = (commands.as_slice(), Vec::new());
+        let mut rest = commands.as_slice();
+        let mut kept = Vec::new();
         self.waiting.retain(|waiter| {
             let own = rest.split_off(..waiter.commands).expect("each caller has its commands");
             let waits = !waiter.caller.is_cancelled();

@@ -156,7 +156,9 @@ impl<'a, S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Session<'a, S> {
 
     fn push(&mut self, request: &AppendEntriesRequest<Types>) {
         let own = request.entries.iter().filter(|entry| match &entry.payload {
-            EntryPayload::Normal(batch) => batch.origin.is_some_and(|it| it.member == self.to),
+            EntryPayload::Normal(batch) => {
+                batch.origin.is_some_and(|origin| origin.member == self.to)
+            }
             EntryPayload::Blank | EntryPayload::Membership(_) => false,
         });
         let own = own.map(|entry| entry.log_id.index);

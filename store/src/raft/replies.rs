@@ -113,7 +113,8 @@ pub(crate) async fn dispatch_replies() {
     let mailbox = LOCAL_MAILBOX.with(|local| local.get_or_init(Mailbox::default).clone());
     let mut tick = interval(TICK);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut pending_replies, mut ticking) = (Vec::new(), false);
+    let mut pending_replies = Vec::new();
+    let mut ticking = false;
     loop {
         std::mem::swap(&mut *mailbox.lock(), &mut pending_replies);
         if pending_replies.is_empty() {

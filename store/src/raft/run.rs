@@ -105,7 +105,8 @@ pub async fn start<S: StateMachine>(
     let waiting = Arc::new(AtomicUsize::new(0));
     let progress = Arc::new(Progress::new(config.id).with_first_proposal_id(config.first_request));
     let stop = CancellationToken::new();
-    let (id, request_timeout) = (config.id, config.request_timeout);
+    let id = config.id;
+    let request_timeout = config.request_timeout;
     let (started, outcome) = oneshot::channel();
     let member = Member {
         config,
@@ -186,7 +187,8 @@ impl Member {
                 return Box::new(move || drop(started.send(Err(error))));
             }
         };
-        let (progress, request_timeout) = (self.progress, self.config.request_timeout);
+        let progress = self.progress;
+        let request_timeout = self.config.request_timeout;
         let forwarder = Forwarder {
             raft: raft.clone(),
             progress: progress.clone(),
@@ -363,7 +365,8 @@ async fn supervise<S: StateMachine>(
     progress: &Progress,
     stop: CancellationToken,
 ) -> Stop {
-    let (mut metrics, mut snapshots) = (raft.server_metrics(), raft.watch_snapshot_progress());
+    let mut metrics = raft.server_metrics();
+    let mut snapshots = raft.watch_snapshot_progress();
     loop {
         // An error of openraft's means that its core has ended, which the next turn reports.
         tokio::select! {

@@ -310,7 +310,9 @@ fn get_membership(bytes: &mut Bytes) -> Result<Membership<u64, Peer>, Malformed>
     }
     let mut nodes = BTreeMap::new();
     for _ in 0..count(bytes)? {
-        let (node, mut urls, length) = (id(bytes)?, Vec::new(), count(bytes)?);
+        let node = id(bytes)?;
+        let mut urls = Vec::new();
+        let length = count(bytes)?;
         for _ in 0..length & !JOINS {
             let length = count(bytes)? as usize;
             if length > bytes.len() {

@@ -253,7 +253,8 @@ impl Auth {
     }
 
     async fn log_in(&self, name: &str, password: &str) -> Result<String, Status> {
-        let (reader, gate) = (&self.0.reader, &self.0.gate);
+        let reader = &self.0.reader;
+        let gate = &self.0.gate;
         for _ in 0..LOGIN_ATTEMPTS {
             let view = reader.view();
             if !view.auth().enabled() {

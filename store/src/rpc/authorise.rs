@@ -287,7 +287,8 @@ impl Member {
         if !self.reader.auth_enabled() {
             return Ok(());
         }
-        let (view, by) = (self.reader.view(), caller.0.as_ref());
+        let view = self.reader.view();
+        let by = caller.0.as_ref();
         Ok(request.each(&mut |need| match need {
             // Only these need the keys attached to leases.
             Requirement::Lease(..) => {

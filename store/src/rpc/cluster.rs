@@ -96,7 +96,8 @@ impl Member {
     /// All members, sorted by id as in etcd. Peer URLs come from Raft's membership, names and
     /// client URLs from the attributes that the members published.
     pub(crate) fn members(&self) -> Vec<pb::Member> {
-        let (view, known) = (self.reader.view(), self.raft.members());
+        let view = self.reader.view();
+        let known = self.raft.members();
         let members = known.iter().map(|member| {
             let told = view.members().iter().find(|told| told.id.0 == member.id);
             pb::Member {
@@ -120,7 +121,7 @@ impl Member {
     /// The versions that all members support.
     pub(crate) fn cluster_versions(&self) -> Versions {
         let others = self.others();
-        self.cluster.versions.negotiate(others.iter().map(|it| self.peers.stats(it).versions()))
+        self.cluster.versions.negotiate(others.iter().map(|peer| self.peers.stats(peer).versions()))
     }
 }
 

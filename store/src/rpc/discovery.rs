@@ -20,12 +20,14 @@ pub(crate) struct DiscoveryClient {
 impl DiscoveryClient {
     pub(crate) async fn connect(service: &DiscoveryService, url: &Url) -> Result<Self, String> {
         let rules = url.tls().then(|| tls::to_discovery(service)).transpose();
-        let (url, rules) = (url.clone(), rules.map_err(|error| error.to_string())?);
+        let url = url.clone();
+        let rules = rules.map_err(|error| error.to_string())?;
         let endpoint = Endpoint::from_static("http://discovery")
             .connect_timeout(service.dial_timeout)
             .timeout(service.request_timeout);
         let channel = channel::lazy(&endpoint, move || {
-            let (url, rules) = (url.clone(), rules.clone());
+            let url = url.clone();
+            let rules = rules.clone();
             async move {
                 let stream = socket::connect(&url, None).await?;
                 match rules {
@@ -60,7 +62,8 @@ impl DiscoveryClient {
 
     /// The keys below `directory/` with their values, in the order of their creation.
     pub(crate) async fn list(&mut self, directory: &str) -> Result<Vec<(String, String)>, String> {
-        let (key, range_end) = (format!("{directory}/").into(), format!("{directory}0").into());
+        let key = format!("{directory}/").into();
+        let range_end = format!("{directory}0").into();
         let range = self.request(pb::RangeRequest { key, range_end, ..Default::default() });
         let mut rows = self.kv.range(range).await.map_err(|error| reason(&error))?.into_inner().kvs;
         rows.sort_by_key(|row| row.create_revision);

@@ -31,7 +31,8 @@ impl Fingerprint {
             }
             Err(_) => (None, true),
         };
-        let (revision, compacted) = (view.revision().0, view.compacted().0);
+        let revision = view.revision().0;
+        let compacted = view.compacted().0;
         Self { applied: snapshot.applied.unwrap_or(0), revision, compacted, hash, unreadable }
     }
 }

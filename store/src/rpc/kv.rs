@@ -51,7 +51,8 @@ impl pb::kv_server::Kv for Kv {
         &self,
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        let (caller, backlog) = (self.member.caller(&request), self.backlog(&request));
+        let caller = self.member.caller(&request);
+        let backlog = self.backlog(&request);
         let query = convert::range(request.into_inner()).map_err(status::invalid)?;
         if !plainly_ordered(&query) && !sorted_by_default(&query) {
             return Err(status::stream_unsupported("custom sort orders"));
@@ -102,7 +103,8 @@ impl pb::kv_server::Kv for Kv {
         &self,
         request: Request<pb::TxnRequest>,
     ) -> Result<Response<pb::TxnResponse>, Status> {
-        let (caller, backlog) = (self.member.caller(&request), self.backlog(&request));
+        let caller = self.member.caller(&request);
+        let backlog = self.backlog(&request);
         let request = request.into_inner();
         let bytes = request.encoded_len();
         let txn =
@@ -152,7 +154,8 @@ impl Kv {
         &self,
         request: Request<pb::RangeRequest>,
     ) -> Result<Framed, Status> {
-        let (caller, backlog) = (self.member.caller(&request), self.backlog(&request));
+        let caller = self.member.caller(&request);
+        let backlog = self.backlog(&request);
         let query = convert::range(request.into_inner()).map_err(status::invalid)?;
         let caller = caller?;
         if !query.serializable {
@@ -182,7 +185,8 @@ impl Kv {
         if !is_serializable(&txn) {
             self.member.linearize().await.map_err(status::unavailable)?;
         }
-        let (reader, is_cheap) = (self.member.reader.clone(), reads_single_keys(&txn));
+        let reader = self.member.reader.clone();
+        let is_cheap = reads_single_keys(&txn);
         let ask = move || {
             let view = reader.view();
             caller.may(&view, &txn)?;
@@ -385,7 +389,9 @@ mod stream {
                 self.query.revision = start.revision;
             }
             start.sent += i64::try_from(response.kvs.len()).expect("rows fit in memory");
-            let (sent, count, revision) = (start.sent, start.count, start.revision);
+            let sent = start.sent;
+            let count = start.count;
+            let revision = start.revision;
             if let Some(remaining) = &mut self.remaining {
                 *remaining -= i64::try_from(response.kvs.len()).expect("rows fit in memory");
             }
@@ -403,7 +409,8 @@ mod stream {
         }
 
         async fn read_only(&self, query: RangeQuery) -> Result<RangeResult, Status> {
-            let (reader, caller) = (self.member.reader.clone(), self.caller.clone());
+            let reader = self.member.reader.clone();
+            let caller = self.caller.clone();
             let read = move || range(&reader.view(), &caller, &query);
             self.member.slow_read(self.backlog.as_ref(), read).await?.map_err(read_error)
         }

@@ -252,7 +252,8 @@ impl pb::lease_server::Lease for LeaseService {
         &self,
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let (member, credentials) = (Arc::clone(&self.0), Arc::new(Credentials::of(&request)));
+        let member = Arc::clone(&self.0);
+        let credentials = Arc::new(Credentials::of(&request));
         let state = (member.stopping.clone(), request.into_inner(), true);
         let requests = stream::try_unfold(state, |(stopping, mut requests, is_first)| async move {
             // Many clients open a stream for each renewal, which a stop must not fail.
@@ -270,7 +271,8 @@ impl pb::lease_server::Lease for LeaseService {
             Ok(request.map(|request| (request.id, (stopping, requests, false))))
         });
         let responses = requests.map(move |id| {
-            let (member, credentials) = (Arc::clone(&member), Arc::clone(&credentials));
+            let member = Arc::clone(&member);
+            let credentials = Arc::clone(&credentials);
             async move { member.keep_alive(&credentials, id?).await }
         });
         Ok(Response::new(responses.buffered(RENEWALS_IN_FLIGHT_MAX).boxed()))

@@ -164,7 +164,8 @@ impl pb::maintenance_server::Maintenance for Maintenance {
         &self,
         request: Request<pb::MoveLeaderRequest>,
     ) -> Result<Response<pb::MoveLeaderResponse>, Status> {
-        let (to, raft) = (request.into_inner().target_id, &self.0.raft);
+        let to = request.into_inner().target_id;
+        let raft = &self.0.raft;
         if raft.status().leader != Some(self.0.ids.member.0) {
             return Err(status::not_leader());
         }

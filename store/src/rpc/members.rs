@@ -79,7 +79,8 @@ impl Member {
                 return Err(Unavailable::NoLeader { leader: None });
             }
         }
-        let (view, config) = (self.reader.view(), &self.cluster);
+        let view = self.reader.view();
+        let config = &self.cluster;
         let started = view.members().iter().filter(|member| !member.name.is_empty());
         let rules = MemberRules {
             learners_max: config.learners_max,

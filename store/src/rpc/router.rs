@@ -264,7 +264,8 @@ impl Router {
         B::Error: Into<BoxError> + Send,
     {
         let is_removed = |id| self.member.raft.is_removed(id);
-        let (versions, history) = (self.member.cluster.versions, self.member.peers.history());
+        let versions = self.member.cluster.versions;
+        let history = self.member.peers.history();
         if let Err(refused) = peer::admit(&request, self.member.ids, versions, history, is_removed)
         {
             return respond_now(refused.into_http());
@@ -390,7 +391,8 @@ impl Router {
         B: http_body::Body<Data = Bytes> + Send + 'static,
         B::Error: Into<BoxError> + Send,
     {
-        let (max, kv) = (self.message_bytes_max, Kv::new(Arc::clone(&self.member)).of(backlog));
+        let max = self.message_bytes_max;
+        let kv = Kv::new(Arc::clone(&self.member)).of(backlog);
         match quick {
             FastPath::Put => {
                 let response = |put| async move { framed(kv.put(put).await) };

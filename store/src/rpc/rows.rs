@@ -69,7 +69,8 @@ impl RangeFrame {
 impl RowSink for RangeFrame {
     fn row(&mut self, key: RowBytes<'_>, meta: &Meta, value: RowBytes<'_>) {
         let (key, value) = (key.as_slice(), value.as_slice());
-        let (create, modified) = (meta.create.0, meta.at.main.0);
+        let create = meta.create.0;
+        let modified = meta.at.main.0;
         let length = bytes_length(key)
             + number_length(create)
             + number_length(modified)

@@ -226,7 +226,7 @@ impl Session {
         let header = |revision| self.member.header(revision);
         let response = match self.taken.pop_front()? {
             Message::Events { id, group, picks, form, fragment, now } => {
-                return Some(self.events(id, Part { group, picks, form, now }, fragment));
+                return Some(self.events(id, EventBatch { group, picks, form, now }, fragment));
             }
             Message::Created { id, revision } => pb::WatchResponse {
                 header: Some(header(revision)),
@@ -261,12 +261,12 @@ impl Session {
                 ..Default::default()
             },
         };
-        Some(Frame { response, parts: Vec::new() })
+        Some(Frame { response, batches: Vec::new() })
     }
 
     /// One frame of events: all that waits in a row for the same watcher, or the first fragment of
     /// a revision that is larger than one message may be.
-    fn events(&mut self, id: i64, first: Part, fragment: bool) -> Frame {
+    fn events(&mut self, id: i64, first: EventBatch, fragment: bool) -> Frame {
         let bound = self.member.requests.max_bytes + REQUEST_BYTES_SLACK;
         let mut bytes = first.bytes();
         if fragment && bytes >= bound {
@@ -278,7 +278,7 @@ impl Session {
             }
             return self.fragments.pop_front().expect("cut gives at least one piece");
         }
-        let mut parts = vec![first];
+        let mut batches = vec![first];
         while bytes < WATCH_RESPONSE_BYTES && !Bug::SplitRevision.is_seeded() {
             self.refill();
             let fits = |message: &mut Message| match message {
@@ -293,21 +293,21 @@ impl Session {
             else {
                 break;
             };
-            parts.push(Part { group, picks, form, now });
+            batches.push(EventBatch { group, picks, form, now });
         }
-        self.events_frame(id, parts)
+        self.events_frame(id, batches)
     }
 
-    fn events_frame(&self, id: i64, parts: Vec<Part>) -> Frame {
-        let last = parts.last().expect("a frame of events has some");
+    fn events_frame(&self, id: i64, batches: Vec<EventBatch>) -> Frame {
+        let last = batches.last().expect("a frame of events has some");
         let response = pb::WatchResponse {
             header: Some(self.member.header(last.now)),
             watch_id: id,
             ..Default::default()
         };
-        let events = parts.iter().map(|part| part.picks.count(&part.group)).sum();
+        let events = batches.iter().map(|batch| batch.picks.count(&batch.group)).sum();
         self.member.watching.sending(events);
-        Frame { response, parts }
+        Frame { response, batches }
     }
 }
 
@@ -338,7 +338,7 @@ pub(super) async fn catch_up(member: &Member, stream: StreamId) -> Result<bool, 
 }
 
 /// What a frame carries of one revision.
-struct Part {
+struct EventBatch {
     group: Arc<Group>,
     picks: EventSelection,
     form: Form,
@@ -346,7 +346,7 @@ struct Part {
     now: Revision,
 }
 
-impl Part {
+impl EventBatch {
     fn bytes(&self) -> usize {
         wire(&self.group, &self.picks, self.form).map(Bytes::len).sum()
     }
@@ -422,7 +422,7 @@ fn encode_event(event: &crate::command::Event, form: Form) -> Bytes {
 /// A watch response: a message without events, and the events in wire form.
 pub(super) struct Frame {
     response: pb::WatchResponse,
-    parts: Vec<Part>,
+    batches: Vec<EventBatch>,
 }
 
 /// Decodes requests as usual and encodes [`Frame`]s.
@@ -451,11 +451,11 @@ impl Encoder for WatchCodec {
     type Error = Status;
 
     fn encode(&mut self, frame: Frame, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        let events: usize = frame.parts.iter().map(Part::bytes).sum();
+        let events: usize = frame.batches.iter().map(EventBatch::bytes).sum();
         out.reserve(frame.response.encoded_len() + events);
         frame.response.encode(out).expect("the buffer grows");
-        for part in &frame.parts {
-            for event in wire(&part.group, &part.picks, part.form) {
+        for batch in &frame.batches {
+            for event in wire(&batch.group, &batch.picks, batch.form) {
                 out.put_slice(event);
             }
         }

@@ -39,9 +39,13 @@ fn covers(name: &str, host: &str) -> bool {
 
 fn alternative_names(certificate: &CertificateDer<'_>) -> Option<(Vec<IpAddr>, Vec<String>)> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-    let (mut addresses, mut names) = (Vec::new(), Vec::new());
-    for name in
-        parsed.subject_alternative_name().ok()?.iter().flat_map(|it| &it.value.general_names)
+    let mut addresses = Vec::new();
+    let mut names = Vec::new();
+    for name in parsed
+        .subject_alternative_name()
+        .ok()?
+        .iter()
+        .flat_map(|extension| &extension.value.general_names)
     {
         match *name {
             GeneralName::DNSName(name) => names.push(name.to_owned()),

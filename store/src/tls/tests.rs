@@ -536,7 +536,9 @@ fn members_know_each_other() {
 #[test]
 fn a_member_does_not_connect_to_one_that_is_revoked() {
     let bench = Bench::new();
-    bench.renew(&bench.authority.sign("localhost", |it| it.serial_number = Some(7_u64.into())));
+    bench.renew(
+        &bench.authority.sign("localhost", |params| params.serial_number = Some(7_u64.into())),
+    );
     let revoking = |serial| {
         let mut listener = bench.config.clone();
         listener.client_crl_file = Some(bench.write("crl", &bench.authority.revoke(&[serial])));

@@ -48,7 +48,8 @@ fn describe(record: &Record) -> String {
     let written = match record {
         Record::Checkpoint(state) => {
             let vote = state.vote.map_or_else(|| "-".to_owned(), |vote| describe_vote(&vote));
-            let (purged, last) = (id(&state.purged), id(&state.last));
+            let purged = id(&state.purged);
+            let last = id(&state.last);
             let committed = id(&state.committed);
             write!(text, "checkpoint vote={vote} purged={purged} last={last} committed={committed}")
         }

@@ -130,7 +130,8 @@ impl Index {
 
     fn truncate(&mut self, since: u64, last: Option<LogId>) -> Result<(), String> {
         if since < self.first() || since > self.next() {
-            let (first, next) = (self.first(), self.next());
+            let first = self.first();
+            let next = self.next();
             return Err(format!("a cut at {since} of a log that holds {first} up to {next}"));
         }
         for segment in self.segments.iter_mut().rev() {

@@ -136,7 +136,8 @@ impl Log {
         spares: Vec<String>,
     ) -> Self {
         let index = Arc::new(Mutex::new(index));
-        let (buffer, timings) = (Vec::new(), Arc::default());
+        let buffer = Vec::new();
+        let timings = Arc::default();
         Self { disk, config, index, tip, spares, buffer, timings, failed: None }
     }
 
@@ -235,7 +236,8 @@ impl Log {
         if self.buffer.is_empty() {
             return Ok(());
         }
-        let (disk, tip) = (&*self.disk, &mut self.tip);
+        let disk = &*self.disk;
+        let tip = &mut self.tip;
         let name = || name_of(tip.header.number);
         let begun = Instant::now();
         tip.file
@@ -254,9 +256,11 @@ impl Log {
     }
 
     fn roll(&mut self) -> Result<(), Fault> {
-        let (number, link) = (self.tip.header.number + 1, self.tip.crc);
+        let number = self.tip.header.number + 1;
+        let link = self.tip.crc;
         let mut index = lock(&self.index);
-        let (disk, config) = (&*self.disk, &self.config);
+        let disk = &*self.disk;
+        let config = &self.config;
         self.tip = next_segment(disk, config, &mut index, &mut self.spares, number, link)?;
         Ok(())
     }
@@ -339,7 +343,9 @@ fn next_segment(
         }
     };
     let seed = seed(config.salt, number, link);
-    let (first, cluster, node) = (index.next(), config.cluster, config.node);
+    let first = index.next();
+    let cluster = config.cluster;
+    let node = config.node;
     let header = SegmentHeader { number, first, seed, link, cluster, node };
     let checkpoint = Record::Checkpoint(index.state);
     let mut bytes = header.encode().to_vec();

@@ -189,7 +189,9 @@ pub fn scan(
     last: bool,
     mut each: impl FnMut(u64, Record) -> Result<(), String>,
 ) -> io::Result<End> {
-    let (mut offset, mut crc, mut batch) = (START, header.link, START);
+    let mut offset = START;
+    let mut crc = header.link;
+    let mut batch = START;
     while let Some(found) = sound_at(source, offset, header.seed)? {
         if found.prev != crc || found.batch < batch || found.batch > offset {
             break;

@@ -16,7 +16,8 @@ pub(crate) struct Timings {
 
 impl Default for Timings {
     fn default() -> Self {
-        let (write, sync) = (Histogram::of_disk(), Histogram::of_disk());
+        let write = Histogram::of_disk();
+        let sync = Histogram::of_disk();
         Self { write, sync, bytes: AtomicU64::new(0) }
     }
 }

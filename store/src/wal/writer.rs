@@ -158,7 +158,8 @@ impl Wal {
         queue.submitted += 1;
         queue.bytes += bytes;
         queue.requests.push_back(Request { records, bytes, done });
-        let (number, idle) = (queue.submitted, queue.idle);
+        let number = queue.submitted;
+        let idle = queue.idle;
         drop(queue);
         if idle {
             self.shared.work.notify_one();
@@ -178,7 +179,8 @@ impl Wal {
             return self.submit(records, Some(done));
         };
         queue.submitted += 1;
-        let (number, committed) = (queue.submitted, queue.committed);
+        let number = queue.submitted;
+        let committed = queue.committed;
         drop(queue);
         let requests = vec![Request { records, bytes: 0, done: Some(done) }];
         let outcome = writer.write(&requests, committed, &self.shared.counts);
@@ -452,7 +454,8 @@ impl Shared {
             queue = self.work.wait(queue).unwrap_or_else(PoisonError::into_inner);
             queue.idle = false;
         }
-        let (mut taken, mut bytes) = (Vec::new(), 0);
+        let mut taken = Vec::new();
+        let mut bytes = 0;
         while let Some(request) = queue.requests.front() {
             if !taken.is_empty() && bytes + request.bytes > BATCH_BYTES_MAX {
                 break;

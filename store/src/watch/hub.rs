@@ -218,7 +218,7 @@ impl Hub {
             self.revision = revision;
         }
         self.find_matches(groups);
-        for chunk in self.matches.chunk_by(|one, other| one.slot == other.slot) {
+        for chunk in self.matches.chunk_by(|left, right| left.slot == right.slot) {
             let slot = chunk[0].slot;
             let watcher = self.slots[slot.0 as usize].as_mut();
             let watcher = watcher.expect("indexes name live watchers");
@@ -228,7 +228,7 @@ impl Hub {
             let id = watcher.stream;
             let stream = self.streams[id.0].as_mut().expect("a watcher's stream is open");
             let mut concerned = false;
-            for found in chunk.chunk_by(|one, other| one.group == other.group) {
+            for found in chunk.chunk_by(|left, right| left.group == right.group) {
                 let group = &groups[found[0].group as usize];
                 let Some(picks) = watcher.choose(found, group) else { continue };
                 concerned = true;
@@ -239,7 +239,8 @@ impl Hub {
                     break;
                 }
             }
-            if concerned && !std::mem::replace(&mut stream.notified, true) {
+            if concerned && !stream.notified {
+                stream.notified = true;
                 wake.push(id);
             }
         }
@@ -284,7 +285,8 @@ impl Hub {
             let stream = self.streams[watcher.stream.0].as_mut();
             let stream = stream.expect("a watcher's stream is open");
             stream.lagging.insert(slot);
-            if !std::mem::replace(&mut stream.notified, true) {
+            if !stream.notified {
+                stream.notified = true;
                 wake.push(watcher.stream);
             }
         }

@@ -255,7 +255,9 @@ fn header(file: &dyn File, start: u64, size: u64) -> Result<Option<Header>, Faul
     let (told, checksum) = header.split_at(HEADER_BYTES - 4);
     let number = |from: usize| u32::from_le_bytes(told[from..from + 4].try_into().expect("4"));
     let rows = u64::from_le_bytes(told[8..16].try_into().expect("8"));
-    let (versions, spill_state, body_checksum) = (number(16), u64::from(number(20)), number(24));
+    let versions = number(16);
+    let spill_state = u64::from(number(20));
+    let body_checksum = number(24);
     let is_header = told[..8] == MAGIC && crc32fast::hash(told).to_le_bytes() == checksum;
     let is_inside =
         rows.checked_add(spill_state).is_some_and(|bytes| bytes <= size - start - HEADER);

@@ -21,8 +21,8 @@ pub(super) struct Order {
 }
 
 /// How many bytes at the beginning are the same.
-fn alike(one: &[u8], other: &[u8]) -> usize {
-    one.iter().zip(other).take_while(|(one, other)| one == other).count()
+fn alike(left: &[u8], right: &[u8]) -> usize {
+    left.iter().zip(right).take_while(|(left, right)| left == right).count()
 }
 
 /// The eight bytes of a key after a number of them; zeros where it ends before.
@@ -186,8 +186,9 @@ fn sort<'a>(all: &mut [Sorted], key: &impl Fn(VersionRef) -> &'a [u8]) -> usize 
             continue;
         }
         let mut from = 0;
-        let is_alike =
-            |one: &Sorted, other: &Sorted| (one.number, one.length) == (other.number, other.length);
+        let is_alike = |left: &Sorted, right: &Sorted| {
+            (left.number, left.length) == (right.number, right.length)
+        };
         for equal in group.chunk_by(is_alike) {
             let next = from + equal.len();
             // With fewer than eight bytes they end there: it is one key, and sorted.

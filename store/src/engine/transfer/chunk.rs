@@ -157,7 +157,8 @@ impl Chunk {
 }
 
 fn row<'a>(rest: &mut &'a [u8]) -> Result<(&'a [u8], &'a [u8]), ReceiveError> {
-    let (key, row) = (length(rest)?, length(rest)?);
+    let key = length(rest)?;
+    let row = length(rest)?;
     Ok((part(rest, key)?, part(rest, row)?))
 }
 

@@ -98,7 +98,8 @@ impl Reader {
         let turn = Arc::clone(&self.shared.receiving).try_lock_owned();
         let turn = turn.map_err(|_| ReceiveError::Busy)?;
         let store = self.db_dir.draft(Draft::Snapshot, head.retained)?;
-        let (db_dir, installed) = (self.db_dir.clone(), false);
+        let db_dir = self.db_dir.clone();
+        let installed = false;
         let partial = Partial { db_dir, store, installed, _turn: turn };
         // Catching up is this member's only work, so write at full speed.
         partial.store.pace.hurry(1);

@@ -78,8 +78,10 @@ impl ConsistentSnapshot {
         from: Bytes,
         out: &mut Writer<'_, E>,
     ) -> Result<Position, E> {
-        let (mut buffer, mut stopped) = (Vec::new(), None);
-        let (tables, compacted) = (&self.view.current.tables, self.view.compacted());
+        let mut buffer = Vec::new();
+        let mut stopped = None;
+        let tables = &self.view.current.tables;
+        let compacted = self.view.compacted();
         tables.scan_all(&KeyRange::From(from), self.view.revision(), &mut |row| {
             if row.meta.is_tombstone() && row.meta.at.main < compacted {
                 return Ok(true);

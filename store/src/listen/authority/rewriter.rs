@@ -245,7 +245,8 @@ impl Block {
                 let (priority, fragment) =
                     split_headers_payload(first.flags, payloads[0]).ok_or(ParseError::Invalid)?;
                 payloads[0] = fragment;
-                let (priority, fields) = (priority.to_vec(), payloads.concat());
+                let priority = priority.to_vec();
+                let fields = payloads.concat();
                 return Ok(Self { first, priority, fields, wire_bytes: input.len() - rest.len() });
             }
         }

@@ -67,7 +67,8 @@ impl Role {
                 .map(|permission| &permission.range)
                 .collect()
         };
-        let (readable, writable) = (spans(Access::Read), spans(Access::Write));
+        let readable = spans(Access::Read);
+        let writable = spans(Access::Write);
         Self { permissions, readable, writable }
     }
 

@@ -133,7 +133,8 @@ impl Value<'_> {
     }
 
     fn mismatch<E: Error>(&self, value: &dyn fmt::Display) -> E {
-        let (kind, name) = (self.field.kind(), self.field.json_name());
+        let kind = self.field.kind();
+        let name = self.field.json_name();
         E::custom(format_args!("invalid value for {kind:?} field {name}: {value}"))
     }
 }

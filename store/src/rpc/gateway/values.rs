@@ -43,7 +43,8 @@ struct Scan {
 impl<B: Body<Data = Bytes> + Unpin> Values<B> {
     /// Objects of at most so many bytes.
     pub(super) fn new(body: B, bytes_max: usize) -> Self {
-        let (buffer, scan) = (BytesMut::new(), Scan::default());
+        let buffer = BytesMut::new();
+        let scan = Scan::default();
         Self { body, buffer, scan, bytes_max, ended: false }
     }
 

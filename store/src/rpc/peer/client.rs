@@ -89,7 +89,8 @@ impl Remote {
     /// Logs why a call has failed, unless the last one failed for the same reason.
     fn log_failure(&mut self, to: &PeerAddress, attempt: usize, reason: &str) {
         if self.last_error.as_deref() != Some(reason) {
-            let (member, url) = (format!("{:x}", to.id), &to.urls[attempt % to.urls.len()]);
+            let member = format!("{:x}", to.id);
+            let url = &to.urls[attempt % to.urls.len()];
             tracing::warn!(member, url, reason, "cannot reach another member");
             self.last_error = Some(reason.to_owned());
         }
@@ -139,7 +140,8 @@ impl PeerClient {
         let _runtime = self.0.runtime.enter();
         let Shared { me, time_limit, .. } = &*self.0;
         let client = || dialer.client(&place, *time_limit, (*me, to.id), Arc::clone(&stats));
-        let (entries, calls) = (client(), client());
+        let entries = client();
+        let calls = client();
         Ok(Remote {
             urls: to.urls.clone(),
             attempt,

@@ -125,12 +125,15 @@ impl Dialer {
             .keep_alive_while_idle(true)
             .initial_stream_window_size(WINDOW_BYTES)
             .initial_connection_window_size(WINDOW_BYTES);
-        let (url, dialer) = (url.clone(), self.clone());
+        let url = url.clone();
+        let dialer = self.clone();
         let channel = channel::lazy(&endpoint, move || {
-            let (url, dialer) = (url.clone(), dialer.clone());
+            let url = url.clone();
+            let dialer = dialer.clone();
             async move { dialer.dial(&url, "h2").await }
         });
-        let (versions, history) = (self.versions, self.history.clone());
+        let versions = self.versions;
+        let history = self.history.clone();
         Generated::new(Addressed { channel, versions, from, to, history, stats })
             .max_decoding_message_size(super::MESSAGE_BYTES_MAX)
     }

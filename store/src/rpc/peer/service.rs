@@ -143,7 +143,8 @@ impl pb::peer_server::Peer for PeerService {
             name: member.name,
             client_urls: member.client_ur_ls,
         });
-        let (cluster, members) = (self.0.ids.cluster, members.collect());
+        let cluster = self.0.ids.cluster;
+        let members = members.collect();
         Ok(Response::new(pb::MembersResponse { cluster, members }))
     }
 
@@ -215,7 +216,8 @@ impl pb::peer_server::Peer for PeerService {
         request: Request<pb::RecogniseRequest>,
     ) -> Result<Response<pb::RecogniseResponse>, Status> {
         let login = self.0.gate.vouch(&request.into_inner().token);
-        let (user, auth_revision) = login.map_or((None, 0), |it| (Some(it.user), it.revision));
+        let (user, auth_revision) =
+            login.map_or((None, 0), |login| (Some(login.user), login.revision));
         Ok(Response::new(pb::RecogniseResponse { user, auth_revision }))
     }
 

@@ -100,7 +100,8 @@ impl SnapshotStats {
         transfer: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
         self.in_flight.fetch_add(1, Relaxed);
-        let (began, mut guard) = (Instant::now(), InFlight { stats: self, failed: true });
+        let began = Instant::now();
+        let mut guard = InFlight { stats: self, failed: true };
         let done = transfer.await?;
         guard.failed = false;
         drop(guard);

@@ -28,7 +28,7 @@ impl Member {
         let requested = others.iter().map(async |other| match self.peers.probe(other).await {
             // It was restored from another backup, so its data do not count.
             Err(error) if PeerRefusal::parse(&error.reason) == Some(PeerRefusal::History) => None,
-            probed => Some((other.id, probed.ok().map(|it| it.taken_over))),
+            probed => Some((other.id, probed.ok().map(|probe| probe.taken_over))),
         });
         let members: Vec<_> = join_all(requested).await.into_iter().flatten().collect();
         let last = request.last.map_or(0, |last| last.index);

@@ -124,7 +124,7 @@ impl Peers for Transport {
         };
         match self.call(to, link, Call::TransferLeader(convert::transfer(transfer))).await {
             Reply::TransferLeader(response) => {
-                Ok(Some(response.refusal).filter(|it| !it.is_empty()))
+                Ok(Some(response.refusal).filter(|refusal| !refusal.is_empty()))
             }
             other => Err(failed(to.id, other)),
         }

@@ -32,7 +32,8 @@ pub(crate) struct HistoryRecord {
 impl HistoryRecord {
     /// `None` for new data, and for those of a release without the file.
     pub(crate) fn read(disk: &dyn Disk) -> Result<Option<Self>, Fault> {
-        let (mut bytes, path) = (vec![0; FILE_BYTES_MAX], disk.describe(FILE));
+        let mut bytes = vec![0; FILE_BYTES_MAX];
+        let path = disk.describe(FILE);
         match disk.open(FILE).and_then(|file| file.read_at(0, &mut bytes)) {
             Ok(length) => serde_json::from_slice(&bytes[..length])
                 .map(Some)

@@ -109,8 +109,8 @@ impl<'a> Callee<'a> {
         let raft = self.service.0.raft.peer_handler().map_err(io::Error::other)?;
         let (stream, appends) = mpsc::channel(WINDOW_APPENDS);
         (self.stream_id, self.stream) = (id, Some(stream));
-        let (mut replies, writer) =
-            (raft.replicate(ReceiverStream::new(appends).boxed()), self.writer);
+        let mut replies = raft.replicate(ReceiverStream::new(appends).boxed());
+        let writer = self.writer;
         self.requests.push(Box::pin(async move {
             let mut last = None;
             while let Some(Ok(reply)) = replies.next().await {

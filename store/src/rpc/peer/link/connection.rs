@@ -53,7 +53,8 @@ impl Connection {
         let Some(Body::Hello(theirs)) = reader.next(&mut stream).await?.body else {
             return Err(io::Error::other("it does not begin with a hello"));
         };
-        let (peer, lane) = (admit_hello(&member, &theirs)?, theirs.lane());
+        let peer = admit_hello(&member, &theirs)?;
+        let lane = theirs.lane();
         match dialed {
             None => write(&mut stream, hello(&member, peer, lane)).await?,
             Some(wanted) if wanted == (peer, lane) => {}
@@ -71,10 +72,13 @@ impl Connection {
         let runtime = self.member.raft.runtime().clone();
         let _raft_thread = runtime.enter();
         Tasks::new().spawn("link", async move {
-            let (links, id, link) = (self.member.links.clone(), self.id, Arc::default());
+            let links = self.member.links.clone();
+            let id = self.id;
+            let link = Arc::default();
             let _open = (open, links.insert(id, &link));
             let Err(error) = self.serve(&link).await;
-            let (member, lane) = (format!("{:x}", id.peer), id.lane);
+            let member = format!("{:x}", id.peer);
+            let lane = id.lane;
             tracing::info!(member, ?lane, %error, "lost a link to another member");
         });
         closed
@@ -92,7 +96,8 @@ impl Connection {
         let service = PeerService(Arc::clone(&member));
         let mut callee = Callee::new(&service, id.peer, &link.writer);
         // Ticks are counted, not time: after a pause of this process the peer is not at fault.
-        let (mut ticks, mut silent) = (interval(keepalive), 0);
+        let mut ticks = interval(keepalive);
+        let mut silent = 0;
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while silent < SILENT_INTERVALS_MAX {
             tokio::select! {
