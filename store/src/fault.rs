@@ -56,6 +56,16 @@ database_errors!(
     redb::SetDurabilityError
 );
 
+/// Why a member has stopped by itself.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StopReason {
+    /// The other members have removed it, which is no failure of its own.
+    Removed,
+    /// A fatal error, with its message.
+    Failed(String),
+}
+
 /// The error of a read: a refusal or a fault.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {

@@ -19,6 +19,7 @@ use std::process::ExitCode;
 use nix::sys::signal::{self as os, SaFlags, SigAction, SigHandler, SigSet, Signal};
 use store::Node;
 use store::config::{Config, ConfigError, LogConfig, LogOutput, Request};
+use store::fault::StopReason;
 use tokio::signal::unix::{self, SignalKind};
 
 /// Read here and not in the library, so that a new commit compiles only this file again.
@@ -127,18 +128,22 @@ fn run(config: Config) -> Result<Signal, ExitCode> {
                 std::future::pending().await
             };
             tokio::select! {
-                reason = node.failed() => reason,
+                reason = node.stopped() => reason,
                 never = ready => never,
                 never = allocator::release_freed_memory() => match never {},
             }
         };
         let received = tokio::select! {
             received = signals.next() => received,
-            reason = failed => {
+            stopped = failed => {
+                let (reason, code) = match &stopped {
+                    // As etcd: a supervisor that restarts on failure is not to bring it back.
+                    StopReason::Removed => (Node::REMOVED, ExitCode::SUCCESS),
+                    StopReason::Failed(reason) => (reason.as_str(), ExitCode::FAILURE),
+                };
                 tracing::error!(reason, "the store cannot go on");
                 node.shutdown().await;
-                // As etcd: a supervisor that restarts on failure is not to bring it back.
-                return Err(ExitCode::from(u8::from(reason != Node::REMOVED)));
+                return Err(code);
             }
         };
         tracing::info!(signal = received.as_str(), "received signal; shutting down");

@@ -31,7 +31,7 @@ use crate::command::{Command, Outcome, Refusal, Sender};
 use crate::compactor::Compactor;
 use crate::config::{Config, ConfigError, StorageKind};
 use crate::engine::{Applied, Reader};
-use crate::fault::Fault;
+use crate::fault::{Fault, StopReason};
 use crate::ids::Ids;
 use crate::limits::{ABANDONED_WAITERS_MAX, SPILL_LAST_DEADLINE};
 use crate::listen::{Threads, Workers};
@@ -302,16 +302,25 @@ impl Node {
 
     /// Waits until the member has stopped by itself, or has nothing more to do, and says why.
     pub async fn failed(&self) -> String {
+        match self.stopped().await {
+            StopReason::Removed => Self::REMOVED.to_owned(),
+            StopReason::Failed(reason) => reason,
+        }
+    }
+
+    /// [`Node::failed`], for callers that decide by the reason.
+    #[doc(hidden)]
+    pub async fn stopped(&self) -> StopReason {
         let mut fault = self.member.reader.fault();
         tokio::select! {
-            () = cluster::removed(&self.member) => rpc::REMOVED.to_owned(),
+            () = cluster::removed(&self.member) => StopReason::Removed,
             verdict = cluster::fence::verdict(&self.member) => verdict,
             stopped = self.member.raft.stopped() => match stopped {
                 raft::Stop::Asked => std::future::pending().await,
-                raft::Stop::Failed(reason) => reason,
+                raft::Stop::Failed(reason) => StopReason::Failed(reason),
             },
             fault = fault.wait_for(Option::is_some) => match fault.as_deref() {
-                Ok(Some(fault)) => fault.to_string(),
+                Ok(Some(fault)) => StopReason::Failed(fault.to_string()),
                 _ => std::future::pending().await,
             },
         }

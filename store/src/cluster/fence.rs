@@ -11,7 +11,8 @@ use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
 use crate::command::Revision;
-use crate::rpc::{Member, REMOVED};
+use crate::fault::StopReason;
+use crate::rpc::Member;
 
 /// How many election timeouts a challenged member has to find its quorum.
 const ELECTIONS_MAX: u32 = 3;
@@ -34,8 +35,8 @@ pub(crate) const FENCED: &str = "this member's history differs from that of the 
 pub(crate) async fn run(member: Arc<Member>) {
     let judge = async {
         let verdict = tokio::select! {
-            verdict = challenge(&member) => verdict.to_owned(),
-            verdict = answer_challenges(&member) => verdict,
+            () = challenge(&member) => StopReason::Removed,
+            reason = answer_challenges(&member) => StopReason::Failed(reason),
         };
         member.peers.history().verdict.send_replace(Some(verdict));
     };
@@ -43,7 +44,7 @@ pub(crate) async fn run(member: Arc<Member>) {
 }
 
 /// Waits until this member must stop for its history, and says why.
-pub(crate) async fn verdict(member: &Member) -> String {
+pub(crate) async fn verdict(member: &Member) -> StopReason {
     let mut verdict = member.peers.history().verdict.subscribe();
     let found = verdict.wait_for(Option::is_some).await.ok().and_then(|verdict| verdict.clone());
     found.expect("the member owns the sender")
@@ -78,14 +79,14 @@ async fn save(member: &Member) -> bool {
 
 /// Challenges the peers that refuse this member. Returns if one of them has removed it by
 /// `--force-new-cluster`, and the old cluster is indeed lost.
-async fn challenge(member: &Member) -> &'static str {
+async fn challenge(member: &Member) {
     let refusals = &member.peers.history().refusals;
     loop {
         drop(refusals.subscribe().wait_for(|refusals| !refusals.is_empty()).await);
         let refused_by = refusals.send_replace(Default::default());
         if refused_by.values().any(|has_removed| *has_removed) && !is_serving(member).await {
             tracing::error!("another member has gone on alone with --force-new-cluster");
-            return REMOVED;
+            return;
         }
         let members = format!("{:x?}", refused_by.keys());
         tracing::error!(

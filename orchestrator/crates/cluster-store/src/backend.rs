@@ -13,6 +13,7 @@ use flags::config::{StoreConfig, StoreListen};
 use host::record::StoreAccess;
 use pki::{Pki, Role};
 use store::config::{PeerRules, PeerTlsConfig, TlsConfig, Url};
+use store::fault::StopReason;
 use store_client::{Range, Store, Tls, WatchFrom};
 
 /// How long a remote store may take to answer for the first time.
@@ -125,7 +126,10 @@ impl Backend {
     /// members have removed it. Never returns for a remote store: its clients retry.
     pub async fn failed(&self) -> Option<String> {
         match &self.embedded {
-            Some(node) => Some(node.failed().await).filter(|reason| reason != store::Node::REMOVED),
+            Some(node) => match node.stopped().await {
+                StopReason::Removed => None,
+                StopReason::Failed(reason) => Some(reason),
+            },
             None => std::future::pending().await,
         }
     }

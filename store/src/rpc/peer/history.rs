@@ -28,7 +28,7 @@ use tokio::sync::{Notify, watch};
 pub(crate) use self::record::HistoryRecord;
 use super::{number, set_number};
 use crate::command::Revision;
-use crate::fault::Fault;
+use crate::fault::{Fault, StopReason};
 use crate::wal::Disk;
 
 const ID: &str = "store-history-id";
@@ -52,7 +52,7 @@ pub(crate) struct History {
     /// That peer's revision, if it has named it.
     pub(crate) challenger_revision: watch::Sender<Option<Revision>>,
     /// Why this member must stop.
-    pub(crate) verdict: watch::Sender<Option<String>>,
+    pub(crate) verdict: watch::Sender<Option<StopReason>>,
     /// This process was started with `--force-new-cluster`. Only then can the members that it has
     /// removed still challenge it: a restart without the flag makes their removal final.
     pub(crate) is_forced: bool,
