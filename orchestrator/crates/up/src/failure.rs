@@ -45,7 +45,8 @@ pub(crate) fn is_of_store(error: &anyhow::Error) -> bool {
     error.is::<StoreStopped>() || backend::is_failure_to_start(error)
 }
 
-/// Whether a disk has refused a write. The store passes on only the system's text for that.
+/// Whether a disk has refused a write. The system's text counts too: nothing else of an I/O error
+/// is left in a `Status`, in openraft's errors or in some of the store's released ones.
 pub(crate) fn is_disk_full(error: &anyhow::Error) -> bool {
     let texts = [Errno::ENOSPC, Errno::EDQUOT].map(|errno| io::Error::from(errno).to_string());
     causes(error).any(|cause| {
@@ -57,15 +58,16 @@ pub(crate) fn is_disk_full(error: &anyhow::Error) -> bool {
 
 /// Whether the store had no quorum, or did not answer.
 pub(crate) fn is_for_lack_of_quorum(error: &anyhow::Error) -> bool {
-    let unavailable = store_error(&StoreError::Unavailable(String::new()));
-    // Other timeouts have the same code and reason.
-    let unanswered = store_error(&StoreError::Unknown(String::new()));
+    // A 504 with a cause is about a revision that does not exist yet.
+    let has_cause =
+        |status: &Status| status.details.iter().any(|details| !details.causes.is_empty());
     causes(error)
         .filter_map(status_of)
-        .any(|status| status.code == unavailable.code || status == unanswered)
+        .any(|status| status.code == 503 || (status.code == 504 && !has_cause(&status)))
 }
 
-/// Whether a write has failed because the store is at its quota.
+/// Whether a write has failed because the store is at its quota. As in Kubernetes, only etcd's
+/// message tells that `Status` from other internal errors.
 pub(crate) fn is_for_lack_of_space(error: &anyhow::Error) -> bool {
     let no_space = store_error(&StoreError::NoSpace);
     causes(error).filter_map(status_of).any(|status| status == no_space)
@@ -144,6 +146,12 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_timeout_counts_in_any_words_but_a_future_revision_does_not() {
+        assert!(is_for_lack_of_quorum(&Status::timeout("reworded").into()));
+        assert!(!is_for_lack_of_quorum(&Status::too_large_revision(9, 7).into()));
+    }
+
     #[tokio::test]
     async fn a_full_disk_is_known_by_its_cause_and_the_store_by_its_type() {
         let full = anyhow::Error::new(io::Error::from(ErrorKind::StorageFull)).context("no file");
@@ -151,6 +159,8 @@ mod tests {
         assert_eq!(format!("{namesake:#}"), "store: no file; the log is /log");
         assert!(is_disk_full(&namesake) && !is_of_store(&namesake));
         assert!(!is_disk_full(&failure_of("kubelet", anyhow::anyhow!("no file")).await));
+
+        assert!(is_disk_full(&Status::internal(io::Error::from(Errno::ENOSPC)).into()));
 
         let reason = io::Error::from(Errno::EDQUOT).to_string();
         let store = StoreStopped { reason, log: "/log".into() }.into();
