@@ -286,7 +286,8 @@ impl PeerRefusal {
         }
     }
 
-    /// The refusal that a failed call's message stands for.
+    /// The refusal that a failed call's message stands for. Released peers send nothing else, so
+    /// the messages are part of the protocol.
     pub(crate) fn parse(message: &str) -> Option<Self> {
         use PeerRefusal::{Cluster, History, HistoryAndRemoved, Member, Removed, Version};
         let all = [Version, Cluster, Member, Removed, History, HistoryAndRemoved];

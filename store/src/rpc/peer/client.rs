@@ -100,6 +100,13 @@ impl Remote {
 /// The leader's reply about a lease; the outer `None` if the peer does not lead.
 type LeaseTtlReply = Option<Option<Remaining>>;
 
+/// A failed call to a peer.
+pub(crate) struct CallError {
+    unreachable: Unreachable,
+    /// Set if the peer has refused the call.
+    pub(super) refusal: Option<PeerRefusal>,
+}
+
 impl PeerClient {
     /// Must be called on the runtime that is to own the connections.
     pub(crate) fn new(me: Ids, election_timeout: Duration, dialer: Dialer) -> Self {
@@ -164,7 +171,7 @@ impl PeerClient {
     }
 
     /// Handles a failed call: logs the reason once, and reconnects if the peer may be elsewhere.
-    fn failed(&self, to: &PeerAddress, attempt: usize, reason: String) -> Unreachable {
+    fn failed(&self, to: &PeerAddress, attempt: usize, reason: String) -> CallError {
         let refusal = PeerRefusal::parse(&reason);
         if let Some(refusal) = refusal {
             self.refused(to.id, refusal);
@@ -185,7 +192,7 @@ impl PeerClient {
                 *remote = Remote { last_error: remote.last_error.take(), ..next };
             }
         });
-        Unreachable { member: to.id, reason }
+        CallError { unreachable: Unreachable { member: to.id, reason }, refusal }
     }
 
     /// Records the result of a call, unless the peer's URLs have changed since it began.
@@ -217,8 +224,20 @@ impl PeerClient {
         call: impl AsyncFnOnce(Client) -> Result<A, Status>,
         read: impl FnOnce(A) -> Result<R, Status>,
     ) -> Result<R, Unreachable> {
-        let (client, used) =
-            self.with_remote(to, |remote| (remote.calls.clone(), remote.attempt))?;
+        self.try_call(to, time_limit, call, read).await.map_err(|error| error.unreachable)
+    }
+
+    /// [`Self::call`], for callers that decide by the peer's refusal.
+    async fn try_call<A, R>(
+        &self,
+        to: &PeerAddress,
+        time_limit: Duration,
+        call: impl AsyncFnOnce(Client) -> Result<A, Status>,
+        read: impl FnOnce(A) -> Result<R, Status>,
+    ) -> Result<R, CallError> {
+        let (client, used) = self
+            .with_remote(to, |remote| (remote.calls.clone(), remote.attempt))
+            .map_err(|unreachable| CallError { unreachable, refusal: None })?;
         let response = match tokio::time::timeout(time_limit, call(client)).await {
             Ok(response) => response.and_then(read).map_err(|status| reason(&status)),
             Err(_) => Err("it does not answer in time".to_owned()),
@@ -309,11 +328,11 @@ impl PeerClient {
     }
 
     /// Records a peer's versions and round-trip time.
-    pub(crate) async fn probe(&self, to: &PeerAddress) -> Result<ProbeResult, Unreachable> {
+    pub(crate) async fn probe(&self, to: &PeerAddress) -> Result<ProbeResult, CallError> {
         let began = Instant::now();
         let call =
             async |mut client: Client| if_implemented(client.status(pb::StatusRequest {}).await);
-        let reported = self.call(to, self.0.time_limit, call, Ok).await?;
+        let reported = self.try_call(to, self.0.time_limit, call, Ok).await?;
         let stats = self.stats(to);
         stats.round_trips.observe_time(began.elapsed());
         stats.set_versions(reported.map_or(Versions::FIRST, convert::read_versions));
@@ -449,8 +468,9 @@ impl Peers for PeerClient {
             self.with_remote(to, |remote| (remote.entries.clone(), remote.attempt))?;
         let requests = ReceiverStream::new(appends).map(convert::append);
         let responses = client.replicate(requests).await;
-        let responses =
-            responses.map_err(|status| self.failed(to, used, reason(&status)))?.into_inner();
+        let responses = responses
+            .map_err(|status| self.failed(to, used, reason(&status)).unreachable)?
+            .into_inner();
         let member = to.id;
         let responses = responses.map(move |response| {
             let response = response.and_then(convert::read_appended);
@@ -524,7 +544,7 @@ impl Peers for PeerClient {
         let sent = client.send_snapshot(ReceiverStream::new(chunks).map(convert::snapshot_chunk));
         let response = self.stats(to).snapshots_sent.track(sent).await;
         let response = response.and_then(|response| convert::read_installed(response.into_inner()));
-        response.map_err(|status| self.failed(to, used, reason(&status)))
+        response.map_err(|status| self.failed(to, used, reason(&status)).unreachable)
     }
 
     /// Uses the connection for entries, since a proposal may be as large, and sets no timeout.
@@ -541,11 +561,11 @@ impl Peers for PeerClient {
                 let failed = self.failed(to, used, reason(&status));
                 // If connecting failed or the call was not admitted, the entry is in no log.
                 if sources(&status).any(|error| error.is::<ConnectError>())
-                    || PeerRefusal::parse(&failed.reason).is_some()
+                    || failed.refusal.is_some()
                 {
                     return Ok(false);
                 }
-                Err(failed)
+                Err(failed.unreachable)
             }
         }
     }

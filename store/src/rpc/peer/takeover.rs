@@ -27,7 +27,7 @@ impl Member {
         let others = self.others();
         let requested = others.iter().map(async |other| match self.peers.probe(other).await {
             // It was restored from another backup, so its data do not count.
-            Err(error) if PeerRefusal::parse(&error.reason) == Some(PeerRefusal::History) => None,
+            Err(error) if error.refusal == Some(PeerRefusal::History) => None,
             probed => Some((other.id, probed.ok().map(|probe| probe.taken_over))),
         });
         let members: Vec<_> = join_all(requested).await.into_iter().flatten().collect();
