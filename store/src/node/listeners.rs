@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::StartError;
-use crate::config::{Config, StorageKind, Url};
+use crate::config::{Config, PeerRules, StorageKind, Url};
 use crate::listen::{Security, Workers};
 use crate::rpc::Surface;
 use crate::socket::Listener;
@@ -29,17 +29,13 @@ impl Listeners {
         let peer_tls = match config.cluster.tls.as_ref() {
             Some(tls) if listen.peer_urls.iter().any(Url::tls) => {
                 let fixtures = fixtures.as_ref().map(|folder| folder.with_file_name("peer"));
-                Some(Arc::new(Tls::load_with(
-                    &tls.listener,
-                    tls.rules.clone(),
-                    fixtures.as_deref(),
-                )?))
+                Some(Arc::new(Tls::load(&tls.listener, tls.rules.clone(), fixtures.as_deref())?))
             }
             _ => None,
         };
         // As in etcd, certificate files may be missing if no listener uses them.
         let tls = match listen.tls.as_ref().filter(|_| secure) {
-            Some(tls) => Some(Arc::new(Tls::load(tls, fixtures.as_deref())?)),
+            Some(tls) => Some(Arc::new(Tls::load(tls, PeerRules::default(), fixtures.as_deref())?)),
             None => None,
         };
         let surface = match listen.client_http_urls.is_empty() {

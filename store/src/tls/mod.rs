@@ -138,12 +138,8 @@ impl Pair {
 
 impl Tls {
     /// Loads the files, or generates a self-signed certificate: in `fixtures`, or in memory only.
-    pub(crate) fn load(config: &TlsConfig, fixtures: Option<&Path>) -> Result<Self, TlsError> {
-        Self::load_with(config, PeerRules::default(), fixtures)
-    }
-
-    /// [`Self::load`] with the further checks of a peer listener.
-    pub(crate) fn load_with(
+    /// `rules` are the further checks of a peer listener.
+    pub(crate) fn load(
         config: &TlsConfig,
         rules: PeerRules,
         fixtures: Option<&Path>,

@@ -148,7 +148,7 @@ impl Bench {
     }
 
     fn tls(&self) -> Tls {
-        Tls::load(&self.config, None).expect("the files are sound")
+        Tls::load(&self.config, PeerRules::default(), None).expect("the files are sound")
     }
 }
 
@@ -420,13 +420,13 @@ fn a_certificate_is_made_once_and_kept() {
         years: 2,
         hosts: vec!["localhost".to_owned(), "127.0.0.1".to_owned()],
     };
-    let tls = Tls::load(&config, Some(&folder)).expect("made");
+    let tls = Tls::load(&config, PeerRules::default(), Some(&folder)).expect("made");
     let first = std::fs::read(folder.join("cert.pem")).expect("a file");
     let ca = read::certificates(&folder.join("cert.pem")).expect("PEM").remove(0);
     shake(&tls, client(&ca, None)).expect("a client that trusts this very certificate");
-    Tls::load(&config, Some(&folder)).expect("found");
+    Tls::load(&config, PeerRules::default(), Some(&folder)).expect("found");
     assert_eq!(std::fs::read(folder.join("cert.pem")).expect("a file"), first);
-    Tls::load(&config, None).expect("made in memory");
+    Tls::load(&config, PeerRules::default(), None).expect("made in memory");
     use std::os::unix::fs::PermissionsExt;
     let mode = std::fs::metadata(folder.join("key.pem")).expect("a file").permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
@@ -442,11 +442,13 @@ fn a_made_certificate_that_cannot_be_used_is_made_anew() {
     std::fs::write(&cert, Authority::new("etcd").pem).expect("written");
     std::fs::write(&key, etcds).expect("written");
     let mut config = TlsConfig::new(cert, key.clone());
-    let Err(error) = Tls::load(&config, None) else { panic!("the key was taken") };
+    let Err(error) = Tls::load(&config, PeerRules::default(), None) else {
+        panic!("the key was taken")
+    };
     assert!(error.to_string().contains("P-521"), "{error}");
 
     config.identity = Identity::SelfSigned { years: 1, hosts: vec!["localhost".to_owned()] };
-    Tls::load(&config, Some(folder.path())).expect("made anew");
+    Tls::load(&config, PeerRules::default(), Some(folder.path())).expect("made anew");
     let kept = std::fs::read_to_string(folder.path().join("key.pem.old")).expect("kept");
     assert_eq!(kept, etcds);
 }
@@ -464,12 +466,16 @@ fn files_that_cannot_be_used_are_named() {
         let path = bench.dir.path().join(name);
         let sound = std::fs::read_to_string(&path).expect("it is there");
         bench.write(name, text);
-        let Err(error) = Tls::load(&bench.config, None) else { panic!("{name} was taken") };
+        let Err(error) = Tls::load(&bench.config, PeerRules::default(), None) else {
+            panic!("{name} was taken")
+        };
         assert!(error.to_string().contains(part), "{name}: {error}");
         bench.write(name, &sound);
     }
     bench.config.client_names = vec!["no host".to_owned()];
-    let Err(error) = Tls::load(&bench.config, None) else { panic!("a bad name was taken") };
+    let Err(error) = Tls::load(&bench.config, PeerRules::default(), None) else {
+        panic!("a bad name was taken")
+    };
     assert!(error.to_string().contains("\"no host\" is no host name"), "{error}");
 }
 
@@ -490,7 +496,9 @@ fn files_as_people_have_them() {
             .output()
             .expect("openssl starts");
         assert!(openssl.status.success(), "{}", String::from_utf8_lossy(&openssl.stderr));
-        let refusal = Tls::load(&TlsConfig::new(path("cert"), path("locked")), None).err();
+        let refusal =
+            Tls::load(&TlsConfig::new(path("cert"), path("locked")), PeerRules::default(), None)
+                .err();
         let refusal = refusal.expect("nobody knows the passphrase").to_string();
         assert!(refusal.contains("locked: the key is encrypted"), "{refusal}");
     }
@@ -498,7 +506,8 @@ fn files_as_people_have_them() {
     let utf16: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
     for saved in [marked.as_bytes(), &utf16] {
         std::fs::write(path("cert"), saved).expect("written");
-        Tls::load(&TlsConfig::new(path("cert"), path("key")), None).expect("a certificate");
+        Tls::load(&TlsConfig::new(path("cert"), path("key")), PeerRules::default(), None)
+            .expect("a certificate");
     }
 }
 
@@ -520,7 +529,7 @@ fn members_know_each_other() {
         assert!(unknown.contains(&refusal), "{refusal:?}");
     }
 
-    let tls = |rules| Tls::load_with(&bench.config, rules, None).expect("the files are sound");
+    let tls = |rules| Tls::load(&bench.config, rules, None).expect("the files are sound");
     let mut rules = PeerRules { common_names: vec!["another".to_owned()], address_check: false };
     let misnamed = refused(&tls(rules.clone()), to(&bench.config, None));
     assert_eq!(misnamed, CertificateError::NotValidForName);
