@@ -18,8 +18,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::bugs::Bug;
 use crate::command::LeaseId;
+use crate::seeded_bugs::Bug;
 
 /// How long to wait for a proposed revocation before proposing it again.
 pub const RETRY: Duration = Duration::from_secs(3);

@@ -34,8 +34,12 @@
 pub mod config;
 pub mod limits;
 
+#[cfg(feature = "seeded-bugs")]
 #[doc(hidden)]
-pub mod bugs;
+pub mod seeded_bugs;
+#[cfg(not(feature = "seeded-bugs"))]
+#[allow(unreachable_pub, reason = "public with the feature")]
+mod seeded_bugs;
 mod released;
 mod histogram;
 mod text;
@@ -79,5 +83,7 @@ mod node;
 
 pub use auth::TokenError;
 pub use node::{Node, StartError};
+#[doc(hidden)]
+pub use released::bugs;
 pub use rpc::{API_VERSION, SERVER_VERSION};
 pub use tls::TlsError;

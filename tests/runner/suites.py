@@ -41,7 +41,7 @@ SEEDED_BUGS = Suite(
     "seeded-bugs",
     "the simulation finds the bugs that are seeded in the store",
     own="test(/^bugs::/)",
-    paths=("store/src/bugs.rs", "tests/store/simulation/", "tests/src/jepsen/check/"),
+    paths=("store/src/seeded_bugs.rs", "tests/store/simulation/", "tests/src/jepsen/check/"),
     minutes=4,
 )
 

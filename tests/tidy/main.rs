@@ -334,7 +334,7 @@ const STORE_LAYERS: [&str; 15] = [
     "wal",
     "machine watch lessor",
     "command fault",
-    "limits tasks random histogram text varint bugs",
+    "limits tasks random histogram text varint seeded_bugs",
 ];
 
 #[test]
@@ -369,7 +369,9 @@ fn first_segments(path: &str) -> Vec<&str> {
             _ => {}
         }
     }
-    let word = |at: usize| path[at..].trim_start().split(|c: char| !c.is_alphanumeric()).next();
+    let word = |at: usize| {
+        path[at..].trim_start().split(|c: char| !c.is_alphanumeric() && c != '_').next()
+    };
     starts.into_iter().filter_map(word).collect()
 }
 

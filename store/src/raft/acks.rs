@@ -16,7 +16,7 @@
 //! entry for the reply to a newer, empty append that ends at the same entry.
 
 use super::peers::AppendEntriesReply;
-use crate::bugs::Bug;
+use crate::seeded_bugs::Bug;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;

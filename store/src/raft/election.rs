@@ -8,8 +8,8 @@
 use super::leadership::Progress;
 use super::machine::{Machine, StateMachine};
 use super::types::Types;
-use crate::bugs::Bug;
 use crate::random::Random;
+use crate::seeded_bugs::Bug;
 use openraft::Raft;
 use std::sync::Arc;
 use std::time::Duration;

@@ -15,7 +15,7 @@ use super::election::VoteSync;
 use super::forward::PendingProposals;
 use super::snapshots::SnapshotsInFlight;
 use super::types::{AppliedState, Entry, Peer, Vote};
-use crate::bugs::Bug;
+use crate::seeded_bugs::Bug;
 use openraft::{EntryPayload, Membership};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

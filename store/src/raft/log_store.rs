@@ -10,7 +10,7 @@
 use super::election::VoteSync;
 use super::leadership::Progress;
 use super::types::{self, Entry, LogId, Peer, Types, Vote, from_wal, to_wal, wal_id};
-use crate::bugs::Bug;
+use crate::seeded_bugs::Bug;
 use crate::wal::writer::Done;
 use crate::wal::{self, Fault, Record, State, Wal};
 use openraft::entry::RaftEntry;

@@ -15,8 +15,8 @@
 use super::leadership::Progress;
 use super::snapshots::{Incoming, Outgoing};
 use super::types::{AppliedState, Batch, Entry, LogId, StoredMembership, Types, log_id};
-use crate::bugs::Bug;
 use crate::command::{Command, Outcome};
+use crate::seeded_bugs::Bug;
 use crate::wal;
 use crate::wal::writer::AbortOnPanic;
 use bytes::Bytes;

@@ -24,7 +24,7 @@ use super::leadership::Progress;
 use super::machine::{Machine, StateMachine};
 use super::propose::Unavailable;
 use super::types::{LogId, Peer, Types};
-use crate::bugs::Bug;
+use crate::seeded_bugs::Bug;
 use crate::wal::writer::AbortOnPanic;
 
 /// One membership change.

@@ -14,7 +14,7 @@ use super::peers::{AppendEntries, PeerAddress, Peers, ReadIndex};
 use super::propose::Unavailable;
 use super::replies::{Caller, ReplyBatch};
 use super::types::Types;
-use crate::bugs::Bug;
+use crate::seeded_bugs::Bug;
 use crate::wal::writer::AbortOnPanic;
 use crate::wal::{LogId, Vote};
 use openraft::Raft;

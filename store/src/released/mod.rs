@@ -1,6 +1,9 @@
 //! Released names that have been renamed. Each module here is re-exported by the module that had
 //! the names. Enums are re-exported instead of aliased, so that their variants can be imported.
 
+#[doc(hidden)]
+pub mod bugs;
+
 use std::sync::Arc;
 use std::time::Duration;
 

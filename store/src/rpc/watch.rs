@@ -22,7 +22,6 @@ use tonic::codec::{Codec, EncodeBuf, Encoder};
 use tonic::{Status, Streaming};
 
 use super::{Credentials, Member, convert, read_error, status};
-use crate::bugs::Bug;
 use crate::command::{KeyRange, Refusal, Revision};
 use crate::engine::Budget;
 use crate::fault::Error;
@@ -31,6 +30,7 @@ use crate::limits::{
 };
 use crate::machine::auth::needs::{KeyAccess, Requirement};
 use crate::raft::Unavailable;
+use crate::seeded_bugs::Bug;
 use crate::watch::{
     Create, CreateRefusal, EventSelection, Filters, Form, Group, Message, StreamId,
 };

@@ -33,9 +33,9 @@ use super::group::{Form, Group};
 use super::message::{CatchUp, Create, CreateRefusal, Message, StreamId, TakeResult};
 use super::ranges::{End, Ranges};
 use super::stream::{Stream, Watcher};
-use crate::bugs::Bug;
 use crate::command::{KeyRange, Revision};
 use crate::limits::CATCH_UP_CHECKS_MAX;
+use crate::seeded_bugs::Bug;
 
 /// Capacity kept for [`Hub::find_matches`]: some thousand watchers of one event.
 const MATCHES_CAPACITY_KEPT: usize = 16_384;

@@ -10,9 +10,9 @@ use super::Slot;
 use super::group::{Form, Group};
 use super::hub::Match;
 use super::message::{Create, CreateRefusal, EventSelection, Filters, Message, StreamId};
-use crate::bugs::Bug;
 use crate::command::{Event, KeyRange, Revision};
 use crate::limits::{OUTBOX_BYTES_MAX, OUTBOX_MESSAGES_MAX, WATCHERS_PER_STREAM_MAX};
+use crate::seeded_bugs::Bug;
 
 /// Room that an empty outbox keeps, in messages: a burst should not cost each of ten thousand
 /// streams its largest outbox for good.

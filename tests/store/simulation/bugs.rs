@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use store::bugs::Bug;
+use store::seeded_bugs::Bug;
 use tests::jepsen::plan::Kind;
 use tests::jepsen::run::Options;
 use tests::jepsen::work::Workload;

@@ -5,6 +5,7 @@
 
 /// A mistake that a replicated store could make.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Bug {
     /// Entries count as durable when they are queued for the disk.
     AcknowledgeBeforeFsync,
