@@ -47,13 +47,17 @@ mod varint;
 
 pub mod command;
 pub mod fault;
+#[doc(hidden)]
 pub mod machine;
 
+#[doc(hidden)]
 pub mod engine;
+#[doc(hidden)]
 pub mod wal;
 
 pub mod compactor;
 pub mod lessor;
+#[doc(hidden)]
 pub mod raft;
 pub mod watch;
 
