@@ -51,6 +51,7 @@ impl Export {
         }
         written?;
         fs::rename(&part, &self.file)?;
+        restore::sync_parent(&self.file)?;
         Context::report(&format!(
             "exported revision {} into {} ({})",
             export.revision(),

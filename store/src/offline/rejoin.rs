@@ -48,6 +48,7 @@ pub(super) fn prepare(dir: &DataDir, context: &Context) -> Result<(), Failure> {
                 fs::rename(entry.path(), aside.join(entry.file_name()))?;
             }
         }
+        restore::sync(&aside)?;
         restore::sync(wal)?;
         print::line(&format!("the old log is in {}", aside.display()))?;
     }

@@ -143,6 +143,7 @@ fn keep_copy(wal: &Path) -> Result<PathBuf, Failure> {
         File::open(&target)?.sync_all()?;
     }
     File::open(&copy)?.sync_all()?;
+    super::restore::sync_parent(&copy)?;
     Ok(copy)
 }
 

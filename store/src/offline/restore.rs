@@ -150,6 +150,12 @@ pub(super) fn publish(member: &Path) -> Result<(), Failure> {
     sync(member)
 }
 
+/// Makes the name of a new or renamed file or directory durable.
+pub(super) fn sync_parent(path: &Path) -> Result<(), Failure> {
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    sync(parent.unwrap_or_else(|| Path::new(".")))
+}
+
 pub(super) fn sync(directory: &Path) -> Result<(), Failure> {
     File::open(directory)
         .and_then(|directory| directory.sync_all())
@@ -330,5 +336,16 @@ impl EtcdData {
             )));
         }
         Ok(Self { image, small, log })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_parent_of_a_bare_name_is_the_working_directory() {
+        assert!(sync_parent(Path::new("backup.db")).is_ok());
+        assert!(sync_parent(Path::new("missing/backup.db")).is_err());
     }
 }

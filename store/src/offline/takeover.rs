@@ -150,7 +150,7 @@ fn put_aside(live: &Path, aside: &Path) -> Result<(), super::Failure> {
     if !live.is_dir() {
         fs::create_dir(live).map_err(|error| restore::failed("make", live, &error))?;
     }
-    live.parent().map_or(Ok(()), restore::sync)
+    restore::sync_parent(live)
 }
 
 /// The first segment of a log of ours. It is begun after the database, so where there is one there
