@@ -487,6 +487,29 @@ fn every_member_takes_the_workspace_lints() {
     none("inherit [workspace.lints]", offences);
 }
 
+/// Cargo only warns of such a name, so a renamed crate would lose its optimisation level.
+#[test]
+fn profiles_name_only_packages_that_exist() {
+    let manifest = read(Path::new("Cargo.toml"));
+    let lock = read(Path::new("Cargo.lock"));
+    let mut table = "";
+    let mut names = Vec::new();
+    for line in manifest.lines().filter(|line| !line.starts_with('#')) {
+        if let Some(header) = line.strip_prefix('[') {
+            table = header.split(']').next().unwrap_or(header);
+        } else if table.starts_with("profile.")
+            && let Some((key, _)) = line.split_once(" = ")
+            && let Some((_, package)) = format!("{table}.{key}").split_once(".package.")
+        {
+            let name = package.trim_start_matches('"').split(['.', '@', '"']).next();
+            names.extend(name.map(String::from));
+        }
+    }
+    let mut unknown = some("package of a profile", names);
+    unknown.retain(|name| name != "*" && !lock.contains(&format!("name = \"{name}\"")));
+    none("Cargo.lock lacks these packages of Cargo.toml's profiles", unknown);
+}
+
 #[test]
 fn only_tests_ask_for_seeded_bugs() {
     // The crate `tests` has the store as a dev-dependency only, so its feature reaches no binary.
