@@ -547,7 +547,8 @@ async fn log_compactions(reader: Reader, stop: CancellationToken) {
     let mut told = durable.borrow().compacted;
     while let Some(Ok(())) = stop.run_until_cancelled(durable.changed()).await {
         let now = durable.borrow().compacted;
-        if std::mem::replace(&mut told, now) < now {
+        let previous = std::mem::replace(&mut told, now);
+        if previous < now {
             tracing::info!("compact-revision" = now.0, "finished scheduled compaction");
         }
     }

@@ -191,7 +191,8 @@ impl Worker {
         let sizes = core.state.sizes;
         let compacted = core.state.compacted;
         drop(core);
-        if std::mem::replace(&mut self.seen, applied) != applied {
+        let previous = std::mem::replace(&mut self.seen, applied);
+        if previous != applied {
             self.idle = 0;
             return;
         }

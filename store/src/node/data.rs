@@ -108,7 +108,8 @@ pub(super) async fn open(
             Err(StartError::Engine(Fault::Locked { path }))
                 if began.elapsed() < DATA_DIRECTORY_LOCK_TIMEOUT =>
             {
-                if !std::mem::replace(&mut is_told, true) {
+                if !is_told {
+                    is_told = true;
                     let path = path.display().to_string();
                     tracing::warn!(path, "another process uses the data; waiting for it to end");
                 }

@@ -157,7 +157,8 @@ impl Replication {
     }
 
     fn end(&mut self) {
-        if !std::mem::replace(&mut self.is_ended, true) {
+        if !self.is_ended {
+            self.is_ended = true;
             self.pending.send(Call::End(pb::EndOfStream {}));
         }
     }
