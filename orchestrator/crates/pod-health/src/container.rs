@@ -1,7 +1,4 @@
 //! The rules for one container. Pure.
-//!
-//! Only its message tells which probe or step an event is about. The beginnings that are matched
-//! here are those of every Kubernetes.
 
 use std::collections::BTreeMap;
 
@@ -10,6 +7,7 @@ use object_model::Object;
 use serde_json::Value;
 
 use crate::facts::Warning;
+use crate::messages::kubelet::{Probe, Topic};
 use crate::rules::{Cause, Severity};
 use crate::{Warnings, containers, field, text, time};
 
@@ -40,7 +38,7 @@ pub(crate) enum Fault<'a> {
     Restarted(Exit<'a>),
     InitUnfinished,
     Unready {
-        probe: &'static str,
+        probe: Probe,
         failure: Option<&'a Warning>,
     },
 }
@@ -146,7 +144,7 @@ impl<'a> Container<'a> {
             }
             // During the back-off only the event may still have the registry's answer.
             "ErrImagePull" | "ImagePullBackOff" | "InvalidImageName" => {
-                Fault::ImagePull(match self.warning(&["Failed to pull image"]) {
+                Fault::ImagePull(match self.warning(&[Topic::ImagePull]) {
                     Some(warning) => &warning.message,
                     None => text(&self.waiting()["message"]),
                 })
@@ -167,7 +165,9 @@ impl<'a> Container<'a> {
     fn exit(&self, state: &'a Value) -> Exit<'a> {
         let code = state["exitCode"].as_i64();
         let probe = match code {
-            Some(0 | 137 | 143) => self.warning(&["Liveness probe", "Startup probe"]),
+            Some(0 | 137 | 143) => {
+                self.warning(&[Topic::Probe(Probe::Liveness), Topic::Probe(Probe::Startup)])
+            }
             _ => None,
         };
         let is_of_this_run = |probe: &Warning| probe.last_seen >= time(&state["startedAt"]);
@@ -184,18 +184,18 @@ impl<'a> Container<'a> {
         if self.is_init && self.spec["restartPolicy"] != "Always" {
             return Fault::InitUnfinished;
         }
-        let probe =
-            if self.status["started"] == false { "Startup probe" } else { "Readiness probe" };
-        let failure = self.warning(&[probe]).or_else(|| self.warning(&["Liveness probe"]));
+        let probe = if self.status["started"] == false { Probe::Startup } else { Probe::Readiness };
+        let failure_of = |probe| self.warning(&[Topic::Probe(probe)]);
+        let failure = failure_of(probe).or_else(|| failure_of(Probe::Liveness));
         Fault::Unready { probe, failure }
     }
 
-    /// Its newest warning with one of these beginnings.
-    fn warning(&self, beginnings: &[&str]) -> Option<&'a Warning> {
+    /// Its newest warning on one of these topics.
+    fn warning(&self, topics: &[Topic]) -> Option<&'a Warning> {
         let own = format!("{{{}}}", self.name());
         self.warnings.newest_first().find(|warning| {
             warning.field_path.as_ref().is_none_or(|path| path.ends_with(&own))
-                && beginnings.iter().any(|beginning| warning.message.starts_with(beginning))
+                && topics.contains(&warning.topic)
         })
     }
 }

@@ -7,6 +7,7 @@ use object_model::Object;
 use object_model::resources::ResourceList;
 use serde_json::Value;
 
+use crate::messages::kubelet::Topic;
 use crate::{text, time};
 
 const WARNINGS_MAX: usize = 64;
@@ -35,6 +36,7 @@ pub struct Warnings(Vec<Warning>);
 pub(crate) struct Warning {
     pub(crate) reason: String,
     pub(crate) message: String,
+    pub(crate) topic: Topic,
     /// Such as `spec.containers{web}`.
     pub(crate) field_path: Option<String>,
     pub(crate) count: u64,
@@ -51,6 +53,7 @@ impl Warnings {
         let warning = Warning {
             reason: text(&event["reason"]).to_owned(),
             message: text(&event["message"]).to_owned(),
+            topic: Topic::of(text(&event["message"])),
             field_path: event["involvedObject"]["fieldPath"].as_str().map(str::to_owned),
             count: count.unwrap_or(1),
             last_seen: last_seen(event),

@@ -1,7 +1,8 @@
 //! Why a pod is unwell. Pure.
 //!
 //! `rules` and `container` find the causes, from the pod and the [`Facts`] around it, and say how
-//! serious each is. The other modules put that diagnosis into words:
+//! serious each is. `messages` parses what the API carries only as text. The other modules put the
+//! diagnosis into words:
 //!
 //! | module | for | says |
 //! |---|---|---|
@@ -12,6 +13,7 @@
 pub mod card;
 mod container;
 mod facts;
+mod messages;
 mod rules;
 pub mod summary;
 pub mod why;

@@ -84,9 +84,7 @@ impl Reader<'_> {
             return;
         }
         let all = self.list("nodes", "/api/v1/nodes", "").await.unwrap_or_default();
-        if let Some(resource) =
-            reasons.iter().find_map(|(_, why)| why.strip_prefix("Insufficient "))
-        {
+        if let Some(resource) = reasons.iter().find_map(why::Reason::insufficient_resource) {
             for node in why::largest_first(pod, &all, resource).into_iter().take(MEASURED_MAX) {
                 let Some(pods) = self.pods_on(node.name()).await else { break };
                 let sum = self.facts.requested.entry(node.name().to_owned()).or_default();

@@ -8,6 +8,8 @@ use object_model::Object;
 
 use crate::container::{Container, Exit, ExitKind, Fault};
 use crate::facts::Warning;
+use crate::messages::kubelet::{Topic, has_probe_output, pull_error};
+use crate::messages::scheduler::without_preemption;
 use crate::rules::{Cause, Diagnosis, Severity, Stage};
 use crate::{Facts, field, phase, text};
 
@@ -62,7 +64,7 @@ fn of_cause<'a>(pod: &'a Object, cause: &Cause<'a>, now: Timestamp) -> Option<Ca
     let message = field(pod, "/status/message");
     Some(match cause {
         Cause::Unschedulable(condition) => {
-            let message = text(&condition["message"]).split(" preemption: ").next()?;
+            let message = without_preemption(text(&condition["message"]));
             Card::severe("Unschedulable", "No node can take the pod.", message)
         }
         Cause::Refused(reason) => Card::severe(reason, "The node refuses the pod.", message),
@@ -120,11 +122,9 @@ fn of_container<'a>(
     let waits = |why: String| Card::severe(reason, &why, text(&container.waiting()["message"]));
     Some(match fault {
         Fault::ImagePull(answer) => {
-            let quoted = answer.strip_prefix("Failed to pull image \"");
-            let after_image = quoted.and_then(|quoted| Some(quoted.split_once("\": ")?.1));
             let hint = "Check its name and tag, and imagePullSecrets if the registry is private.";
             let card = waits(format!("The image {image} cannot be pulled."));
-            Card { message: after_image.unwrap_or(answer), hint: hint.to_owned(), ..card }
+            Card { message: pull_error(answer), hint: hint.to_owned(), ..card }
         }
         Fault::ImageAbsent => waits(format!("The image {image} is not on the node.")),
         Fault::CannotStart if reason == "CreateContainerConfigError" => {
@@ -172,9 +172,8 @@ fn of_exit<'a>(container: &Container<'a>, exit: &Exit<'a>, reason: &'a str) -> C
             },
             ..Card::severe("OOMKilled", &format!("{subject} ran out of memory{restarts}."), "")
         },
-        (ExitKind::KilledByProbe, Some(failure)) => {
-            let probe = failure.message.split(' ').next().unwrap_or_default().to_lowercase();
-            let why = format!("{subject} fails its {probe} probe{restarts}.");
+        (ExitKind::KilledByProbe, Some(failure @ Warning { topic: Topic::Probe(probe), .. })) => {
+            let why = format!("{subject} fails its {} probe{restarts}.", probe.name());
             Card::severe(reason, &why, probe_output(failure))
         }
         _ => Card {
@@ -187,5 +186,5 @@ fn of_exit<'a>(container: &Container<'a>, exit: &Exit<'a>, reason: &'a str) -> C
 
 /// Nothing for a probe that failed without a word.
 fn probe_output(failure: &Warning) -> &str {
-    if failure.message.trim_end().ends_with("failed:") { "" } else { &failure.message }
+    if has_probe_output(&failure.message) { &failure.message } else { "" }
 }

@@ -4,6 +4,7 @@ use object_model::Object;
 
 use super::{Finding, arguments};
 use crate::container::{Container, Exit, ExitKind, Fault};
+use crate::messages::kubelet::MissingObject;
 use crate::rules::Cause;
 use crate::{field, list, text};
 
@@ -81,10 +82,8 @@ fn stopped(pod: &Object, reason: &str) -> Finding {
 
 /// The remedy for a message such as `configmap "settings" not found`.
 fn missing_object(message: &str) -> Option<String> {
-    [("configmap \"", "ConfigMap"), ("secret \"", "Secret")].iter().find_map(|(start, kind)| {
-        let (name, _) = message.split_once(start)?.1.split_once("\" not found")?;
-        Some(format!("Create the {kind} {name} in the pod's namespace, or mark it optional."))
-    })
+    let MissingObject { kind, name } = MissingObject::of(message)?;
+    Some(format!("Create the {kind} {name} in the pod's namespace, or mark it optional."))
 }
 
 /// Its cause lacks the subject.
@@ -116,7 +115,7 @@ fn of_container(pod: &Object, container: &Container<'_>, fault: &Fault<'_>) -> F
             format!("See what it does: {logs}"),
         ),
         Fault::Unready { probe, failure } => Finding::new(
-            format!("runs, but has not passed its {}", probe.to_lowercase()),
+            format!("runs, but has not passed its {} probe", probe.name()),
             format!("Check the probe, and read the log: {logs}"),
         )
         .with(failure.map(|failure| &failure.message)),

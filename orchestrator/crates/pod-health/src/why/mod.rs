@@ -13,7 +13,8 @@ use jiff::Timestamp;
 use object_model::Object;
 
 pub use self::nodes::largest_first;
-pub use self::unscheduled::{claim_names, reasons};
+pub use self::unscheduled::claim_names;
+pub use crate::messages::scheduler::{Reason, reasons};
 use crate::rules::{Diagnosis, Stage};
 use crate::{Facts, field, list};
 

@@ -5,49 +5,22 @@ use object_model::selector::LabelSelector;
 use serde_json::Value;
 
 use super::{Finding, arguments, nodes};
+use crate::messages::scheduler::{Reason, ReasonKind, reasons};
 use crate::{Facts, containers, field, items, list, text};
 
 pub(super) const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
-
-/// A part of a reason, and a remedy that is the same for every pod.
-const REMEDIES: [(&str, &str); 12] = [
-    ("no nodes available", "Add a node: `orchestrator token create` tells how to join one."),
-    ("Too many pods", "Delete pods, add a node, or raise --max-pods on a node."),
-    (
-        "existing pods anti-affinity",
-        "Add a node, change this pod's labels, or relax the anti-affinity of the pods that select them.",
-    ),
-    ("ReadWriteOncePod", "Stop the other pod that uses the claim, or give this one its own claim."),
-    (
-        "PersistentVolume's node affinity",
-        "Make room for the pod on the node or in the zone that has its volume.",
-    ),
-    (
-        "persistent volumes to bind",
-        "Create a PersistentVolume that fits the claim and that these nodes can reach.",
-    ),
-    ("max volume count", "Move pods with volumes off these nodes, or add a node."),
-    ("unbound immediate", "Give each claim a volume, or a storage class that provisions one."),
-    (
-        "non-existent persistentvolume",
-        "Restore the volume, or delete the claim and create it anew.",
-    ),
-    ("is being deleted", "Create the claim anew once it is gone."),
-    ("not found", "Create the claim in the pod's namespace, or correct claimName."),
-    ("ephemeral volume controller", "Wait. If it lasts, check the namespace's quota of claims."),
-];
 
 pub(super) fn findings(pod: &Object, facts: &Facts) -> Vec<Finding> {
     if let Some(only) = gates(pod).or_else(|| preemption(pod, facts)) {
         return vec![only];
     }
-    let mut found = Vec::from_iter(reasons(pod).into_iter().map(|(count, reason)| {
-        let (details, remedy) = advice(pod, facts, reason);
-        let reason = reason.trim_start_matches("node(s) ");
-        let cause = match count {
-            Some(1) => format!("1 node: {reason}."),
-            Some(count) => format!("{count} nodes: {reason}."),
-            None => format!("The scheduler reports: {reason}."),
+    let mut found = Vec::from_iter(reasons(pod).into_iter().map(|reason| {
+        let Reason { kind, node_count, text } = reason;
+        let (details, remedy) = advice(pod, facts, kind);
+        let cause = match node_count {
+            Some(1) => format!("1 node: {text}."),
+            Some(count) => format!("{count} nodes: {text}."),
+            None => format!("The scheduler reports: {text}."),
         };
         Finding { cause, details, remedy }
     }));
@@ -65,24 +38,6 @@ pub(super) fn findings(pod: &Object, facts: &Facts) -> Vec<Finding> {
         found.push(Finding::new("The scheduler has not reported on it yet.", remedy));
     }
     found
-}
-
-/// The reasons in `0/3 nodes are available: 1 A, 2 B. preemption: …`, each with its number of nodes.
-pub fn reasons(pod: &Object) -> Vec<(Option<usize>, &str)> {
-    let condition =
-        pod.condition("PodScheduled").filter(|condition| condition["reason"] != "SchedulingGated");
-    let Some(message) = condition.and_then(|condition| condition["message"].as_str()) else {
-        return Vec::new();
-    };
-    let Some((_, rest)) = message.split_once(" nodes are available: ") else {
-        return vec![(None, message)];
-    };
-    let sentence = rest.split(". ").next().unwrap_or(rest).trim_end_matches('.');
-    let counted = sentence.split(", ").map(|part| {
-        let (count, reason) = part.split_once(' ')?;
-        Some((Some(count.parse().ok()?), reason))
-    });
-    counted.collect::<Option<_>>().unwrap_or_else(|| vec![(None, sentence)])
 }
 
 pub fn claim_names(pod: &Object) -> Vec<String> {
@@ -132,47 +87,74 @@ fn unbound(claim: &Object, event: Option<&Value>) -> Option<Finding> {
 }
 
 /// The details of one of the scheduler's reasons, and its remedy.
-fn advice(pod: &Object, facts: &Facts, reason: &str) -> (Vec<String>, String) {
-    if let Some(resource) = reason.strip_prefix("Insufficient ") {
-        return nodes::shortage(pod, facts, resource);
-    }
-    let has = |part: &str| reason.contains(part);
+fn advice(pod: &Object, facts: &Facts, kind: ReasonKind<'_>) -> (Vec<String>, String) {
     let terms =
         |side| list(pod.items(&format!("/spec/affinity/{side}/{REQUIRED}")).iter().map(term));
     let spread = pod.items("/spec/topologySpreadConstraints").iter();
     let spread = spread.filter(|constraint| constraint["whenUnsatisfiable"] == "DoNotSchedule");
-    let remedy = if has("were unschedulable") {
-        return nodes::cordons(pod, facts);
-    } else if has("untolerated taint") {
-        return nodes::taints(pod, facts);
-    } else if has("node affinity/selector") || has("[NodeAffinity]") {
-        return nodes::labels(pod, facts);
-    } else if has("free ports") {
-        let ports = containers(pod).flat_map(|container| items(&container["ports"]));
-        let ports = list(ports.filter_map(|port| port.get("hostPort")).map(Value::to_string));
-        format!("Stop a pod that holds host port {ports}, or use a Service in place of hostPort.")
-    } else if has("missing required label") {
-        format!(
+    let remedy: &str = match kind {
+        ReasonKind::Insufficient(resource) => return nodes::shortage(pod, facts, resource),
+        ReasonKind::Cordoned => return nodes::cordons(pod, facts),
+        ReasonKind::Taint => return nodes::taints(pod, facts),
+        ReasonKind::NodeAffinity => return nodes::labels(pod, facts),
+        ReasonKind::NoNodes => "Add a node: `orchestrator token create` tells how to join one.",
+        ReasonKind::TooManyPods => "Delete pods, add a node, or raise --max-pods on a node.",
+        ReasonKind::ExistingPodsAntiAffinity => {
+            "Add a node, change this pod's labels, or relax the anti-affinity of the pods that \
+             select them."
+        }
+        ReasonKind::ClaimInUse => {
+            "Stop the other pod that uses the claim, or give this one its own claim."
+        }
+        ReasonKind::VolumeNodeAffinity => {
+            "Make room for the pod on the node or in the zone that has its volume."
+        }
+        ReasonKind::NoVolumeToBind => {
+            "Create a PersistentVolume that fits the claim and that these nodes can reach."
+        }
+        ReasonKind::VolumeLimit => "Move pods with volumes off these nodes, or add a node.",
+        ReasonKind::ClaimUnbound => {
+            "Give each claim a volume, or a storage class that provisions one."
+        }
+        ReasonKind::ClaimLost => "Restore the volume, or delete the claim and create it anew.",
+        ReasonKind::ClaimDeleting => "Create the claim anew once it is gone.",
+        ReasonKind::ClaimMissing => {
+            "Create the claim in the pod's namespace, or correct claimName."
+        }
+        ReasonKind::EphemeralClaimMissing => {
+            "Wait. If it lasts, check the namespace's quota of claims."
+        }
+        ReasonKind::HostPorts => &format!(
+            "Stop a pod that holds host port {}, or use a Service in place of hostPort.",
+            host_ports(pod)
+        ),
+        ReasonKind::TopologyLabel => &format!(
             "Label the nodes with {}.",
             list(spread.map(|constraint| text(&constraint["topologyKey"])))
-        )
-    } else if has("topology spread") {
-        format!(
+        ),
+        ReasonKind::TopologySpread => &format!(
             "Make room in the domain with the fewest pods that match {}, raise maxSkew, or set \
              whenUnsatisfiable: ScheduleAnyway.",
             list(spread.map(term)),
-        )
-    } else if has("match pod affinity") {
-        format!("Start a pod that matches {}, or make the rule preferred.", terms("podAffinity"))
-    } else if has("match pod anti-affinity") {
-        let terms = terms("podAntiAffinity");
-        format!("Add a node away from the pods that match {terms}, or make the rule preferred.")
-    } else if let Some((_, remedy)) = REMEDIES.iter().find(|(part, _)| has(part)) {
-        (*remedy).to_owned()
-    } else {
-        format!("See its events: orchestrator describe pod {}", arguments(pod))
+        ),
+        ReasonKind::PodAffinity => &format!(
+            "Start a pod that matches {}, or make the rule preferred.",
+            terms("podAffinity")
+        ),
+        ReasonKind::PodAntiAffinity => &format!(
+            "Add a node away from the pods that match {}, or make the rule preferred.",
+            terms("podAntiAffinity")
+        ),
+        ReasonKind::Other => {
+            &format!("See its events: orchestrator describe pod {}", arguments(pod))
+        }
     };
-    (Vec::new(), remedy)
+    (Vec::new(), remedy.to_owned())
+}
+
+fn host_ports(pod: &Object) -> String {
+    let ports = containers(pod).flat_map(|container| items(&container["ports"]));
+    list(ports.filter_map(|port| port.get("hostPort")).map(Value::to_string))
 }
 
 /// `"app=web" (by zone)`.
