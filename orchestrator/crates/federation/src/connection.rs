@@ -110,21 +110,18 @@ impl Api {
     /// Deletes an object and its dependents, with `uid` only that object. It need not exist.
     #[tasks::boxed]
     pub async fn delete(&self, path: &str, uid: Option<&str>) -> Result<(), Error> {
-        self.delete_with(path, uid, "Background").await
+        let options = delete_options(uid, "Background");
+        found(self.request(Method::DELETE, path, JSON, Some(&options)).await).map(drop)
     }
 
-    /// [`Self::delete`] with a propagation policy.
+    /// Like [`Self::delete`], but the dependents stay.
     #[tasks::boxed]
-    pub(crate) async fn delete_with(
+    pub(crate) async fn delete_orphaning(
         &self,
         path: &str,
         uid: Option<&str>,
-        propagation: &str,
     ) -> Result<(), Error> {
-        let mut options = json!({"propagationPolicy": propagation});
-        if let Some(uid) = uid {
-            options["preconditions"] = json!({"uid": uid});
-        }
+        let options = delete_options(uid, "Orphan");
         found(self.request(Method::DELETE, path, JSON, Some(&options)).await).map(drop)
     }
 
@@ -222,6 +219,14 @@ pub(crate) fn other(error: impl ToString) -> Error {
 
 fn managed(path: &str) -> String {
     with_query(path, &[("fieldManager", FIELD_MANAGER)])
+}
+
+fn delete_options(uid: Option<&str>, propagation: &str) -> Value {
+    let mut options = json!({"propagationPolicy": propagation});
+    if let Some(uid) = uid {
+        options["preconditions"] = json!({"uid": uid});
+    }
+    options
 }
 
 async fn read(body: Body) -> Result<Bytes, Error> {

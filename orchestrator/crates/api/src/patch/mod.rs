@@ -56,6 +56,14 @@ pub fn apply(definition: &str, current: &Object, patch: &Patch) -> Result<Object
     patched_object(value)
 }
 
+/// Applies a JSON patch that is not a request. The error is the bare cause, for display.
+pub fn apply_json(current: &Object, operations: &Value) -> Result<Object, String> {
+    let operations = operation_list(operations).map_err(|status| status.message)?;
+    let mut value = current.as_value().clone();
+    json::apply(&mut value, operations).map_err(|error| error.to_string())?;
+    patched_object(value).map_err(|status| status.message)
+}
+
 /// Applies a JSON patch whose `test` operations are conditions: if one fails, nothing changes.
 pub(crate) fn apply_if_tests_pass(current: &Object, operations: &Value) -> Result<Object, Status> {
     let mut value = current.as_value().clone();
@@ -103,6 +111,13 @@ mod tests {
         let object = Object::from_value(object).expect("an object");
         let done = apply("io.k8s.api.core.v1.Pod", &object, patch);
         done.map(Object::into_value).map_err(|status| status.code)
+    }
+
+    #[test]
+    fn a_patch_outside_a_request_fails_with_the_bare_cause() {
+        let object = Object::from_value(json!({"kind": "Pod"})).expect("an object");
+        let error = apply_json(&object, &json!([{"op": "add"}])).expect_err("it has no path");
+        assert_eq!(error, "add operation is missing its path");
     }
 
     #[test]

@@ -89,7 +89,8 @@ async fn serve(
         network,
         runner: runner.clone(),
     };
-    let (capacity, (refusals, mut is_refused)) = (Tracker::new(local), watch::channel(false));
+    let capacity = Tracker::new(local);
+    let (refusals, mut is_refused) = watch::channel(false);
     // A watch outlasts its permission, and would show a removed member its successor's objects.
     let controllers = async {
         while is_refused.wait_for(|refused| !refused).await.is_ok() {

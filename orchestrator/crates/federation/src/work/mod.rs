@@ -246,8 +246,12 @@ impl Applier<'_> {
     }
 
     async fn delete(&self, path: &str, live: Option<&Object>, orphan: bool) -> Reconciled {
-        let propagation = if orphan { "Orphan" } else { "Background" };
-        self.agent.local.delete_with(path, live.map(Object::uid), propagation).await?;
+        let uid = live.map(Object::uid);
+        if orphan {
+            self.agent.local.delete_orphaning(path, uid).await?;
+        } else {
+            self.agent.local.delete(path, uid).await?;
+        }
         Ok(Some(Duration::ZERO))
     }
 

@@ -279,7 +279,7 @@ impl Plan {
         let current = work.filter(|work| work.spec.digest == digest && !work.spec.delete);
         if !current.is_some_and(|work| target.is_settled(work)) {
             let known = self.manifests.get(&digest).cloned();
-            match known.map_or_else(|| template.render(patch, replicas).map(Arc::new), Ok) {
+            match known.map_or_else(|| template.render(&patch, replicas).map(Arc::new), Ok) {
                 Ok(manifest) => {
                     self.manifests.insert(digest.clone(), Arc::clone(&manifest));
                     let spec = Box::new(target.spec(&manifest, digest, work));

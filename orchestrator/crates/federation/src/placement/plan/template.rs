@@ -12,7 +12,7 @@ use crate::work::model::{JsonText, Phase, WITHDRAW};
 use crate::work::resource::{CLAIMS, CRDS, JOBS, ObjectId, Resource, hash, is_federation_resource};
 use api::Object;
 use api::object::escape;
-use api::patch::{self, Patch};
+use api::patch;
 use api::validate::error::{list, text};
 use controller_runtime::references::{self, Reference};
 
@@ -82,17 +82,14 @@ impl Template {
     }
 
     /// The manifest for one member, with its overrides and its allocation of divided replicas.
-    pub(super) fn render(&self, patch: Value, replicas: Option<i64>) -> Result<Object, String> {
+    pub(super) fn render(&self, patch: &Value, replicas: Option<i64>) -> Result<Object, String> {
         let mut plain = self.manifest.parse();
         let mut fixed = vec!["/apiVersion", "/kind", "/metadata/name", "/metadata/namespace"];
         if let Some(replicas) = replicas {
             plain.set("/spec/replicas", replicas);
             fixed.push("/spec/replicas");
         }
-        let mut patched = patch::apply("", &plain, &Patch::Json(patch)).map_err(|status| {
-            let why = status.message.split_once(": ").map(|(_, why)| why);
-            why.unwrap_or(&status.message).to_owned()
-        })?;
+        let mut patched = patch::apply_json(&plain, patch)?;
         if let Some(field) = fixed.iter().find(|field| patched.get(field) != plain.get(field)) {
             return Err(format!("an override may not change {field}"));
         }

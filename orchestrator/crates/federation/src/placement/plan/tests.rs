@@ -302,7 +302,7 @@ fn a_divided_stateful_set_keeps_its_claims_when_scaled() {
     let spec = json!({"persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete"}});
     let set = template("StatefulSet", &json!({"spec": spec})).expect("a template");
     for (part, expected) in [(Some(0), "Retain"), (None, "Delete")] {
-        let copy = set.render(json!([]), part).expect("a manifest");
+        let copy = set.render(&json!([]), part).expect("a manifest");
         assert_eq!(
             copy.text("/spec/persistentVolumeClaimRetentionPolicy/whenScaled"),
             Some(expected)
@@ -500,7 +500,7 @@ fn a_stateful_set_loses_no_claim_to_a_move_or_an_override() {
     hub.policy = policy(&divided(json!({"placement": {"clusterNames": ["eu"]}})));
     assert_eq!((hub.ready(&ALL).as_str(), hub.kept()), ("ap=0 eu=3 us=0", vec![Kept::Data; 2]));
     let fewer = json!([{"op": "replace", "path": "/spec/replicas", "value": 1}]);
-    let copy = hub.template.expect("a template").render(fewer, None).expect("a manifest");
+    let copy = hub.template.expect("a template").render(&fewer, None).expect("a manifest");
     assert_eq!(copy.text(crate::work::data::WHEN_SCALED), Some("Retain"));
 }
 
