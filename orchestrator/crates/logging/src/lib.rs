@@ -12,9 +12,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use anyhow::Context as _;
+use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
+use tracing_subscriber::layer::{self, Layer, SubscriberExt as _};
 
 #[doc(hidden)]
 pub use tracing;
@@ -99,7 +101,8 @@ pub fn to_file(path: &Path, level: &str) -> anyhow::Result<()> {
         .with_env_filter(filter(level)?)
         .with_ansi(false)
         .with_writer(Mutex::new(file))
-        .finish();
+        .finish()
+        .with(RememberWarning);
     tracing::subscriber::set_global_default(subscriber).context("a log is set up already")
 }
 
@@ -112,6 +115,28 @@ pub fn to_stderr(level: &str) -> anyhow::Result<()> {
         .with_writer(io::stderr)
         .finish();
     tracing::subscriber::set_global_default(subscriber).context("a log is set up already")
+}
+
+static LAST_WARNING: Mutex<Option<String>> = Mutex::new(None);
+
+/// The orchestrator's last warning or error in the log file since the previous call.
+pub fn take_last_warning() -> Option<String> {
+    LAST_WARNING.lock().ok()?.take()
+}
+
+struct RememberWarning;
+
+impl<S: Subscriber> Layer<S> for RememberWarning {
+    fn on_event(&self, event: &Event<'_>, _: layer::Context<'_, S>) {
+        let mut text = String::new();
+        if matches!(*event.metadata().level(), Level::WARN | Level::ERROR)
+            && event.metadata().target().starts_with("orchestrator::")
+            && PrintableFields.format_fields(Writer::new(&mut text), event).is_ok()
+            && let Ok(mut last) = LAST_WARNING.lock()
+        {
+            *last = Some(text);
+        }
+    }
 }
 
 /// Escapes the message and the fields, which may quote a user or a pod. So no event commands a
@@ -238,6 +263,10 @@ mod tests {
         let log = fs::read_to_string(&path).expect("there");
         assert!(log.contains(r"one\ntwo pod=\u{1b}[2J\r"), "controls stay text: {log}");
         assert!(log.ends_with("DEBUG orchestrator::logging::tests: selected answer=42\n"), "{log}");
+
+        tracing::warn!(target: "hyper", "of a dependency");
+        assert_eq!(take_last_warning().as_deref(), Some(r"one\ntwo pod=\u{1b}[2J\r"));
+        assert_eq!(take_last_warning(), None);
     }
 
     #[test]
