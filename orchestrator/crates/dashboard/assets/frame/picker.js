@@ -43,6 +43,8 @@ export function openPicker({ title, placeholder, choices, fallbacks }) {
   function choose(choice) {
     if (!choice) return;
     dialog.close();
+    // The close event comes later. Until then the hidden input could keep the focus and swallow keys.
+    dialog.remove();
     choice.run();
   }
 
