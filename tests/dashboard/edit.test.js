@@ -28,6 +28,7 @@ test("an edit is checked, shown as a diff, and merged with what others change", 
     await replace(page, "revisionHistoryLimit: 10", faulty);
     await press(page, "Review and save");
     await sees(page.getByRole("alert"), message);
+    await page.locator(".editor .faulty").waitFor({ state: "attached" });
     await replace(page, faulty, "revisionHistoryLimit: 10");
   }
 

@@ -251,12 +251,17 @@ pub(crate) fn api_path(path: &str) -> Result<http::Uri, Status> {
     uri.ok_or_else(|| Status::forbidden_path(format!("the dashboard does not pass on {path:?}")))
 }
 
-/// Reads YAML or JSON as `orchestrator apply` does.
-fn parse(bytes: &[u8]) -> Result<Value, Status> {
+/// Reads YAML or JSON as `orchestrator apply` does. A faulty line is in `details.line`.
+fn parse(bytes: &[u8]) -> Result<Value, Error> {
     let read = || object_files::parse::objects("", &object_files::text::decode(bytes)?);
     let objects = object_files::on_a_large_stack(read)
         .map_err(|error| Status::bad_request(error.to_string()))?
-        .map_err(|error| Status::bad_request(format!("line {}: {}", error.line, error.message)))?;
+        .map_err(|error| {
+            let message = format!("line {}: {}", error.line, error.message);
+            let mut status = Error::from(Status::bad_request(message)).to_status();
+            status["details"] = json!({"line": error.line});
+            Error::Status(Box::new(status))
+        })?;
     Ok(
         json!({"documents": Value::from_iter(objects.into_iter().map(|parsed| parsed.object.into_value()))}),
     )

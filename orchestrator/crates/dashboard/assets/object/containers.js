@@ -4,6 +4,7 @@ import { badge } from "../components/badge.js";
 import { h } from "../core/dom.js";
 import { duration } from "../core/format.js";
 import { icon } from "../core/icons.js";
+import { restartDelay } from "../core/messages.js";
 import { objectHref } from "../core/router.js";
 import { containersOf, podSpecOf, statusesOf } from "./kinds.js";
 import { ago, card, chips, facts, lines, link, mono, muted, shortened } from "./parts.js";
@@ -75,10 +76,7 @@ function drawContainer({ object, view, isLive }, spec, container, mayExec) {
         shortened([...command, ...args].map((word) => (/^\S+$/.test(word) ? word : `'${word}'`)).join(" ")),
       ),
       Started: ago(running?.startedAt, view.at),
-      Waiting: waiting?.message?.replace(
-        /^back-off (\S+) restarting failed container=.*/,
-        "Up to $1 before it restarts",
-      ),
+      Waiting: waiting?.message && describeWait(waiting.message),
       Exit: describeExit(terminated, view.at),
       "Last exit": describeExit(status?.lastState?.terminated, view.at),
       Restarts: status?.restartCount > 0 && status.restartCount,
@@ -172,4 +170,10 @@ function mounts({ volumeMounts = [] }, { volumes = [] }, namespace) {
       origin(volumes.find((/** @type {any} */ it) => it.name === name) ?? { name }),
     ]),
   );
+}
+
+/** @param {string} message */
+function describeWait(message) {
+  const delay = restartDelay(message);
+  return delay ? `Up to ${delay} before it restarts` : message;
 }

@@ -79,7 +79,7 @@ export async function createPage({ root, query, namespace: chosen, at, signal })
       navigate(objectHref(resource, created[0].metadata));
     } catch (error) {
       fill(messages, notice("bad", messageOf(error)));
-      editor.pointOut(messageOf(error));
+      editor.pointOut(error);
     }
   }
 }

@@ -3,7 +3,9 @@
  * browser's own undo, search and input methods work, over a coloured copy of its text.
  */
 
+import { ApiError, messageOf } from "../core/api.js";
 import { h } from "../core/dom.js";
+import { unknownField } from "../core/messages.js";
 
 const INDENT = "  ";
 const ENTRY = /^(\s*(?:- +)*)(?:("[^"]*"|'[^']*'|[^\s#"'[{].*?)(:)(?= |$))?(.*)$/s;
@@ -58,14 +60,12 @@ export class Editor {
     this.#input.focus({ preventScroll: true });
   }
 
-  /** Marks the line or the unknown field that a message names, until the text changes. @param {string} message */
-  pointOut(message) {
-    const field = /unknown field "(?:[^"]*\.)?([^".]+)"/.exec(message)?.[1];
+  /** Marks the line or the unknown field that an error names, until the text changes. @param {unknown} error */
+  pointOut(error) {
+    const field = unknownField(messageOf(error));
     const keys = [...this.#colored.querySelectorAll(".yaml-key")].filter((key) => key.textContent === field);
-    const line =
-      keys.length === 1
-        ? keys[0].parentElement
-        : this.#colored.children[Number(/\bline (\d+)/.exec(message)?.[1]) - 1];
+    const number = error instanceof ApiError ? error.details?.line : undefined;
+    const line = keys.length === 1 ? keys[0].parentElement : this.#colored.children[number - 1];
     line?.classList.add("faulty");
     line?.scrollIntoView({ block: "nearest" });
   }

@@ -6,6 +6,7 @@ import { copyText, toast } from "../components/toast.js";
 import { mayI } from "../core/access.js";
 import { messageOf } from "../core/api.js";
 import { fill, h, patch } from "../core/dom.js";
+import { withoutPatch } from "../core/messages.js";
 import { guardLeaving, setQuery } from "../core/router.js";
 import { saveFile } from "../logs/download.js";
 import { toYaml } from "./documents.js";
@@ -116,12 +117,8 @@ class YamlTab {
 
   /** @param {unknown} error */
   #fail(error) {
-    // The API repeats the whole patch before it says what is wrong with it.
-    this.#failure = messageOf(error).replace(
-      /^.*?patch: Invalid value: ".*": (strict decoding error: )?/s,
-      "",
-    );
-    this.#editor.pointOut(this.#failure);
+    this.#failure = withoutPatch(messageOf(error));
+    this.#editor.pointOut(error);
     this.#draw();
   }
 

@@ -2,8 +2,9 @@
 
 import { button } from "../components/button.js";
 import { notice } from "../components/states.js";
-import { messageOf } from "../core/api.js";
+import { ApiError, messageOf } from "../core/api.js";
 import { fill, h, loadStyles } from "../core/dom.js";
+import { isProgramMissing } from "../core/messages.js";
 import { guardLeaving, setQuery } from "../core/router.js";
 import { openChannel } from "../core/socket.js";
 import { Screen } from "./screen.js";
@@ -90,11 +91,10 @@ export function showTerminal(panel, { signal, query }, targets) {
 /** @param {unknown} error */
 function explain(error) {
   const message = messageOf(error);
-  if (/exit (code|status)/.test(message) && !/not found/.test(message))
+  if (error instanceof ApiError && error.reason === "NonZeroExitCode")
     return notice("neutral", `The session has ended: ${message}`);
-  const hasNoProgram = /not found in|no such file/i.test(message);
   const remedy = "\nName a program of the image above, or add a container with a shell by kubectl debug.";
-  return notice("bad", message, hasNoProgram && remedy);
+  return notice("bad", message, isProgramMissing(message) && remedy);
 }
 
 /** Splits a command at blanks, except within quotes. @param {string} text */
