@@ -1,9 +1,11 @@
 /** The pure modules of tables and of the core. These need neither a browser nor a cluster. */
 
 import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
 import test from "node:test";
 
 import * as format from "../../orchestrator/crates/dashboard/assets/core/format.js";
+import * as messages from "../../orchestrator/crates/dashboard/assets/core/messages.js";
 import { apiPath, withQuery } from "../../orchestrator/crates/dashboard/assets/core/paths.js";
 import { requestsOf } from "../../orchestrator/crates/dashboard/assets/core/pods.js";
 import { podStatus, toneOf } from "../../orchestrator/crates/dashboard/assets/core/status.js";
@@ -13,46 +15,34 @@ import { columnsOf } from "../../orchestrator/crates/dashboard/assets/table/colu
 import { parseFilter } from "../../orchestrator/crates/dashboard/assets/table/filter.js";
 import { SortedRows } from "../../orchestrator/crates/dashboard/assets/table/rows.js";
 
+/** The tests of the Rust implementation read the same cases. */
+const CASES_FILE = new URL("../../orchestrator/crates/object-model/src/format_cases.json", import.meta.url);
+const CASES = JSON.parse(readFileSync(CASES_FILE, "utf8"));
+
 /** Checks `convert` against pairs of input and output. */
 function check(convert, ...pairs) {
   for (const [input, output] of pairs) assert.deepEqual(convert(input), output, JSON.stringify(input));
 }
 
 test("ages are written as kubectl writes them", () => {
-  const [m, h, d] = [60, 3600, 86_400];
-  check(
-    (seconds) => format.duration(seconds * 1000),
-    [-3, "0s"],
-    [119, "119s"],
-    [2 * m, "2m"],
-    [200, "3m20s"],
-    [10 * m + 5, "10m"],
-    [179 * m, "179m"],
-    [3 * h + m, "3h1m"],
-    [47 * h, "47h"],
-    [2 * d + 3 * h, "2d3h"],
-    [400 * d, "400d"],
-    [731 * d, "2y1d"],
-  );
-  check(format.parseDuration, ["3m20s", 200_000], ["2d", 2 * d * 1000], ["<unknown>", NaN], ["", NaN]);
+  check((seconds) => format.duration(seconds * 1000), ...CASES.ages, [-3, "0s"]);
+  check(format.parseDuration, ["3m20s", 200_000], ["2d", 172_800_000], ["<unknown>", NaN], ["", NaN]);
 });
 
 test("quantities are read and written", () => {
-  check(
-    format.parseQuantity,
-    ["250m", 0.25],
-    ["1500000n", 0.0015],
-    ["1.5Gi", 1.5 * 2 ** 30],
-    ["2k", 2000],
-    ["1e3", 1000],
-    ["1E", 1e18],
-    [4, 4],
-    ["1.2.3", NaN],
-    ["5K", NaN],
-    [undefined, NaN],
-  );
+  check(format.parseQuantity, ...CASES.quantities, [undefined, NaN]);
+  check(format.parseQuantity, ...CASES.notQuantities.map((bad) => [bad, NaN]));
   check(format.bytes, [0, "0 B"], [0.4, "0 B"], [1536, "1.5 KiB"], [300 * 2 ** 20, "300 MiB"]);
   check(format.cores, [0, "0"], [0.0004, "0.4m"], [0.25, "250m"], [0.9999, "1"], [1.5, "1.5"]);
+});
+
+test("the messages of Kubernetes are read", () => {
+  const unknown = 'unknown field "spec.replica"';
+  const refusal = `"" is invalid: patch: Invalid value: "{}": strict decoding error: ${unknown}`;
+  check(messages.withoutPatch, [refusal, unknown], ["forbidden", "forbidden"]);
+  check(messages.unknownField, [refusal, "replica"], ["forbidden", undefined]);
+  check(messages.restartDelay, ["back-off 40s restarting failed container=a pod=b", "40s"], ["", undefined]);
+  check(messages.isProgramMissing, ["executable file not found in $PATH", true], ["pod not found", false]);
 });
 
 test("a name stays one segment of a path", () => {

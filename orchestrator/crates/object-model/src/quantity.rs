@@ -261,25 +261,30 @@ mod tests {
     #[test]
     fn amounts_are_exact_and_round_up() {
         for (text, units, milli) in [
-            ("0", 0, 0),
-            ("1", 1, 1000),
             ("100m", 1, 100),
             ("1.5", 2, 1500),
-            (".5", 1, 500),
-            ("1Ki", 1024, 1_024_000),
-            ("1.5Gi", 1_610_612_736, 1_610_612_736_000),
-            ("2e3", 2000, 2_000_000),
             ("2E", 2_000_000_000_000_000_000, i64::MAX),
             ("900Ei", i64::MAX, i64::MAX),
             ("1u", 1, 1),
-            ("-1", -1, -1000),
             ("-1500m", -1, -1500),
         ] {
             let amount = Quantity::parse(text).expect(text);
             assert_eq!((amount.units(), amount.milli()), (units, milli), "{text}");
         }
-        for bad in ["", "abc", "1.2.3", "1 Gi", "1gi", "--1", ".", "1e", "1e99", "é", "1é"] {
-            assert_eq!(Quantity::parse(bad), None, "{bad}");
+        assert_eq!(Quantity::parse("1e99"), None);
+    }
+
+    /// The dashboard's tests read the same cases.
+    #[test]
+    fn quantities_equal_their_plain_numbers() {
+        let cases: serde_json::Value =
+            serde_json::from_str(include_str!("format_cases.json")).expect("valid JSON");
+        for case in cases["quantities"].as_array().expect("a list") {
+            let number = Quantity::from_json(&case[1]).expect("a number");
+            assert_eq!(Quantity::from_json(&case[0]), Some(number), "{case}");
+        }
+        for bad in cases["notQuantities"].as_array().expect("a list") {
+            assert_eq!(Quantity::from_json(bad), None, "{bad}");
         }
     }
 

@@ -86,27 +86,13 @@ pub fn human(seconds: i64) -> String {
 mod tests {
     use super::*;
 
+    /// The dashboard's tests read the same cases.
     #[test]
     fn ages_read_as_kubectl_prints_them() {
-        let cases = [
-            (0, "0s"),
-            (119, "119s"),
-            (120, "2m"),
-            (150, "2m30s"),
-            (600, "10m"),
-            (10_799, "179m"),
-            (10_800, "3h"),
-            (11_000, "3h3m"),
-            (28_800, "8h"),
-            (172_799, "47h"),
-            (172_800, "2d"),
-            (176_400, "2d1h"),
-            (691_200, "8d"),
-            (63_072_000, "2y"),
-            (63_158_400, "2y1d"),
-        ];
-        for (seconds, text) in cases {
-            assert_eq!(human(seconds), text, "{seconds}");
+        let cases: serde_json::Value =
+            serde_json::from_str(include_str!("format_cases.json")).expect("valid JSON");
+        for case in cases["ages"].as_array().expect("a list") {
+            assert_eq!(case[1], human(case[0].as_i64().expect("seconds")), "{case}");
         }
     }
 
