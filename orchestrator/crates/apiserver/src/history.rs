@@ -163,7 +163,8 @@ async fn changes(
     request: &AuthorizedRequest,
     first_revision: i64,
 ) -> Result<Response<Body>, Status> {
-    let (query, (_, encoding)) = (&request.query, request.form(&[Form::Object])?);
+    let query = &request.query;
+    let (_, encoding) = request.form(&[Form::Object])?;
     let number = |name| query.number(name).map_err(|why| Status::bad_request(why.to_string()));
     let options = ChangesOptions {
         limit: number("limit")?.and_then(|limit| limit.try_into().ok()).unwrap_or(0),

@@ -131,7 +131,7 @@ impl ListWriter {
                     self.written += 1;
                 }
                 None => {
-                    let end = self.listing.end().expect("told after the last object");
+                    let end = self.listing.end().expect("the listing is exhausted");
                     self.format.end_list(&self.kind, end, &mut text);
                     self.complete = true;
                 }
@@ -161,7 +161,7 @@ impl ListWriter {
             bytes += encode::list_item_bytes(&self.format.protobuf_item(&item));
             tokio::task::consume_budget().await;
         }
-        let end = rest.end().expect("told after the last object");
+        let end = rest.end().expect("the listing is exhausted");
         Ok([self.format.protobuf_head(&self.kind, end, bytes), items].concat().into())
     }
 }

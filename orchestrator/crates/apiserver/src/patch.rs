@@ -82,7 +82,8 @@ async fn apply(
 ) -> Result<(StatusCode, Object), Status> {
     let config = configuration(request, options)?;
     let key = key(kind, request)?;
-    let (registry, actor) = (&server.registry, &request.actor);
+    let registry = &server.registry;
+    let actor = &request.actor;
     for _ in 0..ATTEMPTS_MAX {
         match registry.apply(actor, kind, &key, part, &config, options).await {
             Err(status) if status.is_not_found() && part == Subresource::Main => {}

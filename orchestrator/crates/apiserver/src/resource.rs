@@ -242,7 +242,8 @@ async fn update(
             key.name
         )));
     }
-    let (registry, actor) = (&server.registry, &request.actor);
+    let registry = &server.registry;
+    let actor = &request.actor;
     let creates =
         part == Subresource::Main && kind.stored().update_strategy().allow_create_on_update();
     let (code, updated) = match registry
@@ -306,7 +307,8 @@ async fn delete_collection(
     format.begin_list(kind, &mut text);
     let gone =
         |object| format.element(kind, Item::Decoded(object), std::mem::take(&mut first), &mut text);
-    let (actor, registry) = (&request.actor, &server.registry);
+    let actor = &request.actor;
+    let registry = &server.registry;
     let end = registry.delete_collection(actor, kind, namespace, &options, &which, gone).await?;
     format.end_list(kind, &end, &mut text);
     Ok(respond::bytes(StatusCode::OK, format.encoding.media, text))

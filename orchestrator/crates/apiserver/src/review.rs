@@ -103,7 +103,8 @@ impl Review {
         mut sent: Object,
         options: &WriteOptions,
     ) -> Result<Object, Status> {
-        let (AuthorizedRequest { actor, target, .. }, registry) = (request, &server.registry);
+        let AuthorizedRequest { actor, target, .. } = request;
+        let registry = &server.registry;
         let (kind, subresource) = match (self, target.subresource.as_deref()) {
             (Self::Binding, None) => (Kind::new(self), ""),
             (_, None) => return Ok(sent),
@@ -134,8 +135,8 @@ impl Review {
         {
             return Err(Status::no_such_method());
         }
-        let ((_, encoding), kind) =
-            (request.form(&[Form::Protobuf, Form::Object])?, Kind::new(self));
+        let (_, encoding) = request.form(&[Form::Protobuf, Form::Object])?;
+        let kind = Kind::new(self);
         let (object, options) = resource::posted(&kind, &request)?;
         let mut object = Box::pin(self.admit(server, &request, object, &options)).await?;
         object.fields_mut().entry("metadata").or_insert_with(|| json!({}));

@@ -58,7 +58,8 @@ impl PodWorkers {
                 () = self.static_pods.scan_due() => {
                     self.read_manifests().await;
                     // No master answers. Only one can say whether the other pods may still run.
-                    if first.is_some() && !std::mem::replace(&mut static_pods_resumed, true) {
+                    if first.is_some() && !static_pods_resumed {
+                        static_pods_resumed = true;
                         self.resume_static_pods();
                         self.clear_orphans(|pod| pod.is_some_and(is_static));
                     }

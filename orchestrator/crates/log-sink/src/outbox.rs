@@ -100,9 +100,9 @@ pub(crate) struct Tally {
     pub(crate) wait_note: Option<String>,
 }
 
-/// Where a stream stands after an attempt.
+/// A stream's progress after an attempt.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Standing {
+pub(crate) struct StreamProgress {
     /// The queue need not give the batch's lines again.
     pub(crate) is_finished: bool,
     /// Where shipping has to resume after a restart, if there are suspects.
@@ -190,7 +190,7 @@ impl Outbox {
     }
 
     /// Ends an attempt for one of its streams, whose batch has the lines before `next`.
-    pub(crate) fn finish(&mut self, id: StreamId, next: u64, now: Instant) -> Standing {
+    pub(crate) fn finish(&mut self, id: StreamId, next: u64, now: Instant) -> StreamProgress {
         let stream = self.streams.entry(id).or_default();
         let is_finished = !stream.is_unfinished;
         let suspects_from = stream.suspects.iter().map(|entry| entry.record.read_from).min();
@@ -203,7 +203,7 @@ impl Outbox {
         if is_finished && suspects_from.is_none() && stream.settled.is_empty() {
             self.streams.remove(&id);
         }
-        Standing { is_finished, suspects_from }
+        StreamProgress { is_finished, suspects_from }
     }
 }
 

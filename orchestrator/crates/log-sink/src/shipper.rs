@@ -98,10 +98,10 @@ impl Shipper<'_> {
         }
         let mut finished = Vec::new();
         for turn in turns {
-            let standing = self.outbox.finish(turn.stream, turn.next, Instant::now());
-            if standing.is_finished {
+            let progress = self.outbox.finish(turn.stream, turn.next, Instant::now());
+            if progress.is_finished {
                 self.reporter.count_lost(turn.lost_bytes);
-                finished.push((turn, standing.suspects_from));
+                finished.push((turn, progress.suspects_from));
             }
         }
         Ok(spawn_blocking(move || queue.commit(finished)).await?)

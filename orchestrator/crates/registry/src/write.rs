@@ -240,7 +240,8 @@ impl Write<'_> {
 
     /// The updated object, with its `managedFields`.
     async fn next(&self, current: &Object, source: &mut Source<'_>) -> Result<Object, Status> {
-        let (Self { registry, kind, subresource, .. }, hub) = (*self, self.kind.hub());
+        let Self { registry, kind, subresource, .. } = *self;
+        let hub = self.kind.hub();
         let live = registry.converted(hub, kind, current).await?;
         let (mut desired, applied) = match source {
             Source::Edit(edit) | Source::Modify(edit) if subresource == Subresource::Scale => {

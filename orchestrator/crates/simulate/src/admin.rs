@@ -209,10 +209,10 @@ impl Admin {
 /// Repeats a request while the server is away or overloaded, for at most [`PATIENCE`].
 async fn retry<F: Future<Output = Result<Value, Error>>>(send: impl Fn() -> F) -> F::Output {
     let start = Instant::now();
-    let may_pass = |error: &Error| matches!(error.code(), None | Some(429 | 500..));
+    let is_transient = |error: &Error| matches!(error.code(), None | Some(429 | 500..));
     loop {
         match send().await {
-            Err(error) if may_pass(&error) && start.elapsed() < PATIENCE => sleep(RETRY).await,
+            Err(error) if is_transient(&error) && start.elapsed() < PATIENCE => sleep(RETRY).await,
             answer => return answer,
         }
     }

@@ -47,7 +47,8 @@ const OF_CLAIMS: &[&str] = &[
 
 /// Why a node may not make a write, if it may not.
 pub(super) fn refusal(node: &str, attempt: &Attempt<'_>) -> Option<String> {
-    let (Attempt { kind, part, before, .. }, object) = (*attempt, attempt.object());
+    let Attempt { kind, part, before, .. } = *attempt;
+    let object = attempt.object();
     let foreign =
         |what| format!("can only access {what} with the same name as the requesting node");
     let own = object.name() == node;
@@ -134,7 +135,8 @@ fn of_mirror_owner(node: &str, pod: &Object) -> Option<&'static str> {
 }
 
 fn of_node(node: &str, attempt: &Attempt<'_>) -> Option<String> {
-    let (before, object) = (attempt.before, attempt.object());
+    let before = attempt.before;
+    let object = attempt.object();
     if object.name() != node {
         return Some(format!("modify node {:?}", object.name()));
     }
@@ -241,7 +243,8 @@ impl Authorizer {
         node: &str,
         attempt: &Attempt<'_>,
     ) -> Result<(), Status> {
-        let (spec, namespace) = (&attempt.object().as_value()["spec"], attempt.namespace());
+        let spec = &attempt.object().as_value()["spec"];
+        let namespace = attempt.namespace();
         if attempt.before.is_some() || spec["nodeName"] != node {
             return Err(
                 attempt.forbidden(&format!("node {node:?} can only create requests of its own"))

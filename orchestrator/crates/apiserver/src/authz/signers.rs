@@ -9,7 +9,8 @@ use registry::{Attempt, Subresource};
 
 impl Authorizer {
     pub(super) async fn check_signer(&self, attempt: &Attempt<'_>) -> Result<(), Status> {
-        let (Attempt { actor, kind, part, before, .. }, object) = (*attempt, attempt.object());
+        let Attempt { actor, kind, part, before, .. } = *attempt;
+        let object = attempt.object();
         let same_status =
             || before.is_some_and(|before| before.get("/status") == object.get("/status"));
         let signer = signer(object);

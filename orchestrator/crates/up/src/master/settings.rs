@@ -33,9 +33,9 @@ use store_client::{Range, Store};
 
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Where this master stands.
+/// This master's role, which decides whether its flags may replace the stored settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Standing {
+enum MasterRole {
     /// It is the only machine.
     Alone,
     /// It began the cluster, and others have joined.
@@ -52,13 +52,13 @@ pub(super) async fn resolve(
 ) -> anyhow::Result<Settings> {
     registry::claim(store).await?;
     version::admit_master(store, &config.node_name, &Version::current()).await?;
-    let standing = standing(store, config).await?;
-    Settings::update(store, |stored| merge(stored, &config.flags, ranges, standing)).await
+    let role = role(store, config).await?;
+    Settings::update(store, |stored| merge(stored, &config.flags, ranges, role)).await
 }
 
-async fn standing(store: &Store, config: &Config) -> anyhow::Result<Standing> {
+async fn role(store: &Store, config: &Config) -> anyhow::Result<MasterRole> {
     if Membership::read(&config.data_dir)?.is_some_and(|known| known.joined_at.is_some()) {
-        return Ok(Standing::Joined);
+        return Ok(MasterRole::Joined);
     }
     let machines = Range { limit: 2, keys_only: true, ..Range::prefix(key::MACHINES) };
     let has_others = match &store.range(&machines).await?.entries[..] {
@@ -69,7 +69,7 @@ async fn standing(store: &Store, config: &Config) -> anyhow::Result<Standing> {
         }
         _ => true,
     };
-    Ok(if has_others { Standing::First } else { Standing::Alone })
+    Ok(if has_others { MasterRole::First } else { MasterRole::Alone })
 }
 
 /// The names and addresses that the settings add to the certificate of every API server.
@@ -128,7 +128,7 @@ fn merge(
     stored: Option<&Settings>,
     flags: &Up,
     ranges: Ranges,
-    standing: Standing,
+    role: MasterRole,
 ) -> anyhow::Result<Settings> {
     let mut new = Settings {
         cluster_cidr: ranges.cluster,
@@ -138,12 +138,12 @@ fn merge(
         api_vip: flags.vip.requested(stored.and_then(|stored| stored.api_vip)),
         transport: flags.transport.requested(stored.map(|stored| stored.transport)),
     };
-    if let Some(stored) = stored.filter(|_| standing != Standing::Alone) {
+    if let Some(stored) = stored.filter(|_| role != MasterRole::Alone) {
         // The default cannot be told from a flag that is left out.
         if new.domain == ResolverFlags::default().cluster_domain() {
             new.domain.clone_from(&stored.domain);
         }
-        check(&new, stored, standing)?;
+        check(&new, stored, role)?;
         new.tls_sans.extend_from_slice(&stored.tls_sans);
     }
     new.tls_sans.sort();
@@ -159,7 +159,7 @@ fn merge(
 }
 
 /// Refuses what other machines could not follow.
-fn check(new: &Settings, stored: &Settings, standing: Standing) -> anyhow::Result<()> {
+fn check(new: &Settings, stored: &Settings, role: MasterRole) -> anyhow::Result<()> {
     agree("--cluster-cidr", new.cluster_cidr, stored.cluster_cidr)?;
     agree("--service-cidr", new.service_cidr, stored.service_cidr)?;
     agree("--cluster-domain", &new.domain, &stored.domain)?;
@@ -172,7 +172,7 @@ fn check(new: &Settings, stored: &Settings, standing: Standing) -> anyhow::Resul
     }
     let [new, stored] = [new.transport, stored.transport];
     ensure!(
-        new == stored || (standing == Standing::First && ![new, stored].contains(&Transport::Cni)),
+        new == stored || (role == MasterRole::First && ![new, stored].contains(&Transport::Cni)),
         "this master has {}, and the cluster {}; leave the flag out",
         as_flags(new),
         as_flags(stored)
@@ -209,18 +209,14 @@ mod tests {
         flags: Up,
     }
 
-    fn start(
-        stored: Option<&Settings>,
-        flags: &str,
-        standing: Standing,
-    ) -> Result<Settings, String> {
+    fn start(stored: Option<&Settings>, flags: &str, role: MasterRole) -> Result<Settings, String> {
         let line = Line::parse_from(["up"].into_iter().chain(flags.split_whitespace()));
-        merge(stored, &line.flags, Ranges::default(), standing).map_err(|error| error.to_string())
+        merge(stored, &line.flags, Ranges::default(), role).map_err(|error| error.to_string())
     }
 
     fn first() -> Settings {
         let flags = "--cluster-domain one.test --tls-san b.test --api-vip 192.0.2.9";
-        start(None, flags, Standing::Alone).expect("nothing contradicts")
+        start(None, flags, MasterRole::Alone).expect("nothing contradicts")
     }
 
     #[test]
@@ -228,17 +224,18 @@ mod tests {
         let first = first();
         let domain = "cluster.local".to_owned();
         let expected = Settings { domain, tls_sans: vec!["a.test".into()], ..first.clone() };
-        assert_eq!(start(Some(&first), "--tls-san a.test", Standing::Alone), Ok(expected));
+        assert_eq!(start(Some(&first), "--tls-san a.test", MasterRole::Alone), Ok(expected));
     }
 
     #[test]
     fn a_further_master_needs_no_flag_and_may_add_names() {
         let first = first();
-        assert_eq!(start(Some(&first), "", Standing::Joined).as_ref(), Ok(&first));
-        let added = start(Some(&first), "--tls-san a.test", Standing::Joined).expect("no conflict");
+        assert_eq!(start(Some(&first), "", MasterRole::Joined).as_ref(), Ok(&first));
+        let added =
+            start(Some(&first), "--tls-san a.test", MasterRole::Joined).expect("no conflict");
         let names = ["a.test", "b.test", "kubernetes.default.svc.one.test", "192.0.2.9"];
         assert_eq!(api_names(&added), names);
-        let unset = start(Some(&first), "--api-vip none", Standing::Joined).expect("no conflict");
+        let unset = start(Some(&first), "--api-vip none", MasterRole::Joined).expect("no conflict");
         assert_eq!(unset.api_vip, None);
     }
 
@@ -250,7 +247,7 @@ mod tests {
             (first(), "--api-vip 192.0.2.8", ["192.0.2.8", "192.0.2.9"]),
             (moved, "", ["10.96.0.0/12", "--service-cidr 10.8.0.0/16"]),
         ] {
-            let refusal = start(Some(&stored), flags, Standing::First).expect_err("a conflict");
+            let refusal = start(Some(&stored), flags, MasterRole::First).expect_err("a conflict");
             assert!(values.iter().all(|value| refusal.contains(value)), "{refusal}");
         }
     }
