@@ -126,7 +126,9 @@ impl Rule {
         let resource = |own: &String| match (own.split_once('/'), wanted.subresource) {
             (None, _) if own == "*" => true,
             (_, "") => own == wanted.resource,
-            (Some((whole, part)), sub) => part == sub && (whole == "*" || whole == wanted.resource),
+            (Some((whole, subresource)), sub) => {
+                subresource == sub && (whole == "*" || whole == wanted.resource)
+            }
             (None, _) => false,
         };
         let names = &self.resource_names;

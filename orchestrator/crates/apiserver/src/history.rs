@@ -62,7 +62,9 @@ pub(crate) fn admit(
     let Route::Resource(target @ Target { past: Some(past), .. }) = route else { return Ok(()) };
     check_available(server, actor)?;
     let why = match (verb, &target.subresource) {
-        ("get" | "list", Some(part)) => format!("only whole objects have a history, not {part:?}"),
+        ("get" | "list", Some(subresource)) => {
+            format!("only whole objects have a history, not {subresource:?}")
+        }
         ("get" | "list", _) if server.aggregator.find(route).is_some() => {
             format!("the group {} has no history: another server answers for it", target.group)
         }
@@ -135,7 +137,7 @@ async fn read_at(
     at: Timestamp,
     first_revision: i64,
 ) -> Result<Response<Body>, Status> {
-    let format = ResponseFormat::of_part(request, kind, Subresource::Main)?.at(at);
+    let format = ResponseFormat::of_subresource(request, kind, Subresource::Main)?.at(at);
     if request.verb == "get" {
         let key = resource::key(kind, request)?;
         let revision = server.history.revision_at(at).await?;

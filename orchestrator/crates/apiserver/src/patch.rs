@@ -25,23 +25,26 @@ const ATTEMPTS_MAX: usize = 8;
 pub(super) async fn handle(
     server: &Server,
     kind: &Kind,
-    part: Subresource,
+    subresource: Subresource,
     request: AuthorizedRequest,
 ) -> Result<Response<Body>, Status> {
-    let format = ResponseFormat::of_part(&request, kind, part)?;
+    let format = ResponseFormat::of_subresource(&request, kind, subresource)?;
     let media = body::media_type(&request.headers);
     let options = options::patch(&request, media == APPLY)?;
     let (code, object) = if media == APPLY {
-        apply(server, kind, part, &request, &options).await?
+        apply(server, kind, subresource, &request, &options).await?
     } else {
         let patch = document(kind, &media, &request, &options)?;
         let key = key(kind, &request)?;
         (
             StatusCode::OK,
-            server.registry.patch(&request.actor, kind, &key, part, &patch, &options).await?,
+            server
+                .registry
+                .patch(&request.actor, kind, &key, subresource, &patch, &options)
+                .await?,
         )
     };
-    Ok(respond::value(code, &format.one(part.kind(kind), object), format.encoding))
+    Ok(respond::value(code, &format.one(subresource.kind(kind), object), format.encoding))
 }
 
 fn document(
@@ -76,7 +79,7 @@ fn document(
 async fn apply(
     server: &Server,
     kind: &Kind,
-    part: Subresource,
+    subresource: Subresource,
     request: &AuthorizedRequest,
     options: &WriteOptions,
 ) -> Result<(StatusCode, Object), Status> {
@@ -85,8 +88,8 @@ async fn apply(
     let registry = &server.registry;
     let actor = &request.actor;
     for _ in 0..ATTEMPTS_MAX {
-        match registry.apply(actor, kind, &key, part, &config, options).await {
-            Err(status) if status.is_not_found() && part == Subresource::Main => {}
+        match registry.apply(actor, kind, &key, subresource, &config, options).await {
+            Err(status) if status.is_not_found() && subresource == Subresource::Main => {}
             done => return Ok((StatusCode::OK, done?)),
         }
         may_create(server, kind, request).await?;
@@ -107,7 +110,7 @@ pub(super) async fn may_create(
         return Err(terminating(kind, request));
     }
     let [namespace, name] = [&request.target.namespace, &request.target.name]
-        .map(|part| part.as_deref().unwrap_or_default());
+        .map(|segment| segment.as_deref().unwrap_or_default());
     server
         .authorizer
         .require(&request.actor, &Attributes::on("create", kind, namespace, name))

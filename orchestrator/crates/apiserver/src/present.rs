@@ -68,13 +68,13 @@ impl ResponseFormat {
     }
 
     /// Negotiates the format for an object, a sub-resource or a collection.
-    pub(crate) fn of_part(
+    pub(crate) fn of_subresource(
         request: &AuthorizedRequest,
         kind: &Kind,
-        part: Subresource,
+        subresource: Subresource,
     ) -> Result<Self, Status> {
         let all = [Form::Protobuf, Form::Object, Form::Table, Form::Partial, Form::PartialProtobuf];
-        let forms = if part == Subresource::Scale { &all[..3] } else { &all };
+        let forms = if subresource == Subresource::Scale { &all[..3] } else { &all };
         Self::of(request, if encode::knows(kind) { forms } else { &forms[1..] })
     }
 

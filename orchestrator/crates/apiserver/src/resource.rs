@@ -63,14 +63,14 @@ pub(crate) async fn handle(
         return Err(Status::no_such_method());
     }
     match subresource.as_str() {
-        "status" => part(server, kind, Subresource::Status, request).await,
-        "scale" => part(server, kind, Subresource::Scale, request).await,
-        "approval" => part(server, kind, Subresource::Approval, request).await,
-        "finalize" => part(server, kind, Subresource::Finalize, request).await,
+        "status" => handle_subresource(server, kind, Subresource::Status, request).await,
+        "scale" => handle_subresource(server, kind, Subresource::Scale, request).await,
+        "approval" => handle_subresource(server, kind, Subresource::Approval, request).await,
+        "finalize" => handle_subresource(server, kind, Subresource::Finalize, request).await,
         "ephemeralcontainers" => {
-            part(server, kind, Subresource::EphemeralContainers, request).await
+            handle_subresource(server, kind, Subresource::EphemeralContainers, request).await
         }
-        "resize" => part(server, kind, Subresource::Resize, request).await,
+        "resize" => handle_subresource(server, kind, Subresource::Resize, request).await,
 
         "log" => log::handle(server, request, slot).await,
         "exec" | "attach" | "portforward" => stream::handle(server, request, slot).await,
@@ -139,7 +139,7 @@ async fn main_resource(
                 server,
                 kind,
                 &request,
-                present::ResponseFormat::of_part(&request, kind, Subresource::Main)?,
+                present::ResponseFormat::of_subresource(&request, kind, Subresource::Main)?,
             )
             .await
         }
@@ -153,16 +153,16 @@ async fn main_resource(
     }
 }
 
-async fn part(
+async fn handle_subresource(
     server: &Server,
     kind: &Kind,
-    part: Subresource,
+    subresource: Subresource,
     request: AuthorizedRequest,
 ) -> Result<Response<Body>, Status> {
     match request.verb {
-        "get" => get(server, kind, part, &request).await,
-        "update" => update(server, kind, part, request).await,
-        "patch" => patch::handle(server, kind, part, request).await,
+        "get" => get(server, kind, subresource, &request).await,
+        "update" => update(server, kind, subresource, request).await,
+        "patch" => patch::handle(server, kind, subresource, request).await,
         _ => Err(Status::no_such_method()),
     }
 }
@@ -179,10 +179,10 @@ pub(super) fn key(kind: &Kind, request: &AuthorizedRequest) -> Result<Key, Statu
 async fn get(
     server: &Server,
     kind: &Kind,
-    part: Subresource,
+    subresource: Subresource,
     request: &AuthorizedRequest,
 ) -> Result<Response<Body>, Status> {
-    let format = present::ResponseFormat::of_part(request, kind, part)?;
+    let format = present::ResponseFormat::of_subresource(request, kind, subresource)?;
     if request.query.flag("export") {
         return Err(Status::bad_request(
             "the export parameter, deprecated since v1.14, is no longer supported",
@@ -195,11 +195,13 @@ async fn get(
         }
     }
     let key = key(kind, request)?;
-    let item = match part {
-        Subresource::Scale => Item::Decoded(server.registry.get_part(kind, &key, part).await?),
+    let item = match subresource {
+        Subresource::Scale => {
+            Item::Decoded(server.registry.get_subresource(kind, &key, subresource).await?)
+        }
         _ => server.registry.get_item(kind, &key).await?,
     };
-    Ok(format.respond(part.kind(kind), item))
+    Ok(format.respond(subresource.kind(kind), item))
 }
 
 /// The namespace a collection is limited to.
@@ -212,7 +214,7 @@ async fn create(
     kind: &Kind,
     request: AuthorizedRequest,
 ) -> Result<Response<Body>, Status> {
-    let format = present::ResponseFormat::of_part(&request, kind, Subresource::Main)?;
+    let format = present::ResponseFormat::of_subresource(&request, kind, Subresource::Main)?;
     let options = options::write_of(&request, "CreateOptions")?;
     let mut object = object(kind, &request, &options, Subresource::Main)?;
     if let Some(namespace) = namespace(kind, &request) {
@@ -225,12 +227,12 @@ async fn create(
 async fn update(
     server: &Server,
     kind: &Kind,
-    part: Subresource,
+    subresource: Subresource,
     request: AuthorizedRequest,
 ) -> Result<Response<Body>, Status> {
-    let format = present::ResponseFormat::of_part(&request, kind, part)?;
+    let format = present::ResponseFormat::of_subresource(&request, kind, subresource)?;
     let options = options::write_of(&request, "UpdateOptions")?;
-    let object = object(kind, &request, &options, part)?;
+    let object = object(kind, &request, &options, subresource)?;
     let key = key(kind, &request)?;
     if object.name().is_empty() {
         return Err(Status::missing_name(&key.name));
@@ -244,21 +246,21 @@ async fn update(
     }
     let registry = &server.registry;
     let actor = &request.actor;
-    let creates =
-        part == Subresource::Main && kind.stored().update_strategy().allow_create_on_update();
+    let creates = subresource == Subresource::Main
+        && kind.stored().update_strategy().allow_create_on_update();
     let (code, updated) = match registry
-        .update_existing(actor, kind, &key, part, object, &options)
+        .update_existing(actor, kind, &key, subresource, object, &options)
         .await
     {
         Err(status) if status.is_not_found() && creates => {
             patch::may_create(server, kind, &request).await?;
-            let mut object = self::object(kind, &request, &options, part)?;
+            let mut object = self::object(kind, &request, &options, subresource)?;
             object.copy(&Object::new(kind, &key), "/metadata/namespace");
             (StatusCode::CREATED, registry.create_by_update(actor, kind, object, &options).await?)
         }
         updated => (StatusCode::OK, updated?),
     };
-    Ok(respond::value(code, &format.one(part.kind(kind), updated), format.encoding))
+    Ok(respond::value(code, &format.one(subresource.kind(kind), updated), format.encoding))
 }
 
 async fn delete(
@@ -266,7 +268,7 @@ async fn delete(
     kind: &Kind,
     request: AuthorizedRequest,
 ) -> Result<Response<Body>, Status> {
-    let format = present::ResponseFormat::of_part(&request, kind, Subresource::Main)?;
+    let format = present::ResponseFormat::of_subresource(&request, kind, Subresource::Main)?;
     let options = options::delete(kind, &request)?;
     let key = key(kind, &request)?;
     if options.ignore_read_error {
@@ -345,13 +347,13 @@ fn object(
     kind: &Kind,
     request: &AuthorizedRequest,
     options: &WriteOptions,
-    part: Subresource,
+    subresource: Subresource,
 ) -> Result<Object, Status> {
     let media = body::media_type(&request.headers);
     let (value, twice) = body::decode(&media, &request.body)?;
     let mut object = Object::from_value(value)
         .ok_or_else(|| Status::bad_request("the body of the request must be one object"))?;
-    let expected = part.kind(kind);
+    let expected = subresource.kind(kind);
     check_type(expected, &mut object)?;
     let refusal = |why: String| schema::decoding_error(&expected.version, &expected.kind, &why);
     let unknown = schema::unknown_fields_of(expected, object.as_value_mut()).map_err(refusal)?;

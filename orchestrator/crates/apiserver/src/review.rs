@@ -108,8 +108,8 @@ impl Review {
         let (kind, subresource) = match (self, target.subresource.as_deref()) {
             (Self::Binding, None) => (Kind::new(self), ""),
             (_, None) => return Ok(sent),
-            (Self::TokenRequest, Some(part)) => (SERVICE_ACCOUNT.clone(), part),
-            (_, Some(part)) => (POD.clone(), part),
+            (Self::TokenRequest, Some(subresource)) => (SERVICE_ACCOUNT.clone(), subresource),
+            (_, Some(subresource)) => (POD.clone(), subresource),
         };
         let name = target.name.clone().unwrap_or_else(|| sent.name().to_owned());
         let key = Key { namespace: target.namespace.clone(), name };

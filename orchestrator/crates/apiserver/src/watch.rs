@@ -51,7 +51,7 @@ pub(crate) async fn handle(
     mut request: AuthorizedRequest,
     slot: Option<Permit>,
 ) -> Result<Response<Body>, Status> {
-    let format = ResponseFormat::of_part(&request, kind, Subresource::Main)?;
+    let format = ResponseFormat::of_subresource(&request, kind, Subresource::Main)?;
     let mut options = options::watch(kind, &request.query)?;
     if let Some(name) = request.target.name.as_deref() {
         options.selector.fields = FieldSelector::name(name);

@@ -92,7 +92,7 @@ impl RouteController {
     }
 }
 
-/// A node's range and address. Only parts of the cluster's range are routed.
+/// A node's range and address. Only subnets of the cluster's range are routed.
 fn route(node: &Node, cluster: Cidr) -> Option<(Cidr, Ipv4Addr)> {
     let pods: Cidr = node.spec.pod_cidr.parse().ok()?;
     let mut internal = node.status.addresses.iter().filter(|entry| entry["type"] == "InternalIP");

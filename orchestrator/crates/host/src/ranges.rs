@@ -39,14 +39,14 @@ impl Ranges {
         self.service.nth(1).expect("the range was checked to have more than one address").into()
     }
 
-    /// The first node's part of the pod range.
+    /// The first node's subnet of the pod range.
     pub fn pods(&self) -> Cidr {
         known(&format!("{}/{CLUSTER_PREFIX_MAX}", self.cluster.network()))
     }
 
-    /// The first node's address on its bridge: the first of its part.
+    /// The first node's address on its bridge: the first of its subnet.
     pub fn bridge(&self) -> Ipv4Addr {
-        self.pods().nth(1).expect("a node's part has 256 addresses")
+        self.pods().nth(1).expect("a node's subnet has 256 addresses")
     }
 }
 

@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_are_given_in_turn_and_never_twice() {
+    fn subnets_are_given_in_turn_and_never_twice() {
         let subnet = |third: u8| format!("10.244.{third}.0/24").parse::<Cidr>().expect("a range");
         let cluster = "10.244.0.0/22".parse().expect("a range");
         for (taken, preferred, last, chosen) in [

@@ -34,7 +34,7 @@ pub(super) struct LogReader {
 }
 
 /// An open file of the log. Its name changes with each rotation.
-struct Part {
+struct LogFile {
     inode: u64,
     reader: BufReader<File>,
 }
@@ -44,8 +44,8 @@ impl LogReader {
         let now = Timestamp::now();
         let lines = if self.query.tail_lines.is_some() { self.count(now).await? } else { 0 };
         let mut filter = Filter::new(&self.query, now, lines);
-        let mut newer = self.parts_after(None).await?;
-        let Some(mut part) = newer.pop() else {
+        let mut newer = self.files_after(None).await?;
+        let Some(mut file) = newer.pop() else {
             // An eviction has removed the log, or the container ran on another machine.
             let text = format!("unable to retrieve container logs for {}\n", self.container);
             let _ = pieces.send(Ok(text.into())).await;
@@ -56,13 +56,13 @@ impl LogReader {
             // read.
             let alive = self.running.is_running(&self.key, &self.container, self.attempt);
             if self.query.follow && newer.is_empty() {
-                newer = self.parts_after(Some(part.inode)).await?;
+                newer = self.files_after(Some(file.inode)).await?;
             }
-            if !drain(&mut part.reader, &mut filter, pieces).await? {
+            if !drain(&mut file.reader, &mut filter, pieces).await? {
                 return Ok(());
             }
             if let Some(next) = newer.pop() {
-                part = next;
+                file = next;
                 continue;
             }
             if !self.query.follow || !alive {
@@ -77,8 +77,8 @@ impl LogReader {
 
     /// Opens the files newer than the one with inode `last`, newest first. A rotation renames files
     /// in the same direction, so a file may be met twice, but none is missed.
-    async fn parts_after(&self, last: Option<u64>) -> io::Result<Vec<Part>> {
-        let mut parts: Vec<Part> = Vec::new();
+    async fn files_after(&self, last: Option<u64>) -> io::Result<Vec<LogFile>> {
+        let mut files: Vec<LogFile> = Vec::new();
         for name in log_files(&self.path) {
             let file = match File::open(name).await {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
@@ -88,18 +88,18 @@ impl LogReader {
             if Some(inode) == last {
                 break;
             }
-            if parts.iter().all(|part| part.inode != inode) {
-                parts.push(Part { inode, reader: BufReader::new(file) });
+            if files.iter().all(|opened| opened.inode != inode) {
+                files.push(LogFile { inode, reader: BufReader::new(file) });
             }
         }
-        Ok(parts)
+        Ok(files)
     }
 
     /// Counts the lines that match the query's time and stream.
     async fn count(&self, now: Timestamp) -> io::Result<u64> {
         let filter = Filter::new(&self.query, now, 0);
         let mut lines = Lines::default();
-        for Part { mut reader, .. } in self.parts_after(None).await?.into_iter().rev() {
+        for LogFile { mut reader, .. } in self.files_after(None).await?.into_iter().rev() {
             let mut line = Vec::new();
             while reader.read_until(b'\n', &mut line).await? > 0 {
                 let text = line.strip_suffix(b"\n").unwrap_or(&line);

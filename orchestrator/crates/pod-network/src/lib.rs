@@ -102,7 +102,7 @@ pub(crate) async fn blocking<T: Send + 'static>(
 pub struct NetworkConfig {
     /// All pod addresses of the cluster.
     pub cluster_cidr: Cidr,
-    /// This node's part of them.
+    /// This node's subnet of them.
     pub pod_cidr: Cidr,
     /// The bridge's name, at most 15 bytes.
     pub bridge: String,

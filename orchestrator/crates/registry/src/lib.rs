@@ -193,7 +193,8 @@ impl Registry {
     }
 
     /// A subresource of an object: its Scale for [`Subresource::Scale`], the object otherwise.
-    pub async fn get_part(
+    #[doc(hidden)]
+    pub async fn get_subresource(
         &self,
         kind: &Kind,
         key: &Key,

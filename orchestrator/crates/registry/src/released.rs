@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 
 use serde_json::Value;
 
-use crate::Registry;
 use crate::endpoints::service_host;
-use api::Status;
+use crate::{Registry, Subresource};
+use api::{Key, Kind, Object, Status};
 
 /// The host name and addresses of a Service.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -17,6 +17,16 @@ pub struct ResolvedService {
 }
 
 impl Registry {
+    /// A subresource of an object: its Scale for [`Subresource::Scale`], the object otherwise.
+    pub async fn get_part(
+        &self,
+        kind: &Kind,
+        key: &Key,
+        subresource: Subresource,
+    ) -> Result<Object, Status> {
+        self.get_subresource(kind, key, subresource).await
+    }
+
     /// The former form of [`Registry::destination`].
     #[deprecated(note = "use `destination`, whose endpoints name their nodes")]
     pub async fn resolve_service(&self, reference: &Value) -> Result<ResolvedService, Status> {

@@ -35,7 +35,7 @@ pub enum Failure {
     #[error("{name} ended by itself")]
     Ended { name: &'static str },
     /// Components were still running when the time given for stopping was over.
-    #[error("{count} parts did not stop within {} ms", .within.as_millis())]
+    #[error("{count} components did not stop within {} ms", .within.as_millis())]
     Stuck { count: usize, within: Duration },
 }
 
@@ -235,11 +235,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stuck_part_does_not_hold_the_process() {
+    async fn a_stuck_component_does_not_hold_the_process() {
         let root = Tasks::new();
         root.spawn("deaf", &root, std::future::pending::<Result<(), String>>());
         root.stop();
         let failure = root.wait(Duration::from_millis(5)).await.expect_err("it never ends");
-        assert_eq!(failure.to_string(), "1 parts did not stop within 5 ms");
+        assert_eq!(failure.to_string(), "1 components did not stop within 5 ms");
     }
 }

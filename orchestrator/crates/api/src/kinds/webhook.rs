@@ -244,8 +244,8 @@ fn resources(rule: &Value, path: &Path, causes: &mut Causes) {
         if one.is_empty() {
             causes.required(&path.item(nth), "");
         }
-        let Some((resource, part)) = one.split_once('/') else { continue };
-        for whole in [format!("{resource}/*"), format!("*/{part}")] {
+        let Some((resource, subresource)) = one.split_once('/') else { continue };
+        for whole in [format!("{resource}/*"), format!("*/{subresource}")] {
             if all[..nth].contains(&whole.as_str()) {
                 let why = format!("if '{whole}' is present, must not specify {one}");
                 causes.invalid(&path.item(nth), *one, &why);

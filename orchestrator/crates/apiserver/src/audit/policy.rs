@@ -148,7 +148,7 @@ impl Rule {
 impl Resources {
     fn matches(&self, attributes: &Attributes<'_>) -> bool {
         let resource = |own: &String| match own.split_once('/') {
-            Some(("*", part)) => part == attributes.subresource,
+            Some(("*", subresource)) => subresource == attributes.subresource,
             Some((whole, "*")) => whole == attributes.resource,
             _ => own == "*" || *own == attributes.full_resource(),
         };

@@ -47,7 +47,7 @@ const OF_CLAIMS: &[&str] = &[
 
 /// Why a node may not make a write, if it may not.
 pub(super) fn refusal(node: &str, attempt: &Attempt<'_>) -> Option<String> {
-    let Attempt { kind, part, before, .. } = *attempt;
+    let Attempt { kind, part: subresource, before, .. } = *attempt;
     let object = attempt.object();
     let foreign =
         |what| format!("can only access {what} with the same name as the requesting node");
@@ -77,7 +77,7 @@ pub(super) fn refusal(node: &str, attempt: &Attempt<'_>) -> Option<String> {
             Some(foreign("node lease"))
         }
         "csinodes.storage.k8s.io" if !own => Some(foreign("CSINode")),
-        "persistentvolumeclaims" if part != Subresource::Status => {
+        "persistentvolumeclaims" if subresource != Subresource::Status => {
             Some("may only update PVC status".into())
         }
         "persistentvolumeclaims" if !equal_except(before?, object, OF_RESIZE) => Some(format!(

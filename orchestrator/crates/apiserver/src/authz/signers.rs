@@ -9,12 +9,12 @@ use registry::{Attempt, Subresource};
 
 impl Authorizer {
     pub(super) async fn check_signer(&self, attempt: &Attempt<'_>) -> Result<(), Status> {
-        let Attempt { actor, kind, part, before, .. } = *attempt;
+        let Attempt { actor, kind, part: subresource, before, .. } = *attempt;
         let object = attempt.object();
         let same_status =
             || before.is_some_and(|before| before.get("/status") == object.get("/status"));
         let signer = signer(object);
-        let (verb, what) = match part {
+        let (verb, what) = match subresource {
             Subresource::Approval => ("approve", "requests with"),
             Subresource::Status if !same_status() => ("sign", "requests with"),
             _ if kind == &*CLUSTER_TRUST_BUNDLE && !signer.is_empty() => ("attest", "for"),

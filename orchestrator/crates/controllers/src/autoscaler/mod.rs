@@ -192,7 +192,8 @@ impl Reconciliation<'_> {
         let kind = kind_of(self.api, reference)?;
         kind.subresource("scale").filter(|_| kind.namespaced).ok_or_else(Status::no_such_path)?;
         let key = Key { name: text(reference, "name").to_owned(), ..self.next.key() };
-        let scale = self.api.context().registry.get_part(&kind, &key, Subresource::Scale).await?;
+        let scale =
+            self.api.context().registry.get_subresource(&kind, &key, Subresource::Scale).await?;
         Ok((kind, scale))
     }
 

@@ -46,7 +46,7 @@ pub(crate) fn binds(input: &MountInput) -> Result<Vec<Bind>, ConfigError> {
         let one =
             ResolvedMount::new(&input.spec, container, mount, nth, &input.environment, pod_dir)?;
         budget.spend(one.bind.source.as_os_str().len())?;
-        budget.spend(one.staged.as_ref().map_or(0, |staged| staged.part.as_os_str().len()))?;
+        budget.spend(one.staged.as_ref().map_or(0, |staged| staged.sub_path.as_os_str().len()))?;
         // A `volumeMount` overrides a default file at the same path.
         binds.retain(|bind| bind.target != one.bind.target);
         resolved.push(one);

@@ -30,7 +30,7 @@ pub(super) fn open(
     wanted: &Staged,
     container: &str,
 ) -> Result<OwnedFd, ConfigError> {
-    let whole = wanted.part.as_os_str().is_empty();
+    let whole = wanted.sub_path.as_os_str().is_empty();
     if wanted.of_node && wanted.propagation != Propagation::Private {
         check_propagation(volume, wanted.propagation)?;
     }
@@ -39,11 +39,11 @@ pub(super) fn open(
         std::fs::create_dir_all(volume).map_err(|error| {
             ConfigError(format!("failed to mkdir \"{}\": {error}", volume.display()))
         })?;
-    } else if !at(volume, &wanted.part).exists() {
-        let made = make_inside(volume, &wanted.part);
+    } else if !at(volume, &wanted.sub_path).exists() {
+        let made = make_inside(volume, &wanted.sub_path);
         made.map_err(failed("create subPath directory", wanted, container))?;
     }
-    let copy = open_inside(volume, &wanted.part).and_then(|file| copy(&file, whole));
+    let copy = open_inside(volume, &wanted.sub_path).and_then(|file| copy(&file, whole));
     copy.map_err(failed("prepare subPath", wanted, container))
 }
 

@@ -51,7 +51,7 @@ pub(super) struct Staged {
     /// The volume's name.
     pub(super) name: String,
     /// The subpath; empty for the whole volume.
-    pub(super) part: PathBuf,
+    pub(super) sub_path: PathBuf,
     /// The mount's propagation.
     pub(super) propagation: Propagation,
     /// The volume is a `hostPath`.
@@ -75,7 +75,7 @@ impl ResolvedMount {
                 mount.name, container.name
             ))
         })?;
-        let part = part(mount, environment)?;
+        let sub_path = sub_path(mount, environment)?;
         let propagation = Propagation::of(mount);
         let source = match &volume.host_path {
             Some(path) => path.path.clone().into(),
@@ -89,8 +89,8 @@ impl ResolvedMount {
             shared: propagation == Propagation::Bidirectional,
         };
         let of_node = volume.host_path.is_some();
-        let staged = Staged { nth, name: mount.name.clone(), part, propagation, of_node };
-        let whole = staged.part.as_os_str().is_empty();
+        let staged = Staged { nth, name: mount.name.clone(), sub_path, propagation, of_node };
+        let whole = staged.sub_path.as_os_str().is_empty();
         let needed = of_node || !whole || is_shared(spec, &volume.name);
         Ok(Self { bind, staged: needed.then_some(staged) })
     }
@@ -116,7 +116,7 @@ pub(super) fn is_shared(spec: &PodSpec, volume: &str) -> bool {
 }
 
 /// The mount's `subPath` or expanded `subPathExpr`; empty for the whole volume.
-fn part(mount: &VolumeMount, environment: &[(String, String)]) -> Result<PathBuf, ConfigError> {
+fn sub_path(mount: &VolumeMount, environment: &[(String, String)]) -> Result<PathBuf, ConfigError> {
     let mut missing = BTreeSet::new();
     let text = match mount.sub_path_expr.as_deref().filter(|text| !text.is_empty()) {
         Some(text) => Budget::new("subPathExpr", SUBPATH_BYTES_MAX).expand(text, |name| {
@@ -202,7 +202,7 @@ mod tests {
             };
             let staged = staged.as_ref().map_or_else(String::new, |staged| {
                 let origin = if staged.of_node { "node" } else { "pod" };
-                format!(" {origin} {:?} {:?}", staged.propagation, staged.part)
+                format!(" {origin} {:?} {:?}", staged.propagation, staged.sub_path)
             });
             format!("{} {} {access}{staged}", bind.source.display(), bind.target)
         };
@@ -230,7 +230,7 @@ mod tests {
             let environment =
                 [("POD".to_owned(), "p".to_owned()), ("NO".to_owned(), String::new())];
             let mount = serde_json::from_value(mount).expect("a mount");
-            part(&mount, &environment).map_err(|error| error.0)
+            sub_path(&mount, &environment).map_err(|error| error.0)
         };
         for (mount, expected) in [
             (json!({}), Ok("")),

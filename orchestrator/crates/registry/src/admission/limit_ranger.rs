@@ -25,9 +25,9 @@ impl Registry {
     }
 
     pub(super) async fn check_limit_ranges(&self, attempt: &Attempt<'_>) -> Result<(), Status> {
-        let Attempt { kind, part, before, after, .. } = *attempt;
-        let is_pod = kind == &*POD && (before.is_none() || part == Subresource::Resize);
-        let is_claim = kind == &*PERSISTENT_VOLUME_CLAIM && part == Subresource::Main;
+        let Attempt { kind, part: subresource, before, after, .. } = *attempt;
+        let is_pod = kind == &*POD && (before.is_none() || subresource == Subresource::Resize);
+        let is_claim = kind == &*PERSISTENT_VOLUME_CLAIM && subresource == Subresource::Main;
         let object = after.filter(|object| (is_pod || is_claim) && !object.is_deleting());
         let Some(object) = object else { return Ok(()) };
         for range in self.limit_ranges(object).await? {

@@ -18,9 +18,9 @@ const PODS_MAX: usize = 3000;
 
 impl Registry {
     pub(super) async fn check_pod_security(&self, attempt: &Attempt<'_>) -> Result<(), Status> {
-        let Attempt { kind, part, before, after, options, .. } = *attempt;
+        let Attempt { kind, part: subresource, before, after, options, .. } = *attempt;
         let Some(after) =
-            after.filter(|_| !matches!(part, Subresource::Status | Subresource::Scale))
+            after.filter(|_| !matches!(subresource, Subresource::Status | Subresource::Scale))
         else {
             return Ok(());
         };

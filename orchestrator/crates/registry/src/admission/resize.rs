@@ -11,12 +11,14 @@ use api::{Key, Object, Quantity, Status};
 
 impl Registry {
     pub(super) async fn check_resize(&self, attempt: &Attempt<'_>) -> Result<(), Status> {
-        let Attempt { kind, part, before: Some(before), after: Some(after), .. } = *attempt else {
+        let Attempt { kind, part: subresource, before: Some(before), after: Some(after), .. } =
+            *attempt
+        else {
             return Ok(());
         };
         let size =
             |claim: &Object| Quantity::from_json(claim.get("/spec/resources/requests/storage")?);
-        if part == Subresource::Resize && before.generation() != after.generation() {
+        if subresource == Subresource::Resize && before.generation() != after.generation() {
             Box::pin(self.check_node_capacity(attempt)).await
         } else if kind == &*PERSISTENT_VOLUME_CLAIM && size(after) > size(before) {
             Box::pin(self.check_expandable(attempt, before)).await

@@ -31,7 +31,7 @@ use store_client::Store;
 pub(super) struct Setup<'a> {
     pub(super) config: &'a Config,
     pub(super) ranges: Ranges,
-    /// This machine's part of the pod range, and the cluster's settings.
+    /// This machine's subnet of the pod range, and the cluster's settings.
     pub(super) membership: &'a Membership,
     pub(super) footprint: &'a Footprint,
     pub(super) pki: &'a Pki,

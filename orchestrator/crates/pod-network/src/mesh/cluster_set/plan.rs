@@ -31,7 +31,7 @@ pub struct ClusterNetwork {
     /// Where its nodes take packets of other clusters; `None` if the administrator routes them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub vxlan_port: Option<u16>,
-    /// The address of each node, by its part of the pod range.
+    /// The address of each node, by its subnet of the pod range.
     #[serde(default)]
     pub nodes: BTreeMap<Cidr, Ipv4Addr>,
 }
