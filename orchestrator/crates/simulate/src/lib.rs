@@ -111,7 +111,7 @@ async fn simulate(args: Args, count: u16, admin: &Admin, tasks: &Tasks) -> anyho
     let (added, _) = tokio::join!(add_nodes(&simulation, admin, count), report);
     let removed = admin.remove_all().await.context(admin.removal_hint());
     added?;
-    tasks.take_failure().map_or(removed, |failure| Err(failure.into()))
+    tasks.take_failure_with_cause().map_or(removed, |first| Err(first.failure.into()))
 }
 
 /// Returns only when no Node is being created any more, so that the removal misses none.

@@ -5,6 +5,8 @@
 //! cancellation token; [`Tasks::wait`] returns once the last of them has ended, with the first
 //! failure.
 
+mod released;
+
 use std::fmt::Display;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -149,19 +151,14 @@ impl Tasks {
     /// Waits until every task is gone, at most `within` after the call.
     pub async fn wait(&self, within: Duration) -> Result<(), Failure> {
         self.tracker.close();
-        if tokio::time::timeout(within, self.tracker.wait()).await.is_err() {
-            let count = self.tracker.len();
-            return Err(self.take_failure().unwrap_or(Failure::Stuck { count, within }));
+        let ended = tokio::time::timeout(within, self.tracker.wait()).await;
+        match self.take_failure_with_cause() {
+            Some(first) => Err(first.failure),
+            None => ended.map_err(|_| Failure::Stuck { count: self.tracker.len(), within }),
         }
-        self.take_failure().map_or(Ok(()), Err)
     }
 
     /// The first failure, if any component failed. Later calls find none.
-    pub fn take_failure(&self) -> Option<Failure> {
-        self.take_failure_with_cause().map(|first| first.failure)
-    }
-
-    /// As [`Tasks::take_failure`], for a caller that decides by the cause.
     #[doc(hidden)]
     pub fn take_failure_with_cause(&self) -> Option<FailureWithCause> {
         self.first_failure.lock().take()
