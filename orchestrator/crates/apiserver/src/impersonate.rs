@@ -3,10 +3,10 @@
 use http::{HeaderMap, HeaderName};
 
 use super::authz::Authorizer;
-use super::route::percent_decode;
 use api::Status;
 use api::rbac::Attributes;
 use api::user::{self, ANONYMOUS, AUTHENTICATED, UNAUTHENTICATED};
+use base::text::percent_decode;
 use registry::Actor;
 
 const PREFIX: &str = "impersonate-";

@@ -15,6 +15,7 @@
 
 use http::Method;
 
+use base::text::{percent_decode, query_decode};
 use join::protocol::{JOIN_PATH, RENEW_PATH};
 
 pub(crate) const DUMP_PREFIX: &str = "/debug/api_priority_and_fairness/";
@@ -275,22 +276,6 @@ fn segment(text: &str) -> Option<String> {
     sound.then_some(decoded)
 }
 
-/// Decodes `%XX`, `None` for a bad escape or text that is not UTF-8.
-pub(crate) fn percent_decode(text: &str) -> Option<String> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.bytes();
-    while let Some(byte) = rest.next() {
-        if byte != b'%' {
-            bytes.push(byte);
-            continue;
-        }
-        let high = char::from(rest.next()?).to_digit(16)?;
-        let low = char::from(rest.next()?).to_digit(16)?;
-        bytes.push(u8::try_from(high * 16 + low).expect("two hex digits fit a byte"));
-    }
-    String::from_utf8(bytes).ok()
-}
-
 /// The pairs of a query string, decoded; a later pair of the same name does not replace the first,
 /// which is the one Go's handlers read.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -299,12 +284,11 @@ pub(crate) struct Query(Vec<(String, String)>);
 impl Query {
     /// Splits and decodes a query. `None` if an escape in it is broken.
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        let decode = |part: &str| percent_decode(&part.replace('+', " "));
         text.split('&')
             .filter(|pair| !pair.is_empty())
             .map(|pair| {
                 let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-                Some((decode(name)?, decode(value)?))
+                Some((query_decode(name)?, query_decode(value)?))
             })
             .collect::<Option<Vec<_>>>()
             .map(Self)

@@ -1,4 +1,4 @@
-//! Text that a user or a pod wrote: decoded from a file, or escaped for a terminal. Pure.
+//! Text that a user or a pod wrote: decoded from a file or a URL, or escaped for a terminal. Pure.
 
 use std::borrow::Cow;
 use std::io;
@@ -47,6 +47,27 @@ pub fn decode_lossy(bytes: &[u8]) -> String {
     Decoded::new(bytes).text
 }
 
+/// Decodes `%XX`, `None` for a bad escape or text that is not UTF-8.
+pub fn percent_decode(text: &str) -> Option<String> {
+    let mut bytes = Vec::with_capacity(text.len());
+    let mut rest = text.bytes();
+    while let Some(byte) = rest.next() {
+        if byte != b'%' {
+            bytes.push(byte);
+            continue;
+        }
+        let high = char::from(rest.next()?).to_digit(16)?;
+        let low = char::from(rest.next()?).to_digit(16)?;
+        bytes.push(u8::try_from(high * 16 + low).expect("two hex digits fit a byte"));
+    }
+    String::from_utf8(bytes).ok()
+}
+
+/// As [`percent_decode`], for a name or value in a query string, where `+` is a space.
+pub fn query_decode(text: &str) -> Option<String> {
+    percent_decode(&text.replace('+', " "))
+}
+
 /// Escapes line breaks and all that would command a terminal. Tabs stay.
 pub fn printable(text: &str) -> Cow<'_, str> {
     escape_controls(text, &['\t'])
@@ -90,6 +111,15 @@ mod tests {
         for malformed in [&b"a\xe9"[..], b"a\0\0\xd8"] {
             assert!(decode(malformed).is_err());
             assert_eq!(decode_lossy(malformed), "a\u{fffd}");
+        }
+    }
+
+    #[test]
+    fn percent_escapes_are_decoded_once_and_strictly() {
+        assert_eq!(percent_decode("a+%c3%A9%252e").as_deref(), Some("a+é%2e"));
+        assert_eq!(query_decode("a+%2B").as_deref(), Some("a +"));
+        for malformed in ["%", "%2", "%zz", "%+1", "%ff"] {
+            assert_eq!(percent_decode(malformed), None, "{malformed}");
         }
     }
 

@@ -5,6 +5,8 @@
 
 use jiff::Timestamp;
 
+use base::text::query_decode;
+
 /// One line of a log file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Entry<'a> {
@@ -58,7 +60,7 @@ impl Query {
         let mut parsed = Self::default();
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            let value = decode(value).ok_or_else(|| format!("{name}: badly escaped"))?;
+            let value = query_decode(value).ok_or_else(|| format!("{name}: badly escaped"))?;
             let flag = || match value.as_str() {
                 "true" | "1" => Ok(true),
                 "false" | "0" | "" => Ok(false),
@@ -93,23 +95,6 @@ impl Query {
         }
         Ok(parsed)
     }
-}
-
-/// Undoes percent and plus encoding.
-pub(super) fn decode(text: &str) -> Option<String> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.bytes();
-    while let Some(byte) = rest.next() {
-        match byte {
-            b'+' => bytes.push(b' '),
-            b'%' => {
-                let hex = [rest.next()?, rest.next()?];
-                bytes.push(u8::from_str_radix(std::str::from_utf8(&hex).ok()?, 16).ok()?);
-            }
-            plain => bytes.push(plain),
-        }
-    }
-    String::from_utf8(bytes).ok()
 }
 
 /// Counts lines by their beginnings: the last one may have no end.
