@@ -10,33 +10,10 @@ use serde_json::Value;
 
 use super::RESPONSE_TIMEOUT;
 use object_model::Status;
-use object_model::status::{Cause, Details};
+use object_model::status::{Cause, Details, known_reason};
 
 /// The largest response that is read whole. Lists come in pages.
 const BODY_MAX: usize = 256 << 20;
-
-/// The reasons of errors and causes that programs act on. Any other is read as empty, as client-go
-/// does.
-const REASONS: &[&str] = &[
-    "AlreadyExists",
-    "BadRequest",
-    "Conflict",
-    "Expired",
-    "Forbidden",
-    "Gone",
-    "InternalError",
-    "Invalid",
-    "MethodNotAllowed",
-    "NamespaceTerminating",
-    "NotFound",
-    "RequestEntityTooLarge",
-    "ResourceVersionTooLarge",
-    "ServerTimeout",
-    "ServiceUnavailable",
-    "Timeout",
-    "TooManyRequests",
-    "Unauthorized",
-];
 
 /// The whole of a body. A longer one than `bytes_max` is an error.
 pub async fn read_body<B>(body: B, bytes_max: usize) -> io::Result<Bytes>
@@ -65,15 +42,13 @@ pub async fn read_json(response: Response<Incoming>) -> Result<Value, Status> {
 /// The error in a `metav1.Status`, such as that of a watch's `ERROR` event.
 pub fn refusal(status: &Value) -> Status {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let reason =
-        |of: &Value| REASONS.iter().copied().find(|known| of["reason"] == *known).unwrap_or("");
     let code = status["code"].as_u64().and_then(|code| code.try_into().ok()).unwrap_or(500);
-    let error = Status::new(code, reason(status), text(&status["message"]));
+    let error = Status::new(code, known_reason(status), text(&status["message"]));
     let Some(details) = status.get("details").filter(|details| details.is_object()) else {
         return error;
     };
     let causes = details["causes"].as_array().into_iter().flatten().map(|cause| Cause {
-        reason: reason(cause),
+        reason: known_reason(cause),
         message: text(&cause["message"]),
         field: text(&cause["field"]),
     });

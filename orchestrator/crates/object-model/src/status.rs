@@ -9,6 +9,40 @@ use serde_json::{Map, Value, json};
 use super::kind::Kind;
 use super::validate::error::Causes;
 
+/// The reasons of errors and causes that programs act on.
+const REASONS: &[&str] = &[
+    "AlreadyExists",
+    "BadRequest",
+    "Conflict",
+    "Expired",
+    "FieldValueDuplicate",
+    "FieldValueForbidden",
+    "FieldValueInvalid",
+    "FieldValueNotFound",
+    "FieldValueNotSupported",
+    "FieldValueRequired",
+    "FieldValueTooLong",
+    "Forbidden",
+    "Gone",
+    "InternalError",
+    "Invalid",
+    "MethodNotAllowed",
+    "NamespaceTerminating",
+    "NotFound",
+    "RequestEntityTooLarge",
+    "ResourceVersionTooLarge",
+    "ServerTimeout",
+    "ServiceUnavailable",
+    "Timeout",
+    "TooManyRequests",
+    "Unauthorized",
+];
+
+/// The `reason` in the JSON of a status or a cause. An unknown one is read as empty.
+pub fn known_reason(json: &Value) -> &'static str {
+    REASONS.iter().copied().find(|known| json["reason"] == *known).unwrap_or("")
+}
+
 /// A `metav1.StatusCause`: one of the reasons for an error.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cause {

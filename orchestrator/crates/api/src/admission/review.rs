@@ -3,37 +3,12 @@
 use serde_json::{Value, json};
 
 use super::list;
-use crate::status::{Cause, Details};
+use crate::status::{Cause, Details, known_reason};
 use crate::validate::error::text;
 use crate::{Status, bytes};
 
 /// The versions of both reviews.
 pub const VERSIONS: [&str; 2] = ["v1", "v1beta1"];
-
-/// Status reasons that clients act on. Any other reason from a webhook is dropped.
-const REASONS: [&str; 21] = [
-    "AlreadyExists",
-    "BadRequest",
-    "Conflict",
-    "Expired",
-    "Forbidden",
-    "Gone",
-    "InternalError",
-    "Invalid",
-    "NotFound",
-    "ServiceUnavailable",
-    "Timeout",
-    "TooManyRequests",
-    "Unauthorized",
-    "RequestEntityTooLarge",
-    "FieldValueDuplicate",
-    "FieldValueForbidden",
-    "FieldValueInvalid",
-    "FieldValueNotFound",
-    "FieldValueNotSupported",
-    "FieldValueRequired",
-    "FieldValueTooLong",
-];
 
 /// Builds a review in the first of the webhook's `versions` that this server supports.
 pub fn new(group: &str, kind: &str, versions: &Value, request: Value) -> Value {
@@ -97,10 +72,10 @@ pub fn denied_status(webhook: &str, status: &Value) -> Status {
     let why = why.map_or_else(|| " without explanation".into(), |why| format!(": {why}"));
     let code = status["code"].as_u64().and_then(|code| u16::try_from(code).ok());
     let message = format!("admission webhook {webhook:?} denied the request{why}");
-    let refusal = Status::new(code.unwrap_or(0).max(400), reason(status), message);
+    let refusal = Status::new(code.unwrap_or(0).max(400), known_reason(status), message);
     let Some(details) = status.get("details") else { return refusal };
     let cause = |cause| Cause {
-        reason: reason(cause),
+        reason: known_reason(cause),
         message: text(cause, "message").into(),
         field: text(cause, "field").into(),
     };
@@ -110,10 +85,6 @@ pub fn denied_status(webhook: &str, status: &Value) -> Status {
         details["retryAfterSeconds"].as_u64().and_then(|seconds| seconds.try_into().ok());
     let causes = list(&details["causes"]).iter().map(cause).collect();
     refusal.with(Details { name, group, kind, uid, causes, retry_after_seconds })
-}
-
-fn reason(of: &Value) -> &'static str {
-    REASONS.into_iter().find(|known| of["reason"] == *known).unwrap_or("")
 }
 
 #[cfg(test)]
