@@ -90,7 +90,7 @@ pub(super) enum Command {
     Kubelet(Box<flags::Kubelet>),
     /// Run the Service proxy alone against a store
     Proxy(flags::Proxy),
-    /// Run the cluster's name server alone against a store
+    /// Run the cluster's DNS server alone against a store
     Dns(Box<flags::Dns>),
     /// Run the ingress controller alone against a store
     Ingress(flags::Ingress),

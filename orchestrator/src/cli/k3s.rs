@@ -82,7 +82,7 @@ const FLAGS: &Table = &[
         "egress-selector-mode",
         "leave it out: masters reach pods directly, or else through their node",
     ),
-    ("cluster-dns", "the name server has the tenth address of --service-cidr"),
+    ("cluster-dns", "the DNS server has the tenth address of --service-cidr"),
     ("service-node-port-range", "the range is always 30000-32767"),
     ("default-local-storage-path", "volumes are in the folder of --data-dir"),
     ("system-default-registry airgap-extra-registry", "there are no system images to pull"),
@@ -103,7 +103,7 @@ const COMPONENTS: &Table = &[
     ("traefik", "use --no-ingress"),
     ("servicelb", "use --no-cloud-controller"),
     ("local-storage", "local-storage is built in: make another StorageClass the default"),
-    ("coredns", "the name server is built in and always runs"),
+    ("coredns", "the DNS server is built in and always runs"),
     ("metrics-server", "resource metrics are built in: an APIService replaces them"),
     ("runtimes", "no RuntimeClasses are installed"),
 ];

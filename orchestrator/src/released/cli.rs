@@ -50,7 +50,7 @@ pub mod args {
         Kubelet(Kubelet),
         /// Run the Service proxy alone against a store
         Proxy(Proxy),
-        /// Run the cluster's name server alone against a store
+        /// Run the cluster's DNS server alone against a store
         Dns(Dns),
         /// Run the ingress controller alone against a store
         Ingress(Ingress),

@@ -50,7 +50,7 @@ pub async fn run_with(
         service_cidr: config.service_cidr,
         table: config.table,
         metric: config.metric,
-        name_server: options.name_server,
+        dns_server: options.name_server,
         is_master: options.is_master,
     };
     ::proxy::run(context.for_node(), config, stop).await

@@ -131,12 +131,7 @@ fn a_failed_join_names_cause_and_address(cluster: &Machines, machine: &Machine) 
     };
     let closed = format!("https://{address}:6444");
     says(&closed, &token, format!("cannot reach {address}:6444"), "Connection refused");
-    says(
-        &url,
-        &of_another_cluster(&token),
-        format!("{address}:6443 is not"),
-        "another certificate",
-    );
+    says(&url, &of_another_cluster(&token), format!("{address}:6443 is not"), "another CA");
     let refuses = || format!("{address}:6443 refuses");
     says(&url, &token.replacen("node", "master", 1), refuses(), "is not for a master");
     says(&url, &token.replace(secret(&token), "0123456789abcdef"), refuses(), "is not known");

@@ -214,7 +214,7 @@ fn every_target_is_up(prometheus: &Prometheus<'_>) {
     });
 }
 
-/// Asks the node's name server twice for a name outside the cluster, and once for a wrong one.
+/// Asks the node's DNS server twice for a name outside the cluster, and once for a wrong one.
 fn ask_for_names(cluster: &Machines) {
     let server =
         cluster.kubectl("get service kube-dns -n kube-system -o jsonpath={.spec.clusterIP}");

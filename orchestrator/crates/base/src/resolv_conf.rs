@@ -1,4 +1,4 @@
-//! The node's own `resolv.conf`, which pods inherit and the cluster's name server forwards to.
+//! The node's own `resolv.conf`, which pods inherit and the cluster's DNS server forwards to.
 
 use std::net::IpAddr;
 use std::path::Path;

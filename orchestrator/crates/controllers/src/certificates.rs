@@ -64,8 +64,7 @@ impl CertificateController {
     }
 
     fn sign(&self, object: &Object, request: &Request) -> Result<String, String> {
-        let signer =
-            self.signer.as_ref().ok_or("the controllers do not have the authority's key")?;
+        let signer = self.signer.as_ref().ok_or("the controllers do not have the CA's key")?;
         let longest = signer.duration().as_secs().cast_signed();
         let life = object.int("/spec/expirationSeconds").unwrap_or(longest).min(longest);
         signer.sign(request, &texts(object.items("/spec/usages")), life)

@@ -48,7 +48,7 @@ fn read(map: &Object, domain: &str, custom: &mut Custom) -> Vec<String> {
     problems
 }
 
-/// Warns of the entries that the name servers ignore. Never returns.
+/// Warns of the entries that the DNS servers ignore. Never returns.
 pub(super) async fn warn_of_problems(api: &Api, domain: &str) {
     on_change(api, &CONFIG_MAP, &Key::namespaced(NAMESPACE, OURS), |found| {
         let Some(map) = found else { return };
@@ -69,7 +69,7 @@ pub(super) async fn warn_of_coredns(api: &Api, services: &Cache<Service>) {
         let is_built_in = service.is_none_or(|service| service.spec.selector.is_empty());
         if let Some(map) = found.filter(|_| is_built_in) {
             let message = format!(
-                "This ConfigMap has no effect: the cluster's name server is not CoreDNS. Put names \
+                "This ConfigMap has no effect: the cluster's DNS server is not CoreDNS. Put names \
                  and forwarders into the ConfigMap {NAMESPACE}/{OURS}, under the keys hosts \
                  (ADDRESS NAME...), aliases (NAME TARGET) and forwarders (DOMAIN SERVER...)"
             );

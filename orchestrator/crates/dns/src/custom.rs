@@ -13,7 +13,7 @@ use hickory_resolver::proto::rr::Name;
 
 use api::cluster_dns::PORT;
 
-/// Names that the name server answers itself, and domains that other servers answer.
+/// Names that the DNS server answers itself, and domains that other servers answer.
 #[derive(Debug, Clone, Default)]
 pub struct Custom {
     entries: BTreeMap<Name, Entry>,

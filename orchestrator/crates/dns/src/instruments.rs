@@ -1,4 +1,4 @@
-//! The name server's metrics, under the names that CoreDNS has in a cluster of kubeadm.
+//! The DNS server's metrics, under the names that CoreDNS has in a cluster of kubeadm.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -106,7 +106,7 @@ impl Instruments {
 impl Collect for Instruments {
     fn collect(&self, page: &mut Page) {
         let version = [("version", concat!("orchestrator-", env!("CARGO_PKG_VERSION")))];
-        page.sample("coredns_build_info", "The version of the name server.", &version, 1.0);
+        page.sample("coredns_build_info", "The version of the DNS server.", &version, 1.0);
         page.include("coredns_dns_requests", "Queries", self.requests.clone());
         let help = "Queries that ask for DNSSEC records";
         page.include("coredns_dns_do_requests", help, self.dnssec_requests.clone());

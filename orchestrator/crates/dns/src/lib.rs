@@ -51,7 +51,7 @@ use zone::Zone;
 
 const COMPONENT: &str = "cluster-dns";
 
-/// The name server's configuration.
+/// The DNS server's configuration.
 #[derive(Debug, Clone)]
 pub struct Config {
     /// `cluster.local`
@@ -68,7 +68,7 @@ pub struct Config {
     pub custom: Custom,
 }
 
-/// Why the name server cannot run.
+/// Why the DNS server cannot run.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("{0:?} cannot be a cluster's domain")]
@@ -107,7 +107,7 @@ pub async fn publish(
     context.lead(election, term).await
 }
 
-/// The sockets of a name server.
+/// The sockets of a DNS server.
 pub struct Listener {
     domain: Name,
     sockets: Sockets,

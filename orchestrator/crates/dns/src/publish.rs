@@ -1,10 +1,10 @@
-//! The Service `kube-dns`, by which pods find the name server, with the slice and the Endpoints
+//! The Service `kube-dns`, by which pods find the DNS server, with the slice and the Endpoints
 //! that lead to it.
 //!
 //! One elected master writes them, and names its own server. The slice does not grow with the
 //! cluster: the proxy of each node leads the Service to that node's server without it.
 //!
-//! A `kube-dns` Service with a selector belongs to a user's own name server, such as CoreDNS: its
+//! A `kube-dns` Service with a selector belongs to a user's own DNS server, such as CoreDNS: its
 //! pods answer instead of this process.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -49,7 +49,7 @@ pub(super) async fn run(api: &Api, address: Ipv4Addr, server: Option<SocketAddrV
             match publish(api, address, server).await {
                 Ok(()) => changed.notified().await,
                 Err(error) => {
-                    logging::warn!(%error, "cannot publish the cluster's name server");
+                    logging::warn!(%error, "cannot publish the cluster's DNS server");
                     tokio::time::sleep(RETRY).await;
                 }
             }

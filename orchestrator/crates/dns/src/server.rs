@@ -29,7 +29,7 @@ const IDLE: Duration = Duration::from_secs(10);
 const BACKLOG: i32 = 128;
 const DATAGRAM_BYTES: usize = 4096;
 
-/// Both sockets of a name server.
+/// Both sockets of a DNS server.
 pub(super) struct Sockets {
     datagrams: UdpSocket,
     streams: TcpListener,

@@ -86,7 +86,7 @@ pub(super) struct Zone {
     cluster_set: Name,
     /// The pod and Service ranges, whose reverse lookups are never forwarded.
     ranges: [Cidr; 2],
-    /// The name server's own address.
+    /// The DNS server's own address.
     server: Ipv4Addr,
 }
 

@@ -1,4 +1,4 @@
-//! The flags of the pod network and of the cluster's name server.
+//! The flags of the pod network and of the cluster's DNS server.
 
 use std::path::PathBuf;
 
@@ -24,7 +24,7 @@ pub struct NetworkFlags {
     pub resolver: ResolverFlags,
 }
 
-/// Flags that the kubelet and the name server must agree on.
+/// Flags that the kubelet and the DNS server must agree on.
 #[derive(Debug, Clone, clap::Args)]
 #[non_exhaustive]
 pub struct ResolverFlags {
@@ -38,7 +38,7 @@ pub struct ResolverFlags {
     pub resolv_conf: Option<PathBuf>,
 }
 
-/// Flags of the name server. The ConfigMap `kube-system/cluster-dns` adds to them.
+/// Flags of the DNS server. The ConfigMap `kube-system/cluster-dns` adds to them.
 #[derive(Debug, Clone, Default, clap::Args)]
 #[non_exhaustive]
 pub struct DnsFlags {
@@ -46,7 +46,7 @@ pub struct DnsFlags {
     /// may be repeated
     #[arg(long, value_name = "NAME=IP")]
     pub dns_host: Vec<String>,
-    /// The name server for a domain, e.g. corp.example=10.0.0.53; the domain . stands for all; may be
+    /// The DNS server for a domain, e.g. corp.example=10.0.0.53; the domain . stands for all; may be
     /// repeated
     #[arg(long, value_name = "DOMAIN=IP[:PORT]")]
     pub dns_forward: Vec<String>,

@@ -29,7 +29,7 @@ pub enum Error {
     Unreachable { server: String, cause: String },
     /// The server has not shown the pinned CA. Nothing was sent to it.
     #[error(
-        "{server} is not a master of this cluster: it has another certificate authority; check the \
+        "{server} is not a master of this cluster: it has another CA; check the \
          address and the token, and that no proxy between ends TLS"
     )]
     OtherCluster { server: String },

@@ -22,7 +22,7 @@ pub struct Options {
     /// A header for the requests to a single log sink, e.g. "Authorization: ApiKey KEY"; may be repeated
     #[arg(long = "log-sink-header", value_name = "NAME: VALUE", value_parser = header, requires = "sinks")]
     pub headers: Vec<(HeaderName, HeaderValue)>,
-    /// The authorities of the log sinks' certificates, in PEM [default: the system's]
+    /// The CAs of the log sinks' certificates, in PEM [default: the system's]
     #[arg(long = "log-sink-ca", value_name = "FILE", requires = "sinks")]
     pub ca: Option<PathBuf>,
 }

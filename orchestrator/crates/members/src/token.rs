@@ -89,7 +89,7 @@ async fn create(
     ttl: Duration,
     description: &str,
 ) -> anyhow::Result<()> {
-    let pin = join::authority(dir)?.context("the cluster has no authority yet")?;
+    let pin = join::authority(dir)?.context("the cluster has no CA yet")?;
     let ranges = Record::read(dir)?.map(|record| record.ranges()).unwrap_or_default();
     let server = own_address(dir, ranges)?;
     let token = Token { role, pin, bootstrap: BootstrapToken::generate() };

@@ -135,7 +135,7 @@ pub enum Error {
         source: io::Error,
     },
     #[error(
-        "{} is damaged ({reason}); restore it from a backup, or remove the whole directory to start a new authority",
+        "{} is damaged ({reason}); restore it from a backup, or remove the whole directory to start a new CA",
         .path.display()
     )]
     Authority { path: PathBuf, reason: String },

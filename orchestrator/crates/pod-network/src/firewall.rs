@@ -37,7 +37,7 @@ impl Blocked {
     pub(crate) fn describe(&self, traffic: Traffic<'_>) -> String {
         let harm = match self.hook {
             _ if traffic == Traffic::Marked => "packets that the cluster needs between its nodes",
-            Hook::Input => "incoming packets, so pods reach neither the name server nor the API",
+            Hook::Input => "incoming packets, so pods reach neither the DNS server nor the API",
             Hook::Forward => "forwarded packets, so pods may not reach each other or the outside",
             Hook::Output => "outgoing packets, so probes and Ingresses do not reach pods",
         };

@@ -48,7 +48,7 @@ pub(crate) struct Chain {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Hook {
-    /// From pods to the node: the name server, the API, the kubelet.
+    /// From pods to the node: the DNS server, the API, the kubelet.
     Input,
     Forward,
     /// From the node to pods: probes, Ingresses, webhooks.

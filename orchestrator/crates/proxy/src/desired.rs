@@ -220,10 +220,10 @@ impl DesiredState {
         let here = Place { node: &self.config.node_name, zone };
         let slices = self.slices.by(Index::Service, name);
         let mut slices = Vec::from_iter(slices.iter().filter_map(|slice| view::slice(slice, here)));
-        if let Some(socket) = self.config.name_server.filter(|_| is_built_in_dns(&service)) {
+        if let Some(socket) = self.config.dns_server.filter(|_| is_built_in_dns(&service)) {
             // Queries stay on this node; only the port of the metrics follows its slice.
             slices.retain(|slice| slice.ports.iter().all(|port| port.name == "metrics"));
-            slices.push(view::name_server(socket));
+            slices.push(view::dns_server(socket));
         }
         Some((view::service(&service), slices))
     }
@@ -244,7 +244,7 @@ impl DesiredState {
     }
 }
 
-/// With a selector, `kube-dns` leads to the pods of a user's own name server.
+/// With a selector, `kube-dns` leads to the pods of a user's own DNS server.
 fn is_built_in_dns(service: &Service) -> bool {
     service.meta.name == cluster_dns::NAME
         && service.meta.namespace == cluster_dns::NAMESPACE

@@ -79,8 +79,8 @@ pub struct Config {
     pub table: String,
     /// The route metric that identifies this cluster's routes.
     pub metric: u32,
-    /// This node's own name server. The Service `kube-dns` then leads there, whatever its slice says.
-    pub name_server: Option<SocketAddrV4>,
+    /// This node's own DNS server. The Service `kube-dns` then leads there, whatever its slice says.
+    pub dns_server: Option<SocketAddrV4>,
     /// This machine is a master. It leaves the ports of Ingresses to its own ingress proxy, and
     /// NetworkPolicies let it reach the pods of all nodes.
     pub is_master: bool,
@@ -128,8 +128,8 @@ pub async fn run(context: Context, config: Config, stop: CancellationToken) -> R
     checked.map_err(|error| Error::Open(io::Error::other(error).into()))??;
     let route = routes::maintain(ranges.service, config.metric);
     let mut kernel = Kernel::open(&config.table, ranges).map_err(Error::Open)?;
-    // At the node's address, the name server would resolve for the whole network.
-    kernel.writer.private = config.name_server.filter(|at| !ranges.cluster.contains(*at.ip()));
+    // At the node's address, the DNS server would resolve for the whole network.
+    kernel.writer.private = config.dns_server.filter(|at| !ranges.cluster.contains(*at.ip()));
     let mut monitor =
         TableMonitor::open(&config.table).map_err(|error| Error::Open(error.into()))?;
     let node = config.node_name.clone();

@@ -15,7 +15,7 @@ use controller_runtime::view::discovery::{self, EndpointConditions, EndpointSlic
 const AFFINITY: u32 = 10_800;
 /// The annotation that preceded `loadBalancerSourceRanges`.
 const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
-/// The label of slices that are for name servers only.
+/// The label of slices that are for DNS servers only.
 const HEADLESS: &str = "service.kubernetes.io/headless";
 
 /// The key of a Service known by `namespace/name`.
@@ -83,8 +83,8 @@ pub(super) struct Place<'a> {
     pub(super) zone: Option<&'a str>,
 }
 
-/// The endpoints of `kube-dns` on a node that has its own name server.
-pub(super) fn name_server(socket: SocketAddrV4) -> Slice {
+/// The endpoints of `kube-dns` on a node that has its own DNS server.
+pub(super) fn dns_server(socket: SocketAddrV4) -> Slice {
     let port = |(name, protocol): (&str, _)| ServicePort {
         name: name.to_owned(),
         protocol,

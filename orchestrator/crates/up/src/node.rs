@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use tokio::net::TcpListener;
 
-use crate::components::node::{Kubelet, NameServer, NodeKeys, Proxy, dns_service};
+use crate::components::node::{DnsServer, Kubelet, NodeKeys, Proxy, dns_service};
 use crate::components::stages::Stages;
 use crate::components::{Stage, wait_until};
 use api::Key;
@@ -40,14 +40,14 @@ impl NodeSetup<'_> {
         self.kubelet()?.start(&stages.node, context.clone(), listener, stages.shutdown.clone())?;
         let publisher =
             self.is_master().then(|| context.separate().with_leader_election(node_name));
-        let name_server =
-            self.name_server().start(&stages.edge, context.with_own_metrics(), publisher)?;
+        let dns_server =
+            self.dns_server().start(&stages.edge, context.with_own_metrics(), publisher)?;
         let proxy = Proxy {
             node_name,
             is_master: self.is_master(),
             ranges: self.ranges(),
             footprint: self.footprint,
-            name_server: Some(name_server),
+            dns_server: Some(dns_server),
         };
         proxy.start(&stages.edge, context)?;
         Ok(format!("{node_name} is {}", self.await_ready(context, started).await))
@@ -63,9 +63,9 @@ impl NodeSetup<'_> {
         stage.spawn("tunnel", tunnel::run(client.clone(), targets, stage.token()));
     }
 
-    pub(crate) fn name_server(&self) -> NameServer<'_> {
+    pub(crate) fn dns_server(&self) -> DnsServer<'_> {
         let Membership { pod_cidr, settings, .. } = self.membership;
-        NameServer {
+        DnsServer {
             flags: &self.config.flags.dns,
             resolver: &self.config.flags.node.network.resolver,
             domain: &settings.domain,

@@ -14,7 +14,7 @@ use crate::components::api_server::{ApiServer, OnMaster};
 use crate::components::control_plane::{
     Controllers, Ingress, start_cloud_controller, start_scheduler,
 };
-use crate::components::node::{Kubelet, NameServer, NodeKeys, Proxy};
+use crate::components::node::{DnsServer, Kubelet, NodeKeys, Proxy};
 use crate::components::{self, Stage};
 use cluster_store::backend;
 use flags::{MetricsFlags, config};
@@ -160,21 +160,21 @@ pub fn proxy(args: &flags::Proxy) -> anyhow::Result<()> {
         is_master: false,
         ranges,
         footprint: &footprint,
-        name_server: None,
+        dns_server: None,
     };
     run(&args.component, Some(ranges), args.metrics, async |process| {
         proxy.start(&process.stage, &process.context)
     })
 }
 
-/// Runs the cluster's name server alone.
+/// Runs the cluster's DNS server alone.
 pub fn dns(args: &flags::Dns) -> anyhow::Result<()> {
     let domain = args.resolver.cluster_domain();
     args.resolver.checked_resolv_conf()?;
     args.dns.custom(domain)?;
     let (ranges, _) = ranges_and_footprint(&args.cidrs, &args.component.data)?;
-    root::require("the cluster's name server (its port is below 1024)")?;
-    let server = NameServer {
+    root::require("the cluster's DNS server (its port is below 1024)")?;
+    let server = DnsServer {
         flags: &args.dns,
         resolver: &args.resolver,
         domain,

@@ -111,7 +111,7 @@ pub fn dns_with(
     dns_with_metrics(args, resolver, options, MetricsFlags::default())
 }
 
-/// Runs the cluster's name server alone.
+/// Runs the cluster's DNS server alone.
 pub fn dns_with_metrics(
     args: &args::Dns,
     resolver: &ResolverFlags,

@@ -1,4 +1,4 @@
-//! The cluster's name server in front of the machine's resolvers, and the names that a user adds.
+//! The cluster's DNS server in front of the machine's resolvers, and the names that a user adds.
 
 use std::net::{Ipv4Addr, UdpSocket};
 use std::sync::Arc;

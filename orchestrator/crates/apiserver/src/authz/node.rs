@@ -1,5 +1,5 @@
 //! The node authorizer: a node may read the objects that its own pods refer to, and those by which
-//! its proxy and name server route.
+//! its proxy and DNS server route.
 //!
 //! Writes are granted broadly here and narrowed per object in `node_restriction.rs` and
 //! `node_traffic.rs`.
@@ -37,7 +37,7 @@ fn rule(node: &str, attributes: &Attributes<'_>) -> Rule {
             attributes.node == node,
             "can only list/watch pods with spec.nodeName field selector",
         ),
-        // The settings of every node's name server, and its routes to other clusters.
+        // The settings of every node's DNS server, and its routes to other clusters.
         ("", "configmaps", "get" | "list" | "watch")
             if attributes.namespace == "kube-system"
                 && matches!(attributes.name, "cluster-dns" | "cluster-set") =>

@@ -1,4 +1,4 @@
-//! A pod's `resolv.conf`: the cluster's name server or the node's, as `dnsPolicy` and `dnsConfig` say.
+//! A pod's `resolv.conf`: the cluster's DNS server or the node's, as `dnsPolicy` and `dnsConfig` say.
 //!
 //! ```text
 //! dnsPolicy                 servers                       searches                       options
@@ -28,7 +28,7 @@ const DOMAIN_CHARS_MAX: usize = 253;
 /// The cluster's DNS settings for pods.
 #[derive(Debug, Clone, Default)]
 pub struct Dns {
-    /// The cluster's name server, where it has one.
+    /// The cluster's DNS server, where it has one.
     pub server: Option<IpAddr>,
     /// The cluster's domain.
     pub domain: String,

@@ -169,12 +169,12 @@ pub(super) enum Port {
     Any,
     Numbers(Protocol, RangeInclusive<u16>),
     Named(Protocol, usize),
-    /// The socket of the built-in name server.
-    NameServer(Protocol),
+    /// The socket of the built-in DNS server.
+    DnsServer(Protocol),
 }
 
 impl Rules {
-    /// `dns_namespace` are the labels of the namespace that the name server counts as part of.
+    /// `dns_namespace` are the labels of the namespace that the DNS server counts as part of.
     pub(super) fn update(&mut self, changed: &ChangedPolicies, dns_namespace: &Labels) -> Diff {
         let mut diff = Diff::default();
         let mut replaced = Vec::new();
@@ -213,7 +213,7 @@ impl Rules {
         for rule in rules.iter().filter(|_| meta.malformed.is_none()) {
             let allow = self.allow(rule, &meta.namespace);
             if is_egress {
-                allowed.extend(self.name_server(&allow, dns_namespace));
+                allowed.extend(self.dns_server(&allow, dns_namespace));
             }
             allowed.push(allow);
         }
@@ -274,8 +274,8 @@ impl Rules {
         })
     }
 
-    /// The built-in name server is no pod. A rule that would allow the pods of CoreDNS allows it.
-    fn name_server(&self, allow: &Allow, namespace: &Labels) -> Option<Allow> {
+    /// The built-in DNS server is no pod. A rule that would allow the pods of CoreDNS allows it.
+    fn dns_server(&self, allow: &Allow, namespace: &Labels) -> Option<Allow> {
         let labels = Labels::from([("k8s-app".to_owned(), cluster_dns::NAME.to_owned())]);
         let selected = allow.peers.iter().any(|peer| match peer {
             Peer::Any => true,
@@ -291,12 +291,12 @@ impl Rules {
                 Port::Named(own, set) => {
                     own == protocol && matches!(&self.sets[set], Set::Port(own) if own == name)
                 }
-                Port::NameServer(own) => own == protocol,
+                Port::DnsServer(own) => own == protocol,
             })
         };
         let open = [(Protocol::Udp, "dns"), (Protocol::Tcp, "dns-tcp")].into_iter().filter(is_open);
-        let ports: Vec<_> = open.map(|(protocol, _)| Port::NameServer(protocol)).collect();
-        // An `ipBlock` may contain the name server's address, while it listens on a port other than
+        let ports: Vec<_> = open.map(|(protocol, _)| Port::DnsServer(protocol)).collect();
+        // An `ipBlock` may contain the DNS server's address, while it listens on a port other than
         // 53.
         let blocks = allow.peers.iter().filter(|peer| matches!(peer, Peer::Addresses(_)));
         let peers = if selected { vec![Peer::Any] } else { blocks.cloned().collect() };

@@ -20,7 +20,7 @@ pub(super) enum Element {
     Node(Ipv4Addr),
     Address(usize, Ipv4Addr),
     Port(usize, Frontend),
-    NameServer(Frontend),
+    DnsServer(Frontend),
 }
 
 /// The changed elements: true if added, false if removed.
@@ -186,10 +186,10 @@ pub(super) fn of_node(node: &Node) -> Vec<Element> {
     own.chain([exposure::address_of(node)]).flatten().map(Element::Node).collect()
 }
 
-pub(super) fn of_name_server(slice: &Slice) -> Vec<Element> {
+pub(super) fn of_dns_server(slice: &Slice) -> Vec<Element> {
     let sockets = slice.endpoints.iter().flat_map(|endpoint| {
         let address = endpoint.address;
         slice.ports.iter().map(move |port| Frontend::new(address, port.protocol, port.port))
     });
-    sockets.map(Element::NameServer).collect()
+    sockets.map(Element::DnsServer).collect()
 }

@@ -54,7 +54,7 @@ pub(super) async fn enforce(context: &Context, config: Config) -> Result<Infalli
     let dirty = DirtySet::default();
     let marks = dirty.clone();
     policies.subscribe(move |change| marks.add(format!("{POLICY}{}", change.key)));
-    let objects = Objects::follow(context, config.node_name, config.name_server, &dirty).await;
+    let objects = Objects::follow(context, config.node_name, config.dns_server, &dirty).await;
     policies.synced().await;
     let enforcer = Enforcer {
         policies,

@@ -21,8 +21,8 @@ use controller_runtime::view::discovery::EndpointSlice;
 use controller_runtime::view::{Namespace, Node, Pod};
 use controller_runtime::{Cache, Context};
 
-/// The dirty-set name of the built-in name server. A pod's name there is `namespace/name`.
-const NAME_SERVER: &str = "dns";
+/// The dirty-set name of the built-in DNS server. A pod's name there is `namespace/name`.
+const DNS_SERVER: &str = "dns";
 /// Begin the dirty-set names of a node and of a namespace.
 const NODE: &str = "node:";
 const NAMESPACE: &str = "namespace:";
@@ -36,7 +36,7 @@ pub(super) struct Objects {
     slices: Cache<EndpointSlice>,
     nodes: Cache<Node>,
     own_node: String,
-    own_name_server: Option<SocketAddrV4>,
+    own_dns_server: Option<SocketAddrV4>,
 }
 
 impl Objects {
@@ -44,20 +44,20 @@ impl Objects {
     pub(super) async fn follow(
         context: &Context,
         own_node: String,
-        own_name_server: Option<SocketAddrV4>,
+        own_dns_server: Option<SocketAddrV4>,
         dirty: &DirtySet,
     ) -> Self {
         let caches = &context.caches;
         let (namespaces, slices, nodes) = (caches.get(), caches.get(), caches.summaries());
         let this =
-            Self { pods: Mutex::default(), namespaces, slices, nodes, own_node, own_name_server };
+            Self { pods: Mutex::default(), namespaces, slices, nodes, own_node, own_dns_server };
         let marks = dirty.clone();
         this.nodes.subscribe(move |change| marks.add(format!("{NODE}{}", change.key.name)));
         this.follow_namespaces(dirty.clone());
         let marks = dirty.clone();
         this.slices.subscribe(move |change| {
             if change.key.name == cluster_dns::NAME {
-                marks.add(NAME_SERVER.to_owned());
+                marks.add(DNS_SERVER.to_owned());
             }
         });
         tokio::join!(this.namespaces.synced(), this.slices.synced(), this.nodes.synced());
@@ -121,7 +121,7 @@ impl Objects {
             .keys()
             .map(Key::to_string)
             .chain(nodes)
-            .chain([NAME_SERVER.to_owned()])
+            .chain([DNS_SERVER.to_owned()])
             .collect()
     }
 
@@ -165,12 +165,12 @@ impl Objects {
     }
 
     pub(super) fn elements(&self, name: &str, rules: &IndexedRules) -> Vec<Element> {
-        if name == NAME_SERVER {
+        if name == DNS_SERVER {
             let key = Key::namespaced(cluster_dns::NAMESPACE, cluster_dns::NAME);
             let published =
                 self.slices.get(&key).and_then(|slice| view::slice(&slice, view::Place::default()));
-            let both = published.into_iter().chain(self.own_name_server.map(view::name_server));
-            return both.flat_map(|slice| members::of_name_server(&slice)).collect();
+            let both = published.into_iter().chain(self.own_dns_server.map(view::dns_server));
+            return both.flat_map(|slice| members::of_dns_server(&slice)).collect();
         }
         let found = match name.strip_prefix(NODE) {
             Some(node) => self.nodes.get(&Key::cluster(node)).map(|node| members::of_node(&node)),

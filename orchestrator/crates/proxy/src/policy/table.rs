@@ -53,7 +53,7 @@ use api::Cidr;
 const SET_PODS: &str = "pods";
 const SET_REMOTE: &str = "remote";
 const SET_NODES: &str = "nodes";
-const SET_NAME_SERVER: &str = "dns";
+const SET_DNS_SERVER: &str = "dns";
 /// After the rejects of Services without endpoints.
 const PRIORITY: i32 = 10;
 /// The chains of a group, in the order in which a packet passes them.
@@ -65,7 +65,7 @@ pub(super) fn reset(batch: &mut Batch<'_>) {
     batch.add_set(SET_PODS, &[Ipv4, Ipv4], SetKind::Plain);
     batch.add_set(SET_REMOTE, &[Ipv4], SetKind::Plain);
     batch.add_set(SET_NODES, &[Ipv4], SetKind::Plain);
-    batch.add_set(SET_NAME_SERVER, FRONTEND, SetKind::Plain);
+    batch.add_set(SET_DNS_SERVER, FRONTEND, SetKind::Plain);
 }
 
 /// Writes the changes of rules and elements. A hook stays in place while its direction is used.
@@ -180,8 +180,8 @@ fn change(batch: &mut Batch<'_>, changes: &Changes) {
             Element::Node(address) => (SET_NODES.to_owned(), address.octets().to_vec()),
             Element::Address(set, address) => (set_name(set), address.octets().to_vec()),
             Element::Port(set, socket) => (set_name(set), frontend_key(socket).to_vec()),
-            Element::NameServer(socket) => {
-                (SET_NAME_SERVER.to_owned(), frontend_key(socket).to_vec())
+            Element::DnsServer(socket) => {
+                (SET_DNS_SERVER.to_owned(), frontend_key(socket).to_vec())
             }
         };
         keys.entry((*present, set)).or_default().push(key);
@@ -234,7 +234,7 @@ fn fill_direction(
     batch.add_rule(name, rule().in_set(&[subject], SET_NODES).verdict(Accept));
     // A new pod runs a moment before its address is reported. TCP tries again after a second; a lost
     // DNS query would cost five.
-    batch.add_rule(name, frontend_in(SET_NAME_SERVER).verdict(Accept));
+    batch.add_rule(name, frontend_in(SET_DNS_SERVER).verdict(Accept));
     batch.add_rule(name, rule().range(subject, Is, pods).verdict(Drop));
 }
 
@@ -257,7 +257,7 @@ fn match_port(port: &Port) -> Rule {
             (protocol, rule().between(KEY + 1, &first, &last))
         }
         Port::Named(protocol, set) => (protocol, frontend_in(&set_name(*set))),
-        Port::NameServer(protocol) => (protocol, frontend_in(SET_NAME_SERVER)),
+        Port::DnsServer(protocol) => (protocol, frontend_in(SET_DNS_SERVER)),
     };
     rule().load_protocol_and_port(KEY).compare(KEY, Is, &[protocol.number()]).and(&ports)
 }

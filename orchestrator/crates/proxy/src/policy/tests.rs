@@ -282,7 +282,7 @@ fn a_relabelled_pod_changes_one_element_however_many_rules_select_it() {
 }
 
 #[test]
-fn the_name_server_is_allowed_where_coredns_would_be() {
+fn the_dns_server_is_allowed_where_coredns_would_be() {
     let peer =
         |app| json!([{"namespaceSelector": {}, "podSelector": {"matchLabels": {"k8s-app": app}}}]);
     for (to, ports, allowed) in [
@@ -300,7 +300,7 @@ fn the_name_server_is_allowed_where_coredns_would_be() {
         let rules = egress(json!([{"to": to, "ports": ports}]));
         let mut open = rules.iter().flat_map(|allow| &allow.ports);
         assert_eq!(
-            open.any(|port| *port == Port::NameServer(Protocol::Udp)),
+            open.any(|port| *port == Port::DnsServer(Protocol::Udp)),
             allowed,
             "{to} {ports}"
         );

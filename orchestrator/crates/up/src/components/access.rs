@@ -34,9 +34,7 @@ pub(super) fn oidc(flags: &Access) -> anyhow::Result<Option<Oidc>> {
     };
     let ca = flags.oidc_ca_file.as_ref().map(std::fs::read).transpose();
     let ca = ca.context("cannot read --oidc-ca-file")?;
-    Oidc::new(config, ca.as_deref())
-        .map(Some)
-        .context("cannot use the authorities of the OIDC provider")
+    Oidc::new(config, ca.as_deref()).map(Some).context("cannot use the CAs of the OIDC provider")
 }
 
 pub(super) fn audit(flags: &Access) -> anyhow::Result<Option<Audit>> {

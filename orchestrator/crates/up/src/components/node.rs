@@ -131,7 +131,7 @@ pub(crate) struct Proxy<'a> {
     pub(crate) ranges: Ranges,
     pub(crate) footprint: &'a Footprint,
     /// That of this process, if it has one.
-    pub(crate) name_server: Option<SocketAddrV4>,
+    pub(crate) dns_server: Option<SocketAddrV4>,
 }
 
 impl Proxy<'_> {
@@ -144,7 +144,7 @@ impl Proxy<'_> {
             service_cidr: self.ranges.service,
             table: self.footprint.table.clone(),
             metric: self.footprint.metric,
-            name_server: self.name_server,
+            dns_server: self.dns_server,
             is_master: self.is_master,
         };
         stage.spawn("proxy", proxy::run(context, config, stage.token()));
@@ -152,8 +152,8 @@ impl Proxy<'_> {
     }
 }
 
-/// What the cluster's name server is started with.
-pub(crate) struct NameServer<'a> {
+/// What the cluster's DNS server is started with.
+pub(crate) struct DnsServer<'a> {
     pub(crate) flags: &'a DnsFlags,
     pub(crate) resolver: &'a ResolverFlags,
     pub(crate) domain: &'a str,
@@ -163,7 +163,7 @@ pub(crate) struct NameServer<'a> {
     pub(crate) listen: Option<Ipv4Addr>,
 }
 
-impl NameServer<'_> {
+impl DnsServer<'_> {
     /// Returns the server's address. `context` has the server's own metrics. A `publisher` stands
     /// for the election of the process that keeps the Service `kube-dns`.
     pub(crate) fn start(
@@ -199,7 +199,7 @@ impl NameServer<'_> {
     }
 }
 
-/// Where pods find the cluster's name server: by custom the tenth address of the Service range.
+/// Where pods find the cluster's DNS server: by custom the tenth address of the Service range.
 pub(crate) fn dns_service(ranges: Ranges) -> anyhow::Result<Ipv4Addr> {
     ranges.service.nth(10).context("the Service range is too small")
 }

@@ -51,7 +51,7 @@ pub(super) fn start_for_other_nodes(
     context: &Context,
     stage: &Stage,
 ) -> anyhow::Result<()> {
-    let dns = setup.node()?.name_server().config()?;
+    let dns = setup.node()?.dns_server().config()?;
     let context = context.separate();
     let has_node = CancellationToken::new();
     let found = has_node.clone();

@@ -11,7 +11,7 @@ use host::ranges::Ranges;
 use registry::{Actor, DeleteOptions, Registry, Subresource, WriteOptions};
 
 /// Runs before any component does. `node` is the name and pod range of this machine's node; a control
-/// plane alone leaves the objects of the kubelet and of the name server as they are. Returns whether
+/// plane alone leaves the objects of the kubelet and of the DNS server as they are. Returns whether
 /// the Service range has changed.
 pub(super) async fn apply(
     registry: &Registry,

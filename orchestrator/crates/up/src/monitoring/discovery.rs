@@ -2,7 +2,7 @@
 //!
 //! An elected master keeps three objects for each job: a headless Service, its Endpoints, which the
 //! Prometheus operator reads by default, and the slice `SERVICE-metrics`. `kube-dns` and its
-//! Endpoints are the name server's, and only get a further port and subset. A Service with a
+//! Endpoints are the DNS server's, and only get a further port and subset. A Service with a
 //! selector is a user's, and is left alone.
 //!
 //! A machine stays in them until its Node is deleted, so that Prometheus reports it while it is
