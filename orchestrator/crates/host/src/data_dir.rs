@@ -38,6 +38,8 @@ const USER_FOLDERS: [&str; 2] = ["manifests", "pod-manifests"];
 
 /// How long a process has to release the lock after SIGTERM.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a killed process has to finish exiting.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 const RELEASE_POLL: Duration = Duration::from_millis(20);
 
 /// Why the directory cannot be used. Nothing in it was changed.
@@ -67,12 +69,24 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Makes the directory if it is not there, and takes it.
+    /// Makes the directory if it is not there, and takes it. Waits only for a holder that is exiting.
     pub fn open(path: &Path) -> Result<Self, Error> {
         Self::prepare(path)?;
-        let lock =
-            try_lock(path)?.map_err(|holder| Error::InUse { path: path.to_owned(), holder })?;
-        Ok(Self { path: path.to_owned(), _lock: lock })
+        let started = Instant::now();
+        let mut is_last_try = false;
+        loop {
+            match try_lock(path)? {
+                Ok(lock) => return Ok(Self { path: path.to_owned(), _lock: lock }),
+                Err(holder) if is_last_try => {
+                    return Err(Error::InUse { path: path.to_owned(), holder });
+                }
+                Err(holder) if is_exiting(&holder) && started.elapsed() < EXIT_TIMEOUT => {
+                    std::thread::sleep(RELEASE_POLL);
+                }
+                // The holder may have vanished between the try and the look at `/proc`.
+                Err(_) => is_last_try = true,
+            }
+        }
     }
 
     /// Makes the directory if it is not there, without taking it: for what may be done beside `up`.
@@ -165,6 +179,20 @@ fn terminate(pid: Pid, path: &Path) -> Result<(), Error> {
         Ok(()) | Err(Errno::ESRCH) => Ok(()),
         Err(errno) => Err(Error::File { path: path.to_owned(), source: errno.into() }),
     }
+}
+
+/// Whether a process was killed, or its main thread has ended. It keeps its locks until its last
+/// thread has left `fsync` and freed the memory.
+fn is_exiting(pid: &str) -> bool {
+    const SIGKILL_BIT: u64 = 1 << 8;
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    status.lines().any(|line| match line.split_once(":\t") {
+        Some(("State", state)) => state.starts_with('Z'),
+        Some(("ShdPnd", pending)) => {
+            u64::from_str_radix(pending, 16).is_ok_and(|signals| signals & SIGKILL_BIT != 0)
+        }
+        _ => false,
+    })
 }
 
 /// Takes the lock, or returns the pid of its holder.
@@ -270,6 +298,26 @@ mod tests {
         assert!(error.to_string().contains(&says), "{error}");
         drop(held);
         DataDir::open(&path).expect("it is free again");
+    }
+
+    #[test]
+    fn a_killed_holder_is_waited_for() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let held = DataDir::open(dir.path()).expect("it is new");
+        let mut child = std::process::Command::new("sleep").arg("60").spawn().expect("started");
+        let pid = child.id().to_string();
+        fs::write(dir.path().join("lock"), &pid).expect("written");
+        assert!(!is_exiting(&pid));
+        child.kill().expect("our child");
+        std::thread::scope(|scope| {
+            // Stands for the last thread of the killed process.
+            scope.spawn(move || {
+                std::thread::sleep(RELEASE_POLL * 3);
+                drop(held);
+            });
+            DataDir::open(dir.path()).expect("it is freed in time");
+        });
+        child.wait().expect("our child");
     }
 
     #[test]
