@@ -95,11 +95,24 @@ impl PodWorkers {
         });
         let (mirrors, pods): (Vec<_>, Vec<_>) = pods.into_iter().partition(|pod| is_mirror(pod));
         self.static_pods.set_mirrors(mirrors);
+        // Before their workers run: a deferred resize would take the room of a pod not yet counted.
+        pods.iter().for_each(|pod| self.restore_allocation(pod));
         self.resume_static_pods();
         pods.into_iter().for_each(|pod| self.update_pod(pod));
         self.clear_orphans(|_| true);
         self.sync_static_pods();
         self.shared.csi.release(|uid| !self.updates.contains_key(uid));
+    }
+
+    /// Counts the resources that an earlier kubelet has allocated to a pod.
+    fn restore_allocation(&self, pod: &Object) {
+        if POD.scheme().terminal_phase(pod).is_none()
+            && let Some(allocated) = worker::read_record(&self.shared.pod_dir(pod.uid()))
+        {
+            let requests = PodResources::of(&allocated).requests();
+            // Without a capacity, nothing is rejected.
+            let _ = self.shared.allocations.admit(pod.uid(), requests, &ResourceList::new());
+        }
     }
 
     /// Sends a pod to its worker, which is started if there is none.
