@@ -13,7 +13,7 @@ use anyhow::{Context as _, ensure};
 use futures_util::future::{join_all, try_join_all};
 use nix::sys::signal::Signal;
 use nix::sys::stat::{Mode, umask};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 
 use crate::layout::{self, Layout};
 use crate::machine::Machine;
@@ -33,6 +33,9 @@ use object_model::Cidr;
 
 /// Between two looks at the machines, once they are ready.
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
+/// How long the masters have to take their shared address. A former holder's lease may have to expire.
+const SHARED_ADDRESS_TIMEOUT: Duration = Duration::from_secs(10);
+const SHARED_ADDRESS_POLL: Duration = Duration::from_millis(50);
 
 /// Runs a local cluster until it is asked to stop. `flags` are those that `args` was parsed from.
 pub fn run(args: flags::Up, local: LocalFlags, flags: Flags) -> anyhow::Result<()> {
@@ -153,6 +156,7 @@ impl<'a> Supervisor<'a> {
             self.join(&master, &nodes, &[], progress),
         )?;
 
+        self.wait_for_shared_address(progress).await;
         let kubeconfig = self.publish(&master)?;
         let mut routes = Vec::new();
         self.sync_routes(&mut routes, progress).await;
@@ -232,6 +236,25 @@ impl<'a> Supervisor<'a> {
         Ok(())
     }
 
+    fn shared_address(&self) -> Option<Ipv4Addr> {
+        self.layout.flags.get("api-vip").and_then(|address| address.parse().ok())
+    }
+
+    /// Waits until the address in the kubeconfig answers: masters are ready before one is elected
+    /// to hold it. None can hold an address outside the machines' network.
+    async fn wait_for_shared_address(&self, progress: &Progress) {
+        let address = self.shared_address().filter(|address| self.layout.range.contains(*address));
+        let Some(address) = address else { return };
+        let answers = async {
+            while TcpStream::connect((address, self.config.api.port())).await.is_err() {
+                tokio::time::sleep(SHARED_ADDRESS_POLL).await;
+            }
+        };
+        if tokio::time::timeout(SHARED_ADDRESS_TIMEOUT, answers).await.is_err() {
+            progress.warn(&format!("no master answers at the shared address {address} yet"));
+        }
+    }
+
     fn url(&self, address: Ipv4Addr) -> String {
         format!("https://{address}:{}", self.config.api.port())
     }
@@ -243,10 +266,9 @@ impl<'a> Supervisor<'a> {
             std::fs::read_to_string(&path)
                 .with_context(|| format!("cannot read {}", path.display()))
         };
-        let shared = self.layout.flags.get("api-vip").and_then(|address| address.parse().ok());
         let key_pem = read("admin.key")?;
         let entry = Entry {
-            server: self.url(shared.unwrap_or(self.network.address(master)?)),
+            server: self.url(self.shared_address().unwrap_or(self.network.address(master)?)),
             ca_pem: read("ca.crt")?,
             cert_pem: read("admin.crt")?,
             key_pem: pki::to_sec1(&key_pem).unwrap_or(key_pem),
