@@ -280,9 +280,13 @@ async fn a_single_member_serves_at_once_and_comes_back() {
     let mut expected = Vec::new();
     for life in 0..5 {
         let recorder = Recorder::new();
+        let election_timeout = Duration::from_secs(60);
+        let config = RaftConfig { election_timeout, ..config() };
         let began = Instant::now();
-        let handle = serve(&disk, &recorder).await;
-        assert!(began.elapsed() < Duration::from_millis(900), "waited for an election timeout");
+        let handle =
+            start(config, open(&disk), recorder.clone(), NoPeers).await.expect("it starts");
+        handle.ready().await.expect("a single voter leads");
+        assert!(began.elapsed() < election_timeout / 2, "waited for an election timeout");
         assert_eq!(recorder.commands(), expected, "life {life}");
         for number in 0..20 {
             let outcome = handle.propose(put(number)).await.expect("a healthy member");

@@ -95,6 +95,9 @@ impl Reading {
 mod tests {
     //! On this very process.
 
+    use nix::sys::resource::{UsageWho, getrusage};
+    use nix::sys::time::{TimeVal, TimeValLike as _};
+
     use super::*;
 
     #[test]
@@ -102,10 +105,12 @@ mod tests {
         let pid = nix::unistd::getpid();
         let subject = Subject { pids: vec![pid], dir: None };
         let before = Reading::now(&subject);
-        let begin = std::time::Instant::now();
-        while begin.elapsed() < Duration::from_millis(100) {
-            std::hint::black_box(begin);
-        }
+        let worked = || {
+            let usage = getrusage(UsageWho::RUSAGE_THREAD).expect("the thread's own usage");
+            usage.user_time() + usage.system_time()
+        };
+        let end = worked() + TimeVal::milliseconds(100);
+        while worked() < end {}
         let (used, _) = Reading::since(&subject, before);
         assert!(used >= Duration::from_millis(20), "{used:?} of 100 ms of work");
         assert!(peak(pid) >= resident(pid) / 2 && resident(pid) > 1 << 20);

@@ -240,7 +240,10 @@ fn a_server_that_starts_on_etcds_data_goes_on_with_them() {
     // Our database is lost and our log is there: etcd's data would be served without "only".
     fs::remove_dir_all(data.join("member/db")).expect("it is stopped");
     let (code, said) = refused(&again);
-    let told = said.contains("member/db is missing") && said.contains("0000000000000001.wal");
+    // Which segment is the first by now depends on the checkpoints.
+    let named = said.split(['(', ')']).find(|text| text.contains("member/wal/"));
+    let told = said.contains("member/db is missing")
+        && named.is_some_and(|file| Path::new(file).is_file());
     assert!(code == 1 && told, "{said}");
     assert!(!data.join("member/db").exists(), "a refused start leaves nothing behind");
 
