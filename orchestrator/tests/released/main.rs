@@ -16,3 +16,35 @@ mod views;
 fn mentions_every_released_name() {
     include!("names.txt")
 }
+
+/// These hold a lock, and were released with one of `std`, which lets them pass `catch_unwind`.
+fn types_with_locks_are_unwind_safe() {
+    use orchestrator::{api, apiserver, client, cloud, etcd, kubelet, registry, scheduler, tasks};
+    fn is<T: std::panic::UnwindSafe + std::panic::RefUnwindSafe>() {}
+    is::<api::admission::Input<'_>>();
+    is::<api::cel::Authorizer>();
+    is::<apiserver::Audit>();
+    is::<client::Cache<client::view::Pod>>();
+    is::<client::WorkQueue<String>>();
+    is::<client::election::Term>();
+    is::<client::key_index::KeyIndex<String>>();
+    is::<client::node_lease::NodeLease>();
+    is::<client::rbac::Rbac>();
+    is::<client::selectors::Selecting>();
+    is::<cloud::Local>();
+    is::<etcd::Fence>();
+    is::<etcd::Lease>();
+    is::<kubelet::images::Progress>();
+    is::<kubelet::images::Puller>();
+    is::<kubelet::network::Network>();
+    is::<kubelet::network::Peers>();
+    is::<kubelet::network::Pool>();
+    is::<kubelet::network::Prober>();
+    is::<registry::DeleteOptions>();
+    is::<registry::Warnings>();
+    is::<registry::WriteOptions>();
+    is::<registry::annotations::Annotations>();
+    is::<registry::dial::Dialer>();
+    is::<scheduler::snapshot::Snapshot>();
+    is::<tasks::Tasks>();
+}

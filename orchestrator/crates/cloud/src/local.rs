@@ -75,6 +75,9 @@ pub struct Local {
     state: Mutex<State>,
 }
 
+// As released. The locks of `parking_lot` lack this.
+impl std::panic::RefUnwindSafe for Local {}
+
 impl Local {
     /// The provider of this machine, which is `node` at `address`.
     pub fn new(node: &str, address: IpAddr, metric: u32) -> Self {

@@ -68,6 +68,10 @@ pub struct Cache<T> {
     inner: Arc<Inner<T>>,
 }
 
+// As released. The locks of `parking_lot` lack this.
+impl<T> std::panic::RefUnwindSafe for Cache<T> {}
+impl<T> std::panic::UnwindSafe for Cache<T> {}
+
 impl<T> Clone for Cache<T> {
     fn clone(&self) -> Self {
         Self { inner: Arc::clone(&self.inner) }

@@ -105,6 +105,10 @@ pub struct WorkQueue<K> {
     inner: Arc<Inner<K>>,
 }
 
+// As released. The locks of `parking_lot` lack this.
+impl<K> std::panic::RefUnwindSafe for WorkQueue<K> {}
+impl<K> std::panic::UnwindSafe for WorkQueue<K> {}
+
 struct Inner<K> {
     queue: Mutex<MeasuredQueue<K>>,
     added: Notify,

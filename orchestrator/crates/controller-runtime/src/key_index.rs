@@ -14,6 +14,10 @@ use api::Key;
 #[derive(Clone)]
 pub struct KeyIndex<V>(Arc<Mutex<BTreeSet<(V, Key)>>>);
 
+// As released. The locks of `parking_lot` lack this.
+impl<V> std::panic::RefUnwindSafe for KeyIndex<V> {}
+impl<V> std::panic::UnwindSafe for KeyIndex<V> {}
+
 impl<V> Default for KeyIndex<V> {
     fn default() -> Self {
         Self(Arc::default())

@@ -27,6 +27,9 @@ pub struct NodeLease {
     last: Mutex<Option<Object>>,
 }
 
+// As released. The locks of `parking_lot` lack this.
+impl std::panic::RefUnwindSafe for NodeLease {}
+
 impl NodeLease {
     /// That of the node with this name.
     pub fn new(node: &str) -> Self {

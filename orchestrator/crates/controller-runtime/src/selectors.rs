@@ -111,6 +111,10 @@ pub fn rarest<'a, I: Iterator + Clone>(
 #[derive(Debug, Clone, Default)]
 pub struct Selecting(Arc<RwLock<SelectorIndex<Key>>>);
 
+// As released. The locks of `parking_lot` lack this.
+impl std::panic::RefUnwindSafe for Selecting {}
+impl std::panic::UnwindSafe for Selecting {}
+
 impl Selecting {
     /// The objects of a namespace that select these labels, by name.
     pub fn matching(&self, namespace: &str, labels: &BTreeMap<String, String>) -> Vec<Key> {

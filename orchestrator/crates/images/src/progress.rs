@@ -11,6 +11,9 @@ pub struct Progress {
     layers: Mutex<Vec<Arc<Layer>>>,
 }
 
+// As released. The locks of `parking_lot` lack this.
+impl std::panic::RefUnwindSafe for Progress {}
+
 /// One layer of a pull.
 #[derive(Debug)]
 pub struct Layer {

@@ -111,6 +111,10 @@ pub struct Puller {
     running: Mutex<HashMap<Key, WeakPull>>,
 }
 
+// As released. The locks of `parking_lot` lack this.
+impl std::panic::RefUnwindSafe for Puller {}
+impl std::panic::UnwindSafe for Puller {}
+
 impl Puller {
     /// Pulls into `store`.
     pub fn new(store: ImageStore, sources: Sources) -> Self {

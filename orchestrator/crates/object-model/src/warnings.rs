@@ -11,6 +11,10 @@ const WARNINGS_BYTES_MAX: usize = 16 << 10;
 #[derive(Debug, Clone, Default)]
 pub struct Warnings(Arc<Mutex<Vec<String>>>);
 
+// As released. The locks of `parking_lot` lack this.
+impl std::panic::RefUnwindSafe for Warnings {}
+impl std::panic::UnwindSafe for Warnings {}
+
 impl Warnings {
     /// Adds a warning unless it is there.
     pub fn add(&self, text: impl Into<String>) {

@@ -32,6 +32,9 @@ pub struct Pool {
     writer: Mutex<()>,
 }
 
+// As released. The locks of `parking_lot` lack this.
+impl std::panic::RefUnwindSafe for Pool {}
+
 impl Pool {
     /// Opens the pool recorded at `path`, or starts an empty one. Addresses outside `range`, from
     /// before it was changed, are forgotten.

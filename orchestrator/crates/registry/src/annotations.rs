@@ -16,6 +16,10 @@ tokio::task_local! {
 #[derive(Debug, Clone, Default)]
 pub struct Annotations(Arc<Mutex<BTreeMap<String, String>>>);
 
+// As released. The locks of `parking_lot` lack this.
+impl std::panic::RefUnwindSafe for Annotations {}
+impl std::panic::UnwindSafe for Annotations {}
+
 impl Annotations {
     /// Collects the annotations that are added while `request` runs.
     pub async fn collect<T>(self, request: impl Future<Output = T>) -> T {

@@ -77,6 +77,10 @@ pub struct Dialer {
     tunnels: Arc<Mutex<Option<Weak<dyn Tunnels>>>>,
 }
 
+// As released. The locks of `parking_lot` lack this.
+impl std::panic::RefUnwindSafe for Dialer {}
+impl std::panic::UnwindSafe for Dialer {}
+
 type Attempt<'a> = BoxFuture<'a, Result<Stream, String>>;
 
 impl Dialer {

@@ -41,6 +41,10 @@ pub struct Lease {
     pub(super) lapsed: CancellationToken,
 }
 
+// As released. The locks of `parking_lot` lack this.
+impl std::panic::RefUnwindSafe for Lease {}
+impl std::panic::UnwindSafe for Lease {}
+
 impl Store {
     /// The session that the clones of this handle share.
     pub fn session(&self) -> Arc<Session> {

@@ -49,6 +49,10 @@ pub struct Tasks {
     first_failure: Arc<Mutex<Option<FailureWithCause>>>,
 }
 
+// As released. The locks of `parking_lot` lack this.
+impl std::panic::RefUnwindSafe for Tasks {}
+impl std::panic::UnwindSafe for Tasks {}
+
 /// A [`Failure`], and the error behind it. Prints as the failure alone.
 #[derive(Debug, thiserror::Error)]
 #[error("{failure}")]

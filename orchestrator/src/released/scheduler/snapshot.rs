@@ -36,6 +36,9 @@ pub struct Snapshot {
 #[derive(Debug, Default)]
 struct Indexes(Mutex<Inner>);
 
+// As released. The locks of `parking_lot` lack this.
+impl std::panic::RefUnwindSafe for Indexes {}
+
 impl Clone for Indexes {
     fn clone(&self) -> Self {
         Self(Mutex::new(self.0.lock().clone()))

@@ -39,6 +39,9 @@ pub type Check = BTreeMap<String, String>;
 #[derive(Debug, Default)]
 pub struct Authorizer(Mutex<BTreeMap<Check, Option<(bool, String)>>>);
 
+// As released. The locks of `parking_lot` lack this.
+impl std::panic::RefUnwindSafe for Authorizer {}
+
 impl Authorizer {
     /// A check that has no decision yet.
     pub fn pending_check(&self) -> Option<Check> {

@@ -32,6 +32,10 @@ pub struct Audit {
     log: Mutex<Box<dyn Write + Send>>,
 }
 
+// As released. The locks of `parking_lot` lack this.
+impl std::panic::RefUnwindSafe for Audit {}
+impl std::panic::UnwindSafe for Audit {}
+
 impl Audit {
     /// Reads the policy from YAML or JSON.
     pub fn new(policy: &str, log: Box<dyn Write + Send>) -> Result<Self, String> {

@@ -103,6 +103,10 @@ impl Peer {
 #[derive(Debug, Clone, Default)]
 pub struct Peers(Arc<SharedPeers>);
 
+// As released. The locks of `parking_lot` lack this.
+impl std::panic::RefUnwindSafe for Peers {}
+impl std::panic::UnwindSafe for Peers {}
+
 #[derive(Debug, Default)]
 struct SharedPeers {
     wanted: Mutex<Wanted>,
