@@ -66,7 +66,7 @@ impl Context {
     /// The store or the API, for a component that writes as a user of its own choice, or follows
     /// objects without a cache.
     pub fn backend(&self) -> &Backend {
-        &self.caches.inner.backend
+        self.caches.backend()
     }
 
     /// Notifies when the wall clock has jumped, after which timers for a time of day are wrong.
@@ -197,6 +197,12 @@ struct Slot {
 }
 
 impl Caches {
+    /// Where they get their objects.
+    #[doc(hidden)]
+    pub fn backend(&self) -> &Backend {
+        &self.inner.backend
+    }
+
     /// The cache of a kind that has a view.
     pub fn get<T: Typed>(&self) -> Cache<T> {
         T::cache(self)

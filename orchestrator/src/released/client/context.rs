@@ -97,7 +97,7 @@ impl Context {
 
     /// See [`controller_runtime::Context::backend`].
     pub fn backend(&self) -> &Backend {
-        self.plain.backend()
+        self.caches.backend()
     }
 
     /// See [`controller_runtime::Context::clock_jumps`].
@@ -112,7 +112,7 @@ impl Context {
 
     /// See [`controller_runtime::Context::token`].
     pub fn token(&self) -> CancellationToken {
-        self.plain.token()
+        self.for_node().token()
     }
 
     /// See [`controller_runtime::Context::review_token`].
@@ -122,7 +122,7 @@ impl Context {
         keys: &SigningKeys,
         token: &str,
     ) -> Result<Option<Actor>, Status> {
-        self.plain.review_token(keys, token).await
+        self.for_node().review_token(keys, token).await
     }
 
     /// See [`controller_runtime::Context::review_access`].
@@ -132,6 +132,6 @@ impl Context {
         user: &'s Actor,
         wanted: &'s Attributes<'s>,
     ) -> Result<bool, Status> {
-        self.plain.review_access(user, wanted).await
+        self.for_node().review_access(user, wanted).await
     }
 }

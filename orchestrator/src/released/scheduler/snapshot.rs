@@ -53,7 +53,9 @@ macro_rules! columns {
         }
 
         fn copy_columns_to(&self, inner: &mut Inner) {
-            $(inner.$field.clone_from(&self.$field);)*
+            $(if inner.$field != self.$field {
+                inner.$field.clone_from(&self.$field);
+            })*
         }
     };
 }
