@@ -10,6 +10,7 @@
 //!          machines/NAME/     config.yaml   the flags of its `up`
 //!                             data/         its data directory
 //!                             output        what its `up` has printed
+//!                             reports       its readiness, warnings and error, as JSON
 //!                             log/          its /var/log
 //! ```
 //!

@@ -32,6 +32,8 @@ impl Started {
         let spawn = || {
             let file = File::options().create(true).append(true).open(machine.output())?;
             let path = machine.dir().join("reports");
+            // Not truncated: the reports of the `up` before may still have a reader.
+            let _ = std::fs::remove_file(&path);
             File::create(&path)?;
             let reports = BufReader::new(File::open(&path)?);
             let mut command = machine.orchestrator(&[&["up"], flags].concat())?;
