@@ -59,6 +59,7 @@ const PHRASES: &[(&str, ReasonKind<'static>)] = &[
     ("max volume count", ReasonKind::VolumeLimit),
     ("unbound immediate", ReasonKind::ClaimUnbound),
     ("non-existent persistentvolume", ReasonKind::ClaimLost),
+    ("non-existent pv", ReasonKind::ClaimLost),
     ("is being deleted", ReasonKind::ClaimDeleting),
     ("not found", ReasonKind::ClaimMissing),
     ("ephemeral volume controller", ReasonKind::EphemeralClaimMissing),
