@@ -449,7 +449,7 @@ fn log_targets_start_with_orchestrator() {
         ["error", "warn", "info", "debug", "trace"].map(|level| format!("tracing::{level}!"));
     let words = Vec::from_iter(macros.iter().map(String::as_str).chain(["use tracing::"]));
     // `base` lies below `logging`, and spells its target out.
-    let except = ["orchestrator/crates/logging/", "orchestrator/crates/base/src/accept.rs"];
+    let except = ["orchestrator/crates/logging/", "store/base/src/accept.rs"];
     forbid(&words, &["orchestrator/crates/"], &except);
 }
 
