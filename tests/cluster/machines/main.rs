@@ -3,6 +3,7 @@
 mod failover;
 mod federation;
 mod files;
+mod half_failures;
 mod jepsen;
 mod join;
 mod local;

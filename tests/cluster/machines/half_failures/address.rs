@@ -1,0 +1,1 @@
+//! Machines whose addresses change, and settings that all masters share.

@@ -1,0 +1,1 @@
+//! A master that cannot do the work gives up its roles.

@@ -1,0 +1,1 @@
+//! Rotation of the CA, credentials and keys.
