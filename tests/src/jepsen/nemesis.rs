@@ -129,12 +129,9 @@ impl Nemesis {
             Fault::Partition(whom, shape) => {
                 self.partition(self.find(whom).await, shape, end).await
             }
-            Fault::Loss(percent) => {
-                let links = (1..=count).flat_map(|from| (1..=count).map(move |to| (from, to)));
-                cluster().lose(&links.collect::<Vec<_>>(), Loss::Percent(percent));
-                self.wait(end).await;
-                cluster().reconnect();
-                format!("lose {percent} % between members")
+            Fault::Loss(percent) => self.lose_some(percent, end).await,
+            Fault::Mtu(whom, shape, bytes) => {
+                self.lose_large(self.find(whom).await, shape, bytes, end).await
             }
             Fault::Delay(whom, ref delay) => {
                 self.delay(self.find(whom).await, delay, step.lasts).await
@@ -183,6 +180,28 @@ impl Nemesis {
         }
         cluster.reconnect();
         format!("partition {shape:?} n{member}").to_lowercase()
+    }
+
+    /// Loses a part of the packets between all members.
+    async fn lose_some(&self, percent: u8, end: Instant) -> String {
+        let count = self.setting.urls.len();
+        let links = (1..=count).flat_map(|from| (1..=count).map(move |to| (from, to)));
+        self.lose(&links.collect::<Vec<_>>(), Loss::Percent(percent), end).await;
+        format!("lose {percent} % between members")
+    }
+
+    /// Loses the large packets around a member.
+    async fn lose_large(&self, member: usize, shape: Shape, bytes: u16, end: Instant) -> String {
+        let links = shape.links(member, self.setting.urls.len());
+        self.lose(&links, Loss::LargerThan(bytes), end).await;
+        format!("lose packets over {bytes} bytes, {shape:?} n{member}").to_lowercase()
+    }
+
+    async fn lose(&self, links: &[(usize, usize)], loss: Loss, end: Instant) {
+        let cluster = &self.supervisor().cluster;
+        cluster.lose(links, loss);
+        self.wait(end).await;
+        cluster.reconnect();
     }
 
     /// Delays the connections around a member.

@@ -32,6 +32,19 @@ pub enum Loss {
     All,
     /// So many in a hundred are lost.
     Percent(u8),
+    /// Those of more than so many bytes are lost, as with a wrong MTU.
+    LargerThan(u16),
+}
+
+impl Loss {
+    /// The expression of nftables that matches the lost packets.
+    pub fn matcher(self) -> String {
+        match self {
+            Self::All => String::new(),
+            Self::Percent(percent) => format!("numgen random mod 100 < {percent}"),
+            Self::LargerThan(bytes) => format!("meta length > {bytes}"),
+        }
+    }
 }
 
 /// Where members reach each other.
@@ -110,12 +123,8 @@ impl Network {
         for (from, to) in links {
             by_target.entry(*to).or_default().push(address(*from));
         }
-        let chance = match loss {
-            Loss::All => String::new(),
-            Loss::Percent(percent) => format!("numgen random mod 100 < {percent} "),
-        };
         for (member, sources) in by_target {
-            let rule = format!("ip saddr {{ {} }} {chance}drop", sources.join(", "));
+            let rule = format!("ip saddr {{ {} }} {} drop", sources.join(", "), loss.matcher());
             let chain = format!("chain input {{ type filter hook input priority 0; {rule}; }}");
             self.filter(member, &format!("table ip jepsen {{\n{chain}\n}}"));
         }

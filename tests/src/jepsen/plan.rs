@@ -50,6 +50,8 @@ pub enum Kind {
     Delay,
     /// Remove all members but one and add them again, while the survivor's or a newcomer's database hangs
     Resize,
+    /// Lose the large packets to or from one member, or both, as a wrong MTU does
+    Mtu,
 }
 
 /// Who is meant.
@@ -89,6 +91,8 @@ pub enum Fault {
     Partition(Whom, Shape),
     /// Lose so many packets in a hundred between all members.
     Loss(u8),
+    /// Lose the packets of more than so many bytes on links around one.
+    Mtu(Whom, Shape, u16),
     /// As [`Fault::Kill`], and their disks lose power.
     Power(Whom, usize),
     /// Let the disk of one hang; true if the member is killed at the end of that.
@@ -140,7 +144,7 @@ pub struct Step {
 
 /// How long the cluster is left alone at the beginning.
 const QUIET: Duration = Duration::from_secs(1);
-/// How long links stay slow: several election timeouts.
+/// How long links stay slow or lose large packets: several election timeouts.
 const DELAY_LASTS_MS: Range<u64> = 3000..5000;
 
 impl Kind {
@@ -167,7 +171,12 @@ impl Kind {
     /// Whether it makes sense with so many members.
     pub fn suits(self, members: usize) -> bool {
         match self {
-            Self::Partition | Self::Loss | Self::Delay | Self::Leader | Self::Resize => members > 1,
+            Self::Partition
+            | Self::Loss
+            | Self::Mtu
+            | Self::Delay
+            | Self::Leader
+            | Self::Resize => members > 1,
             // The others must be able to agree on it.
             Self::Replace => members > 2,
             _ => true,
@@ -186,7 +195,8 @@ pub fn draw(
     let mut random = StdRng::seed_from_u64(seed);
     let (chores, disturbances): (Vec<Kind>, Vec<Kind>) =
         kinds.iter().filter(|kind| kind.suits(members)).partition(|kind| kind.is_chore());
-    let overlaps = |kind| matches!(kind, Kind::Partition | Kind::Loss | Kind::Delay | Kind::Clock);
+    let overlaps =
+        |kind| matches!(kind, Kind::Partition | Kind::Loss | Kind::Mtu | Kind::Delay | Kind::Clock);
     let (beside, disturbances): (Vec<Kind>, Vec<Kind>) =
         disturbances.iter().partition(|kind| overlap && overlaps(**kind));
     [
@@ -212,7 +222,8 @@ fn lane(
             round.shuffle(random);
         }
         let Some(kind) = round.pop() else { break };
-        let lasts = if kind == Kind::Delay { DELAY_LASTS_MS } else { lasts.clone() };
+        let lasts =
+            if matches!(kind, Kind::Delay | Kind::Mtu) { DELAY_LASTS_MS } else { lasts.clone() };
         let lasts = Duration::from_millis(random.random_range(lasts));
         if at + lasts >= time {
             break;
@@ -247,6 +258,7 @@ fn fault(random: &mut StdRng, kind: Kind, members: usize) -> Fault {
         Kind::Partition => Fault::Partition(whom, shape(random)),
         Kind::Delay => delay(random, whom),
         Kind::Loss => Fault::Loss(random.random_range(5..50)),
+        Kind::Mtu => Fault::Mtu(whom, shape(random), random.random_range(300..1400)),
         Kind::Leader => Fault::Leader,
         Kind::Compact => Fault::Compact(random.random_range(0..300)),
         Kind::Defragment => Fault::Defragment(whom),
@@ -343,6 +355,7 @@ mod tests {
                 fault,
                 Fault::Partition(..)
                     | Fault::Loss(_)
+                    | Fault::Mtu(..)
                     | Fault::Delay(..)
                     | Fault::Leader
                     | Fault::Replace(_)

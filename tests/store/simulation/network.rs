@@ -129,6 +129,10 @@ impl Network {
                 let loss = losses.borrow_and_update().get(&link).copied();
                 match loss {
                     Some(Loss::All) => losses.changed().await.map_err(io::Error::other)?,
+                    // Small packets behind it wait too: a connection keeps its order.
+                    Some(Loss::LargerThan(bytes)) if packet.len() > bytes.into() => {
+                        losses.changed().await.map_err(io::Error::other)?;
+                    }
                     Some(Loss::Percent(lost))
                         if random(|random| random.random_ratio(lost.into(), 100)) =>
                     {
