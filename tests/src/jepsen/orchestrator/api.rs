@@ -15,12 +15,12 @@ use super::history::{Pod, Revision};
 use crate::load::endpoint::Endpoint;
 
 /// After this long a request counts as unanswered, and a silent watch as broken.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(3);
-pub(super) const PODS: &str = "/api/v1/namespaces/default/pods";
-pub(super) const LISTS: &str = "/api/v1/namespaces/default/configmaps";
+pub const TIMEOUT: Duration = Duration::from_secs(3);
+pub const PODS: &str = "/api/v1/namespaces/default/pods";
+pub const LISTS: &str = "/api/v1/namespaces/default/configmaps";
 
 /// A client of one master. After a failure it goes on at the next, if it is `roaming`.
-pub(super) struct Client {
+pub struct Client {
     masters: Endpoint,
     token: String,
     master: usize,
@@ -29,12 +29,12 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn new(masters: &Endpoint, token: &str, master: usize, roaming: bool) -> Self {
+    pub fn new(masters: &Endpoint, token: &str, master: usize, roaming: bool) -> Self {
         Self { masters: masters.clone(), token: token.to_owned(), master, roaming, sender: None }
     }
 
     /// The status code and the body; none if there was no answer in time.
-    pub(super) async fn call(
+    pub async fn call(
         &mut self,
         method: Method,
         path: &str,
@@ -54,19 +54,19 @@ impl Client {
     }
 
     /// The body of a GET that succeeds.
-    pub(super) async fn get(&mut self, path: &str) -> Option<Value> {
+    pub async fn get(&mut self, path: &str) -> Option<Value> {
         self.call(Method::GET, path, None).await.filter(|(code, _)| *code == 200).map(|it| it.1)
     }
 
     /// Opens a watch.
-    pub(super) async fn watch(&mut self, path: &str, after: Revision) -> Option<RecvStream> {
+    pub async fn watch(&mut self, path: &str, after: Revision) -> Option<RecvStream> {
         let path = format!("{path}?watch=true&resourceVersion={after}");
         let response = timeout(TIMEOUT, self.send(Method::GET, &path, None)).await.ok()?.ok()?;
         response.status().is_success().then(|| response.into_body())
     }
 
     /// Gives the connection up.
-    pub(super) fn hang_up(&mut self) {
+    pub fn hang_up(&mut self) {
         self.sender = None;
         self.master += usize::from(self.roaming);
     }
@@ -103,37 +103,37 @@ impl Client {
 }
 
 /// Adds the next frame to `bytes`; false at the end of the stream.
-pub(super) async fn read(stream: &mut RecvStream, bytes: &mut Vec<u8>) -> Result<bool, h2::Error> {
+pub async fn read(stream: &mut RecvStream, bytes: &mut Vec<u8>) -> Result<bool, h2::Error> {
     let Some(frame) = stream.data().await.transpose()? else { return Ok(false) };
     stream.flow_control().release_capacity(frame.len())?;
     bytes.extend_from_slice(&frame);
     Ok(true)
 }
 
-pub(super) fn text(value: &Value) -> String {
+pub fn text(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }
 
-pub(super) fn items(list: &Value) -> &[Value] {
+pub fn items(list: &Value) -> &[Value] {
     list["items"].as_array().map_or(&[], Vec::as_slice)
 }
 
-pub(super) fn name(object: &Value) -> String {
+pub fn name(object: &Value) -> String {
     text(&object["metadata"]["name"])
 }
 
 /// 0 for anything but an object or a list.
-pub(super) fn revision(object: &Value) -> Revision {
+pub fn revision(object: &Value) -> Revision {
     text(&object["metadata"]["resourceVersion"]).parse().unwrap_or(0)
 }
 
 /// Whether a Pod or a Node is Ready.
-pub(super) fn is_ready(object: &Value) -> bool {
+pub fn is_ready(object: &Value) -> bool {
     let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();
     conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
 }
 
-pub(super) fn pod(object: &Value) -> Pod {
+pub fn pod(object: &Value) -> Pod {
     Pod {
         uid: text(&object["metadata"]["uid"]),
         app: text(&object["metadata"]["labels"]["app"]),

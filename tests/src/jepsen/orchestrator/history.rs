@@ -194,28 +194,28 @@ impl History {
 }
 
 /// The file, and the clock of the run.
-pub(super) struct Recorder {
+pub struct Recorder {
     start: Instant,
     file: Mutex<LineWriter<File>>,
 }
 
 impl Recorder {
-    pub(super) fn new(path: &Path) -> std::io::Result<Self> {
+    pub fn new(path: &Path) -> std::io::Result<Self> {
         Ok(Self { start: Instant::now(), file: Mutex::new(LineWriter::new(File::create(path)?)) })
     }
 
-    pub(super) fn now(&self) -> Time {
+    pub fn now(&self) -> Time {
         u64::try_from(self.start.elapsed().as_nanos()).expect("no run takes centuries")
     }
 
-    pub(super) fn write(&self, record: &Record) {
+    pub fn write(&self, record: &Record) {
         let line = serde_json::to_string(record).expect("records are JSON") + "\n";
         let mut file = self.file.lock().expect("nobody panics while writing");
         file.write_all(line.as_bytes()).expect("the disk takes the history");
     }
 
     /// Notes something that must not be.
-    pub(super) fn failure(&self, what: String) {
+    pub fn failure(&self, what: String) {
         self.write(&Record::Failure(Failure { at: self.now(), what }));
     }
 }

@@ -13,9 +13,9 @@
 //! - [`run`]: the order of it all; [`check`]: the verdict.
 
 pub mod history;
-mod api;
-mod work;
-mod watch;
+pub mod api;
+pub mod work;
+pub mod watch;
 mod processes;
 mod nemesis;
 pub mod bugs;

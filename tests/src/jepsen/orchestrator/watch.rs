@@ -10,21 +10,23 @@ use super::history::{Event, Record, Recorder, Revision};
 
 /// A watch is ended after this many events, so that it is resumed also while nothing fails.
 const EVENTS_PER_WATCH: usize = 50;
+/// How the failure of a watcher that is answered 410 begins.
+pub const EXPIRED: &str = "a watch cannot be resumed";
 const RETRY: Duration = Duration::from_millis(100);
 
 /// Follows one collection until it is dropped.
-pub(super) struct Watcher<'a> {
-    pub(super) id: usize,
-    pub(super) client: Client,
-    pub(super) path: &'static str,
-    pub(super) revision: Revision,
+pub struct Watcher<'a> {
+    pub id: usize,
+    pub client: Client,
+    pub path: &'static str,
+    pub revision: Revision,
     /// A seeded bug: it passes over its next event.
-    pub(super) skips: bool,
-    pub(super) log: &'a Recorder,
+    pub skips: bool,
+    pub log: &'a Recorder,
 }
 
 impl Watcher<'_> {
-    pub(super) async fn run(mut self) {
+    pub async fn run(mut self) {
         loop {
             self.watch_once().await;
             self.client.hang_up();
@@ -32,7 +34,8 @@ impl Watcher<'_> {
         }
     }
 
-    async fn watch_once(&mut self) -> Option<()> {
+    /// Follows one watch until it breaks, is silent or has had its share of events.
+    pub async fn watch_once(&mut self) -> Option<()> {
         let mut stream = self.client.watch(self.path, self.revision).await?;
         let (mut bytes, mut count) = (Vec::new(), 0);
         while count < EVENTS_PER_WATCH
@@ -53,7 +56,7 @@ impl Watcher<'_> {
         if event["type"] == "ERROR" {
             // No watcher falls as far behind as the store compacts.
             if object["code"] == 410 {
-                self.log.failure(format!("watcher {} cannot resume: {object}", self.id));
+                self.log.failure(format!("{EXPIRED}: watcher {}: {object}", self.id));
             }
             return None;
         }

@@ -11,8 +11,8 @@ use tokio::time::sleep;
 use super::api::{self, Client, LISTS, PODS};
 use super::history::{Append, GUARDED, ROLLING, Record, Recorder, STATEFUL, View};
 
-pub(super) const REPLICAS: [(&str, usize); 3] = [(ROLLING, 3), (STATEFUL, 3), (GUARDED, 3)];
-pub(super) const MIN_AVAILABLE: usize = 2;
+pub const REPLICAS: [(&str, usize); 3] = [(ROLLING, 3), (STATEFUL, 3), (GUARDED, 3)];
+pub const MIN_AVAILABLE: usize = 2;
 /// The annotation of a pod template that each roll-out changes.
 const VERSION: &str = "version";
 /// Clients append to this many lists at a time, and move on to new ones after so many values.
@@ -20,7 +20,7 @@ const LISTS_AT_ONCE: u64 = 3;
 const VALUES_PER_LISTS: u64 = 300;
 
 /// The objects of a run, whose processes will have `marker` in their environment.
-pub(super) fn manifest(marker: &str) -> String {
+pub fn manifest(marker: &str) -> String {
     let from = |name, path| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}});
     let env = [
         json!({"name": "JEPSEN_RUN", "value": marker}),
@@ -63,7 +63,7 @@ pub(super) fn manifest(marker: &str) -> String {
 }
 
 /// Reads a list and writes it back with one more value, again and again.
-pub(super) async fn append(mut client: Client, next: &AtomicU64, pause: Duration, log: &Recorder) {
+pub async fn append(mut client: Client, next: &AtomicU64, pause: Duration, log: &Recorder) {
     loop {
         sleep(pause).await;
         let value = next.fetch_add(1, Ordering::Relaxed);
@@ -84,7 +84,7 @@ pub(super) async fn append(mut client: Client, next: &AtomicU64, pause: Duration
 }
 
 /// Changes the templates of the Deployment and the StatefulSet, and deletes the latter's pods.
-pub(super) async fn roll_out(mut client: Client) {
+pub async fn roll_out(mut client: Client) {
     for turn in 1_usize.. {
         sleep(Duration::from_secs(2)).await;
         let annotations = json!({VERSION: turn.to_string()});
@@ -101,7 +101,7 @@ pub(super) async fn roll_out(mut client: Client) {
 
 /// Asks for the eviction of each guarded pod, beginning with the `nth`. Several clients do so at
 /// different masters, and only the budget holds them back.
-pub(super) async fn evict(mut client: Client, nth: usize) {
+pub async fn evict(mut client: Client, nth: usize) {
     loop {
         sleep(Duration::from_millis(1500)).await;
         let Some(pods) = client.get(&format!("{PODS}?labelSelector=app={GUARDED}")).await else {
@@ -117,7 +117,7 @@ pub(super) async fn evict(mut client: Client, nth: usize) {
 }
 
 /// Lists everything at one master.
-pub(super) async fn view(client: &mut Client) -> Option<View> {
+pub async fn view(client: &mut Client) -> Option<View> {
     let mut versions = BTreeMap::new();
     for (app, _) in REPLICAS {
         let template = client.get(&path_of(app)).await?["spec"]["template"].take();
