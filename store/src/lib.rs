@@ -42,7 +42,6 @@ pub mod seeded_bugs;
 mod seeded_bugs;
 mod released;
 mod histogram;
-mod text;
 mod varint;
 
 pub mod command;

@@ -285,10 +285,10 @@ pub const REFUSED_DEADLINE: Duration = Duration::from_secs(5);
 /// Distinct API versions that the client metrics have labels for; clients choose these strings.
 pub const CLIENT_VERSIONS_MAX: usize = 16;
 
-/// Lines about slow requests, or slow applies, in one second; zap's figure in etcd.
+/// Equal lines that etcd logs in one second. Released, and without effect: our log counts repeats.
 pub const SLOW_LINES_PER_SECOND: u64 = 100;
 
-/// Beyond it one line stands for so many; zap's figure in etcd.
+/// Beyond it one line of etcd's stands for so many. Without effect too.
 pub const SLOW_LINES_THEN_EACH: u64 = 100;
 
 /// Bytes of one message of a snapshot; as in etcd.

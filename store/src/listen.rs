@@ -243,6 +243,7 @@ impl Workers {
 
     async fn accept(&self, listener: &Listener, security: &Security, surface: Surface) {
         let stop = if surface == Surface::Peers { &self.stop_peers } else { &self.stop_clients };
+        let log = |error: &io::Error| tracing::warn!(%error, "a connection could not be accepted");
         loop {
             let permit = Arc::clone(&self.permits).acquire_owned();
             let reserved = Arc::clone(&self.peer_permits).acquire_owned();
@@ -251,21 +252,13 @@ impl Workers {
                 permit = permit => permit.expect("never closed"),
                 () = stop.cancelled() => return,
             };
-            let accepted = tokio::select! {
-                accepted = listener.accept() => accepted,
+            let socket = tokio::select! {
+                socket = base::accept::next_from(|| listener.accept(), log) => socket,
                 () = stop.cancelled() => return,
             };
-            let assigned = match accepted {
-                Ok(socket) => {
-                    self.assign(Transport::Socket(socket, security.clone()), surface, Some(permit))
-                        .await
-                }
-                Err(error) => Err(error),
-            };
-            if let Err(error) = assigned {
-                // Out of descriptors, or the peer was gone already: neither may end the acceptor.
-                tracing::warn!(%error, "a connection could not be accepted");
-                tokio::time::sleep(Duration::from_millis(10)).await;
+            let transport = Transport::Socket(socket, security.clone());
+            if let Err(error) = self.assign(transport, surface, Some(permit)).await {
+                log(&error);
             }
         }
     }

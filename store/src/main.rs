@@ -149,11 +149,12 @@ fn run(config: Config) -> Result<Signal, ExitCode> {
         tracing::info!(signal = received.as_str(), "received signal; shutting down");
         notify::notify_systemd(notify::STOPPING);
         node.shutdown().await;
-        tracing::info!("stopped");
+tracing::info!("stopped");
         Ok(received)
     });
     // A start that was given up may still be reading data.
     runtime.shutdown_background();
+    base::repeats::flush();
     ended
 }
 

@@ -116,7 +116,7 @@ ALL = (
         "damaged-files",
         "a start for each file of a master and a node, emptied and truncated",
         own="test(/^files::each_file_in_turn/)",
-        paths=(f"{CRATES}base/", "tests/cluster/machines/files.rs"),
+        paths=("store/base/", "tests/cluster/machines/files.rs"),
         minutes=1.5,
     ),
     SEEDED_BUGS,

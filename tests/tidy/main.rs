@@ -206,9 +206,10 @@ fn pure_folders_touch_neither_clock_nor_chance_nor_world() {
         "tonic::",
         "Uuid::new",
     ];
-    let [store, orchestrator] = ["store/src/", "orchestrator/"].map(pure_modules);
+    let [store, base, orchestrator] =
+        ["store/src/", "store/base/", "orchestrator/"].map(pure_modules);
     let store = Vec::from_iter(store.iter().map(String::as_str));
-    let orchestrator = Vec::from_iter(orchestrator.iter().map(String::as_str));
+    let orchestrator = Vec::from_iter(orchestrator.iter().chain(&base).map(String::as_str));
     forbid(WORLD, &[&store[..], &orchestrator].concat(), &[]);
     // A result that every replica must compute alike may not depend on the order of a hash map.
     forbid(
@@ -231,6 +232,8 @@ fn the_store_takes_time_and_chance_from_one_place() {
     });
     none("use tokio's Instant", imports_instant.map(|(p, _)| p.display().to_string()).collect());
     forbid(&["rand::"], store, &["store/src/random.rs"]);
+    // The jitter of `base` does not come from there.
+    forbid(&["backoff::jitter", ".next_delay()", "backoff.wait()"], store, &[]);
 }
 
 /// The orchestrator's crates, from the top down. The components share one layer.
@@ -256,7 +259,8 @@ const LAYERS: [&str; 16] = [
 
 /// The crates that a crate of the orchestrator names, without those for its tests.
 fn direct_dependencies(name: &str) -> Vec<String> {
-    let manifest = read(Path::new(&format!("orchestrator/crates/{name}/Cargo.toml")));
+    let folder = if name == "base" { "store" } else { "orchestrator/crates" };
+    let manifest = read(Path::new(&format!("{folder}/{name}/Cargo.toml")));
     let product = manifest.split("[dev-dependencies]").next().unwrap_or(&manifest);
     let names = product.lines().filter_map(|line| line.split(['.', ' ']).next());
     names.filter(|name| layer(name).is_some()).map(String::from).collect()
@@ -288,7 +292,9 @@ fn crates_that_name_no_kind_are_built_without_the_kinds() {
 #[test]
 fn arrows_between_crates_point_one_way() {
     let manifests = ending_in("Cargo.toml");
-    let manifests = some("crate", manifests.iter().filter(|(p, _)| p.starts_with("orchestrator")));
+    let has_layer =
+        |path: &Path| path.starts_with("orchestrator") || path.starts_with("store/base");
+    let manifests = some("crate", manifests.iter().filter(|(path, _)| has_layer(path)));
     assert_eq!(
         manifests.len(),
         LAYERS.join(" ").split(' ').count(),
@@ -315,7 +321,13 @@ fn arrows_between_crates_point_one_way() {
         }
     }
     none("a crate depends only on lower layers, and only two on the store", offences);
-    forbid(&["orchestrator::", "kubernetes", "Kubernetes"], &["store/"], &[]);
+    // The accept loop has a log target for the orchestrator's servers.
+    forbid(
+        &["orchestrator::", "kubernetes", "Kubernetes"],
+        &["store/"],
+        &["store/base/src/accept.rs"],
+    );
+    assert!(!needs("controller-runtime", "pki"), "it only passes keys on");
 }
 
 /// The store's modules, from the top down.
@@ -334,7 +346,7 @@ const STORE_LAYERS: [&str; 15] = [
     "wal",
     "machine watch lessor",
     "command fault",
-    "limits tasks random histogram text varint seeded_bugs",
+    "limits tasks random histogram varint seeded_bugs",
 ];
 
 #[test]
@@ -409,7 +421,7 @@ fn words_of_the_wire_stay_at_the_edge() {
 
 #[test]
 fn nothing_is_unbounded_or_detached() {
-    let products = &["store/src/", "orchestrator/src/", "orchestrator/crates/"];
+    let products = &["store/src/", "store/base/", "orchestrator/src/", "orchestrator/crates/"];
     forbid(&["unbounded_channel", "mpsc::unbounded"], products, &[]);
     // The Raft thread has a runtime of its own, which ends these tasks.
     let owners = &["store/src/tasks.rs", "store/src/raft/run.rs", "store/src/raft/forward.rs"];
@@ -439,7 +451,11 @@ fn only_named_files_run_programs() {
     ];
     let builds =
         ["orchestrator/crates/rootfs/build.rs", "orchestrator/crates/log-archive/examples/"];
-    forbid(&["Command::new"], &["orchestrator/crates/"], &[&runners[..], &builds].concat());
+    forbid(
+        &["Command::new"],
+        &["orchestrator/crates/", "store/base/"],
+        &[&runners[..], &builds].concat(),
+    );
 }
 
 /// `tracing`'s own macros would log as `CRATE::MODULE`, which `--log-level orchestrator=…` misses.
@@ -449,8 +465,9 @@ fn log_targets_start_with_orchestrator() {
         ["error", "warn", "info", "debug", "trace"].map(|level| format!("tracing::{level}!"));
     let words = Vec::from_iter(macros.iter().map(String::as_str).chain(["use tracing::"]));
     // `base` lies below `logging`, and spells its target out.
-    let except = ["orchestrator/crates/logging/", "store/base/src/accept.rs"];
-    forbid(&words, &["orchestrator/crates/"], &except);
+    let except =
+        ["orchestrator/crates/logging/", "store/base/src/accept.rs", "store/base/src/repeats/"];
+    forbid(&words, &["orchestrator/crates/", "store/base/"], &except);
 }
 
 #[test]

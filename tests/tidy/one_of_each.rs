@@ -1,26 +1,49 @@
-//! What many crates of the orchestrator need is written once. A second copy is known by its words.
+//! What many crates need is written once. A second copy is known by its words.
 
 use crate::{forbid, none, sources, uses};
 
-/// What to use, the words of a copy, and the paths below `crates/` that may have them.
+const PRODUCTS: [&str; 5] = [
+    "orchestrator/crates/",
+    "orchestrator/src/cli/",
+    "store/src/",
+    "store/base/",
+    "store/auth-crypto/",
+];
+
+/// What to use, the words of a copy, and the paths that may have them: in `store/`, or else below
+/// `orchestrator/crates/`.
 const RULES: &[(&str, &[&str], &[&str])] = &[
     (
         "base::file",
-        &["rename(&temporary", "rename(temporary", "rename(&partial", "\"tmp\")", ".persist("],
-        &["base/src/file.rs"],
+        &[
+            "rename(&temporary",
+            "rename(temporary",
+            "rename(&partial",
+            "rename(&part, &",
+            "\"tmp\")",
+            ".persist(",
+        ],
+        // The other reads etcd's files.
+        &["store/base/src/file.rs", "store/src/image/etcd_log.rs"],
     ),
     (
         "base::backoff",
         &[
             "* 2).min(",
+            "2 * backoff",
             "* 2).clamp(",
             "saturating_mul(1 <<",
             "2_u32.pow(",
             "2u32.pow(",
             "saturating_pow(",
         ],
-        // The outbox doubles a size.
-        &["base/src/backoff.rs", "log-sink/src/outbox.rs"],
+        // The others multiply a size.
+        &[
+            "store/base/src/backoff.rs",
+            "log-sink/src/outbox.rs",
+            "store/src/machine/range.rs",
+            "store/src/logging/file.rs",
+        ],
     ),
     (
         "base::duration",
@@ -32,19 +55,37 @@ const RULES: &[(&str, &[&str], &[&str])] = &[
             "parse::<SignedDuration>",
             "parse::<jiff::SignedDuration>",
         ],
-        &["base/src/duration.rs"],
+        &["store/base/src/duration.rs"],
     ),
-    ("base::size", &["\"MiB\"", "\"MB\""], &["base/src/size.rs"]),
-    ("base::text", &["decode_utf16", "from_utf16", "encoding_rs"], &["base/src/text.rs"]),
-    ("base::table", &["width$}"], &["base/src/table.rs", "ctl/src/print/go.rs"]),
+    ("base::size", &["\"MiB\"", "\"MB\""], &["store/base/src/size.rs"]),
+    ("base::text", &["decode_utf16", "from_utf16", "encoding_rs"], &["store/base/src/text.rs"]),
+    ("base::table", &["width$}"], &["store/base/src/table.rs", "ctl/src/print/go.rs"]),
     (
         "base::accept",
-        &["listener.accept()", ".accept().await", ".accept() =>"],
-        // The shim has no async runtime.
-        &["base/src/accept.rs", "shim/"],
+        &["listener.accept()"],
+        // The shim has no async runtime. The store hands its own kind of listener to the loop.
+        &["store/base/src/accept.rs", "shim/", "store/src/socket.rs", "store/src/listen.rs"],
+    ),
+    (
+        "base::accept",
+        &[".accept().await", ".accept() =>"],
+        &["store/base/src/accept.rs", "store/src/socket.rs"],
     ),
     ("hex", &["{byte:02x}", "{b:02x}"], &[]),
-    ("parking_lot", &["PoisonError", ".lock().expect("], &[]),
+    (
+        "parking_lot",
+        &["PoisonError", ".lock().expect("],
+        // Each says at its head why it needs the locks of std.
+        &[
+            "store/src/engine/shared.rs",
+            "store/src/rpc/lease.rs",
+            "store/src/rpc/watching.rs",
+            "store/src/wal/log.rs",
+            "store/src/wal/memory.rs",
+            "store/src/wal/volatile.rs",
+            "store/src/wal/writer.rs",
+        ],
+    ),
     ("nftables", &["NFNL_SUBSYS_NFTABLES", "NFT_MSG_", "NetlinkNetFilter"], &["nftables/"]),
     (
         "controller-runtime",
@@ -64,6 +105,7 @@ const RULES: &[(&str, &[&str], &[&str])] = &[
             "ingress/src/upstream.rs",
             "log-sink/",
             "tunnel/",
+            "store/src/rpc/peer/",
         ],
     ),
     ("pod-health", &["\"CrashLoopBackOff\"", "\"ImagePullBackOff\""], &["pod-health/", "kubelet/"]),
@@ -76,8 +118,8 @@ const RULES: &[(&str, &[&str], &[&str])] = &[
             "message.contains(\"",
             "message.starts_with(\"",
         ],
-        // A shim of 0.1.0 sends only the text.
-        &["shim/src/protocol.rs"],
+        // A shim of 0.1.0 sends only the text, and so does tonic.
+        &["shim/src/protocol.rs", "store/src/rpc/status.rs"],
     ),
 ];
 
@@ -85,10 +127,15 @@ const RULES: &[(&str, &[&str], &[&str])] = &[
 fn no_second_copy_comes_back() {
     let mut offences = Vec::new();
     for (remedy, words, owners) in RULES {
-        let owners =
-            Vec::from_iter(owners.iter().map(|path| format!("orchestrator/crates/{path}")));
+        let owners = Vec::from_iter(owners.iter().map(|path| {
+            if path.starts_with("store/") {
+                (*path).to_owned()
+            } else {
+                format!("orchestrator/crates/{path}")
+            }
+        }));
         let owners = Vec::from_iter(owners.iter().map(String::as_str));
-        for (path, text) in sources(&["orchestrator/crates/", "orchestrator/src/cli/"], &owners) {
+        for (path, text) in sources(&PRODUCTS, &owners) {
             let places = uses(&path, &text, words);
             offences.extend(places.iter().map(|place| format!("{place}: use {remedy}")));
         }

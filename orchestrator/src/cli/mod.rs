@@ -80,7 +80,9 @@ fn main_with_version(version: &str) -> ExitCode {
         Report::Warning(warning.clone()).send();
     }
     let run = |command| run(command, version);
-    local::run(args.command, &sources.matches, &words, run).unwrap_or_else(|error| {
+    let ended = local::run(args.command, &sources.matches, &words, run);
+    ::logging::flush();
+    ended.unwrap_or_else(|error| {
         print_error(&anyhow::Error::msg(sources.annotate(format!("{error:#}"))));
         ExitCode::FAILURE
     })

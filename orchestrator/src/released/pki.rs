@@ -86,5 +86,5 @@ pub mod pinned {
 }
 
 pub mod unverified {
-    pub use ::pki::unverified::client;
+    pub use ::base::tls::unverified::client;
 }

@@ -1,4 +1,4 @@
-//! The accept loop of every TCP server.
+//! The accept loop of every server.
 //!
 //! Connections beyond a server's limit wait in the kernel's backlog. An error, most likely a lack
 //! of file descriptors, never closes the port: the loop logs it, pauses and tries again.
@@ -14,14 +14,19 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// The next connection, for a server that counts its connections itself. Cancel safe.
 pub async fn next(listener: &TcpListener) -> (TcpStream, SocketAddr) {
-    let mut is_logged = false;
+    next_from(|| listener.accept(), |error| log(listener, error)).await
+}
+
+/// As [`next`], for any kind of listener, and with the caller's own log line.
+pub async fn next_from<T, F: Future<Output = std::io::Result<T>>>(
+    accept: impl Fn() -> F,
+    log: impl Fn(&std::io::Error),
+) -> T {
     loop {
-        match listener.accept().await {
+        match accept().await {
             Ok(accepted) => return accepted,
-            Err(error) if !is_logged => log(listener, &error),
-            Err(_) => {}
+            Err(error) => log(&error),
         }
-        is_logged = true;
         tokio::time::sleep(PAUSE).await;
     }
 }

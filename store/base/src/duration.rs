@@ -20,6 +20,14 @@ pub fn parse_or_seconds(text: &str) -> Option<Duration> {
     parse(text).or_else(|| text.parse::<SignedDuration>().ok()?.try_into().ok())
 }
 
+/// Reads the `--ttl` of a token, be it for clusters or for machines.
+pub fn parse_ttl(text: &str) -> Result<Duration, &'static str> {
+    const TEN_YEARS: Duration = Duration::from_secs(87_600 * 3600);
+    let is_valid =
+        |ttl: &Duration| ttl.is_zero() || (Duration::from_secs(1)..=TEN_YEARS).contains(ttl);
+    parse(text).filter(is_valid).ok_or("expected 0, or a duration from 1s to 87600h")
+}
+
 /// Reads a duration as Go writes it, such as `1h30m` or `-5s`, in seconds.
 pub fn go_seconds(text: &str) -> Option<f64> {
     if text.contains('d') { None } else { seconds(text) }
@@ -68,6 +76,24 @@ pub fn format(duration: Duration) -> String {
     }
 }
 
+/// As Go prints a short duration, to three digits after the point: `1.5s`, `320.125ms`.
+pub fn format_latency(time: Duration) -> String {
+    let micros = time.as_micros();
+    if micros == 0 && !time.is_zero() {
+        return format!("{}ns", time.as_nanos());
+    }
+    let (whole, part, unit) = match micros {
+        0..1_000 => (micros, 0, "µs"),
+        1_000..1_000_000 => (micros / 1_000, micros % 1_000, "ms"),
+        _ => (micros / 1_000_000, micros / 1_000 % 1_000, "s"),
+    };
+    if part == 0 {
+        return format!("{whole}{unit}");
+    }
+    let part = format!("{part:03}");
+    format!("{whole}.{}{unit}", part.trim_end_matches('0'))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -97,6 +123,15 @@ mod tests {
     fn durations_are_printed_as_by_go() {
         for text in ["0s", "823ms", "1.2s", "10s", "5m0s", "1m2.045s", "25h0m0s"] {
             assert_eq!(parse(text).map(format).as_deref(), Some(text));
+        }
+    }
+
+    #[test]
+    fn latencies_keep_three_digits() {
+        for (micros, text) in
+            [(0, "0µs"), (7, "7µs"), (1_500, "1.5ms"), (320_125, "320.125ms"), (2_010_000, "2.01s")]
+        {
+            assert_eq!(format_latency(Duration::from_micros(micros)), text);
         }
     }
 }

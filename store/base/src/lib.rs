@@ -1,12 +1,13 @@
-//! Small things that every component needs, and that must be done the same way in all of them.
+//! Small things that the store and the orchestrator need, and must do the same way everywhere.
 //!
-//! The library `orchestrator` does not export this crate.
+//! Neither library exports this crate.
 
 pub mod accept;
 pub mod backoff;
 pub mod duration;
 pub mod file;
 pub mod regex;
+pub mod repeats;
 pub mod resolv_conf;
 pub mod size;
 pub mod table;

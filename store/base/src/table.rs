@@ -57,6 +57,28 @@ fn align(rows: &[Vec<String>], separator: &str, width_max: usize) -> String {
     text
 }
 
+/// As etcd's tools print: a frame around a head, centred, and one row, aligned to the right.
+pub fn framed(heads: &[String], values: &[String]) -> String {
+    let length = |text: &String| text.chars().count();
+    let widths: Vec<usize> =
+        heads.iter().zip(values).map(|(head, value)| length(head).max(length(value))).collect();
+    let rule = |left: &str, middle: &str, right: &str| {
+        let cells: Vec<String> = widths.iter().map(|width| "─".repeat(width + 2)).collect();
+        format!("{left}{}{right}\n", cells.join(middle))
+    };
+    let row = |cells: Vec<String>| format!("│{}│\n", cells.join("│"));
+    let head = heads.iter().zip(&widths).map(|(head, width)| format!(" {head:^width$} "));
+    let values = values.iter().zip(&widths).map(|(value, width)| format!(" {value:>width$} "));
+    [
+        rule("┌", "┬", "┐"),
+        row(head.collect()),
+        rule("├", "┼", "┤"),
+        row(values.collect()),
+        rule("└", "┴", "┘"),
+    ]
+    .concat()
+}
+
 /// Collects lines and aligns them.
 pub struct TabWriter {
     text: String,

@@ -47,6 +47,18 @@ pub fn decode_lossy(bytes: &[u8]) -> String {
     Decoded::new(bytes).text
 }
 
+/// For a file that may be binary: converts it only if a byte order mark says that it is text.
+/// Malformed bytes stay, for the file's reader to refuse.
+pub fn to_utf8(bytes: Vec<u8>) -> Vec<u8> {
+    match &bytes[..] {
+        [0xef, 0xbb, 0xbf, text @ ..] => text.to_vec(),
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] if bytes.len().is_multiple_of(2) => {
+            decode(&bytes).map_or(bytes, String::into_bytes)
+        }
+        _ => bytes,
+    }
+}
+
 /// Decodes `%XX`, `None` for a bad escape or text that is not UTF-8.
 pub fn percent_decode(text: &str) -> Option<String> {
     let mut bytes = Vec::with_capacity(text.len());
@@ -66,6 +78,11 @@ pub fn percent_decode(text: &str) -> Option<String> {
 /// As [`percent_decode`], for a name or value in a query string, where `+` is a space.
 pub fn query_decode(text: &str) -> Option<String> {
     percent_decode(&text.replace('+', " "))
+}
+
+/// As [`query_decode`], and reads `%+1` as `%01`, as released kubelets do.
+pub fn query_decode_lenient(text: &str) -> Option<String> {
+    query_decode(&text.replace("%+", "%0"))
 }
 
 /// Escapes line breaks and all that would command a terminal. Tabs stay.
@@ -128,5 +145,33 @@ mod tests {
         assert_eq!(printable("grüß\t\\n 世界"), "grüß\t\\n 世界");
         assert_eq!(printable("\x1b[2J\u{9b}\x07\x7f\r\n"), r"\u{1b}[2J\u{9b}\u{7}\u{7f}\r\n");
         assert_eq!(printable_lines("a\r\nb"), "a\\r\nb");
+    }
+
+    #[test]
+    fn a_byte_order_mark_says_how_a_text_is_written() {
+        let text = "name: ü😀\r\n";
+        let utf16 = |order: fn(u16) -> [u8; 2]| {
+            let units = std::iter::once(0xfeff).chain(text.encode_utf16());
+            units.flat_map(order).collect::<Vec<u8>>()
+        };
+        for written in [
+            text.as_bytes().to_vec(),
+            format!("\u{feff}{text}").into_bytes(),
+            utf16(u16::to_le_bytes),
+            utf16(u16::to_be_bytes),
+        ] {
+            assert_eq!(to_utf8(written), text.as_bytes());
+        }
+        assert_eq!(to_utf8(b"\xff\xfea".to_vec()), b"\xff\xfea", "half a unit");
+        assert_eq!(to_utf8(b"\xff\xfe\0\xd8".to_vec()), b"\xff\xfe\0\xd8", "half a pair");
+    }
+
+    #[test]
+    fn only_the_lenient_decoder_takes_a_sign_in_an_escape() {
+        assert_eq!(query_decode_lenient("%+1+%25+a").as_deref(), Some("\u{1} % a"));
+        assert_eq!(query_decode("%+1"), None);
+        for malformed in ["%+", "%++", "%1+", "%-1", "%%+1"] {
+            assert_eq!(query_decode_lenient(malformed), None, "{malformed}");
+        }
     }
 }

@@ -13,13 +13,13 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr as _;
 use std::time::Duration;
 
+use base::duration;
 use jsonwebtoken::{Algorithm, Header, Validation};
 use serde::{Deserialize, Serialize};
 
 use super::Denied;
 use super::keys::{KeyError, Keys};
 use crate::command::Login;
-use crate::config::duration;
 
 /// How long a token is good if no `ttl` is given; etcd's.
 const TTL_DEFAULT: Duration = Duration::from_secs(5 * 60);

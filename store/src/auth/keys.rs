@@ -14,8 +14,6 @@ use rustls::pki_types::pem::{PemObject as _, SectionKind};
 use x509_parser::prelude::FromDer as _;
 use x509_parser::{certificate::X509Certificate, x509::SubjectPublicKeyInfo};
 
-use crate::text;
-
 /// Why the keys cannot be used. Never includes key material.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", self.text())]
@@ -60,7 +58,8 @@ impl Keys {
             let sign = Some(EncodingKey::from_secret(secret));
             return Ok(Self { sign, verify: DecodingKey::from_secret(secret) });
         }
-        let [private, public] = [private, public].map(|pem| Some(text::to_utf8(pem?.to_vec())));
+        let [private, public] =
+            [private, public].map(|pem| Some(base::text::to_utf8(pem?.to_vec())));
         let pair = private.map(|pem| Pair::read(algorithm, &pem)).transpose()?;
         let public = public.map(|pem| public_key(&pem).ok_or(KeyError::Public)).transpose()?;
         let (sign, public) = match (pair, public) {
@@ -114,9 +113,11 @@ struct Pair {
 impl Pair {
     fn read(algorithm: Algorithm, pem: &[u8]) -> Result<Self, KeyError> {
         let key =
-            PrivateKeyDer::from_pem_slice(pem).map_err(|_| match text::has_passphrase(pem) {
-                true => KeyError::Encrypted,
-                false => KeyError::Private,
+            PrivateKeyDer::from_pem_slice(pem).map_err(|_| {
+                match base::tls::has_passphrase(pem) {
+                    true => KeyError::Encrypted,
+                    false => KeyError::Private,
+                }
             })?;
         Self::of(algorithm, &key).ok_or(KeyError::Private)
     }

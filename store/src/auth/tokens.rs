@@ -8,8 +8,9 @@
 //! issued, as in etcd: it tells a lagging member that it has to wait.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::limits::TOKENS_MAX;
 use crate::random::Random;
@@ -32,7 +33,7 @@ impl Tokens {
     }
 
     fn table(&self) -> (MutexGuard<'_, Table>, Duration) {
-        (self.table.lock().expect("a panic under this lock ends the process"), self.epoch.elapsed())
+        (self.table.lock(), self.epoch.elapsed())
     }
 
     pub(super) fn assign(&self, user: String, index: u64, random: &Random) -> String {

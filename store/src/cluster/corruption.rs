@@ -10,6 +10,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::backoff::Backoff;
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
@@ -91,7 +92,7 @@ async fn check(member: &Member) -> Result<Verdict, Unavailable> {
 /// Checks until a majority has confirmed this member's data, or an alarm is active. A member that
 /// was `repaired` then disarms the alarms of members that are gone, its former self among them.
 pub(crate) async fn check_until_confirmed(member: &Member, repaired: bool) {
-    let mut backoff = member.election_timeout;
+    let mut backoff = Backoff::new(member.election_timeout, BACKOFF_MAX);
     loop {
         if let Ok(verdict) = check(member).await {
             if verdict.confirmed && (!repaired || disarm_removed(member).await.is_ok()) {
@@ -104,8 +105,7 @@ pub(crate) async fn check_until_confirmed(member: &Member, repaired: bool) {
                 return;
             }
         }
-        sleep(backoff).await;
-        backoff = BACKOFF_MAX.min(2 * backoff);
+        sleep(backoff.next_exact()).await;
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use base::backoff::Backoff;
 use hickory_resolver::TokioResolver;
 use hickory_resolver::proto::rr::RData;
 
@@ -110,7 +111,7 @@ async fn from_service(
     let id = ids::derive(&own, &member.advertise_peer_urls, &service.token).member.0;
     let directory = format!("/_etcd/registry/{}", service.token.trim_matches('/'));
     let key = format!("{directory}/members/{id:x}");
-    let mut backoff = POLL;
+    let mut backoff = Backoff::new(POLL, BACKOFF_MAX);
     for url in service.endpoints.iter().cycle() {
         let attempt = async {
             let mut client = DiscoveryClient::connect(service, url).await?;
@@ -130,8 +131,7 @@ async fn from_service(
             Ok(outcome) => return outcome.map_err(|reason| format!("discovery: {reason}")),
             Err(error) => tracing::warn!(%url, error, "retry connecting to discovery service"),
         }
-        tokio::time::sleep(backoff).await;
-        backoff = BACKOFF_MAX.min(2 * backoff);
+        tokio::time::sleep(backoff.next_exact()).await;
     }
     Err("--discovery-endpoints is empty".to_owned())
 }

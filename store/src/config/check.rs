@@ -5,13 +5,15 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use base::duration;
+
 use super::flags::RawOptions;
 use super::places::ResolvedUrls;
 use super::{
     Allowed, AuthConfig, AutoCompaction, CheckConfig, ClusterConfig, ClusterMap, CompactionPace,
     Config, ConfigError, Discovery, DiskConfig, FeatureGates, HttpConfig, KeepaliveConfig,
     ListenConfig, MemberConfig, RaftConfig, RequestConfig, StorageKind, TokenKind, Url, Versions,
-    discovery, duration, invalid, logging, tls, urls,
+    discovery, invalid, logging, tls, urls,
 };
 use crate::limits::{
     CLUSTER_CACHE_BYTES, COMPACT_BATCH_VERSIONS, COMPACT_REST, QUOTA_BYTES_DEFAULT,

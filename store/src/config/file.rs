@@ -18,7 +18,6 @@ use super::flags::{RawOptions, Source};
 use super::table::{self, Flag, Kind};
 use super::{ConfigError, invalid};
 use crate::limits::CONFIG_FILE_BYTES_MAX;
-use crate::text;
 
 /// Reads a file, which may be in UTF-16.
 pub(super) fn read(path: &str) -> Result<String, ConfigError> {
@@ -31,7 +30,7 @@ pub(super) fn read(path: &str) -> Result<String, ConfigError> {
     if bytes.len() as u64 > bytes_max {
         return Err(too_long());
     }
-    String::from_utf8(text::to_utf8(bytes)).map_err(|error| {
+    String::from_utf8(base::text::to_utf8(bytes)).map_err(|error| {
         let before = &error.as_bytes()[..error.utf8_error().valid_up_to()];
         let line = 1 + before.iter().filter(|byte| **byte == b'\n').count();
         invalid(format!(

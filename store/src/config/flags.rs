@@ -11,8 +11,10 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use base::duration;
+
 use super::table::{self, Flag, Kind, Support};
-use super::{Allowed, ConfigError, FeatureGates, Url, duration};
+use super::{Allowed, ConfigError, FeatureGates, Url};
 
 /// Where an option came from, for messages.
 #[derive(Clone, Copy)]

@@ -10,7 +10,6 @@
 //! into those that are `non_exhaustive`, or into a new part of [`Config`].
 
 mod check;
-pub(crate) mod duration;
 mod discovery;
 mod file;
 mod flags;

@@ -517,9 +517,9 @@ fn go_durations() {
     for (text, seconds) in
         [("5s", 5.0), ("1h30m", 5400.0), ("100ms", 0.1), ("1.5s", 1.5), ("0", 0.0)]
     {
-        assert_eq!(duration::parse(text), Some(Duration::from_secs_f64(seconds)), "{text}");
+        assert_eq!(base::duration::parse(text), Some(Duration::from_secs_f64(seconds)), "{text}");
     }
     for text in ["", "5", "-1s", "s", "1x", "1.2.3s"] {
-        assert_eq!(duration::parse(text), None, "{text}");
+        assert_eq!(base::duration::parse(text), None, "{text}");
     }
 }

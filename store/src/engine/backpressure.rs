@@ -13,14 +13,12 @@
 //!  run being filled    ███████████████░░░░░   75 %: writes may add the last quarter in that time
 //! ```
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-use super::{run::RunLimits, shared::HELD};
+use super::run::RunLimits;
 use crate::{
     command::RevisionEvents,
     limits::{CHECKPOINT_HURRY_MAX, ENTRY_DELAY_MAX, MEMTABLES_FROZEN_MAX},
@@ -83,7 +81,7 @@ impl Backpressure {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect(HELD)
+        self.state.lock()
     }
 
     /// What an entry has added to a run, in parts of a full one.

@@ -9,13 +9,14 @@ use std::{
     cmp::Reverse,
     ops::Bound,
     sync::{
-        Arc, RwLock,
+        Arc,
         atomic::{AtomicUsize, Ordering},
     },
 };
 
 use bytes::Bytes;
 use crossbeam_skiplist::{SkipMap, map::Entry};
+use parking_lot::RwLock;
 
 use super::filter::Filter;
 use crate::{
@@ -237,7 +238,7 @@ pub(super) struct Log {
 impl Log {
     fn push(&self, revised: Arc<RevisionEvents>, traces: Vec<ChangeMeta>) {
         assert_eq!(revised.events.len(), traces.len(), "each change has a trace");
-        let mut revisions = self.revisions.write().expect("no holder of the lock panics");
+        let mut revisions = self.revisions.write();
         if let Some(last) = revisions.last() {
             assert_eq!(revised.revision, last.revised.revision.next(), "revisions have no gaps");
         }
@@ -246,13 +247,13 @@ impl Log {
 
     /// The first revision here.
     pub(super) fn first(&self) -> Option<Revision> {
-        let revisions = self.revisions.read().expect("no holder of the lock panics");
+        let revisions = self.revisions.read();
         revisions.first().map(|logged| logged.revised.revision)
     }
 
     /// Up to `count` revisions from a given one on; none if that one is not here.
     pub(super) fn from(&self, from: Revision, count: usize) -> Vec<Logged> {
-        let revisions = self.revisions.read().expect("no holder of the lock panics");
+        let revisions = self.revisions.read();
         let Some(first) = revisions.first() else { return Vec::new() };
         let Ok(skip) = usize::try_from(from.0 - first.revised.revision.0) else {
             return Vec::new();

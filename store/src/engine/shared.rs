@@ -10,6 +10,9 @@
 //! Three locks, each held for moments. `core` (the machine's state) is taken to apply or to freeze;
 //! `current` (what readers see) and `queue` (what is to be written) may be taken while holding it,
 //! never the other way round.
+//!
+//! The locks are std's, because threads wait on them. `parking_lot` queues waiters in one table for
+//! the whole process, which a member that the simulation kills could leave locked for the others.
 
 use std::{
     any::Any,

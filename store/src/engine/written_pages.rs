@@ -7,9 +7,10 @@
 //!
 //! Other pages are not compared: reading them might wait for the disk.
 
-use std::{io, sync::Mutex};
+use std::io;
 
-use super::shared::HELD;
+use parking_lot::Mutex;
+
 use crate::wal::disk::File;
 
 const PAGE_BYTES: u64 = 4096;
@@ -28,7 +29,7 @@ struct State {
 impl WrittenPages {
     /// Notes a write, and returns whether an earlier one has left the same bytes in the file.
     pub(super) fn is_repeat(&self, file: &dyn File, offset: u64, data: &[u8]) -> io::Result<bool> {
-        let State { bits, buffer } = &mut *self.0.lock().expect(HELD);
+        let State { bits, buffer } = &mut *self.0.lock();
         let page = usize::try_from(offset / PAGE_BYTES).map_err(io::Error::other)?;
         let (word, bit) = (page / 64, 1 << (page % 64));
         bits.resize(bits.len().max(word + 1), 0);
@@ -42,6 +43,6 @@ impl WrittenPages {
 
     /// Forgets all writes, at the end of a transaction.
     pub(super) fn clear(&self) {
-        *self.0.lock().expect(HELD) = State::default();
+        *self.0.lock() = State::default();
     }
 }

@@ -1,8 +1,6 @@
 //! Plain HTTP on the peer port: what etcd has there for operators, and the response to etcd's
 //! members.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-
 use http::{HeaderValue, Method, Response, request::Parts};
 use tonic::body::Body;
 
@@ -37,16 +35,11 @@ fn probing() -> String {
     format!("{{\"OK\":true,\"Now\":\"{date}T{hour:02}:{minute:02}:{second:02}.{nanos:09}Z\"}}\n")
 }
 
-/// etcd tries again many times a second, so the log tells of it ever more rarely.
 fn refuse_etcd(request: &Parts) -> Response<Body> {
     const TEXT: &str =
         "a member of etcd's was refused: etcd and this store cannot be in one cluster";
-    static REFUSED: AtomicU64 = AtomicU64::new(1);
-    let times = REFUSED.fetch_add(1, Relaxed);
-    if times.is_power_of_two() {
-        let from = request.headers.get("X-Server-From").and_then(|from| from.to_str().ok());
-        tracing::error!(from, times, "{TEXT}");
-    }
+    let from = request.headers.get("X-Server-From").and_then(|from| from.to_str().ok());
+    tracing::error!(from, "{TEXT}");
     refuse(412, format!("{TEXT}\n"))
 }
 

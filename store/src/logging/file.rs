@@ -156,19 +156,13 @@ fn is_time(text: &str) -> bool {
 
 /// Puts a compressed file in a file's place.
 fn compress(path: &Path) -> io::Result<()> {
-    let mut name = path.as_os_str().to_owned();
-    name.push(".gz");
-    let packed =
-        OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&name)?;
-    let mut packer = flate2::write::GzEncoder::new(packed, flate2::Compression::default());
-    let copied = File::open(path).and_then(|mut plain| {
-        share_alike(packer.get_ref(), &plain.metadata()?)?;
-        io::copy(&mut plain, &mut packer)
-    });
-    if let Err(error) = copied.and_then(|_| packer.finish()) {
-        std::fs::remove_file(&name)?;
-        return Err(error);
-    }
+    let mut plain = File::open(path)?;
+    let packed = base::file::Replacement::new(&path.with_added_extension("gz"), 0o600)?;
+    share_alike(packed.file(), &plain.metadata()?)?;
+    let mut packer = flate2::write::GzEncoder::new(packed.file(), flate2::Compression::default());
+    io::copy(&mut plain, &mut packer)?;
+    packer.finish()?;
+    packed.commit()?;
     std::fs::remove_file(path)
 }
 

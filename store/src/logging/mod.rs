@@ -2,7 +2,7 @@
 //!
 //! A line is written whole to every output, on the thread that logs it. A full pipe or a slow disk
 //! therefore slows the store, as in etcd. A line that cannot be written is dropped: the data matter
-//! more than the log.
+//! more than the log. Repeated warnings are counted instead: [`base::repeats`].
 //!
 //! Lines contain sizes, counts, user names and addresses, but never keys, values, passwords or
 //! tokens.
@@ -13,8 +13,8 @@ mod zap;
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
+use base::repeats::Folded;
 use parking_lot::Mutex;
 use tracing_subscriber::fmt::MakeWriter;
 
@@ -40,10 +40,15 @@ pub fn install(config: &LogConfig) -> Result<(), LogError> {
         crate::raft::LOG_FILTER
     ));
     let format = if config.json { Zap::Json } else { Zap::Console };
+    let outputs = Outputs::open(config)?;
+    let for_counts = outputs.clone();
+    let format = Folded::new(format, move |line, count| {
+        let _ = (&for_counts).write_all(format.with_count(line, count).as_bytes());
+    });
     let installed = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .event_format(format)
-        .with_writer(Outputs::open(config)?)
+        .with_writer(outputs)
         .try_init();
     if installed.is_err() {
         tracing::warn!("log lines already have a destination; the configured one is not used");
@@ -115,24 +120,6 @@ impl Write for &Outputs {
     }
 }
 
-/// A duration as Go prints it, to three digits after the point: `1.5s`, `320.125ms`.
-pub(crate) fn go_duration(time: Duration) -> String {
-    let micros = time.as_micros();
-    if micros == 0 && !time.is_zero() {
-        return format!("{}ns", time.as_nanos());
-    }
-    let (whole, part, unit) = match micros {
-        0..1_000 => (micros, 0, "µs"),
-        1_000..1_000_000 => (micros / 1_000, micros % 1_000, "ms"),
-        _ => (micros / 1_000_000, micros / 1_000 % 1_000, "s"),
-    };
-    if part == 0 {
-        return format!("{whole}{unit}");
-    }
-    let part = format!("{part:03}");
-    format!("{whole}.{}{unit}", part.trim_end_matches('0'))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -151,15 +138,6 @@ mod tests {
         let read = Layer { text: "cannot read: no such file", source: Some(Box::new(file)) };
         let start = Layer { text: "cannot start", source: Some(Box::new(read)) };
         assert_eq!(in_full(&start), "cannot start: cannot read: no such file");
-    }
-
-    #[test]
-    fn durations_are_gos() {
-        for (micros, text) in
-            [(0, "0µs"), (7, "7µs"), (1_500, "1.5ms"), (320_125, "320.125ms"), (2_010_000, "2.01s")]
-        {
-            assert_eq!(go_duration(Duration::from_micros(micros)), text);
-        }
     }
 
     #[test]

@@ -11,11 +11,26 @@ use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
 /// A line format.
+#[derive(Clone, Copy)]
 pub(super) enum Zap {
     /// For programs.
     Json,
     /// For people.
     Console,
+}
+
+impl Zap {
+    /// Adds the field `repeated`, and a line break, to a line of this format.
+    pub(super) fn with_count(self, line: &str, count: u64) -> String {
+        let open = line.strip_suffix('}').unwrap_or(line);
+        // The columns are time, level, caller, message and fields.
+        let has_fields = line.split('\t').count() == 5;
+        match self {
+            Self::Json => format!("{open},\"repeated\":{count}}}\n"),
+            Self::Console if has_fields => format!("{open}, \"repeated\": {count}}}\n"),
+            Self::Console => format!("{line}\t{{\"repeated\": {count}}}\n"),
+        }
+    }
 }
 
 impl<S, N> FormatEvent<S, N> for Zap
@@ -158,11 +173,19 @@ impl fmt::Display for Json<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Json, OneLine};
+    use super::{Json, OneLine, Zap};
 
     #[test]
     fn strings_are_escaped() {
         assert_eq!(Json("a\"b\\c\n\u{1}é").to_string(), r#""a\"b\\c\n\u0001é""#);
         assert_eq!(OneLine("a\nb\u{1b}[0m").to_string(), r"a\nb\u{1b}[0m");
+    }
+
+    #[test]
+    fn a_count_is_one_more_field() {
+        assert_eq!(Zap::Json.with_count(r#"{"msg":"a"}"#, 2), "{\"msg\":\"a\",\"repeated\":2}\n");
+        let console = |rest| Zap::Console.with_count(&format!("0\twarn\ta.rs:1\t{rest}"), 2);
+        assert!(console("{a}").ends_with("\t{a}\t{\"repeated\": 2}\n"));
+        assert!(console("a\t{\"n\": 1}").ends_with("\ta\t{\"n\": 1, \"repeated\": 2}\n"));
     }
 }

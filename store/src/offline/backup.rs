@@ -1,12 +1,13 @@
 //! Backups: writing one from a stopped data directory, and what is in one.
 
 use std::{
-    fs::{self, File, OpenOptions},
+    fs::File,
     io::{BufWriter, Write as _},
-    os::unix::fs::OpenOptionsExt as _,
-    path::{Path, PathBuf},
+    path::PathBuf,
 };
 
+use base::file::Replacement;
+use base::size;
 use clap::Args;
 
 use super::{
@@ -43,36 +44,27 @@ impl Export {
         // Of several members, the one that has most has all that was acknowledged.
         Context::report(&format!("the last log entry in it is {}", snapshot.applied.unwrap_or(0)));
         let export = image::Export::measure_for(snapshot, &version)?;
-        let part = self.file.with_extension("part");
-        let written = self.write(&export, &part);
-        if written.is_err() {
-            // Without its end it is worthless; that it may stay changes nothing about the failure.
-            let _ = fs::remove_file(&part);
-        }
-        written?;
-        fs::rename(&part, &self.file)?;
-        restore::sync_parent(&self.file)?;
+        self.write(&export)?;
         Context::report(&format!(
             "exported revision {} into {} ({})",
             export.revision(),
             self.file.display(),
-            print::bytes(export.bytes())
+            size::decimal_rounded(export.bytes())
         ));
         Ok(())
     }
 
     /// For the owner's eyes only: what is stored may be secret.
-    fn write(&self, export: &image::Export, part: &Path) -> Result<(), Failure> {
-        let mut options = OpenOptions::new();
-        options.write(true).create(true).truncate(true).mode(0o600);
-        let file = options.open(part)?;
+    fn write(&self, export: &image::Export) -> Result<(), Failure> {
+        let part = Replacement::via(self.file.with_extension("part"), &self.file, 0o600)?;
+        let file = part.file().try_clone()?;
         let mut told =
             ProgressWriter { out: BufWriter::new(file), written: 0, all: export.bytes() };
         let digest = export.write(&mut told)?;
         let mut out = told.out;
         out.write_all(&digest)?;
-        let file: File = out.into_inner().map_err(std::io::IntoInnerError::into_error)?;
-        Ok(file.sync_all()?)
+        out.flush()?;
+        Ok(part.commit()?)
     }
 }
 
@@ -91,8 +83,8 @@ impl image::Sink for ProgressWriter {
         let before = self.written / PROGRESS_EVERY;
         self.written += bytes.len() as u64;
         if self.written / PROGRESS_EVERY > before {
-            let written = print::bytes(self.written);
-            let all = print::bytes(self.all);
+            let written = size::decimal_rounded(self.written);
+            let all = size::decimal_rounded(self.all);
             Context::report(&format!("{written} of {all} written"));
         }
         Ok(())
@@ -123,7 +115,7 @@ impl Status {
                 field("revision", "Revision", "revision", status.revision.into()),
                 field("totalKey", "Keys", "total keys", status.total_keys.into()),
                 Field {
-                    shown: Some(print::bytes(status.total_bytes)),
+                    shown: Some(size::decimal_rounded(status.total_bytes)),
                     ..field("totalSize", "Size", "total size", status.total_bytes.into())
                 },
                 field("version", "Version", "version", status.version.into()),

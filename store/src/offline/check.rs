@@ -7,6 +7,7 @@ use std::{
     sync::Arc,
 };
 
+use base::size;
 use clap::Args;
 
 use super::{
@@ -125,8 +126,8 @@ impl Defrag {
         let (before, after) = retry_while_locked(context, || maintenance::shrink(&self.dir.db()))?;
         Context::report(&format!(
             "the database took {} and takes {}",
-            print::bytes(before),
-            print::bytes(after)
+            size::decimal_rounded(before),
+            size::decimal_rounded(after)
         ));
         Ok(())
     }

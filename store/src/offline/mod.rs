@@ -53,7 +53,7 @@ struct Command {
 }
 
 fn duration(text: &str) -> Result<Duration, String> {
-    crate::config::duration::parse(text).ok_or_else(|| format!("{text:?} is no duration like 10s"))
+    base::duration::parse(text).ok_or_else(|| format!("{text:?} is no duration like 10s"))
 }
 
 #[derive(Debug, Subcommand)]

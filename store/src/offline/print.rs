@@ -84,67 +84,14 @@ pub(super) fn line(text: &str) -> Result<(), Failure> {
     Ok(writeln!(std::io::stdout(), "{text}")?)
 }
 
-/// A frame around a head, centred, and one row, aligned to the right.
 fn table(fields: &[Field], shown: &[String]) -> String {
     let heads: Vec<String> = fields.iter().map(|field| field.column.to_uppercase()).collect();
-    let length = |text: &String| text.chars().count();
-    let widths: Vec<usize> =
-        heads.iter().zip(shown).map(|(head, value)| length(head).max(length(value))).collect();
-    let rule = |left: &str, middle: &str, right: &str| {
-        let cells: Vec<String> = widths.iter().map(|width| "─".repeat(width + 2)).collect();
-        format!("{left}{}{right}\n", cells.join(middle))
-    };
-    let row = |cells: Vec<String>| format!("│{}│\n", cells.join("│"));
-    let head = heads.iter().zip(&widths).map(|(head, width)| format!(" {head:^width$} "));
-    let values = shown.iter().zip(&widths).map(|(value, width)| format!(" {value:>width$} "));
-    [
-        rule("┌", "┬", "┐"),
-        row(head.collect()),
-        rule("├", "┼", "┤"),
-        row(values.collect()),
-        rule("└", "┴", "┘"),
-    ]
-    .concat()
-}
-
-/// A number of bytes as people say it: powers of a thousand, two digits at least.
-pub(super) fn bytes(bytes: u64) -> String {
-    const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
-    let mut unit = 0;
-    let mut scale = 1_u64;
-    while bytes / scale >= 1000 {
-        scale *= 1000;
-        unit += 1;
-    }
-    // Rounded twice, as etcdutl does: half up to tenths, then half to even. 659,456 is 660 kB.
-    let tenths = (u128::from(bytes) * 10 + u128::from(scale) / 2) / u128::from(scale);
-    if bytes < 10 {
-        format!("{bytes} B")
-    } else if tenths < 100 {
-        format!("{}.{} {}", tenths / 10, tenths % 10, UNITS[unit])
-    } else {
-        let whole = (tenths + 4 + tenths / 10 % 2) / 10;
-        format!("{whole} {}", UNITS[unit])
-    }
+    base::table::framed(&heads, shown)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn sizes_are_said_as_the_other_tools_say_them() {
-        let said = [0, 9, 10, 999, 1000, 1234, 9949, 12_345, 20_480, 1_500_000, u64::MAX];
-        assert_eq!(
-            said.map(bytes),
-            [
-                "0 B", "9 B", "10 B", "999 B", "1.0 kB", "1.2 kB", "9.9 kB", "12 kB", "20 kB",
-                "1.5 MB", "18 EB"
-            ]
-        );
-        let halves = [659_449, 659_456, 660_549, 660_550, 999_500];
-        assert_eq!(halves.map(bytes), ["659 kB", "660 kB", "660 kB", "661 kB", "1000 kB"]);
-    }
 
     /// As `etcdutl` 3.7.3 printed it.
     #[test]

@@ -16,6 +16,7 @@ use std::{
     sync::Arc,
 };
 
+use base::size;
 use clap::Args;
 
 use super::{
@@ -98,7 +99,7 @@ fn explain(found: &Inspection, damage: &Damage, checked: &Checked) -> Result<(),
             "behind the damage {} entries between {first} and {last} are intact by themselves \
              ({}, in {} files)",
             lost.entries,
-            print::bytes(lost.bytes),
+            size::decimal_rounded(lost.bytes),
             damage.files.len()
         ))?,
         None => print::line("behind the damage nothing can be read")?,

@@ -152,8 +152,7 @@ pub(super) fn publish(member: &Path) -> Result<(), Failure> {
 
 /// Makes the name of a new or renamed file or directory durable.
 pub(super) fn sync_parent(path: &Path) -> Result<(), Failure> {
-    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-    sync(parent.unwrap_or_else(|| Path::new(".")))
+    base::file::sync_parent(path).map_err(|error| failed("sync the directory of", path, &error))
 }
 
 pub(super) fn sync(directory: &Path) -> Result<(), Failure> {

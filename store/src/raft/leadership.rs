@@ -9,6 +9,8 @@
 //! the leader itself, clears its leader after an election timeout ([`Progress::clear_leader`]) and
 //! restores it on the next contact.
 
+use parking_lot::{Mutex, MutexGuard};
+
 use super::acks::{Acks, Stamp};
 use super::describe::ClusterMember;
 use super::election::VoteSync;
@@ -18,8 +20,8 @@ use super::types::{AppliedState, Entry, Peer, Vote};
 use crate::seeded_bugs::Bug;
 use openraft::{EntryPayload, Membership};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -362,7 +364,7 @@ impl Progress {
     }
 
     fn configurations(&self) -> MutexGuard<'_, Configurations> {
-        self.configurations.lock().expect("nothing panics with the lock")
+        self.configurations.lock()
     }
 
     /// The applied membership. Before the first is applied, the initial members use the newest in

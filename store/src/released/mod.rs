@@ -3,6 +3,7 @@
 
 #[doc(hidden)]
 pub mod bugs;
+pub(crate) mod peer_refusal;
 
 use std::sync::Arc;
 use std::time::Duration;

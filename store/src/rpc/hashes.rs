@@ -9,7 +9,8 @@
 //! before.
 
 use std::collections::VecDeque;
-use std::sync::Mutex;
+
+use parking_lot::Mutex;
 
 use crate::command::Revision;
 use crate::limits::HASH_KV_CACHE_MAX;
@@ -21,7 +22,7 @@ pub(crate) struct HashKvCache(Mutex<VecDeque<Digest>>);
 impl HashKvCache {
     /// Caches a digest, replacing an older one for the same revision.
     pub(super) fn remember(&self, digest: Digest) {
-        let mut cache = self.0.lock().expect("nothing panics with the lock");
+        let mut cache = self.0.lock();
         cache.retain(|other| other.revision != digest.revision);
         if cache.len() == HASH_KV_CACHE_MAX {
             cache.pop_front();
@@ -31,7 +32,7 @@ impl HashKvCache {
 
     /// The response from before the compaction to a revision.
     pub(super) fn before(&self, compacted: Revision) -> Option<Digest> {
-        let cache = self.0.lock().expect("nothing panics with the lock");
+        let cache = self.0.lock();
         let found = cache.iter().find(|digest| digest.revision == compacted);
         found.copied().filter(|digest| digest.compacted < compacted)
     }

@@ -1,5 +1,8 @@
 //! The Lease service, and the shell around the lessor: its clock, and the task that proposes the
 //! revocation of expired leases.
+//!
+//! The lock is std's, for unwind safety: a handler's panic is caught, and only poisoning keeps the
+//! member from going on with a half-changed lessor.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};

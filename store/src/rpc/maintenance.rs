@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
+use base::duration::format_latency;
 use proto::etcdserverpb as pb;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::{Caller, Member, read_error, snapshot, status};
 use crate::command::{Alarm, AlarmKind, Command, MemberId, Response as Answer, Revision};
-use crate::logging::go_duration;
 use crate::machine::auth::needs::Requirement;
 use crate::raft::Unavailable;
 
@@ -132,7 +132,7 @@ impl pb::maintenance_server::Maintenance for Maintenance {
         let began = Instant::now();
         tracing::info!("starting defragment");
         self.0.reader.defragment().await.map_err(|fault| status::defragment(&fault))?;
-        tracing::info!(took = go_duration(began.elapsed()), "finished defragment");
+        tracing::info!(took = format_latency(began.elapsed()), "finished defragment");
         // Without a header, as in etcd.
         Ok(Response::new(pb::DefragmentResponse { header: None }))
     }

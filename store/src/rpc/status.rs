@@ -7,6 +7,7 @@
 
 use std::fmt::Display;
 
+use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
 use super::convert::Invalid;
@@ -286,18 +287,42 @@ impl PeerRefusal {
         }
     }
 
-    /// The refusal that a failed call's message stands for. Released peers send nothing else, so
-    /// the messages are part of the protocol.
-    pub(crate) fn parse(message: &str) -> Option<Self> {
+    /// Its value of [`PEER_REFUSAL`].
+    fn code(self) -> &'static str {
+        match self {
+            Self::Version => "version",
+            Self::Cluster => "cluster",
+            Self::Member => "member",
+            Self::Removed => "removed",
+            Self::History => "history",
+            Self::HistoryAndRemoved => "history-and-removed",
+        }
+    }
+
+    /// The refusal that a failed call stands for.
+    pub(crate) fn of(status: &Status) -> Option<Self> {
         use PeerRefusal::{Cluster, History, HistoryAndRemoved, Member, Removed, Version};
+        let Some(code) = status.metadata().get(PEER_REFUSAL) else {
+            return crate::released::peer_refusal::parse(status.message());
+        };
         let all = [Version, Cluster, Member, Removed, History, HistoryAndRemoved];
-        all.into_iter().find(|refusal| refusal.message() == message)
+        all.into_iter().find(|refusal| code == refusal.code())
     }
 }
 
+/// The metadata that says why a peer's call is refused.
+const PEER_REFUSAL: &str = "store-refusal";
+
 /// The status for a refused peer call.
 pub(crate) fn peer(refusal: PeerRefusal) -> Status {
-    Status::failed_precondition(refusal.message())
+    let mut status = Status::failed_precondition(refusal.message());
+    status.metadata_mut().insert(PEER_REFUSAL, MetadataValue::from_static(refusal.code()));
+    status
+}
+
+/// A call to a peer has timed out.
+pub(crate) fn peer_timeout() -> Status {
+    Status::deadline_exceeded("it does not answer in time")
 }
 
 /// Why a candidate gets no vote in a cluster that was taken over from etcd.

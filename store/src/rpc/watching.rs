@@ -1,4 +1,7 @@
 //! Shares the watch hub between threads: a lock around it, and a waker for each stream.
+//!
+//! The lock is std's, for unwind safety: a handler's panic is caught, and only poisoning keeps the
+//! member from going on with a half-changed hub.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -22,9 +22,10 @@ mod tests;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use auth_crypto::x509_v1::Version1;
+use parking_lot::Mutex;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -184,7 +185,7 @@ impl Tls {
     /// The configuration for the next handshake; reloads changed files.
     pub(crate) fn current(&self) -> Arc<ServerConfig> {
         let stamps = read::stamps(&self.watched);
-        let mut current = self.current.lock().expect("nobody panics while holding it");
+        let mut current = self.current.lock();
         if stamps == current.stamps {
             return Arc::clone(&current.server);
         }

@@ -10,7 +10,6 @@ use x509_parser::prelude::FromDer;
 use x509_parser::revocation_list::CertificateRevocationList;
 
 use super::{TlsError, unusable};
-use crate::text;
 
 /// A file's device, inode, size and ctime when it was read. A renewal writes a new file or
 /// retargets a symlink; either changes one of these.
@@ -28,7 +27,7 @@ pub(super) fn stamps(files: &[PathBuf]) -> Vec<Stamp> {
 
 fn bytes(path: &Path) -> Result<Vec<u8>, TlsError> {
     let bytes = std::fs::read(path).map_err(pem::Error::Io).map_err(malformed(path))?;
-    Ok(text::to_utf8(bytes))
+    Ok(base::text::to_utf8(bytes))
 }
 
 fn malformed(path: &Path) -> impl Fn(pem::Error) -> TlsError {
@@ -49,7 +48,7 @@ pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
 /// The key of a PEM file.
 pub(super) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     let bytes = bytes(path)?;
-    PrivateKeyDer::from_pem_slice(&bytes).map_err(|error| match text::has_passphrase(&bytes) {
+    PrivateKeyDer::from_pem_slice(&bytes).map_err(|error| match base::tls::has_passphrase(&bytes) {
         true => unusable(
             path,
             "the key is encrypted, and there is nobody to ask for its passphrase: \

@@ -5,8 +5,6 @@
 //! removed; an in-memory store never writes it. An unusable certificate is renamed and replaced.
 //! That happens to one from etcd, whose key is on a curve that ring lacks.
 
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use rcgen::{
@@ -59,12 +57,7 @@ pub(super) fn in_folder(
 }
 
 fn write(path: &Path, bytes: &[u8]) -> Result<(), TlsError> {
-    let mut options = std::fs::OpenOptions::new();
-    options.write(true).create(true).truncate(true).mode(0o600);
-    options
-        .open(path)
-        .and_then(|mut file| file.write_all(bytes))
-        .map_err(|error| unusable(path, error))
+    base::file::write_atomic(path, bytes, 0o600).map_err(|error| unusable(path, error))
 }
 
 fn make(

@@ -16,6 +16,8 @@
 //!
 //! **Failure.** Whatever the disk refuses is final. The kernel forgets which pages a failed sync
 //! covered, so writing on would be unsafe; the caller stops the node.
+//!
+//! The index has std's lock, which released signatures name.
 
 use super::disk::{Disk, File};
 use super::index::{Index, Segment};

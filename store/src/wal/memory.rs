@@ -8,6 +8,8 @@
 //!
 //! Faults are chosen by the test: after a number of operations, one kind of failure. Randomness is
 //! a seed, so that every run can be repeated.
+//!
+//! The locks are std's: with `parking_lot`'s the released disk would not be `UnwindSafe`.
 
 use super::disk::{Disk, File};
 use std::collections::BTreeMap;

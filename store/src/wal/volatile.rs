@@ -5,6 +5,8 @@
 //! injects no fault: it only keeps bytes, in chunks, so that a file grows without being copied. A
 //! chunk that was never written to, or with zeros only, takes no memory; the log fills its segments
 //! with zeros before it uses them.
+//!
+//! The locks are std's: with `parking_lot`'s the released disk would not be `UnwindSafe`.
 
 use std::collections::BTreeMap;
 use std::io;

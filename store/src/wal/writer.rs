@@ -15,6 +15,9 @@
 //!
 //! Spares are filled with zeros by a second, short-lived thread, in steps with pauses, and only
 //! once the first records were answered: a fresh node serves before it reserves.
+//!
+//! The locks are std's, because threads wait on them. `parking_lot` queues waiters in one table for
+//! the whole process, which a member that the simulation kills could leave locked for the others.
 
 use super::disk::Disk;
 use super::index::{Index, Location};

@@ -30,7 +30,7 @@ use tokio_rustls::TlsConnector;
 use super::annotations::Options;
 use super::body::{RequestBody, ResponseBody, Watchdog};
 use super::server;
-use pki::unverified;
+use base::tls::unverified;
 
 /// Attempts for one request, as in ingress-nginx.
 const ATTEMPTS: usize = 3;

@@ -5,7 +5,7 @@
 
 use jiff::Timestamp;
 
-use base::text::query_decode;
+use base::text::query_decode_lenient;
 
 /// One line of a log file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,7 +60,8 @@ impl Query {
         let mut parsed = Self::default();
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            let value = query_decode(value).ok_or_else(|| format!("{name}: badly escaped"))?;
+            let value =
+                query_decode_lenient(value).ok_or_else(|| format!("{name}: badly escaped"))?;
             let flag = || match value.as_str() {
                 "true" | "1" => Ok(true),
                 "false" | "0" | "" => Ok(false),

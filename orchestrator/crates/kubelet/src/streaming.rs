@@ -15,7 +15,7 @@ use tokio_tungstenite::tungstenite::protocol::CloseFrame;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 
 use api::limits::LINGER;
-use base::text::query_decode;
+use base::text::query_decode_lenient;
 use shim::{ExecRequest, Pipe, Session, Shim, Terminal, WindowSize, read};
 use streams::channels::{End, Input, Output, Protocol, SPDY_PROTOCOLS, Size};
 use streams::spdy::remote_command;
@@ -52,7 +52,8 @@ impl StreamOptions {
         let mut options = Self::default();
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            let value = query_decode(value).ok_or_else(|| format!("{name}: badly escaped"))?;
+            let value =
+                query_decode_lenient(value).ok_or_else(|| format!("{name}: badly escaped"))?;
             let on = value == "1" || value == "true";
             match name {
                 "command" => options.command.push(value),

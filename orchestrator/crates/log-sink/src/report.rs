@@ -110,9 +110,8 @@ impl Reporter {
     }
 
     pub(crate) fn lines_wait(&mut self, reason: String) {
-        if is_due(&mut self.warned_of_waiting, WARNING_INTERVAL) {
-            logging::warn!(sink = %self.report.sink, reason, "lines wait for the log sink");
-        }
+        logging::warn!(sink = %self.report.sink, reason, "lines wait for the log sink");
+        self.warned_of_waiting.get_or_insert_with(Instant::now);
         self.report.waiting = Some(reason);
         self.report.stalled_since.get_or_insert_with(|| Timestamp::now().as_second());
     }

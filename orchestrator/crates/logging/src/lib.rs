@@ -9,15 +9,19 @@ use std::fs::{self, File};
 use std::io::{self, IsTerminal as _, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
+use std::sync::Arc;
 
 use anyhow::Context as _;
+use base::repeats::Folded;
+use parking_lot::Mutex;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::RecordFields;
-use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
+use tracing_subscriber::fmt::MakeWriter;
+use tracing_subscriber::fmt::format::{DefaultFields, Format, FormatFields, Writer};
 use tracing_subscriber::layer::{self, Layer, SubscriberExt as _};
 
+pub use base::repeats::flush;
 #[doc(hidden)]
 pub use tracing;
 
@@ -96,11 +100,13 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 pub fn to_file(path: &Path, level: &str) -> anyhow::Result<()> {
     let file = BoundedFile::open(path, FILE_BYTES_MAX)
         .with_context(|| format!("cannot open log {}", path.display()))?;
+    let file = Arc::new(SharedFile(Mutex::new(file)));
     let subscriber = tracing_subscriber::fmt()
         .fmt_fields(PrintableFields)
         .with_env_filter(filter(level)?)
         .with_ansi(false)
-        .with_writer(Mutex::new(file))
+        .event_format(folded(Arc::clone(&file)))
+        .with_writer(file)
         .finish()
         .with(RememberWarning);
     tracing::subscriber::set_global_default(subscriber).context("a log is set up already")
@@ -112,16 +118,37 @@ pub fn to_stderr(level: &str) -> anyhow::Result<()> {
         .fmt_fields(PrintableFields)
         .with_env_filter(filter(level)?)
         .with_ansi(io::stderr().is_terminal())
+        .event_format(folded(io::stderr))
         .with_writer(io::stderr)
         .finish();
     tracing::subscriber::set_global_default(subscriber).context("a log is set up already")
+}
+
+/// The usual format, in which repeats of a warning become one line that ends in `repeated=COUNT`.
+fn folded(log: impl for<'a> MakeWriter<'a> + Send + Sync + 'static) -> Folded<Format> {
+    Folded::new(Format::default(), move |line, count| {
+        let _ = log.make_writer().write_all(format!("{line} repeated={count}\n").as_bytes());
+    })
+}
+
+/// A log file that takes whole lines from many threads.
+struct SharedFile(Mutex<BoundedFile>);
+
+impl Write for &SharedFile {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        self.0.lock().write_all(line).map(|()| line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.lock().flush()
+    }
 }
 
 static LAST_WARNING: Mutex<Option<String>> = Mutex::new(None);
 
 /// The orchestrator's last warning or error in the log file since the previous call.
 pub fn take_last_warning() -> Option<String> {
-    LAST_WARNING.lock().ok()?.take()
+    LAST_WARNING.lock().take()
 }
 
 struct RememberWarning;
@@ -132,9 +159,8 @@ impl<S: Subscriber> Layer<S> for RememberWarning {
         if matches!(*event.metadata().level(), Level::WARN | Level::ERROR)
             && event.metadata().target().starts_with("orchestrator::")
             && PrintableFields.format_fields(Writer::new(&mut text), event).is_ok()
-            && let Ok(mut last) = LAST_WARNING.lock()
         {
-            *last = Some(text);
+            *LAST_WARNING.lock() = Some(text);
         }
     }
 }
@@ -267,6 +293,19 @@ mod tests {
         tracing::warn!(target: "hyper", "of a dependency");
         assert_eq!(take_last_warning().as_deref(), Some(r"one\ntwo pod=\u{1b}[2J\r"));
         assert_eq!(take_last_warning(), None);
+        repeats_are_counted(&path);
+    }
+
+    /// A step, because a process has only one log.
+    fn repeats_are_counted(path: &Path) {
+        for (attempt, pod) in ["a", "b", "a", "a"].into_iter().enumerate() {
+            warn!(%pod, attempt, "stuck");
+            assert!(take_last_warning().is_some());
+        }
+        flush();
+        let log = fs::read_to_string(path).expect("there");
+        let lines = Vec::from_iter(log.lines().filter_map(|line| line.split("stuck ").nth(1)));
+        assert_eq!(lines, ["pod=a attempt=0", "pod=b attempt=1", "pod=a attempt=3 repeated=2"]);
     }
 
     #[test]

@@ -12,9 +12,9 @@ use jiff::Timestamp;
 
 use api::kinds::SECRET;
 use api::time::human;
+use base::duration::parse_ttl;
 use cluster_store::maintenance::Target;
 use cluster_store::secrets_encrypt;
-use federation::commands::parse_ttl;
 use host::ranges::Ranges;
 use host::record::Record;
 use host::{addresses, data_dir};

@@ -12,12 +12,12 @@
 //! error, since every kubeconfig and every node trusts it.
 
 mod issue;
-pub mod unverified;
 pub mod jwt;
 pub mod machine;
 pub mod pinned;
 mod sec1;
 mod signer;
+mod token_keys;
 
 use std::fs;
 use std::io;

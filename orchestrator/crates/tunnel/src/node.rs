@@ -76,7 +76,6 @@ type Refusal = (StatusCode, String);
 impl Node {
     async fn keep_tunnel(self: Arc<Self>, server: String) {
         let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
-        let mut last_failure = String::new();
         loop {
             let upgraded = timeout(CONNECT_TIMEOUT, Box::pin(self.upgrade(&server))).await;
             match upgraded.context("no answer").flatten() {
@@ -86,17 +85,13 @@ impl Node {
                     let ended = Arc::clone(&self).serve(connection).await;
                     let why = ended.map_or_else(|why| why.to_string(), |()| "closed".to_owned());
                     logging::info!(server, why, "the tunnel has ended");
-                    last_failure.clear();
                     if opened.elapsed() > RETRY_MAX {
                         backoff.reset();
                     }
                 }
                 Err(why) => {
                     let why = format!("{why:#}");
-                    if why != last_failure {
-                        logging::warn!(server, why, "cannot open the tunnel; trying on");
-                    }
-                    last_failure = why;
+                    logging::warn!(server, why, "cannot open the tunnel; trying on");
                 }
             }
             backoff.wait().await;

@@ -1,6 +1,7 @@
 //! The cryptography behind every TLS connection.
 
 pub mod bundle;
+pub mod unverified;
 
 use std::sync::Arc;
 
@@ -15,4 +16,11 @@ pub fn provider() -> Arc<CryptoProvider> {
 /// Makes [`provider`] the process's default, unless it has one. reqwest takes no other.
 pub fn install_default() {
     let _ = Arc::unwrap_or_clone(provider()).install_default();
+}
+
+/// Whether a PEM file holds a key that only a passphrase opens, in PKCS#8's form or in OpenSSL's
+/// older one.
+pub fn has_passphrase(pem: &[u8]) -> bool {
+    const MARKS: [&[u8]; 2] = [b"-----BEGIN ENCRYPTED PRIVATE KEY-----", b"Proc-Type: 4,ENCRYPTED"];
+    MARKS.iter().any(|mark| pem.windows(mark.len()).any(|part| part == *mark))
 }

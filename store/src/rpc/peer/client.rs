@@ -171,8 +171,9 @@ impl PeerClient {
     }
 
     /// Handles a failed call: logs the reason once, and reconnects if the peer may be elsewhere.
-    fn failed(&self, to: &PeerAddress, attempt: usize, reason: String) -> CallError {
-        let refusal = PeerRefusal::parse(&reason);
+    fn failed(&self, to: &PeerAddress, attempt: usize, status: &Status) -> CallError {
+        let reason = reason(status);
+        let refusal = PeerRefusal::of(status);
         if let Some(refusal) = refusal {
             self.refused(to.id, refusal);
         }
@@ -239,15 +240,15 @@ impl PeerClient {
             .with_remote(to, |remote| (remote.calls.clone(), remote.attempt))
             .map_err(|unreachable| CallError { unreachable, refusal: None })?;
         let response = match tokio::time::timeout(time_limit, call(client)).await {
-            Ok(response) => response.and_then(read).map_err(|status| reason(&status)),
-            Err(_) => Err("it does not answer in time".to_owned()),
+            Ok(response) => response.and_then(read),
+            Err(_) => Err(status::peer_timeout()),
         };
         match response {
             Ok(response) => {
                 self.reached(to);
                 Ok(response)
             }
-            Err(reason) => Err(self.failed(to, used, reason)),
+            Err(status) => Err(self.failed(to, used, &status)),
         }
     }
 
@@ -468,9 +469,8 @@ impl Peers for PeerClient {
             self.with_remote(to, |remote| (remote.entries.clone(), remote.attempt))?;
         let requests = ReceiverStream::new(appends).map(convert::append);
         let responses = client.replicate(requests).await;
-        let responses = responses
-            .map_err(|status| self.failed(to, used, reason(&status)).unreachable)?
-            .into_inner();
+        let responses =
+            responses.map_err(|status| self.failed(to, used, &status).unreachable)?.into_inner();
         let member = to.id;
         let responses = responses.map(move |response| {
             let response = response.and_then(convert::read_appended);
@@ -544,7 +544,7 @@ impl Peers for PeerClient {
         let sent = client.send_snapshot(ReceiverStream::new(chunks).map(convert::snapshot_chunk));
         let response = self.stats(to).snapshots_sent.track(sent).await;
         let response = response.and_then(|response| convert::read_installed(response.into_inner()));
-        response.map_err(|status| self.failed(to, used, reason(&status)).unreachable)
+        response.map_err(|status| self.failed(to, used, &status).unreachable)
     }
 
     /// Uses the connection for entries, since a proposal may be as large, and sets no timeout.
@@ -558,7 +558,7 @@ impl Peers for PeerClient {
         match client.propose(pb::ProposeRequest { term, body }).await {
             Ok(response) => Ok(!response.into_inner().refused),
             Err(status) => {
-                let failed = self.failed(to, used, reason(&status));
+                let failed = self.failed(to, used, &status);
                 // If connecting failed or the call was not admitted, the entry is in no log.
                 if sources(&status).any(|error| error.is::<ConnectError>())
                     || failed.refusal.is_some()

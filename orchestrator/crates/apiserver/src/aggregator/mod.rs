@@ -30,7 +30,7 @@ use super::tls::{self, BadTls, Pem};
 use api::validate::error::text;
 use api::{Status, bytes};
 use base::tls::bundle;
-use pki::unverified;
+use base::tls::unverified;
 use registry::Actor;
 use registry::dial::Tls;
 use registry::endpoints::service_host;

@@ -13,7 +13,7 @@ use crate::dispatch::Server;
 use crate::route::Target;
 use api::kinds::{NODE, POD, SERVICE};
 use api::{Key, Object, Status};
-use pki::unverified;
+use base::tls::unverified;
 use registry::Registry;
 use registry::dial::{Endpoint, Tls};
 

@@ -14,7 +14,6 @@ use std::time::Duration;
 use anyhow::Context as _;
 use tokio::time::{sleep, timeout};
 
-pub use self::token::parse_ttl;
 use crate::hub::CONTEXT;
 use crate::membership::access::CLUSTER_SET_LABEL;
 use crate::names::{NAMESPACE, SYSTEM_NAMESPACE};

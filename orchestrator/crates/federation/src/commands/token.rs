@@ -4,6 +4,7 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use base::duration::parse_ttl;
 use jiff::Timestamp;
 
 use super::{Target, print};
@@ -62,14 +63,4 @@ async fn revoke(hub: &Api, token: &str) -> anyhow::Result<()> {
     hub.delete(&path, None).await?;
     print(&format!("token {id} revoked"));
     Ok(())
-}
-
-/// Reads the `--ttl` of a token, be it for clusters or for machines.
-pub fn parse_ttl(text: &str) -> Result<Duration, &'static str> {
-    const TEN_YEARS: Duration = Duration::from_secs(87_600 * 3600);
-    let is_valid =
-        |ttl: &Duration| ttl.is_zero() || (Duration::from_secs(1)..=TEN_YEARS).contains(ttl);
-    base::duration::parse(text)
-        .filter(is_valid)
-        .ok_or("expected 0, or a duration from 1s to 87600h")
 }

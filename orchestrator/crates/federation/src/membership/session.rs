@@ -119,17 +119,17 @@ async fn send_heartbeats(
     wake: &Notify,
     is_refused: &watch::Sender<bool>,
 ) {
-    let mut last_failure = None;
+    let mut has_failed = false;
     loop {
         let result = heartbeat(agent, capacity).await;
         let failure = result.as_ref().err().map(Error::code);
         is_refused.send_replace(matches!(failure, Some(Some(401 | 403))));
-        if std::mem::replace(&mut last_failure, failure) != failure {
-            match &result {
-                Ok(_) => logging::info!("the Lease on the hub is renewed again"),
-                Err(error) => logging::warn!("cannot renew the Lease: {}", explain(error)),
-            }
+        match &result {
+            Ok(_) if has_failed => logging::info!("the Lease on the hub is renewed again"),
+            Ok(_) => {}
+            Err(error) => logging::warn!("cannot renew the Lease: {}", explain(error)),
         }
+        has_failed = result.is_err();
         _ = timeout(result.unwrap_or(HEARTBEAT_RETRY), wake.notified()).await;
     }
 }

@@ -21,7 +21,7 @@ use tokio_rustls::TlsConnector;
 use url::Url;
 
 use super::{dial, port};
-use pki::unverified;
+use base::tls::unverified;
 
 /// At most this much of a response body is read.
 const BODY_BYTES: usize = 10 << 10;

@@ -9,7 +9,7 @@ use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 
 /// A client that accepts every certificate.
 pub fn client() -> Arc<ClientConfig> {
-    let provider = base::tls::provider();
+    let provider = super::provider();
     let verifier = Arc::new(AcceptAnyCertificate(Arc::clone(&provider)));
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
