@@ -37,6 +37,7 @@ mod operator;
 mod supervisor;
 mod resize;
 mod nemesis;
+pub mod injector;
 pub mod progress;
 pub mod run;
 pub mod check;

@@ -59,7 +59,7 @@ impl Nemesis {
         }
     }
 
-    async fn find(&self, whom: Whom) -> usize {
+    pub(super) async fn find(&self, whom: Whom) -> usize {
         match whom {
             Whom::Member(member) => member,
             // Without a leader any will do.
@@ -74,7 +74,7 @@ impl Nemesis {
     }
 
     /// Begins a fault, heals it when its time is over, and says what it was.
-    async fn inject(&self, step: &Step, client: &mut Client) -> String {
+    pub(super) async fn inject(&self, step: &Step, client: &mut Client) -> String {
         let cluster = || &self.supervisor().cluster;
         let (count, end) = (self.setting.urls.len(), Instant::now() + step.lasts);
         match step.fault {

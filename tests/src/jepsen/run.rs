@@ -237,7 +237,7 @@ pub(super) fn single(number: u32, setting: &Setting, members: Vec<usize>) -> Cli
     Client::new(number, setting.clone(), members, Duration::from_millis(50), Arc::default())
 }
 
-fn operator_client(setting: &Setting) -> Client {
+pub(super) fn operator_client(setting: &Setting) -> Client {
     single(0, setting, (1..=setting.urls.len()).collect())
 }
 

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 
+use futures_util::FutureExt as _;
+use futures_util::future::LocalBoxFuture;
 use rand::RngExt as _;
 use store::Node;
 use store::config::{Config, Request};
@@ -23,6 +25,50 @@ pub(crate) struct Members {
     machines: Vec<Mutex<Machine>>,
     listed: Mutex<Vec<usize>>,
     network: Network,
+    program: Arc<dyn Program>,
+}
+
+/// The program that a member is part of.
+pub(crate) trait Program: Send + Sync {
+    /// Flags of the store that override the usual ones.
+    fn flags(&self) -> Vec<String>;
+    /// Chooses the sizes of the store's engine.
+    fn tune(&self, engine: &mut EngineConfig);
+    /// Where it listens, beside the store.
+    fn address(&self, member: usize) -> Option<String>;
+    /// Runs beside the store. Says why it ended, unless `terminate` asked it to.
+    fn run<'a>(
+        &'a self,
+        member: usize,
+        node: &'a Node,
+        terminate: &'a Notify,
+    ) -> LocalBoxFuture<'a, Option<String>>;
+}
+
+/// The binary `store`.
+struct StoreAlone;
+
+impl Program for StoreAlone {
+    fn flags(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn tune(&self, engine: &mut EngineConfig) {
+        shrink(engine);
+    }
+
+    fn address(&self, _: usize) -> Option<String> {
+        None
+    }
+
+    fn run<'a>(
+        &'a self,
+        _: usize,
+        _: &'a Node,
+        terminate: &'a Notify,
+    ) -> LocalBoxFuture<'a, Option<String>> {
+        Box::pin(terminate.notified().map(|()| None))
+    }
 }
 
 struct Machine {
@@ -45,9 +91,17 @@ impl Machine {
 
 impl Members {
     pub(crate) fn start(count: usize, is_wide: bool) -> Self {
+        Self::start_in(Arc::new(StoreAlone), count, || Network::new(count, is_wide))
+    }
+
+    pub(crate) fn start_in(
+        program: Arc<dyn Program>,
+        count: usize,
+        network: impl FnOnce() -> Network,
+    ) -> Self {
         let machines = (0..count).map(|_| Mutex::new(Machine::new(true))).collect();
         let listed = Mutex::new((1..=count).collect());
-        let members = Self { machines, listed, network: Network::new(count, is_wide) };
+        let members = Self { machines, listed, network: network(), program };
         (1..=count).for_each(|member| members.launch(member));
         members
     }
@@ -68,11 +122,13 @@ impl Members {
             ),
             "--watch-progress-notify-interval=1s".to_owned(),
         ]);
+        flags.extend(self.program.flags());
         let parsed = Config::parse(flags.into_iter(), std::iter::empty());
         let Ok(Request::Run(mut config, _)) = parsed else { panic!("{parsed:?}") };
         let [log, database] = machine.disks.clone().map(Arc::new);
-        config.devices =
-            Some(Devices { log, database, segment_bytes: 16 << 10, tune: Arc::new(shrink) });
+        let program = Arc::clone(&self.program);
+        let tune = Arc::new(move |engine: &mut EngineConfig| program.tune(engine));
+        config.devices = Some(Devices { log, database, segment_bytes: 16 << 10, tune });
         *config
     }
 }
@@ -88,7 +144,12 @@ fn shrink(engine: &mut EngineConfig) {
 }
 
 /// What the binary's `main` does. Says why it ended, unless it was asked to.
-fn main(config: Config, terminate: &Notify) -> Option<String> {
+fn main(
+    program: &dyn Program,
+    member: usize,
+    config: Config,
+    terminate: &Notify,
+) -> Option<String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let reason = runtime.block_on(async {
         let node = tokio::select! {
@@ -100,7 +161,7 @@ fn main(config: Config, terminate: &Notify) -> Option<String> {
         };
         let reason = tokio::select! {
             reason = node.failed() => Some(reason),
-            () = terminate.notified() => None,
+            reason = program.run(member, &node, terminate) => reason,
         };
         node.shutdown().await;
         reason
@@ -137,12 +198,13 @@ impl Cluster for Members {
             return;
         }
         tracing::info!(member, "launch");
-        for url in [self.url(member), self.peer_url(member)] {
+        let own = self.program.address(member);
+        for url in [self.url(member), self.peer_url(member)].into_iter().chain(own) {
             self.network.open(member, url.trim_start_matches("unix://"));
         }
         let (config, terminate) = (self.config(member, &machine), Arc::<Notify>::default());
-        let told = Arc::clone(&terminate);
-        let main = scheduler::spawn(member, move || main(config, &told));
+        let (program, told) = (Arc::clone(&self.program), Arc::clone(&terminate));
+        let main = scheduler::spawn(member, move || main(&*program, member, config, &told));
         machine.running = Some(Running { main, terminate });
     }
 
@@ -231,12 +293,12 @@ impl Cluster for Members {
             let of_clients = (1..=self.count()).flat_map(|member| [(0, member), (member, 0)]);
             losses.extend(of_clients.map(|link| (link, Loss::Percent(percent / 2))));
         }
-        self.network.set_losses(losses);
+        self.network.set_losses(1..=self.count(), losses);
     }
 
     fn reconnect(&self) {
         tracing::info!("lose no packets");
-        self.network.set_losses(BTreeMap::new());
+        self.network.set_losses(1..=self.count(), BTreeMap::new());
     }
 
     fn delays(&self) -> Option<&Delays> {

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use rand::RngExt as _;
@@ -87,9 +88,12 @@ impl Network {
         self.ends[member].send_replace(());
     }
 
-    /// Replaces the list of the links that lose packets.
-    pub(crate) fn set_losses(&self, losses: BTreeMap<Link, Loss>) {
-        self.losses.send_replace(losses);
+    /// Replaces the losses of the links whose higher end is one of these processes.
+    pub(crate) fn set_losses(&self, of: RangeInclusive<usize>, losses: BTreeMap<Link, Loss>) {
+        self.losses.send_modify(|all| {
+            all.retain(|(from, to), _| !of.contains(from.max(to)));
+            all.extend(losses);
+        });
     }
 
     /// Runs a task for as long as both ends of a link live.

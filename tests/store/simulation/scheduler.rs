@@ -54,7 +54,7 @@ struct Thread {
     turn: Arc<Turn>,
 }
 
-/// Process 0 holds clients, network and nemesis; the others are the members.
+/// Process 0 holds clients, network and nemesis; the others are machines.
 #[derive(Clone)]
 pub(crate) struct Process {
     pub(crate) is_paused: bool,
@@ -62,7 +62,11 @@ pub(crate) struct Process {
     pub(crate) speed: u32,
     /// By how many seconds its time of day is wrong.
     pub(crate) offset: i64,
-    clock: Duration,
+    /// Its monotonic clock.
+    pub(crate) clock: Duration,
+    /// If not, its threads stop only where they block, and so never hold a lock in a `static`,
+    /// which all simulated processes share, when they are paused or killed.
+    pub(crate) is_preemptible: bool,
 }
 
 struct Scheduler {
@@ -121,7 +125,8 @@ impl Drop for Exit {
 /// Runs `main` as the first thread of process 0. Returns the digest of the schedule too. Other threads
 /// stay where they are for good, so this can be done once in a program.
 pub(crate) fn run<T>(seed: u64, processes: usize, main: impl FnOnce() -> T) -> (T, u64) {
-    let process = Process { is_paused: false, speed: 100, offset: 0, clock: UPTIME };
+    let process =
+        Process { is_paused: false, speed: 100, offset: 0, clock: UPTIME, is_preemptible: true };
     let mut scheduler = Scheduler {
         random: StdRng::seed_from_u64(seed),
         processes: vec![process; processes],
@@ -181,9 +186,10 @@ pub(crate) fn block(wait: Wait, deadline: Option<Duration>) -> bool {
 
 /// Lets a little time pass, and perhaps another thread run.
 pub(crate) fn step() {
-    let is_preempted = with(|scheduler, _| {
+    let is_preempted = with(|scheduler, me| {
         scheduler.work();
-        scheduler.random.random_ratio(1, PREEMPTION)
+        scheduler.processes[scheduler.threads[&me].process].is_preemptible
+            && scheduler.random.random_ratio(1, PREEMPTION)
     });
     if is_preempted {
         block(Wait::Nothing, None);

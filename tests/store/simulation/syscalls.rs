@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::libc::{self, clockid_t, pthread_t, timespec};
-use nix::sys::socket::{SockaddrLike as _, UnixAddr};
+use nix::sys::socket::{SockaddrIn, SockaddrLike as _, UnixAddr, getsockname};
 use nix::sys::time::TimeSpec;
 use rand::Rng as _;
 
@@ -103,14 +103,45 @@ interpose! {
     fn connect(
         socket: RawFd, address: *const libc::sockaddr, length: libc::socklen_t
     ) -> c_int = |original| {
-        let address = UnixAddr::from_raw(address, Some(length));
-        let route = |to: UnixAddr| network::route(scheduler::process(), to.path()?.to_str()?);
-        let Some(Ok(address)) = address.and_then(route).map(|path| UnixAddr::new(&*path)) else {
+        let to = if c_int::from((*address).sa_family) == libc::AF_INET {
+            // TCP is carried by a socket of the Unix domain, whose path is `IP:PORT`.
+            let local = libc::socket(libc::AF_UNIX, libc::SOCK_STREAM | libc::SOCK_NONBLOCK, 0);
+            assert_eq!(libc::dup2(local, socket), socket, "no more files");
+            libc::close(local);
+            SockaddrIn::from_raw(address, Some(length)).map(|to| to.to_string())
+        } else {
+            let to = UnixAddr::from_raw(address, Some(length));
+            to.and_then(|to| Some(to.path()?.to_str()?.to_owned()))
+        };
+        let route = |to: String| network::route(scheduler::process(), &to);
+        let Some(Ok(address)) = to.and_then(route).map(|path| UnixAddr::new(&*path)) else {
             Errno::ENETUNREACH.set();
             return -1;
         };
         original(socket, address.as_ptr().cast(), address.len())
     }
+
+    // A listener that stands for one of TCP must name its peer by an IP address.
+    fn accept4(
+        listener: RawFd, peer: *mut libc::sockaddr, length: *mut libc::socklen_t, flags: c_int
+    ) -> c_int = |original| {
+        let socket = original(listener, peer, length, flags);
+        if socket >= 0 && !peer.is_null() && stands_for_tcp(listener) {
+            let address = SockaddrIn::new(127, 0, 0, 1, 0);
+            peer.cast::<libc::sockaddr_in>().write(*address.as_ref());
+            length.write(address.len());
+        }
+        socket
+    }
+
+    fn setsockopt(
+        socket: RawFd, level: c_int, name: c_int, value: *const c_void, length: libc::socklen_t
+    ) -> c_int = |original| {
+        if level == libc::IPPROTO_TCP { 0 } else { original(socket, level, name, value, length) }
+    }
+
+    // The real disk has only certificates and what the run leaves for its reader.
+    fn fsync(file: RawFd) -> c_int = |original| { 0 }
 
     fn pthread_create(
         handle: *mut pthread_t, attributes: *const c_void, main: Main, argument: *mut c_void
@@ -126,6 +157,10 @@ interpose! {
         scheduler::join(handle);
         original(handle, result)
     }
+}
+
+fn stands_for_tcp(listener: RawFd) -> bool {
+    getsockname::<UnixAddr>(listener).is_ok_and(|own| own.to_string().contains(':'))
 }
 
 type Main = unsafe extern "C" fn(*mut c_void) -> *mut c_void;

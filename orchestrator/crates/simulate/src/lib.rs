@@ -11,6 +11,7 @@ mod node;
 mod pod_status;
 mod pods;
 mod progress;
+mod single;
 mod template;
 
 use std::sync::Arc;
@@ -27,6 +28,7 @@ pub use args::Args;
 use controller_runtime::view::Node;
 use node::SimulatedNode;
 use progress::{Progress, print};
+pub use single::{Runtime, SingleNode};
 use tasks::Tasks;
 use template::Template;
 
@@ -43,6 +45,7 @@ struct Simulation {
     progress: Progress,
     pod_writes: Semaphore,
     tasks: Tasks,
+    runtime: Option<Arc<dyn Runtime>>,
 }
 
 impl Args {
@@ -106,6 +109,7 @@ async fn simulate(args: Args, count: u16, admin: &Admin, tasks: &Tasks) -> anyho
         progress: Progress::default(),
         pod_writes: Semaphore::new(POD_WRITES_MAX),
         tasks: tasks.clone(),
+        runtime: None,
     });
     let report = tasks.token().run_until_cancelled_owned(simulation.progress.report(count.into()));
     let (added, _) = tokio::join!(add_nodes(&simulation, admin, count), report);

@@ -59,6 +59,7 @@ impl Pods<'_> {
                 change = changes.recv() => match change {
                     Some(Change::Now(pod)) => self.observe(pod),
                     Some(Change::Gone(key)) => {
+                        self.stop_containers(&key);
                         self.due.remove(&key);
                         self.addresses.held.remove(&key);
                     }
@@ -71,7 +72,14 @@ impl Pods<'_> {
         }
     }
 
+    fn stop_containers(&self, pod: &Key) {
+        self.node.simulation.runtime.iter().for_each(|runtime| runtime.stop(pod));
+    }
+
     fn observe(&mut self, pod: Arc<Object>) {
+        if has_ended(&pod) {
+            self.stop_containers(&pod.key());
+        }
         self.addresses.observe(&pod);
         match self.host.next_step(&pod, Timestamp::now()) {
             Some((pause, _)) => self.due.insert(pod.key(), (Instant::now() + pause, pod)),
@@ -108,8 +116,11 @@ impl Pods<'_> {
         let mut starts = false;
         let full = || Status::unavailable("it has no address left for a pod");
         let address = if phase == Phase::Running {
-            Some(self.addresses.assign(seen).ok_or_else(full)?)
+            let address = self.addresses.assign(seen).ok_or_else(full)?;
+            node.simulation.runtime.iter().for_each(|runtime| runtime.start(seen, address));
+            Some(address)
         } else {
+            self.stop_containers(&seen.key());
             None
         };
         let change = |pod: &mut Object| {

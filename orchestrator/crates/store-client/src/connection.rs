@@ -37,6 +37,8 @@ pub(super) enum Connection {
     Several(Arc<Failover>),
     /// A store in this process: the most frequent calls go to its handler.
     Embedded(Channel, UnaryHandler),
+    /// All calls go to a handler, also those with streams.
+    Handler(UnaryHandler),
     /// No store: every call fails.
     Absent,
 }
@@ -112,6 +114,9 @@ impl Service<Request<Body>> for Connection {
                 send(channel.clone(), request).boxed()
             }
             Self::Several(failover) => Arc::clone(failover).send(request).boxed(),
+            Self::Handler(handler) => {
+                tokio::task::coop::cooperative(handler.0(request)).map(Ok).boxed()
+            }
             Self::Absent => std::future::ready(Err(super::absent::NoStore.into())).boxed(),
         }
     }

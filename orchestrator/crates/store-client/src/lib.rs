@@ -214,6 +214,14 @@ impl Store {
         Self::over(Connection::Embedded(channel, UnaryHandler(Arc::new(handler))))
     }
 
+    /// A handle whose every gRPC call is answered by `handler`.
+    #[doc(hidden)]
+    pub fn from_handler(
+        handler: impl Fn(Request<Body>) -> PendingResponse + Send + Sync + 'static,
+    ) -> Self {
+        Self::over(Connection::Handler(UnaryHandler(Arc::new(handler))))
+    }
+
     fn over(channel: Connection) -> Self {
         Self {
             session: Arc::default(),
