@@ -16,6 +16,7 @@ mod facts;
 mod messages;
 mod rules;
 pub mod summary;
+mod volume;
 pub mod why;
 
 use jiff::Timestamp;

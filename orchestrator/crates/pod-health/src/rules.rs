@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::container::{self, Container, Fault};
 use crate::facts::Warning;
-use crate::{Facts, field, list, phase, text, time};
+use crate::{Facts, field, list, phase, text, time, volume};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stage {
@@ -30,7 +30,10 @@ pub(crate) enum Cause<'a> {
     NodeSilent(&'a Value),
     /// The node does not start the pod, for this reason.
     Refused(&'a str),
-    Volume(&'a Warning),
+    Volume {
+        reason: &'a str,
+        message: &'a str,
+    },
     Sandbox(&'a Warning),
     /// With the newest warning, which no other rule knows.
     NotStarted(Option<&'a Warning>),
@@ -151,6 +154,10 @@ fn bound<'a>(pod: &'a Object, facts: &'a Facts, now: Timestamp) -> (Stage, Vec<C
         causes.retain(is_past);
         return (Stage::Ready, causes);
     }
+    if let Some(volume) = volume::blocking(pod, &facts.warnings) {
+        causes.retain(|cause| !matches!(cause, Cause::Container(_, Fault::Exited(_))));
+        causes.insert(0, volume);
+    }
     if causes.iter().all(is_past) {
         causes.push(outside_containers(pod, facts));
     }
@@ -185,7 +192,7 @@ fn outside_containers<'a>(pod: &'a Object, facts: &'a Facts) -> Cause<'a> {
     for warning in facts.warnings.newest_first() {
         let names = |word: &str| warning.reason.contains(word);
         if names("Mount") || names("Volume") {
-            return Cause::Volume(warning);
+            return Cause::Volume { reason: &warning.reason, message: &warning.message };
         }
         if names("SandBox") || names("Network") {
             return Cause::Sandbox(warning);

@@ -7,6 +7,7 @@ use serde_json::Value;
 use crate::container::{Container, Exit, Fault};
 use crate::facts::Warning;
 use crate::rules::{Cause, Diagnosis, Severity, Stage};
+use crate::volume::remedy_if_lost;
 use crate::{Facts, phase, text};
 
 /// A pod may take this long to start or to stop before the cluster counts as unwell.
@@ -63,7 +64,11 @@ fn line(pod: &Object, facts: &Facts, cause: Option<&Cause<'_>>) -> String {
     let specific = cause.and_then(|cause| match cause {
         Cause::Unschedulable(condition) => Some(reason(condition)),
         Cause::Refused(_) | Cause::Stopped(_) => Some(reason(&pod.as_value()["status"])),
-        Cause::Volume(warning) | Cause::Sandbox(warning) => Some(quote(warning)),
+        Cause::Volume { reason, message } => Some(match remedy_if_lost(pod, message) {
+            Some(remedy) => format!("{reason}: {message}. {remedy}"),
+            None => joined(reason, message),
+        }),
+        Cause::Sandbox(warning) => Some(quote(warning)),
         Cause::NotStarted(warning)
         | Cause::Container(_, Fault::Unready { failure: warning, .. }) => warning.map(quote),
         Cause::Container(container, fault) => of_container(container, fault),

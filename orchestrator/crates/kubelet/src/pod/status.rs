@@ -270,16 +270,17 @@ fn states(
     });
     let previous = previous.unwrap_or_else(|| json!({}));
     let failure = input.memory.waits.get(name).or_else(|| input.memory.waits.get(SANDBOX));
-    // A container whose volumes are missing counts as being created; events say why it takes long.
-    let failure = failure.filter(|wait| wait.reason != FAILED_MOUNT);
+    // A container whose volumes are missing counts as being created. Its message says why, as the
+    // event does, which the node's own `status` may not read.
+    let has_init = !input.wish.init.is_empty() && input.wish.find(name).is_some();
+    let creating = if has_init { "PodInitializing" } else { "ContainerCreating" };
+    let failure = failure.and_then(|wait| match wait.reason {
+        FAILED_MOUNT if wait.message.is_empty() => None,
+        FAILED_MOUNT => Some(waiting(creating, Some(&wait.message))),
+        reason => Some(waiting(reason, Some(&wait.message))),
+    });
     let Some((id, container)) = latest else {
-        return match failure {
-            Some(wait) => (waiting(wait.reason, Some(&wait.message)), json!({})),
-            None if !input.wish.init.is_empty() && input.wish.find(name).is_some() => {
-                (waiting("PodInitializing", None), json!({}))
-            }
-            None => (waiting("ContainerCreating", None), json!({})),
-        };
+        return (failure.unwrap_or_else(|| waiting(creating, None)), json!({}));
     };
     match &container.phase {
         ContainerPhase::Starting => (waiting("ContainerCreating", None), previous),
@@ -294,8 +295,8 @@ fn states(
         | ContainerPhase::Exited { .. }
         | ContainerPhase::Lost { .. } => {
             let end = terminated(input, id, container);
-            if let Some(wait) = failure {
-                return (waiting(wait.reason, Some(&wait.message)), end);
+            if let Some(failure) = failure {
+                return (failure, end);
             }
             let crash = input.memory.crashes.get(name).filter(|crash| {
                 crash.attempt == container.attempt && crash.until_ms > input.now_ms

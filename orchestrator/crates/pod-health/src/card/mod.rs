@@ -69,7 +69,7 @@ fn of_cause<'a>(pod: &'a Object, cause: &Cause<'a>, now: Timestamp) -> Option<Ca
         }
         Cause::Refused(reason) => Card::severe(reason, "The node refuses the pod.", message),
         Cause::Stopped(reason) => Card::mild(reason, "The pod was stopped.", message),
-        Cause::Volume(Warning { reason, message, .. }) => {
+        Cause::Volume { reason, message } => {
             Card::severe(reason, "A volume of the pod cannot be mounted.", message)
         }
         Cause::Sandbox(Warning { reason, message, .. }) => {

@@ -64,3 +64,13 @@ impl<'a> MissingObject<'a> {
         })
     }
 }
+
+/// The volume and the error in `MountVolume.SetUp failed for volume "data" : ERROR`.
+pub(crate) fn mount_failure(message: &str) -> Option<(&str, &str)> {
+    message.split_once("MountVolume.SetUp failed for volume \"")?.1.split_once("\" : ")
+}
+
+/// Whether the error of a mount ends with `path "/data" does not exist`.
+pub(crate) fn is_missing_path(error: &str) -> bool {
+    error.contains("path \"") && error.ends_with("\" does not exist")
+}

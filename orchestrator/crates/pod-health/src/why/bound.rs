@@ -6,6 +6,7 @@ use super::{Finding, arguments};
 use crate::container::{Container, Exit, ExitKind, Fault};
 use crate::messages::kubelet::MissingObject;
 use crate::rules::Cause;
+use crate::volume::remedy_if_lost;
 use crate::{field, list, text};
 
 pub(super) fn finding(pod: &Object, cause: &Cause<'_>) -> Option<Finding> {
@@ -33,10 +34,11 @@ pub(super) fn finding(pod: &Object, cause: &Cause<'_>) -> Option<Finding> {
             Finding::new(format!("The node refuses it: {reason}."), remedy)
                 .with(pod.text("/status/message"))
         }
-        Cause::Volume(warning) => {
-            let remedy = missing_object(&warning.message)
+        Cause::Volume { message, .. } => {
+            let remedy = missing_object(message)
+                .or_else(|| remedy_if_lost(pod, message))
                 .unwrap_or_else(|| "Check its source and its driver.".into());
-            Finding::new("A volume cannot be mounted.", remedy).with([&warning.message])
+            Finding::new("A volume cannot be mounted.", remedy).with([*message])
         }
         Cause::Sandbox(warning) => {
             Finding::new("Its sandbox cannot be set up.", format!("Check the node; {look}."))

@@ -191,3 +191,29 @@ fn a_dead_node_outweighs_the_pods_status() {
     pod.add_finalizer("example.com/keep");
     says(&pod, &facts, "orchestrator delete node a\n\nIt has finalizers: example.com/keep.");
 }
+
+#[test]
+fn a_lost_volume_is_named_in_place_of_the_exit_before_it() {
+    let message = r#"MountVolume.SetUp failed for volume "d" : path "/v" does not exist"#;
+    let remedy = "orchestrator delete pvc/data pod/p -n ns";
+    let pod = |state: &str| {
+        let spec = "nodeName: a, volumes: [{name: d, persistentVolumeClaim: {claimName: data}}]";
+        object("p", spec, &format!("phase: Running, containerStatuses: [{{state: {{{state}}}}}]"))
+    };
+    let mut facts = Facts::default();
+    says(
+        &pod(&format!("waiting: {{reason: ContainerCreating, message: '{message}'}}")),
+        &facts,
+        remedy,
+    );
+
+    let at = |second| format!("1970-01-01T00:00:0{second}Z");
+    let ended =
+        |second| pod(&format!("terminated: {{exitCode: 137, finishedAt: '{}'}}", at(second)));
+    facts.warnings.add(&json!({
+        "type": "Warning", "reason": "FailedMount", "message": message, "lastTimestamp": at(5),
+    }));
+    says(&ended(1), &facts, remedy);
+    assert!(!explain(&ended(1), &facts).text.contains("Read its log"));
+    says(&ended(9), &facts, "Read its log");
+}

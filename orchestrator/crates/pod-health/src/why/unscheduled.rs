@@ -41,10 +41,7 @@ pub(super) fn findings(pod: &Object, facts: &Facts) -> Vec<Finding> {
 }
 
 pub fn claim_names(pod: &Object) -> Vec<String> {
-    let name = |volume: &Value| match volume.get("ephemeral") {
-        Some(_) => Some(format!("{}-{}", pod.name(), text(&volume["name"]))),
-        None => volume["persistentVolumeClaim"]["claimName"].as_str().map(str::to_owned),
-    };
+    let name = |volume: &Value| crate::volume::claim_name(pod, volume);
     pod.items("/spec/volumes").iter().filter_map(name).collect()
 }
 
