@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::net::UdpSocket;
+use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::suspects::{Fault, ROUND_MAX, Suspects};
@@ -38,6 +38,8 @@ pub struct Report {
 pub struct Prober {
     peers: Peers,
     vxlan: Option<Vxlan>,
+    /// Those of this node. A peer whose `up` runs most likely listens on one of them.
+    tcp_ports: Vec<u16>,
     suspects: Suspects,
     started: Instant,
 }
@@ -45,7 +47,13 @@ pub struct Prober {
 impl Prober {
     /// For the node `name`.
     pub fn new(name: &str, options: &MeshOptions, peers: Peers) -> Self {
-        Self { peers, vxlan: options.vxlan, suspects: Suspects::new(name), started: Instant::now() }
+        Self {
+            peers,
+            vxlan: options.vxlan,
+            tcp_ports: options.tcp_ports.clone(),
+            suspects: Suspects::new(name),
+            started: Instant::now(),
+        }
     }
 
     /// Waits a few seconds and probes. `None` if no peer is known to be unreachable.
@@ -61,7 +69,12 @@ impl Prober {
             }
         }
         self.suspects.retain(&self.peers.0.wanted.lock().by_name);
-        report(&self.suspects.unreachable(self.started.elapsed()), self.vxlan, self.mtu())
+        let unreachable = self.suspects.unreachable(self.started.elapsed());
+        let may_be_down = self.tcp_ports.is_empty()
+            || unreachable
+                .iter()
+                .any(|(.., fault)| matches!(fault, Fault::Stopped | Fault::Silent));
+        report(&unreachable, self.vxlan, self.mtu(), may_be_down)
     }
 
     fn mtu(&self) -> u32 {
@@ -71,8 +84,9 @@ impl Prober {
     async fn round(&mut self) {
         let round = self.suspects.round(&self.peers.0.wanted.lock().by_name);
         let mtu = self.mtu();
-        let probes =
-            round.iter().map(|(name, peer)| probe(peer, mtu, self.suspects.contains(name)));
+        let probes = round
+            .iter()
+            .map(|(name, peer)| probe(peer, mtu, &self.tcp_ports, self.suspects.contains(name)));
         let faults = join_all(probes).await;
         for ((name, peer), fault) in round.into_iter().zip(faults) {
             self.suspects.record(name, peer, fault, self.started.elapsed());
@@ -81,15 +95,26 @@ impl Prober {
 }
 
 /// Sends a packet of full size, and to a suspect also those that tell the faults apart.
-async fn probe(peer: &Peer, mtu: u32, is_suspect: bool) -> Option<Fault> {
+async fn probe(peer: &Peer, mtu: u32, tcp_ports: &[u16], is_suspect: bool) -> Option<Fault> {
     let small = async |address| is_suspect && answers(address, 0).await;
     let full = answers(peer.gateway(), mtu.saturating_sub(HEADER_BYTES));
     match tokio::join!(full, small(peer.gateway()), small(peer.address)) {
         (true, ..) => None,
         (false, true, _) => Some(Fault::Size),
+        (false, false, true) if refuses_all(peer.address, tcp_ports).await => Some(Fault::Stopped),
         (false, false, true) => Some(Fault::Blocked),
         (false, false, false) => Some(Fault::Silent),
     }
+}
+
+async fn refuses_all(address: Ipv4Addr, ports: &[u16]) -> bool {
+    for port in ports {
+        match timeout(ANSWER_TIMEOUT, TcpStream::connect((address, *port))).await {
+            Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => {}
+            _ => return false,
+        }
+    }
+    !ports.is_empty()
 }
 
 async fn answers(address: Ipv4Addr, bytes: u32) -> bool {
@@ -106,7 +131,12 @@ async fn answers(address: Ipv4Addr, bytes: u32) -> bool {
     }
 }
 
-fn report(unreachable: &[(&str, Peer, Fault)], vxlan: Option<Vxlan>, mtu: u32) -> Option<Report> {
+fn report(
+    unreachable: &[(&str, Peer, Fault)],
+    vxlan: Option<Vxlan>,
+    mtu: u32,
+    may_be_down: bool,
+) -> Option<Report> {
     // Peers that nothing reaches come before those that lose only large packets.
     let is_size = unreachable.iter().all(|(.., fault)| *fault == Fault::Size);
     let named = unreachable.iter().filter(|(.., fault)| (*fault == Fault::Size) == is_size);
@@ -114,6 +144,7 @@ fn report(unreachable: &[(&str, Peer, Fault)], vxlan: Option<Vxlan>, mtu: u32) -
     let names = Vec::from_iter(named.map(|(name, peer, _)| format!("{name} ({})", peer.address)));
     let more = if unreachable.len() == ROUND_MAX { " and perhaps more" } else { "" };
     let pods = format!("the pods of {}{more}", names.join(", "));
+    let first = if may_be_down { "start `orchestrator up` there; if it runs, " } else { "" };
     let (reason, message) = match vxlan.filter(|_| is_encapsulated) {
         _ if is_size => (
             "LargePacketsLost",
@@ -125,15 +156,15 @@ fn report(unreachable: &[(&str, Peer, Fault)], vxlan: Option<Vxlan>, mtu: u32) -
         Some(Vxlan { port, .. }) => (
             "VxlanBlocked",
             format!(
-                "cannot reach {pods} by vxlan; allow UDP port {port} between the nodes, in both \
-                 directions"
+                "cannot reach {pods} by vxlan; {first}allow UDP port {port} between the nodes, in \
+                 both directions"
             ),
         ),
         None => (
             "DirectRouteFailed",
             format!(
-                "cannot reach {pods} by a direct route; the nodes must be on one link that passes \
-                 the addresses of pods, or else use --pod-network vxlan"
+                "cannot reach {pods} by a direct route; {first}the nodes must be on one link that \
+                 passes the addresses of pods, or else use --pod-network vxlan"
             ),
         ),
     };

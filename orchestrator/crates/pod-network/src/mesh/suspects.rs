@@ -14,7 +14,7 @@ use super::Peer;
 pub(super) const ROUND_MAX: usize = 8;
 /// So many probes in a row must fail.
 const FAILURES_MIN: u32 = 3;
-/// A machine that answers nothing is most likely down. The node controller says so within 55 s;
+/// A silent or stopped machine is most likely down. The node controller says so within 55 s;
 /// one that is still Ready after this time is cut off from this node only.
 const SILENCE_MIN: Duration = Duration::from_secs(75);
 
@@ -25,6 +25,8 @@ pub(super) enum Fault {
     Size,
     /// The machine answers, and its pod network does not.
     Blocked,
+    /// The same, but its ports are closed too, as after a boot while `up` does not run.
+    Stopped,
     /// Nothing answers.
     Silent,
 }
@@ -78,8 +80,12 @@ impl Suspects {
     /// Notes the outcome of a probe.
     pub(super) fn record(&mut self, name: String, peer: Peer, fault: Option<Fault>, now: Duration) {
         let before = self.by_name.remove(&name);
-        let (failures, since) =
-            before.map_or((1, now), |suspect| (suspect.failures + 1, suspect.since));
+        let (failures, since) = match before {
+            None => (1, now),
+            // A peer that starts opens its ports before it has its routes.
+            Some(old) if old.fault == Fault::Stopped && fault == Some(Fault::Blocked) => (1, now),
+            Some(old) => (old.failures + 1, old.since),
+        };
         self.by_name.extend(fault.map(|fault| (name, Suspect { peer, fault, failures, since })));
     }
 
@@ -92,7 +98,8 @@ impl Suspects {
     pub(super) fn unreachable(&self, now: Duration) -> Vec<(&str, Peer, Fault)> {
         let is_sure = |suspect: &Suspect| {
             suspect.failures >= FAILURES_MIN
-                && (suspect.fault != Fault::Silent || now >= suspect.since + SILENCE_MIN)
+                && (matches!(suspect.fault, Fault::Size | Fault::Blocked)
+                    || now >= suspect.since + SILENCE_MIN)
         };
         let sure = self.by_name.iter().filter(|(_, suspect)| is_sure(suspect));
         sure.map(|(name, suspect)| (name.as_str(), suspect.peer, suspect.fault)).collect()
@@ -143,6 +150,16 @@ mod tests {
         assert!(probed.iter().eq(peers.keys()));
         let cut_off = (0..5).map(|at| run(&mut suspects, &peers, at, |_| Some(Fault::Blocked)));
         assert_eq!(cut_off.last().map(|names| names.split(' ').count()), Some(ROUND_MAX));
+    }
+
+    #[test]
+    fn a_peer_that_is_stopped_and_then_starts_is_not_named() {
+        let (peers, mut suspects) = (peers(1), Suspects::new("own"));
+        for second in 0..50 {
+            assert_eq!(run(&mut suspects, &peers, second, |_| Some(Fault::Stopped)), "");
+        }
+        let named = [50, 51, 52].map(|at| run(&mut suspects, &peers, at, |_| Some(Fault::Blocked)));
+        assert_eq!(named, ["", "", "n0000"]);
     }
 
     #[test]
