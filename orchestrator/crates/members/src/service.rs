@@ -18,7 +18,7 @@ use crate::roster::{Admission, Member, Roster};
 use crate::{LocalMember, read_roster};
 use api::Status;
 use cluster_store::{maintenance, secrets_encrypt};
-use store_client::{Store, StoreError};
+use store_client::{Range, Store, StoreError};
 
 pub(crate) const PATH: &str = "/orchestrator/v1/members";
 
@@ -103,7 +103,9 @@ impl Service {
         match admission {
             Admission::Add | Admission::Admitted => {}
             Admission::Replace(member) => {
-                self.store.member_remove(member.id).await.map_err(later)?;
+                if let Err(error) = self.store.member_remove(member.id).await {
+                    return Err(self.blocked(&roster, name, &error).await);
+                }
             }
             Admission::Queue(learner) => return Err(later(format!("{learner} joins first"))),
             Admission::Conflict(voter) => {
@@ -116,7 +118,9 @@ impl Service {
         }
         if admission != Admission::Admitted {
             self.become_reachable(port, &roster).await?;
-            self.store.member_add_learner(peer_url).await.map_err(later)?;
+            if let Err(error) = self.store.member_add_learner(peer_url).await {
+                return Err(self.blocked(&roster, name, &error).await);
+            }
             logging::info!(name, peer_url, "a master joins the store as a learner");
         }
         // From now on new keys are such that every master has them.
@@ -125,6 +129,30 @@ impl Service {
         let encryption_config =
             secrets_encrypt::key_file(&self.data_dir).export().map_err(failed)?;
         Ok(Admitted { members: self.roster().await?.members, encryption_config })
+    }
+
+    /// Why the store has refused to change its members for the master `joiner`. It does not say
+    /// which voter it misses. One that hangs takes connections, but has lost its API server's key.
+    async fn blocked(&self, roster: &Roster, joiner: &str, error: &StoreError) -> Status {
+        let unreachable = crate::unreachable(roster).await;
+        let mut obstacles = Vec::new();
+        for voter in roster.others().filter(|other| !other.is_learner && other.name != joiner) {
+            let server = Range::prefix(registry::key::api_server(&format!("{}:", voter.name)));
+            if unreachable.contains(&voter.id)
+                || self.store.range(&server).await.is_ok_and(|found| found.count == 0)
+            {
+                obstacles.push(format!(
+                    "{voter} does not serve; start it or, if it is gone for good, run \
+                     `orchestrator node remove {}` on a master",
+                    voter.name
+                ));
+            }
+        }
+        later(if obstacles.is_empty() {
+            format!("{error}; if that lasts, run `orchestrator status` on a master")
+        } else {
+            format!("{}. This one then joins by itself", obstacles.join(". "))
+        })
     }
 
     /// A member that was alone has its port closed, and a URL that leads nowhere.
