@@ -66,7 +66,7 @@ pub(crate) fn explain(error: std::io::Error) -> std::io::Error {
         Some(Error::InvalidCertificate(NotValidForName)) => {
             "client certificate authentication failed: its name is not among the allowed ones"
         }
-        _ => return error,
+        _ => return base::tls::clock::explain(error),
     };
     std::io::Error::new(error.kind(), text)
 }

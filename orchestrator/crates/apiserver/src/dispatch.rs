@@ -276,7 +276,11 @@ impl Server {
         let path = head.uri.path();
         let attributes = Attributes { verb: "get", path: Some(path), ..Attributes::default() };
         *ticket = self.flow_control.classify(&actor, &attributes);
-        if *route == Route::Health { health::probe(self, path, query).await } else { version() }
+        if *route == Route::Health {
+            respond::dated(health::probe(self, path, query).await)
+        } else {
+            version()
+        }
     }
 
     /// Reads a resource request's body, unless it is passed on, and then waits for a seat. So a slow

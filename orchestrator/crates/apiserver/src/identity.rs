@@ -65,7 +65,7 @@ impl Authenticator {
         let is_trusted = match Version1::read(own) {
             Some(old) => ASN1Time::from_timestamp(now.as_secs().cast_signed())
                 .is_ok_and(|now| old.judge(&self.bundle, self.algorithms, now).is_ok()),
-            None => self.ca.verify_client_cert(own, between, now).is_ok(),
+            None => self.ca.verify_client_cert(own, between, now).inspect_err(log_validity).is_ok(),
         };
         if !is_trusted {
             return PublicKey::of_certificate(own)
@@ -115,6 +115,14 @@ pub(super) fn authenticated(mut user: Actor) -> Actor {
         user.groups.push(AUTHENTICATED.to_owned());
     }
     user
+}
+
+/// The client only gets a 401, so the log must tell a wrong clock from a wrong certificate.
+fn log_validity(error: &rustls::Error) {
+    if base::tls::clock::may_cause(error) {
+        let remedy = base::tls::clock::REMEDY;
+        logging::warn!("a client's certificate has expired or is not valid yet; {remedy}");
+    }
 }
 
 /// User and expiry from a certificate; `None` if it has no common name.

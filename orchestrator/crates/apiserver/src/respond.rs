@@ -158,6 +158,15 @@ pub(crate) fn warn(response: &mut Response<Body>, warnings: &[String]) {
     }
 }
 
+/// Sets `Date`, by which `status` compares clocks. That of hyper stands still after the clock was
+/// set back.
+pub(super) fn dated(mut response: Response<Body>) -> Response<Body> {
+    if let Ok(now) = jiff::Timestamp::now().strftime("%a, %d %b %Y %T GMT").to_string().parse() {
+        response.headers_mut().insert(http::header::DATE, now);
+    }
+    response
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -82,7 +82,10 @@ impl Dialer {
     }
 
     pub(super) async fn dial(&self, server: &str, alpn: &[u8]) -> io::Result<TlsStream<TcpStream>> {
-        let dialing = async { handshake(&self.tls, TcpStream::connect(server).await?, alpn).await };
+        let dialing = async {
+            let tcp = TcpStream::connect(server).await?;
+            handshake(&self.tls, tcp, alpn).await.map_err(base::tls::clock::explain)
+        };
         timeout(CONNECT_TIMEOUT, Box::pin(dialing)).await.map_err(|_| io::ErrorKind::TimedOut)?
     }
 

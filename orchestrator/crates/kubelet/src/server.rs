@@ -121,6 +121,11 @@ impl Server {
         let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.acceptor.accept(stream)).await;
         let stream = match handshake {
             Ok(Ok(stream)) => stream,
+            Ok(Err(error)) if base::tls::clock::may_cause_io(&error) => {
+                let error = base::tls::clock::explain(error);
+                logging::warn!(%error, "a client of the kubelet failed its handshake");
+                return;
+            }
             Ok(Err(error)) => {
                 logging::debug!(%error, "a client of the kubelet failed its handshake");
                 return;

@@ -188,9 +188,18 @@ impl Registry {
     async fn verify_bound(&self, claims: &Value) -> Result<Actor, Rejection> {
         let now = super::now().as_second();
         if claims["exp"].as_i64().is_none_or(|end| end < now - LEEWAY_SECONDS) {
+            logging::warn!(
+                user = text(claims, "sub"),
+                "a token has expired by this master's clock; if it is a fresh one, compare the \
+                 masters' clocks with `orchestrator status`"
+            );
             return Err("service account token has expired".into());
         }
         if claims["nbf"].as_i64().is_some_and(|start| start > now + LEEWAY_SECONDS) {
+            logging::warn!(
+                "a token is not valid yet: this master's clock is behind that of the master that \
+                 issued it; `orchestrator status` compares them"
+            );
             return Err("service account token is not valid yet".into());
         }
         let private = &claims[PRIVATE];

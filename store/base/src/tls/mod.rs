@@ -2,6 +2,7 @@
 
 pub mod bundle;
 pub mod unverified;
+pub mod clock;
 
 use std::sync::Arc;
 
