@@ -47,6 +47,8 @@ mod varint;
 pub mod command;
 pub mod fault;
 #[doc(hidden)]
+pub mod remedy;
+#[doc(hidden)]
 pub mod machine;
 
 #[doc(hidden)]

@@ -346,7 +346,7 @@ const STORE_LAYERS: [&str; 15] = [
     "wal",
     "machine watch lessor",
     "command fault",
-    "limits tasks random histogram varint seeded_bugs",
+    "limits remedy tasks random histogram varint seeded_bugs",
 ];
 
 #[test]

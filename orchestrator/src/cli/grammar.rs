@@ -69,6 +69,8 @@ pub(super) enum Command {
     Node(members::Command),
     /// Make this stopped master the only one, with all its data, when the others are lost
     ClusterReset(snapshot::Reset),
+    /// Make room in a store at its quota: drop the history, shrink its file; run it on each master
+    Defrag(cluster_store::maintenance::Target),
     /// Encrypt Secrets in the store and rotate their keys, also while `up` runs
     #[command(subcommand)]
     SecretsEncrypt(cluster_store::secrets_encrypt::Command),

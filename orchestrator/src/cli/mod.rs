@@ -107,6 +107,7 @@ fn run(command: Command, version: &str) -> anyhow::Result<ExitCode> {
         Command::Snapshot(command) => snapshot::run(&command),
         Command::Node(command) => members::run(&command),
         Command::ClusterReset(reset) => reset.run(),
+        Command::Defrag(target) => cluster_store::defrag::run(&target),
         Command::SecretsEncrypt(command) => cluster_store::secrets_encrypt::run(&command),
         Command::Machine(command) => command.run(),
         Command::Federation(command) => command.run(),

@@ -62,7 +62,8 @@ pub(crate) async fn initial_check(
     let Verdict { corrupt, confirmed, .. } = compare(me, reader, peers, others).await;
     if corrupt.contains(&me) || corrupt.contains(&UNKNOWN) {
         return Err(format!(
-            "{me:x} found data inconsistency with peers; `store repair --from-peers` replaces its data"
+            "{me:x} found data inconsistency with peers; {}",
+            crate::remedy::remedies().replace_data
         ));
     }
     let passed = confirmed && corrupt.is_empty();

@@ -12,6 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::command::Revision;
 use crate::fault::StopReason;
+use crate::remedy::{Remedies, remedies};
 use crate::rpc::Member;
 
 /// How many election timeouts a challenged member has to find its quorum.
@@ -20,16 +21,16 @@ const ELECTIONS_MAX: u32 = 3;
 const FOREIGN: &str = "this member's history differs from that of the cluster's majority: it was \
     restored alone, from another backup or with another tool or options, or one side has lost its \
     data";
-const TAKE_THEIRS: &str = "`store repair --from-peers` replaces its data with theirs";
-const KEEP_OWN: &str = "stop the others and move their data away, start this member once with \
-    --force-new-cluster, and add them again";
 
 /// Why a sole voter stops, and does not start again.
-pub(crate) const FENCED: &str = "this member's history differs from that of the cluster's majority: \
-    it went on alone after a lost disk, a restore or --force-new-cluster, while the others still \
-    have a quorum. To rejoin them, move its data away, then `etcdctl member remove` and `member \
-    add` it there. To keep its data instead, stop the others, delete member/db/history.json \
-    and start it once with --force-new-cluster";
+pub(crate) fn fenced() -> String {
+    let Remedies { force_new_cluster, unfence, .. } = remedies();
+    format!(
+        "this member's history differs from that of the cluster's majority: it went on alone after \
+         a lost disk, a restore or {force_new_cluster}, while the others still have a quorum. \
+         {unfence}"
+    )
+}
 
 /// Keeps the history record on disk, and settles conflicts.
 pub(crate) async fn run(member: Arc<Member>) {
@@ -85,7 +86,10 @@ async fn challenge(member: &Member) {
         drop(refusals.subscribe().wait_for(|refusals| !refusals.is_empty()).await);
         let refused_by = refusals.send_replace(Default::default());
         if refused_by.values().any(|has_removed| *has_removed) && !is_serving(member).await {
-            tracing::error!("another member has gone on alone with --force-new-cluster");
+            tracing::error!(
+                "another member has gone on alone with {}",
+                remedies().force_new_cluster
+            );
             return;
         }
         let members = format!("{:x?}", refused_by.keys());
@@ -122,7 +126,7 @@ async fn answer_challenges(member: &Member) -> String {
         if member.raft.is_sole_voter() {
             history.record.send_modify(|record| record.fenced = true);
             save(member).await;
-            return format!("{FENCED}. {}", both_revisions(own, theirs));
+            return format!("{}. {}", fenced(), both_revisions(own, theirs));
         }
         let confirmed = async {
             while member.raft.confirm_read_index().await.is_err() {
@@ -140,14 +144,18 @@ async fn answer_challenges(member: &Member) -> String {
 
 /// Why a member of several stops. The majority may be the side that has lost its data.
 fn foreign(own: Revision, theirs: Option<Revision>) -> String {
+    let Remedies { replace_data, keep_data, .. } = remedies();
     let revisions = both_revisions(own, theirs);
     if theirs.is_some_and(|theirs| theirs < own) {
         format!(
             "{FOREIGN}. {revisions}, so this may be the only copy of the data. To keep it, \
-             {KEEP_OWN}. Only if the majority is right: {TAKE_THEIRS}"
+             {keep_data}. Only if the majority is right: {replace_data} with theirs"
         )
     } else {
-        format!("{FOREIGN}. {revisions}. {TAKE_THEIRS}. To keep its data instead, {KEEP_OWN}")
+        format!(
+            "{FOREIGN}. {revisions}. {replace_data} with theirs. To keep its data instead, \
+             {keep_data}"
+        )
     }
 }
 
@@ -155,7 +163,7 @@ fn both_revisions(own: Revision, theirs: Option<Revision>) -> String {
     match theirs {
         Some(theirs) => format!("It is at revision {own} and the majority at {theirs}"),
         None => {
-            format!("It is at revision {own}; `etcdctl endpoint status -w json` has the others'")
+            format!("It is at revision {own}; {}", remedies().other_revisions)
         }
     }
 }

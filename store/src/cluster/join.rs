@@ -108,8 +108,9 @@ async fn resolving<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static)
 fn already_bootstrapped(ids: Ids) -> String {
     format!(
         "member {:x} has already been bootstrapped: its data are lost, and with them what it has \
-         promised. Run `store repair --from-peers --data-dir DIR` and start it again",
-        ids.member.0
+         promised. {}",
+        ids.member.0,
+        crate::remedy::remedies().fetch_data
     )
 }
 

@@ -266,12 +266,12 @@ impl DbDirectory {
         let open = AssertUnwindSafe(|| builder.create_with_backend(file));
         let opened = std::panic::catch_unwind(open).map_err(|_| {
             let name = self.disk.describe(name);
-            Fault::Damaged(format!("{name} makes no sense; `store verify` looks closer"))
+            Fault::Damaged(format!("{name} makes no sense; {}", crate::remedy::remedies().verify))
         })?;
         let database = opened.map_err(|error| {
             let name = self.disk.describe(name);
             let damaged = |how: &dyn std::fmt::Display| {
-                Fault::Damaged(format!("{name}: {how}; `store snapshot restore` takes a backup"))
+                Fault::Damaged(format!("{name}: {how}; {}", crate::remedy::remedies().restore))
             };
             match redb::Error::from(error) {
                 redb::Error::DatabaseAlreadyOpen => Fault::Locked { path: name.into() },

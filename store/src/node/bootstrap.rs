@@ -126,7 +126,7 @@ async fn open_history(start: history::Start) -> Result<History, StartError> {
     let opened = tokio::task::spawn_blocking(|| start.open());
     let history = opened.await.expect("opening does not panic")?;
     let is_fenced = history.record.borrow().fenced;
-    if is_fenced { Err(refused(fence::FENCED.to_owned())) } else { Ok(history) }
+    if is_fenced { Err(refused(fence::fenced())) } else { Ok(history) }
 }
 
 /// Determines the ids of a member without data. `repair` are the peer URLs from its old data.

@@ -143,6 +143,13 @@ impl Context {
     }
 }
 
+/// The sub-commands and their flags.
+#[doc(hidden)]
+#[must_use]
+pub fn grammar() -> clap::Command {
+    <Command as clap::CommandFactory>::command()
+}
+
 /// Runs a sub-command, if the command line (with the program's name) asks for one.
 #[must_use]
 pub fn dispatch(args: impl IntoIterator<Item = OsString>) -> Option<ExitCode> {

@@ -75,7 +75,7 @@ pub(super) async fn run<S: StateMachine>(
                 (began, sync) = (Instant::now(), took.min(election_timeout));
                 if took > election_timeout / 2 {
                     tracing::warn!(?took, "slow disk: elections fail if a sync takes nearly \
-                        as long as --election-timeout");
+                        as long as {}", crate::remedy::remedies().election_timeout);
                 }
             },
             () = sleep_until(due), if !is_syncing && !is_due => {}

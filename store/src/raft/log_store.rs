@@ -193,7 +193,8 @@ impl LogStore {
         let alone = Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, peer)]));
         let payload = EntryPayload::Membership(alone.expect("a voter with its addresses"));
         let log_id = types::log_id(wal::LogId { index: last.index + 1, ..last });
-        tracing::warn!("--force-new-cluster: this member goes on alone; all others are removed");
+        let cause = crate::remedy::remedies().force_new_cluster;
+        tracing::warn!("{cause}: this member goes on alone; all others are removed");
         self.append([Entry { log_id, payload }], IOFlushed::noop()).await
     }
 

@@ -355,7 +355,7 @@ struct Log<'a> {
 
 /// A member that has forgotten entries could help to elect a leader without them.
 const REVERTED: &str = "the log lacks entries that this member has acknowledged. Was the raft log \
-    corrupted, truncated, or lost? `store repair --from-peers` replaces its data";
+    corrupted, truncated, or lost?";
 
 /// Purges the log after each checkpoint, until the member is stopped or fails.
 async fn supervise<S: StateMachine>(
@@ -371,7 +371,10 @@ async fn supervise<S: StateMachine>(
         // An error of openraft's means that its core has ended, which the next turn reports.
         tokio::select! {
             () = stop.cancelled() => return Stop::Asked,
-            () = progress.reverted.cancelled() => return Stop::Failed(REVERTED.to_owned()),
+            () = progress.reverted.cancelled() => {
+                let remedy = crate::remedy::remedies().replace_data;
+                return Stop::Failed(format!("{REVERTED} {remedy}"));
+            }
             // Ends only with openraft's core.
             changed = metrics.changed() => if changed.is_err() {
                 return Stop::Failed(shutdown_reason(raft));

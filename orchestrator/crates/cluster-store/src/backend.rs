@@ -86,6 +86,7 @@ impl Backend {
             config.member.existing = true;
             config.member.initial_cluster.insert(name.clone(), urls(url)?);
         }
+        store::remedy::install(&crate::remedies::REMEDIES);
         config.disk.cache_bytes = CACHE_BYTES;
         config.disk.quota_bytes = Some(QUOTA_BYTES);
         let node = store::Node::start(config).await.map_err(|error| match error {

@@ -7,6 +7,8 @@
 //! | `member_file` | whether this master's store is alone, or one of several |
 //! | `secrets_encrypt`, `shared_keys` | the encryption of Secrets at rest |
 //! | `reserve` | room on the disk that is held back for the store |
+//! | `defrag` | `orchestrator defrag` |
+//! | `remedies` | the commands that the embedded store names in its messages |
 
 pub mod backend;
 pub mod maintenance;
@@ -14,3 +16,5 @@ pub mod member_file;
 pub mod secrets_encrypt;
 pub mod shared_keys;
 pub mod reserve;
+pub mod defrag;
+mod remedies;

@@ -91,6 +91,7 @@ async fn run_store<T>(
 // Boxed, or each crate that calls the generic functions above would compile the store's start and end.
 #[tasks::boxed]
 async fn start_store(mut config: store::config::Config) -> anyhow::Result<store::Node> {
+    store::remedy::install(&crate::remedies::REMEDIES);
     config.disk.cache_bytes = CACHE_BYTES;
     Box::pin(store::Node::start(config)).await.context("store")
 }

@@ -58,6 +58,21 @@ impl Store {
         Ok(SnapshotStream { size, first: Some(first.blob), rest })
     }
 
+    /// Clears the `NOSPACE` alarms of all members.
+    #[doc(hidden)]
+    #[tasks::boxed]
+    pub async fn disarm_space_alarms(&self) -> Result<(), StoreError> {
+        let mut client = MaintenanceClient::new(self.channel.clone());
+        let alarm = pb::AlarmType::Nospace.into();
+        let list = client.alarm(pb::AlarmRequest { alarm, ..Default::default() });
+        for raised in once_within(TIMEOUT, list, CallKind::Read).await?.alarms {
+            let action = pb::alarm_request::AlarmAction::Deactivate.into();
+            let request = pb::AlarmRequest { action, member_id: raised.member_id, alarm };
+            once_within(TIMEOUT, client.alarm(request), CallKind::Write).await?;
+        }
+        Ok(())
+    }
+
     /// Compacts history before `revision`, waits until it is removed from the database, and
     /// defragments the member that answers, so that no free page keeps it.
     #[tasks::boxed]

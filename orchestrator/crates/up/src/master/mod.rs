@@ -53,7 +53,7 @@ use store_client::Store;
 const STORE_RETRY: Duration = Duration::from_secs(1);
 
 const WAITING_FOR_SPACE: &str = "the store is at its quota and takes no write; waiting for \
-    `etcdctl compact`, `defrag` and `alarm disarm` (`orchestrator env` prints its variables)";
+    `orchestrator defrag` on each master";
 
 /// What `up` keeps while its components restart.
 pub(crate) struct Master<'a> {
