@@ -285,4 +285,5 @@ webhooks:
     assert!(said.contains("Not ready yet") && said.contains("was named n1"), "{said}");
     cluster.kubectl("delete validatingwebhookconfiguration policy");
     cluster.process.wait_for("is ready after", 0);
+    assert_eq!(cluster.kubectl("get nodes -o name"), "node/n2\n", "the former Node is gone");
 }

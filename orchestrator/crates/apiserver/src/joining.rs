@@ -11,6 +11,7 @@ use hyper::body::Incoming;
 use super::audit::AuditRecord;
 use super::bearer;
 use super::dispatch::Server;
+use super::duplicates;
 use super::identity::ClientCert;
 use super::peer::Peer;
 use super::respond::{self, Body};
@@ -53,7 +54,10 @@ pub(super) async fn handle(
         (user, registrar.join(registry, &request, key, &token, declared).await)
     } else {
         let user = Actor::new(&format!("{NODE_PREFIX}{}", request.name), &[NODES]);
-        (user, registrar.renew(registry, &request, key).await)
+        match registrar.renew(registry, &request, key).await {
+            Ok(grant) => (user, duplicates::refuse(server, &request).await.map(|()| grant)),
+            refusal => (user, refusal),
+        }
     };
     // Bodies are audited only for resources, so the keys stay out of the log.
     let attributes = Attributes { verb: "post", path: Some(path), ..Attributes::default() };

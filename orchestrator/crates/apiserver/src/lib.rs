@@ -35,6 +35,7 @@ mod history;
 mod identity;
 mod impersonate;
 mod joining;
+mod duplicates;
 mod kubelets;
 mod list;
 mod listen;

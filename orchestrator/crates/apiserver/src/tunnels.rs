@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, select_ok};
 use http::request::Parts;
 use http::{Response, StatusCode};
 use parking_lot::Mutex;
@@ -29,6 +29,8 @@ use tunnel::Tunnel;
 
 /// How long a joined node without a tunnel is waited for: it or this server may just have started.
 const RECONNECT: Duration = tunnel::RETRY_MAX.saturating_add(Duration::from_secs(1));
+/// A node that starts at a new address waits this long for its own dead tunnel.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// The open tunnels.
 pub(crate) struct Tunnels {
@@ -85,6 +87,14 @@ impl Tunnels {
         self.open.lock().entry(node.to_owned()).or_default().push(Arc::clone(&tunnel));
         self.opened.notify_waiters();
         Registration { tunnels: self, node, tunnel }
+    }
+
+    /// Whether any of the node's tunnels connects to `address` now.
+    pub(super) async fn reach(&self, node: &str, address: SocketAddr) -> bool {
+        let open = self.open.lock().get(node).cloned().unwrap_or_default();
+        let attempts = Vec::from_iter(open.iter().map(|tunnel| tunnel.open(address).boxed()));
+        !attempts.is_empty()
+            && matches!(timeout(PROBE_TIMEOUT, select_ok(attempts)).await, Ok(Ok(_)))
     }
 
     /// The node's newest tunnel, once it has one.

@@ -13,6 +13,7 @@
 pub mod backend;
 pub mod maintenance;
 pub mod member_file;
+pub mod peer_probe;
 pub mod secrets_encrypt;
 pub mod shared_keys;
 pub mod reserve;

@@ -6,6 +6,7 @@
 
 mod connection;
 mod direct;
+mod gate;
 mod lines;
 mod request;
 mod retry;
@@ -46,6 +47,7 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(250);
 #[derive(Clone)]
 pub struct Client {
     shared: Arc<Shared>,
+    gate: Option<watch::Receiver<bool>>,
 }
 
 struct Shared {
@@ -86,7 +88,7 @@ impl Client {
             state: Mutex::new(State::Idle(None)),
             shut_out: AtomicBool::new(false),
         };
-        Self { shared: Arc::new(shared) }
+        Self { shared: Arc::new(shared), gate: None }
     }
 
     /// Replaces the servers for the next connection.
@@ -108,6 +110,7 @@ impl Client {
     /// A TLS connection of its own to one server.
     #[tasks::boxed]
     pub async fn dial(&self, server: &str, alpn: &[u8]) -> std::io::Result<TlsStream<TcpStream>> {
+        self.pass_gate().await.map_err(std::io::Error::other)?;
         self.shared.dialer.dial(server, alpn).await
     }
 
@@ -116,6 +119,7 @@ impl Client {
     /// with `Retry-After` is retried first, for up to a minute.
     #[tasks::boxed]
     pub async fn send(&self, request: Request<Bytes>) -> Result<Response<Incoming>, Status> {
+        self.pass_gate().await?;
         let mut retries = Retries::of_component();
         loop {
             let response = self.send_with_failover(&request).await?;

@@ -46,7 +46,7 @@ pub fn record(data_dir: &Path, name: &str) -> io::Result<Option<String>> {
     Ok(before.filter(|before| before != name).map(|before| {
         format!(
             "the node was named {before}, and its persistent volumes stay bound to that name: go \
-             back with --node-name {before}, or run kubectl delete node {before}"
+             back with --node-name {before} if you need them"
         )
     }))
 }

@@ -80,6 +80,15 @@ pub async fn masters(store: &Store) -> Result<Vec<String>, Status> {
     Ok(all.entries.iter().filter_map(Binding::decode).map(|(name, _)| name).collect())
 }
 
+/// The name of the master that a data directory's key is bound to, whatever its flags say now.
+#[tasks::boxed]
+pub async fn bound_name(store: &Store, data_dir: &Path) -> Result<Option<String>, Status> {
+    let own = credentials::open_key(data_dir).map_err(Status::internal)?.fingerprint();
+    let all = store.range(&Range::prefix(key::master_binding(""))).await.map_err(store_error)?;
+    let mut masters = all.entries.iter().filter_map(Binding::decode);
+    Ok(masters.find(|(_, bound)| bound.key == own).map(|(name, _)| name))
+}
+
 /// Ends the binding of a name, which frees its pod range. Returns whether there was one.
 #[tasks::boxed]
 pub async fn forget(registry: &Registry, name: &str) -> Result<bool, Status> {
@@ -277,6 +286,12 @@ impl State {
             Some(Binding { role: Role::Node, .. }) => Err(Status::forbidden_path(format!(
                 "a node has joined under the name {name}; choose another with --node-name"
             ))),
+            Some(other) if other.key != *key && self.master_with(key).is_some() => {
+                Err(Status::forbidden_path(format!(
+                    "the name {name} belongs to another master; choose one with --node-name, or, \
+                     if that machine is gone, run `orchestrator node remove {name}`"
+                )))
+            }
             Some(own) if pod_ranges::is_subnet_of(own.pod_cidr, cluster) => {
                 Ok(Decision::Range(own.pod_cidr))
             }
@@ -330,6 +345,9 @@ mod tests {
         );
         assert_eq!(state.master_range("b", &key("b"), cluster, first), Ok(Decision::FreeRange));
         assert!(state.master_range("n", &key("b"), cluster, first).is_err());
+        let second = bound(Role::Master, range("10.244.2.0/24"));
+        state.bindings.insert("b".into(), Binding { key: key("b"), ..second });
+        assert!(state.master_range("a", &key("b"), cluster, first).is_err(), "b is renamed to a");
         let moved = range("10.9.0.0/16");
         assert_eq!(state.master_range("a", &key("a"), moved, first), Ok(Decision::FreeRange));
     }

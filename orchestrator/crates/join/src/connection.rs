@@ -7,7 +7,7 @@ use std::time::Duration;
 use http::Method;
 use tokio::time::timeout;
 
-use crate::protocol::{Grant, Request};
+use crate::protocol::{Grant, RENEW_PATH, Request};
 use crate::{BootstrapToken, Error};
 use component_client::{ConnectError, ConnectErrorKind, Direct, JSON};
 use pki::machine::{Fingerprint, MachineKey};
@@ -62,6 +62,7 @@ impl Connection {
         let message = status["message"].as_str().map_or_else(|| code.to_string(), str::to_owned);
         Err(match code.as_u16() {
             429 | 500 | 502.. => Error::Unavailable { server, message },
+            409 if path == RENEW_PATH => Error::Duplicate(crate::Duplicate(message)),
             410 => Error::Revoked { server, message },
             _ => Error::Refused { server, message },
         })

@@ -14,6 +14,7 @@
 mod binding;
 mod connection;
 mod credentials;
+mod duplicate;
 mod machine;
 mod membership;
 mod pod_ranges;
@@ -24,9 +25,11 @@ mod token;
 pub mod version;
 
 pub use binding::{
-    Binding, IsDeclared, bindings, bindings_at, declared_ranges, forget, masters, register_master,
+    Binding, IsDeclared, bindings, bindings_at, bound_name, declared_ranges, forget, masters,
+    register_master,
 };
 pub use credentials::{Credentials, MACHINE_FOLDER, authority, finish_join};
+pub use duplicate::Duplicate;
 pub use machine::{Error, join, locate, renew};
 pub use membership::{Membership, Role};
 pub use registrar::{Registrar, api_servers};

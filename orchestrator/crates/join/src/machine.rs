@@ -42,6 +42,9 @@ pub enum Error {
     /// The cluster no longer has this node.
     #[error("{server} refuses: {message}")]
     Revoked { server: String, message: String },
+    /// Another machine runs as this node.
+    #[error(transparent)]
+    Duplicate(crate::Duplicate),
     /// The machine's key cannot be used.
     #[error(transparent)]
     Key(#[from] pki::Error),
@@ -53,7 +56,7 @@ pub enum Error {
 impl Error {
     /// Whether asking again will not help.
     pub fn is_refusal(&self) -> bool {
-        matches!(self, Self::Refused { .. } | Self::Revoked { .. })
+        matches!(self, Self::Refused { .. } | Self::Revoked { .. } | Self::Duplicate(_))
     }
 }
 

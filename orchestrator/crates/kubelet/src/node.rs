@@ -126,6 +126,7 @@ async fn keep_status(shared: &Shared, port: u16, mut images: Value) {
 
 /// Whether the Node says what the kubelet would. Others change it too: they declare an extended
 /// resource, which the kubelet makes allocatable, or set Ready to Unknown after missed heartbeats.
+/// A clone of this machine may have left its address there.
 fn is_current(shared: &Shared, node: &Node) -> bool {
     let pressures = shared.evictions.pressures.borrow();
     let shows = |pressure: &Pressure| {
@@ -133,8 +134,11 @@ fn is_current(shared: &Shared, node: &Node) -> bool {
         condition.is_some_and(|condition| condition.is_true()) == pressures.contains(pressure)
     };
     let ready = if not_ready(shared).is_some() { "False" } else { "True" };
+    let address = shared.config.node_ip.to_string();
+    let internal = node.status.addresses.iter().find(|entry| entry["type"] == "InternalIP");
     node.status.allocatable == allocatable(&shared.config.node, node.status.capacity.clone())
         && node.condition("Ready").is_some_and(|condition| condition.status == ready)
+        && internal.is_some_and(|entry| entry["address"] == address)
         && Pressure::ALL.iter().all(shows)
         && super::peers::is_labelled(node, &shared.config.network)
 }

@@ -19,6 +19,7 @@
 //! | `startup` | from the data directory to a member with a vote and a quorum |
 //! | `monitor` | while it runs: removes stale learners, notices that the cluster was restored |
 //! | `remote` | the same for a master with `--store-endpoints`, which has no member |
+//! | `duplicate` | refuses the clone of a running master |
 //! | `commands`, `drain` | `orchestrator node` |
 //! | `token` | `orchestrator token` |
 
@@ -30,6 +31,7 @@ mod masters;
 mod startup;
 mod monitor;
 mod remote;
+mod duplicate;
 mod commands;
 mod drain;
 pub mod token;

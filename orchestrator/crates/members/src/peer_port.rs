@@ -96,6 +96,10 @@ impl PeerPort {
         Ok(())
     }
 
+    pub(crate) fn number(&self) -> u16 {
+        self.listen.port()
+    }
+
     pub(crate) fn is_open(&self) -> bool {
         self.opened.initialized()
     }

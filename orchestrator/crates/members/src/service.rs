@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use crate::duplicate::ensure_vacated;
 use crate::peer_port::PeerPort;
 use crate::roster::{Admission, Member, Roster};
 use crate::{LocalMember, read_roster};
@@ -54,6 +55,7 @@ pub(crate) struct UpdateRequest {
 pub struct Service {
     store: Store,
     data_dir: PathBuf,
+    api_port: u16,
     /// `None` with a store that runs elsewhere.
     peer_port: Option<Arc<PeerPort>>,
 }
@@ -85,7 +87,12 @@ impl apiserver::AdminPath for Service {
 impl Service {
     pub fn new(store: &Store, member: &LocalMember) -> Self {
         let peer_port = member.is_embedded.then(|| Arc::clone(&member.peer_port));
-        Self { store: store.clone(), data_dir: member.data_dir.clone(), peer_port }
+        Self {
+            store: store.clone(),
+            data_dir: member.data_dir.clone(),
+            api_port: member.api_port,
+            peer_port,
+        }
     }
 
     async fn roster(&self) -> Result<Roster, Status> {
@@ -175,6 +182,10 @@ impl Service {
             return Err(conflict("the member belongs to another incarnation of the cluster"));
         }
         let member = roster.get(*id).ok_or_else(|| Status::expired("there is no such member"))?;
+        if member.address() != peer_url.trim_start_matches("https://").parse().ok() {
+            let vacated = ensure_vacated(&self.data_dir, self.api_port, *cluster_id, member).await;
+            vacated.map_err(|duplicate| conflict(&duplicate.to_string()))?;
+        }
         if member.peer_url != *peer_url {
             self.store.member_update(*id, peer_url).await.map_err(later)?;
             logging::info!(name = member.name, peer_url, "a master has a new address");

@@ -91,8 +91,9 @@ async fn resume_node(
     }
     match Credentials::read(dir)?.node_name() {
         Some(joined) if joined != *name => bail!(
-            "this machine has joined as the node {joined}; to name it {name}, run `kubectl delete \
-             node {joined}` and join again with --join and --token"
+            "this machine has joined as the node {joined}. If it is a clone of that machine, run \
+             `orchestrator down --purge` here; to rename {joined} itself to {name}, run `kubectl \
+             delete node {joined}`. Then join again with --join and --token"
         ),
         _ => Ok(membership),
     }

@@ -25,6 +25,7 @@ mod node;
 mod components;
 pub mod standalone;
 mod monitoring;
+mod duplicate;
 mod failure;
 mod stall;
 pub mod down;
@@ -63,6 +64,7 @@ pub fn run(flags: flags::Up) -> anyhow::Result<()> {
     let mut progress = Progress::new();
     let data = DataDir::open(&config.data_dir)?;
     swap::finish(data.path())?;
+    duplicate::ensure_not_refused(data.path())?;
     federating::check(&config)?;
     // A restore may have brought another name.
     let named = config.flags.node.node_name.as_deref();
@@ -79,10 +81,12 @@ pub fn run(flags: flags::Up) -> anyhow::Result<()> {
     let joined = threads.block_on(Box::pin(joining::ensure(&config, &mut progress)))?;
     if joined.is_some_and(|membership| membership.role == join::Role::Node) {
         let mut agent = threads.block_on(Agent::start(&config, &data, &progress))?;
-        return serve(threads, progress, async |progress| Box::pin(agent.serve(progress)).await);
+        return serve(threads, &data, progress, async |progress| {
+            Box::pin(agent.serve(progress)).await
+        });
     }
     let mut master = threads.block_on(Master::start(&config, &data, &mut progress))?;
-    serve(threads, progress, async |progress| {
+    serve(threads, &data, progress, async |progress| {
         let serve = async |progress: &mut Progress| Box::pin(master.serve(progress)).await;
         reserve::keep(&config, progress, serve).await
     })
@@ -91,6 +95,7 @@ pub fn run(flags: flags::Up) -> anyhow::Result<()> {
 /// Runs the components of a master or a node, again after each change that restarts them.
 fn serve(
     mut threads: tokio::runtime::Runtime,
+    data: &DataDir,
     mut progress: Progress,
     mut run: impl AsyncFnMut(&mut Progress) -> anyhow::Result<Outcome>,
 ) -> anyhow::Result<()> {
@@ -106,6 +111,7 @@ fn serve(
             outcome => {
                 if let Err(error) = &outcome {
                     logging::error!("{error:#}");
+                    threads.block_on(duplicate::give_up_if_refused(error, data.path(), &progress));
                 }
                 // A task still blocking a pool thread must not keep the process alive.
                 threads.shutdown_background();

@@ -201,7 +201,12 @@ impl StatusManager {
         // kubelet undoes that.
         let marked =
             pod.object().condition("Ready").is_some_and(|ready| ready["reason"] == "NodeNotReady");
-        if new == self.written && !marked {
+        // A clone of this machine may have reported its own containers.
+        let is_foreign = ["hostIP", "podIP"].into_iter().any(|field| {
+            let stored = pod.object().as_value()["status"].get(field);
+            new.get(field).zip(stored).is_some_and(|(own, stored)| own != stored)
+        });
+        if new == self.written && !marked && !is_foreign {
             return;
         }
         let change = |object: &mut Object| {

@@ -77,7 +77,12 @@ impl<'a> Renewal<'a> {
             if !due && !self.pending {
                 continue;
             }
-            let Some(now) = self.renew().await? else {
+            let renewed = match self.renew().await {
+                // Between machines that both run, the claim decides.
+                Err(join::Error::Duplicate(_)) => None,
+                renewed => renewed?,
+            };
+            let Some(now) = renewed else {
                 self.errors.fetch_add(due.into(), Ordering::Relaxed);
                 continue;
             };

@@ -5,6 +5,7 @@
 //! certificates change. It needs no master to start: pods that ran are adopted and kept running.
 
 mod credentials;
+mod holder;
 mod masters;
 
 use std::net::IpAddr;
@@ -12,6 +13,7 @@ use std::net::IpAddr;
 use anyhow::Context as _;
 
 use self::credentials::Renewal;
+use self::holder::Claim;
 use crate::components::node::NodeKeys;
 use crate::components::stages::Stages;
 use crate::node::NodeSetup;
@@ -45,6 +47,7 @@ pub(crate) struct Agent<'a> {
     /// The node's address in the last run.
     node_ip: Option<IpAddr>,
     was_ready: bool,
+    claim: Option<Claim>,
 }
 
 impl<'a> Agent<'a> {
@@ -77,6 +80,7 @@ impl<'a> Agent<'a> {
             overlaps: Vec::new(),
             node_ip: None,
             was_ready: false,
+            claim: None,
         })
     }
 
@@ -106,7 +110,9 @@ impl<'a> Agent<'a> {
         let tls = component_client::tls(ca, client_certificate, key)?;
         let client =
             component_client::Client::new(masters::servers(&membership), tls, &stages.front.tasks);
-        let context = Context::over_api(client.clone(), &stages.edge.tasks, &stages.edge.root);
+        let claim = Claim::at(&mut self.claim, config, watch.node_ip);
+        let context =
+            Context::over_api(claim.guard(&client), &stages.edge.tasks, &stages.edge.root);
         let setup = NodeSetup {
             config,
             membership: &membership,
@@ -115,8 +121,8 @@ impl<'a> Agent<'a> {
             keys: node_keys(&credentials, &renewal),
         };
         let log = data_dir.join(LOG_FILE);
+        setup.start_tunnel(&stages.edge, &claim.guard(&client), self.listener.local_addr()?.port());
         let start = async {
-            setup.start_tunnel(&stages.edge, &client, self.listener.local_addr()?.port());
             let listener = host::share(&self.listener)?;
             let state = tokio::select! {
                 started = Box::pin(setup.start(&stages, &context, listener)) => started?,
@@ -128,6 +134,7 @@ impl<'a> Agent<'a> {
         };
         let outcome = tokio::select! {
             failure = start => failure,
+            duplicate = Box::pin(claim.keep(&client, &context)) => Err(duplicate.into()),
             failure = stages.failed() => Err(failure),
             never = masters::follow(&context, &client, data_dir, &membership) => match never {},
             change = watch.changed(&mut self.overlaps) => Ok(Outcome::Restart(change)),

@@ -88,9 +88,13 @@ struct RunDependencies {
 }
 
 impl RunDependencies {
-    /// Waits until the embedded store has stopped.
+    /// Waits until the embedded store has stopped, or must stop because it runs elsewhere too.
     async fn store_failed(&self, data: &DataDir) -> anyhow::Error {
-        match self.backend.failed().await {
+        let reason = tokio::select! {
+            reason = self.backend.failed() => reason,
+            duplicate = self.member.watch_for_holder(&self.backend.store) => return duplicate.into(),
+        };
+        match reason {
             Some(reason) => StoreStopped { reason, log: data.path().join(LOG_FILE) }.into(),
             None => self.member.removed(),
         }
@@ -196,7 +200,8 @@ impl<'a> Master<'a> {
             }
             outcome => outcome,
         };
-        if outcome.is_err() && !self.was_ready {
+        // A clone's member is the original's.
+        if outcome.as_ref().is_err_and(|error| !error.is::<join::Duplicate>()) && !self.was_ready {
             run.member.withdraw(&run.backend.store).await;
         }
         run.backend.shutdown().await;
@@ -224,6 +229,7 @@ impl<'a> Master<'a> {
                 return self.stop_without_components(mode, progress).await;
             }
         }
+        run.member.ensure_not_serving_elsewhere(&run.backend.store).await?;
         let encryption = &self.config.flags.store.encryption;
         let data_dir = self.data.path();
         let store =
@@ -355,6 +361,7 @@ impl<'a> Master<'a> {
             registry::Registry::new(store.clone(), crate::components::registry_config(self.ranges));
         let name = &self.config.node_name;
         let data_dir = self.data.path();
+        Box::pin(range_change::delete_former_node(&registry, name, data_dir)).await?;
         let pod_cidr =
             join::register_master(&registry, name, data_dir, pki, self.pod_cidr()).await?;
         // A join at another address may have changed the file.
@@ -477,6 +484,7 @@ async fn start_store(
     progress: &mut Progress,
 ) -> anyhow::Result<Backend> {
     member.ensure_not_removed()?;
+    member.ensure_sole_holder().await?;
     match &config.store {
         StoreConfig::Embedded(listen) => {
             let peering = member.peering().await?;

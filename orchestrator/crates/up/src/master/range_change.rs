@@ -1,10 +1,12 @@
-//! Moves the cluster's own objects after `--cluster-cidr` or `--service-cidr` has changed.
+//! Moves the cluster's own objects after a range or `--node-name` has changed.
 //!
 //! Their addresses are immutable, so each is deleted, and its component makes it again. The stored
 //! objects say what is to be done, so an interrupted move is finished at the next start.
 
 use std::net::Ipv4Addr;
+use std::path::Path;
 
+use crate::components::node::CONTROL_PLANE;
 use api::kinds::{NODE, SERVICE, SERVICE_CIDR};
 use api::{Cidr, Key, Kind, Object, Status, cluster_dns};
 use host::ranges::Ranges;
@@ -18,8 +20,7 @@ pub(super) async fn apply(
     ranges: Ranges,
     node: Option<(&str, Cidr)>,
 ) -> Result<bool, Status> {
-    // No webhook can answer yet.
-    let mover = Mover { registry: registry.admitted(), actor: Actor::system("system:apiserver") };
+    let mover = Mover::new(registry);
     let has_other_ip = |nth| {
         move |service: &Object| {
             let ip = service.text("/spec/clusterIP").and_then(|ip| ip.parse::<Ipv4Addr>().ok());
@@ -41,12 +42,35 @@ pub(super) async fn apply(
     Ok(moved)
 }
 
+/// Deletes the Node of this master's former name, which has its address and its pod range. Call it
+/// before `name` is bound: only the binding tells the former name.
+pub(super) async fn delete_former_node(
+    registry: &Registry,
+    name: &str,
+    data_dir: &Path,
+) -> Result<(), Status> {
+    // A bound name is this master's already, or will be refused.
+    if join::Binding::read(registry.store(), name).await?.is_none()
+        && let Some(former) = join::bound_name(registry.store(), data_dir).await?
+    {
+        // Beside a master with `--no-node`, a kubelet that runs alone may have the name.
+        let is_own = |node: &Object| node.label(CONTROL_PLANE).is_some();
+        Mover::new(registry).delete_if(&NODE, &Key::cluster(&former), is_own).await?;
+    }
+    Ok(())
+}
+
 struct Mover {
     registry: Registry,
     actor: Actor,
 }
 
 impl Mover {
+    fn new(registry: &Registry) -> Self {
+        // No webhook can answer yet.
+        Self { registry: registry.admitted(), actor: Actor::system("system:apiserver") }
+    }
+
     /// Returns the object that it deleted.
     async fn delete_if(
         &self,

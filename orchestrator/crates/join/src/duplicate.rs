@@ -1,0 +1,25 @@
+//! The refusal of a machine whose key another running machine holds, as after a disk was cloned.
+
+use std::net::IpAddr;
+
+use crate::Role;
+
+/// This machine is the second holder of its key. The text has the remedy.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{0}")]
+pub struct Duplicate(pub(crate) String);
+
+impl Duplicate {
+    /// The machine `name` has answered at `address`.
+    pub fn of(role: Role, name: &str, address: IpAddr) -> Self {
+        let flag = if role == Role::Master { " --master" } else { "" };
+        Self(format!(
+            "the {role} {name} already runs at {address} with this machine's key: one of the two \
+             is a clone of the other. To join this machine as itself, run `orchestrator down \
+             --purge` here, which erases its data and volumes and leaves {name} alone, then \
+             `orchestrator up --join https://HOST:6443 --token TOKEN --node-name NEW` with a token \
+             of `orchestrator token create{flag}`. If this machine is to be {name}, run \
+             `orchestrator down` on the other one first"
+        ))
+    }
+}

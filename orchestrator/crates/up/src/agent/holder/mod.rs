@@ -1,0 +1,164 @@
+//! One node, one machine: keeps a clone's components from the API.
+//!
+//! The holders of a node's key meet in an annotation of its Lease, so they find each other through
+//! any master, of any release, and behind NAT. [`plan`] has the rules. The machine that was the node
+//! last goes on at once; another one first gives that machine time to answer.
+
+mod plan;
+
+use std::net::IpAddr;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
+
+use serde_json::json;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use self::plan::{Action, Claimant, Machine, Record};
+use crate::components::changes;
+use api::kinds::LEASE;
+use api::lifecycle::Subresource;
+use api::user::Actor;
+use api::{Key, Object, Status};
+use base::backoff::{Backoff, jitter};
+use cluster_status::LEASE_NAMESPACE;
+use component_client::Client;
+use controller_runtime::view::Lease;
+use controller_runtime::{Backend, Cache, Context};
+use flags::config::Config;
+use join::{Duplicate, Role};
+
+const ANNOTATION: &str = "orchestrator.local/holder";
+/// The time that a holder has to answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same after the masters were out of reach: the holder may not have found them again yet.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Between two looks at the Lease. After failures it doubles up to the second.
+const PAUSE: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// This process's claim to be the node. It outlasts a restart of the components.
+pub(super) struct Claim {
+    lease: Key,
+    claimant: Claimant,
+    is_held: watch::Sender<bool>,
+}
+
+impl Claim {
+    /// The claim in `slot`, or a new one at a new address: a clone may have got the memory too.
+    pub(super) fn at<'a>(
+        slot: &'a mut Option<Self>,
+        config: &Config,
+        address: IpAddr,
+    ) -> &'a mut Self {
+        slot.take_if(|claim| claim.claimant.machine.address != address);
+        slot.get_or_insert_with(|| Self {
+            lease: Key::namespaced(LEASE_NAMESPACE, &config.node_name),
+            claimant: Claimant {
+                id: uuid::Uuid::new_v4().to_string(),
+                machine: Machine { disk: disk(&config.data_dir), address, mac: mac(address) },
+                since: None,
+            },
+            is_held: watch::Sender::new(false),
+        })
+    }
+
+    /// The client for the components: it works only while this process is the node.
+    pub(super) fn guard(&self, client: &Client) -> Client {
+        client.gated(self.is_held.subscribe())
+    }
+
+    /// Makes the claim through `client`, and answers those of others. Returns if it is refused.
+    pub(super) async fn keep(&mut self, client: &Client, context: &Context) -> Duplicate {
+        let backend = Backend::api(client.clone());
+        let leases: Cache<Lease> = context.caches.named(&self.lease);
+        let changed = changes(&leases);
+        let mut backoff = Backoff::new(PAUSE, PAUSE_MAX);
+        let mut patience = ANSWER_TIMEOUT;
+        let mut asked: Option<Instant> = None;
+        loop {
+            let has_waited = asked.is_some_and(|asked| asked.elapsed() >= patience);
+            let Ok(lease) = backend.find(&LEASE, &self.lease).await else {
+                patience = RECONNECT_TIMEOUT;
+                asked = None;
+                backoff.wait().await;
+                continue;
+            };
+            let outcome = self.answer(&backend, lease, has_waited).await;
+            // Also after a failure: a webhook that rejects the write may be waiting for this node.
+            asked.get_or_insert_with(Instant::now);
+            match outcome {
+                Ok(Some(holder)) => return Duplicate::of(Role::Node, &self.lease.name, holder),
+                Ok(None) => backoff.reset(),
+                Err(error) => {
+                    logging::warn!(%error, "cannot claim the node's lease");
+                    backoff.wait().await;
+                    continue;
+                }
+            }
+            sleep(jitter(PAUSE)).await;
+            while leases.get(&self.lease).is_none_or(|lease| self.is_in(&lease)) && self.is_held() {
+                changed.notified().await;
+            }
+        }
+    }
+
+    /// Writes this process's record, or returns the address of the holder that has refused it.
+    async fn answer(
+        &mut self,
+        backend: &Backend,
+        lease: Option<Object>,
+        has_waited: bool,
+    ) -> Result<Option<IpAddr>, Status> {
+        // No kubelet runs without one for long. This machine's will make it.
+        let Some(lease) = lease else {
+            self.is_held.send_replace(true);
+            return Ok(None);
+        };
+        let mut holder = None;
+        let edit = |lease: &mut Object| {
+            let stored = lease.annotation(ANNOTATION).and_then(parse);
+            let revision = lease.resource_version().unwrap_or_default();
+            match self.claimant.step(stored, revision, has_waited) {
+                Action::Write(own) => lease.set_annotation(ANNOTATION, &json!(own).to_string()),
+                Action::GiveUp(address) => holder = Some(address),
+            }
+            self.is_held.send_replace(holder.is_none() && self.claimant.since.is_some());
+            Ok(())
+        };
+        // The API knows the user by its certificate.
+        let actor = Actor::default();
+        let written = backend.modify_seen(&actor, &LEASE, lease, Subresource::Main, edit).await;
+        if holder.is_some() { Ok(holder) } else { written.map(|_| None) }
+    }
+
+    fn is_held(&self) -> bool {
+        *self.is_held.borrow()
+    }
+
+    fn is_in(&self, lease: &Lease) -> bool {
+        let record = lease.meta.annotations.get(ANNOTATION).and_then(|text| parse(text));
+        record.is_some_and(|record| record.id == self.claimant.id)
+    }
+}
+
+fn parse(annotation: &str) -> Option<Record> {
+    serde_json::from_str(annotation).ok()
+}
+
+/// A cloned VM has another UUID, and a copied directory another inode.
+fn disk(data_dir: &Path) -> String {
+    let firmware = std::fs::read_to_string("/sys/class/dmi/id/product_uuid").unwrap_or_default();
+    let folder = std::fs::metadata(data_dir).ok();
+    let inode = folder.as_ref().map_or(0, |folder| folder.ino());
+    let born = folder.and_then(|folder| folder.created().ok()?.duration_since(UNIX_EPOCH).ok());
+    format!("{}/{inode}/{}", firmware.trim(), born.unwrap_or_default().as_millis())
+}
+
+fn mac(address: IpAddr) -> Option<String> {
+    let (link, ..) = host::addresses::own_addresses().find(|(_, own, _)| *own == address)?;
+    let of_link = nix::ifaddrs::getifaddrs().ok()?.filter(|entry| entry.interface_name == link);
+    let mut macs = of_link.filter_map(|entry| entry.address?.as_link_addr().copied());
+    macs.find(|mac| mac.addr() != Some([0; 6])).map(|mac| mac.to_string())
+}

@@ -1,0 +1,47 @@
+//! The end of a machine that is refused because another one runs with its key.
+//!
+//! systemd starts a failed service again every few seconds, so a clone would take the original's
+//! place at that one's next restart. The refusal is therefore kept in a file, which a service obeys.
+//! A start by hand asks the cluster again.
+
+use std::path::Path;
+
+use anyhow::bail;
+
+use host::notify;
+use host::progress::Progress;
+use join::Duplicate;
+use kubelet::RunningPods;
+
+const FILE: &str = "refused";
+
+/// Fails if this process is a service, and the last start was refused.
+pub(crate) fn ensure_not_refused(data_dir: &Path) -> anyhow::Result<()> {
+    let path = data_dir.join(FILE);
+    let Ok(refusal) = std::fs::read_to_string(&path) else { return Ok(()) };
+    if notify::is_service() {
+        bail!("an earlier start was refused: {refusal}, and delete {} here", path.display());
+    }
+    Ok(std::fs::remove_file(path)?)
+}
+
+/// If `error` is such a refusal, records it and stops the pods, which belong to the other machine.
+pub(crate) async fn give_up_if_refused(
+    error: &anyhow::Error,
+    data_dir: &Path,
+    progress: &Progress,
+) {
+    let refusal: &Duplicate = match (error.downcast_ref(), error.downcast_ref()) {
+        (Some(refusal), _) | (_, Some(join::Error::Duplicate(refusal))) => refusal,
+        _ => return,
+    };
+    let text = refusal.to_string();
+    if let Err(error) = base::file::write_atomic(&data_dir.join(FILE), text.as_bytes(), 0o600) {
+        logging::warn!(%error, "cannot record the refusal");
+    }
+    let pods = RunningPods::find(data_dir).await;
+    if pods.count() > 0 {
+        progress.print("Another machine runs this node's pods. Stopping them here.");
+        pods.stop(None, &|_| ()).await;
+    }
+}
