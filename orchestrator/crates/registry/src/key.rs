@@ -11,6 +11,7 @@
 //! | `/orchestrator/machines/{nodes,masters}/<name>` | the key and the pod range of a machine; a node's goes with its Node |
 //! | `/orchestrator/quota-usage/<namespace>/<name>` | an upper bound of what is used of a quota; see `quota.rs` |
 //! | `/orchestrator/elections/<component>/<identity>` | a candidate of a leader election |
+//! | `/orchestrator/sessions/…` | a process that holds a lease; written by `store-client` |
 //! | `/orchestrator/settings` | what all machines of the cluster agree on |
 //! | `/orchestrator/versions/<master>` | the version that a master last started with |
 //! | `/orchestrator/apiservers/<name>` | the address of a running API server, on its lease |

@@ -3,10 +3,12 @@
 //! With several, all calls go to one member, so that a client sees its own writes in its watches at
 //! once. That member is asked for its status every second, and after a failed call. When it is
 //! silent or has no leader, and another is well, the client moves there. Calls and watches that are
-//! still open at the former member fail then, and do not wait for a timeout.
+//! still open at the former member fail then, and do not wait for a timeout. While the session's
+//! probe is overdue, a member is well only if it also takes a write.
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -60,8 +62,15 @@ impl std::fmt::Debug for UnaryHandler {
 #[derive(Debug)]
 pub(super) struct Failover {
     current: watch::Receiver<Member>,
-    call_failed: Arc<Notify>,
+    suspicion: Arc<Suspicion>,
     _monitor: JoinSet<()>,
+}
+
+/// Reasons to look at the member in use.
+#[derive(Debug, Default)]
+struct Suspicion {
+    call_failed: Notify,
+    writes_stall: AtomicBool,
 }
 
 /// The member in use.
@@ -86,10 +95,18 @@ impl Connection {
             return Some(Self::One(first.channel));
         }
         let (choice, current) = watch::channel(first);
-        let call_failed = Arc::new(Notify::new());
+        let suspicion = Arc::new(Suspicion::default());
         let mut task = JoinSet::new();
-        task.spawn(monitor(endpoints, choice, Arc::clone(&call_failed)));
-        Some(Self::Several(Arc::new(Failover { current, call_failed, _monitor: task })))
+        task.spawn(monitor(endpoints, choice, Arc::clone(&suspicion)));
+        Some(Self::Several(Arc::new(Failover { current, suspicion, _monitor: task })))
+    }
+
+    /// Has the client move if its member takes no write, and another does.
+    pub(super) fn suspect_writes(&self) {
+        if let Self::Several(failover) = self {
+            failover.suspicion.writes_stall.store(true, Ordering::Relaxed);
+            failover.suspicion.call_failed.notify_one();
+        }
     }
 }
 
@@ -131,7 +148,7 @@ impl Failover {
     async fn send(self: Arc<Self>, request: Request<Body>) -> Result<Response<Body>, StdError> {
         let Member { channel, left } = self.current.borrow().clone();
         let sent = left.run_until_cancelled(send(channel, request)).await.ok_or_else(moved)?;
-        let response = sent.inspect_err(|_| self.call_failed.notify_one())?;
+        let response = sent.inspect_err(|_| self.suspicion.call_failed.notify_one())?;
         Ok(response
             .map(|body| Body::new(UntilLeft { body, left: Box::pin(left.cancelled_owned()) })))
     }
@@ -162,20 +179,30 @@ impl http_body::Body for UntilLeft {
     }
 }
 
-async fn monitor(endpoints: Vec<Endpoint>, choice: watch::Sender<Member>, failed: Arc<Notify>) {
+async fn monitor(
+    endpoints: Vec<Endpoint>,
+    choice: watch::Sender<Member>,
+    suspicion: Arc<Suspicion>,
+) {
     let mut in_use = 0;
     loop {
         let current = choice.borrow().clone();
-        if is_healthy(current.channel).await {
+        let must_write = suspicion.writes_stall.swap(false, Ordering::Relaxed);
+        if is_healthy(current.channel, must_write).await {
             sleep(PROBE_PAUSE).await;
-            let _ = timeout(PROBE_EVERY, failed.notified()).await;
+            let _ = timeout(PROBE_EVERY, suspicion.call_failed.notified()).await;
             continue;
         }
         let others = endpoints.iter().enumerate().filter(|(nth, _)| *nth != in_use);
         let probes = others.map(|(nth, endpoint)| {
             let other = Member::at(endpoint);
-            async move { is_healthy(other.channel.clone()).await.then_some((nth, other)).ok_or(()) }
-                .boxed()
+            async move {
+                is_healthy(other.channel.clone(), must_write)
+                    .await
+                    .then_some((nth, other))
+                    .ok_or(())
+            }
+            .boxed()
         });
         let healthy = select_ok(probes).await.map(|(first, _)| first);
         if let Ok((nth, other)) = healthy {
@@ -189,7 +216,17 @@ async fn monitor(endpoints: Vec<Endpoint>, choice: watch::Sender<Member>, failed
     }
 }
 
-async fn is_healthy(channel: Channel) -> bool {
+async fn is_healthy(channel: Channel, must_write: bool) -> bool {
+    has_leader(channel.clone()).await && (!must_write || takes_write(channel).await)
+}
+
+async fn takes_write(channel: Channel) -> bool {
+    let mut kv = super::kv(&Connection::One(channel));
+    let write = kv.txn(super::session::empty_write().into_request());
+    matches!(timeout(PROBE_TIMEOUT, write).await, Ok(Ok(_)))
+}
+
+async fn has_leader(channel: Channel) -> bool {
     let mut client = MaintenanceClient::new(channel);
     match timeout(PROBE_TIMEOUT, client.status(pb::StatusRequest {})).await {
         Ok(Ok(status)) => status.get_ref().leader != 0 && !status.get_ref().is_learner,

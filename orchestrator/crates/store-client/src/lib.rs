@@ -9,7 +9,8 @@
 //!   how to find out what became of it.
 //! - **Every size and time is bounded**: messages, the wait for an answer, the silence after which
 //!   a connection counts as dead, and the events buffered for slow watchers.
-//! - **Nothing here knows what the keys mean.** Paths are built in `registry/key.rs`.
+//! - **Nothing here knows what the keys mean**, except those of sessions. Paths are built in
+//!   `registry/key.rs`.
 //!
 //! The channel may be a network connection with certificates or an in-process pipe to an embedded
 //! store: [`Store::from_channel`] takes whatever `tonic` can talk through.
@@ -47,7 +48,7 @@ use self::error::CallKind;
 pub use self::error::StoreError;
 pub use self::fence::Fence;
 pub use self::maintenance::SnapshotStream;
-pub use self::session::{Lease, Session};
+pub use self::session::{Lease, Session, Trouble};
 use self::transform::Transform;
 pub use self::transform::Transformer;
 pub use self::txn::{Txn, TxnResponse};
@@ -185,6 +186,7 @@ impl std::fmt::Debug for Tls {
 pub struct Store {
     channel: Connection,
     session: Arc<Mutex<Weak<Session>>>,
+    writes: Arc<session::WriteWatchdog>,
     gets: Arc<gets::GetBatcher>,
     buffers: Arc<buffer::WatchBuffers>,
     transform: Transform,
@@ -225,6 +227,7 @@ impl Store {
     fn over(channel: Connection) -> Self {
         Self {
             session: Arc::default(),
+            writes: Arc::default(),
             gets: Arc::new(gets::GetBatcher::start(channel.clone())),
             channel,
             buffers: Arc::default(),
@@ -306,17 +309,22 @@ impl Store {
         let mut kv = kv(&self.channel);
         let mut request = txn.into_request();
         self.transform.write(&mut request)?;
+        self.writes.sent();
+        let completed = |response| {
+            self.writes.completed();
+            TxnResponse::from_wire(response)
+        };
         if let Connection::Several(_) = self.channel {
             for pause in RETRY_PAUSES_MS {
                 match once(kv.txn(request.clone()), CallKind::Write).await {
                     Err(error) if error.is_unavailable() => {
                         tokio::time::sleep(Duration::from_millis(pause)).await;
                     }
-                    done => return done.map(TxnResponse::from_wire),
+                    done => return done.map(completed),
                 }
             }
         }
-        once(kv.txn(request), CallKind::Write).await.map(TxnResponse::from_wire)
+        once(kv.txn(request), CallKind::Write).await.map(completed)
     }
 
     /// Watches a range until the stream is dropped or fails.

@@ -1,10 +1,18 @@
 //! One lease for all that a process holds in the store while it lives: its candidacies and its
-//! address. Renewals are not logged, so an idle session writes nothing.
+//! address. Renewals are not logged, so an idle session makes no revision.
 //!
 //! The store ends a lease no sooner than its TTL after the last renewal was *sent*. Until then the
 //! lease is valid. If no further renewal is confirmed in time, it has *lapsed*: it may be gone, and
 //! whoever relied on it must stop. It may also have survived, as after a loss of quorum; then it is
 //! handed out again, with its keys.
+//!
+//! A renewal needs neither a disk nor a large packet, so it does not show that the process can work.
+//! A `probe` does. A process that falls behind its `peers` *stands down* (`judge`): it revokes its
+//! lease, and takes a new one when it has recovered, behind all other candidates.
+
+mod probe;
+mod peers;
+mod judge;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +23,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+pub use self::judge::Trouble;
+use self::peers::{Own, Records};
+pub(crate) use self::probe::{WriteWatchdog, empty_write};
 use super::{Store, StoreError};
 
 /// How long the keys of a dead process stay. A new leader of the store begins to count anew.
@@ -25,12 +36,25 @@ const RENEW_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY: Duration = Duration::from_millis(200);
 /// Pause after the store has refused a lease, as a full one does.
 const REFUSED_RETRY: Duration = Duration::from_secs(5);
+/// Time to stop what no fence guards, such as the shared address, before a successor begins.
+const REVOKE_DELAY: Duration = Duration::from_millis(250);
 
 /// Keeps a lease alive until it is dropped.
 #[derive(Debug)]
 pub struct Session {
-    lease: watch::Receiver<Option<Lease>>,
+    shared: Arc<Shared>,
     _task: JoinSet<()>,
+}
+
+/// The state of a session and its task.
+#[derive(Debug)]
+struct Shared {
+    store: Store,
+    /// The last one, valid or not.
+    lease: watch::Sender<Option<Lease>>,
+    trouble: watch::Sender<Option<Trouble>>,
+    own: watch::Sender<Own>,
+    records: Records,
 }
 
 /// A lease, for as long as it is valid without a break.
@@ -50,10 +74,7 @@ impl Store {
     pub fn session(&self) -> Arc<Session> {
         let mut shared = self.session.lock();
         shared.upgrade().unwrap_or_else(|| {
-            let (current, lease) = watch::channel(None);
-            let mut task = JoinSet::new();
-            task.spawn(run(self.clone(), current));
-            let session = Arc::new(Session { lease, _task: task });
+            let session = Arc::new(Session::start(self.clone()));
             *shared = Arc::downgrade(&session);
             session
         })
@@ -61,19 +82,42 @@ impl Store {
 }
 
 impl Session {
+    fn start(store: Store) -> Self {
+        let (lease, trouble, own, records) = Default::default();
+        let shared = Arc::new(Shared { store, lease, trouble, own, records });
+        let mut task = JoinSet::new();
+        task.spawn(Arc::clone(&shared).run());
+        Self { shared, _task: task }
+    }
+
+    /// Why this process cannot work, as that changes.
+    #[doc(hidden)]
+    pub fn trouble(&self) -> watch::Receiver<Option<Trouble>> {
+        self.shared.trouble.subscribe()
+    }
+
+    /// Declares this process to be the master of this name, and tells the state of its disk.
+    #[doc(hidden)]
+    pub fn set_master(&self, name: &str, is_disk_full: bool) {
+        self.shared.own.send_if_modified(|own| {
+            let before = own.clone();
+            own.name = Some(name.to_owned());
+            own.record.is_disk_full = Some(is_disk_full);
+            *own != before
+        });
+    }
+
     /// Waits for a valid lease.
     #[tasks::boxed]
     pub async fn lease(&self) -> Lease {
-        let mut current = self.lease.clone();
+        let mut current = self.shared.lease.subscribe();
         loop {
             let lease = current.borrow_and_update().clone();
             if let Some(lease) = lease.filter(Lease::is_valid) {
                 return lease;
             }
-            if current.changed().await.is_err() {
-                // The runtime is shutting down.
-                std::future::pending::<()>().await;
-            }
+            // The sender lives as long as the session.
+            let _ = current.changed().await;
         }
     }
 }
@@ -100,7 +144,50 @@ impl Lease {
     }
 }
 
-async fn run(store: Store, current: watch::Sender<Option<Lease>>) {
+impl Shared {
+    /// All in one task: if a hung disk blocks its thread, the renewals stop with the probes.
+    async fn run(self: Arc<Self>) {
+        tokio::join!(
+            Box::pin(self.lease_while_fit()),
+            Box::pin(self.check()),
+            Box::pin(self.records.follow(&self.store)),
+        );
+    }
+
+    async fn lease_while_fit(&self) {
+        let mut trouble = self.trouble.subscribe();
+        let stands_down = |trouble: &Option<Trouble>| trouble.is_some_and(Trouble::gives_up_lease);
+        loop {
+            tokio::select! {
+                biased;
+                _ = trouble.wait_for(stands_down) => {}
+                () = keep_leases(self) => {}
+            }
+            let why = *trouble.borrow();
+            sleep(REVOKE_DELAY).await;
+            if let Some(id) = self.lease_id() {
+                // If this does not get through, the lease expires.
+                let _ = timeout(RENEW_TIMEOUT, self.store.lease_revoke(id)).await;
+            }
+            if let Some(why) = why {
+                logging::warn!("{why}");
+            }
+            drop(trouble.wait_for(|trouble| !stands_down(trouble)).await);
+            logging::info!("this process stands for its roles again");
+        }
+    }
+
+    fn lease_id(&self) -> Option<i64> {
+        self.lease.borrow().as_ref().map(Lease::id)
+    }
+
+    fn has_lease(&self) -> bool {
+        self.lease.borrow().as_ref().is_some_and(Lease::is_valid)
+    }
+}
+
+/// Hands out one lease after the other. The present one lapses when this future is dropped.
+async fn keep_leases(Shared { store, lease: current, own, .. }: &Shared) {
     loop {
         let asked = Instant::now();
         let id = match store.lease_grant(TTL.as_secs().cast_signed()).await {
@@ -120,9 +207,13 @@ async fn run(store: Store, current: watch::Sender<Option<Lease>>) {
             let valid_until = Arc::new(Mutex::new(at + TTL));
             let lease = Lease { id, valid_until, lapsed: CancellationToken::new() };
             current.send_replace(Some(lease.clone()));
-            hold(&store, &lease, at).await;
+            tokio::select! {
+                biased;
+                () = hold(store, &lease, at) => {}
+                () = peers::announce(store, &lease, own.subscribe()) => {}
+            }
             logging::warn!("this process's lease in the store was not renewed in time");
-            renewed = renew(&store, id).await;
+            renewed = renew(store, id).await;
         }
     }
 }
