@@ -11,19 +11,23 @@ use super::dispatch::{AuthorizedRequest, Server};
 use super::negotiate::Form;
 use super::options;
 use super::present::ResponseFormat;
-use super::quorum::NO_QUORUM;
 use super::respond::{self, Body};
 use super::route::Query;
 use api::kinds::COMPONENT_STATUS;
 use api::{Key, Object, Status};
+use store_client::Trouble;
 
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+const NO_STORE: &str = "the store does not answer";
 const TEXT: &str = "text/plain; charset=utf-8";
 
 #[derive(Clone, Copy)]
 enum Check {
     Ping,
+    /// The store answers a read, and has taken the latest writes.
     Store,
+    /// The master has not stood down for a full disk.
+    Disk,
     Roles,
     /// The server has not begun to stop.
     Shutdown,
@@ -32,9 +36,10 @@ enum Check {
 }
 
 /// Readiness needs all of them, liveness only the first.
-const CHECKS: [(&str, Check); 4] = [
+const CHECKS: [(&str, Check); 5] = [
     ("ping", Check::Ping),
     ("etcd", Check::Store),
+    ("disk", Check::Disk),
     ("poststarthook/rbac/bootstrap-roles", Check::Roles),
     ("shutdown", Check::Shutdown),
 ];
@@ -46,30 +51,42 @@ const COMPONENTS: [(&str, Check); 3] = [
 ];
 
 impl Check {
-    async fn run(self, server: &Server) -> Result<(), &'static str> {
-        const NO_STORE: &str = "the store does not answer";
+    async fn run(self, server: &Server) -> Result<(), String> {
         match self {
             Self::Ping => Ok(()),
-            Self::Store if server.quorum.is_lost() => Err(NO_QUORUM),
-            // A linearizable read, which only a leader with a quorum can answer.
-            Self::Store => match timeout(CHECK_TIMEOUT, server.registry.newest_revision()).await {
-                Ok(Ok(_)) => Ok(()),
-                _ => Err(NO_STORE),
+            Self::Store => check_store(server).await,
+            Self::Disk => match server.quorum.trouble() {
+                Some(why @ Trouble::DiskFull) => Err(why.to_string()),
+                _ => Ok(()),
             },
-            Self::Shutdown if server.leaving.is_cancelled() => Err("process is shutting down"),
+            Self::Shutdown if server.leaving.is_cancelled() => {
+                Err("process is shutting down".into())
+            }
             Self::Shutdown => Ok(()),
             Self::Roles => {
                 let waited = timeout(CHECK_TIMEOUT, server.authorizer.bootstrapped()).await;
-                waited.map(drop).map_err(|_| "not finished")
+                waited.map(drop).map_err(|_| "not finished".into())
             }
             Self::Running(name) => {
                 match timeout(CHECK_TIMEOUT, server.registry.is_running(name)).await {
                     Ok(Ok(true)) => Ok(()),
-                    Ok(Ok(false)) => Err("no instance is running"),
-                    _ => Err(NO_STORE),
+                    Ok(Ok(false)) => Err("no instance is running".into()),
+                    _ => Err(NO_STORE.into()),
                 }
             }
         }
+    }
+}
+
+async fn check_store(server: &Server) -> Result<(), String> {
+    let trouble = server.quorum.trouble().filter(|trouble| *trouble != Trouble::DiskFull);
+    if let Some(why) = server.quorum.refusal().or_else(|| Some(trouble?.to_string())) {
+        return Err(why);
+    }
+    // A linearizable read, which only a leader with a quorum can answer.
+    match timeout(CHECK_TIMEOUT, server.registry.newest_revision()).await {
+        Ok(Ok(_)) => Ok(()),
+        _ => Err(NO_STORE.into()),
     }
 }
 

@@ -1,10 +1,13 @@
-//! Whether this server's store has a quorum, and what becomes of requests when it has none.
+//! Whether this server can use a quorum of the store, and what becomes of requests when it cannot.
 //!
 //! While the lease of this process is renewed there is a quorum, so an election of the store's
 //! leader, which takes a second or two, only delays requests. Once the lease has lapsed, the store
 //! is asked. Without a leader there, this server sends its clients to the other masters: it answers
 //! 503, ends watches and closes connections. Silence counts as no leader only if the store is
 //! elsewhere: a member in this process is silent when the machine is slow or was suspended.
+//!
+//! A master that has stood down for its writes does the same. One that has stood down for a full
+//! disk sends its clients away once, and serves those who come back, so that they can delete.
 
 use std::time::Duration;
 
@@ -15,9 +18,9 @@ use tokio::time::{sleep, timeout};
 use super::access::is_diagnostic;
 use super::route::is_read;
 use api::Status;
-use store_client::Store;
+use store_client::{Store, Trouble};
 
-pub(crate) const NO_QUORUM: &str = "this master cannot reach a majority of the store's members";
+const NO_QUORUM: &str = "this master cannot reach a majority of the store's members";
 const PROBE_EVERY: Duration = Duration::from_millis(250);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a connection stays open without a quorum: enough for a request and its refusal.
@@ -26,52 +29,93 @@ const LINGER: Duration = Duration::from_secs(1);
 /// The state of the quorum, as last seen.
 #[derive(Debug, Default)]
 pub(crate) struct Quorum {
-    is_lost: watch::Sender<bool>,
+    /// Why requests are refused.
+    refusal: watch::Sender<Option<String>>,
+    trouble: watch::Sender<Option<Trouble>>,
 }
 
 impl Quorum {
     /// Keeps the state up to date; never returns.
     pub(crate) async fn monitor(&self, store: &Store, is_embedded: bool) {
         let session = store.session();
-        loop {
-            let lease = tokio::select! {
-                biased;
-                lease = session.lease() => lease,
-                never = self.probe(store, is_embedded) => never,
-            };
-            self.set(false);
-            lease.lapsed().await;
-        }
+        let leases = async {
+            loop {
+                let lease = tokio::select! {
+                    biased;
+                    lease = session.lease() => lease,
+                    never = self.probe(store, is_embedded) => never,
+                };
+                self.set(None);
+                lease.lapsed().await;
+            }
+        };
+        let troubles = async {
+            let mut trouble = session.trouble();
+            trouble.mark_changed();
+            while trouble.changed().await.is_ok() {
+                self.trouble.send_replace(*trouble.borrow_and_update());
+            }
+        };
+        futures_util::future::join(troubles, leases).await;
     }
 
     async fn probe<T>(&self, store: &Store, is_embedded: bool) -> T {
+        let mut lacks_leader = false;
         loop {
             match timeout(PROBE_TIMEOUT, store.status()).await {
-                Ok(Ok(status)) => self.set(status.leader == 0),
+                Ok(Ok(status)) => lacks_leader = status.leader == 0,
                 _ if is_embedded => {}
-                _ => self.set(true),
+                _ => lacks_leader = true,
             }
+            self.set(match self.trouble() {
+                _ if lacks_leader => Some(NO_QUORUM.to_owned()),
+                Some(why @ (Trouble::Overtaken | Trouble::CutOff)) => Some(why.to_string()),
+                Some(Trouble::Stalled | Trouble::DiskFull) | None => None,
+            });
             sleep(PROBE_EVERY).await;
         }
     }
 
-    fn set(&self, is_lost: bool) {
-        let changed = |state: &mut bool| std::mem::replace(state, is_lost) != is_lost;
-        match self.is_lost.send_if_modified(changed) {
-            true if is_lost => logging::warn!("{NO_QUORUM}; requests are refused"),
-            true => logging::info!("the store has a quorum again"),
-            false => {}
+    fn set(&self, refusal: Option<String>) {
+        if self.refusal() == refusal {
+            return;
+        }
+        self.refusal.send_replace(refusal.clone());
+        match refusal {
+            Some(why) => logging::warn!("{why}; requests are refused"),
+            None => logging::info!("the store has a quorum again"),
         }
     }
 
-    pub(crate) fn is_lost(&self) -> bool {
-        *self.is_lost.borrow()
+    pub(crate) fn refusal(&self) -> Option<String> {
+        self.refusal.borrow().clone()
     }
 
-    /// Resolves once there is no quorum.
+    pub(crate) fn trouble(&self) -> Option<Trouble> {
+        *self.trouble.borrow()
+    }
+
+    /// Resolves with the reason once requests are refused.
+    fn refused(&self) -> impl Future<Output = String> + use<> {
+        let mut refusal = self.refusal.subscribe();
+        async move {
+            let why = refusal.wait_for(Option::is_some).await;
+            why.ok().and_then(|why| why.clone()).unwrap_or_default()
+        }
+    }
+
+    /// Resolves when a client that is here now is to go to another master.
     pub(crate) fn lost(&self) -> impl Future<Output = ()> + use<> {
-        let mut is_lost = self.is_lost.subscribe();
-        async move { drop(is_lost.wait_for(|is_lost| *is_lost).await) }
+        let (refused, mut trouble) = (self.refused(), self.trouble.subscribe());
+        let fills = async move {
+            while trouble.changed().await.is_ok() && *trouble.borrow() != Some(Trouble::DiskFull) {}
+        };
+        async move {
+            tokio::select! {
+                _ = refused => {}
+                () = fills => {}
+            }
+        }
     }
 
     /// Resolves when a connection is to be closed, so that its client tries another master.
@@ -90,17 +134,17 @@ impl Quorum {
         if is_diagnostic(path) {
             return handling.await;
         }
-        if self.is_lost() {
-            return Err(Status::unavailable(NO_QUORUM));
+        if let Some(why) = self.refusal() {
+            return Err(Status::unavailable(why));
         }
         tokio::select! {
             biased;
             outcome = handling => outcome,
             // A client takes 503 to mean that nothing was done, and may send the write again.
-            () = self.lost() => Err(match is_read(method) {
-                true => Status::unavailable(NO_QUORUM),
+            why = self.refused() => Err(match is_read(method) {
+                true => Status::unavailable(why),
                 false => Status::timeout(format!(
-                    "the request may or may not have been carried out: {NO_QUORUM}"
+                    "the request may or may not have been carried out: {why}"
                 )),
             }),
         }
@@ -109,6 +153,8 @@ impl Quorum {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt as _;
+
     use super::*;
 
     #[tokio::test]
@@ -123,6 +169,14 @@ mod tests {
             () = remote.monitor(&store, false) => {}
             () = lost => {}
         }
-        assert_eq!((embedded.is_lost(), remote.is_lost()), (false, true));
+        assert_eq!((embedded.refusal(), remote.refusal()), (None, Some(NO_QUORUM.to_owned())));
+    }
+
+    #[test]
+    fn a_full_disk_sends_away_only_the_present_clients() {
+        let quorum = Quorum::default();
+        let present = quorum.lost();
+        quorum.trouble.send_replace(Some(Trouble::DiskFull));
+        assert_eq!((present.now_or_never(), quorum.lost().now_or_never()), (Some(()), None));
     }
 }

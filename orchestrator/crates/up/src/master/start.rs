@@ -59,6 +59,7 @@ impl Setup<'_> {
         if Box::pin(range_change::apply(registry, self.ranges, node)).await? {
             progress.warn("the Service range has changed; a Service keeps its address until you create it again");
         }
+        reserve::start_reporting(&stages.front, config, registry.store());
         self.start_front(stages, registry, listeners)?;
 
         let control = &stages.control;
@@ -129,7 +130,9 @@ impl Setup<'_> {
                 is_store_embedded: config.has_embedded_store(),
                 admin_paths: vec![self.members.clone()],
                 identities: Some(follower.identity.subscribe()),
-                guard: config.has_embedded_store().then(|| reserve::guard(&config.data_dir)),
+                guard: config
+                    .has_embedded_store()
+                    .then(|| reserve::guard(&config.node_name, &config.data_dir)),
             },
         };
         server.start(&stages.front, registry.clone(), share(&listeners.api)?)?;

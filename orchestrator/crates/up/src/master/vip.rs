@@ -2,7 +2,8 @@
 //!
 //! The holder adds the address to its link, and tells the neighbours by gratuitous ARP. Both are
 //! repeated every second, and the address has a lifetime, so the kernel removes it from a master
-//! that is killed or frozen. A master without a quorum loses the election, and with it the address.
+//! that is killed or frozen. A master that has no quorum or stands down loses the election, and
+//! with it the address.
 
 use std::convert::Infallible;
 use std::net::Ipv4Addr;

@@ -19,12 +19,13 @@ type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, Status>> + Send + 'a>
 struct DiskGuard {
     inner: Arc<dyn Validator>,
     reserve: Reserve,
+    master: String,
 }
 
 /// The check for the API server, for a store on the disk of `data_dir`.
-pub(crate) fn guard(data_dir: &Path) -> apiserver::Guard {
-    let reserve = Reserve::of(data_dir);
-    Box::new(|inner| Arc::new(DiskGuard { inner, reserve }))
+pub(crate) fn guard(master: &str, data_dir: &Path) -> apiserver::Guard {
+    let (reserve, master) = (Reserve::of(data_dir), master.to_owned());
+    Box::new(|inner| Arc::new(DiskGuard { inner, reserve, master }))
 }
 
 impl DiskGuard {
@@ -44,9 +45,10 @@ impl DiskGuard {
             return Ok(());
         }
         let message = format!(
-            "the disk of {} is full: until room is made on it, objects can be read and deleted, \
-             but not created, and only small ones can be changed",
-            self.reserve.data_dir().display()
+            "the disk of {} on master {} is full: until room is made on it, objects can be read \
+             and deleted there, but not created, and only small ones can be changed",
+            self.reserve.data_dir().display(),
+            self.master
         );
         Err(Status::new(507, "InsufficientStorage", message))
     }

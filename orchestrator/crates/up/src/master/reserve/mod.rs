@@ -3,12 +3,13 @@
 //!
 //! | the disk | what happens |
 //! |---|---|
-//! | is nearly full | the kubelet evicts pods; the API refuses new objects (`admission`) |
+//! | is nearly full | the kubelet evicts pods; the API refuses new objects (`admission`); a master with room takes over (`report`) |
 //! | is full | up to half of the reserve is released, a step at a time |
 //! | has stopped the store | a pod that takes freed room is evicted; more is released; all components start again |
 //! | has room again | the reserve is refilled |
 
 mod admission;
+mod report;
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -28,6 +29,7 @@ use host::signals::Signals;
 use kubelet::eviction::Writers;
 
 pub(crate) use self::admission::guard;
+pub(crate) use self::report::start_reporting;
 
 /// Between two looks at the disk: with plenty of room, and with less.
 const INTERVAL: Duration = Duration::from_secs(10);
