@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use http::{Request, Response, Uri};
 use http_body_util::Full;
@@ -16,6 +17,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+use tokio_util::sync::CancellationToken;
 
 use super::RECONNECT_PAUSE;
 use super::tls::handshake;
@@ -31,6 +33,9 @@ const PING_AFTER: Duration = Duration::from_secs(2);
 /// The same for the clients of a [`Group`]. It is the period of client-go.
 const GROUP_PING_AFTER: Duration = Duration::from_secs(30);
 const GROUP_DIALS_MAX: usize = 32;
+pub(super) const READY: &str = "/readyz";
+/// A master with a full disk still takes heartbeats and statuses.
+const USABLE: &str = "/readyz?exclude=disk";
 
 /// Thousands of clients in one process. They connect a few at a time and allow pings more time, or
 /// they would miss their deadlines while they wait for each other's CPU time.
@@ -43,15 +48,29 @@ impl Default for Group {
     }
 }
 
-/// A connection to a server that was ready when it was made.
+/// A connection to a server that was usable when it was made.
 pub(super) struct Connection {
     pub(super) server: String,
+    pub(super) was_ready: bool,
     sender: http2::SendRequest<Full<Bytes>>,
+    closed: CancellationToken,
 }
 
 impl Connection {
     pub(super) fn is_open(&self) -> bool {
         !self.sender.is_closed()
+    }
+
+    /// Fails its requests and watches.
+    pub(super) fn close(&self) {
+        self.closed.cancel();
+    }
+
+    /// Asks a health endpoint.
+    pub(super) async fn passes(&self, check: &'static str) -> Result<bool, String> {
+        let mut probe = Request::new(Bytes::new());
+        *probe.uri_mut() = Uri::from_static(check);
+        Ok(!self.send(probe).await?.status().is_server_error())
     }
 
     pub(super) async fn send(&self, request: Request<Bytes>) -> Result<Response<Incoming>, String> {
@@ -72,13 +91,13 @@ fn with_cause(error: &hyper::Error) -> String {
 /// Makes connections.
 pub(super) struct Dialer {
     tls: TlsConnector,
-    executor: Executor,
+    pub(super) tasks: Tasks,
     group: Option<Group>,
 }
 
 impl Dialer {
     pub(super) fn new(tls: rustls::ClientConfig, tasks: &Tasks, group: Option<Group>) -> Self {
-        Self { tls: Arc::new(tls).into(), executor: Executor(tasks.clone()), group }
+        Self { tls: Arc::new(tls).into(), tasks: tasks.clone(), group }
     }
 
     pub(super) async fn dial(&self, server: &str, alpn: &[u8]) -> io::Result<TlsStream<TcpStream>> {
@@ -87,6 +106,11 @@ impl Dialer {
             handshake(&self.tls, tcp, alpn).await.map_err(base::tls::clock::explain)
         };
         timeout(CONNECT_TIMEOUT, Box::pin(dialing)).await.map_err(|_| io::ErrorKind::TimedOut)?
+    }
+
+    /// How long a server may be silent before it is asked whether it is well.
+    pub(super) fn patience(&self) -> Duration {
+        if self.group.is_some() { GROUP_PING_AFTER } else { PING_AFTER }
     }
 
     /// Connects to one of the servers, when it is this client's turn in its group.
@@ -100,7 +124,8 @@ impl Dialer {
         connected
     }
 
-    /// Tries the servers in their order, without waiting for one that is silent.
+    /// Tries the servers in their order, without waiting for one that is silent. One that is usable
+    /// but not ready is the last resort.
     async fn race(&self, servers: &[String]) -> Result<Connection, Status> {
         let mut attempts = FuturesUnordered::new();
         for (nth, server) in (0..).zip(servers) {
@@ -111,43 +136,52 @@ impl Dialer {
                 attempt.map_err(|why| format!("{server}: {why}"))
             });
         }
-        let mut failures = Vec::new();
+        let (mut failures, mut last_resort) = (Vec::new(), None);
         while let Some(attempt) = attempts.next().await {
             match attempt {
-                Ok(connection) => return Ok(connection),
+                Ok(connection) if connection.was_ready => return Ok(connection),
+                Ok(connection) => last_resort = Some(connection),
                 Err(why) => failures.push(why),
             }
         }
         failures.sort();
-        Err(Status::unavailable(format!("no master can be reached ({})", failures.join("; "))))
+        last_resort.ok_or_else(|| {
+            Status::unavailable(format!("no master can be reached ({})", failures.join("; ")))
+        })
     }
 
     async fn connect(&self, server: &str) -> Result<Connection, String> {
         let stream = self.dial(server, b"h2").await.map_err(|error| error.to_string())?;
-        let mut builder = http2::Builder::new(self.executor.clone());
+        let closed = CancellationToken::new();
+        let executor = Executor { tasks: self.tasks.clone(), closed: closed.clone() };
+        let mut builder = http2::Builder::new(executor);
         builder.timer(TokioTimer::new()).keep_alive_while_idle(true);
-        let ping_after = if self.group.is_some() { GROUP_PING_AFTER } else { PING_AFTER };
-        builder.keep_alive_interval(ping_after).keep_alive_timeout(ping_after);
+        builder.keep_alive_interval(self.patience()).keep_alive_timeout(self.patience());
         let (sender, driver) =
             builder.handshake(TokioIo::new(stream)).await.map_err(|error| with_cause(&error))?;
         // Its failure reaches every request and response body.
-        self.executor.0.spawn_transient(Box::pin(async { _ = driver.await }));
-        let connection = Connection { server: server.to_owned(), sender };
-        let mut probe = Request::new(Bytes::new());
-        *probe.uri_mut() = Uri::from_static("/readyz");
-        match connection.send(probe).await?.status() {
-            code if code.is_server_error() => Err("not ready".to_owned()),
-            _ => Ok(connection),
+        self.tasks.spawn_transient(Box::pin(async { _ = driver.await }));
+        let mut connection =
+            Connection { server: server.to_owned(), was_ready: false, sender, closed };
+        connection.was_ready = connection.passes(READY).await?;
+        if connection.was_ready || connection.passes(USABLE).await? {
+            Ok(connection)
+        } else {
+            Err("not ready".to_owned())
         }
     }
 }
 
-/// Runs hyper's background work in a tree of tasks.
+/// Runs hyper's background work for one connection in a tree of tasks.
 #[derive(Clone)]
-struct Executor(Tasks);
+struct Executor {
+    tasks: Tasks,
+    closed: CancellationToken,
+}
 
 impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Executor {
     fn execute(&self, work: F) {
-        self.0.spawn_transient(Box::pin(work));
+        let work = self.closed.clone().run_until_cancelled_owned(work);
+        self.tasks.spawn_transient(Box::pin(work.map(drop)));
     }
 }

@@ -1,13 +1,15 @@
 //! A client of the Kubernetes API that fails over between API servers.
 //!
 //! All requests share one HTTP/2 connection. When that breaks, misses a ping or answers 503, the
-//! next request connects to another server that is ready, so a node needs no load balancer.
+//! next request connects to another server that is ready, so a node needs no load balancer. Other
+//! errors and late responses lead to a `recheck`.
 //! [`Direct`] asks one given server instead. The user's client shares [`Lines`] and [`Retries`].
 
 mod connection;
 mod direct;
 mod gate;
 mod lines;
+mod recheck;
 mod request;
 mod retry;
 mod status;
@@ -54,6 +56,8 @@ struct Shared {
     servers: watch::Sender<Vec<String>>,
     dialer: Dialer,
     state: Mutex<State>,
+    /// Locked during a recheck and the pause after it.
+    rechecking: Arc<Mutex<()>>,
     shut_out: AtomicBool,
 }
 
@@ -86,6 +90,7 @@ impl Client {
             servers: watch::Sender::new(servers),
             dialer,
             state: Mutex::new(State::Idle(None)),
+            rechecking: Arc::default(),
             shut_out: AtomicBool::new(false),
         };
         Self { shared: Arc::new(shared), gate: None }
@@ -162,7 +167,8 @@ impl Client {
         connection: Arc<Connection>,
         request: Request<Bytes>,
     ) -> Result<Response<Incoming>, Status> {
-        let (response, why) = match timeout(RESPONSE_TIMEOUT, connection.send(request)).await {
+        let sending = self.send_and_recheck(&connection, request);
+        let (response, why) = match timeout(RESPONSE_TIMEOUT, sending).await {
             Ok(Ok(response)) if response.status() != StatusCode::SERVICE_UNAVAILABLE => {
                 let rejected = response.status() == StatusCode::UNAUTHORIZED;
                 self.shared.shut_out.fetch_or(rejected, Ordering::Relaxed);
