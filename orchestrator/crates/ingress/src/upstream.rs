@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::JoinSet;
 use tokio::task::coop::unconstrained;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsConnector;
 
 use super::annotations::Options;
@@ -34,6 +34,10 @@ use base::tls::unverified;
 
 /// Attempts for one request, as in ingress-nginx.
 const ATTEMPTS: usize = 3;
+/// How long a request waits for a route to any of its endpoints. The proxy of a machine that has
+/// just booted listens before the pod network leads to the other nodes.
+const ROUTE_TIMEOUT: Duration = Duration::from_secs(3);
+const ROUTE_PAUSE: Duration = Duration::from_millis(50);
 /// Idle connections to one endpoint.
 const IDLE_MAX: usize = 320;
 /// How many calls of [`Endpoint::close_idle`] an unused connection survives.
@@ -115,10 +119,12 @@ impl Backend {
         let mut next_index =
             first.unwrap_or_else(|| self.next_index.fetch_add(1, Ordering::Relaxed));
         let mut status = StatusCode::SERVICE_UNAVAILABLE;
-        for attempt in 0..ATTEMPTS {
+        let (mut attempt, began) = (0, Instant::now());
+        while attempt < ATTEMPTS {
             let nth = next_index.checked_rem(self.endpoints.len()).ok_or(status)?;
             let endpoint = &self.endpoints[nth];
             let idle = if attempt == 0 { endpoint.take_idle(protocol) } else { None };
+            attempt += 1;
             // The failure of a pooled connection says nothing about its endpoint: retry the same
             // one.
             next_index = nth + usize::from(idle.is_none());
@@ -134,6 +140,10 @@ impl Backend {
                         io::ErrorKind::TimedOut => StatusCode::GATEWAY_TIMEOUT,
                         _ => StatusCode::BAD_GATEWAY,
                     };
+                    if lacks_route(&error) && began.elapsed() < ROUTE_TIMEOUT {
+                        attempt -= 1;
+                        sleep(ROUTE_PAUSE).await;
+                    }
                     continue;
                 }
             };
@@ -162,6 +172,10 @@ impl Backend {
         }
         Err(status)
     }
+}
+
+fn lacks_route(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NetworkUnreachable | io::ErrorKind::HostUnreachable)
 }
 
 /// A copy of the request, if it is safe to retry.
