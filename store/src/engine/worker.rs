@@ -133,7 +133,8 @@ impl Worker {
             let (waited, timed_out) =
                 shared.queue_changed.wait_timeout(queue, self.schedule.idle).expect(HELD);
             queue = waited;
-            if timed_out.timed_out() && !queue.hold && !self.seal {
+            // While memtables wait to be spilled, an apply that stands still is held up, not idle.
+            if timed_out.timed_out() && !queue.hold && !self.seal && queue.frozen.is_empty() {
                 let phase = queue.phase;
                 drop(queue);
                 self.after_idle_interval(phase);
