@@ -140,7 +140,7 @@ impl Reader {
         let turn = DefragmentGuard::new(Arc::clone(&self.shared), turn);
         let db_dir = self.db_dir.clone();
         let done = tokio::task::spawn_blocking(move || defragment::run(&turn, &db_dir));
-        done.await.map_err(|_| Fault::Stopped)?
+        done.await.map_err(|error| Fault::io("copy the database", error.into()))?
     }
 
     /// As [`Self::defragment`], on this thread, which must not be one that runs tasks.

@@ -1,6 +1,6 @@
 //! Health checks: `/health` for people and old probes, `/livez` and `/readyz` for Kubernetes.
 //!
-//! `/health` checks everything at once: no alarm, a leader, and a read that works. The other two
+//! `/health` checks everything at once: no alarm, no stall, a leader, and a read. The other two
 //! are lists of named checks, each of which can be left out (`?exclude=`) or asked alone (as a path
 //! below); a store that is alive but not ready is to be waited for, not restarted. None needs
 //! credentials: a probe has none, and the response only says healthy or not.
@@ -40,6 +40,9 @@ async fn unhealthy_reason(member: &Member, query: Query<'_>) -> Option<String> {
         }
     }
     let local = query.has("serializable", "true");
+    if !local && let Err(stall) = member.raft.watchdog().check_health() {
+        return Some(format!("STALLED:{stall}"));
+    }
     if !local && member.raft.status().leader.is_none() {
         return Some("RAFT NO LEADER".to_owned());
     }
@@ -104,7 +107,11 @@ pub(super) async fn checks(
 async fn run(member: &Member, check: Check) -> Result<(), String> {
     match check {
         Check::SerializableRead => read(member, true).await,
-        Check::LinearizableRead => read(member, false).await,
+        Check::LinearizableRead => {
+            // With nothing new to apply, a read succeeds on a member that can take no write.
+            member.raft.watchdog().check_health().map_err(|stall| stall.to_string())?;
+            read(member, false).await
+        }
         Check::DataCorruption => {
             let view = member.reader.view();
             match view.alarms().iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) {

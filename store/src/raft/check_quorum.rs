@@ -45,7 +45,9 @@ pub(super) async fn watch<S: StateMachine>(
         {
             progress.record_leader_contact(me.term(), progress.me());
         }
-        if leading.is_some() && progress.has_others() && !is_paused(silence, election_timeout) {
+        let gives_way =
+            is_paused(silence, election_timeout) || progress.watchdog.sidelined().is_some();
+        if leading.is_some() && progress.has_others() && !gives_way {
             // An error means that openraft has shut down, and this task is about to be aborted.
             drop(raft.trigger().heartbeat().await);
         }

@@ -18,6 +18,10 @@ use tokio::time::{Instant, sleep_until};
 /// The wait between campaigns grows for this many terms without a leader.
 const BACKOFF_TERMS_MAX: u64 = 4;
 
+/// For this many election timeouts a stalled member leaves the election to the others. Not forever:
+/// it may be the only one whose log is long enough.
+const STALLED_TIMEOUTS: u32 = 4;
+
 /// The state of the last vote that this member gave to its disk.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum VoteSync {
@@ -81,6 +85,11 @@ pub(super) async fn run<S: StateMachine>(
             () = sleep_until(due), if !is_syncing && !is_due => {}
             () = async {}, if !is_syncing && is_due => {
                 (timeouts, began) = (draw(), Instant::now());
+                if progress.watchdog.is_stalled()
+                    && progress.since_leader_contact() < STALLED_TIMEOUTS * election_timeout
+                {
+                    continue;
+                }
                 // openraft ignores this on a leader and on a learner. An error means that it has shut
                 // down, and this task is about to be aborted.
                 drop(raft.trigger().elect(!Bug::ForgetPreVote.is_seeded()).await);

@@ -127,9 +127,13 @@ pub(super) enum ProposeResult {
 /// Offers an entry to this member's own log, as the leader of a term.
 pub(super) async fn propose_locally<S: StateMachine>(
     raft: &Raft<Types, Machine<S>>,
+    progress: &Progress,
     term: u64,
     batch: Batch,
 ) -> ProposeResult {
+    if progress.watchdog.sidelined().is_some() {
+        return ProposeResult::Refused;
+    }
     let (done, outcome) = oneshot::channel();
     let callback =
         Callback(Box::new(move |result: ClientWriteResult<Types>| drop(done.send(result))));
@@ -236,7 +240,7 @@ impl<S: StateMachine, P: Peers> Forwarder<S, P> {
     /// Offers an entry to the leader of a term.
     async fn send_to_leader(&self, leader: u64, term: u64, batch: &Batch) -> ProposeResult {
         if leader == self.progress.me() {
-            return propose_locally(&self.raft, term, batch.clone()).await;
+            return propose_locally(&self.raft, &self.progress, term, batch.clone()).await;
         }
         let to = PeerAddress { id: leader, urls: self.progress.urls_of(leader) };
         match self.peers.propose(&to, term, batch.body().clone()).await {
@@ -253,6 +257,10 @@ impl<S: StateMachine, P: Peers> Forwarder<S, P> {
     async fn after_broken_connection(&self, leader: u64, term: u64) -> ProposeResult {
         loop {
             sleep(DISCONNECT_BACKOFF).await;
+            // Such a leader answers, but may be about to hand over.
+            if self.progress.watchdog.is_cut_from(leader) {
+                continue;
+            }
             // The connection may have broken because the leader's URLs have changed.
             let to = PeerAddress { id: leader, urls: self.progress.urls_of(leader) };
             if let Ok(Some(read)) = self.peers.read_index_in_term(&to, term).await {

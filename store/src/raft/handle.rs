@@ -8,7 +8,8 @@ use super::peers::{PeerAddress, PeerHandler};
 use super::propose::{Proposal, Unavailable};
 use super::replies::Caller;
 use super::types::Batch;
-use crate::command::{Command, Outcome};
+use super::watchdog::Watchdog;
+use crate::command::{Command, LeaseId, Outcome};
 use crate::limits::PROPOSAL_BYTES_WAITING_MAX;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -161,6 +162,20 @@ impl Handle {
     /// The read index for a follower, if this member leads in the follower's term.
     pub(crate) async fn read_index_for(&self, follower: Requester) -> Option<u64> {
         confirm::read_index(&self.progress, Some(follower), self.request_timeout).await.ok()
+    }
+
+    /// Returns once a quorum has confirmed that this member leads. Does not wait for its apply.
+    pub(crate) async fn confirm_leadership(&self, time_limit: Duration) -> Result<(), Unavailable> {
+        confirm::read_index(&self.progress, None, time_limit).await.map(drop)
+    }
+
+    /// Whether this leader's log has a revocation of the lease that is not applied yet.
+    pub(crate) fn is_revoking(&self, id: LeaseId) -> bool {
+        self.progress.revocations.is_pending(id, self.progress.applied())
+    }
+
+    pub(crate) fn watchdog(&self) -> &Watchdog {
+        &self.progress.watchdog
     }
 
     /// The runtime of the Raft thread, for the transport's connections. Its tasks are dropped when

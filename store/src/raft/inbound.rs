@@ -117,6 +117,7 @@ impl<S: StateMachine> Inbound<S> {
         let metrics = self.raft.data_metrics();
         let replication = metrics.borrow_watched().replication.clone()?;
         let others = self.raft.voter_ids().filter(|id| *id != self.progress.me());
+        let others = others.filter(|id| !self.progress.watchdog.is_peer_stalled(*id));
         let ranked =
             others.filter(|id| wanted.is_none_or(|wanted| wanted == *id)).filter_map(|id| {
                 let silence = self
@@ -268,7 +269,8 @@ impl<S: StateMachine> PeerHandler for Inbound<S> {
             let Ok(mut batch) = Batch::with_origin(body) else { return Ok(false) };
             let Ok(commands) = batch.commands() else { return Ok(false) };
             batch.commands = Some(commands);
-            Ok(propose_locally(&self.raft, term, batch).await != ProposeResult::Refused)
+            Ok(propose_locally(&self.raft, &self.progress, term, batch).await
+                != ProposeResult::Refused)
         })
     }
 

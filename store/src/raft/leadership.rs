@@ -15,8 +15,10 @@ use super::acks::{Acks, Stamp};
 use super::describe::ClusterMember;
 use super::election::VoteSync;
 use super::forward::PendingProposals;
+use super::revocations::Revocations;
 use super::snapshots::SnapshotsInFlight;
 use super::types::{AppliedState, Entry, Peer, Vote};
+use super::watchdog::Watchdog;
 use crate::seeded_bugs::Bug;
 use openraft::{EntryPayload, Membership};
 use std::collections::BTreeMap;
@@ -88,6 +90,8 @@ pub(crate) struct Progress {
     last_contact_ms: AtomicU64,
     pub(super) vote_sync: watch::Sender<VoteSync>,
     pub(super) acks: Acks,
+    pub(super) watchdog: Watchdog,
+    pub(super) revocations: Revocations,
     pub(super) pending_proposals: PendingProposals,
     pub(super) sending: Arc<SnapshotsInFlight>,
     /// The log up to this index is no longer kept for a lagging member, even during a transfer to
@@ -132,6 +136,8 @@ impl Progress {
             last_contact_ms: AtomicU64::new(0),
             vote_sync: watch::Sender::new(VoteSync::Done { took: Duration::ZERO }),
             acks: Acks::default(),
+            watchdog: Watchdog::default(),
+            revocations: Revocations::default(),
             pending_proposals: PendingProposals::new(me, 0),
             sending: Arc::default(),
             abandoned: watch::Sender::default(),
@@ -225,7 +231,10 @@ impl Progress {
             return;
         }
         self.last_contact_ms.store(self.now(), Ordering::Relaxed);
-        if now.leader.is_none() && now.term == term {
+        // A stalled member cannot save the new leader's vote, but can still forward requests to it.
+        let is_news =
+            if term == now.term { now.leader.is_none() } else { self.watchdog.is_stalled() };
+        if is_news {
             self.set_leader(term, Some(leader));
         }
     }
@@ -294,8 +303,11 @@ impl Progress {
     /// An entry was appended. A configuration counts from here on, not only once it is committed.
     pub(crate) fn appended(&self, entry: &Entry) {
         self.last.store(entry.log_id.index + 1, Ordering::Release);
-        if let EntryPayload::Membership(membership) = &entry.payload {
-            self.configured(membership, entry.log_id.index);
+        let index = entry.log_id.index;
+        match &entry.payload {
+            EntryPayload::Membership(membership) => self.configured(membership, index),
+            EntryPayload::Normal(batch) => self.revocations.appended(batch, index, self.applied()),
+            EntryPayload::Blank => {}
         }
     }
 

@@ -13,6 +13,7 @@ use super::types::{self, Entry, LogId, Peer, Types, Vote, from_wal, to_wal, wal_
 use crate::seeded_bugs::Bug;
 use crate::wal::writer::Done;
 use crate::wal::{self, Fault, Record, State, Wal};
+use futures_util::{Stream, TryStreamExt as _, stream};
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{EntryPayload, Membership, OptionalSend};
@@ -279,6 +280,24 @@ impl RaftLogReader<Types> for LogStore {
     ) -> Result<Vec<Entry>, io::Error> {
         let (from, until) = bounds(&range);
         self.read(from, until, usize::MAX, true)
+    }
+
+    /// Reads in steps: after a stall, gigabytes may wait to be applied.
+    async fn entries_stream<RB>(
+        &mut self,
+        range: RB,
+    ) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
+    where
+        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
+    {
+        let (mut from, until) = bounds(&range);
+        let steps = std::iter::from_fn(move || {
+            let step = (from < until).then(|| self.read(from, until, MESSAGE_BYTES_MAX, true))?;
+            let last = step.as_ref().ok().and_then(|entries| entries.last());
+            from = last.map_or(until, |last| last.index() + 1);
+            Some(step.map(|entries| stream::iter(entries.into_iter().map(Ok::<_, io::Error>))))
+        });
+        stream::iter(steps).try_flatten()
     }
 
     async fn limited_get_log_entries(

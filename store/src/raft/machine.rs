@@ -241,6 +241,7 @@ impl<S: StateMachine> RaftStateMachine<Types> for Machine<S> {
     {
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
+            self.progress.watchdog.wait_for_log().await;
             // This thread also sends and answers heartbeats.
             while let Some(wait) = self.inner.backpressure() {
                 tokio::time::sleep(wait).await;

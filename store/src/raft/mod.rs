@@ -20,6 +20,7 @@
 //! - [`leadership`]: the current leader and indexes; [`check_quorum`]: detects a lost leader or
 //!   quorum; [`election`]: the election timer; [`members`]: membership changes; [`run`]: the thread
 //!   that runs all of it.
+//! - [`watchdog`]: a stalled member gives way; [`revocations`]: what a lease renewal must wait for.
 //! - A write crosses threads four times: caller → Raft → WAL → Raft → caller. Each crossing costs a
 //!   client 15–30 µs, so batcher, core and apply share one thread. A sole voter has nothing to
 //!   replicate while its disk works, so there the Raft thread writes the log itself, and a write
@@ -50,9 +51,11 @@ mod propose;
 mod reads;
 mod replay;
 mod replication;
+mod revocations;
 mod run;
 mod snapshots;
 mod types;
+mod watchdog;
 
 #[cfg(test)]
 mod tests;

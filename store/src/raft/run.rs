@@ -20,7 +20,7 @@ use super::propose::{self, Proposal};
 use super::reads::{READS_WAITING_MAX, ReadIndexer};
 use super::replies::Caller;
 use super::types::{Peer, Types};
-use super::{check_quorum, confirm, election};
+use super::{check_quorum, confirm, election, watchdog};
 use crate::limits::PROPOSALS_WAITING_MAX;
 use crate::wal::writer::AbortOnPanic;
 use crate::wal::{self, Wal};
@@ -188,14 +188,14 @@ impl Member {
             }
         };
         let progress = self.progress;
-        let request_timeout = self.config.request_timeout;
+        let RaftConfig { segment_bytes, heartbeat, election_timeout, request_timeout, .. } =
+            self.config;
         let forwarder = Forwarder {
             raft: raft.clone(),
             progress: progress.clone(),
             peers: peers.clone(),
             request_timeout,
         };
-        let RaftConfig { segment_bytes, heartbeat, election_timeout, .. } = self.config;
         let (heartbeats, deliver_heartbeats) = Heartbeats::new(raft.clone(), progress.clone());
         let reads = ReadIndexer {
             raft: raft.clone(),
@@ -220,9 +220,12 @@ impl Member {
             election_timeout,
             request_timeout,
         };
+        // Ends only with the runtime: apply may wait for it, and openraft's shutdown for apply.
+        spawn(watchdog::run(progress.clone(), self.wal.clone(), election_timeout));
         let helpers = [
             spawn(propose::batch(self.proposed, self.waiting, forwarder, segment_bytes)),
             spawn(reads.run(self.reading)),
+            spawn(watchdog::hand_over(progress.clone(), peers.clone(), election_timeout)),
             spawn(confirm::request_acks(progress.clone(), peers)),
             spawn(changes.run(self.changing)),
             spawn(deliver_heartbeats),
@@ -236,11 +239,7 @@ impl Member {
         let stop = supervise(&raft, log, checkpoints, &progress, self.stop).await;
         drop(inbound);
         helpers.iter().for_each(tokio::task::JoinHandle::abort);
-        if let Err(error) = raft.shutdown().await {
-            tracing::error!(%error, "a consensus task panicked; the process cannot go on");
-            std::process::abort();
-        }
-        drop(raft);
+        shut_down(raft).await;
         self.wal.close();
         let report = self.report;
         Box::new(move || drop(report.send_replace(Some(stop))))
@@ -298,6 +297,13 @@ impl Member {
             elected.map_err(|error| StartError::Raft(fatal_text(&error)))?;
         }
         Ok(raft)
+    }
+}
+
+async fn shut_down<S: StateMachine>(raft: Node<S>) {
+    if let Err(error) = raft.shutdown().await {
+        tracing::error!(%error, "a consensus task panicked; the process cannot go on");
+        std::process::abort();
     }
 }
 

@@ -1,15 +1,16 @@
-//! gRPC's health checking protocol. A member that can respond reports SERVING.
+//! gRPC's health checking protocol. A member reports SERVING unless it is stalled.
 //!
 //! There is one service to ask about, the one without a name, as in etcd. `List` came to the
 //! protocol later than the crate that the other two calls are taken from, so its messages are
 //! written here.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
-use futures_util::{FutureExt as _, StreamExt as _};
 use http::{Request, Response};
-use tokio_util::sync::CancellationToken;
+use tokio::time::sleep;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding;
@@ -18,7 +19,7 @@ use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use tower::{Service as _, service_fn};
 
-use super::status;
+use super::{Member, status};
 use crate::raft::Unavailable;
 
 /// Has no fields: all services are listed.
@@ -36,39 +37,38 @@ struct ListResponse {
 pub(super) async fn handle(
     request: Request<Body>,
     bytes_max: usize,
-    stopping: CancellationToken,
+    member: Arc<Member>,
 ) -> Response<Body> {
     if request.uri().path().ends_with("/List") {
-        let all = |_: tonic::Request<ListRequest>| std::future::ready(Ok(everything()));
+        let all = |_: tonic::Request<ListRequest>| std::future::ready(Ok(everything(&member)));
         let mut grpc = tonic::server::Grpc::new(proto::Codec::default())
             .max_decoding_message_size(bytes_max)
             .accept_compressed(CompressionEncoding::Gzip)
             .send_compressed(CompressionEncoding::Gzip);
         return grpc.unary(service_fn(all), request).await;
     }
-    let mut health = HealthServer::new(HealthService { stopping })
+    let mut health = HealthServer::new(HealthService(member))
         .accept_compressed(CompressionEncoding::Gzip)
         .send_compressed(CompressionEncoding::Gzip);
     health.call(request).await.unwrap_or_else(|never| match never {})
 }
 
-fn everything() -> tonic::Response<ListResponse> {
-    tonic::Response::new(ListResponse { statuses: BTreeMap::from([(String::new(), of(""))]) })
+fn everything(member: &Member) -> tonic::Response<ListResponse> {
+    let statuses = BTreeMap::from([(String::new(), of(member, ""))]);
+    tonic::Response::new(ListResponse { statuses })
 }
 
 /// The serving status of a service.
-fn of(service: &str) -> HealthCheckResponse {
+fn of(member: &Member, service: &str) -> HealthCheckResponse {
     let status = match service {
+        "" if member.raft.watchdog().check_health().is_err() => ServingStatus::NotServing,
         "" => ServingStatus::Serving,
         _ => ServingStatus::ServiceUnknown,
     };
     HealthCheckResponse { status: status.into() }
 }
 
-#[derive(Clone, Debug)]
-struct HealthService {
-    stopping: CancellationToken,
-}
+struct HealthService(Arc<Member>);
 
 #[tonic::async_trait]
 impl Health for HealthService {
@@ -77,22 +77,33 @@ impl Health for HealthService {
         request: tonic::Request<HealthCheckRequest>,
     ) -> Result<tonic::Response<HealthCheckResponse>, Status> {
         match request.into_inner().service.as_str() {
-            "" => Ok(tonic::Response::new(of(""))),
+            "" => Ok(tonic::Response::new(of(&self.0, ""))),
             _ => Err(status::unknown_health_service()),
         }
     }
 
     type WatchStream = BoxStream<'static, Result<HealthCheckResponse, Status>>;
 
-    /// Sends the serving status once, since it never changes, and ends when the member stops.
+    /// Sends the serving status and each change of it, and ends when the member stops.
     async fn watch(
         &self,
         request: tonic::Request<HealthCheckRequest>,
     ) -> Result<tonic::Response<Self::WatchStream>, Status> {
-        let now = of(&request.into_inner().service);
-        let now = stream::once(std::future::ready(Ok(now)));
-        let stopped = self.stopping.clone().cancelled_owned();
-        let stopped = stopped.map(|()| Err(status::unavailable(Unavailable::Stopped)));
-        Ok(tonic::Response::new(now.chain(stream::once(stopped)).boxed()))
+        let watched = (Arc::clone(&self.0), request.into_inner().service, None);
+        let changes = stream::try_unfold(watched, |(member, service, sent)| async move {
+            loop {
+                let now = of(&member, &service);
+                if sent != Some(now.status) {
+                    let sent = Some(now.status);
+                    return Ok(Some((now, (member, service, sent))));
+                }
+                // Polls, because a blocked Raft thread announces nothing.
+                let pause = sleep(member.election_timeout / 2);
+                if member.stopping.run_until_cancelled(pause).await.is_none() {
+                    return Err(status::unavailable(Unavailable::Stopped));
+                }
+            }
+        });
+        Ok(tonic::Response::new(changes.boxed()))
     }
 }

@@ -288,7 +288,13 @@ impl pb::lease_server::Lease for LeaseService {
         let caller = self.0.caller(&request)?;
         let request = request.into_inner();
         let id = LeaseId(request.id);
-        self.0.linearize().await.map_err(status::unavailable)?;
+        // Only keys and permissions come from this member's own data.
+        let needs_data = request.keys || self.0.reader.auth_enabled();
+        tokio::select! {
+            biased;
+            linearized = self.0.linearize() => linearized.map_err(status::unavailable)?,
+            () = self.0.raft.watchdog().wait_until_sidelined(), if !needs_data => {}
+        }
         self.0.allow(&caller, &Requirement::Login)?;
         if request.keys {
             self.0.allow(&caller, &Requirement::Lease(KeyAccess::Read, id))?;
@@ -356,7 +362,7 @@ impl Member {
 
     /// Renews a lease on this member, after clearing its checkpoint.
     pub(super) async fn renew_locally(&self, id: LeaseId) -> Result<i64, Unavailable> {
-        self.confirm_leadership().await?;
+        self.confirm_lease(id).await?;
         let has_checkpoint = self.leases.lock().has_checkpoint(id);
         if has_checkpoint {
             self.raft.propose(Command::LeaseCheckpoint(vec![(id, 0)]).by(Sender::Store)).await?;
@@ -365,14 +371,16 @@ impl Member {
     }
 
     /// A deposed leader must not promise a TTL that the new leader does not know of. So each
-    /// renewal waits for a quorum, as a linearizable read does. That also applies a grant that
-    /// another member has already acknowledged.
-    async fn confirm_leadership(&self) -> Result<(), Unavailable> {
+    /// renewal waits for a quorum, as a linearizable read does. It waits for apply only if another
+    /// member may have acknowledged the lease's grant or revocation ahead of this one.
+    pub(super) async fn confirm_lease(&self, id: LeaseId) -> Result<(), Unavailable> {
         if self.raft.may_skip_read_index() {
             return Ok(());
         }
         let term = self.raft.status().term;
-        let round = self.linearize().await;
+        self.raft.confirm_leadership(self.election_timeout).await?;
+        let is_known = !self.raft.is_revoking(id) && self.leases.remaining(id).flatten().is_some();
+        let round = if is_known { Ok(()) } else { self.linearize().await };
         let now = self.raft.status();
         if !now.is_leader || now.term != term {
             return Err(Unavailable::NoLeader { leader: None });
@@ -415,6 +423,7 @@ impl Member {
             loop {
                 // The lessor is demoted slightly after this member loses the leadership.
                 if self.raft.status().is_leader
+                    && self.confirm_lease(id).await.is_ok()
                     && let Some(remaining) = self.leases.remaining(id)
                 {
                     return remaining;

@@ -10,6 +10,7 @@ use tonic::{Request, Response, Status};
 
 use super::{Caller, Member, read_error, snapshot, status};
 use crate::command::{Alarm, AlarmKind, Command, MemberId, Response as Answer, Revision};
+use crate::fault::Fault;
 use crate::machine::auth::needs::Requirement;
 use crate::raft::Unavailable;
 
@@ -80,6 +81,7 @@ impl pb::maintenance_server::Maintenance for Maintenance {
             errors.push(status::no_leader_text().to_owned());
         }
         errors.extend(view.alarms().iter().copied().map(alarm_text));
+        errors.extend(self.0.raft.watchdog().check_health().err().map(|stall| stall.to_string()));
         let sizes = view.sizes();
         Ok(Response::new(pb::StatusResponse {
             header: Some(self.0.header(view.revision())),
@@ -131,7 +133,13 @@ impl pb::maintenance_server::Maintenance for Maintenance {
     ) -> Result<Response<pb::DefragmentResponse>, Status> {
         let began = Instant::now();
         tracing::info!("starting defragment");
-        self.0.reader.defragment().await.map_err(|fault| status::defragment(&fault))?;
+        match self.0.reader.defragment().await {
+            // While Raft runs, the engine stops only to install a snapshot, which is a new database.
+            Err(Fault::Stopped) if self.0.raft.peer_handler().is_ok() => {
+                tracing::info!("the defragmentation is superseded by the leader's snapshot");
+            }
+            done => done.map_err(|fault| status::defragment(&fault))?,
+        }
         tracing::info!(took = format_latency(began.elapsed()), "finished defragment");
         // Without a header, as in etcd.
         Ok(Response::new(pb::DefragmentResponse { header: None }))

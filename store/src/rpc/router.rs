@@ -491,8 +491,7 @@ impl Router {
             "etcdserverpb.Maintenance" => self.maintenance.clone().call(request).await,
             "etcdserverpb.Auth" => self.auth.clone().call(request).await,
             "grpc.health.v1.Health" => {
-                let stopping = self.member.stopping.clone();
-                Ok(health::handle(request, self.message_bytes_max, stopping).await)
+                Ok(health::handle(request, self.message_bytes_max, Arc::clone(&self.member)).await)
             }
             "v3lockpb.Lock" => self.lock.clone().call(request).await,
             "v3electionpb.Election" => self.election.clone().call(request).await,

@@ -212,6 +212,22 @@ impl Log {
         self.try_write(records).inspect_err(|fault| self.failed = Some(fault.clone()))
     }
 
+    /// Writes the last byte again and syncs it. A sync alone returns even on a frozen file system.
+    pub(super) fn probe(&mut self) -> Result<(), Fault> {
+        if let Some(fault) = &self.failed {
+            return Err(fault.clone());
+        }
+        let (file, offset) = (&self.tip.file, self.tip.position - 1);
+        let mut last = [0];
+        file.read_at(offset, &mut last)
+            .and_then(|filled| file.write_at(offset, &last[..filled]))
+            .and_then(|()| file.sync())
+            .map_err(|error| {
+                fault(&*self.disk, "write to", &name_of(self.tip.header.number))(error)
+            })
+            .inspect_err(|fault| self.failed = Some(fault.clone()))
+    }
+
     fn try_write<'a>(
         &mut self,
         records: impl IntoIterator<Item = &'a Record>,

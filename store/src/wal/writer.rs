@@ -113,6 +113,12 @@ struct Request {
     done: Option<Done>,
 }
 
+impl Request {
+    fn is_probe(&self) -> bool {
+        self.records.is_empty() && self.done.is_none()
+    }
+}
+
 impl Wal {
     /// Opens the log and starts its thread.
     pub fn open(disk: Arc<dyn Disk>, config: Config) -> Result<Self, Fault> {
@@ -198,6 +204,16 @@ impl Wal {
         let done: Done = Box::new(move |outcome| drop(sender.send(outcome)));
         self.submit(records, Some(done));
         receiver.recv().unwrap_or(Err(Fault::Closed))
+    }
+
+    /// Queues a request that uses the disk and changes nothing, to see whether it completes.
+    pub(crate) fn probe(&self) {
+        self.submit(Vec::new(), None);
+    }
+
+    /// The number of the last request.
+    pub(crate) fn submitted(&self) -> u64 {
+        self.shared.lock().submitted
     }
 
     /// Requests up to this number are durable.
@@ -364,6 +380,9 @@ impl Writer {
         committed: Option<LogId>,
         counts: &Counts,
     ) -> Result<(), Fault> {
+        if requests.iter().all(Request::is_probe) {
+            return self.log.probe();
+        }
         let hint =
             committed.filter(|committed| Some(*committed) > self.hinted).map(Record::Committed);
         self.hinted = self.hinted.max(committed);

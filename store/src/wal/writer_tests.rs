@@ -36,6 +36,19 @@ fn write_here_by_myself(wal: &Wal, next: &mut u64) {
     }
 }
 
+#[test]
+fn a_probe_uses_the_disk_and_a_power_cut_during_it_loses_nothing() {
+    for seed in 0..8 {
+        let disk = MemoryDisk::new(seed);
+        let wal = open(&disk);
+        wal.submit_wait(vec![entry(0)]).unwrap();
+        disk.fail_after(seed % 2, DiskFault::PowerCut);
+        wal.probe();
+        wal.barrier()().unwrap_err();
+        assert_eq!(open(&disk.power_cut()).read(0, 1, usize::MAX).unwrap().len(), 1);
+    }
+}
+
 /// Goal: a caller writes inline when the thread sleeps, and what is reported durable is durable.
 #[test]
 fn a_lone_caller_writes_by_itself() {

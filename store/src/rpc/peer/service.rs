@@ -226,7 +226,8 @@ impl pb::peer_server::Peer for PeerService {
         request: Request<pb::LeaseRequest>,
     ) -> Result<Response<pb::LeaseResponse>, Status> {
         let id = LeaseId(request.into_inner().id);
-        let Some(remaining) = self.0.leases.remaining(id) else {
+        let leads = self.0.confirm_lease(id).await.is_ok();
+        let Some(remaining) = self.0.leases.remaining(id).filter(|_| leads) else {
             return Ok(Response::new(pb::LeaseResponse::default()));
         };
         let mut response = pb::LeaseResponse { leads: true, ..Default::default() };

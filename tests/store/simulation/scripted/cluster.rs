@@ -1,6 +1,7 @@
 //! Three members without their gRPC: Raft, the log and the engine, on a transport that a script controls.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -25,6 +26,8 @@ pub(super) struct Member {
     pub(super) reader: Reader,
     pub(super) log_disk: Slow<MemoryDisk>,
     pub(super) wal: Wal,
+    /// While this is set, applying an entry blocks the Raft thread, as a read from a hung disk does.
+    pub(super) blocks: Arc<AtomicBool>,
 }
 
 /// Starts a cluster and returns its leader and the two followers, which have all that it has.
@@ -59,10 +62,16 @@ impl Member {
             catch_up_entries: 1,
             first_request: 0,
         };
-        let applier = Applier::new(engine, |_: &[Command], _: &mut Applied, _: Duration| {});
+        let blocks = Arc::<AtomicBool>::default();
+        let is_blocked = Arc::clone(&blocks);
+        let applier = Applier::new(engine, move |_: &[Command], _: &mut Applied, _: Duration| {
+            while is_blocked.load(Ordering::Relaxed) {
+                std::thread::sleep(Duration::from_millis(100));
+            }
+        });
         let raft = raft::start(config, wal.clone(), applier, transport.of(id)).await.unwrap();
         transport.listen(id, raft.clone());
-        Self { id, raft, reader, log_disk, wal }
+        Self { id, raft, reader, log_disk, wal, blocks }
     }
 
     pub(super) async fn put(&self, value: &'static str) -> Revision {

@@ -1,5 +1,7 @@
-//! Goal: slow disks delay writes, and cost neither the leader nor a read.
+//! Goal: slow disks delay writes, and cost neither the leader nor a read. A leader that
+//! hangs is replaced.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
@@ -38,6 +40,31 @@ fn a_leader_whose_followers_hang_for_good_knows_that_it_has_no_quorum() {
         b.log_disk.stall(true);
         timeout(Duration::from_secs(1), leader.put("waits")).await.unwrap_err();
         until("no leader", || leader.raft.status().leader.is_none()).await;
+    });
+}
+
+#[test]
+fn a_leader_whose_raft_thread_is_blocked_is_replaced() {
+    passes(async || {
+        let [leader, a, b] = cluster::start(&Transport::default()).await;
+        leader.blocks.store(true, Ordering::Relaxed);
+        let work = async {
+            a.put("blocks the leader").await;
+            b.raft.read_index().await.unwrap();
+            b.put("needs another").await;
+        };
+        timeout(Duration::from_secs(4), work).await.unwrap();
+    });
+}
+
+/// Method: this transport carries no vitals, like an older release.
+#[test]
+fn a_leader_whose_log_hangs_hands_over_to_members_that_report_nothing() {
+    passes(async || {
+        let [leader, a, b] = cluster::start(&Transport::default()).await;
+        leader.log_disk.stall(true);
+        a.put("on two disks").await;
+        until("another leader", || a.raft.status().is_leader || b.raft.status().is_leader).await;
     });
 }
 

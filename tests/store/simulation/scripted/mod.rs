@@ -6,6 +6,7 @@ pub(crate) mod reads;
 mod snapshots;
 mod disks;
 mod writes;
+mod stalls;
 
 use std::time::Duration;
 

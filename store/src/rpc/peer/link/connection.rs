@@ -1,5 +1,9 @@
 //! The life of one link: the handshake on the thread that made the connection, and all else on the
 //! Raft thread.
+//!
+//! Keepalives also feed Raft's watchdog. On the control lane they carry the member's vitals. On the
+//! lane for entries they are padded, so that it falls silent where large packets are lost, even in an
+//! idle cluster. A slow link still delivers bytes, and is not taken for such a one.
 
 use std::io;
 use std::pin::pin;
@@ -28,6 +32,15 @@ use crate::tasks::Tasks;
 /// A link is closed after this many keepalive intervals without a byte: two election timeouts.
 const SILENT_INTERVALS_MAX: u32 = 4;
 
+/// Headers of a hello that older releases ignore.
+const VITALS: &str = "store-vitals";
+const PADDING: &str = "store-padding";
+
+/// With its other headers, a keepalive fills an Ethernet frame.
+const KEEPALIVE_PADDING_BYTES: usize = 1400;
+/// A handshake fills a jumbo frame: a link that a large entry has blocked must not seem to work again.
+const HANDSHAKE_PADDING_BYTES: usize = 9000;
+
 pub(crate) type PeerStream = Either<Stream, TlsStream<Stream>>;
 
 /// A connection whose ends have admitted each other.
@@ -47,7 +60,7 @@ impl Connection {
         dialed: Option<(u64, Lane)>,
     ) -> io::Result<Self> {
         if let Some((peer, lane)) = dialed {
-            write(&mut stream, hello(&member, peer, lane)).await?;
+            write(&mut stream, hello(&member, peer, lane, HANDSHAKE_PADDING_BYTES)).await?;
         }
         let mut reader = FrameReader::default();
         let Some(Body::Hello(theirs)) = reader.next(&mut stream).await?.body else {
@@ -56,7 +69,7 @@ impl Connection {
         let peer = admit_hello(&member, &theirs)?;
         let lane = theirs.lane();
         match dialed {
-            None => write(&mut stream, hello(&member, peer, lane)).await?,
+            None => write(&mut stream, hello(&member, peer, lane, HANDSHAKE_PADDING_BYTES)).await?,
             Some(wanted) if wanted == (peer, lane) => {}
             Some(_) => return Err(io::Error::other("another member has answered")),
         }
@@ -98,12 +111,20 @@ impl Connection {
         // Ticks are counted, not time: after a pause of this process the peer is not at fault.
         let mut ticks = interval(keepalive);
         let mut silent = 0;
+        let mut had_hello = true;
+        let watchdog = member.raft.watchdog();
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while silent < SILENT_INTERVALS_MAX {
             tokio::select! {
                 biased;
                 _ = ticks.tick() => {
-                    link.writer.send(0, hello(&member, id.peer, id.lane), Flush::Now);
+                    let hello = hello(&member, id.peer, id.lane, KEEPALIVE_PADDING_BYTES);
+                    link.writer.send(0, hello, Flush::Now);
+                    // The peer's keepalive may be queued behind megabytes of entries.
+                    if id.lane == Lane::Entries && !had_hello && reader.received > 0 {
+                        watchdog.heard_entries(id.peer);
+                    }
+                    had_hello = false;
                     silent = if reader.received == 0 { silent + 1 } else { 0 };
                     let stats = member.peers.stats(&member.raft.peer_address(id.peer));
                     stats.sent_bytes.fetch_add(sent.swap(0, Relaxed), Relaxed);
@@ -114,8 +135,16 @@ impl Connection {
                 frame = reader.next(&mut from) => {
                     let frame = frame?;
                     match frame.body {
-                        // The peer may have been removed meanwhile.
-                        Some(Body::Hello(hello)) => drop(admit_hello(&member, &hello)?),
+                        Some(Body::Hello(hello)) => {
+                            // The peer may have been removed meanwhile.
+                            admit_hello(&member, &hello)?;
+                            had_hello = true;
+                            let vitals = hello.headers.get(VITALS).map(String::as_str);
+                            match id.lane {
+                                Lane::Control => watchdog.heard_control(id.peer, vitals),
+                                Lane::Entries => watchdog.heard_entries(id.peer),
+                            }
+                        }
                         Some(Body::Request(LinkRequest { call: Some(call) })) => {
                             callee.accept(frame.id, call)?;
                         }
@@ -142,11 +171,16 @@ fn keepalive_ms(member: &Member) -> u32 {
     u32::try_from(member.election_timeout.as_millis().div_ceil(2)).unwrap_or(u32::MAX)
 }
 
-fn hello(member: &Member, to: u64, lane: Lane) -> Body {
+fn hello(member: &Member, to: u64, lane: Lane, padding: usize) -> Body {
     let mut headers = HeaderMap::new();
     address(&mut headers, member.cluster.versions, member.ids, to, Some(member.peers.history()));
     let text = |value: &http::HeaderValue| value.to_str().expect("they are numbers").to_owned();
-    let headers = headers.iter().map(|(name, value)| (name.to_string(), text(value))).collect();
+    let headers = headers.iter().map(|(name, value)| (name.to_string(), text(value)));
+    let extra = match lane {
+        Lane::Control => (VITALS.to_owned(), member.raft.watchdog().vitals()),
+        Lane::Entries => (PADDING.to_owned(), "0".repeat(padding)),
+    };
+    let headers = headers.chain([extra]).collect();
     Body::Hello(Hello { headers, lane: lane.into(), keepalive_ms: keepalive_ms(member) })
 }
 
