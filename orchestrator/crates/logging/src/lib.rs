@@ -5,6 +5,8 @@
 //! `--log-level orchestrator::proxy=debug` selects the crate `proxy`, and `orchestrator=debug` all
 //! crates of the orchestrator and none of its dependencies.
 
+mod writer;
+
 use std::fs::{self, File};
 use std::io::{self, IsTerminal as _, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -100,7 +102,7 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 pub fn to_file(path: &Path, level: &str) -> anyhow::Result<()> {
     let file = BoundedFile::open(path, FILE_BYTES_MAX)
         .with_context(|| format!("cannot open log {}", path.display()))?;
-    let file = Arc::new(SharedFile(Mutex::new(file)));
+    let file = Arc::new(writer::LogWriter::start(file).context("cannot start the log's thread")?);
     let subscriber = tracing_subscriber::fmt()
         .fmt_fields(PrintableFields)
         .with_env_filter(filter(level)?)
@@ -129,19 +131,6 @@ fn folded(log: impl for<'a> MakeWriter<'a> + Send + Sync + 'static) -> Folded<Fo
     Folded::new(Format::default(), move |line, count| {
         let _ = log.make_writer().write_all(format!("{line} repeated={count}\n").as_bytes());
     })
-}
-
-/// A log file that takes whole lines from many threads.
-struct SharedFile(Mutex<BoundedFile>);
-
-impl Write for &SharedFile {
-    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        self.0.lock().write_all(line).map(|()| line.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.0.lock().flush()
-    }
 }
 
 static LAST_WARNING: Mutex<Option<String>> = Mutex::new(None);
