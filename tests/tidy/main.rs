@@ -241,8 +241,8 @@ const LAYERS: [&str; 16] = [
     "orchestrator",
     "up",
     "snapshot",
-    "members",
-    "cluster-store cluster-status local-cluster",
+    "members cluster-status",
+    "cluster-store local-cluster",
     "flags",
     "host",
     "apiserver scheduler controllers kubelet proxy dns ingress cloud manifests ctl dashboard \
@@ -448,6 +448,7 @@ fn only_named_files_run_programs() {
         "orchestrator/crates/host/src/signals.rs",
         "orchestrator/crates/dashboard/src/browser.rs",
         "orchestrator/crates/ctl/src/diff.rs",
+        "orchestrator/crates/cluster-status/src/watchdog.rs",
     ];
     let builds =
         ["orchestrator/crates/rootfs/build.rs", "orchestrator/crates/log-archive/examples/"];

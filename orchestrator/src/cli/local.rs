@@ -23,6 +23,10 @@ pub(super) fn run(
     words: &[OsString],
     otherwise: impl FnOnce(Command) -> anyhow::Result<ExitCode>,
 ) -> anyhow::Result<ExitCode> {
+    // Only its child may look at the data directory, whose disk may hang.
+    if matches!(command, Command::Status(_)) {
+        return otherwise(command);
+    }
     let levels = std::iter::successors(matches.subcommand(), |(_, level)| level.subcommand());
     let data_dir = levels.filter_map(|(_, level)| level.try_get_one::<PathBuf>("data_dir").ok()?);
     let cluster = data_dir.last().filter(|data_dir| local_cluster::is_cluster(data_dir));
@@ -37,7 +41,6 @@ pub(super) fn run(
             otherwise(Command::Up { args, local })
         }
         (Command::Down(args), Some(_)) => local_cluster::down(&args).map(|()| ExitCode::SUCCESS),
-        (Command::Status(_), Some(data_dir)) => local_cluster::status(data_dir),
         (_, Some(data_dir)) if replaces_store => {
             local_cluster::restore(data_dir, &for_master(&words[1..]))
         }
@@ -45,6 +48,15 @@ pub(super) fn run(
             match local_cluster::on_master(data_dir, &for_master(&words[1..]))? {}
         }
         (command, _) => otherwise(command),
+    }
+}
+
+/// The report of `status`, on a local cluster or on one machine.
+pub(super) fn status(data_dir: &Path) -> anyhow::Result<ExitCode> {
+    if local_cluster::is_cluster(data_dir) {
+        local_cluster::status(data_dir)
+    } else {
+        cluster_status::report(data_dir)
     }
 }
 

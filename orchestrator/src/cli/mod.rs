@@ -17,6 +17,8 @@ mod k3s;
 mod kubectl;
 mod local;
 mod manual;
+#[cfg(test)]
+mod named_commands;
 mod service;
 mod settings;
 
@@ -28,6 +30,7 @@ use std::process::ExitCode;
 
 use self::grammar::Command;
 use self::settings::Failure;
+use cluster_status::watchdog;
 use host::progress::ERROR;
 use host::report::Report;
 use up::standalone;
@@ -53,6 +56,11 @@ fn main_with_version(version: &str) -> ExitCode {
         && role == manifests::jsonnet::ROLE
     {
         return manifests::jsonnet::main(folder.as_ref(), file.as_ref());
+    }
+    if let [program, _, _, data_dir] = &words[..]
+        && program == watchdog::CHILD
+    {
+        return watchdog::finish(&local::status(data_dir.as_ref()));
     }
     let (args, sources) = match settings::parse(&words, settings::DEFAULT_FILE.as_ref()) {
         Ok(parsed) => parsed,
@@ -97,7 +105,7 @@ fn run(command: Command, version: &str) -> anyhow::Result<ExitCode> {
     let done = match command {
         Command::Up { args, .. } => up::run(*args),
         Command::Down(args) => up::down::run(&args),
-        Command::Status(args) => return cluster_status::run(&args),
+        Command::Status(args) => return watchdog::run(&args.data_dir),
         Command::Ctl(command) => return Ok(command.run()),
         Command::Dashboard(dashboard) => dashboard.run(),
         Command::Check(args) => return cluster_status::check::run(*args),

@@ -15,7 +15,14 @@ const LOG_TAIL_BYTES: u64 = 64 << 10;
 const UNIT_FOLDERS: [&str; 3] =
     ["/etc/systemd/system", "/usr/lib/systemd/system", "/usr/local/lib/systemd/system"];
 
-pub(crate) fn how_to_start() -> &'static str {
+pub(crate) fn not_running(data_dir: &Path) -> Line {
+    match fs::read_to_string(data_dir.join(host::data_dir::REFUSED_FILE)) {
+        Ok(refusal) => Health::Problem.line("up", format!("its last start was refused: {refusal}")),
+        Err(_) => Health::Problem.line("up", how_to_start()),
+    }
+}
+
+fn how_to_start() -> &'static str {
     let has_unit = |folder: &&str| Path::new(folder).join("orchestrator.service").exists();
     if UNIT_FOLDERS.iter().any(has_unit) {
         "not running; `journalctl -u orchestrator` says why, `systemctl start orchestrator` starts it"
@@ -57,7 +64,7 @@ pub(crate) fn manifests(data_dir: &Path) -> Vec<Line> {
     const SUBJECT: &str = "manifests";
     match manifests::Summary::read(data_dir) {
         Err(error) => {
-            vec![Health::Warning.line(SUBJECT, format!("cannot read their state: {error}"))]
+            vec![Health::Problem.line(SUBJECT, format!("cannot read their state: {error}"))]
         }
         Ok(summary) if summary.failures.is_empty() && summary.applied > 0 => {
             let text = format!("{} applied from {}", summary.applied, summary.folder.display());

@@ -4,14 +4,22 @@
 //! It reads the data directory and the store, not the API, so it still answers when the API server
 //! is down or a certificate or webhook locks kubectl out. A node that has joined has no
 //! store, and asks the masters. Every request has a deadline.
+//!
+//! "Well" needs evidence: a write that the store has taken, an answer of each master, a heartbeat of
+//! each node. A check that cannot be made is a problem.
 
 pub mod check;
+mod clocks;
+mod disk;
 mod files;
+mod heartbeats;
 mod masters;
 mod node;
 mod objects;
 mod probes;
+mod readiness;
 mod shipping;
+pub mod watchdog;
 
 use std::fmt;
 use std::io::{ErrorKind, Write as _};
@@ -20,8 +28,6 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 
-use self::check::Severity;
-use host::footprint::Footprint;
 use host::record::Record;
 use host::{absolute, root};
 use join::{Membership, Role};
@@ -58,7 +64,12 @@ impl Health {
 
 /// Runs `status`. Exits with 0 if the cluster is well, 1 if not, and 3 if `up` does not run.
 pub fn run(args: &flags::Data) -> anyhow::Result<ExitCode> {
-    let data_dir = absolute(&args.data_dir)?;
+    report(&args.data_dir)
+}
+
+/// [`run`] for this data directory.
+pub fn report(data_dir: &Path) -> anyhow::Result<ExitCode> {
+    let data_dir = absolute(data_dir)?;
     let record = Record::read(&data_dir);
     if record.as_ref().is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
         root::require(&format!("reading {}", data_dir.display()))?;
@@ -68,13 +79,14 @@ pub fn run(args: &flags::Data) -> anyhow::Result<ExitCode> {
     let holder = check::lock_holder(&data_dir);
     let membership = Membership::read(&data_dir).context("cannot read the membership")?;
     let as_node = membership.filter(|membership| membership.role == Role::Node);
+    if holder.is_none() && record.is_none() && as_node.is_none() {
+        let text = "holds no cluster; `orchestrator up` makes one, --data-dir names another";
+        print(&format!("{} {text}\n", data_dir.display()))?;
+        return Ok(ExitCode::from(NOT_RUNNING));
+    }
+    let disk_and_host = disk::start_checks(&data_dir, record.clone());
     let mut lines = match (holder, &record) {
-        (None, None) if as_node.is_none() => {
-            let text = "holds no cluster; `orchestrator up` makes one, --data-dir names another";
-            print(&format!("{} {text}\n", data_dir.display()))?;
-            return Ok(ExitCode::from(NOT_RUNNING));
-        }
-        (None, _) => vec![Health::Problem.line("up", files::how_to_start())],
+        (None, _) => vec![files::not_running(&data_dir)],
         (Some(pid), None) => vec![Health::Problem.line("up", format!("process {pid} is starting"))],
         (Some(pid), Some(record)) => {
             let mut lines = vec![Health::Ok.line("up", format!("process {pid}"))];
@@ -90,7 +102,7 @@ pub fn run(args: &flags::Data) -> anyhow::Result<ExitCode> {
         }
     };
     lines.extend(files::certificates(&data_dir, jiff::Timestamp::now()));
-    lines.extend(host(&data_dir, record.as_ref()));
+    lines.extend(disk_and_host());
 
     let is_well = lines.iter().all(|line| line.health != Health::Problem);
     let (verdict, code) = match holder {
@@ -107,15 +119,6 @@ pub fn run(args: &flags::Data) -> anyhow::Result<ExitCode> {
 /// All output goes through here, since it quotes pods, users and other servers.
 fn print(text: &str) -> std::io::Result<()> {
     std::io::stdout().write_all(base::text::printable_lines(text).as_bytes())
-}
-
-fn host(data_dir: &Path, record: Option<&Record>) -> impl Iterator<Item = Line> {
-    let trace = record.and_then(|record| record.node.as_ref());
-    let node = trace.map(|trace| Footprint::of(data_dir, Some(trace)));
-    check::findings(data_dir, node.as_ref()).into_iter().map(|finding| {
-        let is_fatal = finding.severity == Severity::Fatal;
-        (if is_fatal { Health::Problem } else { Health::Warning }).line("host", finding.text)
-    })
 }
 
 fn table(lines: &[Line]) -> String {

@@ -2,15 +2,20 @@
 //! it and its pods are.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use anyhow::Context as _;
+use futures_util::future::join_all;
 use http::Method;
 use jiff::Timestamp;
 
+use crate::clocks::Clocks;
 use crate::objects::{self, PodTally};
 use crate::probes::{LIST_TIMEOUT, PROBE_TIMEOUT, problem, within};
-use crate::{Health, LEASE_NAMESPACE, Line};
+use crate::readiness::{self, Readiness};
+use crate::{Health, LEASE_NAMESPACE, Line, heartbeats};
 use api::Object;
+use component_client::Client;
 use join::{Credentials, Membership};
 use tasks::Tasks;
 
@@ -22,39 +27,54 @@ async fn ask(data_dir: &Path, membership: &Membership) -> anyhow::Result<Vec<Lin
     let own = Credentials::read(data_dir).context("cannot read its certificates")?;
     let name = own.node_name().context("its certificate names no node")?;
     let tls = component_client::tls(&own.ca, &own.client_certificate, &own.key)?;
-    let tasks = Tasks::new();
-    let mut masters = Vec::from_iter(membership.masters.iter().map(ToString::to_string));
-    masters.extend(membership.joined_at.clone().filter(|_| masters.is_empty()));
-    let path = format!("/api/v1/nodes/{name}");
-    let answers = futures_util::future::join_all(masters.iter().map(|master| {
-        let client = component_client::Client::new(vec![master.clone()], tls.clone(), &tasks);
-        let path = &path;
-        within(PROBE_TIMEOUT, async move { Ok((get(&client, path).await?, client)) })
-    }));
+    let mut servers = Vec::from_iter(membership.masters.iter().map(ToString::to_string));
+    // It may be a load balancer, and the only way to the masters.
+    servers.extend(membership.joined_at.clone().filter(|server| !servers.contains(server)));
+    let shared = Arc::new(tls.clone());
+    let answers = join_all(servers.iter().map(|server| readiness::ask(server, &shared))).await;
     let mut lines = Vec::new();
     let mut reached = Vec::new();
-    let mut found = None;
-    for (master, answer) in masters.iter().zip(answers.await) {
-        match answer {
-            Ok(answer) => {
-                reached.push(master.as_str());
-                found = Some(answer);
+    let mut clocks = Clocks::default();
+    for (server, (readiness, skew)) in servers.into_iter().zip(answers) {
+        if let Some(skew) = skew {
+            clocks.note(&server, skew);
+        }
+        match readiness {
+            Readiness::Ready => reached.push(server),
+            Readiness::Unready(why) => {
+                lines.push(
+                    Health::Problem.line("masters", format!("{server} does not serve: {why}")),
+                );
             }
-            Err(error) => {
-                lines.push(Health::Warning.line("masters", format!("{master}: {error:#}")))
+            // A node also remembers masters that were removed.
+            Readiness::Unreachable(why) => {
+                lines.push(Health::Warning.line("masters", format!("{server}: {why}")));
             }
         }
     }
-    let Some((node, client)) = found else {
-        lines.push(Health::Problem.line("masters", "none serves this node; its pods keep running"));
-        return Ok(lines);
-    };
-    lines.push(Health::Ok.line("masters", format!("reached at {}", reached.join(", "))));
+    if reached.is_empty() {
+        let text = "none serves this node; its pods keep running. Run `orchestrator status` on a \
+            master, and check firewall and MTU on the way there";
+        lines.push(Health::Problem.line("masters", text));
+    } else {
+        lines.push(Health::Ok.line("masters", format!("reached at {}", reached.join(", "))));
+        let tasks = Tasks::new();
+        let own = own_objects(&Client::new(reached, tls, &tasks), &name).await;
+        lines.extend(own.unwrap_or_else(|error| vec![problem("node", error)]));
+    }
+    lines.extend(clocks.lines());
+    Ok(lines)
+}
+
+async fn own_objects(client: &Client, name: &str) -> anyhow::Result<Vec<Line>> {
+    let node = within(PROBE_TIMEOUT, get(client, &format!("/api/v1/nodes/{name}"))).await;
+    let node = node.context("cannot read its Node")?;
     let path = format!("/apis/coordination.k8s.io/v1/namespaces/{LEASE_NAMESPACE}/leases/{name}");
-    let lease = within(PROBE_TIMEOUT, get(&client, &path)).await.ok();
-    lines.extend(objects::node(&node, lease.as_ref(), Timestamp::now()));
+    let lease = async || Ok(Vec::from_iter(within(PROBE_TIMEOUT, get(client, &path)).await.ok()));
+    let heartbeats = heartbeats::observe(lease, &mut Clocks::default()).await?;
+    let mut lines = objects::node(&node, heartbeats.get(name).copied());
     let path = format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{name}");
-    let pods = within(LIST_TIMEOUT, get(&client, &path)).await?;
+    let pods = within(LIST_TIMEOUT, get(client, &path)).await?;
     let mut tally = PodTally::default();
     for pod in pods.items("/items").iter().cloned().filter_map(Object::from_value) {
         tally.add(&pod, Timestamp::now());
@@ -63,6 +83,6 @@ async fn ask(data_dir: &Path, membership: &Membership) -> anyhow::Result<Vec<Lin
     Ok(lines)
 }
 
-async fn get(client: &component_client::Client, path: &str) -> anyhow::Result<Object> {
+async fn get(client: &Client, path: &str) -> anyhow::Result<Object> {
     Object::from_value(client.json(Method::GET, path, None).await?).context("no object was sent")
 }

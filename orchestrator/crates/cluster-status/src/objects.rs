@@ -2,32 +2,34 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use serde_json::Value;
 
+use crate::heartbeats::Heartbeat;
 use crate::{Health, Line};
 use api::{Key, Kind, Object, time};
 use base::size;
 use pod_health::summary::{Summary, reason, summarize};
 use pod_health::{Facts, Warnings, event_uid};
 
-/// A kubelet renews its lease every 10 s, for 40 s.
-const HEARTBEAT_TIMEOUT: SignedDuration = SignedDuration::from_secs(40);
 const QUOTA_PERCENT_HIGH: u64 = 80;
 
 /// `errors` are the store's alarms, and its lack of a leader.
 pub(crate) fn store(used: u64, quota: u64, errors: &[String]) -> Vec<Line> {
-    const DEFRAGMENT: &str =
-        "delete objects, then run: eval \"$(orchestrator env)\"; etcdctl defrag";
+    const DEFRAGMENT: &str = "delete objects, then run `orchestrator defrag` on each master";
     let usage = match quota {
         0 => size::binary(used),
         _ => format!("{} of {}", size::binary(used), size::binary(quota)),
     };
     let problem = |error: &String| {
-        let full = format!(
-            "{usage} used, writes are refused ({error}); {DEFRAGMENT}; etcdctl alarm disarm"
-        );
-        Health::Problem.line("store", if error.contains("NOSPACE") { &full } else { error })
+        let text = if error.contains("NOSPACE") {
+            format!("{usage} used, writes are refused ({error}); {DEFRAGMENT}")
+        } else if error.contains("CORRUPT") {
+            format!("its members' data differ ({error}); see `orchestrator snapshot restore`")
+        } else {
+            error.clone()
+        };
+        Health::Problem.line("store", text)
     };
     if !errors.is_empty() {
         errors.iter().map(problem).collect()
@@ -38,24 +40,43 @@ pub(crate) fn store(used: u64, quota: u64, errors: &[String]) -> Vec<Line> {
     }
 }
 
-pub(crate) fn node(node: &Object, lease: Option<&Object>, now: Timestamp) -> Vec<Line> {
+/// Whether the node controller has found the node silent. Its other conditions are then out of date.
+pub(crate) fn is_silent(node: &Object) -> bool {
+    node.condition("Ready").is_some_and(|ready| ready["status"] == "Unknown")
+}
+
+/// Anybody may add conditions. By convention they name a fault, unless their name says otherwise.
+fn fault(condition: &Value) -> Option<String> {
+    let kind = condition["type"].as_str()?;
+    let ends_well = |word: &&str| kind.strip_suffix(word).is_some_and(|it| !it.ends_with("Not"));
+    let is_good = ["Ready", "Healthy", "Available", "Reachable"].iter().any(ends_well);
+    let predicate = match (condition["status"].as_str(), is_good) {
+        (Some("True"), true) | (Some("False"), false) => return None,
+        (Some("True"), false) => "has",
+        (_, true) => "is not",
+        (_, false) => "may have",
+    };
+    Some(format!("{predicate} {kind}: {}", reason(condition)))
+}
+
+pub(crate) fn node(node: &Object, heartbeat: Option<Heartbeat>) -> Vec<Line> {
     let name = node.name();
-    let mut problems = Vec::new();
-    let renewed = lease.and_then(|lease| time::parse(lease.text("/spec/renewTime")?));
-    match (node.condition("Ready"), renewed) {
-        (Some(ready), _) if ready["status"] != "True" => {
-            problems.push(format!("{name} is not Ready: {}", reason(ready)));
+    let remedy = format!(
+        "run `orchestrator status` there or, if it is gone for good, `orchestrator node remove {name}`"
+    );
+    let mut problems = Vec::from_iter(match (node.condition("Ready"), heartbeat) {
+        (Some(ready), _) if is_silent(node) => {
+            Some(format!("{name} is not Ready: {}; {remedy}", reason(ready).trim_end_matches('.')))
         }
-        (Some(_), Some(at)) if now.duration_since(at) <= HEARTBEAT_TIMEOUT => {}
-        (Some(_), Some(at)) => {
-            problems.push(format!("{name} has sent no heartbeat for {}", time::age(at, now)));
+        (Some(_), Some(Heartbeat::Alive)) => None,
+        (Some(_), Some(Heartbeat::Silent(since))) => {
+            Some(format!("{name} has sent no heartbeat since {}; {remedy}", time::seconds(since)))
         }
-        _ => problems.push(format!("{name} has not reported yet")),
-    }
-    for kind in ["MemoryPressure", "DiskPressure", "PIDPressure", "NetworkUnavailable"] {
-        let present = node.condition(kind).filter(|condition| condition["status"] == "True");
-        problems
-            .extend(present.map(|condition| format!("{name} has {kind}: {}", reason(condition))));
+        _ => Some(format!("{name} has not reported yet")),
+    });
+    if !is_silent(node) {
+        let faults = node.items("/status/conditions").iter().filter_map(fault);
+        problems.extend(faults.map(|fault| format!("{name} {fault}")));
     }
     let mut lines = Vec::from_iter(problems.iter().map(|text| Health::Problem.line("node", text)));
     if node.flag("/spec/unschedulable") {
@@ -164,30 +185,29 @@ mod tests {
 
     use super::*;
 
-    const START: &str = "2026-01-01T00:00:00Z";
-
-    fn after(seconds: i64) -> Timestamp {
-        time::parse(START).expect("a time") + SignedDuration::from_secs(seconds)
-    }
-
-    fn object(mut value: Value) -> Object {
-        value["metadata"] = json!({"name": "a", "creationTimestamp": START});
-        Object::from_value(value).expect("an object")
-    }
-
     #[test]
-    fn a_node_needs_a_heartbeat_and_no_pressure() {
-        let lease = object(json!({"spec": {"renewTime": START}}));
-        let judge = |pressure: &str, seconds| {
-            let disk = json!({"type": "DiskPressure", "status": pressure, "reason": "Full"});
-            let conditions = json!([{"type": "Ready", "status": "True"}, disk]);
-            let one = object(json!({"status": {"conditions": conditions}}));
-            node(&one, Some(&lease), after(seconds))
+    fn a_node_needs_a_heartbeat_and_no_bad_condition_known_or_not() {
+        let judge = |kind: &str, status: &str, heartbeat| {
+            let other = json!({"type": kind, "status": status, "reason": "Why"});
+            let status = json!({"conditions": [other, {"type": "Ready", "status": "True"}]});
+            let one = Object::from_value(json!({"metadata": {"name": "a"}, "status": status}));
+            node(&one.expect("an object"), heartbeat).remove(0)
         };
-        assert_eq!(judge("False", 10), [Health::Ok.line("node", "a is Ready")]);
-        assert_eq!(judge("True", 10), [Health::Problem.line("node", "a has DiskPressure: Full")]);
-        let silent = Health::Problem.line("node", "a has sent no heartbeat for 90s");
-        assert_eq!(judge("False", 90), [silent]);
+        for (kind, status, text) in [
+            ("DiskPressure", "False", "a is Ready"),
+            ("KernelReady", "True", "a is Ready"),
+            ("Ready", "False", "a is not Ready: Why"),
+            ("KernelReady", "False", "a is not KernelReady: Why"),
+            ("PeersUnreachable", "True", "a has PeersUnreachable: Why"),
+            ("GpuNotReady", "True", "a has GpuNotReady: Why"),
+            ("Novel", "Unknown", "a may have Novel: Why"),
+        ] {
+            let health = if text == "a is Ready" { Health::Ok } else { Health::Problem };
+            assert_eq!(judge(kind, status, Some(Heartbeat::Alive)), health.line("node", text));
+        }
+        for heartbeat in [None, Some(Heartbeat::Silent(Timestamp::UNIX_EPOCH))] {
+            assert_eq!(judge("DiskPressure", "False", heartbeat).health, Health::Problem);
+        }
     }
 
     #[test]
@@ -195,6 +215,6 @@ mod tests {
         assert_eq!(store(1 << 20, 2 << 30, &[])[0].text, "1 MiB of 2.0 GiB used");
         assert_eq!(store(1900 << 20, 2 << 30, &[])[0].health, Health::Warning);
         let full = &store(2 << 30, 2 << 30, &["memberID:1 alarm:NOSPACE".into()])[0];
-        assert!(full.health == Health::Problem && full.text.ends_with("etcdctl alarm disarm"));
+        assert!(full.health == Health::Problem && full.text.contains("orchestrator defrag"));
     }
 }

@@ -1,53 +1,91 @@
 //! Asks a running cluster: its store, its API server, and the objects in the store.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, ensure};
-use http::Method;
+use anyhow::{Context as _, anyhow, bail};
 use jiff::Timestamp;
 
+use crate::clocks::Clocks;
+use crate::masters::Masters;
 use crate::objects::{self, PodTally};
-use crate::{Health, LEASE_NAMESPACE, Line, masters};
+use crate::readiness::{self, Readiness};
+use crate::{Health, LEASE_NAMESPACE, Line, heartbeats};
 use api::Object;
 use api::kinds::{self, Kind};
-use component_client::Direct;
-use host::data_dir::API_ADDRESS_FILE;
+use component_client::TlsConfig;
+use host::data_dir::{self, HUB_FILE};
 use host::record::{Record, StoreAccess};
 use registry::{ListOptions, Registry};
 use store_client::{Store, Tls};
 
-pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const LIST_TIMEOUT: Duration = Duration::from_secs(10);
-const READYZ_BYTES_MAX: usize = 1 << 20;
+
+/// A store that answers, and what it says of itself.
+struct Member {
+    store: Store,
+    has_leader: bool,
+    lines: Vec<Line>,
+}
 
 pub(crate) async fn all(data_dir: &Path, record: &Record) -> Vec<Line> {
-    let (store, api) = tokio::join!(
-        within(PROBE_TIMEOUT, store(&record.store)),
-        within(PROBE_TIMEOUT, api_server(data_dir))
-    );
+    let tls = match client_tls(data_dir) {
+        Ok(tls) => tls,
+        Err(error) => return vec![problem("API", error)],
+    };
+    let (member, api) =
+        tokio::join!(within(PROBE_TIMEOUT, member(&record.store)), api_server(data_dir, &tls));
     let api = api.unwrap_or_else(|error| problem("API", error));
-    let (store, mut lines) = match store {
-        Ok(answered) => answered,
+    let Member { store, has_leader, mut lines } = match member {
+        Ok(member) => member,
         Err(error) => {
             return vec![problem("store", error.context(record.store.endpoints.join(","))), api];
         }
     };
-    lines.push(api);
-    let registry = Registry::new(store, registry::Config::default());
-    let (masters, nodes, pods, webhooks) = tokio::join!(
-        within(LIST_TIMEOUT, masters::lines(registry.store())),
-        within(LIST_TIMEOUT, nodes(&registry, record.node.is_some())),
-        within(LIST_TIMEOUT, pods(&registry)),
-        within(LIST_TIMEOUT, webhooks(&registry))
+    let mut clocks = Clocks::default();
+    let mut masters = Masters::default();
+    let (written, read) = tokio::join!(
+        within(PROBE_TIMEOUT, async { if has_leader { write(&store).await } else { Ok(()) } }),
+        within(PROBE_TIMEOUT, masters.read(&store, data_dir, has_leader))
     );
-    for (subject, found) in
-        [("masters", masters), ("node", nodes), ("pods", pods), ("webhooks", webhooks)]
-    {
-        lines.extend(found.unwrap_or_else(|error| vec![problem(subject, error)]));
+    masters.ask(&tls, &mut clocks).await;
+    if !has_leader {
+        lines.push(masters.no_quorum(&clocks));
     }
+    lines.extend(written.err().map(|error| no_write(&error)));
+    lines.push(api);
+    let can_read = has_leader && read.is_ok();
     lines
+        .extend(read.err().map(|error| problem("masters", error.context("cannot read the store"))));
+    lines.extend(masters.judge());
+    if can_read {
+        let registry = Registry::new(store, registry::Config::default());
+        lines.extend(Box::pin(stored(&registry, data_dir, record, &mut clocks)).await);
+    }
+    lines.extend(clocks.lines());
+    lines
+}
+
+/// What the objects and keys in the store say.
+async fn stored(
+    registry: &Registry,
+    data_dir: &Path,
+    record: &Record,
+    clocks: &mut Clocks,
+) -> Vec<Line> {
+    let (leaders, nodes, webhooks) = tokio::join!(
+        within(LIST_TIMEOUT, leaders(registry, data_dir.join(HUB_FILE).exists())),
+        within(LIST_TIMEOUT + heartbeats::WAIT, nodes(registry, record.node.is_some(), clocks)),
+        within(LIST_TIMEOUT, webhooks(registry))
+    );
+    let pods = within(LIST_TIMEOUT, pods(registry, clocks)).await;
+    [("leaders", leaders), ("node", nodes), ("pods", pods), ("webhooks", webhooks)]
+        .into_iter()
+        .flat_map(|(subject, found)| found.unwrap_or_else(|error| vec![problem(subject, error)]))
+        .collect()
 }
 
 pub(crate) fn problem(subject: &'static str, error: anyhow::Error) -> Line {
@@ -69,35 +107,51 @@ fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
     std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))
 }
 
-async fn store(access: &StoreAccess) -> anyhow::Result<(Store, Vec<Line>)> {
+fn client_tls(data_dir: &Path) -> anyhow::Result<Arc<TlsConfig>> {
+    Ok(base::tls::bundle::client(&read(&data_dir.join("pki/ca.crt"))?)?.into())
+}
+
+async fn member(access: &StoreAccess) -> anyhow::Result<Member> {
     let [ca, cert, key] = [&access.cacert, &access.cert, &access.key]
         .map(|path| path.as_deref().map(read).transpose());
     let identity = cert?.zip(key?);
     let store = Store::connect(&access.endpoints, ca?.map(|ca| Tls { ca, identity }).as_ref())?;
     let status = store.status().await?;
-    ensure!(
-        status.leader != 0,
-        "no quorum: this member does not reach a majority of the masters. Pods keep running. Start \
-         the others; if they are lost for good, see `orchestrator cluster-reset`"
-    );
     let [used, quota] = [status.db_size, status.db_size_quota].map(i64::unsigned_abs);
-    Ok((store, objects::store(used, quota, &status.errors)))
+    let lines = objects::store(used, quota, &status.errors);
+    Ok(Member { store, has_leader: status.leader != 0, lines })
 }
 
-async fn api_server(data_dir: &Path) -> anyhow::Result<Line> {
-    let address = read(&data_dir.join(API_ADDRESS_FILE)).context("it has not started")?;
-    let address = String::from_utf8_lossy(&address);
-    let url = format!("https://{address}");
-    let tls = base::tls::bundle::client(&read(&data_dir.join("pki/ca.crt"))?)?;
-    let request = component_client::request(Method::GET, "/readyz", None, None)?;
-    let direct = Direct::connect(&address, tls.into()).await.with_context(|| url.clone())?;
-    let response = direct.send(request, READYZ_BYTES_MAX).await.with_context(|| url.clone())?;
-    let code = response.status();
-    let text = String::from_utf8_lossy(response.body());
-    let failed = Vec::from_iter(text.lines().filter_map(|line| line.strip_prefix("[-]")));
-    ensure!(failed.is_empty(), "{url} is not ready: {}", failed.join("; "));
-    ensure!(code.is_success(), "{url}/readyz answers {code}");
-    Ok(Health::Ok.line("API", format!("{url} is ready")))
+async fn write(store: &Store) -> anyhow::Result<()> {
+    Ok(store.probe_write().await.map(drop)?)
+}
+
+fn no_write(error: &anyhow::Error) -> Line {
+    let text = format!(
+        "it takes no write: {error:#}. A disk may hang, or large packets get lost between the \
+         masters; run `orchestrator status` on each, and compare the MTUs of their links"
+    );
+    Health::Problem.line("store", text)
+}
+
+async fn api_server(data_dir: &Path, tls: &Arc<TlsConfig>) -> anyhow::Result<Line> {
+    let address = data_dir::api_address(data_dir).context("it has not started")?;
+    match readiness::ask(&address.to_string(), tls).await.0 {
+        Readiness::Ready => Ok(Health::Ok.line("API", format!("https://{address} is ready"))),
+        Readiness::Unready(why) => bail!("https://{address} is not ready: {why}"),
+        Readiness::Unreachable(why) => bail!("https://{address}: {why}"),
+    }
+}
+
+async fn leaders(registry: &Registry, is_hub: bool) -> anyhow::Result<Vec<Line>> {
+    let mut lines = Vec::new();
+    for name in std::iter::once("controllers").chain((!is_hub).then_some("scheduler")) {
+        if !registry.is_running(name).await? {
+            let text = format!("no master runs the {name}; if that lasts, their logs say why");
+            lines.push(Health::Problem.line("leaders", text));
+        }
+    }
+    Ok(lines)
 }
 
 /// Visits the objects of a kind, a page at a time.
@@ -113,28 +167,45 @@ async fn each(
     Ok(())
 }
 
-async fn nodes(registry: &Registry, is_expected: bool) -> anyhow::Result<Vec<Line>> {
-    let all = ListOptions::default();
-    let leases = registry.list(&kinds::LEASE, Some(LEASE_NAMESPACE), &all).await?;
-    let leases = BTreeMap::from_iter(leases.items.iter().map(|lease| (lease.name(), lease)));
-    let mut lines = Vec::new();
-    let now = Timestamp::now();
-    let judge =
-        |node: Object| lines.extend(objects::node(&node, leases.get(node.name()).copied(), now));
-    each(registry, &kinds::NODE, judge).await?;
-    let mut lines = objects::nodes_in_short(lines);
+async fn nodes(
+    registry: &Registry,
+    is_expected: bool,
+    clocks: &mut Clocks,
+) -> anyhow::Result<Vec<Line>> {
+    let mut reporting = BTreeSet::new();
+    let mut nodes = Vec::new();
+    let keep = |mut node: Object| {
+        reporting.extend((!objects::is_silent(&node)).then(|| node.name().to_owned()));
+        // Most of a Node's size.
+        node.remove("/metadata/managedFields");
+        node.remove("/status/images");
+        nodes.push(node);
+    };
+    each(registry, &kinds::NODE, keep).await?;
+    let leases = async || {
+        let all = ListOptions::default();
+        let mut leases = registry.list(&kinds::LEASE, Some(LEASE_NAMESPACE), &all).await?.items;
+        leases.retain(|lease| reporting.contains(lease.name()));
+        Ok(leases)
+    };
+    let heartbeats = heartbeats::observe(leases, clocks).await?;
+    let judge = |node: &Object| objects::node(node, heartbeats.get(node.name()).copied());
+    let mut lines = objects::nodes_in_short(nodes.iter().flat_map(judge).collect());
     if lines.is_empty() && is_expected {
         lines.push(Health::Problem.line("node", "it has not registered"));
     }
     Ok(lines)
 }
 
-async fn pods(registry: &Registry) -> anyhow::Result<Vec<Line>> {
+async fn pods(registry: &Registry, clocks: &Clocks) -> anyhow::Result<Vec<Line>> {
     // Only an event says why a pod is not starting.
     let mut tally = PodTally::default();
     each(registry, &kinds::EVENT, |event| tally.note_event(&event)).await?;
     let now = Timestamp::now();
-    each(registry, &kinds::POD, |pod| tally.add(&pod, now)).await?;
+    // The times in a pod's status are by its node's clock.
+    let time_of =
+        |pod: &Object| clocks.time_on(pod.text("/spec/nodeName").unwrap_or_default(), now);
+    each(registry, &kinds::POD, |pod| tally.add(&pod, time_of(&pod))).await?;
     Ok(tally.lines())
 }
 

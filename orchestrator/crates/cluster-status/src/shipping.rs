@@ -16,7 +16,7 @@ pub(crate) fn all(data_dir: &Path, now: Timestamp) -> Vec<Line> {
     match Report::read_all(data_dir) {
         Ok(reports) => reports.iter().flat_map(|report| judge(report, now)).collect(),
         Err(error) => {
-            vec![Health::Warning.line(SUBJECT, format!("cannot read their state: {error}"))]
+            vec![Health::Problem.line(SUBJECT, format!("cannot read their state: {error}"))]
         }
     }
 }

@@ -26,6 +26,8 @@ pub const LOG_FILE: &str = "orchestrator.log";
 pub const HUB_FILE: &str = "federation-hub";
 /// Holds the address at which the API server listens.
 pub const API_ADDRESS_FILE: &str = "api-address";
+/// Says why the last start was refused as that of a clone.
+pub const REFUSED_FILE: &str = "refused";
 
 /// The layout this version writes and reads.
 const FORMAT: u32 = 1;

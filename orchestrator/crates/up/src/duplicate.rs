@@ -8,16 +8,15 @@ use std::path::Path;
 
 use anyhow::bail;
 
+use host::data_dir::REFUSED_FILE;
 use host::notify;
 use host::progress::Progress;
 use join::Duplicate;
 use kubelet::RunningPods;
 
-const FILE: &str = "refused";
-
 /// Fails if this process is a service, and the last start was refused.
 pub(crate) fn ensure_not_refused(data_dir: &Path) -> anyhow::Result<()> {
-    let path = data_dir.join(FILE);
+    let path = data_dir.join(REFUSED_FILE);
     let Ok(refusal) = std::fs::read_to_string(&path) else { return Ok(()) };
     if notify::is_service() {
         bail!("an earlier start was refused: {refusal}, and delete {} here", path.display());
@@ -36,7 +35,9 @@ pub(crate) async fn give_up_if_refused(
         _ => return,
     };
     let text = refusal.to_string();
-    if let Err(error) = base::file::write_atomic(&data_dir.join(FILE), text.as_bytes(), 0o600) {
+    if let Err(error) =
+        base::file::write_atomic(&data_dir.join(REFUSED_FILE), text.as_bytes(), 0o600)
+    {
         logging::warn!(%error, "cannot record the refusal");
     }
     let pods = RunningPods::find(data_dir).await;

@@ -52,6 +52,16 @@ fn status_says_why_a_cluster_is_not_well() {
     let well = ["is well", "n1 is Ready", "6443 is ready", "valid until", "orchestrator.log"];
     await_status(&cluster, 0, &well);
 
+    let exports = cluster.orchestrator(&["env"]).stdout;
+    let raise_alarm = r#"curl -sSf --cacert "$ETCDCTL_CACERT" --cert "$ETCDCTL_CERT" \
+        --key "$ETCDCTL_KEY" "$ETCDCTL_ENDPOINTS/v3/maintenance/alarm" \
+        -d '{"action": "ACTIVATE", "memberID": 1, "alarm": "NOSPACE"}'"#;
+    let script = format!("{}{raise_alarm}", String::from_utf8_lossy(&exports));
+    tests::world::run(cluster.world.command("sh").args(["-c", &script]));
+    await_status(&cluster, 1, &["writes are refused", "`orchestrator defrag`"]);
+    assert!(cluster.orchestrator(&["defrag"]).status.success());
+    await_status(&cluster, 0, &well);
+
     cluster.apply(BROKEN);
     let reasons = [
         "is not well",

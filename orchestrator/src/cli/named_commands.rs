@@ -1,0 +1,189 @@
+//! Each command and flag that a message names exists in the program that prints it.
+//!
+//! The messages are the string literals of the sources, and the help texts. A command is recognised
+//! by the program's name after a backtick or a colon, or by a group such as `node` after a backtick.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use clap::{Command, CommandFactory as _};
+use regex::Regex;
+
+use super::grammar::Args;
+
+/// What only the `store` binary prints: its command line, and features that `up` never turns on.
+const ONLY_STORE_BINARY: &str = "config/ offline/ logging/ main.rs manual.rs remedy.rs auth/jwt.rs \
+    cluster/discovery.rs cluster/replace.rs http/access.rs";
+/// Files, with names in them that the program need not have.
+const EXCEPTIONS: &[(&str, &str)] = &[
+    // Of sysctl, kubectl, docker, helm and firewall-cmd, which the text names.
+    ("cluster-status/src/check/system.rs", "--system"),
+    ("ctl/src/apply/mod.rs", "--prune"),
+    ("kubelet/src/host/preflight.rs", "--privileged, --volume"),
+    ("manifests/src/plan.rs", "--include-crds"),
+    ("pod-network/src/firewall.rs", "--add-interface, --permanent, --reload, --zone"),
+    ("pod-network/src/firewalld.rs", "--permanent, --reload, --zone"),
+    // The names of file formats.
+    ("help", "etcdctl snapshot"),
+    ("snapshot/src/restore.rs", "etcdctl snapshot"),
+    ("host/src/data_dir.rs", "data"),
+    // The `store` binary parses them itself.
+    ("manual.rs", "completion SHELL, man DIR"),
+    // Errors that the orchestrator rules out before it calls the store.
+    ("image/import.rs", "--skip-hash-check"),
+    ("node.rs", "--initial-cluster, --initial-cluster-state"),
+    ("rpc/peer/dial.rs", "--peer-auto-tls, --peer-cert-file"),
+    // The description of a metric.
+    ("metrics/applied.rs", "--warning-apply-duration"),
+];
+
+struct Program {
+    grammar: Command,
+    flags: BTreeSet<String>,
+    /// Finds the words of a command.
+    command: Regex,
+    flag: Regex,
+}
+
+impl Program {
+    fn new(mut grammar: Command, further_help: &str) -> Self {
+        grammar.build();
+        let flag = pattern(r"(?:^|[^\w-])--([a-z][a-z0-9-]*[a-z0-9])([-*{]*)");
+        let mut flags =
+            BTreeSet::from_iter(tree(&grammar).into_iter().flat_map(flags_of).map(From::from));
+        flags.extend(flag.captures_iter(further_help).map(|found| found[1].to_owned()));
+        let groups = grammar.get_subcommands().filter(|command| command.has_subcommands());
+        let groups = Vec::from_iter(groups.map(Command::get_name)).join("|");
+        let name = grammar.get_name();
+        let rest = r"(?: [^\s`;,)|]+)";
+        let command =
+            pattern(&format!(r"(?:^|`|: |  |\$\(|sudo ){name}({rest}+)|`((?:{groups}){rest}+)`"));
+        Self { grammar, flags, command, flag }
+    }
+
+    /// What `text` names and the program lacks.
+    fn unknown(&self, text: &str) -> Vec<String> {
+        let commands =
+            self.command.captures_iter(text).filter_map(|it| it.get(1).or_else(|| it.get(2)));
+        let commands = commands.map(|words| words.as_str().trim()).filter(|words| !self.has(words));
+        // Not the beginning of a name, as in `--oidc-*`.
+        let flags = self.flag.captures_iter(text).filter(|found| found[2].is_empty());
+        let flags = flags.filter(|found| !self.flags.contains(&found[1]));
+        commands.map(str::to_owned).chain(flags.map(|found| format!("--{}", &found[1]))).collect()
+    }
+
+    fn has(&self, words: &str) -> bool {
+        let mut command = &self.grammar;
+        for word in words.split(' ').map(|word| word.trim_end_matches(['.', ':'])) {
+            if word == "--" {
+                break;
+            } else if let Some(flag) = self.flag.captures(word) {
+                // The store's server has flags outside of the grammar.
+                if command.get_name() == "store" {
+                    break;
+                }
+                if !flags_of(command).any(|own| own == &flag[1]) {
+                    return false;
+                }
+            } else if command.has_subcommands() {
+                match command.find_subcommand(word.split('{').next().unwrap_or(word)) {
+                    Some(next) => command = next,
+                    // Anything else is a placeholder.
+                    None => return !word.starts_with(char::is_lowercase),
+                }
+            }
+        }
+        true
+    }
+}
+
+fn pattern(text: &str) -> Regex {
+    Regex::new(text).expect("a valid expression")
+}
+
+fn tree(command: &Command) -> Vec<&Command> {
+    std::iter::once(command).chain(command.get_subcommands().flat_map(tree)).collect()
+}
+
+fn flags_of(command: &Command) -> impl Iterator<Item = &str> {
+    command
+        .get_arguments()
+        .flat_map(|arg| arg.get_all_aliases().into_iter().flatten().chain(arg.get_long()))
+}
+
+fn help_texts(grammar: &Command) -> Vec<(String, String)> {
+    let texts = tree(grammar).into_iter().flat_map(|command| {
+        command.get_arguments().filter_map(clap::Arg::get_help).chain(command.get_about())
+    });
+    texts.map(|text| ("help".to_owned(), text.to_string())).collect()
+}
+
+/// The string literals outside of tests that have several words, each with its path below `folder`.
+fn literals(folder: &str) -> Vec<(String, String)> {
+    let token = pattern(r##"(?s)//[^\n]*|'\\?.'|r#".*?"#|[ (]r"[^"]*"|"(?:[^"\\]|\\.)*""##);
+    let continuation = pattern(r"\\\n *");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join(folder);
+    let mut paths = vec![root.clone()];
+    let mut found = Vec::new();
+    while let Some(path) = paths.pop() {
+        let skipped = ["tests", "examples", "build", "named_commands"];
+        if path.file_stem().is_some_and(|stem| skipped.iter().any(|name| stem == *name)) {
+            continue;
+        }
+        paths.extend(path.read_dir().into_iter().flatten().flatten().map(|entry| entry.path()));
+        if path.extension().is_some_and(|extension| extension == "rs") {
+            let source = std::fs::read_to_string(&path).expect("a source is text");
+            let product = source.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+            let name = path.strip_prefix(&root).expect("it is below").display().to_string();
+            let tokens = token.find_iter(product).map(|token| token.as_str());
+            let texts = tokens.filter(|token| !token.starts_with(['/', '\'']));
+            found.extend(texts.filter(|text| text.contains(' ')).map(|text| {
+                let text = continuation.replace_all(text.trim_matches('"'), "");
+                (name.clone(), text.replace("\\n", "\n"))
+            }));
+        }
+    }
+    assert!(found.len() > 100, "the sources in {folder} were not found");
+    found
+}
+
+#[test]
+fn messages_name_only_commands_and_flags_that_exist() {
+    let orchestrator = Program::new(Args::command(), "");
+    let store = Program::new(store::offline::grammar(), &store::config::Config::help());
+    let of_store = [literals("../store/src"), help_texts(&store.grammar)].concat();
+    let mut of_orchestrator =
+        [literals("src"), literals("crates"), help_texts(&orchestrator.grammar)].concat();
+    let is_embedded = |file: &str| {
+        file != "help" && !ONLY_STORE_BINARY.split(' ').any(|only| file.starts_with(only))
+    };
+    of_orchestrator.extend(of_store.iter().filter(|(file, _)| is_embedded(file)).cloned());
+
+    let mut offences = BTreeSet::new();
+    for (program, texts) in [(&orchestrator, &of_orchestrator), (&store, &of_store)] {
+        for (file, text) in texts {
+            offences.extend(program.unknown(text).into_iter().map(|name| (file, name)));
+        }
+    }
+    let store_tools = pattern("(?:`|: |; )((?:store|etcdctl|etcdutl) [a-z]+)");
+    for (file, text) in &of_orchestrator {
+        offences.extend(store_tools.captures_iter(text).map(|found| (file, found[1].to_owned())));
+    }
+    offences.retain(|(file, name)| {
+        !EXCEPTIONS
+            .iter()
+            .any(|(other, names)| file == other && names.split(", ").any(|one| one == name))
+    });
+    assert!(offences.is_empty(), "the program lacks these: {offences:?}");
+}
+
+#[test]
+fn a_wrong_command_or_flag_is_found() {
+    let program = Program::new(Args::command(), "");
+    assert!(program.unknown("run: orchestrator node remove {name} --force").is_empty());
+    for wrong in
+        ["`orchestrator repair`", "`node heal`", "run: orchestrator status --purge", "give --frob"]
+    {
+        assert_eq!(program.unknown(wrong).len(), 1, "{wrong}");
+    }
+}
