@@ -143,7 +143,7 @@ fn rotation(options: &RawOptions, outputs: &[LogOutput]) -> Result<Rotation, Con
     let files = outputs.iter().filter(|output| matches!(output, LogOutput::File(_))).count();
     if files != 1 {
         return Err(invalid(
-            "--log-outputs requires a single file path when --log-rotate-config-json is defined",
+            "--log-outputs requires a single file path when --log-rotation-config-json is defined",
         ));
     }
     let rotation: Rotation = serde_json::from_str(options.text(ROTATION))

@@ -222,7 +222,7 @@ impl Restore {
             return Err(Failure::arguments("snapshot restore requires exactly one argument"));
         };
         if (self.bump_revision > 0) != self.mark_compacted {
-            return Err(Failure::arguments("--mark-compacted required if --revision-bump > 0"));
+            return Err(Failure::arguments("--mark-compacted required if --bump-revision > 0"));
         }
         if self.initial_memory_map_size.is_some() {
             Context::report(
