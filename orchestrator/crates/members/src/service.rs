@@ -215,8 +215,9 @@ fn check_url(peer_url: &str) -> Result<(), Status> {
     }
 }
 
+/// Without `Retry-After`, on which the client would repeat the request for long, and not say why.
 fn later(why: impl std::fmt::Display) -> Status {
-    Status::too_many_requests(why.to_string(), 1)
+    Status::new(429, "TooManyRequests", why.to_string())
 }
 
 fn conflict(why: &str) -> Status {
