@@ -24,6 +24,8 @@ use tasks::Tasks;
 
 /// After so long without a heartbeat a node is unreachable.
 pub(crate) const NODE_GRACE: Duration = Duration::from_secs(25);
+/// The first master makes the objects that every cluster has, before the others join.
+const HEAD_START: Duration = Duration::from_secs(3);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) fn name(master: usize) -> String {
@@ -51,6 +53,10 @@ impl Program for Masters {
         ]
     }
 
+    fn segment_bytes(&self) -> u64 {
+        256 << 10
+    }
+
     fn tune(&self, engine: &mut EngineConfig) {
         engine.memtable_bytes = 64 << 10 << rand::random_range(0..5);
     }
@@ -69,6 +75,9 @@ impl Program for Masters {
             tokio::select! {
                 () = node.ready() => {}
                 () = terminate.notified() => return None,
+            }
+            if master > 1 {
+                tokio::time::sleep(HEAD_START.saturating_sub(crate::scheduler::elapsed())).await;
             }
             let tasks = Tasks::new();
             let _stop = tasks.token().drop_guard();

@@ -71,6 +71,12 @@ async fn run(cluster: &Cluster) {
         min_available: work::MIN_AVAILABLE,
         ..Setup::default()
     };
+    for master in 1..=cluster.plan.masters {
+        let mut client = cluster.client_of(master);
+        while client.get("/api/v1/namespaces/default/serviceaccounts/default").await.is_none() {
+            sleep(POLL).await;
+        }
+    }
     for nth in 1..=NODES {
         setup.machines.push(node::start(cluster, nth).await);
     }
@@ -121,14 +127,12 @@ async fn watch(cluster: &Cluster, revision: u64) {
         let (client, log) = (cluster.client(), &*cluster.log);
         let mut watcher = Watcher { id, client, path, revision, skips: false, log };
         loop {
-            let is_silent = watcher.watch_once().await.is_none();
+            watcher.watch_once().await;
             let is_idle = reached[id].replace(watcher.revision) == watcher.revision;
             let slowest = reached.iter().map(Cell::get).min().unwrap();
             cluster.injector.allow_compaction(slowest.cast_signed());
             watcher.revision -= u64::from(cluster.plan.bug == Some(Bug::ResumeEarly) && !is_idle);
-            if cluster.plan.masters > 1 || is_silent {
-                watcher.client.hang_up();
-            }
+            watcher.client.hang_up();
             sleep(if is_idle { POLL * 6 } else { POLL }).await;
         }
     };

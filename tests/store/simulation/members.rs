@@ -32,6 +32,8 @@ pub(crate) struct Members {
 pub(crate) trait Program: Send + Sync {
     /// Flags of the store that override the usual ones.
     fn flags(&self) -> Vec<String>;
+    /// The size of a file of the store's log.
+    fn segment_bytes(&self) -> u64;
     /// Chooses the sizes of the store's engine.
     fn tune(&self, engine: &mut EngineConfig);
     /// Where it listens, beside the store.
@@ -51,6 +53,10 @@ struct StoreAlone;
 impl Program for StoreAlone {
     fn flags(&self) -> Vec<String> {
         Vec::new()
+    }
+
+    fn segment_bytes(&self) -> u64 {
+        16 << 10
     }
 
     fn tune(&self, engine: &mut EngineConfig) {
@@ -128,7 +134,8 @@ impl Members {
         let [log, database] = machine.disks.clone().map(Arc::new);
         let program = Arc::clone(&self.program);
         let tune = Arc::new(move |engine: &mut EngineConfig| program.tune(engine));
-        config.devices = Some(Devices { log, database, segment_bytes: 16 << 10, tune });
+        config.devices =
+            Some(Devices { log, database, segment_bytes: self.program.segment_bytes(), tune });
         *config
     }
 }

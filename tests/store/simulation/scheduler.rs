@@ -8,7 +8,6 @@
 //! of its own; the threads of a paused one are not drawn, those of a killed one never again.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::os::fd::RawFd;
 use std::sync::{Arc, Condvar, Mutex};
@@ -46,6 +45,7 @@ pub(crate) enum Wait {
 }
 
 struct Thread {
+    number: u64,
     process: usize,
     handle: pthread_t,
     wait: Wait,
@@ -72,7 +72,8 @@ pub(crate) struct Process {
 struct Scheduler {
     random: StdRng,
     processes: Vec<Process>,
-    threads: BTreeMap<u64, Thread>,
+    /// In the order of their numbers.
+    threads: Vec<Thread>,
     started: u64,
     /// Since all threads were blocked last.
     busy: Duration,
@@ -115,7 +116,7 @@ struct Exit;
 impl Drop for Exit {
     fn drop(&mut self) {
         with(|scheduler, me| {
-            let ended = scheduler.threads.remove(&me).expect("it runs");
+            let ended = scheduler.threads.remove(scheduler.index(me));
             scheduler.wake(Wait::Exit(ended.handle), usize::MAX);
         });
         pass_on();
@@ -130,7 +131,7 @@ pub(crate) fn run<T>(seed: u64, processes: usize, main: impl FnOnce() -> T) -> (
     let mut scheduler = Scheduler {
         random: StdRng::seed_from_u64(seed),
         processes: vec![process; processes],
-        threads: BTreeMap::new(),
+        threads: Vec::new(),
         started: 0,
         busy: Duration::ZERO,
         trace: DefaultHasher::new(),
@@ -188,8 +189,7 @@ pub(crate) fn block(wait: Wait, deadline: Option<Duration>) -> bool {
 pub(crate) fn step() {
     let is_preempted = with(|scheduler, me| {
         scheduler.work();
-        scheduler.processes[scheduler.threads[&me].process].is_preemptible
-            && scheduler.random.random_ratio(1, PREEMPTION)
+        scheduler.process_of(me).is_preemptible && scheduler.random.random_ratio(1, PREEMPTION)
     });
     if is_preempted {
         block(Wait::Nothing, None);
@@ -203,12 +203,14 @@ pub(crate) fn wake(wait: Wait, most: usize) -> usize {
 
 /// Takes in a thread that this one has started.
 pub(crate) fn adopt(handle: pthread_t, turn: Arc<Turn>) {
-    with(|scheduler, me| scheduler.add(scheduler.threads[&me].process, handle, turn));
+    with(|scheduler, me| {
+        scheduler.add(scheduler.threads[scheduler.index(me)].process, handle, turn)
+    });
 }
 
 /// Waits for the end of a thread.
 pub(crate) fn join(handle: pthread_t) {
-    if with(|scheduler, _| scheduler.threads.values().any(|thread| thread.handle == handle)) {
+    if with(|scheduler, _| scheduler.threads.iter().any(|thread| thread.handle == handle)) {
         block(Wait::Exit(handle), None);
     }
 }
@@ -225,7 +227,7 @@ pub(crate) fn spawn<T: Send + 'static>(
 
 /// Stops the threads of a process where they stand. No destructor runs.
 pub(crate) fn kill(process: usize) {
-    with(|scheduler, _| scheduler.threads.retain(|_, thread| thread.process != process));
+    with(|scheduler, _| scheduler.threads.retain(|thread| thread.process != process));
 }
 
 pub(crate) fn change(process: usize, change: impl FnOnce(&mut Process)) {
@@ -234,17 +236,17 @@ pub(crate) fn change(process: usize, change: impl FnOnce(&mut Process)) {
 
 /// The process of this thread.
 pub(crate) fn process() -> usize {
-    with(|scheduler, me| scheduler.threads[&me].process)
+    with(|scheduler, me| scheduler.thread(me).process)
 }
 
 /// The monotonic clock of this thread's process.
 pub(crate) fn now() -> Duration {
-    with(|scheduler, me| scheduler.processes[scheduler.threads[&me].process].clock)
+    with(|scheduler, me| scheduler.process_of(me).clock)
 }
 
 /// Its time of day.
 pub(crate) fn time_of_day() -> Duration {
-    let offset = with(|scheduler, me| scheduler.processes[scheduler.threads[&me].process].offset);
+    let offset = with(|scheduler, me| scheduler.process_of(me).offset);
     now() + Duration::from_secs(BOOT.saturating_add_signed(offset))
 }
 
@@ -260,18 +262,27 @@ pub(crate) fn random<T>(draw: impl FnOnce(&mut StdRng) -> T) -> T {
 
 impl Scheduler {
     fn add(&mut self, process: usize, handle: pthread_t, turn: Arc<Turn>) {
-        let thread = Thread { process, handle, wait: Wait::Nothing, deadline: None, turn };
-        self.threads.insert(self.started, thread);
+        let (number, wait) = (self.started, Wait::Nothing);
+        self.threads.push(Thread { number, process, handle, wait, deadline: None, turn });
         self.started += 1;
     }
 
     fn thread(&mut self, number: u64) -> &mut Thread {
-        self.threads.get_mut(&number).expect("it has not ended")
+        let index = self.index(number);
+        &mut self.threads[index]
+    }
+
+    fn index(&self, number: u64) -> usize {
+        self.threads.binary_search_by_key(&number, |it| it.number).expect("it has not ended")
+    }
+
+    fn process_of(&self, thread: u64) -> &Process {
+        &self.processes[self.threads[self.index(thread)].process]
     }
 
     fn wake(&mut self, wait: Wait, most: usize) -> usize {
         let mut woken = 0;
-        for thread in self.threads.values_mut().filter(|thread| thread.wait == wait).take(most) {
+        for thread in self.threads.iter_mut().filter(|thread| thread.wait == wait).take(most) {
             thread.wait = Wait::Nothing;
             woken += 1;
         }
@@ -285,7 +296,9 @@ impl Scheduler {
     }
 
     fn advance(&mut self, time: Duration) {
-        self.processes.iter_mut().for_each(|process| process.clock += time * process.speed / 100);
+        for process in &mut self.processes {
+            process.clock += if process.speed == 100 { time } else { time * process.speed / 100 };
+        }
     }
 
     /// Chooses the thread that runs next. Asking the system for readable files is what takes longest,
@@ -298,13 +311,13 @@ impl Scheduler {
         }
         loop {
             let processes = &self.processes;
-            let runnable = self.threads.iter().filter(|(_, it)| it.can_run(&processes[it.process]));
-            if let Some((&next, _)) = runnable.choose(&mut self.random) {
-                (next, self.processes[0].clock).hash(&mut self.trace);
-                return (next, Arc::clone(&self.threads[&next].turn));
+            let runnable = self.threads.iter().filter(|it| it.can_run(&processes[it.process]));
+            if let Some(next) = runnable.choose(&mut self.random) {
+                (next.number, self.processes[0].clock).hash(&mut self.trace);
+                return (next.number, Arc::clone(&next.turn));
             }
             if std::mem::replace(&mut has_polled, true) {
-                let threads = self.threads.values();
+                let threads = self.threads.iter();
                 let soonest = threads.filter_map(|it| it.due_in(&processes[it.process])).min();
                 self.advance(soonest.expect("deadlock: every thread waits for another") + STEP);
                 self.busy = Duration::ZERO;
@@ -315,7 +328,7 @@ impl Scheduler {
     }
 
     fn poll(&mut self) {
-        let files = self.threads.values().filter_map(|thread| match thread.wait {
+        let files = self.threads.iter().filter_map(|thread| match thread.wait {
             Wait::Readable(file) => Some(file),
             _ => None,
         });
