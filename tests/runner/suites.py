@@ -121,6 +121,16 @@ ALL = (
     ),
     SEEDED_BUGS,
     Suite(
+        "control-plane",
+        "120 more seeds of the simulated control plane",
+        own="binary(=control_plane) & test(/^a_longer_range/)",
+        paths=(
+            "orchestrator/tests/control_plane/",
+            *(f"{CRATES}{name}/" for name in ("controllers", "master-runtime", "store-client")),
+        ),
+        minutes=1.5,
+    ),
+    Suite(
         "differential",
         "25 random sessions beside etcd instead of 5",
         shared="test(=differential::differential)",

@@ -57,6 +57,13 @@ fn seeds_keep_every_guarantee_of_a_cluster() {
     }
 }
 
+#[test]
+fn a_longer_range_keeps_every_guarantee_of_a_cluster() {
+    if !is_child(Plan::draw) {
+        child::run_seeds(10..130, TARGET);
+    }
+}
+
 /// Every switch of threads, every call with its times, and every log line.
 #[test]
 fn a_seed_of_a_cluster_repeats_its_trace() {

@@ -20,6 +20,7 @@ use pki::{Pki, Role};
 use registry::{Actor, Registry};
 use store::Node;
 use store::engine::EngineConfig;
+use store_client::Store;
 use tasks::Tasks;
 
 /// After so long without a heartbeat a node is unreachable.
@@ -81,7 +82,10 @@ impl Program for Masters {
             }
             let tasks = Tasks::new();
             let _stop = tasks.token().drop_guard();
-            self.start(master, node, &tasks);
+            let store = self.taps[master - 1].connect(node);
+            let session = store.session();
+            session.set_master(&name(master), false);
+            self.start(master, store, &tasks);
             tokio::select! {
                 () = tasks.stopping() => {}
                 () = terminate.notified() => tasks.stop(),
@@ -101,8 +105,7 @@ impl Masters {
         Self { pki, taps: (0..count).map(|_| Arc::default()).collect() }
     }
 
-    fn start(&self, master: usize, node: &Node, tasks: &Tasks) {
-        let store = self.taps[master - 1].connect(node);
+    fn start(&self, master: usize, store: Store, tasks: &Tasks) {
         let registry = Registry::new(store, registry::Config::default());
         let server = apiserver::run(self.api_server(master, registry.clone()), tasks.token());
         tasks.spawn_typed("API server", tasks, server);

@@ -46,7 +46,7 @@ pub(crate) enum Bug {
     Flap,
     /// A controller deletes a claim with its pod.
     CollectClaim,
-    /// A master whose disk hangs goes on renewing its lease.
+    /// A master whose disk hangs does not learn that the others write, and renews its lease.
     KeepRole,
 }
 

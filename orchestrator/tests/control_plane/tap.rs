@@ -68,6 +68,9 @@ impl Tap {
                 "/etcdserverpb.Watch/Watch" => {
                     Box::pin(async move { member(request).await.map(|events| tap.watch(events)) })
                 }
+                "/etcdserverpb.Lease/LeaseTimeToLive" if *tap.bug.lock() == Some(Bug::KeepRole) => {
+                    Box::pin(std::future::pending())
+                }
                 _ => member(request),
             }
         })
