@@ -34,21 +34,26 @@ pub(crate) struct Cluster {
     pub(crate) log: Arc<Recorder>,
     /// The first master's member, past its tap.
     pub(crate) store: Store,
-    masters: Arc<Masters>,
+    pub(crate) masters: Arc<Masters>,
     endpoint: Endpoint,
 }
 
-/// The cluster's certificates, with those of this node.
-pub(crate) fn open_pki(node: &str) -> Pki {
+/// Makes certificates that are valid also by a clock that is set back.
+pub(crate) fn backdated<T>(issue: impl FnOnce() -> T) -> T {
+    scheduler::change(0, |process| process.offset = -2 * 86_400);
+    let issued = issue();
+    scheduler::change(0, |process| process.offset = 0);
+    issued
+}
+
+fn open_pki() -> Pki {
     let names = Names {
-        node: node.to_owned(),
+        node: "master".to_owned(),
         host: "master".to_owned(),
         addresses: Vec::new(),
         api_service: [10, 96, 0, 1].into(),
     };
-    // No simulated clock is further behind.
-    let issued = time::OffsetDateTime::now_utc() - time::Duration::days(2);
-    Pki::open(Path::new("pki"), &names, &[], issued).unwrap()
+    Pki::open(Path::new("pki"), &names, &[], time::OffsetDateTime::now_utc()).unwrap()
 }
 
 impl Cluster {
@@ -58,7 +63,7 @@ impl Cluster {
             scheduler::change(process, |process| process.is_preemptible = false);
         }
         let log = Arc::new(Recorder::new(history).unwrap());
-        let masters = Arc::new(Masters::new(open_pki("master"), plan.masters));
+        let masters = Arc::new(Masters::new(backdated(open_pki), plan.masters));
         let network = Network::new(plan.machines(), false);
         let members =
             Arc::new(Members::start_in(masters.clone(), plan.masters, || network.clone()));

@@ -152,23 +152,27 @@ impl Nemesis<'_> {
         log.write(&Record::Fault(Fault { from, to: log.now(), what }));
     }
 
-    /// Kills the controllers' master just before or after one of its next writes.
+    /// Kills the controllers' master just before or after one of its next writes. Its clock
+    /// may be wrong until then.
     async fn crash(&self) -> String {
         let Self(cluster) = self;
         let (master, point) = (cluster.leader().await, random_range(1..60));
         let tap = cluster.tap(master);
+        let skew = one_of(&[0, 0, 3600, -3600]);
+        cluster.members.set_clock(master, skew);
         *tap.crash_in.lock() = Some(point);
         let _ = timeout(STORM, tap.crashed.notified()).await;
         *tap.crash_in.lock() = None;
         cluster.members.kill(master);
         cluster.members.pause(master, false);
+        cluster.members.set_clock(master, 0);
         if rand::random() {
             cluster.members.lose_power(master);
         }
         // One of several may be away until another has taken over.
         wait_ms(if cluster.plan.masters > 1 { 1..7000 } else { 1..1000 }).await;
         cluster.members.launch(master);
-        format!("crash n{master} at point {point}")
+        format!("crash n{master} at point {point}, with its clock at {skew:+} s")
     }
 
     async fn disturb_tap(&self) -> String {

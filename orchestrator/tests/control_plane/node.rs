@@ -4,14 +4,15 @@ use std::sync::Arc;
 
 use clap::{Args as _, FromArgMatches as _};
 use http::Method;
+use rcgen::{CertificateParams, DnType, KeyPair};
 
-use crate::cluster::{Cluster, insist, open_pki};
+use crate::cluster::{Cluster, backdated, insist};
 use crate::runtime::NodeRuntime;
 use crate::{master, scheduler, volumes};
-use api::Object;
+use api::{Object, user, x509};
 use controller_runtime::Backend;
 use controller_runtime::local_path::ROOT_ANNOTATION;
-use pki::Role;
+use pki::Pki;
 use simulate::{Args, SingleNode};
 use tasks::Tasks;
 
@@ -27,9 +28,7 @@ pub(crate) async fn start(cluster: &Cluster, nth: usize) -> String {
     let created = client.get(&format!("/api/v1/nodes/{name}")).await;
     let created = created.and_then(Object::from_value).unwrap();
 
-    let pki = open_pki(&name);
-    let identity = pki.identity(Role::Kubelet).unwrap();
-    let tls = component_client::tls(&pki.ca_pem, &identity.cert_pem, &identity.key_pem).unwrap();
+    let tls = backdated(|| credentials(&cluster.masters.pki, &name));
     let servers = (1..=cluster.plan.masters).map(master::address).collect();
     let runtime = Arc::new(NodeRuntime { node: name.clone(), all: cluster.containers.clone() });
     let main = async move {
@@ -43,4 +42,15 @@ pub(crate) async fn start(cluster: &Cluster, nth: usize) -> String {
         tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(main);
     });
     name
+}
+
+fn credentials(pki: &Pki, node: &str) -> component_client::TlsConfig {
+    let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::default());
+    params.distinguished_name.push(DnType::CommonName, format!("{}{node}", user::NODE_PREFIX));
+    params.distinguished_name.push(DnType::OrganizationName, user::NODES);
+    let request = params.serialize_request(&key).unwrap().pem().unwrap();
+    let request = x509::Request::from_pem(request.as_bytes()).unwrap();
+    let usages = ["digital signature", "client auth"].map(str::to_owned);
+    let certificate = pki.signer().unwrap().sign(&request, &usages, 365 * 86_400).unwrap();
+    component_client::tls(&pki.ca_pem, &certificate, &key.serialize_pem()).unwrap()
 }

@@ -132,7 +132,12 @@ async fn watch(cluster: &Cluster, revision: u64) {
             let slowest = reached.iter().map(Cell::get).min().unwrap();
             cluster.injector.allow_compaction(slowest.cast_signed());
             watcher.revision -= u64::from(cluster.plan.bug == Some(Bug::ResumeEarly) && !is_idle);
-            watcher.client.hang_up();
+            if cluster.plan.masters > 1 && !is_idle {
+                watcher.client.hang_up();
+            } else {
+                // Handshakes are costly. This hangs up only on a master that does not serve.
+                watcher.client.get("/api/v1/namespaces/default").await;
+            }
             sleep(if is_idle { POLL * 6 } else { POLL }).await;
         }
     };

@@ -16,9 +16,9 @@ use tests::jepsen::orchestrator::work;
 
 pub(crate) const REACHED: &str = "the state reaches the spec";
 pub(crate) const STAYS: &str = "the state stays at the spec";
-/// Less than the period at which controllers look at everything again, which would hide a lost
-/// wake-up.
-const REACH_MAX: Duration = Duration::from_secs(90);
+/// An eviction that was granted and not carried out counts for two minutes, as in Kubernetes. After
+/// ten, controllers look at everything again, which would hide a lost wake-up.
+const REACH_MAX: Duration = Duration::from_secs(180);
 /// The state is read when nothing was written for so long.
 const QUIET: Duration = Duration::from_secs(3);
 const COLLECTIONS: [&str; 14] = [
@@ -208,7 +208,10 @@ impl Objects {
         };
         match kind {
             "Pod" => {
-                (api::is_ready(object) && spec["restartPolicy"] == "Always")
+                let is_target =
+                    |it: &Value| it["type"] == "DisruptionTarget" && it["status"] == "True";
+                let stays = !each(&status["conditions"]).any(is_target);
+                (api::is_ready(object) && stays && spec["restartPolicy"] == "Always")
                     || (status["phase"] == "Succeeded" && meta["finalizers"].is_null())
             }
             "Node" => each(&spec["taints"]).count() == 0,
