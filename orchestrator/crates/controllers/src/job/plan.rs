@@ -122,7 +122,8 @@ fn set_final_conditions(plan: &mut Plan, end: &Outcome, now: Timestamp) {
     let idle = succeeded.is_empty() && failed.is_empty() && plan.release.is_empty();
     if idle && status.terminating == 0 {
         set(status, done, true, (&end.reason, &end.message), now);
-        status.completion_time = end.success.then_some(now);
+        // The API refuses an end before the start, which a clock that was ahead may have stamped.
+        status.completion_time = status.start_time.max(Some(now)).filter(|_| end.success);
     }
 }
 

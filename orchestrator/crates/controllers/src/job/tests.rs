@@ -178,6 +178,16 @@ impl World {
 }
 
 #[test]
+fn a_job_does_not_end_before_its_start_when_the_clock_is_set_back() {
+    let mut world = World::new(json!({"completions": 1}));
+    world.settle();
+    world.second -= 500;
+    world.end("p1", "Succeeded", 0);
+    world.settle();
+    assert_eq!(world.status("completionTime"), world.status("startTime"));
+}
+
+#[test]
 fn a_plain_job_runs_one_pod_and_is_complete() {
     let mut world = World::new(json!({"completions": 1}));
     world.settle();
