@@ -9,9 +9,9 @@ use serde_json::json;
 
 use super::available::AvailableVolumes;
 use super::plan::{self, ClaimStep};
-use super::protect;
 use super::waiting::WaitingClaims;
-use api::kinds::storage::{BIND_COMPLETED, BOUND_BY_CONTROLLER, CLAIM_PROTECTION};
+use super::{local_path, protect};
+use api::kinds::storage::{BIND_COMPLETED, BOUND_BY_CONTROLLER, CLAIM_PROTECTION, SELECTED_NODE};
 use api::kinds::{PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM};
 use api::{Key, Object, Quantity};
 use controller_runtime::condition::{Condition, set_condition};
@@ -106,7 +106,8 @@ impl ClaimController {
         let queue = work.clone();
         this.pods.subscribe(move |change| {
             let state = |pod: &Arc<Pod>| {
-                (pod.meta.uid.clone(), pod.meta.deleted, pod.meta.grace, pod.is_terminal())
+                let phase = (pod.node.is_empty(), pod.is_terminal());
+                (pod.meta.uid.clone(), pod.meta.deleted, pod.meta.grace, phase)
             };
             for pod in change.sides().filter(|_| change.old.map(state) != change.new.map(state)) {
                 for claim in &pod.claims {
@@ -206,6 +207,13 @@ impl ClaimController {
             let step = plan::unbound_claim(&claim, class.as_deref(), &volumes);
             if matches!(step, ClaimStep::Bind(_)) {
                 self.waiting.lock().remove(key);
+            }
+            if matches!(step, ClaimStep::WaitForConsumer)
+                && let Some(node) = local_path::node_of_consumer(class.as_deref(), &users)
+            {
+                let select = |stored: &mut Object| stored.set_annotation(SELECTED_NODE, node);
+                api.update(&*claim, Subresource::Main, select).await?;
+                return Ok(Next::Await);
             }
             match step {
                 ClaimStep::Bind(volume) if volume.spec.claim_ref.is_none() => {

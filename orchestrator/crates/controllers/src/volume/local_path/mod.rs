@@ -17,7 +17,7 @@ use api::quantity::Format;
 use api::{Key, Object};
 use controller_runtime::local_path::{Action, Order, ROOT_ANNOTATION};
 use controller_runtime::view::{
-    Index, Node, ObjectRef, PersistentVolume, PersistentVolumeClaim, StorageClass,
+    Index, Node, ObjectRef, PersistentVolume, PersistentVolumeClaim, Pod, StorageClass,
 };
 use controller_runtime::{Cache, Controller, Error, Next, Severity, WorkQueue};
 use master_runtime::{Api, Context};
@@ -61,6 +61,17 @@ impl Item {
     fn of_orders(node: &Node) -> impl Iterator<Item = Self> {
         Order::volumes(&node.meta).map(|volume| Self::directory(&node.meta.name, volume))
     }
+}
+
+/// The node for a claim of this provisioner whose pod has one already, and so will not pass the
+/// scheduler again: it named its node, or was scheduled for an earlier claim of the same name.
+pub(super) fn node_of_consumer<'a>(
+    class: Option<&StorageClass>,
+    users: &'a [Arc<Pod>],
+) -> Option<&'a str> {
+    class.filter(|class| class.provisioner == PROVISIONER)?;
+    let placed = users.iter().find(|pod| !pod.node.is_empty() && !pod.meta.is_deleting());
+    placed.map(|pod| pod.node.as_str())
 }
 
 pub(crate) struct LocalPathProvisioner {
