@@ -3,7 +3,7 @@
 use api::kinds::{
     CONTROLLER_REVISION, CRON_JOB, DAEMON_SET, DEPLOYMENT, EVENT, JOB, PERSISTENT_VOLUME,
     PERSISTENT_VOLUME_CLAIM, POD, POD_DISRUPTION_BUDGET, REPLICATION_CONTROLLER, RESOURCE_QUOTA,
-    STATEFUL_SET, VALIDATING_ADMISSION_POLICY, VALIDATING_ADMISSION_POLICY_BINDING,
+    STATEFUL_SET, STORAGE_CLASS, VALIDATING_ADMISSION_POLICY, VALIDATING_ADMISSION_POLICY_BINDING,
 };
 use api::{Key, Object};
 use registry::{Propagation, Subresource};
@@ -277,6 +277,18 @@ async fn a_budget_tells_what_it_cannot_count() {
 async fn a_pod_that_was_not_deleted_is_no_longer_a_disruption_target() {
     let (cluster, target) = (Cluster::start(0).await, "DisruptionTarget");
     cluster.create(&POD, bare_pod("p", json!({}))).await;
+    let future = "2999-01-01T00:00:00Z";
+    let ahead = json!({"type": target, "status": "True", "lastTransitionTime": future});
+    cluster
+        .modify(&POD, &key("p"), Subresource::Status, |pod| {
+            pod.set_condition(ahead.clone());
+        })
+        .await;
+    let waits = |pod: &Object| {
+        let found = pod.condition(target);
+        found.is_some_and(|one| one["status"] == "True" && one["lastTransitionTime"] != future)
+    };
+    cluster.until_one("the wait begins by this clock", &POD, &key("p"), waits).await;
     let old =
         json!({"type": target, "status": "True", "lastTransitionTime": "2020-01-01T00:00:00Z"});
     cluster
@@ -286,6 +298,27 @@ async fn a_pod_that_was_not_deleted_is_no_longer_a_disruption_target() {
         .await;
     let reset = |pod: &Object| pod.condition(target).is_some_and(|one| one["status"] == "False");
     cluster.until_one("it is reset", &POD, &key("p"), reset).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_claim_that_comes_after_its_pods_binding_goes_to_that_node() {
+    let cluster = Cluster::start(0).await;
+    let class = json!({
+        "metadata": {"name": "local"},
+        "provisioner": "rancher.io/local-path", "volumeBindingMode": "WaitForFirstConsumer",
+    });
+    cluster.create(&STORAGE_CLASS, class).await;
+    let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]);
+    cluster.create(&POD, bare_pod("p", json!({"nodeName": "n7", "volumes": volumes}))).await;
+    let claim = json!({
+        "storageClassName": "local", "accessModes": ["ReadWriteOnce"],
+        "resources": {"requests": {"storage": "1Gi"}},
+    });
+    cluster.create(&PERSISTENT_VOLUME_CLAIM, object("data", claim)).await;
+    let follows =
+        |claim: &Object| claim.annotation("volume.kubernetes.io/selected-node") == Some("n7");
+    cluster.until_one("it follows", &PERSISTENT_VOLUME_CLAIM, &key("data"), follows).await;
     cluster.stop().await;
 }
 

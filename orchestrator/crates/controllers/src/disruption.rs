@@ -3,15 +3,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use jiff::{SignedDuration, Timestamp};
+use parking_lot::Mutex;
 use serde_json::json;
 
 use super::count;
 use crate::enqueue::{enqueue_if, enqueue_object, has_same_membership, keys_if};
 use api::kinds::{DEPLOYMENT, REPLICA_SET};
-use api::{Key, Object, time};
+use api::{Key, Object};
+use controller_runtime::clock::is_ahead;
 use controller_runtime::condition::{Condition, set_budget_condition, set_pod_condition};
 use controller_runtime::view::{IntOrPercent, ObjectRef, Pod, PodDisruptionBudget};
 use controller_runtime::{Cache, Controller, Error, Next, Severity, WorkQueue};
@@ -31,12 +33,39 @@ const UNMANAGED: &str = "Pods selected by this PodDisruptionBudget were found to
 pub(super) struct DisruptionController {
     budgets: Cache<PodDisruptionBudget>,
     pods: Cache<Pod>,
+    grants: Mutex<BTreeMap<Key, Grants>>,
+}
+
+/// When this process first saw each entry of a budget's `disruptedPods`.
+///
+/// An entry's own time is by the clock of the master that granted the eviction. Compared with
+/// another clock it would expire before the pod is deleted, or block evictions for hours.
+#[derive(Default)]
+struct Grants(BTreeMap<(String, String), Instant>);
+
+impl Grants {
+    /// The pods whose deletion is still expected.
+    fn pending(&mut self, budget: &PodDisruptionBudget, now: Instant) -> BTreeSet<String> {
+        let before = std::mem::take(&mut self.0);
+        for (pod, stamp) in &budget.status.disrupted_pods {
+            let grant = (pod.clone(), stamp.clone());
+            let seen = before.get(&grant).copied().unwrap_or(now);
+            self.0.insert(grant, seen);
+        }
+        let recent =
+            self.0.iter().filter(|(_, seen)| now - **seen < DELETION_TIMEOUT.unsigned_abs());
+        recent.map(|((pod, _), _)| pod.clone()).collect()
+    }
 }
 
 impl DisruptionController {
     pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
         let work = WorkQueue::default();
-        let this = Self { budgets: context.caches.get(), pods: context.caches.get() };
+        let this = Self {
+            budgets: context.caches.get(),
+            pods: context.caches.get(),
+            grants: Mutex::default(),
+        };
         let budgets = this.budgets.selecting(|budget| budget.spec.selector.clone());
         this.budgets.subscribe(enqueue_object(&work));
         let queue = work.clone();
@@ -65,7 +94,12 @@ impl Controller<Api> for DisruptionController {
     }
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
-        let Some(budget) = self.budgets.get_well_formed(key) else { return Ok(Next::Await) };
+        let Some(budget) = self.budgets.get_well_formed(key) else {
+            self.grants.lock().remove(key);
+            return Ok(Next::Await);
+        };
+        let seen = tokio::time::Instant::now().into_std();
+        let pending = self.grants.lock().entry(key.clone()).or_default().pending(&budget, seen);
         self.pods.wait_for(budget.meta.revision).await;
         let select = |selector| self.pods.matching(&budget.meta.namespace, selector);
         let pods = budget.spec.selector.as_ref().map(select).unwrap_or_default();
@@ -91,7 +125,7 @@ impl Controller<Api> for DisruptionController {
         }
         let now = api.now();
         let write = |stored: &mut Object| match &expected {
-            Ok(expected) => fill_status(stored, &budget, &pods, *expected, now),
+            Ok(expected) => fill_status(stored, &budget, &pods, &pending, *expected, now),
             Err(why) => set_budget_condition(stored, Err(why), now),
         };
         api.update(&*budget, Subresource::Status, write).await?;
@@ -141,6 +175,7 @@ fn fill_status(
     stored: &mut Object,
     budget: &PodDisruptionBudget,
     pods: &[Arc<Pod>],
+    pending: &BTreeSet<String>,
     expected: i64,
     now: Timestamp,
 ) {
@@ -150,12 +185,11 @@ fn fill_status(
             min_available.as_ref().map_or(0, |min_available| min_available.of(expected, true))
         }
     };
-    let recent =
-        |at: &&String| time::parse(at).is_some_and(|at| now.duration_since(at) < DELETION_TIMEOUT);
     let mut healthy = 0;
     let mut disrupted = BTreeMap::new();
     for pod in pods.iter().filter(|pod| !pod.meta.is_deleting()) {
-        match budget.status.disrupted_pods.get(&pod.meta.name).filter(recent) {
+        let granted = budget.status.disrupted_pods.get(&pod.meta.name);
+        match granted.filter(|_| pending.contains(&pod.meta.name)) {
             Some(at) => drop(disrupted.insert(&pod.meta.name, at)),
             None => healthy += i64::from(pod.is_ready()),
         }
@@ -206,6 +240,16 @@ impl Controller<Api> for StaleDisruptionController {
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
         let Some(pod) = self.0.get_well_formed(key) else { return Ok(Next::Await) };
         let (Some(at), now) = (targeted_at(&pod), api.now()) else { return Ok(Next::Await) };
+        if is_ahead(at, now) {
+            // The wait would last as long as the clocks differ, so it begins anew by this one.
+            let restamp = |stored: &mut Object| {
+                let mut target = stored.condition("DisruptionTarget").cloned().unwrap_or_default();
+                target["lastTransitionTime"] = api::time::seconds(now).into();
+                stored.set_condition(target);
+            };
+            api.update(&*pod, Subresource::Status, restamp).await?;
+            return Ok(Next::Await);
+        }
         if let Ok(left) = Duration::try_from(DELETION_TIMEOUT - now.duration_since(at)) {
             return Ok(Next::After(left));
         }
@@ -222,6 +266,24 @@ mod tests {
     use super::super::dice::Dice;
     use super::*;
     use controller_runtime::disruption::check_and_decrement;
+
+    #[test]
+    fn a_grant_counts_for_two_minutes_whatever_its_clock_said() {
+        let (mut grants, start) = (Grants::default(), Instant::now());
+        for (stamp, second, is_pending) in [
+            ("2999-01-01T00:00:00Z", 0, true),
+            ("2999-01-01T00:00:00Z", 120, false),
+            ("1999-01-01T00:00:00Z", 130, true),
+            ("1999-01-01T00:00:00Z", 249, true),
+            ("1999-01-01T00:00:00Z", 250, false),
+        ] {
+            let budget =
+                json!({"metadata": {}, "spec": {}, "status": {"disruptedPods": {"p": stamp}}});
+            let budget = serde_json::from_value(budget).expect("a budget");
+            let pending = grants.pending(&budget, start + Duration::from_secs(second));
+            assert_eq!(pending.contains("p"), is_pending, "{second}");
+        }
+    }
 
     /// Goal: evictions never leave fewer pods than the budget asks for. Grants, the deletions that follow
     /// them, new pods, and the controller's reads and writes are interleaved at random.
@@ -259,7 +321,9 @@ mod tests {
                     3 if pods.len() < 5 => pods.push(pod(step)),
                     4 => read = Some((stored.typed().expect("a budget"), pods.clone())),
                     5 => read.take().into_iter().for_each(|(budget, pods)| {
-                        fill_status(&mut stored, &budget, &pods, 5, now)
+                        let pending = Grants::default().pending(&budget, Instant::now());
+                        let skewed = now + SignedDuration::from_hours(1);
+                        fill_status(&mut stored, &budget, &pods, &pending, 5, skewed);
                     }),
                     _ => {}
                 }
