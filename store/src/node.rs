@@ -297,6 +297,17 @@ impl Node {
         &self.addresses
     }
 
+    /// Looks once for the members that are not at their peer URLs, also at the `candidates`, and
+    /// calls them where they answer over TLS. They learn that this member is at `own_url`.
+    #[doc(hidden)]
+    pub fn locate_peers<'a>(
+        &'a self,
+        own_url: &'a str,
+        candidates: Vec<String>,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(self.member.locate_peers(own_url, candidates))
+    }
+
     /// What [`Node::failed`] says of a member that was removed, which is no failure of its own.
     pub const REMOVED: &str = rpc::REMOVED;
 

@@ -24,6 +24,7 @@ use tonic::{ConnectError, Status};
 use super::super::status::{self, PeerRefusal};
 use super::dial::{Client, Dialer, reason, sources};
 use super::link::PeerStream;
+use super::locate::Locations;
 use super::{History, PeerStats, convert, history};
 use crate::command::{LeaseId, Login, Revision};
 use crate::config::{Url, Versions};
@@ -56,6 +57,7 @@ struct Shared {
     /// The timeout of a call.
     time_limit: Duration,
     dialer: Dialer,
+    locations: Locations,
     heartbeat_failures: AtomicU64,
     remotes: Mutex<HashMap<u64, Remote>>,
     /// Set when a peer reports that this member was removed.
@@ -115,6 +117,7 @@ impl PeerClient {
             runtime: Handle::current(),
             time_limit: election_timeout,
             dialer,
+            locations: Locations::default(),
             heartbeat_failures: AtomicU64::new(0),
             remotes: Mutex::default(),
             removed: watch::Sender::default(),
@@ -160,8 +163,29 @@ impl PeerClient {
         })
     }
 
+    /// Replaces the connections to a peer, beginning with its redirect if it has one.
+    pub(super) fn reconnect(&self, to: &PeerAddress) {
+        self.if_current(to, |remote| {
+            let attempt = (remote.attempt + 1).next_multiple_of(2);
+            if let Ok(next) = self.connect(to, attempt, Arc::clone(&remote.stats)) {
+                *remote = next;
+            }
+        });
+    }
+
+    pub(super) fn locations(&self) -> &Locations {
+        &self.0.locations
+    }
+
+    pub(super) fn dialer(&self) -> &Dialer {
+        &self.0.dialer
+    }
+
     /// The URL that an attempt uses, and the dialer for it.
     fn route(&self, to: &PeerAddress, attempt: usize) -> Result<(Url, Dialer), Unreachable> {
+        if let Some(url) = self.0.locations.redirect(to, attempt) {
+            return Ok((url, self.0.dialer.clone()));
+        }
         let unusable = |reason: String| Unreachable { member: to.id, reason };
         let round = attempt.checked_div(to.urls.len());
         let round = round.ok_or_else(|| unusable("its peer URLs are not known".into()))?;

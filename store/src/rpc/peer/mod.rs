@@ -10,6 +10,7 @@ mod bootstrap;
 mod client;
 mod dial;
 mod history;
+mod locate;
 mod stats;
 mod takeover;
 mod service;

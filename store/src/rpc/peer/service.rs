@@ -134,7 +134,7 @@ impl pb::peer_server::Peer for PeerService {
 
     async fn members(
         &self,
-        _: Request<pb::MembersRequest>,
+        request: Request<pb::MembersRequest>,
     ) -> Result<Response<pb::MembersResponse>, Status> {
         let members = self.0.members().into_iter().map(|member| pb::Member {
             id: member.id,
@@ -145,7 +145,9 @@ impl pb::peer_server::Peer for PeerService {
         });
         let cluster = self.0.ids.cluster;
         let members = members.collect();
-        Ok(Response::new(pb::MembersResponse { cluster, members }))
+        let mut response = Response::new(pb::MembersResponse { cluster, members });
+        *response.metadata_mut() = self.0.exchange_locations(request.metadata());
+        Ok(response)
     }
 
     async fn change_members(
