@@ -38,6 +38,11 @@ pub(super) fn run(
         }
         (Command::Up { mut args, local }, _) => {
             args.given_for_masters = flags(matches)?.only_for_masters();
+            // This switch is the cluster's, so off is not the same as left out.
+            let switch = "no-cloud-controller";
+            if super::settings::is_switched_off(words, switch) {
+                args.given_for_masters.push(switch.to_owned());
+            }
             otherwise(Command::Up { args, local })
         }
         (Command::Down(args), Some(_)) => local_cluster::down(&args).map(|()| ExitCode::SUCCESS),

@@ -39,6 +39,8 @@ async fn found(world: &World) -> (BootstrapToken, [Registrar; 2]) {
         tls_sans: Vec::new(),
         api_vip: None,
         transport: join::Transport::Direct,
+        store_id: None,
+        flags: join::cluster_flags::ClusterFlags::default(),
     };
     let store = world.registry.store();
     Settings::update(store, |_| Ok::<_, store_client::StoreError>(settings.clone()))

@@ -92,8 +92,11 @@ impl Backend {
         let node = store::Node::start(config).await.map_err(|error| match error {
             // The other members cannot be reached, or have changed meanwhile.
             store::StartError::Cluster(why) if !peering.initial_cluster.is_empty() => {
+                let others = peering.initial_cluster.iter().filter(|it| it.0 != peering.name);
+                let others = Vec::from_iter(others.map(|(_, url)| url.as_str())).join(", ");
                 anyhow::Error::new(Waiting(format!(
-                    "cannot reach the other masters' peer ports: {why}"
+                    "cannot reach the other masters' peer ports ({others}): {why}. Open them, or, \
+                     if a master has taken the address of the wrong link, start it with --node-ip"
                 )))
             }
             store::StartError::Cluster(_) | store::StartError::Listen(_) => {
@@ -132,6 +135,13 @@ impl Backend {
                 StopReason::Failed(reason) => Some(reason),
             },
             None => std::future::pending().await,
+        }
+    }
+
+    /// Has the embedded store look for members that have moved, also at these peer URLs.
+    pub async fn locate_peers(&self, own_url: &str, candidates: Vec<String>) {
+        if let Some(node) = &self.embedded {
+            node.locate_peers(own_url, candidates).await;
         }
     }
 

@@ -6,6 +6,8 @@ use std::time::Duration;
 use crate::{Access, duration};
 use host::addresses::own_addresses;
 
+/// The default of `--compaction-interval`.
+pub const COMPACTION_SECONDS: u64 = 300;
 const RETENTION_DEFAULT: Duration = Duration::from_secs(3600);
 
 /// Flags of the API server.
@@ -22,7 +24,7 @@ pub struct ApiFlags {
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = subject_alt_name)]
     pub tls_san: Vec<String>,
     /// Seconds between two compactions of the store's history; 0 turns them off
-    #[arg(long, value_name = "SECONDS", default_value_t = 300)]
+    #[arg(long, value_name = "SECONDS", default_value_t = COMPACTION_SECONDS)]
     pub compaction_interval: u64,
     #[command(flatten)]
     pub access: Box<Access>,
@@ -54,13 +56,21 @@ pub fn subject_alt_name(text: &str) -> Result<String, &'static str> {
 #[non_exhaustive]
 pub struct HistoryFlags {
     /// How far `get --at` and `history` reach back; less while the store holds over 512 MiB or a
-    /// quarter of its quota. 0 turns history off. Give all masters the same [default: 1h]
+    /// quarter of its quota. 0 turns history off. It holds for all masters [default: 1h]
     #[arg(long, value_name = "DURATION", value_parser = duration::retention)]
     history_retention: Option<Duration>,
 }
 
 #[doc(hidden)]
 impl HistoryFlags {
+    pub fn with_retention(history_retention: Option<Duration>) -> Self {
+        Self { history_retention }
+    }
+
+    pub fn given(&self) -> Option<Duration> {
+        self.history_retention
+    }
+
     pub fn retention(&self) -> Duration {
         self.history_retention.unwrap_or(RETENTION_DEFAULT)
     }
@@ -96,6 +106,12 @@ pub struct VipFlags {
 struct Requested(Option<Ipv4Addr>);
 
 impl VipFlags {
+    /// The flag's value, if it is given.
+    #[doc(hidden)]
+    pub fn given(&self) -> Option<String> {
+        Some(self.api_vip?.0.map_or_else(|| "none".to_owned(), |address| address.to_string()))
+    }
+
     /// The address that the flag asks for, or else the `known` one.
     pub fn requested(&self, known: Option<Ipv4Addr>) -> Option<Ipv4Addr> {
         self.api_vip.map_or(known, |Requested(address)| address)

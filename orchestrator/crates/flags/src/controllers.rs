@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::duration;
 
-/// Flags of the controllers. They count on the master that leads, so give all masters the same.
+/// Flags of the controllers. With `up` they hold for all masters.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct ControllerFlags {
     /// How long a node may be silent before it is NotReady and its pods leave their Services; at

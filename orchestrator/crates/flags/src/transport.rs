@@ -49,6 +49,12 @@ impl TransportFlags {
         Ok(())
     }
 
+    /// `--pod-network` and `--vxlan-port`, if they are given.
+    pub fn given(&self) -> (Option<&'static str>, Option<u16>) {
+        let name = |mode| if mode == Mode::Direct { "direct" } else { "vxlan" };
+        (self.pod_network.map(name), self.vxlan_port)
+    }
+
     /// The transport that the flags ask for. What they leave open is as in `known`, the cluster's
     /// setting so far, or else has its default.
     pub fn requested(&self, known: Option<Transport>) -> Transport {

@@ -138,7 +138,7 @@ pub fn address_towards(
 }
 
 /// The source address that the kernel would use. No packet is sent.
-fn source_towards(peer: &SocketAddr) -> Option<IpAddr> {
+pub fn source_towards(peer: &SocketAddr) -> Option<IpAddr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     socket.connect(peer).and_then(|()| socket.local_addr()).ok().map(|local| local.ip())
 }

@@ -3,7 +3,7 @@
 //! | subject | modules |
 //! |---|---|
 //! | the data directory | `data_dir` locks it; `record` and `node_name` are files in it; `swap` replaces entries |
-//! | the network | `addresses`; the cluster's `ranges`, their `claim` and its `footprint`; `watch` notices changes |
+//! | the network | `addresses`; the cluster's `ranges`, their `claim` and its `footprint`; `watch` notices changes; `discovery` of masters that have moved |
 //! | this process | `progress` on the terminal, `notify` for systemd, `report` for a local cluster, `signals`, the check for `root` |
 
 pub mod data_dir;
@@ -11,6 +11,7 @@ pub mod record;
 pub mod node_name;
 pub mod swap;
 pub mod addresses;
+pub mod discovery;
 pub mod ranges;
 pub mod claim;
 pub mod footprint;

@@ -49,10 +49,11 @@ impl Connection {
         let request = component_client::request(Method::POST, path, token.as_deref(), Some(body));
         let response = direct.send(request.map_err(io::Error::other)?, RESPONSE_BYTES_MAX);
         let unreachable = |cause| Error::Unreachable { server: server.clone(), cause };
+        let interrupted = |cause| Error::Interrupted { server: server.clone(), cause };
         let response = timeout(RESPONSE_TIMEOUT, response)
             .await
-            .map_err(|_| unreachable("it does not answer".to_owned()))?
-            .map_err(|error| unreachable(error.to_string()))?;
+            .map_err(|_| interrupted("it does not answer".to_owned()))?
+            .map_err(|error| interrupted(error.to_string()))?;
         let code = response.status();
         if code.is_success() {
             return serde_json::from_slice(response.body())
@@ -86,7 +87,7 @@ fn explain(server: &str, error: &ConnectError) -> Error {
         }
         ConnectErrorKind::Validity => format!("{error}; check the clocks of both machines"),
         ConnectErrorKind::Tls => format!("{error}; is that the port of the API server?"),
-        ConnectErrorKind::Other => error.to_string(),
+        ConnectErrorKind::Other => return Error::Interrupted { server, cause: error.to_string() },
     };
     Error::Unreachable { server, cause }
 }

@@ -12,6 +12,7 @@
 //! From then on the key is the machine's password: a node renews its certificates with it alone.
 
 mod binding;
+pub mod cluster_flags;
 mod connection;
 mod credentials;
 mod duplicate;

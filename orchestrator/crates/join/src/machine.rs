@@ -18,6 +18,8 @@ use pki::machine::Fingerprint;
 /// How long a join waits for a master that is starting or has no leader, and how often it asks.
 const UNAVAILABLE_MAX: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_millis(200);
+/// How often a join tries again an address that takes no connection.
+const REDIALS_MAX: u32 = 2;
 /// The head start of one master before a renewal also asks the next.
 const STAGGER: Duration = Duration::from_millis(300);
 
@@ -27,6 +29,10 @@ pub enum Error {
     /// No master has answered.
     #[error("cannot reach {server}: {cause}")]
     Unreachable { server: String, cause: String },
+    /// The connection was accepted and then broke or fell silent, as at a balancer whose backend has
+    /// just died.
+    #[error("cannot reach {server}: {cause}")]
+    Interrupted { server: String, cause: String },
     /// The server has not shown the pinned CA. Nothing was sent to it.
     #[error(
         "{server} is not a master of this cluster: it has another CA; check the \
@@ -78,13 +84,21 @@ pub async fn join(
     };
     let preferred_pod_cidr = before.map(|before| before.pod_cidr);
     let deadline = Instant::now() + UNAVAILABLE_MAX;
-    let (grant, reached) = loop {
+    let attempt = || async {
         let connection = Connection::open(server, &token.pin, &key).await?;
         let request = Request { preferred_pod_cidr, ..request(name, token.role, &[], &connection) };
         let reached = connection.direct.remote;
-        match connection.post(JOIN_PATH, Some(&token.bootstrap), &request).await {
-            Err(Error::Unavailable { .. }) if Instant::now() < deadline => sleep(RETRY).await,
-            grant => break (grant?, reached),
+        let grant = connection.post(JOIN_PATH, Some(&token.bootstrap), &request).await;
+        grant.map(|grant| (grant, reached))
+    };
+    // A balancer that forwards packets passes on the refusal of a dead backend.
+    let mut redials = 0..REDIALS_MAX;
+    let (grant, reached) = loop {
+        match attempt().await {
+            Err(error) if Instant::now() >= deadline => return Err(error),
+            Err(Error::Unavailable { .. } | Error::Interrupted { .. }) => sleep(RETRY).await,
+            Err(Error::Unreachable { .. }) if redials.next().is_some() => sleep(RETRY).await,
+            granted => break granted?,
         }
     };
     if again {

@@ -4,6 +4,7 @@ use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::cluster_flags::ClusterFlags;
 use api::Cidr;
 use registry::key;
 use store_client::{Entry, Store, StoreError, Txn, WatchFrom};
@@ -24,13 +25,33 @@ pub struct Settings {
     pub api_vip: Option<Ipv4Addr>,
     /// How packets of pods travel between nodes.
     pub transport: Transport,
+    /// The cluster id of the store, by which a node asks for its masters. A restore changes it.
+    #[serde(default)]
+    pub store_id: Option<u64>,
+    /// Further flags that hold for all masters.
+    #[serde(default)]
+    pub flags: ClusterFlags,
 }
 
 impl Settings {
+    /// Whether a node's components must restart to go from these to `other`.
+    pub fn differs_for_nodes(&self, other: &Self) -> bool {
+        let used = |it: &Self| (it.cluster_cidr, it.service_cidr, it.domain.clone(), it.transport);
+        used(self) != used(other)
+    }
+
     /// The settings in the store; `None` until the first master has started.
     #[tasks::boxed]
     pub async fn read(store: &Store) -> Result<Option<Self>, StoreError> {
         store.get(key::SETTINGS).await?.as_ref().map(decode).transpose()
+    }
+
+    /// A line for each flag of a present master that contradicts the cluster.
+    #[tasks::boxed]
+    pub async fn read_overruled(store: &Store) -> Result<Vec<String>, StoreError> {
+        let Some(settings) = Self::read(store).await? else { return Ok(Vec::new()) };
+        let masters = crate::version::of_masters(store).await?;
+        Ok(settings.overruled(|name| masters.contains_key(name)))
     }
 
     /// Replaces the stored settings by what `change` makes of them, and returns the result.

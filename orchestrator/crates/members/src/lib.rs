@@ -17,6 +17,7 @@
 //! | `peer_port` | the port for Raft, which a cluster of one does not open |
 //! | `service`, `masters` | the path above, and its client |
 //! | `startup` | from the data directory to a member with a vote and a quorum |
+//! | `search` | finds masters whose addresses have changed, without a quorum |
 //! | `monitor` | while it runs: removes stale learners, notices that the cluster was restored |
 //! | `remote` | the same for a master with `--store-endpoints`, which has no member |
 //! | `duplicate` | refuses the clone of a running master |
@@ -29,6 +30,7 @@ mod peer_port;
 mod service;
 mod masters;
 mod startup;
+mod search;
 mod monitor;
 mod remote;
 mod duplicate;
@@ -70,6 +72,8 @@ pub struct LocalMember {
     is_new: AtomicBool,
     peer_port: Arc<PeerPort>,
     data_dir: PathBuf,
+    /// Where the API server listens.
+    api_ip: IpAddr,
     api_port: u16,
     join_timeout: Duration,
     masters: Masters,
@@ -88,9 +92,10 @@ impl LocalMember {
             is_new: AtomicBool::new(false),
             peer_port: Arc::new(PeerPort::new(listen, advertise)),
             data_dir: config.data_dir.clone(),
+            api_ip: config.api.ip(),
             api_port: config.api.port(),
             join_timeout: flags.store_join_timeout,
-            masters: Masters::of(&config.data_dir),
+            masters: Masters::of(&config.data_dir).with_hint(config.flags.join.join.clone()),
             firewall: config.has_node().then(|| StoreFirewall::new(footprint, &config.flags)),
         }
     }
@@ -137,5 +142,6 @@ async fn is_reachable(member: &Member) -> bool {
 async fn unreachable(roster: &Roster) -> Vec<u64> {
     let probes = Vec::from_iter(roster.others().map(is_reachable));
     let answers = join_all(probes).await.into_iter().zip(roster.others());
-    answers.filter(|(is_reached, _)| !is_reached).map(|(_, member)| member.id).collect()
+    let away = answers.filter(|(is_reached, member)| !is_reached || roster.is_displaced(member));
+    away.map(|(_, member)| member.id).collect()
 }

@@ -37,13 +37,29 @@ pub(crate) struct Answer {
 #[derive(Debug)]
 pub struct Masters {
     data_dir: PathBuf,
+    /// The `HOST:PORT` of `--join`.
+    hint: Option<String>,
     clients: Mutex<BTreeMap<String, component_client::Client>>,
     tasks: Tasks,
 }
 
 impl Masters {
     pub fn of(data_dir: &Path) -> Self {
-        Self { data_dir: data_dir.to_owned(), clients: Mutex::default(), tasks: Tasks::new() }
+        Self {
+            data_dir: data_dir.to_owned(),
+            hint: None,
+            clients: Mutex::default(),
+            tasks: Tasks::new(),
+        }
+    }
+
+    pub(crate) fn with_hint(mut self, hint: Option<String>) -> Self {
+        self.hint = hint;
+        self
+    }
+
+    pub(crate) fn hint(&self) -> Option<&str> {
+        self.hint.as_deref()
     }
 
     /// The address of a master that is ready and has a quorum, if there is one.
@@ -79,6 +95,7 @@ impl Masters {
         if let Some(Membership { joined_at, masters, .. }) = Membership::read(&self.data_dir)? {
             servers.extend(masters.iter().map(ToString::to_string).chain(joined_at));
         }
+        servers.extend(self.hint.clone());
         let mut clients = self.clients.lock();
         clients.retain(|server, _| servers.remove(server));
         for server in servers {

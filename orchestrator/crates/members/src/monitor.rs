@@ -80,13 +80,28 @@ impl LocalMember {
                     let lack = roster.describe_quorum(&unreachable(&roster).await);
                     warn(&format!("waiting for a quorum of the store: {lack}"));
                 }
+                if roster.leader_id != 0 {
+                    self.shorten_url(store, &roster).await;
+                }
                 learner = self.check_learner(store, &roster, learner).await;
             }
             sleep(POLL).await;
         }
     }
 
-    fn member_file(&self, roster: &Roster) -> MemberFile {
+    /// Takes the plain URL of this member's address once it is free; see [`Roster::free_url`].
+    async fn shorten_url(&self, store: &Store, roster: &Roster) {
+        if let Some(own) = roster.get(roster.own_id)
+            && let Some(plain) = own.address().map(|address| format!("https://{address}"))
+            && plain != own.peer_url
+            && plain == roster.free_url(own.id, &plain)
+            && let Err(error) = store.member_update(own.id, &plain).await
+        {
+            logging::debug!(%error, "cannot shorten this master's peer URL");
+        }
+    }
+
+    pub(crate) fn member_file(&self, roster: &Roster) -> MemberFile {
         let addresses = roster.others().filter_map(|member| member.address());
         let api_servers =
             addresses.map(|peer| SocketAddr::new(peer.ip(), self.api_port).to_string());

@@ -81,6 +81,30 @@ impl Roster {
         self.members.iter().find(|member| member.is_learner)
     }
 
+    /// The URL to list for the member `id`, which listens at `url`.
+    ///
+    /// The store, like etcd, refuses a URL that another member has, so of two that have swapped
+    /// neither could move first. It compares texts: the later one writes a zero before its port until
+    /// the other has moved on. So each member changes only its own URL, and always to one that works.
+    pub(crate) fn free_url(&self, id: u64, url: &str) -> String {
+        let (host, port) = url.rsplit_once(':').unwrap_or((url, ""));
+        let there = Member { id, name: String::new(), peer_url: url.to_owned(), is_learner: false };
+        let longest = self.sharing_address(&there).map(|other| other.peer_url.len()).max();
+        let width = port.len() + longest.map_or(0, |length| (length + 1).saturating_sub(url.len()));
+        format!("{host}:{port:0>width$}")
+    }
+
+    /// Whether another member has taken this one's address since.
+    pub(crate) fn is_displaced(&self, member: &Member) -> bool {
+        self.sharing_address(member).any(|other| other.peer_url.len() > member.peer_url.len())
+    }
+
+    fn sharing_address(&self, member: &Member) -> impl Iterator<Item = &Member> {
+        let (id, address) = (member.id, member.address());
+        let others = self.members.iter().filter(move |other| other.id != id);
+        others.filter(move |other| address.is_some() && other.address() == address)
+    }
+
     pub(crate) fn admission(&self, name: &str, peer_url: &str) -> Admission<'_> {
         let is_alike = |member: &&Member| member.name == name || member.peer_url == peer_url;
         let is_same = |member: &Member| member.name == name && member.peer_url == peer_url;
@@ -117,7 +141,8 @@ impl Roster {
             return need;
         }
         format!(
-            "{need}; out of reach: {}. If they are lost for good, stop `up` here and run \
+            "{need}; out of reach: {}. If they have new addresses, start `up` with `--join \
+             ADDRESS` of one of them. If they are lost for good, stop `up` here and run \
              `orchestrator cluster-reset`",
             away.join(", ")
         )
@@ -165,6 +190,19 @@ mod tests {
                 Admission::Conflict(member) => format!("conflict {}", member.id),
             };
             assert_eq!(step, expected, "{name} at {at} among {names:?}");
+        }
+    }
+
+    #[test]
+    fn members_that_rotate_their_addresses_never_ask_for_a_url_that_is_taken() {
+        let mut all = roster(&["a", "b", "c"]);
+        for (nth, to, port) in [(0, 2, "02380"), (1, 3, "02380"), (2, 1, "2380"), (0, 2, "2380")] {
+            all.members[nth].peer_url = all.free_url(all.members[nth].id, &url(to));
+            let moved = &all.members[nth];
+            assert_eq!(moved.peer_url, format!("https://192.0.2.{to}:{port}"));
+            assert_eq!(moved.address().map(|address| address.port()), Some(2380));
+            assert!(!all.is_displaced(moved));
+            assert!(all.sharing_address(moved).all(|other| all.is_displaced(other)));
         }
     }
 

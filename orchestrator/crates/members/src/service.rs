@@ -168,6 +168,7 @@ impl Service {
         let failed = |why: &str| conflict(&format!("the master {}: {why}", own.name));
         let url = port.url().ok_or_else(|| failed("it has no address; give it --node-ip"))?;
         port.open().await.map_err(|error| failed(&format!("{error:#}")))?;
+        let url = roster.free_url(own.id, &url);
         if own.peer_url != url {
             self.store.member_update(own.id, &url).await.map_err(later)?;
         }

@@ -124,17 +124,17 @@ impl LocalMember {
     }
 
     async fn await_quorum(&self, store: &Store) {
+        let mut backoff = Backoff::new(POLL, POLL_MAX);
         loop {
             if let Ok(Ok(roster)) = timeout(READ_TIMEOUT, read_roster(store, true)).await
                 && let Some(own) = roster.get(roster.own_id).filter(|own| !own.is_learner)
             {
                 // A member that has moved can still lead, since the leader makes the connections.
-                let Some(url) = self.peer_port.url().filter(|url| *url != own.peer_url) else {
-                    return;
-                };
-                if store.member_update(own.id, &url).await.is_ok() {
-                    return;
-                }
+                let url = self.peer_port.url().map(|url| roster.free_url(own.id, &url));
+                let Some(url) = url.filter(|url| *url != own.peer_url) else { return };
+                let Err(error) = store.member_update(own.id, &url).await else { return };
+                logging::warn!(%error, url, "cannot record this master's new address yet");
+                backoff.wait().await;
             }
             sleep(POLL).await;
         }
@@ -176,6 +176,7 @@ impl LocalMember {
         let own = store.status().await?.header.unwrap_or_default();
         self.ensure_not_superseded(own.cluster_id, own.revision, &master)?;
         let Some(peer_url) = self.peer_port.url() else { return Ok(None) };
+        let peer_url = master.roster.free_url(own.member_id, &peer_url);
         let request = UpdateRequest { cluster_id: own.cluster_id, id: own.member_id, peer_url };
         match master.client.json(Method::PUT, PATH, Some(&json!(request))).await {
             Ok(_) => Ok(None),

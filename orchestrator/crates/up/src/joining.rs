@@ -12,6 +12,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use tokio::time::timeout;
 
+use crate::reach::Ways;
 use flags::config::Config;
 use host::data_dir::STORE;
 use host::node_name;
@@ -20,6 +21,7 @@ use join::{Credentials, Membership, Role, Token};
 
 /// How long a machine that has joined waits for a master to judge its flags; it starts without one.
 const ASK_TIMEOUT: Duration = Duration::from_secs(10);
+const TRIED_AGAIN: &str = "it is tried again while the masters are missing";
 
 /// Joins if the flags say so and the directory has not yet. Returns `None` for a first master
 /// before it has written its membership.
@@ -116,6 +118,7 @@ async fn join_as(
     let membership = join::join(dir, name, server, token).await.context("cannot join")?;
     node_name::record(dir, name).with_context(|| format!("cannot write to {}", dir.display()))?;
     progress.done("joined", &format!("{server}, as the {} {name}", token.role));
+    Ways::new(&membership.masters, &membership).await.warn_of_other_link(progress);
     Ok(membership)
 }
 
@@ -136,8 +139,8 @@ async fn remember(
             None => membership.masters.push(address),
         },
         Ok(Err(error @ join::Error::OtherCluster { .. })) => return Err(error).context("--join"),
-        Ok(Err(error)) => progress.warn(&format!("--join is left unused: {error}")),
-        Err(_) => progress.warn(&format!("--join is left unused: {server} does not answer")),
+        Ok(Err(error)) => progress.warn(&format!("--join: {error}; {TRIED_AGAIN}")),
+        Err(_) => progress.warn(&format!("--join: {server} does not answer; {TRIED_AGAIN}")),
     }
     membership.write(dir).with_context(|| format!("cannot write to {}", dir.display()))
 }

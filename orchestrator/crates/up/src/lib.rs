@@ -22,6 +22,7 @@ mod joining;
 mod master;
 mod agent;
 mod node;
+mod reach;
 mod components;
 pub mod standalone;
 mod monitoring;

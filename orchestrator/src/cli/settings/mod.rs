@@ -156,6 +156,13 @@ fn resolve_switches(words: &[OsString], up: &Command) -> (Vec<OsString>, Vec<Str
     (kept, off)
 }
 
+/// Whether the words have `--switch=false`.
+pub(super) fn is_switched_off(words: &[OsString], switch: &str) -> bool {
+    let mut pairs =
+        words.iter().filter_map(|word| word.to_str()?.strip_prefix("--")?.split_once('='));
+    pairs.any(|(name, text)| name == switch && value::boolean(text) == Some(false))
+}
+
 fn is_switch(arg: &Arg) -> bool {
     matches!(arg.get_action(), ArgAction::SetTrue | ArgAction::SetFalse)
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use time::OffsetDateTime;
 use tokio::time::{sleep, timeout};
 
+use super::masters::Contact;
 use host::progress::Progress;
 use join::{Credentials, Membership};
 
@@ -33,6 +34,7 @@ pub(super) struct Renewal<'a> {
     logged: String,
     /// How often a renewal that was due has failed.
     pub(super) errors: Arc<AtomicU64>,
+    pub(super) contact: Arc<Contact>,
 }
 
 impl<'a> Renewal<'a> {
@@ -44,6 +46,7 @@ impl<'a> Renewal<'a> {
             pending: true,
             logged: String::new(),
             errors: Arc::default(),
+            contact: Arc::default(),
         }
     }
 
@@ -70,6 +73,7 @@ impl<'a> Renewal<'a> {
         loop {
             sleep(pause).await;
             self.pending |= client.was_shut_out();
+            self.pending |= self.contact.has_news.swap(false, Ordering::Relaxed);
             let due = !self.suit(credentials);
             if !due {
                 pause = PAUSE;
@@ -86,7 +90,9 @@ impl<'a> Renewal<'a> {
                 self.errors.fetch_add(due.into(), Ordering::Relaxed);
                 continue;
             };
-            if now.settings != membership.settings || now.pod_cidr != membership.pod_cidr {
+            if now.settings.differs_for_nodes(&membership.settings)
+                || now.pod_cidr != membership.pod_cidr
+            {
                 return Ok("the cluster's settings have changed");
             }
             // With a clock that is wrong, only the masters can tell that new certificates are better.
@@ -117,6 +123,7 @@ impl<'a> Renewal<'a> {
             }
             Err(refusal) if refusal.is_refusal() => Err(refusal),
             Err(error) => {
+                self.contact.lost.notify_one();
                 let text = error.to_string();
                 if text != self.logged {
                     self.logged = text;

@@ -17,6 +17,7 @@ use self::holder::Claim;
 use crate::components::node::NodeKeys;
 use crate::components::stages::Stages;
 use crate::node::NodeSetup;
+use crate::reach::Ways;
 use crate::{Outcome, stall};
 use cluster_status::check;
 use controller_runtime::Context;
@@ -88,7 +89,7 @@ impl<'a> Agent<'a> {
     pub(crate) async fn serve(&mut self, progress: &mut Progress) -> anyhow::Result<Outcome> {
         let config = self.config;
         let data_dir = self.data.path();
-        let watch = self.read_host(&read_membership(self.data)?)?;
+        let watch = Box::pin(self.read_host(&read_membership(self.data)?)).await?;
         let mut renewal = Renewal::new(data_dir, &config.node_name, watch.node_ip);
         if let Err(refusal) = Box::pin(renewal.at_start(progress)).await {
             if matches!(refusal, join::Error::Revoked { .. }) {
@@ -132,11 +133,14 @@ impl<'a> Agent<'a> {
             self.was_ready = true;
             std::future::pending().await
         };
+        let contact = std::sync::Arc::clone(&renewal.contact);
+        let follower =
+            masters::Follower { config, client: &client, membership: &membership, contact };
         let outcome = tokio::select! {
             failure = start => failure,
             duplicate = Box::pin(claim.keep(&client, &context)) => Err(duplicate.into()),
             failure = stages.failed() => Err(failure),
-            never = masters::follow(&context, &client, data_dir, &membership) => match never {},
+            address = Box::pin(follower.run(&context, &watch)) => Ok(self.move_to(address)),
             change = watch.changed(&mut self.overlaps) => Ok(Outcome::Restart(change)),
             change = Box::pin(renewal.keep(&client, &credentials, &membership)) => match change {
                 Ok(change) => Ok(Outcome::Restart(change.to_owned())),
@@ -157,6 +161,11 @@ impl<'a> Agent<'a> {
         outcome
     }
 
+    fn move_to(&mut self, address: IpAddr) -> Outcome {
+        self.node_ip = Some(address);
+        Outcome::Restart(format!("the masters are now reached from {address}"))
+    }
+
     /// Stops the pods of the last run, before any component has started.
     async fn stop_pods(&mut self, progress: &Progress) {
         let pods = kubelet::RunningPods::find(self.data.path()).await;
@@ -170,10 +179,13 @@ impl<'a> Agent<'a> {
     }
 
     /// Reads the machine's name, and its address towards the masters.
-    fn read_host(&mut self, membership: &Membership) -> anyhow::Result<HostWatch> {
+    async fn read_host(&mut self, membership: &Membership) -> anyhow::Result<HostWatch> {
         let ranges = Ranges::of(&membership.settings);
         let fixed_ip = self.config.flags.node.node_ip.map(IpAddr::from);
-        let masters = membership.masters.clone();
+        let masters = match fixed_ip {
+            Some(_) => Vec::new(),
+            None => Ways::new(&membership.masters, membership).await.choose(self.data.path()).await,
+        };
         let node_ip = addresses::address_towards(&masters, ranges, fixed_ip, self.node_ip)
             .context("cannot list this machine's addresses")?;
         self.node_ip = Some(node_ip);

@@ -9,7 +9,7 @@ use flags::Access;
 use logging::BoundedFile;
 use registry::token::ISSUER;
 
-pub(super) fn oidc(flags: &Access) -> anyhow::Result<Option<Oidc>> {
+pub(crate) fn oidc(flags: &Access) -> anyhow::Result<Option<Oidc>> {
     let Some(issuer) = flags.oidc_issuer_url.clone() else { return Ok(None) };
     let is_https = url::Url::parse(&issuer).is_ok_and(|url| url.scheme() == "https");
     ensure!(is_https, "--oidc-issuer-url {issuer:?} is not an https URL");

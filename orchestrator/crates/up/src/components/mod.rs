@@ -2,7 +2,7 @@
 //! runs alone. Each function turns flags into the component's configuration, and spawns it in a
 //! [`Stage`].
 
-mod access;
+pub(crate) mod access;
 pub(crate) mod api_server;
 pub(crate) mod control_plane;
 pub(crate) mod node;

@@ -3,13 +3,14 @@
 //! | module | job |
 //! |---|---|
 //! | `start` | the order in which the components start |
-//! | `settings`, `range_change` | the flags against what the cluster has stored |
+//! | `settings`, `shared_flags`, `range_change` | the flags against what the cluster has stored |
 //! | `exposure`, `tunnels`, `vip` | ingress and load balancers; the way to other masters; their shared address |
 //! | `federating` | a federation's hub, or a member's agent |
 //! | `reserve` | runs all of it again after a full disk |
 
 mod start;
 mod settings;
+mod shared_flags;
 mod range_change;
 mod exposure;
 mod tunnels;
@@ -27,10 +28,12 @@ use anyhow::Context as _;
 use self::start::{Listeners, Setup};
 use crate::components::stages::Stages;
 use crate::failure::{StoreStopped, is_for_lack_of_quorum, is_for_lack_of_space};
+use crate::reach::Ways;
 use crate::{Outcome, stall};
 use api::Cidr;
 use cluster_status::check;
 use cluster_store::backend::{Backend, NotAdmitted, Waiting, is_out_of_reach};
+use cluster_store::member_file::{MemberFile, MemberState};
 use cluster_store::{secrets_encrypt, shared_keys};
 use flags::config::{Config, StoreConfig};
 use host::data_dir::{DataDir, LOG_FILE};
@@ -162,6 +165,7 @@ impl<'a> Master<'a> {
         }
         let mut last_warning = None;
         let run = loop {
+            Box::pin(self.choose_way()).await?;
             let (pki, watch) = self.refresh_host_and_certificates()?;
             match pki.renewed.len() {
                 // An earlier attempt has printed the step.
@@ -222,6 +226,7 @@ impl<'a> Master<'a> {
     ) -> anyhow::Result<Outcome> {
         tokio::select! {
             settled = run.member.settle(&run.backend.store) => settled?,
+            never = run.member.discover(&run.backend, true) => match never {},
             failure = run.store_failed(self.data) => return Err(failure),
             change = run.watch.changed(&mut self.overlaps) => return Ok(Outcome::Restart(change)),
             mode = self.signals.next() => {
@@ -255,6 +260,25 @@ impl<'a> Master<'a> {
         Box::pin(self.run_components(run, store, &membership, progress)).await
     }
 
+    /// Until a master has a member, it takes the link on which the others answer. Then it keeps it.
+    async fn choose_way(&mut self) -> anyhow::Result<()> {
+        let data_dir = self.data.path();
+        if self.config.has_embedded_store()
+            && MemberFile::read(data_dir)?.state == MemberState::Joining
+            && let Some(membership) = &mut self.membership
+        {
+            let ways = Ways::new(&membership.masters, membership).await;
+            if ways.sources().len() > 1
+                && let open = ways.open(data_dir).await
+                && !open.is_empty()
+            {
+                membership.masters = open;
+                membership.write(data_dir)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Reads the machine's name and address, and brings the certificates up to date with them.
     fn refresh_host_and_certificates(&self) -> anyhow::Result<(Pki, HostWatch)> {
         let host_name = host::name()?;
@@ -285,7 +309,7 @@ impl<'a> Master<'a> {
         progress: &mut Progress,
     ) -> anyhow::Result<Outcome> {
         let RunDependencies { backend, member, watch, .. } = run;
-        let config = self.config;
+        let config = &shared_flags::effective(self.config, &membership.settings.flags.values)?;
         let data_dir = self.data.path();
         // The pod range and the settings may have brought further names.
         let pki = &self.certificates(&watch.host_name)?;
@@ -294,20 +318,13 @@ impl<'a> Master<'a> {
         self.has_context = true;
 
         let node_ip = watch.node_ip;
-        let api_ip = match config.api.ip() {
-            ip if addresses::is_specific(ip) => ip,
-            // Pods reach the API at an address that outlasts those of the machine.
-            _ if config.has_node() => bridge(membership.pod_cidr),
-            _ => node_ip,
-        };
-        let advertise = SocketAddr::new(api_ip, config.api.port());
         let setup = Setup {
             config,
             ranges: self.ranges,
             membership,
             footprint: &self.footprint,
             pki,
-            advertise,
+            advertise: advertised(config, membership, node_ip),
             node_ip,
             members: Arc::new(members::Service::new(&backend.store, member)),
             is_hub: self.is_hub,
@@ -329,13 +346,18 @@ impl<'a> Master<'a> {
             }
             Report::Ready.send();
             self.was_ready = true;
+            shared_flags::end_turn(&backend.store, &config.node_name).await;
             std::future::pending().await
         };
+        let turn =
+            shared_flags::await_turn(&backend.store, &config.node_name, &membership.settings);
         let outcome = tokio::select! {
             failure = start => failure,
             failure = stages.failed() => Err(failure),
             failure = run.store_failed(self.data) => Err(failure),
             removal = member.monitor(&backend.store) => Err(removal),
+            never = member.discover(backend, false) => match never {},
+            change = Box::pin(turn) => Ok(Outcome::Restart(change)),
             never = shared_keys::follow(&backend.store, data_dir) => match never {},
             change = watch.changed(&mut self.overlaps) => Ok(Outcome::Restart(change)),
             mode = self.signals.next() => {
@@ -504,6 +526,17 @@ async fn start_store(
             Ok(backend)
         }
     }
+}
+
+/// Where the `kubernetes` Service leads to.
+fn advertised(config: &Config, membership: &Membership, node_ip: IpAddr) -> SocketAddr {
+    let ip = match config.api.ip() {
+        ip if addresses::is_specific(ip) => ip,
+        // Pods reach the API at an address that outlasts those of the machine.
+        _ if config.has_node() => bridge(membership.pod_cidr),
+        _ => node_ip,
+    };
+    SocketAddr::new(ip, config.api.port())
 }
 
 /// A node's address on its bridge: the first of its pod range.

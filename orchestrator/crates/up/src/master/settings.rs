@@ -3,9 +3,11 @@
 //! | setting | on a cluster of one | with more machines |
 //! |---|---|---|
 //! | ranges, domain, `--no-network` | follows the flags | a flag that contradicts is refused |
-//! | `--pod-network`, `--vxlan-port` | follows the flags | follows those of the first master |
 //! | `--tls-san` | follows the flags | every master adds to it |
-//! | `--api-vip` | stays until a flag changes it | may be set and unset; another is refused |
+//! | `--pod-network`, `--vxlan-port`, `--api-vip` | stays until a flag changes it | any master may edit it |
+//! | those of `shared_flags` | follows the flags | any master may edit it |
+//!
+//! [`join::cluster_flags`] says what an edit is.
 //!
 //! Names and the shared address take effect on every master while it runs ([`Follower`]).
 
@@ -18,13 +20,17 @@ use anyhow::ensure;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use super::shared_flags;
 use super::start::Setup;
 use crate::components::pem;
 use apiserver::Pem;
+use flags::ResolverFlags;
 use flags::config::Config;
-use flags::{ResolverFlags, Up};
 use host::addresses;
+use host::progress::Progress;
 use host::ranges::Ranges;
+use host::record::Record;
+use join::cluster_flags::{API_VIP, ClusterFlags, POD_NETWORK, VXLAN_PORT, Values};
 use join::version::{self, Version};
 use join::{Membership, Settings, Transport};
 use pki::{Names, Pki, Role};
@@ -36,11 +42,25 @@ const RETRY: Duration = Duration::from_secs(1);
 /// This master's role, which decides whether its flags may replace the stored settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum MasterRole {
-    /// It is the only machine.
+    /// It began the cluster, and is the only machine.
     Alone,
     /// It began the cluster, and others have joined.
     First,
     Joined,
+    /// It has joined, and all other machines have left.
+    Last,
+}
+
+/// One start of a master.
+struct Start<'a> {
+    config: &'a Config,
+    /// Its shared flags.
+    given: Values,
+    ranges: Ranges,
+    role: MasterRole,
+    /// The masters whose last start counts: not removed ones, nor a predecessor of the same name.
+    known: Vec<String>,
+    store_id: Option<u64>,
 }
 
 /// Claims the store, checks and records this master's version, and brings the stored settings up
@@ -52,14 +72,29 @@ pub(super) async fn resolve(
 ) -> anyhow::Result<Settings> {
     registry::claim(store).await?;
     version::admit_master(store, &config.node_name, &Version::current()).await?;
-    let role = role(store, config).await?;
-    Settings::update(store, |stored| merge(stored, &config.flags, ranges, role)).await
+    let has_run = Record::read(&config.data_dir)?.is_some_and(|record| record.kubeconfig.is_some());
+    let mut known = Vec::from_iter(version::of_masters(store).await?.into_keys());
+    known.retain(|master| has_run || *master != config.node_name);
+    let start = Start {
+        config,
+        given: shared_flags::given(&config.flags)?,
+        ranges,
+        role: role(store, config).await?,
+        known,
+        store_id: store.status().await?.header.map(|header| header.cluster_id),
+    };
+    let before = Settings::read(store).await?;
+    let settings = Settings::update(store, |stored| start.merge(stored)).await?;
+    if let Some(before) = before
+        && (start.role != MasterRole::Alone || before.flags.given.len() > 1)
+    {
+        start.report(&before, &settings);
+    }
+    Ok(settings)
 }
 
 async fn role(store: &Store, config: &Config) -> anyhow::Result<MasterRole> {
-    if Membership::read(&config.data_dir)?.is_some_and(|known| known.joined_at.is_some()) {
-        return Ok(MasterRole::Joined);
-    }
+    let has_joined = Membership::read(&config.data_dir)?.is_some_and(|own| own.joined_at.is_some());
     let machines = Range { limit: 2, keys_only: true, ..Range::prefix(key::MACHINES) };
     let has_others = match &store.range(&machines).await?.entries[..] {
         [] => false,
@@ -69,7 +104,12 @@ async fn role(store: &Store, config: &Config) -> anyhow::Result<MasterRole> {
         }
         _ => true,
     };
-    Ok(if has_others { MasterRole::First } else { MasterRole::Alone })
+    Ok(match (has_joined, has_others) {
+        (false, false) => MasterRole::Alone,
+        (false, true) => MasterRole::First,
+        (true, true) => MasterRole::Joined,
+        (true, false) => MasterRole::Last,
+    })
 }
 
 /// The names and addresses that the settings add to the certificate of every API server.
@@ -124,58 +164,114 @@ impl Follower {
     }
 }
 
-fn merge(
-    stored: Option<&Settings>,
-    flags: &Up,
-    ranges: Ranges,
-    role: MasterRole,
-) -> anyhow::Result<Settings> {
-    let mut new = Settings {
-        cluster_cidr: ranges.cluster,
-        service_cidr: ranges.service,
-        domain: flags.node.network.resolver.cluster_domain().to_owned(),
-        tls_sans: flags.api.tls_san.clone(),
-        api_vip: flags.vip.requested(stored.and_then(|stored| stored.api_vip)),
-        transport: flags.transport.requested(stored.map(|stored| stored.transport)),
-    };
-    if let Some(stored) = stored.filter(|_| role != MasterRole::Alone) {
+impl Start<'_> {
+    fn merge(&self, stored: Option<&Settings>) -> anyhow::Result<Settings> {
+        let Config { flags, node_name, .. } = self.config;
+        let mut new = Settings {
+            cluster_cidr: self.ranges.cluster,
+            service_cidr: self.ranges.service,
+            domain: flags.node.network.resolver.cluster_domain().to_owned(),
+            tls_sans: flags.api.tls_san.clone(),
+            api_vip: flags.vip.requested(stored.and_then(|stored| stored.api_vip)),
+            transport: flags.transport.requested(stored.map(|stored| stored.transport)),
+            store_id: self.store_id,
+            flags: ClusterFlags::default(),
+        };
+        let shared = stored.filter(|_| self.role != MasterRole::Alone);
+        if let Some(stored) = shared {
+            self.inherit(&mut new, stored)?;
+        }
+        new.flags.record(node_name, &self.given);
+        if shared.is_some_and(|stored| shared_flags::needs_restart(stored, &new)) {
+            new.flags.restarting = Some(node_name.clone());
+        }
+        new.tls_sans.sort();
+        new.tls_sans.dedup();
+        if let Some(vip) = new.api_vip {
+            ensure!(
+                !new.cluster_cidr.contains(vip) && !new.service_cidr.contains(vip),
+                "--api-vip {vip} is in the range of pods or Services; choose a free address of the \
+                 masters' own network"
+            );
+        }
+        Ok(new)
+    }
+
+    /// Keeps what this master has not edited, and refuses what other machines could not follow.
+    fn inherit(&self, new: &mut Settings, stored: &Settings) -> anyhow::Result<()> {
         // The default cannot be told from a flag that is left out.
         if new.domain == ResolverFlags::default().cluster_domain() {
             new.domain.clone_from(&stored.domain);
         }
-        check(&new, stored, role)?;
         new.tls_sans.extend_from_slice(&stored.tls_sans);
+        new.flags.clone_from(&stored.flags);
+        new.flags.given.retain(|master, _| self.known.contains(master));
+        if self.role != MasterRole::Last {
+            check_fixed(new, stored)?;
+        }
+        let Some(last) = new.flags.given.get(&self.config.node_name) else {
+            return check_first_start(new, stored, self.role);
+        };
+        let is_edited =
+            |flag: &str| self.given.get(flag).is_some_and(|own| last.get(flag) != Some(own));
+        if !is_edited(POD_NETWORK) && !is_edited(VXLAN_PORT) && new.transport != Transport::Cni {
+            new.transport = stored.transport;
+        }
+        if !is_edited(API_VIP) {
+            new.api_vip = stored.api_vip;
+        }
+        Ok(())
     }
-    new.tls_sans.sort();
-    new.tls_sans.dedup();
-    if let Some(vip) = new.api_vip {
-        ensure!(
-            !new.cluster_cidr.contains(vip) && !new.service_cidr.contains(vip),
-            "--api-vip {vip} is in the range of pods or Services; choose a free address of the \
-             masters' own network"
-        );
+
+    /// Says what this start has changed, what it takes from other masters, and what is overruled.
+    fn report(&self, before: &Settings, now: &Settings) {
+        let progress = Progress::new();
+        let mut own = now.clone();
+        own.flags.values.retain(|flag, _| self.given.contains_key(flag));
+        for (what, flags) in [
+            ("the cluster now has", now.changes_since(before)),
+            ("from the cluster:", now.changes_since(&own)),
+        ] {
+            if !flags.is_empty() {
+                logging::info!("{what} {}", flags.join(", "));
+                progress.print(&format!("  {what} {}", flags.join(", ")));
+            }
+        }
+        for line in now.overruled(|_| true) {
+            logging::warn!("{line}");
+            progress.warn(&line);
+        }
     }
-    Ok(new)
 }
 
-/// Refuses what other machines could not follow.
-fn check(new: &Settings, stored: &Settings, role: MasterRole) -> anyhow::Result<()> {
+/// Refuses a change of what running pods depend on.
+fn check_fixed(new: &Settings, stored: &Settings) -> anyhow::Result<()> {
     agree("--cluster-cidr", new.cluster_cidr, stored.cluster_cidr)?;
     agree("--service-cidr", new.service_cidr, stored.service_cidr)?;
     agree("--cluster-domain", &new.domain, &stored.domain)?;
+    ensure!(
+        (new.transport == Transport::Cni) == (stored.transport == Transport::Cni),
+        "this master has {}, and the cluster {}; leave the flag out",
+        as_flags(new.transport),
+        as_flags(stored.transport)
+    );
+    Ok(())
+}
+
+/// A master that joins does not change the network by the way.
+fn check_first_start(new: &Settings, stored: &Settings, role: MasterRole) -> anyhow::Result<()> {
+    const REMEDY: &str = "leave the flag out. To change the cluster, add it at a later start";
     if let (Some(new), Some(stored)) = (new.api_vip, stored.api_vip) {
         ensure!(
             new == stored,
-            "this master has --api-vip {new}, and the cluster {stored}; leave the flag out, or \
-             start once with `--api-vip none` to give up {stored}"
+            "this master has --api-vip {new}, and the cluster {stored}; {REMEDY}"
         );
     }
-    let [new, stored] = [new.transport, stored.transport];
     ensure!(
-        new == stored || (role == MasterRole::First && ![new, stored].contains(&Transport::Cni)),
-        "this master has {}, and the cluster {}; leave the flag out",
-        as_flags(new),
-        as_flags(stored)
+        new.transport == stored.transport || role != MasterRole::Joined,
+        "this master has {}, and the cluster {}; {REMEDY}",
+        as_flags(new.transport),
+        as_flags(stored.transport)
     );
     Ok(())
 }
@@ -198,7 +294,7 @@ fn as_flags(transport: Transport) -> String {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use clap::Parser as _;
 
     use super::*;
@@ -206,17 +302,52 @@ mod tests {
     #[derive(clap::Parser)]
     struct Line {
         #[command(flatten)]
-        flags: Up,
+        flags: flags::Up,
     }
 
-    fn start(stored: Option<&Settings>, flags: &str, role: MasterRole) -> Result<Settings, String> {
+    pub(in crate::master) fn config(name: &str, flags: &str) -> Config {
         let line = Line::parse_from(["up"].into_iter().chain(flags.split_whitespace()));
-        merge(stored, &line.flags, Ranges::default(), role).map_err(|error| error.to_string())
+        Config::new(line.flags, name).expect("valid flags")
+    }
+
+    /// Each role is another master.
+    fn start(stored: Option<&Settings>, flags: &str, role: MasterRole) -> Result<Settings, String> {
+        let config = &config(&format!("{role:?}"), flags);
+        let given = shared_flags::given(&config.flags).expect("valid flags");
+        let known = vec!["first".to_owned(), "joined".to_owned()];
+        let start = Start { config, given, ranges: Ranges::default(), role, known, store_id: None };
+        start.merge(stored).map_err(|error| error.to_string())
+    }
+
+    fn without_flags(settings: Settings) -> Settings {
+        Settings { flags: ClusterFlags::default(), ..settings }
+    }
+
+    #[test]
+    fn any_master_changes_the_network_and_a_restart_does_not_change_it_back() {
+        let old = "--pod-network vxlan --api-vip 192.0.2.9";
+        let new = "--pod-network direct --api-vip 192.0.2.8";
+        assert!(start(Some(&first()), "--pod-network direct", MasterRole::Joined).is_err());
+        let mut settings = first();
+        for (flags, role) in [
+            (old, MasterRole::First),
+            ("", MasterRole::Joined),
+            (new, MasterRole::Joined),
+            (old, MasterRole::First),
+        ] {
+            settings = start(Some(&settings), flags, role).expect("no refusal");
+        }
+        let changes = ["--api-vip 192.0.2.8", "--pod-network direct", "no --vxlan-port"];
+        assert_eq!(settings.changes_since(&first()), changes);
+        assert_eq!(settings.flags.restarting.as_deref(), Some("joined"));
+        let lines = settings.overruled(|_| true);
+        assert!(lines[1].starts_with("first is started with --pod-network vxlan"), "{lines:?}");
+        assert!(settings.overruled(|master| master != "first").is_empty());
     }
 
     fn first() -> Settings {
         let flags = "--cluster-domain one.test --tls-san b.test --api-vip 192.0.2.9";
-        start(None, flags, MasterRole::Alone).expect("nothing contradicts")
+        without_flags(start(None, flags, MasterRole::Alone).expect("nothing contradicts"))
     }
 
     #[test]
@@ -224,13 +355,19 @@ mod tests {
         let first = first();
         let domain = "cluster.local".to_owned();
         let expected = Settings { domain, tls_sans: vec!["a.test".into()], ..first.clone() };
-        assert_eq!(start(Some(&first), "--tls-san a.test", MasterRole::Alone), Ok(expected));
+        assert_eq!(
+            start(Some(&first), "--tls-san a.test", MasterRole::Alone).map(without_flags),
+            Ok(expected)
+        );
     }
 
     #[test]
     fn a_further_master_needs_no_flag_and_may_add_names() {
         let first = first();
-        assert_eq!(start(Some(&first), "", MasterRole::Joined).as_ref(), Ok(&first));
+        assert_eq!(
+            start(Some(&first), "", MasterRole::Joined).map(without_flags).as_ref(),
+            Ok(&first)
+        );
         let added =
             start(Some(&first), "--tls-san a.test", MasterRole::Joined).expect("no conflict");
         let names = ["a.test", "b.test", "kubernetes.default.svc.one.test", "192.0.2.9"];

@@ -1,0 +1,78 @@
+//! Which of a machine's addresses reaches the masters. A route does not tell: with a public and a
+//! private link there is one to each address of a master, and a firewall may close either.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::timeout;
+
+use host::addresses::source_towards;
+use host::discovery;
+use host::progress::Progress;
+use join::Membership;
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Those of `servers` that prove to be masters of the data directory's cluster, in their order.
+pub(crate) async fn answering(data_dir: &Path, servers: &[SocketAddr]) -> Vec<SocketAddr> {
+    let probes = servers.iter().copied().map(|server| async move {
+        timeout(PROBE_TIMEOUT, join::locate(data_dir, &server.to_string())).await.ok()?.ok()
+    });
+    join_all(probes).await.into_iter().flatten().collect()
+}
+
+/// The ways from a machine to its masters.
+pub(crate) struct Ways {
+    masters: Vec<SocketAddr>,
+    /// Where it has joined, which may be a balancer.
+    entrance: Vec<SocketAddr>,
+}
+
+impl Ways {
+    pub(crate) async fn new(masters: &[SocketAddr], membership: &Membership) -> Self {
+        let entrance = match membership.joined_at.clone() {
+            Some(server) => discovery::resolve(server).await,
+            None => Vec::new(),
+        };
+        Self { masters: masters.to_vec(), entrance }
+    }
+
+    /// The addresses by which they leave this machine.
+    pub(crate) fn sources(&self) -> BTreeSet<IpAddr> {
+        self.masters.iter().chain(&self.entrance).filter_map(source_towards).collect()
+    }
+
+    /// The masters that answer, or else the entrance if that does.
+    pub(crate) async fn open(&self, data_dir: &Path) -> Vec<SocketAddr> {
+        let (masters, entrance) =
+            tokio::join!(answering(data_dir, &self.masters), answering(data_dir, &self.entrance));
+        if masters.is_empty() { entrance } else { masters }
+    }
+
+    /// The servers towards which a starting machine takes its address. If all ways leave by one
+    /// address, nobody is asked.
+    pub(crate) async fn choose(&self, data_dir: &Path) -> Vec<SocketAddr> {
+        let open = if self.sources().len() > 1 { self.open(data_dir).await } else { Vec::new() };
+        if open.is_empty() { [&self.masters[..], &self.entrance].concat() } else { open }
+    }
+
+    /// Warns if the masters are known on another link than the one by which the machine has joined.
+    pub(crate) fn warn_of_other_link(&self, progress: &Progress) {
+        let first = |servers: &[SocketAddr]| {
+            servers.iter().find_map(|server| Some((server.ip(), source_towards(server)?)))
+        };
+        if let Some((master, used)) = first(&self.masters)
+            && let Some((entrance, joined)) = first(&self.entrance)
+            && used != joined
+        {
+            progress.warn(&format!(
+                "this machine has joined at {entrance}, but a master has taken {master}, on another \
+                 link, which the pods' traffic crosses unencrypted. If that link is public, start \
+                 the masters with --node-ip and their private addresses"
+            ));
+        }
+    }
+}
