@@ -453,6 +453,13 @@ impl Machine {
         self.drop_frames(&[format!("iif {own} oif {other}"), format!("iif {other} oif {own}")]);
     }
 
+    /// Silently drops its large frames to and from `other`, as a wrong MTU does.
+    pub fn lose_large_frames_with(&self, other: &Self) {
+        let (own, other) = (self.port(), other.port());
+        let large = |(from, to)| format!("iif {from} oif {to} meta length > 1000");
+        self.drop_frames(&[(own, other), (other, own)].map(large));
+    }
+
     /// Lets all its frames pass again.
     pub fn heal(&self) {
         // Adding the table first makes the deletion succeed whether or not it exists.

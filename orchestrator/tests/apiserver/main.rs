@@ -14,6 +14,7 @@ mod custom;
 mod differential;
 mod definitions;
 mod identities;
+mod failover;
 mod flow_control;
 mod health;
 mod hook;
