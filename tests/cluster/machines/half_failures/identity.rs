@@ -126,10 +126,12 @@ fn the_second_holder_of_a_masters_key_is_refused_before_its_store_starts() {
     is_refused(clone, original, &["--node-name=other"]);
 
     // Without a quorum.
-    [first, second].into_iter().for_each(Machine::kill);
+    first.kill();
+    second.kill();
     is_refused(clone, original, &["--node-name", original.name()]);
     assert!(!clone.output().contains(":2379"), "{}", clone.output());
-    [first, second].into_iter().for_each(|master| master.start(&[]));
+    first.start(&[]);
+    second.start(&[]);
 
     // Without a network.
     clone.cut_off();
@@ -169,6 +171,10 @@ fn the_only_master_can_be_copied_until_it_has_nodes_and_then_moved() {
     let clone = &clone_of(cluster, original, "clone");
     original.start(&[]);
     is_refused(clone, original, &[]);
+    clone.cut_off();
+    clone.start(&[]);
+    clone.heal();
+    gives_way(clone, original);
     original.power_off();
     clone.start(&["--node-name=renamed"]);
     assert_eq!(cluster.via(clone).kubectl("get nodes -o name"), "node/renamed\nnode/worker\n");

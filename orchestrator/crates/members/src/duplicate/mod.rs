@@ -6,10 +6,12 @@
 //! | the master | is looked for | when |
 //! |---|---|---|
 //! | one of several | at the peer address in any member's list | before its store starts, so that a clone casts no vote; then while it has no leader or is listed elsewhere |
-//! | the only one, with nodes | among the endpoints of the Service `kubernetes` | before it registers |
+//! | the only one, with nodes | at its former address | before it registers; then until a node reports |
 //! | with `--store-endpoints` | at the address of its running API server | before it registers |
 //!
 //! The copy of a cluster of one machine is a cluster of its own, and a restore makes new ids.
+
+mod only_master;
 
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, UdpSocket};
@@ -29,8 +31,8 @@ use crate::service::PATH;
 use crate::{LocalMember, read_roster};
 use cluster_store::member_file::{MemberFile, MemberState};
 use cluster_store::peer_probe::{self, ANSWER_TIMEOUT, CONNECT_TIMEOUT, PeerView};
-use join::{Duplicate, Role, Settings};
-use registry::{Registry, key};
+use join::{Duplicate, Role};
+use registry::key;
 use store_client::{Range, Store};
 use tasks::Tasks;
 
@@ -86,7 +88,12 @@ impl LocalMember {
     /// Returns when this master's member turns out to run on another machine.
     #[tasks::boxed]
     pub async fn watch_for_holder(&self, store: &Store) -> Duplicate {
-        self.peer_port.opened().await;
+        tokio::select! {
+            () = self.peer_port.opened() => {}
+            Some(server) = only_master::watch(store, &self.data_dir) => {
+                return Duplicate::of(Role::Master, &self.name, server.ip());
+            }
+        }
         let mut saved = Known::read(&self.data_dir);
         loop {
             if let Ok(roster) = read_roster(store, false).await
@@ -160,26 +167,10 @@ impl LocalMember {
         }
         let Some(name) = join::bound_name(store, &self.data_dir).await? else { return Ok(()) };
         let holder = match self.is_embedded {
-            true => self.find_only_master(store).await?,
+            true => only_master::find(store, &self.data_dir).await?,
             false => self.find_api_server(store, &name).await?,
         };
         holder.map_or(Ok(()), |at| Err(Duplicate::of(Role::Master, &name, at.ip()).into()))
-    }
-
-    async fn find_only_master(&self, store: &Store) -> anyhow::Result<Option<SocketAddr>> {
-        let nodes = Range { limit: 1, keys_only: true, ..Range::prefix(key::node_binding("")) };
-        let has_nodes = !store.range(&nodes).await?.entries.is_empty();
-        let Some(settings) = Settings::read(store).await?.filter(|_| has_nodes) else {
-            return Ok(None);
-        };
-        let Roster { cluster_id, own_id, .. } = read_roster(store, false).await?;
-        let registry = Registry::new(store.clone(), registry::Config::default());
-        for server in join::api_servers(&registry, settings.cluster_cidr).await? {
-            if !is_local(server) && serves(&self.data_dir, server, cluster_id, own_id).await {
-                return Ok(Some(server));
-            }
-        }
-        Ok(None)
     }
 
     /// The server that answers may be another master's, so its key must also outlast its lease.
