@@ -29,8 +29,10 @@ use crate::masters::admin_client;
 use crate::roster::{Member, Roster};
 use crate::service::PATH;
 use crate::{LocalMember, read_roster};
+use cluster_store::backend::Waiting;
 use cluster_store::member_file::{MemberFile, MemberState};
 use cluster_store::peer_probe::{self, ANSWER_TIMEOUT, CONNECT_TIMEOUT, PeerView};
+use host::notify;
 use join::{Duplicate, Role};
 use registry::key;
 use store_client::{Range, Store};
@@ -38,6 +40,7 @@ use tasks::Tasks;
 
 /// Holds [`Known`]. Without it the first look is taken once the store runs.
 const FILE: &str = "member-ids.json";
+const NO_ADDRESS: &str = "this machine has no address at which the other masters could reach it";
 const POLL: Duration = Duration::from_secs(1);
 /// The key of a dead API server is gone by then, also if the store has changed its leader meanwhile.
 const LEASE_OUTLASTED: Duration = Duration::from_secs(12);
@@ -75,14 +78,16 @@ impl LocalMember {
     #[tasks::boxed]
     pub async fn ensure_sole_holder(&self) -> anyhow::Result<()> {
         // After a restore or a reset the file is that of the former cluster.
-        if self.is_embedded
-            && MemberFile::read(&self.data_dir)?.state != MemberState::Alone
-            && let Some(known) = Known::read(&self.data_dir)
-            && let Some(duplicate) = self.find_holder(&known).await
-        {
-            return Err(duplicate.into());
+        if !self.is_embedded || MemberFile::read(&self.data_dir)?.state == MemberState::Alone {
+            return Ok(());
         }
-        Ok(())
+        let Some(known) = Known::read(&self.data_dir) else { return Ok(()) };
+        // A store that waited for DHCP would reach the other members before this check does.
+        if self.peer_port.url().is_none() {
+            notify::ready(NO_ADDRESS);
+            return Err(Waiting(NO_ADDRESS.into()).into());
+        }
+        self.find_holder(&known).await.map_or(Ok(()), |duplicate| Err(duplicate.into()))
     }
 
     /// Returns when this master's member turns out to run on another machine.
@@ -104,7 +109,8 @@ impl LocalMember {
                 {
                     return duplicate;
                 }
-                if saved.as_ref() != Some(&known) {
+                // Without a leader the list may be an old one, from the replay of the log.
+                if roster.leader_id != 0 && saved.as_ref() != Some(&known) {
                     let path = self.data_dir.join(FILE);
                     match base::file::write_atomic(
                         &path,

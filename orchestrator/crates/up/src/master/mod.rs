@@ -209,6 +209,13 @@ impl<'a> Master<'a> {
             run.member.withdraw(&run.backend.store).await;
         }
         run.backend.shutdown().await;
+        // A clone's store stops at the first heartbeat: it lacks the original's latest entries.
+        if outcome.as_ref().is_err_and(|error| error.is::<StoreStopped>())
+            && let Err(refusal) = run.member.ensure_sole_holder().await
+            && refusal.is::<join::Duplicate>()
+        {
+            return Err(refusal);
+        }
         outcome
     }
 
