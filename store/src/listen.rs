@@ -341,6 +341,7 @@ async fn serve(incoming: Accepted, router: Arc<Router>, shutdown: Shutdown) {
                     _ => serve_http(Box::new(socket), dispatcher, shutdown).await,
                 };
             };
+            let drains = dispatcher.router.member().drains.subscribe();
             let secured = tokio::select! {
                 secured = tls_handshake(&tls, socket, remote.as_deref(), surface) => secured,
                 () = grace_period(&shutdown.stop) => None,
@@ -352,11 +353,35 @@ async fn serve(incoming: Accepted, router: Arc<Router>, shutdown: Shutdown) {
             // Where HTTP shares the port, etcd leaves HTTP/2 over TLS to Go's server, which counts
             // no pings.
             dispatcher.counts_pings = surface == Surface::Grpc;
-            match surface {
-                Surface::Peers => peers::serve(Either::Right(secured), dispatcher, shutdown).await,
-                _ => serve_http(Box::new(secured), dispatcher, shutdown).await,
-            }
+            serve_tls(secured, dispatcher, shutdown, drains).await;
         }
+    }
+}
+
+/// Serves a connection until it ends, or has been drained.
+async fn serve_tls(
+    stream: tokio_rustls::server::TlsStream<Stream>,
+    dispatcher: Dispatcher,
+    shutdown: Shutdown,
+    mut drains: tokio::sync::watch::Receiver<()>,
+) {
+    let grace = 2 * dispatcher.router.member().election_timeout;
+    let stop = shutdown.stop.child_token();
+    let shutdown = Shutdown { stop: stop.clone(), ..shutdown };
+    let drained = async {
+        drains.changed().await.ok()?;
+        stop.cancel();
+        tokio::time::sleep(grace).await;
+        Some(())
+    };
+    let serving = match dispatcher.surface {
+        Surface::Peers => peers::serve(Either::Right(stream), dispatcher, shutdown),
+        _ => Box::pin(serve_http(Box::new(stream), dispatcher, shutdown)),
+    };
+    tokio::select! {
+        biased;
+        Some(()) = drained => {}
+        () = serving => {}
     }
 }
 

@@ -229,6 +229,7 @@ impl Node {
             ready: CancellationToken::new(),
             stopping: stop.child_token(),
             stopping_peers: stop,
+            drains: tokio::sync::watch::Sender::default(),
             slow_reads: rpc::slow_reads(),
             catch_ups: rpc::catch_ups(),
             snapshots: rpc::snapshot::turns(),
@@ -256,6 +257,13 @@ impl Node {
                 Err(error)
             }
         }
+    }
+
+    /// Closes all TLS connections within four election timeouts, after their running calls. A
+    /// certificate is checked only in the handshake, so this ends the access of a CA that was removed.
+    #[doc(hidden)]
+    pub fn drain_tls_connections(&self) {
+        self.member.drains.send_replace(());
     }
 
     /// Waits until the member has caught up with a majority that knows its client URLs.

@@ -22,7 +22,6 @@ const COMMANDS: &Table = &[
     ("kubectl", "leave that word out, as in `orchestrator get`; --help lists the commands"),
     ("crictl ctr", "there is no containerd; use `orchestrator image` for images, kubectl for pods"),
     ("etcd-snapshot", "use `orchestrator snapshot`"),
-    ("certificate", "certificates renew themselves; `orchestrator status` shows when they end"),
     ("check-config", "use `orchestrator check`"),
 ];
 

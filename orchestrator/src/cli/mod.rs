@@ -113,6 +113,7 @@ fn run(command: Command, version: &str) -> anyhow::Result<ExitCode> {
         Command::Image(command) => command.run(),
         Command::Token(command) => members::token::run(&command),
         Command::Snapshot(command) => snapshot::run(&command),
+        Command::Certificate(command) => members::certificate::run(&command),
         Command::Node(command) => members::run(&command),
         Command::ClusterReset(reset) => reset.run(),
         Command::Defrag(target) => cluster_store::defrag::run(&target),

@@ -85,6 +85,7 @@ pub async fn run_with(
         machine_ip: options.machine_ip,
         is_store_embedded: options.is_store_embedded,
         identities: options.identities,
+        credentials: ::apiserver::Credentials::default(),
         history_retention: options.history_retention,
         is_flow_control_disabled: options.is_flow_control_disabled,
         guard: Some(guard),

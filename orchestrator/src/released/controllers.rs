@@ -24,7 +24,14 @@ pub struct Config {
 
 impl From<Config> for ::controllers::Config {
     fn from(Config { root_ca, token_keys, signer }: Config) -> Self {
-        Self { root_ca, token_keys, signer, grace_periods: GracePeriods::default(), is_hub: false }
+        Self {
+            root_ca,
+            token_keys,
+            signer,
+            rotated: None,
+            grace_periods: GracePeriods::default(),
+            is_hub: false,
+        }
     }
 }
 

@@ -21,6 +21,7 @@ impl Api {
     pub(super) fn control(&self) -> DropGuard {
         let (tasks, pki) = (Tasks::new(), super::pki(self.folder.path().join("pki")));
         let config = controllers::Config {
+            rotated: None,
             signer: pki.signer(),
             root_ca: pki.ca_pem,
             token_keys: pki.token_keys,

@@ -230,6 +230,7 @@ fn config(pki: &Pki, listener: TcpListener, node: &store::Node) -> apiserver::Co
         machine_ip: None,
         is_store_embedded: false,
         identities: None,
+        credentials: apiserver::Credentials::default(),
         history_retention: Duration::ZERO,
         is_flow_control_disabled: false,
         guard: None,

@@ -112,6 +112,7 @@ impl Masters {
         let context = Context::new(registry, tasks, tasks).with_leader_election(&name(master));
         tasks.spawn_typed("scheduler", tasks, ::scheduler::run(context.with_own_metrics()));
         let config = controllers::Config {
+            rotated: None,
             root_ca: self.pki.ca_pem.clone(),
             token_keys: self.pki.token_keys.clone(),
             signer: None,
@@ -153,6 +154,7 @@ impl Masters {
             machine_ip: Some(advertise.ip()),
             is_store_embedded: true,
             identities: None,
+            credentials: apiserver::Credentials::default(),
             history_retention: Duration::from_hours(1),
             is_flow_control_disabled: false,
             guard: None,

@@ -141,6 +141,7 @@ impl Cluster {
         let key = rcgen::KeyPair::generate().expect("a key").serialize_pem();
         let token_keys = pki::jwt::SigningKeys::from_pem(&key).expect("usable");
         let config = controllers::Config {
+            rotated: None,
             root_ca: "the authority".to_owned(),
             signer: None,
             token_keys,

@@ -106,6 +106,7 @@ impl Node {
         self.port = listener.local_addr().expect("bound").port();
         let server = self.pki.identity(Role::KubeletServer).expect("is there");
         let config = kubelet::Config {
+            rotated: kubelet::Rotated::default(),
             node_name: "node".into(),
             node_ip: IpAddr::V4(Ipv4Addr::LOCALHOST),
             data_dir: self.dir.path().to_owned(),

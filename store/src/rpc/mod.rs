@@ -106,6 +106,8 @@ pub(crate) struct Member {
     pub(crate) stopping: CancellationToken,
     /// Cancelled once the clients are drained: their requests need the peers until then.
     pub(crate) stopping_peers: CancellationToken,
+    /// Tells the TLS connections and the links that are open to finish their calls and close.
+    pub(crate) drains: tokio::sync::watch::Sender<()>,
     pub(crate) slow_reads: Arc<Semaphore>,
     /// Reads of history for watchers that lag.
     pub(crate) catch_ups: Arc<Semaphore>,

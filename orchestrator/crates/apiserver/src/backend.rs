@@ -65,8 +65,11 @@ impl Backend {
             node.int("/status/daemonEndpoints/kubeletEndpoint/Port").filter(|port| *port > 0);
         let port = port.and_then(|port| port.try_into().ok()).unwrap_or(KUBELET_PORT);
         let endpoint = Endpoint { address: (address, port).into(), node: Some(node.name().into()) };
-        let joined = server.machines.kubelet_tls(node.name());
-        let (connector, name) = joined.unwrap_or_else(|| (server.kubelets.clone(), address.into()));
+        let credentials = server.credentials.now();
+        let joined =
+            credentials.joined_kubelets.clone().zip(server.machines.kubelet_name(node.name()));
+        let (connector, name) =
+            joined.unwrap_or_else(|| (credentials.kubelets.clone(), address.into()));
         Ok(Self { endpoint, tls: Some(Tls { connector, name, verifies: true }) })
     }
 

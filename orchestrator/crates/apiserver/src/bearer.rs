@@ -2,6 +2,7 @@
 //! service account's token.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -14,7 +15,8 @@ use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 
 use super::identity::authenticated;
-use super::{Oidc, bootstrap_token};
+use super::peer::Peer;
+use super::{Credentials, Oidc, bootstrap_token};
 use api::Status;
 use api::kinds::SECRET;
 use pki::jwt::{Jwt, SigningKeys};
@@ -51,7 +53,16 @@ pub(crate) struct TokenAuthenticator {
     registry: Registry,
     static_tokens: BTreeMap<Digest, Actor>,
     oidc: Option<Oidc>,
-    recent: Mutex<BTreeMap<Digest, (Instant, Actor)>>,
+    recent: Mutex<BTreeMap<Digest, Verified>>,
+    credentials: Credentials,
+}
+
+/// A valid token in the cache.
+#[derive(Clone)]
+struct Verified {
+    actor: Actor,
+    anchor: Option<Arc<str>>,
+    until: Instant,
 }
 
 impl TokenAuthenticator {
@@ -60,21 +71,38 @@ impl TokenAuthenticator {
         keys: SigningKeys,
         static_tokens: Vec<StaticToken>,
         oidc: Option<Oidc>,
+        credentials: Credentials,
     ) -> Self {
         let static_tokens =
             static_tokens.into_iter().map(|entry| (digest(&entry.token), entry.user)).collect();
-        Self { keys, registry, static_tokens, oidc, recent: Mutex::default() }
+        Self { keys, registry, static_tokens, oidc, recent: Mutex::default(), credentials }
     }
 
     /// The sender of a request, by its `Authorization` header.
-    pub(crate) async fn authenticate(&self, headers: &HeaderMap) -> Result<Actor, Status> {
-        let token = token(headers).ok_or_else(Status::unauthorized)?;
+    pub(crate) async fn authenticate(
+        &self,
+        peer: &Peer,
+        headers: &HeaderMap,
+    ) -> Result<Actor, Status> {
+        let Verified { actor, anchor, .. } =
+            self.verify(token(headers).ok_or_else(Status::unauthorized)?).await?;
+        if let Some(anchor) = anchor {
+            // In this order: a rotation either finds the anchor on the connection, or is seen here.
+            peer.token_anchors.lock().insert(Arc::clone(&anchor));
+            if !self.credentials.now().has_anchor(&anchor) {
+                return Err(Status::unauthorized());
+            }
+        }
+        Ok(actor)
+    }
+
+    async fn verify(&self, token: &str) -> Result<Verified, Status> {
         let digest = digest(token);
         let now = Instant::now();
-        if let Some((_, actor)) = self.recent.lock().get(&digest).filter(|(until, _)| now < *until)
-        {
-            return Ok(actor.clone());
+        if let Some(known) = self.recent.lock().get(&digest).filter(|known| now < known.until) {
+            return Ok(known.clone());
         }
+        let anchor = self.credentials.now().anchor_of(token);
         let actor = match Box::pin(self.review(token, &[ISSUER.to_owned()])).await {
             Ok((actor, _)) => actor,
             Err(Rejection::Unchecked(status)) => return Err(status),
@@ -87,8 +115,9 @@ impl TokenAuthenticator {
         if recent.len() >= CACHE_ENTRIES_MAX {
             recent.clear();
         }
-        recent.insert(digest, (now + CACHE_TTL, actor.clone()));
-        Ok(actor)
+        let verified = Verified { actor, anchor, until: now + CACHE_TTL };
+        recent.insert(digest, verified.clone());
+        Ok(verified)
     }
 
     /// The user of a token, and those of `audiences` that it is valid for.
@@ -108,6 +137,9 @@ impl TokenAuthenticator {
     async fn local_user(&self, token: &str) -> Result<Option<Actor>, Rejection> {
         if let Some(actor) = self.static_tokens.get(&digest(token)) {
             return Ok(Some(actor.clone()));
+        }
+        if self.credentials.now().texts.admin_tokens.contains(&pki::rotation::digest(token)) {
+            return Ok(Some(Actor::new(pki::ADMIN, &[api::user::MASTERS])));
         }
         if let Some(key) = bootstrap_token::secret_of(token) {
             let secret = self.registry.find(&SECRET, &key).await?;

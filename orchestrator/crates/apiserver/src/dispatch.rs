@@ -20,7 +20,6 @@ use hyper::body::Incoming;
 use rustls::pki_types::UnixTime;
 use serde_json::json;
 use tokio::time::{Instant, timeout_at};
-use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
 
 use super::access::{self, Access, Authorization, Seat};
@@ -54,8 +53,7 @@ use streams::upgrade::Upgrade;
 pub(crate) struct Server {
     pub(crate) registry: Registry,
     pub(crate) history: registry::history::History,
-    /// Dials kubelets.
-    pub(crate) kubelets: TlsConnector,
+    pub(crate) credentials: super::Credentials,
     pub(crate) machines: Arc<super::machines::Machines>,
     pub(crate) registrar: Option<join::Registrar>,
     pub(crate) budgets: super::eviction::Budgets,
@@ -395,7 +393,7 @@ impl Server {
         self.metrics.saw_certificate(&peer.client_cert, now);
         let sender = match peer.client_cert.user(now) {
             Some(user) => Ok(user.clone()),
-            None => self.tokens.authenticate(&head.headers).await,
+            None => self.tokens.authenticate(peer, &head.headers).await,
         };
         if let Some(audit) = &self.audit {
             let version = reported_target(route).map_or("", |target| &target.version);

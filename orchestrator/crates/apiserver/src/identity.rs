@@ -33,6 +33,8 @@ pub(crate) struct Authenticator {
     ca: Arc<dyn ClientCertVerifier>,
     bundle: Vec<CertificateDer<'static>>,
     algorithms: WebPkiSupportedAlgorithms,
+    /// See [`pki::rotation::Rotated::admin_ids`].
+    admin_ids: Vec<String>,
 }
 
 impl Authenticator {
@@ -46,7 +48,23 @@ impl Authenticator {
         }
         let algorithms = provider.signature_verification_algorithms;
         let ca = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build()?;
-        Ok(Self { ca, bundle: client_ca.to_vec(), algorithms })
+        Ok(Self { ca, bundle: client_ca.to_vec(), algorithms, admin_ids: Vec::new() })
+    }
+
+    pub(crate) fn with_admin_ids(self, ids: &[String]) -> Self {
+        Self { admin_ids: ids.to_vec(), ..self }
+    }
+
+    /// Whether this is a certificate of the administrator that a rotation has replaced.
+    fn is_former_admin(&self, user: &Actor, certificate: &CertificateDer<'_>) -> bool {
+        if self.admin_ids.is_empty() || user.user != pki::ADMIN || !user.is_in(api::user::MASTERS) {
+            return false;
+        }
+        let parsed = x509::certificate(certificate);
+        let unit = parsed
+            .as_ref()
+            .and_then(|parsed| parsed.subject().iter_organizational_unit().next()?.as_str().ok());
+        !self.admin_ids.iter().any(|id| id == unit.unwrap_or(pki::rotation::NO_ID))
     }
 
     /// The CA's certificates.
@@ -71,7 +89,9 @@ impl Authenticator {
             return PublicKey::of_certificate(own)
                 .map_or(ClientCert::Invalid, ClientCert::Unverified);
         }
-        subject(own).map_or(ClientCert::Invalid, |(user, until)| ClientCert::Valid { user, until })
+        subject(own)
+            .filter(|(user, _)| !self.is_former_admin(user, own))
+            .map_or(ClientCert::Invalid, |(user, until)| ClientCert::Valid { user, until })
     }
 }
 

@@ -23,6 +23,7 @@ mod body;
 mod bootstrap;
 mod bootstrap_token;
 mod connect;
+mod credentials;
 mod describe;
 mod discovery;
 mod dispatch;
@@ -80,6 +81,7 @@ pub use self::admin::AdminPath;
 pub use self::aggregator::FrontProxy;
 pub use self::audit::Audit;
 pub use self::bearer::StaticToken;
+pub use self::credentials::Credentials;
 pub use self::oidc::{Oidc, OidcConfig};
 pub use self::tls::{BadTls, Pem};
 use api::Status;
@@ -133,6 +135,8 @@ pub struct Config {
     pub is_store_embedded: bool,
     /// Successors of [`Self::identity`], for new connections.
     pub identities: Option<tokio::sync::watch::Receiver<Pem>>,
+    /// Replaces all certificates and CAs, and adds the administrator's tokens.
+    pub credentials: Credentials,
     /// How far the history of objects reaches back; zero: there is none.
     pub history_retention: Duration,
     /// Turns API Priority and Fairness off: all clients share the limits on requests in flight.
@@ -181,10 +185,8 @@ async fn serve(config: Config, context: &Context, leaving: CancellationToken) ->
     // Follows `leaving`, once clients have had time to move.
     let stop = CancellationToken::new();
     let endpoint = bootstrap::Endpoint::new(&config);
-    let authenticator = Arc::new(tls::authenticator(&config.ca)?);
-    let acceptor = tls::acceptor(&config.identity, &authenticator)?;
-    let kubelets = tls::kubelets(&config.kubelet_client, &config.ca)?;
-    let machines = Arc::new(machines::Machines::new(&config)?);
+    let credentials = Credentials::of(&config)?;
+    let machines = Arc::new(machines::Machines::new(config.registry.store().clone()));
     let bootstrapped = tokio::sync::watch::Sender::new(false);
     let authorizer = Arc::new(authz::Authorizer::new(context, bootstrapped.subscribe()));
     let zpages = zpages::ZPages::new(&config);
@@ -193,6 +195,7 @@ async fn serve(config: Config, context: &Context, leaving: CancellationToken) ->
         config.token_keys,
         config.tokens,
         config.oidc,
+        credentials.clone(),
     );
     let history =
         registry::history::History::new(config.registry.clone(), config.history_retention);
@@ -200,7 +203,7 @@ async fn serve(config: Config, context: &Context, leaving: CancellationToken) ->
     let server = Arc::new(dispatch::Server {
         registry: config.registry.validated_by(guard(authorizer.clone())),
         history,
-        kubelets,
+        credentials: credentials.clone(),
         machines: machines.clone(),
         registrar: config.registrar,
         budgets: eviction::Budgets::new(context),
@@ -212,7 +215,7 @@ async fn serve(config: Config, context: &Context, leaving: CancellationToken) ->
         pools: pools::Pools::new(),
         log_searches: log_search::Limits::default(),
         tunnels: tunnels::Tunnels::new(&config.registry, machines.clone()),
-        aggregator: aggregator::Aggregator::new(config.front_proxy, &config.ca)?,
+        aggregator: aggregator::Aggregator::default(),
         documents: documents::DocumentCache::new(config.advertise),
         zpages,
         metrics: request_metrics::RequestMetrics::new(),
@@ -222,7 +225,7 @@ async fn serve(config: Config, context: &Context, leaving: CancellationToken) ->
         audit: config.audit.map(Arc::new),
     });
     let connections =
-        listen::ConnectionServer::new(acceptor, authenticator, machines.clone(), server.clone());
+        listen::ConnectionServer::new(credentials.clone(), machines.clone(), server.clone());
     let listeners = config
         .listeners
         .into_iter()
@@ -236,7 +239,7 @@ async fn serve(config: Config, context: &Context, leaving: CancellationToken) ->
     let compacting = server.history.compact(config.compact_every, stop.clone());
     let monitoring = server.quorum.monitor(config.registry.store(), config.is_store_embedded);
     let monitoring = stop.run_until_cancelled(futures_util::future::join(monitoring, repairing));
-    let renewing = stop.run_until_cancelled(connections.follow_identity(config.identities));
+    let renewing = stop.run_until_cancelled(credentials.follow_identity(config.identities));
     let following = definitions.follow(stop.clone());
     let prioritizing = stop.run_until_cancelled(server.flow_control.run(&config.registry));
     let following = futures_util::future::join3(following, prioritizing, aggregator::run(&server));

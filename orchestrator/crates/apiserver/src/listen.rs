@@ -23,18 +23,15 @@ use nix::sys::socket::{Backlog, listen, setsockopt, sockopt};
 use rustls::pki_types::UnixTime;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 
-use super::identity::Authenticator;
+use super::credentials::{Credentials, Loaded};
 use super::machines::Machines;
 use super::peer::{ConnectionLimiter, ConnectionSlot, Peer};
 use super::pools::Permit;
 use super::respond::{self, Body, Encoding};
-use super::tls::{self, Pem};
 use api::limits::{
     HANDSHAKE_TIMEOUT, HEADERS_BYTES_MAX, IDLE_TIMEOUT, NODE_STREAMS_MAX, STREAMS_MAX,
     UNREAD_MS_MAX,
@@ -63,8 +60,7 @@ pub(crate) trait Handler: Send + Sync + 'static {
 
 /// Accepts and serves connections, with the TLS settings and limits that all listeners share.
 pub(crate) struct ConnectionServer<H> {
-    acceptor: watch::Sender<TlsAcceptor>,
-    authenticator: Arc<Authenticator>,
+    credentials: Credentials,
     machines: Arc<Machines>,
     handler: Arc<H>,
     limiter: Arc<ConnectionLimiter>,
@@ -72,29 +68,11 @@ pub(crate) struct ConnectionServer<H> {
 
 impl<H: Handler> ConnectionServer<H> {
     pub(crate) fn new(
-        acceptor: TlsAcceptor,
-        authenticator: Arc<Authenticator>,
+        credentials: Credentials,
         machines: Arc<Machines>,
         handler: Arc<H>,
     ) -> Arc<Self> {
-        Arc::new(Self {
-            acceptor: watch::Sender::new(acceptor),
-            authenticator,
-            machines,
-            handler,
-            limiter: ConnectionLimiter::new(),
-        })
-    }
-
-    /// Shows new connections each certificate that comes.
-    pub(crate) async fn follow_identity(&self, identities: Option<watch::Receiver<Pem>>) {
-        let Some(mut identities) = identities else { return };
-        while identities.changed().await.is_ok() {
-            match tls::acceptor(&identities.borrow(), &self.authenticator) {
-                Ok(acceptor) => drop(self.acceptor.send_replace(acceptor)),
-                Err(error) => logging::warn!(%error, "the former certificate stays in use"),
-            }
-        }
+        Arc::new(Self { credentials, machines, handler, limiter: ConnectionLimiter::new() })
     }
 
     /// Serves one listener until `stop`, then until its connections are done.
@@ -142,15 +120,37 @@ impl<H: Handler> ConnectionServer<H> {
         let stream = handshake
             .map_err(|_| "handshake took too long".to_owned())?
             .map_err(|error| error.to_string())?;
-        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        let mut client_cert = self.authenticator.certificate(chain, UnixTime::now());
-        let node = Box::pin(self.machines.check(&mut client_cert, chain)).await;
-        let revoked = self.machines.revoked(node.map_err(|status| status.message)?);
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+        let (known, opened) = (self.credentials.now(), UnixTime::now());
+        let mut client_cert = known.authenticator.certificate(&chain, opened);
+        let node = Box::pin(self.machines.check(&mut client_cert, &chain)).await;
+        let node = node.map_err(|status| status.message)?;
+        let revoked = self.machines.revoked(node.clone());
         let mut peer = Peer::new(client_cert, slot);
         peer.address = stream.get_ref().0.peer_addr().ok().map(|address| address.ip());
+        let peer = Arc::new(peer);
+        let has_old_certificate = |new: &Loaded| {
+            peer.client_cert.user(opened).is_some()
+                && !node.as_ref().is_some_and(|node| self.machines.is_bound(node))
+                && new.authenticator.certificate(&chain, opened).user(opened).is_none()
+        };
+        let has_old_token =
+            |new: &Loaded| !peer.token_anchors.lock().iter().all(|id| new.has_anchor(id));
+        let stop = stop.child_token();
+        let rotated_out = Box::pin(async {
+            self.credentials
+                .until(known, |new| has_old_certificate(new) || has_old_token(new))
+                .await;
+            // A pod's running requests may have its new token.
+            if !has_old_certificate(&self.credentials.now()) {
+                stop.cancel();
+                tokio::time::sleep(GRACE).await;
+            }
+        });
         tokio::select! {
-            ended = serve(stream, peer, Arc::clone(&self.handler), stop) => ended,
+            ended = serve(stream, Arc::clone(&peer), Arc::clone(&self.handler), stop.clone()) => ended,
             () = revoked => Err("the node's certificate is revoked".to_owned()),
+            () = rotated_out => Err("its credential was rotated out".to_owned()),
         }
     }
 
@@ -160,7 +160,7 @@ impl<H: Handler> ConnectionServer<H> {
         let mut first = [0];
         stream.peek(&mut first).await?;
         if !first[0].is_ascii_uppercase() {
-            let acceptor = self.acceptor.borrow().clone();
+            let acceptor = self.credentials.now().acceptor.clone();
             return Box::pin(acceptor.accept(stream)).await.map(Box::new);
         }
         let why = "Client sent an HTTP request to an HTTPS server.";
@@ -175,11 +175,10 @@ impl<H: Handler> ConnectionServer<H> {
 /// Serves HTTP until the peer disconnects, idles or is evicted, or until `stop`.
 async fn serve<H: Handler>(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    peer: Peer,
+    peer: Arc<Peer>,
     handler: Arc<H>,
     stop: CancellationToken,
 ) -> Result<(), String> {
-    let peer = Arc::new(peer);
     let (shared_peer, shared_handler) = (Arc::clone(&peer), Arc::clone(&handler));
     let upgrade_slot = UpgradeSlot::default();
     let request_slot = upgrade_slot.clone();
@@ -280,7 +279,7 @@ mod tests {
     async fn serve_idle(stream: DuplexStream) {
         let limiter = ConnectionLimiter::with(1, 1, Duration::from_millis(50));
         let peer = Peer::new(ClientCert::Absent, limiter.take());
-        let served = serve(stream, peer, Arc::new(Hello), CancellationToken::new());
+        let served = serve(stream, Arc::new(peer), Arc::new(Hello), CancellationToken::new());
         let ended = tokio::time::timeout(Duration::from_secs(20), served).await;
         let _ = ended.expect("the server ends it");
     }

@@ -10,13 +10,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::sync::watch;
-use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
 
 use super::identity::ClientCert;
-use super::{BadTls, Config, tls};
 use api::Status;
-use join::{Binding, Registrar, Role};
+use join::{Binding, Role};
 use pki::machine::{Fingerprint, JOINED_UID_PREFIX};
 use registry::{Actor, codec, key};
 use store_client::{EventKind, Store, WatchFrom, prefix_end};
@@ -34,8 +32,6 @@ pub(crate) fn has_joined(user: &Actor) -> bool {
 pub(crate) struct Machines {
     store: Store,
     cache: Mutex<Cache>,
-    /// Trusts the kubelets' CA alone.
-    kubelets: Option<TlsConnector>,
 }
 
 #[derive(Default)]
@@ -72,6 +68,7 @@ impl Drop for Connected<'_> {
 }
 
 /// The certificate of a node's open connection.
+#[derive(Clone)]
 pub(crate) struct NodeCredential {
     name: String,
     key: Fingerprint,
@@ -87,19 +84,20 @@ impl NodeCredential {
 }
 
 impl Machines {
-    pub(crate) fn new(config: &Config) -> Result<Self, BadTls> {
-        let connector = |registrar: &Registrar| {
-            tls::kubelets(&config.kubelet_client, registrar.kubelet_ca_pem())
-        };
-        let kubelets = config.registrar.as_ref().map(connector).transpose()?;
-        Ok(Self { store: config.registry.store().clone(), cache: Mutex::default(), kubelets })
+    pub(crate) fn new(store: Store) -> Self {
+        Self { store, cache: Mutex::default() }
     }
 
-    /// How to connect to the kubelet of a joined node; `None` for any other node.
-    pub(crate) fn kubelet_tls(&self, node: &str) -> Option<(TlsConnector, ServerName<'static>)> {
+    /// Whether the node's name is bound to the key of its certificate. Then it needs no CA's word.
+    pub(crate) fn is_bound(&self, node: &NodeCredential) -> bool {
+        self.cache.lock().bindings.get(&node.name).is_some_and(|bound| bound.client_key == node.key)
+    }
+
+    /// The name in the serving certificate of a joined node; `None` for any other node.
+    pub(crate) fn kubelet_name(&self, node: &str) -> Option<ServerName<'static>> {
         let cache = self.cache.lock();
         let binding = cache.bindings.get(node).filter(|binding| binding.role == Role::Node)?;
-        Some((self.kubelets.clone()?, binding.key.server_name().try_into().ok()?))
+        binding.key.server_name().try_into().ok()
     }
 
     /// Checks a new connection's certificate, and makes it invalid if it is a node's and revoked.
@@ -207,8 +205,7 @@ mod tests {
         let pod_cidr = "10.244.0.0/24".parse().expect("a range");
         let other = Binding { role: Role::Node, key: key("b"), client_key: key("b"), pod_cidr };
         for size in [100, 1000] {
-            let machines =
-                Machines { store: Store::absent(), cache: Mutex::default(), kubelets: None };
+            let machines = Machines::new(Store::absent());
             let polls = &Cell::new(0);
             let mut open = FuturesUnordered::from_iter((0..size).map(|nth| {
                 let name = (nth / 2).to_string();

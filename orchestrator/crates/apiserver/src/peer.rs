@@ -12,7 +12,7 @@
 //!
 //! Any connection without a request for [`IDLE_TIMEOUT`] is closed, as upstream.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -192,6 +192,8 @@ pub(crate) struct Peer {
     pub(crate) client_cert: ClientCert,
     /// Where the connection comes from.
     pub(crate) address: Option<std::net::IpAddr>,
+    /// What the tokens of its requests were trusted by: a few keys of the cluster at most.
+    pub(crate) token_anchors: Mutex<BTreeSet<Arc<str>>>,
     slot: ConnectionSlot,
     requests: Arc<Requests>,
 }
@@ -204,7 +206,13 @@ impl Peer {
                 None => slot.promote(),
             }
         }
-        Self { client_cert, address: None, slot, requests: Arc::default() }
+        Self {
+            client_cert,
+            address: None,
+            token_anchors: Mutex::default(),
+            slot,
+            requests: Arc::default(),
+        }
     }
 
     /// The node whose certificate the connection was opened with.

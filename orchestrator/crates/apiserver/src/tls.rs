@@ -5,11 +5,13 @@ use std::sync::Arc;
 use base::tls::provider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem};
+use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::identity::{Authenticator, BadAuthority};
+use pki::rotation::Rotated;
 
 /// A certificate chain and its key, in PEM.
 #[derive(Clone)]
@@ -61,19 +63,44 @@ pub(crate) fn authenticator(ca: &str) -> Result<Authenticator, BadTls> {
 /// joining machine knows only by its fingerprint.
 pub(crate) fn acceptor(
     identity: &Pem,
+    rotated: &Rotated,
     authenticator: &Authenticator,
 ) -> Result<TlsAcceptor, BadTls> {
     const WHAT: &str = "API server's certificate";
     let unfit = |error| BadTls::Unfit(WHAT, error);
-    let chain = [&certificates(&identity.certificates, WHAT)?, authenticator.bundle()].concat();
+    let certified = |chain, pem: &str| {
+        CertifiedKey::from_der(chain, key(pem, WHAT)?, &provider()).map(Arc::new).map_err(unfit)
+    };
+    // OpenSSL takes the first issuer that fits, so the cross-signed CA precedes the self-signed one.
+    let mut chain = certificates(&identity.certificates, WHAT)?;
+    chain.extend(certificates(&rotated.chain, WHAT)?);
+    chain.extend_from_slice(authenticator.bundle());
+    let for_machines = certified(chain, &identity.key)?;
+    let for_others = match &rotated.former_identity {
+        Some((certificate, key)) => certified(certificates(certificate, WHAT)?, key)?,
+        None => Arc::clone(&for_machines),
+    };
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(unfit)?
         .with_client_cert_verifier(authenticator.handshake())
-        .with_single_cert(chain, key(&identity.key, WHAT)?)
-        .map_err(unfit)?;
+        .with_cert_resolver(Arc::new(ServingCertificates { for_machines, for_others }));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(TlsAcceptor::from(Arc::new(config)))
+}
+
+/// They differ while pods may know only a former CA, which the machines no longer trust.
+#[derive(Debug)]
+struct ServingCertificates {
+    for_machines: Arc<CertifiedKey>,
+    for_others: Arc<CertifiedKey>,
+}
+
+impl ResolvesServerCert for ServingCertificates {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let is_machine = hello.server_name() == Some(join::protocol::SERVER_NAME);
+        Some(Arc::clone(if is_machine { &self.for_machines } else { &self.for_others }))
+    }
 }
 
 /// A certificate to show to servers.

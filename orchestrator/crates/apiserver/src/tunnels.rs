@@ -125,7 +125,7 @@ impl dial::Tunnels for Tunnels {
             let tunnel = tunnel.map_err(|_| io::Error::other("it has no tunnel to this master"))?;
             Ok(Box::new(tunnel.open(address).await?) as Stream)
         };
-        let has_joined = || self.machines.kubelet_tls(node).is_some();
+        let has_joined = || self.machines.kubelet_name(node).is_some();
         (self.is_open(node) || has_joined()).then(|| opening.boxed())
     }
 }

@@ -62,6 +62,11 @@ pub(crate) async fn all(data_dir: &Path, record: &Record) -> Vec<Line> {
         .extend(read.err().map(|error| problem("masters", error.context("cannot read the store"))));
     lines.extend(masters.judge());
     if can_read {
+        let left = async { Ok(join::rotation::warnings(&store, data_dir).await?) };
+        match within(PROBE_TIMEOUT, left).await {
+            Ok(left) => lines.extend(left.iter().map(|text| Health::Warning.line("keys", text))),
+            Err(error) => lines.push(problem("keys", error)),
+        }
         let registry = Registry::new(store, registry::Config::default());
         lines.extend(Box::pin(stored(&registry, data_dir, record, &mut clocks)).await);
     }

@@ -145,6 +145,11 @@ impl Backend {
         }
     }
 
+    /// Has the embedded store's clients and peers connect again, and show their certificates.
+    pub fn drain_tls_connections(&self) {
+        self.embedded.iter().for_each(store::Node::drain_tls_connections);
+    }
+
     /// Stops the embedded store.
     #[tasks::boxed]
     pub async fn shutdown(self) {

@@ -90,20 +90,25 @@ fn with_cause(error: &hyper::Error) -> String {
 
 /// Makes connections.
 pub(super) struct Dialer {
-    tls: TlsConnector,
+    pub(super) tls: tokio::sync::watch::Sender<TlsConnector>,
     pub(super) tasks: Tasks,
     group: Option<Group>,
 }
 
 impl Dialer {
     pub(super) fn new(tls: rustls::ClientConfig, tasks: &Tasks, group: Option<Group>) -> Self {
-        Self { tls: Arc::new(tls).into(), tasks: tasks.clone(), group }
+        Self {
+            tls: tokio::sync::watch::Sender::new(Arc::new(tls).into()),
+            tasks: tasks.clone(),
+            group,
+        }
     }
 
     pub(super) async fn dial(&self, server: &str, alpn: &[u8]) -> io::Result<TlsStream<TcpStream>> {
+        let tls = self.tls.borrow().clone();
         let dialing = async {
             let tcp = TcpStream::connect(server).await?;
-            handshake(&self.tls, tcp, alpn).await.map_err(base::tls::clock::explain)
+            handshake(&tls, tcp, alpn).await.map_err(base::tls::clock::explain)
         };
         timeout(CONNECT_TIMEOUT, Box::pin(dialing)).await.map_err(|_| io::ErrorKind::TimedOut)?
     }

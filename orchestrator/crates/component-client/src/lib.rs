@@ -101,6 +101,11 @@ impl Client {
         self.shared.servers.send_if_modified(|known| std::mem::replace(known, servers) != *known);
     }
 
+    /// Replaces the credentials for the next connection.
+    pub fn set_tls(&self, tls: TlsConfig) {
+        self.shared.dialer.tls.send_replace(Arc::new(tls).into());
+    }
+
     /// The servers, as they change.
     pub fn servers(&self) -> watch::Receiver<Vec<String>> {
         self.shared.servers.subscribe()

@@ -100,7 +100,7 @@ impl Client {
         }
         let registry = &api.context().registry;
         let addresses = server_addresses(api).await?;
-        let tls = Arc::new(bundle::client(self.config.root_ca.as_bytes())?);
+        let tls = Arc::new(bundle::client(self.config.authority().root_ca.as_bytes())?);
         let key = Key::namespaced("kube-system", self.account);
         let account = match api.get(&SERVICE_ACCOUNT, &key).await? {
             Some(account) => account,

@@ -7,6 +7,7 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
+use crate::Config;
 use crate::enqueue::enqueue_changes;
 use api::kinds::certificates::request::{
     CLIENT_SIGNER, NODE_CLIENT_SIGNER, NODE_SERVER_SIGNER, issued, parse,
@@ -22,7 +23,6 @@ use controller_runtime::api::uid_precondition;
 use controller_runtime::{AnyCache, Controller, Error, Next, WorkQueue};
 use master_runtime::rbac::Rbac;
 use master_runtime::{Api, Context};
-use pki::Signer;
 use registry::{Actor, Subresource};
 
 const API_NAME: &str = "kubernetes";
@@ -36,15 +36,15 @@ const RECHECK: Duration = Duration::from_secs(10);
 pub(super) struct CertificateController {
     requests: Arc<dyn AnyCache>,
     rbac: Rbac,
-    signer: Option<Signer>,
+    config: Config,
 }
 
 impl CertificateController {
-    pub(super) fn new(context: &Context, signer: Option<Signer>) -> (Self, WorkQueue<Key>) {
+    pub(super) fn new(context: &Context, config: Config) -> (Self, WorkQueue<Key>) {
         let work = WorkQueue::default();
         let requests = context.caches.any(&CSR);
         enqueue_changes(&*requests, &work);
-        (Self { requests, rbac: Rbac::new(context), signer }, work)
+        (Self { requests, rbac: Rbac::new(context), config }, work)
     }
 
     /// The approval message, if RBAC allows the node's request. If its Node `exists`, only that node
@@ -64,7 +64,8 @@ impl CertificateController {
     }
 
     fn sign(&self, object: &Object, request: &Request) -> Result<String, String> {
-        let signer = self.signer.as_ref().ok_or("the controllers do not have the CA's key")?;
+        let signer =
+            self.config.authority().signer.ok_or("the controllers do not have the CA's key")?;
         let longest = signer.duration().as_secs().cast_signed();
         let life = object.int("/spec/expirationSeconds").unwrap_or(longest).min(longest);
         signer.sign(request, &texts(object.items("/spec/usages")), life)

@@ -3,6 +3,7 @@
 
 use serde_json::json;
 
+use crate::Config;
 use crate::enqueue::enqueue_object;
 use api::kinds::{CONFIG_MAP, SERVICE_ACCOUNT};
 use api::{Key, Kind, Object};
@@ -17,11 +18,11 @@ const ROOT_CA: &str = "kube-root-ca.crt";
 /// Upstream's service account controller and root CA publisher in one.
 pub(super) struct NamespaceDefaultsController {
     namespaces: Cache<Namespace>,
-    root_ca: String,
+    config: Config,
 }
 
 impl NamespaceDefaultsController {
-    pub(super) fn new(context: &Context, root_ca: String) -> (Self, WorkQueue<Key>) {
+    pub(super) fn new(context: &Context, config: Config) -> (Self, WorkQueue<Key>) {
         let work = WorkQueue::default();
         let namespaces: Cache<Namespace> = context.caches.get();
         namespaces.subscribe(enqueue_object(&work));
@@ -36,7 +37,7 @@ impl NamespaceDefaultsController {
                 }
             }));
         }
-        (Self { namespaces, root_ca }, work)
+        (Self { namespaces, config }, work)
     }
 }
 
@@ -70,7 +71,7 @@ async fn ensure_account(key: &Key, api: &Api) -> Result<(), Error> {
 impl NamespaceDefaultsController {
     async fn publish_root_ca(&self, key: &Key, api: &Api) -> Result<(), Error> {
         let fill = |map: &mut Object| {
-            map.set("/data", json!({"ca.crt": self.root_ca}));
+            map.set("/data", json!({"ca.crt": self.config.authority().root_ca}));
             if map.annotation(DESCRIBED).is_none_or(str::is_empty) {
                 map.set_annotation(DESCRIBED, DESCRIPTION);
             }

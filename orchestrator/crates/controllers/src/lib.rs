@@ -105,11 +105,31 @@ pub struct Config {
     pub token_keys: SigningKeys,
     /// Signs certificates; `None` if this process does not have the CA's key.
     pub signer: Option<Signer>,
+    /// Takes the place of `root_ca` and `signer` where the CA can be rotated.
+    pub rotated: Option<tokio::sync::watch::Receiver<Authority>>,
     /// How long they wait for a node.
     pub grace_periods: GracePeriods,
     /// The cluster is a federation's hub, whose objects are templates: no controller makes a pod,
     /// binds a volume or writes the status of a workload.
     pub is_hub: bool,
+}
+
+/// The cluster's CA at one time.
+#[derive(Debug, Clone)]
+pub struct Authority {
+    /// See [`Config::root_ca`].
+    pub root_ca: String,
+    /// See [`Config::signer`].
+    pub signer: Option<Signer>,
+}
+
+impl Config {
+    fn authority(&self) -> Authority {
+        match &self.rotated {
+            Some(current) => current.borrow().clone(),
+            None => Authority { root_ca: self.root_ca.clone(), signer: self.signer.clone() },
+        }
+    }
 }
 
 /// How long the controllers wait before they act on an unresponsive or missing node.
@@ -192,14 +212,17 @@ fn of_workloads(context: &Context, config: &Config) -> Vec<Runner> {
 
 /// The controllers that keep the API itself in order.
 fn of_api(context: &Context, config: &Config) -> Vec<Runner> {
-    let root_ca = config.root_ca.clone();
     vec![
         runner(context, |context| namespace::NamespaceController::new(context, config.clone())),
-        runner(context, |context| defaults::NamespaceDefaultsController::new(context, root_ca)),
-        runner(context, |context| tokens::TokensController::new(context, config.clone())),
+        resyncing(context, config.rotated.clone(), |context| {
+            defaults::NamespaceDefaultsController::new(context, config.clone())
+        }),
+        resyncing(context, config.rotated.clone(), |context| {
+            tokens::TokensController::new(context, config.clone())
+        }),
         runner(context, aggregation::AggregationController::new),
         runner(context, |context| {
-            certificates::CertificateController::new(context, config.signer.clone())
+            certificates::CertificateController::new(context, config.clone())
         }),
         runner(context, garbage::GarbageCollector::new),
         runner(context, custom::CrdFinalizer::new),
@@ -216,6 +239,15 @@ fn runner<C: Controller<Api> + Send + 'static>(
     context: &Context,
     new: impl FnOnce(&Context) -> (C, WorkQueue<C::Key>),
 ) -> Runner {
+    resyncing(context, None, new)
+}
+
+/// [`runner`] for a controller that runs all its keys again when the CA changes.
+fn resyncing<C: Controller<Api> + Send + 'static>(
+    context: &Context,
+    mut rotated: Option<tokio::sync::watch::Receiver<Authority>>,
+    new: impl FnOnce(&Context) -> (C, WorkQueue<C::Key>),
+) -> Runner {
     let context = context.separate();
     let (controller, work) = new(&context);
     Box::new(|term| {
@@ -224,7 +256,18 @@ fn runner<C: Controller<Api> + Send + 'static>(
             // that this controller reads.
             if term.run_until_cancelled(context.caches.synced()).await.is_some() {
                 let api = context.api(C::NAME);
-                controller::run(&controller, &work, &api, term).await;
+                let resyncs = term.run_until_cancelled(async {
+                    while let Some(rotated) = &mut rotated
+                        && rotated.changed().await.is_ok()
+                    {
+                        controller.keys().into_iter().for_each(|key| work.add(key));
+                    }
+                });
+                futures_util::future::join(
+                    controller::run(&controller, &work, &api, term.clone()),
+                    resyncs,
+                )
+                .await;
             }
         })
     })

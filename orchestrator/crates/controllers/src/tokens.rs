@@ -108,7 +108,7 @@ impl TokensController {
                     current.set(field, bytes::encode(value.as_bytes()));
                 }
             }
-            current.set("/data/ca.crt", bytes::encode(self.config.root_ca.as_bytes()));
+            current.set("/data/ca.crt", bytes::encode(self.config.authority().root_ca.as_bytes()));
             current.set_annotation(ACCOUNT_UID, account.uid());
             Ok(())
         };

@@ -11,7 +11,7 @@ pub const SYSTEM_NAMESPACE: &str = "federation-system";
 /// The field manager of all that hub and agent apply.
 pub const FIELD_MANAGER: &str = "orchestrator-federation";
 
-const MEMBER_NAMESPACE_PREFIX: &str = "federation-member-";
+const MEMBER_NAMESPACE_PREFIX: &str = join::rotation::MEMBER_NAMESPACE_PREFIX;
 
 /// The one namespace of the hub that a member reaches.
 pub fn member_namespace(member: &str) -> String {

@@ -30,7 +30,7 @@ const CA: &str = "ca.crt";
 const CLIENT: &str = "client.crt";
 const SERVING: &str = "serving.crt";
 const GRANTED: &str = "granted";
-const PKI: &str = "pki";
+pub(crate) const PKI: &str = "pki";
 
 /// What a joined node shows and trusts, in PEM.
 #[derive(Clone)]
@@ -110,6 +110,13 @@ pub fn authority(data_dir: &Path) -> io::Result<Option<Fingerprint>> {
     }
 }
 
+/// Whether `pin` was the [`authority`] before a rotation.
+pub fn was_authority(data_dir: &Path, pin: &Fingerprint) -> bool {
+    [MACHINE_FOLDER, PKI]
+        .iter()
+        .any(|folder| pki::rotation::is_former_pin(&data_dir.join(folder), pin))
+}
+
 /// The machine's key, which is made if it is missing.
 pub(crate) fn open_key(data_dir: &Path) -> Result<MachineKey, pki::Error> {
     MachineKey::open(&data_dir.join(MACHINE_FOLDER).join(KEY))
@@ -127,6 +134,7 @@ pub(crate) fn adopt_next_key(data_dir: &Path) -> io::Result<()> {
 }
 
 pub(crate) fn write_certificates(data_dir: &Path, new: &NodeCertificates) -> io::Result<()> {
+    pki::rotation::keep_pin(&data_dir.join(MACHINE_FOLDER), &new.ca).map_err(io::Error::other)?;
     for (name, text) in [(CA, &new.ca), (SERVING, &new.serving), (CLIENT, &new.client)] {
         base::file::write_atomic(
             &data_dir.join(MACHINE_FOLDER).join(name),
@@ -143,10 +151,10 @@ pub(crate) fn stage_keys(data_dir: &Path, files: &BTreeMap<String, String>) -> i
     let staged = data_dir.join(MACHINE_FOLDER).join(GRANTED);
     discard(&staged)?;
     fs::DirBuilder::new().mode(0o700).create(&staged)?;
-    for name in pki::SHARED_FILES.into_iter().chain([ENCRYPTION_KEYS]) {
+    for name in pki::SHARED_FILES.into_iter().chain([ENCRYPTION_KEYS]).chain(pki::rotation::FILES) {
         match files.get(name) {
             Some(text) => base::file::write_atomic(&staged.join(name), text.as_bytes(), 0o600)?,
-            None if name == ENCRYPTION_KEYS => {}
+            None if !pki::SHARED_FILES.contains(&name) => {}
             None => return Err(io::Error::other(format!("the master sent no {name}"))),
         }
     }

@@ -21,6 +21,7 @@ mod membership;
 mod pod_ranges;
 pub mod protocol;
 mod registrar;
+pub mod rotation;
 mod settings;
 mod token;
 pub mod version;
@@ -29,7 +30,7 @@ pub use binding::{
     Binding, IsDeclared, bindings, bindings_at, bound_name, declared_ranges, forget, masters,
     register_master,
 };
-pub use credentials::{Credentials, MACHINE_FOLDER, authority, finish_join};
+pub use credentials::{Credentials, MACHINE_FOLDER, authority, finish_join, was_authority};
 pub use duplicate::Duplicate;
 pub use machine::{Error, join, locate, renew};
 pub use membership::{Membership, Role};

@@ -150,7 +150,7 @@ pub async fn locate(data_dir: &Path, server: &str) -> Result<SocketAddr, Error> 
     Ok(Connection::open(server, &pin(data_dir)?, &key).await?.direct.remote)
 }
 
-fn pin(data_dir: &Path) -> io::Result<Fingerprint> {
+pub(crate) fn pin(data_dir: &Path) -> io::Result<Fingerprint> {
     credentials::authority(data_dir)?.ok_or_else(not_joined)
 }
 
@@ -158,7 +158,12 @@ fn not_joined() -> io::Error {
     io::Error::other("this machine has not joined a cluster")
 }
 
-fn request(name: &str, role: Role, addresses: &[IpAddr], connection: &Connection) -> Request {
+pub(crate) fn request(
+    name: &str,
+    role: Role,
+    addresses: &[IpAddr],
+    connection: &Connection,
+) -> Request {
     let towards_master = Some(connection.direct.local.ip()).filter(|ip| !addresses.contains(ip));
     Request {
         name: name.to_owned(),
@@ -171,7 +176,7 @@ fn request(name: &str, role: Role, addresses: &[IpAddr], connection: &Connection
 
 /// Writes what was granted, and `known` as the grant amends it.
 fn save(data_dir: &Path, known: Membership, grant: Grant) -> io::Result<Membership> {
-    let Grant { pod_cidr, settings, masters, certificates, pki } = grant;
+    let Grant { pod_cidr, settings, masters, certificates, pki, .. } = grant;
     match (known.role, certificates) {
         (Role::Node, Some(new)) => credentials::write_certificates(data_dir, &new)?,
         (Role::Node, None) => return Err(io::Error::other("the master sent no certificates")),

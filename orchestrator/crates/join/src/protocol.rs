@@ -11,11 +11,13 @@ use serde::{Deserialize, Serialize};
 use crate::version::Version;
 use crate::{Role, Settings};
 use api::Cidr;
+pub use component_client::SERVER_NAME;
 use pki::machine::NodeCertificates;
 
 /// Binds a name to the client's key. It needs a bootstrap token as the bearer token.
 pub const JOIN_PATH: &str = "/orchestrator/v1/join";
 /// Issues new certificates to a node. It needs only the key that the name is bound to.
+/// A master gets the new keys of a [rotation](crate::rotation) here.
 pub const RENEW_PATH: &str = "/orchestrator/v1/renew";
 /// The keys of encryption at rest, in `pki/`; only a cluster that has used it has the file.
 pub(crate) const ENCRYPTION_KEYS: &str = "encryption-config.json";
@@ -47,4 +49,7 @@ pub struct Grant {
     pub(crate) certificates: Option<NodeCertificates>,
     /// For a master: the files of `pki/` that all masters share, by name.
     pub(crate) pki: BTreeMap<String, String>,
+    /// For a master during a rotation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) new_keys: Option<pki::rotation::NewKeys>,
 }

@@ -10,11 +10,12 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use tokio::sync::watch;
 
 use crate::binding::{Binding, Decision, IsDeclared, Machine, State};
 use crate::protocol::{ENCRYPTION_KEYS, Grant, Request};
 use crate::token::secret_key;
-use crate::{BootstrapToken, Role, Settings, version};
+use crate::{BootstrapToken, Role, Settings, rotation, version};
 use api::kinds::{ENDPOINT_SLICE, NODE, SECRET};
 use api::{Cidr, Key, Object, Status};
 use pki::Pki;
@@ -27,7 +28,7 @@ const ADDRESSES_MAX: usize = 64;
 /// Admits machines.
 pub struct Registrar {
     pki_dir: PathBuf,
-    issuer: NodeIssuer,
+    issuer: watch::Receiver<NodeIssuer>,
     /// Of the certificates of nodes.
     life: time::Duration,
     /// Joins through one master take turns: otherwise all but one would lose the compare.
@@ -41,15 +42,21 @@ impl Registrar {
         issuer.publish(pki.dir())?;
         Ok(Self {
             pki_dir: pki.dir().to_owned(),
-            issuer,
+            issuer: watch::channel(issuer).1,
             life: life.try_into().unwrap_or(time::Duration::MAX),
             turn: tokio::sync::Mutex::default(),
         })
     }
 
     /// The CA of the serving certificates of joined nodes, in PEM.
-    pub fn kubelet_ca_pem(&self) -> &str {
-        self.issuer.kubelet_ca_pem()
+    pub fn kubelet_ca_pem(&self) -> String {
+        self.issuer.borrow().kubelet_ca_pem().to_owned()
+    }
+
+    /// The same, with an issuer that a rotation replaces.
+    #[must_use]
+    pub fn following(self, issuer: watch::Receiver<NodeIssuer>) -> Self {
+        Self { issuer, ..self }
     }
 
     /// Binds the name to `key` if `token` allows it. Only then is `declared` awaited.
@@ -64,6 +71,8 @@ impl Registrar {
     ) -> Result<Grant, Status> {
         // No webhook takes part: its pods may be waiting for this machine.
         let registry = &registry.admitted();
+        // Before the token is read: a rotation revokes all tokens, and then ends.
+        rotation::ensure_none(registry.store(), &self.pki_dir).await?;
         let secret = registry.find(&SECRET, &secret_key(token.id())).await?;
         let checked = token.check(secret.as_ref(), request.role, Timestamp::now());
         checked.map_err(|why| Status { message: why, ..Status::unauthorized() })?;
@@ -100,6 +109,19 @@ impl Registrar {
         key: &PublicKey,
     ) -> Result<Grant, Status> {
         let bound = Binding::read(registry.store(), &request.name).await?.map(|(bound, _)| bound);
+        if let Some(bound) = bound
+            .as_ref()
+            .filter(|bound| request.role == Role::Master && bound.key == key.fingerprint())
+        {
+            return Ok(Grant {
+                new_keys: Some(rotation::keys_for(&self.pki_dir, key)?),
+                pod_cidr: bound.pod_cidr,
+                settings: settings(registry).await?,
+                masters: Vec::new(),
+                certificates: None,
+                pki: BTreeMap::new(),
+            });
+        }
         let bound =
             bound.filter(|binding| binding.role == Role::Node && binding.key == key.fingerprint());
         let bound = bound.ok_or_else(|| {
@@ -124,21 +146,26 @@ impl Registrar {
         let (certificates, pki) = match bound.role {
             Role::Node => {
                 let validity = (time::OffsetDateTime::now_utc(), self.life);
-                let issued = self.issuer.issue(&request.name, key, &request.addresses, validity);
+                let issued =
+                    self.issuer.borrow().issue(&request.name, key, &request.addresses, validity);
                 (Some(issued.map_err(Status::internal)?), BTreeMap::new())
             }
             Role::Master => (None, self.shared_files()?),
         };
         let masters = api_servers(registry, settings.cluster_cidr).await?;
-        Ok(Grant { pod_cidr: bound.pod_cidr, settings, masters, certificates, pki })
+        Ok(Grant { pod_cidr: bound.pod_cidr, settings, masters, certificates, pki, new_keys: None })
     }
 
     fn shared_files(&self) -> Result<BTreeMap<String, String>, Status> {
         let mut files = BTreeMap::new();
-        for name in pki::SHARED_FILES.into_iter().chain([ENCRYPTION_KEYS]) {
+        for name in
+            pki::SHARED_FILES.into_iter().chain([ENCRYPTION_KEYS]).chain(pki::rotation::FILES)
+        {
             match std::fs::read_to_string(self.pki_dir.join(name)) {
                 Ok(text) => drop(files.insert(name.to_owned(), text)),
-                Err(error) if name == ENCRYPTION_KEYS && error.kind() == ErrorKind::NotFound => {}
+                Err(error)
+                    if !pki::SHARED_FILES.contains(&name)
+                        && error.kind() == ErrorKind::NotFound => {}
                 Err(error) => return Err(Status::internal(format!("pki/{name}: {error}"))),
             }
         }

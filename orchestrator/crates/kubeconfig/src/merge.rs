@@ -10,7 +10,7 @@ pub(super) const NAME: &str = "orchestrator";
 const NAMES_MAX: usize = 100;
 
 /// The cluster and who may use it.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
     /// Address of the API, e.g. `https://127.0.0.1:6443`.
     pub server: String,
@@ -104,7 +104,7 @@ pub(super) fn without(
     ca_pem: &str,
 ) -> Result<Option<String>, MergeError> {
     let mut root = parse(before)?;
-    if authority(&root, name) != Some(STANDARD.encode(ca_pem)) {
+    if !shares_ca(&root, name, ca_pem) {
         return Ok(None);
     }
     for list in ["clusters", "users", "contexts"] {
@@ -159,8 +159,17 @@ fn free_name(root: &Map<String, Value>, entry: &Entry, base: &str) -> Result<Str
 
 fn is_same_cluster(root: &Map<String, Value>, name: &str, entry: &Entry) -> bool {
     let server = find(root, "clusters", name).and_then(|held| held.pointer("/cluster/server"));
-    authority(root, name) == Some(STANDARD.encode(&entry.ca_pem))
-        || server.and_then(Value::as_str) == Some(&entry.server)
+    shares_ca(root, name, &entry.ca_pem) || server.and_then(Value::as_str) == Some(&entry.server)
+}
+
+/// During a rotation one of the two bundles has a CA more.
+fn shares_ca(root: &Map<String, Value>, name: &str, ca_pem: &str) -> bool {
+    const END: &str = "-----END CERTIFICATE-----\n";
+    let held =
+        authority(root, name).and_then(|held| STANDARD.decode(held).ok()).unwrap_or_default();
+    String::from_utf8_lossy(&held)
+        .split_inclusive(END)
+        .any(|held| ca_pem.split_inclusive(END).any(|own| own == held))
 }
 
 fn authority(root: &Map<String, Value>, name: &str) -> Option<String> {

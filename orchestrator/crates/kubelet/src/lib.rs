@@ -35,6 +35,7 @@ mod peers;
 pub mod pod;
 mod pod_workers;
 pub mod probes;
+mod rotated;
 mod running;
 mod server;
 mod shutdown;
@@ -58,6 +59,7 @@ use tokio_util::sync::CancellationToken;
 pub use device_filter::DeviceFilter;
 pub use local_path::locate as locate_volume;
 pub use node::NodeOptions;
+pub use rotated::Rotated;
 pub use server::ServerTls;
 pub use shutdown::ShutdownGracePeriods;
 pub use stats::kubelet::CredentialStatus;
@@ -120,9 +122,15 @@ pub struct Config {
     pub log_sinks: log_sink::Options,
     /// For the metrics about certificates.
     pub credentials: CredentialStatus,
+    /// Replaces its credentials while it runs.
+    pub rotated: Rotated,
 }
 
 impl Config {
+    fn current_tls(&self) -> ServerTls {
+        self.rotated.tls.borrow().as_ref().unwrap_or(&self.tls).clone()
+    }
+
     /// A stand-in for the `kubernetes` Service, until the real one can be read.
     fn api_service(&self) -> Service {
         let (ip, port) = self.api_service;

@@ -20,8 +20,9 @@ use hyper::body::{Frame, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::{RootCertStore, ServerConfig};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
@@ -70,17 +71,14 @@ impl std::fmt::Debug for ServerTls {
     }
 }
 
-/// The server.
-pub(super) struct Server {
+/// A [`ServerTls`], parsed.
+struct Security {
     acceptor: TlsAcceptor,
-    shared: Arc<Shared>,
-    stats: Stats,
+    verifier: Arc<dyn ClientCertVerifier>,
 }
 
-impl Server {
-    /// Checks the certificates.
-    pub(super) fn new(shared: Arc<Shared>) -> Result<Self, String> {
-        let tls = &shared.config.tls;
+impl Security {
+    fn new(tls: &ServerTls) -> Result<Self, String> {
         let chain = CertificateDer::pem_slice_iter(tls.certificate.as_bytes())
             .collect::<Result<Vec<_>, _>>()
             .map_err(|error| format!("the kubelet's certificate: {error}"))?;
@@ -101,10 +99,31 @@ impl Server {
         let config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?
-            .with_client_cert_verifier(verifier)
+            .with_client_cert_verifier(Arc::clone(&verifier))
             .with_single_cert(chain, key)
             .map_err(|error| format!("the kubelet's certificate: {error}"))?;
-        Ok(Self { acceptor: TlsAcceptor::from(Arc::new(config)), shared, stats: Stats::default() })
+        Ok(Self { acceptor: TlsAcceptor::from(Arc::new(config)), verifier })
+    }
+}
+
+/// The server.
+pub(super) struct Server {
+    shared: Arc<Shared>,
+    stats: Stats,
+}
+
+impl Server {
+    /// Checks the certificates.
+    pub(super) fn new(shared: Arc<Shared>) -> Result<Self, String> {
+        Security::new(&shared.config.current_tls())?;
+        Ok(Self { shared, stats: Stats::default() })
+    }
+
+    /// Made for each connection, so no session is resumed with a certificate that was rotated out.
+    fn security(&self) -> Option<Security> {
+        Security::new(&self.shared.config.current_tls())
+            .inspect_err(|why| logging::warn!("{why}"))
+            .ok()
     }
 
     /// Serves until `stop`; responses in progress are cut off.
@@ -118,7 +137,9 @@ impl Server {
     async fn serve(self: Arc<Self>, stream: TcpStream) {
         // Streams are interactive. A socket that has failed shows in the handshake.
         let _ = stream.set_nodelay(true);
-        let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.acceptor.accept(stream)).await;
+        let mut rotations = self.shared.config.rotated.tls.subscribe();
+        let Some(Security { acceptor, .. }) = self.security() else { return };
+        let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await;
         let stream = match handshake {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) if base::tls::clock::may_cause_io(&error) => {
@@ -132,6 +153,20 @@ impl Server {
             }
             Err(_) => return,
         };
+        let (chain, opened) =
+            (stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec(), UnixTime::now());
+        let is_trusted = || {
+            chain.split_first().zip(self.security()).is_none_or(|((own, between), now)| {
+                now.verifier.verify_client_cert(own, between, opened).is_ok()
+            })
+        };
+        tokio::select! {
+            () = Arc::clone(&self).serve_http(stream) => {}
+            () = async { while rotations.changed().await.is_ok() && is_trusted() {} } => {}
+        }
+    }
+
+    async fn serve_http(self: Arc<Self>, stream: tokio_rustls::server::TlsStream<TcpStream>) {
         let admitted = stream
             .get_ref()
             .1

@@ -49,7 +49,13 @@ pub fn run(args: &flags::Down) -> anyhow::Result<()> {
     );
     if let Some(data) = data.filter(|_| args.purge) {
         let has_ca = |machine: &&Machine| machine.data_dir().join("pki/ca.crt").exists();
-        if let (Some(record), Some(master)) = (Record::read(&path)?, machines.iter().find(has_ca)) {
+        // A removed master may have an old one.
+        let master = machines
+            .iter()
+            .filter(has_ca)
+            .rev()
+            .max_by_key(|machine| pki::rotation::generation(&machine.data_dir().join("pki")));
+        if let (Some(record), Some(master)) = (Record::read(&path)?, master) {
             forget(args.kubeconfig.as_deref(), &record, &master.data_dir(), &mut progress)?;
         }
         data.purge()?;

@@ -162,6 +162,7 @@ impl<'a> Supervisor<'a> {
         self.sync_routes(&mut routes, progress).await;
         notify::ready("The cluster is ready");
         print_ready(progress, &kubeconfig);
+        let mut published = self.newest_entry(&master);
         loop {
             tokio::time::sleep(WATCH_INTERVAL).await;
             self.started.borrow_mut().retain_mut(|started| {
@@ -173,7 +174,38 @@ impl<'a> Supervisor<'a> {
                     .is_ok()
             });
             self.sync_routes(&mut routes, progress).await;
+            if let Some(entry) =
+                self.newest_entry(&master).filter(|new| Some(new) != published.as_ref())
+            {
+                let target = kubeconfig::locate(Some(&kubeconfig.path), &Caller::from_env())?;
+                if let Err(error) = kubeconfig::refresh(&target, &kubeconfig.context, &entry) {
+                    progress.warn(&format!("{:#}", anyhow::Error::from(error)));
+                }
+                published = Some(entry);
+            }
         }
+    }
+
+    /// The entry that leads to `master`, with the credentials of the last rotation, if any.
+    fn newest_entry(&self, master: &Machine) -> Option<Entry> {
+        let machines = Layout::read(&self.config.data_dir).ok()?.machines();
+        let folders = machines
+            .iter()
+            .filter(|machine| machine.is_master())
+            .map(|master| master.data_dir().join("pki"));
+        let written = |dir: &std::path::Path| {
+            dir.join("generation").metadata().and_then(|file| file.modified()).ok()
+        };
+        let dir = folders
+            .filter(|dir| written(dir).is_some())
+            .max_by_key(|dir| (pki::rotation::generation(dir), written(dir)))?;
+        let (cert_pem, key_pem) = pki::admin(&dir)?;
+        Some(Entry {
+            server: self.url(self.shared_address().or_else(|| self.network.address(master).ok())?),
+            ca_pem: pki::rotation::server_ca(&dir).ok()?,
+            cert_pem,
+            key_pem: pki::to_sec1(&key_pem).unwrap_or(key_pem),
+        })
     }
 
     /// Starts the machines that need no token, and returns a master that is ready. The cluster
@@ -269,7 +301,7 @@ impl<'a> Supervisor<'a> {
         let key_pem = read("admin.key")?;
         let entry = Entry {
             server: self.url(self.shared_address().unwrap_or(self.network.address(master)?)),
-            ca_pem: read("ca.crt")?,
+            ca_pem: pki::rotation::server_ca(&master.data_dir().join("pki"))?,
             cert_pem: read("admin.crt")?,
             key_pem: pki::to_sec1(&key_pem).unwrap_or(key_pem),
         };

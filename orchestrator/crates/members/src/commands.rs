@@ -214,6 +214,7 @@ async fn remove(args: &Remove) -> anyhow::Result<()> {
         cluster.store.member_remove(member.id).await.context("cannot remove its member")?;
     }
     let registry = Registry::new(cluster.store.clone(), registry::Config::default());
+    let was_master = member.is_some() || join::masters(&cluster.store).await?.contains(name);
     let was_bound = join::forget(&registry, name).await?;
     ensure!(has_node || was_bound || member.is_some(), unknown());
     match cluster.api.json(Method::DELETE, &node_path(name), None).await {
@@ -221,6 +222,12 @@ async fn remove(args: &Remove) -> anyhow::Result<()> {
         _ => {
             writeln!(out, "Removed {name}. `orchestrator down --purge` there erases the machine.")?
         }
+    }
+    if was_master {
+        writeln!(
+            out,
+            "It still has the cluster's keys; `orchestrator certificate rotate-ca` replaces them."
+        )?;
     }
     if let Some(roster) = cluster.roster.as_ref().filter(|_| member.is_some())
         && roster.voters().filter(|voter| voter.name != *name).count() == 2

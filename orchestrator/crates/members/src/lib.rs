@@ -23,6 +23,7 @@
 //! | `duplicate` | refuses the clone of a running master |
 //! | `commands`, `drain` | `orchestrator node` |
 //! | `token` | `orchestrator token` |
+//! | `certificate/` | `orchestrator certificate` |
 
 mod roster;
 mod firewall;
@@ -37,6 +38,7 @@ mod duplicate;
 mod commands;
 mod drain;
 pub mod token;
+pub mod certificate;
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;

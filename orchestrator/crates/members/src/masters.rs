@@ -41,6 +41,8 @@ pub struct Masters {
     hint: Option<String>,
     clients: Mutex<BTreeMap<String, component_client::Client>>,
     tasks: Tasks,
+    /// The CA and the certificate that the clients were made with; a rotation replaces them.
+    credentials: Mutex<[Option<Vec<u8>>; 2]>,
 }
 
 impl Masters {
@@ -48,6 +50,7 @@ impl Masters {
         Self {
             data_dir: data_dir.to_owned(),
             hint: None,
+            credentials: Mutex::default(),
             clients: Mutex::default(),
             tasks: Tasks::new(),
         }
@@ -97,6 +100,11 @@ impl Masters {
         }
         servers.extend(self.hint.clone());
         let mut clients = self.clients.lock();
+        let files = ["ca.crt", "admin.crt"]
+            .map(|name| std::fs::read(self.data_dir.join(PKI).join(name)).ok());
+        if std::mem::replace(&mut *self.credentials.lock(), files.clone()) != files {
+            clients.clear();
+        }
         clients.retain(|server, _| servers.remove(server));
         for server in servers {
             clients.insert(server.clone(), admin_client(&self.data_dir, server, &self.tasks)?);

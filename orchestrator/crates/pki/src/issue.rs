@@ -11,7 +11,7 @@ use rcgen::{
 use time::{Duration, OffsetDateTime};
 use x509_parser::prelude::{FromDer as _, GeneralName, ParsedExtension, X509Certificate};
 
-use super::{Names, Role};
+use super::{ADMIN, CLUSTER_CA, Names, Role};
 
 /// A CA outlives any reasonable installation: replacing it means touching every client.
 const CA_LIFE: Duration = Duration::days(3650);
@@ -54,6 +54,7 @@ pub(super) fn domain(role: Role) -> Domain {
 pub(super) struct CertSpec {
     pub(super) common_name: String,
     pub(super) organisation: Option<&'static str>,
+    pub(super) unit: Option<String>,
     pub(super) usage: Usage,
     pub(super) dns: Vec<String>,
     pub(super) addresses: Vec<IpAddr>,
@@ -97,7 +98,7 @@ pub(super) fn spec(role: Role, names: &Names, api_sans: &[String]) -> CertSpec {
         Role::ApiserverKubeletClient => {
             client("kube-apiserver-kubelet-client", Some("system:masters"))
         }
-        Role::Admin => client("kubernetes-admin", Some("system:masters")),
+        Role::Admin => client(ADMIN, Some("system:masters")),
         Role::Scheduler => client("system:kube-scheduler", None),
         Role::ControllerManager => client("system:kube-controller-manager", None),
         Role::Kubelet => client(&node_user, Some("system:nodes")),
@@ -116,6 +117,7 @@ fn client(common_name: &str, organisation: Option<&'static str>) -> CertSpec {
     CertSpec {
         common_name: common_name.to_owned(),
         organisation,
+        unit: None,
         usage: Usage::Client,
         dns: Vec::new(),
         addresses: Vec::new(),
@@ -124,7 +126,7 @@ fn client(common_name: &str, organisation: Option<&'static str>) -> CertSpec {
 
 fn server(common_name: &str, dns: Vec<String>, addresses: Vec<IpAddr>) -> CertSpec {
     let common_name = common_name.to_owned();
-    CertSpec { common_name, organisation: None, usage: Usage::Server, dns, addresses }
+    CertSpec { common_name, organisation: None, unit: None, usage: Usage::Server, dns, addresses }
 }
 
 fn host_names(names: &Names) -> Vec<String> {
@@ -182,21 +184,26 @@ pub(super) fn stale(
     }
     let named = info.common_name == spec.common_name
         && info.organisation.as_deref() == spec.organisation
+        && info.unit == spec.unit
         && spec.dns.iter().all(|name| info.dns.contains(name))
         && spec.addresses.iter().all(|address| info.addresses.contains(address));
     (!named).then_some(Stale::Names)
 }
 
-/// Makes a certificate and its key, both as PEM text.
+/// Makes a certificate, and a key unless one is given. All are PEM.
 pub(super) fn leaf(
     spec: &CertSpec,
     ca: &Ca,
+    key: Option<&str>,
     now: OffsetDateTime,
 ) -> Result<(String, String), rcgen::Error> {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     if let Some(organisation) = spec.organisation {
         params.distinguished_name.push(DnType::OrganizationName, organisation);
+    }
+    if let Some(unit) = &spec.unit {
+        params.distinguished_name.push(DnType::OrganizationalUnitName, unit.as_str());
     }
     params.distinguished_name.push(DnType::CommonName, spec.common_name.as_str());
     // rustls cannot read a date before 1970, where a clock without a battery starts.
@@ -212,7 +219,7 @@ pub(super) fn leaf(
         params.subject_alt_names.push(SanType::DnsName(name.as_str().try_into()?));
     }
     params.subject_alt_names.extend(spec.addresses.iter().map(|ip| SanType::IpAddress(*ip)));
-    let key = KeyPair::generate()?;
+    let key = key.map_or_else(KeyPair::generate, KeyPair::from_pem)?;
     let issuer = Issuer::from_params(&ca.params, &ca.key);
     Ok((params.signed_by(&key, &issuer)?.pem(), key.serialize_pem()))
 }
@@ -247,8 +254,25 @@ impl Ca {
         if CertInfo::read(&self.cert_pem).is_some_and(good) {
             return Ok(false);
         }
-        self.cert_pem = self_signed(&self.params, &self.key, now)?;
+        let others = String::from_iter(crate::rotation::blocks(&self.cert_pem).skip(1));
+        self.cert_pem = self_signed(&self.params, &self.key, now)? + &others;
         Ok(true)
+    }
+
+    /// A certificate for `successor` that this CA has signed.
+    pub(super) fn cross_sign(
+        &self,
+        successor: &Self,
+        now: OffsetDateTime,
+    ) -> Result<String, rcgen::Error> {
+        let mut params = with_validity(&successor.params, now);
+        params.use_authority_key_identifier_extension = true;
+        Ok(params.signed_by(&successor.key, &Issuer::from_params(&self.params, &self.key))?.pem())
+    }
+
+    /// Whether its certificate allows CAs below it.
+    pub(super) fn allows_cas(&self) -> bool {
+        CertInfo::read(&self.cert_pem).is_some_and(|info| info.path_length.is_none())
     }
 
     /// Parses a CA from its files; the error says what is wrong with them.
@@ -258,6 +282,9 @@ impl Ca {
         if key.subject_public_key_info() != info.public_key {
             return Err("certificate and key do not belong together".into());
         }
+        // A rotation adds `@TAG`.
+        let tag = info.common_name.find('@').map_or("", |at| &info.common_name[at..]);
+        let name = &format!("{name}{tag}");
         let params = ca_params(name);
         if info.common_name != ca_name(name) {
             return Err(format!("it is named {:?}, not {:?}", info.common_name, ca_name(name)));
@@ -267,17 +294,21 @@ impl Ca {
     }
 }
 
-/// A CA's certificate. Clients keep copies of it, so it is valid at the true time also when
-/// the clock is years off.
 fn self_signed(
     params: &CertificateParams,
     key: &KeyPair,
     now: OffsetDateTime,
 ) -> Result<String, rcgen::Error> {
+    Ok(with_validity(params, now).self_signed(key)?.pem())
+}
+
+/// Clients keep copies of a CA's certificate, so it is valid at the true time also when the clock
+/// is years off.
+fn with_validity(params: &CertificateParams, now: OffsetDateTime) -> CertificateParams {
     let mut params = params.clone();
     params.not_before = OffsetDateTime::UNIX_EPOCH;
     params.not_after = now.max(OffsetDateTime::UNIX_EPOCH + EARLIEST_PLAUSIBLE) + CA_LIFE;
-    Ok(params.self_signed(key)?.pem())
+    params
 }
 
 fn ca_name(name: &str) -> String {
@@ -288,7 +319,11 @@ pub(super) fn ca_params(name: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, ca_name(name));
-    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.is_ca = IsCa::Ca(match name.split('@').next() {
+        // It will cross-sign its successor.
+        Some(CLUSTER_CA) => BasicConstraints::Unconstrained,
+        _ => BasicConstraints::Constrained(0),
+    });
     params.key_usages = vec![
         KeyUsagePurpose::KeyCertSign,
         KeyUsagePurpose::CrlSign,
@@ -302,6 +337,8 @@ pub(super) fn ca_params(name: &str) -> CertificateParams {
 pub(super) struct CertInfo {
     pub(super) common_name: String,
     pub(super) organisation: Option<String>,
+    unit: Option<String>,
+    path_length: Option<u32>,
     pub(super) dns: Vec<String>,
     pub(super) addresses: Vec<IpAddr>,
     pub(super) not_before: OffsetDateTime,
@@ -318,6 +355,8 @@ impl CertInfo {
         let mut info = Self {
             common_name: first_text(cert.subject().iter_common_name())?,
             organisation: first_text(cert.subject().iter_organization()),
+            unit: first_text(cert.subject().iter_organizational_unit()),
+            path_length: None,
             dns: Vec::new(),
             addresses: Vec::new(),
             not_before: cert.validity().not_before.to_datetime(),
@@ -329,6 +368,9 @@ impl CertInfo {
             match extension.parsed_extension() {
                 ParsedExtension::SubjectAlternativeName(names) => {
                     names.general_names.iter().for_each(|name| info.add_name(name));
+                }
+                ParsedExtension::BasicConstraints(limits) => {
+                    info.path_length = limits.path_len_constraint;
                 }
                 ParsedExtension::AuthorityKeyIdentifier(id) => {
                     info.ca_key_id = id.key_identifier.as_ref().map(|id| id.0.to_vec());

@@ -4,7 +4,7 @@
 //! key verifies follows from the key, never from the token alone. Signatures are verified by
 //! [`auth_crypto::jwt`], as the store's are.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
@@ -25,6 +25,8 @@ pub const ALGORITHM: &str = "ES256";
 pub struct SigningKeys {
     first: Option<Arc<EcdsaKeyPair>>,
     public: Arc<[Value]>,
+    /// The keys that have replaced these. A chain, because [`Self::public`] lends them out.
+    successor: Arc<OnceLock<Self>>,
 }
 
 impl SigningKeys {
@@ -47,23 +49,60 @@ impl SigningKeys {
             }));
             first.get_or_insert(pair);
         }
-        Some(Self { first: Some(Arc::new(first?)), public: public.into() })
+        Some(Self {
+            first: Some(Arc::new(first?)),
+            public: public.into(),
+            successor: Arc::default(),
+        })
     }
 
     /// No key at all, for a node that asks the API server for tokens. It accepts no token.
     pub fn none() -> Self {
-        Self { first: None, public: Arc::default() }
+        Self { first: None, public: Arc::default(), successor: Arc::default() }
     }
 
     /// The public keys, as JSON Web Keys.
     pub fn public(&self) -> &[Value] {
-        &self.public
+        &self.current().public
+    }
+
+    /// Replaces the keys, also in every clone.
+    #[doc(hidden)]
+    pub fn replace(&self, new: &Self) {
+        while self.public() != new.public() {
+            let _ = self
+                .current()
+                .successor
+                .set(Self { successor: Arc::default(), ..new.current().clone() });
+        }
+    }
+
+    /// The id of the key that signs; empty without one.
+    #[doc(hidden)]
+    pub fn signing_id(&self) -> &str {
+        self.public().first().and_then(|key| key["kid"].as_str()).unwrap_or_default()
+    }
+
+    /// The id of the key that `token` claims to be signed by, if it is one of these. Only a token that
+    /// names no key is verified.
+    #[doc(hidden)]
+    pub fn signer_of(&self, token: &str) -> Option<&str> {
+        let token = Jwt::parse(token)?;
+        let id = token.header["kid"].as_str().filter(|id| !id.is_empty());
+        let is_signer =
+            |key: &&Value| id.map_or_else(|| token.check(key).is_some(), |id| key["kid"] == id);
+        self.public().iter().find(is_signer)?["kid"].as_str()
+    }
+
+    fn current(&self) -> &Self {
+        std::iter::successors(Some(self), |keys| keys.successor.get()).last().unwrap_or(self)
     }
 
     /// A token with these claims. Panics without a key.
     pub fn sign(&self, claims: &Value) -> String {
-        let key = self.first.as_ref().expect("only a machine with the keys signs tokens");
-        let header = json!({"alg": ALGORITHM, "kid": self.public[0]["kid"]});
+        let Self { first, public, .. } = self.current();
+        let key = first.as_ref().expect("only a machine with the keys signs tokens");
+        let header = json!({"alg": ALGORITHM, "kid": public[0]["kid"]});
         let signed = [&header, claims].map(|part| BASE64.encode(part.to_string())).join(".");
         let signature = key.sign(&SystemRandom::new(), signed.as_bytes());
         format!("{signed}.{}", BASE64.encode(signature.expect("the system has randomness")))

@@ -8,13 +8,14 @@
 //! CA. The certificates of joined nodes, and a fourth CA, are in [`machine`].
 //!
 //! A leaf is made again when it is about to expire, when it misses a name or address the host now has,
-//! or when its CA changed. A CA keeps its key for good: a lost or damaged one is an
+//! or when its CA changed. A CA keeps its key until a [`rotation`]: a lost or damaged one is an
 //! error, since every kubeconfig and every node trusts it.
 
 mod issue;
 pub mod jwt;
 pub mod machine;
 pub mod pinned;
+pub mod rotation;
 mod sec1;
 mod signer;
 mod token_keys;
@@ -155,6 +156,10 @@ pub struct Pki {
     pub renewed: Vec<(Role, Stale)>,
     /// PEM text of the CA of the Kubernetes API.
     pub ca_pem: String,
+    /// The same for kubeconfigs and pods: see [`rotation::server_ca`].
+    pub server_ca_pem: String,
+    /// What rotations have added.
+    pub rotated: rotation::Rotated,
     /// PEM text of the store's CA.
     pub store_ca_pem: String,
     /// PEM text of the CA that extension API servers trust to assert users' identities.
@@ -165,6 +170,8 @@ pub struct Pki {
     pub token_keys: SigningKeys,
 }
 
+/// The user of the administrator's certificate and token.
+pub const ADMIN: &str = "kubernetes-admin";
 const CLUSTER_CA: &str = "ca";
 const STORE_CA: &str = "store-ca";
 const FRONT_PROXY_CA: &str = "front-proxy-ca";
@@ -193,6 +200,9 @@ impl Pki {
     ) -> Result<Self, Error> {
         make_private_dir(dir)?;
         let _lock = lock(dir)?;
+        rotation::replay(dir)?;
+        let rotated =
+            rotation::Rotated::open(dir, &issue::spec(Role::Apiserver, names, api_sans), now)?;
         let cluster = open_ca(dir, CLUSTER_CA, now)?;
         let store = open_ca(dir, STORE_CA, now)?;
         let front_proxy = open_ca(dir, FRONT_PROXY_CA, now)?;
@@ -205,9 +215,14 @@ impl Pki {
             };
             let (cert_path, key_path) = pair(dir, role.file());
             let on_disk = (read_optional(&cert_path)?, read_optional(&key_path)?);
-            let spec = issue::spec(role, names, api_sans);
+            let mut spec = issue::spec(role, names, api_sans);
+            if role == Role::Admin {
+                spec.unit = rotated.admin_ids.first().filter(|id| *id != rotation::NO_ID).cloned();
+            }
             let Some(stale) = issue::stale(&on_disk, &spec, ca, now) else { continue };
-            let (cert, key) = issue::leaf(&spec, ca, now)
+            // The node's name is bound to the kubelet's key, and its tunnels stay open with it.
+            let kept = on_disk.1.filter(|_| (role, stale) == (Role::Kubelet, Stale::Authority));
+            let (cert, key) = issue::leaf(&spec, ca, kept.as_deref(), now)
                 .map_err(|error| Error::Issue { name: role.file(), reason: error.to_string() })?;
             // Key first: a certificate is only ever beside a key at least as new, and a pair that
             // does not match is seen as stale at the next start.
@@ -219,6 +234,8 @@ impl Pki {
             dir: dir.to_owned(),
             renewed,
             ca_pem: cluster.cert_pem,
+            server_ca_pem: rotation::server_ca(dir)?,
+            rotated,
             store_ca_pem: store.cert_pem,
             front_proxy_ca_pem: front_proxy.cert_pem,
             token_keys: open_token_keys(dir)?,
@@ -272,6 +289,15 @@ pub fn store_client_files(dir: &Path) -> Result<[PathBuf; 3], Error> {
         Some(missing) => Err(Error::Missing(missing.clone())),
         None => Ok(files),
     }
+}
+
+/// The administrator's certificate and key, unless they are being replaced just now.
+pub fn admin(dir: &Path) -> Option<(String, String)> {
+    let (certificate, key) = pair(dir, Role::Admin.file());
+    let (certificate, key) =
+        (read_required(&certificate).ok()?, machine::MachineKey::read(&key).ok()?);
+    (machine::Fingerprint::of_pem(&certificate)? == key.fingerprint())
+        .then(|| (certificate, key.pem()))
 }
 
 /// The node that the directory's certificates were made for.

@@ -207,8 +207,13 @@ impl NodeIssuer {
         let key = read_required(&key_path)?;
         let cluster = Ca::parse(CLUSTER_CA, certificate, &key)
             .map_err(|reason| Error::Authority { path, reason })?;
-        let (kubelet_ca_pem, kubelets) =
+        let (mut kubelet_ca_pem, kubelets) =
             kubelet_ca(&cluster.key).map_err(|error| cannot_issue(&error))?;
+        // During a rotation there are several.
+        for other in crate::rotation::blocks(&key).skip(1) {
+            let other = KeyPair::from_pem(&other).and_then(|key| kubelet_ca(&key));
+            kubelet_ca_pem += &other.map_err(|error| cannot_issue(&error))?.0;
+        }
         Ok(Self {
             ca_pem: cluster.cert_pem,
             kubelet_ca_pem,

@@ -2,6 +2,7 @@
 //!
 //! The master sends its CA at the end of its chain. The handshake fails unless that has the
 //! pinned key and has signed the master's certificate, so nothing is sent to another server.
+//! A CA that was rotated out leads there by the cross-signed certificates in the chain.
 
 use std::sync::Arc;
 
@@ -53,7 +54,7 @@ impl ServerCertVerifier for PinVerifier {
         let mut roots = RootCertStore::empty();
         roots.add(ca.clone())?;
         let own = ParsedCertificate::try_from(own)?;
-        verify_server_cert_signed_by_trust_anchor(&own, &roots, &[], now, self.algorithms.all)?;
+        verify_server_cert_signed_by_trust_anchor(&own, &roots, chain, now, self.algorithms.all)?;
         verify_server_name(&own, name).map(|()| ServerCertVerified::assertion())
     }
 

@@ -37,6 +37,10 @@ pub const MASTER_VERSIONS: &str = "/orchestrator/versions/";
 pub const API_SERVERS: &str = "/orchestrator/apiservers/";
 /// Names the key that encrypts Secrets, where several masters must agree on it; empty for none.
 pub const ACTIVE_ENCRYPTION_KEY: &str = "/orchestrator/active-encryption-key";
+/// The rotation of the cluster's keys that is under way.
+pub const ROTATION: &str = "/orchestrator/rotation/state";
+/// How far each master is in it, by name.
+pub const ROTATION_REPORTS: &str = "/orchestrator/rotation/masters/";
 /// The key by which API servers agree who compacts: upstream's own.
 pub const COMPACT: &str = "compact_rev_key";
 /// Root of the bindings of machines' names.

@@ -46,6 +46,10 @@ pub fn is_of_account(token: &Jwt<'_>) -> bool {
     [ISSUER, LEGACY_ISSUER].contains(&token.issuer())
 }
 
+/// On the Secret of a legacy token: the digest of the token that a rotation has replaced. That one
+/// stays valid as long as its key does.
+pub const PREVIOUS_TOKEN: &str = "orchestrator.local/previous-token-sha256";
+
 /// The token for a Secret of the type `kubernetes.io/service-account-token`.
 pub fn legacy(keys: &SigningKeys, account: &Object, secret: &str) -> String {
     let namespace = account.namespace().unwrap_or_default();
@@ -238,7 +242,9 @@ impl Registry {
         let secret = self.find(&SECRET, &Key::namespaced(namespace, secret)).await?;
         let secret = secret.filter(|secret| !secret.is_deleting()).ok_or(INVALIDATED)?;
         let held = secret.text("/data/token").and_then(|held| bytes::decode(held).ok());
-        if held.as_deref() != Some(token.as_bytes()) {
+        if held.as_deref() != Some(token.as_bytes())
+            && secret.annotation(PREVIOUS_TOKEN) != Some(&pki::rotation::digest(token))
+        {
             return Err("Token does not match server's copy".into());
         }
         Box::pin(self.note_use(&secret)).await;

@@ -37,6 +37,9 @@ const BUMP_MIN: i64 = 1_000_000_000;
 pub(crate) const OTHER_MASTERS: &str = "Do not repeat this on the other masters: there, stop `up`, \
     run `orchestrator node rejoin` and start it again. Retire those that are lost with \
     `orchestrator node remove NAME`.";
+const ROTATED_SINCE: &str = "The keys were rotated after the snapshot, and the new ones stay. The \
+    snapshot brings back its machines and tokens: remove the machines that you had removed, and run \
+    `orchestrator certificate rotate-ca`.";
 const OTHER_MACHINES: &str = "If no master is at its former address, start each other machine once \
     with `--join https://HOST:6443` and no token; its pods keep running. A machine that joined after \
     the snapshot must join again.";
@@ -157,6 +160,9 @@ async fn stage(
         archive::unpack(&mut file, &scratch)?;
         stage_data(&scratch.join(contents::DATA), &new, dir, &manifest.node)?;
         staged.notes = spare_user_folders(&new, dir)?;
+        if pki::rotation::keep_newer(&dir.join(PKI), &new.join(PKI))? {
+            staged.notes.push(ROTATED_SINCE.to_owned());
+        }
         staged.settings = settings::read(&scratch, &args.settings)?;
     } else {
         fs::create_dir(&scratch)?;

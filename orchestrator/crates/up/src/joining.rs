@@ -39,7 +39,8 @@ pub(crate) async fn ensure(
     if let Some(token) = &token {
         let own = join::authority(dir).with_context(unusable)?;
         ensure!(
-            own.map_or(!has_cluster, |own| own == token.pin),
+            own.map_or(!has_cluster, |own| own == token.pin
+                || join::was_authority(dir, &token.pin)),
             "data directory {} holds another cluster than the token's; choose another with \
              --data-dir, or remove that cluster with `orchestrator down --purge`",
             dir.display()

@@ -83,7 +83,7 @@ pub fn controllers(args: &flags::Controllers) -> anyhow::Result<()> {
     let pki_dir = pki_dir(&args.component.data)?;
     run(&args.component, None, args.metrics, async |process| {
         let ca = pki_dir.join("ca.crt");
-        let root_ca = std::fs::read_to_string(&ca).with_context(|| {
+        let root_ca = pki::rotation::server_ca(&pki_dir).with_context(|| {
             format!("cannot read {} (the API server makes it in its data directory)", ca.display())
         })?;
         // In `up` the API server does this for the registry that they share.
@@ -98,6 +98,7 @@ pub fn controllers(args: &flags::Controllers) -> anyhow::Result<()> {
             signing: args.signing,
             root_ca,
             signer: pki::signer(&pki_dir),
+            rotated: None,
             token_keys: pki::token_keys(&pki_dir)?,
             is_hub: false,
         };

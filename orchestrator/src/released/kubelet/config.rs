@@ -77,6 +77,7 @@ pub async fn run_with(
         log_retention: options.log_retention,
         log_sinks: options.log_sinks,
         credentials: options.credentials,
+        rotated: ::kubelet::Rotated::default(),
     };
     ::kubelet::run(config.context.for_node(), merged, config.listener, stop, shutdown).await
 }

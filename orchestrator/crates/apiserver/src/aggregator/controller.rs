@@ -73,13 +73,15 @@ async fn round(server: &Server) -> Result<(), Status> {
         update_condition(server, api, probe).await?;
     }
     server.authorizer.bootstrapped().await;
-    publish_cas(server).await?;
+    let credentials = server.credentials.now();
+    publish_cas(server, &credentials.texts.ca, &credentials.texts.front_proxy_ca).await?;
     register(server, &all.items).await?;
     let since = WatchOptions { since: Some(all.end.resource_version), ..WatchOptions::default() };
     let mut changes = registry.watch(&API_SERVICE, None, since).await?;
     tokio::select! {
         change = changes.recv() => drop(change.transpose()?),
         _ = kinds.changed() => {}
+        _ = server.credentials.after(&credentials) => {}
         () = sleep(if all_available { PROBE_EVERY } else { RETRY }), if any => {}
     }
     Ok(())
@@ -207,8 +209,8 @@ async fn register(server: &Server, all: &[Object]) -> Result<(), Status> {
 }
 
 /// Publishes the CAs that extension servers should trust.
-async fn publish_cas(server: &Server) -> Result<(), Status> {
-    let (registry, [clients, front_proxy]) = (&server.registry, &server.aggregator.cas);
+async fn publish_cas(server: &Server, clients: &str, front_proxy: &str) -> Result<(), Status> {
+    let registry = &server.registry;
     let key = Key::namespaced("kube-system", "extension-apiserver-authentication");
     let data = json!({
         "client-ca-file": clients,

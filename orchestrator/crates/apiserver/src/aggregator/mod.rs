@@ -16,7 +16,6 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
-use rustls::client::ResolvesClientCert;
 use serde_json::Value;
 use tokio::sync::watch;
 
@@ -26,7 +25,7 @@ use super::dispatch::Server;
 use super::proxy;
 use super::respond::Body;
 use super::route::{Document, Route, Target};
-use super::tls::{self, BadTls, Pem};
+use super::tls::Pem;
 use api::validate::error::text;
 use api::{Status, bytes};
 use base::tls::bundle;
@@ -69,23 +68,13 @@ pub(crate) struct RemoteDiscovery {
 /// By group and version.
 pub(crate) type Remotes = BTreeMap<(String, String), Arc<Remote>>;
 
-/// The routes to extension API servers, and the credentials for them.
+/// The routes to extension API servers.
+#[derive(Default)]
 pub(crate) struct Aggregator {
-    certificate: Arc<dyn ResolvesClientCert>,
-    /// The CAs of clients and of the front proxy.
-    cas: [String; 2],
     remotes: watch::Sender<Arc<Remotes>>,
 }
 
 impl Aggregator {
-    pub(super) fn new(front: FrontProxy, client_ca: &str) -> Result<Self, BadTls> {
-        Ok(Self {
-            certificate: tls::client_certificate(&front.identity, "front proxy's certificate")?,
-            cas: [client_ca.to_owned(), front.authority],
-            remotes: watch::Sender::default(),
-        })
-    }
-
     pub(super) fn remotes(&self) -> Arc<Remotes> {
         self.remotes.borrow().clone()
     }
@@ -176,7 +165,7 @@ async fn send(
     } else {
         Arc::unwrap_or_clone(unverified::client())
     };
-    tls.client_auth_cert_resolver = Arc::clone(&server.aggregator.certificate);
+    tls.client_auth_cert_resolver = Arc::clone(&server.credentials.now().front_proxy);
     let tls = Tls { connector: Arc::new(tls).into(), name: host.try_into()?, verifies };
     let stream = server.registry.dialer().dial(&endpoints, Some(&tls)).await?;
     Ok(Box::pin(Exchange::over(stream, request)).await?)

@@ -38,6 +38,10 @@ const FILE: &str = "encryption-config.json";
 const MARKER: &str = "encryption-pending";
 /// The file beside it from which shared keys are derived.
 const SEED: &str = "store-ca.key";
+/// Takes its place once the CA is rotated: lines of `TAG SEED`, of which the first makes new keys.
+/// A key's name ends with `@TAG`, unless the tag is [`NO_TAG`].
+const SEEDS: &str = "encryption-seeds";
+const NO_TAG: &str = "-";
 /// Values per read; each may have a megabyte.
 const PAGE: i64 = 16;
 /// A pass that finds nothing to rewrite ends step 3. Only a writer with other keys needs more.
@@ -84,15 +88,34 @@ impl KeyFile {
             .with_context(|| format!("cannot write {}", self.path.display()))
     }
 
-    fn seed(&self) -> anyhow::Result<Vec<u8>> {
-        let path = self.path.with_file_name(SEED);
-        let text = fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
-        Ok(text.into_iter().filter(|byte| !byte.is_ascii_whitespace()).collect())
+    fn seeds(&self) -> anyhow::Result<String> {
+        let read = |name| {
+            let path = self.path.with_file_name(name);
+            fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))
+        };
+        // In this order, because a rotation writes them in the other.
+        let first = read(SEED);
+        if self.path.with_file_name(SEEDS).exists() {
+            return read(SEEDS);
+        }
+        Ok(format!("{NO_TAG} {}", String::from_iter(first?.split_ascii_whitespace())))
+    }
+
+    /// The seed of the shared key of this name.
+    fn seed(&self, name: &str) -> anyhow::Result<Vec<u8>> {
+        let tag = name.split_once('@').map_or(NO_TAG, |(_, tag)| tag);
+        let seeds = self.seeds()?;
+        let seed = seeds.lines().find_map(|line| line.strip_prefix(tag)?.strip_prefix(' '));
+        Ok(seed.with_context(|| format!("{SEEDS} lacks the seed of the key {name}"))?.into())
     }
 
     /// Enables encryption in `keys` with a new key that every master can derive.
     pub fn add_shared_key(&self, keys: &mut Keys, now: jiff::Timestamp) -> anyhow::Result<()> {
-        keys.activate(&Keys::new_shared_name(now)?, || self.seed())
+        let mut name = Keys::new_shared_name(now)?;
+        if let Some((tag, _)) = self.seeds()?.split_once(' ').filter(|(tag, _)| *tag != NO_TAG) {
+            name = format!("{name}@{tag}");
+        }
+        keys.activate(&name, || self.seed(&name))
     }
 
     /// Follows another master's change: has values written with this key, or else in plain text.
@@ -100,7 +123,7 @@ impl KeyFile {
         let before = self.load()?;
         let mut keys = Keys::clone(&before);
         match name {
-            Some(name) => keys.activate(name, || self.seed())?,
+            Some(name) => keys.activate(name, || self.seed(name))?,
             None => keys.disable(),
         }
         if keys.form() == before.form() {
@@ -153,7 +176,7 @@ impl KeyFile {
             if let Form::AesGcm(name) = Form::of(stored)
                 && Keys::is_shared(&name)
             {
-                Arc::make_mut(&mut keys).activate(&name, || self.seed())?;
+                Arc::make_mut(&mut keys).activate(&name, || self.seed(&name))?;
             }
             let is_ours = !keys.is_foreign(&Form::of(stored));
             is_ours.then(|| keys.decrypt(key, stored.clone())).transpose()
@@ -303,6 +326,14 @@ mod tests {
         file.write(&keys).expect("ours");
         let name = keys.names().next().expect("a key").to_owned();
         (name, file.transform_to_storage(b"/a", "value".into()).expect("encrypted"))
+    }
+
+    #[test]
+    fn after_a_rotation_of_the_ca_old_values_are_read_and_new_keys_need_the_new_seed() {
+        let [(_a, removed), (dir, kept)] = ["old", "another CA"].map(master);
+        fs::write(dir.path().join(SEEDS), "1f new\n- old\n").expect("ours");
+        assert_eq!(kept.transform_from_storage(b"/a", rotate(&removed).1), Ok("value".into()));
+        assert!(removed.transform_from_storage(b"/a", rotate(&kept).1).is_err());
     }
 
     #[test]

@@ -108,7 +108,9 @@ impl Args {
         let name = self.name.clone();
         let server = self.server.clone();
         if let Some(old) = Credential::read(local).await? {
-            let is_same = old.name == name && Fingerprint::of_pem(&old.ca).as_ref() == Some(pin);
+            let is_same = old.name == name
+                && (Fingerprint::of_pem(&old.ca).as_ref() == Some(pin)
+                    || old.trusts(&server).await);
             ensure!(
                 old.leaving.is_none() && (is_same || !old.has_joined()),
                 "this cluster is the member {} of https://{}; run `orchestrator federation leave` first",

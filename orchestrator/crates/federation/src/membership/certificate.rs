@@ -22,6 +22,7 @@ pub(super) const MEMBER_LABEL: &str = "federation.orchestrator.local/member";
 /// On a request: the labels of a new member, as a JSON object.
 pub(super) const LABELS_ANNOTATION: &str = "federation.orchestrator.local/labels";
 
+const ROOT_CA: &str = "/api/v1/namespaces/kube-public/configmaps/kube-root-ca.crt";
 const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(100);
 
@@ -37,9 +38,16 @@ pub(super) fn key_hash(public_key: &[u8]) -> String {
 
 /// The certificate of the hub's CA, in PEM.
 pub(crate) async fn ca(hub: &Api) -> Result<String, Error> {
-    let map = hub.get("/api/v1/namespaces/kube-public/configmaps/kube-root-ca.crt").await?;
+    let map = hub.get(ROOT_CA).await?;
     let pem = map.as_ref().and_then(|map| map.text("/data/ca.crt"));
     pem.map(str::to_owned).ok_or_else(|| other("the hub has not published its authority yet"))
+}
+
+/// The id of the federation, if the hub has rotated its CA; else empty.
+pub(super) async fn cluster_set(hub: &Api) -> Result<String, Error> {
+    let map = hub.get(ROOT_CA).await?;
+    let pin = map.as_ref().and_then(|map| map.annotation(join::rotation::FIRST_PIN));
+    Ok(pin.unwrap_or_default().chars().take(16).collect())
 }
 
 /// Waits for a certificate for `key`, in PEM.

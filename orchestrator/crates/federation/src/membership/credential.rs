@@ -11,6 +11,7 @@ use crate::names::{SECRET, SYSTEM_NAMESPACE};
 use crate::{Api, Error};
 use api::{Key, Object, bytes, time, x509};
 use pki::machine::Fingerprint;
+use pki::rotation::issuer;
 use tasks::Tasks;
 
 /// On the Secret while the member leaves: [`REQUESTED`], then the agent's answer [`STOPPED`].
@@ -28,6 +29,8 @@ pub(crate) struct Credential {
     pub(crate) server: String,
     pub(crate) ca: String,
     pub(crate) key: String,
+    /// The id of the federation; empty in the Secret of an earlier release.
+    pub(crate) cluster_set: String,
     /// Empty until the hub has admitted the key.
     pub(crate) certificate: String,
     pub(crate) renew_at: Timestamp,
@@ -62,14 +65,18 @@ impl Credential {
             server: data("server"),
             ca: data("ca.crt"),
             key: data("tls.key"),
+            cluster_set: data("cluster-set"),
             certificate: data("tls.crt"),
             renew_at: time::parse(&data("renew-at")).unwrap_or_default(),
             leaving: secret.annotation(LEAVING_ANNOTATION).map(str::to_owned),
         }
     }
 
-    /// The id of the federation, which lasts as long as the hub's CA.
+    /// The id of the federation, from the hub's first CA.
     pub(crate) fn cluster_set(&self) -> String {
+        if !self.cluster_set.is_empty() {
+            return self.cluster_set.clone();
+        }
         let pin = Fingerprint::of_pem(&self.ca).map(|pin| pin.to_string());
         pin.unwrap_or_default().chars().take(16).collect()
     }
@@ -80,6 +87,7 @@ impl Credential {
             ("server", &self.server),
             ("ca.crt", &self.ca),
             ("tls.key", &self.key),
+            ("cluster-set", &self.cluster_set),
             ("tls.crt", &self.certificate),
             ("renew-at", &time::seconds(self.renew_at)),
         ];
@@ -97,6 +105,23 @@ impl Credential {
         Ok(Api::Hub(component_client::Client::new(vec![self.server.clone()], tls, tasks)))
     }
 
+    /// Whether the hub has rotated its CA since the last renewal.
+    pub(crate) async fn is_outdated(&self, hub: &Api) -> bool {
+        certificate::ca(hub)
+            .await
+            .is_ok_and(|ca| ca != self.ca || issuer(&ca) != issuer(&self.certificate))
+    }
+
+    /// Whether the CA that it knows vouches for `server`, as it does for a hub with a later CA.
+    pub(crate) async fn trusts(&self, server: &str) -> bool {
+        let tasks = Tasks::new();
+        let _disconnect = tasks.token().drop_guard();
+        let Ok(hub) = Self { server: server.to_owned(), ..self.clone() }.connect(&tasks) else {
+            return false;
+        };
+        hub.get("/version").await.is_ok()
+    }
+
     /// Gets a new certificate, to be renewed after half of its life, and stores it in the Secret.
     pub(crate) async fn renew(
         &self,
@@ -109,7 +134,11 @@ impl Credential {
         let end = expiry(&certificate).ok_or_else(|| other("the certificate cannot be read"))?;
         let now = Timestamp::now();
         let renew_at = now + (end.duration_since(now) / 2).max(RENEWAL_PAUSE_MIN);
-        let renewed = Self { ca, certificate, renew_at, ..self.clone() };
+        let cluster_set = match self.has_joined() {
+            true => self.cluster_set(),
+            false => certificate::cluster_set(hub).await?,
+        };
+        let renewed = Self { ca, cluster_set, certificate, renew_at, ..self.clone() };
         local.merge(&Self::path(), &renewed.to_secret()).await?;
         Ok(renewed)
     }

@@ -107,7 +107,7 @@ async fn serve(
         controllers,
         leases.run(),
         capacity.run(),
-        send_heartbeats(&agent, &capacity, &wake, &refusals),
+        send_heartbeats(&agent, credential, &capacity, &wake, &refusals),
         renew_certificate(&agent, credential),
     );
     Ok(())
@@ -115,13 +115,14 @@ async fn serve(
 
 async fn send_heartbeats(
     agent: &Agent,
+    credential: &Credential,
     capacity: &Tracker,
     wake: &Notify,
     is_refused: &watch::Sender<bool>,
 ) {
     let mut has_failed = false;
     loop {
-        let result = heartbeat(agent, capacity).await;
+        let result = heartbeat(agent, credential, capacity).await;
         let failure = result.as_ref().err().map(Error::code);
         is_refused.send_replace(matches!(failure, Some(Some(401 | 403))));
         match &result {
@@ -137,7 +138,7 @@ async fn send_heartbeats(
 /// The error of a member's request to its hub, with the remedy.
 pub(crate) fn explain(error: &Error) -> String {
     let cause = match error.code() {
-        Some(401) => "this cluster's certificate has expired",
+        Some(401) => "this cluster's certificate has expired, or the hub has rotated its CA",
         Some(403) => "the hub has removed this cluster, or does not know it",
         _ => return error.message(),
     };
@@ -145,13 +146,19 @@ pub(crate) fn explain(error: &Error) -> String {
 }
 
 /// Renews the Lease if the member's own API works, and returns the time until the next renewal.
-async fn heartbeat(agent: &Agent, capacity: &Tracker) -> Result<Duration, Error> {
+async fn heartbeat(
+    agent: &Agent,
+    credential: &Credential,
+    capacity: &Tracker,
+) -> Result<Duration, Error> {
     let own = |error| Error::Other(format!("this cluster's own API fails: {error}"));
     // Unlike the version, an object needs the cluster's store.
     agent.local.get(&NAMESPACE.path(&Key::cluster(SYSTEM_NAMESPACE))).await.map_err(own)?;
     let version = agent.local.get("/version").await.map_err(own)?;
     let version = version.as_ref().and_then(|info| info.text("/gitVersion")).unwrap_or_default();
     let mut patch = json!({"spec": {"renewTime": api::time::micros(Timestamp::now())}});
+    patch["metadata"]["annotations"][join::rotation::MEMBER_ISSUER] =
+        pki::rotation::issuer(&credential.certificate).into();
     if timeout(REPORT_TIMEOUT, capacity.synced()).await.is_ok() {
         let mut report = capacity.report();
         report.insert("version".to_owned(), version.to_owned());
@@ -165,7 +172,7 @@ async fn heartbeat(agent: &Agent, capacity: &Tracker) -> Result<Duration, Error>
 /// Success changes the Secret, which starts a new session.
 async fn renew_certificate(agent: &Agent, credential: &Credential) {
     loop {
-        if credential.renew_at <= Timestamp::now() {
+        if credential.renew_at <= Timestamp::now() || credential.is_outdated(&agent.hub).await {
             match credential.renew(&agent.hub, &agent.local, &BTreeMap::new()).await {
                 Ok(_) => return,
                 Err(error) => logging::warn!("cannot renew the certificate: {}", explain(&error)),

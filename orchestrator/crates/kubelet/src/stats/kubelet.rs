@@ -149,7 +149,10 @@ fn certificates(page: &mut Page, shared: &Shared) {
     let help = "Time until the certificate expires; infinite if there is none.";
     for (name, pem) in [
         ("kubelet_certificate_manager_client_ttl_seconds", client_certificate.as_ref()),
-        ("kubelet_certificate_manager_server_ttl_seconds", Some(&shared.config.tls.certificate)),
+        (
+            "kubelet_certificate_manager_server_ttl_seconds",
+            Some(&shared.config.current_tls().certificate),
+        ),
     ] {
         let left = pem.and_then(|pem| not_after(pem)).map(|end| end - Timestamp::now().as_second());
         page.sample(name, help, &[], left.map_or(f64::INFINITY, |seconds| seconds as f64));

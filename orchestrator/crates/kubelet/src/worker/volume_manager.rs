@@ -40,6 +40,8 @@ pub(super) struct VolumeManager {
     /// ConfigMaps and Secrets, from the first time a container is started.
     references: Option<References>,
     tokens: Tokens,
+    /// Notifies when another key signs tokens.
+    token_key: Option<watch::Receiver<String>>,
     certificates: Certificates,
     /// Notifies when trust bundles may have changed, if the pod mounts any.
     trust_bundles: Option<watch::Receiver<i64>>,
@@ -60,6 +62,7 @@ impl VolumeManager {
             let all = references(pod.spec());
             self.references = Some(pod.shared().configs.follow(pod.namespace(), all).await?);
         }
+        self.token_key.get_or_insert_with(|| pod.shared().config.rotated.token_key.subscribe());
         self.tokens.renew(pod).await;
         let due_ms = self.certificates.renew(pod).await;
         self.refresh_ms = self.refresh_ms.into_iter().chain(due_ms).min();
@@ -144,6 +147,7 @@ impl VolumeManager {
     pub(super) async fn changed(&mut self) {
         let trust_bundles = async { self.trust_bundles.as_mut()?.changed().await.ok() };
         let published = async { self.published.as_mut()?.changed().await.ok() };
+        let token_key = async { self.token_key.as_mut()?.changed().await.ok() };
         let references = async {
             match &mut self.references {
                 Some(references) => references.changed().await,
@@ -155,6 +159,7 @@ impl VolumeManager {
             Some(()) = self.certificates.changed() => {}
             Some(()) = trust_bundles => {}
             Some(()) = published => {}
+            Some(()) = token_key => self.tokens.make_all_due(),
         }
     }
 

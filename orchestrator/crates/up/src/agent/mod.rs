@@ -7,6 +7,7 @@
 mod credentials;
 mod holder;
 mod masters;
+mod rotation;
 
 use std::net::IpAddr;
 
@@ -151,6 +152,7 @@ impl<'a> Agent<'a> {
                 }
                 Err(refusal) => Err(refusal.into()),
             },
+            never = rotation::follow(&setup, &context, &client) => match never {},
             mode = self.signals.next() => {
                 notify::stopping();
                 stages.stop(mode, &mut self.signals, progress).await;
@@ -227,6 +229,7 @@ fn node_keys(credentials: &Credentials, renewal: &Renewal<'_>) -> NodeKeys {
         ca: credentials.ca.clone(),
         token_keys: SigningKeys::none(),
         status,
+        rotated: kubelet::Rotated::default(),
     }
 }
 

@@ -5,14 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::TcpListener;
-use tokio::sync::watch;
 
 use super::{Stage, access, pem};
-use api::user;
-use apiserver::{Pem, StaticToken};
+use crate::master::keys::LiveKeys;
 use flags::{ApiFlags, SigningFlags};
 use pki::{Pki, Role};
-use registry::{Actor, Registry};
+use registry::Registry;
 
 /// What the API server is started with.
 pub(crate) struct ApiServer<'a> {
@@ -32,8 +30,8 @@ pub(crate) struct OnMaster {
     pub(crate) ip: Option<IpAddr>,
     pub(crate) is_store_embedded: bool,
     pub(crate) admin_paths: Vec<Arc<dyn apiserver::AdminPath>>,
-    /// Its certificate, which follows the cluster's settings.
-    pub(crate) identities: Option<watch::Receiver<Pem>>,
+    /// Its certificates, which follow the cluster's settings and rotations.
+    pub(crate) keys: Option<Arc<LiveKeys>>,
     /// Refuses writes on a full disk.
     pub(crate) guard: Option<apiserver::Guard>,
 }
@@ -46,6 +44,15 @@ impl ApiServer<'_> {
         listener: TcpListener,
     ) -> anyhow::Result<()> {
         let Self { flags, signing, pki, advertise, master } = self;
+        let registrar = join::Registrar::new(pki, signing.cluster_signing_duration)?;
+        let (registrar, credentials) = match master.keys {
+            Some(keys) => (registrar.following(keys.issuer.subscribe()), keys.api_server.clone()),
+            None => {
+                let fixed = apiserver::Credentials::default();
+                fixed.replace(pki, &registrar.kubelet_ca_pem())?;
+                (registrar, fixed)
+            }
+        };
         let config = apiserver::Config {
             listeners: vec![listener],
             identity: pem(pki.identity(Role::Apiserver)?),
@@ -57,17 +64,18 @@ impl ApiServer<'_> {
             ca: pki.ca_pem.clone(),
             oidc: access::oidc(&flags.access)?,
             audit: access::audit(&flags.access)?,
-            tokens: vec![admin_token(pki)],
+            tokens: Vec::new(),
             token_keys: pki.token_keys.clone(),
             registry,
             advertise,
             compact_every: Duration::from_secs(flags.compaction_interval),
-            registrar: Some(join::Registrar::new(pki, signing.cluster_signing_duration)?),
+            registrar: Some(registrar),
             admin_paths: master.admin_paths,
             machine_name: master.name,
             machine_ip: master.ip,
             is_store_embedded: master.is_store_embedded,
-            identities: master.identities,
+            identities: None,
+            credentials,
             history_retention: flags.history.retention(),
             is_flow_control_disabled: flags.flow_control.is_disabled(),
             guard: master.guard,
@@ -75,10 +83,4 @@ impl ApiServer<'_> {
         stage.spawn("API server", apiserver::run(config, stage.token()));
         Ok(())
     }
-}
-
-/// The token that stands for the person who runs the cluster.
-fn admin_token(pki: &Pki) -> StaticToken {
-    let user = Actor::new("kubernetes-admin", &[user::MASTERS]);
-    StaticToken { token: pki.admin_token.clone(), user }
 }

@@ -29,13 +29,14 @@ pub(crate) struct Controllers<'a> {
     /// Published in every namespace.
     pub(crate) root_ca: String,
     pub(crate) signer: Option<pki::Signer>,
+    pub(crate) rotated: Option<tokio::sync::watch::Receiver<controllers::Authority>>,
     pub(crate) token_keys: SigningKeys,
     pub(crate) is_hub: bool,
 }
 
 impl Controllers<'_> {
     pub(crate) fn start(self, stage: &Stage, context: &Context) -> anyhow::Result<()> {
-        let Self { flags, signing, root_ca, signer, token_keys, is_hub } = self;
+        let Self { flags, signing, root_ca, signer, rotated, token_keys, is_hub } = self;
         let signer = signer.map(|signer| signer.with_duration(signing.cluster_signing_duration));
         let mut grace_periods = GracePeriods::default();
         if let Some(period) = flags.node_monitor_grace_period {
@@ -43,7 +44,8 @@ impl Controllers<'_> {
         }
         let context = context.clone();
         monitoring::expose(stage, &CONTROLLERS, &context)?;
-        let config = controllers::Config { root_ca, token_keys, signer, grace_periods, is_hub };
+        let config =
+            controllers::Config { root_ca, token_keys, signer, rotated, grace_periods, is_hub };
         stage.spawn("controllers", controllers::run(context, config));
         Ok(())
     }

@@ -36,6 +36,7 @@ pub(crate) struct NodeKeys {
     pub(crate) ca: String,
     pub(crate) token_keys: SigningKeys,
     pub(crate) status: kubelet::CredentialStatus,
+    pub(crate) rotated: kubelet::Rotated,
 }
 
 impl NodeKeys {
@@ -48,7 +49,17 @@ impl NodeKeys {
             ca: pki.ca_pem.clone(),
             token_keys: pki.token_keys.clone(),
             status: kubelet::CredentialStatus::default(),
+            rotated: kubelet::Rotated::default(),
         })
+    }
+
+    pub(crate) fn tls(&self) -> ServerTls {
+        ServerTls {
+            certificate: self.certificate.clone(),
+            key: self.key.clone(),
+            client_ca: self.ca.clone(),
+            admitted: [KUBELET_CLIENT.to_owned()].into(),
+        }
     }
 }
 
@@ -106,12 +117,8 @@ impl Kubelet<'_> {
             dns: self.dns,
             api_service: (api_service, API_SERVICE_PORT),
             token_keys: self.keys.token_keys.clone(),
-            tls: ServerTls {
-                certificate: self.keys.certificate.clone(),
-                key: self.keys.key.clone(),
-                client_ca: self.keys.ca.clone(),
-                admitted: [KUBELET_CLIENT.to_owned()].into(),
-            },
+            tls: self.keys.tls(),
+            rotated: self.keys.rotated.clone(),
             pod_manifest_path: flags.pods.manifest_path()?,
             shutdown: flags.pods.shutdown_periods()?,
             node,

@@ -26,6 +26,7 @@ use store_client::{Range, Store, Txn};
 
 /// Exists in the store of a hub.
 const HUB_KEY: &str = "/orchestrator/federation-hub";
+const RETRY: Duration = Duration::from_secs(1);
 const GRACE_PERIOD: Duration = Duration::from_secs(40);
 
 /// Refuses a node in the data directory of a hub, and a hub in that of an ordinary cluster.
@@ -72,12 +73,12 @@ pub(super) async fn start_hub(
     context: &Context,
     stage: &Stage,
 ) -> anyhow::Result<()> {
-    let api = own_api(setup, address)?()?;
-    federation::hub::install(&api).await;
+    let mut own = OwnApi::new(setup, address);
+    federation::hub::install(&own.connect()?).await;
     let grace_period = setup.config.flags.hub.member_grace_period.unwrap_or(GRACE_PERIOD);
     let metrics = context.metrics().clone();
-    let run = move || federation::hub::run(api.clone(), grace_period, metrics.clone());
-    stage.spawn("federation hub", lead(context.separate(), "federation-hub", run));
+    let run = move |api| federation::hub::run(api, grace_period, metrics.clone());
+    stage.spawn("federation hub", lead(context.separate(), "federation-hub", own, run));
     Ok(())
 }
 
@@ -87,7 +88,7 @@ pub(super) fn start_agent(
     address: SocketAddr,
     context: &Context,
     stage: &Stage,
-) -> anyhow::Result<()> {
+) {
     let settings = &setup.membership.settings;
     let network = PodNetwork {
         cluster_cidr: settings.cluster_cidr,
@@ -98,48 +99,69 @@ pub(super) fn start_agent(
             Transport::Cni => None,
         },
     };
-    let connect = own_api(setup, address)?;
+    let own = OwnApi::new(setup, address);
     let context = context.separate();
     stage.spawn("federation agent", async move {
         let namespaces = context.caches.get::<Namespace>();
         let key = Key::cluster(SYSTEM_NAMESPACE);
         let joined = wait_until(&namespaces, || namespaces.get(&key).is_some());
         if context.token().run_until_cancelled(joined).await.is_some() {
-            let api = connect()?;
             let metrics = context.metrics().clone();
-            let run = move || federation::agent::run(api.clone(), Some(network), metrics.clone());
-            lead(context, "federation-agent", run).await?;
+            let run = move |api| federation::agent::run(api, Some(network), metrics.clone());
+            lead(context, "federation-agent", own, run).await?;
         }
         anyhow::Ok(())
     });
-    Ok(())
 }
 
-/// Runs `work` anew in each term of this master.
+/// Runs `work` anew in each term of this master, and with each new certificate.
 async fn lead(
     context: Context,
     election: &'static str,
-    work: impl Fn() -> BoxFuture<'static, ()>,
+    own: OwnApi,
+    work: impl Fn(Api) -> BoxFuture<'static, ()>,
 ) -> Result<(), Infallible> {
+    let work = &work;
     let term = |term: tokio_util::sync::CancellationToken| {
-        let work = term.run_until_cancelled_owned(work());
+        let mut own = own.clone();
         async move {
-            work.await;
+            while !term.is_cancelled() {
+                let running = match own.connect() {
+                    Ok(api) => work(api),
+                    Err(error) => {
+                        logging::warn!("cannot use the administrator's certificate: {error:#}");
+                        Box::pin(tokio::time::sleep(RETRY))
+                    }
+                };
+                tokio::select! {
+                    () = running => {}
+                    Ok(()) = own.pki.changed() => {}
+                    () = term.cancelled() => {}
+                }
+            }
             Ok(())
         }
     };
     context.lead(election, term).await
 }
 
-/// Makes a client of this master's own API server, which listens at `address`.
-fn own_api(
-    setup: &Setup<'_>,
-    mut address: SocketAddr,
-) -> anyhow::Result<impl FnOnce() -> Result<Api, federation::Error> + use<>> {
-    if address.ip().is_unspecified() {
-        address.set_ip(IpAddr::from([127, 0, 0, 1]));
+/// Makes clients of this master's own API server.
+#[derive(Clone)]
+struct OwnApi {
+    address: SocketAddr,
+    pki: tokio::sync::watch::Receiver<pki::Pki>,
+}
+
+impl OwnApi {
+    fn new(setup: &Setup<'_>, mut address: SocketAddr) -> Self {
+        if address.ip().is_unspecified() {
+            address.set_ip(IpAddr::from([127, 0, 0, 1]));
+        }
+        Self { address, pki: setup.keys.pki.subscribe() }
     }
-    let ca = setup.pki.ca_pem.clone();
-    let admin = setup.pki.identity(pki::Role::Admin)?;
-    Ok(move || Api::with_identity(address, &ca, &admin))
+
+    fn connect(&mut self) -> anyhow::Result<Api> {
+        let pki = self.pki.borrow_and_update().clone();
+        Ok(Api::with_identity(self.address, &pki.server_ca_pem, &pki.identity(pki::Role::Admin)?)?)
+    }
 }

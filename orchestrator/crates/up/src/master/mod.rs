@@ -5,6 +5,7 @@
 //! | `start` | the order in which the components start |
 //! | `settings`, `shared_flags`, `range_change` | the flags against what the cluster has stored |
 //! | `exposure`, `tunnels`, `vip` | ingress and load balancers; the way to other masters; their shared address |
+//! | `keys`, `rotation` | new certificates and keys for the running components |
 //! | `federating` | a federation's hub, or a member's agent |
 //! | `reserve` | runs all of it again after a full disk |
 
@@ -15,6 +16,8 @@ mod range_change;
 mod exposure;
 mod tunnels;
 mod vip;
+pub(crate) mod keys;
+mod rotation;
 pub(crate) mod federating;
 pub(crate) mod reserve;
 
@@ -25,6 +28,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 
+use self::keys::LiveKeys;
 use self::start::{Listeners, Setup};
 use crate::components::stages::Stages;
 use crate::failure::{StoreStopped, is_for_lack_of_quorum, is_for_lack_of_space};
@@ -295,7 +299,7 @@ impl<'a> Master<'a> {
         let masters = self.membership.as_ref().map(|own| own.masters.clone()).unwrap_or_default();
         let node_ip = addresses::address_towards(&masters, self.ranges, fixed_ip, None)
             .context("cannot list this machine's addresses")?;
-        let pki = self.certificates(&host_name)?;
+        let pki = self.certificates(self.config, &host_name)?.1;
         let watch = HostWatch {
             host_name,
             node_ip,
@@ -319,7 +323,7 @@ impl<'a> Master<'a> {
         let config = &shared_flags::effective(self.config, &membership.settings.flags.values)?;
         let data_dir = self.data.path();
         // The pod range and the settings may have brought further names.
-        let pki = &self.certificates(&watch.host_name)?;
+        let (keys, pki) = &self.certificates(config, &watch.host_name)?;
         let kubeconfig = self.write_kubeconfig(pki, progress)?;
         self.write_record(backend, &kubeconfig)?;
         self.has_context = true;
@@ -332,6 +336,7 @@ impl<'a> Master<'a> {
             footprint: &self.footprint,
             pki,
             advertise: advertised(config, membership, node_ip),
+            keys,
             node_ip,
             members: Arc::new(members::Service::new(&backend.store, member)),
             is_hub: self.is_hub,
@@ -365,6 +370,7 @@ impl<'a> Master<'a> {
             removal = member.monitor(&backend.store) => Err(removal),
             never = member.discover(backend, false) => match never {},
             change = Box::pin(turn) => Ok(Outcome::Restart(change)),
+            never = rotation::follow(&setup, backend, &kubeconfig) => match never {},
             never = shared_keys::follow(&backend.store, data_dir) => match never {},
             change = watch.changed(&mut self.overlaps) => Ok(Outcome::Restart(change)),
             mode = self.signals.next() => {
@@ -443,29 +449,28 @@ impl<'a> Master<'a> {
         format!("cannot write to data directory {}", self.data.path().display())
     }
 
-    fn certificates(&self, host_name: &str) -> anyhow::Result<Pki> {
-        let config = self.config;
+    fn certificates(
+        &self,
+        config: &Config,
+        host_name: &str,
+    ) -> anyhow::Result<(Arc<LiveKeys>, Pki)> {
         let mut names =
             addresses::names(host_name, &config.node_name, self.ranges, config.api.ip())
                 .context("cannot list this machine's addresses")?;
         names.addresses.push(bridge(self.pod_cidr()));
         let known = self.membership.as_ref().map(|known| settings::api_names(&known.settings));
         let sans = [self.config.flags.api.tls_san.clone(), known.unwrap_or_default()].concat();
-        let now = time::OffsetDateTime::now_utc();
-        Ok(Pki::open(&self.data.path().join("pki"), &names, &sans, now)?)
+        LiveKeys::open(
+            self.data.path().join("pki"),
+            names,
+            sans,
+            config.flags.signing.cluster_signing_duration,
+        )
     }
 
     /// Writes the kubeconfig; returns its path and context.
     fn write_kubeconfig(&self, pki: &Pki, progress: &Progress) -> anyhow::Result<KubeconfigEntry> {
-        let admin = pki.identity(Role::Admin)?;
-        let api = self.config.api;
-        let host = if api.ip().is_unspecified() { IpAddr::from([127, 0, 0, 1]) } else { api.ip() };
-        let entry = Entry {
-            server: format!("https://{}", SocketAddr::new(host, api.port())),
-            ca_pem: pki.ca_pem.clone(),
-            cert_pem: admin.cert_pem,
-            key_pem: pki::to_sec1(&admin.key_pem).unwrap_or(admin.key_pem),
-        };
+        let entry = kubeconfig_entry(self.config, pki)?;
         let target =
             kubeconfig::locate(self.config.flags.kubeconfig.as_deref(), &Caller::from_env());
         if let Some(written) = self.record.kubeconfig.as_ref().filter(|_| self.has_context) {
@@ -504,6 +509,18 @@ impl<'a> Master<'a> {
         }
         Ok(())
     }
+}
+
+fn kubeconfig_entry(config: &Config, pki: &Pki) -> anyhow::Result<Entry> {
+    let admin = pki.identity(Role::Admin)?;
+    let api = config.api;
+    let host = if api.ip().is_unspecified() { IpAddr::from([127, 0, 0, 1]) } else { api.ip() };
+    Ok(Entry {
+        server: format!("https://{}", SocketAddr::new(host, api.port())),
+        ca_pem: pki.server_ca_pem.clone(),
+        cert_pem: admin.cert_pem,
+        key_pem: pki::to_sec1(&admin.key_pem).unwrap_or(admin.key_pem),
+    })
 }
 
 async fn start_store(

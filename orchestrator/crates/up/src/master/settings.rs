@@ -13,27 +13,24 @@
 
 use std::convert::Infallible;
 use std::fmt::Display;
-use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::ensure;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use super::keys::LiveKeys;
 use super::shared_flags;
 use super::start::Setup;
-use crate::components::pem;
-use apiserver::Pem;
 use flags::ResolverFlags;
 use flags::config::Config;
-use host::addresses;
 use host::progress::Progress;
 use host::ranges::Ranges;
 use host::record::Record;
 use join::cluster_flags::{API_VIP, ClusterFlags, POD_NETWORK, VXLAN_PORT, Values};
 use join::version::{self, Version};
 use join::{Membership, Settings, Transport};
-use pki::{Names, Pki, Role};
 use registry::key;
 use store_client::{Range, Store};
 
@@ -122,25 +119,17 @@ pub(super) fn api_names(settings: &Settings) -> Vec<String> {
 /// Follows the settings in the store, and issues the API server's certificate for new names.
 pub(super) struct Follower {
     store: Store,
-    pki_dir: PathBuf,
-    names: Names,
+    keys: Arc<LiveKeys>,
     pub(super) settings: watch::Sender<Settings>,
-    pub(super) identity: watch::Sender<Pem>,
 }
 
 impl Follower {
-    pub(super) fn new(setup: &Setup<'_>, store: Store) -> anyhow::Result<Self> {
-        let Setup { config, ranges, membership, pki, .. } = *setup;
-        let mut names =
-            addresses::names(&host::name()?, &config.node_name, ranges, config.api.ip())?;
-        names.addresses.push(setup.advertise.ip());
-        Ok(Self {
+    pub(super) fn new(setup: &Setup<'_>, store: Store) -> Self {
+        Self {
             store,
-            pki_dir: config.data_dir.join("pki"),
-            names,
-            settings: watch::Sender::new(membership.settings.clone()),
-            identity: watch::Sender::new(pem(pki.identity(Role::Apiserver)?)),
-        })
+            keys: Arc::clone(setup.keys),
+            settings: watch::Sender::new(setup.membership.settings.clone()),
+        }
     }
 
     pub(super) async fn run(self, stop: CancellationToken) -> Result<(), Infallible> {
@@ -156,9 +145,12 @@ impl Follower {
     async fn follow_one_change(&self) -> anyhow::Result<()> {
         let known = self.settings.borrow().clone();
         let new = known.changed(&self.store).await?;
-        let now = time::OffsetDateTime::now_utc();
-        let pki = Pki::open(&self.pki_dir, &self.names, &api_names(&new), now)?;
-        self.identity.send_replace(pem(pki.identity(Role::Apiserver)?));
+        let names = api_names(&new);
+        let rename = |api_sans: &mut Vec<String>| {
+            *api_sans = names;
+            Ok(())
+        };
+        self.keys.reload(rename).await?;
         self.settings.send_replace(new);
         Ok(())
     }

@@ -3,6 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use super::keys::LiveKeys;
 use super::settings::Follower;
 use super::{exposure, federating, range_change, reserve, tunnels, vip};
 use crate::components::api_server::{ApiServer, OnMaster};
@@ -34,7 +35,9 @@ pub(super) struct Setup<'a> {
     /// This machine's subnet of the pod range, and the cluster's settings.
     pub(super) membership: &'a Membership,
     pub(super) footprint: &'a Footprint,
+    /// As it is at the start.
     pub(super) pki: &'a Pki,
+    pub(super) keys: &'a Arc<LiveKeys>,
     /// Where the `kubernetes` Service leads to.
     pub(super) advertise: SocketAddr,
     pub(super) node_ip: IpAddr,
@@ -70,7 +73,8 @@ impl Setup<'_> {
         let controllers = Controllers {
             flags: &config.flags.controllers,
             signing: config.flags.signing,
-            root_ca: self.pki.ca_pem.clone(),
+            root_ca: self.pki.server_ca_pem.clone(),
+            rotated: Some(self.keys.authority.subscribe()),
             signer: self.pki.signer(),
             token_keys: self.pki.token_keys.clone(),
             is_hub: self.is_hub,
@@ -96,14 +100,20 @@ impl Setup<'_> {
         if self.is_hub {
             return Box::pin(federating::start_hub(self, api, &of_controllers, control)).await;
         }
-        federating::start_agent(self, api, &of_controllers, control)?;
+        federating::start_agent(self, api, &of_controllers, control);
         let Some(listener) = &listeners.kubelet else {
             return exposure::start_for_other_nodes(self, &context, control);
         };
         exposure::start(self, &context, control);
         let node = self.node()?;
         let edge = stages.edge.context(registry);
-        tunnels::start(&stages.edge, &node, self.pki, &edge, listener.local_addr()?.port())?;
+        tunnels::start(
+            &stages.edge,
+            &node,
+            self.keys.pki.subscribe(),
+            &edge,
+            listener.local_addr()?.port(),
+        )?;
         let state = Box::pin(node.start(stages, &edge, share(listener)?)).await?;
         progress.done("node", &state);
         Ok(())
@@ -117,7 +127,7 @@ impl Setup<'_> {
         listeners: &Listeners,
     ) -> anyhow::Result<()> {
         let config = self.config;
-        let follower = Follower::new(self, registry.store().clone())?;
+        let follower = Follower::new(self, registry.store().clone());
         data_dir::record_api_address(&config.data_dir, listeners.api.local_addr()?);
         let server = ApiServer {
             flags: &config.flags.api,
@@ -129,7 +139,7 @@ impl Setup<'_> {
                 ip: Some(self.api_for_machines().ip()),
                 is_store_embedded: config.has_embedded_store(),
                 admin_paths: vec![self.members.clone()],
-                identities: Some(follower.identity.subscribe()),
+                keys: Some(Arc::clone(self.keys)),
                 guard: config
                     .has_embedded_store()
                     .then(|| reserve::guard(&config.node_name, &config.data_dir)),
@@ -166,7 +176,7 @@ impl Setup<'_> {
     }
 
     /// Where other machines reach the API server.
-    fn api_for_machines(&self) -> SocketAddr {
+    pub(super) fn api_for_machines(&self) -> SocketAddr {
         let api = self.config.api;
         if addresses::is_specific(api.ip()) {
             api
@@ -186,7 +196,7 @@ impl Setup<'_> {
     /// The settings of this master's own node.
     pub(super) fn node(&self) -> anyhow::Result<NodeSetup<'_>> {
         let Self { config, membership, footprint, node_ip, pki, .. } = *self;
-        let keys = NodeKeys::of_master(pki)?;
+        let keys = NodeKeys { rotated: self.keys.kubelet.clone(), ..NodeKeys::of_master(pki)? };
         Ok(NodeSetup { config, membership, footprint, node_ip, keys })
     }
 }

@@ -13,13 +13,20 @@ use controller_runtime::{Cache, Context};
 pub(super) fn start(
     stage: &Stage,
     node: &NodeSetup<'_>,
-    pki: &pki::Pki,
+    mut pki: tokio::sync::watch::Receiver<pki::Pki>,
     context: &Context,
     port: u16,
 ) -> anyhow::Result<()> {
-    let identity = pki.identity(pki::Role::Kubelet)?;
-    let tls = component_client::tls(&pki.ca_pem, &identity.cert_pem, &identity.key_pem)?;
-    let client = component_client::Client::new(Vec::new(), tls, &stage.tasks);
+    let client = component_client::Client::new(Vec::new(), tls(&pki.borrow())?, &stage.tasks);
+    let renewed = client.clone();
+    stage.tasks.spawn_transient(Box::pin(async move {
+        while pki.changed().await.is_ok() {
+            match tls(&pki.borrow()) {
+                Ok(tls) => renewed.set_tls(tls),
+                Err(error) => logging::warn!("the tunnels keep their certificate: {error:#}"),
+            }
+        }
+    }));
     node.start_tunnel(stage, &client, port);
 
     let slices: Cache<EndpointSlice> = context.caches.get();
@@ -33,6 +40,11 @@ pub(super) fn start(
         }
     }));
     Ok(())
+}
+
+fn tls(pki: &pki::Pki) -> anyhow::Result<component_client::TlsConfig> {
+    let identity = pki.identity(pki::Role::Kubelet)?;
+    Ok(component_client::tls(&pki.ca_pem, &identity.cert_pem, &identity.key_pem)?)
 }
 
 /// The API servers of the other masters. A single one is this master's, at whatever address.

@@ -39,8 +39,10 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 const HEAD_BYTES_MAX: usize = 64 << 10;
 const TEXT: &str = "text/plain; charset=utf-8";
 
-/// What a port with HTTPS needs.
+/// What a port with HTTPS needs. It is read again for each connection, to follow a rotation.
+#[derive(Clone)]
 pub(super) struct Security {
+    dir: std::path::PathBuf,
     acceptor: TlsAcceptor,
     token_keys: SigningKeys,
 }
@@ -65,7 +67,23 @@ impl Security {
             .with_safe_default_protocol_versions()?
             .with_no_client_auth()
             .with_single_cert(chain, key)?;
-        Ok(Self { acceptor: Arc::new(config).into(), token_keys: pki::token_keys(pki)? })
+        Ok(Self {
+            dir: pki.to_owned(),
+            acceptor: Arc::new(config).into(),
+            token_keys: pki::token_keys(pki)?,
+        })
+    }
+
+    /// While the files are being replaced, those of the start serve.
+    async fn acceptor(&self) -> TlsAcceptor {
+        let known = self.clone();
+        let read = tokio::task::spawn_blocking(move || {
+            Self::read(&known.dir).inspect(|now| known.token_keys.replace(&now.token_keys))
+        });
+        match read.await {
+            Ok(Ok(now)) => now.acceptor,
+            _ => self.acceptor.clone(),
+        }
     }
 }
 
@@ -98,7 +116,7 @@ impl Server {
     /// A failure is the client's, and is not logged.
     async fn serve(self: Arc<Self>, stream: TcpStream) -> anyhow::Result<()> {
         let stream = match &self.security {
-            Some(security) => Either::Left(security.acceptor.accept(stream).await?),
+            Some(security) => Either::Left(security.acceptor().await.accept(stream).await?),
             None => Either::Right(stream),
         };
         let service = service_fn(|request: http::Request<hyper::body::Incoming>| {

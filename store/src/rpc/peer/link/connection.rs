@@ -21,10 +21,10 @@ use tokio_rustls::TlsStream;
 use tokio_util::either::Either;
 
 use super::super::{PeerService, address, admit, sender};
-use super::LinkId;
 use super::callee::Callee;
 use super::caller::Link;
 use super::frames::{Flush, FrameReader, encode};
+use super::{LinkId, drain};
 use crate::rpc::Member;
 use crate::socket::{self, Stream};
 use crate::tasks::Tasks;
@@ -83,13 +83,18 @@ impl Connection {
     pub(super) fn spawn(self) -> oneshot::Receiver<()> {
         let (open, closed) = oneshot::channel();
         let runtime = self.member.raft.runtime().clone();
+        let (own, drains) = (Arc::clone(&self.member), self.member.drains.subscribe());
         let _raft_thread = runtime.enter();
         Tasks::new().spawn("link", async move {
             let links = self.member.links.clone();
             let id = self.id;
             let link = Arc::default();
             let _open = (open, links.insert(id, &link));
-            let Err(error) = self.serve(&link).await;
+            let error = tokio::select! {
+                biased;
+                Err(error) = self.serve(&link) => error,
+                error = drain::drained(&own, id, &link, drains) => error,
+            };
             let member = format!("{:x}", id.peer);
             let lane = id.lane;
             tracing::info!(member, ?lane, %error, "lost a link to another member");
@@ -135,6 +140,9 @@ impl Connection {
                 frame = reader.next(&mut from) => {
                     let frame = frame?;
                     match frame.body {
+                        Some(Body::Hello(hello)) if drain::is_announced(&hello) => {
+                            member.links.withdraw(link);
+                        }
                         Some(Body::Hello(hello)) => {
                             // The peer may have been removed meanwhile.
                             admit_hello(&member, &hello)?;
@@ -171,7 +179,7 @@ fn keepalive_ms(member: &Member) -> u32 {
     u32::try_from(member.election_timeout.as_millis().div_ceil(2)).unwrap_or(u32::MAX)
 }
 
-fn hello(member: &Member, to: u64, lane: Lane, padding: usize) -> Body {
+pub(super) fn hello(member: &Member, to: u64, lane: Lane, padding: usize) -> Body {
     let mut headers = HeaderMap::new();
     address(&mut headers, member.cluster.versions, member.ids, to, Some(member.peers.history()));
     let text = |value: &http::HeaderValue| value.to_str().expect("they are numbers").to_owned();

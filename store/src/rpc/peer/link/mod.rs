@@ -14,6 +14,7 @@ mod connection;
 mod frames;
 mod caller;
 mod callee;
+mod drain;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -78,7 +79,7 @@ struct Open {
 
 impl Drop for Open {
     fn drop(&mut self) {
-        self.links.0.send_modify(|links| links.retain(|_, link| !Arc::ptr_eq(link, &self.link)));
+        self.links.withdraw(&self.link);
         self.link.close();
     }
 }

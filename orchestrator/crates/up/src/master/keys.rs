@@ -1,0 +1,97 @@
+//! Hands a master's certificates and keys to its running components, whenever they change.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use crate::components::node::NodeKeys;
+use controllers::Authority;
+use pki::jwt::SigningKeys;
+use pki::machine::NodeIssuer;
+use pki::{Names, Pki};
+
+/// What each component follows.
+pub(crate) struct LiveKeys {
+    dir: PathBuf,
+    names: Names,
+    /// The API server's further names. Locked during a reload, so that the last one counts.
+    api_sans: Mutex<Vec<String>>,
+    signing_duration: Duration,
+    /// Every component has a clone of these.
+    token_keys: SigningKeys,
+    pub(crate) api_server: apiserver::Credentials,
+    pub(crate) issuer: watch::Sender<NodeIssuer>,
+    pub(super) authority: watch::Sender<Authority>,
+    pub(super) kubelet: kubelet::Rotated,
+    /// For this master's clients of the API.
+    pub(super) pki: watch::Sender<Pki>,
+}
+
+impl LiveKeys {
+    /// Opens the directory. The components must be started with the returned [`Pki`].
+    pub(super) fn open(
+        dir: PathBuf,
+        names: Names,
+        api_sans: Vec<String>,
+        signing_duration: Duration,
+    ) -> anyhow::Result<(Arc<Self>, Pki)> {
+        let pki = Pki::open(&dir, &names, &api_sans, time::OffsetDateTime::now_utc())?;
+        let keys = Self {
+            issuer: watch::Sender::new(NodeIssuer::open(&dir)?),
+            dir,
+            names,
+            api_sans: Mutex::new(api_sans),
+            signing_duration,
+            token_keys: pki.token_keys.clone(),
+            api_server: apiserver::Credentials::default(),
+            authority: watch::Sender::new(authority(&pki, signing_duration)),
+            kubelet: kubelet::Rotated::default(),
+            pki: watch::Sender::new(pki.clone()),
+        };
+        keys.publish(&pki)?;
+        Ok((Arc::new(keys), pki))
+    }
+
+    /// Runs `change`, which may edit the files and the API server's names. Then issues what has
+    /// become stale, and has the components use it.
+    pub(super) async fn reload(
+        self: &Arc<Self>,
+        change: impl FnOnce(&mut Vec<String>) -> Result<(), pki::Error> + Send + 'static,
+    ) -> anyhow::Result<Pki> {
+        let keys = Arc::clone(self);
+        let reload = move || {
+            let mut api_sans = keys.api_sans.lock();
+            change(&mut api_sans)?;
+            let pki =
+                Pki::open(&keys.dir, &keys.names, &api_sans, time::OffsetDateTime::now_utc())?;
+            keys.publish(&pki).map(|()| pki)
+        };
+        tokio::task::spawn_blocking(reload).await?
+    }
+
+    fn publish(&self, pki: &Pki) -> anyhow::Result<()> {
+        let issuer = NodeIssuer::open(&self.dir)?;
+        issuer.publish(&self.dir)?;
+        self.token_keys.replace(&pki.token_keys);
+        self.api_server.replace(pki, issuer.kubelet_ca_pem())?;
+        self.issuer.send_replace(issuer);
+        self.kubelet.set_tls(NodeKeys::of_master(pki)?.tls());
+        self.kubelet.set_token_key(pki.token_keys.signing_id());
+        let known = self.pki.borrow().clone();
+        if (&known.ca_pem, &known.server_ca_pem, &known.admin_token)
+            != (&pki.ca_pem, &pki.server_ca_pem, &pki.admin_token)
+        {
+            self.authority.send_replace(authority(pki, self.signing_duration));
+            self.pki.send_replace(pki.clone());
+        }
+        Ok(())
+    }
+}
+
+fn authority(pki: &Pki, signing_duration: Duration) -> Authority {
+    let signer = pki.signer().map(|signer| signer.with_duration(signing_duration));
+    Authority { root_ca: pki.server_ca_pem.clone(), signer }
+}
