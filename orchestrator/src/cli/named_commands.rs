@@ -23,7 +23,8 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("manifests/src/plan.rs", "--include-crds"),
     ("pod-network/src/firewall.rs", "--add-interface, --permanent, --reload, --zone"),
     ("pod-network/src/firewalld.rs", "--permanent, --reload, --zone"),
-    // The names of file formats.
+    // The names of formats.
+    ("host/src/discovery.rs", "master{kind} {store_id:016x}"),
     ("help", "etcdctl snapshot"),
     ("snapshot/src/restore.rs", "etcdctl snapshot"),
     ("host/src/data_dir.rs", "data"),

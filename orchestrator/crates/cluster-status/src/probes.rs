@@ -81,16 +81,23 @@ async fn stored(
     record: &Record,
     clocks: &mut Clocks,
 ) -> Vec<Line> {
-    let (leaders, nodes, webhooks) = tokio::join!(
+    let (settings, leaders, nodes, webhooks) = tokio::join!(
+        within(LIST_TIMEOUT, settings(registry.store())),
         within(LIST_TIMEOUT, leaders(registry, data_dir.join(HUB_FILE).exists())),
         within(LIST_TIMEOUT + heartbeats::WAIT, nodes(registry, record.node.is_some(), clocks)),
         within(LIST_TIMEOUT, webhooks(registry))
     );
     let pods = within(LIST_TIMEOUT, pods(registry, clocks)).await;
-    [("leaders", leaders), ("node", nodes), ("pods", pods), ("webhooks", webhooks)]
-        .into_iter()
-        .flat_map(|(subject, found)| found.unwrap_or_else(|error| vec![problem(subject, error)]))
-        .collect()
+    [
+        ("settings", settings),
+        ("leaders", leaders),
+        ("node", nodes),
+        ("pods", pods),
+        ("webhooks", webhooks),
+    ]
+    .into_iter()
+    .flat_map(|(subject, found)| found.unwrap_or_else(|error| vec![problem(subject, error)]))
+    .collect()
 }
 
 pub(crate) fn problem(subject: &'static str, error: anyhow::Error) -> Line {
@@ -146,6 +153,11 @@ async fn api_server(data_dir: &Path, tls: &Arc<TlsConfig>) -> anyhow::Result<Lin
         Readiness::Unready(why) => bail!("https://{address} is not ready: {why}"),
         Readiness::Unreachable(why) => bail!("https://{address}: {why}"),
     }
+}
+
+async fn settings(store: &Store) -> anyhow::Result<Vec<Line>> {
+    let overruled = join::Settings::read_overruled(store).await?;
+    Ok(overruled.iter().map(|text| Health::Warning.line("settings", text)).collect())
 }
 
 async fn leaders(registry: &Registry, is_hub: bool) -> anyhow::Result<Vec<Line>> {
