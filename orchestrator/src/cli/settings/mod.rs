@@ -144,7 +144,11 @@ pub(super) fn flag<'a>(command: &'a Command, long: &str) -> Option<&'a Arg> {
 fn resolve_switches(words: &[OsString], up: &Command) -> (Vec<OsString>, Vec<String>) {
     let mut kept = Vec::new();
     let mut off = Vec::new();
-    for word in words {
+    // What follows `--` is passed on as it is. Only `service install` parses it.
+    let is_install = words.windows(2).any(|pair| pair == ["service", "install"]);
+    let own = words.iter().take_while(|word| is_install || *word != "--").count();
+    let (own, passed_on) = words.split_at(own);
+    for word in own {
         let pair = word.to_str().and_then(|word| word.strip_prefix("--")?.split_once('='));
         let switch = pair.filter(|(name, _)| flag(up, name).is_some_and(is_switch));
         match switch.and_then(|(name, text)| Some((name, value::boolean(text)?))) {
@@ -153,6 +157,7 @@ fn resolve_switches(words: &[OsString], up: &Command) -> (Vec<OsString>, Vec<Str
             None => kept.push(word.clone()),
         }
     }
+    kept.extend_from_slice(passed_on);
     (kept, off)
 }
 

@@ -123,6 +123,9 @@ fn any_master_changes_a_setting_and_the_others_follow() {
     first.start(&[]);
     let overruled = "master-1 is started with --pod-network vxlan, but follows the cluster";
     first.wait_for(overruled);
+    eventually("status names the flag", || {
+        text(&third.orchestrator(&["status"])).contains(overruled).then_some(())
+    });
     for machine in [first, third, node] {
         eventually("pods are routed directly", || {
             machine.sh("ip route").contains(&format!("via {} ", second.address())).then_some(())
