@@ -90,8 +90,8 @@ impl Roster {
         let (host, port) = url.rsplit_once(':').unwrap_or((url, ""));
         let there = Member { id, name: String::new(), peer_url: url.to_owned(), is_learner: false };
         let longest = self.sharing_address(&there).map(|other| other.peer_url.len()).max();
-        let width = port.len() + longest.map_or(0, |length| (length + 1).saturating_sub(url.len()));
-        format!("{host}:{port:0>width$}")
+        let zeros = longest.map_or(0, |length| (length + 1).saturating_sub(url.len()));
+        format!("{host}:{}{port}", "0".repeat(zeros))
     }
 
     /// Whether another member has taken this one's address since.
