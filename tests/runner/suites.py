@@ -119,6 +119,16 @@ ALL = (
         paths=("store/base/", "tests/cluster/machines/files.rs"),
         minutes=1.5,
     ),
+    Suite(
+        "half-failures",
+        "hung and full disks, wrong MTUs, clones, moved masters, rotation of keys",
+        own="binary(=machines) & test(/^half_failures::/)",
+        paths=(
+            "tests/cluster/machines/half_failures/",
+            *(f"{CRATES}{name}/" for name in ("store-client", "members", "join", "cluster-status")),
+        ),
+        minutes=4,
+    ),
     SEEDED_BUGS,
     Suite(
         "control-plane",
