@@ -58,11 +58,26 @@ impl Machines {
 
     /// [`Self::up`] on a host that the test has prepared.
     pub fn up_in(world: Arc<World>, masters: usize, nodes: usize, flags: &[&str]) -> Self {
+        Self::start(&tools::ours("orchestrator"), world, masters, nodes, flags)
+    }
+
+    /// [`Self::up`] by another release's binary. All later commands use ours.
+    pub fn up_by(program: &Path, test: &str, masters: usize, nodes: usize) -> Self {
+        Self::start(program, Arc::new(World::new(test)), masters, nodes, &[])
+    }
+
+    fn start(
+        program: &Path,
+        world: Arc<World>,
+        masters: usize,
+        nodes: usize,
+        flags: &[&str],
+    ) -> Self {
         let dir = tempfile::tempdir().expect("a temporary folder can be made");
         // No test asks a registry that it did not start.
         std::fs::write(dir.path().join("registries.yaml"), "mirrors: {\"*\": {}}\n")
             .expect("the folder is ours");
-        let mut command = up(&world, dir.path());
+        let mut command = up(program, &world, dir.path());
         command.args([format!("--masters={masters}"), format!("--nodes={nodes}")]).args(flags);
         let process = Process::start(&mut command, &dir.path().join("up.log"));
         let client = Kubectl::new(Arc::clone(&world), dir.path());
@@ -80,7 +95,7 @@ impl Machines {
 
     /// The `up` of the whole cluster, without numbers of machines.
     pub fn up_command(&self) -> Command {
-        up(&self.world, self.dir())
+        up(&tools::ours("orchestrator"), &self.world, self.dir())
     }
 
     fn wait_ready(&mut self, from: usize) {
@@ -437,16 +452,6 @@ impl Machine {
         self.drop_frames(&[format!("iif {port}"), format!("oif {port}")]);
     }
 
-    /// Silently drops the frames that it sends.
-    pub fn mute(&self) {
-        self.drop_frames(&[format!("iif {}", self.port())]);
-    }
-
-    /// Silently drops the frames that are sent to it.
-    pub fn deafen(&self) {
-        self.drop_frames(&[format!("oif {}", self.port())]);
-    }
-
     /// Silently drops the frames between it and `other`, until this machine is healed.
     pub fn cut_from(&self, other: &Self) {
         let (own, other) = (self.port(), other.port());
@@ -466,7 +471,8 @@ impl Machine {
         self.nft(&format!("add table {FAULTS}-{0}; delete table {FAULTS}-{0}", self.name));
     }
 
-    fn drop_frames(&self, matches: &[String]) {
+    /// Silently drops the frames that match any of these expressions of nftables, until it is healed.
+    pub(crate) fn drop_frames(&self, matches: &[String]) {
         let rules: String = matches.iter().map(|frames| format!("{frames} drop; ")).collect();
         let chains = ["input", "forward", "output"].map(|hook| {
             format!("chain on-{hook} {{ type filter hook {hook} priority -300; {rules}}}")
@@ -514,14 +520,18 @@ fn curl(mut command: Command, url: &str) -> Result<String, String> {
 }
 
 fn orchestrator(world: &World, dir: &Path, args: &[&str]) -> Command {
-    let mut command = world.command(tools::ours("orchestrator"));
+    command(&tools::ours("orchestrator"), world, dir, args)
+}
+
+fn command(program: &Path, world: &World, dir: &Path, args: &[&str]) -> Command {
+    let mut command = world.command(program);
     command.env("HOME", dir).env("ORCHESTRATOR_DATA_DIR", dir.join("data"));
     command.env_remove("SUDO_USER").env_remove("KUBECONFIG").args(args);
     command
 }
 
-fn up(world: &World, dir: &Path) -> Command {
-    let mut command = orchestrator(world, dir, &["up", "--disable-default-registry-endpoint"]);
+fn up(program: &Path, world: &World, dir: &Path) -> Command {
+    let mut command = command(program, world, dir, &["up", "--disable-default-registry-endpoint"]);
     command.arg("--kubeconfig").arg(dir.join("kubeconfig"));
     command.arg("--private-registry").arg(dir.join("registries.yaml"));
     command

@@ -19,6 +19,7 @@ fn options(seed: u64) -> Options {
         nodes: 1,
         flags: Vec::new(),
         faults: Vec::new(),
+        long: false,
         bugs: Vec::new(),
         time: Duration::from_secs(9),
         settle: Duration::from_secs(90),

@@ -28,9 +28,6 @@ impl Clock {
     /// # Errors
     /// When the program's clock cannot be moved.
     pub(super) fn new(program: &Path, file: PathBuf) -> Result<Self, String> {
-        let library = LIBRARIES.into_iter().find(|path| Path::new(path).exists());
-        let library =
-            library.ok_or("the fault clock needs libfaketime (apt-get install libfaketime)")?;
         let code =
             std::fs::read(program).map_err(|error| format!("{}: {error}", program.display()))?;
         if code.windows(GO.len()).any(|part| part == GO) {
@@ -39,6 +36,14 @@ impl Clock {
                 program.display()
             ));
         }
+        Self::in_file(file)
+    }
+
+    /// [`Self::new`] for a program that is known to use the C library.
+    pub(super) fn in_file(file: PathBuf) -> Result<Self, String> {
+        let library = LIBRARIES.into_iter().find(|path| Path::new(path).exists());
+        let library =
+            library.ok_or("the fault clock needs libfaketime (apt-get install libfaketime)")?;
         let clock = Self { library, file };
         clock.set(0);
         Ok(clock)

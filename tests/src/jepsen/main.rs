@@ -5,12 +5,14 @@
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum as _};
 use tests::jepsen::check::{self, Verdict};
 use tests::jepsen::history::History;
-use tests::jepsen::orchestrator::{self, bugs::Bug};
+use tests::jepsen::orchestrator::run::{HALF_FAILURES, KINDS, Report, until_signal};
+use tests::jepsen::orchestrator::{self, bugs::Bug, figures, soak, upgrade};
 use tests::jepsen::plan::Kind;
 use tests::jepsen::run::{self, Options};
 use tests::jepsen::timeline;
@@ -43,6 +45,7 @@ Examples (as root):
   tests/jepsen run --workload register,append --fault kill,partition --time 300
   tests/jepsen run --seed 7 -- --snapshot-count=1000      the faults of seed 7; flags for the server
   tests/jepsen cluster --time 300                         three masters and two nodes of the orchestrator
+  tests/jepsen cluster --long --time 3600                 also half failures, and evictions
   tests/jepsen cluster --no-faults --bug force-delete     see a checker catch a seeded bug
   tests/jepsen check /tmp/jepsen-7/history.jsonl          the verdict on a history, again
 
@@ -58,6 +61,27 @@ enum Command {
     /// roll-outs, evictions and writes
     #[command(after_help = EXAMPLES)]
     Cluster(Cluster),
+    /// Upgrades three masters, a node and a hub one by one under load: no request may fail, and no
+    /// pod restart
+    Upgrade {
+        /// The `orchestrator` of an earlier release
+        old: PathBuf,
+        /// Upgrade the hub before its member, not after
+        #[arg(long)]
+        hub_first: bool,
+        /// Seconds to stay in each mix of versions
+        #[arg(long, default_value_t = 15)]
+        dwell: u64,
+    },
+    /// Lets pods and Services come and go: memory, descriptors, disk and kernel objects must stay flat
+    Soak {
+        /// Seconds; the first third is the warm-up
+        #[arg(long, default_value_t = 3600)]
+        time: u64,
+        /// More flags for `orchestrator up`
+        #[arg(last = true)]
+        flags: Vec<String>,
+    },
     /// Judges a history again
     Check {
         /// The history.jsonl of a run
@@ -120,9 +144,14 @@ struct Cluster {
     #[arg(long, default_value_t = 2)]
     nodes: u8,
     /// What happens to masters and to nodes; by default kill, restart, pause, partition and power,
-    /// which here kills a machine's pods too and loses no writes
+    /// which here kills a machine's pods too and loses no writes. The half failures are stall and
+    /// full, which need loop devices, mtu, and clock, which needs libfaketime
     #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = machine_fault)]
     fault: Vec<Kind>,
+    /// Let every other fault last 40 s, so that pods are evicted, and add the half failures to the
+    /// default faults
+    #[arg(long, conflicts_with = "no_faults")]
+    long: bool,
     /// Leave the machines alone
     #[arg(long, conflicts_with = "fault")]
     no_faults: bool,
@@ -153,6 +182,13 @@ fn main() -> ExitCode {
     let code = match Cli::parse().command {
         Command::Run(args) => run(args),
         Command::Cluster(args) => cluster(args),
+        Command::Upgrade { old, hub_first, dwell } => report(|stop| {
+            let old = old.canonicalize().map_err(|error| format!("{}: {error}", old.display()))?;
+            Ok(upgrade::run(&old, hub_first, Duration::from_secs(dwell), stop))
+        }),
+        Command::Soak { time, flags } => {
+            report(|stop| soak::run(Duration::from_secs(time), &flags, stop))
+        }
         Command::Check { file } if is_of_cluster(&file) => check_cluster(&file, &[]),
         Command::Check { file } => check(&file).map(|(code, _)| code),
     };
@@ -187,12 +223,16 @@ fn run(args: Run) -> Result<u8, String> {
 fn cluster(args: Cluster) -> Result<u8, String> {
     prerequisites()?;
     let (seed, is_kept) = (seed(args.seed), args.dir.is_some());
-    let faults = if args.no_faults { &[][..] } else { &orchestrator::run::KINDS };
+    let mut faults = if args.no_faults { Vec::new() } else { KINDS.to_vec() };
+    if args.long {
+        faults.extend(HALF_FAILURES);
+    }
     let options = orchestrator::run::Options {
         masters: args.masters.into(),
         nodes: args.nodes.into(),
         flags: args.flags,
-        faults: all_unless_named(args.fault, faults),
+        faults: all_unless_named(args.fault, &faults),
+        long: args.long,
         bugs: args.bug,
         time: Duration::from_secs(args.time),
         settle: Duration::from_secs(args.settle),
@@ -212,9 +252,19 @@ fn cluster(args: Cluster) -> Result<u8, String> {
     Ok(code)
 }
 
+/// Prints the report of `run`, and returns the exit code.
+fn report(run: impl FnOnce(&AtomicBool) -> Result<Report, String>) -> Result<u8, String> {
+    prerequisites()?;
+    let Report { figures, problems } = until_signal(run)?;
+    problems.iter().for_each(|problem| println!("BROKEN: {problem}"));
+    let (code, words) = if problems.is_empty() { (VALID, "valid") } else { (BROKEN, "broken") };
+    println!("{}\n{words}", figures.join("\n"));
+    Ok(code)
+}
+
 fn machine_fault(name: &str) -> Result<Kind, &'static str> {
-    let kind = orchestrator::run::KINDS.into_iter().find(|kind| kind.name() == name);
-    kind.ok_or("not one of kill, restart, pause, partition, power")
+    let kind = KINDS.into_iter().chain(HALF_FAILURES).find(|kind| kind.name() == name);
+    kind.ok_or("not one of kill, restart, pause, partition, power, stall, full, mtu, clock")
 }
 
 fn is_of_cluster(history: &Path) -> bool {
@@ -226,6 +276,7 @@ fn is_of_cluster(history: &Path) -> bool {
 fn check_cluster(file: &Path, bugs: &[Bug]) -> Result<u8, String> {
     let mut history = orchestrator::history::History::read(file)?;
     bugs.iter().for_each(|bug| bug.doctor(&mut history));
+    println!("{}", figures::report(&history).join("\n"));
     let written = history.appends.iter().filter(|append| append.written.is_some()).count();
     let (events, processes) = (history.events.len(), history.processes.len());
     let faults = history.faults.len();

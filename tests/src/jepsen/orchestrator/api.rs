@@ -129,8 +129,12 @@ pub fn revision(object: &Value) -> Revision {
 
 /// Whether a Pod or a Node is Ready.
 pub fn is_ready(object: &Value) -> bool {
-    let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();
-    conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
+    true_condition(object, "Ready").is_some()
+}
+
+fn true_condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {
+    let mut conditions = object["status"]["conditions"].as_array()?.iter();
+    conditions.find(|condition| condition["type"] == kind && condition["status"] == "True")
 }
 
 pub fn pod(object: &Value) -> Pod {
@@ -140,5 +144,6 @@ pub fn pod(object: &Value) -> Pod {
         node: object["spec"]["nodeName"].as_str().map(str::to_owned),
         is_ready: is_ready(object),
         is_deleted: !object["metadata"]["deletionTimestamp"].is_null(),
+        disruption: true_condition(object, "DisruptionTarget").map(|it| text(&it["reason"])),
     }
 }

@@ -27,6 +27,8 @@ pub enum Record {
     Event(Event),
     /// A container's process has ended, or the run has.
     Process(Process),
+    /// A client has seen that the controllers have acted on a new change.
+    Reconcile(Time),
     /// Something was done to a machine.
     Fault(Fault),
     /// The run itself saw something that must not be.
@@ -100,6 +102,9 @@ pub struct Pod {
     pub is_ready: bool,
     /// It has a deletion timestamp, or is gone.
     pub is_deleted: bool,
+    /// The reason of its condition `DisruptionTarget`, which says who evicts it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disruption: Option<String>,
 }
 
 /// The process of a container, with one address of its network namespace.
@@ -154,6 +159,8 @@ pub struct History {
     pub events: Vec<Event>,
     /// See [`Process`].
     pub processes: Vec<Process>,
+    /// See [`Record::Reconcile`].
+    pub reconciles: Vec<Time>,
     /// See [`Fault`].
     pub faults: Vec<Fault>,
     /// See [`Failure`].
@@ -176,6 +183,7 @@ impl History {
                 Record::Append(append) => history.appends.push(append),
                 Record::Event(event) => history.events.push(event),
                 Record::Process(process) => history.processes.push(process),
+                Record::Reconcile(at) => history.reconciles.push(at),
                 Record::Fault(fault) => history.faults.push(fault),
                 Record::Failure(failure) => history.failures.push(failure),
                 Record::Final(end) => history.end = Some(end),

@@ -6,14 +6,23 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 
+use super::hardware::Target;
 use super::history::{self, Record, Recorder};
+use crate::jepsen::network::Loss;
 use crate::jepsen::plan::{self, Fault, Kind, Shape, Step, Whom};
 use crate::machines::Machine;
-use crate::process::eventually;
 use crate::tools;
 
-/// The faults that can happen to a machine.
+/// The faults of a run that names none.
 pub const KINDS: [Kind; 5] = [Kind::Kill, Kind::Restart, Kind::Pause, Kind::Partition, Kind::Power];
+/// The further faults that can happen to a machine. Partitions include one-way loss.
+pub const HALF_FAILURES: [Kind; 4] = [Kind::Stall, Kind::Full, Kind::Mtu, Kind::Clock];
+/// The flag of `up` with which a [`LONG`] fault gets its machine's pods evicted.
+pub(super) const SHORT_GRACE: &str = "--node-monitor-grace-period=15s";
+/// Outlasts a change of the controllers' master, the grace period and the pods' toleration.
+const LONG: Duration = Duration::from_secs(40);
+/// The further time between two faults of a run with long ones.
+const RECOVERY: Duration = Duration::from_secs(8);
 /// A plan for the store is stretched by this, so that faults outlast the controllers' lease.
 const STRETCH: u32 = 2;
 
@@ -28,15 +37,30 @@ pub(super) fn draw(seed: u64, kinds: &[Kind], count: usize, time: Duration) -> V
     steps.into_iter().map(stretch).collect()
 }
 
+/// Makes every other fault long, unless it hits several machines: the checker of budgets relies on
+/// controllers that are never absent for long.
+pub(super) fn lengthen(steps: &mut Vec<Step>, time: Duration) {
+    let mut delay = Duration::ZERO;
+    for (nth, step) in steps.iter_mut().enumerate() {
+        step.at += delay;
+        if nth % 2 == 0 && !matches!(step.fault, Fault::Kill(_, 2..) | Fault::Power(_, 2..)) {
+            delay += LONG.saturating_sub(step.lasts);
+            step.lasts = LONG;
+        }
+        delay += RECOVERY;
+    }
+    steps.retain(|step| step.at + step.lasts < time);
+}
+
 /// The machines of one lane.
 pub(super) struct Nemesis<'a> {
-    pub(super) targets: &'a [Machine],
+    pub(super) targets: &'a [Target<'a>],
     pub(super) masters: &'a [Machine],
     pub(super) stop: &'a AtomicBool,
     pub(super) log: &'a Recorder,
 }
 
-impl Nemesis<'_> {
+impl<'a> Nemesis<'a> {
     /// Returns when `time` is up and every fault is healed.
     pub(super) fn run(&self, steps: &[Step], time: Duration) {
         let start = Instant::now();
@@ -62,7 +86,7 @@ impl Nemesis<'_> {
         for machine in self.targets.iter().filter(|machine| machine.pid().is_none()) {
             let (name, output) = (machine.name(), machine.last_output());
             self.log.failure(format!("`up` on {name} has ended by itself:\n{output}"));
-            start(machine);
+            machine.launch();
         }
     }
 
@@ -75,21 +99,26 @@ impl Nemesis<'_> {
         !self.stop.load(Ordering::Relaxed)
     }
 
-    fn victims(&self, fault: &Fault) -> Vec<&Machine> {
+    fn victims(&self, fault: &Fault) -> Vec<&'a Target<'a>> {
         let (whom, count) = match *fault {
             Fault::Kill(whom, count) | Fault::Power(whom, count) => (whom, count),
-            Fault::Restart(whom) | Fault::Pause(whom) | Fault::Partition(whom, _) => (whom, 1),
+            Fault::Restart(whom)
+            | Fault::Pause(whom)
+            | Fault::Partition(whom, _)
+            | Fault::Mtu(whom, ..)
+            | Fault::Stall(whom, _)
+            | Fault::Full(whom)
+            | Fault::Clock(whom, _) => (whom, 1),
             _ => unreachable!("{fault:?} is not among the kinds for machines"),
         };
         let first = match whom {
             Whom::Member(number) => number - 1,
-            Whom::Leader => self.targets.iter().position(leads_store).unwrap_or(0),
+            Whom::Leader => self.targets.iter().position(|it| leads_store(it)).unwrap_or(0),
         };
         self.targets.iter().cycle().skip(first).take(count.min(self.targets.len())).collect()
     }
 
-    fn inflict(&self, fault: &Fault, victim: &Machine) {
-        let mut masters = self.masters.iter().filter(|master| master.name() != victim.name());
+    fn inflict(&self, fault: &Fault, victim: &Target<'_>) {
         match fault {
             Fault::Kill(..) => victim.kill(),
             Fault::Power(..) => victim.power_off(),
@@ -98,30 +127,52 @@ impl Nemesis<'_> {
                 victim.wait();
             }
             Fault::Pause(_) => victim.freeze(),
-            Fault::Partition(_, Shape::Mute) => victim.mute(),
-            Fault::Partition(_, Shape::Deaf) => victim.deafen(),
-            // Clients still reach it in these two.
-            Fault::Partition(_, Shape::Halves) => masters.for_each(|other| victim.cut_from(other)),
-            Fault::Partition(_, Shape::Bridge) => {
-                masters.next().into_iter().for_each(|other| victim.cut_from(other));
-            }
-            _ => victim.cut_off(),
+            Fault::Partition(_, shape) => self.lose(victim, *shape, Loss::All),
+            Fault::Mtu(_, shape, bytes) => self.lose(victim, *shape, Loss::LargerThan(*bytes)),
+            Fault::Stall(..) => victim.disk().stall(true),
+            Fault::Full(_) => victim.disk().fill(),
+            Fault::Clock(_, seconds) => victim.clock().set(*seconds),
+            _ => unreachable!("{fault:?} is not among the kinds for machines"),
         }
     }
-}
 
-fn heal(fault: &Fault, victim: &Machine) {
-    match fault {
-        Fault::Pause(_) => victim.thaw(),
-        Fault::Partition(..) => victim.heal(),
-        _ => start(victim),
+    fn lose(&self, victim: &Machine, shape: Shape, loss: Loss) {
+        let port = victim.port();
+        let (sent, received) = (format!("iif {port}"), format!("oif {port}"));
+        // By address, since asking for another machine's port would switch it on.
+        let others = self.masters.iter().filter(|it| it.name() != victim.name());
+        let with_masters = others.map(Machine::address).map(|other| {
+            [format!("{sent} ip daddr {other}"), format!("{received} ip saddr {other}")]
+        });
+        let links: Vec<String> = match shape {
+            Shape::Alone => vec![sent, received],
+            Shape::Mute => vec![sent],
+            Shape::Deaf => vec![received],
+            // Clients still reach it in these two.
+            Shape::Halves => with_masters.flatten().collect(),
+            Shape::Bridge => with_masters.take(1).flatten().collect(),
+        };
+        let lost = links.iter().map(|link| format!("{link} {}", loss.matcher()));
+        victim.drop_frames(&Vec::from_iter(lost));
     }
 }
 
-/// Does not wait until it is ready, which may take a quorum.
-fn start(machine: &Machine) {
-    machine.spawn(&mut machine.up_command(&[]));
-    eventually(&format!("`up` starts on {}", machine.name()), || machine.pid());
+fn heal(fault: &Fault, victim: &Target<'_>) {
+    match fault {
+        Fault::Pause(_) => victim.thaw(),
+        Fault::Partition(..) | Fault::Mtu(..) => victim.heal(),
+        Fault::Stall(_, true) if victim.pid().is_some() => {
+            // It cannot end while it waits for the disk.
+            victim.signal(Signal::SIGKILL);
+            victim.disk().thaw();
+            victim.wait();
+            victim.launch();
+        }
+        Fault::Stall(..) => victim.disk().thaw(),
+        Fault::Full(_) => victim.disk().empty(),
+        Fault::Clock(..) => victim.clock().set(0),
+        _ => victim.launch(),
+    }
 }
 
 /// Whether the machine's member of the store is the leader.

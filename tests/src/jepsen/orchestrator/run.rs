@@ -13,9 +13,10 @@ use tokio::time::{Instant, sleep};
 use super::api::{self, Client, LISTS, PODS};
 use super::bugs::Bug;
 use super::check::convergence;
+use super::hardware::Target;
 use super::history::{Final, Record, Recorder, Setup};
-pub use super::nemesis::KINDS;
 use super::nemesis::{self, Nemesis};
+pub use super::nemesis::{HALF_FAILURES, KINDS};
 use super::watch::Watcher;
 use super::{processes, work};
 use crate::jepsen::plan::Kind;
@@ -38,8 +39,10 @@ pub struct Options {
     pub nodes: usize,
     /// Further flags of `up`.
     pub flags: Vec<String>,
-    /// Some of [`KINDS`].
+    /// Some of [`KINDS`] and [`HALF_FAILURES`].
     pub faults: Vec<Kind>,
+    /// Every other fault lasts until pods are evicted.
+    pub long: bool,
     /// What is done wrong on purpose.
     pub bugs: Vec<Bug>,
     /// For how long clients ask.
@@ -54,17 +57,35 @@ pub struct Options {
     pub dir: PathBuf,
 }
 
+/// The outcome of a run that keeps no history.
+#[derive(Debug, Default)]
+pub struct Report {
+    /// What was measured, as lines to print.
+    pub figures: Vec<String>,
+    /// What must not be.
+    pub problems: Vec<String>,
+}
+
 /// Runs, and leaves the history in [`history_in`] its folder. A signal ends it in order.
 ///
 /// # Errors
 /// When the run itself fails.
 pub fn run(options: &Options) -> Result<(), String> {
+    until_signal(|stop| run_until(options, stop))
+}
+
+/// Runs `main` with a flag that a signal sets.
+///
+/// # Errors
+/// When `main` fails, or was interrupted.
+pub fn until_signal<T>(main: impl FnOnce(&AtomicBool) -> Result<T, String>) -> Result<T, String> {
     let stop = AtomicBool::new(false);
     let interrupted = || async {
         Signals::new().recv().await;
         stop.store(true, Ordering::Relaxed);
     };
-    beside(interrupted, || run_until(options, &stop))
+    let outcome = beside(interrupted, || main(&stop));
+    if stop.into_inner() { Err("interrupted".to_owned()) } else { outcome }
 }
 
 /// [`run`] that ends early once `stop` is set, and leaves signals alone.
@@ -73,9 +94,17 @@ pub fn run(options: &Options) -> Result<(), String> {
 /// When the run itself fails.
 pub fn run_until(options: &Options, stop: &AtomicBool) -> Result<(), String> {
     let log = Recorder::new(&history_in(&options.dir)).map_err(|error| error.to_string())?;
-    let flags = Vec::from_iter(options.flags.iter().map(String::as_str));
+    let mut flags = Vec::from_iter(options.flags.iter().map(String::as_str));
+    flags.extend(options.long.then_some(nemesis::SHORT_GRACE));
+    if options.faults.contains(&Kind::Full) {
+        // By default a node refuses pods for five more minutes.
+        flags.push("--eviction-pressure-transition-period=5s");
+    }
     let name = format!("jepsen-{}", options.seed);
     let cluster = Machines::up(&name, options.masters, options.nodes, &flags);
+    let targets = cluster.all().map(|machine| Target::new(&cluster, machine, &options.faults));
+    let targets = targets.collect::<Result<Vec<_>, _>>()?;
+    cluster.all().for_each(Machine::wait_ready);
     let setup = Setup {
         seed: options.seed,
         machines: cluster.all().map(|machine| machine.name().to_owned()).collect(),
@@ -93,6 +122,7 @@ pub fn run_until(options: &Options, stop: &AtomicBool) -> Result<(), String> {
         token: token.trim().to_owned(),
         marker: cluster.dir().display().to_string(),
         cluster: &cluster,
+        targets: &targets,
         setup,
         stop,
         log: &log,
@@ -115,6 +145,8 @@ pub fn run_until(options: &Options, stop: &AtomicBool) -> Result<(), String> {
 struct Run<'a> {
     options: &'a Options,
     cluster: &'a Machines,
+    /// Masters, then nodes.
+    targets: &'a [Target<'a>],
     setup: Setup,
     masters: Endpoint,
     token: String,
@@ -135,7 +167,9 @@ impl Run<'_> {
 
     fn phases(&self) -> Result<(), String> {
         let Options { settle, bugs, .. } = self.options;
-        self.cluster.apply(&work::manifest(&self.marker));
+        let client = self.cluster.via(&self.cluster.masters[0]);
+        client.apply(&work::manifest(&self.marker));
+        client.kubectl(&format!("create deployment {} --image=none --replicas=0", work::PROBE));
         let problems = convergence::problems(&self.setup, &block_on(self.converge(*settle)));
         if !problems.is_empty() {
             return Err(format!("the workloads do not start: {}", problems.join("; ")));
@@ -174,7 +208,8 @@ impl Run<'_> {
 
     fn nemeses(&self) -> [Nemesis<'_>; 2] {
         let (masters, stop, log) = (&self.cluster.masters[..], self.stop, self.log);
-        [masters, &self.cluster.nodes[..]].map(|targets| Nemesis { targets, masters, stop, log })
+        let lanes: [_; 2] = self.targets.split_at(masters.len()).into();
+        lanes.map(|targets| Nemesis { targets, masters, stop, log })
     }
 
     /// Half of the writers stay with their master, and half go on at the next after a failure.
@@ -184,7 +219,10 @@ impl Run<'_> {
         let pause = Duration::from_secs(writers as u64) / rate;
         let append = |nth| work::append(self.client(nth, nth >= masters), &next, pause, self.log);
         let evict = |nth| work::evict(self.client(nth, false), nth);
+        let observed = AtomicU64::new(0);
+        let probe = |nth| work::probe_controllers(self.client(nth, false), &observed, self.log);
         tokio::join!(
+            join_all((0..masters).map(probe)),
             join_all((0..writers).map(append)),
             join_all((0..masters.max(2)).map(evict)),
             work::roll_out(self.client(0, true)),
@@ -193,11 +231,14 @@ impl Run<'_> {
 
     /// Returns when the time is up and every fault is healed.
     fn faults(&self) {
-        let Options { time, seed, faults, .. } = self.options;
+        let Options { time, seed, faults, long, .. } = self.options;
         std::thread::scope(|threads| {
             for (lane, nemesis) in (0..).zip(self.nemeses()) {
                 let seed = seed.wrapping_mul(2) + lane;
-                let steps = nemesis::draw(seed, faults, nemesis.targets.len(), *time);
+                let mut steps = nemesis::draw(seed, faults, nemesis.targets.len(), *time);
+                if *long {
+                    nemesis::lengthen(&mut steps, *time);
+                }
                 threads.spawn(move || nemesis.run(&steps, *time));
             }
         });

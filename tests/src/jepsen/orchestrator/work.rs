@@ -15,6 +15,8 @@ pub const REPLICAS: [(&str, usize); 3] = [(ROLLING, 3), (STATEFUL, 3), (GUARDED,
 pub const MIN_AVAILABLE: usize = 2;
 /// The annotation of a pod template that each roll-out changes.
 const VERSION: &str = "version";
+/// A Deployment without pods, whose status shows that the controllers work.
+pub(super) const PROBE: &str = "probe";
 /// Clients append to this many lists at a time, and move on to new ones after so many values.
 const LISTS_AT_ONCE: u64 = 3;
 const VALUES_PER_LISTS: u64 = 300;
@@ -60,6 +62,55 @@ pub fn manifest(marker: &str) -> String {
     });
     let items = Vec::from_iter(REPLICAS.into_iter().map(workload).chain([budget]));
     json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string()
+}
+
+/// The Deployment `web`, whose pods spread over the machines, and its Service.
+pub(super) fn web(namespace: &str, replicas: usize) -> [Value; 2] {
+    let (metadata, labels) =
+        (json!({"name": "web", "namespace": namespace}), json!({"app": "web"}));
+    let pod = json!({
+        "terminationGracePeriodSeconds": 1,
+        "topologySpreadConstraints": [{
+            "topologyKey": "kubernetes.io/hostname", "maxSkew": 1,
+            "whenUnsatisfiable": "DoNotSchedule", "labelSelector": {"matchLabels": labels},
+        }],
+        "volumes": [{"name": "scratch", "emptyDir": {"medium": "Memory"}}],
+        "containers": [{
+            "name": "main", "image": "testbox:v1",
+            "volumeMounts": [{"name": "scratch", "mountPath": "/scratch"}],
+            "readinessProbe": {"tcpSocket": {"port": 8080}, "periodSeconds": 1},
+        }],
+    });
+    let deployment = json!({
+        "apiVersion": "apps/v1", "kind": "Deployment", "metadata": metadata,
+        "spec": {
+            "replicas": replicas, "selector": {"matchLabels": labels},
+            "template": {"metadata": {"labels": labels}, "spec": pod},
+        },
+    });
+    let service = json!({
+        "apiVersion": "v1", "kind": "Service", "metadata": metadata,
+        "spec": {"type": "NodePort", "selector": labels, "ports": [{"port": 80, "targetPort": 8080}]},
+    });
+    [deployment, service]
+}
+
+/// Changes [`PROBE`] whenever its controller has caught up, and records that. Clients at different
+/// masters share the last generation that was `observed`.
+pub(super) async fn probe_controllers(mut client: Client, observed: &AtomicU64, log: &Recorder) {
+    let path = path_of(PROBE);
+    loop {
+        sleep(Duration::from_millis(500)).await;
+        let Some(probe) = client.get(&path).await else { continue };
+        let generation = probe["status"]["observedGeneration"].as_u64().unwrap_or(0);
+        if observed.fetch_max(generation, Ordering::Relaxed) < generation {
+            log.write(&Record::Reconcile(log.now()));
+        }
+        if probe["metadata"]["generation"] == generation {
+            let patch = json!({"spec": {"revisionHistoryLimit": generation}});
+            client.call(Method::PATCH, &path, Some(&patch)).await;
+        }
+    }
 }
 
 /// Reads a list and writes it back with one more value, again and again.
@@ -126,6 +177,10 @@ pub async fn view(client: &mut Client) -> Option<View> {
     let mut view = View::default();
     for object in api::items(&client.get(PODS).await?) {
         let pod = api::pod(object);
+        // A Deployment replaces a pod that a kubelet has evicted, and leaves its object.
+        if object["status"]["reason"] == "Evicted" && pod.app != STATEFUL && !pod.is_deleted {
+            continue;
+        }
         if versions.get(&pod.app) != Some(&version(object)) {
             view.outdated.insert(api::name(object));
         }
