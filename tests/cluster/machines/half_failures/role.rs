@@ -1,6 +1,7 @@
 //! A master that cannot do the work gives up its roles.
 
 use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use tests::machines::{Machine, Machines};
@@ -61,30 +62,29 @@ fn full_masters_yield_only_to_one_with_room(cluster: &Machines) {
     cluster.via(holder(cluster)).kubectl("delete namespace full-disk --timeout=60s");
 }
 
+/// As on a master that has just booted, where the gap is too short to hit every time.
 #[test]
-fn the_ingress_of_a_master_that_boots_fails_no_request() {
-    if !tests::root("the_ingress_of_a_master_that_boots_fails_no_request") {
+fn the_ingress_waits_for_the_route_to_a_pod() {
+    if !tests::root("the_ingress_waits_for_the_route_to_a_pod") {
         return;
     }
-    let cluster = Machines::up("boot", 1, 1, &[]);
-    let master = &cluster.masters[0];
-    cluster.kubectl("cordon master-1");
+    let cluster = Machines::up("route", 1, 0, &[]);
     cluster.kubectl("create deployment web --image=testbox:v1");
     cluster.kubectl("expose deployment web --port=8080");
-    cluster.kubectl("create ingress web --default-backend=web:8080");
-    let url = format!("http://{}", master.address());
-    eventually("the Ingress serves", || cluster.http(&url).ok());
-    master.power_off();
-    // Switches it on, which two commands must not do at once.
-    master.sh("true");
-    master.spawn(&mut master.up_command(&[]));
-    eventually("the Ingress serves again", || {
-        // In bursts, since the pod network follows within half a second.
-        let mut answers = (0..50).map(|_| master.http(&url));
-        let answer =
-            answers.find(|answer| !answer.as_ref().is_err_and(|why| why.contains("(7)")))?;
-        Some(answer.expect("a request is served once the port is open"))
+    let pod = eventually("the pod is an endpoint", || {
+        let get = "get endpoints web -o jsonpath={.subsets[0].addresses[0].ip}";
+        let ip = String::from_utf8(cluster.try_kubectl(get).stdout).ok()?;
+        cluster.http(&format!("http://{}:8080", ip.parse::<Ipv4Addr>().ok()?)).ok().map(|_| ip)
     });
+    cluster.kubectl("create ingress web --default-backend=web:8080");
+    cluster.eventually_json("ingress web", "it has an address", |ingress| {
+        ingress["status"]["loadBalancer"]["ingress"][0].is_object()
+    });
+    cluster.masters[0].sh(&format!(
+        "ip route add unreachable {pod}
+         (sleep 0.5; ip route del unreachable {pod}) &
+         curl -sS --fail --noproxy '*' --max-time 20 http://127.0.0.1"
+    ));
 }
 
 /// Waits until the shared address, the controllers, the Service and the node have left `master`.
