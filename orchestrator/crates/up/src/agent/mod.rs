@@ -99,12 +99,7 @@ impl<'a> Agent<'a> {
             return Err(refusal.into());
         }
         let membership = read_membership(self.data)?;
-        let credentials = Credentials::read(data_dir).context("cannot read the node's keys")?;
-        anyhow::ensure!(
-            !credentials.is_damaged(),
-            "client.crt or serving.crt in {} is damaged; start again when a master answers",
-            data_dir.join(join::MACHINE_FOLDER).display()
-        );
+        let credentials = read_credentials(data_dir)?;
         self.claim_ranges(&membership).await?;
 
         let stages = Stages::new(config);
@@ -243,6 +238,16 @@ fn announce(progress: &mut Progress, state: &str, again: bool) {
     if !again && !notify::is_service() {
         progress.print("Ctrl-C stops the pods and this process; pressed twice, the pods stay.");
     }
+}
+
+fn read_credentials(data_dir: &std::path::Path) -> anyhow::Result<Credentials> {
+    let credentials = Credentials::read(data_dir).context("cannot read the node's keys")?;
+    anyhow::ensure!(
+        !credentials.is_damaged(),
+        "client.crt or serving.crt in {} is damaged; start again when a master answers",
+        data_dir.join(join::MACHINE_FOLDER).display()
+    );
+    Ok(credentials)
 }
 
 fn read_record(data: &DataDir) -> anyhow::Result<Record> {
