@@ -9,6 +9,7 @@ use nix::sys::signal::{Signal, kill};
 use crate::layout::Layout;
 use crate::machine::{self, Machine, POLL};
 use crate::network;
+use crate::rotated;
 use host::data_dir::DataDir;
 use host::progress::Progress;
 use host::record::{Record, forget};
@@ -49,12 +50,9 @@ pub fn run(args: &flags::Down) -> anyhow::Result<()> {
     );
     if let Some(data) = data.filter(|_| args.purge) {
         let has_ca = |machine: &&Machine| machine.data_dir().join("pki/ca.crt").exists();
-        // A removed master may have an old one.
-        let master = machines
-            .iter()
-            .filter(has_ca)
-            .rev()
-            .max_by_key(|machine| pki::rotation::generation(&machine.data_dir().join("pki")));
+        let first = machines.iter().find(has_ca);
+        let master =
+            first.and_then(rotated::pin).and_then(|pin| rotated::latest(&machines, &pin)).or(first);
         if let (Some(record), Some(master)) = (Record::read(&path)?, master) {
             forget(args.kubeconfig.as_deref(), &record, &master.data_dir(), &mut progress)?;
         }

@@ -26,6 +26,7 @@ mod layout;
 mod machine;
 mod network;
 mod relay;
+mod rotated;
 mod started;
 mod supervisor;
 

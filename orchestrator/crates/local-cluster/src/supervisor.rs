@@ -19,7 +19,7 @@ use crate::layout::{self, Layout};
 use crate::machine::Machine;
 use crate::network::{self, Network};
 use crate::started::{self, Started};
-use crate::{Flags, relay};
+use crate::{Flags, relay, rotated};
 use flags::LocalFlags;
 use flags::config::Config;
 use host::data_dir::DataDir;
@@ -162,7 +162,9 @@ impl<'a> Supervisor<'a> {
         self.sync_routes(&mut routes, progress).await;
         notify::ready("The cluster is ready");
         print_ready(progress, &kubeconfig);
-        let mut published = self.newest_entry(&master);
+        let pin = rotated::pin(&master);
+        let newest = || self.newest_entry(&master, pin.as_ref()?);
+        let mut published = newest();
         loop {
             tokio::time::sleep(WATCH_INTERVAL).await;
             self.started.borrow_mut().retain_mut(|started| {
@@ -174,9 +176,7 @@ impl<'a> Supervisor<'a> {
                     .is_ok()
             });
             self.sync_routes(&mut routes, progress).await;
-            if let Some(entry) =
-                self.newest_entry(&master).filter(|new| Some(new) != published.as_ref())
-            {
+            if let Some(entry) = newest().filter(|new| Some(new) != published.as_ref()) {
                 let target = kubeconfig::locate(Some(&kubeconfig.path), &Caller::from_env())?;
                 if let Err(error) = kubeconfig::refresh(&target, &kubeconfig.context, &entry) {
                     progress.warn(&format!("{:#}", anyhow::Error::from(error)));
@@ -187,18 +187,9 @@ impl<'a> Supervisor<'a> {
     }
 
     /// The entry that leads to `master`, with the credentials of the last rotation, if any.
-    fn newest_entry(&self, master: &Machine) -> Option<Entry> {
+    fn newest_entry(&self, master: &Machine, first: &pki::machine::Fingerprint) -> Option<Entry> {
         let machines = Layout::read(&self.config.data_dir).ok()?.machines();
-        let folders = machines
-            .iter()
-            .filter(|machine| machine.is_master())
-            .map(|master| master.data_dir().join("pki"));
-        let written = |dir: &std::path::Path| {
-            dir.join("generation").metadata().and_then(|file| file.modified()).ok()
-        };
-        let dir = folders
-            .filter(|dir| written(dir).is_some())
-            .max_by_key(|dir| (pki::rotation::generation(dir), written(dir)))?;
+        let dir = rotated::latest(&machines, first)?.data_dir().join("pki");
         let (cert_pem, key_pem) = pki::admin(&dir)?;
         Some(Entry {
             server: self.url(self.shared_address().or_else(|| self.network.address(master).ok())?),

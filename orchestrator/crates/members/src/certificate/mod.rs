@@ -44,7 +44,7 @@ pub enum Command {
     RotateTokenKey(Flags),
     /// Stop serving clients that know only the former CA, if `rotate-ca` has asked for it
     ///
-    /// The CA of a cluster that release 0.1.0 has made cannot sign its successor. So after
+    /// The CA of a cluster that an earlier release has made cannot sign its successor. So after
     /// `rotate-ca` it admits nobody, but still signs the certificate that pods and kubectl see.
     /// First restart the pods from before that rotation that use the API, and hand out kubeconfigs
     /// with the new CA.
