@@ -252,7 +252,7 @@ const LAYERS: [&str; 16] = [
     "controller-runtime user-client tunnel shim pod-network log-sink",
     "store-client component-client",
     "api pki pod-health object-files kubeconfig streams log-archive images nftables",
-    "tasks metrics allocator cgroupfs rootfs",
+    "tasks metrics jwt allocator cgroupfs rootfs",
     "object-model logging",
     "base",
 ];

@@ -20,9 +20,9 @@ use super::reflector::Reflector;
 use super::term::TermBounds;
 use super::view::{self, Typed, View};
 use api::rbac::Attributes;
-use api::token::TokenKeys;
 use api::user::Actor;
 use api::{Key, Kind, Status};
+use jwt::SigningKeys;
 use tasks::Tasks;
 
 /// A component's back end, caches and event recorder. Cheap to clone; clones share the caches.
@@ -138,7 +138,7 @@ impl Context {
     /// The user whom a bearer token stands for, if it is valid for the API server: a TokenReview.
     pub fn review_token<'a>(
         &'a self,
-        keys: &'a dyn TokenKeys,
+        keys: &'a SigningKeys,
         token: &'a str,
     ) -> Reply<'a, Option<Actor>> {
         self.backend().0.review_token(keys, token)

@@ -54,18 +54,21 @@ pub fn server(text: &str) -> Result<String, &'static str> {
     Ok(format!("{host}:{}", url.port().unwrap_or(DEFAULT_PORT)))
 }
 
+const SIGNING_DURATION: &str = "8760h";
+
 /// The flag of the certificates that the API server and the controllers issue.
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub struct SigningFlags {
     /// Life of the certificates that a master issues to nodes, which renew them by themselves, and
     /// the longest life for a CertificateSigningRequest
-    #[arg(long, value_name = "DURATION", default_value = "8760h", value_parser = duration::certificate_life)]
+    #[arg(long, value_name = "DURATION", default_value = SIGNING_DURATION, value_parser = duration::certificate_life)]
     pub cluster_signing_duration: Duration,
 }
 
 impl Default for SigningFlags {
     fn default() -> Self {
-        Self { cluster_signing_duration: pki::Signer::DEFAULT_DURATION }
+        let life = duration::certificate_life(SIGNING_DURATION);
+        Self { cluster_signing_duration: life.expect("the default is valid") }
     }
 }
 

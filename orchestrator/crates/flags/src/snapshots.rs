@@ -29,6 +29,14 @@ pub struct Settings {
     pub config: ConfigFile,
 }
 
+impl Settings {
+    /// The registries' file, whether it exists or not.
+    #[doc(hidden)]
+    pub fn registries_file(&self) -> PathBuf {
+        self.private_registry.clone().unwrap_or_else(|| images::registry::DEFAULT_FILE.into())
+    }
+}
+
 /// The value of `--config`, which the command line declares once for all sub-commands.
 #[derive(Debug, Clone, Default)]
 pub struct ConfigFile(Option<PathBuf>);

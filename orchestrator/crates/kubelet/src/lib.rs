@@ -109,7 +109,7 @@ pub struct Config {
     /// The server's certificates and admitted clients.
     pub tls: ServerTls,
     /// The keys that sign projected service account tokens; none on a node that has joined.
-    pub token_keys: pki::jwt::SigningKeys,
+    pub token_keys: jwt::SigningKeys,
     /// The folder or file of static pods; by default `pod-manifests` in the data directory.
     pub pod_manifest_path: Option<PathBuf>,
     /// The time that pods get when the machine shuts down.

@@ -32,16 +32,3 @@ pub struct BoundObject {
     /// Its uid, if the requester knows it.
     pub uid: String,
 }
-
-/// The keys that sign tokens, for code that only passes them on. The crate `pki` has their one type.
-pub trait TokenKeys: Sync {
-    /// For `pki`, to get its type back.
-    fn as_any(&self) -> &dyn std::any::Any;
-}
-
-/// A reference to a smart pointer is taken as it is where a parameter names the type.
-impl<P: std::ops::Deref<Target: TokenKeys> + Sync> TokenKeys for P {
-    fn as_any(&self) -> &dyn std::any::Any {
-        (**self).as_any()
-    }
-}

@@ -4,7 +4,7 @@
 //! for the store, so that a kubectl certificate never opens the store. They sign one certificate
 //! for each [`Role`]. `issue` is pure: it defines each role's certificate and checks an existing
 //! one against that. This file reads and writes the files: keys are readable by their owner only,
-//! each file is replaced atomically, and a lock keeps two starting processes from each making an
+//! each file is replaced atomically, and a lock keeps two starting processes from each making a
 //! CA. The certificates of joined nodes, and a fourth CA, are in [`machine`].
 //!
 //! A leaf is made again when it is about to expire, when it misses a name or address the host now has,
@@ -12,13 +12,11 @@
 //! error, since every kubeconfig and every node trusts it.
 
 mod issue;
-pub mod jwt;
 pub mod machine;
 pub mod pinned;
 pub mod rotation;
 mod sec1;
 mod signer;
-mod token_keys;
 
 use std::fs;
 use std::io;
@@ -32,6 +30,7 @@ use time::OffsetDateTime;
 
 pub use issue::Stale;
 use issue::{Ca, CertInfo};
+pub use jwt;
 use jwt::SigningKeys;
 pub use sec1::to_sec1;
 pub use signer::Signer;

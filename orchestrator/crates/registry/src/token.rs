@@ -13,7 +13,7 @@ use api::status::quoted;
 pub use api::token::{BoundObject, DEFAULT_SECONDS, ISSUER, Request};
 use api::validate::error::text;
 use api::{Key, Kind, Object, Status, bytes, user};
-use pki::jwt::{self, Jwt, SigningKeys};
+use jwt::{Jwt, SigningKeys};
 
 /// The lifetime that marks a pod's automounted token. It is renewed as if it were that short and
 /// accepted for a year, because many programs read it only once.
@@ -243,7 +243,7 @@ impl Registry {
         let secret = secret.filter(|secret| !secret.is_deleting()).ok_or(INVALIDATED)?;
         let held = secret.text("/data/token").and_then(|held| bytes::decode(held).ok());
         if held.as_deref() != Some(token.as_bytes())
-            && secret.annotation(PREVIOUS_TOKEN) != Some(&pki::rotation::digest(token))
+            && secret.annotation(PREVIOUS_TOKEN) != Some(&jwt::digest(token))
         {
             return Err("Token does not match server's copy".into());
         }

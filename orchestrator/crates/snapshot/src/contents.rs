@@ -44,8 +44,7 @@ pub(crate) fn configuration(settings: &Settings) -> [Included; 2] {
 
 /// The registries' file, whether it exists or not.
 pub(crate) fn registries(settings: &Settings) -> Included {
-    let path = settings.private_registry.clone();
-    ("etc/registries.yaml".into(), path.unwrap_or_else(|| images::registry::DEFAULT_FILE.into()))
+    ("etc/registries.yaml".into(), settings.registries_file())
 }
 
 /// The files to include.

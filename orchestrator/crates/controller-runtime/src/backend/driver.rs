@@ -11,9 +11,9 @@ use super::{Backend, Failure, Record, Scope};
 use crate::Caches;
 use api::lifecycle::{DeleteOptions, Subresource};
 use api::rbac::Attributes;
-use api::token::TokenKeys;
 use api::user::Actor;
 use api::{Key, Kind, Object, Status, token};
+use jwt::SigningKeys;
 
 /// The outcome of a call.
 pub type Reply<'a, T, E = Status> = BoxFuture<'a, Result<T, E>>;
@@ -92,7 +92,7 @@ pub trait Driver: Send + Sync {
     /// See [`Backend::request_token`].
     fn request_token<'a>(
         &'a self,
-        keys: &'a dyn TokenKeys,
+        keys: &'a SigningKeys,
         account: &'a Key,
         request: &'a token::Request,
     ) -> Reply<'a, (String, Timestamp)>;
@@ -100,7 +100,7 @@ pub trait Driver: Send + Sync {
     /// See [`Context::review_token`](crate::Context::review_token).
     fn review_token<'a>(
         &'a self,
-        keys: &'a dyn TokenKeys,
+        keys: &'a SigningKeys,
         token: &'a str,
     ) -> Reply<'a, Option<Actor>>;
 

@@ -24,9 +24,9 @@ pub use self::driver::{Driver, Edit, Lead, Reply, Sink, Watch};
 use self::remote::Remote;
 pub use api::failure::Failure;
 use api::lifecycle::{DeleteOptions, Subresource};
-use api::token::TokenKeys;
 use api::user::{Actor, is_unrelated_to_node};
 use api::{Key, Kind, Object, Status, token};
+use jwt::SigningKeys;
 
 /// Reads and writes objects, in the store or through the API. Cheap to clone.
 #[derive(Clone)]
@@ -182,7 +182,7 @@ impl Backend {
     #[tasks::boxed]
     pub async fn request_token(
         &self,
-        keys: &dyn TokenKeys,
+        keys: &SigningKeys,
         account: &Key,
         request: &token::Request,
     ) -> Result<(String, Timestamp), Status> {

@@ -20,10 +20,10 @@ use super::{Backend, Driver, Edit, Failure, Lead, Record, Reply, Scope, Sink, Wa
 use crate::Caches;
 use api::lifecycle::{DeleteOptions, Propagation, Subresource};
 use api::rbac::Attributes;
-use api::token::TokenKeys;
 use api::user::Actor;
 use api::{Key, Kind, Object, Status, token};
 use component_client::{Lines, LinesError};
+use jwt::SigningKeys;
 
 const JSON: &str = "application/json";
 const MERGE_PATCH: &str = "application/merge-patch+json";
@@ -164,18 +164,14 @@ impl Driver for Remote {
 
     fn request_token<'a>(
         &'a self,
-        _: &'a dyn TokenKeys,
+        _: &'a SigningKeys,
         account: &'a Key,
         request: &'a token::Request,
     ) -> Reply<'a, (String, Timestamp)> {
         Box::pin(self.post_token_request(account, request))
     }
 
-    fn review_token<'a>(
-        &'a self,
-        _: &'a dyn TokenKeys,
-        token: &'a str,
-    ) -> Reply<'a, Option<Actor>> {
+    fn review_token<'a>(&'a self, _: &'a SigningKeys, token: &'a str) -> Reply<'a, Option<Actor>> {
         Box::pin(self.post_token_review(token))
     }
 

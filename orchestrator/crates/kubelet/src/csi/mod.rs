@@ -34,7 +34,7 @@ use api::{Key, Object, Status};
 use controller_runtime::backend::Scope;
 use controller_runtime::view::{CsiVolume, Node};
 use controller_runtime::{Api, Context, Controller, Error, Next, WorkQueue, controller};
-use pki::jwt::SigningKeys;
+use jwt::SigningKeys;
 
 const SCAN_EVERY: Duration = Duration::from_secs(1);
 /// While a volume waits to be attached, a CSIDriver may appear that says it need not be.

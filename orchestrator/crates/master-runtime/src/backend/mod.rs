@@ -18,11 +18,11 @@ use crate::rbac::Rbac;
 use api::kinds::SERVICE_ACCOUNT;
 use api::lifecycle::{DeleteOptions, Subresource};
 use api::rbac::Attributes;
-use api::token::TokenKeys;
 use api::user::{AUTHENTICATED, Actor};
 use api::{Key, Kind, Object, token};
 use controller_runtime::backend::{Driver, Edit, Failure, Lead, Reply, Scope, Sink, Watch};
 use controller_runtime::{Backend, Caches};
+use jwt::SigningKeys;
 use registry::token::Rejection;
 use registry::{Registry, WriteOptions};
 
@@ -116,23 +116,23 @@ impl Driver for Stored {
 
     fn request_token<'a>(
         &'a self,
-        keys: &'a dyn TokenKeys,
+        keys: &'a SigningKeys,
         account: &'a Key,
         request: &'a token::Request,
     ) -> Reply<'a, (String, Timestamp)> {
         Box::pin(async move {
             let account = self.0.get(&SERVICE_ACCOUNT, account).await?;
-            self.0.issue_token(keys.into(), &account, request).await
+            self.0.issue_token(keys, &account, request).await
         })
     }
 
     fn review_token<'a>(
         &'a self,
-        keys: &'a dyn TokenKeys,
+        keys: &'a SigningKeys,
         token: &'a str,
     ) -> Reply<'a, Option<Actor>> {
         Box::pin(async move {
-            match self.0.verify_token(keys.into(), token, &[token::ISSUER.to_owned()]).await {
+            match self.0.verify_token(keys, token, &[token::ISSUER.to_owned()]).await {
                 Ok((mut user, _)) => {
                     user.groups.push(AUTHENTICATED.to_owned());
                     Ok(Some(user))

@@ -14,7 +14,7 @@ use std::path::Path;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
+pub use jwt::digest;
 use time::OffsetDateTime;
 
 pub use self::plan::{Files, Phase, Scope};
@@ -177,11 +177,6 @@ pub fn keep_newer(current: &Path, restored: &Path) -> Result<bool, Error> {
     replay(current)?;
     write_all(restored, &shared_files(current)?)?;
     Pending::remove(restored).map(|()| true)
-}
-
-/// The SHA-256 of a text, in hex.
-pub fn digest(text: &str) -> String {
-    hex::encode(Sha256::digest(text))
 }
 
 /// The name of the CA that has signed the first certificate of a PEM text.

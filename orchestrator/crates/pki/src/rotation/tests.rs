@@ -7,7 +7,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use tempfile::{TempDir, tempdir};
 
 use super::*;
-use crate::jwt::Jwt;
+use jwt::Jwt;
 use crate::{Names, Pki, Role};
 
 const PHASES: [Phase; 4] = [Phase::Share, Phase::Trust, Phase::Issue, Phase::Drop];

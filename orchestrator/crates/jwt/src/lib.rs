@@ -161,6 +161,11 @@ impl<'a> Jwt<'a> {
     }
 }
 
+/// The SHA-256 of a text, in hex.
+pub fn digest(text: &str) -> String {
+    hex::encode(Sha256::digest(text))
+}
+
 /// The values of a claim that is a string or a list of strings.
 pub fn texts(claim: &Value) -> Vec<String> {
     let list = claim.as_array().map_or_else(|| std::slice::from_ref(claim), Vec::as_slice);
