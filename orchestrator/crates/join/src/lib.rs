@@ -32,7 +32,7 @@ pub use binding::{
 };
 pub use credentials::{Credentials, MACHINE_FOLDER, authority, finish_join, was_authority};
 pub use duplicate::Duplicate;
-pub use machine::{Error, join, locate, renew};
+pub use machine::{Error, join, knows_node, locate, renew};
 pub use membership::{Membership, Role};
 pub use registrar::{Registrar, api_servers};
 pub use settings::{Settings, Transport};

@@ -127,9 +127,7 @@ pub async fn renew(data_dir: &Path, name: &str, addresses: &[IpAddr]) -> Result<
     for (nth, server) in (0..).zip(servers) {
         attempts.push(async move {
             sleep(STAGGER * nth).await;
-            let connection = Connection::open(&server, pin, key).await?;
-            let request = request(name, Role::Node, addresses, &connection);
-            connection.post(RENEW_PATH, None, &request).await
+            ask_renewal(Connection::open(&server, pin, key).await?, name, addresses).await
         });
     }
     let mut failure = None;
@@ -141,6 +139,26 @@ pub async fn renew(data_dir: &Path, name: &str, addresses: &[IpAddr]) -> Result<
         }
     }
     Err(failure.unwrap_or_else(|| not_joined().into()))
+}
+
+/// Whether `server` is a master that has bound this machine's key to the node `name`.
+#[tasks::boxed]
+pub async fn knows_node(data_dir: &Path, name: &str, server: SocketAddr) -> bool {
+    let answer = async {
+        let key = credentials::open_key(data_dir)?;
+        let connection = Connection::open(&server.to_string(), &pin(data_dir)?, &key).await?;
+        ask_renewal(connection, name, &[]).await
+    };
+    matches!(answer.await, Ok(_) | Err(Error::Duplicate(_)))
+}
+
+async fn ask_renewal(
+    connection: Connection,
+    name: &str,
+    addresses: &[IpAddr],
+) -> Result<Grant, Error> {
+    let request = request(name, Role::Node, addresses, &connection);
+    connection.post(RENEW_PATH, None, &request).await
 }
 
 /// The address of `server`, if it is a master of the data directory's cluster.

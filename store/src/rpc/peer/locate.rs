@@ -110,7 +110,9 @@ impl Member {
         request.metadata_mut().insert(SEEN_AT, own_url.parse().ok()?);
         let response = timeout(time_limit, client.members(request)).await.ok()?.ok()?;
         let (metadata, response, _) = response.into_parts();
-        if response.cluster != self.ids.cluster {
+        // Clusters that grew from copies of one member share its id and the cluster's.
+        let knows_caller = response.members.iter().any(|member| member.id == self.ids.member.0);
+        if response.cluster != self.ids.cluster || !knows_caller {
             return None;
         }
         let listed = response.members.into_iter().flat_map(|member| member.peer_urls);

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
@@ -119,6 +120,7 @@ impl Follower<'_> {
                 continue;
             }
             let found = answering(data_dir, &self.candidates(&membership).await).await;
+            let found = self.knowing_this_node(found).await;
             if !found.is_empty() {
                 logging::info!(?found, "found masters at new addresses");
                 self.prefer(&found, known);
@@ -128,6 +130,16 @@ impl Follower<'_> {
             }
             was_lost = found.is_empty();
         }
+    }
+
+    /// A copy of the cluster from before this node joined has the same CA and store id. It would tell
+    /// the node that it was deleted, and the node would stop its pods.
+    async fn knowing_this_node(&self, servers: Vec<SocketAddr>) -> Vec<SocketAddr> {
+        let Config { data_dir, node_name, .. } = self.config;
+        let probes = servers.into_iter().map(|server| async move {
+            join::knows_node(data_dir, node_name, server).await.then_some(server)
+        });
+        join_all(probes).await.into_iter().flatten().collect()
     }
 
     async fn candidates(&self, membership: &Membership) -> Vec<SocketAddr> {
