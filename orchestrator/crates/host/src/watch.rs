@@ -49,9 +49,11 @@ impl HostWatch {
             if now != routes {
                 routes = now;
                 let known = std::mem::replace(reported, self.overlaps().await);
-                for overlap in reported.iter().filter(|overlap| !known.contains(overlap)) {
+                for overlap in &*reported {
                     logging::warn!("{overlap}");
-                    Progress::new().warn(overlap);
+                    if !known.contains(overlap) {
+                        Progress::new().warn(overlap);
+                    }
                 }
             }
         }

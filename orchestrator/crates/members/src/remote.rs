@@ -21,16 +21,17 @@ impl LocalMember {
     /// Waits until the store has a quorum. Fails if this master was removed while it was down.
     pub(crate) async fn settle_remote(&self, store: &Store) -> anyhow::Result<()> {
         const WAITING: &str = "waiting for the store: it answers no reads, as without a quorum";
-        let mut has_warned = false;
+        let mut is_printed = false;
         while let Err(_) | Ok(Err(StoreError::Unavailable(_))) =
             timeout(PATIENCE, store.get(key::FORMAT)).await
         {
-            if !has_warned {
-                has_warned = true;
-                logging::warn!("{WAITING}");
+            logging::warn!("{WAITING}");
+            if !is_printed {
+                is_printed = true;
                 Progress::new().warn(WAITING);
                 notify::ready(WAITING);
             }
+            sleep(RETRY).await;
         }
         if MemberFile::read(&self.data_dir)?.state != MemberState::Joined {
             return Ok(());

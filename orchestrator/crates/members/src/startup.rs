@@ -144,7 +144,7 @@ impl LocalMember {
     async fn ask_others(&self, store: &Store, is_joining: bool) -> anyhow::Result<Infallible> {
         let began = Instant::now();
         let mut backoff = Backoff::new(POLL, POLL_MAX);
-        let mut last_warning = String::new();
+        let mut last_printed = String::new();
         loop {
             backoff.wait().await;
             let mut refusal = match self.masters.newest().await {
@@ -160,13 +160,14 @@ impl LocalMember {
                 refusal = Some(roster.describe_quorum(&unreachable(&roster).await));
             }
             let what = if is_joining { "a vote in the store" } else { "a quorum of the store" };
-            let line = refusal.map(|why| format!("waiting for {what}: {why}"));
-            if let Some(line) = line.filter(|line| *line != last_warning) {
-                logging::warn!("{line}");
+            let Some(why) = refusal else { continue };
+            let line = format!("waiting for {what}: {why}");
+            logging::warn!("{line}");
+            if line != last_printed {
                 Progress::new().warn(&line);
                 // systemd would kill a process that takes long to start.
                 notify::ready(&line);
-                last_warning = line;
+                last_printed = line;
             }
         }
     }

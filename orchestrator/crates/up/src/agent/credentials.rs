@@ -30,8 +30,6 @@ pub(super) struct Renewal<'a> {
     addresses: [IpAddr; 1],
     /// No master has answered since the node started or lost its connection.
     pending: bool,
-    /// The last failure that was logged.
-    logged: String,
     /// How often a renewal that was due has failed.
     pub(super) errors: Arc<AtomicU64>,
     pub(super) contact: Arc<Contact>,
@@ -44,7 +42,6 @@ impl<'a> Renewal<'a> {
             name,
             addresses: [address],
             pending: true,
-            logged: String::new(),
             errors: Arc::default(),
             contact: Arc::default(),
         }
@@ -118,17 +115,12 @@ impl<'a> Renewal<'a> {
         match join::renew(self.data_dir, self.name, &self.addresses).await {
             Ok(membership) => {
                 self.pending = false;
-                self.logged.clear();
                 Ok(Some(membership))
             }
             Err(refusal) if refusal.is_refusal() => Err(refusal),
             Err(error) => {
                 self.contact.lost.notify_one();
-                let text = error.to_string();
-                if text != self.logged {
-                    self.logged = text;
-                    logging::warn!(%error, "the certificates are not renewed");
-                }
+                logging::warn!(%error, "the certificates are not renewed");
                 Ok(None)
             }
         }

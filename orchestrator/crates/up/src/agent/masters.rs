@@ -124,9 +124,11 @@ impl Follower<'_> {
             if !found.is_empty() {
                 logging::info!(?found, "found masters at new addresses");
                 self.prefer(&found, known);
-            } else if !was_lost {
+            } else {
                 logging::warn!("{LOST}");
-                Progress::new().warn(LOST);
+                if !was_lost {
+                    Progress::new().warn(LOST);
+                }
             }
             was_lost = found.is_empty();
         }

@@ -182,8 +182,8 @@ impl<'a> Master<'a> {
             match Box::pin(start_store(self.config, &pki, &member, progress)).await {
                 Err(error) if self.is_transient(&error) => {
                     let line = format!("waiting for the store: {error:#}");
+                    logging::warn!("{line}");
                     if last_warning.as_ref() != Some(&line) {
-                        logging::warn!("{line}");
                         if error.is::<NotAdmitted>() {
                             progress.warn_transient(&line);
                         } else {
@@ -250,14 +250,14 @@ impl<'a> Master<'a> {
         let data_dir = self.data.path();
         let store =
             secrets_encrypt::start(encryption, &run.backend.store, data_dir, progress).await?;
-        let mut warned = false;
+        let mut is_printed = false;
         let membership = loop {
             match Box::pin(self.register(&store, &run.pki)).await {
                 // The store must keep running, or nobody could make room in it.
                 Err(error) if is_for_lack_of_space(&error) => {
-                    if !warned {
-                        warned = true;
-                        logging::warn!("{WAITING_FOR_SPACE}");
+                    logging::warn!("{WAITING_FOR_SPACE}");
+                    if !is_printed {
+                        is_printed = true;
                         progress.warn(WAITING_FOR_SPACE);
                     }
                 }
