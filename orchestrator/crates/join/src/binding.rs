@@ -98,6 +98,13 @@ pub async fn forget(registry: &Registry, name: &str) -> Result<bool, Status> {
     Ok(done.map_err(store_error)?.deleted > 0)
 }
 
+/// Refuses a name that [`register_master`] would refuse, and writes nothing to the store.
+#[tasks::boxed]
+pub async fn check_master_name(store: &Store, name: &str, data_dir: &Path) -> Result<(), Status> {
+    let key = credentials::open_key(data_dir).map_err(Status::internal)?.fingerprint();
+    State::read(store, name).await?.master_binding(name, &key).map(drop)
+}
+
 /// Binds the name of a starting master, and returns its pod range: the one that it had, also under
 /// another name, else `preferred` if that is free, else another. Call it after the settings are
 /// stored. Whoever can write to the store is a master, so a new key replaces the bound one.
@@ -274,13 +281,8 @@ impl State {
         self.bindings.iter().find(|(_, bound)| bound.role == Role::Master && bound.key == *key)
     }
 
-    fn master_range(
-        &self,
-        name: &str,
-        key: &Fingerprint,
-        cluster: Cidr,
-        preferred: Cidr,
-    ) -> Result<Decision, Status> {
+    /// The binding that a starting master takes over. Refuses the name of another machine.
+    fn master_binding(&self, name: &str, key: &Fingerprint) -> Result<Option<&Binding>, Status> {
         let own = self.bindings.get(name).or_else(|| Some(self.master_with(key)?.1));
         match own {
             Some(Binding { role: Role::Node, .. }) => Err(Status::forbidden_path(format!(
@@ -292,6 +294,18 @@ impl State {
                      if that machine is gone, run `orchestrator node remove {name}`"
                 )))
             }
+            _ => Ok(own),
+        }
+    }
+
+    fn master_range(
+        &self,
+        name: &str,
+        key: &Fingerprint,
+        cluster: Cidr,
+        preferred: Cidr,
+    ) -> Result<Decision, Status> {
+        match self.master_binding(name, key)? {
             Some(own) if pod_ranges::is_subnet_of(own.pod_cidr, cluster) => {
                 Ok(Decision::Range(own.pod_cidr))
             }

@@ -27,8 +27,8 @@ mod token;
 pub mod version;
 
 pub use binding::{
-    Binding, IsDeclared, bindings, bindings_at, bound_name, declared_ranges, forget, masters,
-    register_master,
+    Binding, IsDeclared, bindings, bindings_at, bound_name, check_master_name, declared_ranges,
+    forget, masters, register_master,
 };
 pub use credentials::{Credentials, MACHINE_FOLDER, authority, finish_join, was_authority};
 pub use duplicate::Duplicate;

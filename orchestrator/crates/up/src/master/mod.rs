@@ -391,6 +391,8 @@ impl<'a> Master<'a> {
     /// Registers this master in the store, and records its pod range and the cluster's settings.
     async fn register(&mut self, store: &Store, pki: &Pki) -> anyhow::Result<Membership> {
         self.is_hub = federating::resolve(store, self.config).await?;
+        // The version and the flags are stored under the name, and other masters follow them.
+        join::check_master_name(store, &self.config.node_name, self.data.path()).await?;
         let settings = settings::resolve(store, self.config, self.ranges).await?;
         let registry =
             registry::Registry::new(store.clone(), crate::components::registry_config(self.ranges));
