@@ -44,15 +44,21 @@ pub(super) async fn find(store: &Store, data_dir: &Path) -> anyhow::Result<Optio
 /// Returns the original's API server when it answers, or `None` once there is none to wait for.
 pub(super) async fn watch(store: &Store, data_dir: &Path) -> Option<SocketAddr> {
     let server = former(data_dir)?;
-    let started = read_roster(store, false).await.ok()?.revision;
+    let started = loop {
+        match read_roster(store, false).await {
+            Ok(roster) => break roster.revision,
+            Err(_) => sleep(POLL).await,
+        }
+    };
     loop {
         sleep(POLL).await;
-        if has_heartbeat_after(store, started).await.ok()? {
+        let Ok(has_nodes) = has_heartbeat_after(store, started).await else { continue };
+        if has_nodes {
             let _ = std::fs::remove_file(data_dir.join(FILE));
             return None;
         }
         // The former address may now lead to this machine, whose server names another one.
-        if !published(store).await.ok()?.contains(&server)
+        if published(store).await.is_ok_and(|own| !own.contains(&server))
             && let Some(slice) = get(data_dir, server, ENDPOINTS).await
             && slice["endpoints"][0]["addresses"][0] == server.ip().to_string()
             && is_same_master(store, data_dir, server).await
