@@ -19,13 +19,14 @@ use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{RootCertStore, ServerConfig};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio_rustls::TlsAcceptor;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
@@ -72,6 +73,7 @@ impl std::fmt::Debug for ServerTls {
 }
 
 /// A [`ServerTls`], parsed.
+#[derive(Clone)]
 struct Security {
     acceptor: TlsAcceptor,
     verifier: Arc<dyn ClientCertVerifier>,
@@ -110,20 +112,28 @@ impl Security {
 pub(super) struct Server {
     shared: Arc<Shared>,
     stats: Stats,
+    /// What [`Self::security`] has made last, and the rotations since.
+    security: Mutex<(Option<Security>, watch::Receiver<Option<ServerTls>>)>,
 }
 
 impl Server {
     /// Checks the certificates.
     pub(super) fn new(shared: Arc<Shared>) -> Result<Self, String> {
-        Security::new(&shared.config.current_tls())?;
-        Ok(Self { shared, stats: Stats::default() })
+        let rotations = shared.config.rotated.tls.subscribe();
+        let security = Mutex::new((Some(Security::new(&shared.config.current_tls())?), rotations));
+        Ok(Self { shared, stats: Stats::default(), security })
     }
 
-    /// Made for each connection, so no session is resumed with a certificate that was rotated out.
+    /// Made anew after a rotation, so no session is resumed with a certificate that was rotated out.
     fn security(&self) -> Option<Security> {
-        Security::new(&self.shared.config.current_tls())
-            .inspect_err(|why| logging::warn!("{why}"))
-            .ok()
+        let mut guard = self.security.lock();
+        let (security, rotations) = &mut *guard;
+        if rotations.borrow_and_update().has_changed() {
+            *security = Security::new(&self.shared.config.current_tls())
+                .inspect_err(|why| logging::warn!("{why}"))
+                .ok();
+        }
+        security.clone()
     }
 
     /// Serves until `stop`; responses in progress are cut off.

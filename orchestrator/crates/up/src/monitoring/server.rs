@@ -21,6 +21,7 @@ use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
@@ -36,14 +37,15 @@ use registry::Actor;
 const CONNECTIONS_MAX: usize = 64;
 /// How long a client may hold a connection.
 const TIMEOUT: Duration = Duration::from_secs(15);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 const HEAD_BYTES_MAX: usize = 64 << 10;
 const TEXT: &str = "text/plain; charset=utf-8";
 
-/// What a port with HTTPS needs. It is read again for each connection, to follow a rotation.
+/// What a port with HTTPS needs.
 #[derive(Clone)]
 pub(super) struct Security {
     dir: std::path::PathBuf,
-    acceptor: TlsAcceptor,
+    acceptor: watch::Sender<TlsAcceptor>,
     token_keys: SigningKeys,
 }
 
@@ -69,20 +71,25 @@ impl Security {
             .with_single_cert(chain, key)?;
         Ok(Self {
             dir: pki.to_owned(),
-            acceptor: Arc::new(config).into(),
+            acceptor: watch::Sender::new(Arc::new(config).into()),
             token_keys: pki::token_keys(pki)?,
         })
     }
 
-    /// While the files are being replaced, those of the start serve.
-    async fn acceptor(&self) -> TlsAcceptor {
-        let known = self.clone();
-        let read = tokio::task::spawn_blocking(move || {
-            Self::read(&known.dir).inspect(|now| known.token_keys.replace(&now.token_keys))
-        });
-        match read.await {
-            Ok(Ok(now)) => now.acceptor,
-            _ => self.acceptor.clone(),
+    fn acceptor(&self) -> TlsAcceptor {
+        self.acceptor.borrow().clone()
+    }
+
+    /// Follows a rotation of the keys. No client waits for the disk, which may hang.
+    async fn follow(&self) {
+        loop {
+            tokio::time::sleep(RELOAD_INTERVAL).await;
+            let dir = self.dir.clone();
+            // It fails while the files are being replaced.
+            if let Ok(Ok(now)) = tokio::task::spawn_blocking(move || Self::read(&dir)).await {
+                self.token_keys.replace(&now.token_keys);
+                self.acceptor.send_replace(now.acceptor());
+            }
         }
     }
 }
@@ -109,14 +116,19 @@ impl Server {
         let serving = base::accept::serve(&listener, CONNECTIONS_MAX, |stream, _| {
             tokio::time::timeout(TIMEOUT, Box::pin(Arc::clone(&server).serve(stream)))
         });
-        stop.run_until_cancelled(serving).await;
+        let following = async {
+            if let Some(security) = &server.security {
+                security.follow().await;
+            }
+        };
+        tokio::join!(stop.run_until_cancelled(serving), stop.run_until_cancelled(following));
         Ok(())
     }
 
     /// A failure is the client's, and is not logged.
     async fn serve(self: Arc<Self>, stream: TcpStream) -> anyhow::Result<()> {
         let stream = match &self.security {
-            Some(security) => Either::Left(security.acceptor().await.accept(stream).await?),
+            Some(security) => Either::Left(security.acceptor().accept(stream).await?),
             None => Either::Right(stream),
         };
         let service = service_fn(|request: http::Request<hyper::body::Incoming>| {
