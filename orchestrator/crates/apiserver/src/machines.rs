@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::identity::ClientCert;
 use api::Status;
+use api::user::{AUTHENTICATED, NODES};
 use join::{Binding, Role};
 use pki::machine::{Fingerprint, JOINED_UID_PREFIX};
 use registry::{Actor, codec, key};
@@ -73,6 +74,8 @@ pub(crate) struct NodeCredential {
     name: String,
     key: Fingerprint,
     has_joined: bool,
+    /// Whether it names a group that not every node is in.
+    has_other_groups: bool,
     /// A cache from before this revision may lack the binding.
     bound_at: i64,
 }
@@ -88,9 +91,15 @@ impl Machines {
         Self { store, cache: Mutex::default() }
     }
 
-    /// Whether the node's name is bound to the key of its certificate. Then it needs no CA's word.
+    /// Whether the node's binding confirms all that its certificate says, so that no CA has to.
     pub(crate) fn is_bound(&self, node: &NodeCredential) -> bool {
-        self.cache.lock().bindings.get(&node.name).is_some_and(|bound| bound.client_key == node.key)
+        !node.has_other_groups
+            && self
+                .cache
+                .lock()
+                .bindings
+                .get(&node.name)
+                .is_some_and(|bound| bound.client_key == node.key)
     }
 
     /// The name in the serving certificate of a joined node; `None` for any other node.
@@ -115,6 +124,10 @@ impl Machines {
             name: name.to_owned(),
             key,
             has_joined: has_joined(user),
+            has_other_groups: user
+                .groups
+                .iter()
+                .any(|group| group != NODES && group != AUTHENTICATED),
             bound_at: 0,
         };
         let Ok(Ok(found)) =
@@ -209,7 +222,13 @@ mod tests {
             let polls = &Cell::new(0);
             let mut open = FuturesUnordered::from_iter((0..size).map(|nth| {
                 let name = (nth / 2).to_string();
-                let node = NodeCredential { name, key: key("a"), has_joined: false, bound_at: 0 };
+                let node = NodeCredential {
+                    name,
+                    key: key("a"),
+                    has_joined: false,
+                    has_other_groups: false,
+                    bound_at: 0,
+                };
                 let mut revoked = Box::pin(machines.revoked(Some(node)));
                 poll_fn(move |cx| {
                     polls.set(polls.get() + 1);

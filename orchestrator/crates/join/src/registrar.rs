@@ -109,10 +109,9 @@ impl Registrar {
         key: &PublicKey,
     ) -> Result<Grant, Status> {
         let bound = Binding::read(registry.store(), &request.name).await?.map(|(bound, _)| bound);
-        if let Some(bound) = bound
-            .as_ref()
-            .filter(|bound| request.role == Role::Master && bound.key == key.fingerprint())
-        {
+        if let Some(bound) = bound.as_ref().filter(|bound| {
+            [request.role, bound.role] == [Role::Master; 2] && bound.key == key.fingerprint()
+        }) {
             return Ok(Grant {
                 new_keys: Some(rotation::keys_for(&self.pki_dir, key)?),
                 pod_cidr: bound.pod_cidr,

@@ -285,7 +285,11 @@ impl Ca {
         // A rotation adds `@TAG`.
         let tag = info.common_name.find('@').map_or("", |at| &info.common_name[at..]);
         let name = &format!("{name}{tag}");
-        let params = ca_params(name);
+        let mut params = ca_params(name);
+        // A renewal keeps the limit, which the clients' copies of the certificate have too.
+        if info.path_length.is_some() {
+            params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        }
         if info.common_name != ca_name(name) {
             return Err(format!("it is named {:?}, not {:?}", info.common_name, ca_name(name)));
         }

@@ -171,12 +171,22 @@ pub fn keep_pin(dir: &Path, new_ca: &str) -> Result<(), Error> {
 pub fn keep_newer(current: &Path, restored: &Path) -> Result<bool, Error> {
     let is_same_cluster =
         pin(restored).is_some_and(|old| is_former_pin(current, &old) || Some(old) == pin(current));
-    if !is_same_cluster || generation(current) <= generation(restored) {
+    if !is_same_cluster || progress(current) <= progress(restored) {
         return Ok(false);
     }
     replay(current)?;
     write_all(restored, &shared_files(current)?)?;
     Pending::remove(restored).map(|()| true)
+}
+
+/// Orders the directories of one cluster by the age of their keys. A generation begins with `Issue`.
+fn progress(dir: &Path) -> (u64, u8) {
+    let within = match Pending::read(dir).ok().flatten().map(|pending| pending.phase) {
+        Some(Phase::Issue) => 0,
+        Some(Phase::Drop | Phase::Share) | None => 1,
+        Some(Phase::Trust) => 2,
+    };
+    (generation(dir), within)
 }
 
 /// The name of the CA that has signed the first certificate of a PEM text.

@@ -119,6 +119,15 @@ fn the_first_ca_verifies_the_api_server_after_two_rotations_and_a_restore_keeps_
 }
 
 #[test]
+fn a_snapshot_from_the_grace_period_does_not_bring_the_old_keys_back() {
+    let first = tempdir().unwrap();
+    let keys = new_keys(&first, Scope::Ca);
+    let [restored, current] = [Phase::Issue, Phase::Drop].map(|phase| at(&first, &keys, phase));
+    assert!(keep_newer(current.path(), restored.path()).unwrap());
+    assert_eq!(accepts(&open(&restored), &open(&first)), [false; 4]);
+}
+
+#[test]
 fn a_ca_that_cannot_cross_sign_serves_until_it_is_retired() {
     let first = tempdir().unwrap();
     let (mut params, key) = (issue::ca_params(CLUSTER_CA), rcgen::KeyPair::generate().unwrap());

@@ -24,7 +24,7 @@ pub(super) async fn follow(
     backend: &Backend,
     kubeconfig: &KubeconfigEntry,
 ) -> Infallible {
-    let follower = Follower { setup, backend, kubeconfig };
+    let mut follower = Follower { setup, backend, kubeconfig, loaded: None };
     loop {
         match Box::pin(follower.catch_up()).await {
             Ok(revision) => changed(&backend.store, &Range::key(key::ROTATION), revision).await,
@@ -41,12 +41,15 @@ struct Follower<'a> {
     setup: &'a Setup<'a>,
     backend: &'a Backend,
     kubeconfig: &'a KubeconfigEntry,
+    /// The step whose keys are in use. A retry must not close the store's connections again.
+    loaded: Option<String>,
 }
 
 impl Follower<'_> {
     /// Returns the revision that it has caught up with.
-    async fn catch_up(&self) -> anyhow::Result<i64> {
-        let (store, dir) = (&self.backend.store, self.setup.pki.dir());
+    async fn catch_up(&mut self) -> anyhow::Result<i64> {
+        let (setup, backend) = (self.setup, self.backend);
+        let (store, dir) = (&backend.store, setup.pki.dir());
         let (rotation, revision) = Rotation::read(store).await?;
         let Some(rotation) = rotation else {
             if !matches!(Pending::read(dir), Ok(None)) {
@@ -81,7 +84,20 @@ impl Follower<'_> {
         Ok(lock)
     }
 
-    async fn apply(&self, rotation: &Rotation) -> anyhow::Result<()> {
+    async fn apply(&mut self, rotation: &Rotation) -> anyhow::Result<()> {
+        if self.loaded != Some(rotation.step()) {
+            self.load(rotation).await?;
+            self.loaded = Some(rotation.step());
+        }
+        // A failure holds up the rotation, or the administrator would be locked out.
+        let target = kubeconfig::locate(Some(&self.kubeconfig.path), &Caller::from_env())?;
+        let pki = self.setup.keys.pki.borrow().clone();
+        let entry = kubeconfig_entry(self.setup.config, &pki)?;
+        Ok(kubeconfig::refresh(&target, &self.kubeconfig.context, &entry)?)
+    }
+
+    /// Writes the files of this phase, and has the components use them.
+    async fn load(&self, rotation: &Rotation) -> anyhow::Result<()> {
         let dir = self.setup.pki.dir().to_owned();
         let pending = match Pending::read(&dir)?.filter(|own| own.keys.id() == rotation.id) {
             // A store that was restored must not bring old keys back.
@@ -89,15 +105,12 @@ impl Follower<'_> {
             None => Pending { keys: self.fetch(rotation).await?, phase: rotation.phase },
         };
         let _lock = self.lock(Some(rotation)).await?;
-        let pki = self.setup.keys.reload(move |_| pending.write(&dir)).await?;
+        self.setup.keys.reload(move |_| pending.write(&dir)).await?;
         if (rotation.scope, rotation.phase) == (Scope::Ca, Phase::Drop) {
             self.backend.drain_tls_connections();
         }
         logging::info!(scope = ?rotation.scope, phase = ?rotation.phase, "the keys are being rotated");
-        // A failure holds up the rotation, or the administrator would be locked out.
-        let target = kubeconfig::locate(Some(&self.kubeconfig.path), &Caller::from_env())?;
-        let entry = kubeconfig_entry(self.setup.config, &pki)?;
-        Ok(kubeconfig::refresh(&target, &self.kubeconfig.context, &entry)?)
+        Ok(())
     }
 
     /// Asks the masters that have the new keys.
