@@ -11,7 +11,7 @@ use std::fs::{self, File};
 use std::io::{self, IsTerminal as _, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use anyhow::Context as _;
 use base::repeats::Folded;
@@ -23,7 +23,6 @@ use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::fmt::format::{DefaultFields, Format, FormatFields, Writer};
 use tracing_subscriber::layer::{self, Layer, SubscriberExt as _};
 
-pub use base::repeats::flush;
 #[doc(hidden)]
 pub use tracing;
 
@@ -98,11 +97,22 @@ const MOVED_TARGETS: &[(&str, &str)] = &[
 /// The log starts anew at this size; the one before is kept as `….1`.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
+static FILE: OnceLock<Arc<writer::LogWriter>> = OnceLock::new();
+
+/// Writes the counts of repeats, and waits briefly for the file. A program calls it before it exits.
+pub fn flush() {
+    base::repeats::flush();
+    if let Some(mut file) = FILE.get().map(|file| &**file) {
+        let _ = file.flush();
+    }
+}
+
 /// Logs to a file, so that the terminal stays with the person who reads it.
 pub fn to_file(path: &Path, level: &str) -> anyhow::Result<()> {
     let file = BoundedFile::open(path, FILE_BYTES_MAX)
         .with_context(|| format!("cannot open log {}", path.display()))?;
     let file = Arc::new(writer::LogWriter::start(file).context("cannot start the log's thread")?);
+    FILE.get_or_init(|| Arc::clone(&file));
     let subscriber = tracing_subscriber::fmt()
         .fmt_fields(PrintableFields)
         .with_env_filter(filter(level)?)
@@ -275,6 +285,7 @@ mod tests {
         warn!(pod = %"\x1b[2J\r", "one\ntwo");
         debug!(answer = 42, "selected");
         tracing::debug!(target: "orchestrator::proxy", "not selected");
+        flush();
         let log = fs::read_to_string(&path).expect("there");
         assert!(log.contains(r"one\ntwo pod=\u{1b}[2J\r"), "controls stay text: {log}");
         assert!(log.ends_with("DEBUG orchestrator::logging::tests: selected answer=42\n"), "{log}");

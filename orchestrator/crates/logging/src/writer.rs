@@ -11,6 +11,8 @@ use std::time::Duration;
 
 /// Well below the store's election timeout, since Raft's thread logs too.
 const WAIT_MAX: Duration = Duration::from_millis(250);
+/// How long a hung disk may delay the exit.
+const FLUSH_MAX: Duration = Duration::from_secs(2);
 const QUEUED_MAX: usize = 1024;
 
 type Line = (Vec<u8>, SyncSender<io::Result<()>>);
@@ -47,14 +49,23 @@ impl Write for &LogWriter {
         } else if !self.backlog.is_stalled.load(Relaxed) {
             match outcome.recv_timeout(WAIT_MAX) {
                 Ok(written) => written?,
-                Err(_) => self.backlog.is_stalled.store(true, Relaxed),
+                Err(_) => {
+                    self.backlog.is_stalled.store(true, Relaxed);
+                    // The thread may have caught up just before that, and gone to sleep.
+                    if outcome.try_recv().is_ok() {
+                        self.backlog.is_stalled.store(false, Relaxed);
+                    }
+                }
             }
         }
         Ok(line.len())
     }
 
+    /// Waits for the lines that their callers did not wait for.
     fn flush(&mut self) -> io::Result<()> {
-        Ok(())
+        let (done, outcome) = sync_channel(1);
+        self.queue.try_send((Vec::new(), done)).map_err(|_| io::ErrorKind::WouldBlock)?;
+        outcome.recv_timeout(FLUSH_MAX).map_err(|_| io::ErrorKind::TimedOut)?
     }
 }
 
@@ -75,6 +86,16 @@ fn run(mut file: impl Write, queued: &Receiver<Line>, backlog: &Backlog) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_flush_waits_for_the_lines_of_a_stall() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let writer = LogWriter::start(file.reopen().expect("opened")).expect("a thread");
+        writer.backlog.is_stalled.store(true, Relaxed);
+        (&writer).write_all(b"last\n").expect("it is taken");
+        assert!((0..30).any(|_| (&writer).flush().is_ok()));
+        assert_eq!(std::fs::read_to_string(file.path()).expect("there"), "last\n");
+    }
 
     #[test]
     fn a_file_that_hangs_blocks_no_caller_and_the_lost_lines_are_counted() {
