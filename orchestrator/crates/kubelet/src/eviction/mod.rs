@@ -126,7 +126,11 @@ impl Manager<'_> {
         let before = pressures.borrow().clone();
         for changed in before.symmetric_difference(&assessment.pressures) {
             let (reason, message) = changed.describe(!before.contains(changed));
-            logging::warn!("{message}");
+            if before.contains(changed) {
+                logging::info!("{message}");
+            } else {
+                logging::warn!("{message}");
+            }
             let text = format!("Node {node} status is now: Node{reason}");
             node::event(self.shared, Severity::Normal, &format!("Node{reason}"), text);
         }
