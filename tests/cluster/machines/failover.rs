@@ -62,8 +62,10 @@ fn a_cluster_of_one_goes_on_after_a_stall() {
     master.thaw();
     the_controllers_work(&cluster, "after-the-stall");
     watch.wait_for("after-the-stall", 0);
-    let log = master.log();
-    assert!(log.contains("not renewed in time") && !log.contains("requests are refused"), "{log}");
+    let log = eventually("the log tells of the lapse", || {
+        Some(master.log()).filter(|log| log.contains("not renewed in time"))
+    });
+    assert!(!log.contains("requests are refused"), "{log}");
 }
 
 fn every_master_is_an_endpoint(cluster: &Machines) {

@@ -394,11 +394,12 @@ fn the_folder_follows_imports_and_survives_bad_programs(
     write(&cluster.data_dir(), "manifests/.lib/a.txt", "second");
     meanwhile();
     has("second");
-    let log = fs::read_to_string(cluster.data_dir().join("orchestrator.log")).expect("a log");
+    let log = || fs::read_to_string(cluster.data_dir().join("orchestrator.log")).expect("a log");
     for failure in [
         "greedy.jsonnet: its evaluation needs more than 1024 MiB",
         "nosy.jsonnet:2:1: cannot import \"../../outside.txt\": it is no file of",
     ] {
+        let log = eventually(failure, || Some(log()).filter(|log| log.contains(failure)));
         let line = log.lines().find(|line| line.contains(failure));
         assert!(line.is_some_and(|line| line.contains("nothing is pruned")), "{failure}: {log}");
     }

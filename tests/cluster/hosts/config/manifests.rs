@@ -162,12 +162,14 @@ fn mistakes_are_reported_and_lose_nothing() {
     write(&mount_point, "empty.yaml", "");
     orphan.kubectl("get configmap broken misspelt removed");
     cluster.kubectl("get configmap broken misspelt removed");
-    let log = fs::read_to_string(cluster.data_dir().join("orchestrator.log")).expect("a log");
+    let log = eventually("every failure is in the log", || {
+        let log = fs::read_to_string(cluster.data_dir().join("orchestrator.log")).ok()?;
+        failures.iter().all(|one| log.contains(one)).then_some(log)
+    });
     let events = eventually("every failure is an event", || {
         let events = cluster.kubectl("get events -o jsonpath={..message}");
         failures.iter().all(|one| events.contains(one)).then_some(events)
     });
-    assert!(failures.iter().all(|one| log.contains(one)), "{log}");
     assert!(!events.contains("987654") && !log.contains("987654"), "{events}");
 
     write(&folder, "broken.yaml", map("broken", "z"));

@@ -39,7 +39,8 @@ fn a_master_that_cannot_write_stands_down_and_returns() {
 fn no_master_yields_while_all_disks_hang(cluster: &Machines) {
     // Only the machine sees its own disk.
     let log = |master: &Machine| master.sh("cat $ORCHESTRATOR_DATA_DIR/orchestrator.log");
-    let yields = |master: &Machine| log(master).matches("the writes of others").count();
+    // Not the warning of a stand-down: its repeats are written late.
+    let yields = |master: &Machine| log(master).matches("stands for its roles again").count();
     let before = Vec::from_iter(cluster.masters.iter().map(yields));
     let hung = Vec::from_iter(cluster.masters.iter().map(HungDisk::of));
     std::thread::sleep(Duration::from_secs(8));
