@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::{Container, PodSpec, VolumeMount};
 use serde_json::{Map, Value, json};
 
 use super::conditions::{ConditionInput, conditions};
-use super::desired::{DesiredContainer, DesiredPod, ephemeral};
+use super::desired::{DesiredContainer, DesiredPod, RestartAction, ephemeral};
 use super::oci::Qos;
 use super::plan::{
     FAILED_MOUNT, PlanState, SANDBOX, any_running, exit_status, is_finished, latest_attempt,
@@ -295,7 +295,7 @@ fn states(
         | ContainerPhase::Exited { .. }
         | ContainerPhase::Lost { .. } => {
             let end = terminated(input, id, container);
-            if let Some(failure) = failure {
+            if let Some(failure) = failure.filter(|_| may_wait_again(input, spec, container)) {
                 return (failure, end);
             }
             let crash = input.memory.crashes.get(name).filter(|crash| {
@@ -317,6 +317,21 @@ fn states(
             }
         }
     }
+}
+
+/// Whether a container that has ended may be shown as waiting. The API refuses that unless its
+/// restart policy restarts it, and a pod that ends must show its exit codes.
+fn may_wait_again(input: &StatusInput<'_>, spec: &Container, container: &ContainerState) -> bool {
+    let is_ending = input.wish.deleting.is_some()
+        || input.memory.failed.is_some()
+        || is_finished(input.wish, input.state);
+    // With `Always`, also an init container that has succeeded, and runs again in a new sandbox.
+    let policy = spec.restart_policy.as_deref().or(input.spec.restart_policy.as_deref());
+    let ended = input.wish.find(&spec.name).zip(exit_status(&container.phase));
+    let restarts = ended.is_some_and(|(desired, (code, _))| {
+        policy == Some("Always") || desired.restart_action(code) != RestartAction::NoRestart
+    });
+    restarts && !is_ending
 }
 
 fn terminated(input: &StatusInput<'_>, id: &str, container: &ContainerState) -> Value {
@@ -568,6 +583,35 @@ mod tests {
             let waiting = &status["containerStatuses"][0]["state"]["waiting"];
             assert_eq!(waiting["reason"], "ErrImagePull");
             assert_eq!(waiting["message"].as_str().unwrap_or(""), message);
+        }
+    }
+
+    #[test]
+    fn a_failed_mount_hides_no_final_exit() {
+        let unmounted = |code| {
+            let mut case = case(RestartPolicy::OnFailure, &[(2, exited(code, false))]);
+            let wait = StartFailure {
+                reason: FAILED_MOUNT,
+                message: "gone".into(),
+                failed_ms: 0,
+                until_ms: 0,
+            };
+            case.memory.waits.insert("a".into(), wait);
+            case
+        };
+        let mut deleted = unmounted(1);
+        deleted.desired_pod.deleting = Some(0);
+        let mut done = unmounted(0);
+        done.desired_pod.main.push(DesiredContainer::plain("b", RestartPolicy::OnFailure));
+        for (case, phase, state) in [
+            (unmounted(1), "Running", "waiting"),
+            (deleted, "Failed", "terminated"),
+            (done, "Pending", "terminated"),
+        ] {
+            let status = run(&case, 5_000, &Value::Null);
+            let container = &status["containerStatuses"][0];
+            assert!(status["phase"] == phase && container["state"][state].is_object(), "{status}");
+            assert_eq!(container["restartCount"], 2);
         }
     }
 
