@@ -35,6 +35,8 @@ pub(super) struct StatusManager {
     needs_retry: bool,
     /// The writes that have failed in a row.
     failed_writes: u32,
+    /// When the addresses that another kubelet had written were last replaced.
+    corrected: Option<Instant>,
     /// Termination messages, by the container's id.
     messages: BTreeMap<String, String>,
     /// The message of the condition `DisruptionTarget`, if the pod is to have it.
@@ -51,6 +53,7 @@ impl StatusManager {
             written: pod.object().get("/status").cloned().unwrap_or(Value::Null),
             needs_retry: false,
             failed_writes: 0,
+            corrected: None,
             messages: BTreeMap::new(),
             disruption: None,
             mirror: pod.is_static().then(Mirror::default),
@@ -206,8 +209,14 @@ impl StatusManager {
             let stored = pod.object().as_value()["status"].get(field);
             new.get(field).zip(stored).is_some_and(|(own, stored)| own != stored)
         });
-        if new == self.written && !marked && !is_foreign {
-            return;
+        if new == self.written && !marked {
+            // Without a pause, two live kubelets would overwrite each other as fast as they can.
+            let is_early = self.corrected.is_some_and(|at| at.elapsed() < WRITE_RETRY_MAX);
+            if !is_foreign || is_early {
+                self.needs_retry = is_foreign;
+                return;
+            }
+            self.corrected = Some(Instant::now());
         }
         let change = |object: &mut Object| {
             if object.uid() != pod.uid() {
