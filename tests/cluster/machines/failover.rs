@@ -70,10 +70,17 @@ fn a_cluster_of_one_goes_on_after_a_stall() {
 
 fn every_master_is_an_endpoint(cluster: &Machines) {
     wait_for_endpoints(cluster, &cluster.masters);
-    let status = text(&cluster.masters[1].orchestrator(&["status"]));
-    assert!(status.contains("3 of 3 serve") && status.contains("1 may fail"), "{status}");
-    let status = text(&cluster.nodes[0].orchestrator(&["status"]));
-    assert!(status.contains("reached at") && status.contains("node-1 is Ready"), "{status}");
+    for (machine, parts) in [
+        (&cluster.masters[1], ["3 of 3 serve", "1 may fail"]),
+        (&cluster.nodes[0], ["reached at", "node-1 is Ready"]),
+    ] {
+        // A master whose disk stalls is not ready meanwhile.
+        eventually(&format!("status says {parts:?}"), || {
+            let status = text(&machine.orchestrator(&["status"]));
+            eprintln!("{status}");
+            parts.iter().all(|part| status.contains(part)).then_some(())
+        });
+    }
     let components = cluster.kubectl("get componentstatuses");
     assert_eq!(components.matches("Healthy").count(), 3, "{components}");
 }

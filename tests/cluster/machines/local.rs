@@ -180,7 +180,12 @@ while True:
 }
 
 fn commands_work_on_the_top_directory(cluster: &Machines) {
-    let status = succeeds(&cluster.orchestrator(&["status"]));
+    // `status` fails while the disk stalls.
+    let status = eventually("the cluster is well", || {
+        let output = cluster.orchestrator(&["status"]);
+        eprintln!("{}", text(&output));
+        output.status.success().then(|| text(&output))
+    });
     assert!(status.contains("node-1") && status.contains("is well"), "{status}");
     assert!(succeeds(&cluster.orchestrator(&["node", "ls"])).contains("node-1"));
     succeeds(&cluster.orchestrator(&["snapshot", "save"]));

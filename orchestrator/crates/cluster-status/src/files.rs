@@ -1,7 +1,7 @@
 //! What the data directory says without a running cluster: certificates, manifests, the log.
 
 use std::fs;
-use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom};
 use std::path::Path;
 
 use jiff::{SignedDuration, Timestamp};
@@ -31,18 +31,50 @@ fn how_to_start() -> &'static str {
     }
 }
 
-/// The certificate that ends first, or one that is not valid yet.
-pub(crate) fn certificates(data_dir: &Path, now: Timestamp) -> Option<Line> {
-    let folders = ["pki", join::MACHINE_FOLDER].map(|folder| fs::read_dir(data_dir.join(folder)));
-    let files = folders.into_iter().flatten().flatten().flatten().map(|entry| entry.path());
-    let files = files.filter(|path| path.extension().is_some_and(|extension| extension == "crt"));
-    let all = Vec::from_iter(files.filter_map(|path| {
-        let blocks = x509::blocks(&fs::read(&path).ok()?).ok()?;
-        let validity = x509::certificate(&blocks.first()?.contents)?.validity().clone();
+/// The end, the start and the file name of a certificate.
+type Validity = (Timestamp, Timestamp, String);
+
+/// The certificates that cannot be read, and a line about the others.
+pub(crate) fn certificates(data_dir: &Path, now: Timestamp) -> Vec<Line> {
+    let mut lines = Vec::new();
+    let mut unreadable = |path: &Path, error: io::Error| {
+        let remedy = match error.kind() {
+            // A node has no `pki`, and a rotation removes files.
+            ErrorKind::NotFound if !path.is_symlink() => return,
+            ErrorKind::PermissionDenied => "use sudo",
+            _ => "put it back from a backup",
+        };
+        let text = format!("cannot read {}: {error}; {remedy}", path.display());
+        lines.push(Health::Problem.line("certificates", text));
+    };
+    let mut all = Vec::new();
+    for folder in ["pki", join::MACHINE_FOLDER].map(|folder| data_dir.join(folder)) {
+        let entries = fs::read_dir(&folder).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+        let entries = entries.map_err(|error| unreadable(&folder, error)).unwrap_or_default();
+        for path in entries.iter().map(fs::DirEntry::path) {
+            if path.extension().is_some_and(|extension| extension == "crt") {
+                all.extend(read_validity(&path).map_err(|error| unreadable(&path, error)).ok());
+            }
+        }
+    }
+    lines.extend(most_urgent(&all, now));
+    lines
+}
+
+fn read_validity(path: &Path) -> io::Result<Validity> {
+    let blocks = x509::blocks(&fs::read(path)?).map_err(io::Error::other)?;
+    let first = blocks.first().and_then(|block| {
+        let validity = x509::certificate(&block.contents)?.validity().clone();
+        // 9999-12-31, which means "never", is beyond the range of a `Timestamp`.
         let [start, end] = [validity.not_before, validity.not_after]
-            .map(|time| Timestamp::from_second(time.timestamp()).ok());
-        Some((end?, start?, path.file_name()?.to_string_lossy().into_owned()))
-    }));
+            .map(|time| Timestamp::from_second(time.timestamp()).unwrap_or(Timestamp::MAX));
+        Some((end, start, path.file_name()?.to_string_lossy().into_owned()))
+    });
+    first.ok_or_else(|| io::Error::other("it holds no certificate"))
+}
+
+/// The certificate that ends first, or one that is not valid yet.
+fn most_urgent(all: &[Validity], now: Timestamp) -> Option<Line> {
     let (end, start, name) =
         all.iter().find(|(_, start, _)| *start > now).or_else(|| all.iter().min())?;
     let from = start.strftime("%F %R UTC");
@@ -112,9 +144,12 @@ mod tests {
             .expect("made");
         let after = |days: i64| {
             let now = Timestamp::now() + SignedDuration::from_hours(24 * days);
-            certificates(dir.path(), now).expect("there are some").health
+            certificates(dir.path(), now)[0].health
         };
         let expected = [Health::Problem, Health::Ok, Health::Warning, Health::Problem];
         assert_eq!([-15_000, 0, 350, 366].map(after), expected);
+
+        fs::write(dir.path().join("pki/admin.crt"), "torn").expect("written");
+        assert_eq!(after(0), Health::Problem);
     }
 }

@@ -13,6 +13,10 @@ use pod_health::summary::{Summary, reason, summarize};
 use pod_health::{Facts, Warnings, event_uid};
 
 const QUOTA_PERCENT_HIGH: u64 = 80;
+/// In the type of a Node's condition these name a fault. They cover the conditions of Kubernetes,
+/// of the pod network and of node-problem-detector.
+const FAULT_WORDS: &str = "Pressure Unavailable Unreachable Unhealthy NotReady Problem Error Fail \
+    Deadlock Readonly ReadOnly Corrupt Frequent Shutdown";
 
 /// `errors` are the store's alarms, and its lack of a leader.
 pub(crate) fn store(used: u64, quota: u64, errors: &[String]) -> Vec<Line> {
@@ -45,8 +49,8 @@ pub(crate) fn is_silent(node: &Object) -> bool {
     node.condition("Ready").is_some_and(|ready| ready["status"] == "Unknown")
 }
 
-/// Anybody may add conditions. By convention they name a fault, unless their name says otherwise.
-fn fault(condition: &Value) -> Option<String> {
+/// Anybody may add conditions. One whose type does not tell good from bad gives only a warning.
+fn fault(node: &str, condition: &Value) -> Option<Line> {
     let kind = condition["type"].as_str()?;
     let ends_well = |word: &&str| kind.strip_suffix(word).is_some_and(|it| !it.ends_with("Not"));
     let is_good = ["Ready", "Healthy", "Available", "Reachable"].iter().any(ends_well);
@@ -56,7 +60,9 @@ fn fault(condition: &Value) -> Option<String> {
         (_, true) => "is not",
         (_, false) => "may have",
     };
-    Some(format!("{predicate} {kind}: {}", reason(condition)))
+    let is_bad = FAULT_WORDS.split(' ').any(|word| kind.contains(word));
+    let health = if is_good || is_bad { Health::Problem } else { Health::Warning };
+    Some(health.line("node", format!("{node} {predicate} {kind}: {}", reason(condition))))
 }
 
 pub(crate) fn node(node: &Object, heartbeat: Option<Heartbeat>) -> Vec<Line> {
@@ -64,7 +70,7 @@ pub(crate) fn node(node: &Object, heartbeat: Option<Heartbeat>) -> Vec<Line> {
     let remedy = format!(
         "run `orchestrator status` there or, if it is gone for good, `orchestrator node remove {name}`"
     );
-    let mut problems = Vec::from_iter(match (node.condition("Ready"), heartbeat) {
+    let silence = match (node.condition("Ready"), heartbeat) {
         (Some(ready), _) if is_silent(node) => {
             Some(format!("{name} is not Ready: {}; {remedy}", reason(ready).trim_end_matches('.')))
         }
@@ -73,16 +79,15 @@ pub(crate) fn node(node: &Object, heartbeat: Option<Heartbeat>) -> Vec<Line> {
             Some(format!("{name} has sent no heartbeat since {}; {remedy}", time::seconds(since)))
         }
         _ => Some(format!("{name} has not reported yet")),
-    });
+    };
+    let mut lines = Vec::from_iter(silence.map(|text| Health::Problem.line("node", text)));
     if !is_silent(node) {
-        let faults = node.items("/status/conditions").iter().filter_map(fault);
-        problems.extend(faults.map(|fault| format!("{name} {fault}")));
+        lines.extend(node.items("/status/conditions").iter().filter_map(|one| fault(name, one)));
     }
-    let mut lines = Vec::from_iter(problems.iter().map(|text| Health::Problem.line("node", text)));
     if node.flag("/spec/unschedulable") {
         let text = format!("{name} takes no new pods; run: kubectl uncordon {name}");
         lines.push(Health::Warning.line("node", text));
-    } else if lines.is_empty() {
+    } else if lines.iter().all(|line| line.health != Health::Problem) {
         lines.push(Health::Ok.line("node", format!("{name} is Ready")));
     }
     lines
@@ -200,11 +205,14 @@ mod tests {
             ("KernelReady", "False", "a is not KernelReady: Why"),
             ("PeersUnreachable", "True", "a has PeersUnreachable: Why"),
             ("GpuNotReady", "True", "a has GpuNotReady: Why"),
-            ("Novel", "Unknown", "a may have Novel: Why"),
+            ("KernelDeadlock", "True", "a has KernelDeadlock: Why"),
+            ("ReadonlyFilesystem", "True", "a has ReadonlyFilesystem: Why"),
+            ("NTPProblem", "Unknown", "a may have NTPProblem: Why"),
         ] {
             let health = if text == "a is Ready" { Health::Ok } else { Health::Problem };
             assert_eq!(judge(kind, status, Some(Heartbeat::Alive)), health.line("node", text));
         }
+        assert_eq!(judge("EtcdIsVoter", "True", Some(Heartbeat::Alive)).health, Health::Warning);
         for heartbeat in [None, Some(Heartbeat::Silent(Timestamp::UNIX_EPOCH))] {
             assert_eq!(judge("DiskPressure", "False", heartbeat).health, Health::Problem);
         }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
 use jiff::Timestamp;
+use tokio::time::{Instant, sleep};
 
 use crate::clocks::Clocks;
 use crate::masters::Masters;
@@ -23,6 +24,9 @@ use store_client::{Store, Tls};
 
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const LIST_TIMEOUT: Duration = Duration::from_secs(10);
+/// `up` may say that it is ready a moment before its components stand for election.
+const ELECTION_WAIT: Duration = Duration::from_secs(3);
+const ELECTION_POLL: Duration = Duration::from_millis(200);
 
 /// A store that answers, and what it says of itself.
 struct Member {
@@ -162,10 +166,15 @@ async fn settings(store: &Store) -> anyhow::Result<Vec<Line>> {
 
 async fn leaders(registry: &Registry, is_hub: bool) -> anyhow::Result<Vec<Line>> {
     let mut lines = Vec::new();
+    let began = Instant::now();
     for name in std::iter::once("controllers").chain((!is_hub).then_some("scheduler")) {
-        if !registry.is_running(name).await? {
-            let text = format!("no master runs the {name}; if that lasts, their logs say why");
-            lines.push(Health::Problem.line("leaders", text));
+        while !registry.is_running(name).await? {
+            if began.elapsed() >= ELECTION_WAIT {
+                let text = format!("no master runs the {name}; if that lasts, their logs say why");
+                lines.push(Health::Problem.line("leaders", text));
+                break;
+            }
+            sleep(ELECTION_POLL).await;
         }
     }
     Ok(lines)

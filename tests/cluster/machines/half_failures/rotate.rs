@@ -230,7 +230,7 @@ fn a_rotation_names_absent_machines_and_outlives_its_master() {
     second.start(&[]);
     let refusal = cluster.add("early").refusal(&["--join", &second.url(), "--token", &token]);
     assert!(refusal.contains("is unfinished"), "{refusal}");
-    assert!(text(&second.orchestrator(&["status"])).contains("is unfinished"));
+    eventually("status warns", || text(&second.orchestrator(&["status"])).find("is unfinished"));
     assert_error(&second.orchestrator(&["certificate", "rotate-admin"]), "rotate-ca");
     assert!(succeeds(second, "node remove master-3").contains("certificate rotate-ca"));
     assert!(
