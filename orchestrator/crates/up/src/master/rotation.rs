@@ -1,4 +1,4 @@
-//! A master's part in a [rotation](join::rotation): it applies each phase, and reports that.
+//! A master's part in a [rotation]: it applies each phase, and reports that.
 
 use std::convert::Infallible;
 use std::time::Duration;
