@@ -184,7 +184,7 @@ fn old_keys_lose_their_access_and_no_request_fails() {
         ));
     }
     scene
-        .ends_streams(masters[1], &streams, || println!("{}", scene.rotate(&masters, "rotate-ca")));
+        .ends_streams(masters[1], &streams, || eprintln!("{}", scene.rotate(&masters, "rotate-ca")));
 
     let ca = ca_of(&node.data_dir().join("machine"));
     assert!(!ca.contains(&ca_of(&scene.old)));
