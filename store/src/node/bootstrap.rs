@@ -98,7 +98,8 @@ pub(super) async fn bootstrap(
         force_new_cluster: force_new,
         random: u64::from_be_bytes(random.secret()),
     };
-    let history = open_history(start).await.inspect_err(|_| wal.close())?;
+    let mut history = open_history(start).await.inspect_err(|_| wal.close())?;
+    history.process = Some(u64::from_be_bytes(random.secret()));
     let peers = PeerClient::new(ids, config.raft.election_timeout, dialer.with_history(history));
 
     let mut check = if repair.is_some() { PendingCheck::Repaired } else { PendingCheck::None };

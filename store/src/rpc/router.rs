@@ -266,8 +266,8 @@ impl Router {
         let is_removed = |id| self.member.raft.is_removed(id);
         let versions = self.member.cluster.versions;
         let history = self.member.peers.history();
-        if let Err(refused) = peer::admit(&request, self.member.ids, versions, history, is_removed)
-        {
+        let (me, links) = (self.member.ids, &self.member.links);
+        if let Err(refused) = peer::admit(&request, me, versions, history, links, is_removed) {
             return respond_now(refused.into_http());
         }
         let stats = self.member.peers.stats_of_sender(request.headers());

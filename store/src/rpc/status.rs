@@ -273,6 +273,8 @@ pub(crate) enum PeerRefusal {
     History,
     /// It has another history and was removed, as by `--force-new-cluster`.
     HistoryAndRemoved,
+    /// Another process of the same member has a link to this one. The refusal ends with that link.
+    Duplicate,
 }
 
 impl PeerRefusal {
@@ -284,6 +286,10 @@ impl PeerRefusal {
             Self::Removed => REMOVED,
             Self::History => "history mismatch",
             Self::HistoryAndRemoved => "history mismatch, and the caller was removed",
+            Self::Duplicate => {
+                "another process is connected with the caller's member ID; if its data directory \
+                 was copied, stop the copy"
+            }
         }
     }
 
@@ -296,16 +302,19 @@ impl PeerRefusal {
             Self::Removed => "removed",
             Self::History => "history",
             Self::HistoryAndRemoved => "history-and-removed",
+            Self::Duplicate => "duplicate",
         }
     }
 
     /// The refusal that a failed call stands for.
     pub(crate) fn of(status: &Status) -> Option<Self> {
-        use PeerRefusal::{Cluster, History, HistoryAndRemoved, Member, Removed, Version};
+        use PeerRefusal::{
+            Cluster, Duplicate, History, HistoryAndRemoved, Member, Removed, Version,
+        };
         let Some(code) = status.metadata().get(PEER_REFUSAL) else {
             return crate::released::peer_refusal::parse(status.message());
         };
-        let all = [Version, Cluster, Member, Removed, History, HistoryAndRemoved];
+        let all = [Version, Cluster, Member, Removed, History, HistoryAndRemoved, Duplicate];
         all.into_iter().find(|refusal| code == refusal.code())
     }
 }

@@ -35,6 +35,8 @@ const ID: &str = "store-history-id";
 const INCARNATION_FROM: &str = "store-incarnation-from";
 /// The recipient's incarnation, as the sender remembers it.
 const INCARNATION_TO: &str = "store-incarnation-to";
+/// Holds [`History::process`]. Older releases do not send it.
+pub(super) const PROCESS: &str = "store-process-id";
 const READY: &str = "store-member-ready";
 /// The sender has confirmed a quorum since the recipient refused it.
 pub(super) const CHALLENGE: &str = "store-history-challenge";
@@ -56,6 +58,8 @@ pub(crate) struct History {
     /// This process was started with `--force-new-cluster`. Only then can the members that it has
     /// removed still challenge it: a restart without the flag makes their removal final.
     pub(crate) is_forced: bool,
+    /// Drawn at each start. It tells apart two processes that run on copies of one data directory.
+    pub(crate) process: Option<u64>,
     is_ready: AtomicBool,
     /// Weak, because the disk holds the directory's lock and connections may outlive the member.
     /// `None` for a store in memory.
@@ -71,6 +75,7 @@ impl History {
             challenger_revision: watch::Sender::default(),
             verdict: watch::Sender::default(),
             is_forced: false,
+            process: None,
             is_ready: false.into(),
             disk: Mutex::new(disk),
         }
@@ -102,6 +107,7 @@ impl History {
             (ID, record.id),
             (INCARNATION_FROM, Some(record.incarnation)),
             (INCARNATION_TO, record.peers.get(&to).copied()),
+            (PROCESS, self.process),
             (READY, self.is_ready.load(Relaxed).then_some(1)),
         ] {
             if let Some(number) = number {

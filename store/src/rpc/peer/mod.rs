@@ -30,6 +30,7 @@ pub(super) use service::PeerService;
 pub(crate) use stats::{PeerStats, SnapshotStats};
 pub(crate) use transport::Transport;
 
+use self::link::Links;
 use super::status::{self, PeerRefusal};
 use crate::config::Versions;
 use crate::ids::Ids;
@@ -85,13 +86,14 @@ pub(super) fn sender(headers: &HeaderMap) -> Option<u64> {
 /// The only call that non-members may make.
 const MEMBERS: &str = "/store.peer.Peer/Members";
 
-/// Refuses a call that is not for this member, or comes from one that was removed or has another
-/// history.
+/// Refuses a call that is not for this member, or comes from one that was removed, has another
+/// history, or is linked to this member through another process.
 pub(super) fn admit<B>(
     call: &http::Request<B>,
     me: Ids,
     versions: Versions,
     history: &History,
+    links: &Links,
     is_removed: impl Fn(u64) -> bool,
 ) -> Result<(), Status> {
     let number = |name| number(call.headers(), name);
@@ -112,6 +114,8 @@ pub(super) fn admit<B>(
         if is_removed(from) { PeerRefusal::HistoryAndRemoved } else { PeerRefusal::History }
     } else if is_removed(from) {
         PeerRefusal::Removed
+    } else if links.is_duplicate(from, number(history::PROCESS)) {
+        PeerRefusal::Duplicate
     } else {
         history.record_sender(call.headers(), from);
         return Ok(());
@@ -130,11 +134,12 @@ mod tests {
     fn only_calls_for_this_member_are_admitted() {
         let me = Ids { cluster: 0xfeed, member: MemberId(7) };
         let history = History::new(HistoryRecord::default(), None);
+        let links = Links::default();
         let call = |from, to, path| {
             let mut call = http::Request::new(());
             *call.uri_mut() = http::Uri::from_static(path);
             address(call.headers_mut(), Versions::FIRST, from, to, None);
-            admit(&call, me, Versions::CURRENT, &history, |id| id == 5)
+            admit(&call, me, Versions::CURRENT, &history, &links, |id| id == 5)
                 .map_err(|status| status.message().to_owned())
         };
         let (other, vote) = (Ids { member: MemberId(8), ..me }, "/store.peer.Peer/Vote");
@@ -145,7 +150,8 @@ mod tests {
         let stranger = Ids { cluster: 1, ..other };
         assert_eq!(call(stranger, 7, vote), Err("cluster ID mismatch".to_owned()));
         assert_eq!(call(stranger, 9, MEMBERS), Ok(()), "it may want to join");
-        let nobody = admit(&http::Request::new(()), me, Versions::CURRENT, &history, |_| false);
+        let nobody =
+            admit(&http::Request::new(()), me, Versions::CURRENT, &history, &links, |_| false);
         let nobody = nobody.map_err(|status| status.message().to_owned());
         assert_eq!(nobody, Err("incompatible version".to_owned()));
     }

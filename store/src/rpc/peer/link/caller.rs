@@ -26,6 +26,8 @@ const _: () = assert!(DEFERRED_MAX < WINDOW_APPENDS);
 /// One end of a link.
 #[derive(Default)]
 pub(in crate::rpc::peer) struct Link {
+    /// The id of the process at the other end. An older release has none.
+    pub(super) process: Option<u64>,
     pub(super) writer: FrameWriter,
     calls: Mutex<Calls>,
 }
@@ -47,6 +49,10 @@ fn broken() -> Reply {
 }
 
 impl Link {
+    pub(super) fn new(process: Option<u64>) -> Self {
+        Self { process, ..Self::default() }
+    }
+
     fn lock(&self) -> MutexGuard<'_, Calls> {
         self.calls.lock()
     }

@@ -20,7 +20,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use tokio_rustls::TlsStream;
 use tokio_util::either::Either;
 
-use super::super::{PeerService, address, admit, sender};
+use super::super::{PeerService, address, admit, history, number, sender};
 use super::callee::Callee;
 use super::caller::Link;
 use super::frames::{Flush, FrameReader, encode};
@@ -47,6 +47,7 @@ pub(crate) type PeerStream = Either<Stream, TlsStream<Stream>>;
 pub(super) struct Connection {
     member: Arc<Member>,
     id: LinkId,
+    process: Option<u64>,
     stream: PeerStream,
     reader: FrameReader,
     keepalive: Duration,
@@ -66,7 +67,7 @@ impl Connection {
         let Some(Body::Hello(theirs)) = reader.next(&mut stream).await?.body else {
             return Err(io::Error::other("it does not begin with a hello"));
         };
-        let peer = admit_hello(&member, &theirs)?;
+        let (peer, process) = admit_hello(&member, &theirs)?;
         let lane = theirs.lane();
         match dialed {
             None => write(&mut stream, hello(&member, peer, lane, HANDSHAKE_PADDING_BYTES)).await?,
@@ -76,7 +77,7 @@ impl Connection {
         let id = LinkId { peer, lane, dialer: dialed.map_or(peer, |_| member.ids.member.0) };
         let keepalive =
             Duration::from_millis(keepalive_ms(&member).max(theirs.keepalive_ms).into());
-        Ok(Self { member, id, stream, reader, keepalive })
+        Ok(Self { member, id, process, stream, reader, keepalive })
     }
 
     /// Moves the link to the Raft thread. The receiver completes when it is closed.
@@ -88,8 +89,9 @@ impl Connection {
         Tasks::new().spawn("link", async move {
             let links = self.member.links.clone();
             let id = self.id;
-            let link = Arc::default();
-            let _open = (open, links.insert(id, &link));
+            let link = Arc::new(Link::new(self.process));
+            let Some(inserted) = links.insert(id, &link) else { return };
+            let _open = (open, inserted);
             let error = tokio::select! {
                 biased;
                 Err(error) = self.serve(&link) => error,
@@ -103,7 +105,7 @@ impl Connection {
     }
 
     async fn serve(self, link: &Link) -> io::Result<std::convert::Infallible> {
-        let Self { member, id, mut stream, mut reader, keepalive } = self;
+        let Self { member, id, mut stream, mut reader, keepalive, .. } = self;
         socket::move_to_current_runtime(match &mut stream {
             Either::Left(plain) => plain,
             Either::Right(secure) => secure.get_mut().0,
@@ -192,13 +194,19 @@ pub(super) fn hello(member: &Member, to: u64, lane: Lane, padding: usize) -> Bod
     Body::Hello(Hello { headers, lane: lane.into(), keepalive_ms: keepalive_ms(member) })
 }
 
-/// Applies the rules of a gRPC call to a hello, and returns its sender.
-fn admit_hello(member: &Member, hello: &Hello) -> io::Result<u64> {
+/// Applies the rules of a gRPC call to a hello, and returns its sender's member id and process id.
+fn admit_hello(member: &Member, hello: &Hello) -> io::Result<(u64, Option<u64>)> {
     let mut call = http::Request::new(());
     *call.headers_mut() = HeaderMap::try_from(&hello.headers).map_err(io::Error::other)?;
-    admit(&call, member.ids, member.cluster.versions, member.peers.history(), |id| {
-        member.raft.is_removed(id)
-    })
+    admit(
+        &call,
+        member.ids,
+        member.cluster.versions,
+        member.peers.history(),
+        &member.links,
+        |id| member.raft.is_removed(id),
+    )
     .map_err(io::Error::other)?;
-    sender(call.headers()).ok_or_else(|| io::Error::other("it does not name itself"))
+    let peer = sender(call.headers()).ok_or_else(|| io::Error::other("it does not name itself"))?;
+    Ok((peer, number(call.headers(), history::PROCESS)))
 }

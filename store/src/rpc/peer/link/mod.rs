@@ -7,6 +7,8 @@
 //! - A member dials a peer that has reported protocol 3 and to which it has no link. Until there is
 //!   one, and where a proxy passes only HTTP, Raft's messages use gRPC ([`super::Transport`]).
 //! - Both ends make calls on a link, so Raft works as long as either member can connect to the other.
+//! - While there is a link to one process of a peer, any other process of that peer is refused. A dead
+//!   process does not keep out the next: its links break, or are closed for their silence.
 //! - [`connection`]: handshake and keepalive; [`frames`]: the bytes; [`caller`] and [`callee`]: the
 //!   two sides of a call.
 
@@ -61,14 +63,30 @@ impl Links {
         while self.get(peer, lane).is_none() && changes.changed().await.is_ok() {}
     }
 
-    /// Adds a link until the guard is dropped. A member dials again only after it has lost a link,
-    /// so an older one with this id is dead.
-    fn insert(self, id: LinkId, link: &Arc<Link>) -> Open {
-        self.0.send_modify(|links| {
-            links.insert(id, Arc::clone(link)).inspect(|older| older.close());
-        });
-        Open { links: self, link: Arc::clone(link) }
+    /// Whether there is a link to another process of this peer.
+    pub(super) fn is_duplicate(&self, peer: u64, process: Option<u64>) -> bool {
+        has_other_process(&self.0.borrow(), peer, process)
     }
+
+    /// Adds a link until the guard is dropped. A member dials again only after it has lost a link,
+    /// so an older one with this id is dead. `None` if another process of the peer has opened a link
+    /// since the handshake.
+    fn insert(self, id: LinkId, link: &Arc<Link>) -> Option<Open> {
+        let is_inserted = self.0.send_if_modified(|links| {
+            if has_other_process(links, id.peer, link.process) {
+                return false;
+            }
+            links.insert(id, Arc::clone(link)).inspect(|older| older.close());
+            true
+        });
+        is_inserted.then(|| Open { links: self, link: Arc::clone(link) })
+    }
+}
+
+fn has_other_process(links: &BTreeMap<LinkId, Arc<Link>>, peer: u64, process: Option<u64>) -> bool {
+    links.iter().any(|(id, link)| {
+        id.peer == peer && link.process.zip(process).is_some_and(|(linked, new)| linked != new)
+    })
 }
 
 /// Closes a link when it is dropped.
@@ -131,4 +149,47 @@ async fn open(
     let opened = timeout(2 * member.election_timeout, handshake).await;
     let opened = opened.unwrap_or_else(|elapsed| Err(elapsed.into()));
     opened.inspect_err(|error| tracing::debug!(%error, "a link could not be opened")).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{History, HistoryRecord, MEMBERS, address, admit};
+    use super::*;
+    use crate::command::MemberId;
+    use crate::config::Versions;
+    use crate::ids::Ids;
+    use crate::rpc::status::PeerRefusal;
+
+    #[test]
+    fn a_second_process_of_a_peer_is_refused_while_the_first_has_a_link() {
+        let (links, me) = (Links::default(), Ids { cluster: 1, member: MemberId(7) });
+        let history = || History::new(HistoryRecord::default(), None);
+        let call = |peer, process, path| {
+            let (from, mut theirs) = (Ids { member: MemberId(peer), ..me }, history());
+            theirs.process = process;
+            let mut call = http::Request::new(());
+            *call.uri_mut() = http::Uri::from_static(path);
+            address(call.headers_mut(), Versions::CURRENT, from, 7, Some(&theirs));
+            admit(&call, me, Versions::CURRENT, &history(), &links, |_| false)
+                .map_err(|status| PeerRefusal::of(&status))
+        };
+        let link = |process, lane| {
+            let id = LinkId { peer: 8, lane, dialer: 8 };
+            links.clone().insert(id, &Arc::new(Link::new(process)))
+        };
+        let (first, second, vote) = (Some(1), Some(2), "/store.peer.Peer/Vote");
+
+        let held = link(first, Lane::Control).expect("there is no other");
+        assert!(link(second, Lane::Control).is_none() && link(second, Lane::Entries).is_none());
+        assert!(link(first, Lane::Entries).is_some());
+        assert_eq!(call(8, second, vote), Err(Some(PeerRefusal::Duplicate)));
+        assert_eq!(call(8, first, vote), Ok(()));
+        assert_eq!(call(8, second, MEMBERS), Ok(()), "a clone looks for its original");
+        assert_eq!(call(8, None, vote), Ok(()), "an older release");
+        assert_eq!(call(9, second, vote), Ok(()), "another member");
+
+        drop(held);
+        assert_eq!(call(8, second, vote), Ok(()), "a restart");
+        assert!(link(second, Lane::Control).is_some());
+    }
 }
