@@ -166,7 +166,7 @@ impl Handler for Server {
             Err(Status::internal("the request handler failed"))
         });
         let mut response = outcome.unwrap_or_else(|status| {
-            if status.code >= 500 {
+            if status.code >= 500 && !self.quorum.log_if_refused(uri.path()) {
                 logging::warn!(request = about(), code = status.code, "{}", status.message);
             }
             if let Some(record) = &mut record {

@@ -82,13 +82,18 @@ impl Quorum {
         }
         self.refusal.send_replace(refusal.clone());
         match refusal {
-            Some(why) => logging::warn!("{why}; requests are refused"),
+            Some(why) => log_refusal(&why),
             None => logging::info!("the store has a quorum again"),
         }
     }
 
     pub(crate) fn refusal(&self) -> Option<String> {
         self.refusal.borrow().clone()
+    }
+
+    /// Returns whether requests for this path are refused, and if so repeats the warning.
+    pub(crate) fn log_if_refused(&self, path: &str) -> bool {
+        !is_diagnostic(path) && self.refusal().inspect(|why| log_refusal(why)).is_some()
     }
 
     pub(crate) fn trouble(&self) -> Option<Trouble> {
@@ -151,6 +156,11 @@ impl Quorum {
     }
 }
 
+/// Names no request, so that the log folds all refusals into one line with a count.
+fn log_refusal(why: &str) {
+    logging::warn!("{why}; requests are refused");
+}
+
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
@@ -170,6 +180,14 @@ mod tests {
             () = lost => {}
         }
         assert_eq!((embedded.refusal(), remote.refusal()), (None, Some(NO_QUORUM.to_owned())));
+    }
+
+    #[test]
+    fn only_refused_requests_share_the_warning() {
+        let quorum = Quorum::default();
+        assert!(!quorum.log_if_refused("/api"));
+        quorum.set(Some(NO_QUORUM.to_owned()));
+        assert!(quorum.log_if_refused("/api") && !quorum.log_if_refused("/readyz"));
     }
 
     #[test]
