@@ -183,8 +183,9 @@ fn old_keys_lose_their_access_and_no_request_fails() {
             "-k {shown} https://{address}:10250/containerLogs/default/{pod}/c?follow=true"
         ));
     }
-    scene
-        .ends_streams(masters[1], &streams, || eprintln!("{}", scene.rotate(&masters, "rotate-ca")));
+    scene.ends_streams(masters[1], &streams, || {
+        eprintln!("{}", scene.rotate(&masters, "rotate-ca"))
+    });
 
     let ca = ca_of(&node.data_dir().join("machine"));
     assert!(!ca.contains(&ca_of(&scene.old)));

@@ -12,9 +12,9 @@ mod tests;
 use std::collections::BTreeMap;
 use std::path::Path;
 
+pub use jwt::digest;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-pub use jwt::digest;
 use time::OffsetDateTime;
 
 pub use self::plan::{Files, Phase, Scope};

@@ -7,8 +7,8 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use tempfile::{TempDir, tempdir};
 
 use super::*;
-use jwt::Jwt;
 use crate::{Names, Pki, Role};
+use jwt::Jwt;
 
 const PHASES: [Phase; 4] = [Phase::Share, Phase::Trust, Phase::Issue, Phase::Drop];
 
