@@ -65,7 +65,7 @@ impl Locations {
         self.redirects.lock().values().map(|redirect| redirect.to.to_string()).collect()
     }
 
-    fn hear(&self, urls: impl Iterator<Item = String>) {
+    fn remember(&self, urls: impl Iterator<Item = String>) {
         let mut heard = self.heard.lock();
         let room = HEARD_MAX - heard.len();
         heard.extend(urls.take(room));
@@ -116,14 +116,14 @@ impl Member {
             return None;
         }
         let listed = response.members.into_iter().flat_map(|member| member.peer_urls);
-        self.peers.locations().hear(seen_at(&metadata).chain(listed));
+        self.peers.locations().remember(seen_at(&metadata).chain(listed));
         super::sender(&metadata.into_headers())
     }
 
     /// The callee's part: notes where the caller is, and returns the metadata of the response.
     pub(super) fn exchange_locations(&self, request: &MetadataMap) -> MetadataMap {
         let locations = self.peers.locations();
-        locations.hear(seen_at(request));
+        locations.remember(seen_at(request));
         let mut headers = http::HeaderMap::new();
         super::set_number(&mut headers, FROM, self.ids.member.0);
         for url in locations.targets().iter().filter_map(|url| url.parse().ok()) {

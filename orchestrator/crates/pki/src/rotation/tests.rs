@@ -100,7 +100,7 @@ fn a_crash_between_two_files_is_mended_by_the_next_start() {
 
 #[test]
 fn the_first_ca_verifies_the_api_server_after_two_rotations_and_a_restore_keeps_the_last() {
-    let [first, stranger] = [(); 2].map(|()| tempdir().unwrap());
+    let [first, foreign] = [(); 2].map(|()| tempdir().unwrap());
     let last = rotated(&rotated(&first, Scope::Ca), Scope::Ca);
     let pki = open(&last);
     assert!(verifies(
@@ -109,9 +109,9 @@ fn the_first_ca_verifies_the_api_server_after_two_rotations_and_a_restore_keeps_
     ));
     assert!(!has_former_ca(last.path()));
 
-    open(&stranger);
+    open(&foreign);
     for (current, restored, keeps) in
-        [(&last, &stranger, false), (&first, &last, false), (&last, &first, true)]
+        [(&last, &foreign, false), (&first, &last, false), (&last, &first, true)]
     {
         assert_eq!(keep_newer(current.path(), restored.path()).unwrap(), keeps);
     }
