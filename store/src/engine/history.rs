@@ -60,12 +60,13 @@ pub(super) fn read(
             history.next = compacted.next();
             continue;
         }
-        if more.is_empty() {
-            let lost = format!("the history lacks revision {}", history.next);
-            return Err(Fault::Damaged(lost));
+        if more.first().is_none_or(|first| first.revised.revision != history.next) {
+            return Err(lacks(history.next));
         }
         for logged in more.into_iter().take_while(|logged| logged.revised.revision <= upto) {
-            assert_eq!(logged.revised.revision, history.next, "history has no gaps");
+            if logged.revised.revision != history.next {
+                return Err(lacks(history.next));
+            }
             let revised = complete(tables, logged, compacted, with_replaced)?;
             bytes += size(&revised);
             history.next = revised.revision.next();
@@ -76,6 +77,10 @@ pub(super) fn read(
         }
     }
     Ok(history)
+}
+
+fn lacks(revision: Revision) -> Fault {
+    Fault::Damaged(format!("the history lacks revision {revision}"))
 }
 
 /// Adds what a revision has replaced, if that is wanted and not there. At the compacted revision it
