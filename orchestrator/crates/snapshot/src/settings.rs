@@ -54,8 +54,7 @@ fn read_group(unpacked: &Path, group: &[Included]) -> anyhow::Result<Vec<Setting
 fn is_in_use(path: &Path) -> bool {
     let is_comment = |line: &str| line.is_empty() || line.starts_with('#');
     let sets_nothing = |bytes: Vec<u8>| {
-        object_files::text::decode(&bytes)
-            .is_ok_and(|text| text.lines().map(str::trim).all(is_comment))
+        base::text::decode_lossy(&bytes).split(['\r', '\n']).map(str::trim).all(is_comment)
     };
     let found = path.symlink_metadata();
     found.is_ok_and(|found| !(found.is_file() && fs::read(path).is_ok_and(sets_nothing)))
