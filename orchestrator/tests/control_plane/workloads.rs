@@ -48,9 +48,10 @@ fn add_volumes(spec: &mut Value) {
 /// Runs the clients until it is dropped. A seed takes only some of those that change pods.
 pub(crate) async fn load(cluster: &Cluster) {
     let (next, pause) = (AtomicU64::new(0), Duration::from_millis(700));
-    let evict = join_all([0, 1].map(|nth| work::evict(cluster.client(), nth)));
+    let evict =
+        join_all([0, 1].map(|nth| work::evict(cluster.client(), nth, work::CHANGE_INTERVAL)));
     let mut clients = vec![
-        work::roll_out(cluster.client()).boxed_local(),
+        work::roll_out(cluster.client(), work::CHANGE_INTERVAL).boxed_local(),
         evict.map(drop).boxed_local(),
         change_volumes(cluster).boxed_local(),
         come_and_go(cluster.client()).boxed_local(),

@@ -23,6 +23,7 @@ fn options(seed: u64) -> Options {
         bugs: Vec::new(),
         time: Duration::from_secs(9),
         settle: Duration::from_secs(90),
+        change_interval: tests::jepsen::orchestrator::work::CHANGE_INTERVAL,
         rate: 30,
         seed,
         dir: tempfile::tempdir().expect("a temporary folder can be made").keep(),

@@ -164,6 +164,9 @@ struct Cluster {
     /// Seconds in which the cluster must converge after healing
     #[arg(long, default_value_t = 90)]
     settle: u64,
+    /// Seconds between two roll-outs or evictions. Starting pods takes most of a run's CPU time.
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    change_interval: u64,
     /// Writes a second, of all clients together
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
@@ -236,6 +239,7 @@ fn cluster(args: Cluster) -> Result<u8, String> {
         bugs: args.bug,
         time: Duration::from_secs(args.time),
         settle: Duration::from_secs(args.settle),
+        change_interval: Duration::from_secs(args.change_interval),
         rate: args.rate,
         seed,
         dir: folder(args.dir, seed)?,

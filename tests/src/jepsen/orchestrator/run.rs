@@ -51,6 +51,8 @@ pub struct Options {
     pub settle: Duration,
     /// Appends a second, of all clients together.
     pub rate: u32,
+    /// The time between two changes of the workloads.
+    pub change_interval: Duration,
     /// What the faults are drawn from.
     pub seed: u64,
     /// Where the history and the machines' logs go.
@@ -214,18 +216,18 @@ impl Run<'_> {
 
     /// Half of the writers stay with their master, and half go on at the next after a failure.
     async fn load(&self) {
-        let Options { masters, rate, .. } = *self.options;
+        let Options { masters, rate, change_interval, .. } = *self.options;
         let (next, writers) = (AtomicU64::new(0), masters * WRITERS);
         let pause = Duration::from_secs(writers as u64) / rate;
         let append = |nth| work::append(self.client(nth, nth >= masters), &next, pause, self.log);
-        let evict = |nth| work::evict(self.client(nth, false), nth);
+        let evict = |nth| work::evict(self.client(nth, false), nth, change_interval);
         let observed = AtomicU64::new(0);
         let probe = |nth| work::probe_controllers(self.client(nth, false), &observed, self.log);
         tokio::join!(
             join_all((0..masters).map(probe)),
             join_all((0..writers).map(append)),
             join_all((0..masters.max(2)).map(evict)),
-            work::roll_out(self.client(0, true)),
+            work::roll_out(self.client(0, true), change_interval),
         );
     }
 

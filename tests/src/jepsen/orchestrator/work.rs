@@ -13,6 +13,8 @@ use super::history::{Append, GUARDED, ROLLING, Record, Recorder, STATEFUL, View}
 
 pub const REPLICAS: [(&str, usize); 3] = [(ROLLING, 3), (STATEFUL, 3), (GUARDED, 3)];
 pub const MIN_AVAILABLE: usize = 2;
+/// The usual time between two changes of the workloads.
+pub const CHANGE_INTERVAL: Duration = Duration::from_secs(2);
 /// The annotation of a pod template that each roll-out changes.
 const VERSION: &str = "version";
 /// A Deployment without pods, whose status shows that the controllers work.
@@ -135,9 +137,9 @@ pub async fn append(mut client: Client, next: &AtomicU64, pause: Duration, log: 
 }
 
 /// Changes the templates of the Deployment and the StatefulSet, and deletes the latter's pods.
-pub async fn roll_out(mut client: Client) {
+pub async fn roll_out(mut client: Client, interval: Duration) {
     for turn in 1_usize.. {
-        sleep(Duration::from_secs(2)).await;
+        sleep(interval).await;
         let annotations = json!({VERSION: turn.to_string()});
         let patch = json!({"spec": {"template": {"metadata": {"annotations": annotations}}}});
         match turn % 4 {
@@ -152,9 +154,10 @@ pub async fn roll_out(mut client: Client) {
 
 /// Asks for the eviction of each guarded pod, beginning with the `nth`. Several clients do so at
 /// different masters, and only the budget holds them back.
-pub async fn evict(mut client: Client, nth: usize) {
+pub async fn evict(mut client: Client, nth: usize, interval: Duration) {
     loop {
-        sleep(Duration::from_millis(1500)).await;
+        // Out of step with the roll-outs.
+        sleep(interval * 3 / 4).await;
         let Some(pods) = client.get(&format!("{PODS}?labelSelector=app={GUARDED}")).await else {
             continue;
         };
