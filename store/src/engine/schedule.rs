@@ -14,6 +14,10 @@
 //!
 //! A checkpoint of scattered keys rewrites all live data, however few versions it brings. So the
 //! period grows with the live data, and an idle store leaves a small run alone until it is old.
+//!
+//! The database's file keeps room for about three runs beside the retained history, because redb
+//! reuses a page only two commits after its removal. So a small store under light load writes short
+//! runs.
 
 use std::time::Duration;
 
@@ -79,6 +83,21 @@ impl Schedule {
         self.age - self.age / (4 * phase.members) * phase.rank
     }
 
+    /// Whether a small store under light load writes its run, `elapsed` after the `last` one. By
+    /// default: 1 to 8 MiB after 15 s. Under heavy load the run is larger by then, and fills up.
+    pub(super) fn is_due_when_small(
+        &self,
+        phase: Phase,
+        elapsed: Duration,
+        last: Sizes,
+        now: Sizes,
+    ) -> bool {
+        let small = self.period_max / 32;
+        elapsed >= self.age(phase) / 8
+            && now.live() <= small
+            && (small / 8..=small).contains(&now.written.saturating_sub(last.written))
+    }
+
     /// Whether a store that has been idle for so many `intervals` writes its run.
     pub(super) fn is_due_when_idle(
         &self,
@@ -133,6 +152,18 @@ mod tests {
     fn a_single_member_fills_its_runs() {
         assert!(turns(Phase::of(3, [3]), 6_000, 10).is_empty());
         assert_eq!(SCHEDULE.age(Phase::of(3, [3])), SCHEDULE.age);
+    }
+
+    #[test]
+    fn only_a_small_store_under_light_load_writes_short_runs() {
+        let is_due = |seconds, run: u64, live| {
+            let (last, now) = (sizes(9_000, live), sizes(9_000 + run, live));
+            SCHEDULE.is_due_when_small(Phase::default(), Duration::from_secs(seconds), last, now)
+        };
+        assert!(is_due(15, 10, 20) && !is_due(14, 10, 20));
+        assert!(!is_due(100, 1, 20), "almost idle");
+        assert!(!is_due(15, 100, 20), "heavy load");
+        assert!(!is_due(15, 10, 100), "a large store");
     }
 
     #[test]

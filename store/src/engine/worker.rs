@@ -147,10 +147,12 @@ impl Worker {
     /// What there is to do in the database.
     fn job(&mut self, queue: &mut Queue) -> Option<Job> {
         let is_settled = !queue.spilling && queue.frozen.is_empty();
-        let is_turn = queue.open.as_ref().is_some_and(|open| {
-            self.schedule.is_turn(queue.phase, self.writer.last.sizes, open.spill_state.sizes)
+        let is_scheduled = queue.open.as_ref().is_some_and(|open| {
+            let (last, now) = (self.writer.last.sizes, open.spill_state.sizes);
+            self.schedule.is_turn(queue.phase, last, now)
+                || self.schedule.is_due_when_small(queue.phase, self.written.elapsed(), last, now)
         });
-        let is_due = is_turn || self.shared.is_full(queue) || self.seal && is_settled;
+        let is_due = is_scheduled || self.shared.is_full(queue) || self.seal && is_settled;
         let run = self.sealed.pop_front().or_else(|| queue.open.take_if(|_| is_due));
         if let Some(open) = run {
             self.shared.set_urgent(self.requested);
