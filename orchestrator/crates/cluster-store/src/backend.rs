@@ -22,6 +22,8 @@ const REACH_TIMEOUT: Duration = Duration::from_secs(10);
 const WATCH_RETRY: Duration = Duration::from_secs(1);
 /// The embedded store's page cache. History fills any size in time, and the kernel caches the file too.
 const CACHE_BYTES: usize = 4 << 20;
+/// Log entries kept for a master that lags; as in etcd. The store's default is for far higher rates.
+const CATCH_UP_ENTRIES: u64 = 5_000;
 /// The most that etcd recommends. Its default of 2 GiB holds no 150,000 pods while they change.
 const QUOTA_BYTES: u64 = 8 << 30;
 
@@ -89,6 +91,7 @@ impl Backend {
         store::remedy::install(&crate::remedies::REMEDIES);
         config.disk.cache_bytes = CACHE_BYTES;
         config.disk.quota_bytes = Some(QUOTA_BYTES);
+        config.cluster.catch_up_entries = CATCH_UP_ENTRIES;
         let node = store::Node::start(config).await.map_err(|error| match error {
             // The other members cannot be reached, or have changed meanwhile.
             store::StartError::Cluster(why) if !peering.initial_cluster.is_empty() => {
