@@ -180,6 +180,11 @@ impl Input<'_> {
             links.depth = self.u32()?;
             links.prev = self.version()?;
             links.jump = if flags & JUMP == 0 { links.prev } else { self.version()? };
+            // Readers follow the links until they are far enough back.
+            if links.prev >= at || links.jump >= at {
+                let what = format!("a version follows itself (revision {})", at.main);
+                return Err(Fault::Damaged(what));
+            }
         }
         Ok(Meta { at, create, version, lease, links })
     }
@@ -286,6 +291,17 @@ mod tests {
             lines.push(hex(&row));
         }
         assert_eq!(lines.join("\n"), include_str!("golden.hex").trim_end());
+    }
+
+    #[test]
+    fn links_that_do_not_lead_back_are_refused() {
+        let meta = metas()[3];
+        let mut row = Vec::new();
+        for links in [Links { prev: meta.at, ..meta.links }, Links { jump: meta.at, ..meta.links }]
+        {
+            write_hist(&mut row, &Meta { links, ..meta }, 1, b"key", b"");
+            assert!(matches!(read_hist(meta.at, &row), Err(Fault::Damaged(_))));
+        }
     }
 
     #[test]

@@ -145,6 +145,9 @@ impl Run {
             }
             check_order(&run, &pending, &spill_state)?;
             run.blocks.append(&mut pending);
+            if run.blocks.len() > VersionRef::BLOCKS_MAX {
+                return Err(Fault::Damaged("a run has too many blocks".into()));
+            }
             (run.end, run.revision) = (end, spill_state.revision);
             last = Some(spill_state);
         }

@@ -311,3 +311,22 @@ fn spills_that_do_not_follow_each_other_are_refused() {
     let loaded = load(&spill(&empty(), &part, 0, 7)).unwrap().unwrap();
     assert_eq!((loaded.run.len(), loaded.spill_state.touched.leases.len()), (0, 2));
 }
+
+fn push_tombstone(writer: &mut Writer<'_>, main: i64) {
+    let meta = Meta { at: Version { main: Revision(main), sub: 0 }, ..Meta::default() };
+    writer.push(&meta, 0, &KeyValue::default()).unwrap();
+}
+
+#[test]
+fn too_many_blocks_are_refused() {
+    let (run, mut end) = (empty(), 0);
+    let upto = 2 + i64::try_from(VersionRef::BLOCKS_MAX).unwrap();
+    for main in 2..=upto {
+        let mut writer = Writer::new(&*run.file, end);
+        push_tombstone(&mut writer, main);
+        end = writer.finish(&[]).unwrap().1;
+    }
+    let state = spill_state::encode(&spill_state(upto), &spill_state(0));
+    Writer::new(&*run.file, end).finish(&state).unwrap();
+    assert!(matches!(load(&run), Err(Fault::Damaged(_))));
+}
