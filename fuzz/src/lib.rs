@@ -92,3 +92,13 @@ impl Random {
         these[self.below(these.len())]
     }
 }
+
+#[cfg(test)]
+mod tests {
+    /// Each line is a target with a seed that once failed.
+    #[test]
+    fn regression_seeds_pass() {
+        // A run with matching checksums whose revisions are not consecutive.
+        crate::files::seed_run(12_450_247_816_567_774_607);
+    }
+}
