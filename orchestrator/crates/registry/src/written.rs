@@ -5,6 +5,7 @@
 //! involves no write, such as an error or an unchanged object, is checked against the store.
 
 use std::collections::HashMap;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -15,6 +16,8 @@ use store_client::Entry;
 
 /// Bytes of each of the two generations: the Leases of 5,000 nodes fit.
 const GENERATION_BYTES: usize = 6 << 20;
+/// How long a generation takes entries. Only age removes those of objects that others delete.
+const GENERATION_TIME: Duration = Duration::from_mins(1);
 /// Beside the work on a larger object, its read costs little.
 const VALUE_BYTES_MAX: usize = 64 << 10;
 /// What an entry takes besides its key and value.
@@ -26,25 +29,31 @@ type Generation = HashMap<String, (Bytes, i64)>;
 #[derive(Default)]
 pub(super) struct LastWritten(Mutex<Generations>);
 
-/// When the newer generation is full, it replaces the older.
+/// When the newer generation is full or its time is over, it replaces the older.
 #[derive(Default)]
 struct Generations {
     newer: Generation,
     older: Generation,
     newer_bytes: usize,
+    newer_until: Option<Instant>,
 }
 
 impl LastWritten {
     /// Keeps a value that has no lease.
     pub(super) fn put(&self, path: String, value: &[u8], revision: i64) {
+        self.put_at(Instant::now(), path, value, revision);
+    }
+
+    fn put_at(&self, now: Instant, path: String, value: &[u8], revision: i64) {
         self.take(&path);
         if value.len() > VALUE_BYTES_MAX {
             return;
         }
         let value = Bytes::copy_from_slice(value);
         let mut all = self.0.lock();
-        if all.newer_bytes > GENERATION_BYTES {
+        if all.newer_bytes > GENERATION_BYTES || all.newer_until.is_none_or(|end| end <= now) {
             (all.older, all.newer_bytes) = (std::mem::take(&mut all.newer), 0);
+            all.newer_until = Some(now + GENERATION_TIME);
         }
         all.newer_bytes += size(&path, &value);
         all.newer.insert(path, (value, revision));
@@ -133,5 +142,16 @@ mod tests {
         assert_eq!(written.take("a"), None);
         many.for_each(|nth| written.put(nth.to_string(), &value, 4));
         assert_eq!(written.take("b"), None);
+    }
+
+    #[test]
+    fn an_entry_expires_after_two_generations() {
+        let (written, start) = (LastWritten::default(), Instant::now());
+        let paths = ["a", "b", "c", "d", "e"];
+        for (halves, path) in (0_u32..).zip(paths) {
+            written.put_at(start + GENERATION_TIME / 2 * halves, path.into(), b"1", 1);
+        }
+        let kept = paths.map(|path| written.take(path).is_some());
+        assert_eq!(kept, [false, false, true, true, true]);
     }
 }
