@@ -6,11 +6,11 @@
 //! spam filter protects the store: one source may write 25 times about an object, then once in five
 //! minutes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, RandomState};
 
 use jiff::Timestamp;
 
-use super::Severity;
 use api::Key;
 
 /// The number of distinct messages within [`SIMILAR_SECONDS`] at which aggregation begins.
@@ -19,20 +19,20 @@ const SIMILAR_SECONDS: i64 = 600;
 /// The spam filter's token bucket: its size, and the time to refill one token.
 const BURST: f64 = 25.0;
 const REFILL_SECONDS: f64 = 300.0;
-/// Entries in each of the correlator's maps.
+/// Entries in each of the correlator's maps. Full, they take about 1 MB together.
 const CACHE_ENTRIES_MAX: usize = 4096;
 /// The longest valid object name.
 const NAME_BYTES: usize = 253;
 
 /// Source, object, type and reason: reports with the same key may be combined.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Hash)]
 pub(super) struct AggregateKey {
     pub(super) component: &'static str,
     pub(super) host: String,
     pub(super) kind: String,
     pub(super) about: Key,
     pub(super) uid: String,
-    pub(super) severity: Severity,
+    pub(super) severity: &'static str,
     pub(super) reason: String,
 }
 
@@ -46,15 +46,24 @@ pub(super) struct CorrelatedEvent {
     pub(super) first: Timestamp,
 }
 
-/// The field path and the message; `None` for combined reports.
-type MessageKey = Option<(String, String)>;
+/// The reports that have become one event.
+#[derive(Debug)]
+struct Series {
+    /// The time in the event's name; never the same twice.
+    nanos: i128,
+    count: i64,
+    first: Timestamp,
+}
 
-/// Remembers what was reported.
+/// Remembers what was reported. Entries outlive their objects, so they hold hashes and no text.
 #[derive(Debug, Default)]
 pub(super) struct Correlator {
-    events: BTreeMap<(AggregateKey, MessageKey), CorrelatedEvent>,
-    similar: BTreeMap<AggregateKey, (BTreeSet<String>, Timestamp)>,
-    buckets: BTreeMap<AggregateKey, (f64, Timestamp)>,
+    hasher: RandomState,
+    /// By [`AggregateKey`] and, unless the reports are combined, field path and message.
+    events: BTreeMap<u64, Series>,
+    /// The distinct messages of each [`AggregateKey`], oldest first.
+    similar: BTreeMap<u64, (Vec<u64>, Timestamp)>,
+    buckets: BTreeMap<u64, (f64, Timestamp)>,
     last_nanos: i128,
 }
 
@@ -69,48 +78,43 @@ impl Correlator {
     ) -> Option<CorrelatedEvent> {
         self.clear_if_full();
         let combined = self.is_combined(group, message, now);
-        let message_key = (!combined).then(|| (field.to_owned(), message.to_owned()));
+        let key = self.hasher.hash_one((group, (!combined).then_some((field, message))));
         let prefix = if combined { "(combined from similar events): " } else { "" };
-        let name = self.name(&group.about.name, now);
-        let entry = self.events.entry((group.clone(), message_key)).or_insert(CorrelatedEvent {
-            name,
-            message: String::new(),
-            count: 0,
-            first: now,
-        });
-        entry.count += 1;
-        entry.message = format!("{prefix}{message}");
-        let entry = entry.clone();
+        self.last_nanos = now.as_nanosecond().max(self.last_nanos + 1);
+        let new = Series { nanos: self.last_nanos, count: 0, first: now };
+        let series = self.events.entry(key).or_insert(new);
+        series.count += 1;
+        let entry = CorrelatedEvent {
+            name: event_name(&group.about.name, series.nanos),
+            message: format!("{prefix}{message}"),
+            count: series.count,
+            first: series.first,
+        };
         self.take_token(group, now).then_some(entry)
     }
 
     fn is_combined(&mut self, group: &AggregateKey, message: &str, now: Timestamp) -> bool {
         let (messages, last) =
-            self.similar.entry(group.clone()).or_insert_with(|| (BTreeSet::new(), now));
+            self.similar.entry(self.hasher.hash_one(group)).or_insert_with(|| (Vec::new(), now));
         if now.as_second() - last.as_second() > SIMILAR_SECONDS {
             messages.clear();
         }
         *last = now;
-        messages.insert(message.to_owned());
+        let message = self.hasher.hash_one(message);
+        if !messages.contains(&message) {
+            messages.push(message);
+        }
         if messages.len() < SIMILAR_MAX {
             return false;
         }
-        messages.pop_first();
+        messages.remove(0);
         true
-    }
-
-    /// The object's name and the time, as upstream has it; never the same twice.
-    fn name(&mut self, about: &str, now: Timestamp) -> String {
-        self.last_nanos = now.as_nanosecond().max(self.last_nanos + 1);
-        let mut about = about.to_owned();
-        let time = format!(".{:x}", self.last_nanos);
-        about.truncate(NAME_BYTES - time.len());
-        format!("{}{time}", about.trim_end_matches(['-', '.']))
     }
 
     /// Takes a token from the bucket that all reports of one source, object and type share.
     fn take_token(&mut self, group: &AggregateKey, now: Timestamp) -> bool {
-        let all = AggregateKey { reason: String::new(), ..group.clone() };
+        let AggregateKey { component, host, kind, about, uid, severity, .. } = group;
+        let all = self.hasher.hash_one((component, host, kind, about, uid, severity));
         let (left, last) = self.buckets.entry(all).or_insert((BURST, now));
         let passed = now.duration_since(*last).as_secs_f64().max(0.0);
         *left = (*left + passed / REFILL_SECONDS).min(BURST);
@@ -136,6 +140,14 @@ impl Correlator {
     }
 }
 
+/// The object's name and the time, as upstream has it.
+fn event_name(about: &str, nanos: i128) -> String {
+    let mut about = about.to_owned();
+    let time = format!(".{nanos:x}");
+    about.truncate(NAME_BYTES - time.len());
+    format!("{}{time}", about.trim_end_matches(['-', '.']))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -147,7 +159,7 @@ mod tests {
             kind: "Pod".to_owned(),
             about: Key::namespaced("a", "p"),
             uid: "u".into(),
-            severity: Severity::Warning,
+            severity: "Warning",
             reason: reason.into(),
         }
     }
@@ -195,6 +207,14 @@ mod tests {
         assert_eq!((&all[11].name, all[11].count), (&all[9].name, 3));
         let later = correlate(99, 11 + SIMILAR_SECONDS + 1);
         assert_eq!((later.message.as_str(), later.count), ("m99", 1));
+    }
+
+    #[test]
+    fn no_text_of_a_report_is_kept() {
+        let mut correlator = Correlator::default();
+        correlator.correlate(&group("text"), "text", "text", at(0)).expect("is written");
+        let kept = format!("{correlator:?}");
+        assert!(!kept.contains("text"), "{kept}");
     }
 
     #[test]

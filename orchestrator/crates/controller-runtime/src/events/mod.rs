@@ -112,7 +112,7 @@ impl Recorder {
             kind: about.kind.kind.clone(),
             about: about.key.clone(),
             uid: about.uid.clone(),
-            severity,
+            severity: severity.text(),
             reason: reason.to_owned(),
         };
         let field = source.field.to_owned();
@@ -216,7 +216,7 @@ fn event(report: &Report, entry: &CorrelatedEvent) -> Object {
         "involvedObject": involved,
         "reason": group.reason,
         "message": entry.message,
-        "type": group.severity.text(),
+        "type": group.severity,
         "source": source,
         "reportingComponent": group.component,
         "reportingInstance": group.host,
