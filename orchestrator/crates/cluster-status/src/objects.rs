@@ -11,6 +11,7 @@ use api::{Key, Kind, Object, time};
 use base::size;
 use pod_health::summary::{Summary, reason, summarize};
 use pod_health::{Facts, Warnings, event_uid};
+use store_client::{AlarmType, parse_alarm};
 
 const QUOTA_PERCENT_HIGH: u64 = 80;
 /// In the type of a Node's condition these name a fault. They cover the conditions of Kubernetes,
@@ -26,12 +27,14 @@ pub(crate) fn store(used: u64, quota: u64, errors: &[String]) -> Vec<Line> {
         _ => format!("{} of {}", size::binary(used), size::binary(quota)),
     };
     let problem = |error: &String| {
-        let text = if error.contains("NOSPACE") {
-            format!("{usage} used, writes are refused ({error}); {DEFRAGMENT}")
-        } else if error.contains("CORRUPT") {
-            format!("its members' data differ ({error}); see `orchestrator snapshot restore`")
-        } else {
-            error.clone()
+        let text = match parse_alarm(error) {
+            Some(AlarmType::Nospace) => {
+                format!("{usage} used, writes are refused ({error}); {DEFRAGMENT}")
+            }
+            Some(AlarmType::Corrupt) => {
+                format!("its members' data differ ({error}); see `orchestrator snapshot restore`")
+            }
+            Some(AlarmType::None) | None => error.clone(),
         };
         Health::Problem.line("store", text)
     };
@@ -216,6 +219,14 @@ mod tests {
         for heartbeat in [None, Some(Heartbeat::Silent(Timestamp::UNIX_EPOCH))] {
             assert_eq!(judge("DiskPressure", "False", heartbeat).health, Health::Problem);
         }
+    }
+
+    #[test]
+    fn only_an_alarm_gets_an_alarms_remedy() {
+        let text = |error: &str| store(0, 0, &[error.to_owned()]).remove(0).text;
+        assert!(text("memberID:1 alarm:CORRUPT ").contains("snapshot restore"));
+        assert!(text("alarm:NOSPACE").contains("orchestrator defrag"));
+        assert_eq!(text("cannot sync /CORRUPT"), "cannot sync /CORRUPT");
     }
 
     #[test]

@@ -47,12 +47,13 @@ use self::connection::{Connection, PendingResponse, UnaryHandler};
 use self::error::CallKind;
 pub use self::error::StoreError;
 pub use self::fence::Fence;
-pub use self::maintenance::SnapshotStream;
+pub use self::maintenance::{SnapshotStream, parse_alarm};
 pub use self::session::{Lease, Session, Trouble};
 use self::transform::Transform;
 pub use self::transform::Transformer;
 pub use self::txn::{Txn, TxnResponse};
 pub use self::watch::{EventKind, WatchBatch, WatchEvent, WatchFrom, WatchStream};
+pub use proto::etcdserverpb::AlarmType;
 
 type WatchClient = pb::watch_client::WatchClient<Connection>;
 

@@ -14,6 +14,13 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 /// The SHA-256 that follows the database.
 const DIGEST_BYTES: u64 = 32;
 
+/// The alarm in one of the errors of [`Store::status`], such as `memberID:1 alarm:NOSPACE`. Unlike
+/// the Alarm call, the status needs no quorum.
+pub fn parse_alarm(error: &str) -> Option<pb::AlarmType> {
+    let name = error.split_whitespace().find_map(|field| field.strip_prefix("alarm:"))?;
+    pb::AlarmType::from_str_name(name)
+}
+
 /// The bytes that `etcdctl snapshot save` would write, as they arrive.
 #[derive(Debug)]
 pub struct SnapshotStream {
