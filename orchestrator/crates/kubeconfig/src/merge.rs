@@ -2,6 +2,8 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
 use serde_json::{Map, Value, json};
 
 /// What the cluster is called, unless the name is taken.
@@ -164,12 +166,11 @@ fn is_same_cluster(root: &Map<String, Value>, name: &str, entry: &Entry) -> bool
 
 /// During a rotation one of the two bundles has a CA more.
 fn shares_ca(root: &Map<String, Value>, name: &str, ca_pem: &str) -> bool {
-    const END: &str = "-----END CERTIFICATE-----\n";
-    let held =
-        authority(root, name).and_then(|held| STANDARD.decode(held).ok()).unwrap_or_default();
-    String::from_utf8_lossy(&held)
-        .split_inclusive(END)
-        .any(|held| ca_pem.split_inclusive(END).any(|own| own == held))
+    let held = authority(root, name).and_then(|held| STANDARD.decode(held).ok());
+    let Some(held) = held.filter(|held| !held.is_empty()) else { return false };
+    let own = Vec::from_iter(CertificateDer::pem_slice_iter(ca_pem.as_bytes()).flatten());
+    held == ca_pem.as_bytes()
+        || CertificateDer::pem_slice_iter(&held).flatten().any(|ca| own.contains(&ca))
 }
 
 fn authority(root: &Map<String, Value>, name: &str) -> Option<String> {

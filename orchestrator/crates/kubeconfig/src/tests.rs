@@ -96,6 +96,15 @@ fn a_second_start_changes_nothing_and_keeps_the_namespace() {
     assert_eq!(context["context"]["namespace"], "mine");
 }
 
+#[test]
+fn a_ca_is_found_in_a_bundle_with_crlf() {
+    let block = |body| format!("-----BEGIN CERTIFICATE-----\n{body}\n-----END CERTIFICATE-----\n");
+    let bundle = ["AAAA", "BBBB"].map(block).concat().replace('\n', "\r\n");
+    let (text, name) = merge::with(None, &entry(&bundle), merge::NAME).expect("merged");
+    assert!(merge::without(&text, &name, &block("BBBB")).expect("read").is_some());
+    assert!(merge::without(&text, &name, &block("CCCC")).expect("read").is_none());
+}
+
 /// Goal: a name is only reused for the same cluster: its CA, or its address after a purge.
 #[test]
 fn a_taken_name_is_not_overwritten() {

@@ -195,7 +195,7 @@ pub fn issuer(pem: &str) -> Option<String> {
     x509::common_name(x509::certificate(&blocks.first()?.contents)?.issuer())
 }
 
-/// Each block of a PEM text.
+/// Each block of a PEM text, verbatim: a rewritten CA file must keep what a parser would skip.
 pub(crate) fn blocks(pem: &str) -> impl Iterator<Item = String> {
     const BEGIN: &str = "-----BEGIN";
     pem.split(BEGIN).skip(1).map(|rest| format!("{BEGIN}{rest}"))

@@ -6,9 +6,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
 use serde_json::{Value, from_value, json};
 use tokio::time::{sleep, timeout};
 
+use api::x509;
 use base::duration;
 use flags::config::Config;
 use flags::{Access, HistoryFlags, SigningFlags, Up};
@@ -73,7 +76,7 @@ fn given_oidc(flags: &Access) -> anyhow::Result<Option<Value>> {
     Ok(Some(json!({
         "issuerUrl": flags.oidc_issuer_url,
         "clientId": flags.oidc_client_id,
-        "ca": ca.map(|pem| certificates(&String::from_utf8_lossy(&pem))),
+        "ca": ca.as_deref().map(certificates),
         "usernameClaim": flags.oidc_username_claim,
         "usernamePrefix": flags.oidc_username_prefix,
         "groupsClaim": flags.oidc_groups_claim,
@@ -84,10 +87,9 @@ fn given_oidc(flags: &Access) -> anyhow::Result<Option<Value>> {
 }
 
 /// Only the certificates of a PEM text: it may also hold a key, and nodes can read the settings.
-fn certificates(pem: &str) -> String {
-    let blocks = pem.split_inclusive("-----END CERTIFICATE-----");
-    let blocks = blocks.filter_map(|it| Some(&it[it.rfind("-----BEGIN CERTIFICATE-----")?..]));
-    blocks.flat_map(|block| [block, "\n"]).collect()
+fn certificates(pem: &[u8]) -> String {
+    let certificates = CertificateDer::pem_slice_iter(pem).flatten();
+    certificates.map(|der| x509::to_pem(x509::CERTIFICATE, &der)).collect()
 }
 
 /// This master's configuration, with the cluster's values in place of its own.
@@ -213,6 +215,6 @@ mod tests {
     fn a_key_beside_the_providers_ca_is_not_shared() {
         let block = |kind| format!("-----BEGIN {kind}-----\nAA==\n-----END {kind}-----\n");
         let pem = ["PRIVATE KEY", "CERTIFICATE", "PRIVATE KEY"].map(block).concat();
-        assert_eq!(certificates(&pem), block("CERTIFICATE"));
+        assert_eq!(certificates(pem.as_bytes()), block("CERTIFICATE"));
     }
 }
