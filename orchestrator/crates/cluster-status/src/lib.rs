@@ -32,8 +32,6 @@ use host::record::Record;
 use host::{absolute, root};
 use join::{Membership, Role};
 
-/// Holds the nodes' heartbeats.
-pub const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// As `systemctl status` exits for a service that does not run.
 const NOT_RUNNING: u8 = 3;
 /// Lines shown for one subject; the others are counted.

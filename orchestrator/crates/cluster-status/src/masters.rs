@@ -13,14 +13,15 @@ use crate::clocks::Clocks;
 use crate::readiness::{self, Readiness};
 use crate::{Health, Line};
 use cluster_store::maintenance::uses_embedded_store;
+use cluster_store::peer_probe::peer_address;
 use component_client::TlsConfig;
+use flags::api_server::DEFAULT_API_PORT;
 use host::data_dir;
 use join::version::{self, Version};
 use registry::key;
 use store_client::{Range, Store};
 
 const SUBJECT: &str = "masters";
-const API_PORT_DEFAULT: u16 = 6443;
 
 #[derive(Debug, Default)]
 struct Master {
@@ -53,10 +54,9 @@ impl Masters {
     ) -> anyhow::Result<()> {
         let members = store.member_list(false).await?;
         if members.len() > 1 && uses_embedded_store(data_dir) {
-            let port = data_dir::api_address(data_dir).map_or(API_PORT_DEFAULT, |own| own.port());
+            let port = data_dir::api_address(data_dir).map_or(DEFAULT_API_PORT, |own| own.port());
             for member in members.into_iter().filter(|it| !it.is_learner && !it.name.is_empty()) {
-                let peer = member.peer_ur_ls.first().and_then(|url| url.strip_prefix("https://"));
-                let peer = peer.and_then(|peer| peer.parse::<SocketAddr>().ok());
+                let peer = member.peer_ur_ls.first().and_then(|url| peer_address(url));
                 let address = peer.map(|peer| SocketAddr::new(peer.ip(), port));
                 self.by_name
                     .insert(member.name, Master { address, is_voter: true, ..Master::default() });

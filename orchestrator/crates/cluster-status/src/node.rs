@@ -13,9 +13,10 @@ use crate::clocks::Clocks;
 use crate::objects::{self, PodTally};
 use crate::probes::{LIST_TIMEOUT, PROBE_TIMEOUT, problem, within};
 use crate::readiness::{self, Readiness};
-use crate::{Health, LEASE_NAMESPACE, Line, heartbeats};
+use crate::{Health, Line, heartbeats};
 use api::Object;
 use component_client::Client;
+use controller_runtime::node_lease::LEASE_NAMESPACE;
 use join::{Credentials, Membership};
 use tasks::Tasks;
 

@@ -26,6 +26,11 @@ pub struct PeerView {
     pub members: BTreeMap<u64, SocketAddr>,
 }
 
+/// The address in a peer URL, which is `https://IP:PORT`.
+pub fn peer_address(url: &str) -> Option<SocketAddr> {
+    url.strip_prefix("https://")?.parse().ok()
+}
+
 /// `None` unless a member answers that has a certificate of the store's CA for `address`.
 #[tasks::boxed]
 pub async fn ask(data_dir: &Path, address: SocketAddr) -> Option<PeerView> {
@@ -45,8 +50,10 @@ pub async fn ask(data_dir: &Path, address: SocketAddr) -> Option<PeerView> {
         tokio::time::timeout(ANSWER_TIMEOUT, client.members(request)).await.ok()?.ok()?;
     let own_id = response.metadata().get("store-member-from");
     let own_id = own_id.and_then(|id| u64::from_str_radix(id.to_str().ok()?, 16).ok());
-    let members = response.get_ref().members.iter().filter_map(|member| {
-        Some((member.id, member.peer_urls.first()?.strip_prefix("https://")?.parse().ok()?))
-    });
+    let members = response
+        .get_ref()
+        .members
+        .iter()
+        .filter_map(|member| Some((member.id, peer_address(member.peer_urls.first()?)?)));
     Some(PeerView { cluster_id: response.get_ref().cluster, own_id, members: members.collect() })
 }

@@ -6,6 +6,8 @@ use std::time::Duration;
 use crate::{Access, duration};
 use host::addresses::own_addresses;
 
+/// The default of `--api-port`.
+pub const DEFAULT_API_PORT: u16 = 6443;
 /// The default of `--compaction-interval`.
 pub const COMPACTION_SECONDS: u64 = 300;
 const RETENTION_DEFAULT: Duration = Duration::from_secs(3600);
@@ -17,7 +19,7 @@ pub struct ApiFlags {
     #[arg(long, value_name = "IP", default_value = "0.0.0.0")]
     pub api_address: IpAddr,
     /// Port of the API server
-    #[arg(long, value_name = "PORT", default_value_t = 6443)]
+    #[arg(long, value_name = "PORT", default_value_t = DEFAULT_API_PORT)]
     pub api_port: u16,
     /// Further name or address by which clients reach the API server, for its certificate; may be
     /// repeated

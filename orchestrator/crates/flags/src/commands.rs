@@ -179,7 +179,7 @@ pub struct Kubelet {
     #[command(flatten)]
     pub component: Component,
     /// Port of the API server on this machine, given to pods that talk to it
-    #[arg(long, value_name = "PORT", default_value_t = 6443)]
+    #[arg(long, value_name = "PORT", default_value_t = crate::api_server::DEFAULT_API_PORT)]
     pub api_port: u16,
     /// The cluster's DNS server, given to pods; `dns` serves at the tenth address of the Service
     /// range, e.g. 10.96.0.10 [default: none, pods ask the node's own]

@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 
+use crate::api_server::DEFAULT_API_PORT;
 use crate::duration;
 use backup::s3::Sensitive;
 use join::Token;
-
-const DEFAULT_PORT: u16 = 6443;
 
 /// The flags by which a machine joins.
 #[derive(Debug, Clone, clap::Args)]
@@ -51,7 +50,7 @@ pub fn server(text: &str) -> Result<String, &'static str> {
     let url = url::Url::parse(&format!("api://{rest}")).map_err(|_| EXPECTED)?;
     let is_bare = ["", "/"].contains(&url.path()) && url.username().is_empty();
     let host = url.host_str().filter(|host| is_bare && !host.is_empty()).ok_or(EXPECTED)?;
-    Ok(format!("{host}:{}", url.port().unwrap_or(DEFAULT_PORT)))
+    Ok(format!("{host}:{}", url.port().unwrap_or(DEFAULT_API_PORT)))
 }
 
 const SIGNING_DURATION: &str = "8760h";

@@ -4,6 +4,8 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
+use cluster_store::peer_probe::peer_address;
+
 /// The members, as one of them sees them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -30,7 +32,7 @@ pub(crate) struct Member {
 
 impl Member {
     pub(crate) fn address(&self) -> Option<SocketAddr> {
-        self.peer_url.strip_prefix("https://")?.parse().ok()
+        peer_address(&self.peer_url)
     }
 }
 

@@ -18,6 +18,7 @@ use crate::peer_port::PeerPort;
 use crate::roster::{Admission, Member, Roster};
 use crate::{LocalMember, read_roster};
 use api::Status;
+use cluster_store::peer_probe::peer_address;
 use cluster_store::{maintenance, secrets_encrypt};
 use store_client::{Range, Store, StoreError};
 
@@ -183,7 +184,7 @@ impl Service {
             return Err(conflict("the member belongs to another incarnation of the cluster"));
         }
         let member = roster.get(*id).ok_or_else(|| Status::expired("there is no such member"))?;
-        if member.address() != peer_url.trim_start_matches("https://").parse().ok() {
+        if member.address() != peer_address(peer_url) {
             let vacated = ensure_vacated(&self.data_dir, self.api_port, *cluster_id, member).await;
             vacated.map_err(|duplicate| conflict(&duplicate.to_string()))?;
         }
@@ -210,9 +211,9 @@ fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Status> {
 }
 
 fn check_url(peer_url: &str) -> Result<(), Status> {
-    match peer_url.strip_prefix("https://").map(str::parse::<std::net::SocketAddr>) {
-        Some(Ok(_)) => Ok(()),
-        _ => Err(Status::bad_request(format!("peerUrl {peer_url:?} is not https://IP:PORT"))),
+    match peer_address(peer_url) {
+        Some(_) => Ok(()),
+        None => Err(Status::bad_request(format!("peerUrl {peer_url:?} is not https://IP:PORT"))),
     }
 }
 

@@ -9,7 +9,7 @@ use crate::components::node::{DnsServer, Kubelet, NodeKeys, Proxy, dns_service};
 use crate::components::stages::Stages;
 use crate::components::{Stage, wait_until};
 use api::Key;
-use cluster_status::LEASE_NAMESPACE;
+use controller_runtime::node_lease::LEASE_NAMESPACE;
 use controller_runtime::view::{Lease, Node};
 use controller_runtime::{Cache, Context};
 use flags::config::Config;
