@@ -121,7 +121,8 @@ impl<H: Handler> ConnectionServer<H> {
             .map_err(|_| "handshake took too long".to_owned())?
             .map_err(|error| error.to_string())?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
-        let (known, opened) = (self.credentials.now(), UnixTime::now());
+        let known = self.credentials.now();
+        let opened = UnixTime::now();
         let mut client_cert = known.authenticator.certificate(&chain, opened);
         let node = Box::pin(self.machines.check(&mut client_cert, &chain)).await;
         let node = node.map_err(|status| status.message)?;

@@ -111,7 +111,8 @@ impl Quorum {
 
     /// Resolves when a client that is here now is to go to another master.
     pub(crate) fn lost(&self) -> impl Future<Output = ()> + use<> {
-        let (refused, mut trouble) = (self.refused(), self.trouble.subscribe());
+        let refused = self.refused();
+        let mut trouble = self.trouble.subscribe();
         let fills = async move {
             while trouble.changed().await.is_ok() && *trouble.borrow() != Some(Trouble::DiskFull) {}
         };

@@ -39,12 +39,14 @@ pub(crate) async fn observe(
         let this_read = Timestamp::now();
         for lease in read().await? {
             if let Some(renewed) = lease.text("/spec/renewTime").and_then(time::parse) {
-                let (name, span) = (lease.name(), last_read..Timestamp::now());
+                let name = lease.name();
+                let span = last_read..Timestamp::now();
                 let heartbeat = judge(name, found.get(name).copied(), renewed, span, clocks);
                 found.insert(name.to_owned(), heartbeat);
             }
         }
-        if began.elapsed() >= WAIT || found.values().all(|one| *one == Heartbeat::Alive) {
+        if began.elapsed() >= WAIT || found.values().all(|heartbeat| *heartbeat == Heartbeat::Alive)
+        {
             return Ok(found);
         }
         last_read = this_read;

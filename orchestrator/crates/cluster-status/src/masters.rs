@@ -55,7 +55,9 @@ impl Masters {
         let members = store.member_list(false).await?;
         if members.len() > 1 && uses_embedded_store(data_dir) {
             let port = data_dir::api_address(data_dir).map_or(DEFAULT_API_PORT, |own| own.port());
-            for member in members.into_iter().filter(|it| !it.is_learner && !it.name.is_empty()) {
+            for member in
+                members.into_iter().filter(|member| !member.is_learner && !member.name.is_empty())
+            {
                 let peer = member.peer_ur_ls.first().and_then(|url| peer_address(url));
                 let address = peer.map(|peer| SocketAddr::new(peer.ip(), port));
                 self.by_name
@@ -102,7 +104,8 @@ impl Masters {
     /// Why this member has no leader. A reset splits a cluster whose majority lives.
     pub(crate) fn no_quorum(&self, clocks: &Clocks) -> Line {
         let answers = self.by_name.values().filter_map(|master| master.readiness.as_ref());
-        let running = answers.clone().filter(|it| !matches!(it, Readiness::Unreachable(_))).count();
+        let running =
+            answers.clone().filter(|answer| !matches!(answer, Readiness::Unreachable(_))).count();
         let remedy = if clocks.do_harm() {
             "Set the clocks first"
         } else if 2 * running > answers.count() {
@@ -160,7 +163,7 @@ impl Masters {
 
     fn upgrade(&self) -> Option<Line> {
         let versions =
-            self.by_name.iter().filter_map(|(name, it)| Some((name, it.version.as_ref()?)));
+            self.by_name.iter().filter_map(|(name, master)| Some((name, master.version.as_ref()?)));
         let (_, first) = versions.clone().next()?;
         versions.clone().find(|(_, version)| *version != first)?;
         let all = Vec::from_iter(versions.map(|(name, version)| format!("{name} {version}")));
@@ -220,7 +223,8 @@ mod tests {
     fn a_reset_is_not_advised_while_most_masters_answer() {
         let advises_reset = |other: Readiness| {
             let all = [Readiness::Unready(String::new()), other.clone(), other];
-            let line = masters(all.map(|one| (false, one))).no_quorum(&Clocks::default());
+            let line =
+                masters(all.map(|readiness| (false, readiness))).no_quorum(&Clocks::default());
             line.text.contains("cluster-reset")
         };
         assert!(advises_reset(Readiness::Unreachable(String::new())));

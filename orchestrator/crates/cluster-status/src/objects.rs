@@ -55,7 +55,8 @@ pub(crate) fn is_silent(node: &Object) -> bool {
 /// Anybody may add conditions. One whose type does not tell good from bad gives only a warning.
 fn fault(node: &str, condition: &Value) -> Option<Line> {
     let kind = condition["type"].as_str()?;
-    let ends_well = |word: &&str| kind.strip_suffix(word).is_some_and(|it| !it.ends_with("Not"));
+    let ends_well =
+        |word: &&str| kind.strip_suffix(word).is_some_and(|prefix| !prefix.ends_with("Not"));
     let is_good = ["Ready", "Healthy", "Available", "Reachable"].iter().any(ends_well);
     let predicate = match (condition["status"].as_str(), is_good) {
         (Some("True"), true) | (Some("False"), false) => return None,
@@ -85,7 +86,9 @@ pub(crate) fn node(node: &Object, heartbeat: Option<Heartbeat>) -> Vec<Line> {
     };
     let mut lines = Vec::from_iter(silence.map(|text| Health::Problem.line("node", text)));
     if !is_silent(node) {
-        lines.extend(node.items("/status/conditions").iter().filter_map(|one| fault(name, one)));
+        lines.extend(
+            node.items("/status/conditions").iter().filter_map(|condition| fault(name, condition)),
+        );
     }
     if node.flag("/spec/unschedulable") {
         let text = format!("{name} takes no new pods; run: kubectl uncordon {name}");
@@ -182,7 +185,7 @@ pub(crate) fn webhooks(kind: &Kind, configuration: &Object, served: &BTreeSet<Ke
         })
     };
     let mut lines = Vec::from_iter(configuration.items("/webhooks").iter().filter_map(line));
-    lines.sort_by(|one, other| one.text.cmp(&other.text));
+    lines.sort_by(|line, other| line.text.cmp(&other.text));
     lines.dedup();
     lines
 }
@@ -198,8 +201,8 @@ mod tests {
         let judge = |kind: &str, status: &str, heartbeat| {
             let other = json!({"type": kind, "status": status, "reason": "Why"});
             let status = json!({"conditions": [other, {"type": "Ready", "status": "True"}]});
-            let one = Object::from_value(json!({"metadata": {"name": "a"}, "status": status}));
-            node(&one.expect("an object"), heartbeat).remove(0)
+            let object = Object::from_value(json!({"metadata": {"name": "a"}, "status": status}));
+            node(&object.expect("an object"), heartbeat).remove(0)
         };
         for (kind, status, text) in [
             ("DiskPressure", "False", "a is Ready"),

@@ -95,7 +95,8 @@ impl Backend {
         let node = store::Node::start(config).await.map_err(|error| match error {
             // The other members cannot be reached, or have changed meanwhile.
             store::StartError::Cluster(why) if !peering.initial_cluster.is_empty() => {
-                let others = peering.initial_cluster.iter().filter(|it| it.0 != peering.name);
+                let others =
+                    peering.initial_cluster.iter().filter(|(name, _)| *name != peering.name);
                 let others = Vec::from_iter(others.map(|(_, url)| url.as_str())).join(", ");
                 anyhow::Error::new(Waiting(format!(
                     "cannot reach the other masters' peer ports ({others}): {why}. Open them, or, \

@@ -36,7 +36,12 @@ pub async fn by_name(membership: &Membership, hint: Option<&str>, port: u16) -> 
     servers.extend(names.filter(|name| !name.contains('*')).map(|name| format!("{name}:{port}")));
     let found = join_all(servers.into_iter().take(CANDIDATES_MAX).map(resolve)).await;
     // A machine's own name often stands for loopback.
-    found.into_iter().flatten().filter(|it| !it.ip().is_loopback()).take(CANDIDATES_MAX).collect()
+    found
+        .into_iter()
+        .flatten()
+        .filter(|address| !address.ip().is_loopback())
+        .take(CANDIDATES_MAX)
+        .collect()
 }
 
 /// The IPv4 addresses of a `HOST:PORT`; none if the lookup fails.

@@ -119,7 +119,8 @@ impl Backend {
         let mut next_index =
             first.unwrap_or_else(|| self.next_index.fetch_add(1, Ordering::Relaxed));
         let mut status = StatusCode::SERVICE_UNAVAILABLE;
-        let (mut attempt, began) = (0, Instant::now());
+        let mut attempt = 0;
+        let began = Instant::now();
         while attempt < ATTEMPTS {
             let nth = next_index.checked_rem(self.endpoints.len()).ok_or(status)?;
             let endpoint = &self.endpoints[nth];

@@ -92,7 +92,8 @@ impl Settings {
                 if flag == API_PORT {
                     ports.insert(own.clone(), format!("{master} has {own}"));
                 } else if cluster.get(flag) != Some(value) {
-                    let theirs = Some(describe(flag, cluster.get(flag))).filter(|it| *it != own);
+                    let theirs =
+                        Some(describe(flag, cluster.get(flag))).filter(|theirs| *theirs != own);
                     lines.push(format!(
                         "{master} is started with {own}, but follows the cluster, which has {}; \
                          leave that out there. To change the cluster, add it again at a later start",
@@ -141,7 +142,10 @@ mod tests {
             ("a", None, Some(3), "one flag is left"),
             ("c", None, None, "none is left"),
         ] {
-            flags.record(master, &Values::from_iter(given.map(|it| ("x".into(), Value::from(it)))));
+            flags.record(
+                master,
+                &Values::from_iter(given.map(|value| ("x".into(), Value::from(value)))),
+            );
             assert_eq!(flags.values.get("x").and_then(Value::as_i64), expected, "{why}");
         }
     }

@@ -124,7 +124,8 @@ pub async fn fetch(
     server: SocketAddr,
     id: &str,
 ) -> Result<NewKeys, Error> {
-    let (server, key) = (server.to_string(), credentials::open_key(data_dir)?);
+    let server = server.to_string();
+    let key = credentials::open_key(data_dir)?;
     let connection = Connection::open(&server, &machine::pin(data_dir)?, &key).await?;
     let request = machine::request(name, Role::Master, &[], &connection);
     let keys = connection.post(RENEW_PATH, None, &request).await?.new_keys;

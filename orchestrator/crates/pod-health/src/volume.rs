@@ -13,7 +13,8 @@ const FAILED_MOUNT: &str = "FailedMount";
 /// Others leave the container as it has ended, and report only an event.
 pub(crate) fn blocking<'a>(pod: &'a Object, warnings: &'a Warnings) -> Option<Cause<'a>> {
     let statuses = ["/status/initContainerStatuses", "/status/containerStatuses"];
-    let states = statuses.into_iter().flat_map(|list| pod.items(list)).map(|one| &one["state"]);
+    let states =
+        statuses.into_iter().flat_map(|list| pod.items(list)).map(|status| &status["state"]);
     let mut messages = states.clone().map(|state| text(&state["waiting"]["message"]));
     let message = messages.find(|message| mount_failure(message).is_some()).or_else(|| {
         let warning = warnings.newest_first().find(|warning| warning.reason == FAILED_MOUNT)?;

@@ -96,7 +96,8 @@ impl<'a> Cluster<'a> {
         }
         let keys =
             NewKeys::generate(&dir, scope, masters.clone(), time::OffsetDateTime::now_utc())?;
-        let (phase, is_repeat) = (Phase::Share, unfinished.is_some());
+        let phase = Phase::Share;
+        let is_repeat = unfinished.is_some();
         let new = Rotation { id: keys.id(), scope, phase, masters, is_repeat };
         Pending { keys, phase }.write(&dir)?;
         self.replace(unfinished.as_ref(), Some(&new)).await?;
@@ -174,7 +175,8 @@ impl<'a> Cluster<'a> {
     }
 
     async fn nodes(&self, rotation: &Rotation) -> anyhow::Result<Vec<String>> {
-        let (joined, step) = (self.machines(Role::Node).await?, rotation.step());
+        let joined = self.machines(Role::Node).await?;
+        let step = rotation.step();
         let keys = pki::token_keys(&self.data_dir.join(PKI))?;
         let request = |node: &mut Object| {
             node.set_annotation(REQUESTED, &step);

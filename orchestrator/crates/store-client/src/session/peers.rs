@@ -111,7 +111,8 @@ impl Records {
         let Range { key, range_end, .. } = range;
         let from = WatchFrom { key, range_end, start_revision, ..WatchFrom::default() };
         let Ok(opened) = timeout(CALL_TIMEOUT, store.watch(from)).await else { return Ok(()) };
-        let (mut stream, mut unanswered) = (opened?, 0);
+        let mut stream = opened?;
+        let mut unanswered = 0;
         while unanswered < UNANSWERED_MAX {
             let batch = tokio::select! {
                 batch = stream.recv() => batch.transpose()?,

@@ -140,7 +140,8 @@ impl Shared {
     /// The peers' proofs that have not expired, or `None` if the store does not tell.
     async fn proofs(&self) -> Option<Vec<Proof>> {
         let asked = self.peers().into_iter().filter_map(|peer| {
-            let (lease, mut client) = (peer.proof?, self.store.lease());
+            let lease = peer.proof?;
+            let mut client = self.store.lease();
             Some(async move {
                 let request = pb::LeaseTimeToLiveRequest { id: lease, keys: false };
                 let answer = client.lease_time_to_live(request).await.map_err(drop)?.into_inner();

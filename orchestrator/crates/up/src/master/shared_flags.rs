@@ -37,8 +37,9 @@ const TURN_TIMEOUT: Duration = Duration::from_secs(60);
 /// The shared flags among these.
 pub(super) fn given(flags: &Up) -> anyhow::Result<Values> {
     let is_named = |flag: &str| flags.given_for_masters.iter().any(|named| named == flag);
-    let interval = Some(flags.api.compaction_interval)
-        .filter(|it| *it != flags::api_server::COMPACTION_SECONDS || is_named(COMPACTION_INTERVAL));
+    let interval = Some(flags.api.compaction_interval).filter(|seconds| {
+        *seconds != flags::api_server::COMPACTION_SECONDS || is_named(COMPACTION_INTERVAL)
+    });
     let life = Some(flags.signing.cluster_signing_duration).filter(|life| {
         *life != SigningFlags::default().cluster_signing_duration || is_named(SIGNING_DURATION)
     });

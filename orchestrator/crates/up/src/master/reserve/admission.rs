@@ -24,7 +24,8 @@ struct DiskGuard {
 
 /// The check for the API server, for a store on the disk of `data_dir`.
 pub(crate) fn guard(master: &str, data_dir: &Path) -> apiserver::Guard {
-    let (reserve, master) = (Reserve::of(data_dir), master.to_owned());
+    let reserve = Reserve::of(data_dir);
+    let master = master.to_owned();
     Box::new(|inner| Arc::new(DiskGuard { inner, reserve, master }))
 }
 

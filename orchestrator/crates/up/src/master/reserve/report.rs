@@ -15,7 +15,9 @@ use store_client::Store;
 const INTERVAL: Duration = Duration::from_secs(2);
 
 pub(crate) fn start_reporting(stage: &Stage, config: &Config, store: &Store) {
-    let (session, name, stop) = (store.session(), config.node_name.clone(), stage.token());
+    let session = store.session();
+    let name = config.node_name.clone();
+    let stop = stage.token();
     session.set_master(&name, false);
     let reserve = config.has_embedded_store().then(|| Reserve::of(&config.data_dir));
     stage.spawn("disk report", async move {
