@@ -114,7 +114,8 @@ fn streak(ticks: usize, holds: bool) -> usize {
 impl Detector {
     pub(super) fn heard_control(&mut self, from: u64, vitals: Option<Vitals>) {
         let peer = self.peers.entry(from).or_default();
-        (peer.vitals, peer.control_silence) = (vitals, 0);
+        peer.vitals = vitals;
+        peer.control_silence = 0;
     }
 
     pub(super) fn heard_entries(&mut self, from: u64) {
@@ -131,7 +132,7 @@ impl Detector {
 
     pub(super) fn is_cut_from(&self, peer: u64) -> bool {
         self.verdict.vitals.unheard.contains(&peer)
-            || self.reported(peer).is_some_and(|it| it.unheard.contains(&self.previous.me))
+            || self.reported(peer).is_some_and(|vitals| vitals.unheard.contains(&self.previous.me))
     }
 
     /// Whether to sync an idle log: for a peer that may soon need the proof, or for a health check.
@@ -218,7 +219,7 @@ struct Cluster<'a> {
 impl Cluster<'_> {
     /// Whether large messages between two members are lost, in either direction.
     fn is_cut(&self, a: u64, b: u64) -> bool {
-        let misses = |a, b| self.members.get(&a).is_some_and(|it| it.unheard.contains(&b));
+        let misses = |a, b| self.members.get(&a).is_some_and(|vitals| vitals.unheard.contains(&b));
         misses(a, b) || misses(b, a)
     }
 
@@ -240,7 +241,8 @@ impl Cluster<'_> {
 
     /// The longest log comes first: the others would refuse a shorter one their votes.
     fn successors(&self, of: u64, since_sync_max: usize) -> Vec<u64> {
-        let is_well = |it: &Vitals| it.recovering == 0 && it.since_sync <= since_sync_max;
+        let is_well =
+            |vitals: &Vitals| vitals.recovering == 0 && vitals.since_sync <= since_sync_max;
         let works = |id| id != of && self.members.get(&id).is_some_and(is_well);
         let mut successors = self.voters.to_vec();
         successors.retain(|id| works(*id) && self.has_quorum(*id, works));

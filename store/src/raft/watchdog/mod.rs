@@ -140,7 +140,8 @@ pub(super) async fn run(progress: Arc<Progress>, wal: Wal, election_timeout: Dur
 fn sample(progress: &Progress, wal: &Wal, election_timeout: Duration) -> Sample {
     let now = progress.leadership();
     let members = progress.newest();
-    let voters: Vec<_> = members.iter().filter(|it| it.has_vote()).map(|it| it.id).collect();
+    let voters: Vec<_> =
+        members.iter().filter(|member| member.has_vote()).map(|member| member.id).collect();
     let follower = |id: &u64| {
         progress.acks.of(*id, now.term).filter(|ack| ack.sent.elapsed() <= election_timeout)?;
         Some((*id, progress.since_last_ack(*id)? <= election_timeout))

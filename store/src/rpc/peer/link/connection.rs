@@ -84,7 +84,8 @@ impl Connection {
     pub(super) fn spawn(self) -> oneshot::Receiver<()> {
         let (open, closed) = oneshot::channel();
         let runtime = self.member.raft.runtime().clone();
-        let (own, drains) = (Arc::clone(&self.member), self.member.drains.subscribe());
+        let own = Arc::clone(&self.member);
+        let drains = self.member.drains.subscribe();
         let _raft_thread = runtime.enter();
         Tasks::new().spawn("link", async move {
             let links = self.member.links.clone();
