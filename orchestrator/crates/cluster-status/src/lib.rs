@@ -110,8 +110,19 @@ pub fn report(data_dir: &Path) -> anyhow::Result<ExitCode> {
     };
     let table = table(&lines);
     let log = files::log(&data_dir, is_well);
-    print(&format!("The cluster in {} {verdict}.\n{table}{log}", data_dir.display()))?;
+    let headline = headline(&data_dir, as_node.map_or(Role::Master, |node| node.role), verdict);
+    print(&format!("{headline}\n{table}{log}"))?;
     Ok(code)
+}
+
+fn headline(data_dir: &Path, role: Role, verdict: &str) -> String {
+    let path = data_dir.display();
+    match role {
+        Role::Master => format!("The cluster in {path} {verdict}."),
+        Role::Node => format!(
+            "The node in {path} {verdict}.\n`orchestrator status` on a master judges the cluster."
+        ),
+    }
 }
 
 /// All output goes through here, since it quotes pods, users and other servers.
@@ -140,6 +151,12 @@ fn table(lines: &[Line]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_node_does_not_speak_for_the_cluster() {
+        let text = headline(Path::new("/d"), Role::Node, "is well");
+        assert!(text.starts_with("The node in /d is well.\n") && text.contains("on a master"));
+    }
 
     #[test]
     fn many_lines_of_one_subject_hide_no_other() {

@@ -11,7 +11,7 @@ use jiff::Timestamp;
 
 use crate::clocks::Clocks;
 use crate::objects::{self, PodTally};
-use crate::probes::{LIST_TIMEOUT, PROBE_TIMEOUT, problem, within};
+use crate::probes::{LIST_TIMEOUT, PROBE_TIMEOUT, problem, unprobed_network, within};
 use crate::readiness::{self, Readiness};
 use crate::{Health, Line, heartbeats};
 use api::Object;
@@ -63,6 +63,7 @@ async fn ask(data_dir: &Path, membership: &Membership) -> anyhow::Result<Vec<Lin
         let own = own_objects(&Client::new(reached, tls, &tasks), &name).await;
         lines.extend(own.unwrap_or_else(|error| vec![problem("node", error)]));
     }
+    lines.extend(unprobed_network(&membership.settings));
     lines.extend(clocks.lines());
     Ok(lines)
 }

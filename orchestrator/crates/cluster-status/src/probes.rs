@@ -162,7 +162,16 @@ async fn api_server(data_dir: &Path, tls: &Arc<TlsConfig>) -> anyhow::Result<Lin
 
 async fn settings(store: &Store) -> anyhow::Result<Vec<Line>> {
     let overruled = join::Settings::read_overruled(store).await?;
-    Ok(overruled.iter().map(|text| Health::Warning.line("settings", text)).collect())
+    let mut lines =
+        Vec::from_iter(overruled.iter().map(|text| Health::Warning.line("settings", text)));
+    lines.extend(join::Settings::read(store).await?.as_ref().and_then(unprobed_network));
+    Ok(lines)
+}
+
+/// Nodes probe only the built-in pod network.
+pub(crate) fn unprobed_network(settings: &join::Settings) -> Option<Line> {
+    let text = "it is not probed, since a CNI plugin runs it; use the plugin's own checks";
+    (settings.transport == join::Transport::Cni).then(|| Health::Warning.line("pod network", text))
 }
 
 async fn leaders(registry: &Registry, is_hub: bool) -> anyhow::Result<Vec<Line>> {
