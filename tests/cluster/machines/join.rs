@@ -323,7 +323,7 @@ fn a_master_gets_the_authorities_and_no_node(cluster: &Machines, second: &Machin
 fn a_name_is_bound_until_its_node_is_deleted(cluster: &Machines, twin: &Machine, second: &Machine) {
     let (first, url, token) = (&cluster.nodes[0], cluster.masters[0].url(), cluster.token(&[]));
     for (name, remedy) in
-        [("node-1", "kubectl delete node"), ("second", "orchestrator node remove")]
+        [("node-1", "orchestrator delete node"), ("second", "orchestrator node remove")]
     {
         let line = refusal(twin, &url, &token, &["--node-name", name]);
         assert!(

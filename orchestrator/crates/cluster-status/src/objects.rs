@@ -173,7 +173,7 @@ pub(crate) fn webhooks(kind: &Kind, configuration: &Object, served: &BTreeSet<Ke
         let service = &webhook["clientConfig"]["service"];
         let service = Key::namespaced(service["namespace"].as_str()?, service["name"].as_str()?);
         let text = format!("Service {service} has no ready endpoint");
-        let remove = format!("kubectl delete {} {}", kind.singular, configuration.name());
+        let remove = format!("orchestrator delete {} {}", kind.singular, configuration.name());
         (!served.contains(&service)).then(|| match webhook["failurePolicy"].as_str() {
             Some("Ignore") => {
                 Health::Warning.line("webhooks", format!("{text}, so its webhook is skipped"))

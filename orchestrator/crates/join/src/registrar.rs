@@ -204,8 +204,8 @@ fn decide(state: &State, machine: &Machine<'_>) -> Result<Decision, Status> {
             Ok(Decision::AlreadyBound(bound.clone()))
         }
         Some(bound) if bound.role == Role::Master => in_use("master", "orchestrator node remove"),
-        Some(_) => in_use("node", "kubectl delete node"),
-        None if state.has_node => in_use("node", "kubectl delete node"),
+        Some(_) => in_use("node", "orchestrator delete node"),
+        None if state.has_node => in_use("node", "orchestrator delete node"),
         // It is about to take the first range.
         None if state.is_first => Err(starting()),
         None => Ok(Decision::FreeRange),

@@ -95,8 +95,8 @@ async fn resume_node(
     match Credentials::read(dir)?.node_name() {
         Some(joined) if joined != *name => bail!(
             "this machine has joined as the node {joined}. If it is a clone of that machine, run \
-             `orchestrator down --purge` here; to rename {joined} itself to {name}, run `kubectl \
-             delete node {joined}`. Then join again with --join and --token"
+             `orchestrator down --purge` here; to rename {joined} itself to {name}, run \
+             `orchestrator delete node {joined}`. Then join again with --join and --token"
         ),
         _ => Ok(membership),
     }

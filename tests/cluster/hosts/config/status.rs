@@ -70,7 +70,7 @@ fn status_says_why_a_cluster_is_not_well() {
         "configmap \"absent\" not found",
         r"exited with 1 (Error: \u{1b}[2J)",
         "Service default/guard has no ready endpoint",
-        "kubectl delete validatingwebhookconfiguration guard",
+        "orchestrator delete validatingwebhookconfiguration guard",
     ];
     await_status(&cluster, 1, &reasons);
 
