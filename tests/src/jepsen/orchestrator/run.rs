@@ -95,6 +95,8 @@ pub fn until_signal<T>(main: impl FnOnce(&AtomicBool) -> Result<T, String>) -> R
 /// # Errors
 /// When the run itself fails.
 pub fn run_until(options: &Options, stop: &AtomicBool) -> Result<(), String> {
+    // The nemesis finds the leader with it, perhaps only after minutes.
+    crate::tools::required("etcdctl-3.7");
     let log = Recorder::new(&history_in(&options.dir)).map_err(|error| error.to_string())?;
     let mut flags = Vec::from_iter(options.flags.iter().map(String::as_str));
     flags.extend(options.long.then_some(nemesis::SHORT_GRACE));
