@@ -26,3 +26,6 @@ pub use object_model::{
     Status, bytes, cidr, claim, cluster_dns, decode, failure, impl_defaults, limits, object,
     quantity, resources, schedule, selector, status, time, token, user, warnings, x509,
 };
+
+/// Holds the nodes' Leases.
+pub const NODE_LEASE_NAMESPACE: &str = "kube-node-lease";

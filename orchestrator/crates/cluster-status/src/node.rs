@@ -14,9 +14,8 @@ use crate::objects::{self, PodTally};
 use crate::probes::{LIST_TIMEOUT, PROBE_TIMEOUT, problem, unprobed_network, within};
 use crate::readiness::{self, Readiness};
 use crate::{Health, Line, heartbeats};
-use api::Object;
+use api::{NODE_LEASE_NAMESPACE, Object};
 use component_client::Client;
-use controller_runtime::node_lease::LEASE_NAMESPACE;
 use join::{Credentials, Membership};
 use tasks::Tasks;
 
@@ -71,7 +70,8 @@ async fn ask(data_dir: &Path, membership: &Membership) -> anyhow::Result<Vec<Lin
 async fn own_objects(client: &Client, name: &str) -> anyhow::Result<Vec<Line>> {
     let node = within(PROBE_TIMEOUT, get(client, &format!("/api/v1/nodes/{name}"))).await;
     let node = node.context("cannot read its Node")?;
-    let path = format!("/apis/coordination.k8s.io/v1/namespaces/{LEASE_NAMESPACE}/leases/{name}");
+    let path =
+        format!("/apis/coordination.k8s.io/v1/namespaces/{NODE_LEASE_NAMESPACE}/leases/{name}");
     let lease = async || Ok(Vec::from_iter(within(PROBE_TIMEOUT, get(client, &path)).await.ok()));
     let heartbeats = heartbeats::observe(lease, &mut Clocks::default()).await?;
     let mut lines = objects::node(&node, heartbeats.get(name).copied());

@@ -17,7 +17,6 @@ use crate::{Health, Line, heartbeats};
 use api::Object;
 use api::kinds::{self, Kind};
 use component_client::TlsConfig;
-use controller_runtime::node_lease::LEASE_NAMESPACE;
 use host::data_dir::{self, HUB_FILE};
 use host::record::{Record, StoreAccess};
 use registry::{ListOptions, Registry};
@@ -220,7 +219,8 @@ async fn nodes(
     each(registry, &kinds::NODE, keep).await?;
     let leases = async || {
         let all = ListOptions::default();
-        let mut leases = registry.list(&kinds::LEASE, Some(LEASE_NAMESPACE), &all).await?.items;
+        let mut leases =
+            registry.list(&kinds::LEASE, Some(api::NODE_LEASE_NAMESPACE), &all).await?.items;
         leases.retain(|lease| reporting.contains(lease.name()));
         Ok(leases)
     };

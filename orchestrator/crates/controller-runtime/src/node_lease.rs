@@ -18,8 +18,6 @@ pub const HEARTBEAT: Duration = Duration::from_secs(10);
 pub const STATUS_EVERY: Duration = Duration::from_secs(300);
 /// The Lease's `leaseDurationSeconds`.
 pub const DURATION_SECONDS: i64 = 40;
-/// Holds the nodes' Leases.
-pub const LEASE_NAMESPACE: &str = "kube-node-lease";
 
 /// The Lease of one node.
 pub struct NodeLease {
@@ -34,7 +32,7 @@ impl std::panic::RefUnwindSafe for NodeLease {}
 impl NodeLease {
     /// That of the node with this name.
     pub fn new(node: &str) -> Self {
-        Self { key: Key::namespaced(LEASE_NAMESPACE, node), last: Mutex::default() }
+        Self { key: Key::namespaced(api::NODE_LEASE_NAMESPACE, node), last: Mutex::default() }
     }
 
     /// Renews or creates the Lease. The Node with `node_uid` becomes its owner.

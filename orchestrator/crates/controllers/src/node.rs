@@ -32,8 +32,6 @@ use controller_runtime::{Cache, Controller, Error, Next, Severity, WorkQueue};
 use master_runtime::{Api, Context};
 use registry::Subresource;
 
-/// Namespace of the nodes' Leases.
-const LEASES: &str = "kube-node-lease";
 /// Conditions that only the kubelet reports; they become Unknown without heartbeats.
 const KUBELET_CONDITIONS: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
 pub(super) const NOT_READY: &str = "node.kubernetes.io/not-ready";
@@ -95,7 +93,9 @@ impl NodeLifecycleController {
         // A renewal needs no reconcile: each node is requeued for its next check.
         let heartbeats = Arc::clone(&this.heartbeats);
         this.leases.subscribe(move |change| {
-            let Some(lease) = change.new.filter(|lease| lease.meta.namespace == LEASES) else {
+            let Some(lease) =
+                change.new.filter(|lease| lease.meta.namespace == api::NODE_LEASE_NAMESPACE)
+            else {
                 return;
             };
             let renewed = change.old.is_none_or(|old| old.spec.renew_time != lease.spec.renew_time);

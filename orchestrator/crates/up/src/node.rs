@@ -9,7 +9,6 @@ use crate::components::node::{DnsServer, Kubelet, NodeKeys, Proxy, dns_service};
 use crate::components::stages::Stages;
 use crate::components::{Stage, wait_until};
 use api::Key;
-use controller_runtime::node_lease::LEASE_NAMESPACE;
 use controller_runtime::view::{Lease, Node};
 use controller_runtime::{Cache, Context};
 use flags::config::Config;
@@ -120,7 +119,7 @@ impl NodeSetup<'_> {
 
     /// Waits for the kubelet that was `started` then, and returns the state of its Node.
     async fn await_ready(&self, context: &Context, started: jiff::Timestamp) -> &'static str {
-        let lease_key = Key::namespaced(LEASE_NAMESPACE, &self.config.node_name);
+        let lease_key = Key::namespaced(api::NODE_LEASE_NAMESPACE, &self.config.node_name);
         let node_key = Key::cluster(&self.config.node_name);
         let leases: Cache<Lease> = context.caches.named(&lease_key);
         let nodes: Cache<Node> = context.caches.named(&node_key);

@@ -15,8 +15,6 @@ use controller_runtime::references::{self, Reference};
 use registry::{codec, key};
 use store_client::Range;
 
-pub(super) const LEASE_NAMESPACE: &str = "kube-node-lease";
-
 /// The fields of a PersistentVolume that name Secrets which its node passes to the CSI driver.
 const SECRETS_OF_VOLUME: [&str; 3] =
     ["nodeStageSecretRef", "nodePublishSecretRef", "nodeExpandSecretRef"];
@@ -107,7 +105,7 @@ fn rule_by_own_name(node: &str, attributes: &Attributes<'_>) -> Rule {
             "leases",
             "get" | "list" | "watch" | "create" | "update" | "patch" | "delete",
         ) => only_if(
-            own && attributes.namespace == LEASE_NAMESPACE,
+            own && attributes.namespace == api::NODE_LEASE_NAMESPACE,
             "can only access node lease with the same name as the requesting node",
         ),
         (

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use super::Authorizer;
 use super::admission::equal_except;
-use super::node::LEASE_NAMESPACE;
 use crate::machines::has_joined;
 use api::kinds::certificates::request::{self, NODE_CLIENT_SIGNER, NODE_SERVER_SIGNER};
 use api::kinds::certificates::signer;
@@ -73,7 +72,9 @@ pub(super) fn refusal(node: &str, attempt: &Attempt<'_>) -> Option<String> {
         "nodes" => {
             of_node(node, attempt).map(|what| format!("node {node:?} is not allowed to {what}"))
         }
-        "leases.coordination.k8s.io" if !own || attempt.namespace() != LEASE_NAMESPACE => {
+        "leases.coordination.k8s.io"
+            if !own || attempt.namespace() != api::NODE_LEASE_NAMESPACE =>
+        {
             Some(foreign("node lease"))
         }
         "csinodes.storage.k8s.io" if !own => Some(foreign("CSINode")),

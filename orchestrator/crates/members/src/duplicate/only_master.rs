@@ -14,7 +14,6 @@ use super::{get, is_local, serves};
 use crate::read_roster;
 use api::Key;
 use api::kinds::LEASE;
-use controller_runtime::node_lease::LEASE_NAMESPACE;
 use join::{Role, Settings};
 use registry::{Registry, key};
 use store_client::{Range, Store};
@@ -87,7 +86,7 @@ async fn is_same_master(store: &Store, data_dir: &Path, server: SocketAddr) -> b
 /// Whether a joined node has renewed its Lease.
 async fn has_heartbeat_after(store: &Store, revision: i64) -> anyhow::Result<bool> {
     for (name, binding) in join::bindings(store).await? {
-        let lease = key::object(&LEASE, &Key::namespaced(LEASE_NAMESPACE, &name));
+        let lease = key::object(&LEASE, &Key::namespaced(api::NODE_LEASE_NAMESPACE, &name));
         if binding.role == Role::Node
             && store.get(lease).await?.is_some_and(|lease| lease.mod_revision > revision)
         {

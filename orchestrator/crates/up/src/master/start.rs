@@ -15,7 +15,6 @@ use crate::monitoring;
 use crate::node::NodeSetup;
 use api::Key;
 use controller_runtime::Cache;
-use controller_runtime::node_lease::LEASE_NAMESPACE;
 use controller_runtime::view::Namespace;
 use flags::config::{Config, StoreConfig};
 use host::footprint::Footprint;
@@ -84,7 +83,7 @@ impl Setup<'_> {
         controllers.start(control, &of_controllers)?;
         // The node's heartbeat is an object in this namespace, which the API server makes.
         let namespaces: Cache<Namespace> = context.caches.get();
-        let lease_namespace = Key::cluster(LEASE_NAMESPACE);
+        let lease_namespace = Key::cluster(api::NODE_LEASE_NAMESPACE);
         wait_until(&namespaces, || namespaces.get(&lease_namespace).is_some()).await;
         progress.done("control plane", &format!("https://{}", config.api));
         snapshot::start(config, &context, &control.tasks, &control.root)?;

@@ -23,7 +23,6 @@ use api::user::Actor;
 use api::{Key, Object, Status};
 use base::backoff::{Backoff, jitter};
 use component_client::Client;
-use controller_runtime::node_lease::LEASE_NAMESPACE;
 use controller_runtime::view::Lease;
 use controller_runtime::{Backend, Cache, Context};
 use flags::config::Config;
@@ -54,7 +53,7 @@ impl Claim {
     ) -> &'a mut Self {
         slot.take_if(|claim| claim.claimant.machine.address != address);
         slot.get_or_insert_with(|| Self {
-            lease: Key::namespaced(LEASE_NAMESPACE, &config.node_name),
+            lease: Key::namespaced(api::NODE_LEASE_NAMESPACE, &config.node_name),
             claimant: Claimant {
                 id: uuid::Uuid::new_v4().to_string(),
                 machine: Machine { disk: disk(&config.data_dir), address, mac: mac(address) },
