@@ -66,6 +66,8 @@ impl Clock {
             .env("LD_PRELOAD", self.library)
             .env("FAKETIME_TIMESTAMP_FILE", &self.file)
             .env("FAKETIME_CACHE_DURATION", "1")
-            .env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+            .env("FAKETIME_DONT_FAKE_MONOTONIC", "1")
+            // Otherwise timed waits on the monotonic clock end at once, and jemalloc spins.
+            .env("FAKETIME_FORCE_MONOTONIC_FIX", "0");
     }
 }
