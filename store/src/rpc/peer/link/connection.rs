@@ -31,6 +31,9 @@ use crate::tasks::Tasks;
 
 /// A link is closed after this many keepalive intervals without a byte: two election timeouts.
 const SILENT_INTERVALS_MAX: u32 = 4;
+/// If both members have dialed, the second link for entries is closed after this many intervals:
+/// its keepalives would hide that a large entry blocks the first. A dead first link is gone by then.
+const SPARE_INTERVALS_MAX: u32 = SILENT_INTERVALS_MAX + 3;
 
 /// Headers of a hello that older releases ignore.
 const VITALS: &str = "store-vitals";
@@ -119,6 +122,7 @@ impl Connection {
         // Ticks are counted, not time: after a pause of this process the peer is not at fault.
         let mut ticks = interval(keepalive);
         let mut silent = 0;
+        let mut spare = 0;
         let mut had_hello = true;
         let watchdog = member.raft.watchdog();
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -126,6 +130,10 @@ impl Connection {
             tokio::select! {
                 biased;
                 _ = ticks.tick() => {
+                    spare = if member.links.is_spare(id) { spare + 1 } else { 0 };
+                    if spare == SPARE_INTERVALS_MAX {
+                        return Err(io::Error::other("another link is used instead"));
+                    }
                     let hello = hello(&member, id.peer, id.lane, KEEPALIVE_PADDING_BYTES);
                     link.writer.send(0, hello, Flush::Now);
                     // The peer's keepalive may be queued behind megabytes of entries.

@@ -57,6 +57,12 @@ impl Links {
         self.0.borrow().range(id(0)..=id(u64::MAX)).next().map(|(_, link)| Arc::clone(link))
     }
 
+    /// Whether this is a link for entries beside the one that both members use.
+    fn is_spare(&self, id: LinkId) -> bool {
+        id.lane == Lane::Entries
+            && self.0.borrow().range(LinkId { dialer: 0, ..id }..id).next().is_some()
+    }
+
     /// Waits until there is a link.
     pub(super) async fn opened(self, peer: u64, lane: Lane) {
         let mut changes = self.0.subscribe();
@@ -159,6 +165,17 @@ mod tests {
     use crate::config::Versions;
     use crate::ids::Ids;
     use crate::rpc::status::PeerRefusal;
+
+    #[test]
+    fn of_two_links_for_entries_that_of_the_higher_dialer_is_spare() {
+        let links = Links::default();
+        let id = |dialer| LinkId { peer: 8, lane: Lane::Entries, dialer };
+        let [first, _second] =
+            [7, 8].map(|dialer| links.clone().insert(id(dialer), &Arc::default()));
+        assert!(!links.is_spare(id(7)) && links.is_spare(id(8)));
+        drop(first);
+        assert!(!links.is_spare(id(8)));
+    }
 
     #[test]
     fn a_second_process_of_a_peer_is_refused_while_the_first_has_a_link() {
