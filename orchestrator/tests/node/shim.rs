@@ -35,6 +35,19 @@ impl Pod {
         Self { dir, images, cgroup, shim }
     }
 
+    /// How many processes a pod of one container has. A start does not wait for the exit of
+    /// libcontainer's intermediate process, which is in the cgroup too.
+    async fn settled_processes(&self) -> usize {
+        let deadline = Instant::now() + Duration::from_secs(10);
+        loop {
+            let count = cgroup::processes(&self.cgroup).len();
+            if count <= 1 || Instant::now() > deadline {
+                return count;
+            }
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    }
+
     fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
@@ -344,7 +357,7 @@ fn a_shim_outlives_its_client_and_its_death_is_cleaned_up_by_cgroup() {
         let adopted = Shim::at(pod.path("pod"));
         let state = adopted.state().await.expect("answers");
         assert_eq!(state.containers["a"].phase, ContainerPhase::Running);
-        assert_eq!(cgroup::processes(&pod.cgroup).len(), 1);
+        assert_eq!(pod.settled_processes().await, 1);
         // The first process of a pid namespace gets no signal before it has a handler for it.
         while pod.output("a").is_empty() {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -362,7 +375,7 @@ fn a_shim_outlives_its_client_and_its_death_is_cleaned_up_by_cgroup() {
         while adopted.state().await.is_ok() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        assert_eq!(cgroup::processes(&pod.cgroup).len(), 1, "the container is an orphan now");
+        assert_eq!(pod.settled_processes().await, 1, "the container is an orphan now");
         cgroup::kill_all(&pod.cgroup, Duration::from_secs(5)).expect("it dies");
         cgroup::remove(&pod.cgroup).expect("goes");
         let sandbox = Sandbox { hostname: "adopt".into(), ..Sandbox::default() };

@@ -509,17 +509,19 @@ async fn the_engine_applies_what_is_proposed() {
     });
     let handle = start(config(), open(&disk), applier, NoPeers).await.expect("the member starts");
     handle.ready().await.expect("a single voter leads");
+    let oldest_segment =
+        || disk.list().unwrap().into_iter().filter(|name| name.ends_with(".wal")).min();
+    // Taken first: on a slow machine a timed spill purges the log during the writes.
+    let first = oldest_segment();
     for number in 0..1_200 {
         let outcome = handle.propose(put(number)).await.expect("a healthy member");
         assert!(outcome.result.is_ok());
         assert_eq!(events.try_recv(), Ok(outcome.revision), "told before it is answered");
     }
     assert_eq!(reader.view().revision(), Revision(1_201));
-    let segments = || disk.list().unwrap().iter().filter(|name| name.ends_with(".wal")).count();
-    let full = segments();
     reader.request_checkpoint();
     let deadline = Instant::now() + Duration::from_secs(10);
-    while segments() >= full {
+    while oldest_segment() == first {
         assert!(Instant::now() < deadline, "the log was not purged");
         handle.propose(put(0)).await.expect("a healthy member");
     }
