@@ -14,12 +14,15 @@ from collections.abc import Sequence
 from suites import ALL, Suite
 
 DAY_SECONDS = 24 * 60 * 60
+# By how much the suite whose turn it is may exceed the time.
+OVERTIME_MINUTES = 10
 
 
 def choose(suites: Sequence[Suite], changed: list[str], turn: int, minutes: float) -> list[Suite]:
     """The suite whose turn it is; then, as far as the time allows, those that are concerned."""
     first = turn % len(suites)
-    chosen, others = [suites[first]], [*suites[first + 1 :], *suites[:first]]
+    chosen = [suites[first]] if suites[first].minutes <= minutes + OVERTIME_MINUTES else []
+    others = [*suites[first + 1 :], *suites[:first]]
     for suite in sorted(others, key=lambda suite: -concern(suite, changed)):
         if concern(suite, changed) and sum(one.minutes for one in [*chosen, suite]) <= minutes:
             chosen.append(suite)

@@ -20,6 +20,9 @@ class Choice(unittest.TestCase):
     def test_each_suite_has_its_turn_even_without_time(self):
         self.assertEqual([chosen(["b/1"], turn, 0) for turn in range(5)], list("abcda"))
 
+    def test_a_machine_that_is_far_behind_adds_nothing(self):
+        self.assertEqual(chosen(["b/1"], 0, -10), "")
+
     def test_the_most_concerned_suites_take_the_time_that_is_left(self):
         changed = ["a/1", "b/1", "c/1", "c/2", "elsewhere"]
         self.assertEqual(chosen(changed, 0, 5), "ac")
