@@ -46,9 +46,10 @@ impl Host {
         let is_job = matches!(pod.text("/spec/restartPolicy"), Some("Never" | "OnFailure"));
         let is_running = pod.text("/status/phase") == Some("Running");
         if has_ended(pod) {
-            // Without a grace period it waits only for its finalizers.
             let grace = pod.int("/metadata/deletionGracePeriodSeconds").unwrap_or(0);
-            return (grace > 0).then_some((Duration::ZERO, Step::Delete));
+            let waits_for_finalizers = grace == 0 && pod.finalizers().next().is_some();
+            let needs_delete = pod.is_deleting() && !waits_for_finalizers;
+            return needs_delete.then_some((Duration::ZERO, Step::Delete));
         }
         if pod.is_deleting() {
             return report(if is_running && !is_job { Phase::Succeeded } else { Phase::Failed });
@@ -198,7 +199,16 @@ mod tests {
         let mut deleted = pod("Never");
         deleted.set("/metadata/deletionTimestamp", time::seconds(NOW));
         deleted.set("/metadata/deletionGracePeriodSeconds", 30);
+        deleted.add_finalizer("batch.kubernetes.io/job-tracking");
         assert_eq!(steps(&mut deleted), ["0 Report(Failed)", "0 Delete"]);
+    }
+
+    #[test]
+    fn a_pod_that_a_crashed_master_has_only_marked_is_deleted() {
+        let mut marked = pod("Never");
+        marked.set("/status/phase", "Succeeded");
+        api::lifecycle::mark_as_deleting(&mut marked, 0, NOW);
+        assert_eq!(HOST.next_step(&marked, NOW), Some((Duration::ZERO, Step::Delete)));
     }
 
     #[test]
