@@ -49,10 +49,12 @@ pub(crate) async fn check(cluster: &Cluster, mut setup: Setup, stay: Duration) {
         if is_up || (before.is_some() && before == earlier && before != judged) {
             let (reading, problems) = read(cluster, &mut setup).await;
             tracing::info!(?problems, "read the state");
-            if is_up || problems.is_empty() {
+            // Reading takes time, in which the spec may have been reached: then `before` is not it.
+            if is_up || (problems.is_empty() && versions(cluster).await == before) {
                 break (reading, problems);
             }
-            judged = before.clone().filter(|_| reading.masters.values().all(Option::is_some));
+            let is_final = !problems.is_empty() && reading.masters.values().all(Option::is_some);
+            judged = before.clone().filter(|_| is_final);
         }
     };
     cluster.log.write(&Record::Cluster(setup));
