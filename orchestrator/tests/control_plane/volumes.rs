@@ -38,10 +38,12 @@ struct State {
 impl Volumes {
     /// A pod that starts writes into its volumes.
     pub(crate) fn write(&self, node: &str, pod: &Object) {
-        let State { directories, written, .. } = &mut *self.0.lock();
+        let State { directories, written, given_up, .. } = &mut *self.0.lock();
         for mount in pod.items("/spec/volumes") {
             let claim = &mount["persistentVolumeClaim"]["claimName"];
             let own = directories.iter().filter(|((on, _), name)| on == node && claim == *name);
+            // The directory of an earlier claim of this name may not be discarded yet.
+            let own = own.filter(|((_, volume), _)| !given_up.contains(volume));
             written.extend(own.map(|(place, _)| place.clone()));
         }
     }
