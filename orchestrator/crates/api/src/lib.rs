@@ -24,7 +24,7 @@ pub use self::kinds::Kinds;
 pub use object_model::{
     Cidr, FieldSelector, Key, Kind, LabelSelector, Object, OwnerReference, Quantity, Selector,
     Status, bytes, cidr, claim, cluster_dns, decode, failure, impl_defaults, limits, object,
-    quantity, resources, schedule, selector, status, time, token, user, warnings, x509,
+    quantity, resources, scan, schedule, selector, status, time, token, user, warnings, x509,
 };
 
 /// Holds the nodes' Leases.

@@ -5,7 +5,7 @@ use http::{Response, StatusCode};
 use super::dispatch::{AuthorizedRequest, Server};
 use super::present::ResponseFormat;
 use super::resource::{key, terminating};
-use super::respond::{self, Body};
+use super::respond::Body;
 use super::{body, options};
 use api::patch::Patch;
 use api::rbac::Attributes;
@@ -44,7 +44,7 @@ pub(super) async fn handle(
                 .await?,
         )
     };
-    Ok(respond::value(code, &format.one(subresource.kind(kind), object), format.encoding))
+    Ok(format.respond_written(code, subresource.kind(kind), object))
 }
 
 fn document(

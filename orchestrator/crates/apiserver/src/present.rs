@@ -127,6 +127,13 @@ impl ResponseFormat {
         respond::bytes(StatusCode::OK, self.encoding.media, body)
     }
 
+    /// Answers a write with its result.
+    pub(crate) fn respond_written(&self, code: StatusCode, kind: &Kind, object: Object) -> Response<Body> {
+        let mut response = self.respond(kind, Item::written(kind, object));
+        *response.status_mut() = code;
+        response
+    }
+
     /// One object.
     pub(crate) fn one(&self, kind: &Kind, object: Object) -> Value {
         self.event(kind, object, true)

@@ -220,8 +220,8 @@ async fn create(
     if let Some(namespace) = namespace(kind, &request) {
         object.set("/metadata/namespace", namespace);
     }
-    let created = server.registry.create(&request.actor, kind, object, &options).await?;
-    Ok(respond::value(StatusCode::CREATED, &format.one(kind, created), format.encoding))
+    let created = server.registry.create_checked(&request.actor, kind, object, &options).await?;
+    Ok(format.respond_written(StatusCode::CREATED, kind, created))
 }
 
 async fn update(
@@ -232,8 +232,13 @@ async fn update(
 ) -> Result<Response<Body>, Status> {
     let format = present::ResponseFormat::of_subresource(&request, kind, subresource)?;
     let options = options::write_of(&request, "UpdateOptions")?;
-    let object = object(kind, &request, &options, subresource)?;
     let key = key(kind, &request)?;
+    let is_like_stored = subresource != Subresource::Scale && body::media_type(&request.headers) == "application/json";
+    let known = is_like_stored.then(|| server.registry.decode_update(kind, &key, &request.body));
+    let object = match known.flatten() {
+        Some(object) => checked(kind, &request, &options, subresource, object, Vec::new())?,
+        None => object(kind, &request, &options, subresource)?,
+    };
     if object.name().is_empty() {
         return Err(Status::missing_name(&key.name));
     }
@@ -249,7 +254,7 @@ async fn update(
     let creates = subresource == Subresource::Main
         && kind.stored().update_strategy().allow_create_on_update();
     let (code, updated) = match registry
-        .update_existing(actor, kind, &key, subresource, object, &options)
+        .update_checked(actor, kind, &key, subresource, object, &options)
         .await
     {
         Err(status) if status.is_not_found() && creates => {
@@ -260,7 +265,7 @@ async fn update(
         }
         updated => (StatusCode::OK, updated?),
     };
-    Ok(respond::value(code, &format.one(subresource.kind(kind), updated), format.encoding))
+    Ok(format.respond_written(code, subresource.kind(kind), updated))
 }
 
 async fn delete(
@@ -284,13 +289,12 @@ async fn delete(
     let deleted = server.registry.delete(&request.actor, kind, &key, &options).await?;
     let accepted = matches!(deleted, Deleted::Waiting(_)) && options::expects_accepted(&request);
     let code = if accepted { StatusCode::ACCEPTED } else { StatusCode::OK };
-    let result = match deleted {
+    Ok(match deleted {
         Deleted::Gone(object) if !kind.returns_deleted => {
-            status::deleted(kind, object.name(), object.uid())
+            respond::value(code, &status::deleted(kind, object.name(), object.uid()), format.encoding)
         }
-        Deleted::Gone(object) | Deleted::Waiting(object) => format.one(kind, object),
-    };
-    Ok(respond::value(code, &result, format.encoding))
+        Deleted::Gone(object) | Deleted::Waiting(object) => format.respond_written(code, kind, object),
+    })
 }
 
 async fn delete_collection(
@@ -351,12 +355,25 @@ fn object(
 ) -> Result<Object, Status> {
     let media = body::media_type(&request.headers);
     let (value, twice) = body::decode(&media, &request.body)?;
-    let mut object = Object::from_value(value)
+    let object = Object::from_value(value)
         .ok_or_else(|| Status::bad_request("the body of the request must be one object"))?;
+    checked(kind, request, options, subresource, object, twice)
+}
+
+/// Checks a decoded body. `twice` are its duplicate fields.
+fn checked(
+    kind: &Kind,
+    request: &AuthorizedRequest,
+    options: &WriteOptions,
+    subresource: Subresource,
+    mut object: Object,
+    twice: Vec<String>,
+) -> Result<Object, Status> {
+    let media = body::media_type(&request.headers);
     let expected = subresource.kind(kind);
     check_type(expected, &mut object)?;
     let refusal = |why: String| schema::decoding_error(&expected.version, &expected.kind, &why);
-    let unknown = schema::unknown_fields_of(expected, object.as_value_mut()).map_err(refusal)?;
+    let unknown = schema::check_changed(expected, &mut object).map_err(refusal)?;
     let strict_errors = body::strict_errors(&media, &request.body, twice, unknown);
     let warnings = options.field_validation.enforce(strict_errors).map_err(refusal)?;
     warnings.into_iter().for_each(|warning| options.warnings.add(warning));

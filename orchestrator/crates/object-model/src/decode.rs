@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::de::{DeserializeSeed, Error as _, MapAccess, SeqAccess, Visitor};
+use serde_json::map::Entry;
 use serde_json::{Map, Number, Value};
 
 use super::status::Status;
@@ -211,33 +212,34 @@ impl<'de> Visitor<'de> for Collect<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Value, A::Error> {
         let mut object = Map::new();
         let mut told = BTreeSet::new();
-        while let Some(name) = fields.next_key_seed(Name)? {
-            let value = self.0.within(&name, |inside| {
-                if inside.wanted.remove(&inside.path) {
+        while let Some(name) = fields.next_key_seed(Name(self.0))? {
+            let entry = object.entry(name);
+            let value = self.0.within(entry.key(), |inside| {
+                if !inside.wanted.is_empty() && inside.wanted.remove(&inside.path) {
                     inside.met.push(inside.path.clone());
                 }
-                if object.contains_key(&name)
+                if matches!(entry, Entry::Occupied(_))
                     && inside.twice.len() < DUPLICATES_MAX
-                    && told.insert(name.clone())
+                    && told.insert(entry.key().clone())
                 {
                     inside.twice.push(inside.path.clone());
                 }
                 fields.next_value_seed(Collect(inside))
             })?;
-            object.insert(name, value);
+            *entry.or_insert(Value::Null) = value;
         }
         Ok(Value::Object(object))
     }
 }
 
 /// Decodes a field name. YAML also allows numbers and booleans, which become strings.
-struct Name;
+struct Name<'a>(&'a mut Notes);
 
-impl<'de> DeserializeSeed<'de> for Name {
+impl<'de> DeserializeSeed<'de> for Name<'_> {
     type Value = String;
 
     fn deserialize<D: serde::Deserializer<'de>>(self, reader: D) -> Result<String, D::Error> {
-        match Collect(&mut Notes::default()).deserialize(reader)? {
+        match Collect(self.0).deserialize(reader)? {
             Value::String(name) => Ok(name),
             Value::Bool(name) => Ok(name.to_string()),
             Value::Number(name) => Ok(name.to_string()),

@@ -17,6 +17,7 @@ pub mod limits;
 pub mod object;
 pub mod quantity;
 pub mod resources;
+pub mod scan;
 pub mod schedule;
 pub mod selector;
 pub mod status;

@@ -2,6 +2,7 @@
 //! microseconds, both in UTC. And ages as kubectl prints them.
 
 use jiff::Timestamp;
+use jiff::fmt::temporal::DateTimePrinter;
 
 pub use base::duration::go_seconds as duration_seconds;
 
@@ -45,12 +46,12 @@ pub fn openapi_duration(text: &str) -> Option<String> {
 
 /// `2026-01-02T03:04:05Z`.
 pub fn seconds(at: Timestamp) -> String {
-    at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
+    DateTimePrinter::new().precision(Some(0)).timestamp_to_string(&at)
 }
 
 /// `2026-01-02T03:04:05.000006Z`.
 pub fn micros(at: Timestamp) -> String {
-    at.strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string()
+    DateTimePrinter::new().precision(Some(6)).timestamp_to_string(&at)
 }
 
 /// The time between two moments as kubectl prints an age: two units at most, and fewer the longer

@@ -4,7 +4,8 @@ use serde_json::json;
 
 use super::commit::{Change, Outcome};
 use super::options::{Actor, WriteOptions};
-use super::{Registry, codec};
+use super::Registry;
+use super::written::Guess;
 use api::validate::error::{Causes, Path};
 use api::validate::{meta, names};
 use api::{Key, Object, Status, kinds, time};
@@ -45,9 +46,9 @@ impl Registry {
                 .await?;
         validate(&binding)?;
         let (guess, entry) = self.guess_entry(&kinds::POD, pod).await?;
-        let result = self.bind_from(actor, pod, entry, &binding, options).await;
-        match self.check_guess(&kinds::POD, pod, guess, result.as_ref()).await? {
-            Some(current) => self.bind_from(actor, pod, current, &binding, options).await,
+        let result = self.bind_from(actor, pod, &guess, entry, &binding, options).await;
+        match self.check_guess(&kinds::POD, pod, &guess, result.as_ref()).await? {
+            Some(current) => self.bind_from(actor, pod, &guess, current, &binding, options).await,
             None => result,
         }
     }
@@ -56,13 +57,14 @@ impl Registry {
         &self,
         actor: &Actor,
         pod: &Key,
+guess: &Guess,
         mut entry: Entry,
         binding: &Object,
         options: &WriteOptions,
     ) -> Result<Object, Status> {
         let node = binding.text("/target/name").unwrap_or("");
         for _ in 0..ATTEMPTS_MAX {
-            let current = codec::decode(&entry)?;
+            let current = guess.decode(&kinds::POD, &entry)?;
             check(&current, binding.text("/metadata/uid"))?;
             let mut bound = current.clone();
             bound.set("/spec/nodeName", node);
@@ -74,6 +76,7 @@ impl Registry {
                 "type": "PodScheduled", "status": "True",
                 "lastTransitionTime": time::seconds(super::now()),
             }));
+super::write::normalize(&kinds::POD, &mut bound);
             if options.dry_run {
                 return Ok(bound);
             }
@@ -118,7 +121,7 @@ fn check(pod: &Object, uid: Option<&str>) -> Result<(), Status> {
 
 fn validate(binding: &Object) -> Result<(), Status> {
     let (mut causes, target, path) =
-        (Causes::default(), &binding.as_value()["target"], Path::root("target"));
+        (Causes::default(), &binding["target"], Path::root("target"));
     if target.get("kind").is_some_and(|kind| kind != "Node" && kind != "") {
         causes.unsupported(&path.child("kind"), &target["kind"], &["Node", "<empty>"]);
     }

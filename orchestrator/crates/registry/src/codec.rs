@@ -7,36 +7,16 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use serde::{Serialize, Serializer};
-use serde_json::Value;
 
 use super::protobuf;
 use api::failure::Failure;
+use api::object::Stored;
 use api::{Kind, Object, Status};
 use store_client::{Entry, StoreError};
 
 /// Encodes an object for the store.
 pub fn encode(object: &Object) -> Bytes {
-    let mut bytes = Vec::with_capacity(4096);
-    let fields = object.fields().iter().map(|(name, value)| (name, Stored(name, value)));
-    let encoded = serde_json::Serializer::new(&mut bytes).collect_map(fields);
-    encoded.expect("JSON values always encode");
-    bytes.into()
-}
-
-/// A top-level field, serialized without the metadata that is not stored.
-struct Stored<'a>(&'a str, &'a Value);
-
-impl Serialize for Stored<'_> {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        let is_stored = |name: &str| !matches!(name, "resourceVersion" | "selfLink");
-        match self {
-            Self("metadata", Value::Object(fields)) => {
-                to.collect_map(fields.iter().filter(|(name, _)| is_stored(name)))
-            }
-            Self(_, value) => value.serialize(to),
-        }
-    }
+    Bytes::from_owner(Stored::of(object))
 }
 
 /// Decodes a stored entry.

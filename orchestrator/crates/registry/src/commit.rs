@@ -11,6 +11,7 @@ use bytes::Bytes;
 use super::history::stamp::{self, Author, Stamp};
 use super::{Actor, Registry, codec, key};
 use api::managed::MANAGED_FIELDS;
+use api::object::Stored;
 use api::{Key, Kind, Object, Status};
 use store_client::{Entry, Range, StoreError, Txn, TxnResponse};
 
@@ -119,13 +120,14 @@ impl Registry {
         if change.before == change.after {
             return Ok(Outcome::Done(change.revision()));
         }
-        let value = change.after.map(codec::encode);
+        let stored = change.after.map(Stored::of);
+let value = stored.clone().map(Bytes::from_owner);
         let response = self.send(change, begun, &path, value.as_ref()).await;
         self.shared.hooks.note_write(change.kind);
         let outcome = match response {
             Ok(response) if response.succeeded => {
-                match value.filter(|_| change.lease == 0) {
-                    Some(value) => self.shared.last_written.put(path, &value, response.revision),
+                match stored.filter(|_| change.lease == 0) {
+                    Some(stored) => self.shared.last_written.put(path, stored, response.revision),
                     None => drop(self.shared.last_written.take(&path)),
                 }
                 Ok(Outcome::Done(response.revision))

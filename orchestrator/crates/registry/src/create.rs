@@ -22,11 +22,24 @@ impl Registry {
         mut object: Object,
         options: &WriteOptions,
     ) -> Result<Object, Status> {
-        let write = Write { registry: self, actor, kind, subresource: Subresource::Main, options };
         fill_type(kind, &mut object)?;
+        options.warn(schema::check(kind, &mut object, options.field_validation)?);
+        self.create_checked(actor, kind, object, options).await
+    }
+
+    /// [`Self::create`] for an object whose type and schema the caller has checked.
+    #[doc(hidden)]
+    #[tasks::boxed]
+    pub async fn create_checked(
+        &self,
+        actor: &Actor,
+        kind: &Kind,
+        mut object: Object,
+        options: &WriteOptions,
+    ) -> Result<Object, Status> {
+        let write = Write { registry: self, actor, kind, subresource: Subresource::Main, options };
         object.remove("/metadata/deletionTimestamp");
         object.remove("/metadata/deletionGracePeriodSeconds");
-        options.warn(schema::check(kind, &mut object, options.field_validation)?);
         normalize(kind, &mut object);
         options.warn(Vec::from_iter(lifecycle::dedup_owner_references(&mut object)));
         write.track_create(&mut object).await;

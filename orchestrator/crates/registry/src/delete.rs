@@ -5,6 +5,7 @@ use futures_util::StreamExt;
 use super::commit::{Change, Outcome};
 use super::options::{Actor, Deleted, ListEnd, ListOptions};
 use super::write::{ATTEMPTS_MAX, Write};
+use super::written::Guess;
 use super::{Attempt, Registry, Subresource, WriteOptions, allocate, codec};
 use api::lifecycle::{self, DeleteOptions, Deletion};
 use api::{Key, Kind, Object, Status};
@@ -24,11 +25,11 @@ impl Registry {
         options: &DeleteOptions,
     ) -> Result<Deleted, Status> {
         let (guess, entry) = self.guess_entry(kind.stored(), key).await?;
-        let result = self.delete_from(actor, kind, key, entry, options).await;
+        let result = self.delete_from(actor, kind, key, &guess, entry, options).await;
         let object =
             result.as_ref().map(|(Deleted::Waiting(object) | Deleted::Gone(object))| object);
-        match self.check_guess(kind.stored(), key, guess, object).await? {
-            Some(current) => self.delete_from(actor, kind, key, current, options).await,
+        match self.check_guess(kind.stored(), key, &guess, object).await? {
+            Some(current) => self.delete_from(actor, kind, key, &guess, current, options).await,
             None => result,
         }
     }
@@ -38,13 +39,14 @@ impl Registry {
         actor: &Actor,
         kind: &Kind,
         key: &Key,
+guess: &Guess,
         mut entry: Entry,
         options: &DeleteOptions,
     ) -> Result<Deleted, Status> {
         let own = kind;
         let kind = kind.stored();
         for _ in 0..ATTEMPTS_MAX {
-            let current = match codec::decode(&entry) {
+            let current = match guess.decode(kind, &entry) {
                 Err(_) if options.ignore_read_error => bare(kind, key, &entry),
                 read => read?,
             };

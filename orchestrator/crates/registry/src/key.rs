@@ -58,10 +58,14 @@ const NODE_PORTS: &str = "/orchestrator/allocated/node-ports/";
 
 /// Prefix of all objects of a kind, in one namespace or in all.
 pub fn prefix(kind: &Kind, namespace: Option<&str>) -> String {
+    below_prefix(kind, namespace, "")
+}
+
+fn below_prefix(kind: &Kind, namespace: Option<&str>, name: &str) -> String {
     let storage = &kind.stored().storage;
     match namespace.filter(|_| kind.namespaced) {
-        Some(namespace) => format!("{REGISTRY}{storage}/{namespace}/"),
-        None => format!("{REGISTRY}{storage}/"),
+        Some(namespace) => [REGISTRY, storage, "/", namespace, "/", name].concat(),
+        None => [REGISTRY, storage, "/", name].concat(),
     }
 }
 
@@ -72,13 +76,13 @@ pub fn custom_prefix(group: &str, plural: &str) -> String {
 
 /// Key of one object.
 pub fn object(kind: &Kind, key: &Key) -> String {
-    format!("{}{}", prefix(kind, key.namespace.as_deref()), key.name)
+    below_prefix(kind, key.namespace.as_deref(), &key.name)
 }
 
 /// Reads a key of a kind back. `None` when it is no key of that kind.
 pub fn parse(kind: &Kind, key: &[u8]) -> Option<Key> {
-    let rest = std::str::from_utf8(key).ok()?.strip_prefix(&prefix(kind, None))?;
-    split(rest, kind.namespaced)
+    let rest = std::str::from_utf8(key).ok()?.strip_prefix(REGISTRY)?;
+    split(rest.strip_prefix(&*kind.stored().storage)?.strip_prefix('/')?, kind.namespaced)
 }
 
 /// Splits the key of an object into its [`prefix`] and its name.

@@ -292,7 +292,7 @@ impl Write<'_> {
     }
 
     fn compare(&self, kind: &Kind, old: &Object, new: &Object) -> Comparison {
-        let mut comparison = Type::of(kind).compare(old.as_value(), new.as_value());
+        let mut comparison = Type::of(kind).compare_objects(old, new);
         comparison.changed.strip_identity();
         if self.ignores_status() {
             comparison.changed.remove_field("status");

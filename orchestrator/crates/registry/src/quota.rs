@@ -180,7 +180,7 @@ pub(super) struct Charge {
 /// A report that lags behind deletions stays within the `bound`.
 fn raised(quota: &Object, requested: &ResourceList, bound: &ResourceList) -> Object {
     let mut raised = quota.clone();
-    for (name, used) in resources::read(&quota.as_value()["status"]["used"]) {
+    for (name, used) in resources::read(&quota["status"]["used"]) {
         if let Some(more) = requested.get(&name) {
             let used = usage::show(&name, used.plus(*more).min(bound[&name]));
             raised.as_value_mut()["status"]["used"][&name] = used.into();
@@ -197,7 +197,7 @@ struct ReadRevisions {
 }
 
 fn hard(quota: &Object) -> ResourceList {
-    resources::read(&quota.as_value()["spec"]["hard"])
+    resources::read(&quota["spec"]["hard"])
 }
 
 fn encode(used: &ResourceList) -> String {

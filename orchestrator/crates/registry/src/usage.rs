@@ -106,7 +106,7 @@ impl UsageCounts {
 
 impl Count {
     fn new(quota: &Object, kind: &Kind) -> Self {
-        let names = resources::read(&quota.as_value()["spec"]["hard"]).into_keys();
+        let names = resources::read(&quota["spec"]["hard"]).into_keys();
         let names = names.filter(|name| usage::matches_resource(name, kind));
         let used = names.map(|name| (name, Quantity::ZERO)).collect();
         Self { quota: quota.clone(), revision: 0, objects: 0, used, terminating: BTreeMap::new() }

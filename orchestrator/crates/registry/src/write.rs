@@ -12,7 +12,9 @@ use std::borrow::Cow;
 
 use super::commit::{Change, Outcome};
 use super::options::{Actor, WriteOptions};
-use super::{Registry, allocate, codec};
+use super::written::Guess;
+use super::{Registry, allocate};
+use api::object::Part;
 use api::lifecycle::{self, Subresource};
 use api::managed::{MANAGED_FIELDS, Managers};
 use api::patch::Patch;
@@ -96,8 +98,22 @@ impl Registry {
     ) -> Result<Object, Status> {
         fill_type(subresource.kind(kind), &mut object)?;
         options.warn(schema::check(subresource.kind(kind), &mut object, options.field_validation)?);
-        check_name(key, &object)?;
+        self.update_checked(actor, kind, key, subresource, object, options).await
+    }
 
+    /// [`Self::update_existing`] for an object whose type and schema the caller has checked.
+    #[doc(hidden)]
+    #[tasks::boxed]
+    pub async fn update_checked(
+        &self,
+        actor: &Actor,
+        kind: &Kind,
+        key: &Key,
+        subresource: Subresource,
+        object: Object,
+        options: &WriteOptions,
+    ) -> Result<Object, Status> {
+        check_name(key, &object)?;
         let write = Write { registry: self, actor, kind, subresource, options };
         write.change(key, Source::Edit(&mut |_| Ok(object.clone()))).await
     }
@@ -179,9 +195,9 @@ impl Write<'_> {
         let registry = self.registry;
         let kind = self.kind.stored();
         let (guess, entry) = registry.guess_entry(kind, key).await?;
-        let result = self.change_from(key, entry, &mut source).await;
-        match registry.check_guess(kind, key, guess, result.as_ref()).await? {
-            Some(current) => self.change_from(key, current, &mut source).await,
+        let result = self.change_from(key, &guess, entry, &mut source).await;
+        match registry.check_guess(kind, key, &guess, result.as_ref()).await? {
+            Some(current) => self.change_from(key, &guess, current, &mut source).await,
             None => result,
         }
     }
@@ -189,6 +205,7 @@ impl Write<'_> {
     async fn change_from(
         &self,
         key: &Key,
+guess: &Guess,
         mut entry: Entry,
         source: &mut Source<'_>,
     ) -> Result<Object, Status> {
@@ -196,7 +213,7 @@ impl Write<'_> {
         let hub = self.kind.hub();
         let kind = self.kind.stored();
         for _ in 0..ATTEMPTS_MAX {
-            let mut stored = codec::decode(&entry)?;
+            let mut stored = guess.decode(kind, &entry)?;
             let current = if hub.scheme().custom_resource().is_some() {
                 Cow::Owned(registry.present(hub, stored.clone()).await?)
             } else {
@@ -383,6 +400,10 @@ impl Write<'_> {
         let kind = self.kind.stored();
         let mut claims = allocate::Plan::new(kind, Some(current), &next);
         registry.allocate(kind, &mut claims, &mut next).await?;
+        if next.is_shared() {
+            // The response then copies the text that is written for the store.
+            next.share();
+        }
         let ends = lifecycle::should_delete_during_update(kind, &next);
         let mut change = Change::new(kind, key, Some(current), (!ends).then_some(&next))
             .by(self.actor, self.options.field_manager.as_deref());
@@ -466,7 +487,7 @@ fn check_patched(
     change: &Patch,
     validation: FieldValidation,
 ) -> Result<Vec<String>, Status> {
-    let unknown = schema::unknown_fields_of(kind, object.as_value_mut());
+    let unknown = schema::check_changed(kind, object);
     let judge = |unknown: Vec<String>| {
         validation.enforce(unknown.iter().map(|path| schema::unknown_field(path)).collect())
     };
@@ -536,10 +557,19 @@ fn check_preconditions(
 }
 
 /// Gives an object the form that decoding gives it upstream: Go's zero values, then the defaults.
+/// A part that has not changed since it got them is skipped.
 pub(super) fn normalize(kind: &Kind, object: &mut Object) {
-    super::protobuf::as_go_writes(object.as_value_mut());
+    for part in [Part::Spec, Part::Status] {
+        if !object.has_defaults(part) {
+            object.unshare(part);
+        }
+    }
+    object.edit_shallow(super::protobuf::as_go_writes);
     kind.scheme().set_defaults(object);
     kind.scheme().set_time_defaults(object, super::now());
+    if kind.scheme().custom_resource().is_none() {
+        object.share_defaulted();
+    }
 }
 
 fn other_uid(kind: &Kind, name: &str, desired: &str, stored: &str) -> Status {

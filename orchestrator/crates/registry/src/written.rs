@@ -10,7 +10,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::{Registry, key};
+use super::{Registry, codec, key};
+use api::decode::{self, Format};
+use api::object::Stored;
 use api::{Key, Kind, Object, Status};
 use store_client::Entry;
 
@@ -21,10 +23,10 @@ const GENERATION_TIME: Duration = Duration::from_mins(1);
 /// Beside the work on a larger object, its read costs little.
 const VALUE_BYTES_MAX: usize = 64 << 10;
 /// What an entry takes besides its key and value.
-const OVERHEAD_BYTES: usize = 128;
+const OVERHEAD_BYTES: usize = 256;
 
 /// Values and their revisions, by key.
-type Generation = HashMap<String, (Bytes, i64)>;
+type Generation = HashMap<String, (Stored, i64)>;
 
 #[derive(Default)]
 pub(super) struct LastWritten(Mutex<Generations>);
@@ -40,16 +42,15 @@ struct Generations {
 
 impl LastWritten {
     /// Keeps a value that has no lease.
-    pub(super) fn put(&self, path: String, value: &[u8], revision: i64) {
+    pub(super) fn put(&self, path: String, value: Stored, revision: i64) {
         self.put_at(Instant::now(), path, value, revision);
     }
 
-    fn put_at(&self, now: Instant, path: String, value: &[u8], revision: i64) {
+    fn put_at(&self, now: Instant, path: String, value: Stored, revision: i64) {
         self.take(&path);
-        if value.len() > VALUE_BYTES_MAX {
+        if value.as_str().len() > VALUE_BYTES_MAX {
             return;
         }
-        let value = Bytes::copy_from_slice(value);
         let mut all = self.0.lock();
         if all.newer_bytes > GENERATION_BYTES || all.newer_until.is_none_or(|end| end <= now) {
             (all.older, all.newer_bytes) = (std::mem::take(&mut all.newer), 0);
@@ -59,26 +60,23 @@ impl LastWritten {
         all.newer.insert(path, (value, revision));
     }
 
-    /// Removes and returns an entry, which lacks `create_revision` and `version`. So a guess is used
-    /// once: of racing writers, all but the first read the store.
-    pub(super) fn take(&self, path: &str) -> Option<Entry> {
+    /// Removes and returns an entry. So a guess is used once: of racing writers, all but the first
+    /// read the store.
+    pub(super) fn take(&self, path: &str) -> Option<(Stored, i64)> {
         let mut all = self.0.lock();
-        let newer = all.newer.remove_entry(path);
-        all.newer_bytes -= newer.as_ref().map_or(0, |(_, (value, _))| size(path, value));
-        let (key, (value, mod_revision)) = newer.or_else(|| all.older.remove_entry(path))?;
-        Some(Entry {
-            key: key.into(),
-            value,
-            mod_revision,
-            create_revision: 0,
-            version: 0,
-            lease: 0,
-        })
+        let newer = all.newer.remove(path);
+        all.newer_bytes -= newer.as_ref().map_or(0, |(value, _)| size(path, value));
+        newer.or_else(|| all.older.remove(path))
+    }
+
+    fn peek(&self, path: &str) -> Option<Stored> {
+        let all = self.0.lock();
+        all.newer.get(path).or_else(|| all.older.get(path)).map(|(value, _)| value.clone())
     }
 }
 
-fn size(path: &str, value: &[u8]) -> usize {
-    path.len() + value.len() + OVERHEAD_BYTES
+fn size(path: &str, value: &Stored) -> usize {
+    path.len() + value.as_str().len() + OVERHEAD_BYTES
 }
 
 /// Without the values, which may be secret.
@@ -88,12 +86,40 @@ impl std::fmt::Debug for LastWritten {
     }
 }
 
-/// The revision of the entry from which a write began, if that was not read from the store.
-#[derive(Clone, Copy)]
+/// The value and the revision from which a write began, if they were not read from the store.
 #[must_use]
-pub(super) struct Guess(Option<i64>);
+pub(super) struct Guess(Option<(Stored, i64)>);
+
+impl Guess {
+    /// The object of an entry, with its parts unparsed where that pays.
+    pub(super) fn decode(&self, kind: &Kind, entry: &Entry) -> Result<Object, Status> {
+        let object = match &self.0 {
+            // Its schema and its rules read all of it.
+            _ if kind.scheme().custom_resource().is_some() => None,
+            Some((stored, revision)) if *revision == entry.mod_revision => stored.to_object(),
+            _ => Stored::scan(&entry.value).and_then(|stored| stored.to_object()),
+        };
+        let Some(mut object) = object else { return codec::decode(entry) };
+        object.set_resource_version(entry.mod_revision);
+        Ok(object)
+    }
+}
 
 impl Registry {
+    /// Decodes the JSON of an update, without parsing the parts that repeat what this process has
+    /// written. `None` if that is not possible, or if the body has a field twice.
+    #[doc(hidden)]
+    pub fn decode_update(&self, kind: &Kind, key: &Key, body: &[u8]) -> Option<Object> {
+        if kind.scheme().custom_resource().is_some() || kind != kind.stored() {
+            return None;
+        }
+        let known = self.shared.last_written.peek(&key::object(kind, key))?;
+        Stored::scan(body)?.into_object_like(&known, &mut |rest| {
+            let (value, twice) = decode::value(rest.as_bytes(), Format::Json).ok()?;
+            twice.is_empty().then_some(value)
+        })
+    }
+
     /// The entry from which a write begins. Its result must go to [`Self::check_guess`].
     pub(super) async fn guess_entry(
         &self,
@@ -101,10 +127,13 @@ impl Registry {
         key: &Key,
     ) -> Result<(Guess, Entry), Status> {
         super::check_scope(kind, key)?;
-        match self.shared.last_written.take(&key::object(kind, key)) {
-            Some(entry) => Ok((Guess(Some(entry.mod_revision)), entry)),
-            None => Ok((Guess(None), self.entry(kind, key).await?)),
-        }
+        let path = key::object(kind, key);
+        let Some((stored, mod_revision)) = self.shared.last_written.take(&path) else {
+            return Ok((Guess(None), self.entry(kind, key).await?));
+        };
+        let (key, value) = (path.into(), Bytes::from_owner(stored.clone()));
+        let entry = Entry { key, value, mod_revision, create_revision: 0, version: 0, lease: 0 };
+        Ok((Guess(Some((stored, mod_revision))), entry))
     }
 
     /// The current entry, if `result` rests on a wrong guess and the write must be repeated.
@@ -112,10 +141,10 @@ impl Registry {
         &self,
         kind: &Kind,
         key: &Key,
-        guess: Guess,
+        guess: &Guess,
         result: Result<&Object, &Status>,
     ) -> Result<Option<Entry>, Status> {
-        let Guess(Some(guessed)) = guess else { return Ok(None) };
+        let Guess(Some((_, guessed))) = *guess else { return Ok(None) };
         let may_have_written = match result {
             Ok(object) => object.resource_version() != Some(guessed),
             Err(status) => status.code >= 500,
@@ -131,17 +160,21 @@ impl Registry {
 mod tests {
     use super::*;
 
+    fn stored(bytes: usize) -> Stored {
+        Stored::scan(format!(r#"{{"":"{}"}}"#, "x".repeat(bytes - 7)).as_bytes()).expect("canonical")
+    }
+
     #[test]
     fn other_keys_displace_an_entry_and_rewrites_of_one_do_not() {
-        let (written, value) = (LastWritten::default(), vec![0; VALUE_BYTES_MAX]);
+        let (written, value) = (LastWritten::default(), stored(VALUE_BYTES_MAX));
         let many = 0..3 * GENERATION_BYTES / VALUE_BYTES_MAX;
-        written.put("a".into(), b"1", 1);
-        written.put("b".into(), b"2", 2);
-        many.clone().for_each(|_| written.put("c".into(), &value, 3));
-        assert_eq!(written.take("a").map(|entry| entry.mod_revision), Some(1));
-        assert_eq!(written.take("a"), None);
-        many.for_each(|nth| written.put(nth.to_string(), &value, 4));
-        assert_eq!(written.take("b"), None);
+        written.put("a".into(), stored(8), 1);
+        written.put("b".into(), stored(8), 2);
+        many.clone().for_each(|_| written.put("c".into(), value.clone(), 3));
+        assert_eq!(written.take("a").map(|(_, revision)| revision), Some(1));
+        assert!(written.take("a").is_none());
+        many.for_each(|nth| written.put(nth.to_string(), value.clone(), 4));
+        assert!(written.take("b").is_none());
     }
 
     #[test]
@@ -149,7 +182,7 @@ mod tests {
         let (written, start) = (LastWritten::default(), Instant::now());
         let paths = ["a", "b", "c", "d", "e"];
         for (halves, path) in (0_u32..).zip(paths) {
-            written.put_at(start + GENERATION_TIME / 2 * halves, path.into(), b"1", 1);
+            written.put_at(start + GENERATION_TIME / 2 * halves, path.into(), stored(8), 1);
         }
         let kept = paths.map(|path| written.take(path).is_some());
         assert_eq!(kept, [false, false, true, true, true]);

@@ -59,7 +59,7 @@ pub fn hooks(policies: &[Object], bindings: &[Object], configurations: &[Object]
         for binding in
             bindings.iter().filter(|binding| binding.text("/spec/policyName") == Some(&policy.name))
         {
-            let spec = &binding.as_value()["spec"];
+            let spec = &binding["spec"];
             let criteria = [&policy.spec["matchConstraints"], &spec["matchResources"]]
                 .map(Criteria::of_policy);
             hooks.push(hook(

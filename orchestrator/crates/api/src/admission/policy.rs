@@ -141,7 +141,7 @@ impl Denial {
 
 impl Policy {
     pub(super) fn compile(policy: &Object) -> Self {
-        let spec = &policy.as_value()["spec"];
+        let spec = &policy["spec"];
         let named = |field: &str, name, expression| {
             let all = list(&spec[field]).iter();
             all.map(|entry| (text(entry, name).to_owned(), compile(spec, entry, expression)))

@@ -43,7 +43,7 @@ impl KindStrategy for Policies {
 
 impl Scheme for Policies {
     fn set_defaults(&self, policy: &mut Object) {
-        let spec = ensure(policy.fields_mut(), "spec");
+        let spec = ensure(policy.content_mut(), "spec");
         fill_unset(spec, "failurePolicy", "Fail");
         inner(spec, "matchConstraints").map(default_resources);
     }
@@ -61,7 +61,7 @@ impl UpdateStrategy for Policies {
 
 impl Validation for Policies {
     fn validate(&self, policy: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
-        let (spec, path) = (&policy.as_value()["spec"], Path::root("spec"));
+        let (spec, path) = (&policy["spec"], Path::root("spec"));
         causes.supported(
             &path.child("failurePolicy"),
             spec.get("failurePolicy"),
@@ -90,9 +90,9 @@ impl Validation for Policies {
     }
 
     fn validate_status_update(&self, _: &Object, after: &Object, causes: &mut Causes) {
-        condition::check_all(&after.as_value()["status"], &Path::root("status"), causes);
+        condition::check_all(&after["status"], &Path::root("status"), causes);
         for (path, one) in items(
-            &after.as_value()["status"]["typeChecking"],
+            &after["status"]["typeChecking"],
             "expressionWarnings",
             &Path::root("status.typeChecking"),
         ) {
@@ -159,7 +159,7 @@ fn variables<'a>(spec: &'a Value, path: &Path, causes: &mut Causes) -> Vec<&'a s
 }
 
 fn validations(policy: &Object, path: &Path, expression: Expression<'_>, causes: &mut Causes) {
-    let (spec, lists) = (&policy.as_value()["spec"], ["validations", "auditAnnotations"]);
+    let (spec, lists) = (&policy["spec"], ["validations", "auditAnnotations"]);
     if lists.iter().all(|list| spec.get(list).is_none()) {
         for list in lists {
             causes.required(
@@ -241,7 +241,7 @@ impl KindStrategy for Bindings {
 
 impl Scheme for Bindings {
     fn set_defaults(&self, binding: &mut Object) {
-        inner(ensure(binding.fields_mut(), "spec"), "matchResources").map(default_resources);
+        inner(ensure(binding.content_mut(), "spec"), "matchResources").map(default_resources);
     }
 }
 
@@ -253,7 +253,7 @@ impl UpdateStrategy for Bindings {
 
 impl Validation for Bindings {
     fn validate(&self, binding: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
-        let (spec, path) = (&binding.as_value()["spec"], Path::root("spec"));
+        let (spec, path) = (&binding["spec"], Path::root("spec"));
         match text(spec, "policyName") {
             "" => causes.required(&path.child("policyName"), ""),
             name => causes.invalid_all(&path.child("policyName"), name, names::dns_subdomain(name)),

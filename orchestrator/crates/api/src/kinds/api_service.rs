@@ -42,7 +42,7 @@ impl KindStrategy for ApiServices {
 
 impl Scheme for ApiServices {
     fn set_defaults(&self, api: &mut Object) {
-        if let Some(service) = inner(ensure(api.fields_mut(), "spec"), "service") {
+        if let Some(service) = inner(ensure(api.content_mut(), "spec"), "service") {
             fill(service, "port", 443);
         }
     }
@@ -78,7 +78,7 @@ impl Validation for ApiServices {
     }
 
     fn validate(&self, api: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
-        let (spec, path) = (&api.as_value()["spec"], Path::root("spec"));
+        let (spec, path) = (&api["spec"], Path::root("spec"));
         let (group, version) = (text(spec, "group"), text(spec, "version"));
         if !api.name().is_empty() && api.name() != format!("{version}.{group}") {
             let why = format!("must be `spec.version+\".\"+spec.group`: \"{version}.{group}\"");
@@ -125,7 +125,7 @@ impl Validation for ApiServices {
     }
 
     fn validate_status_update(&self, _: &Object, after: &Object, causes: &mut Causes) {
-        for (path, one) in items(&after.as_value()["status"], "conditions", &Path::root("status")) {
+        for (path, one) in items(&after["status"], "conditions", &Path::root("status")) {
             causes.supported(
                 &path.child("status"),
                 Some(&one["status"]),

@@ -38,7 +38,7 @@ impl_defaults!(
 const LAYOUT: Layout = Layout {
     columns: &[column("Name"), column("Status"), column("Message"), column("Error")],
     cells: |component, _| {
-        let health = &component.as_value()["conditions"][0];
+        let health = &component["conditions"][0];
         let status = if health["status"] == "True" { "Healthy" } else { "Unhealthy" };
         vec![
             name(component),

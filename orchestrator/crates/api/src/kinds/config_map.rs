@@ -42,7 +42,7 @@ const LAYOUT: Layout = Layout {
 };
 
 fn check(object: &Object, causes: &mut Causes) {
-    let value = object.as_value();
+    let value = object.shallow();
     let mut bytes = 0;
     for field in ["data", "binaryData"] {
         let path = Path::root(field);

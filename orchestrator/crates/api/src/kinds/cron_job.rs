@@ -36,7 +36,7 @@ impl KindStrategy for CronJobs {
 
 impl Scheme for CronJobs {
     fn set_defaults(&self, cron: &mut Object) {
-        let Some(spec) = inner(cron.fields_mut(), "spec") else { return };
+        let Some(spec) = inner(cron.content_mut(), "spec") else { return };
         fill(spec, "concurrencyPolicy", "Allow");
         fill(spec, "suspend", false);
         fill(spec, "successfulJobsHistoryLimit", 3);
@@ -66,7 +66,7 @@ impl Validation for CronJobs {
     }
 
     fn spec_warnings(&self, object: &Object) -> Vec<String> {
-        let job = &object.as_value()["spec"]["jobTemplate"]["spec"];
+        let job = &object["spec"]["jobTemplate"]["spec"];
         let many = job_warnings(job, "spec.jobTemplate.spec");
         many.into_iter().chain(pod::warnings(object, "/spec/jobTemplate/spec/template")).collect()
     }

@@ -37,7 +37,7 @@ impl KindStrategy for Drivers {
 
 impl Scheme for Drivers {
     fn set_defaults(&self, driver: &mut Object) {
-        let spec = ensure(driver.fields_mut(), "spec");
+        let spec = ensure(driver.content_mut(), "spec");
         fill(spec, "attachRequired", true);
         for field in [
             "podInfoOnMount",
@@ -291,7 +291,7 @@ impl Validation for Capacities {
     }
 
     fn spec_warnings(&self, capacity: &Object) -> Vec<String> {
-        let selector = &capacity.as_value()["nodeTopology"];
+        let selector = &capacity["nodeTopology"];
         let mut all = node_label::in_expressions(selector, &Path::root("nodeTopology"));
         for (key, _) in entries(selector, "matchLabels") {
             all.extend(
@@ -359,7 +359,7 @@ impl Validation for Attachments {
 
     fn validate_status_update(&self, _: &Object, after: &Object, causes: &mut Causes) {
         for field in ["attachError", "detachError"] {
-            let error = &after.as_value()["status"][field];
+            let error = &after["status"][field];
             let path = Path::root("status").child(field);
             causes.max_bytes(error, "message", &path, ERROR_BYTES_MAX);
             causes.between(error, "errorCode", &path, 0..=i32::MAX.into());

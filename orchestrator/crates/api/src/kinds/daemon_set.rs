@@ -8,8 +8,8 @@ use super::workload::{
     validate_int_or_percent, validate_non_negative, validate_restart_always,
     validate_selector_and_template,
 };
-use crate::defaults::{ensure, fill, inner};
-use crate::object::Object;
+use crate::defaults::{ensure, fill};
+use crate::object::{Object, Part};
 use crate::schema;
 use crate::table::{Layout, age, column, joined, name, number, wide};
 use crate::validate::Limits;
@@ -40,7 +40,7 @@ impl Scheme for DaemonSets {
         if set.annotation(GENERATION).is_none() {
             set.set_annotation(GENERATION, "0");
         }
-        let Some(spec) = inner(set.fields_mut(), "spec") else { return };
+        let Some(spec) = set.undefaulted(Part::Spec) else { return };
         let strategy = ensure(spec, "updateStrategy");
         fill(strategy, "type", "RollingUpdate");
         if strategy["type"] == "RollingUpdate" {

@@ -8,8 +8,8 @@ use super::workload::{
     spec, validate_int_or_percent, validate_non_negative, validate_restart_always,
     validate_selector_and_template,
 };
-use crate::defaults::{ensure, fill, inner};
-use crate::object::Object;
+use crate::defaults::{ensure, fill};
+use crate::object::{Object, Part};
 use crate::table::{Layout, age, column, name, wide};
 use crate::validate::Limits;
 use crate::validate::error::{Causes, Path, text};
@@ -33,7 +33,7 @@ impl KindStrategy for Deployments {
 
 impl Scheme for Deployments {
     fn set_defaults(&self, deployment: &mut Object) {
-        let Some(spec) = inner(deployment.fields_mut(), "spec") else { return };
+        let Some(spec) = deployment.undefaulted(Part::Spec) else { return };
         fill(spec, "replicas", 1);
         fill(spec, "revisionHistoryLimit", 10);
         fill(spec, "progressDeadlineSeconds", 600);

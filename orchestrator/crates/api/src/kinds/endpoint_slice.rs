@@ -32,11 +32,11 @@ impl KindStrategy for EndpointSlices {
 
 impl Scheme for EndpointSlices {
     fn set_defaults(&self, slice: &mut Object) {
-        for port in each(slice.fields_mut(), "ports") {
+        for port in each(slice.content_mut(), "ports") {
             fill(port, "name", "");
             fill_unset(port, "protocol", "TCP");
         }
-        each(slice.fields_mut(), "endpoints")
+        each(slice.content_mut(), "endpoints")
             .for_each(|endpoint| drop(endpoint.remove("deprecatedTopology")));
     }
 }
@@ -77,7 +77,7 @@ impl_defaults!(EndpointSlices: DeleteStrategy, Allocation);
 
 /// Validates an EndpointSlice.
 fn check(object: &Object, causes: &mut Causes) {
-    let slice = object.as_value();
+    let slice = object.shallow();
     let kind = text(slice, "addressType");
     let field = Path::root("addressType");
     if kind.is_empty() {

@@ -27,7 +27,7 @@ impl KindStrategy for Endpoints {
 
 impl Scheme for Endpoints {
     fn set_defaults(&self, endpoints: &mut Object) {
-        for subset in each(endpoints.fields_mut(), "subsets") {
+        for subset in each(endpoints.content_mut(), "subsets") {
             each(subset, "ports").for_each(|port| fill(port, "protocol", "TCP"));
         }
     }
@@ -62,7 +62,7 @@ impl Validation for Endpoints {
     }
 
     fn spec_warnings(&self, endpoints: &Object) -> Vec<String> {
-        let subsets = items(endpoints.as_value(), "subsets", &Path::root(""));
+        let subsets = items(endpoints.shallow(), "subsets", &Path::root(""));
         let all = subsets.flat_map(|(path, one)| {
             items(one, "addresses", &path).chain(items(one, "notReadyAddresses", &path))
         });

@@ -79,7 +79,7 @@ impl Validation for Events {
     }
 
     fn validate_version(&self, _: Option<&Object>, event: &Object, causes: &mut Causes) {
-        check_reporter(event.as_value(), "reportingComponent", causes);
+        check_reporter(event.shallow(), "reportingComponent", causes);
     }
 }
 
@@ -137,10 +137,10 @@ impl Scheme for EventsV1 {
 
 impl Validation for EventsV1 {
     fn validate_version(&self, before: Option<&Object>, after: &Object, causes: &mut Causes) {
-        check_reporter(after.as_value(), "reportingController", causes);
+        check_reporter(after.shallow(), "reportingController", causes);
         match before {
             Some(before) => check_change(before, after, causes),
-            None => check_new(after.as_value(), causes),
+            None => check_new(after.shallow(), causes),
         }
         if let Some(series) = after
             .get("/series")
@@ -167,7 +167,7 @@ fn rename(
     api_version: &str,
     names: impl Iterator<Item = (&'static str, &'static str)>,
 ) -> Object {
-    let fields = event.fields_mut();
+    let fields = event.content_mut();
     for (from, to) in names {
         if let Some(value) = fields.remove(from) {
             fields.insert(to.to_owned(), value);

@@ -28,7 +28,7 @@ impl KindStrategy for IngressClasses {
 impl Scheme for IngressClasses {
     /// Only an absent scope has a default: an empty one is refused.
     fn set_defaults(&self, class: &mut Object) {
-        let spec = inner(class.fields_mut(), "spec");
+        let spec = inner(class.content_mut(), "spec");
         if let Some(parameters) = spec.and_then(|spec| inner(spec, "parameters")) {
             parameters.entry("scope").or_insert_with(|| "Cluster".into());
         }

@@ -29,7 +29,7 @@ impl KindStrategy for LimitRanges {
 impl Scheme for LimitRanges {
     /// The default limit defaults to the maximum, and the default request to the default limit.
     fn set_defaults(&self, range: &mut Object) {
-        let Some(spec) = inner(range.fields_mut(), "spec") else { return };
+        let Some(spec) = inner(range.content_mut(), "spec") else { return };
         for limit in each(spec, "limits") {
             AMOUNTS.iter().for_each(|amounts| pod::round(limit, amounts));
             if limit.get("type").is_some_and(|kind| kind == "Container") {

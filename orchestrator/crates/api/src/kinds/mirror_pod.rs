@@ -33,7 +33,7 @@ pub fn is_mirror(pod: &Object) -> bool {
 
 /// The first kind of API object that a pod refers to, as messages name it.
 pub fn api_reference(pod: &Object) -> Option<&'static str> {
-    let spec = &pod.as_value()["spec"];
+    let spec = &pod["spec"];
     let is_set = |source: &Value, all: &[(&str, &'static str)]| {
         all.iter().find(|(field, _)| !source[field].is_null()).map(|(_, needs)| *needs)
     };
@@ -58,7 +58,7 @@ pub fn api_reference(pod: &Object) -> Option<&'static str> {
 
 /// Whether a pod names a Secret anywhere.
 pub fn uses_secrets(pod: &Object) -> bool {
-    let spec = &pod.as_value()["spec"];
+    let spec = &pod["spec"];
     let volumes = list(&spec["volumes"]).iter().filter_map(Value::as_object);
     let of_drivers = volumes
         .flat_map(|volume| volume.values())

@@ -35,7 +35,7 @@ impl KindStrategy for Namespaces {
 
 impl Scheme for Namespaces {
     fn set_defaults(&self, namespace: &mut Object) {
-        fill(ensure(namespace.fields_mut(), "status"), "phase", "Active");
+        fill(ensure(namespace.content_mut(), "status"), "phase", "Active");
         let name = namespace.name().to_owned();
         if !name.is_empty() {
             namespace.set_label("kubernetes.io/metadata.name", &name);

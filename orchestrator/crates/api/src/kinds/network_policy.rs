@@ -28,7 +28,7 @@ impl KindStrategy for NetworkPolicies {
 
 impl Scheme for NetworkPolicies {
     fn set_defaults(&self, policy: &mut Object) {
-        let spec = ensure(policy.fields_mut(), "spec");
+        let spec = ensure(policy.content_mut(), "spec");
         ensure(spec, "podSelector");
         for (rules, _) in DIRECTIONS {
             for rule in each(spec, rules) {

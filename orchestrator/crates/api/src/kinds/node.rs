@@ -30,7 +30,7 @@ impl KindStrategy for Nodes {
 
 impl Scheme for Nodes {
     fn set_defaults(&self, node: &mut Object) {
-        let spec = ensure(node.fields_mut(), "spec");
+        let spec = ensure(node.content_mut(), "spec");
         spec.remove("configSource");
         // Where the two disagree the older field wins, which is all that older clients know.
         match (spec.get("podCIDR").cloned(), spec.get("podCIDRs").map(|all| all[0].clone())) {
@@ -41,7 +41,7 @@ impl Scheme for Nodes {
             _ => {}
         }
         for amounts in ["capacity", "allocatable"] {
-            pod::round(ensure(node.fields_mut(), "status"), amounts);
+            pod::round(ensure(node.content_mut(), "status"), amounts);
         }
         if let Some(capacity) = node.get("/status/capacity").cloned()
             && node.get("/status/allocatable").is_none()
@@ -69,8 +69,8 @@ impl Validation for Nodes {
     }
 
     fn validate_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
-        let old = &before.as_value()["spec"];
-        let new = &after.as_value()["spec"];
+        let old = &before["spec"];
+        let new = &after["spec"];
         let path = Path::root("spec");
         let changed = |field: &str| !old[field].is_null() && old[field] != new[field];
         if changed("podCIDRs") {
@@ -92,12 +92,12 @@ impl Validation for Nodes {
 
     fn validate_status_update(&self, _: &Object, after: &Object, causes: &mut Causes) {
         check_status(after, causes);
-        causes.unique(&after.as_value()["status"], "addresses", &Path::root("status"), &[]);
+        causes.unique(&after["status"], "addresses", &Path::root("status"), &[]);
     }
 
     fn spec_warnings(&self, node: &Object) -> Vec<String> {
         let unused = "spec.externalID: this field is deprecated, and is unused by Kubernetes";
-        let ranges = strings(&node.as_value()["spec"], "podCIDRs", &Path::root("spec"));
+        let ranges = strings(&node["spec"], "podCIDRs", &Path::root("spec"));
         let ranges = ranges.flat_map(|(path, range)| ip::range_warnings(path.as_str(), range));
         node.get("/spec/externalID").map(|_| unused.into()).into_iter().chain(ranges).collect()
     }
@@ -112,7 +112,7 @@ impl TableConvertor for Nodes {
 impl_defaults!(Nodes: UpdateStrategy, DeleteStrategy, Allocation);
 
 fn check(node: &Object, causes: &mut Causes) {
-    let (spec, path, mut seen) = (&node.as_value()["spec"], Path::root("spec"), BTreeSet::new());
+    let (spec, path, mut seen) = (&node["spec"], Path::root("spec"), BTreeSet::new());
     // Upstream reports taints under `metadata`.
     for (path, taint) in items(spec, "taints", &Path::root("metadata")) {
         causes.format(taint, "key", &path, names::qualified_name);
@@ -141,7 +141,7 @@ fn check(node: &Object, causes: &mut Causes) {
 }
 
 fn check_status(node: &Object, causes: &mut Causes) {
-    let (status, path) = (&node.as_value()["status"], Path::root("status"));
+    let (status, path) = (&node["status"], Path::root("status"));
     for field in ["capacity", "allocatable"] {
         for (name, amount) in entries(status, field) {
             resource_quota::amount(name, amount, &path.child(field).child(name), causes);

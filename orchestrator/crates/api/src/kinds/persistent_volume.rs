@@ -63,8 +63,8 @@ impl KindStrategy for PersistentVolumes {
 
 impl Scheme for PersistentVolumes {
     fn set_defaults(&self, volume: &mut Object) {
-        fill(ensure(volume.fields_mut(), "status"), "phase", "Pending");
-        let spec = ensure(volume.fields_mut(), "spec");
+        fill(ensure(volume.content_mut(), "status"), "phase", "Pending");
+        let spec = ensure(volume.content_mut(), "spec");
         fill(spec, "persistentVolumeReclaimPolicy", "Retain");
         fill_unset(spec, "volumeMode", "Filesystem");
         volume_source::default(spec);
@@ -126,7 +126,7 @@ impl Validation for PersistentVolumes {
                     .into(),
             );
         }
-        let (spec, path) = (&volume.as_value()["spec"], Path::root("spec"));
+        let (spec, path) = (&volume["spec"], Path::root("spec"));
         warnings.extend(node_label::in_selector(
             &spec["nodeAffinity"]["required"],
             &path.child("nodeAffinity.required"),
@@ -262,7 +262,7 @@ fn check_change(before: &Object, after: &Object, causes: &mut Causes) {
         causes.forbidden(&Path::root("spec.persistentvolumesource"), why);
     }
     causes.unchanged_at(before, after, "/spec/volumeMode", "volumeMode");
-    let affinity = &after.as_value()["spec"]["nodeAffinity"];
+    let affinity = &after["spec"]["nodeAffinity"];
     if before.get("/spec/nodeAffinity").is_some_and(|old| !same_affinity(old, affinity)) {
         let why = "field is immutable, except for updating from beta label to GA";
         causes.invalid(&Path::root("nodeAffinity"), affinity.clone(), why);

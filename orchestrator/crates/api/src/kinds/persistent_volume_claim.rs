@@ -34,7 +34,7 @@ impl KindStrategy for PersistentVolumeClaims {
 
 impl Scheme for PersistentVolumeClaims {
     fn set_defaults(&self, claim: &mut Object) {
-        let fields = claim.fields_mut();
+        let fields = claim.content_mut();
         fill(ensure(fields, "status"), "phase", "Pending");
         for amounts in ["capacity", "allocatedResources"] {
             pod::round(ensure(fields, "status"), amounts);
@@ -56,14 +56,14 @@ impl CreateStrategy for PersistentVolumeClaims {
     }
 
     fn prepare_for_create(&self, claim: &mut Object) {
-        claim.fields_mut().get_mut("spec").and_then(Value::as_object_mut).map(sync_data_sources);
+        claim.content_mut().get_mut("spec").and_then(Value::as_object_mut).map(sync_data_sources);
         claim.add_finalizer(storage::CLAIM_PROTECTION);
     }
 }
 
 impl UpdateStrategy for PersistentVolumeClaims {
     fn prepare_for_update(&self, _: &Object, after: &mut Object) {
-        after.fields_mut().get_mut("spec").and_then(Value::as_object_mut).map(sync_data_sources);
+        after.content_mut().get_mut("spec").and_then(Value::as_object_mut).map(sync_data_sources);
     }
 }
 
@@ -85,12 +85,12 @@ impl Validation for PersistentVolumeClaims {
                  \"storageClassName\" attribute instead"
             ));
         }
-        warnings.extend(size_warnings(&claim.as_value()["spec"], &Path::root("spec")));
+        warnings.extend(size_warnings(&claim["spec"], &Path::root("spec")));
         warnings
     }
 
     fn validate_status_update(&self, _: &Object, after: &Object, causes: &mut Causes) {
-        check_status(&after.as_value()["status"], &Path::root("status"), causes);
+        check_status(&after["status"], &Path::root("status"), causes);
     }
 }
 

@@ -24,7 +24,7 @@ impl KindStrategy for PodTemplates {
 
 impl Scheme for PodTemplates {
     fn set_defaults(&self, template: &mut Object) {
-        let template = inner(template.fields_mut(), "template");
+        let template = inner(template.content_mut(), "template");
         if let Some(spec) = template.and_then(|template| inner(template, "spec")) {
             pod::apply_spec(spec);
         }

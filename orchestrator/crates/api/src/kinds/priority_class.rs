@@ -44,7 +44,7 @@ impl KindStrategy for PriorityClasses {
 
 impl Scheme for PriorityClasses {
     fn set_defaults(&self, class: &mut Object) {
-        let fields = class.fields_mut();
+        let fields = class.content_mut();
         fill(fields, "value", 0);
         fill_unset(fields, "preemptionPolicy", "PreemptLowerPriority");
     }

@@ -8,8 +8,8 @@ use super::workload::{
     check_status, containers, default_template, int, name_warning, selector, spec,
     validate_non_negative, validate_restart_always, validate_selector_and_template,
 };
-use crate::defaults::{fill, inner};
-use crate::object::Object;
+use crate::defaults::{fill};
+use crate::object::{Object, Part};
 use crate::table::{Layout, age, column, name, number, wide};
 use crate::validate::Limits;
 use crate::validate::error::{Causes, Path};
@@ -33,7 +33,7 @@ impl KindStrategy for ReplicaSets {
 
 impl Scheme for ReplicaSets {
     fn set_defaults(&self, set: &mut Object) {
-        let Some(spec) = inner(set.fields_mut(), "spec") else { return };
+        let Some(spec) = set.undefaulted(Part::Spec) else { return };
         fill(spec, "replicas", 1);
         default_template(spec);
     }

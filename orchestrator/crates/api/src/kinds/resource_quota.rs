@@ -69,14 +69,14 @@ impl KindStrategy for ResourceQuotas {
 impl Scheme for ResourceQuotas {
     fn set_defaults(&self, quota: &mut Object) {
         for (part, amounts) in [("spec", "hard"), ("status", "hard"), ("status", "used")] {
-            pod::round(ensure(quota.fields_mut(), part), amounts);
+            pod::round(ensure(quota.content_mut(), part), amounts);
         }
     }
 }
 
 impl CreateStrategy for ResourceQuotas {
     fn warnings_on_create(&self, quota: &Object) -> Vec<String> {
-        let hard = &quota.as_value()["spec"]["hard"];
+        let hard = &quota["spec"]["hard"];
         let warning = |resource: &str| {
             let (mut request, limit) =
                 (format!("requests.{resource}"), format!("limits.{resource}"));

@@ -107,7 +107,7 @@ impl_defaults!(ClusterRoles: CreateStrategy, DeleteStrategy, Allocation);
 
 /// A role without rules has an explicit `rules: null`.
 fn show_rules(role: &mut Object) {
-    role.fields_mut().entry("rules").or_insert(Value::Null);
+    role.content_mut().entry("rules").or_insert(Value::Null);
 }
 
 fn rules(role: &Object, within_namespace: bool, causes: &mut Causes) {

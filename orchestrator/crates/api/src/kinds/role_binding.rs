@@ -102,7 +102,7 @@ impl TableConvertor for ClusterRoleBindings {
 impl_defaults!(ClusterRoleBindings: CreateStrategy, DeleteStrategy, Allocation);
 
 fn default_api_groups(binding: &mut Object) {
-    let fields = binding.fields_mut();
+    let fields = binding.content_mut();
     fill(ensure(fields, "roleRef"), "apiGroup", GROUP);
     for subject in each(fields, "subjects") {
         if matches!(subject.get("kind").and_then(Value::as_str), Some("User" | "Group")) {

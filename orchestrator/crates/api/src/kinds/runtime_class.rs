@@ -36,9 +36,9 @@ impl Validation for RuntimeClasses {
             own => causes.invalid_all(&Path::root("handler"), own, names::dns_label(own)),
         }
         pod::amounts(class.get("/overhead/podFixed"), &Path::root("overhead.limits"), causes);
-        pod::placement(&class.as_value()["scheduling"], &Path::root("scheduling"), causes);
+        pod::placement(&class["scheduling"], &Path::root("scheduling"), causes);
         causes.unique(
-            &class.as_value()["scheduling"],
+            &class["scheduling"],
             "tolerations",
             &Path::root("scheduling"),
             &["key", "operator", "value", "effect"],
@@ -50,7 +50,7 @@ impl Validation for RuntimeClasses {
     }
 
     fn spec_warnings(&self, class: &Object) -> Vec<String> {
-        let labels = entries(&class.as_value()["scheduling"], "nodeSelector");
+        let labels = entries(&class["scheduling"], "nodeSelector");
         labels
             .filter_map(|(key, _)| node_label::deprecation(key))
             .map(|why| format!("scheduling.nodeSelector: {why}"))

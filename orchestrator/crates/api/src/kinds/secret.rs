@@ -32,7 +32,7 @@ impl KindStrategy for Secrets {
 impl Scheme for Secrets {
     /// `stringData` is for people to write; only `data` is kept.
     fn set_defaults(&self, secret: &mut Object) {
-        let fields = secret.fields_mut();
+        let fields = secret.content_mut();
         if let Some(Value::Object(plain)) = fields.remove("stringData") {
             let data = ensure(fields, "data");
             for (key, value) in plain {
@@ -77,7 +77,7 @@ const LAYOUT: Layout = Layout {
 };
 
 fn check(object: &Object, causes: &mut Causes) {
-    let value = object.as_value();
+    let value = object.shallow();
     let path = Path::root("data");
     let mut bytes = 0;
     for (key, data) in entries(value, "data") {

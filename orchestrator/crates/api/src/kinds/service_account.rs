@@ -18,7 +18,7 @@ impl KindStrategy for ServiceAccounts {
 
 impl CreateStrategy for ServiceAccounts {
     fn prepare_for_create(&self, account: &mut Object) {
-        each(account.fields_mut(), "secrets")
+        each(account.content_mut(), "secrets")
             .for_each(|secret| secret.retain(|field, _| field == "name"));
     }
 

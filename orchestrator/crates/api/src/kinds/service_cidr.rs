@@ -120,7 +120,7 @@ impl_defaults!(IpAddresses: Scheme, CreateStrategy, UpdateStrategy, DeleteStrate
 const ADDRESSES: Layout = Layout {
     columns: &[column("Name"), column("ParentRef"), column("Age")],
     cells: |object, now| {
-        let part = |field| text(&object.as_value()["spec"]["parentRef"], field);
+        let part = |field| text(&object["spec"]["parentRef"], field);
         let resource = qualified(part("resource"), part("group")).to_lowercase();
         let mut parts = vec![resource.as_str(), part("namespace"), part("name")];
         parts.retain(|part| !part.is_empty());

@@ -22,7 +22,7 @@ impl Kinds {
 
     /// Finds a kind by the group, version and resource of a URL path.
     pub fn find(&self, group: &str, version: &str, plural: &str) -> Option<&Kind> {
-        self.in_group(group, version).find(|kind| kind.plural == plural)
+        self.iter().find(|kind| kind.plural == plural && kind.group == group && kind.version == version)
     }
 
     /// Finds a kind by an object's `apiVersion` and `kind`.

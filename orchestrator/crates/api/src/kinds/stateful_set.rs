@@ -9,7 +9,7 @@ use super::workload::{
 };
 use super::{persistent_volume_claim, pod};
 use crate::defaults::{each, ensure, fill, inner};
-use crate::object::Object;
+use crate::object::{Object, Part};
 use crate::schema;
 use crate::table::{Layout, age, column, name, wide};
 use crate::validate::error::{Causes, Path, items, text};
@@ -36,7 +36,7 @@ impl KindStrategy for StatefulSets {
 
 impl Scheme for StatefulSets {
     fn set_defaults(&self, set: &mut Object) {
-        let Some(spec) = inner(set.fields_mut(), "spec") else { return };
+        let Some(spec) = set.undefaulted(Part::Spec) else { return };
         fill(spec, "podManagementPolicy", "OrderedReady");
         let strategy = ensure(spec, "updateStrategy");
         if strategy.get("type").is_none_or(|kind| kind == "" || kind.is_null()) {
@@ -109,7 +109,7 @@ impl Validation for StatefulSets {
                     a value >= 0 is recommended";
         let mut all = pod::warnings(set, "/spec/template");
         for (path, claim) in
-            items(&set.as_value()["spec"], "volumeClaimTemplates", &Path::root("spec"))
+            items(&set["spec"], "volumeClaimTemplates", &Path::root("spec"))
         {
             all.extend(persistent_volume_claim::size_warnings(&claim["spec"], &path));
         }

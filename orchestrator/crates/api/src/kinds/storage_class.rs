@@ -36,8 +36,8 @@ impl KindStrategy for StorageClasses {
 
 impl Scheme for StorageClasses {
     fn set_defaults(&self, class: &mut Object) {
-        fill_unset(class.fields_mut(), "reclaimPolicy", "Delete");
-        fill_unset(class.fields_mut(), "volumeBindingMode", "Immediate");
+        fill_unset(class.content_mut(), "reclaimPolicy", "Delete");
+        fill_unset(class.content_mut(), "volumeBindingMode", "Immediate");
     }
 }
 
@@ -53,7 +53,7 @@ impl Validation for StorageClasses {
     }
 
     fn spec_warnings(&self, class: &Object) -> Vec<String> {
-        let terms = items(class.as_value(), "allowedTopologies", &Path::root(""));
+        let terms = items(class.shallow(), "allowedTopologies", &Path::root(""));
         let all = terms.flat_map(|(path, term)| items(term, "matchLabelExpressions", &path));
         all.filter_map(|(path, one)| {
             Some(format!("{path}.key: {}", node_label::deprecation(text(one, "key"))?))
@@ -87,7 +87,7 @@ fn check(class: &Object, causes: &mut Causes) {
             names::qualified_name(&provisioner.to_lowercase()),
         );
     }
-    parameters(class.as_value(), causes);
+    parameters(class.shallow(), causes);
     let field = Path::root("reclaimPolicy");
     causes.supported(&field, class.get("/reclaimPolicy"), &["Delete", "Retain"]);
     let modes = ["Immediate", "WaitForFirstConsumer"];

@@ -36,7 +36,7 @@ impl UpdateStrategy for Migrations {
 impl Validation for Migrations {
     fn validate(&self, object: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         let (resource, path) =
-            (&object.as_value()["spec"]["resource"], Path::root("spec.resource"));
+            (&object["spec"]["resource"], Path::root("spec.resource"));
         causes.name(resource, "resource", &path, names::dns_1035_label);
         causes.optional_name(resource, "group", &path, names::dns_subdomain);
     }
@@ -46,7 +46,7 @@ impl Validation for Migrations {
     }
 
     fn validate_status_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
-        condition::check_all(&after.as_value()["status"], &Path::root("status"), causes);
+        condition::check_all(&after["status"], &Path::root("status"), causes);
         if before.text("/status/resourceVersion").is_some_and(|version| !version.is_empty()) {
             causes.unchanged(before, after, "/status/resourceVersion");
         }
@@ -79,7 +79,7 @@ fn holds(object: &Object, kind: &str) -> bool {
 const LAYOUT: Layout = Layout {
     columns: &[column("Name"), column("Resource"), column("Status")],
     cells: |object, _| {
-        let part = |field| text(&object.as_value()["spec"]["resource"], field);
+        let part = |field| text(&object["spec"]["resource"], field);
         let state = ["Succeeded", "Failed", "Running"].into_iter().find(|kind| holds(object, kind));
         vec![
             name(object),

@@ -49,7 +49,7 @@ impl KindStrategy for Webhooks {
 
 impl Scheme for Webhooks {
     fn set_defaults(&self, configuration: &mut Object) {
-        for hook in each(configuration.fields_mut(), "webhooks") {
+        for hook in each(configuration.content_mut(), "webhooks") {
             fill_unset(hook, "failurePolicy", "Fail");
             fill_unset(hook, "matchPolicy", "Equivalent");
             fill(hook, "timeoutSeconds", 10);

@@ -178,8 +178,8 @@ pub(super) fn selector(object: &Object) -> Value {
 /// No count in a status may be negative, and no subset of the replicas may exceed the total.
 /// `ready` is the name of `readyReplicas` in the kind's error message.
 pub(super) fn check_status(before: &Object, after: &Object, ready: &str, causes: &mut Causes) {
-    let (status, path) = (&after.as_value()["status"], Path::root("status"));
-    for (field, count) in entries(after.as_value(), "status") {
+    let (status, path) = (&after["status"], Path::root("status"));
+    for (field, count) in after["status"].as_object().into_iter().flatten() {
         causes.not_negative(&path.child(field), Some(count));
     }
     let mut at_most = |part: &str, whole: &str, shown: &str| {

@@ -55,8 +55,8 @@ pub fn before_create(
     now: Timestamp,
 ) -> Result<(), Status> {
     clear_resource_version(object)?;
-    for field in ["deletionTimestamp", "deletionGracePeriodSeconds", "selfLink"] {
-        object.remove(&format!("/metadata/{field}"));
+    for field in ["/metadata/deletionTimestamp", "/metadata/deletionGracePeriodSeconds", "/metadata/selfLink"] {
+        object.remove(field);
     }
     object.set("/metadata/uid", uid);
     object.set("/metadata/creationTimestamp", time::seconds(now));
@@ -154,14 +154,13 @@ fn desired_state_changed(kind: &Kind, before: &Object, after: &Object) -> bool {
     if kind.update_strategy().metadata_bumps_generation(before, after) {
         return true;
     }
-    let (before, after) = (before.fields(), after.fields());
-    let outside = |field: &&String| match field.as_str() {
+    let outside = |field: &&str| match *field {
         "metadata" | "apiVersion" | "kind" => false,
         "status" => !kind.has_status(),
         _ => true,
     };
-    let mut fields = before.keys().chain(after.keys()).filter(outside);
-    !fields.all(|field| schema::semantic_eq_field(&kind.definition, field, before, after))
+    let mut fields = before.differences(after).filter(outside);
+    !fields.all(|name| schema::semantic_eq_as(&kind.definition, name, &before[name], &after[name]))
 }
 
 /// Whether an update leaves a terminating object with nothing to wait for, so that it is deleted
@@ -201,9 +200,7 @@ pub fn scale(kind: &Kind, object: &Object) -> Object {
 /// Drops owner references that repeat an earlier one, and returns the warning about them.
 pub fn dedup_owner_references(object: &mut Object) -> Option<String> {
     let owners = object
-        .as_value_mut()
-        .get_mut("metadata")?
-        .get_mut("ownerReferences")?
+.get_mut("/metadata/ownerReferences")?
         .as_array_mut()
         .filter(|all| all.len() > 1)?;
     let mut seen = std::collections::BTreeSet::new();

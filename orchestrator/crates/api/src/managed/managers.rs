@@ -1,11 +1,15 @@
 //! The entries of `metadata.managedFields`.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 
 use serde_json::{Value, json};
 
+use super::fields_v1::{write_key, write_string};
 use super::set::FieldSet;
+use crate::object::Part;
+use crate::scan::{Json, Scanner};
 use crate::status::{Cause, Details};
 use crate::validate::error::text;
 use crate::{Object, Status};
@@ -14,6 +18,8 @@ use crate::{Object, Status};
 pub const MANAGED_FIELDS: &str = "/metadata/managedFields";
 /// How many `Update` entries are kept, as upstream; older ones are merged.
 const UPDATERS_MAX: usize = 10;
+/// The fields of an entry beside `fieldsV1`, sorted.
+const STRINGS: [&str; 6] = ["apiVersion", "fieldsType", "manager", "operation", "subresource", "time"];
 
 /// The identity of a field manager's entry.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,12 +50,21 @@ pub struct Managers(pub BTreeMap<Manager, Entry>);
 impl Managers {
     /// The entries of an object; `None` if one of them is malformed.
     pub fn read(object: &Object) -> Option<Self> {
-        object.items(MANAGED_FIELDS).iter().map(read_entry).collect::<Option<_>>().map(Self)
+        let mut all = Self::default();
+        let mut add = |(manager, entry)| drop(all.0.insert(manager, entry));
+        match object.part_text(Part::ManagedFields) {
+            Some(text) => Scanner::new(text).array(|from| scan_entry(text, from).map(&mut add))?,
+            None => object.items(MANAGED_FIELDS).iter().try_for_each(|one| read_entry(one).map(&mut add))?,
+        }
+        Some(all)
     }
 
     /// The entries that a client sent to replace the stored ones. A client unaware of managed
     /// fields sends none, so clearing them takes an empty list or one empty entry.
     pub fn from_request(object: &Object) -> Option<Self> {
+        if object.part_text(Part::ManagedFields).is_some_and(|text| &**text != "[{}]") {
+            return Self::read(object);
+        }
         match object.get(MANAGED_FIELDS)?.as_array()?.as_slice() {
             [one] if *one == json!({}) => Some(Self::default()),
             _ => Self::read(object),
@@ -66,7 +81,12 @@ impl Managers {
         if all.is_empty() {
             object.remove(MANAGED_FIELDS);
         } else {
-            object.set(MANAGED_FIELDS, all.into_iter().map(write_entry).collect::<Value>());
+            let mut text = String::with_capacity(4096);
+            for (manager, entry) in &all {
+                text.push(if text.is_empty() { '[' } else { ',' });
+                write_entry(manager, entry, &mut text);
+            }
+            object.set_part_text(Part::ManagedFields, Json::new(&(text + "]")));
         }
     }
 
@@ -74,18 +94,15 @@ impl Managers {
     /// Applying the same configuration again is then a no-op, even if it spells a value differently
     /// from the server, or a webhook reverts the change.
     pub fn ignore_times(old: &Object, new: &mut Object) {
-        fn same_but(field: &str, a: &Value, b: &Value) -> bool {
-            let rest = |value| {
-                Value::as_object(value).into_iter().flatten().filter(|(name, _)| *name != field)
-            };
-            rest(a).eq(rest(b))
+        fn timeless(entry: &Value) -> impl Iterator<Item = (&String, &Value)> {
+            entry.as_object().into_iter().flatten().filter(|(name, _)| *name != "time")
         }
-        let (a, b) = (old.as_value(), new.as_value());
+        if old.differences(new).next().is_some() || old.same_at(new, MANAGED_FIELDS) {
+            return;
+        }
         let (ours, theirs) = (old.items(MANAGED_FIELDS), new.items(MANAGED_FIELDS));
         if ours.len() == theirs.len()
-            && same_but("metadata", a, b)
-            && same_but("managedFields", &a["metadata"], &b["metadata"])
-            && ours.iter().all(|a| theirs.iter().any(|b| same_but("time", a, b)))
+            && ours.iter().all(|a| theirs.iter().any(|b| timeless(a).eq(timeless(b))))
         {
             new.copy(old, MANAGED_FIELDS);
         }
@@ -116,32 +133,52 @@ impl Managers {
 }
 
 fn read_entry(entry: &Value) -> Option<(Manager, Entry)> {
-    let text = |field| text(entry, field).to_owned();
-    let api_version = Some(text("apiVersion")).filter(|version| !version.is_empty())?;
-    let updates = match (entry["operation"].as_str()?, entry["fieldsType"].as_str()?) {
+    let fields =
+        entry.get("fieldsV1").map_or_else(|| Some(FieldSet::default()), FieldSet::decode)?;
+    entry_of(STRINGS.map(|name| text(entry, name).into()), fields)
+}
+
+/// [`read_entry`] from a scanner of `text`.
+fn scan_entry(text: &Json, from: &mut Scanner<'_>) -> Option<(Manager, Entry)> {
+    let (mut strings, mut fields) = (STRINGS.map(|_| Cow::Borrowed("")), FieldSet::default());
+    from.object(|from, key| {
+        let key = key.plain()?;
+        match STRINGS.iter().position(|name| *name == key) {
+            Some(nth) if from.peek() == Some(b'"') => strings[nth] = from.string()?.value()?,
+            None if key == "fieldsV1" => fields = FieldSet::of_text(text.slice(from.span()?))?,
+            _ => from.skip()?,
+        }
+        Some(())
+    })?;
+    entry_of(strings, fields)
+}
+
+fn entry_of(strings: [Cow<'_, str>; 6], fields: FieldSet) -> Option<(Manager, Entry)> {
+    let [api_version, fields_type, name, operation, subresource, time] = strings;
+    let api_version = Some(api_version.into_owned()).filter(|version| !version.is_empty())?;
+    let updates = match (&*operation, &*fields_type) {
         ("Apply", "FieldsV1") => None,
         ("Update", "FieldsV1") => Some(api_version.clone()),
         _ => return None,
     };
-    let fields =
-        entry.get("fieldsV1").map_or_else(|| Some(FieldSet::default()), FieldSet::decode)?;
-    let manager = Manager { name: text("manager"), updates, subresource: text("subresource") };
-    Some((manager, Entry { api_version, time: text("time"), fields }))
+    let manager = Manager { name: name.into(), updates, subresource: subresource.into() };
+    Some((manager, Entry { api_version, time: time.into(), fields }))
 }
 
-fn write_entry((manager, entry): (Manager, Entry)) -> Value {
+fn write_entry(manager: &Manager, entry: &Entry, to: &mut String) {
     let operation = if manager.updates.is_some() { "Update" } else { "Apply" };
-    let texts = [
-        ("apiVersion", entry.api_version),
-        ("fieldsType", "FieldsV1".into()),
-        ("manager", manager.name),
-        ("operation", operation.into()),
-        ("subresource", manager.subresource),
-        ("time", entry.time),
-    ];
-    let mut value: Value = texts.into_iter().filter(|(_, text)| !text.is_empty()).collect();
-    value["fieldsV1"] = entry.fields.encode();
-    value
+    let strings: [&str; 6] =
+        [&entry.api_version, "FieldsV1", &manager.name, operation, &manager.subresource, &entry.time];
+    to.push('{');
+    for (name, text) in STRINGS.into_iter().zip(strings).filter(|(_, text)| !text.is_empty()) {
+        write_key("", name, to);
+        write_string("", text, to);
+        if name == "fieldsType" {
+            write_key("", "fieldsV1", to);
+            entry.fields.write(to);
+        }
+    }
+    to.push('}');
 }
 
 impl fmt::Display for Manager {

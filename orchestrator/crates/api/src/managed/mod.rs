@@ -8,6 +8,7 @@
 //! The algorithms are those of `sigs.k8s.io/structured-merge-diff`. They work within one version of
 //! a kind; `ownership.rs` in the `registry` crate converts between versions and combines the steps.
 
+mod fields_v1;
 pub mod last_applied;
 mod managers;
 mod merge;

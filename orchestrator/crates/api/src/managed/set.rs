@@ -1,15 +1,11 @@
-//! Sets of fields, and their JSON form `FieldsV1`.
+//! Sets of fields.
 //!
 //! A set is a tree of path elements: `f:NAME` for a field, `k:{…}` for the item of a list with these
-//! keys, `v:VALUE` for the item of a set. In JSON a leaf is a member, and so is a node that has `.`.
-
-use std::collections::BTreeMap;
+//! keys, `v:VALUE` for the item of a set.
 
 use serde_json::{Map, Value};
 
-/// Deeper fields are owned as a whole: `managedFields` lies some levels inside its object, which
-/// must stay within the depth that can be decoded.
-const DEPTH_MAX: usize = 100;
+use super::fields_v1::Children;
 
 /// A set of field paths, stored as a tree of path elements.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -17,7 +13,7 @@ pub struct FieldSet {
     /// The path that leads here is in the set.
     pub(super) member: bool,
     /// The subtrees by path element. None is empty.
-    pub(super) children: BTreeMap<String, Self>,
+    pub(super) children: Children,
 }
 
 impl FieldSet {
@@ -39,7 +35,7 @@ impl FieldSet {
             self.children = other.children;
             return;
         }
-        for (element, child) in other.children {
+        for (element, child) in other.children.into_map() {
             self.children.entry(element).or_default().extend(child);
         }
     }
@@ -47,7 +43,10 @@ impl FieldSet {
     /// Removes the members of `other`; their descendants stay.
     pub fn subtract(&mut self, other: &Self) {
         self.member &= !other.member;
-        for (element, theirs) in &other.children {
+        if self.children.is_empty() {
+            return;
+        }
+        for (element, theirs) in other.children.iter() {
             let Some(ours) = self.children.get_mut(element) else { continue };
             ours.subtract(theirs);
             if ours.is_empty() {
@@ -59,7 +58,10 @@ impl FieldSet {
     /// The members of both sets.
     pub fn intersection(&self, other: &Self) -> Self {
         let mut both = Self { member: self.member && other.member, ..Self::default() };
-        for (element, theirs) in &other.children {
+        if self.children.is_empty() {
+            return both;
+        }
+        for (element, theirs) in other.children.iter() {
             if let Some(ours) = self.children.get(element) {
                 both.insert(element.clone(), ours.intersection(theirs));
             }
@@ -108,47 +110,6 @@ impl FieldSet {
             .iter()
             .flat_map(|(element, child)| child.paths().map(move |rest| show(element) + &rest));
         Box::new(members.map(|(element, _)| show(element)).chain(below))
-    }
-
-    /// Reads `FieldsV1`.
-    pub(super) fn decode(value: &Value) -> Option<Self> {
-        let mut set = Self::default();
-        for (element, child) in value.as_object()? {
-            let element = match element.split_once(':') {
-                None if element == "." => {
-                    set.member = true;
-                    continue;
-                }
-                None => return None,
-                // Elements are compared as text, and Go escapes JSON in another way.
-                Some((tag @ ("k" | "v"), json)) => {
-                    format!("{tag}:{}", serde_json::from_str::<Value>(json).ok()?)
-                }
-                Some(_) => element.clone(),
-            };
-            let mut child = Self::decode(child)?;
-            child.member |= child.children.is_empty();
-            set.insert(element, child);
-        }
-        Some(set)
-    }
-
-    /// Writes `FieldsV1`.
-    pub(super) fn encode(self) -> Value {
-        self.encode_within(DEPTH_MAX)
-    }
-
-    fn encode_within(self, depth: usize) -> Value {
-        let mut fields = Map::new();
-        if depth > 0 && !self.children.is_empty() {
-            if self.member {
-                fields.insert(".".into(), Map::new().into());
-            }
-            for (element, child) in self.children {
-                fields.insert(element, child.encode_within(depth - 1));
-            }
-        }
-        fields.into()
     }
 }
 

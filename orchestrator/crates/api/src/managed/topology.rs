@@ -5,6 +5,7 @@
 
 use serde_json::{Map, Value, json};
 
+use super::fields_v1::{write_key, write_string};
 use super::set;
 use crate::Kind;
 use crate::schema::{self, Definition, Field, METADATA, Shape};
@@ -179,6 +180,14 @@ impl<'a> Type<'a> {
     pub(super) fn element(self, keys: &[&str], item: &Value) -> String {
         if keys.is_empty() {
             return format!("v:{item}");
+        }
+        if let [name] = keys
+            && let Some(Value::String(value)) = item.get(name)
+        {
+            let mut element = String::with_capacity(name.len() + value.len() + 16) + "k:{";
+            write_key("", name, &mut element);
+            write_string("", value, &mut element);
+            return element + "}";
         }
         let key = |name: &&str| {
             let value = item.get(name).cloned().or_else(|| self.default_key(name))?;

@@ -6,8 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
 
+use super::fields_v1::{MEMBER, write_key};
 use super::set::{self, FieldSet};
-use super::topology::{Child, Type};
+use super::topology::Type;
+use crate::Object;
+use object_model::scan::Json;
 
 /// How two values differ.
 #[derive(Debug, Default)]
@@ -45,7 +48,7 @@ impl Type<'_> {
     /// The set with every named field that leads to a member: a struct stays as long as any of its
     /// fields has an owner, and goes with the last.
     pub(super) fn with_parents(self, mut set: FieldSet) -> FieldSet {
-        for (element, child) in &mut set.children {
+        for (element, child) in set.children.iter_mut() {
             let (of, named) = self.at(element);
             *child = of.with_parents(std::mem::take(child));
             child.member |= named;
@@ -70,6 +73,20 @@ impl Type<'_> {
         self.compare_present(Some(old), Some(new))
     }
 
+    /// [`Self::compare`] of whole objects, without regard to their `managedFields`.
+    #[doc(hidden)]
+    pub fn compare_objects(self, old: &Object, new: &Object) -> Comparison {
+        if !self.is_granular() {
+            return self.compare(old.as_value(), new.as_value());
+        }
+        let mut found = Comparison::default();
+        for name in old.differences(new) {
+            let below = self.field(name).0.compare_present(old.field(name), new.field(name));
+            found.insert(set::field(name), below);
+        }
+        found
+    }
+
     fn compare_present(self, old: Option<&Value>, new: Option<&Value>) -> Comparison {
         match (old, new) {
             _ if old == new => Comparison::default(),
@@ -84,13 +101,40 @@ impl Type<'_> {
 
     /// The paths of a value and of all its parts.
     fn paths(self, value: &Value) -> FieldSet {
-        let whole = || FieldSet { member: true, ..FieldSet::default() };
-        let mut set = whole();
-        for Child { element, of, value, .. } in self.children(value).into_iter().flatten() {
-            let below = set.children.entry(element);
-            below.and_modify(|twice| *twice = whole()).or_insert_with(|| of.paths(value));
+        let below = (value.is_object() || value.is_array()).then(|| {
+            let mut text = String::with_capacity(1024);
+            self.write_paths(value, &mut text);
+            FieldSet::of_text(Json::new(&text)).expect("written as a JSON object")
+        });
+        FieldSet { member: true, ..below.unwrap_or_default() }
+    }
+
+    /// Appends [`Self::paths`] in JSON.
+    fn write_paths(self, value: &Value, to: &mut String) {
+        to.push('{');
+        match value {
+            Value::Object(fields) if !fields.is_empty() && self.is_granular() => {
+                to.push_str(MEMBER);
+                for (name, value) in fields {
+                    write_key("f:", name, to);
+                    let is_nested = value.is_object() || value.is_array();
+                    let of = if is_nested { self.field(name).0 } else { Self::Opaque };
+                    of.write_paths(value, to);
+                }
+            }
+            Value::Array(_) => {
+                let mut items = self.children(value).unwrap_or_default();
+                items.sort_unstable_by(|one, other| one.element.cmp(&other.element));
+                to.push_str(if items.is_empty() { "" } else { MEMBER });
+                for alike in items.chunk_by(|one, other| one.element == other.element) {
+                    write_key("", &alike[0].element, to);
+                    let of = if alike.len() == 1 { alike[0].of } else { Self::Opaque };
+                    of.write_paths(alike[0].value, to);
+                }
+            }
+            _ => {}
         }
-        set
+        to.push('}');
     }
 
     /// Compares two granular maps. Equal fields, which most are, cost no allocation.

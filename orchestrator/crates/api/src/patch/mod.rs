@@ -9,7 +9,7 @@ mod strategic;
 
 use serde_json::Value;
 
-use super::object::Object;
+use super::object::{Object, Part};
 use super::status::Status;
 use crate::limits::PATCH_OPERATIONS_MAX;
 
@@ -35,25 +35,43 @@ impl Patch {
 
 /// Applies a patch to an object of a definition.
 pub fn apply(definition: &str, current: &Object, patch: &Patch) -> Result<Object, Status> {
-    let mut value = current.as_value().clone();
+    let mut next = current.clone();
     match patch {
         Patch::Json(operations) => {
-            json::apply(&mut value, operation_list(operations)?).map_err(rejected)?
+            let mut value = next.into_value();
+            json::apply(&mut value, operation_list(operations)?).map_err(rejected)?;
+            return patched_object(value);
         }
         Patch::Merge(changes) => {
             if !changes.is_object() {
                 return Err(Status::bad_request("a merge patch must be an object"));
             }
-            json_patch::merge(&mut value, changes);
+            unshare_patched(&mut next, changes);
+            next.edit_shallow(|value| json_patch::merge(value, changes));
         }
         Patch::Strategic(changes) => {
             if !changes.is_object() {
                 return Err(Status::bad_request("a strategic merge patch must be an object"));
             }
-            strategic::merge(definition, &mut value, changes.clone())?;
+            unshare_patched(&mut next, changes);
+            next.edit_shallow(|value| strategic::merge(definition, value, changes.clone()))?;
         }
     }
-    patched_object(value)
+    Ok(next)
+}
+
+/// Unshares the parts that a merge may change: by their name, or by a directive or a replacement
+/// above them.
+fn unshare_patched(object: &mut Object, changes: &Value) {
+    for part in Part::ALL {
+        let reached = part.pointer().split('/').skip(1).try_fold(changes, |at, step| match at {
+            Value::Object(fields) if !fields.keys().any(|name| name.starts_with('$')) => fields.get(step),
+            _ => Some(at),
+        });
+        if reached.is_some() {
+            object.unshare(part);
+        }
+    }
 }
 
 /// Applies a JSON patch that is not a request. The error is the bare cause, for display.

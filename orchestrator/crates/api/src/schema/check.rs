@@ -32,6 +32,11 @@ pub fn check(
     validation.enforce(errors).map_err(refuse)
 }
 
+/// [`unknown_fields_of`] for an object that shares its unchanged parts with the stored one.
+pub fn check_changed(kind: &Kind, object: &mut Object) -> Result<Vec<String>, String> {
+    object.edit_shallow(|changed| unknown_fields_of(kind, changed))
+}
+
 /// The same as [`unknown_fields`] for an object of a kind, which may bring a schema of its own.
 pub fn unknown_fields_of(kind: &Kind, object: &mut Value) -> Result<Vec<String>, String> {
     let own = kind.scheme().prune_unknown_fields(object);
@@ -96,7 +101,7 @@ pub fn typed<T: DeserializeOwned>(
 struct Location<'a> {
     above: Option<&'a Self>,
     step: Step<'a>,
-    /// Name of the innermost type, as error messages give it.
+    /// Name of the innermost definition.
     owner: &'a str,
 }
 
@@ -149,7 +154,7 @@ struct Walk {
 impl Walk {
     fn over(definition_name: &str, value: &mut Value) -> Self {
         let mut walk = Self { unknown: Vec::new(), error: None };
-        let owner = definition_name.rsplit('.').next().unwrap_or(definition_name);
+        let owner = definition_name;
         walk.object(definition_name, value, &Location { above: None, step: Step::Root, owner });
         walk
     }
@@ -168,7 +173,6 @@ impl Walk {
         let Value::Object(fields) = value else {
             return self.mismatch(value, location, &go_name(definition_name));
         };
-        let owner = definition_name.rsplit('.').next().unwrap_or(definition_name);
         fields.retain(|name, value| match definition.fields.get(name) {
             Some(_) if value.is_null() => false,
             // An empty list is meaningful only here: see `Managers::from_request`.
@@ -179,7 +183,7 @@ impl Walk {
             Some(field) => self.value(
                 &field.shape,
                 value,
-                &Location { owner, ..location.below(Step::Field(name)) },
+                &Location { owner: definition_name, ..location.below(Step::Field(name)) },
             ),
             None => {
                 if self.unknown.len() < UNKNOWN_FIELDS_MAX {
@@ -245,7 +249,7 @@ impl Walk {
         };
         self.error = Some(format!(
             "json: cannot unmarshal {actual} into Go struct field {}.{} of type {expected}",
-            location.owner,
+            location.owner.rsplit('.').next().unwrap_or_default(),
             location.go_path()
         ));
         false

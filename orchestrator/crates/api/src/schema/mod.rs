@@ -18,9 +18,10 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 pub use self::check::{
-    check, decoding_error, salvage, typed, unknown_field, unknown_fields, unknown_fields_of,
+    check, check_changed, decoding_error, salvage, typed, unknown_field, unknown_fields, unknown_fields_of,
 };
 pub use self::published::Published;
+pub(crate) use self::same::semantic_eq_as;
 pub use self::same::{semantic_eq, semantic_eq_field};
 
 static DATA: &[u8] = include_bytes!("definitions.json.gz");
@@ -131,7 +132,16 @@ pub struct Definition {
 
 /// A definition by name, such as `io.k8s.api.core.v1.Pod`.
 pub fn get(name: &str) -> Option<&'static Definition> {
-    definitions().get(name)
+    // The names begin alike, so a search by their ends compares far less.
+    static BY_END: OnceLock<Vec<(u64, &str, &Definition)>> = OnceLock::new();
+    let end = |name: &str| name.as_bytes().last_chunk().map_or(0, |end| u64::from_le_bytes(*end)) ^ name.len() as u64;
+    let all = BY_END.get_or_init(|| {
+        let mut all = Vec::from_iter(definitions().iter().map(|(name, one)| (end(name), &**name, one)));
+        all.sort_unstable_by_key(|(end, name, _)| (*end, *name));
+        all
+    });
+    let nth = all.binary_search_by_key(&(end(name), name), |(end, name, _)| (*end, *name)).ok()?;
+    Some(all[nth].2)
 }
 
 /// One field of a definition.

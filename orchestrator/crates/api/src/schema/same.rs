@@ -3,8 +3,6 @@
 //! `1Gi` equals `1073741824`, and an empty list or map equals an absent one. Use this wherever a
 //! difference triggers something, such as a new generation or the replacement of pods.
 
-use std::collections::BTreeSet;
-
 use serde_json::{Map, Value};
 
 use super::{Definition, Shape};
@@ -21,7 +19,7 @@ pub fn semantic_eq(definition_name: &str, one: Option<&Value>, other: Option<&Va
     };
     match (one, other) {
         (Value::Object(one), Value::Object(other)) => {
-            each(one, other, |name, one, other| equal(shape_of(definition, name), one, other))
+            each(one, other, |name, one, other| one == other || equal(shape_of(definition, name), one, other))
         }
         _ => one == other,
     }
@@ -34,8 +32,13 @@ pub fn semantic_eq_field(
     one: &Map<String, Value>,
     other: &Map<String, Value>,
 ) -> bool {
+    semantic_eq_as(definition_name, field, value(one, field), value(other, field))
+}
+
+/// Whether two values of one field of a definition are semantically equal.
+pub(crate) fn semantic_eq_as(definition_name: &str, field: &str, one: &Value, other: &Value) -> bool {
     let shape = super::get(definition_name).map_or(&Shape::Any, |found| shape_of(found, field));
-    equal(shape, value(one, field), value(other, field))
+    equal(shape, one, other)
 }
 
 fn shape_of<'a>(definition: &'a Definition, field: &str) -> &'a Shape {
@@ -87,8 +90,8 @@ fn each(
     other: &Map<String, Value>,
     holds: impl Fn(&str, &Value, &Value) -> bool,
 ) -> bool {
-    let names: BTreeSet<&String> = one.keys().chain(other.keys()).collect();
-    names.into_iter().all(|name| holds(name, value(one, name), value(other, name)))
+    one.iter().all(|(name, ours)| holds(name, ours, value(other, name)))
+        && other.iter().all(|(name, theirs)| one.contains_key(name) || holds(name, &NOTHING, theirs))
 }
 
 #[cfg(test)]

@@ -72,7 +72,7 @@ fn is_reason(text: &str) -> bool {
 /// Validates conditions that predate `metav1.Condition`: each needs a unique type.
 pub(crate) fn check_types(object: &crate::Object, causes: &mut Causes) {
     let mut seen = BTreeSet::new();
-    for (path, one) in items(&object.as_value()["status"], "conditions", &Path::root("status")) {
+    for (path, one) in items(&object["status"], "conditions", &Path::root("status")) {
         match text(one, "type") {
             "" => causes.required(&path.child("type"), ""),
             kind if !seen.insert(kind) => causes.duplicate(&path.child("type"), kind),

@@ -23,7 +23,7 @@ pub fn check(kind: &Kind, object: &Object, causes: &mut Causes) {
     } else {
         causes.invalid_all(&name, object.name(), kind.validation().validate_name(object.name()));
     }
-    let Some(metadata) = object.get("/metadata") else { return };
+    let Some(metadata) = object.field("metadata") else { return };
     if let Some(namespace) = object.namespace().filter(|_| kind.namespaced) {
         let field = path.child("namespace");
         causes.invalid_all(&field, namespace, names::dns_label(namespace));

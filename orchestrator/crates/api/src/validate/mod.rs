@@ -54,7 +54,7 @@ pub fn update(
 
         Subresource::Finalize => {
             for (path, name) in
-                error::strings(&after.as_value()["spec"], "finalizers", &error::Path::root("spec"))
+                error::strings(&after["spec"], "finalizers", &error::Path::root("spec"))
             {
                 causes.invalid_all(&path, name, meta::finalizer(name));
             }

@@ -32,17 +32,20 @@ impl Path {
 
     /// The path of a field of this struct.
     pub fn child(&self, name: &str) -> Self {
-        if self.0.is_empty() { Self::root(name) } else { Self(format!("{}.{name}", self.0)) }
+        if self.0.is_empty() { Self::root(name) } else { Self([&self.0, ".", name].concat()) }
     }
 
     /// The path of an item of this list.
     pub fn item(&self, nth: usize) -> Self {
-        Self(format!("{}[{nth}]", self.0))
+        match "0123456789".get(nth..=nth) {
+            Some(digit) => self.key(digit),
+            None => self.key(&nth.to_string()),
+        }
     }
 
     /// The path of an entry of this map.
     pub fn key(&self, key: &str) -> Self {
-        Self(format!("{}[{key}]", self.0))
+        Self([&self.0, "[", key, "]"].concat())
     }
 
     /// The path as text.
@@ -246,7 +249,7 @@ impl Causes {
 
     /// Like [`Self::unchanged`], where upstream's generated validation does not show the value.
     pub fn immutable(&mut self, before: &Object, after: &Object, pointer: &str) {
-        if before.get(pointer) != after.get(pointer) {
+        if !before.same_at(after, pointer) {
             self.invalid(
                 &Path::root(&pointer[1..].replace('/', ".")),
                 Value::Null,
@@ -258,7 +261,7 @@ impl Causes {
     /// Like [`Self::unchanged`], reported under the path `field`.
     #[doc(hidden)]
     pub fn unchanged_at(&mut self, before: &Object, after: &Object, pointer: &str, field: &str) {
-        if before.get(pointer) != after.get(pointer) {
+        if !before.same_at(after, pointer) {
             let value = after.get(pointer).cloned().unwrap_or_default();
             self.invalid(&Path::root(field), value, "field is immutable");
         }
@@ -296,9 +299,9 @@ pub fn items<'a>(
     field: &str,
     path: &Path,
 ) -> impl Iterator<Item = (Path, &'a Value)> + use<'a> {
-    let path = path.child(field);
-    let items = value.get(field).and_then(Value::as_array).into_iter().flatten();
-    items.enumerate().map(move |(nth, item)| (path.item(nth), item))
+    let items = list(&value[field]);
+    let path = if items.is_empty() { Path::root("") } else { path.child(field) };
+    items.iter().enumerate().map(move |(nth, item)| (path.item(nth), item))
 }
 
 /// The entries of the map at a field.

@@ -44,7 +44,7 @@ pub(super) fn check_start(attempt: &Attempt<'_>) -> Result<(), Status> {
         let why = "must be set to within 5 minutes of kube-apiserver's current time";
         let cause = validate::invalid_value(
             "status.notBefore",
-            &request.as_value()["status"]["notBefore"],
+            &request["status"]["notBefore"],
             why,
         );
         return Err(Status::invalid(attempt.kind, request.name(), vec![cause]));

@@ -49,7 +49,7 @@ fn fill(pod: &mut Object, range: &Object) {
     let Some(limit) = limit else { return };
     let mut notes = Vec::new();
     for (field, noun) in [("containers", "container"), ("initContainers", "init container")] {
-        for container in each(ensure(pod.fields_mut(), "spec"), field) {
+        for container in each(ensure(pod.content_mut(), "spec"), field) {
             notes.extend(fill_side(container, noun, "request", entries(limit, "defaultRequest")));
             notes.extend(fill_side(container, noun, "limit", entries(limit, "default")));
         }

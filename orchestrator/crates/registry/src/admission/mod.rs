@@ -119,16 +119,15 @@ pub(super) fn complete_update(kind: &Kind, before: &Object, pod: &mut Object) {
 }
 
 fn tolerations(pod: &mut Object) {
-    let mut all = pod.items("/spec/tolerations").to_vec();
     for taint in ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"] {
-        if !all.iter().any(|toleration| tolerates(toleration, taint)) {
-            all.push(json!({
+        if !pod.items("/spec/tolerations").iter().any(|toleration| tolerates(toleration, taint)) {
+            let toleration = json!({
                 "key": taint, "operator": "Exists", "effect": "NoExecute",
                 "tolerationSeconds": UNREACHABLE_TOLERATION_S,
-            }));
+            });
+            pod.add_item("/spec/tolerations", &toleration);
         }
     }
-    pod.set("/spec/tolerations", all);
 }
 
 fn tolerates(toleration: &Value, taint: &str) -> bool {

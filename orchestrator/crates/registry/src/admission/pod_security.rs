@@ -32,7 +32,6 @@ impl Registry {
             ("apps" | "batch", _) | ("", "replicationcontrollers") => "/spec/template",
             _ => return Ok(()),
         };
-        let Some(pod) = after.get(pointer) else { return Ok(()) };
         let policy = match self.lookup(&NAMESPACE, &Key::cluster(attempt.namespace())).await {
             Ok(namespace) => policy(&namespace),
             Err(status) if kind == &*POD => return Err(status),
@@ -42,6 +41,10 @@ impl Registry {
         if kind == &*POD {
             annotate("pod-security.kubernetes.io/enforce-policy", &policy.enforce.to_string());
         }
+        if [policy.audit, policy.enforce, policy.warn].iter().all(|one| one.level == Level::Privileged) {
+            return Ok(());
+        }
+        let Some(pod) = after.get(pointer) else { return Ok(()) };
         if let Some(why) = verdict(policy.audit, pod) {
             annotate(
                 "pod-security.kubernetes.io/audit-violations",

@@ -31,7 +31,7 @@ impl Registry {
         let Some(name) = POD.scheme().node_name(attempt.object()) else { return Ok(()) };
         let node = self.find(&NODE, &Key::cluster(name)).await?;
         let node = node.ok_or_else(|| attempt.forbidden(&format!("node {name:?} not found")))?;
-        let allocatable = resources::read(&node.as_value()["status"]["allocatable"]);
+        let allocatable = resources::read(&node["status"]["allocatable"]);
         let requests = PodResources::of(attempt.object()).requests();
         let lacking = RESIZABLE.iter().filter_map(|name| {
             let (wants, has) = (scalar(&requests, name), scalar(&allocatable, name));

@@ -22,7 +22,7 @@ impl Registry {
 }
 
 fn apply(pod: &mut Object, class: &serde_json::Value) -> Result<(), String> {
-    let own = resources::read(&pod.as_value()["spec"]["overhead"]);
+    let own = resources::read(&pod["spec"]["overhead"]);
     let fixed = &class["overhead"]["podFixed"];
     if !own.is_empty() && own != resources::read(fixed) {
         let why = if fixed.is_null() {

@@ -92,7 +92,7 @@ fn mount_token(pod: &mut Object) {
     let name = present.map_or_else(|| generate_name(VOLUME_PREFIX), str::to_owned);
     let mut needed = false;
     for field in ["initContainers", "containers"] {
-        for container in each(ensure(pod.fields_mut(), "spec"), field) {
+        for container in each(ensure(pod.content_mut(), "spec"), field) {
             let mut mounts = container.get("volumeMounts").map(list).unwrap_or_default().to_vec();
             if !mounts.iter().any(|mount| mount["mountPath"] == MOUNT_PATH) {
                 mounts.push(json!({"name": name, "readOnly": true, "mountPath": MOUNT_PATH}));

@@ -33,7 +33,7 @@ impl Write<'_> {
         let Some(validator) = self.registry.validator.as_ref().filter(|_| !unchanged) else {
             return Ok(());
         };
-        let spec = &new.as_value()["spec"];
+        let spec = &new["spec"];
         let kinds = self.registry.catalog().now();
         let (policy, namespace, name) = match (spec.get("paramRef"), spec.get("paramKind")) {
             (None, None) => return Ok(()),

@@ -37,7 +37,7 @@ impl KindStrategy for PodRequests {
 
 impl Scheme for PodRequests {
     fn set_defaults(&self, request: &mut Object) {
-        fill(ensure(request.fields_mut(), "spec"), "maxExpirationSeconds", 24 * HOUR);
+        fill(ensure(request.content_mut(), "spec"), "maxExpirationSeconds", 24 * HOUR);
     }
 
     fn field_selectors(&self) -> &'static [(&'static str, &'static str)] {
@@ -67,7 +67,7 @@ impl UpdateStrategy for PodRequests {
 
 impl Validation for PodRequests {
     fn validate_create(&self, request: &Object, causes: &mut Causes) {
-        let (spec, path) = (&request.as_value()["spec"], Path::root("spec"));
+        let (spec, path) = (&request["spec"], Path::root("spec"));
         check_signer(signer(request), causes);
         check_annotations(spec, &path, causes);
         for owner in ["pod", "serviceAccount", "node"] {
@@ -100,7 +100,7 @@ impl Validation for PodRequests {
     }
 
     fn validate_status_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
-        let (status, path) = (&after.as_value()["status"], Path::root("status"));
+        let (status, path) = (&after["status"], Path::root("status"));
         for (nth, one) in after.items("/status/conditions").iter().enumerate() {
             // With upstream's dot before the index.
             let path = path.child("conditions").child(&format!("[{nth}]"));
@@ -145,7 +145,7 @@ pub fn decision(request: &Object) -> Option<&Value> {
 
 /// A time field of the status, in Unix seconds.
 pub fn status_time(request: &Object, field: &str) -> Option<i64> {
-    time::parse(text(&request.as_value()["status"], field)).map(Timestamp::as_second)
+    time::parse(text(&request["status"], field)).map(Timestamp::as_second)
 }
 
 fn lifetime_max(request: &Object) -> i64 {
@@ -201,7 +201,7 @@ fn check_stub(der: &[u8], path: &Path, causes: &mut Causes) {
 }
 
 fn check_issued(request: &Object, path: &Path, causes: &mut Causes) {
-    let (status, field) = (&request.as_value()["status"], path.child("certificateChain"));
+    let (status, field) = (&request["status"], path.child("certificateChain"));
     let chain = text(status, "certificateChain");
     if chain.len() > CHAIN_MAX {
         return causes.too_long(&field, CHAIN_MAX);
@@ -304,7 +304,7 @@ const LAYOUT: Layout = Layout {
         column("UnverifiedUserAnnotations"),
     ],
     cells: |request, _| {
-        let (spec, mut cells) = (&request.as_value()["spec"], vec![name(request)]);
+        let (spec, mut cells) = (&request["spec"], vec![name(request)]);
         cells.extend(
             ["podName", "serviceAccountName", "nodeName", "signerName"]
                 .map(|field| Value::from(text(spec, field))),

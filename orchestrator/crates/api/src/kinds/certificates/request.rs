@@ -88,7 +88,7 @@ impl UpdateStrategy for SigningRequests {
 
     fn prepare_for_status_update(&self, before: &Object, after: &mut Object, now: Timestamp) {
         let now = Value::from(time::seconds(now));
-        for one in each(ensure(after.fields_mut(), "status"), "conditions") {
+        for one in each(ensure(after.content_mut(), "status"), "conditions") {
             let old = one.get("type").and_then(|kind| before.condition(kind.as_str()?));
             let old = old.filter(|old| old.get("status") == one.get("status"));
             for field in ["lastUpdateTime", "lastTransitionTime"] {
@@ -104,7 +104,7 @@ impl Validation for SigningRequests {
     }
 
     fn validate(&self, object: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
-        let (path, spec) = (Path::root("spec"), &object.as_value()["spec"]);
+        let (path, spec) = (Path::root("spec"), &object["spec"]);
         if let Err(why) = parse(object) {
             causes.invalid(&path.child("request"), text(spec, "request"), &why);
         }
@@ -131,7 +131,7 @@ impl Validation for SigningRequests {
 
     fn validate_approval(&self, before: &Object, after: &Object, causes: &mut Causes) {
         condition::check_types(after, causes);
-        for (path, one) in items(&after.as_value()["status"], "conditions", &Path::root("status")) {
+        for (path, one) in items(&after["status"], "conditions", &Path::root("status")) {
             let is_final = FINAL.contains(&text(one, "type"));
             let known: &[&str] = if is_final { &["True"] } else { &["False", "True", "Unknown"] };
             causes.one_of(&path.child("status"), text(one, "status"), known);

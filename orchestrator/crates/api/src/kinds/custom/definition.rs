@@ -46,7 +46,7 @@ impl KindStrategy for Definitions {
 
 impl Scheme for Definitions {
     fn set_defaults(&self, definition: &mut Object) {
-        let Some(spec) = inner(definition.fields_mut(), "spec") else { return };
+        let Some(spec) = inner(definition.content_mut(), "spec") else { return };
         let kind = spec.get("names").map_or("", |names| text(names, "kind")).to_owned();
         let names = ensure(spec, "names");
         if !kind.is_empty() {
@@ -225,7 +225,7 @@ fn check_schema(schema: &Value, path: &Path, causes: &mut Causes) {
 /// A version stays in the definition while objects may be stored in it.
 fn stored_versions(definition: &Object, causes: &mut Causes) {
     for (path, name) in
-        items(&definition.as_value()["status"], "storedVersions", &Path::root("status"))
+        items(&definition["status"], "storedVersions", &Path::root("status"))
     {
         let name = name.as_str().unwrap_or("");
         if !definition.items("/spec/versions").iter().any(|version| version["name"] == name) {

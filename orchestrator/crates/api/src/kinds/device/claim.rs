@@ -122,7 +122,7 @@ impl<'a> Requests<'a> {
 pub(super) fn check_status(before: &Object, after: &Object, causes: &mut Causes) {
     const ID: [&str; 4] = ["driver", "pool", "device", "shareID"];
     let (old, status, path) =
-        (&before.as_value()["status"], &after.as_value()["status"], &Path::root("status"));
+        (&before["status"], &after["status"], &Path::root("status"));
     for (item, user) in set(status, "reservedFor", 256, &["uid"], path, causes) {
         causes.require_fields(user, &["resource", "name", "uid"], &item);
         if after.is_deleting() && !list(&old["reservedFor"]).contains(user) {
@@ -156,7 +156,7 @@ pub(super) fn check_status(before: &Object, after: &Object, causes: &mut Causes)
         ),
         (None, Some(new)) => allocation(
             new,
-            &Requests::of(&after.as_value()["spec"]["devices"]),
+            &Requests::of(&after["spec"]["devices"]),
             &path.child("allocation"),
             causes,
         ),

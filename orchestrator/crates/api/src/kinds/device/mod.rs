@@ -52,7 +52,7 @@ impl KindStrategy for Devices {
 
 impl Scheme for Devices {
     fn set_defaults(&self, object: &mut Object) {
-        let spec = ensure(object.fields_mut(), "spec");
+        let spec = ensure(object.content_mut(), "spec");
         match self {
             Self::Claims => default_claim(spec),
             Self::ClaimTemplates => default_claim(ensure(spec, "spec")),
@@ -62,7 +62,7 @@ impl Scheme for Devices {
 
     fn set_time_defaults(&self, object: &mut Object, now: Timestamp) {
         let added = |taint: &mut Fields| fill(taint, "timeAdded", time::seconds(now));
-        let spec = ensure(object.fields_mut(), "spec");
+        let spec = ensure(object.content_mut(), "spec");
         inner(spec, "taint").into_iter().for_each(added);
         each(spec, "devices").flat_map(|device| each(device, "taints")).for_each(added);
     }
@@ -110,7 +110,7 @@ impl Validation for Devices {
     }
 
     fn validate(&self, object: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
-        let (spec, path) = (&object.as_value()["spec"], &Path::root("spec"));
+        let (spec, path) = (&object["spec"], &Path::root("spec"));
         match self {
             Self::Classes => {
                 common::selectors(spec, path, causes);
@@ -131,7 +131,7 @@ impl Validation for Devices {
     }
 
     fn validate_create(&self, object: &Object, causes: &mut Causes) {
-        let (spec, path) = (&object.as_value()["spec"], &Path::root("spec"));
+        let (spec, path) = (&object["spec"], &Path::root("spec"));
         match self {
             Self::Claims => claim::check(&spec["devices"], &path.child("devices"), causes),
             Self::ClaimTemplates => {
@@ -158,7 +158,7 @@ impl Validation for Devices {
     fn validate_status_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
         match self {
             Self::Claims => claim::check_status(before, after, causes),
-            _ => common::conditions(&after.as_value()["status"], &Path::root("status"), causes),
+            _ => common::conditions(&after["status"], &Path::root("status"), causes),
         }
     }
 }
@@ -232,7 +232,7 @@ const TAINT_RULES: Layout = Layout {
         column("Age"),
     ],
     cells: |rule, now| {
-        let field = |name| text(&rule.as_value()["spec"]["taint"], name);
+        let field = |name| text(&rule["spec"]["taint"], name);
         let added = time::parse(field("timeAdded")).map(|since| time::age(since, now));
         vec![
             name(rule),

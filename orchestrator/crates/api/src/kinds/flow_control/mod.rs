@@ -36,7 +36,7 @@ impl KindStrategy for FlowSchemas {
 
 impl Scheme for FlowSchemas {
     fn set_defaults(&self, schema: &mut Object) {
-        fill_zero(ensure(schema.fields_mut(), "spec"), "matchingPrecedence", 1000);
+        fill_zero(ensure(schema.content_mut(), "spec"), "matchingPrecedence", 1000);
     }
 }
 
@@ -48,7 +48,7 @@ impl UpdateStrategy for FlowSchemas {
 
 impl Validation for FlowSchemas {
     fn validate(&self, schema: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
-        let (path, spec) = (Path::root("spec"), &schema.as_value()["spec"]);
+        let (path, spec) = (Path::root("spec"), &schema["spec"]);
         number(spec, "matchingPrecedence", &path, causes, |own| match own {
             ..=0 => Some("must be a positive value"),
             1 if schema.name() != EXEMPT => {
@@ -88,7 +88,7 @@ impl_defaults!(FlowSchemas: CreateStrategy, DeleteStrategy, Allocation);
 
 /// Validates that a mandatory object has its default spec.
 fn fixed_spec(object: &Object, defaults: &Specs, causes: &mut Causes) {
-    let (name, spec) = (object.name(), &object.as_value()["spec"]);
+    let (name, spec) = (object.name(), &object["spec"]);
     if defaults.iter().any(|(known, fixed)| *known == name && fixed != spec) {
         let why = format!("spec of '{name}' must equal the fixed value");
         causes.invalid(&Path::root("spec"), spec.clone(), &why);
@@ -246,7 +246,7 @@ impl KindStrategy for PriorityLevels {
 impl Scheme for PriorityLevels {
     fn set_defaults(&self, level: &mut Object) {
         for (field, shares) in [(EXEMPT, 0), ("limited", 30)] {
-            let Some(own) = inner(ensure(level.fields_mut(), "spec"), field) else { continue };
+            let Some(own) = inner(ensure(level.content_mut(), "spec"), field) else { continue };
             fill(own, "nominalConcurrencyShares", shares);
             fill(own, "lendablePercent", 0);
             if let Some(queuing) = inner(own, "limitResponse").and_then(|own| inner(own, "queuing"))
@@ -267,7 +267,7 @@ impl UpdateStrategy for PriorityLevels {
 
 impl Validation for PriorityLevels {
     fn validate(&self, level: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
-        let (path, spec) = (Path::root("spec"), &level.as_value()["spec"]);
+        let (path, spec) = (Path::root("spec"), &level["spec"]);
         let kind = text(spec, "type");
         if (level.name() == EXEMPT) != (kind == "Exempt") {
             causes.invalid(

@@ -38,7 +38,7 @@ impl KindStrategy for HorizontalPodAutoscalers {
 
 impl Scheme for HorizontalPodAutoscalers {
     fn set_defaults(&self, autoscaler: &mut Object) {
-        let Some(spec) = inner(autoscaler.fields_mut(), "spec") else { return };
+        let Some(spec) = inner(autoscaler.content_mut(), "spec") else { return };
         fill(spec, "minReplicas", 1);
         if spec.get("metrics").and_then(Value::as_array).is_none_or(Vec::is_empty) {
             spec.insert("metrics".into(), json!([cpu_utilization_metric(DEFAULT_CPU_UTILIZATION)]));
@@ -122,7 +122,7 @@ impl Scheme for HorizontalPodAutoscalersV1 {
     }
 
     fn set_defaults(&self, autoscaler: &mut Object) {
-        if let Some(spec) = inner(autoscaler.fields_mut(), "spec") {
+        if let Some(spec) = inner(autoscaler.content_mut(), "spec") {
             fill(spec, "minReplicas", 1);
         }
     }

@@ -49,7 +49,7 @@ impl Scheme for Jobs {
         if let Some(labels) = labels.filter(|_| selects && job.labels().next().is_none()) {
             job.set("/metadata/labels", labels);
         }
-        if let Some(spec) = crate::defaults::inner(job.fields_mut(), "spec") {
+        if let Some(spec) = crate::defaults::inner(job.content_mut(), "spec") {
             spec::apply(spec);
             crate::defaults::fill(spec, "manualSelector", false);
         }
@@ -131,7 +131,7 @@ impl Validation for Jobs {
     }
 
     fn spec_warnings(&self, object: &Object) -> Vec<String> {
-        let many = job_warnings(&object.as_value()["spec"], "spec");
+        let many = job_warnings(&object["spec"], "spec");
         many.into_iter().chain(pod::warnings(object, "/spec/template")).collect()
     }
 }

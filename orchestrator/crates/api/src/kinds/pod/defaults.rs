@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::defaults::{Fields, each, ensure, fill, fill_zero, inner};
 use crate::kinds::{persistent_volume_claim, volume_source};
-use crate::object::Object;
+use crate::object::{Object, Part};
 use crate::quantity;
 
 /// Mode of files in volumes made from objects: 0644.
@@ -14,10 +14,10 @@ const TOKEN_LIFE_S: i64 = 3600;
 
 /// Sets the defaults of a pod.
 pub(super) fn apply(pod: &mut Object) {
-    if let Some(spec) = inner(pod.fields_mut(), "spec") {
+    if let Some(spec) = pod.undefaulted(Part::Spec) {
         apply_pod_spec(spec);
     }
-    if let Some(status) = inner(pod.fields_mut(), "status") {
+    if let Some(status) = pod.undefaulted(Part::Status) {
         addresses(status);
     }
 }

@@ -8,7 +8,7 @@ use super::validate::annotations::{APPARMOR, profile};
 use super::validate::{PREFERRED, REQUIRED, overcommits};
 use crate::defaults::{Fields, each, ensure, fill, inner};
 use crate::kinds::usage;
-use crate::object::Object;
+use crate::object::{Object, Part};
 use crate::resources::{PodResources, Resources};
 use crate::validate::error::{list, text};
 use crate::validate::names;
@@ -25,8 +25,13 @@ pub(super) fn create(pod: &mut Object) {
             "lastTransitionTime": pod.get("/metadata/creationTimestamp"),
         }));
     }
-    let metadata = pod.remove("/metadata").unwrap_or_default();
-    let spec = ensure(pod.fields_mut(), "spec");
+    let mut spec = std::mem::take(ensure(pod.content_mut(), "spec"));
+    apply_metadata(&mut spec, &pod["metadata"]);
+    pod.set("/spec", spec);
+}
+
+/// Puts into a spec what follows from the pod's labels and annotations.
+fn apply_metadata(spec: &mut Fields, metadata: &Value) {
     let merge = |term: &mut Fields| merge_label_keys(term, &metadata["labels"]);
     each(spec, "topologySpreadConstraints").for_each(merge);
     for kind in ["podAffinity", "podAntiAffinity"] {
@@ -37,7 +42,6 @@ pub(super) fn create(pod: &mut Object) {
         each(terms, PREFERRED).filter_map(|term| inner(term, "podAffinityTerm")).for_each(merge);
     }
     apparmor_fields(spec, &metadata["annotations"]);
-    pod.set("/metadata", metadata);
 }
 
 /// Adds the pod's values of `matchLabelKeys` and `mismatchLabelKeys` to the selector of a term.
@@ -87,7 +91,7 @@ fn pod_level_resources(pod: &mut Object) {
         all.of_containers(|own| own.requests.clone()),
         all.of_containers(|own| own.limits.clone()),
     );
-    let own = ensure(ensure(pod.fields_mut(), "spec"), "resources");
+    let own = ensure(ensure(pod.content_mut(), "spec"), "resources");
     let named: BTreeSet<&String> = requested.keys().chain(all.resources.limits.keys()).collect();
     for name in named.into_iter().filter(|name| Resources::counts_for_the_pod(name)) {
         let (mut request, mut limit) =
@@ -116,11 +120,15 @@ fn pod_level_resources(pod: &mut Object) {
 
 /// Keeps the status fields that an older client may not know of.
 pub(super) fn status(before: &Object, after: &mut Object) {
-    let status = ensure(after.fields_mut(), "status");
+    after.unshare(Part::Status);
+    after.edit_shallow(|after| after.as_object_mut().map(|all| keep(before, ensure(all, "status"))));
+}
+
+fn keep(before: &Object, status: &mut Fields) {
     for field in
         ["qosClass", "observedGeneration", "resourceClaimStatuses", "extendedResourceClaimStatus"]
     {
-        if let Some(old) = before.as_value()["status"].get(field) {
+        if let Some(old) = before["status"].get(field) {
             fill(status, field, old.clone());
         }
     }

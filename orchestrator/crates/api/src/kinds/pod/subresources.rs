@@ -76,7 +76,7 @@ fn check_resize(before: &Object, after: &Object, causes: &mut Causes) {
     if PodResources::of(after).qos_class() != class {
         causes.invalid(&spec, class.text(), "Pod QOS Class may not change as a result of resizing");
     }
-    let (old, new) = (&before.as_value()["spec"], &after.as_value()["spec"]);
+    let (old, new) = (&before["spec"], &after["spec"]);
     check_removals(old, new, "pod-level resource", &spec, causes);
     if changes_other_resources(old, new) {
         causes.forbidden(&spec, "only cpu and memory resources are mutable at pod-level");

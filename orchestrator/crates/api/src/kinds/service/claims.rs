@@ -120,7 +120,7 @@ pub(super) fn complete(service: &mut Object) {
     {
         service.set("/spec/clusterIPs", json!([value]));
         let is_headless_selectorless = is_headless_selectorless(service);
-        let spec = ensure(service.fields_mut(), "spec");
+        let spec = ensure(service.content_mut(), "spec");
         fill(
             spec,
             "ipFamilyPolicy",
@@ -214,7 +214,7 @@ fn keep_node_ports(current: &Object, desired: &mut Object) {
         .iter()
         .filter_map(|port| Some((text(port, "name"), node_port(port)?)))
         .collect();
-    for port in each(ensure(desired.fields_mut(), "spec"), "ports") {
+    for port in each(ensure(desired.content_mut(), "spec"), "ports") {
         let before = old.get(port.get("name").and_then(Value::as_str).unwrap_or(""));
         if drops {
             port.remove("nodePort");

@@ -9,7 +9,7 @@ use crate::object::Object;
 const AFFINITY_S: i64 = 10_800;
 
 pub(super) fn apply(service: &mut Object) {
-    let Some(spec) = inner(service.fields_mut(), "spec") else { return };
+    let Some(spec) = inner(service.content_mut(), "spec") else { return };
     fill(spec, "type", "ClusterIP");
     fill(spec, "sessionAffinity", "None");
     if spec["sessionAffinity"] == "None" {
@@ -35,7 +35,7 @@ pub(super) fn apply(service: &mut Object) {
     if kind != "ExternalName" {
         fill_unset(spec, "internalTrafficPolicy", "Cluster");
     }
-    if let Some(balancer) = inner(service.fields_mut(), "status")
+    if let Some(balancer) = inner(service.content_mut(), "status")
         .and_then(|status| inner(status, "loadBalancer"))
         .filter(|_| kind == "LoadBalancer")
     {

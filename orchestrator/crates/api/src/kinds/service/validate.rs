@@ -60,7 +60,7 @@ pub(super) fn check(object: &Object, limits: Limits, causes: &mut Causes) {
 }
 
 fn traffic(service: &Object, path: &Path, limits: Limits, causes: &mut Causes) {
-    let spec = &service.as_value()["spec"];
+    let spec = &service["spec"];
     if is_external(service) {
         causes.supported_field(spec, "externalTrafficPolicy", path, &["Cluster", "Local"]);
     } else if spec.get("externalTrafficPolicy").is_some() {
@@ -92,7 +92,7 @@ fn traffic(service: &Object, path: &Path, limits: Limits, causes: &mut Causes) {
 
 fn load_balancer(service: &Object, path: &Path, causes: &mut Causes) {
     const WHY: &str = "may only be used when `type` is 'LoadBalancer'";
-    let spec = &service.as_value()["spec"];
+    let spec = &service["spec"];
     if is_load_balancer(service) {
         causes.format_if_set(spec, "loadBalancerClass", path, names::qualified_name);
     } else {
@@ -201,7 +201,7 @@ fn addresses(spec: &Value, path: &Path, causes: &mut Causes) {
 
 /// Rejects what a single-stack IPv4 cluster cannot allocate.
 fn families(service: &Object, path: &Path, limits: Limits, causes: &mut Causes) {
-    let spec = &service.as_value()["spec"];
+    let spec = &service["spec"];
     let (all, field) = (cluster_ips(spec), path.child("clusterIPs"));
     let is_single = spec
         .get("ipFamilyPolicy")
@@ -300,7 +300,7 @@ fn node_port(owner: &Value, field: &str, path: &Path, limits: Limits, causes: &m
 /// Validates an update.
 pub(super) fn check_change(before: &Object, after: &Object, causes: &mut Causes) {
     let (was, spec, path) =
-        (&before.as_value()["spec"], &after.as_value()["spec"], Path::root("spec"));
+        (&before["spec"], &after["spec"], Path::root("spec"));
     let changed = |field: &str| !was[field].is_null() && was[field] != spec[field];
     if is_load_balancer(before)
         && is_load_balancer(after)
@@ -328,7 +328,7 @@ pub(super) fn check_change(before: &Object, after: &Object, causes: &mut Causes)
 
 pub(super) fn check_status(service: &Object, causes: &mut Causes) {
     let (status, path) =
-        (&service.as_value()["status"]["loadBalancer"], Path::root("status.loadBalancer"));
+        (&service["status"]["loadBalancer"], Path::root("status.loadBalancer"));
     if !is_load_balancer(service) && !list(&status["ingress"]).is_empty() {
         let why = "may only be used when `spec.type` is 'LoadBalancer'";
         return causes.forbidden(&path.child("ingress"), why);

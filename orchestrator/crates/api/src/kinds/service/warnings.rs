@@ -6,7 +6,7 @@ use crate::validate::error::{Path, strings, text};
 use crate::validate::ip;
 
 pub(super) fn of(service: &Object) -> Vec<String> {
-    let (spec, path) = (&service.as_value()["spec"], Path::root("spec"));
+    let (spec, path) = (&service["spec"], Path::root("spec"));
     let has = |field: &str| spec.get(field).is_some();
     let (headless, alias) = (spec["clusterIP"] == "None", spec["type"] == "ExternalName");
     let hints =

@@ -27,21 +27,21 @@ pub(in super::super) fn profile(annotation: &str) -> Option<Value> {
     })
 }
 
-/// `pod` is a pod or a template, `path` that of its annotations.
-pub(super) fn check(pod: &Value, path: &Path, causes: &mut Causes) {
-    if pod["metadata"].get("annotations").is_none() {
+/// Checks a pod or a template. `path` is that of its annotations.
+pub(super) fn check(metadata: &Value, spec: &Value, path: &Path, causes: &mut Causes) {
+    if metadata.get("annotations").is_none() {
         return;
     }
     let containers: BTreeSet<&str> =
-        all_containers(&pod["spec"], path).map(|(_, one)| text(one, "name")).collect();
-    for (key, value) in entries(&pod["metadata"], "annotations") {
+        all_containers(spec, path).map(|(_, one)| text(one, "name")).collect();
+    for (key, value) in entries(metadata, "annotations") {
         let value = value.as_str().unwrap_or("");
         if key == MIRROR {
-            if text(&pod["spec"], "nodeName").is_empty() {
+            if text(spec, "nodeName").is_empty() {
                 let why = "must set spec.nodeName if mirror pod annotation is set";
                 causes.invalid(&path.key(key), value, why);
             }
-            if !list(&pod["spec"]["resourceClaims"]).is_empty() {
+            if !list(&spec["resourceClaims"]).is_empty() {
                 causes.forbidden(&Path::root("[]"), "static pods do not support resource claims");
             }
         } else if key == DELETION_COST {
@@ -71,8 +71,8 @@ pub(super) fn check(pod: &Value, path: &Path, causes: &mut Causes) {
 }
 
 /// Where both an annotation and a field name a profile, they agree. `path` is that of the spec.
-pub(super) fn match_fields(pod: &Value, path: &Path, causes: &mut Causes) {
-    let (Some(annotations), spec) = (pod["metadata"].get("annotations"), &pod["spec"]) else {
+pub(super) fn match_fields(metadata: &Value, spec: &Value, path: &Path, causes: &mut Causes) {
+    let Some(annotations) = metadata.get("annotations") else {
         return;
     };
     let mut compare = |key: &str, owner: &Value, field: &str, path: &Path| {

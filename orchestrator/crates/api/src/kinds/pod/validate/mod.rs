@@ -38,8 +38,8 @@ const GRACE_S: i64 = 30;
 /// Validates a pod.
 pub(super) fn check(pod: &Object, causes: &mut Causes) {
     let path = Path::root("spec");
-    let spec = &pod.as_value()["spec"];
-    annotations::check(pod.as_value(), &Path::root("metadata.annotations"), causes);
+    let spec = &pod["spec"];
+    annotations::check(&pod["metadata"], &pod["spec"], &Path::root("metadata.annotations"), causes);
     check_spec(spec, pod.name(), &path, causes);
     for (path, container) in all_containers(spec, &path) {
         let image = text(container, "image");
@@ -62,10 +62,10 @@ pub(super) fn check(pod: &Object, causes: &mut Causes) {
 pub(in super::super) fn check_template(template: &Value, path: &Path, causes: &mut Causes) {
     meta::labels(&template["metadata"], "labels", path, causes);
     meta::annotations(&template["metadata"], path, causes);
-    annotations::check(template, &path.child("annotations"), causes);
+    annotations::check(&template["metadata"], &template["spec"], &path.child("annotations"), causes);
     let (spec, path) = (&template["spec"], &path.child("spec"));
     check_spec(spec, "", path, causes);
-    annotations::match_fields(template, path, causes);
+    annotations::match_fields(&template["metadata"], &template["spec"], path, causes);
     causes.forbid_fields(
         spec,
         &["ephemeralContainers"],
@@ -87,7 +87,7 @@ pub(super) fn all_containers<'a>(
 
 /// The further checks that apply only on create.
 pub(super) fn check_new(pod: &Object, causes: &mut Causes) {
-    annotations::match_fields(pod.as_value(), &Path::root("spec"), causes);
+    annotations::match_fields(&pod["metadata"], &pod["spec"], &Path::root("spec"), causes);
     if !pod.items("/spec/ephemeralContainers").is_empty() {
         causes.forbidden(&Path::root("spec.ephemeralContainers"), "cannot be set on create");
     }

@@ -1,5 +1,6 @@
 //! Validation of a pod's status and its transitions.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
@@ -13,8 +14,9 @@ const NOT_NEGATIVE: &str = "must be a non-negative integer";
 
 pub(in super::super) fn check(before: &Object, after: &Object, causes: &mut Causes) {
     annotations::check_change(before, after, causes);
-    let (old, status, spec) =
-        (&before.as_value()["status"], &after.as_value()["status"], &after.as_value()["spec"]);
+    let (old, status) = (&before["status"], &after["status"]);
+    // Most updates never read the spec, which then is not parsed.
+    let spec = || &after["spec"];
     let path = &Path::root("status");
     for (path, condition) in items(status, "conditions", path) {
         causes.at_least(condition, "observedGeneration", &path, 0, NOT_NEGATIVE);
@@ -23,19 +25,21 @@ pub(in super::super) fn check(before: &Object, after: &Object, causes: &mut Caus
     }
     if status["nominatedNodeName"] != old["nominatedNodeName"] {
         causes.optional_name(status, "nominatedNodeName", path, names::dns_subdomain);
-        if spec.get("nodeName").is_some() {
+        if spec().get("nodeName").is_some() {
             let why = "may not be set on pods that are already bound to a node";
             causes.forbid_fields(status, &["nominatedNodeName"], path, why);
         }
     }
     causes.at_least(status, "observedGeneration", path, 0, NOT_NEGATIVE);
     causes.unchanged(before, after, "/status/qosClass");
-    let containers: BTreeMap<&str, &Value> =
-        all_containers(spec, path).map(|(_, one)| (text(one, "name"), one)).collect();
+    let containers = LazyCell::new(|| -> BTreeMap<&str, &Value> {
+        all_containers(spec(), path).map(|(_, one)| (text(one, "name"), one)).collect()
+    });
     let spec_of = |status: &Value| containers.get(text(status, "name")).copied();
-    let mut rules =
-        containers.values().flat_map(|container| list(&container["restartPolicyRules"]));
-    let all_restart = rules.any(|rule| rule["action"] == "RestartAllContainers");
+    let all_restart = LazyCell::new(|| {
+        let mut rules = containers.values().flat_map(|one| list(&one["restartPolicyRules"]));
+        rules.any(|rule| rule["action"] == "RestartAllContainers")
+    });
     for field in ["containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses"] {
         let alive = list(&status[field])
             .iter()
@@ -45,9 +49,9 @@ pub(in super::super) fn check(before: &Object, after: &Object, causes: &mut Caus
             items(old, field, path).filter(|(_, was)| alive.contains(text(was, "name")))
         {
             let Some(end) = was["state"].get("terminated") else { continue };
-            let restarts = all_restart
+            let restarts = *all_restart
                 || spec_of(was)
-                    .is_some_and(|container| restarts(container, spec, &end["exitCode"]));
+                    .is_some_and(|container| restarts(container, spec(), &end["exitCode"]));
             if !restarts || field.starts_with("ephemeral") {
                 causes.forbidden(
                     &path.child("state"),
@@ -62,7 +66,9 @@ pub(in super::super) fn check(before: &Object, after: &Object, causes: &mut Caus
             }
         }
     }
-    claims(status, spec, path, causes);
+    if status.get("resourceClaimStatuses").is_some() {
+claims(status, spec(), path, causes);
+}
     if let Some(claim) = status.get("extendedResourceClaimStatus") {
         extended_claim(claim, &containers, &path.child("extendedResourceClaimStatus"), causes);
     }

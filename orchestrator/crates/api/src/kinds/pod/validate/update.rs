@@ -19,6 +19,9 @@ const UPDATE_TEXT: &str = "pod updates may not change fields other than \
 /// Validates an update.
 pub(in super::super) fn check_change(before: &Object, after: &Object, causes: &mut Causes) {
     super::annotations::check_change(before, after, causes);
+    if before.same_at(after, "/spec") {
+        return;
+    }
     let (Some(old), Some(new)) = (before.get("/spec"), after.get("/spec")) else { return };
     let mut rest = new.clone();
     for list in ["containers", "initContainers"] {

@@ -8,12 +8,20 @@
 //! `metadata.resourceVersion` is not part of what is stored. It *is* the store's revision of the
 //! last write, put in when an object is read and taken out before it is written.
 
+mod shared;
+#[cfg(test)]
+mod sharing_tests;
+mod stored;
+
 use std::borrow::Cow;
 
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
+pub use self::shared::Part;
+use self::shared::Shared;
+pub use self::stored::Stored;
 use super::kind::Kind;
 use super::time;
 
@@ -70,13 +78,23 @@ pub struct OwnerReference<'a> {
 }
 
 /// A Kubernetes object: always a JSON object.
-#[derive(Debug, Clone, PartialEq)]
-pub struct Object(Value);
+#[derive(Clone)]
+pub struct Object {
+    tree: Value,
+    shared: Option<Box<Shared>>,
+}
+
+impl std::fmt::Debug for Object {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_tuple("Object").field(self.as_value()).finish()
+    }
+}
 
 impl Object {
     /// An empty object of a kind.
     pub fn new(kind: &Kind, key: &Key) -> Self {
-        let mut object = Self(json!({"apiVersion": kind.api_version(), "kind": kind.kind}));
+        let tree = json!({"apiVersion": kind.api_version(), "kind": kind.kind});
+let mut object = Self { tree, shared: None };
         object.set("/metadata/name", key.name.as_str());
         if let Some(namespace) = &key.namespace {
             object.set("/metadata/namespace", namespace.as_str());
@@ -87,68 +105,71 @@ impl Object {
     /// Takes a JSON value that must be an object.
     #[inline]
     pub fn from_value(value: Value) -> Option<Self> {
-        value.is_object().then_some(Self(value))
+        value.is_object().then_some(Self { tree: value, shared: None })
     }
 
     /// The JSON.
     #[inline]
     pub fn as_value(&self) -> &Value {
-        &self.0
+        self.whole()
     }
 
     /// The JSON, to edit. It must stay an object.
     #[inline]
     pub fn as_value_mut(&mut self) -> &mut Value {
-        &mut self.0
+        self.tree_for("")
     }
 
     /// The JSON.
     #[inline]
-    pub fn into_value(self) -> Value {
-        self.0
+    pub fn into_value(mut self) -> Value {
+        self.as_value_mut().take()
     }
 
     /// The top-level fields.
     #[inline]
     pub fn fields(&self) -> &Map<String, Value> {
-        self.0.as_object().expect("an object is made from a JSON object only")
+        self.as_value().as_object().expect("an object is made from a JSON object only")
     }
 
     /// The top-level fields, to edit.
     #[inline]
     pub fn fields_mut(&mut self) -> &mut Map<String, Value> {
-        self.0.as_object_mut().expect("an object is made from a JSON object only")
+        self.as_value_mut().as_object_mut().expect("an object is made from a JSON object only")
     }
 
     /// A typed view for reading. Fields the type does not know are left out.
     pub fn typed<T: DeserializeOwned>(&self) -> Result<T, serde_json::Error> {
-        T::deserialize(&self.0)
+        T::deserialize(self.as_value())
     }
 
     // ---- any field, by JSON pointer ----
 
     /// The value at a JSON pointer such as `/spec/nodeName`.
     pub fn get(&self, pointer: &str) -> Option<&Value> {
-        // serde_json's own walk allocates twice for each step, and this is the hottest path there is.
-        if !pointer.starts_with('/') {
-            return self.0.pointer(pointer);
-        }
-        steps(pointer).try_fold(&self.0, |value, step| match value {
-            Value::Array(items) => items.get(step.parse::<usize>().ok()?),
-            other => other.get(&*step),
-        })
+        if self.is_shared() { self.get_shared(pointer) } else { find(&self.tree, pointer) }
+    }
+
+    /// The value at a JSON pointer, to edit.
+    #[doc(hidden)]
+    pub fn get_mut(&mut self, pointer: &str) -> Option<&mut Value> {
+        find_mut(self.tree_for(pointer), pointer)
     }
 
     /// The text at a JSON pointer.
-    #[inline]
     pub fn text(&self, pointer: &str) -> Option<&str> {
-        self.get(pointer)?.as_str()
+        match self.unparsed_field(pointer).filter(|json| !json.contains('\\')) {
+            Some(json) => json.strip_prefix('"')?.strip_suffix('"'),
+            None => self.get(pointer)?.as_str(),
+        }
     }
 
     /// The integer at a JSON pointer.
-    #[inline]
     pub fn int(&self, pointer: &str) -> Option<i64> {
-        self.get(pointer)?.as_i64()
+        match self.unparsed_field(pointer) {
+            Some(json) => json.parse().ok(),
+            None => self.get(pointer)?.as_i64(),
+        }
     }
 
     /// The boolean at a JSON pointer; absent is false.
@@ -166,17 +187,13 @@ impl Object {
     /// Sets the value at a JSON pointer and makes the objects on the way. Steps into lists must
     /// exist.
     pub fn set(&mut self, pointer: &str, value: impl Into<Value>) {
-        set(&mut self.0, pointer, value.into());
+        set(self.tree_for(pointer), pointer, value.into());
     }
 
     /// Removes and returns the value at a JSON pointer.
     pub fn remove(&mut self, pointer: &str) -> Option<Value> {
         let (parent, last) = pointer.rsplit_once('/')?;
-        let parent = steps(parent).try_fold(&mut self.0, |value, step| match value {
-            Value::Array(items) => items.get_mut(step.parse::<usize>().ok()?),
-            other => other.get_mut(&*step),
-        });
-        parent?.as_object_mut()?.remove(&*unescape(last))
+        find_mut(self.tree_for(pointer), parent)?.as_object_mut()?.remove(&*unescape(last))
     }
 
     /// Adds an item to the list at a JSON pointer, or removes it. An empty list is removed too.
@@ -196,14 +213,26 @@ impl Object {
     /// Appends to the list at a JSON pointer, unless the item is in it.
     pub fn add_item(&mut self, pointer: &str, item: &Value) {
         if !self.items(pointer).contains(item) {
-            self.set(pointer, [self.items(pointer), std::slice::from_ref(item)].concat());
+            match self.get_mut(pointer) {
+                Some(Value::Array(items)) => items.push(item.clone()),
+                _ => self.set(pointer, vec![item.clone()]),
+            }
         }
     }
 
     /// Copies a field from `source`, or removes it if `source` lacks it.
     pub fn copy(&mut self, source: &Self, pointer: &str) {
+        // Another kind has other defaults.
+        if let Some((part, "")) = Part::of(pointer)
+            && let Some(slot) = source.slot(part)
+            && self.kind() == source.kind()
+        {
+            return self.put_slot(part, slot.clone());
+        }
+        if self.same_at(source, pointer) {
+            return;
+        }
         match source.get(pointer) {
-            Some(value) if self.get(pointer) == Some(value) => {}
             Some(value) => self.set(pointer, value.clone()),
             None => drop(self.remove(pointer)),
         }
@@ -399,6 +428,24 @@ impl Object {
 /// Escapes one step of a JSON pointer, such as a label key with a slash.
 pub fn escape(step: &str) -> String {
     step.replace('~', "~0").replace('/', "~1")
+}
+
+/// `Value::pointer`, which allocates twice for each step.
+fn find<'a>(root: &'a Value, pointer: &str) -> Option<&'a Value> {
+    if !pointer.starts_with('/') {
+        return pointer.is_empty().then_some(root);
+    }
+    steps(pointer).try_fold(root, |value, step| match value {
+        Value::Array(items) => items.get(step.parse::<usize>().ok()?),
+        other => other.get(&*step),
+    })
+}
+
+fn find_mut<'a>(root: &'a mut Value, pointer: &str) -> Option<&'a mut Value> {
+    steps(pointer).try_fold(root, |value, step| match value {
+        Value::Array(items) => items.get_mut(step.parse::<usize>().ok()?),
+        other => other.get_mut(&*step),
+    })
 }
 
 /// The steps of a JSON pointer. They are so short that a plain loop is faster than `str::split`.
