@@ -1,8 +1,8 @@
 //! Reads stored JSON text without building a tree. *Pure.*
 //!
 //! The scanner knows only *canonical* JSON, as [`encode`](crate::codec::encode) writes it: no white
-//! space, sorted keys, and only the necessary escapes. On any other text it returns `None`, and the
-//! caller parses that with `serde_json`.
+//! space, sorted keys, and only the necessary escapes. On any other text a [strict](Scanner::strict)
+//! one returns `None`, and the caller parses that with `serde_json`.
 
 use std::borrow::Cow;
 
@@ -16,7 +16,7 @@ pub(crate) struct Scanner<'a> {
     text: &'a str,
     at: usize,
     depth: usize,
-    /// Whether the depth and the order of keys are checked.
+    /// Whether the depth, the order of keys and the inside of skipped values are checked.
     strict: bool,
 }
 
@@ -29,6 +29,7 @@ pub(crate) struct Literal<'a> {
 
 impl<'a> Literal<'a> {
     /// Its value, if it has no escapes. No name of a field has any.
+    #[inline]
     pub(crate) fn plain(self) -> Option<&'a str> {
         (!self.escaped).then(|| &self.quoted[1..self.quoted.len() - 1])
     }
@@ -47,6 +48,16 @@ impl<'a> Scanner<'a> {
         Self { text, at: 0, depth: 0, strict: false }
     }
 
+    /// A scanner of any text.
+    pub(crate) fn strict(text: &'a str) -> Self {
+        Self { strict: true, ..Self::new(text) }
+    }
+
+    /// The number of bytes read.
+    pub(crate) fn position(&self) -> usize {
+        self.at
+    }
+
     /// The first byte of the next value.
     pub(crate) fn peek(&self) -> Option<u8> {
         self.text.as_bytes().get(self.at).copied()
@@ -62,7 +73,7 @@ impl<'a> Scanner<'a> {
             let key = this.string()?;
             if this.strict
                 && let Some(name) = key.plain()
-                && previous.replace(name).is_some_and(|last: &str| last.bytes().ge(name.bytes()))
+                && previous.replace(name).is_some_and(|last: &str| last >= name)
             {
                 return None;
             }
@@ -78,20 +89,23 @@ impl<'a> Scanner<'a> {
 
     #[inline]
     pub(crate) fn string(&mut self) -> Option<Literal<'a>> {
-        let (start, mut escaped) = (self.at, false);
-        self.eat(b'"')?;
+        let (end, escaped) = string_end(self.text.as_bytes(), self.at)?;
+        let start = std::mem::replace(&mut self.at, end);
+        Some(Literal { quoted: &self.text[start..end], escaped })
+    }
+
+    /// Reads an object up to the value of one member; `None` if it has no such member.
+    pub(crate) fn enter(&mut self, name: &str) -> Option<()> {
+        self.eat(b'{')?;
         loop {
-            self.at += ordinary_bytes(self.rest());
-            self.at += match self.rest() {
-                [b'"', ..] => break,
-                [b'\\', b'"' | b'\\' | b'b' | b'f' | b'n' | b'r' | b't', ..] => 2,
-                [b'\\', b'u', b'0', b'0', b'0' | b'1', b'0'..=b'9' | b'a'..=b'f', ..] => 6,
-                _ => return None,
-            };
-            escaped = true;
+            let key = self.string()?;
+            self.eat(b':')?;
+            if key.plain() == Some(name) {
+                return Some(());
+            }
+            self.skip()?;
+            self.eat(b',')?;
         }
-        self.at += 1;
-        Some(Literal { quoted: &self.text[start..self.at], escaped })
     }
 
     /// Reads any value, and returns its text.
@@ -107,19 +121,12 @@ impl<'a> Scanner<'a> {
     }
 
     pub(crate) fn skip(&mut self) -> Option<()> {
-        self.at += match self.rest() {
-            [b'"', ..] => return self.string().map(drop),
-            [b'{', ..] => return self.object(|this, _| this.skip()),
-            [b'[', ..] => return self.array(Self::skip),
-            [b't', b'r', b'u', b'e', ..] | [b'n', b'u', b'l', b'l', ..] => 4,
-            [b'f', b'a', b'l', b's', b'e', ..] => 5,
-            rest => {
-                let is_numeric =
-                    |byte: &&u8| matches!(byte, b'0'..=b'9' | b'-' | b'+' | b'.' | b'e');
-                let length = rest.iter().take_while(is_numeric).count();
-                serde_json::from_slice::<Number>(&rest[..length]).ok()?;
-                length
-            }
+        let bytes = self.text.as_bytes();
+        self.at = match self.peek()? {
+            b'"' => string_end(bytes, self.at)?.0,
+            b'{' if !self.strict => bracket_end(bytes, self.at, b'{', b'}')?,
+            b'[' if !self.strict => bracket_end(bytes, self.at, b'[', b']')?,
+            _ => canonical_end(bytes, self.at, self.depth)?,
         };
         Some(())
     }
@@ -141,19 +148,123 @@ impl<'a> Scanner<'a> {
         self.eat(close)
     }
 
+    #[inline]
     fn eat(&mut self, byte: u8) -> Option<()> {
         (self.peek() == Some(byte)).then(|| self.at += 1)
     }
+}
 
-    fn rest(&self) -> &'a [u8] {
-        &self.text.as_bytes()[self.at..]
+/// The end of the value at `at`, if it is canonical.
+fn canonical_end(bytes: &[u8], mut at: usize, depth: usize) -> Option<usize> {
+    let close = match &bytes[at..] {
+        [b'{', ..] if depth < DEPTH_MAX => b'}',
+        [b'[', ..] if depth < DEPTH_MAX => b']',
+        [b'"', ..] => return Some(string_end(bytes, at)?.0),
+        [b't', b'r', b'u', b'e', ..] | [b'n', b'u', b'l', b'l', ..] => return Some(at + 4),
+        [b'f', b'a', b'l', b's', b'e', ..] => return Some(at + 5),
+        rest => return Some(at + number_length(rest)?),
+    };
+    at += 1;
+    if *bytes.get(at)? == close {
+        return Some(at + 1);
+    }
+    let mut previous: Option<&[u8]> = None;
+    loop {
+        if close == b'}' {
+            let (end, escaped) = string_end(bytes, at)?;
+            let name = &bytes[at + 1..end - 1];
+            let is_unsorted = !escaped && previous.replace(name).is_some_and(|last| last >= name);
+            if is_unsorted || *bytes.get(end)? != b':' {
+                return None;
+            }
+            at = end + 1;
+        }
+        at = canonical_end(bytes, at, depth + 1)?;
+        match *bytes.get(at)? {
+            b',' => at += 1,
+            other => return (other == close).then_some(at + 1),
+        }
     }
 }
 
-/// The number of bytes before the first quote, backslash or control character. Tests eight at once.
+fn number_length(bytes: &[u8]) -> Option<usize> {
+    let is_numeric = |byte: &&u8| matches!(byte, b'0'..=b'9' | b'-' | b'+' | b'.' | b'e');
+    let number = &bytes[..bytes.iter().take_while(is_numeric).count()];
+    let is_small_integer = matches!(number, [b'0'] | [b'1'..=b'9', ..])
+        && number.len() < 20
+        && number.iter().all(u8::is_ascii_digit);
+    (is_small_integer || serde_json::from_slice::<Number>(number).is_ok()).then_some(number.len())
+}
+
+/// The end of the string at `at`, and whether it has escapes.
+#[inline(always)]
+fn string_end(bytes: &[u8], at: usize) -> Option<(usize, bool)> {
+    if *bytes.get(at)? != b'"' {
+        return None;
+    }
+    let (mut at, mut escaped) = (at + 1, false);
+    loop {
+        at += ordinary_bytes(&bytes[at..]);
+        at += match &bytes[at..] {
+            [b'"', ..] => return Some((at + 1, escaped)),
+            [b'\\', b'"' | b'\\' | b'b' | b'f' | b'n' | b'r' | b't', ..] => 2,
+            [b'\\', b'u', b'0', b'0', b'0' | b'1', b'0'..=b'9' | b'a'..=b'f', ..] => 6,
+            _ => return None,
+        };
+        escaped = true;
+    }
+}
+
+/// The end of the object or array at `at` in valid JSON. Counts the brackets outside strings, in
+/// eight bytes at once if these have no backslash and too few brackets to close it.
+fn bracket_end(bytes: &[u8], at: usize, open: u8, close: u8) -> Option<usize> {
+    let (mut at, mut depth, mut in_string) = (at + 1, 1_u64, false);
+    loop {
+        while let Some(word) = bytes.get(at..)?.first_chunk::<8>() {
+            let word = u64::from_le_bytes(*word);
+            // A byte is in a string if the number of quotes up to it is odd.
+            let quoted = running_sums(marks(word, b'"') ^ u64::from(in_string)) & each(1);
+            let closed = running_sums(marks(word, close) & !quoted) >> 56;
+            if closed >= depth || marks(word, b'\\') != 0 {
+                break;
+            }
+            let opened = running_sums(marks(word, open) & !quoted) >> 56;
+            (at, depth, in_string) = (at + 8, depth + opened - closed, (quoted >> 56) == 1);
+        }
+        for _ in 0..8 {
+            let byte = *bytes.get(at)?;
+            at += if byte == b'\\' { 2 } else { 1 };
+            in_string ^= byte == b'"';
+            depth += u64::from(byte == open && !in_string);
+            depth -= u64::from(byte == close && !in_string);
+            if depth == 0 {
+                return Some(at);
+            }
+        }
+    }
+}
+
 #[inline]
+fn each(byte: u8) -> u64 {
+    u64::from(byte) * 0x0101_0101_0101_0101
+}
+
+/// 1 in the bytes of a word that equal `byte`, and 0 in the others.
+#[inline]
+fn marks(word: u64, byte: u8) -> u64 {
+    let difference = word ^ each(byte);
+    (!(((difference & each(0x7f)) + each(0x7f)) | difference) >> 7) & each(1)
+}
+
+/// In each byte, the number of [`marks`] in it and before it.
+#[inline]
+fn running_sums(marks: u64) -> u64 {
+    marks.wrapping_mul(each(1))
+}
+
+/// The number of bytes before the first quote, backslash or control character. Tests eight at once.
+#[inline(always)]
 fn ordinary_bytes(bytes: &[u8]) -> usize {
-    let each = |byte: u8| u64::from_ne_bytes([byte; 8]);
     // The lowest bit of the result lies in the first byte that is less than `limit`.
     let below = |word: u64, limit| word.wrapping_sub(each(limit)) & !word & each(0x80);
     let (words, tail) = bytes.as_chunks::<8>();
@@ -189,8 +300,13 @@ impl Projection {
 
     /// The object with only the kept fields; `None` unless the whole text is canonical.
     pub(crate) fn parse(&self, text: &str) -> Option<Object> {
-        let mut from = Scanner { strict: true, ..Scanner::new(text) };
+        let mut from = Scanner::strict(text);
         Object::from_value(self.read(&mut from).filter(|_| from.peek().is_none())?)
+    }
+
+    /// [`Self::parse`] of text that is known to be canonical.
+    pub(crate) fn parse_canonical(&self, text: &str) -> Option<Object> {
+        Object::from_value(self.read(&mut Scanner::new(text))?)
     }
 
     fn read(&self, from: &mut Scanner<'_>) -> Option<Value> {
@@ -242,6 +358,24 @@ mod tests {
         let [unsorted, twice] = [r#"{"b":1,"a":1}"#, r#"{"b":1,"b":1}"#];
         for text in [unsorted, twice, r#"{"b":"\ud800"}"#, "{ }", "{}{}", &nested(DEPTH_MAX)] {
             assert_eq!(parse(text), None, "{text}");
+            assert_eq!(parse(&format!("{{\"skipped\":{text}}}")), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_skipped_value_ends_at_its_own_bracket_at_any_alignment() {
+        for odd in ["", "}", "]]]]]]]]]", "{[", "\"}]", "\\", "\\\"\\\\", "¢ݻ#|"] {
+            for (before, after) in (0..17 * 17).map(|nth| (nth / 17, nth % 17)) {
+                let string = ["x".repeat(before), "x".repeat(after)].join(odd);
+                let object = json!({"a": {"b": string, "c": [[], {}]}, "d": {"e": {"f": string}}});
+                for value in [json!([string, [object]]).to_string(), object.to_string()] {
+                    for text in [value.clone(), format!("{value},{value}]}}")] {
+                        assert_eq!(Scanner::new(&text).raw(), Some(value.as_str()));
+                        assert_eq!(Scanner::strict(&text).raw(), Some(value.as_str()));
+                    }
+                    assert_eq!(Scanner::new(&value[..value.len() - 1]).raw(), None);
+                }
+            }
         }
     }
 }

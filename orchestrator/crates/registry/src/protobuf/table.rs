@@ -23,6 +23,11 @@ pub(super) const INLINE: &str = "+";
 /// The name of the fields of a union, such as "a schema or a boolean".
 pub(super) const VARIANT: &str = "|";
 
+/// The size of a [`Layout`]'s hash table, over twice the members of any message.
+const SLOTS: usize = 128;
+/// A slot that is the index of no member.
+const FREE: u8 = u8::MAX;
+
 pub(super) struct Table {
     messages: Vec<Message>,
     /// By `apiVersion` and `kind`.
@@ -81,11 +86,13 @@ pub(super) struct Layout {
     pub(super) members: Vec<Member>,
     /// The fields that Go always writes.
     pub(super) unset: Vec<Unset>,
+    /// Indexes of `members` by [`slot_of`] their names, with linear probing.
+    slots: [u8; SLOTS],
 }
 
 pub(super) struct Member {
-    /// The first byte of its name.
-    initial: u8,
+    /// That of `field`, which a lookup thus need not load.
+    name: &'static str,
     pub(super) field: &'static Field,
     /// The numbers of the inlined messages around it, from the outside in.
     pub(super) within: Vec<u32>,
@@ -168,7 +175,16 @@ impl Message {
             let mut members = self.members(&[]);
             members.sort_by_key(|member| member.field.name);
             let unset = members.iter().filter_map(|member| Unset::of(member.field)).collect();
-            Layout { members, unset }
+            assert!(members.len() < SLOTS, "a lookup ends at a free slot");
+            let mut slots = [FREE; SLOTS];
+            for (index, member) in (0..FREE).zip(&members) {
+                let mut slot = slot_of(member.name);
+                while slots[slot] != FREE {
+                    slot = (slot + 1) % SLOTS;
+                }
+                slots[slot] = index;
+            }
+            Layout { members, unset, slots }
         })
     }
 
@@ -177,7 +193,7 @@ impl Message {
             (VARIANT, _) => Vec::new(),
             (INLINE, Type::Message(id)) => id.get().members(&[within, &[field.number]].concat()),
             (name, _) => vec![Member {
-                initial: name.as_bytes()[0],
+                name,
                 field,
                 within: within.to_vec(),
                 disabled: go::disabled(self.name).contains(&name),
@@ -188,11 +204,26 @@ impl Message {
 }
 
 impl Layout {
-    pub(super) fn member(&self, name: &str) -> Option<&Member> {
-        let initial = *name.as_bytes().first()?;
-        let first = self.members.partition_point(|member| member.initial < initial);
-        self.members[first..].iter().find(|member| member.field.name == name)
+    pub(super) const fn empty() -> Self {
+        Self { members: Vec::new(), unset: Vec::new(), slots: [FREE; SLOTS] }
     }
+
+    pub(super) fn member(&self, name: &str) -> Option<&Member> {
+        let mut slot = slot_of(name);
+        loop {
+            let member = self.members.get(usize::from(self.slots[slot]))?;
+            if member.name == name {
+                return Some(member);
+            }
+            slot = (slot + 1) % SLOTS;
+        }
+    }
+}
+
+#[inline]
+fn slot_of(name: &str) -> usize {
+    let [first, .., last] = name.as_bytes() else { return 0 };
+    (usize::from(*first) * 31 + usize::from(*last) * 7 + name.len() * 11) % SLOTS
 }
 
 impl Type {
@@ -215,6 +246,22 @@ impl Type {
             "microtime" => Self::MicroTime,
             "json" => Self::Json,
             message => Self::Message(ids[message]),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_member_is_found_by_its_name() {
+        for layout in TABLE.messages.iter().map(Message::layout) {
+            for name in layout.members.iter().map(|member| member.field.name) {
+                assert_eq!(layout.member(name).map(|member| member.field.name), Some(name));
+                assert!(layout.member(&format!("{name}?")).is_none());
+            }
+            assert!(layout.member("").is_none());
         }
     }
 }
