@@ -6,11 +6,9 @@
 
 use std::sync::{Arc, LazyLock, OnceLock};
 
-use serde_json::Value;
-
 use super::cache::{Compressor, Memo, RecentEncodings, Text, indexed_value};
 use super::protobuf::{encode, transcode};
-use super::scan::Projection;
+use super::scan::{Projection, Scanner};
 use super::{codec, summary};
 use api::selector::Selectable;
 use api::{Kind, Object, Selector, kinds};
@@ -19,16 +17,13 @@ use store_client::Entry;
 /// What a cached object takes besides its text: labels, selectable fields, key and index entries.
 const OVERHEAD_BYTES: usize = 768;
 
-/// The fields that show whether a stored text can be served as it is.
-const CHECKED: [&str; 3] = ["/apiVersion", "/kind", "/metadata/resourceVersion"];
-static HEAD: LazyLock<Projection> = LazyLock::new(|| Projection::new(CHECKED));
-/// Those, and all that selectors read of any built-in kind.
+/// All that selectors read of any built-in kind.
 static SELECTABLE: LazyLock<Projection> = LazyLock::new(|| {
     let mut pointers = vec!["/metadata/name", "/metadata/namespace", "/metadata/labels"];
     for kind in kinds::built_in() {
         pointers.extend(kind.scheme().field_selectors().iter().map(|(_, pointer)| *pointer));
     }
-    Projection::new(CHECKED.into_iter().chain(pointers))
+    Projection::new(pointers)
 });
 static METADATA: LazyLock<Projection> = LazyLock::new(|| Projection::new(["/metadata"]));
 static SUMMARIZED: LazyLock<Projection> = LazyLock::new(|| Projection::new(summary::sources()));
@@ -88,7 +83,7 @@ pub struct Encoded {
 impl Encoded {
     /// A stored object for one reader; `None` if it has to be parsed.
     pub(super) fn stored(kind: &Kind, entry: &Entry) -> Option<Arc<Self>> {
-        let (text, _) = servable(kind, entry, &HEAD)?;
+        let text = servable(kind, entry)?;
         Some(Arc::new(Self::new(kind, Text::plain(text), entry.mod_revision)))
     }
 
@@ -101,22 +96,23 @@ impl Encoded {
     ) -> Option<Arc<Self>> {
         let revision = entry.mod_revision;
         let rewritten;
-        let (text, object) = match servable(kind, entry, &SELECTABLE) {
-            Some(found) => found,
+        let (text, selectable) = match servable(kind, entry) {
+            Some(text) => (text, OnceLock::new()),
             None => {
                 let mut object = codec::decode_or_skip(kind, &entry.key, &entry.value, revision)?;
                 object.set("/apiVersion", kind.api_version());
                 object.set("/kind", kind.kind.as_str());
                 rewritten = canonical(&object);
-                (rewritten.as_str(), object)
+                (rewritten.as_str(), OnceLock::from(Selectable::of(kind, &object)))
             }
         };
+        let indexed = indexed_value(kind, text);
         let text = compressor
             .and_then(|compressor| compressor.compress(text))
             .unwrap_or_else(|| Text::plain(text));
         Some(Arc::new(Self {
-            indexed: indexed_value(kind, &object).map(Box::from),
-            selectable: Selectable::of(kind, &object).into(),
+            indexed,
+            selectable,
             recent: Some(Arc::clone(recent)),
             ..Self::new(kind, text, revision)
         }))
@@ -151,11 +147,14 @@ impl Encoded {
     }
 
     pub(super) fn matches(&self, selector: &Selector) -> bool {
-        let extract = || match self.kind.scheme().custom_resource() {
+        selector.is_everything() || selector.selects(self.selectable())
+    }
+
+    fn selectable(&self) -> &Selectable {
+        self.selectable.get_or_init(|| match self.kind.scheme().custom_resource() {
             Some(_) => Selectable::of(&self.kind, &self.decode()),
             None => Selectable::of(&self.kind, &self.project(&SELECTABLE)),
-        };
-        selector.is_everything() || selector.selects(self.selectable.get_or_init(extract))
+        })
     }
 
     /// Appends its JSON, with or without `apiVersion` and `kind`.
@@ -194,7 +193,7 @@ impl Encoded {
     }
 
     fn project(&self, fields: &Projection) -> Object {
-        let mut object = fields.parse(&self.text.get()).expect("the text is canonical");
+        let mut object = fields.parse_canonical(&self.text.get()).expect("the text is canonical");
         object.set_resource_version(self.revision);
         object
     }
@@ -205,16 +204,30 @@ impl Encoded {
     }
 }
 
-/// The text of an entry and some of its fields, if it can be served without a conversion.
-fn servable<'a>(kind: &Kind, entry: &'a Entry, fields: &Projection) -> Option<(&'a str, Object)> {
+/// The text of an entry, if it can be served without a conversion.
+fn servable<'a>(kind: &Kind, entry: &'a Entry) -> Option<&'a str> {
     if kind.scheme().custom_resource().is_some() || kind.scheme().storage_kind().is_some() {
         return None;
     }
     let text = std::str::from_utf8(&entry.value).ok()?;
-    let object = fields.parse(text)?;
-    let metadata = object.get("/metadata").and_then(Value::as_object)?;
-    let is_of_kind = object.kind() == kind.kind && object.api_version() == kind.api_version();
-    (is_of_kind && !metadata.contains_key("resourceVersion")).then_some((text, object))
+    let mut from = Scanner::strict(text);
+    let (mut has_version, mut has_kind, mut has_metadata) = (false, false, false);
+    from.object(|from, key| {
+        match key.plain() {
+            Some("apiVersion") => has_version = from.string()?.plain()? == kind.api_version(),
+            Some("kind") => has_kind = from.string()?.plain()? == kind.kind,
+            Some("metadata") => {
+                has_metadata = true;
+                from.object(|from, key| match key.plain() {
+                    Some("resourceVersion") => None,
+                    _ => from.skip(),
+                })?;
+            }
+            _ => from.skip()?,
+        }
+        Some(())
+    })?;
+    (has_version && has_kind && has_metadata && from.peek().is_none()).then_some(text)
 }
 
 fn canonical(object: &Object) -> String {
@@ -225,6 +238,7 @@ fn canonical(object: &Object) -> String {
 pub(crate) mod tests {
     use rand::SeedableRng as _;
     use rand::rngs::StdRng;
+    use serde_json::Value;
 
     use super::*;
     use crate::key;
@@ -249,8 +263,8 @@ pub(crate) mod tests {
         assert_eq!(encoded.decode(), object);
         assert_eq!(encoded.summary().decode(), summary::of(&object));
         assert_eq!(item.clone().into_partial().get("/metadata"), object.get("/metadata"));
-        let selectable = Some(Selectable::of(kind, &object));
-        assert_eq!(format!("{:?}", encoded.selectable.get()), format!("{selectable:?}"));
+        let selectable = Selectable::of(kind, &object);
+        assert_eq!(format!("{:?}", encoded.selectable()), format!("{selectable:?}"));
         let read = |bare: &[u8]| {
             protobuf::decode(&encode::enveloped(&kind.api_version(), &kind.kind, bare))
         };

@@ -107,6 +107,8 @@ pub struct Listing {
     cache: Option<Arc<Cache>>,
     /// The index of the watch cache that has all selected objects.
     topic: Topic,
+    /// The topic [implies](Topic::implies) the selector.
+    selects_topic: bool,
     /// The list is for a client, so objects from the store need not be parsed.
     encoded: bool,
     /// Summaries stand for the objects, also before the selector.
@@ -146,6 +148,7 @@ impl Registry {
         if let Some(token) = &token {
             next.push_str(&token.start);
         }
+        let topic = Topic::of(kind, namespace, &options.selector);
         let mut listing = Listing {
             registry: self.clone(),
             kind: kind.clone(),
@@ -161,7 +164,8 @@ impl Registry {
             more: true,
             end: None,
             cache: None,
-            topic: Topic::of(kind, namespace, &options.selector),
+            selects_topic: topic.implies(kind, &options.selector),
+            topic,
             encoded: options.cached,
             summaries: false,
         };
@@ -220,7 +224,8 @@ impl Listing {
                 if self.more {
                     // Reads of the watch cache never wait, and a list may take hundreds.
                     tokio::task::yield_now().await;
-                    self.read().await?;
+                    // Boxed, or the future of every item would have its size.
+                    Box::pin(self.read()).await?;
                 } else {
                     self.end = Some(self.end_here(None, None));
                 }
@@ -248,6 +253,9 @@ impl Listing {
         self.next.extend_from_slice(key);
         self.next.push(0);
         let encoded = match found {
+            Fetched::Cached(_, one) if self.selects_topic && !self.summaries => {
+                return Some(Item::Encoded(one));
+            }
             Fetched::Cached(_, one) => one,
             Fetched::Stored(entry) => {
                 match self.encoded.then(|| Encoded::stored(&self.kind, &entry)) {

@@ -74,6 +74,8 @@ pub struct Watch {
     revision: i64,
     cache: Option<Arc<Cache>>,
     topic: Topic,
+    /// The topic [implies](Topic::implies) the selector.
+    selects_topic: bool,
 }
 
 /// Where a watch's next event comes from.
@@ -138,6 +140,7 @@ impl Registry {
             last_bookmark: None,
             revision: options.since.unwrap_or(0),
             cache: options.cached.then(|| self.cache(kind)).flatten(),
+            selects_topic: topic.implies(kind, &options.selector),
             options,
             topic,
         };
@@ -366,7 +369,8 @@ impl Watch {
         let Phase::Cached { subscription, prefix, waiting } = &mut self.phase else {
             unreachable!("only a cache is read as one")
         };
-        let seen = waiting.find_map(|change| change.to_event(prefix, &self.options.selector));
+        let selector = (!self.selects_topic).then_some(&self.options.selector);
+        let seen = waiting.find_map(|change| change.to_event(prefix, &self.topic, selector));
         if seen.is_some() {
             return Ok(seen);
         }

@@ -4,9 +4,8 @@
 //! them. The changes of each watched [`Topic`] are also kept apart, so that a watcher reads no
 //! others, and does not fall out of the history while only others happen.
 
-use std::borrow::Borrow;
-use std::collections::btree_map::Range;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::btree_map::{Entry, Range};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
 
@@ -19,6 +18,7 @@ use api::limits::HISTORY_BYTES_MAX;
 use store_client::prefix_end;
 
 type Objects = BTreeMap<Bytes, Arc<Encoded>>;
+type Changes<'a> = std::collections::vec_deque::Iter<'a, Arc<Change>>;
 /// Entries of a map, in the order of their keys.
 type Entries<'a, T> = Box<dyn Iterator<Item = (&'a Bytes, &'a T)> + 'a>;
 
@@ -43,12 +43,21 @@ impl Change {
         Self { revision, key, old, new, last: OnceLock::new() }
     }
 
-    /// The event, if any, for a watcher of this prefix with this selector.
-    pub(crate) fn to_event(&self, prefix: &str, selector: &Selector) -> Option<Event<Item>> {
+    /// The event, if any, for a watcher of this prefix and topic. Its selector is left out if the
+    /// topic [implies](Topic::implies) it.
+    pub(crate) fn to_event(
+        &self,
+        prefix: &str,
+        topic: &Topic,
+        selector: Option<&Selector>,
+    ) -> Option<Event<Item>> {
         if !self.key.starts_with(prefix.as_bytes()) {
             return None;
         }
-        let selected = |encoded: &&Arc<Encoded>| encoded.matches(selector);
+        let selected = |encoded: &&Arc<Encoded>| match selector {
+            Some(selector) => encoded.matches(selector),
+            None => belongs(&self.key, encoded, topic),
+        };
         let item = |encoded: &Arc<Encoded>| Item::Encoded(Arc::clone(encoded));
         match (self.old.as_ref().filter(selected), self.new.as_ref().filter(selected)) {
             (None, None) => None,
@@ -126,9 +135,20 @@ struct History {
 }
 
 impl History {
-    fn since(&self, revision: i64) -> Option<impl Iterator<Item = &Arc<Change>>> {
-        let first = self.changes.partition_point(|change| change.revision <= revision);
+    fn since(&self, revision: i64) -> Option<Changes<'_>> {
+        let is_seen = |change: &Arc<Change>| change.revision <= revision;
+        // Most watchers are at the end, and each step of a search loads an old change.
+        let first = match self.changes.iter().rev().take(3).position(is_seen) {
+            Some(unseen) => self.changes.len() - unseen,
+            None => self.changes.partition_point(is_seen),
+        };
         (self.oldest <= revision).then(|| self.changes.range(first..))
+    }
+
+    /// Drops the first change, and returns whether it was the last.
+    fn pop_empties(&mut self) -> bool {
+        self.changes.pop_front();
+        self.changes.is_empty()
     }
 
     /// Drops the first change, if `is_due` says so.
@@ -143,7 +163,7 @@ impl History {
 pub(crate) struct State {
     objects: Objects,
     /// The objects by their [indexed value](super::indexed_value).
-    by_field: BTreeMap<Box<str>, Objects>,
+    by_field: HashMap<Box<str>, Objects>,
     object_bytes: usize,
     /// All changes up to `revision`.
     history: History,
@@ -151,29 +171,36 @@ pub(crate) struct State {
     /// `history` by key, so that a page of a list undoes only the changes of its own keys.
     by_key: BTreeMap<Bytes, History>,
     /// `history` by indexed value, so that a node's list or new watch reads only its own changes.
-    by_value: BTreeMap<Box<str>, History>,
+    by_value: HashMap<Box<str>, History>,
     /// A change has left `history`, which therefore takes no earlier ones.
     has_dropped: bool,
     /// The parts of `history` that belong to watched topics.
-    topics: BTreeMap<Topic, History>,
+    topics: HashMap<Topic, History>,
     revision: i64,
 }
 
 impl State {
     /// Adds an object of the first list.
     pub(super) fn load(&mut self, key: Bytes, object: Arc<Encoded>) {
-        self.object_bytes += object.bytes();
-        if let Some(value) = &object.indexed {
-            let alike = self.by_field.entry(value.clone()).or_default();
-            alike.insert(key.clone(), Arc::clone(&object));
-        }
-        self.objects.insert(key, object);
+        self.replace(&key, Some(&object));
     }
 
-    fn unload(&mut self, key: &Bytes) -> Option<Arc<Encoded>> {
-        let object = self.objects.remove(key)?;
-        self.object_bytes -= object.bytes();
-        if let Some(value) = &object.indexed
+    /// Puts or removes an object, and returns the previous one.
+    fn replace(&mut self, key: &Bytes, new: Option<&Arc<Encoded>>) -> Option<Arc<Encoded>> {
+        let old = match new {
+            Some(new) => {
+                self.object_bytes += new.bytes();
+                if let Some(value) = &new.indexed {
+                    let alike = self.by_field.entry(value.clone()).or_default();
+                    alike.insert(key.clone(), Arc::clone(new));
+                }
+                self.objects.insert(key.clone(), Arc::clone(new))?
+            }
+            None => self.objects.remove(key)?,
+        };
+        self.object_bytes -= old.bytes();
+        if let Some(value) = &old.indexed
+            && new.is_none_or(|new| new.indexed != old.indexed)
             && let Some(alike) = self.by_field.get_mut(value)
         {
             alike.remove(key);
@@ -181,7 +208,7 @@ impl State {
                 self.by_field.remove(value);
             }
         }
-        Some(object)
+        Some(old)
     }
 
     /// Applies a change, and adds the topics whose watchers it concerns to `changed`.
@@ -192,8 +219,7 @@ impl State {
         new: Option<Arc<Encoded>>,
         changed: &mut BTreeSet<Topic>,
     ) {
-        let old = self.unload(&key);
-        new.iter().for_each(|new| self.load(key.clone(), Arc::clone(new)));
+        let old = self.replace(&key, new.as_ref());
         let change = Arc::new(Change::new(revision, key, old, new));
         for topic in change.topics() {
             if let Some(history) = self.topics.get_mut(&topic)
@@ -249,8 +275,16 @@ impl State {
         {
             self.history_bytes -= first.bytes();
             self.has_dropped = true;
-            pop_first(&mut self.by_key, &first.key);
-            first.values().for_each(|value| pop_first(&mut self.by_value, value));
+            if let Entry::Occupied(mut history) = self.by_key.entry(first.key.clone())
+                && history.get_mut().pop_empties()
+            {
+                history.remove();
+            }
+            for value in first.values() {
+                if self.by_value.get_mut(value).is_some_and(History::pop_empties) {
+                    self.by_value.remove(value);
+                }
+            }
             for topic in first.topics() {
                 if let Some(history) = self.topics.get_mut(&topic) {
                     history.pop_if(|at| at <= first.revision);
@@ -276,7 +310,7 @@ impl State {
         (self.revision > 0).then_some(self.history.oldest)
     }
 
-    fn since(&self, topic: &Topic, revision: i64) -> Option<impl Iterator<Item = &Arc<Change>>> {
+    fn since(&self, topic: &Topic, revision: i64) -> Option<Changes<'_>> {
         self.oldest()?;
         let history = if *topic == Topic::All { &self.history } else { self.topics.get(topic)? };
         history.since(revision)
@@ -326,9 +360,10 @@ impl State {
         after: i64,
         count: usize,
     ) -> Option<(Vec<Arc<Change>>, i64)> {
-        let last = self.since(topic, after)?.nth(count);
+        let changes = self.since(topic, after)?;
+        let last = changes.clone().nth(count);
         let until = last.map_or(self.revision, |last| last.revision);
-        let changes = self.since(topic, after)?.take_while(|change| change.revision <= until);
+        let changes = changes.take_while(|change| change.revision <= until);
         Some((changes.cloned().collect(), until.max(after)))
     }
 
@@ -366,15 +401,6 @@ impl State {
             Some(undone.old.as_ref().filter(|old| belongs(key, old, topic)).map(|old| (key, old)))
         });
         Some(merged.flatten())
-    }
-}
-
-/// Drops the first change of one of several histories, and the history with its last.
-fn pop_first<K: Borrow<Q> + Ord, Q: Ord + ?Sized>(histories: &mut BTreeMap<K, History>, key: &Q) {
-    let Some(history) = histories.get_mut(key) else { return };
-    history.changes.pop_front();
-    if history.changes.is_empty() {
-        histories.remove(key);
     }
 }
 
@@ -635,5 +661,28 @@ mod tests {
     fn changes_and_lists_cost_the_same_at_ten_times_the_size() {
         assert_eq!(work(&POD, 10), work(&POD, 100));
         assert_eq!(work(&EVENT, 10), work(&EVENT, 100));
+    }
+
+    #[test]
+    fn a_topic_stands_for_a_selector_only_if_both_give_the_same_events() {
+        let mut state = watching(&[]);
+        for node in [Some(""), Some("n1"), Some("n1"), Some("n2"), None] {
+            for key in ["a/p", "a/q"] {
+                write(&mut state, &POD, key, node.map(|node| (NODE, node)));
+            }
+        }
+        for fields in ["spec.nodeName=", "spec.nodeName=n1", "metadata.name=p"] {
+            let (topic, mut exact) = (topic(fields), selector(&POD, fields));
+            assert!(topic.implies(&POD, &exact) && !Topic::Summaries.implies(&POD, &exact));
+            for change in &state.history.changes {
+                let [by_topic, by_selector] = [None, Some(&exact)].map(|selector| {
+                    change.to_event("/", &topic, selector).as_ref().map(std::mem::discriminant)
+                });
+                assert_eq!(by_topic, by_selector, "{fields} at {}", change.revision);
+            }
+            let narrower = selector(&POD, &format!("{fields},status.phase=Running"));
+            exact.labels = api::LabelSelector::parse("app=web").expect("valid");
+            assert!(!topic.implies(&POD, &narrower) && !topic.implies(&POD, &exact));
+        }
     }
 }

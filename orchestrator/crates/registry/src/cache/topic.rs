@@ -13,8 +13,9 @@ use tokio::sync::watch;
 use super::{Cache, Change};
 use crate::endpoints::SERVICE_NAME_LABEL;
 use crate::key;
+use crate::scan::Scanner;
 use api::kinds::ENDPOINT_SLICE;
-use api::{Kind, Object, Selector};
+use api::{FieldSelector, Kind, Selector};
 
 /// The field by which the cache indexes a kind, and its JSON pointer: that by which a node asks for
 /// its pods, and `kubectl describe` for an object's Events.
@@ -26,16 +27,23 @@ pub(super) fn indexed_field(kind: &Kind) -> Option<(&'static str, &'static str)>
 }
 
 /// The value by which the cache indexes an object: its [`indexed_field`], or the Service of an
-/// EndpointSlice.
-pub(crate) fn indexed_value<'a>(kind: &Kind, object: &'a Object) -> Option<&'a str> {
+/// EndpointSlice. `text` is canonical.
+pub(crate) fn indexed_value(kind: &Kind, text: &str) -> Option<Box<str>> {
     if kind == &*ENDPOINT_SLICE {
-        return object.label(SERVICE_NAME_LABEL);
+        return string_at(text, ["metadata", "labels", SERVICE_NAME_LABEL]);
     }
-    indexed_field(kind).map(|(_, pointer)| object.text(pointer).unwrap_or_default())
+    let (_, pointer) = indexed_field(kind)?;
+    Some(string_at(text, pointer.split('/').skip(1)).unwrap_or_default())
+}
+
+fn string_at(text: &str, path: impl IntoIterator<Item = &'static str>) -> Option<Box<str>> {
+    let mut from = Scanner::new(text);
+    path.into_iter().try_for_each(|name| from.enter(name))?;
+    Some(from.string()?.value()?.into())
 }
 
 /// The part of a kind that can concern a watch or a list. Its selector may narrow them further.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Topic {
     All,
     /// The objects of a namespace, whose keys have this prefix.
@@ -64,6 +72,21 @@ impl Topic {
             (None, None, Some(_)) if kind.namespaced => Self::Namespace(prefix.into()),
             (None, None, _) => Self::All,
         }
+    }
+
+    /// Whether the selector that the topic is [of](Self::of) matches all its objects, as a node's
+    /// selectors do. Their labels and fields then need not be extracted.
+    pub(crate) fn implies(&self, kind: &Kind, selector: &Selector) -> bool {
+        let implied = match (self, indexed_field(kind)) {
+            (Self::Key(_) | Self::Name(_), _) => {
+                selector.fields.required("metadata.name").map(FieldSelector::name)
+            }
+            (Self::Field(value), Some((field, _))) => {
+                FieldSelector::parse(kind, &format!("{field}={value}")).ok()
+            }
+            _ => None,
+        };
+        selector.labels.is_everything() && implied.as_ref() == Some(&selector.fields)
     }
 }
 
