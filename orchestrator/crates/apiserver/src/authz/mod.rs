@@ -58,7 +58,10 @@ impl Authorizer {
         user: &Actor,
         attributes: &Attributes<'_>,
     ) -> Result<Decision, Status> {
-        if user.is_in(MASTERS) || components::allowed(user, attributes) {
+        if user.is_in(MASTERS)
+            || components::allowed(user, attributes)
+            || node::allowed(user, attributes)
+        {
             return Ok(Decision { allowed: true, reason: String::new() });
         }
         let decision = self.rbac.decide(user, attributes);

@@ -12,7 +12,7 @@ use api::rbac::Attributes;
 use api::validate::error::text;
 use api::{Key, Object, Status};
 use controller_runtime::references::{self, Reference};
-use registry::{codec, key};
+use registry::{Actor, codec, key};
 use store_client::Range;
 
 /// The fields of a PersistentVolume that name Secrets which its node passes to the CSI driver.
@@ -26,6 +26,11 @@ enum Rule {
     /// If the object has to do with the node.
     IfRelated,
     Refused(&'static str),
+}
+
+/// Whether the user is a node that may make the request whatever its pods are.
+pub(super) fn allowed(user: &Actor, attributes: &Attributes<'_>) -> bool {
+    user.node().is_some_and(|node| !node.is_empty() && rule(node, attributes) == Rule::Allowed)
 }
 
 fn rule(node: &str, attributes: &Attributes<'_>) -> Rule {
