@@ -11,7 +11,7 @@ use tokio::sync::Semaphore;
 
 use super::dispatch::verb;
 use super::pools::{Permit, take};
-use super::route::{Query, Route, route};
+use super::route::{Query, Route, is_read, route};
 use api::Status;
 use api::limits::{NODE_HEARTBEATS_MAX, NODE_LONG_RUNNING_MAX, NODE_REQUESTS_MAX};
 
@@ -40,7 +40,9 @@ impl NodePools {
     /// The permit for a request, to be held until its response has ended.
     pub(super) async fn permit(&self, method: &Method, uri: &Uri) -> Result<Permit, Status> {
         let route = route(uri.path());
-        let query = uri.query().and_then(Query::parse).unwrap_or_default();
+        // Only the verb of a read depends on the query.
+        let query =
+            uri.query().filter(|_| is_read(method)).and_then(Query::parse).unwrap_or_default();
         let pool = match (verb(&route, method, &query), &route) {
             (Ok("watch"), _) => return take(&self.watches, 1),
             (_, Route::Resource(target)) if target.resource == "leases" => &self.heartbeats,

@@ -13,6 +13,8 @@
 //! A segment is percent-decoded once, here; one that decodes to something with a slash, or to `.`
 //! or `..`, is no name of anything, and names nothing in the store either.
 
+use std::borrow::Cow;
+
 use http::Method;
 
 use base::text::{percent_decode, query_decode};
@@ -170,7 +172,7 @@ fn split_proxy(path: &str) -> Option<(&str, &str)> {
 
 fn parse(path: &str) -> Route {
     let Some(segments) = segments(path) else { return Route::Unknown };
-    let parts: Vec<&str> = segments.iter().map(String::as_str).collect();
+    let parts: Vec<&str> = segments.iter().map(|segment| &**segment).collect();
     match parts.as_slice() {
         ["livez" | "readyz" | "healthz", ..] => Route::Health,
         ["version"] => Route::Version,
@@ -261,19 +263,26 @@ fn target(group: &str, version: &str, rest: &[&str]) -> Route {
 
 /// The decoded segments, `None` if one of them cannot be a name. A trailing slash is allowed, as
 /// it is upstream.
-fn segments(path: &str) -> Option<Vec<String>> {
+fn segments(path: &str) -> Option<Vec<Cow<'_, str>>> {
     let path = path.strip_prefix('/')?;
     let path = path.strip_suffix('/').unwrap_or(path);
-    path.split('/').map(segment).collect()
+    let mut segments = Vec::with_capacity(8);
+    for text in path.split('/') {
+        segments.push(segment(text)?);
+    }
+    Some(segments)
 }
 
-fn segment(text: &str) -> Option<String> {
-    let decoded = percent_decode(text)?;
-    let sound = !decoded.is_empty()
-        && decoded != "."
-        && decoded != ".."
-        && !decoded.contains(['/', '\\', '%', '\0']);
-    sound.then_some(decoded)
+fn segment(text: &str) -> Option<Cow<'_, str>> {
+    if is_name(text) {
+        return Some(Cow::Borrowed(text));
+    }
+    percent_decode(text).filter(|decoded| is_name(decoded)).map(Cow::Owned)
+}
+
+fn is_name(text: &str) -> bool {
+    !matches!(text, "" | "." | "..")
+        && !text.bytes().any(|byte| matches!(byte, b'/' | b'\\' | b'%' | 0))
 }
 
 /// The pairs of a query string, decoded; a later pair of the same name does not replace the first,
