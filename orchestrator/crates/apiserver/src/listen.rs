@@ -9,10 +9,12 @@
 //! remain after [`GRACE`] are aborted.
 
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -28,6 +30,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 
 use super::credentials::{Credentials, Loaded};
+use super::gather::gather;
 use super::machines::Machines;
 use super::peer::{ConnectionLimiter, ConnectionSlot, Peer};
 use super::pools::Permit;
@@ -138,7 +141,7 @@ impl<H: Handler> ConnectionServer<H> {
         let has_old_token =
             |new: &Loaded| !peer.token_anchors.lock().iter().all(|id| new.has_anchor(id));
         let stop = stop.child_token();
-        let rotated_out = Box::pin(async {
+        let rotated_out = async {
             self.credentials
                 .until(known, |new| has_old_certificate(new) || has_old_token(new))
                 .await;
@@ -147,11 +150,18 @@ impl<H: Handler> ConnectionServer<H> {
                 stop.cancel();
                 tokio::time::sleep(GRACE).await;
             }
+        };
+        let distrusted = when_woken(async {
+            tokio::select! {
+                () = revoked => "the node's certificate is revoked",
+                () = rotated_out => "its credential was rotated out",
+            }
         });
+        let is_http2 = matches!(stream.get_ref().1.alpn_protocol(), Some(b"h2"));
+        let handler = Arc::clone(&self.handler);
         tokio::select! {
-            ended = serve(stream, Arc::clone(&peer), Arc::clone(&self.handler), stop.clone()) => ended,
-            () = revoked => Err("the node's certificate is revoked".to_owned()),
-            () = rotated_out => Err("its credential was rotated out".to_owned()),
+            ended = serve(stream, is_http2, Arc::clone(&peer), handler, stop.clone()) => ended,
+            why = distrusted => Err(why.to_owned()),
         }
     }
 
@@ -176,6 +186,7 @@ impl<H: Handler> ConnectionServer<H> {
 /// Serves HTTP until the peer disconnects, idles or is evicted, or until `stop`.
 async fn serve<H: Handler>(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    is_http2: bool,
     peer: Arc<Peer>,
     handler: Arc<H>,
     stop: CancellationToken,
@@ -195,27 +206,41 @@ async fn serve<H: Handler>(
         })
     });
     let builder = builder(if peer.node().is_some() { NODE_STREAMS_MAX } else { STREAMS_MAX });
+    let (stream, mut turns) = gather(stream, is_http2);
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
     tokio::pin!(connection);
+    let closing = when_woken(async {
+        tokio::select! {
+            () = peer.evicted() => Err("others needed the place".to_owned()),
+            () = peer.idle() => Ok(()),
+            () = handler.sheds() => Ok(()),
+            () = stop.cancelled() => Ok(()),
+        }
+    });
     tokio::select! {
-        ended = connection.as_mut() => {
-            ended.map_err(|error| error.to_string())?;
+        ended = poll_fn(|context| turns.poll(connection.as_mut(), context)) => {
+            ended.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
             // The upgrade's job watches the server's stop token itself.
             tokio::select! {
                 () = upgrade_slot.run() => return Ok(()),
                 () = peer.evicted() => return Err("others needed the place".to_owned()),
             }
         }
-        () = peer.evicted() => return Err("others needed the place".to_owned()),
-        () = peer.idle() => {}
-        () = handler.sheds() => {}
-        () = stop.cancelled() => {}
+        graceful = closing => graceful?,
     }
     connection.as_mut().graceful_shutdown();
     match tokio::time::timeout(GRACE, connection).await {
         Ok(ended) => ended.map_err(|error| error.to_string()),
         Err(_) => Err("the client did not let go".to_owned()),
     }
+}
+
+/// Gives a future a waker of its own, so that a busy task polls it only when it was woken. The
+/// conditions that end a connection or a watch take locks that all connections share.
+pub(super) fn when_woken<F: Future>(future: F) -> impl Future<Output = F::Output> {
+    let mut set = FuturesUnordered::new();
+    set.push(future);
+    poll_fn(move |context| set.poll_next_unpin(context).map(|output| output.expect("ends once")))
 }
 
 /// The response to a request, and the permit that a node's request holds to the end of it.
@@ -280,7 +305,7 @@ mod tests {
     async fn serve_idle(stream: DuplexStream) {
         let limiter = ConnectionLimiter::with(1, 1, Duration::from_millis(50));
         let peer = Peer::new(ClientCert::Absent, limiter.take());
-        let served = serve(stream, Arc::new(peer), Arc::new(Hello), CancellationToken::new());
+        let served = serve(stream, true, Arc::new(peer), Arc::new(Hello), CancellationToken::new());
         let ended = tokio::time::timeout(Duration::from_secs(20), served).await;
         let _ = ended.expect("the server ends it");
     }

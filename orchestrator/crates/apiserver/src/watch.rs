@@ -22,6 +22,7 @@ use tokio_tungstenite::tungstenite::Message;
 
 use super::dispatch::{AuthorizedRequest, Server};
 use super::flow_control::InitialEvents;
+use super::listen::when_woken;
 use super::pools::Permit;
 use super::present::ResponseFormat;
 use super::respond::Body;
@@ -82,7 +83,7 @@ pub(crate) async fn handle(
         _slot: slot,
     };
     let frames = futures_util::stream::unfold(Box::new(writer), WatchWriter::next)
-        .take_until(end(server, kind, life))
+        .take_until(when_woken(end(server, kind, life)))
         .map(|line| Ok(Frame::data(line)));
     let body = StreamBody::new(frames).boxed_unsync();
     if let Some(socket) = socket {
