@@ -45,7 +45,7 @@ use crate::limits::{
 use crate::metered::{LastRead, Metered};
 use crate::pings::watched::PingLimited;
 use crate::raft::{Unavailable, dispatch_replies};
-use crate::rpc::{Backlog, PendingResponse, Router, Surface, status};
+use crate::rpc::{Backlog, EmbeddedClient, PendingResponse, Router, Surface, status};
 use crate::socket::{Io, Listener, Socket, Stream, peek};
 use crate::tasks::{Tasks, grace_period};
 use crate::tls::{PeerCertificate, Tls};
@@ -199,6 +199,11 @@ impl Workers {
         let response = router.route(request, Surface::Client, false, None).whole();
         let response = self.stop_peers.run_until_cancelled(response).await;
         response.unwrap_or_else(|| status::unavailable(Unavailable::Unknown).into_http())
+    }
+
+    /// A client whose calls are drained as a connection is.
+    pub(crate) fn embedded_client(&self) -> EmbeddedClient {
+        EmbeddedClient { router: Weak::clone(&self.router), clients: self.clients.clone() }
     }
 
     async fn assign(

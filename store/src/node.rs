@@ -298,6 +298,13 @@ impl Node {
         Box::pin(async move { workers.call(request).await })
     }
 
+    /// Functions that answer `KV.Txn` and `Watch.Watch` in the caller's task, without encoding. A
+    /// watch requires a leader. Unless it is polled or dropped, it keeps a stopped store's files open.
+    #[doc(hidden)]
+    pub fn typed_handlers(&self) -> (rpc::TxnHandler, rpc::WatchHandler) {
+        self.workers.embedded_client().into_handlers()
+    }
+
     /// The ports it listens on, in the order of the configured client URLs, then the HTTP-only ones,
     /// then the metrics and the peer URLs: what port 0 became. Sockets in the file system are not among them,
     /// and a port with both schemes comes once, for its `https` URL.

@@ -60,6 +60,7 @@ pub(crate) use peer::{
     ClusterInfo, Dialer, History, HistoryRecord, MemberInfo, PROTOCOL, PeerClient, PeerStats,
     SnapshotStats, Transport, link,
 };
+pub(crate) use router::embedded::{EmbeddedClient, TxnHandler, WatchHandler};
 pub(crate) use router::{PendingResponse, ReceivedAt, Reply, Router, Surface};
 pub(crate) use status::REMOVED;
 pub(crate) use watching::SharedHub;

@@ -5,6 +5,8 @@
 //! as grpc-go answers it. Everything else on the port is plain HTTP (`http`), whose gateway comes
 //! back here with gRPC calls of its own.
 
+pub(super) mod embedded;
+
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;

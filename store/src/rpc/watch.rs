@@ -6,7 +6,8 @@
 //! these has something. A client that does not read therefore costs a full outbox and nothing more.
 //!
 //! Messages are encoded by a codec of our own: the events of a revision are encoded once and the
-//! bytes are copied into the responses of all watchers.
+//! bytes are copied into the responses of all watchers. For a client in this process they are not
+//! encoded.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -35,35 +36,50 @@ use crate::watch::{
     Create, CreateRefusal, EventSelection, Filters, Form, Group, Message, StreamId,
 };
 
+type Requests = BoxStream<'static, Result<pb::WatchRequest, Status>>;
+pub(super) type Frames = BoxStream<'static, Result<Frame, Status>>;
+/// The bytes that the picked events of a revision add to a response.
+type Measure = fn(&Group, &EventSelection, Form) -> usize;
+
 /// Starts a session for each Watch call.
 pub(super) struct WatchCall(pub(super) Arc<Member>);
 
 impl tonic::server::StreamingService<pb::WatchRequest> for WatchCall {
     type Response = Frame;
-    type ResponseStream = BoxStream<'static, Result<Frame, Status>>;
+    type ResponseStream = Frames;
     type Future = std::future::Ready<Result<tonic::Response<Self::ResponseStream>, Status>>;
 
     fn call(&mut self, request: tonic::Request<Streaming<pb::WatchRequest>>) -> Self::Future {
         let credentials = Credentials::of(&request);
-        let session = Session::new(Arc::clone(&self.0), credentials, request.into_inner());
-        // On the heap: it is moved for every message.
-        let session = Box::new(session);
-        let frames = futures_util::stream::unfold(Some(session), |session| async move {
-            let mut session = session?;
-            match session.next().await {
-                Ok(frame) => Some((Ok(frame), Some(session))),
-                Err(status) => Some((Err(status), None)),
-            }
-        });
-        // After a crash a member may be behind the writes it has acknowledged, if other members
-        // formed the quorum. A watch "from now" would receive those writes again.
-        let member = Arc::clone(&self.0);
-        let frames = futures_util::stream::once(async move {
-            member.stopping.run_until_cancelled(member.ready.cancelled()).await;
-            frames
-        });
-        std::future::ready(Ok(tonic::Response::new(frames.flatten().boxed())))
+        let requests = request.into_inner().boxed();
+        let session = Session::new(Arc::clone(&self.0), credentials, requests, wire_bytes);
+        std::future::ready(Ok(tonic::Response::new(frames(session))))
     }
+}
+
+/// Starts a session for a client in this process.
+pub(super) fn embedded(member: &Arc<Member>, requests: Requests) -> Frames {
+    frames(Session::new(Arc::clone(member), Credentials::default(), requests, memory_bytes))
+}
+
+fn frames(session: Session) -> Frames {
+    let member = Arc::clone(&session.member);
+    // On the heap: it is moved for every message.
+    let session = Box::new(session);
+    let frames = futures_util::stream::unfold(Some(session), |session| async move {
+        let mut session = session?;
+        match session.next().await {
+            Ok(frame) => Some((Ok(frame), Some(session))),
+            Err(status) => Some((Err(status), None)),
+        }
+    });
+    // After a crash a member may be behind the writes it has acknowledged, if other members
+    // formed the quorum. A watch "from now" would receive those writes again.
+    let frames = futures_util::stream::once(async move {
+        member.stopping.run_until_cancelled(member.ready.cancelled()).await;
+        frames
+    });
+    frames.flatten().boxed()
 }
 
 /// Messages taken from the outbox at a time: one lock for many.
@@ -80,7 +96,8 @@ struct Session {
     member: Arc<Member>,
     stream: StreamId,
     wake: Arc<Notify>,
-    requests: Streaming<pb::WatchRequest>,
+    requests: Requests,
+    measure: Measure,
     /// The client may still send requests.
     open: bool,
     taken: VecDeque<Message>,
@@ -104,7 +121,8 @@ impl Session {
     fn new(
         member: Arc<Member>,
         credentials: Credentials,
-        requests: Streaming<pb::WatchRequest>,
+        requests: Requests,
+        measure: Measure,
     ) -> Self {
         let (stream, wake) = member.watching.open();
         let period = jittered(member.requests.watch_progress_interval, member.random.fraction());
@@ -116,6 +134,7 @@ impl Session {
             stream,
             wake,
             requests,
+            measure,
             open: true,
             credentials,
             taken: VecDeque::new(),
@@ -140,7 +159,7 @@ impl Session {
                 continue;
             }
             tokio::select! {
-                request = self.requests.message(), if self.open => self.serve(request).await?,
+                request = self.requests.next(), if self.open => self.serve(request).await?,
                 () = self.wake.notified() => self.idle = false,
                 _ = self.progress.tick() => {
                     self.idle = false;
@@ -160,7 +179,7 @@ impl Session {
             if !self.open {
                 break;
             }
-            let Some(request) = self.requests.message().now_or_never() else { break };
+            let Some(request) = self.requests.next().now_or_never() else { break };
             self.serve(request).await?;
         }
         Ok(())
@@ -168,10 +187,10 @@ impl Session {
 
     async fn serve(
         &mut self,
-        request: Result<Option<pb::WatchRequest>, Status>,
+        request: Option<Result<pb::WatchRequest, Status>>,
     ) -> Result<(), Status> {
         use pb::watch_request::RequestUnion;
-        let Some(request) = request? else {
+        let Some(request) = request.transpose()? else {
             // The client has closed its sending side and keeps receiving.
             self.open = false;
             return Ok(());
@@ -268,7 +287,8 @@ impl Session {
     /// a revision that is larger than one message may be.
     fn events(&mut self, id: i64, first: EventBatch, fragment: bool) -> Frame {
         let bound = self.member.requests.max_bytes + REQUEST_BYTES_SLACK;
-        let mut bytes = first.bytes();
+        let measure = self.measure;
+        let mut bytes = measure(&first.group, &first.picks, first.form);
         if fragment && bytes >= bound {
             let mut pieces = first.cut(bound).into_iter().peekable();
             while let Some(piece) = pieces.next() {
@@ -283,7 +303,7 @@ impl Session {
             self.refill();
             let fits = |message: &mut Message| match message {
                 Message::Events { id: next, group, picks, form, .. } if *next == id => {
-                    bytes += wire(group, picks, *form).map(Bytes::len).sum::<usize>();
+                    bytes += measure(group, picks, *form);
                     !fragment || bytes < bound
                 }
                 _ => false,
@@ -348,7 +368,7 @@ struct EventBatch {
 
 impl EventBatch {
     fn bytes(&self) -> usize {
-        wire(&self.group, &self.picks, self.form).map(Bytes::len).sum()
+        wire_bytes(&self.group, &self.picks, self.form)
     }
 
     /// Splits it so that each piece stays below the bound, or holds one event.
@@ -411,6 +431,15 @@ fn wire<'a>(
     picks.indices(group).map(one)
 }
 
+fn wire_bytes(group: &Group, picks: &EventSelection, form: Form) -> usize {
+    wire(group, picks, form).map(Bytes::len).sum()
+}
+
+/// An estimate that encodes nothing: the memory of the whole revision.
+fn memory_bytes(group: &Group, _: &EventSelection, _: Form) -> usize {
+    group.bytes()
+}
+
 /// An event as an entry of `WatchResponse.events`: tag 11, length-delimited.
 fn encode_event(event: &crate::command::Event, form: Form) -> Bytes {
     let event = convert::event(event, form == Form::WithPrevious);
@@ -423,6 +452,20 @@ fn encode_event(event: &crate::command::Event, form: Form) -> Bytes {
 pub(super) struct Frame {
     response: pb::WatchResponse,
     batches: Vec<EventBatch>,
+}
+
+impl Frame {
+    /// The whole message, whose keys and values are shared with the store.
+    pub(super) fn into_response(self) -> pb::WatchResponse {
+        let count = self.batches.iter().map(|batch| batch.picks.count(&batch.group)).sum();
+        let mut events = Vec::with_capacity(count);
+        for EventBatch { group, picks, form, .. } in &self.batches {
+            for at in picks.indices(group) {
+                events.push(convert::event(&group.events()[at], *form == Form::WithPrevious));
+            }
+        }
+        pb::WatchResponse { events, ..self.response }
+    }
 }
 
 /// Decodes requests as usual and encodes [`Frame`]s.
