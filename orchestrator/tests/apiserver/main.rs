@@ -206,7 +206,7 @@ fn config(pki: &Pki, listener: TcpListener, node: &store::Node) -> apiserver::Co
         Pem { certificates: identity.cert_pem, key: identity.key_pem }
     };
     let jane = Actor::new("jane", &["dev"]);
-    let store = Store::embedded(node.connect(), node.unary_handler());
+    let store = Store::embedded_typed(node.connect(), node.unary_handler(), node.typed_handlers());
     let registry = Registry::new(store, registry::Config::default());
     apiserver::Config {
         advertise: listener.local_addr().expect("a bound socket"),

@@ -6,6 +6,7 @@
 mod apply;
 mod cache;
 mod deletion;
+mod embedded;
 mod endpoints;
 mod history;
 mod joining;

@@ -119,7 +119,7 @@ impl Backend {
             cert: files(cert),
             key: files(key),
         };
-        let store = Store::embedded(node.connect(), node.unary_handler());
+        let store = client_of(&node);
         Ok(Self { store, access, embedded: Some(node) })
     }
 
@@ -161,6 +161,11 @@ impl Backend {
             node.shutdown().await;
         }
     }
+}
+
+/// The client of a store in this process.
+pub fn client_of(node: &store::Node) -> Store {
+    Store::embedded_typed(node.connect(), node.unary_handler(), node.typed_handlers())
 }
 
 /// `--log-level`, with Raft as quiet as in the store's own program unless the flag names it: it warns

@@ -12,19 +12,25 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, select_ok};
+use futures_util::stream::BoxStream;
+use futures_util::{FutureExt as _, StreamExt as _};
 use http_body::Frame;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use tokio::sync::{Notify, watch};
+use proto::etcdserverpb::watch_client::WatchClient;
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
+use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tonic::codegen::{Service, StdError};
+use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint};
+
+use super::MESSAGE_BYTES_MAX;
 
 const FREQUENT: [&str; 2] = ["/etcdserverpb.KV/Txn", "/etcdserverpb.KV/Range"];
 const PROBE_EVERY: Duration = Duration::from_secs(1);
@@ -37,8 +43,8 @@ const PROBE_PAUSE: Duration = Duration::from_millis(100);
 pub(super) enum Connection {
     One(Channel),
     Several(Arc<Failover>),
-    /// A store in this process: the most frequent calls go to its handler.
-    Embedded(Channel, UnaryHandler),
+    /// A store in this process: the most frequent calls go to its handlers.
+    Embedded(Channel, UnaryHandler, Option<Arc<TypedHandlers>>),
     /// All calls go to a handler, also those with streams.
     Handler(UnaryHandler),
     /// No store: every call fails.
@@ -56,6 +62,25 @@ pub(super) type PendingResponse = BoxFuture<'static, Response<Body>>;
 impl std::fmt::Debug for UnaryHandler {
     fn fmt(&self, to: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         to.debug_struct("UnaryHandler").finish_non_exhaustive()
+    }
+}
+
+/// Answers transactions and watches without encoding them.
+pub(super) struct TypedHandlers {
+    pub(super) txn: TxnHandler,
+    pub(super) watch: WatchHandler,
+}
+
+pub(super) type TxnHandler = Box<dyn Fn(pb::TxnRequest) -> PendingTxn + Send + Sync>;
+pub(super) type WatchHandler =
+    Box<dyn Fn(WatchRequests) -> Result<WatchResponses, tonic::Status> + Send + Sync>;
+type PendingTxn = BoxFuture<'static, Result<tonic::Response<pb::TxnResponse>, tonic::Status>>;
+type WatchRequests = mpsc::Receiver<pb::WatchRequest>;
+pub(super) type WatchResponses = BoxStream<'static, Result<pb::WatchResponse, tonic::Status>>;
+
+impl std::fmt::Debug for TypedHandlers {
+    fn fmt(&self, to: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        to.debug_struct("TypedHandlers").finish_non_exhaustive()
     }
 }
 
@@ -101,6 +126,35 @@ impl Connection {
         Some(Self::Several(Arc::new(Failover { current, suspicion, _monitor: task })))
     }
 
+    pub(super) fn typed_handlers(&self) -> Option<&TypedHandlers> {
+        if let Self::Embedded(_, _, typed) = self { typed.as_deref() } else { None }
+    }
+
+    /// Sends a transaction. Boxed, because tonic's future is large.
+    pub(super) fn txn(&self, request: pb::TxnRequest) -> PendingTxn {
+        if let Some(typed) = self.typed_handlers() {
+            return (typed.txn)(request);
+        }
+        let mut kv = super::kv(self);
+        Box::pin(async move { kv.txn(request).await })
+    }
+
+    /// Opens a watch stream. A member that has lost its leader ends it instead of keeping it silent.
+    pub(super) async fn watch(
+        &self,
+        requests: WatchRequests,
+    ) -> Result<WatchResponses, tonic::Status> {
+        if let Some(typed) = self.typed_handlers() {
+            return (typed.watch)(requests);
+        }
+        let mut client = WatchClient::new(self.clone())
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(MESSAGE_BYTES_MAX);
+        let mut call = tonic::Request::new(ReceiverStream::new(requests));
+        call.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+        Ok(client.watch(call).await?.into_inner().boxed())
+    }
+
     /// Has the client move if its member takes no write, and another does.
     pub(super) fn suspect_writes(&self) {
         if let Self::Several(failover) = self {
@@ -122,12 +176,12 @@ impl Service<Request<Body>> for Connection {
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         match self {
-            Self::Embedded(_, handler) if FREQUENT.contains(&request.uri().path()) => {
+            Self::Embedded(_, handler, _) if FREQUENT.contains(&request.uri().path()) => {
                 let response = handler.0(request);
                 // A read is often ready at once: a loop of them must not keep its thread.
                 tokio::task::coop::cooperative(response).map(Ok).boxed()
             }
-            Self::One(channel) | Self::Embedded(channel, _) => {
+            Self::One(channel) | Self::Embedded(channel, ..) => {
                 send(channel.clone(), request).boxed()
             }
             Self::Several(failover) => Arc::clone(failover).send(request).boxed(),
@@ -221,8 +275,7 @@ async fn is_healthy(channel: Channel, must_write: bool) -> bool {
 }
 
 async fn takes_write(channel: Channel) -> bool {
-    let mut kv = super::kv(&Connection::One(channel));
-    let write = kv.txn(super::session::empty_write().into_request());
+    let write = Connection::One(channel).txn(super::session::empty_write().into_request());
     matches!(timeout(PROBE_TIMEOUT, write).await, Ok(Ok(_)))
 }
 

@@ -13,7 +13,8 @@
 //!   `registry/key.rs`.
 //!
 //! The channel may be a network connection with certificates or an in-process pipe to an embedded
-//! store: [`Store::from_channel`] takes whatever `tonic` can talk through.
+//! store: [`Store::from_channel`] takes whatever `tonic` can talk through. Transactions and watches
+//! can also reach an embedded store as plain messages.
 
 mod absent;
 mod connection;
@@ -43,7 +44,9 @@ use tonic::body::Body;
 use tonic::codegen::http::Request;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
-use self::connection::{Connection, PendingResponse, UnaryHandler};
+use self::connection::{
+    Connection, PendingResponse, TxnHandler, TypedHandlers, UnaryHandler, WatchHandler,
+};
 use self::error::CallKind;
 pub use self::error::StoreError;
 pub use self::fence::Fence;
@@ -54,8 +57,6 @@ pub use self::transform::Transformer;
 pub use self::txn::{Txn, TxnResponse};
 pub use self::watch::{EventKind, WatchBatch, WatchEvent, WatchFrom, WatchStream};
 pub use proto::etcdserverpb::AlarmType;
-
-type WatchClient = pb::watch_client::WatchClient<Connection>;
 
 /// Largest response accepted: a page of 10 000 objects of 6 kB. The store itself limits requests to
 /// far less.
@@ -214,7 +215,18 @@ impl Store {
         channel: Channel,
         handler: impl Fn(Request<Body>) -> PendingResponse + Send + Sync + 'static,
     ) -> Self {
-        Self::over(Connection::Embedded(channel, UnaryHandler(Arc::new(handler))))
+        Self::over(Connection::Embedded(channel, UnaryHandler(Arc::new(handler)), None))
+    }
+
+    /// [`Self::embedded`], with handlers that take transactions and watches without encoding.
+    #[doc(hidden)]
+    pub fn embedded_typed(
+        channel: Channel,
+        handler: impl Fn(Request<Body>) -> PendingResponse + Send + Sync + 'static,
+        (txn, watch): (TxnHandler, WatchHandler),
+    ) -> Self {
+        let typed = Arc::new(TypedHandlers { txn, watch });
+        Self::over(Connection::Embedded(channel, UnaryHandler(Arc::new(handler)), Some(typed)))
     }
 
     /// A handle whose every gRPC call is answered by `handler`.
@@ -255,9 +267,23 @@ impl Store {
 
     /// The key as it is now.
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Entry>, StoreError> {
-        let mut found = self.gets.get(key.into()).await?;
+        let key = key.into();
+        let mut found = if self.channel.typed_handlers().is_some() {
+            self.get_unbatched(key).await?
+        } else {
+            self.gets.get(key).await?
+        };
         found.iter_mut().try_for_each(|entry| self.transform.read(entry))?;
         Ok(found)
+    }
+
+    /// Without encoding, a call costs less than the changes of task that a batch needs.
+    #[tasks::boxed]
+    async fn get_unbatched(&self, key: Bytes) -> Result<Option<Entry>, StoreError> {
+        let range = Range::key(key);
+        let call = || self.channel.txn(Txn::new().read(&range).into_request());
+        let mut response = TxnResponse::from_wire(retry_read(call).await?);
+        Ok(response.reads.pop().and_then(|mut entries| entries.pop()))
     }
 
     /// Reads a range in one consistent view.
@@ -307,7 +333,6 @@ impl Store {
     }
 
     async fn write(&self, txn: Txn) -> Result<TxnResponse, StoreError> {
-        let mut kv = kv(&self.channel);
         let mut request = txn.into_request();
         self.transform.write(&mut request)?;
         self.writes.sent();
@@ -317,7 +342,7 @@ impl Store {
         };
         if let Connection::Several(_) = self.channel {
             for pause in RETRY_PAUSES_MS {
-                match once(kv.txn(request.clone()), CallKind::Write).await {
+                match once(self.channel.txn(request.clone()), CallKind::Write).await {
                     Err(error) if error.is_unavailable() => {
                         tokio::time::sleep(Duration::from_millis(pause)).await;
                     }
@@ -325,16 +350,13 @@ impl Store {
                 }
             }
         }
-        once(kv.txn(request), CallKind::Write).await.map(completed)
+        once(self.channel.txn(request), CallKind::Write).await.map(completed)
     }
 
     /// Watches a range until the stream is dropped or fails.
     #[tasks::boxed]
     pub async fn watch(&self, from: WatchFrom) -> Result<WatchStream, StoreError> {
-        let client = WatchClient::new(self.channel.clone())
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        WatchStream::start(client, from, &self.buffers, self.transform.clone()).await
+        WatchStream::start(&self.channel, from, &self.buffers, self.transform.clone()).await
     }
 
     /// Compacts history before `revision`. A revision that is already compacted is no error.
@@ -430,11 +452,7 @@ fn kv(channel: &Connection) -> KvClient<Connection> {
 
 /// Runs a transaction that cannot write.
 async fn read_only(channel: &Connection, txn: &Txn) -> Result<TxnResponse, StoreError> {
-    let response = retry_read(|| {
-        let mut kv = kv(channel);
-        let request = txn.clone().into_request();
-        async move { kv.txn(request).await }
-    });
+    let response = retry_read(|| channel.txn(txn.clone().into_request()));
     response.await.map(TxnResponse::from_wire)
 }
 

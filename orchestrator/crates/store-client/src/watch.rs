@@ -1,6 +1,6 @@
 //! Watching a range of keys.
 //!
-//! Each watch has a gRPC stream of its own, which is read eagerly and ends when the [`WatchStream`]
+//! Each watch has a stream of its own, which is read eagerly and ends when the [`WatchStream`]
 //! is dropped: a slow watcher delays only itself (see `buffer.rs`). Batches come in revision order
 //! and never split a revision: fragmented responses are reassembled first. A batch without events
 //! is a progress notification: everything up to its revision has been delivered.
@@ -14,9 +14,9 @@ use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::mvccpb::event::EventType;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio_stream::wrappers::ReceiverStream;
 
 use super::buffer::{self, BufferReceiver, WatchBuffers};
+use super::connection::{Connection, WatchResponses};
 use super::error::CallKind;
 use super::transform::Transform;
 use super::{Entry, StoreError, entry};
@@ -89,7 +89,7 @@ fn request(union: RequestUnion) -> pb::WatchRequest {
 
 impl WatchStream {
     pub(super) async fn start(
-        mut client: super::WatchClient,
+        channel: &Connection,
         from: WatchFrom,
         buffers: &Arc<WatchBuffers>,
         transform: Transform,
@@ -107,15 +107,10 @@ impl WatchStream {
         requests
             .try_send(request(RequestUnion::CreateRequest(create)))
             .expect("a fresh channel has room and its receiver is alive");
-        let mut call = tonic::Request::new(ReceiverStream::new(waiting));
-        // A member that lost its leader ends the watch instead of keeping it silent.
-        call.metadata_mut()
-            .insert("hasleader", tonic::metadata::MetadataValue::from_static("true"));
-        let responses = client
-            .watch(call)
+        let responses = channel
+            .watch(waiting)
             .await
-            .map_err(|status| StoreError::from_status(&status, CallKind::Read))?
-            .into_inner();
+            .map_err(|status| StoreError::from_status(&status, CallKind::Read))?;
         let receiver = buffers.open();
         let mut reader = JoinSet::new();
         reader.spawn(read(responses, Arc::clone(buffers), receiver.watch()));
@@ -144,13 +139,11 @@ impl WatchStream {
 }
 
 /// Reads a watch stream into its buffer until the stream ends or the watcher is gone.
-async fn read(
-    mut responses: tonic::Streaming<pb::WatchResponse>,
-    buffers: Arc<WatchBuffers>,
-    watch: u64,
-) {
+async fn read(mut responses: WatchResponses, buffers: Arc<WatchBuffers>, watch: u64) {
     let mut fragments = Vec::new();
     loop {
+        // An embedded store may always have a response ready.
+        tokio::task::coop::consume_budget().await;
         let item = match responses.next().await {
             Some(Ok(response)) => accept(&mut fragments, response).transpose(),
             Some(Err(status)) => Some(Err(StoreError::from_status(&status, CallKind::Read))),
@@ -185,6 +178,7 @@ fn accept(
     if response.created {
         return Ok(None);
     }
+    fragments.reserve_exact(response.events.len());
     fragments.extend(response.events.into_iter().filter_map(event));
     if response.fragment {
         return Ok(None);
@@ -207,7 +201,7 @@ fn event(event: proto::mvccpb::Event) -> Option<WatchEvent> {
 /// Splits a batch at revision boundaries. A chunk that the watcher has received no longer counts
 /// against the buffer's bound, however long the watcher holds it, so chunks are small.
 fn chunks(batch: WatchBatch) -> Vec<WatchBatch> {
-    if batch.events.is_empty() {
+    if batch.events.iter().map(buffer::event_size).sum::<usize>() <= CHUNK_BYTES {
         return vec![batch];
     }
     let mut chunks: Vec<WatchBatch> = Vec::new();
