@@ -173,7 +173,8 @@ fn read(text: &str) -> Option<(Quantity, Format)> {
         return None;
     }
     let (part, finer) = part.split_at(part.len().min(PART_DIGITS_MAX));
-    let digits: i128 = format!("0{whole}{part}").parse().ok()?;
+    let digits = whole.bytes().chain(part.bytes());
+    let digits = digits.fold(0_i128, |sum, digit| sum * 10 + i128::from(digit - b'0'));
     let rounded_up = i128::from(finer.bytes().any(|digit| digit != b'0'));
     let (nano, format) = scaled(digits + rounded_up, part.len(), suffix)?;
     Some((Quantity { nano: if negative { -nano } else { nano } }, format))

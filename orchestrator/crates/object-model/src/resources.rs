@@ -239,6 +239,9 @@ impl PodResources {
     /// lists the containers, then the init containers.
     pub fn effective(mut self, granted: &[ContainerStatusResources]) -> Resources {
         let mut most = Resources { requests: self.requests(), limits: self.limits() };
+        if !self.is_resizing(granted) {
+            return most;
+        }
         for in_force in [false, true] {
             let containers = self.containers.iter_mut().chain(&mut self.init_containers);
             for (Container { resources, .. }, granted) in containers.zip(granted) {
@@ -253,6 +256,25 @@ impl PodResources {
         }
         raise(&mut most.limits, &self.limits());
         most
+    }
+
+    /// The requests of [`Self::effective`].
+    #[doc(hidden)]
+    pub fn effective_requests(self, granted: &[ContainerStatusResources]) -> ResourceList {
+        if self.is_resizing(granted) { self.effective(granted).requests } else { self.requests() }
+    }
+
+    /// Whether a container's status has an amount that its spec does not have.
+    fn is_resizing(&self, granted: &[ContainerStatusResources]) -> bool {
+        let differs = |status: &ResourceList, spec: &ResourceList| {
+            status.iter().any(|(name, amount)| spec.get(name) != Some(amount))
+        };
+        let containers = self.containers.iter().chain(&self.init_containers);
+        containers.zip(granted).any(|(Container { resources, .. }, granted)| {
+            differs(&granted.allocated_resources, &resources.requests)
+                || differs(&granted.resources.requests, &resources.requests)
+                || differs(&granted.resources.limits, &resources.limits)
+        })
     }
 
     /// What the pod requests of its node: the larger of what its containers request together and
@@ -295,7 +317,12 @@ impl PodResources {
         }
         let mut running = sidecars;
         for container in &self.containers {
-            add(&mut running, &side(&container.resources));
+            let own = side(&container.resources);
+            if running.is_empty() {
+                running = own;
+            } else {
+                add(&mut running, &own);
+            }
         }
         raise(&mut running, &starting);
         running
@@ -377,5 +404,28 @@ mod tests {
         });
         let typed: v1::PodSpec = serde_json::from_value(spec.clone()).expect("a spec");
         assert_eq!(PodResources::from(&typed), pod(spec));
+    }
+
+    #[test]
+    fn a_resize_frees_nothing_until_it_is_done() {
+        let cpu =
+            |cores: i64| ResourceList::from([("cpu".to_owned(), Quantity::from_units(cores))]);
+        let resources = |request, limit| Resources { requests: cpu(request), limits: cpu(limit) };
+        let spec = json!({"resources": {"requests": {"cpu": 2}, "limits": {"cpu": 5}}});
+        let pod = pod(json!({"containers": [spec]}));
+        for (allocated, applied, expected) in [
+            (2, resources(2, 5), resources(2, 5)),
+            (1, resources(1, 4), resources(2, 5)),
+            (3, resources(2, 5), resources(3, 5)),
+            (2, resources(4, 5), resources(4, 5)),
+            (2, resources(2, 6), resources(2, 6)),
+        ] {
+            let granted = [ContainerStatusResources {
+                allocated_resources: cpu(allocated),
+                resources: applied,
+            }];
+            assert_eq!(pod.clone().effective(&granted), expected);
+            assert_eq!(pod.clone().effective_requests(&granted), expected.requests);
+        }
     }
 }
