@@ -132,6 +132,6 @@ pub(super) fn parse<T: View>(kind: &Kind, record: &Record) -> Option<Arc<T>> {
     meta.revision = record.revision;
     // The key decides an object's name and namespace, whatever its value says.
     meta.name.clone_from(&record.key.name);
-    meta.namespace = record.key.namespace.clone().unwrap_or_default();
+    record.key.namespace.as_deref().unwrap_or_default().clone_into(&mut meta.namespace);
     Some(Arc::new(object))
 }

@@ -4,7 +4,6 @@
 //! endpoints of a slice are packed into one string, about 100 bytes each, from which an [`Endpoint`]
 //! borrows. Of an Endpoints object only a digest is kept: its controller just compares it.
 
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::sync::Arc;
@@ -12,7 +11,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
-use super::{Index, Meta, SERVICE_NAME_LABEL, View, or_default};
+use super::{Index, Meta, SERVICE_NAME_LABEL, Text, View, or_default};
 use crate::visits;
 use api::Key;
 
@@ -249,10 +248,6 @@ impl<'de> Deserialize<'de> for SubsetsDigest {
         Ok(digest)
     }
 }
-
-/// A string that borrows from the stored text where it can.
-#[derive(Deserialize)]
-struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
 
 fn text<'a>(field: &'a Option<Text<'_>>) -> &'a str {
     field.as_ref().map_or("", |text| &text.0)

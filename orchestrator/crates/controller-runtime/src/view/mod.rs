@@ -79,6 +79,7 @@ pub use self::workload::{
     ReplicationController, Strategy,
 };
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
@@ -130,9 +131,11 @@ pub trait View: Default + DeserializeOwned + Send + Sync + 'static {
 /// Parses a stored object. A malformed object is still returned, so that a controller that counts
 /// objects does not take it for missing.
 pub(super) fn read<T: View>(kind: &Kind, stored: &[u8]) -> T {
-    serde_json::from_slice(stored).unwrap_or_else(|error| {
+    // One check of the whole text spares that of each key and string.
+    let text = std::str::from_utf8(stored).map_err(<serde_json::Error as serde::de::Error>::custom);
+    text.and_then(serde_json::from_str::<T>).unwrap_or_else(|error| {
         let (why, texts) = salvage(kind, stored, &error);
-        let read = texts.iter().find_map(|text| serde_json::from_slice(text.as_bytes()).ok());
+        let read = texts.iter().find_map(|text| serde_json::from_str(text).ok());
         let mut object: T = read.unwrap_or_default();
         object.meta_mut().malformed = Some(why);
         object
@@ -226,13 +229,17 @@ where
     Ok(Option::<T>::deserialize(deserializer)?.unwrap_or_default())
 }
 
+/// A string that borrows from the stored text where it can.
+#[derive(Deserialize)]
+struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
+
 /// Reads a time of the API: RFC 3339, to the second or finer.
 pub(super) fn time<'de, D>(deserializer: D) -> Result<Option<jiff::Timestamp>, D::Error>
 where
     D: Deserializer<'de>,
 {
-    let text = Option::<String>::deserialize(deserializer)?;
-    text.map(|text| text.parse().map_err(serde::de::Error::custom)).transpose()
+    let text = Option::<Text<'de>>::deserialize(deserializer)?;
+    text.map(|text| text.0.parse().map_err(serde::de::Error::custom)).transpose()
 }
 
 #[cfg(test)]
@@ -267,5 +274,7 @@ mod tests {
         assert!(node.meta.malformed.is_some());
         let nothing: Node = read(&kinds::NODE, b"k8s\0...");
         assert!(nothing.meta.malformed.is_some());
+        let no_text: Node = read(&kinds::NODE, b"\xff");
+        assert!(no_text.meta.malformed.is_some());
     }
 }

@@ -459,13 +459,13 @@ struct RawEnd {
 }
 
 impl RawStatus {
-    fn granted(&self, container: &str) -> ContainerStatusResources {
-        let mut all = self.container_statuses.iter().chain(&self.init_container_statuses);
+    fn take_granted(&mut self, container: &str) -> ContainerStatusResources {
+        let mut all = self.container_statuses.iter_mut().chain(&mut self.init_container_statuses);
         all.find(|status| status.name == container).map_or_else(
             ContainerStatusResources::default,
             |status| ContainerStatusResources {
-                allocated_resources: status.allocated_resources.clone(),
-                resources: status.resources.clone(),
+                allocated_resources: std::mem::take(&mut status.allocated_resources),
+                resources: std::mem::take(&mut status.resources),
             },
         )
     }
@@ -499,11 +499,11 @@ impl RawStatus {
 
 impl From<Raw> for Pod {
     fn from(raw: Raw) -> Self {
-        let Raw { metadata, spec, status } = raw;
+        let Raw { metadata, spec, mut status } = raw;
         let images = if spec.node_name.is_empty() { spec.images() } else { Vec::new() };
         let granted = spec.containers.iter().chain(&spec.init_containers);
         let granted: Vec<ContainerStatusResources> =
-            granted.map(|container| status.granted(&container.name)).collect();
+            granted.map(|container| status.take_granted(&container.name)).collect();
         let sidecars =
             spec.init_containers.iter().filter(|container| container.restart_policy == "Always");
         let beside: Vec<String> =
@@ -525,7 +525,7 @@ impl From<Raw> for Pod {
             resources: spec.resources,
         };
         Self {
-            requests: resources.effective(&granted).requests,
+            requests: resources.effective_requests(&granted),
             claims: spec
                 .volumes
                 .into_iter()
