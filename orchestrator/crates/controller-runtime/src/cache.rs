@@ -349,7 +349,7 @@ impl<T: View> Cache<T> {
 
     /// Every object found by a secondary index, by name.
     pub fn by(&self, index: Index, value: &str) -> Vec<Arc<T>> {
-        self.find(&|indexer| indexer.find(&Terms::one(index, value)))
+        self.find(&|indexer| indexer.by(index, value))
     }
 
     /// How many objects [`Cache::by`] would return, without visiting them.
@@ -546,7 +546,9 @@ mod tests {
         assert!(cache.by(Index::Owner, "x").is_empty());
         assert_eq!(cache.by(Index::Owner, "y").len(), 1);
         assert_eq!(cache.by(Index::Uid, "uid-a").len(), 1);
-        cache.apply(vec![Event::Delete(key)], 3);
+        assert!(cache.by(Index::Owner, "uid-a").is_empty(), "each index has its own values");
+        cache.apply(vec![Event::Delete(key.clone())], 3);
+        assert!(cache.get(&key).is_none());
         assert!(cache.by(Index::Owner, "y").is_empty());
         assert!(!cache.read(|objects| objects.indexer.has_terms()), "no empty set stays behind");
     }

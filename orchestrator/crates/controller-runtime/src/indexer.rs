@@ -13,8 +13,8 @@ use api::{Key, LabelSelector};
 /// The position of an object in its cache.
 pub(super) type Slot = usize;
 
-/// The first byte of a label's term. Other terms begin with their [`Index`].
-const LABEL: u8 = 0xfe;
+/// The first byte of a label's term. Other terms begin with their [`Index`], which is smaller.
+const LABEL: u8 = Index::Subject as u8 + 1;
 /// The last byte of a term. It occurs in no UTF-8 text.
 const END: u8 = 0xff;
 
@@ -77,6 +77,11 @@ impl Terms {
     }
 }
 
+/// A term's table in the [`Indexer`], and its value.
+fn split(term: &[u8]) -> (usize, &[u8]) {
+    (usize::from(term[0]), &term[1..term.len() - 1])
+}
+
 /// The objects that have a term. Most terms, such as uids, have one.
 enum Postings {
     One(Arc<Key>, Slot),
@@ -95,7 +100,10 @@ impl Postings {
 #[derive(Default)]
 pub(super) struct Indexer {
     by_key: BTreeMap<Arc<Key>, Slot>,
-    by_term: HashMap<Box<[u8]>, Postings>,
+    /// `by_key` without its order: a search of the tree follows pointers to dozens of names.
+    slots: HashMap<Arc<Key>, Slot>,
+    /// A table for each index, so that asking an empty index costs no hash.
+    by_term: [HashMap<Box<[u8]>, Postings>; LABEL as usize + 1],
     /// The slots of removed objects.
     free: Vec<Slot>,
 }
@@ -106,7 +114,7 @@ impl Indexer {
     }
 
     pub(super) fn get(&self, key: &Key) -> Option<Slot> {
-        self.by_key.get(key).copied()
+        self.slots.get(key).copied()
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (&Arc<Key>, Slot)> {
@@ -128,11 +136,20 @@ impl Indexer {
         self.iter_namespace(namespace).map(|(_, slot)| slot).collect()
     }
 
+    /// The objects that have a value in an index, by name.
+    pub(super) fn by(&self, index: Index, value: &str) -> Vec<Slot> {
+        match self.by_term[index as usize].get(value.as_bytes()) {
+            None => Vec::new(),
+            Some(Postings::One(_, slot)) => vec![*slot],
+            Some(Postings::Many(all)) => all.values().copied().collect(),
+        }
+    }
+
     /// The objects that have any of the terms, by name.
     pub(super) fn find(&self, terms: &Terms) -> Vec<Slot> {
         let mut found = Vec::new();
         let terms = terms.sorted();
-        for postings in terms.iter().filter_map(|term| self.by_term.get(*term)) {
+        for postings in terms.iter().filter_map(|term| self.postings(term)) {
             match postings {
                 Postings::One(key, slot) => found.push((key, slot)),
                 Postings::Many(all) => found.extend(all),
@@ -145,7 +162,12 @@ impl Indexer {
     }
 
     pub(super) fn count(&self, terms: &Terms) -> usize {
-        terms.iter().filter_map(|term| self.by_term.get(term)).map(Postings::len).sum()
+        terms.iter().filter_map(|term| self.postings(term)).map(Postings::len).sum()
+    }
+
+    fn postings(&self, term: &[u8]) -> Option<&Postings> {
+        let (table, value) = split(term);
+        self.by_term[table].get(value)
     }
 
     /// Gives a new object the slot of a removed one, or else the next unused slot.
@@ -153,6 +175,7 @@ impl Indexer {
         let slot = self.free.pop().unwrap_or(self.by_key.len());
         let key = Arc::new(key.clone());
         terms.sorted().into_iter().for_each(|term| self.link(term, &key, slot));
+        self.slots.insert(Arc::clone(&key), slot);
         self.by_key.insert(key, slot);
         slot
     }
@@ -161,7 +184,7 @@ impl Indexer {
         if old == new {
             return;
         }
-        let Some((key, &slot)) = self.by_key.get_key_value(key) else { return };
+        let Some((key, &slot)) = self.slots.get_key_value(key) else { return };
         let key = Arc::clone(key);
         let old = old.sorted();
         let new = new.sorted();
@@ -175,13 +198,15 @@ impl Indexer {
 
     pub(super) fn remove(&mut self, key: &Key, terms: &Terms) {
         terms.sorted().into_iter().for_each(|term| self.unlink(term, key));
+        self.slots.remove(key);
         self.free.extend(self.by_key.remove(key));
     }
 
     fn link(&mut self, term: &[u8], key: &Arc<Key>, slot: Slot) {
         let key = Arc::clone(key);
-        let Some(postings) = self.by_term.get_mut(term) else {
-            self.by_term.insert(term.into(), Postings::One(key, slot));
+        let (table, value) = split(term);
+        let Some(postings) = self.by_term[table].get_mut(value) else {
+            self.by_term[table].insert(value.into(), Postings::One(key, slot));
             return;
         };
         match postings {
@@ -193,14 +218,15 @@ impl Indexer {
     }
 
     fn unlink(&mut self, term: &[u8], key: &Key) {
-        match self.by_term.get_mut(term) {
+        let (table, value) = split(term);
+        match self.by_term[table].get_mut(value) {
             Some(Postings::Many(all)) if all.len() > 1 => drop(all.remove(key)),
-            _ => drop(self.by_term.remove(term)),
+            _ => drop(self.by_term[table].remove(value)),
         }
     }
 
     #[cfg(test)]
     pub(super) fn has_terms(&self) -> bool {
-        !self.by_term.is_empty()
+        self.by_term.iter().any(|table| !table.is_empty())
     }
 }
