@@ -431,6 +431,11 @@ async fn synced(mut seen: watch::Receiver<i64>) {
 pub trait AnyCache: Send + Sync {
     /// Metadata of the object of this name.
     fn meta(&self, key: &Key) -> Option<Meta>;
+    /// Whether the object of this name exists and meets a condition.
+    #[doc(hidden)]
+    fn has(&self, key: &Key, condition: &dyn Fn(&Meta) -> bool) -> bool {
+        self.meta(key).as_ref().is_some_and(condition)
+    }
     /// Metadata of the objects that name `uid` as an owner.
     fn owned_by(&self, uid: &str) -> Vec<Meta>;
     /// The namespace of the object with this uid.
@@ -457,6 +462,10 @@ type BoxFuture<'a> = std::pin::Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
 impl<T: View> AnyCache for Cache<T> {
     fn meta(&self, key: &Key) -> Option<Meta> {
         self.get(key).map(|object| object.meta().clone())
+    }
+
+    fn has(&self, key: &Key, condition: &dyn Fn(&Meta) -> bool) -> bool {
+        self.get(key).is_some_and(|object| condition(object.meta()))
     }
 
     fn owned_by(&self, uid: &str) -> Vec<Meta> {

@@ -108,10 +108,8 @@ impl GarbageCollector {
             }
             if !has_same_owners {
                 for owner in old.owners.iter().filter(|owner| owner.block_owner_deletion) {
-                    if let Some((kind, owner)) = cached_owner(&all, owner, old)
-                        && has_gc_finalizer(&owner)
-                    {
-                        queue.add((kind.clone(), owner.key()));
+                    if let Some((kind, key)) = cached_owner(&all, owner, old, has_gc_finalizer) {
+                        queue.add((kind.clone(), key));
                     }
                 }
             }
@@ -123,22 +121,23 @@ impl GarbageCollector {
     }
 }
 
-/// An owner of `meta`, if its cache has it.
+/// An owner of `meta`, if its cache has it and it meets a condition.
 fn cached_owner<'a>(
     kinds: &'a PerKind,
     owner: &OwnerReference,
     meta: &Meta,
-) -> Option<(&'a Kind, Meta)> {
+    condition: fn(&Meta) -> bool,
+) -> Option<(&'a Kind, Key)> {
     let (kind, cache) = owner_kind(kinds, owner)?;
-    let cached = cache.meta(&key_of(kind, owner, meta))?;
-    (cached.uid == owner.uid).then_some((kind, cached))
+    let key = key_of(kind, owner, meta);
+    cache.has(&key, &|cached| cached.uid == owner.uid && condition(cached)).then_some((kind, key))
 }
 
 /// Whether all owners exist and none is deleted in the foreground. Such an object needs no
 /// reconcile: the deletion of an owner will enqueue it.
 fn has_solid_owners(kinds: &PerKind, meta: &Meta) -> bool {
     meta.owners.iter().all(|owner| {
-        cached_owner(kinds, owner, meta).is_some_and(|(_, owner)| !is_deleting_dependents(&owner))
+        cached_owner(kinds, owner, meta, |owner| !is_deleting_dependents(owner)).is_some()
     })
 }
 
@@ -153,11 +152,13 @@ fn is_deleting_dependents(meta: &Meta) -> bool {
 }
 
 fn dependents(kinds: &PerKind, uid: &str) -> Vec<(Kind, Meta)> {
-    let owned = |(kind, cache): (&Kind, &Arc<dyn AnyCache>)| {
-        let kind = kind.clone();
-        cache.owned_by(uid).into_iter().map(move |meta| (kind.clone(), meta))
-    };
-    kinds.iter().flat_map(owned).collect()
+    let mut all = Vec::new();
+    for (kind, cache) in kinds.iter() {
+        for meta in cache.owned_by(uid) {
+            all.push((kind.clone(), meta));
+        }
+    }
+    all
 }
 
 /// The kind of an owner, whatever version its reference names.
@@ -186,10 +187,10 @@ impl Controller<Api> for GarbageCollector {
         self.is_started.store(true, Ordering::SeqCst);
         let all = self.kinds.kinds();
         let mut nodes = Vec::new();
+        let is_due = |meta: &Meta| has_gc_finalizer(meta) || !has_solid_owners(&all, meta);
         for (kind, cache) in all.iter().filter(|(kind, _)| *kind != &*POD) {
-            let metas = cache.keys().into_iter().filter_map(|key| cache.meta(&key));
-            let due = metas.filter(|meta| has_gc_finalizer(meta) || !has_solid_owners(&all, meta));
-            nodes.extend(due.map(|meta| (kind.clone(), meta.key())));
+            let due = cache.keys().into_iter().filter(|key| cache.has(key, &is_due));
+            nodes.extend(due.map(|key| (kind.clone(), key)));
         }
         // Most objects are pods, and those of one owner are neighbours by name.
         let are_siblings = |one: &Arc<Pod>, other: &Arc<Pod>| {
