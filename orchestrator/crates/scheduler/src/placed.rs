@@ -1,10 +1,10 @@
 //! The pods that count on a node, indexed by label, owner and claim. *Pure.*
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::hash::Hash;
 use std::sync::Arc;
 
-use super::fingerprint::{Fingerprint, fingerprint};
+use super::fingerprint::{Fingerprint, FingerprintMap, fingerprint};
 use api::selector::LabelSelector;
 use controller_runtime::selectors::rarest;
 use controller_runtime::view::Pod;
@@ -33,7 +33,7 @@ type Entry = (u32, u32, Fingerprint);
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct PlacedPods {
-    by_uid: BTreeMap<Fingerprint, Placed>,
+    by_uid: FingerprintMap<Placed>,
     index: BTreeSet<Entry>,
 }
 
@@ -53,9 +53,22 @@ impl PlacedPods {
         self.by_uid.get(&fingerprint(uid))
     }
 
-    /// For a change that leaves the pod's properties as they are.
+    /// A change of the pod's labels needs [`Self::relabel`]. Its other properties must stay.
     pub(super) fn get_mut(&mut self, uid: &str) -> Option<&mut Placed> {
         self.by_uid.get_mut(&fingerprint(uid))
+    }
+
+    /// Indexes a pod by the labels of its new version.
+    pub(super) fn relabel(&mut self, old: &Pod, new: &Pod) {
+        let [old, new] = [old, new].map(|pod| {
+            let mut all = Vec::from_iter(entries(pod));
+            all.sort_unstable();
+            all
+        });
+        for entry in old.iter().filter(|entry| new.binary_search(entry).is_err()) {
+            self.index.remove(entry);
+        }
+        self.index.extend(new.into_iter().filter(|entry| old.binary_search(entry).is_err()));
     }
 
     /// A superset of the pods with a property, in one namespace or in all.

@@ -274,21 +274,36 @@ impl Snapshot {
 
     /// Counts an assumed or bound pod on a node.
     pub fn assign(&mut self, pod: &Arc<Pod>, node: &str) {
-        // Most updates are of a pod's status, and change no count.
+        // Few updates change what a pod takes of its node.
         if let Some(placed) = self.placed.get_mut(&pod.meta.uid)
             && !placed.is_nominated
             && self.names[placed.slot] == node
             && counts_alike(&placed.pod, pod)
             && let Some(resident) = self.on_node[placed.slot].get_mut(&pod.meta.uid)
         {
-            // The start time ranks the victims of preemption.
-            if placed.pod.started != pod.started {
-                self.journal.record(Some(placed.slot));
-            }
-            placed.pod = Arc::clone(pod);
             *resident = Arc::clone(pod);
+            let new = Placed { pod: Arc::clone(pod), slot: placed.slot, is_nominated: false };
+            let old = std::mem::replace(placed, new.clone());
+            self.recount(&old, &new);
         } else {
             self.insert_pod(pod, node, false);
+        }
+    }
+
+    /// Follows the changes of a pod that [`counts_alike`] leaves out.
+    fn recount(&mut self, old: &Placed, new: &Placed) {
+        let is_relabelled = old.pod.meta.labels != new.pod.meta.labels;
+        if is_relabelled {
+            self.placed.relabel(&old.pod, &new.pod);
+        }
+        if is_relabelled || old.pod.meta.is_deleting() != new.pod.meta.is_deleting() {
+            for (placed, sign) in [(old, -1), (new, 1)] {
+                self.journal.record(Some(placed.slot));
+                self.count_in_domains(placed, sign);
+            }
+        } else if old.pod.started != new.pod.started {
+            // The start time ranks the victims of preemption.
+            self.journal.record(Some(new.slot));
         }
     }
 
@@ -394,12 +409,11 @@ impl Snapshot {
     }
 }
 
-/// Whether two versions of a pod add the same to every sum, count and index.
+/// Whether two versions of a pod add the same to every sum, count and index, apart from their
+/// labels and their deletion.
 fn counts_alike(old: &Pod, new: &Pod) -> bool {
-    old.meta.labels == new.meta.labels
-        && old.meta.namespace == new.meta.namespace
+    old.meta.namespace == new.meta.namespace
         && old.meta.controller() == new.meta.controller()
-        && old.meta.is_deleting() == new.meta.is_deleting()
         && old.requests == new.requests
         && old.priority == new.priority
         && old.affinity == new.affinity

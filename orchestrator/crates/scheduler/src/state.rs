@@ -269,9 +269,16 @@ impl State {
             }
             return;
         }
-        self.pending.remove(change.key);
         let is_resized = change.old.is_some_and(|old| old.requests != pod.requests);
-        let freed = self.end_nomination(pod).filter(|was| is_resized || *was != pod.node);
+        // A pod that was bound before is neither queued nor nominated.
+        let was_bound =
+            change.old.is_some_and(|old| old.meta.uid == pod.meta.uid && old.node == pod.node);
+        let freed = if was_bound && !is_resized {
+            None
+        } else {
+            self.pending.remove(change.key);
+            self.end_nomination(pod).filter(|was| is_resized || *was != pod.node)
+        };
         self.snapshot.assign(pod, &pod.node);
         if let Some(node) = freed {
             self.room_freed(&node, now);
