@@ -142,8 +142,9 @@ impl Scheduler {
         let woken = Arc::clone(&self.woken);
         self.api.context().caches.get::<T>().subscribe(move |change| {
             let mut state = state.lock();
+            let wake_at = state.pending.wake_at();
             apply(&mut state, change, Instant::now().into_std());
-            if !state.pending.is_empty() {
+            if state.pending.has_active() || state.pending.wake_at() != wake_at {
                 woken.notify_one();
             }
         });

@@ -341,6 +341,11 @@ impl SchedulingQueue {
         self.timers.first().map(|(at, _)| *at)
     }
 
+    /// Whether [`Self::pop`] has a pod without waiting for a timer.
+    pub(crate) fn has_active(&self) -> bool {
+        !self.active.is_empty()
+    }
+
     /// How many pods have no node yet.
     pub fn len(&self) -> usize {
         self.pods.len()
