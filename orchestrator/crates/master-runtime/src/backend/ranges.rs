@@ -1,5 +1,7 @@
 //! Lists and watches as ranges of keys in the store.
 
+use tokio::task::JoinSet;
+
 use api::Kind;
 use api::kinds::POD;
 use controller_runtime::backend::{Failure, Record, Reply, Scope, Sink, Watch};
@@ -52,6 +54,7 @@ impl Keys {
     }
 }
 
+/// Reads each page while the one before it is parsed.
 pub(super) async fn list(
     store: &Store,
     kind: &Kind,
@@ -60,18 +63,26 @@ pub(super) async fn list(
 ) -> Result<i64, StoreError> {
     let keys = Keys::of(kind, scope);
     let mut range = Range { limit: PAGE, ..keys.range() };
+    let mut page = store.page(&mut range).await?;
+    range.revision = page.revision;
+    let mut reading = JoinSet::new();
     loop {
-        let page = store.page(&mut range).await?;
-        if range.revision == 0 {
-            range.revision = page.revision;
+        if let Some(last) = page.entries.last().filter(|_| page.more) {
+            // The smallest key after the last one.
+            range.key = [&last.key[..], &[0]].concat().into();
+            let (store, mut next) = (store.clone(), range.clone());
+            reading.spawn(async move {
+                let page = store.page(&mut next).await;
+                page.map(|page| (page, next))
+            });
         }
-        let last = page.entries.last().filter(|_| page.more).map(|entry| entry.key.clone());
         let entries = page.entries.into_iter();
         let deliver = |entry| keys.deliver(entry, EventKind::Put, sink);
         bulk::run(entries.len(), Box::new(|| entries.for_each(deliver)));
-        match last {
-            // The smallest key after the last one.
-            Some(last) => range.key = [&last[..], &[0]].concat().into(),
+        match reading.join_next().await {
+            Some(Ok(read)) => (page, range) = read?,
+            // The task has panicked, or the runtime is shutting down.
+            Some(Err(_)) => page = store.page(&mut range).await?,
             None => return Ok(range.revision),
         }
     }
