@@ -78,6 +78,7 @@ mod template;
 #[cfg(test)]
 mod tests;
 mod volume;
+mod throttle;
 mod tokens;
 mod write;
 mod zones;

@@ -10,11 +10,14 @@ mod remains;
 
 use std::sync::Arc;
 
+use tokio::time::Instant;
+
 use self::aggregated::RemoteServices;
 use self::remains::RemainingContent;
 use super::apiserver::Client;
 use super::catch_up::CatchUp;
 use super::{Config, parallel};
+use crate::throttle::Throttle;
 use crate::write;
 use api::kinds::{EVENT, NAMESPACE, POD};
 use api::{Key, Kind, Object};
@@ -35,6 +38,8 @@ pub(super) struct NamespaceController {
     catch_up: CatchUp,
     services: RemoteServices,
     client: Client,
+    /// Spaces the counts of terminating pods in the conditions.
+    status_writes: Throttle,
 }
 
 impl NamespaceController {
@@ -72,6 +77,7 @@ impl NamespaceController {
             catch_up: CatchUp::default(),
             services: RemoteServices::new(context),
             client: Client::new(config, Self::NAME),
+            status_writes: Throttle::default(),
         };
         (this, work)
     }
@@ -138,6 +144,10 @@ impl NamespaceController {
         let has_pods = !pods.is_empty();
         if !has_pods {
             self.catch_up.wait_for(&content, namespace.meta.revision).await;
+        } else if let Some(wait) = self.status_writes.left(&namespace.meta.uid, Instant::now())
+            && pods.iter().all(|pod| pod.meta.is_deleting())
+        {
+            return Ok(Next::After(wait));
         }
         let mut remains = RemainingContent::default();
         let mut outcome = Ok(());
@@ -170,6 +180,7 @@ impl NamespaceController {
             Box::pin(aggregated::delete_content(client, api, &services, meta, &mut remains)).await
         };
         update_conditions(namespace, &remains, api).await?;
+        self.status_writes.start(&namespace.meta.uid, Instant::now());
         if has_pods || !remains.is_empty() || next != Next::Await {
             return outcome.map(|()| next);
         }

@@ -4,17 +4,22 @@
 //! A pod is active while it is neither terminal nor terminating. Missing pods are created, and the
 //! least valuable surplus pods deleted. A reconcile starts only when the caches show its own last
 //! writes, so it never creates a pod twice: this revision barrier replaces upstream's expectations.
+//!
+//! Each write of the status makes a Deployment write its own and scale its sets. So while many pods
+//! start or terminate, their progress is written at intervals, and a roll-out takes larger steps.
 
 mod plan;
 #[cfg(test)]
 mod tests;
 
 use serde_json::json;
+use tokio::time::Instant;
 
-use self::plan::Planner;
+use self::plan::{Planner, status_may_wait};
 use super::claim;
 use super::pods;
 use crate::enqueue::{enqueue_object, enqueue_owner};
+use crate::throttle::Throttle;
 use crate::write;
 use api::kinds::REPLICA_SET;
 use api::{Key, Kind, Object, time};
@@ -54,6 +59,9 @@ impl Replicated for ReplicationController {
 pub(super) struct ReplicaSetController<T> {
     sets: Cache<T>,
     planner: Planner,
+    status_writes: Throttle,
+    /// Sets whose terminating namespace has refused a pod. Each deleted pod would cause another try.
+    refusals: Throttle,
 }
 
 impl<T: Replicated> ReplicaSetController<T> {
@@ -65,7 +73,8 @@ impl<T: Replicated> ReplicaSetController<T> {
         let planner = Planner::new(&pods, T::kind(), &adopters);
         sets.subscribe(enqueue_object(&work));
         pods.subscribe(pods::on_lifecycle_change(enqueue_owner(&work, T::kind(), adopters)));
-        (Self { sets, planner }, work)
+        let (status_writes, refusals) = (Throttle::default(), Throttle::default());
+        (Self { sets, planner, status_writes, refusals }, work)
     }
 }
 
@@ -83,8 +92,11 @@ impl<T: Replicated> Controller<Api> for ReplicaSetController<T> {
             self.planner.forget(key);
             return Ok(Next::Await);
         };
-        let owner = ObjectRef::to(&*object);
         let set = object.set();
+        if let Some(wait) = self.refusals.left(&set.meta.uid, Instant::now()) {
+            return Ok(Next::After(wait));
+        }
+        let owner = ObjectRef::to(&*object);
         let siblings = set.meta.controller().map(|owner| self.sets.by(Index::Owner, &owner.uid));
         let mut related = Vec::from_iter(siblings.iter().flatten().map(|other| other.meta()));
         related.retain(|other| other.uid != set.meta.uid && other.namespace == set.meta.namespace);
@@ -93,30 +105,44 @@ impl<T: Replicated> Controller<Api> for ReplicaSetController<T> {
             return claim::reconcile(claim, &owner, api).await;
         }
         let pod = |_| pods::from_template(&set.spec.template, &owner);
-        let (_, created) = pods::create(&owner, plan.create, pod, api).await;
+        let (count, created) = pods::create(&owner, plan.create, pod, api).await;
+        if created.is_ok() && count < plan.create {
+            self.refusals.start(&set.meta.uid, Instant::now());
+        }
         let deleted = pods::delete(&plan.delete, &owner, api).await;
         let failure = match (&created, &deleted) {
             (Err(error), _) => Some(("FailedCreate", error)),
             (_, Err(error)) => Some(("FailedDelete", error)),
             _ => None,
         };
-        write_status(set, T::kind(), plan.status, failure, api).await?;
+        let next =
+            write_status(set, T::kind(), plan.status, failure, &self.status_writes, api).await?;
         created.and(deleted)?;
-        Ok(plan.next.map_or(Next::Await, Next::After))
+        Ok(plan.next.map_or(Next::Await, Next::After).sooner(next))
     }
 }
 
+/// Writes the status, or returns when to try again.
+///
 /// `failure` has the reason and the error for the condition `ReplicaFailure`.
 async fn write_status(
     set: &ReplicaSet,
     kind: &Kind,
     status: ReplicaSetStatus,
     failure: Option<(&str, &Error)>,
+    throttle: &Throttle,
     api: &Api,
-) -> Result<(), Error> {
+) -> Result<Next, Error> {
     let failing = status.conditions.iter().any(|condition| condition.kind == "ReplicaFailure");
-    if status == set.status && failing == failure.is_some() {
-        return Ok(());
+    if failing == failure.is_some() {
+        if status == set.status {
+            return Ok(Next::Await);
+        }
+        if let Some(wait) = throttle.left(&set.meta.uid, Instant::now())
+            && status_may_wait(set, &status)
+        {
+            return Ok(Next::After(wait));
+        }
     }
     let now = time::seconds(api.now());
     let change = |object: &mut Object| {
@@ -147,5 +173,7 @@ async fn write_status(
             _ => {}
         }
     };
-    write::ignore_not_found(write::edit(kind, &set.meta, Subresource::Status, &change, api).await)
+    write::ignore_not_found(write::edit(kind, &set.meta, Subresource::Status, &change, api).await)?;
+    throttle.start(&set.meta.uid, Instant::now());
+    Ok(Next::Await)
 }

@@ -16,6 +16,12 @@ use controller_runtime::selectors::Selecting;
 use controller_runtime::view::discovery::hash;
 use controller_runtime::view::{Meta, Pod, ReplicaSet, ReplicaSetStatus};
 
+/// A set is in a burst while so many of its pods are starting, or terminating.
+const BURST_PODS_MIN: i64 = 16;
+/// A status may withhold one available pod for so many starting ones. A roll-out replaces only the
+/// pods that it knows to be available, so this bounds how much it is slowed.
+const STARTING_PER_WITHHELD: i64 = 4;
+
 /// The actions of one reconcile.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
@@ -145,6 +151,23 @@ impl Counts {
         status.available_replicas += delta.of(pod.is_ready() && wait.is_none());
         wait
     }
+}
+
+/// Whether a new status only reports progress in a burst, and may share a later write. A loss never
+/// waits: a Deployment that counted on the lost pod would exceed `maxUnavailable`.
+pub(super) fn status_may_wait(set: &ReplicaSet, new: &ReplicaSetStatus) -> bool {
+    let old = &set.status;
+    let gained = new.available_replicas - old.available_replicas;
+    if gained < 0 || new.ready_replicas < old.ready_replicas || new.replicas < old.replicas {
+        return false;
+    }
+    let starting = set.spec.replicas - new.available_replicas;
+    if starting >= BURST_PODS_MIN {
+        return old.replicas > 0 && gained <= starting / STARTING_PER_WITHHELD;
+    }
+    let terminating_replicas = new.terminating_replicas;
+    terminating_replicas.min(old.terminating_replicas) >= BURST_PODS_MIN
+        && *new == ReplicaSetStatus { terminating_replicas, ..old.clone() }
 }
 
 fn template_labels(set: &ReplicaSet) -> &Value {

@@ -206,3 +206,28 @@ fn a_step_of_a_rollout_visits_as_many_pods_in_a_set_of_ten_times_the_size() {
     });
     assert_eq!(small, large);
 }
+
+#[test]
+fn only_progress_in_a_burst_may_wait() {
+    let status = |[replicas, available, terminating]: [i64; 3]| ReplicaSetStatus {
+        replicas,
+        ready_replicas: available,
+        available_replicas: available,
+        terminating_replicas: terminating,
+        ..ReplicaSetStatus::default()
+    };
+    for (case, old, new, waits) in [
+        ("a few of many have started", [100, 10, 0], [100, 15, 0], true),
+        ("more were created", [90, 10, 0], [100, 10, 0], true),
+        ("a few of many are gone", [100, 100, 50], [100, 100, 45], true),
+        ("the first pods", [0, 0, 0], [100, 0, 0], false),
+        ("a large step", [100, 10, 0], [100, 40, 0], false),
+        ("a pod has failed", [100, 10, 0], [100, 9, 0], false),
+        ("one by one, with long grace periods", [100, 99, 50], [100, 100, 50], false),
+        ("the last are gone", [100, 100, 50], [100, 100, 0], false),
+    ] {
+        let mut stored = set(100);
+        stored.status = status(old);
+        assert_eq!(status_may_wait(&stored, &status(new)), waits, "{case}");
+    }
+}
