@@ -5,6 +5,9 @@
 //! cost, and the changes during the pause share the next run's writes. A Service of any size thus
 //! takes the same share of the CPU. The pause ends early when the pods stop changing.
 //!
+//! New pods fill one slice, so their pause would be short and that slice written again and again.
+//! No request fails because a pod is published later, so starting pods alone wait longer.
+//!
 //! A small Service has an entry only while it runs, and never waits.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,6 +18,8 @@ use api::Key;
 /// The pause for each endpoint that a run has written.
 const PAUSE_PER_ENDPOINT: Duration = Duration::from_micros(400);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// The shortest pause while no change is urgent.
+const PAUSE_STARTING_MIN: Duration = Duration::from_millis(500);
 /// A pause ends when no pod has changed for this fraction of it.
 const QUIET_DIVISOR: u32 = 8;
 
@@ -27,6 +32,8 @@ struct Entry<S> {
     last_change: Instant,
     last_run: Instant,
     pause: Duration,
+    /// The batch has a change other than the start of a pod.
+    is_urgent: bool,
 }
 
 /// The input of one run.
@@ -39,10 +46,11 @@ pub(super) struct Batch<S> {
 }
 
 impl<S: Default> Backlog<S> {
-    /// Records the change of a pod. Returns false if an earlier change has queued the Service.
-    pub(super) fn add(&mut self, service: &Key, pod: &str, now: Instant) -> bool {
+    /// Records the change of a pod. Returns false if the Service is already queued early enough.
+    pub(super) fn add(&mut self, service: &Key, pod: &str, is_urgent: bool, now: Instant) -> bool {
         let Some(entry) = self.0.get_mut(service) else { return true };
-        let is_first = entry.batch.pods.is_empty();
+        let is_first = entry.batch.pods.is_empty() || (is_urgent && !entry.is_urgent);
+        entry.is_urgent |= is_urgent;
         entry.batch.pods.insert(pod.to_owned());
         entry.last_change = now;
         is_first
@@ -55,10 +63,19 @@ impl<S: Default> Backlog<S> {
             last_change: now,
             last_run: now,
             pause: Duration::ZERO,
+            is_urgent: false,
         });
-        let quiet = entry.last_change.max(entry.last_run) + entry.pause / QUIET_DIVISOR;
-        let due = quiet.min(entry.last_run + entry.pause);
-        if due > now { Err(due - now) } else { Ok(std::mem::take(&mut entry.batch)) }
+        let pause = match entry.is_urgent || entry.pause.is_zero() {
+            true => entry.pause,
+            false => entry.pause.max(PAUSE_STARTING_MIN),
+        };
+        let quiet = entry.last_change.max(entry.last_run) + pause / QUIET_DIVISOR;
+        let due = quiet.min(entry.last_run + pause);
+        if due > now {
+            return Err(due - now);
+        }
+        entry.is_urgent = false;
+        Ok(std::mem::take(&mut entry.batch))
     }
 
     /// Ends the run of a large Service, which cost as much as writing `cost` endpoints.

@@ -268,7 +268,7 @@ fn a_roll_out_of_ten_times_the_size_writes_no_more_for_each_pod() {
         let (web, mut now, mut writes) = (key("web"), Instant::now(), 0);
         for _ in 0..3 * pods {
             now += Duration::from_millis(1);
-            backlog.add(&web, &random(pods / SLICE_MAX).to_string(), now);
+            backlog.add(&web, &random(pods / SLICE_MAX).to_string(), true, now);
             if let Ok(batch) = backlog.begin(&web, now) {
                 writes += batch.pods.len();
                 backlog.pause(&web, (), batch.pods.len() * SLICE_MAX, now);
@@ -279,6 +279,22 @@ fn a_roll_out_of_ten_times_the_size_writes_no_more_for_each_pod() {
     };
     let (small, large) = (writes(1_000), writes(10_000));
     assert!(small <= 100 && large <= 12 * small, "{small} and {large} writes");
+}
+
+#[test]
+fn starting_pods_wait_longer_but_never_delay_a_deleted_one() {
+    let (mut world, before) = (World::new(150), Instant::now());
+    let tracker = Arc::clone(&world.controller.tracker);
+    let after = |start: Instant| start + Duration::from_millis(40);
+    tracker.pods.put(pod(1, 80, not_ready()));
+    world.run();
+    tracker.pods.put(pod(1, 80, json!({})));
+    assert!(tracker.begin(&key("web"), after(before)).is_err());
+    while tracker.work.pop().is_some() {}
+    tracker.pods.put(pod(2, 80, deleted()));
+    assert_eq!(tracker.work.pop(), Some(key("web")));
+    let batch = tracker.begin(&key("web"), after(Instant::now())).expect("it is due");
+    assert_eq!(batch.pods.len(), 2);
 }
 
 #[test]

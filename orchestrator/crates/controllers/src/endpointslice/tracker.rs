@@ -43,20 +43,27 @@ impl<S: Default + Send + 'static> Tracker<S> {
             tracker.work.add(change.key.clone());
         });
         let tracker = Arc::clone(&this);
-        this.pods.subscribe(move |change| {
-            if change.old.zip(change.new).is_none_or(|(old, new)| endpoints_differ(old, new)) {
-                change.sides().for_each(|pod| tracker.pod_changed(pod));
+        this.pods.subscribe(move |change| match change.old.zip(change.new) {
+            Some((old, new)) if !endpoints_differ(old, new) => {}
+            // Both sides have the same Services.
+            Some((old, new)) if old.meta.labels == new.meta.labels && !new.addresses.is_empty() => {
+                tracker.enqueue(new, !is_starting(old, new));
             }
+            _ => change.sides().for_each(|pod| tracker.pod_changed(pod)),
         });
         this
     }
 
     pub(super) fn pod_changed(&self, pod: &Pod) {
+        self.enqueue(pod, true);
+    }
+
+    fn enqueue(&self, pod: &Pod, is_urgent: bool) {
         if pod.addresses.is_empty() || !self.has_run.load(Ordering::SeqCst) {
             return;
         }
         for service in self.selectors.matching(&pod.meta.namespace, &pod.meta.labels) {
-            if self.backlog.lock().add(&service, &pod.meta.name, Instant::now()) {
+            if self.backlog.lock().add(&service, &pod.meta.name, is_urgent, Instant::now()) {
                 self.work.add(service);
             }
         }
@@ -89,6 +96,12 @@ impl<S: Default + Send + 'static> Tracker<S> {
 /// Whether the Service's endpoints are made from pods.
 pub(super) fn has_pods(service: &Service) -> bool {
     !service.spec.selector.is_empty() && service.spec.kind != "ExternalName"
+}
+
+/// Whether a pod has got its addresses or become ready, which takes no traffic from any address.
+fn is_starting(old: &Pod, new: &Pod) -> bool {
+    let became_ready = !old.is_ready() && new.is_ready() && new.is_active();
+    old.addresses.is_empty() || (became_ready && old.addresses == new.addresses)
 }
 
 /// Ports and host name are not compared: they are fixed for a UID.
