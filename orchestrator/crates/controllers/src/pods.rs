@@ -50,15 +50,19 @@ pub(super) fn from_template(template: &Value, owner: &ObjectRef) -> Value {
     let mut metadata = json!({
         "generateName": format!("{}-", owner.key.name),
         "namespace": owner.key.namespace,
-        "ownerReferences": [owner.controller_reference()],
     });
+    // `json!` would copy the values that these assignments move.
+    metadata["ownerReferences"] = Value::Array(vec![owner.controller_reference()]);
     for field in ["labels", "annotations", "finalizers"] {
-        match template.pointer(&format!("/metadata/{field}")) {
+        match template["metadata"].get(field) {
             None | Some(Value::Null) => {}
             Some(value) => metadata[field] = value.clone(),
         }
     }
-    json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": template["spec"]})
+    let mut pod = json!({"apiVersion": "v1", "kind": "Pod"});
+    pod["metadata"] = metadata;
+    pod["spec"] = template["spec"].clone();
+    pod
 }
 
 /// Calls `act` `count` times in batches of 1, 2, 4 …, and stops after the first batch with a

@@ -30,10 +30,15 @@ impl RemainingContent {
         objects: impl Iterator<Item = impl Borrow<Meta>>,
     ) -> Vec<Key> {
         let mut live = Vec::new();
+        let mut count = 0;
         for object in objects {
             let meta: &Meta = object.borrow();
-            self.count(&kind.plural, &kind.group, meta.finalizers.clone());
+            count += 1;
+            self.count_finalizers(meta.finalizers.clone());
             live.extend((!meta.is_deleting()).then(|| meta.key()));
+        }
+        if count > 0 {
+            *self.objects.entry(format!("{}.{}", kind.plural, kind.group)).or_default() += count;
         }
         live
     }
@@ -41,6 +46,10 @@ impl RemainingContent {
     /// Counts one object.
     pub(super) fn count(&mut self, plural: &str, group: &str, finalizers: Vec<String>) {
         *self.objects.entry(format!("{plural}.{group}")).or_default() += 1;
+        self.count_finalizers(finalizers);
+    }
+
+    fn count_finalizers(&mut self, finalizers: Vec<String>) {
         for finalizer in finalizers {
             *self.finalizers.entry(finalizer).or_default() += 1;
         }
