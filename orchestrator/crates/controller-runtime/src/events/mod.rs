@@ -2,7 +2,8 @@
 //!
 //! Reporting never waits and never fails: a report goes into a bounded queue, and when the queue is
 //! full it is dropped and counted. One task writes the queue out; the correlator decides which
-//! reports become one event.
+//! reports become one event. In a burst the task collects reports for a moment, so that their writes
+//! share the store's log syncs and the wake-ups of watchers.
 
 mod correlator;
 
@@ -14,6 +15,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde_json::json;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::backend::Backend;
@@ -28,6 +30,10 @@ use tasks::Tasks;
 const WAITING_MAX: usize = 4096;
 /// Reports written at the same time.
 const WRITES_MAX: usize = 32;
+/// How long a batch that is not full waits in a burst. A gap of this length ends the burst.
+const LINGER: Duration = Duration::from_millis(100);
+/// The first reports of a burst, which never wait.
+const BURST_FREE: usize = 32;
 /// How long writes may hold up a stop. Without a quorum they would wait much longer.
 const LAST_WRITES: Duration = Duration::from_secs(1);
 /// Namespace of events about cluster-wide objects.
@@ -138,14 +144,11 @@ async fn write_out(
 ) -> Result<(), Status> {
     let mut correlator = Correlator::default();
     let mut batch = Vec::with_capacity(WRITES_MAX);
+    let mut burst = 0;
     loop {
-        tokio::select! {
-            () = stop.cancelled() => return Ok(()),
-            got = reports.recv_many(&mut batch, WRITES_MAX) => {
-                if got == 0 {
-                    return Ok(());
-                }
-            }
+        burst = fill_batch(&mut reports, &mut batch, burst, &stop).await;
+        if batch.is_empty() {
+            return Ok(());
         }
         // Of several reports that became one event only the last is written.
         let mut events = BTreeMap::new();
@@ -165,6 +168,29 @@ async fn write_out(
             () = overdue => {}
         }
     }
+}
+
+/// Waits for the next reports; at the end `batch` stays empty. Takes and returns the number of
+/// reports in the current burst.
+async fn fill_batch<T>(
+    reports: &mut mpsc::Receiver<T>,
+    batch: &mut Vec<T>,
+    burst: usize,
+    stop: &CancellationToken,
+) -> usize {
+    let idle_since = Instant::now();
+    let got = tokio::select! {
+        () = stop.cancelled() => 0,
+        got = reports.recv_many(batch, WRITES_MAX) => got,
+    };
+    if idle_since.elapsed() >= LINGER {
+        return got;
+    }
+    if burst >= BURST_FREE && (1..WRITES_MAX).contains(&got) {
+        _ = tokio::time::timeout(LINGER, stop.cancelled()).await;
+        batch.extend(std::iter::from_fn(|| reports.try_recv().ok()).take(WRITES_MAX - got));
+    }
+    burst.saturating_add(batch.len())
 }
 
 async fn write(backend: &Backend, report: &Report, entry: &CorrelatedEvent) {
@@ -209,20 +235,47 @@ fn event(report: &Report, entry: &CorrelatedEvent) -> Object {
     if !group.host.is_empty() {
         source["host"] = group.host.as_str().into();
     }
-    let value = json!({
+    let mut value = json!({
         "apiVersion": "v1",
         "kind": "Event",
         "metadata": {"name": entry.name, "namespace": namespace},
-        "involvedObject": involved,
         "reason": group.reason,
         "message": entry.message,
         "type": group.severity,
-        "source": source,
         "reportingComponent": group.component,
         "reportingInstance": group.host,
         "firstTimestamp": time::seconds(entry.first),
         "lastTimestamp": time::seconds(*at),
         "count": entry.count,
     });
+    value["involvedObject"] = involved;
+    value["source"] = source;
     Object::from_value(value).expect("an event is a JSON object")
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_partial_batch_of_a_burst_waits_and_a_stop_keeps_it() {
+        for (burst, queued, written) in
+            [(0, 1, 1), (BURST_FREE, 1, 2), (BURST_FREE, WRITES_MAX, WRITES_MAX)]
+        {
+            let (queue, mut reports) = mpsc::channel(WAITING_MAX);
+            let (mut batch, stop) = (Vec::new(), CancellationToken::new());
+            (0..queued).for_each(|nth| queue.try_send(nth).expect("there is room"));
+            let mut filling = Box::pin(fill_batch(&mut reports, &mut batch, burst, &stop));
+            let waits = filling.as_mut().now_or_never().is_none();
+            if waits {
+                queue.try_send(queued).expect("there is room");
+                stop.cancel();
+                filling.as_mut().await;
+            }
+            drop(filling);
+            assert_eq!((waits, batch.len()), (written > queued, written));
+        }
+    }
 }
