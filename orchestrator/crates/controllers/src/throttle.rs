@@ -1,4 +1,4 @@
-//! Spaces the writes that only report progress, for each object. *Pure.*
+//! Spaces the writes that only report progress, for each object.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
