@@ -12,8 +12,8 @@
 //! ```
 //!
 //! Stamps never leave this member, so followers of every release take part. openraft tracks
-//! acknowledgements too, but matches replies to appends by log id: it mistakes a late reply to an
-//! entry for the reply to a newer, empty append that ends at the same entry.
+//! acknowledgements too, but matches replies to appends by log id: it cannot tell a late reply to an
+//! entry from the reply to a newer, empty append that ends at the same entry.
 
 use super::peers::AppendEntriesReply;
 use crate::seeded_bugs::Bug;

@@ -1,7 +1,7 @@
 //! A follower's replies to heartbeats, which wait for no disk.
 //!
-//! The reply tells the leader only that this member has no later term. openraft would hold it back
-//! until all entries before it are synced, and a slow disk would then stall reads and depose the
+//! The reply tells the leader only that this member has no later term. openraft's core may be waiting
+//! for a vote's sync or for apply, and a slow disk would then stall reads and depose the
 //! leader. So the reply is made here, and openraft gets the heartbeat afterwards.
 
 use super::leadership::Progress;
@@ -10,13 +10,13 @@ use super::peers::AppendEntries;
 use super::types::{self, Types, log_id};
 use futures_util::StreamExt;
 use openraft::Raft;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError};
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-/// Heartbeats that openraft may leave unanswered. Later ones wait for the disk, so that a member
-/// whose disk hangs stops counting as active.
+/// Heartbeats that openraft may leave unanswered. Later ones wait for its core, so that a member
+/// whose core hangs stops counting as active.
 const UNANSWERED_MAX: usize = 64;
 
 /// Heartbeats on their way to the Raft thread.
@@ -42,7 +42,7 @@ impl Heartbeats {
             let reverted = reverted.clone();
             async move {
                 // A heartbeat follows the last entry that this member has acknowledged.
-                if let Ok(AppendEntriesResponse::Conflict) = raft.append_entries(next).await {
+                if let Ok(Err(AppendError::Conflict { .. })) = raft.append_entries(next).await {
                     reverted.cancel();
                 }
             }

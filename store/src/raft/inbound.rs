@@ -24,8 +24,8 @@ use futures_util::{FutureExt, StreamExt};
 use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, TransferLeaderRequest,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest,
+    VoteResponse,
 };
 use std::cmp::Reverse;
 use std::fmt::Display;
@@ -68,10 +68,15 @@ fn request(append: AppendEntries) -> Result<AppendEntriesRequest<Types>, Unavail
 }
 
 fn vote_request(candidacy: RequestVote) -> VoteRequest<Types> {
-    let last = candidacy.last.map(log_id);
-    let mut request = VoteRequest::new(types::vote(candidacy.vote), last);
-    request.leadership_transfer = candidacy.transfer;
-    request
+    VoteRequest::new(types::vote(candidacy.vote), candidacy.last.map(log_id))
+}
+
+fn append_reply(result: AppendResult<Types>) -> AppendEntriesReply {
+    match result {
+        Ok(upto) => AppendEntriesReply::Matched(upto.as_ref().map(wal_id)),
+        Err(AppendError::Conflict { log_id, .. }) => AppendEntriesReply::Conflict(wal_id(&log_id)),
+        Err(AppendError::HigherVote(vote)) => AppendEntriesReply::Higher(wal_vote(&vote)),
+    }
 }
 
 fn vote_reply(response: VoteResponse<Types>) -> RequestVoteReply {
@@ -149,9 +154,9 @@ impl<S: StateMachine> Inbound<S> {
             leader_commit: last,
         };
         Ok(match self.raft.append_entries(request).await? {
-            AppendEntriesResponse::Success => Some(vote),
-            AppendEntriesResponse::HigherVote(higher) => Some(wal_vote(&higher)),
-            AppendEntriesResponse::Conflict | AppendEntriesResponse::PartialSuccess(_) => None,
+            Ok(upto) => (upto == last).then_some(vote),
+            Err(AppendError::HigherVote(higher)) => Some(wal_vote(&higher)),
+            Err(AppendError::Conflict { .. }) => None,
         })
     }
 }
@@ -165,23 +170,20 @@ impl<S: StateMachine> PeerHandler for Inbound<S> {
             let vote = append.vote;
             let last = append.last();
             if self.heartbeats.accept(&append) {
+                // A leader must find out that its quorum cannot write. Reads need no disk, and their
+                // confirmations have no commit index.
+                if append.committed.is_some() && self.progress.watchdog.has_log_failed() {
+                    return Err(Unavailable::Timeout);
+                }
                 return Ok(AppendEntriesReply::Matched(last));
             }
             let request = request(append)?;
-            let appended = match self.raft.append_entries(request).await.map_err(stopped)? {
-                AppendEntriesResponse::Success => AppendEntriesReply::Matched(last),
-                AppendEntriesResponse::PartialSuccess(upto) => {
-                    AppendEntriesReply::Matched(upto.as_ref().map(wal_id))
-                }
-                // A heartbeat follows the last entry that this member has acknowledged.
-                AppendEntriesResponse::Conflict => {
-                    self.progress.reverted.cancel();
-                    return Err(Unavailable::Stopped);
-                }
-                AppendEntriesResponse::HigherVote(vote) => {
-                    AppendEntriesReply::Higher(wal_vote(&vote))
-                }
-            };
+            let appended = append_reply(self.raft.append_entries(request).await.map_err(stopped)?);
+            // A heartbeat follows the last entry that this member has acknowledged.
+            if matches!(appended, AppendEntriesReply::Conflict(_)) {
+                self.progress.reverted.cancel();
+                return Err(Unavailable::Stopped);
+            }
             if !matches!(appended, AppendEntriesReply::Higher(_)) {
                 self.progress.record_leader_contact(vote.term, vote.node);
             }
@@ -202,19 +204,19 @@ impl<S: StateMachine> PeerHandler for Inbound<S> {
             progress.record_leader_contact(leader.term, leader.voted_for);
         });
         let replies = self.raft.stream_append(requests.boxed());
-        let replies = replies.map(|reply| match reply.map_err(stopped)? {
-            Ok(upto) => Ok(AppendEntriesReply::Matched(upto.as_ref().map(wal_id))),
-            Err(StreamAppendError::Conflict(at)) => Ok(AppendEntriesReply::Conflict(wal_id(&at))),
-            Err(StreamAppendError::HigherVote(vote)) => {
-                Ok(AppendEntriesReply::Higher(wal_vote(&vote)))
-            }
-        });
-        replies.boxed()
+        replies.map(|reply| reply.map(append_reply).map_err(stopped)).boxed()
     }
 
     fn vote(&self, request: RequestVote) -> BoxFuture<'_, Result<RequestVoteReply, Unavailable>> {
         Box::pin(async move {
-            self.raft.vote(vote_request(request)).await.map(vote_reply).map_err(stopped)
+            let mut candidacy = vote_request(request);
+            if request.transfer {
+                // openraft waives the lease only of the leader that began the transfer, which the
+                // message does not name. Any lease may be waived: no read relies on one.
+                let current = self.raft.with_raft_state(|state| *state.vote_ref()).await;
+                candidacy.leadership_transfer_from = Some(current.map_err(stopped)?);
+            }
+            self.raft.vote(candidacy).await.map(vote_reply).map_err(stopped)
         })
     }
 

@@ -9,11 +9,11 @@
 
 use super::election::VoteSync;
 use super::leadership::Progress;
-use super::types::{self, Entry, LogId, Peer, Types, Vote, from_wal, to_wal, wal_id};
+use super::types::{self, Batch, Entry, LogId, Peer, Types, Vote, from_wal, to_wal, wal_id};
 use crate::seeded_bugs::Bug;
 use crate::wal::writer::Done;
 use crate::wal::{self, Fault, Record, State, Wal};
-use futures_util::{Stream, TryStreamExt as _, stream};
+use futures_util::{Stream, stream};
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{EntryPayload, Membership, OptionalSend};
@@ -152,6 +152,11 @@ impl LogStore {
         Ok(entries)
     }
 
+    /// The first entries of `from..until`, about a megabyte of them, in order to apply them.
+    pub(super) fn read_to_apply(&self, from: u64, until: u64) -> io::Result<Vec<Entry>> {
+        self.read(from, until, MESSAGE_BYTES_MAX, true)
+    }
+
     /// The index up to which the log can be purged once everything up to `covered` is durable in
     /// the engine. A single member retains nothing. Otherwise the newest `entries`, within
     /// [`KEPT_BYTES_MAX`], spare slightly lagging followers a snapshot.
@@ -282,7 +287,8 @@ impl RaftLogReader<Types> for LogStore {
         self.read(from, until, usize::MAX, true)
     }
 
-    /// Reads in steps: after a stall, gigabytes may wait to be applied.
+    /// Has placeholders for batches, which apply reads with [`LogStore::read_to_apply`]. openraft
+    /// collects this stream ahead of apply, and after a stall gigabytes may wait.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -291,13 +297,25 @@ impl RaftLogReader<Types> for LogStore {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let (mut from, until) = bounds(&range);
-        let steps = std::iter::from_fn(move || {
-            let step = (from < until).then(|| self.read(from, until, MESSAGE_BYTES_MAX, true))?;
-            let last = step.as_ref().ok().and_then(|entries| entries.last());
-            from = last.map_or(until, |last| last.index() + 1);
-            Some(step.map(|entries| stream::iter(entries.into_iter().map(Ok::<_, io::Error>))))
-        });
-        stream::iter(steps).try_flatten()
+        let mut entries = Vec::new();
+        while from < until {
+            if !entries.is_empty() {
+                // This thread also sends and answers heartbeats.
+                tokio::task::yield_now().await;
+            }
+            let step = match self.read(from, until, MESSAGE_BYTES_MAX, false) {
+                Ok(step) => step,
+                Err(error) => return stream::iter(vec![Err(error)]),
+            };
+            from = step.last().map_or(until, |last| last.index() + 1);
+            for mut entry in step {
+                if let EntryPayload::Normal(batch) = &mut entry.payload {
+                    *batch = Batch::placeholder();
+                }
+                entries.push(Ok(entry));
+            }
+        }
+        stream::iter(entries)
     }
 
     async fn limited_get_log_entries(

@@ -13,6 +13,7 @@
 //! bytes, in the transaction that stores the data. It is handed over only when it changes.
 
 use super::leadership::Progress;
+use super::log_store::LogStore;
 use super::snapshots::{Incoming, Outgoing};
 use super::types::{AppliedState, Batch, Entry, LogId, StoredMembership, Types, log_id};
 use crate::command::{Command, Outcome};
@@ -24,6 +25,7 @@ use futures_util::{Stream, StreamExt};
 use openraft::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
+use std::collections::VecDeque;
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
@@ -112,6 +114,8 @@ pub(crate) struct Machine<S: StateMachine> {
     applied: Option<LogId>,
     state: AppliedState,
     progress: Arc<Progress>,
+    /// Has the batches for which openraft passes placeholders.
+    log: Option<LogStore>,
     /// Time used of the current [`APPLY_SLICE`].
     busy: Duration,
 }
@@ -156,7 +160,32 @@ impl<S: StateMachine> Machine<S> {
             progress.commit(applied.index);
             progress.apply_membership(&state, applied.index);
         }
-        Ok(Self { inner, applied, state, progress, busy: Duration::ZERO })
+        Ok(Self { inner, applied, state, progress, log: None, busy: Duration::ZERO })
+    }
+
+    pub(super) fn with_log(self, log: LogStore) -> Self {
+        Self { log: Some(log), ..self }
+    }
+
+    /// Replaces a placeholder by the log's entry. Up to `following` later ones are read into `ahead`.
+    fn load(
+        &self,
+        entry: Entry,
+        following: usize,
+        ahead: &mut VecDeque<Entry>,
+    ) -> io::Result<Entry> {
+        let mut loaded = ahead.pop_front();
+        if !matches!(&entry.payload, EntryPayload::Normal(batch) if batch.is_placeholder()) {
+            return Ok(entry);
+        }
+        let index = entry.log_id.index;
+        if let (None, Some(log)) = (&loaded, &self.log) {
+            *ahead = log.read_to_apply(index, index + 1 + following as u64)?.into();
+            loaded = ahead.pop_front();
+        }
+        loaded
+            .filter(|loaded| loaded.log_id == entry.log_id)
+            .ok_or_else(|| io::Error::other(format!("the log lacks the committed entry {index}")))
     }
 
     /// Index of the last entry that is applied.
@@ -239,6 +268,7 @@ impl<S: StateMachine> RaftStateMachine<Types> for Machine<S> {
     where
         Strm: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
     {
+        let mut ahead = VecDeque::new();
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
             self.progress.watchdog.wait_for_log().await;
@@ -247,6 +277,7 @@ impl<S: StateMachine> RaftStateMachine<Types> for Machine<S> {
                 tokio::time::sleep(wait).await;
             }
             let began = Instant::now();
+            let entry = self.load(entry, entries.size_hint().0, &mut ahead)?;
             let mut outcomes = self.apply_one(&entry)?;
             if let EntryPayload::Normal(Batch { origin: Some(origin), .. }) = &entry.payload {
                 self.progress.pending_proposals.applied(*origin, std::mem::take(&mut outcomes));

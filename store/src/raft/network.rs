@@ -7,13 +7,11 @@
 
 use super::leadership::Progress;
 use super::machine::{Checkpoints, Contents};
-use super::peers::{
-    AppendEntriesReply, PeerAddress, Peers, RequestVote, RequestVoteReply, TransferLeader,
-};
-use super::replication::{Replicated, Session, outgoing};
+use super::peers::{PeerAddress, Peers, RequestVote, RequestVoteReply, TransferLeader};
+use super::replication::{Replicated, Session, append_result, outgoing};
 use super::snapshots;
 use super::types::{self, LogId, Peer, Types, Vote, log_id, wal_id, wal_vote};
-use futures_util::{Stream, StreamExt};
+use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::OptionalSend;
 use openraft::alias::SnapshotOf;
 use openraft::base::{BoxFuture, BoxStream};
@@ -22,7 +20,7 @@ use openraft::network::{
     Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential,
 };
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderError,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use std::future::Future;
@@ -90,8 +88,16 @@ impl<P, C> Connection<P, C> {
     }
 }
 
-fn unreachable(error: &super::peers::Unreachable) -> RPCError<Types> {
-    RPCError::Unreachable(Unreachable::new(error))
+/// Awaits a peer's reply. openraft enforces no deadline, and sends no heartbeat while one is in flight.
+async fn call<T>(
+    time_limit: Duration,
+    reply: BoxFuture<'_, Result<T, super::peers::Unreachable>>,
+) -> Result<T, RPCError<Types>> {
+    Err(RPCError::Unreachable(match timeout(time_limit, reply).await {
+        Ok(Ok(reply)) => return Ok(reply),
+        Ok(Err(error)) => Unreachable::new(&error),
+        Err(_) => Unreachable::from_string("it does not answer in time"),
+    }))
 }
 
 impl<P: Peers, C: Checkpoints> RaftNetworkV2<Types> for Connection<P, C> {
@@ -100,24 +106,13 @@ impl<P: Peers, C: Checkpoints> RaftNetworkV2<Types> for Connection<P, C> {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<Types>,
-        _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+        option: RPCOption,
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         let append = outgoing(&self.progress, &request);
-        let last = append.last();
         let stamp = self.progress.acks.stamp(append.vote.term);
-        let appended = self.peers.append(&self.to(), append).await;
-        let appended = appended.map_err(|error| unreachable(&error))?;
-        self.progress.acks.record_reply(self.to.id, stamp, appended);
-        match appended {
-            AppendEntriesReply::Matched(upto) if upto == last => Ok(AppendEntriesResponse::Success),
-            AppendEntriesReply::Matched(upto) => {
-                Ok(AppendEntriesResponse::PartialSuccess(upto.map(log_id)))
-            }
-            AppendEntriesReply::Conflict(_) => Ok(AppendEntriesResponse::Conflict),
-            AppendEntriesReply::Higher(vote) => {
-                Ok(AppendEntriesResponse::HigherVote(types::vote(vote)))
-            }
-        }
+        let reply = call(option.hard_ttl(), self.peers.append(&self.to(), append).boxed()).await?;
+        self.progress.acks.record_reply(self.to.id, stamp, reply);
+        Ok(append_result(reply))
     }
 
     fn stream_append<'s, S>(
@@ -132,22 +127,15 @@ impl<P: Peers, C: Checkpoints> RaftNetworkV2<Types> for Connection<P, C> {
             return stream_append_sequential(self, input, option);
         }
         Box::pin(async move {
-            // openraft's pause after a failure is a part of the first message. To connect before that
-            // would be a busy loop for as long as the member is down.
+            // Connect only when there is something to send.
             let Some(first) = input.next().await else {
                 return Ok(Box::pin(futures_util::stream::empty()) as BoxStream<'s, _>);
             };
             let (to, (queue, appends)) = (self.to(), mpsc::channel(APPENDS_WAITING_MAX));
             let follower = (to.id, &mut self.matched);
             let mut session = Session::new(&self.progress, follower, (&first, input), &queue);
-            let opened = timeout(OPENING_DEADLINE, self.peers.replicate(&to, appends)).await;
-            let mut replies = match opened {
-                Ok(replies) => replies.map_err(|error| unreachable(&error))?,
-                Err(_) => {
-                    let error = Unreachable::from_string("it does not answer in time");
-                    return Err(RPCError::Unreachable(error));
-                }
-            };
+            let opening = self.peers.replicate(&to, appends).boxed();
+            let mut replies = call(OPENING_DEADLINE, opening).await?;
             let replicated =
                 futures_util::stream::poll_fn(move |context| session.poll(&mut replies, context));
             Ok(Box::pin(replicated) as BoxStream<'s, _>)
@@ -157,19 +145,21 @@ impl<P: Peers, C: Checkpoints> RaftNetworkV2<Types> for Connection<P, C> {
     async fn vote(
         &mut self,
         request: VoteRequest<Types>,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let voted = self.peers.vote(&self.to(), vote_request(&request)).await;
-        voted.map(vote_response).map_err(|error| unreachable(&error))
+        let to = self.to();
+        let voted = self.peers.vote(&to, vote_request(&request)).boxed();
+        call(option.hard_ttl(), voted).await.map(vote_response)
     }
 
     async fn pre_vote(
         &mut self,
         request: VoteRequest<Types>,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let voted = self.peers.pre_vote(&self.to(), vote_request(&request)).await;
-        voted.map(vote_response).map_err(|error| unreachable(&error))
+        let to = self.to();
+        let voted = self.peers.pre_vote(&to, vote_request(&request)).boxed();
+        call(option.hard_ttl(), voted).await.map(vote_response)
     }
 
     async fn full_snapshot(
@@ -211,15 +201,14 @@ impl<P: Peers, C: Checkpoints> RaftNetworkV2<Types> for Connection<P, C> {
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<Types>,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
         let transfer = TransferLeader {
             vote: wal_vote(request.from_leader()),
             to: *request.to_node_id(),
             last: request.last_log_id().map(wal_id),
         };
-        let refused = self.peers.transfer(&self.to(), transfer).await;
-        match refused.map_err(|error| unreachable(&error))? {
+        match call(option.hard_ttl(), self.peers.transfer(&self.to(), transfer).boxed()).await? {
             None => Ok(Ok(())),
             Some(_) => {
                 let expected = request.last_log_id().copied();
@@ -237,7 +226,7 @@ fn vote_request(request: &VoteRequest<Types>) -> RequestVote {
     RequestVote {
         vote: wal_vote(&request.vote),
         last: request.last_log_id.as_ref().map(wal_id),
-        transfer: request.leadership_transfer,
+        transfer: request.leadership_transfer_from.is_some(),
     }
 }
 

@@ -8,12 +8,12 @@
 
 use super::acks::Stamp;
 use super::coalesce::{Coalescer, Due};
-use super::leadership::Progress;
+use super::leadership::{Leadership, Progress};
 use super::peers::{self, AppendEntries, AppendEntriesReplies, AppendEntriesReply};
 use super::types::{self, Types, log_id, to_wal, wal_id, wal_vote};
 use futures_util::{Stream, StreamExt};
 use openraft::errors::{NetworkError, RPCError, Unreachable};
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use openraft::{EntryPayload, LogIdOptionExt};
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -24,7 +24,7 @@ use tokio::time::{Instant, Sleep, sleep};
 use tokio_stream::wrappers::WatchStream;
 use tokio_util::sync::PollSender;
 
-pub(super) type Replicated = Result<StreamAppendResult<Types>, RPCError<Types>>;
+pub(super) type Replicated = Result<AppendResult<Types>, RPCError<Types>>;
 
 /// One replication stream; lives as long as openraft reads its replies.
 pub(super) struct Session<'a, S> {
@@ -44,6 +44,10 @@ pub(super) struct Session<'a, S> {
     /// openraft purges nothing that a stream has yet to deliver, so a stream that falls behind this
     /// index is ended.
     abandoned: WatchStream<u64>,
+    /// openraft waits for the replies of a stream that it has closed, which a follower that hangs
+    /// never sends. So the stream ends with this term.
+    term: u64,
+    leadership: WatchStream<Leadership>,
 }
 
 impl<'a, S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Session<'a, S> {
@@ -65,6 +69,8 @@ impl<'a, S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Session<'a, S> {
             from: first.prev_log_id.map_or(0, |previous| previous.index),
             matched,
             abandoned: WatchStream::from_changes(progress.abandoned.subscribe()),
+            term: first.vote.leader_id.term,
+            leadership: WatchStream::from_changes(progress.subscribe()),
         };
         session.push(first);
         outgoing.try_send(session.take().expect("was pushed")).expect("the queue is new");
@@ -79,6 +85,11 @@ impl<'a, S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Session<'a, S> {
     ) -> Poll<Option<Replicated>> {
         let end =
             |why| Poll::Ready(Some(Err(RPCError::Unreachable(Unreachable::from_string(why)))));
+        while let Poll::Ready(Some(now)) = self.leadership.poll_next_unpin(context) {
+            if now.term > self.term {
+                return end("the term has ended");
+            }
+        }
         if let Err(why) = self.send(context) {
             return end(why);
         }
@@ -200,14 +211,17 @@ pub(super) fn outgoing(
 }
 
 fn replicated(reply: Result<AppendEntriesReply, peers::Unreachable>) -> Replicated {
+    // The stream broke: a new one may work at once.
+    reply.map(append_result).map_err(|error| RPCError::Network(NetworkError::new(&error)))
+}
+
+pub(super) fn append_result(reply: AppendEntriesReply) -> AppendResult<Types> {
     match reply {
-        Ok(AppendEntriesReply::Matched(upto)) => Ok(Ok(upto.map(log_id))),
-        Ok(AppendEntriesReply::Conflict(at)) => Ok(Err(StreamAppendError::Conflict(log_id(at)))),
-        Ok(AppendEntriesReply::Higher(vote)) => {
-            Ok(Err(StreamAppendError::HigherVote(types::vote(vote))))
+        AppendEntriesReply::Matched(upto) => Ok(upto.map(log_id)),
+        AppendEntriesReply::Conflict(at) => {
+            Err(AppendError::Conflict { log_id: log_id(at), hint: None })
         }
-        // The stream broke: a new one may work at once.
-        Err(error) => Err(RPCError::Network(NetworkError::new(&error))),
+        AppendEntriesReply::Higher(vote) => Err(AppendError::HigherVote(types::vote(vote))),
     }
 }
 
@@ -219,6 +233,15 @@ mod tests {
     /// Goal: a member whose disk hangs does not make the leader keep its log forever.
     #[tokio::test]
     async fn a_stream_that_falls_too_far_behind_ends() {
+        assert_ends_after(|progress| progress.abandoned.send_modify(|index| *index = 8));
+    }
+
+    #[tokio::test]
+    async fn a_stream_without_replies_ends_with_its_term() {
+        assert_ends_after(|progress| progress.voted(&types::Vote::new(2, 3)));
+    }
+
+    fn assert_ends_after(event: fn(&Progress)) {
         let (progress, mut matched) = (Progress::new(1), Some(7));
         let first = AppendEntriesRequest {
             vote: types::Vote::new_committed(1, 1),
@@ -232,8 +255,9 @@ mod tests {
         let mut context = Context::from_waker(std::task::Waker::noop());
         let mut poll = || session.poll(&mut pending().boxed(), &mut context);
         progress.abandoned.send_replace(7);
+        progress.voted(&first.vote);
         assert!(poll().is_pending());
-        progress.abandoned.send_replace(8);
+        event(&progress);
         assert!(matches!(poll(), Poll::Ready(Some(Err(_)))));
     }
 }

@@ -25,7 +25,7 @@ use crate::limits::PROPOSALS_WAITING_MAX;
 use crate::wal::writer::AbortOnPanic;
 use crate::wal::{self, Wal};
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::Fatal;
+use openraft::errors::{Fatal, RaftError};
 use openraft::{Raft, SnapshotPolicy};
 use std::collections::BTreeMap;
 use std::io;
@@ -269,9 +269,12 @@ impl Member {
         let progress = Arc::clone(&self.progress);
         let network: Network<_, S::Checkpoints> =
             Network { peers, progress, snapshots: PhantomData };
-        let raft = Raft::new(id, config, network, log, machine)
-            .await
-            .map_err(|error| StartError::Raft(fatal_text(&error)))?;
+        let machine = machine.with_log(log.clone());
+        let raft = Raft::new(id, config, network, log, machine).await;
+        let raft = raft.map_err(|error| match error {
+            RaftError::APIError(error) => StartError::Config(error.to_string()),
+            RaftError::Fatal(error) => StartError::Raft(fatal_text(&error)),
+        })?;
         let formed_before = raft.is_initialized().await;
         let formed_before = formed_before.map_err(|error| StartError::Raft(fatal_text(&error)))?;
         if !formed_before && !self.config.members.is_empty() {
@@ -334,11 +337,12 @@ fn openraft_config(config: &RaftConfig) -> Result<openraft::Config, StartError> 
     let election_timeout_max = millis(config.election_timeout).saturating_mul(9) / 10;
     let election_timeout_min = election_timeout_max.saturating_sub(1);
     let config = openraft::Config {
-        // openraft drops a heartbeat reply that takes longer than this interval, and etcd's users
+        // This interval is also the deadline of a heartbeat's reply, and etcd's users
         // set theirs to about one round trip. So this is as long as allowed, and `check_quorum`
         // sends the heartbeats.
         heartbeat_interval: election_timeout_min.saturating_sub(1).max(1),
         enable_tick: false,
+        enable_elect: false,
         election_timeout_min,
         election_timeout_max,
         // A checkpoint that became durable asks for a snapshot; a count of entries never does.
@@ -371,7 +375,6 @@ async fn supervise<S: StateMachine>(
     progress: &Progress,
     stop: CancellationToken,
 ) -> Stop {
-    let mut metrics = raft.server_metrics();
     let mut snapshots = raft.watch_snapshot_progress();
     loop {
         // An error of openraft's means that its core has ended, which the next turn reports.
@@ -381,10 +384,6 @@ async fn supervise<S: StateMachine>(
                 let remedy = crate::remedy::remedies().replace_data;
                 return Stop::Failed(format!("{REVERTED} {remedy}"));
             }
-            // Ends only with openraft's core.
-            changed = metrics.changed() => if changed.is_err() {
-                return Stop::Failed(shutdown_reason(raft));
-            },
             next = checkpoints.next() => {
                 if let Err(failure) = next {
                     return Stop::Failed(failure.to_string());
@@ -394,7 +393,10 @@ async fn supervise<S: StateMachine>(
                 }
                 drop(raft.trigger().snapshot().await);
             }
-            Ok(Some(covered)) = snapshots.next() => {
+            covered = snapshots.next() => {
+                // Ends only with openraft's core.
+                let Ok(covered) = covered else { return Stop::Failed(shutdown_reason(raft)) };
+                let Some(covered) = covered else { continue };
                 // What openraft has seen as a snapshot may have been read for another member.
                 let durable = checkpoints.durable().map_or(0, |durable| durable.index);
                 let upto = log.log.purgeable(covered.index.min(durable), log.catch_up_entries);

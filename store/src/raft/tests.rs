@@ -3,7 +3,7 @@
 use super::leadership::Progress;
 use super::log_store::LogStore;
 use super::machine::{Builder, Contents, Machine, snapshot};
-use super::types::{AppliedState, Entry, LogId, StoredMembership, Types, log_id};
+use super::types::{AppliedState, Batch, Entry, LogId, StoredMembership, Types, log_id};
 use super::*;
 use crate::command::{Command, DeleteRange, KeyRange, Outcome, Put, PutResult, Response, Revision};
 use crate::engine::{Applied, Engine, EngineConfig, Identity, Storage};
@@ -11,9 +11,11 @@ use crate::wal::disk::{Disk, RealDisk};
 use crate::wal::memory::{Fault as DiskFault, MemoryDisk};
 use crate::wal::{self, Wal};
 use bytes::Bytes;
-use futures_util::Stream;
+use futures_util::{Stream, StreamExt, stream};
 use openraft::alias::{SnapshotMetaOf, SnapshotOf};
-use openraft::storage::{EntryResponder, IOFlushed, RaftLogStorage, RaftStateMachine};
+use openraft::storage::{
+    EntryResponder, IOFlushed, RaftLogReader, RaftLogStorage, RaftStateMachine,
+};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{EntryPayload, OptionalSend, StorageError};
 use std::collections::BTreeMap;
@@ -475,6 +477,47 @@ async fn the_log_follows_an_installed_snapshot() {
             "{terms:?}"
         );
     }
+}
+
+/// Goal: the entries that openraft reads ahead hold no commands, and apply finds all of those, in
+/// segments and in the cache.
+#[tokio::test]
+async fn committed_commands_wait_in_the_log() {
+    let (wal, progress) = (open(&MemoryDisk::new(1)), Arc::new(Progress::new(ID)));
+    let mut log = LogStore::new(wal.clone(), progress.clone());
+    let mut expected = Vec::new();
+    for number in 0..200 {
+        if number == 150 {
+            wal.submit_wait(Vec::new()).expect("all of it is on the disk");
+            log = LogStore::new(wal.clone(), progress.clone());
+        }
+        let mut payload = EntryPayload::Blank;
+        if number % 7 != 0 {
+            let command = long_put(number, 16 << 10);
+            expected.push(command.clone());
+            payload = EntryPayload::Normal(Batch::new(vec![command], None));
+        }
+        let log_id = log_id(wal::LogId { term: 1, index: number as u64 });
+        log.append([Entry { log_id, payload }], IOFlushed::noop()).await.expect("the log takes it");
+    }
+    let ahead: Vec<_> = log.entries_stream(0..200).await.map(Result::unwrap).collect().await;
+    assert!(ahead.iter().all(|entry| types::to_wal(entry).body.is_empty()));
+    let recorder = Recorder::new();
+    let mut machine = Machine::new(recorder.clone(), progress).expect("empty").with_log(log);
+    machine.apply(stream::iter(ahead).map(|entry| Ok((entry, None)))).await.expect("it applies");
+    assert!(recorder.commands() == expected);
+}
+
+/// Goal: only our timer starts elections. openraft's own would raise the term without PreVote.
+#[tokio::test]
+async fn a_member_without_a_quorum_keeps_its_term() {
+    let members = [ID, 8, 9].map(|id| (id, Peer::default())).into();
+    let election_timeout = Duration::from_millis(30);
+    let config = RaftConfig { members, election_timeout, ..config() };
+    let handle = start(config, open(&MemoryDisk::new(1)), Recorder::new(), NoPeers).await.unwrap();
+    tokio::time::sleep(10 * election_timeout).await;
+    assert!(handle.status().term <= 1);
+    handle.shutdown().await;
 }
 
 /// Goal: a start that nobody waits for any more leaves no member behind.

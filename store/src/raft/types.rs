@@ -32,7 +32,9 @@ impl RaftTypeConfig for Types {
     type Term = u64;
     type LeaderId = impls::leader_id_std::LeaderId<u64, u64>;
     type Vote = impls::Vote<Self::LeaderId>;
-    type Payload = EntryPayload<Batch, u64, Peer>;
+    type Membership = Membership<u64, Peer>;
+    type MembershipEdit = impls::ChangeMembers<u64, Peer>;
+    type Payload = EntryPayload<Batch, Self::Membership>;
     type Entry = impls::Entry<<Self::LeaderId as RaftLeaderId>::Committed, Self::Payload>;
     type AsyncRuntime = impls::TokioRuntime;
     type Responder<T>
@@ -81,6 +83,15 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
+    /// Stands for a batch that stays in the log until it is applied.
+    pub(super) fn placeholder() -> Self {
+        Self { body: Bytes::new(), origin: None, commands: None }
+    }
+
+    pub(super) fn is_placeholder(&self) -> bool {
+        self.body.is_empty()
+    }
+
     pub(crate) fn new(commands: Vec<Command>, origin: Option<Origin>) -> Self {
         let mut body = encode(&commands);
         if let Some(Origin { member, number }) = origin {
@@ -306,6 +317,9 @@ fn get_membership(bytes: &mut Bytes) -> Result<Membership<u64, Peer>, Malformed>
         for _ in 0..count(bytes)? {
             voters.insert(id(bytes)?);
         }
+        if voters.is_empty() {
+            return Err(Malformed);
+        }
         configs.push(voters);
     }
     let mut nodes = BTreeMap::new();
@@ -357,6 +371,9 @@ mod tests {
         }
         let short = wal::Entry { id: wal_id(&id), tag: COMMANDS_WITH_ORIGIN, body: Bytes::new() };
         assert_eq!(from_wal(short).err(), Some(Malformed));
+        let body = Bytes::from_static(&[1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
+        let no_voters = wal::Entry { id: wal_id(&id), tag: MEMBERSHIP, body };
+        assert_eq!(from_wal(no_voters).err(), Some(Malformed));
         let unknown = wal::Entry { id: wal_id(&id), tag: 9, body: Bytes::new() };
         assert_eq!(from_wal(unknown).err(), Some(Malformed));
     }

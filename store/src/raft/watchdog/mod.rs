@@ -90,6 +90,12 @@ impl Watchdog {
         }
     }
 
+    /// Whether the log has stood still for so long that requests time out.
+    pub(super) fn has_log_failed(&self) -> bool {
+        let verdict = &self.detector.lock().verdict;
+        verdict.stall == Some(Stall::Log) && verdict.vitals.waiting >= FAILED
+    }
+
     pub(super) fn is_stalled(&self) -> bool {
         self.detector.lock().verdict.stall.is_some()
     }
