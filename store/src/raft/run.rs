@@ -337,9 +337,9 @@ fn openraft_config(config: &RaftConfig) -> Result<openraft::Config, StartError> 
     let election_timeout_max = millis(config.election_timeout).saturating_mul(9) / 10;
     let election_timeout_min = election_timeout_max.saturating_sub(1);
     let config = openraft::Config {
-        // This interval is also the deadline of a heartbeat's reply, and etcd's users
-        // set theirs to about one round trip. So this is as long as allowed, and `check_quorum`
-        // sends the heartbeats.
+        // This interval is also the deadline of a heartbeat's reply, and etcd's users set theirs to
+        // about one round trip. So this is as long as allowed, and `check_quorum` sends
+        // the heartbeats.
         heartbeat_interval: election_timeout_min.saturating_sub(1).max(1),
         enable_tick: false,
         enable_elect: false,
