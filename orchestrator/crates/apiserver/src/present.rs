@@ -128,7 +128,12 @@ impl ResponseFormat {
     }
 
     /// Answers a write with its result.
-    pub(crate) fn respond_written(&self, code: StatusCode, kind: &Kind, object: Object) -> Response<Body> {
+    pub(crate) fn respond_written(
+        &self,
+        code: StatusCode,
+        kind: &Kind,
+        object: Object,
+    ) -> Response<Body> {
         let mut response = self.respond(kind, Item::written(kind, object));
         *response.status_mut() = code;
         response

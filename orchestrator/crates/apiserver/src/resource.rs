@@ -233,7 +233,8 @@ async fn update(
     let format = present::ResponseFormat::of_subresource(&request, kind, subresource)?;
     let options = options::write_of(&request, "UpdateOptions")?;
     let key = key(kind, &request)?;
-    let is_like_stored = subresource != Subresource::Scale && body::media_type(&request.headers) == "application/json";
+    let is_like_stored = subresource != Subresource::Scale
+        && body::media_type(&request.headers) == "application/json";
     let known = is_like_stored.then(|| server.registry.decode_update(kind, &key, &request.body));
     let object = match known.flatten() {
         Some(object) => checked(kind, &request, &options, subresource, object, Vec::new())?,
@@ -290,10 +291,14 @@ async fn delete(
     let accepted = matches!(deleted, Deleted::Waiting(_)) && options::expects_accepted(&request);
     let code = if accepted { StatusCode::ACCEPTED } else { StatusCode::OK };
     Ok(match deleted {
-        Deleted::Gone(object) if !kind.returns_deleted => {
-            respond::value(code, &status::deleted(kind, object.name(), object.uid()), format.encoding)
+        Deleted::Gone(object) if !kind.returns_deleted => respond::value(
+            code,
+            &status::deleted(kind, object.name(), object.uid()),
+            format.encoding,
+        ),
+        Deleted::Gone(object) | Deleted::Waiting(object) => {
+            format.respond_written(code, kind, object)
         }
-        Deleted::Gone(object) | Deleted::Waiting(object) => format.respond_written(code, kind, object),
     })
 }
 

@@ -52,12 +52,15 @@ fn read(body: &[u8], format: Format, notes: &mut Notes) -> Result<Value, String>
 }
 
 fn json(body: &[u8], notes: &mut Notes) -> Result<Value, String> {
-    let mut reader = serde_json::Deserializer::from_slice(body);
+    let failed = |why: &dyn fmt::Display| format!("error decoding the body as JSON: {why}");
+    // One check of the whole text spares that of each string.
+    let text = std::str::from_utf8(body).map_err(|error| failed(&error))?;
+    let mut reader = serde_json::Deserializer::from_str(text);
     let value = Collect(notes).deserialize(&mut reader).and_then(|value| {
         reader.end()?;
         Ok(value)
     });
-    value.map_err(|error| format!("error decoding the body as JSON: {error}"))
+    value.map_err(|error| failed(&error))
 }
 
 fn yaml(body: &[u8], notes: &mut Notes) -> Result<Value, String> {

@@ -2,9 +2,9 @@
 
 use serde_json::json;
 
+use super::Registry;
 use super::commit::{Change, Outcome};
 use super::options::{Actor, WriteOptions};
-use super::Registry;
 use super::written::Guess;
 use api::validate::error::{Causes, Path};
 use api::validate::{meta, names};
@@ -57,7 +57,7 @@ impl Registry {
         &self,
         actor: &Actor,
         pod: &Key,
-guess: &Guess,
+        guess: &Guess,
         mut entry: Entry,
         binding: &Object,
         options: &WriteOptions,
@@ -76,7 +76,7 @@ guess: &Guess,
                 "type": "PodScheduled", "status": "True",
                 "lastTransitionTime": time::seconds(super::now()),
             }));
-super::write::normalize(&kinds::POD, &mut bound);
+            super::write::normalize(&kinds::POD, &mut bound);
             if options.dry_run {
                 return Ok(bound);
             }
@@ -120,8 +120,7 @@ fn check(pod: &Object, uid: Option<&str>) -> Result<(), Status> {
 }
 
 fn validate(binding: &Object) -> Result<(), Status> {
-    let (mut causes, target, path) =
-        (Causes::default(), &binding["target"], Path::root("target"));
+    let (mut causes, target, path) = (Causes::default(), &binding["target"], Path::root("target"));
     if target.get("kind").is_some_and(|kind| kind != "Node" && kind != "") {
         causes.unsupported(&path.child("kind"), &target["kind"], &["Node", "<empty>"]);
     }

@@ -29,7 +29,7 @@ pub fn decode_bytes(value: &[u8], revision: i64) -> Result<Object, Status> {
     let parsed = if value.starts_with(protobuf::MAGIC) {
         protobuf::decode(value).map_err(unreadable)?
     } else {
-        serde_json::from_slice(value).map_err(unreadable)?
+        serde_json::from_str(std::str::from_utf8(value).map_err(unreadable)?).map_err(unreadable)?
     };
     let mut object = Object::from_value(parsed).ok_or_else(|| unreadable("it is no object"))?;
     object.set_resource_version(revision);

@@ -121,7 +121,7 @@ impl Registry {
             return Ok(Outcome::Done(change.revision()));
         }
         let stored = change.after.map(Stored::of);
-let value = stored.clone().map(Bytes::from_owner);
+        let value = stored.clone().map(Bytes::from_owner);
         let response = self.send(change, begun, &path, value.as_ref()).await;
         self.shared.hooks.note_write(change.kind);
         let outcome = match response {

@@ -39,7 +39,7 @@ impl Registry {
         actor: &Actor,
         kind: &Kind,
         key: &Key,
-guess: &Guess,
+        guess: &Guess,
         mut entry: Entry,
         options: &DeleteOptions,
     ) -> Result<Deleted, Status> {

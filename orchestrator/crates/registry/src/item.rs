@@ -8,8 +8,9 @@ use std::sync::{Arc, LazyLock, OnceLock};
 
 use super::cache::{Compressor, Memo, RecentEncodings, Text, indexed_value};
 use super::protobuf::{encode, transcode};
-use super::scan::{Projection, Scanner};
 use super::{codec, summary};
+use api::object::Stored;
+use api::scan::{Projection, Scanner};
 use api::selector::Selectable;
 use api::{Kind, Object, Selector, kinds};
 use store_client::Entry;
@@ -38,6 +39,19 @@ pub enum Item {
 }
 
 impl Item {
+    /// The result of a write. Its shared parts are text already.
+    #[doc(hidden)]
+    pub fn written(kind: &Kind, object: Object) -> Self {
+        let is_text = object.is_shared() && kind == kind.stored();
+        match object.resource_version().filter(|_| is_text) {
+            Some(revision) => {
+                let text = Text::plain(Stored::of(&object).as_str());
+                Self::Encoded(Arc::new(Encoded::new(kind, text, revision)))
+            }
+            None => Self::Decoded(object),
+        }
+    }
+
     /// The object in protobuf, without an envelope.
     pub fn protobuf(&self) -> Arc<Vec<u8>> {
         match self {
@@ -231,7 +245,7 @@ fn servable<'a>(kind: &Kind, entry: &'a Entry) -> Option<&'a str> {
 }
 
 fn canonical(object: &Object) -> String {
-    String::from_utf8(codec::encode(object).into()).expect("JSON is UTF-8")
+    Stored::of(object).as_str().to_owned()
 }
 
 #[cfg(test)]

@@ -42,7 +42,6 @@ mod quota;
 mod usage;
 mod read;
 mod repair;
-mod scan;
 mod summary;
 pub mod token;
 mod watch;

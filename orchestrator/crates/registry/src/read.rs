@@ -1,8 +1,8 @@
 //! Reading one object, or a whole list into memory.
 
 use super::options::{List, ListOptions};
-use super::scan::Projection;
 use super::{Encoded, Item, Registry, codec, key};
+use api::scan::Projection;
 use api::{Key, Kind, Object, Status};
 use store_client::Entry;
 

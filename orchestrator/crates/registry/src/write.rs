@@ -14,9 +14,9 @@ use super::commit::{Change, Outcome};
 use super::options::{Actor, WriteOptions};
 use super::written::Guess;
 use super::{Registry, allocate};
-use api::object::Part;
 use api::lifecycle::{self, Subresource};
 use api::managed::{MANAGED_FIELDS, Managers};
+use api::object::Part;
 use api::patch::Patch;
 use api::schema::FieldValidation;
 use api::validate::error::Causes;
@@ -205,7 +205,7 @@ impl Write<'_> {
     async fn change_from(
         &self,
         key: &Key,
-guess: &Guess,
+        guess: &Guess,
         mut entry: Entry,
         source: &mut Source<'_>,
     ) -> Result<Object, Status> {

@@ -161,7 +161,8 @@ mod tests {
     use super::*;
 
     fn stored(bytes: usize) -> Stored {
-        Stored::scan(format!(r#"{{"":"{}"}}"#, "x".repeat(bytes - 7)).as_bytes()).expect("canonical")
+        Stored::scan(format!(r#"{{"":"{}"}}"#, "x".repeat(bytes - 7)).as_bytes())
+            .expect("canonical")
     }
 
     #[test]

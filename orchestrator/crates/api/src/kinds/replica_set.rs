@@ -8,7 +8,7 @@ use super::workload::{
     check_status, containers, default_template, int, name_warning, selector, spec,
     validate_non_negative, validate_restart_always, validate_selector_and_template,
 };
-use crate::defaults::{fill};
+use crate::defaults::fill;
 use crate::object::{Object, Part};
 use crate::table::{Layout, age, column, name, number, wide};
 use crate::validate::Limits;

@@ -22,7 +22,8 @@ impl Kinds {
 
     /// Finds a kind by the group, version and resource of a URL path.
     pub fn find(&self, group: &str, version: &str, plural: &str) -> Option<&Kind> {
-        self.iter().find(|kind| kind.plural == plural && kind.group == group && kind.version == version)
+        self.iter()
+            .find(|kind| kind.plural == plural && kind.group == group && kind.version == version)
     }
 
     /// Finds a kind by an object's `apiVersion` and `kind`.

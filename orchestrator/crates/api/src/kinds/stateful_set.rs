@@ -108,9 +108,7 @@ impl Validation for StatefulSets {
         let text = "spec.revisionHistoryLimit: a negative value retains all historical revisions; \
                     a value >= 0 is recommended";
         let mut all = pod::warnings(set, "/spec/template");
-        for (path, claim) in
-            items(&set["spec"], "volumeClaimTemplates", &Path::root("spec"))
-        {
+        for (path, claim) in items(&set["spec"], "volumeClaimTemplates", &Path::root("spec")) {
             all.extend(persistent_volume_claim::size_warnings(&claim["spec"], &path));
         }
         all.extend(limit.map(|_| text.to_owned()));

@@ -70,14 +70,14 @@ pub fn may_grow(kind: &Kind, before: &Object, after: &Object, now: Timestamp) ->
     let differs = |field| !before.same_at(after, field);
     kind.group.is_empty()
         && differs("/spec")
-&& counted_spec(before).ne(counted_spec(after))
+        && counted_spec(before).ne(counted_spec(after))
         && (differs("/spec/activeDeadlineSeconds")
             || differs("/spec/volumeAttributesClassName")
             || of(kind, before, now) != of(kind, after, now))
 }
 
 /// The fields of a spec, without those that change when a pod is scheduled.
-fn counted_spec(object: &Object) -> impl Iterator<Item = (&String, &serde_json::Value)> {
+fn counted_spec(object: &Object) -> impl Iterator<Item = (&String, &Value)> {
     let fields = object["spec"].as_object().into_iter().flatten();
     fields.filter(|(name, _)| !matches!(name.as_str(), "nodeName" | "schedulingGates"))
 }

@@ -7,7 +7,7 @@ use crate::LabelSelector;
 use crate::defaults::{Fields, inner};
 use crate::object::Object;
 use crate::table::or_none;
-use crate::validate::error::{Causes, Path, entries, integer, text};
+use crate::validate::error::{Causes, Path, integer, text};
 use crate::validate::{meta, names};
 
 /// Sets the defaults of the pod template.

@@ -55,7 +55,11 @@ pub fn before_create(
     now: Timestamp,
 ) -> Result<(), Status> {
     clear_resource_version(object)?;
-    for field in ["/metadata/deletionTimestamp", "/metadata/deletionGracePeriodSeconds", "/metadata/selfLink"] {
+    for field in [
+        "/metadata/deletionTimestamp",
+        "/metadata/deletionGracePeriodSeconds",
+        "/metadata/selfLink",
+    ] {
         object.remove(field);
     }
     object.set("/metadata/uid", uid);
@@ -199,10 +203,8 @@ pub fn scale(kind: &Kind, object: &Object) -> Object {
 
 /// Drops owner references that repeat an earlier one, and returns the warning about them.
 pub fn dedup_owner_references(object: &mut Object) -> Option<String> {
-    let owners = object
-.get_mut("/metadata/ownerReferences")?
-        .as_array_mut()
-        .filter(|all| all.len() > 1)?;
+    let owners =
+        object.get_mut("/metadata/ownerReferences")?.as_array_mut().filter(|all| all.len() > 1)?;
     let mut seen = std::collections::BTreeSet::new();
     let repeated: Vec<Value> =
         owners.extract_if(.., |owner| !seen.insert(owner.to_string())).collect();

@@ -111,8 +111,11 @@ impl FieldSet {
                 to.push_str(MEMBER);
             }
             // Each node with children ends in two braces, so their number bounds the depth.
-            let fits = |text: &&str| text.as_bytes().array_windows().filter(|two| *two == b"}}").count() <= depth;
-            if let Some((_, children)) = self.children.text.as_deref().filter(fits).and_then(split) {
+            let fits = |text: &&str| {
+                text.as_bytes().array_windows().filter(|two| *two == b"}}").count() <= depth
+            };
+            if let Some((_, children)) = self.children.text.as_deref().filter(fits).and_then(split)
+            {
                 to.extend([if self.member { "," } else { "" }, children]);
             } else {
                 for (element, child) in self.children.iter() {
@@ -128,7 +131,11 @@ impl FieldSet {
 /// Whether a node is marked as a member, and the text of its children.
 fn split(node: &str) -> Option<(bool, &str)> {
     let inside = node.strip_prefix('{')?.strip_suffix('}')?;
-    Some(inside.strip_prefix(MEMBER).map_or((false, inside), |rest| (true, rest.trim_start_matches(','))))
+    Some(
+        inside
+            .strip_prefix(MEMBER)
+            .map_or((false, inside), |rest| (true, rest.trim_start_matches(','))),
+    )
 }
 
 /// The path element that a key names.
@@ -169,9 +176,14 @@ mod tests {
     use super::*;
 
     fn sets() -> impl Strategy<Value = FieldSet> {
-        let keys = prop::sample::select(&[".", "f:a", "f:a}}", "f:b\n", r#"k:{"a":"b"}"#, "v:1"][..]);
-        let node = move |child| prop::collection::btree_map(keys.clone(), child, 0..5).prop_map(Value::from_iter);
-        Just(json!({})).prop_recursive(4, 32, 4, node).prop_map(|tree| FieldSet::decode(&tree).expect("a set"))
+        let keys =
+            prop::sample::select(&[".", "f:a", "f:a}}", "f:b\n", r#"k:{"a":"b"}"#, "v:1"][..]);
+        let node = move |child| {
+            prop::collection::btree_map(keys.clone(), child, 0..5).prop_map(Value::from_iter)
+        };
+        Just(json!({}))
+            .prop_recursive(4, 32, 4, node)
+            .prop_map(|tree| FieldSet::decode(&tree).expect("a set"))
     }
 
     fn text(set: &FieldSet) -> String {

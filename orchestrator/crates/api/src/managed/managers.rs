@@ -19,7 +19,8 @@ pub const MANAGED_FIELDS: &str = "/metadata/managedFields";
 /// How many `Update` entries are kept, as upstream; older ones are merged.
 const UPDATERS_MAX: usize = 10;
 /// The fields of an entry beside `fieldsV1`, sorted.
-const STRINGS: [&str; 6] = ["apiVersion", "fieldsType", "manager", "operation", "subresource", "time"];
+const STRINGS: [&str; 6] =
+    ["apiVersion", "fieldsType", "manager", "operation", "subresource", "time"];
 
 /// The identity of a field manager's entry.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,7 +55,10 @@ impl Managers {
         let mut add = |(manager, entry)| drop(all.0.insert(manager, entry));
         match object.part_text(Part::ManagedFields) {
             Some(text) => Scanner::new(text).array(|from| scan_entry(text, from).map(&mut add))?,
-            None => object.items(MANAGED_FIELDS).iter().try_for_each(|one| read_entry(one).map(&mut add))?,
+            None => object
+                .items(MANAGED_FIELDS)
+                .iter()
+                .try_for_each(|one| read_entry(one).map(&mut add))?,
         }
         Some(all)
     }
@@ -167,8 +171,14 @@ fn entry_of(strings: [Cow<'_, str>; 6], fields: FieldSet) -> Option<(Manager, En
 
 fn write_entry(manager: &Manager, entry: &Entry, to: &mut String) {
     let operation = if manager.updates.is_some() { "Update" } else { "Apply" };
-    let strings: [&str; 6] =
-        [&entry.api_version, "FieldsV1", &manager.name, operation, &manager.subresource, &entry.time];
+    let strings: [&str; 6] = [
+        &entry.api_version,
+        "FieldsV1",
+        &manager.name,
+        operation,
+        &manager.subresource,
+        &entry.time,
+    ];
     to.push('{');
     for (name, text) in STRINGS.into_iter().zip(strings).filter(|(_, text)| !text.is_empty()) {
         write_key("", name, to);

@@ -65,7 +65,9 @@ pub fn apply(definition: &str, current: &Object, patch: &Patch) -> Result<Object
 fn unshare_patched(object: &mut Object, changes: &Value) {
     for part in Part::ALL {
         let reached = part.pointer().split('/').skip(1).try_fold(changes, |at, step| match at {
-            Value::Object(fields) if !fields.keys().any(|name| name.starts_with('$')) => fields.get(step),
+            Value::Object(fields) if !fields.keys().any(|name| name.starts_with('$')) => {
+                fields.get(step)
+            }
             _ => Some(at),
         });
         if reached.is_some() {

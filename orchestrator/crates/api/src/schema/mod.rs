@@ -18,7 +18,8 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 pub use self::check::{
-    check, check_changed, decoding_error, salvage, typed, unknown_field, unknown_fields, unknown_fields_of,
+    check, check_changed, decoding_error, salvage, typed, unknown_field, unknown_fields,
+    unknown_fields_of,
 };
 pub use self::published::Published;
 pub(crate) use self::same::semantic_eq_as;
@@ -134,9 +135,12 @@ pub struct Definition {
 pub fn get(name: &str) -> Option<&'static Definition> {
     // The names begin alike, so a search by their ends compares far less.
     static BY_END: OnceLock<Vec<(u64, &str, &Definition)>> = OnceLock::new();
-    let end = |name: &str| name.as_bytes().last_chunk().map_or(0, |end| u64::from_le_bytes(*end)) ^ name.len() as u64;
+    let end = |name: &str| {
+        name.as_bytes().last_chunk().map_or(0, |end| u64::from_le_bytes(*end)) ^ name.len() as u64
+    };
     let all = BY_END.get_or_init(|| {
-        let mut all = Vec::from_iter(definitions().iter().map(|(name, one)| (end(name), &**name, one)));
+        let mut all =
+            Vec::from_iter(definitions().iter().map(|(name, one)| (end(name), &**name, one)));
         all.sort_unstable_by_key(|(end, name, _)| (*end, *name));
         all
     });

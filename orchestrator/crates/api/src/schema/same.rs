@@ -18,9 +18,9 @@ pub fn semantic_eq(definition_name: &str, one: Option<&Value>, other: Option<&Va
         return one == other;
     };
     match (one, other) {
-        (Value::Object(one), Value::Object(other)) => {
-            each(one, other, |name, one, other| one == other || equal(shape_of(definition, name), one, other))
-        }
+        (Value::Object(one), Value::Object(other)) => each(one, other, |name, one, other| {
+            one == other || equal(shape_of(definition, name), one, other)
+        }),
         _ => one == other,
     }
 }
@@ -36,7 +36,12 @@ pub fn semantic_eq_field(
 }
 
 /// Whether two values of one field of a definition are semantically equal.
-pub(crate) fn semantic_eq_as(definition_name: &str, field: &str, one: &Value, other: &Value) -> bool {
+pub(crate) fn semantic_eq_as(
+    definition_name: &str,
+    field: &str,
+    one: &Value,
+    other: &Value,
+) -> bool {
     let shape = super::get(definition_name).map_or(&Shape::Any, |found| shape_of(found, field));
     equal(shape, one, other)
 }
@@ -91,7 +96,9 @@ fn each(
     holds: impl Fn(&str, &Value, &Value) -> bool,
 ) -> bool {
     one.iter().all(|(name, ours)| holds(name, ours, value(other, name)))
-        && other.iter().all(|(name, theirs)| one.contains_key(name) || holds(name, &NOTHING, theirs))
+        && other
+            .iter()
+            .all(|(name, theirs)| one.contains_key(name) || holds(name, &NOTHING, theirs))
 }
 
 #[cfg(test)]

@@ -132,7 +132,8 @@ impl Deref for Kind {
 
 impl PartialEq for Kind {
     fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.0, &other.0) || (self.kind == other.kind && self.identity() == other.identity())
+        Arc::ptr_eq(&self.0, &other.0)
+            || (self.kind == other.kind && self.identity() == other.identity())
     }
 }
 

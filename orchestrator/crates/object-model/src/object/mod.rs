@@ -94,7 +94,7 @@ impl Object {
     /// An empty object of a kind.
     pub fn new(kind: &Kind, key: &Key) -> Self {
         let tree = json!({"apiVersion": kind.api_version(), "kind": kind.kind});
-let mut object = Self { tree, shared: None };
+        let mut object = Self { tree, shared: None };
         object.set("/metadata/name", key.name.as_str());
         if let Some(namespace) = &key.namespace {
             object.set("/metadata/namespace", namespace.as_str());

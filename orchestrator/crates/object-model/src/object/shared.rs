@@ -300,8 +300,9 @@ impl Object {
         let text = content.text.get().filter(|_| content.tree.get().is_none())?;
         let name = rest.strip_prefix('/')?;
         let is_plain = name.bytes().all(|byte| byte.is_ascii_alphabetic());
+        let mut from = Scanner::new(text);
         (is_plain && text.len() <= SEARCHED_BYTES_MAX)
-            .then(|| Scanner::new(text).member(name).unwrap_or(""))
+            .then(|| from.enter(name).and_then(|()| from.raw()).unwrap_or(""))
     }
 
     /// The tree, with the parts that an edit at a pointer concerns.

@@ -123,7 +123,8 @@ struct Writer<'a> {
 
 impl Writer<'_> {
     fn fields(&mut self, fields: &Map<String, Value>, of_metadata: bool) {
-        let is_stored = |name: &str| !of_metadata || !matches!(name, "resourceVersion" | "selfLink");
+        let is_stored =
+            |name: &str| !of_metadata || !matches!(name, "resourceVersion" | "selfLink");
         self.to.push(b'{');
         for (nth, (name, value)) in fields.iter().filter(|(name, _)| is_stored(name)).enumerate() {
             self.to.extend((nth > 0).then_some(b','));

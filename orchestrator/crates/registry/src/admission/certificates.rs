@@ -42,11 +42,8 @@ pub(super) fn check_start(attempt: &Attempt<'_>) -> Result<(), Status> {
         && start(request).is_some_and(|at| (at - crate::now().as_second()).abs() >= SKEW_SECONDS)
     {
         let why = "must be set to within 5 minutes of kube-apiserver's current time";
-        let cause = validate::invalid_value(
-            "status.notBefore",
-            &request["status"]["notBefore"],
-            why,
-        );
+        let cause =
+            validate::invalid_value("status.notBefore", &request["status"]["notBefore"], why);
         return Err(Status::invalid(attempt.kind, request.name(), vec![cause]));
     }
     Ok(())

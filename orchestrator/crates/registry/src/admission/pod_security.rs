@@ -41,7 +41,10 @@ impl Registry {
         if kind == &*POD {
             annotate("pod-security.kubernetes.io/enforce-policy", &policy.enforce.to_string());
         }
-        if [policy.audit, policy.enforce, policy.warn].iter().all(|one| one.level == Level::Privileged) {
+        if [policy.audit, policy.enforce, policy.warn]
+            .iter()
+            .all(|one| one.level == Level::Privileged)
+        {
             return Ok(());
         }
         let Some(pod) = after.get(pointer) else { return Ok(()) };

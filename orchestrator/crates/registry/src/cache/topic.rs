@@ -13,8 +13,8 @@ use tokio::sync::watch;
 use super::{Cache, Change};
 use crate::endpoints::SERVICE_NAME_LABEL;
 use crate::key;
-use crate::scan::Scanner;
 use api::kinds::ENDPOINT_SLICE;
+use api::scan::Scanner;
 use api::{FieldSelector, Kind, Selector};
 
 /// The field by which the cache indexes a kind, and its JSON pointer: that by which a node asks for

@@ -1,6 +1,6 @@
 //! Turns an object's stored JSON text into what a client gets, in one pass and without a tree.
 //!
-//! The text must be [canonical](crate::scan), and have `metadata` without a `resourceVersion`,
+//! The text must be [canonical](api::scan), and have `metadata` without a `resourceVersion`,
 //! which is added here. The results equal those of [`encode`] and [`fill`](super::unset::fill).
 
 use serde_json::Value;
@@ -8,8 +8,8 @@ use serde_json::Value;
 use super::table::Layout;
 use super::unset::Unset;
 use super::{TABLE, Type, encode};
-use crate::scan::{Literal, Scanner};
 use api::Kind;
+use api::scan::{Literal, Scanner};
 
 /// The number of `resourceVersion` in `ObjectMeta`.
 const RESOURCE_VERSION: u32 = 6;

@@ -224,9 +224,7 @@ fn check_schema(schema: &Value, path: &Path, causes: &mut Causes) {
 
 /// A version stays in the definition while objects may be stored in it.
 fn stored_versions(definition: &Object, causes: &mut Causes) {
-    for (path, name) in
-        items(&definition["status"], "storedVersions", &Path::root("status"))
-    {
+    for (path, name) in items(&definition["status"], "storedVersions", &Path::root("status")) {
         let name = name.as_str().unwrap_or("");
         if !definition.items("/spec/versions").iter().any(|version| version["name"] == name) {
             let why = format!(

@@ -121,8 +121,7 @@ impl<'a> Requests<'a> {
 
 pub(super) fn check_status(before: &Object, after: &Object, causes: &mut Causes) {
     const ID: [&str; 4] = ["driver", "pool", "device", "shareID"];
-    let (old, status, path) =
-        (&before["status"], &after["status"], &Path::root("status"));
+    let (old, status, path) = (&before["status"], &after["status"], &Path::root("status"));
     for (item, user) in set(status, "reservedFor", 256, &["uid"], path, causes) {
         causes.require_fields(user, &["resource", "name", "uid"], &item);
         if after.is_deleting() && !list(&old["reservedFor"]).contains(user) {

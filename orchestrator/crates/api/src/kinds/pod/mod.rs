@@ -131,8 +131,8 @@ impl UpdateStrategy for Pods {
     }
 
     fn warnings_on_status_update(&self, pod: &Object) -> Vec<String> {
-        let all = ["podIPs", "hostIPs"]
-            .map(|field| items(&pod["status"], field, &Path::root("status")));
+        let all =
+            ["podIPs", "hostIPs"].map(|field| items(&pod["status"], field, &Path::root("status")));
         all.into_iter()
             .flatten()
             .filter_map(|(path, one)| ip::warning(path.child("ip").as_str(), text(one, "ip")))

@@ -121,7 +121,8 @@ fn pod_level_resources(pod: &mut Object) {
 /// Keeps the status fields that an older client may not know of.
 pub(super) fn status(before: &Object, after: &mut Object) {
     after.unshare(Part::Status);
-    after.edit_shallow(|after| after.as_object_mut().map(|all| keep(before, ensure(all, "status"))));
+    after
+        .edit_shallow(|after| after.as_object_mut().map(|all| keep(before, ensure(all, "status"))));
 }
 
 fn keep(before: &Object, status: &mut Fields) {

@@ -299,8 +299,7 @@ fn node_port(owner: &Value, field: &str, path: &Path, limits: Limits, causes: &m
 
 /// Validates an update.
 pub(super) fn check_change(before: &Object, after: &Object, causes: &mut Causes) {
-    let (was, spec, path) =
-        (&before["spec"], &after["spec"], Path::root("spec"));
+    let (was, spec, path) = (&before["spec"], &after["spec"], Path::root("spec"));
     let changed = |field: &str| !was[field].is_null() && was[field] != spec[field];
     if is_load_balancer(before)
         && is_load_balancer(after)
@@ -327,8 +326,7 @@ pub(super) fn check_change(before: &Object, after: &Object, causes: &mut Causes)
 }
 
 pub(super) fn check_status(service: &Object, causes: &mut Causes) {
-    let (status, path) =
-        (&service["status"]["loadBalancer"], Path::root("status.loadBalancer"));
+    let (status, path) = (&service["status"]["loadBalancer"], Path::root("status.loadBalancer"));
     if !is_load_balancer(service) && !list(&status["ingress"]).is_empty() {
         let why = "may only be used when `spec.type` is 'LoadBalancer'";
         return causes.forbidden(&path.child("ingress"), why);

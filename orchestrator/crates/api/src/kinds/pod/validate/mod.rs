@@ -62,7 +62,12 @@ pub(super) fn check(pod: &Object, causes: &mut Causes) {
 pub(in super::super) fn check_template(template: &Value, path: &Path, causes: &mut Causes) {
     meta::labels(&template["metadata"], "labels", path, causes);
     meta::annotations(&template["metadata"], path, causes);
-    annotations::check(&template["metadata"], &template["spec"], &path.child("annotations"), causes);
+    annotations::check(
+        &template["metadata"],
+        &template["spec"],
+        &path.child("annotations"),
+        causes,
+    );
     let (spec, path) = (&template["spec"], &path.child("spec"));
     check_spec(spec, "", path, causes);
     annotations::match_fields(&template["metadata"], &template["spec"], path, causes);

@@ -67,8 +67,8 @@ pub(in super::super) fn check(before: &Object, after: &Object, causes: &mut Caus
         }
     }
     if status.get("resourceClaimStatuses").is_some() {
-claims(status, spec(), path, causes);
-}
+        claims(status, spec(), path, causes);
+    }
     if let Some(claim) = status.get("extendedResourceClaimStatus") {
         extended_claim(claim, &containers, &path.child("extendedResourceClaimStatus"), causes);
     }

@@ -1,18 +1,60 @@
 //! Reads stored JSON text without building a tree. *Pure.*
 //!
-//! The scanner knows only *canonical* JSON, as [`encode`](crate::codec::encode) writes it: no white
+//! The scanner knows only *canonical* JSON, as [`Stored`](crate::object::Stored) writes it: no white
 //! space, sorted keys, and only the necessary escapes. On any other text a [strict](Scanner::strict)
 //! one returns `None`, and the caller parses that with `serde_json`.
 
 use std::borrow::Cow;
+use std::ops::{Deref, Range};
+use std::sync::Arc;
 
 use serde_json::{Map, Number, Value};
 
-use api::Object;
-use api::limits::DEPTH_MAX;
+use crate::Object;
+use crate::limits::DEPTH_MAX;
+
+/// A value in canonical JSON. Its clones and slices share one allocation.
+#[derive(Debug, Clone)]
+pub struct Json {
+    whole: Arc<str>,
+    bytes: Range<usize>,
+}
+
+impl Json {
+    /// Copies a text that is known to be canonical.
+    pub fn new(text: &str) -> Self {
+        Self { whole: text.into(), bytes: 0..text.len() }
+    }
+
+    /// The value at a [`Scanner::span`] of this one.
+    pub fn slice(&self, span: Range<usize>) -> Self {
+        let bytes = self.bytes.start + span.start..self.bytes.start + span.end;
+        Self { whole: Arc::clone(&self.whole), bytes }
+    }
+
+    /// The value as a tree.
+    pub fn parse(&self) -> Value {
+        serde_json::from_str(self).expect("the text is canonical")
+    }
+}
+
+impl Deref for Json {
+    type Target = str;
+
+    #[inline]
+    fn deref(&self) -> &str {
+        &self.whole[self.bytes.clone()]
+    }
+}
+
+impl PartialEq for Json {
+    fn eq(&self, other: &Self) -> bool {
+        **self == **other
+    }
+}
 
 /// A position in a JSON text.
-pub(crate) struct Scanner<'a> {
+pub struct Scanner<'a> {
     text: &'a str,
     at: usize,
     depth: usize,
@@ -22,19 +64,20 @@ pub(crate) struct Scanner<'a> {
 
 /// A string as it stands in the text.
 #[derive(Clone, Copy)]
-pub(crate) struct Literal<'a> {
-    pub(crate) quoted: &'a str,
+pub struct Literal<'a> {
+    pub quoted: &'a str,
     escaped: bool,
 }
 
 impl<'a> Literal<'a> {
     /// Its value, if it has no escapes. No name of a field has any.
     #[inline]
-    pub(crate) fn plain(self) -> Option<&'a str> {
+    pub fn plain(self) -> Option<&'a str> {
         (!self.escaped).then(|| &self.quoted[1..self.quoted.len() - 1])
     }
 
-    pub(crate) fn value(self) -> Option<Cow<'a, str>> {
+    #[inline]
+    pub fn value(self) -> Option<Cow<'a, str>> {
         match self.plain() {
             Some(plain) => Some(Cow::Borrowed(plain)),
             None => serde_json::from_str(self.quoted).ok().map(Cow::Owned),
@@ -44,27 +87,29 @@ impl<'a> Literal<'a> {
 
 impl<'a> Scanner<'a> {
     /// A scanner of text that is known to be canonical.
-    pub(crate) fn new(text: &'a str) -> Self {
+    pub fn new(text: &'a str) -> Self {
         Self { text, at: 0, depth: 0, strict: false }
     }
 
     /// A scanner of any text.
-    pub(crate) fn strict(text: &'a str) -> Self {
+    pub fn strict(text: &'a str) -> Self {
         Self { strict: true, ..Self::new(text) }
     }
 
     /// The number of bytes read.
-    pub(crate) fn position(&self) -> usize {
+    #[inline]
+    pub fn position(&self) -> usize {
         self.at
     }
 
     /// The first byte of the next value.
-    pub(crate) fn peek(&self) -> Option<u8> {
+    #[inline]
+    pub fn peek(&self) -> Option<u8> {
         self.text.as_bytes().get(self.at).copied()
     }
 
     /// Reads an object. `member` gets each key, and must read its value.
-    pub(crate) fn object(
+    pub fn object(
         &mut self,
         mut member: impl FnMut(&mut Self, Literal<'a>) -> Option<()>,
     ) -> Option<()> {
@@ -83,19 +128,19 @@ impl<'a> Scanner<'a> {
     }
 
     /// Reads an array. `item` must read one value.
-    pub(crate) fn array(&mut self, item: impl FnMut(&mut Self) -> Option<()>) -> Option<()> {
+    pub fn array(&mut self, item: impl FnMut(&mut Self) -> Option<()>) -> Option<()> {
         self.sequence(b'[', b']', item)
     }
 
     #[inline]
-    pub(crate) fn string(&mut self) -> Option<Literal<'a>> {
+    pub fn string(&mut self) -> Option<Literal<'a>> {
         let (end, escaped) = string_end(self.text.as_bytes(), self.at)?;
         let start = std::mem::replace(&mut self.at, end);
         Some(Literal { quoted: &self.text[start..end], escaped })
     }
 
     /// Reads an object up to the value of one member; `None` if it has no such member.
-    pub(crate) fn enter(&mut self, name: &str) -> Option<()> {
+    pub fn enter(&mut self, name: &str) -> Option<()> {
         self.eat(b'{')?;
         loop {
             let key = self.string()?;
@@ -109,18 +154,24 @@ impl<'a> Scanner<'a> {
     }
 
     /// Reads any value, and returns its text.
-    pub(crate) fn raw(&mut self) -> Option<&'a str> {
+    #[inline]
+    pub fn raw(&mut self) -> Option<&'a str> {
+        self.span().map(|span| &self.text[span])
+    }
+
+    /// Reads any value, and returns where it stands.
+    #[inline]
+    pub fn span(&mut self) -> Option<Range<usize>> {
         let start = self.at;
-        self.skip()?;
-        Some(&self.text[start..self.at])
+        self.skip().map(|()| start..self.at)
     }
 
     /// Reads any value into a tree.
-    pub(crate) fn value(&mut self) -> Option<Value> {
+    pub fn value(&mut self) -> Option<Value> {
         serde_json::from_str(self.raw()?).ok()
     }
 
-    pub(crate) fn skip(&mut self) -> Option<()> {
+    pub fn skip(&mut self) -> Option<()> {
         let bytes = self.text.as_bytes();
         self.at = match self.peek()? {
             b'"' => string_end(bytes, self.at)?.0,
@@ -280,11 +331,11 @@ fn ordinary_bytes(bytes: &[u8]) -> usize {
 
 /// The fields that a partial parse keeps, by name. Without any, a value is kept whole.
 #[derive(Default)]
-pub(crate) struct Projection(Vec<(&'static str, Self)>);
+pub struct Projection(Vec<(&'static str, Self)>);
 
 impl Projection {
     /// Keeps the values at these JSON pointers, none of which lies within another.
-    pub(crate) fn new(pointers: impl IntoIterator<Item = &'static str>) -> Self {
+    pub fn new(pointers: impl IntoIterator<Item = &'static str>) -> Self {
         let mut root = Self::default();
         for pointer in pointers {
             pointer.split('/').skip(1).fold(&mut root, |Self(fields), step| {
@@ -299,13 +350,13 @@ impl Projection {
     }
 
     /// The object with only the kept fields; `None` unless the whole text is canonical.
-    pub(crate) fn parse(&self, text: &str) -> Option<Object> {
+    pub fn parse(&self, text: &str) -> Option<Object> {
         let mut from = Scanner::strict(text);
         Object::from_value(self.read(&mut from).filter(|_| from.peek().is_none())?)
     }
 
     /// [`Self::parse`] of text that is known to be canonical.
-    pub(crate) fn parse_canonical(&self, text: &str) -> Option<Object> {
+    pub fn parse_canonical(&self, text: &str) -> Option<Object> {
         Object::from_value(self.read(&mut Scanner::new(text))?)
     }
 
