@@ -65,7 +65,7 @@ pub(super) fn write_cur(out: &mut Vec<u8>, meta: &Meta, value: &[u8]) {
 }
 
 /// Writes a row of `cur` whose value, of this length, is in `hist` only.
-pub(super) fn write_cur_elsewhere(out: &mut Vec<u8>, meta: &Meta, length: usize) {
+fn write_cur_elsewhere(out: &mut Vec<u8>, meta: &Meta, length: usize) {
     out.clear();
     out.push(flags(meta) | ELSEWHERE);
     version(out, meta.at);

@@ -101,10 +101,12 @@ impl ConsistentSnapshot {
             record::write_cur(out, &row.meta, value.as_slice());
             return Ok(());
         }
-        let base = &self.view.current.tables.base;
-        let length = base.look_at(row.meta.at, |kept| kept.value.len())?;
-        let missing = || Fault::Damaged("the history lacks a newest version".into());
-        record::write_cur_elsewhere(out, &row.meta, length.ok_or_else(missing)?);
+        // Only rows of `cur` come without their value. Copying the row spares a random read of `hist`
+        // for the value's length.
+        let key = KeyRange::Key(Bytes::copy_from_slice(row.key.as_slice()));
+        let stored = self.view.current.tables.base.walk(&key)?;
+        let missing = || Fault::Damaged("the keys are out of order".into());
+        stored.row().ok_or_else(missing)?.clone_into(out);
         Ok(())
     }
 
