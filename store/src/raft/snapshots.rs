@@ -48,7 +48,7 @@ pub trait Incoming: Sized + Send + 'static {
     fn finish(self) -> Result<(Checkpoint, Self::Whole), Failure>;
 }
 
-/// Chunks that are read ahead of the transport.
+/// Chunks that are read ahead of the transport, and that the receiver takes from it at once.
 const CHUNKS_WAITING_MAX: usize = 4;
 
 /// The longest pause between two chunks: a slow read may have waited for the disk rather than used
@@ -168,28 +168,38 @@ impl<I: Incoming> SnapshotReceiver<I> {
     /// Receives chunks until the snapshot is complete. Also returns the vote of the sending leader.
     pub(super) async fn take(
         self: &Arc<Self>,
-        mut chunks: BoxStream<'static, SnapshotChunk>,
+        chunks: BoxStream<'static, SnapshotChunk>,
     ) -> Result<(Vote, Checkpoint, I::Whole), Failure> {
-        while let Some(SnapshotChunk { vote, number, chunk }) = chunks.next().await {
+        let mut batches = chunks.ready_chunks(CHUNKS_WAITING_MAX);
+        while let Some(batch) = batches.next().await {
             let this = Arc::clone(self);
-            let taken = run_blocking(move || {
-                let mut state = this.lock();
-                let is_last = state.number == number;
-                let current = state.incoming.take_if(|_| is_last);
-                let (mut incoming, _) = current.ok_or("another attempt has taken its place")?;
-                let taken = incoming.take(chunk);
-                if taken.is_ok() && incoming.is_complete() {
-                    drop(state);
-                    return incoming.finish().map(Some);
-                }
-                state.incoming = Some((incoming, Instant::now()));
-                taken.map(|()| None)
-            });
-            if let Some((checkpoint, whole)) = taken.await? {
-                return Ok((vote, checkpoint, whole));
+            if let Some(complete) = run_blocking(move || this.take_batch(batch)).await? {
+                return Ok(complete);
             }
         }
         Err("its end is missing".into())
+    }
+
+    /// Writes chunks to the disk, and returns the snapshot if they complete it.
+    fn take_batch(
+        &self,
+        batch: Vec<SnapshotChunk>,
+    ) -> Result<Option<(Vote, Checkpoint, I::Whole)>, Failure> {
+        for SnapshotChunk { vote, number, chunk } in batch {
+            let mut state = self.lock();
+            let is_last = state.number == number;
+            let current = state.incoming.take_if(|_| is_last);
+            let (mut incoming, _) = current.ok_or("another attempt has taken its place")?;
+            let taken = incoming.take(chunk);
+            if taken.is_ok() && incoming.is_complete() {
+                drop(state);
+                let (checkpoint, whole) = incoming.finish()?;
+                return Ok(Some((vote, checkpoint, whole)));
+            }
+            state.incoming = Some((incoming, Instant::now()));
+            taken?;
+        }
+        Ok(None)
     }
 
     /// Discards partial snapshots after [`PARTIAL_SNAPSHOT_TTL`]. Runs until dropped.
