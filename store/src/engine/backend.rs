@@ -18,8 +18,10 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering},
     },
+    thread::JoinHandle,
 };
 
+use parking_lot::Mutex;
 use redb::{BackendError, Database, StorageBackend};
 use tokio::time::Instant;
 
@@ -304,6 +306,9 @@ fn run_number(name: &str) -> Option<u64> {
     (run_name(number) == name).then_some(number)
 }
 
+/// Bytes written between two background syncs: some tens of milliseconds of the disk's time.
+const BACKGROUND_SYNC_BYTES: u64 = 16 * 1024 * 1024;
+
 /// Paces the writes and syncs of a file.
 pub(super) struct Pace {
     unsynced: AtomicU64,
@@ -313,6 +318,8 @@ pub(super) struct Pace {
     /// A sync has failed. The kernel may then mark unwritten pages clean and let the next sync
     /// succeed, so all later syncs fail here.
     failed: AtomicBool,
+    in_background: AtomicBool,
+    background_sync: Mutex<Option<JoinHandle<io::Result<()>>>>,
     syncs: Arc<Histogram>,
 }
 
@@ -323,6 +330,8 @@ impl Pace {
             hurry: AtomicU8::new(0),
             spared: AtomicU64::new(0),
             failed: AtomicBool::new(false),
+            in_background: AtomicBool::new(false),
+            background_sync: Mutex::new(None),
             syncs: Arc::clone(syncs),
         }
     }
@@ -338,14 +347,39 @@ impl Pace {
         self.spared.store(bytes, Ordering::Relaxed);
     }
 
-    fn wrote(&self, bytes: usize, file: &dyn File) -> io::Result<()> {
+    /// While enabled, early syncs are large and run beside the writer, one at a time.
+    pub(super) fn sync_in_background(&self, enabled: bool) {
+        self.in_background.store(enabled, Ordering::Relaxed);
+    }
+
+    /// Waits for the background sync, if any, and returns its result.
+    pub(super) fn join_background_sync(&self) -> io::Result<()> {
+        let Some(thread) = self.background_sync.lock().take() else { return Ok(()) };
+        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    }
+
+    fn start_background_sync(self: &Arc<Self>, file: &Arc<dyn File>) -> io::Result<()> {
+        self.join_background_sync()?;
+        self.unsynced.store(0, Ordering::Relaxed);
+        let (pace, file) = (Arc::clone(self), Arc::clone(file));
+        let thread = std::thread::Builder::new().name("sync".into());
+        let thread = thread.spawn(move || pace.sync_file(&*file))?;
+        *self.background_sync.lock() = Some(thread);
+        Ok(())
+    }
+
+    fn wrote(self: &Arc<Self>, bytes: usize, file: &Arc<dyn File>) -> io::Result<()> {
         let unsynced = self.unsynced.fetch_add(bytes as u64, Ordering::Relaxed) + bytes as u64;
+        if self.in_background.load(Ordering::Relaxed) {
+            let is_due = unsynced >= BACKGROUND_SYNC_BYTES;
+            return if is_due { self.start_background_sync(file) } else { Ok(()) };
+        }
         let hurry = self.hurry.load(Ordering::Relaxed);
         if unsynced < CHECKPOINT_SYNC_BYTES * u64::from(hurry.max(1)) {
             return Ok(());
         }
         let started = Instant::now();
-        self.sync(file)?;
+        self.sync(&**file)?;
         if hurry == 0 {
             std::thread::sleep(started.elapsed().min(CHECKPOINT_REST_MAX));
         }
@@ -353,7 +387,13 @@ impl Pace {
     }
 
     fn sync(&self, file: &dyn File) -> io::Result<()> {
+        // The kernel reports a write error to only one of two concurrent syncs.
+        self.join_background_sync()?;
         self.unsynced.store(0, Ordering::Relaxed);
+        self.sync_file(file)
+    }
+
+    fn sync_file(&self, file: &dyn File) -> io::Result<()> {
         if self.failed.load(Ordering::Relaxed) {
             return Err(io::Error::other("an earlier sync has failed"));
         }
@@ -416,7 +456,7 @@ impl StorageBackend for DatabaseFile {
             spare_room(&*self.disk, data.len() as u64, spared)?;
         }
         self.file.write_at(offset, data)?;
-        self.pace.wrote(data.len(), &*self.file)
+        self.pace.wrote(data.len(), &self.file)
     }
 
     fn try_lock_range(&self, _: Bound<u64>, _: Bound<u64>) -> Result<bool, BackendError> {
@@ -433,5 +473,26 @@ impl StorageBackend for DatabaseFile {
 
     fn query_lock_range(&self, _: Bound<u64>, _: Bound<u64>) -> Result<bool, BackendError> {
         Ok(false)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wal::memory::{Fault as DiskFault, MemoryDisk};
+
+    #[test]
+    fn a_failed_background_sync_fails_all_later_syncs() {
+        let disk = MemoryDisk::new(1);
+        let file = disk.create("file").unwrap();
+        let pace = Arc::new(Pace::new(&Arc::new(Histogram::of_disk())));
+        pace.sync_in_background(true);
+        disk.fail_after(1, DiskFault::Io);
+        for _ in 0..2 {
+            pace.wrote(usize::try_from(BACKGROUND_SYNC_BYTES).unwrap(), &file).unwrap();
+        }
+        for _ in 0..2 {
+            pace.sync(&*file).unwrap_err();
+        }
     }
 }

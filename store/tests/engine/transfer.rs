@@ -205,6 +205,37 @@ fn a_snapshot_leaves_room_for_the_store() {
     same(&source, &target);
 }
 
+/// Goal: a file that a write has failed on is given up, not resumed for ever.
+#[test]
+fn a_snapshot_starts_anew_after_a_disk_fault() {
+    let (disk, other) = (healthy(), healthy());
+    let (mut source, mut target) = (open(&disk, 50_000), open(&other, 50_000));
+    apply(&mut source, 0..4_000);
+    let snapshot = source.reader().consistent_snapshot();
+    let mut receiving = target.reader().receive(snapshot.head(), None).unwrap();
+    other.claim_free(0);
+    snapshot.send(Position::START, &mut |chunk| receiving.take(chunk)).unwrap_err();
+    other.claim_free(u64::MAX);
+    let resumed = target.reader().receive(snapshot.head(), Some(receiving));
+    assert!(matches!(resumed, Err(ReceiveError::Store(_))));
+    install(&snapshot, &mut target).unwrap();
+    same(&source, &target);
+}
+
+/// Goal: a snapshot that overflows the cache and is synced in the background is durable once installed.
+#[test]
+fn a_large_snapshot_survives_a_power_cut() {
+    let (disk, other) = (healthy(), healthy());
+    let (mut source, mut target) = (open(&disk, 4 << 20), open(&other, 50_000));
+    for n in 0..=u8::MAX {
+        let put = Put { key: vec![n].into(), value: vec![n; 140_000].into(), ..Put::default() };
+        source.apply(n.into(), None, &[Command::Put(put)]).unwrap();
+    }
+    source.checkpoint().unwrap();
+    install(&source.reader().consistent_snapshot(), &mut target).unwrap();
+    same(&source, &open(&other.power_cut(), 50_000));
+}
+
 /// Goal: wherever the power fails, a restart finds all of the old store or all of the new one, and the
 /// new one if the installation was told to be done. Method: the receiver has runs and memtables of its
 /// own, and its disk fails at each operation in turn.

@@ -1,13 +1,15 @@
 //! The receiving side: chunks become a database beside the one in use.
 //!
-//! All of it is one transaction, so that a file that was given up holds nothing, and what is
-//! complete has no gaps. The sender is a member like this one but may be of another version, and
-//! networks damage things: an invalid chunk is refused, and fails only the transfer.
+//! Each chunk is one non-durable transaction, so redb computes the checksums of its pages while they
+//! are still cached. Only the last commit is durable: a restart discards an unfinished file.
+//!
+//! The sender is a member like this one but may be of another version, and networks damage things:
+//! an invalid chunk is refused, and fails only the transfer.
 
 use std::{ops::Bound, sync::Arc};
 
 use bytes::Bytes;
-use redb::{Key, TableDefinition, WriteTransaction};
+use redb::{Durability, Key, TableDefinition, WriteTransaction};
 use tokio::sync::OwnedMutexGuard;
 
 use super::{FORMAT, Head, Position, chunk::Chunk, send::nothing};
@@ -52,6 +54,15 @@ struct Partial {
     _turn: OwnedMutexGuard<()>,
 }
 
+impl Partial {
+    /// Begins a non-durable transaction. Fails once a write to the file has failed.
+    fn begin_write(&self) -> Result<WriteTransaction, Fault> {
+        let mut transaction = self.store.database.begin_write()?;
+        transaction.set_durability(Durability::None)?;
+        Ok(transaction)
+    }
+}
+
 impl Drop for Partial {
     fn drop(&mut self) {
         if !self.installed {
@@ -63,8 +74,6 @@ impl Drop for Partial {
 
 /// A snapshot that is being received.
 pub struct Receiving {
-    /// Must be dropped before the file.
-    transaction: WriteTransaction,
     partial: Partial,
     head: Head,
     next: Position,
@@ -103,11 +112,9 @@ impl Reader {
         let partial = Partial { db_dir, store, installed, _turn: turn };
         // Catching up is this member's only work, so write at full speed.
         partial.store.pace.hurry(1);
+        partial.store.pace.sync_in_background(true);
         meta::initialise(&partial.store.database, self.shared.identity)?;
-        let mut transaction = partial.store.database.begin_write().map_err(Fault::from)?;
-        transaction.set_quick_repair(true);
         Ok(Receiving {
-            transaction,
             partial,
             head,
             next: Position::START,
@@ -126,12 +133,16 @@ impl Receiving {
     }
 
     fn resume(mut self, head: Head) -> Result<Self, ReceiveError> {
+        // After a fault of the disk this fails and drops the file, so the next attempt starts anew.
+        let synced = self.partial.store.pace.join_background_sync();
+        synced.map_err(|error| Fault::io("sync the snapshot", error))?;
+        let transaction = self.partial.begin_write()?;
         match &self.next {
             Position::History(_) => {}
             // The newest versions are others by now, and there may be more of the history.
             _ if head != self.head => {
-                self.transaction.delete_table(CUR).map_err(Fault::from)?;
-                self.transaction.open_table(CUR).map_err(Fault::from)?;
+                transaction.delete_table(CUR).map_err(Fault::from)?;
+                transaction.open_table(CUR).map_err(Fault::from)?;
                 (self.counts, self.attached) = (Counts::default(), LeaseChanges::default());
                 let after = Version { main: self.head.revision().next(), sub: 0 };
                 self.next = Position::History(after);
@@ -139,6 +150,7 @@ impl Receiving {
             Position::Newest(_) => {}
             Position::Facts(_) | Position::End => self.next = Position::Facts(0),
         }
+        transaction.commit().map_err(Fault::from)?;
         self.facts.clear();
         self.head = head;
         Ok(self)
@@ -216,12 +228,15 @@ impl Receiving {
         rows: impl IntoIterator<Item = (K::SelfType<'a>, &'a [u8])>,
     ) -> Result<(), ReceiveError> {
         let append = || -> Result<(), Fault> {
-            let mut table = self.transaction.open_table(table)?;
+            let transaction = self.partial.begin_write()?;
+            let mut table = transaction.open_table(table)?;
             let mut end = table.upper_bound_mut(Bound::<K::SelfType<'_>>::Unbounded)?;
             for (key, row) in rows {
                 end.insert_before(key, row)?;
             }
-            Ok(end.close()?)
+            end.close()?;
+            drop(table);
+            Ok(transaction.commit()?)
         };
         Ok(append()?)
     }
@@ -234,7 +249,7 @@ impl Receiving {
 
     /// Makes it durable, and reads what an engine begins with. Takes as long as the disk does.
     pub fn finish(self) -> Result<Received, ReceiveError> {
-        let Self { transaction, partial, head, next, counts, mut attached, facts } = self;
+        let Self { partial, head, next, counts, mut attached, facts } = self;
         if next != Position::End {
             return Err(ReceiveError::Gap);
         }
@@ -248,12 +263,16 @@ impl Receiving {
         attached.keys.retain(|(lease, _), _| state.touched.leases.contains_key(lease));
         state.touched.extend(attached);
         state.counts = counts;
+        let mut transaction = partial.store.database.begin_write().map_err(Fault::from)?;
+        transaction.set_quick_repair(true);
         state.counts.write(&transaction, None)?;
         let done = state.compacted;
         let progress = Progress { done, target: done, next: Version::NONE };
         meta::write(&transaction, &state, progress)?;
         meta::write_installed(&transaction, state.applied)?;
         transaction.commit().map_err(Fault::from)?;
+        partial.store.pace.sync_in_background(false);
+        partial.store.written.clear();
         let opened = meta::open(&partial.store.database)?;
         Ok(Received { partial, opened })
     }
