@@ -250,8 +250,7 @@ pub const COMPACT_BATCH_VERSIONS: usize = 1_000;
 /// How long it rests then: `--compaction-sleep-interval` of etcd, with its default.
 pub const COMPACT_REST: Duration = Duration::from_millis(10);
 
-/// Rows that a defragmentation copies before it rests for as long as that took, so that it takes
-/// at most half a core.
+/// Rows that a defragmentation copies while it catches up, between two checks that the engine runs.
 pub const DEFRAGMENT_STEP_ROWS: usize = 1_000;
 
 /// What a defragmentation leaves free on the disk: as much as it takes, and at most this, which is room

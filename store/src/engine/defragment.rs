@@ -15,6 +15,9 @@
 //! last round; then the copy is synced, renamed over the old file, and used from then on. Writes go
 //! into memtables all the time and never notice.
 //!
+//! The first copy goes in small transactions. Their pages fit redb's cache, so none is read back for
+//! its checksum, and each sync writes one contiguous piece of the file.
+//!
 //! The copy never takes the last of the disk: where too little is free it is given up, and the store
 //! goes on with the old file.
 //!
@@ -40,9 +43,16 @@ use super::{
 use crate::{
     command::Revision,
     fault::Fault,
-    limits::{DEFRAGMENT_LAST_VERSIONS, DEFRAGMENT_ROUNDS_MAX, DEFRAGMENT_STEP_ROWS},
+    limits::{
+        CHECKPOINT_HURRY_MAX, CHECKPOINT_REST_MAX, DEFRAGMENT_LAST_VERSIONS, DEFRAGMENT_ROUNDS_MAX,
+        DEFRAGMENT_STEP_ROWS,
+    },
     machine::rows::Version,
 };
+
+/// Bytes of rows in one transaction of the first copy. Their pages take up to twice as much, which a
+/// sync of the log may have to wait for.
+const TRANSACTION_BYTES: usize = 1024 * 1024;
 
 /// The exclusive right to defragment. Dropping it resumes the work that defragmentation paused,
 /// however it ended.
@@ -82,8 +92,7 @@ fn copy(shared: &Shared, db_dir: &DbDirectory) -> Result<(Arc<Store>, Arc<Base>)
     let from = shared.keep()?;
     // No larger than the file, and about what the versions count.
     let to = db_dir.draft(Draft::Copy, from.file_bytes().min(shared.current().sizes.retained()))?;
-    let mut copy =
-        Copy { shared, from, to, upto: Revision(0), hurry: false, rows: 0, since: Instant::now() };
+    let mut copy = Copy { shared, from, to, upto: Revision(0), rows: 0 };
     copy.everything()?;
     for _ in 0..DEFRAGMENT_ROUNDS_MAX {
         if copy.behind()? <= DEFRAGMENT_LAST_VERSIONS {
@@ -92,7 +101,6 @@ fn copy(shared: &Shared, db_dir: &DbDirectory) -> Result<(Arc<Store>, Arc<Base>)
         copy.catch_up()?;
     }
     shared.hold()?;
-    copy.hurry = true;
     copy.to.pace.hurry(1);
     copy.catch_up()?;
     copy.check()?;
@@ -106,21 +114,21 @@ struct Copy<'a> {
     to: Arc<Store>,
     /// The newest revision that is copied.
     upto: Revision,
-    /// The checkpoint thread waits.
-    hurry: bool,
     rows: usize,
-    /// When the present step began.
-    since: Instant,
 }
 
 impl Copy<'_> {
-    /// Copies all there is, in one transaction: that leaves no gaps.
+    /// Copies the last checkpoint.
     fn everything(&mut self) -> Result<(), Fault> {
         let read = self.from.database.begin_read()?;
         let write = begin(&self.to)?;
         let mut copied = self.small_tables(&read, &write)?;
-        copied.insert(self.table(&read, &write, CUR)?);
-        copied.insert(self.table(&read, &write, HIST)?);
+        self.commit(write)?;
+        // redb flushes a commit's pages out of order: an early sync would write them one by one.
+        self.to.pace.hurry(CHECKPOINT_HURRY_MAX);
+        copied.insert(self.large_table(&read, CUR)?);
+        copied.insert(self.large_table(&read, HIST)?);
+        self.to.pace.hurry(0);
         for table in read.list_tables()? {
             if !copied.contains(table.name()) {
                 let unknown = format!("the database has a table `{}`, unknown here", table.name());
@@ -128,7 +136,49 @@ impl Copy<'_> {
             }
         }
         self.upto = meta::revision(&read)?;
-        Ok(write.commit()?)
+        Ok(())
+    }
+
+    /// Copies a table of versions, resting after each transaction, and gives its name.
+    fn large_table<K: Key + 'static>(
+        &self,
+        read: &ReadTransaction,
+        table: TableDefinition<'static, K, &'static [u8]>,
+    ) -> Result<String, Fault> {
+        let from = read.open_table(table)?;
+        let mut rows = from.iter()?;
+        loop {
+            self.shared.check_running()?;
+            // Without quick repair: the copy is used only after a round of catching up.
+            let write = self.to.database.begin_write()?;
+            let mut to = write.open_table(table)?;
+            let mut end = to.upper_bound_mut(Bound::<K::SelfType<'_>>::Unbounded)?;
+            let mut bytes = 0;
+            while bytes < TRANSACTION_BYTES
+                && let Some(row) = rows.next()
+            {
+                let (key, value) = row?;
+                bytes += K::as_bytes(&key.value()).as_ref().len() + value.value().len();
+                end.insert_before(key.value(), value.value())?;
+            }
+            end.close()?;
+            drop(to);
+            let started = Instant::now();
+            self.commit(write)?;
+            if bytes < TRANSACTION_BYTES {
+                return Ok(table.name().to_owned());
+            }
+            std::thread::sleep(started.elapsed().min(CHECKPOINT_REST_MAX));
+        }
+    }
+
+    fn commit(&self, write: WriteTransaction) -> Result<(), Fault> {
+        // Without a reader redb frees pages in a second, non-durable commit. Until the next durable
+        // one, each miss of a full cache would then search all stripes of the write buffer.
+        let _reader = self.to.database.begin_read()?;
+        write.commit()?;
+        self.to.written.clear();
+        Ok(())
     }
 
     /// Copies what has changed since, as the history tells.
@@ -155,7 +205,7 @@ impl Copy<'_> {
             }
         }
         self.small_tables(&read, &write)?;
-        write.commit()?;
+        self.commit(write)?;
         self.upto = meta::revision(&read)?;
         Ok(())
     }
@@ -221,15 +271,11 @@ impl Copy<'_> {
         Ok(table.name().to_owned())
     }
 
-    /// After each row: now and then looks up whether to go on, and rests for as long as it worked.
+    /// After each row: now and then looks up whether to go on.
     fn step(&mut self) -> Result<(), Fault> {
         self.rows += 1;
         if self.rows.is_multiple_of(DEFRAGMENT_STEP_ROWS) {
             self.shared.check_running()?;
-            if !self.hurry {
-                std::thread::sleep(self.since.elapsed());
-            }
-            self.since = Instant::now();
         }
         Ok(())
     }

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use store::{
-    command::{Command, KeyRange, Put, RangeQuery},
+    command::{Command, KeyRange, Put, RangeQuery, Revision},
     engine::{Budget, Engine, EngineConfig, Storage},
 };
 
@@ -75,4 +75,27 @@ async fn an_idle_engine_frees_its_memtables() {
         durable.wait_for(|durable| durable.compacted == revision).await.unwrap();
     };
     tokio::time::timeout(Duration::from_secs(60), idle).await.unwrap();
+}
+
+/// Goal: a copy of several transactions for each table loses no row between them.
+#[test]
+fn a_defragmentation_copies_large_tables_whole() {
+    let disk = healthy();
+    let mut engine = open(&disk, Duration::from_secs(3600));
+    for round in 0..2_u8 {
+        let puts: Vec<_> = (0..KEYS).map(|key| put(key, round)).collect();
+        engine.apply(round.into(), None, &puts).unwrap();
+    }
+    engine.checkpoint().unwrap();
+    let query = RangeQuery {
+        revision: Revision((KEYS * 3 / 2).into()),
+        ..RangeQuery::new(KeyRange::all())
+    };
+    let expected = engine.reader().view().range(&query).unwrap();
+    let before = disk.operations();
+    engine.reader().defragment_now().unwrap();
+    let pages = disk.operations() - before;
+    assert!(pages <= (3 * KEYS / LEAF_ROWS + 300).into(), "{pages} pages");
+    let engine = open(&disk.power_cut(), Duration::from_secs(3600));
+    assert_eq!(engine.reader().view().range(&query).unwrap(), expected);
 }
