@@ -452,7 +452,10 @@ impl StorageBackend for DatabaseFile {
             return Ok(());
         }
         let spared = self.pace.spared.load(Ordering::Relaxed);
-        if spared > 0 {
+        // Asks the file system after each sync, and whenever 1/64 of the reserve has been written.
+        let interval = (spared / 64).max(1);
+        let unchecked = self.pace.unsynced.load(Ordering::Relaxed) % interval;
+        if spared > 0 && (unchecked == 0 || unchecked + data.len() as u64 > interval) {
             spare_room(&*self.disk, data.len() as u64, spared)?;
         }
         self.file.write_at(offset, data)?;
