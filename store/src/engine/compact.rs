@@ -60,6 +60,9 @@ pub(super) struct Batch {
 /// Looking at a version costs a tenth of removing one.
 const LOOKS_PER_REMOVAL: usize = 10;
 
+/// Fewer neighbours are removed as quickly one by one as by a scan.
+const SCAN_VERSIONS_MIN: usize = 4;
+
 /// Does one batch of the work for a compacted revision, and says how far it came and how many
 /// versions went.
 pub(super) fn batch(
@@ -148,11 +151,36 @@ impl Gathered {
             return Ok(0);
         }
         let mut hist = transaction.open_table(HIST)?;
-        let before = self.removed;
-        for version in self.dead.iter().skip(self.removed).take(versions) {
-            hist.remove(&hist_key(*version))?;
-            self.removed += 1;
+        let left = &self.dead[self.removed..];
+        let batch = &left[..versions.min(left.len())];
+        for neighbours in batch.chunk_by(|a, b| are_neighbours(*a, *b)) {
+            remove_neighbours(&mut hist, neighbours)?;
         }
-        Ok((self.removed - before) as u64)
+        self.removed += batch.len();
+        Ok(batch.len() as u64)
     }
+}
+
+/// Whether few rows are likely to lie between a version and a later one.
+fn are_neighbours(earlier: Version, later: Version) -> bool {
+    match later.main.0 - earlier.main.0 {
+        0 => later.sub - earlier.sub <= 2,
+        1 => later.sub <= 1,
+        _ => false,
+    }
+}
+
+/// Removes ascending versions. A scan rebuilds each leaf and branch once, instead of for each row.
+fn remove_neighbours(
+    hist: &mut Table<'_, &'static HistKey, &'static [u8]>,
+    dead: &[Version],
+) -> Result<(), Fault> {
+    if dead.len() < SCAN_VERSIONS_MIN {
+        return dead.iter().try_for_each(|at| Ok(hist.remove(&hist_key(*at)).map(drop)?));
+    }
+    let (first, last) = (hist_key(dead[0]), hist_key(dead[dead.len() - 1]));
+    hist.retain_in::<&HistKey, _>(&first..=&last, |key, _| {
+        dead.binary_search(&read_hist_key(key)).is_err()
+    })?;
+    Ok(())
 }

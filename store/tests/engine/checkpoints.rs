@@ -3,13 +3,14 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use redb::{ReadableDatabase as _, ReadableTableMetadata as _, TableDefinition};
 use store::{
-    command::{Command, KeyRange, Put, RangeQuery, Revision},
+    command::{Command, KeyRange, Op, Put, RangeQuery, Revision, Txn},
     engine::{Budget, Engine, EngineConfig, Storage},
 };
 
 use crate::{
-    disk::{Disk, healthy},
+    disk::{Disk, healthy, with_database},
     world::IDENTITY,
 };
 
@@ -98,4 +99,33 @@ fn a_defragmentation_copies_large_tables_whole() {
     assert!(pages <= (3 * KEYS / LEAF_ROWS + 300).into(), "{pages} pages");
     let engine = open(&disk.power_cut(), Duration::from_secs(3600));
     assert_eq!(engine.reader().view().range(&query).unwrap(), expected);
+}
+
+/// Goal: removing long stretches of history takes every dead version, and no live one between them.
+#[tokio::test]
+async fn a_compaction_keeps_live_versions_among_dead_ones() {
+    let disk = healthy();
+    let mut engine = open(&disk, Duration::from_secs(3600));
+    // Values that only the history holds.
+    let write = |key: u32| {
+        let key = Bytes::copy_from_slice(&key.to_be_bytes());
+        Op::Put(Put { key, value: vec![1; 600].into(), ..Put::default() })
+    };
+    let txn = |nth: u32| {
+        Command::Txn(Txn { success: vec![write(0), write(1 + nth / 3)], ..Txn::default() })
+    };
+    engine.apply(0, None, &(0..1_500).map(txn).collect::<Vec<_>>()).unwrap();
+    let all = RangeQuery::new(KeyRange::all());
+    let expected = engine.reader().view().range(&all).unwrap();
+    let revision = engine.reader().view().revision();
+    engine.apply(1, None, &[Command::Compact(revision)]).unwrap();
+    engine.checkpoint().unwrap();
+    engine.reader().durable().wait_for(|durable| durable.compacted == revision).await.unwrap();
+    assert_eq!(engine.reader().view().range(&all).unwrap(), expected);
+    engine.close().unwrap();
+    let hist = TableDefinition::<&[u8; 12], &[u8]>::new("hist");
+    let versions = with_database(&disk, |database| {
+        database.begin_read().unwrap().open_table(hist).unwrap().len().unwrap()
+    });
+    assert_eq!(versions, 501);
 }
