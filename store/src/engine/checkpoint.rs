@@ -7,7 +7,7 @@
 //!
 //! A run that touches most leaves of `cur` is merged with it into a new table. Inserts would copy
 //! those leaves anyway, and leave the ones they split half empty; the merge fills every leaf, and
-//! searches for no key.
+//! searches for no key. Many new keys between two old ones are packed into full leaves likewise.
 //!
 //! The same transaction carries a slice of compaction. If there is compaction left to do and
 //! nothing to write, transactions of compaction alone follow. Removal goes in small batches with
@@ -15,7 +15,7 @@
 
 use std::{ops::Bound, sync::Arc, time::Duration};
 
-use redb::{ReadableTableMetadata as _, WriteTransaction};
+use redb::{ReadableTable as _, ReadableTableMetadata as _, Table, WriteTransaction};
 use tokio::time::Instant;
 
 use super::{
@@ -67,6 +67,9 @@ const ROWS_PERCENT: usize = 80;
 
 /// Rows in a leaf of `cur`, a low estimate: an insert rewrites them all.
 const LEAF_ROWS: u64 = 6;
+
+/// So many new rows with no old one between them are inserted together: about two leaves.
+const PACKED_ROWS_MIN: usize = 24;
 
 impl Writer {
     /// Writes a run, and opens what was written for reading. Removes compacted versions on the way,
@@ -178,7 +181,43 @@ fn rows_rewritten(run: &Run, counts: &Counts) -> u64 {
 
 fn update_current(transaction: &WriteTransaction, run: &Run, shared: &Shared) -> Result<(), Fault> {
     let mut cur = transaction.open_table(CUR)?;
-    each_current(run, shared, |key, row| Ok(cur.insert(key, row).map(drop)?))
+    let mut rows = Vec::with_capacity(ROWS_AT_ONCE);
+    each_current(run, shared, |key, row| {
+        rows.push((key.to_vec(), row.to_vec()));
+        if rows.len() == ROWS_AT_ONCE {
+            insert_sorted(&mut cur, &rows)?;
+            rows.clear();
+        }
+        Ok(())
+    })?;
+    insert_sorted(&mut cur, &rows)
+}
+
+/// Inserts ascending rows: through a cursor where many fall into one gap of the table.
+fn insert_sorted(
+    cur: &mut Table<'_, &'static [u8], &'static [u8]>,
+    mut rows: &[(Vec<u8>, Vec<u8>)],
+) -> Result<(), Fault> {
+    while let Some((first, _)) = rows.first() {
+        let in_gap = match cur.range::<&[u8]>(&first[..]..)?.next().transpose()? {
+            Some((old, _)) => rows.partition_point(|(key, _)| &key[..] < old.value()),
+            None => rows.len(),
+        };
+        let (now, later) = rows.split_at(in_gap.max(PACKED_ROWS_MIN).min(rows.len()));
+        if in_gap < PACKED_ROWS_MIN {
+            for (key, row) in now {
+                cur.insert(&key[..], &row[..])?;
+            }
+        } else {
+            let mut gap = cur.upper_bound_mut(Bound::Excluded(&first[..]))?;
+            for (key, row) in now {
+                gap.insert_before(&key[..], &row[..])?;
+            }
+            gap.close()?;
+        }
+        rows = later;
+    }
+    Ok(())
 }
 
 /// Builds `cur` anew from the run and from the checkpoint `before`.

@@ -129,3 +129,23 @@ async fn a_compaction_keeps_live_versions_among_dead_ones() {
     });
     assert_eq!(versions, 501);
 }
+
+/// Goal: new keys in the middle of the table fill their leaves, and old keys among them are replaced.
+#[test]
+fn new_keys_between_old_ones_fill_their_leaves() {
+    let disk = healthy();
+    let mut engine = open(&disk, Duration::from_secs(3600));
+    // Within a batch, at its ends, and enough others that the table is not merged.
+    let old = [100, 512, 1_535].into_iter().chain(KEYS..2 * KEYS);
+    engine.apply(0, None, &old.map(|key| put(key, 0)).collect::<Vec<_>>()).unwrap();
+    engine.checkpoint().unwrap();
+    let before = disk.operations();
+    engine.apply(1, None, &(0..KEYS).map(|key| put(key, 1)).collect::<Vec<_>>()).unwrap();
+    engine.checkpoint().unwrap();
+    let pages = disk.operations() - before;
+    assert!(pages <= (2 * KEYS / LEAF_ROWS + 100).into(), "{pages} pages");
+    let found = engine.reader().view().range(&RangeQuery::new(KeyRange::all())).unwrap();
+    assert!(
+        found.kvs.iter().map(|kv| kv.value[0]).eq((0..2 * KEYS).map(|key| u8::from(key < KEYS)))
+    );
+}
