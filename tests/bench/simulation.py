@@ -1,4 +1,4 @@
-"""A control plane with the nodes of `orchestrator simulate`, for `scale` and `scale-compare`."""
+"""A control plane with the nodes of `orchestrator simulate`."""
 
 import base64
 import contextlib
@@ -18,6 +18,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple
 
+LIBC = ctypes.CDLL(None)
 CLONE_NEWNET = 0x40000000
 # A wait fails after this many seconds in which no node or pod has changed.
 PATIENCE = 300
@@ -56,8 +57,11 @@ class Process:
         return text
 
     def cpu(self) -> float:
-        fields = Path(f"/proc/{self.child.pid}/stat").read_text().rpartition(")")[2].split()
-        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+        """Seconds of all threads, by the process's clock: /proc rounds to 10 ms."""
+        clock = ctypes.c_int()
+        if LIBC.clock_getcpuclockid(self.child.pid, ctypes.byref(clock)) != 0:
+            sys.exit(f"{self.log.stem} has ended")
+        return time.clock_gettime(clock.value)
 
     def megabytes(self, field: str = "VmRSS") -> int:
         status = Path(f"/proc/{self.child.pid}/status").read_text()
@@ -71,8 +75,9 @@ class Process:
 class Cluster:
     """The server, its simulations, and a connection to it for each thread."""
 
-    def __init__(self, binary: Path, undo: contextlib.ExitStack) -> None:
-        self.binary, self.undo = binary, undo
+    def __init__(self, binary: Path, undo: contextlib.ExitStack, up: Path | None = None) -> None:
+        """`binary` plays the nodes, and is the server too unless `up` names another."""
+        self.binary, self.undo, self.up = binary, undo, up or binary
         self.home = Path(undo.enter_context(tempfile.TemporaryDirectory(prefix="scale.")))
         self.simulations: list[Process] = []
         self.shown = time.monotonic()
@@ -86,8 +91,14 @@ class Cluster:
     def control_plane(self) -> list[Process]:
         return [self.server]
 
-    def start(self, name: str, *words: str) -> Process:
-        return self.spawn(name, self.binary, *words, f"--kubeconfig={self.home}/kubeconfig")
+    def cpu(self) -> float:
+        return sum(part.cpu() for part in self.control_plane())
+
+    def megabytes(self) -> int:
+        return sum(part.megabytes() for part in self.control_plane())
+
+    def start(self, name: str, *command: str | Path) -> Process:
+        return self.spawn(name, *command, f"--kubeconfig={self.home}/kubeconfig")
 
     def spawn(self, name: str, *command: str | Path) -> Process:
         process = Process(self.home / f"{name}.log", *command)
@@ -96,12 +107,12 @@ class Cluster:
         return process
 
     def start_server(self) -> Process:
-        return self.start("up", "up", "--no-node", f"--data-dir={self.home}/data")
+        return self.start("up", self.up, "up", "--no-node", f"--data-dir={self.home}/data")
 
     def add_nodes(self, count: int, *more: str) -> None:
         name, total = f"sim{len(self.simulations)}", self.counts().nodes + count
         flags = f"--nodes={count}", f"--prefix={name}", "--zones=3", *more
-        self.simulations.append(self.start(name, "simulate", *flags))
+        self.simulations.append(self.start(name, self.binary, "simulate", *flags))
         self.wait("nodes", lambda now: now.nodes == total)
 
     def counts(self) -> Counts:
@@ -206,7 +217,7 @@ def pod_spec(version: int) -> dict[str, Any]:
 
 def isolate() -> None:
     """Enters a new network namespace, and has signals end the program in order."""
-    if ctypes.CDLL(None).unshare(CLONE_NEWNET) != 0:
+    if LIBC.unshare(CLONE_NEWNET) != 0:
         sys.exit("cannot make a network namespace: run it as root")
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     for number in (signal.SIGINT, signal.SIGTERM):
