@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand, ValueEnum};
 use tests::load;
+use tests::load::Contest;
 use tests::load::client::Client;
 use tests::load::contest::{Route, Servers};
 use tests::load::disturb::Disturbance;
@@ -52,6 +53,8 @@ enum Command {
     All(All),
     /// One job, on any endpoint or on servers of its own
     Run(Box<Run>),
+    /// A large database: a snapshot to a new member, compaction, defragmentation; an empty member
+    Large(Large),
     /// Names of the jobs that `all` runs
     List,
     /// Puts at 1, 64 and 512 clients on empty stores: ours and etcd alternately
@@ -107,8 +110,32 @@ struct Comparison {
     client: Vec<Client>,
     #[command(flatten)]
     servers: Servers,
+    /// The `store` of an earlier release, which is compared too
+    #[arg(long, value_name = "STORE_BINARY")]
+    baseline: Option<PathBuf>,
+    /// Start each round on new servers, so that `fill` and `sustained` are repeated too
+    #[arg(long)]
+    fresh: bool,
     /// A folder on the disk to use; a temporary one by default. With `--endpoint`, one on the disk
     /// whose writes are counted
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+}
+
+#[derive(clap::Args)]
+struct Large {
+    /// Runs on each server; medians are printed
+    #[arg(long, default_value_t = 3)]
+    rounds: usize,
+    /// Size of the database: 250 keys of 2 KiB for each, all written twice
+    #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=3000))]
+    megabytes: u64,
+    #[command(flatten)]
+    servers: Servers,
+    /// The `store` of an earlier release, which is compared too
+    #[arg(long, value_name = "STORE_BINARY")]
+    baseline: Option<PathBuf>,
+    /// A folder on the disk to use; a temporary one by default
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 }
@@ -237,6 +264,7 @@ fn main() -> ExitCode {
             compare(&jobs, &all.comparison);
         }
         Command::Run(run) => return one(&run),
+        Command::Large(args) => return done(large(args)),
         Command::List => load::list::all().iter().for_each(|job| println!("{}", job.name)),
         Command::Puts { rounds, seconds, keys } => {
             tests::measure::compare_puts(rounds, Duration::from_secs(seconds), keys);
@@ -286,13 +314,36 @@ fn compare(jobs: &[Job], comparison: &Comparison) {
     let Comparison { rounds, seconds, keys, value_size, ref servers, .. } = *comparison;
     let runs = jobs.iter().flat_map(|job| std::iter::repeat(job).zip(comparison.clients(job)));
     let runs: Vec<_> = runs.collect();
-    let table = load::compare_with(&runs, servers, rounds, comparison.setting(), dir);
+    let (baseline, setting) = (comparison.baseline.as_deref(), comparison.setting());
+    let contest = Contest { servers, baseline, rounds, setting, dir };
+    let mut table = table::Table::default();
+    if comparison.fresh {
+        for _ in 0..rounds {
+            let own = tempfile::tempdir_in(dir).expect("a temporary folder can be made");
+            Contest { rounds: 1, dir: own.path(), ..contest }.run(&runs, &mut table);
+        }
+    } else {
+        contest.run(&runs, &mut table);
+    }
     println!(
         "{}, client on the same; medians of {rounds} alternating runs of {seconds} s; \
          {keys} keys × {value_size} B filled first.\n",
         machine()
     );
     println!("{}\n{}", table.figures(), table.ratios());
+}
+
+fn large(args: Large) -> Result<(), &'static str> {
+    let Large { rounds, megabytes, servers, baseline, dir } = args;
+    if servers.members != 1 {
+        return Err("`large` starts with one member");
+    }
+    let setting = Setting { keys: megabytes * 250, value_size: 2048, time: Duration::ZERO };
+    let (baseline, dir) = (baseline.as_deref(), &dir.unwrap_or_else(std::env::temp_dir));
+    let table = load::large::compare(Contest { servers: &servers, baseline, rounds, setting, dir });
+    println!("{}; medians of {rounds} alternating runs on {megabytes} MB.\n", machine());
+    println!("{}\n{}", table.figures(), table.ratios());
+    Ok(())
 }
 
 /// The processor and the kernel, as far as the system tells.

@@ -70,6 +70,16 @@ impl Server {
         servers
     }
 
+    /// Starts the member that a cluster of one, from [`Server::start_cluster`], has added with
+    /// `peer_port`, and does not wait.
+    pub(crate) fn start_second(&self, peer_port: u16, extra: &[&str]) -> Self {
+        let url = format!("http://127.0.0.1:{peer_port}");
+        let both = format!("m0=http://127.0.0.1:{},m1={url}", self.peer_port);
+        let mut flags = founder("m1", &url, &both, extra);
+        flags.push("--initial-cluster-state=existing".to_owned());
+        Self::spawn("http", self.program.clone(), &self.dir.with_file_name("m1"), peer_port, flags)
+    }
+
     /// The advertised peer URL is etcd's default, since member and cluster ids derive from it.
     fn start_by(scheme: &'static str, program: Program, dir: &Path, extra: &[&str]) -> Self {
         let url = "http://localhost:2380";

@@ -59,10 +59,51 @@ pub struct Servers {
     pub flags: Vec<String>,
 }
 
+impl Servers {
+    /// Those of `against` that can take part, and the `store` of an earlier release.
+    pub(super) fn sides(&self, baseline: Option<&Path>) -> Vec<Side> {
+        let whos = self.against.iter().filter(|who| self.members == 1 || **who != Who::Limit);
+        let baseline = baseline.map(|path| Side {
+            name: BASELINE,
+            who: Who::Ours,
+            program: Some(Program::Peer(path.to_path_buf())),
+        });
+        whos.map(|who| Side::new(*who)).chain(baseline).collect()
+    }
+
+    pub(super) fn store_flags(&self) -> Vec<&str> {
+        [QUOTA].into_iter().chain(self.flags.iter().map(String::as_str)).collect()
+    }
+}
+
+/// The name of an earlier release of ours in the table.
+pub(super) const BASELINE: &str = "baseline";
+
+/// A contestant before its start.
+pub(super) struct Side {
+    pub(super) name: &'static str,
+    who: Who,
+    /// `None` for the limit.
+    pub(super) program: Option<Program>,
+}
+
+impl Side {
+    fn new(who: Who) -> Self {
+        let etcd = || tools::theirs("etcd-3.7").unwrap_or_else(|| tools::required("etcd-3.4"));
+        let program = match who {
+            Who::Ours => Some(Program::Ours),
+            Who::Etcd => Some(Program::Peer(etcd())),
+            Who::Limit => None,
+        };
+        Self { name: who.name(), who, program }
+    }
+}
+
 /// One that runs.
 pub struct Contestant {
     /// Which.
     pub who: Who,
+    pub(super) name: &'static str,
     running: Running,
     dir: PathBuf,
 }
@@ -78,19 +119,17 @@ impl Contestant {
     /// # Panics
     /// When it does not start.
     pub fn start(who: Who, servers: &Servers, dir: &Path, value_size: usize) -> Self {
-        let data = dir.join(who.name());
-        let flags: Vec<&str> =
-            [QUOTA].into_iter().chain(servers.flags.iter().map(String::as_str)).collect();
-        let store = |program| {
-            Running::Store(Members::start(program, &data, servers.members.into(), &flags))
-        };
-        let running = match who {
-            Who::Ours => store(Program::Ours),
-            Who::Etcd => {
-                let path = tools::theirs("etcd-3.7").unwrap_or_else(|| tools::required("etcd-3.4"));
-                store(Program::Peer(path))
+        Self::start_side(Side::new(who), servers, dir, value_size)
+    }
+
+    pub(super) fn start_side(side: Side, servers: &Servers, dir: &Path, value_size: usize) -> Self {
+        let Side { name, who, program } = side;
+        let (data, flags) = (dir.join(name), servers.store_flags());
+        let running = match program {
+            Some(program) => {
+                Running::Store(Members::start(program, &data, servers.members.into(), &flags))
             }
-            Who::Limit => {
+            None => {
                 let listen = format!("127.0.0.1:{}", free_port());
                 let program = std::env::current_exe().expect("this program has a path");
                 let mut command = Command::new(program);
@@ -101,7 +140,7 @@ impl Contestant {
                 Running::Limit { process, url: format!("http://{listen}") }
             }
         };
-        Self { who, running, dir: dir.to_path_buf() }
+        Self { who, name, running, dir: dir.to_path_buf() }
     }
 
     /// Waits until all its members serve, and tells where a load goes.
@@ -157,16 +196,7 @@ impl Contestant {
 
     /// Waits until it has done what it has put off, a minute at most, and says how long that took.
     pub fn rest(&self) -> Duration {
-        /// Longer than the store is idle before it begins its last checkpoint.
-        const QUIET: Duration = Duration::from_millis(2500);
-        let (began, subject) = (Instant::now(), self.subject());
-        loop {
-            let (took, before) = (began.elapsed(), Reading::now(&subject));
-            std::thread::sleep(QUIET);
-            if Reading::since(&subject, before).0 < QUIET / 15 || took.as_secs() >= 60 {
-                return took;
-            }
-        }
+        rest(&self.subject())
     }
 
     /// Stops it in its tracks.
@@ -178,6 +208,20 @@ impl Contestant {
     pub fn thaw(&self) {
         self.processes().iter().for_each(|process| process.signal(Signal::SIGCONT));
         std::thread::sleep(SETTLE);
+    }
+}
+
+/// Waits until the processes are idle, a minute at most, and returns how long that took.
+pub(super) fn rest(subject: &Subject) -> Duration {
+    /// Longer than the store is idle before it begins its last checkpoint.
+    const QUIET: Duration = Duration::from_millis(2500);
+    let began = Instant::now();
+    loop {
+        let (took, before) = (began.elapsed(), Reading::now(subject));
+        std::thread::sleep(QUIET);
+        if Reading::since(subject, before).0 < QUIET / 15 || took.as_secs() >= 60 {
+            return took;
+        }
     }
 }
 

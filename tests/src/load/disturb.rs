@@ -72,7 +72,7 @@ pub async fn disturb(
     Ok((tally?, note))
 }
 
-async fn ask(channel: Channel, disturbance: Disturbance) -> Result<(), Failure> {
+pub(super) async fn ask(channel: Channel, disturbance: Disturbance) -> Result<(), Failure> {
     let mut kv = pb::kv_client::KvClient::new(channel.clone());
     let mut maintenance = pb::maintenance_client::MaintenanceClient::new(channel)
         .max_decoding_message_size(SNAPSHOT_PART_MAX);

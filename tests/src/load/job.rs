@@ -242,7 +242,7 @@ async fn prepare(
 }
 
 /// Who fills what a job needs before it is measured.
-const FILLERS: Shape = Shape {
+pub(super) const FILLERS: Shape = Shape {
     clients: 8,
     connections: 4,
     time: Duration::from_secs(600),
@@ -251,7 +251,7 @@ const FILLERS: Shape = Shape {
 };
 
 /// Fills a key space, a hundred keys to a transaction, however long that takes.
-async fn fill(
+pub(super) async fn fill(
     endpoint: &Endpoint,
     prefix: &str,
     keys: u64,

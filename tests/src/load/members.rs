@@ -124,7 +124,7 @@ pub fn endpoint(servers: &[Server]) -> Result<Endpoint, Failure> {
     Endpoint::new(&urls.join(","), &TlsFiles::default())
 }
 
-async fn channel(server: &Server) -> Result<Channel, Failure> {
+pub(super) async fn channel(server: &Server) -> Result<Channel, Failure> {
     endpoint(std::slice::from_ref(server))?.channel().await
 }
 

@@ -7,6 +7,7 @@
 //! - [`fan`], [`keepalive`], [`kube`], [`disturb`]: loads with a shape of their own.
 //! - [`job`], [`list`]: one measurement, and all of them; `checkpoint`: the work that one leaves behind.
 //! - [`members`], [`outage`]: a cluster, and the jobs that kill its members.
+//! - [`large`]: the upkeep of a large database.
 //! - [`contest`], [`meter`], [`table`]: who is compared, what they used, what is printed.
 //! - [`limit`]: the server that stores nothing.
 
@@ -28,6 +29,7 @@ pub mod job;
 mod checkpoint;
 pub mod members;
 pub mod outage;
+pub mod large;
 pub mod list;
 pub mod contest;
 pub mod table;
@@ -36,7 +38,7 @@ pub mod limit;
 use std::path::Path;
 
 use client::Client;
-use contest::{Contestant, Servers, Who};
+use contest::{Contestant, Servers};
 use job::{Job, Kind, Method, Outage, Setting, Target};
 use table::{Figures, Table};
 
@@ -66,29 +68,53 @@ pub fn compare_with(
     setting: Setting,
     dir: &Path,
 ) -> Table {
-    let whos = servers.against.iter().filter(|who| servers.members == 1 || **who != Who::Limit);
-    let mut contestants: Vec<Contestant> =
-        whos.map(|who| Contestant::start(*who, servers, dir, setting.value_size)).collect();
-    contestants.iter().for_each(Contestant::freeze);
     let mut table = Table::default();
-    for &(job, client) in jobs {
-        let rounds = if matches!(job.kind, Kind::Fill | Kind::Sustained) { 1 } else { rounds };
-        for _ in 0..rounds {
-            for contestant in contestants.iter_mut().filter(|one| job.suits(one.who)) {
-                contestant.thaw();
-                for (name, outcome) in one(job, client, contestant, setting) {
-                    eprintln!("{}", table::line(&name, contestant.who.name(), outcome.as_ref()));
-                    table.add(&name, contestant.who, outcome);
+    Contest { servers, baseline: None, rounds, setting, dir }.run(jobs, &mut table);
+    table
+}
+
+/// Who is compared, how often, and where.
+#[derive(Clone, Copy)]
+pub struct Contest<'a> {
+    /// This build's store and its peers.
+    pub servers: &'a Servers,
+    /// The `store` of an earlier release.
+    pub baseline: Option<&'a Path>,
+    /// Runs of each job on each server.
+    pub rounds: usize,
+    /// The size of the jobs.
+    pub setting: Setting,
+    /// The folder for the servers' data.
+    pub dir: &'a Path,
+}
+
+impl Contest<'_> {
+    /// Starts the servers, runs the jobs on them in turns, and adds the figures to `table`.
+    ///
+    /// # Panics
+    /// When a server does not start.
+    pub fn run(self, jobs: &[(&Job, Client)], table: &mut Table) {
+        let Self { servers, baseline, rounds, setting, dir } = self;
+        let start = |side| Contestant::start_side(side, servers, dir, setting.value_size);
+        let mut contestants: Vec<_> = servers.sides(baseline).into_iter().map(start).collect();
+        contestants.iter().for_each(Contestant::freeze);
+        for &(job, client) in jobs {
+            let rounds = if matches!(job.kind, Kind::Fill | Kind::Sustained) { 1 } else { rounds };
+            for _ in 0..rounds {
+                for contestant in contestants.iter_mut().filter(|one| job.suits(one.who)) {
+                    contestant.thaw();
+                    for (name, outcome) in one(job, client, contestant, setting) {
+                        table.report(&name, contestant.name, outcome);
+                    }
+                    if job.kind == Kind::Fill && setting.keys >= 100_000 {
+                        let rested = contestant.rest().as_secs_f64();
+                        eprintln!("{} is idle {rested:.1} s after the fill", contestant.name);
+                    }
+                    contestant.freeze();
                 }
-                if job.kind == Kind::Fill && setting.keys >= 100_000 {
-                    let rested = contestant.rest().as_secs_f64();
-                    eprintln!("{} is idle {rested:.1} s after the fill", contestant.who.name());
-                }
-                contestant.freeze();
             }
         }
     }
-    table
 }
 
 /// One job on one contestant: a row, or several.

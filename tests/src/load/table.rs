@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::contest::Who;
+use super::contest::{BASELINE, Who};
 use super::drive::Tally;
 
 /// What one run of one job gave.
@@ -81,7 +81,7 @@ pub struct Table {
 #[derive(Debug)]
 struct Row {
     job: String,
-    who: Who,
+    who: &'static str,
     rounds: Vec<Figures>,
     /// Why there are no figures.
     failed: Option<String>,
@@ -90,6 +90,21 @@ struct Row {
 impl Table {
     /// Takes one round's figures in.
     pub fn add(&mut self, job: &str, who: Who, outcome: Result<Figures, String>) {
+        self.insert(job, who.name(), outcome);
+    }
+
+    /// Takes one round's figures in, and prints them as progress.
+    pub(super) fn report(
+        &mut self,
+        job: &str,
+        who: &'static str,
+        outcome: Result<Figures, String>,
+    ) {
+        eprintln!("{}", line(job, who, outcome.as_ref()));
+        self.insert(job, who, outcome);
+    }
+
+    fn insert(&mut self, job: &str, who: &'static str, outcome: Result<Figures, String>) {
         let row = self.rows.iter_mut().position(|row| row.job == job && row.who == who);
         let row = row.unwrap_or_else(|| {
             let row = Row { job: job.to_owned(), who, rounds: Vec::new(), failed: None };
@@ -114,30 +129,39 @@ impl Table {
 
     /// Ours against the others, one line for each job that both have done.
     pub fn ratios(&self) -> String {
-        let mut text = String::from(
-            "| job | rate ÷ etcd | rate ÷ limit | p50 ÷ etcd | p99 ÷ etcd | longest ÷ etcd | \
-             CPU ÷ etcd | written ÷ etcd | resident ÷ etcd |\n\
+        let text = self.ratios_to(Who::Etcd.name());
+        match self.rows.iter().any(|row| row.who == BASELINE) {
+            true => format!("{text}\n{}", self.ratios_to(BASELINE)),
+            false => text,
+        }
+    }
+
+    fn ratios_to(&self, other: &'static str) -> String {
+        let mut text = format!(
+            "| job | rate ÷ {other} | rate ÷ limit | p50 ÷ {other} | p99 ÷ {other} | longest ÷ {other} | \
+             CPU ÷ {other} | written ÷ {other} | resident ÷ {other} |\n\
              |---|--:|--:|--:|--:|--:|--:|--:|--:|\n",
         );
         for job in self.jobs() {
-            let find = |who| self.rows.iter().find(|row| row.job == job && row.who == who);
+            let find =
+                |who: &'static str| self.rows.iter().find(|row| row.job == job && row.who == who);
             let of = |who| find(who).filter(|row| !row.rounds.is_empty());
             let of = |who| of(who).map(|row| Figures::median(&row.rounds));
-            let (Some(ours), Some(etcd)) = (of(Who::Ours), of(Who::Etcd)) else { continue };
-            let limit = of(Who::Limit);
+            let (Some(ours), Some(its)) = (of(Who::Ours.name()), of(other)) else { continue };
+            let limit = of(Who::Limit.name());
             let against = |a: f64, b: f64| match b > 0.0 && a > 0.0 {
                 true => format!("{:.2}", a / b),
                 false => "–".to_owned(),
             };
             let cells = [
-                against(ours.rate, etcd.rate),
+                against(ours.rate, its.rate),
                 limit.map_or_else(|| "–".to_owned(), |limit| against(ours.rate, limit.rate)),
-                against(ours.p50, etcd.p50),
-                against(ours.p99, etcd.p99),
-                against(ours.longest, etcd.longest),
-                against(ours.cpu, etcd.cpu),
-                against(ours.written, etcd.written),
-                against(ours.resident, etcd.resident),
+                against(ours.p50, its.p50),
+                against(ours.p99, its.p99),
+                against(ours.longest, its.longest),
+                against(ours.cpu, its.cpu),
+                against(ours.written, its.written),
+                against(ours.resident, its.resident),
             ];
             writeln!(text, "| {job} | {} |", cells.join(" | ")).expect("text grows");
         }
@@ -163,8 +187,8 @@ impl Table {
 impl Row {
     fn line(&self) -> String {
         match &self.failed {
-            Some(why) if self.rounds.is_empty() => line(&self.job, self.who.name(), Err(why)),
-            _ => line(&self.job, self.who.name(), Ok(&Figures::median(&self.rounds))),
+            Some(why) if self.rounds.is_empty() => line(&self.job, self.who, Err(why)),
+            _ => line(&self.job, self.who, Ok(&Figures::median(&self.rounds))),
         }
     }
 }

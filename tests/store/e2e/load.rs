@@ -67,6 +67,16 @@ fn load_measures_changes_of_leader() {
     }
 }
 
+/// Goal: `large` runs to its last step, also on a baseline, and divides by that one's figures.
+#[test]
+fn load_measures_upkeep_beside_a_baseline() {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_load"));
+    command.args(["large", "--against=ours", "--rounds=1", "--megabytes=1", "--baseline"]);
+    let printed = tests::world::run(command.arg(tests::tools::ours("store")));
+    let (_, ratios) = printed.split_once("÷ baseline").unwrap_or_default();
+    assert!(ratios.contains("| defragment |"), "{printed}");
+}
+
 /// Goal: the Go client runs a job on three members, and the job is charged its checkpoint.
 #[test]
 fn load_drives_the_go_client_to_a_checkpoint() {
