@@ -32,8 +32,12 @@ const PATIENCE: Duration = Duration::from_secs(900);
 /// More log entries than etcd keeps for a member that lags, so that it must send a snapshot.
 const ENTRIES: u64 = 5_500;
 
-/// What ours and etcd log when they have received a snapshot.
-const INSTALLED: [&str; 2] = ["installed the snapshot", "applying snapshot"];
+/// What ours logs when it has installed a snapshot.
+const INSTALLED: &str = "installed the snapshot";
+
+/// What etcd logs then. It may serve only seconds later, when its request to publish itself has
+/// timed out; that wait is not counted.
+const ETCD_INSTALLED: &str = "\"applied snapshot\"";
 
 /// Runs the steps on each store in turns.
 ///
@@ -90,7 +94,7 @@ async fn run(
     Ok(())
 }
 
-/// Times a learner from its start until it serves the data, with the CPU and memory of both members.
+/// Times a learner from its start until it has the data, with the CPU and memory of both members.
 async fn join(server: &Server, subject: &Subject, flags: &[&str]) -> Result<[Figures; 2], Failure> {
     let (mut cluster, port) = (ClusterClient::new(channel(server).await?), free_port());
     let urls = vec![format!("http://127.0.0.1:{port}")];
@@ -102,8 +106,10 @@ async fn join(server: &Server, subject: &Subject, flags: &[&str]) -> Result<[Fig
     subject.pids.push(learner.process.pid());
     let caught_up = async {
         while learner.process.ended().is_none() {
-            let answer = timeout(Duration::from_secs(1), revision(&learner)).await;
-            if matches!(answer, Ok(Ok(reached)) if reached >= wanted) {
+            let answer = timeout(Duration::from_millis(200), revision(&learner)).await;
+            if matches!(answer, Ok(Ok(reached)) if reached >= wanted)
+                || learner.process.output().contains(ETCD_INSTALLED)
+            {
                 return Ok(());
             }
             sleep(Duration::from_millis(50)).await;
@@ -112,7 +118,7 @@ async fn join(server: &Server, subject: &Subject, flags: &[&str]) -> Result<[Fig
     };
     let [mut step, puts] = measure(server, Stopwatch { subject, before }, caught_up).await?;
     cluster.member_remove(pb::MemberRemoveRequest { id }).await?;
-    if !INSTALLED.iter().any(|line| learner.process.output().contains(line)) {
+    if ![INSTALLED, ETCD_INSTALLED].iter().any(|line| learner.process.output().contains(line)) {
         step.note.push_str("no snapshot: the log still had everything");
     }
     Ok([step, puts])
