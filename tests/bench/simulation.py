@@ -64,8 +64,7 @@ class Process:
         return time.clock_gettime(clock.value)
 
     def megabytes(self, field: str = "VmRSS") -> int:
-        status = Path(f"/proc/{self.child.pid}/status").read_text()
-        return int(status.partition(f"{field}:")[2].split()[0]) // 1024
+        return megabytes(self.child.pid, field)
 
     def kill(self) -> None:
         self.child.kill()
@@ -192,6 +191,11 @@ class Stopwatch:
     def report(self, what: str, count: int) -> None:
         seconds, cpu = self.read()
         report(what, f"{count} in {seconds:.1f} s, {cpu / count * 1000:.2f} CPU-ms each")
+
+
+def megabytes(pid: int, field: str = "VmRSS") -> int:
+    status = Path(f"/proc/{pid}/status").read_text()
+    return int(status.partition(f"{field}:")[2].split()[0]) // 1024
 
 
 def report(what: str, figure: str) -> None:
