@@ -49,7 +49,8 @@ pub enum DecodeError {
 /// Writes an entry.
 #[must_use]
 pub fn encode(commands: &[Command]) -> Vec<u8> {
-    let mut out = Writer { out: Vec::with_capacity(64 + 64 * commands.len()) };
+    let bytes_max: usize = commands.iter().map(Command::bytes_max).sum();
+    let mut out = Writer { out: Vec::with_capacity(64 + bytes_max) };
     out.byte(VERSION);
     out.seq(commands, Writer::command);
     out.out
