@@ -48,6 +48,7 @@ pub(super) struct Session<'a, S> {
     /// never sends. So the stream ends with this term.
     term: u64,
     leadership: WatchStream<Leadership>,
+    has_failed: bool,
 }
 
 impl<'a, S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Session<'a, S> {
@@ -71,14 +72,29 @@ impl<'a, S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Session<'a, S> {
             abandoned: WatchStream::from_changes(progress.abandoned.subscribe()),
             term: first.vote.leader_id.term,
             leadership: WatchStream::from_changes(progress.subscribe()),
+            has_failed: false,
         };
         session.push(first);
         outgoing.try_send(session.take().expect("was pushed")).expect("the queue is new");
         session
     }
 
-    /// Sends what is due, then polls for a reply.
+    /// The next reply. The first error is the last item: openraft drains a closed stream past errors.
     pub(super) fn poll(
+        &mut self,
+        replies: &mut AppendEntriesReplies,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Replicated>> {
+        if self.has_failed {
+            return Poll::Ready(None);
+        }
+        let reply = ready!(self.poll_reply(replies, context));
+        self.has_failed = matches!(reply, Some(Err(_)));
+        Poll::Ready(reply)
+    }
+
+    /// Sends what is due, then polls for a reply.
+    fn poll_reply(
         &mut self,
         replies: &mut AppendEntriesReplies,
         context: &mut Context<'_>,
@@ -259,5 +275,6 @@ mod tests {
         assert!(poll().is_pending());
         event(&progress);
         assert!(matches!(poll(), Poll::Ready(Some(Err(_)))));
+        assert!(matches!(poll(), Poll::Ready(None)));
     }
 }
