@@ -110,7 +110,13 @@ struct Cached {
 
 impl LogStore {
     pub(crate) fn new(wal: Wal, progress: Arc<Progress>) -> Self {
-        let state = wal.state();
+        let mut state = wal.state();
+        // openraft would renew the last leader's lease, which delays the election after a restart of
+        // all members. No read relies on a lease, and the vote still excludes its term's other
+        // candidates. The leader's first message commits it again.
+        if let Some(vote) = state.vote.as_mut().filter(|vote| vote.node != progress.me()) {
+            vote.committed = false;
+        }
         progress.restarted(state.vote.map_or(0, |vote| vote.term));
         progress.cut(state.last.map_or(0, |last| last.index + 1));
         if let Some(purged) = state.purged {
