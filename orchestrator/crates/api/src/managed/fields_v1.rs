@@ -79,7 +79,7 @@ impl FieldSet {
         for (key, child) in value.as_object()? {
             if key == "." {
                 set.member = true;
-            } else {
+            } else if !is_of_unknown_type(key) {
                 set.insert(element(key)?, Self::decode(child)?.below());
             }
         }
@@ -136,6 +136,11 @@ fn split(node: &str) -> Option<(bool, &str)> {
             .strip_prefix(MEMBER)
             .map_or((false, inside), |rest| (true, rest.trim_start_matches(','))),
     )
+}
+
+/// Such an element is dropped, as upstream. It could sort before [`MEMBER`].
+fn is_of_unknown_type(key: &str) -> bool {
+    key.split_once(':').is_some_and(|(tag, _)| !matches!(tag, "f" | "i" | "k" | "v"))
 }
 
 /// The path element that a key names.
@@ -205,6 +210,13 @@ mod tests {
             prop_assert_eq!(&found, &expected);
             prop_assert_eq!(Json::new(&found).parse().to_string(), expected);
         }
+    }
+
+    #[test]
+    fn an_element_of_an_unknown_type_is_dropped() {
+        let sent = json!({"f:a": {"!:b": {}, ".": {}, "f:c": {}}});
+        let set = FieldSet::decode(&sent).expect("a set");
+        assert_eq!(text(&set), r#"{"f:a":{".":{},"f:c":{}}}"#);
     }
 
     #[test]
