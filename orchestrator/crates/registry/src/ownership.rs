@@ -14,6 +14,7 @@ use api::lifecycle::Subresource;
 use api::managed::{
     self, Comparison, Entry, FieldSet, MANAGED_FIELDS, Manager, Managers, Type, last_applied,
 };
+use api::object::Part;
 use api::{Kind, Object, Status, schema, time};
 
 /// Owns all that an object had when it was first applied to, if it had no managers.
@@ -108,7 +109,7 @@ impl Write<'_> {
         }
         self.reconcile(&mut managers);
         let mut live = live.map_or_else(|| object(Value::Null), Object::clone);
-        live.remove(MANAGED_FIELDS);
+        live.discard(Part::ManagedFields);
 
         let applier = self.identity(self.manager(), None);
         let last = managers.0.remove(&applier).unwrap_or_default();

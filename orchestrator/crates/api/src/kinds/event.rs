@@ -230,7 +230,7 @@ fn check_new(event: &Value, causes: &mut Causes) {
 
 /// In `events.k8s.io` only the series of an event changes.
 fn check_change(before: &Object, after: &Object, causes: &mut Causes) {
-    let fields: BTreeSet<&String> = before.fields().keys().chain(after.fields().keys()).collect();
+    let fields: BTreeSet<&str> = before.differences(after).collect();
     for field in fields.into_iter().filter(|field| *field != "metadata" && *field != "series") {
         causes.unchanged_at(
             before,

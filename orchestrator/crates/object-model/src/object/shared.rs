@@ -147,6 +147,13 @@ impl Object {
         }
     }
 
+    /// Removes a part without parsing it.
+    #[doc(hidden)]
+    pub fn discard(&mut self, part: Part) {
+        self.take_slot(part);
+        self.remove(part.pointer());
+    }
+
     /// The JSON with a null for each shared part: for readers of other fields.
     #[doc(hidden)]
     #[inline]

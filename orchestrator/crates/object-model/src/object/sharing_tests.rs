@@ -43,6 +43,7 @@ fn edit(objects: &mut [Object; 2], operation: u8, pointer: &str, value: &Value) 
         6 => std::mem::swap(one, other),
         7 => return one.get_mut(pointer).map(Value::take),
         8 => return one.get(pointer).cloned(),
+        9 => one.discard(Part::ManagedFields),
         _ => return one.content_mut().remove("status"),
     }
     None
@@ -66,7 +67,7 @@ fn change_form(object: &mut Object, form: u8) {
 proptest! {
     #[test]
     fn sharing_changes_no_result(
-        steps in prop::collection::vec((0..10_u8, select(&POINTERS[..]), select(values()), 0..6_u8), 40)
+        steps in prop::collection::vec((0..11_u8, select(&POINTERS[..]), select(values()), 0..6_u8), 40)
     ) {
         let mut plain = [object(json!({})), object(json!({}))];
         let mut shared = plain.clone();
