@@ -244,3 +244,46 @@ async fn a_node_creates_only_mirror_pods_that_refer_to_nothing() {
     api.may_not("admin", "annotate pod p kubernetes.io/config.mirror-", "may not remove").await;
     api.end().await;
 }
+
+/// Method: the bodies are canonical JSON, so the server recognizes the parts that it wrote last.
+/// A refusal can make it forget them, so a write precedes each one.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_update_that_repeats_stored_parts_is_checked_and_stored_whole() {
+    let Some(api) = Api::start().await else { return };
+    api.do_(&["create", "deployment", "web", "--image=testbox:1"]).await;
+    let path = "/apis/apps/v1/namespaces/default/deployments/web";
+    let put = async |subresource: &str, pointer: &str, value: Value| {
+        let mut sent = api.get(path).await;
+        object::set(&mut sent, pointer, value);
+        let url = format!("{path}{subresource}?fieldValidation=Strict&fieldManager=echo");
+        let rest = format!("Content-Type: application/json\r\n\r\n{sent}");
+        (sent, api.raw("PUT", &url, &rest).await)
+    };
+    let cases = [
+        ("", "/spec/replicas", json!(2), json!("two"), 400),
+        ("", "/spec/replicas", json!(3), json!(-1), 422),
+        ("/status", "/status", json!({"replicas": 1}), json!({"replicaz": 1}), 400),
+        ("/status", "/status/replicas", json!(2), json!(-1), 422),
+        ("", "/metadata/labels/a", json!("b"), json!(1), 400),
+    ];
+    for (subresource, pointer, good, bad, code) in cases {
+        let (sent, answer) = put(subresource, pointer, good).await;
+        assert!(answer.starts_with("HTTP/1.1 200 "), "{pointer}: {answer}");
+        let stored = api.get(path).await;
+        for part in ["/metadata/labels", "/spec", "/status"] {
+            assert_eq!(stored.pointer(part), sent.pointer(part), "{pointer}");
+        }
+        let entries = stored["metadata"]["managedFields"].as_array().expect("a list");
+        for manager in ["kubectl-create", "echo"] {
+            assert!(entries.iter().any(|entry| entry["manager"] == manager), "{stored}");
+        }
+        let (_, answer) = put(subresource, pointer, bad).await;
+        assert!(answer.starts_with(&format!("HTTP/1.1 {code} ")), "{pointer}: {answer}");
+        assert_eq!(api.get(path).await, stored, "{pointer}");
+    }
+    // The changed spec gets its default again, which leaves nothing to write.
+    let (sent, answer) = put("", "/spec/revisionHistoryLimit", Value::Null).await;
+    assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
+    assert_eq!(api.get(path).await["metadata"], sent["metadata"]);
+    api.end().await;
+}
