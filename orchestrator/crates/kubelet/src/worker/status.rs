@@ -206,7 +206,7 @@ impl StatusManager {
             pod.object().condition("Ready").is_some_and(|ready| ready["reason"] == "NodeNotReady");
         // A clone of this machine may have reported its own containers.
         let is_foreign = ["hostIP", "podIP"].into_iter().any(|field| {
-            let stored = pod.object().as_value()["status"].get(field);
+            let stored = pod.object()["status"].get(field);
             new.get(field).zip(stored).is_some_and(|(own, stored)| own != stored)
         });
         if new == self.written && !marked {
@@ -322,8 +322,7 @@ fn merge_conditions(pod: &mut Object, new: &[Value]) {
     for kind in KUBELET_CONDITIONS.into_iter().chain([PENDING, IN_PROGRESS]) {
         if let Some(condition) = new.iter().find(|condition| condition["type"] == kind) {
             pod.set_condition(condition.clone());
-        } else if let Some(Value::Array(all)) = pod.as_value_mut().pointer_mut("/status/conditions")
-        {
+        } else if let Some(Value::Array(all)) = pod.get_mut("/status/conditions") {
             all.retain(|condition| condition["type"] != kind);
         }
     }
