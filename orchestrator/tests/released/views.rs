@@ -45,7 +45,7 @@ fn a_pod_converts_both_ways_without_loss() {
     assert!(released.images().eq(["small:1", "large:1"]));
     assert_eq!(HostPort::of_pod(&released)[0].port, 8080);
     let inner = controller_runtime::view::Pod::from(released.clone());
-    assert_eq!(inner.images, ["small:1", "large:1"]);
+    assert_eq!(inner.spec.images, ["small:1", "large:1"]);
     assert!(inner.meta.annotations.is_empty());
     assert_eq!(format!("{:?}", Pod::from(inner)), format!("{released:?}"));
 }

@@ -1,5 +1,7 @@
 //! Seeded changes of pods, for tests that compare kept summaries with new ones.
 
+use std::sync::Arc;
+
 use jiff::Timestamp;
 use serde_json::json;
 
@@ -40,7 +42,7 @@ pub(super) fn change_one(pods: &Cache<Pod>, set: &ObjectRef, now: Timestamp, dic
         6 => pod.meta.deleted = Some(now),
         7 => (pod.phase, pod.meta.created) = ("Failed".into(), Some(now)),
         8 => pod.conditions.clear(),
-        9 | 10 => pod.conditions[0].transition = Some(now),
+        9 | 10 => Arc::make_mut(&mut pod.conditions[0]).transition = Some(now),
         _ => pod.node = format!("n{}", dice.roll(7)),
     }
     pods.put(pod);

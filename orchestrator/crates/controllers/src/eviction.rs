@@ -133,7 +133,8 @@ fn tolerated_until(pod: &Pod, taints: &[Taint], now: Timestamp) -> Option<Timest
         .or(pod.meta.created);
     let until = |taint: &Taint| {
         let since = taint.time_added.max(bound).unwrap_or(now);
-        let Some(first) = pod.tolerations.iter().find(|toleration| toleration.tolerates(taint))
+        let Some(first) =
+            pod.spec.tolerations.iter().find(|toleration| toleration.tolerates(taint))
         else {
             return Some(Timestamp::MIN);
         };

@@ -76,9 +76,9 @@ impl PlacedTerms {
 
 /// All terms of a pod, with nothing counted yet.
 fn terms_of(pod: &Pod, generation: u64) -> impl Iterator<Item = PlacedTerm> {
-    let needs = pod.affinity.pod_affinity.required.iter().map(|term| (term, REQUIRED_WEIGHT));
+    let needs = pod.spec.affinity.pod_affinity.required.iter().map(|term| (term, REQUIRED_WEIGHT));
     let scoring = preferences(pod).chain(needs).map(|(term, weight)| (term, Some(weight)));
-    let repelling = pod.affinity.pod_anti_affinity.required.iter().map(|term| (term, None));
+    let repelling = pod.spec.affinity.pod_anti_affinity.required.iter().map(|term| (term, None));
     scoring.chain(repelling).map(move |(term, weight)| {
         let selector = PodSelector::new(term, pod);
         let key = fingerprint(&term.topology_key);
@@ -88,7 +88,7 @@ fn terms_of(pod: &Pod, generation: u64) -> impl Iterator<Item = PlacedTerm> {
 }
 
 fn preferences(pod: &Pod) -> impl Iterator<Item = (&PodAffinityTerm, i64)> {
-    let sides = [(&pod.affinity.pod_affinity, 1), (&pod.affinity.pod_anti_affinity, -1)];
+    let sides = [(&pod.spec.affinity.pod_affinity, 1), (&pod.spec.affinity.pod_anti_affinity, -1)];
     sides.into_iter().flat_map(|(side, sign)| {
         side.preferred.iter().map(move |term| (&term.pod_affinity_term, sign * term.weight))
     })
@@ -117,7 +117,7 @@ impl<'a> InterPodAffinity<'a> {
         };
         let alone = |term| count(term, vec![PodSelector::new(term, pod)]);
         // As upstream, only a pod that matches all required terms satisfies any of them.
-        let required = &pod.affinity.pod_affinity.required;
+        let required = &pod.spec.affinity.pod_affinity.required;
         let all = Vec::from_iter(required.iter().map(|term| PodSelector::new(term, pod)));
         let (repelling, scoring) =
             snapshot.terms.selecting(snapshot, pod).partition(|term| term.weight.is_none());
@@ -125,7 +125,7 @@ impl<'a> InterPodAffinity<'a> {
             snapshot,
             selects_itself: all.iter().all(|selector| selector.matches(snapshot, pod)),
             required: required.iter().map(|term| count(term, all.clone())).collect(),
-            avoided: pod.affinity.pod_anti_affinity.required.iter().map(alone).collect(),
+            avoided: pod.spec.affinity.pod_anti_affinity.required.iter().map(alone).collect(),
             preferred: preferences(pod).map(|(term, weight)| (alone(term), weight)).collect(),
             repelling,
             scoring,
@@ -191,7 +191,7 @@ impl<'a> InterPodAffinity<'a> {
         // Equal pods must stay equal when the labels of a namespace change. So this has the
         // namespace and the match of labels, and not `selects_itself`.
         let namespace = (!self.allows_all()).then_some(&pod.meta.namespace);
-        let matches_itself = pod.affinity.pod_affinity.required.iter().all(|term| {
+        let matches_itself = pod.spec.affinity.pod_affinity.required.iter().all(|term| {
             PodSelector::new(term, pod)
                 .labels
                 .is_some_and(|selector| selector.matches_map(&pod.meta.labels))

@@ -94,7 +94,7 @@ impl NodeFilter {
     /// The nodes that a pod's node selector and required node affinity allow.
     pub(super) fn selected_by(pod: &Pod) -> Self {
         let affinity = required_terms(pod).map(<[_]>::to_vec);
-        Self { labels: pod.node_selector.clone(), affinity, ..Self::default() }
+        Self { labels: pod.spec.node_selector.clone(), affinity, ..Self::default() }
     }
 
     fn matches(&self, snapshot: &Snapshot, slot: usize) -> bool {

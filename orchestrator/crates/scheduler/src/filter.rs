@@ -92,18 +92,18 @@ impl<'a> CycleState<'a> {
         if let Some(why) = &pod.meta.malformed {
             return Err(PendingReason::Malformed(why.clone()));
         }
-        if !pod.gates.is_empty() {
+        if !pod.spec.gates.is_empty() {
             return Err(PendingReason::Gated);
         }
         let unusable = |why| PendingReason::Claim { nodes: snapshot.node_count, why };
-        let names = pod.requests.keys().map(String::as_str).filter(|name| *name != PODS);
+        let names = pod.spec.requests.keys().map(String::as_str).filter(|name| *name != PODS);
         let request =
             |name| Request { name, amount: requested(pod, name), column: snapshot.column(name) };
         Ok(Self {
             snapshot,
             pod,
             named_nodes: named_nodes(pod),
-            node_selector: pod.node_selector.iter().map(domains::of_label).collect(),
+            node_selector: pod.spec.node_selector.iter().map(domains::of_label).collect(),
             requests: names
                 .chain([PODS])
                 .map(request)
@@ -146,11 +146,11 @@ impl<'a> CycleState<'a> {
                 return Some(Reason::Unschedulable);
             }
         }
-        if !tolerates_node(&pod.tolerations, node) {
+        if !tolerates_node(&pod.spec.tolerations, node) {
             return Some(Reason::Taint);
         }
         let has_label = |&(key, domain)| snapshot.domains.get(slot, key) == Some(domain);
-        let required = pod.affinity.node_affinity.required.as_ref();
+        let required = pod.spec.affinity.node_affinity.required.as_ref();
         let is_selected = self.node_selector.iter().all(has_label)
             && required.is_none_or(|terms| terms.holds(&snapshot.names[slot], &node.labels));
         (!is_selected).then_some(Reason::Affinity)
@@ -268,7 +268,7 @@ impl<'a> CycleState<'a> {
         fingerprint((
             &self.node_selector,
             required_terms(self.pod).map(of_node_terms),
-            of_tolerations(&self.pod.tolerations),
+            of_tolerations(&self.pod.spec.tolerations),
             of_all(self.ports.iter().map(|port| (&port.protocol, port.port, &port.ip))),
             of_all(self.requests.iter().map(|request| (request.name, request.amount))),
             self.topology_spread.shape(),
@@ -296,7 +296,7 @@ impl<'a> CycleState<'a> {
             _ => None,
         };
         let is_local =
-            pod.claims.is_empty() && pod.spread.is_empty() && self.affinities.allows_all();
+            pod.claims.is_empty() && pod.spec.spread.is_empty() && self.affinities.allows_all();
         let only = self.named_nodes.as_ref().filter(|names| is_local && names.len() == 1);
         Class {
             node: only.and_then(BTreeSet::first).map(fingerprint),
@@ -313,12 +313,12 @@ impl<'a> CycleState<'a> {
 }
 
 fn requested(pod: &Pod, resource: &str) -> i64 {
-    if resource == PODS { 1 } else { scalar(&pod.requests, resource) }
+    if resource == PODS { 1 } else { scalar(&pod.spec.requests, resource) }
 }
 
 /// The terms of the pod's required node affinity, of which one must hold.
 pub(super) fn required_terms(pod: &Pod) -> Option<&[NodeSelectorTerm]> {
-    Some(&pod.affinity.node_affinity.required.as_ref()?.node_selector_terms)
+    Some(&pod.spec.affinity.node_affinity.required.as_ref()?.node_selector_terms)
 }
 
 /// The names in the pod's required node affinity, if each of its terms has some.

@@ -39,8 +39,9 @@ impl Images {
     /// The score of a slot for a pod, from 0 to 100, in a cluster of so many nodes.
     pub(super) fn scorer(&self, pod: &Pod, nodes: usize) -> impl Fn(usize) -> i64 {
         let nodes = i64::try_from(nodes).unwrap_or(i64::MAX).max(1);
-        let most = pod.images.iter().map(|_| BYTES_MAX).sum::<i64>().max(BYTES_MAX);
+        let most = pod.spec.images.iter().map(|_| BYTES_MAX).sum::<i64>().max(BYTES_MAX);
         let known = pod
+            .spec
             .images
             .iter()
             .filter_map(|name| self.spread.get_key_value(&fingerprint(full_name(name))));

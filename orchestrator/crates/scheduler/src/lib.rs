@@ -193,7 +193,7 @@ impl Scheduler {
             };
             let action = state.schedule(&pod, now);
             let waited = state.pending.waited(&key);
-            if pod.gates.is_empty() {
+            if pod.spec.gates.is_empty() {
                 self.instruments.searched(now.elapsed());
             }
             return Some((action, Attempt { pod, began: now, waited }));
@@ -201,7 +201,7 @@ impl Scheduler {
     }
 
     async fn execute(&self, action: Action, Attempt { pod, began, waited }: Attempt) {
-        if pod.gates.is_empty()
+        if pod.spec.gates.is_empty()
             && matches!(action, Action::ReportFailure(..) | Action::Preempt { .. })
         {
             self.instruments.attempted(AttemptResult::Unschedulable, began.elapsed());

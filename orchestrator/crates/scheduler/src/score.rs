@@ -30,7 +30,7 @@ pub(super) fn select_host(cycle: &CycleState<'_>, feasible: &[usize]) -> Option<
     }
     let snapshot = cycle.snapshot;
     let pod = cycle.pod;
-    let requests = Requests::from(&pod.requests);
+    let requests = Requests::from(&pod.spec.requests);
     let (cpu, memory) = non_zero_requests(&requests);
     let slots = || feasible.iter().copied();
     let taints = Vec::from_iter(slots().map(|slot| soft_taints(snapshot, slot, pod)));
@@ -77,7 +77,7 @@ fn soft_taints(snapshot: &Snapshot, slot: usize, pod: &Pod) -> i64 {
 }
 
 fn node_affinity_score(snapshot: &Snapshot, slot: usize, pod: &Pod) -> i64 {
-    let terms = pod.affinity.node_affinity.preferred.iter();
+    let terms = pod.spec.affinity.node_affinity.preferred.iter();
     let (name, labels) = (&snapshot.names[slot], &snapshot.traits[slot].labels);
     terms.filter(|term| term.preference.holds(name, labels)).map(|term| term.weight).sum()
 }

@@ -93,7 +93,7 @@ impl Search {
 /// The nodes that a pod prefers may be rare, so for such a pod as many are scored as upstream scores
 /// by default: half of a small cluster, and a tenth of 5,000 nodes.
 fn nodes_for_preferences(cycle: &CycleState<'_>) -> usize {
-    let affinity = &cycle.pod.affinity;
+    let affinity = &cycle.pod.spec.affinity;
     let nodes = cycle.snapshot.node_count;
     if affinity.node_affinity.preferred.is_empty() && affinity.pod_affinity.preferred.is_empty() {
         return 0;

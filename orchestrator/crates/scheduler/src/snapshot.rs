@@ -341,7 +341,7 @@ impl Snapshot {
 
     fn count(&mut self, placed: &Placed, sign: i64) {
         let slot = placed.slot;
-        let requests = Requests::from(&placed.pod.requests);
+        let requests = Requests::from(&placed.pod.spec.requests);
         let scored = non_zero_requests(&requests);
         self.journal.record(Some(slot));
         self.count_in_domains(placed, sign);
@@ -414,10 +414,10 @@ impl Snapshot {
 fn counts_alike(old: &Pod, new: &Pod) -> bool {
     old.meta.namespace == new.meta.namespace
         && old.meta.controller() == new.meta.controller()
-        && old.requests == new.requests
+        && old.spec.requests == new.spec.requests
         && old.priority == new.priority
-        && old.affinity == new.affinity
-        && old.host_ports == new.host_ports
+        && old.spec.affinity == new.spec.affinity
+        && old.spec.host_ports == new.spec.host_ports
         && old.claims == new.claims
 }
 

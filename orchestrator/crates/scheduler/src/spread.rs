@@ -34,7 +34,7 @@ struct Constraint<'a> {
 impl<'a> TopologySpread<'a> {
     pub(super) fn new(snapshot: &'a Snapshot, pod: &'a Pod, when_unsatisfiable: &str) -> Self {
         let specs =
-            || pod.spread.iter().filter(|spec| spec.when_unsatisfiable == when_unsatisfiable);
+            || pod.spec.spread.iter().filter(|spec| spec.when_unsatisfiable == when_unsatisfiable);
         let count = |spec: &'a TopologySpreadConstraint| {
             let mut nodes = match spec.node_affinity_policy.as_str() {
                 "Ignore" => NodeFilter::default(),
@@ -42,7 +42,7 @@ impl<'a> TopologySpread<'a> {
             };
             nodes.keys = specs().map(|spec| fingerprint(&spec.term.topology_key)).collect();
             nodes.tolerations =
-                (spec.node_taints_policy == "Honor").then(|| pod.tolerations.clone());
+                (spec.node_taints_policy == "Honor").then(|| pod.spec.tolerations.clone());
             let mut selector = PodSelector::new(&spec.term, pod);
             let slack = spec.max_skew - i64::from(selector.matches(snapshot, pod));
             // Upstream counts no pod for an empty selector.
@@ -111,7 +111,7 @@ pub(super) fn spread_counts(
             )
         }
     };
-    let Some(owner) = pod.meta.controller().filter(|_| pod.spread.is_empty()) else {
+    let Some(owner) = pod.meta.controller().filter(|_| pod.spec.spread.is_empty()) else {
         let soft = TopologySpread::new(snapshot, pod, "ScheduleAnyway").constraints.into_iter();
         let weights = Vec::from_iter(soft.map(|constraint| {
             weigh(constraint.pods, constraint.domains, constraint.spec.max_skew)

@@ -260,7 +260,10 @@ impl State {
             if change.old.is_none_or(|old| scheduling_inputs_differ(old, pod)) {
                 self.pending.add(change.key, pod.priority);
             }
-            if change.old.is_none_or(|old| old.meta.uid != pod.meta.uid || !old.gates.is_empty()) {
+            if change
+                .old
+                .is_none_or(|old| old.meta.uid != pod.meta.uid || !old.spec.gates.is_empty())
+            {
                 self.pending.start_clock(change.key, now);
             }
             // The room that an earlier leader has made is kept.
@@ -269,7 +272,7 @@ impl State {
             }
             return;
         }
-        let is_resized = change.old.is_some_and(|old| old.requests != pod.requests);
+        let is_resized = change.old.is_some_and(|old| old.spec.requests != pod.spec.requests);
         // A pod that was bound before is neither queued nor nominated.
         let was_bound =
             change.old.is_some_and(|old| old.meta.uid == pod.meta.uid && old.node == pod.node);
@@ -331,18 +334,20 @@ fn bind(cycle: &CycleState<'_>, slot: usize) -> Action {
 
 /// Whether the pod is unbound, active and assigned to this scheduler.
 pub(super) fn needs_scheduling(pod: &Pod) -> bool {
-    pod.node.is_empty() && pod.is_active() && (pod.scheduler.is_empty() || pod.scheduler == NAME)
+    pod.node.is_empty()
+        && pod.is_active()
+        && (pod.spec.scheduler.is_empty() || pod.spec.scheduler == NAME)
 }
 
 /// Whether an update can change the scheduling result. Status updates, including ours, cannot.
 fn scheduling_inputs_differ(old: &Pod, new: &Pod) -> bool {
     old.meta.uid != new.meta.uid
         || !needs_scheduling(old)
-        || old.gates != new.gates
-        || old.tolerations != new.tolerations
-        || old.node_selector != new.node_selector
-        || old.affinity != new.affinity
+        || old.spec.gates != new.spec.gates
+        || old.spec.tolerations != new.spec.tolerations
+        || old.spec.node_selector != new.spec.node_selector
+        || old.spec.affinity != new.spec.affinity
         || old.meta.labels != new.meta.labels
-        || old.requests != new.requests
+        || old.spec.requests != new.spec.requests
         || old.meta.malformed != new.meta.malformed
 }

@@ -1,6 +1,7 @@
 //! The released `Pod` and its host ports.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use jiff::Timestamp;
 use serde::Deserialize;
@@ -77,15 +78,17 @@ pub struct Pod {
     pub failures: Vec<Exit>,
 }
 
-/// Converts in both directions, given the fields that both structs have.
+/// Converts in both directions, given the fields of the view and then those of its shared spec.
 macro_rules! conversions {
-    ($($field:ident),*) => {
+    ($($field:ident),*; $($shared:ident),*) => {
         impl From<view::Pod> for Pod {
             fn from(mut pod: view::Pod) -> Self {
+                let spec = Arc::unwrap_or_clone(pod.spec);
                 if pod.node.is_empty() {
-                    pod.meta.annotations.insert(IMAGES.to_owned(), pod.images.join(" "));
+                    pod.meta.annotations.insert(IMAGES.to_owned(), spec.images.join(" "));
                 }
-                Self { $($field: pod.$field),* }
+                let conditions = pod.conditions.into_iter().map(Arc::unwrap_or_clone).collect();
+                Self { conditions, $($field: pod.$field,)* $($shared: spec.$shared),* }
             }
         }
 
@@ -93,17 +96,19 @@ macro_rules! conversions {
             fn from(mut pod: Pod) -> Self {
                 let images = pod.images().map(str::to_owned).collect();
                 pod.meta.annotations.remove(IMAGES);
-                Self { images, $($field: pod.$field),* }
+                let spec = Arc::new(view::SharedSpec { images, $($shared: pod.$shared),* });
+                let conditions = pod.conditions.into_iter().map(Arc::new).collect();
+                Self { spec, conditions, $($field: pod.$field),* }
             }
         }
     };
 }
 
 conversions! {
-    meta, node, scheduler, priority, node_selector, affinity, tolerations, gates, spread,
-    preempts, nominated, claims, requests, containers, host_ports, sidecar_ports, host_network,
-    hostname, subdomain, phase, conditions, addresses, restarts, init_restarts, started, finished,
-    failures
+    meta, node, priority, preempts, nominated, claims, host_network, hostname, subdomain, phase,
+    addresses, restarts, init_restarts, started, finished, failures;
+    scheduler, node_selector, affinity, tolerations, gates, spread, requests, containers,
+    host_ports, sidecar_ports
 }
 
 impl Pod {

@@ -42,6 +42,7 @@ mod meta;
 mod networking;
 mod node;
 mod pod;
+mod pod_sharing;
 pub mod rbac;
 mod sets;
 mod storage;
@@ -66,7 +67,7 @@ pub use self::networking::{Ingress, IngressClass, NetworkPolicy, PolicyRule};
 pub use self::node::{Effect, Node, Taint};
 pub use self::pod::{
     Affinity, Container, ContainerPort, Exit, NAME_FIELD, NodeAffinity, NodeSelectorTerm, Pod,
-    PreferredSchedulingTerm, Toleration,
+    PreferredSchedulingTerm, SharedSpec, Toleration,
 };
 pub use self::sets::{
     ControllerRevision, DaemonSet, DaemonSetStatus, StatefulSet, StatefulSetStatus,
@@ -126,6 +127,12 @@ pub trait View: Default + DeserializeOwned + Send + Sync + 'static {
 
     /// Values this object is found by, beyond its uid and its owners'.
     fn index(&self, _add: &mut dyn FnMut(Index, &str)) {}
+
+    /// Gives the same result as `Deserialize`. A view may have a cheaper way.
+    #[doc(hidden)]
+    fn from_stored_text(text: &str) -> serde_json::Result<Self> {
+        serde_json::from_str(text)
+    }
 }
 
 /// Parses a stored object. A malformed object is still returned, so that a controller that counts
@@ -133,9 +140,9 @@ pub trait View: Default + DeserializeOwned + Send + Sync + 'static {
 pub(super) fn read<T: View>(kind: &Kind, stored: &[u8]) -> T {
     // One check of the whole text spares that of each key and string.
     let text = std::str::from_utf8(stored).map_err(<serde_json::Error as serde::de::Error>::custom);
-    text.and_then(serde_json::from_str::<T>).unwrap_or_else(|error| {
+    text.and_then(T::from_stored_text).unwrap_or_else(|error| {
         let (why, texts) = salvage(kind, stored, &error);
-        let read = texts.iter().find_map(|text| serde_json::from_str(text).ok());
+        let read = texts.iter().find_map(|text| T::from_stored_text(text).ok());
         let mut object: T = read.unwrap_or_default();
         object.meta_mut().malformed = Some(why);
         object

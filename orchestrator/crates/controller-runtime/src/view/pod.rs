@@ -1,6 +1,8 @@
 //! A pod as scheduler and controllers see it.
 
 use std::collections::BTreeMap;
+use std::mem::take;
+use std::sync::Arc;
 
 use jiff::Timestamp;
 use serde::Deserialize;
@@ -8,7 +10,7 @@ use serde::Deserialize;
 use super::storage::{ClaimUse, RawVolume};
 use super::topology::{PodAffinity, TopologySpreadConstraint};
 use super::workload::Condition;
-use super::{HostPort, Index, Meta, Taint, View, or_default, time};
+use super::{HostPort, Index, Meta, Taint, View, or_default, pod_sharing, time};
 use api::resources::{self, ContainerStatusResources, PodResources, ResourceList, Resources};
 use api::selector::{Operator, Requirement, map_matches};
 
@@ -21,39 +23,18 @@ pub const NAME_FIELD: &str = "metadata.name";
 pub struct Pod {
     /// Metadata.
     pub meta: Meta,
+    /// The fields that it shares with the other pods of its template.
+    pub spec: Arc<SharedSpec>,
     /// The node it is bound to; empty while it is not.
     pub node: String,
-    /// The scheduler that is to bind it.
-    pub scheduler: String,
     /// Pods of higher priority are placed first.
     pub priority: i32,
-    /// Labels its node must have.
-    pub node_selector: BTreeMap<String, String>,
-    /// Node affinity, pod affinity and pod anti-affinity.
-    pub affinity: Affinity,
-    /// Taints it tolerates.
-    pub tolerations: Vec<Toleration>,
-    /// Gates that must be lifted before it may be placed.
-    pub gates: Vec<String>,
-    /// Topology spread constraints.
-    pub spread: Vec<TopologySpreadConstraint>,
     /// Pods of lower priority may be deleted to make room for it.
     pub preempts: bool,
     /// The node nominated for it by preemption.
     pub nominated: String,
     /// Its volumes that are claims.
     pub claims: Vec<ClaimUse>,
-    /// Its effective resource requests.
-    pub requests: ResourceList,
-    /// Its ordinary containers.
-    pub containers: Vec<Container>,
-    /// The image of each init container and container. Only the scheduler reads them, so a bound
-    /// pod has none.
-    pub images: Vec<String>,
-    /// Ports of the node that it takes while it runs.
-    pub host_ports: Vec<ContainerPort>,
-    /// Ports that its sidecars declare.
-    pub sidecar_ports: Vec<ContainerPort>,
     /// It runs in the node's network.
     pub host_network: bool,
     /// Its own host name, if it has one.
@@ -62,8 +43,8 @@ pub struct Pod {
     pub subdomain: String,
     /// `Pending`, `Running`, `Succeeded`, `Failed` or `Unknown`.
     pub phase: String,
-    /// Conditions.
-    pub conditions: Vec<Condition>,
+    /// Conditions, each shared with the pods that made the same transition in the same second.
+    pub conditions: Vec<Arc<Condition>>,
     /// Its addresses, the main one first.
     pub addresses: Vec<String>,
     /// Restarts of all containers.
@@ -76,6 +57,33 @@ pub struct Pod {
     pub finished: Option<Timestamp>,
     /// Containers that failed, init containers last.
     pub failures: Vec<Exit>,
+}
+
+/// The fields that the pods of one template have in common.
+#[derive(Debug, Clone, Default)]
+pub struct SharedSpec {
+    /// The scheduler that is to bind it.
+    pub scheduler: String,
+    /// Labels its node must have.
+    pub node_selector: BTreeMap<String, String>,
+    /// Node affinity, pod affinity and pod anti-affinity.
+    pub affinity: Affinity,
+    /// Taints it tolerates.
+    pub tolerations: Vec<Toleration>,
+    /// Gates that must be lifted before it may be placed.
+    pub gates: Vec<String>,
+    /// Topology spread constraints.
+    pub spread: Vec<TopologySpreadConstraint>,
+    /// Its effective resource requests.
+    pub requests: ResourceList,
+    /// Its ordinary containers.
+    pub containers: Vec<Container>,
+    /// The image of each init container and container.
+    pub images: Vec<String>,
+    /// Ports of the node that it takes while it runs.
+    pub host_ports: Vec<ContainerPort>,
+    /// Ports that its sidecars declare.
+    pub sidecar_ports: Vec<ContainerPort>,
 }
 
 /// A container that ended with an error.
@@ -255,28 +263,33 @@ impl Affinity {
 impl Pod {
     /// The ports of its containers, then those of its sidecars.
     pub fn ports(&self) -> impl Iterator<Item = &ContainerPort> {
-        self.containers.iter().flat_map(|container| &container.ports).chain(&self.sidecar_ports)
+        self.spec
+            .containers
+            .iter()
+            .flat_map(|container| &container.ports)
+            .chain(&self.spec.sidecar_ports)
     }
 
     /// Whether its node selector and its required affinity allow a node.
     pub fn selects_node(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {
-        map_matches(&self.node_selector, labels) && self.affinity.allows_node(name, labels)
+        map_matches(&self.spec.node_selector, labels)
+            && self.spec.affinity.allows_node(name, labels)
     }
 
     /// The node that it is bound to, or the only node that its affinity allows, as for a
     /// DaemonSet's pod.
     pub fn target_node(&self) -> Option<&str> {
-        if self.node.is_empty() { self.affinity.only_node() } else { Some(&self.node) }
+        if self.node.is_empty() { self.spec.affinity.only_node() } else { Some(&self.node) }
     }
 
     /// The ports of its node that it asks for.
     pub fn requested_ports(&self) -> Vec<HostPort> {
-        self.host_ports.iter().map(HostPort::of).collect()
+        self.spec.host_ports.iter().map(HostPort::of).collect()
     }
 
     /// Whether one of its tolerations matches the taint.
     pub fn tolerates(&self, taint: &Taint) -> bool {
-        self.tolerations.iter().any(|toleration| toleration.tolerates(taint))
+        self.spec.tolerations.iter().any(|toleration| toleration.tolerates(taint))
     }
 
     /// It has ended and will not run again.
@@ -291,7 +304,7 @@ impl Pod {
 
     /// A condition by its type.
     pub fn condition(&self, kind: &str) -> Option<&Condition> {
-        self.conditions.iter().find(|condition| condition.kind == kind)
+        self.conditions.iter().find(|condition| condition.kind == kind).map(Arc::as_ref)
     }
 
     /// Its `Ready` condition is true.
@@ -308,6 +321,11 @@ impl Pod {
 impl View for Pod {
     meta_field!();
 
+    fn from_stored_text(text: &str) -> serde_json::Result<Self> {
+        pod_sharing::parse(text)
+            .map_or_else(|| serde_json::from_str::<Raw>(text).map(Self::from), Ok)
+    }
+
     fn index(&self, add: &mut dyn FnMut(Index, &str)) {
         if !self.node.is_empty() {
             add(Index::Node, &self.node);
@@ -318,9 +336,9 @@ impl View for Pod {
     }
 }
 
-/// The stored shape.
+/// The stored shape. Each field also needs its line in the tables of [`pod_sharing`].
 #[derive(Deserialize)]
-struct Raw {
+pub(super) struct Raw {
     metadata: Meta,
     #[serde(default, deserialize_with = "or_default")]
     spec: RawSpec,
@@ -389,9 +407,17 @@ struct RawContainer {
 }
 
 impl RawContainer {
-    fn split(self) -> (Container, resources::Container) {
-        let Self { name, ports, resources, restart_policy, .. } = self;
-        (Container { name, ports }, resources::Container { resources, restart_policy })
+    fn is_sidecar(&self) -> bool {
+        self.restart_policy == "Always"
+    }
+
+    fn to_view(&self) -> Container {
+        Container { name: self.name.clone(), ports: self.ports.clone() }
+    }
+
+    fn take_resources(&mut self) -> resources::Container {
+        let restart_policy = self.restart_policy.clone();
+        resources::Container { resources: take(&mut self.resources), restart_policy }
     }
 }
 
@@ -464,16 +490,17 @@ impl RawStatus {
         all.find(|status| status.name == container).map_or_else(
             ContainerStatusResources::default,
             |status| ContainerStatusResources {
-                allocated_resources: std::mem::take(&mut status.allocated_resources),
-                resources: std::mem::take(&mut status.resources),
+                allocated_resources: take(&mut status.allocated_resources),
+                resources: take(&mut status.resources),
             },
         )
     }
 
     /// When the last of the containers that run together ended, if all have.
-    fn finished(&self, sidecars: &[String]) -> Option<Timestamp> {
-        let beside =
-            self.init_container_statuses.iter().filter(|status| sidecars.contains(&status.name));
+    fn finished(&self, init_containers: &[RawContainer]) -> Option<Timestamp> {
+        let is_sidecar =
+            |name: &str| init_containers.iter().any(|init| init.name == name && init.is_sidecar());
+        let beside = self.init_container_statuses.iter().filter(|status| is_sidecar(&status.name));
         let mut last = None;
         for status in self.container_statuses.iter().chain(beside) {
             last = last.max(Some(status.state.terminated.as_ref()?.finished_at?));
@@ -497,86 +524,82 @@ impl RawStatus {
     }
 }
 
-impl From<Raw> for Pod {
-    fn from(raw: Raw) -> Self {
-        let Raw { metadata, spec, mut status } = raw;
-        let images = if spec.node_name.is_empty() { spec.images() } else { Vec::new() };
-        let granted = spec.containers.iter().chain(&spec.init_containers);
+impl Raw {
+    /// Moves the shared fields out, and leaves all that [`Self::into_pod`] reads.
+    pub(super) fn take_shared(&mut self) -> SharedSpec {
+        let Self { spec, status, .. } = self;
+        let all = spec.containers.iter().chain(&spec.init_containers);
         let granted: Vec<ContainerStatusResources> =
-            granted.map(|container| status.take_granted(&container.name)).collect();
-        let sidecars =
-            spec.init_containers.iter().filter(|container| container.restart_policy == "Always");
-        let beside: Vec<String> =
-            sidecars.clone().map(|container| container.name.clone()).collect();
-        let finished = status.finished(&beside);
-        let failures = status.failures();
-        let addresses = status.addresses();
+            all.map(|container| status.take_granted(&container.name)).collect();
+        let sidecars = spec.init_containers.iter().filter(|container| container.is_sidecar());
         let sidecar_ports =
             sidecars.clone().flat_map(|container| container.ports.clone()).collect();
         let host_ports = sidecars.chain(&spec.containers).flat_map(|container| &container.ports);
         let host_ports = host_ports.filter(|port| port.host_port > 0).cloned().collect();
-        let split = |all: Vec<RawContainer>| all.into_iter().map(RawContainer::split).unzip();
-        let (containers, running) = split(spec.containers);
-        let (_, starting): (Vec<Container>, _) = split(spec.init_containers);
         let resources = PodResources {
-            init_containers: starting,
-            containers: running,
-            overhead: spec.overhead,
-            resources: spec.resources,
-        };
-        Self {
-            requests: resources.effective_requests(&granted),
-            claims: spec
-                .volumes
-                .into_iter()
-                .filter_map(|volume| volume.claim(&metadata.name))
+            init_containers: spec
+                .init_containers
+                .iter_mut()
+                .map(RawContainer::take_resources)
                 .collect(),
-            meta: metadata,
-            node: spec.node_name,
-            scheduler: spec.scheduler_name,
-            priority: spec.priority,
-            node_selector: spec.node_selector,
-            affinity: spec.affinity,
-            tolerations: spec.tolerations,
-            gates: spec.scheduling_gates.into_iter().map(|gate| gate.name).collect(),
-            spread: spec.topology_spread_constraints,
-            preempts: spec.preemption_policy != "Never",
-            nominated: status.nominated_node_name,
-            containers,
-            images,
+            containers: spec.containers.iter_mut().map(RawContainer::take_resources).collect(),
+            overhead: take(&mut spec.overhead),
+            resources: take(&mut spec.resources),
+        };
+        spec.tolerations.shrink_to_fit();
+        SharedSpec {
+            scheduler: take(&mut spec.scheduler_name),
+            node_selector: take(&mut spec.node_selector),
+            affinity: take(&mut spec.affinity),
+            tolerations: take(&mut spec.tolerations),
+            gates: spec.scheduling_gates.iter().map(|gate| gate.name.clone()).collect(),
+            spread: take(&mut spec.topology_spread_constraints),
+            requests: resources.effective_requests(&granted),
+            containers: spec.containers.iter().map(RawContainer::to_view).collect(),
+            images: spec.images(),
             host_ports,
             sidecar_ports,
+        }
+    }
+
+    pub(super) fn into_pod(self, shared: Arc<SharedSpec>, conditions: Vec<Arc<Condition>>) -> Pod {
+        let Self { metadata, spec, status } = self;
+        let restarts =
+            |all: &[RawContainerStatus]| all.iter().map(|status| status.restart_count).sum::<i64>();
+        let claims = spec.volumes.into_iter().filter_map(|volume| volume.claim(&metadata.name));
+        let mut pod = Pod {
+            claims: claims.collect(),
+            meta: metadata,
+            spec: shared,
+            node: spec.node_name,
+            priority: spec.priority,
+            preempts: spec.preemption_policy != "Never",
             host_network: spec.host_network,
             hostname: spec.hostname,
             subdomain: spec.subdomain,
-            phase: status.phase,
-            conditions: status.conditions,
-            addresses,
-            restarts: status.container_statuses.iter().map(|status| status.restart_count).sum(),
-            init_restarts: status
-                .init_container_statuses
-                .iter()
-                .map(|status| status.restart_count)
-                .sum(),
+            conditions,
+            addresses: status.addresses(),
+            restarts: restarts(&status.container_statuses),
+            init_restarts: restarts(&status.init_container_statuses),
             started: status.start_time,
-            finished,
-            failures,
-        }
-        .shrunk()
+            finished: status.finished(&spec.init_containers),
+            failures: status.failures(),
+            nominated: status.nominated_node_name,
+            phase: status.phase,
+        };
+        // Parsing leaves spare capacity, and a cache holds very many pods.
+        pod.meta.owners.shrink_to_fit();
+        pod.claims.shrink_to_fit();
+        pod.addresses.shrink_to_fit();
+        pod
     }
 }
 
-impl Pod {
-    /// Frees the spare capacity that parsing leaves, since a cache holds very many pods.
-    fn shrunk(mut self) -> Self {
-        self.meta.owners.shrink_to_fit();
-        self.tolerations.shrink_to_fit();
-        self.claims.shrink_to_fit();
-        self.containers.shrink_to_fit();
-        self.containers.iter_mut().for_each(|container| container.ports.shrink_to_fit());
-        self.conditions.shrink_to_fit();
-        self.addresses.shrink_to_fit();
-        self
+impl From<Raw> for Pod {
+    fn from(mut raw: Raw) -> Self {
+        let shared = Arc::new(raw.take_shared());
+        let conditions = raw.status.conditions.iter_mut().map(take).map(Arc::new).collect();
+        raw.into_pod(shared, conditions)
     }
 }
 
@@ -596,8 +619,8 @@ mod tests {
             "status": {"podIP": "10.0.0.1"},
         }))
         .expect("a valid pod");
-        assert_eq!(pod.requests["cpu"].milli(), 1500);
-        assert_eq!(pod.requests["memory"].units(), 1024);
+        assert_eq!(pod.spec.requests["cpu"].milli(), 1500);
+        assert_eq!(pod.spec.requests["memory"].units(), 1024);
         assert_eq!(pod.addresses, ["10.0.0.1"]);
     }
 }

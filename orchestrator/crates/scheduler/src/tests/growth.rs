@@ -114,9 +114,9 @@ impl Cluster {
     }
 
     fn terminate(&mut self, victim: &Arc<Pod>) {
-        let condition = json!([{"type": "DisruptionTarget", "reason": "PreemptionByScheduler"}]);
+        let condition = json!({"type": "DisruptionTarget", "reason": "PreemptionByScheduler"});
         let mut pod = Pod::clone(victim);
-        pod.conditions = serde_json::from_value(condition).expect("conditions");
+        pod.conditions = vec![Arc::new(serde_json::from_value(condition).expect("a condition"))];
         pod.meta.deleted = Some(Default::default());
         self.put(&victim.meta.name, pod);
         self.victims.push(Arc::clone(victim));

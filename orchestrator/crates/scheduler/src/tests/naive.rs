@@ -25,7 +25,7 @@ impl Naive {
     }
 
     fn requested(pod: &Pod, resource: &str) -> i64 {
-        Self::amount(&pod.requests, resource)
+        Self::amount(&pod.spec.requests, resource)
     }
 
     fn amount(amounts: &ResourceList, resource: &str) -> i64 {
@@ -34,7 +34,7 @@ impl Naive {
     }
 
     fn tolerates(pod: &Pod, taint: &controller_runtime::view::Taint) -> bool {
-        pod.tolerations.iter().any(|one| one.key == taint.key)
+        pod.spec.tolerations.iter().any(|one| one.key == taint.key)
     }
 
     pub(super) fn reasons(&self, name: &str, pod: &Pod) -> Vec<String> {
@@ -48,13 +48,13 @@ impl Naive {
             }
         }
         let disk = node.meta.labels.get("disk").map(String::as_str);
-        let needs_hdd = pod.affinity.node_affinity.required.is_some();
-        if (!pod.node_selector.is_empty() && disk != Some("ssd"))
+        let needs_hdd = pod.spec.affinity.node_affinity.required.is_some();
+        if (!pod.spec.node_selector.is_empty() && disk != Some("ssd"))
             || (needs_hdd && disk == Some("ssd"))
         {
             return vec!["node(s) didn't match Pod's node affinity/selector".into()];
         }
-        let host_port = |pod: &Pod| pod.containers[0].ports.first().map(|one| one.host_port);
+        let host_port = |pod: &Pod| pod.spec.containers[0].ports.first().map(|one| one.host_port);
         if let Some(port) = host_port(pod)
             && self.on(name).any(|other| host_port(other) == Some(port))
         {
@@ -105,8 +105,11 @@ impl Naive {
         let mut counts = BTreeMap::new();
         for (name, node) in &self.nodes {
             let labels = &node.meta.labels;
-            let mut rules =
-                pod.spread.iter().filter(|one| one.when_unsatisfiable == rule.when_unsatisfiable);
+            let mut rules = pod
+                .spec
+                .spread
+                .iter()
+                .filter(|one| one.when_unsatisfiable == rule.when_unsatisfiable);
             let mut taints =
                 node.spec.taints.iter().filter(|one| one.effect != Effect::PreferNoSchedule);
             if rules.all(|one| labels.contains_key(&one.term.topology_key))
@@ -123,7 +126,7 @@ impl Naive {
     }
 
     fn spread_reason(&self, name: &str, pod: &Pod) -> Option<&'static str> {
-        for rule in pod.spread.iter().filter(|one| one.when_unsatisfiable == "DoNotSchedule") {
+        for rule in pod.spec.spread.iter().filter(|one| one.when_unsatisfiable == "DoNotSchedule") {
             let Some(domain) = self.label(name, &rule.term.topology_key) else {
                 return Some("match pod topology spread constraints (missing required label)");
             };
@@ -139,7 +142,7 @@ impl Naive {
     }
 
     fn affinity_reason(&self, name: &str, pod: &Pod) -> Option<&'static str> {
-        let required = &pod.affinity.pod_affinity.required;
+        let required = &pod.spec.affinity.pod_affinity.required;
         let attracts = |other: &Pod| required.iter().all(|term| self.selects(term, pod, other));
         let company =
             || self.placed.values().filter(|(other, _)| attracts(other)).map(|(_, at)| at);
@@ -149,7 +152,7 @@ impl Naive {
                 self.label(name, key).is_some() && company().all(|at| self.label(at, key).is_none())
             });
         let repels = |owner: &Pod, target: &Pod, at: &str| {
-            let mut terms = owner.affinity.pod_anti_affinity.required.iter();
+            let mut terms = owner.spec.affinity.pod_anti_affinity.required.iter();
             terms.any(|term| {
                 self.selects(term, owner, target) && self.are_near(name, at, &term.topology_key)
             })
@@ -173,14 +176,14 @@ impl Naive {
                         && self.are_near(name, at, &term.topology_key),
                 )
             };
-            for term in &other.affinity.pod_affinity.required {
+            for term in &other.spec.affinity.pod_affinity.required {
                 score += hit(term, other, pod);
             }
             for (owner, target) in [(pod, &**other), (&**other, pod)] {
-                for one in &owner.affinity.pod_affinity.preferred {
+                for one in &owner.spec.affinity.pod_affinity.preferred {
                     score += one.weight * hit(&one.pod_affinity_term, owner, target);
                 }
-                for one in &owner.affinity.pod_anti_affinity.preferred {
+                for one in &owner.spec.affinity.pod_anti_affinity.preferred {
                     score -= one.weight * hit(&one.pod_affinity_term, owner, target);
                 }
             }
@@ -194,12 +197,13 @@ impl Naive {
             pods as f64 * (domains as f64 + 2.0).ln() + (skew - 1) as f64
         };
         let mut sum = 0.0;
-        for rule in pod.spread.iter().filter(|one| one.when_unsatisfiable == "ScheduleAnyway") {
+        for rule in pod.spec.spread.iter().filter(|one| one.when_unsatisfiable == "ScheduleAnyway")
+        {
             let counts = self.spread(pod, rule);
             let here = counts.get(self.label(name, &rule.term.topology_key)?).unwrap_or(&0);
             sum += weigh(*here, counts.len(), rule.max_skew);
         }
-        if let Some(owner) = pod.meta.controller().filter(|_| pod.spread.is_empty()) {
+        if let Some(owner) = pod.meta.controller().filter(|_| pod.spec.spread.is_empty()) {
             let siblings = |at: &str| {
                 self.on(at).filter(|one| one.meta.is_controlled_by(&owner.uid)).count() as i64
             };
@@ -242,7 +246,7 @@ impl Naive {
         let soft = node.spec.taints.iter().filter(|taint| {
             taint.effect == Effect::PreferNoSchedule && !Self::tolerates(pod, taint)
         });
-        let preferred = &pod.affinity.node_affinity.preferred;
+        let preferred = &pod.spec.affinity.node_affinity.preferred;
         let ssd = node.meta.labels.get("disk").is_some_and(|disk| disk == "ssd");
         let node_affinity_score =
             preferred.iter().map(|term| if ssd { 0 } else { term.weight }).sum();
