@@ -16,7 +16,7 @@ use super::pod::storage::EVICTED;
 use super::pod::support::is_safe_sysctl;
 use api::resources::{self, PodResources, QosClass, ResourceList, scalar};
 use api::{Object, Quantity};
-use controller_runtime::view::{Pod, Taint, Toleration};
+use controller_runtime::view::{Pod, Taint, Toleration, View as _};
 
 /// Why a pod is rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -98,9 +98,9 @@ pub(super) fn check_ports(
     others: impl Iterator<Item = Arc<Object>>,
 ) -> Result<(), Rejection> {
     let ports = |pod: &Object| {
-        pod.typed()
+        Pod::from_stored_text(&pod.as_value().to_string())
             .ok()
-            .filter(|pod: &Pod| !pod.is_terminal())
+            .filter(|pod| !pod.is_terminal())
             .map(|pod| pod.requested_ports())
             .unwrap_or_default()
     };

@@ -321,6 +321,8 @@ impl Pod {
 impl View for Pod {
     meta_field!();
 
+    /// Other crates call this even for a `Value`, so that the parser is compiled only once.
+    #[inline(never)]
     fn from_stored_text(text: &str) -> serde_json::Result<Self> {
         pod_sharing::parse(text)
             .map_or_else(|| serde_json::from_str::<Raw>(text).map(Self::from), Ok)

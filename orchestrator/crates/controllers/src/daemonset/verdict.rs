@@ -11,7 +11,7 @@ use super::failures::FailedPodBackoff;
 use crate::claim::{self, Claim};
 use crate::pods::available_in;
 use controller_runtime::clock::is_ahead;
-use controller_runtime::view::{DaemonSet, Effect, Node, Pod};
+use controller_runtime::view::{DaemonSet, Effect, Node, Pod, View as _};
 
 /// A sum over nodes. The first six are those of the status.
 #[derive(Clone, Copy)]
@@ -106,7 +106,8 @@ impl<'a> Policy<'a> {
         now: Timestamp,
     ) -> Self {
         let model = json!({"metadata": {}, "spec": template["spec"]});
-        Self { set, hash, now, model: serde_json::from_value(model).unwrap_or_default(), failures }
+        let model = Pod::from_stored_text(&model.to_string()).unwrap_or_default();
+        Self { set, hash, now, model, failures }
     }
 
     /// Judges a node, which may be gone, by the pods for it that the set controls or adopts.

@@ -22,7 +22,7 @@ use crate::{Shared, local_path};
 use api::kinds::{PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM};
 use api::validate::error::text;
 use api::{Key, Object};
-use controller_runtime::view::{self, ClaimUse, CsiVolume, Meta, PersistentVolumeClaim};
+use controller_runtime::view::{self, ClaimUse, CsiVolume, Meta, PersistentVolumeClaim, View as _};
 
 /// A volume of the pod, and what stands behind it.
 pub(crate) struct Claimed {
@@ -59,7 +59,7 @@ pub(crate) async fn resolve(
     objects: &LastKnown,
     pod: &Arc<Object>,
 ) -> Result<Vec<Claimed>, VolumeError> {
-    let view: view::Pod = pod.typed().unwrap_or_default();
+    let view = view::Pod::from_stored_text(&pod.as_value().to_string()).unwrap_or_default();
     let mut all = Vec::new();
     for volume in pod.items("/spec/volumes") {
         let name = text(volume, "name");

@@ -18,7 +18,7 @@ use api::{Key, LabelSelector, cluster_dns};
 use controller_runtime::backend::Record;
 use controller_runtime::reflector::Reflector;
 use controller_runtime::view::discovery::EndpointSlice;
-use controller_runtime::view::{Namespace, Node, Pod};
+use controller_runtime::view::{Namespace, Node, Pod, View as _};
 use controller_runtime::{Cache, Context};
 
 /// The dirty-set name of the built-in DNS server. A pod's name there is `namespace/name`.
@@ -81,7 +81,8 @@ impl Objects {
     pub(super) async fn read_pods(&self, reflector: &mut Reflector, dirty: &DirtySet) {
         let parse = |record: Record| {
             let text = record.json().and_then(Result::ok);
-            let pod = text.and_then(|text| serde_json::from_slice::<Pod>(&text).ok());
+            let pod =
+                text.and_then(|text| Pod::from_stored_text(std::str::from_utf8(&text).ok()?).ok());
             (record.key, pod.and_then(|pod| PodSummary::of(pod, &self.own_node)))
         };
         let update = loop {
