@@ -66,10 +66,16 @@ pub type Violation = (&'static str, String);
 impl Standard {
     /// The violations of a pod or a pod template.
     pub fn violations(self, pod: &Value) -> Vec<Violation> {
+        self.violations_of(&pod["metadata"], &pod["spec"])
+    }
+
+    /// [`Self::violations`] of a pod with this metadata and spec.
+    #[doc(hidden)]
+    pub fn violations_of(self, metadata: &Value, spec: &Value) -> Vec<Violation> {
         if self.level == Level::Privileged {
             return Vec::new();
         }
-        let pod = Pod { metadata: &pod["metadata"], spec: &pod["spec"], minor: self.minor };
+        let pod = Pod { metadata, spec, minor: self.minor };
         let restricted = |since| self.level == Level::Restricted && self.minor >= since;
         let linux = self.minor < 25 || pod.spec["os"]["name"] != "windows";
         let host_users = self.minor < 35 || pod.spec["hostUsers"] != false;

@@ -32,6 +32,12 @@ impl Registry {
             ("apps" | "batch", _) | ("", "replicationcontrollers") => "/spec/template",
             _ => return Ok(()),
         };
+        let pod = if pointer.is_empty() {
+            (&after["metadata"], &after["spec"])
+        } else {
+            let Some(template) = after.get(pointer) else { return Ok(()) };
+            (&template["metadata"], &template["spec"])
+        };
         let policy = match self.lookup(&NAMESPACE, &Key::cluster(attempt.namespace())).await {
             Ok(namespace) => policy(&namespace),
             Err(status) if kind == &*POD => return Err(status),
@@ -41,13 +47,6 @@ impl Registry {
         if kind == &*POD {
             annotate("pod-security.kubernetes.io/enforce-policy", &policy.enforce.to_string());
         }
-        if [policy.audit, policy.enforce, policy.warn]
-            .iter()
-            .all(|one| one.level == Level::Privileged)
-        {
-            return Ok(());
-        }
-        let Some(pod) = after.get(pointer) else { return Ok(()) };
         if let Some(why) = verdict(policy.audit, pod) {
             annotate(
                 "pod-security.kubernetes.io/audit-violations",
@@ -111,8 +110,8 @@ fn images(pod: &Object) -> impl Iterator<Item = &Value> {
     fields.into_iter().flat_map(|field| pod.items(field)).map(|container| &container["image"])
 }
 
-fn verdict(standard: Standard, pod: &Value) -> Option<String> {
-    let found = standard.violations(pod).into_iter();
+fn verdict(standard: Standard, (metadata, spec): (&Value, &Value)) -> Option<String> {
+    let found = standard.violations_of(metadata, spec).into_iter();
     let found: Vec<_> = found.map(|(reason, detail)| format!("{reason} ({detail})")).collect();
     (!found.is_empty()).then(|| format!("PodSecurity \"{standard}\": {}", found.join(", ")))
 }
