@@ -349,14 +349,8 @@ impl Projection {
         root
     }
 
-    /// The object with only the kept fields; `None` unless the whole text is canonical.
+    /// The object with only the kept fields. The text must be canonical.
     pub fn parse(&self, text: &str) -> Option<Object> {
-        let mut from = Scanner::strict(text);
-        Object::from_value(self.read(&mut from).filter(|_| from.peek().is_none())?)
-    }
-
-    /// [`Self::parse`] of text that is known to be canonical.
-    pub fn parse_canonical(&self, text: &str) -> Option<Object> {
         Object::from_value(self.read(&mut Scanner::new(text))?)
     }
 
@@ -384,7 +378,8 @@ mod tests {
     use super::*;
 
     fn parse(text: &str) -> Option<Value> {
-        Projection::new(["/a/b", "/c"]).parse(text).map(Object::into_value)
+        let mut from = Scanner::strict(text);
+        Projection::new(["/a/b", "/c"]).read(&mut from).filter(|_| from.peek().is_none())
     }
 
     #[test]

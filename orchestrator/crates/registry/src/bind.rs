@@ -5,11 +5,13 @@ use serde_json::json;
 use super::Registry;
 use super::commit::{Change, Outcome};
 use super::options::{Actor, WriteOptions};
+use super::write::normalize;
 use super::written::Guess;
+use api::object::Part;
 use api::validate::error::{Causes, Path};
 use api::validate::{meta, names};
 use api::{Key, Object, Status, kinds, time};
-use store_client::Entry;
+use store_client::{Entry, Txn};
 
 /// Writers that race for one pod; the kubelet does not touch it before it is bound.
 const ATTEMPTS_MAX: usize = 16;
@@ -65,8 +67,10 @@ impl Registry {
         let node = binding.text("/target/name").unwrap_or("");
         for _ in 0..ATTEMPTS_MAX {
             let current = guess.decode(&kinds::POD, &entry)?;
-            check(&current, binding.text("/metadata/uid"))?;
             let mut bound = current.clone();
+            // Parsed for `bound` alone, the spec need not be copied.
+            bound.unshare(Part::Spec);
+            check(&bound, binding.text("/metadata/uid"))?;
             bound.set("/spec/nodeName", node);
             binding.labels().for_each(|(key, value)| bound.set_label(key, value));
             binding.annotations().for_each(|(key, value)| bound.set_annotation(key, value));
@@ -76,13 +80,14 @@ impl Registry {
                 "type": "PodScheduled", "status": "True",
                 "lastTransitionTime": time::seconds(super::now()),
             }));
-            super::write::normalize(&kinds::POD, &mut bound);
+            normalize(&kinds::POD, &mut bound);
             if options.dry_run {
                 return Ok(bound);
             }
             let change =
                 Change::new(&kinds::POD, pod, Some(&current), Some(&bound)).by(actor, None);
-            match self.commit(&change).await? {
+            // A binding adds to no quota.
+            match self.transact(&change, Txn::new()).await? {
                 Outcome::Done(revision) => {
                     logging::debug!(%pod, node, user = actor.user, "bound");
                     bound.set_resource_version(revision);

@@ -206,8 +206,16 @@ impl Encoded {
             .expect("the text is canonical")
     }
 
+    /// [`Self::decode`] for a reader of a few fields.
+    pub(super) fn decode_on_demand(&self) -> Object {
+        let object = Stored::scan(self.text.get().as_bytes()).and_then(|stored| stored.to_object());
+        let mut object = object.unwrap_or_else(|| self.decode());
+        object.set_resource_version(self.revision);
+        object
+    }
+
     fn project(&self, fields: &Projection) -> Object {
-        let mut object = fields.parse_canonical(&self.text.get()).expect("the text is canonical");
+        let mut object = fields.parse(&self.text.get()).expect("the text is canonical");
         object.set_resource_version(self.revision);
         object
     }

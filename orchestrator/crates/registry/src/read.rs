@@ -2,7 +2,6 @@
 
 use super::options::{List, ListOptions};
 use super::{Encoded, Item, Registry, codec, key};
-use api::scan::Projection;
 use api::{Key, Kind, Object, Status};
 use store_client::Entry;
 
@@ -22,14 +21,6 @@ impl Registry {
             Some(encoded) => Ok(Item::Encoded(encoded)),
             None => self.present(kind, codec::decode(&entry)?).await.map(Item::Decoded),
         }
-    }
-
-    /// [`Self::get`] for a reader of its labels: other fields may be missing.
-    pub(super) async fn get_labels(&self, kind: &Kind, key: &Key) -> Result<Object, Status> {
-        let entry = self.entry(kind, key).await?;
-        let labels = Projection::new(["/metadata/labels"]);
-        let partial = std::str::from_utf8(&entry.value).ok().and_then(|text| labels.parse(text));
-        partial.map_or_else(|| codec::decode(&entry), Ok)
     }
 
     pub(super) async fn entry(&self, kind: &Kind, key: &Key) -> Result<Entry, Status> {

@@ -76,10 +76,10 @@ pub fn may_grow(kind: &Kind, before: &Object, after: &Object, now: Timestamp) ->
             || of(kind, before, now) != of(kind, after, now))
 }
 
-/// The fields of a spec, without those that change when a pod is scheduled.
+/// The fields of a spec, without the gates that a queue lifts.
 fn counted_spec(object: &Object) -> impl Iterator<Item = (&String, &Value)> {
     let fields = object["spec"].as_object().into_iter().flatten();
-    fields.filter(|(name, _)| !matches!(name.as_str(), "nodeName" | "schedulingGates"))
+    fields.filter(|(name, _)| *name != "schedulingGates")
 }
 
 fn count(number: usize) -> Quantity {

@@ -101,3 +101,14 @@ fn minor(text: &str) -> Result<u32, &'static str> {
     let minor = minor.filter(|minor| format!("v1.{minor}") == text);
     (text == "latest").then_some(LATEST).or(minor).ok_or(r#"must be "latest" or "v1.x""#)
 }
+
+/// The metadata and the spec of the template at a JSON pointer, or of a pod for the empty pointer.
+pub fn metadata_and_spec<'a>(
+    object: &'a Object,
+    pointer: &str,
+) -> Option<(&'a serde_json::Value, &'a serde_json::Value)> {
+    if pointer.is_empty() {
+        return Some((&object["metadata"], &object["spec"]));
+    }
+    object.get(pointer).map(|template| (&template["metadata"], &template["spec"]))
+}

@@ -63,7 +63,7 @@ pub(super) fn refusal(node: &str, attempt: &Attempt<'_>) -> Option<String> {
             mirror_pod::ANNOTATION
         )),
         "pods" => {
-            let reference = mirror_pod::api_reference(object).filter(|_| before.is_none());
+            let reference = before.is_none().then(|| mirror_pod::api_reference(object)).flatten();
             let why = of_pod(node, attempt).map(str::to_owned).or_else(|| {
                 reference.map(|what| format!("can not create pods that reference {what}"))
             });

@@ -30,7 +30,7 @@ impl Registry {
         else {
             return Ok(());
         };
-        let node = match self.get_labels(&NODE, &Key::cluster(name)).await {
+        let node = match self.lookup(&NODE, &Key::cluster(name)).await {
             Err(status) if status.is_not_found() => return Ok(()),
             found => found?,
         };

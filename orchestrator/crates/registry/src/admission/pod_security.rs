@@ -32,12 +32,7 @@ impl Registry {
             ("apps" | "batch", _) | ("", "replicationcontrollers") => "/spec/template",
             _ => return Ok(()),
         };
-        let pod = if pointer.is_empty() {
-            (&after["metadata"], &after["spec"])
-        } else {
-            let Some(template) = after.get(pointer) else { return Ok(()) };
-            (&template["metadata"], &template["spec"])
-        };
+        let Some(pod) = api::pod_security::metadata_and_spec(after, pointer) else { return Ok(()) };
         let policy = match self.lookup(&NAMESPACE, &Key::cluster(attempt.namespace())).await {
             Ok(namespace) => policy(&namespace),
             Err(status) if kind == &*POD => return Err(status),

@@ -156,7 +156,7 @@ impl Cache {
         let found = state.range((from, to), topic, revision)?;
         let found: Vec<_> = found.map(|(_, one)| Arc::clone(one)).collect();
         drop(state);
-        Some(found.iter().map(|encoded| encoded.decode()).collect())
+        Some(found.iter().map(|encoded| encoded.decode_on_demand()).collect())
     }
 
     /// Waits briefly for a revision, and returns whether it was reached.

@@ -76,17 +76,7 @@ fn protobuf_member(
 fn protobuf_value(number: u32, ty: &Type, from: &mut Scanner<'_>, to: &mut Vec<u8>) -> Option<()> {
     match (ty, from.peek()?) {
         (Type::String, b'"') => encode::delimited(number, from.string()?.value()?.as_bytes(), to),
-        (Type::Time, b'"') => {
-            let time = from.string()?.value()?;
-            match unix_seconds(&time) {
-                Some(seconds) => encode::nested(number, to, |to| {
-                    encode::field(1, &Type::Int, &Value::from(seconds), to);
-                    encode::field(2, &Type::Int, &Value::from(0_i64), to);
-                }),
-                None => _ = encode::string(number, ty, &time, to),
-            }
-        }
-        (Type::Bytes | Type::Quantity | Type::MicroTime, b'"') => {
+        (Type::Time | Type::Bytes | Type::Quantity | Type::MicroTime, b'"') => {
             encode::string(number, ty, &from.string()?.value()?, to);
         }
         (Type::Json, _) => encode::wrapped(number, from.raw()?.as_bytes(), to),
@@ -105,31 +95,6 @@ fn protobuf_value(number: u32, ty: &Type, from: &mut Scanner<'_>, to: &mut Vec<u
         _ => _ = encode::field(number, ty, &from.value()?, to),
     }
     Some(())
-}
-
-/// Reads a time of the years 1970 to 2099 in the form `2026-01-02T03:04:05Z`. A pod has about ten,
-/// and the general parser is not optimised in a `release` build.
-fn unix_seconds(time: &str) -> Option<i64> {
-    const FORM: &[u8] = b"0000-00-00T00:00:00Z";
-    if time.len() != FORM.len() {
-        return None;
-    }
-    let (mut parts, mut nth) = ([0_i64; 6], 0);
-    for (byte, expected) in time.bytes().zip(FORM) {
-        match (byte, *expected) {
-            (b'0'..=b'9', b'0') => parts[nth] = parts[nth] * 10 + i64::from(byte - b'0'),
-            _ if byte == *expected => nth += 1,
-            _ => return None,
-        }
-    }
-    let [year @ 1970..2100, month, day, hour @ 0..24, minute @ 0..60, second @ 0..60] = parts
-    else {
-        return None;
-    };
-    let months = [31, 28 + i64::from(year % 4 == 0), 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
-    let (length, earlier) = months.get(..usize::try_from(month).ok()?)?.split_last()?;
-    let days = (year - 1970) * 365 + (year - 1969) / 4 + earlier.iter().sum::<i64>() + day - 1;
-    (1..=*length).contains(&day).then_some(((days * 24 + hour) * 60 + minute) * 60 + second)
 }
 
 /// Copies the scanned text, in one piece from each added or omitted member to the next.
@@ -213,23 +178,4 @@ impl JsonWriter<'_> {
 /// The position of the key that was just read with its colon.
 fn start_of(key: Literal<'_>, from: &Scanner<'_>) -> usize {
     from.position() - key.quoted.len() - 1
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn times_are_read_as_by_the_general_parser_or_left_to_it() {
-        for year in [1970, 1972, 1973, 2000, 2026, 2028, 2099] {
-            for (month, day) in (0..14 * 33).map(|nth| (nth / 33, nth % 33)) {
-                let time = format!("{year}-{month:02}-{day:02}T23:04:59Z");
-                let expected = api::time::parse(&time).map(jiff::Timestamp::as_second);
-                assert_eq!(unix_seconds(&time), expected, "{time}");
-            }
-        }
-        for time in ["", "2100-03-01T00:00:00Z", "2026-01-02T03:04:60Z", "2026-01-02 03:04:05Z"] {
-            assert_eq!(unix_seconds(time), None, "{time}");
-        }
-    }
 }

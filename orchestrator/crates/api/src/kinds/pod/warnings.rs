@@ -9,6 +9,7 @@ use super::validate::{PREFERRED, REQUIRED, all_containers, paths};
 use crate::kinds::storage::fractional_bytes;
 use crate::kinds::{node_label, persistent_volume_claim, volume_source};
 use crate::object::Object;
+use crate::pod_security::metadata_and_spec;
 use crate::validate::error::{Path, entries, integer, items, list, strings, text};
 use crate::validate::{ip, names};
 
@@ -18,11 +19,11 @@ const BYTES: [&str; 2] = ["memory", "ephemeral-storage"];
 
 /// The warnings about the pod or template at `pointer`.
 pub(in crate::kinds) fn warnings(object: &Object, pointer: &str) -> Vec<String> {
-    let Some(pod) = object.get(pointer) else { return Vec::new() };
+    let Some((metadata, spec)) = metadata_and_spec(object, pointer) else { return Vec::new() };
     let root = Path::root(&pointer.trim_start_matches('/').replace('/', "."));
-    let (spec, path, mut all) = (&pod["spec"], &root.child("spec"), Vec::new());
+    let (path, mut all) = (&root.child("spec"), Vec::new());
     placement(spec, path, &mut all);
-    annotations(pod, &root, &mut all);
+    annotations(metadata, spec, &root, &mut all);
     for (path, volume) in items(spec, "volumes", path) {
         all.extend(volume_source::deprecation(volume, &path));
         if let Some(claim) = volume["ephemeral"].get("volumeClaimTemplate") {
@@ -97,8 +98,8 @@ fn placement(spec: &Value, path: &Path, all: &mut Vec<String>) {
     }
 }
 
-fn annotations(pod: &Value, root: &Path, all: &mut Vec<String>) {
-    let (Some(annotations), spec) = (pod["metadata"].get("annotations"), &pod["spec"]) else {
+fn annotations(metadata: &Value, spec: &Value, root: &Path, all: &mut Vec<String>) {
+    let Some(annotations) = metadata.get("annotations") else {
         return;
     };
     let mut warn = |key: &str, state: &str, field: &str| {
