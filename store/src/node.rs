@@ -300,8 +300,11 @@ impl Node {
 
     /// Functions that answer `KV.Txn` and `Watch.Watch` in the caller's task, without encoding. A
     /// watch requires a leader. Unless it is polled or dropped, it keeps a stopped store's files open.
+    ///
+    /// From now on a sole voter gathers the writes of a burst for a few milliseconds.
     #[doc(hidden)]
     pub fn typed_handlers(&self) -> (rpc::TxnHandler, rpc::WatchHandler) {
+        self.member.raft.delay_commits();
         self.workers.embedded_client().into_handlers()
     }
 

@@ -173,6 +173,10 @@ impl<S: StateMachine, P: Peers> EntrySink for Forwarder<S, P> {
         (!self.progress.is_ready_sole_voter()).then(|| self.progress.pending_proposals.origin())
     }
 
+    fn delays_commits(&self) -> bool {
+        self.progress.delays_commits()
+    }
+
     async fn write(&self, batch: Batch, callers: Callers) -> bool {
         let Some(origin) = batch.origin else {
             let callback = Callback(Box::new(move |result| callers.complete(reply(result))));

@@ -317,6 +317,11 @@ impl Handle {
         self.stop.cancel();
         self.stopped().await
     }
+
+    /// Turns on the [commit delay](super::commit_delay).
+    pub(crate) fn delay_commits(&self) {
+        self.progress.delay_commits();
+    }
 }
 
 /// Queues a message without waiting; fails if the queue is full or closed.

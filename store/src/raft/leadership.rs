@@ -69,6 +69,8 @@ pub(crate) struct Progress {
     elected: AtomicU64,
     /// This member is the only voter of the newest configuration.
     sole_voter: AtomicBool,
+    /// See [`super::commit_delay`].
+    delays_commits: AtomicBool,
     /// The last entry that another member may have; `u64::MAX` while there are other members.
     last_shared: AtomicU64,
     purged: AtomicU64,
@@ -122,6 +124,7 @@ impl Progress {
             ready: AtomicBool::new(false),
             elected: AtomicU64::new(0),
             sole_voter: AtomicBool::new(false),
+            delays_commits: AtomicBool::new(false),
             last_shared: AtomicU64::new(u64::MAX),
             purged: AtomicU64::new(0),
             last: AtomicU64::new(0),
@@ -144,6 +147,14 @@ impl Progress {
             reverted: CancellationToken::new(),
             counts: Counts::default(),
         }
+    }
+
+    pub(super) fn delay_commits(&self) {
+        self.delays_commits.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn delays_commits(&self) -> bool {
+        self.delays_commits.load(Ordering::Relaxed)
     }
 
     /// Sets the first proposal number, so that proposals differ from those of earlier runs.

@@ -34,6 +34,7 @@ mod replies;
 mod applier;
 mod check_quorum;
 mod coalesce;
+mod commit_delay;
 mod confirm;
 mod describe;
 mod election;

@@ -16,6 +16,7 @@
 //! must treat the result as unknown.
 
 use super::coalesce::HOLD_BYTES_MAX;
+use super::commit_delay::{CommitDelay, ENOUGH_PROPOSALS};
 use super::forward::Reply;
 use super::replies::{Caller, ReplyBatch};
 use super::types::{Batch, Origin};
@@ -75,6 +76,11 @@ pub(crate) trait EntrySink {
     /// The origin for the next entry.
     fn origin(&self) -> Option<Origin>;
 
+    /// Whether a sole voter has a [`CommitDelay`].
+    fn delays_commits(&self) -> bool {
+        false
+    }
+
     /// Submits one entry. `callers` get the reply, or are dropped if the node stops.
     fn write(&self, batch: Batch, callers: Callers) -> impl Future<Output = bool>;
 }
@@ -93,6 +99,7 @@ pub(crate) async fn batch(
     let bytes_max = bytes_max.min(PROPOSAL_BYTES_PER_ENTRY);
     let mut held: Option<Proposal> = None;
     let mut hold = pin!(sleep(HOLD_MAX));
+    let mut delay = CommitDelay::default();
     loop {
         let permit = in_flight.clone().acquire_owned().await.expect("never closed");
         let first = match held.take() {
@@ -125,7 +132,16 @@ pub(crate) async fn batch(
             pending.take(next);
         }
         waiting.fetch_sub(pending.bytes, Ordering::Relaxed);
+        let distance = delay.after(pending.waiting.len());
         pending.send(&entries, origin, permit, segment_bytes).await;
+        let has_backlog = held.is_some() || proposals.len() >= ENOUGH_PROPOSALS;
+        if let Some(distance) = distance
+            && origin.is_none()
+            && !has_backlog
+            && entries.delays_commits()
+        {
+            sleep(distance).await;
+        }
     }
 }
 
