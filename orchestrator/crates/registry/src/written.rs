@@ -16,8 +16,8 @@ use api::object::Stored;
 use api::{Key, Kind, Object, Status};
 use store_client::Entry;
 
-/// Bytes of each of the two generations: the Leases of 5,000 nodes fit.
-const GENERATION_BYTES: usize = 6 << 20;
+/// Bytes of each of the two generations: the Leases of 5,000 nodes fit beside some 3,000 pods.
+const GENERATION_BYTES: usize = 16 << 20;
 /// How long a generation takes entries. Only age removes those of objects that others delete.
 const GENERATION_TIME: Duration = Duration::from_mins(1);
 /// Beside the work on a larger object, its read costs little.

@@ -83,7 +83,7 @@ impl Authorizer {
     ) -> Result<Option<String>, Status> {
         for address in pod_ips(pod).filter(|new| pod_ips(before).all(|old| old != *new)) {
             let why = match parse_ip(address) {
-                Some(ip) => self.of_pod_ip(node, ip, pod.flag("/spec/hostNetwork")).await?,
+                Some(ip) => self.of_pod_ip(node, ip, pod).await?,
                 None => Some("it is no IP address".to_owned()),
             };
             if let Some(why) = why {
@@ -97,7 +97,7 @@ impl Authorizer {
         &self,
         node: &str,
         ip: IpAddr,
-        host_network: bool,
+        pod: &Object,
     ) -> Result<Option<String>, Status> {
         if self.addresses.is_in_pod_range(node, ip) {
             return Ok(None);
@@ -107,7 +107,7 @@ impl Authorizer {
             return Ok(None);
         }
         let reserved = self.cluster_ranges().await?;
-        if host_network {
+        if pod.flag("/spec/hostNetwork") {
             return Ok(reserved.why(ip).map(str::to_owned));
         }
         let range = own.as_ref().and_then(|own| own.text("/spec/podCIDR"));
