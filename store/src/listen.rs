@@ -32,7 +32,6 @@ use nix::sys::resource::{Resource, getrlimit};
 use tokio::io::DuplexStream;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
-use tokio_rustls::TlsAcceptor;
 use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::{TaskTracker, TaskTrackerToken};
@@ -399,7 +398,7 @@ async fn tls_handshake(
 ) -> Option<tokio_rustls::server::TlsStream<Stream>> {
     let side = if surface == Surface::Peers { "peer" } else { "client" };
     let rejected = format!("rejected connection on {side} endpoint");
-    let acceptor = TlsAcceptor::from(tls.current());
+    let acceptor = tls.current();
     let accepted = async {
         let secured = acceptor.accept(socket).await.map_err(crate::tls::explain)?;
         let chain = secured.get_ref().1.peer_certificates().unwrap_or_default();

@@ -25,9 +25,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use auth_crypto::x509_v1::Version1;
+use base::tls::Acceptor;
 use parking_lot::Mutex;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::{ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{InconsistentKeys, ServerConfig, SupportedProtocolVersion};
 
@@ -87,7 +89,7 @@ pub(crate) struct Tls {
 
 struct Current {
     stamps: Vec<Stamp>,
-    server: Arc<ServerConfig>,
+    server: Arc<Acceptor>,
 }
 
 /// Where the server's certificate comes from.
@@ -183,7 +185,7 @@ impl Tls {
     }
 
     /// The configuration for the next handshake; reloads changed files.
-    pub(crate) fn current(&self) -> Arc<ServerConfig> {
+    pub(crate) fn current(&self) -> Arc<Acceptor> {
         let stamps = read::stamps(&self.watched);
         let mut current = self.current.lock();
         if stamps == current.stamps {
@@ -204,7 +206,7 @@ impl Tls {
     }
 }
 
-fn build(config: &TlsConfig, rules: &PeerRules, source: &Source) -> Result<ServerConfig, TlsError> {
+fn build(config: &TlsConfig, rules: &PeerRules, source: &Source) -> Result<Acceptor, TlsError> {
     // Errors that are of the pair as a whole name its first file.
     let (pair, path) = match source {
         Source::Files { cert, key } => (Pair::read(cert, key)?, cert.as_path()),
@@ -215,30 +217,31 @@ fn build(config: &TlsConfig, rules: &PeerRules, source: &Source) -> Result<Serve
     };
     let provider = Arc::new(provider(&config.cipher_suites));
     let certified = pair.certified(&provider).map_err(|error| unusable(path, error))?;
-    let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
-        .with_protocol_versions(&versions(config))
-        .map_err(|error| unusable(path, error))?;
+    let resolver: Arc<dyn ResolvesServerCert> = Arc::new(SingleCertAndKey::from(certified));
     let requires_certificate = config.client_ca_file.is_some();
-    let builder = match &config.client_ca_file {
-        None => builder.with_no_client_auth(),
-        Some(ca) => {
-            builder.with_client_cert_verifier(clients::verifier(config, rules, ca, provider)?)
-        }
+    let verifier = match &config.client_ca_file {
+        None => WebPkiClientVerifier::no_client_auth(),
+        Some(ca) => clients::verifier(config, rules, ca, Arc::clone(&provider))?,
     };
-    let mut server = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
-    server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    if requires_certificate {
-        server.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
-        server.send_tls13_tickets = 0;
-    }
-    Ok(server)
+    Acceptor::new(provider, |provider| {
+        let mut server = ServerConfig::builder_with_provider(provider)
+            .with_protocol_versions(&versions(config))
+            .map_err(|error| unusable(path, error))?
+            .with_client_cert_verifier(Arc::clone(&verifier))
+            .with_cert_resolver(Arc::clone(&resolver));
+        server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        if requires_certificate {
+            server.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
+            server.send_tls13_tickets = 0;
+        }
+        Ok(server)
+    })
 }
 
 /// ring, with the chosen cipher suites. As in Go, a list that names no suite of TLS 1.3 leaves all
 /// of those in place: they are all good, and cannot be chosen there.
 fn provider(suites: &[u16]) -> CryptoProvider {
-    #[expect(deprecated, reason = "ring has no post-quantum algorithms")]
-    let mut provider = rustls::crypto::ring::default_provider();
+    let mut provider = Arc::unwrap_or_clone(base::tls::provider());
     if suites.is_empty() {
         return provider;
     }

@@ -175,7 +175,7 @@ fn client(ca: &CertificateDer<'static>, shown: Option<Shown>) -> ClientConfig {
 fn shake(tls: &Tls, client: ClientConfig) -> Result<Option<PeerCertificate>, Error> {
     let name = ServerName::try_from("localhost").expect("a name");
     let mut client = ClientConnection::new(Arc::new(client), name).expect("a client");
-    let mut server = ServerConnection::new(tls.current()).expect("a server");
+    let mut server = ServerConnection::new(tls.current().config(&[])).expect("a server");
     for _ in 0..10 {
         let mut wire = Vec::new();
         while client.wants_write() {
@@ -390,7 +390,7 @@ fn versions_and_suites_are_those_chosen() {
         let config = client(&bench.authority.der, None);
         shake(&tls, config.clone()).expect("some version fits");
         let mut client = ClientConnection::new(Arc::new(config), name).expect("a client");
-        let mut server = ServerConnection::new(tls.current()).expect("a server");
+        let mut server = ServerConnection::new(tls.current().config(&[])).expect("a server");
         let mut wire = Vec::new();
         client.write_tls(&mut wire).expect("memory takes everything");
         server.read_tls(&mut wire.as_slice()).expect("memory gives everything");

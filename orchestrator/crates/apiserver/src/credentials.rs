@@ -6,9 +6,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use base::tls::Acceptor;
 use rustls::client::ResolvesClientCert;
 use tokio::sync::watch;
-use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_rustls::TlsConnector;
 
 use super::identity::Authenticator;
 use super::{BadTls, Config, FrontProxy, Pem, tls};
@@ -23,7 +24,7 @@ pub struct Credentials(watch::Sender<Option<Arc<Loaded>>>);
 
 /// The credentials at one time.
 pub(crate) struct Loaded {
-    pub(crate) acceptor: TlsAcceptor,
+    pub(crate) acceptor: Acceptor,
     pub(crate) authenticator: Authenticator,
     /// Dials the kubelets of masters.
     pub(crate) kubelets: TlsConnector,

@@ -172,7 +172,7 @@ impl<H: Handler> ConnectionServer<H> {
         stream.peek(&mut first).await?;
         if !first[0].is_ascii_uppercase() {
             let acceptor = self.credentials.now().acceptor.clone();
-            return Box::pin(acceptor.accept(stream)).await.map(Box::new);
+            return acceptor.accept(stream).await.map(Box::new);
         }
         let why = "Client sent an HTTP request to an HTTPS server.";
         stream.write_all(format!("HTTP/1.0 400 Bad Request\r\n\r\n{why}\n").as_bytes()).await?;

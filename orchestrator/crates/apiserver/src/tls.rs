@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use base::tls::provider;
+use base::tls::{Acceptor, provider};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
-use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_rustls::TlsConnector;
 
 use super::identity::{Authenticator, BadAuthority};
 use pki::rotation::Rotated;
@@ -65,7 +65,7 @@ pub(crate) fn acceptor(
     identity: &Pem,
     rotated: &Rotated,
     authenticator: &Authenticator,
-) -> Result<TlsAcceptor, BadTls> {
+) -> Result<Acceptor, BadTls> {
     const WHAT: &str = "API server's certificate";
     let unfit = |error| BadTls::Unfit(WHAT, error);
     let certified = |chain, pem: &str| {
@@ -80,13 +80,17 @@ pub(crate) fn acceptor(
         Some((certificate, key)) => certified(certificates(certificate, WHAT)?, key)?,
         None => Arc::clone(&for_machines),
     };
-    let mut config = ServerConfig::builder_with_provider(provider())
-        .with_safe_default_protocol_versions()
-        .map_err(unfit)?
-        .with_client_cert_verifier(authenticator.handshake())
-        .with_cert_resolver(Arc::new(ServingCertificates { for_machines, for_others }));
-    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    Ok(TlsAcceptor::from(Arc::new(config)))
+    let resolver: Arc<dyn ResolvesServerCert> =
+        Arc::new(ServingCertificates { for_machines, for_others });
+    Acceptor::new(provider(), |provider| {
+        let mut config = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map_err(unfit)?
+            .with_client_cert_verifier(authenticator.handshake())
+            .with_cert_resolver(Arc::clone(&resolver));
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        Ok(config)
+    })
 }
 
 /// They differ while pods may know only a former CA, which the machines no longer trust.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use base::tls::Acceptor;
 use futures_util::FutureExt as _;
 use http::HeaderValue;
 use hyper::service::service_fn;
@@ -23,7 +24,6 @@ use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval_at, sleep, timeout};
-use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::table::Table;
@@ -75,7 +75,7 @@ pub(super) struct Client {
 pub(super) struct Server {
     runtime: Option<Runtime>,
     table: watch::Receiver<Table>,
-    acceptor: TlsAcceptor,
+    acceptor: Acceptor,
     listeners: BTreeMap<Scheme, DropGuard>,
 }
 
@@ -155,7 +155,7 @@ struct Listener {
     scheme: Scheme,
     port: u16,
     table: watch::Receiver<Table>,
-    acceptor: TlsAcceptor,
+    acceptor: Acceptor,
     closed: CancellationToken,
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::{fmt, io};
 
+use base::tls::Acceptor;
 use rustls::ServerConfig;
 use rustls::crypto::ring::Ticketer;
 use rustls::pki_types::pem::PemObject as _;
@@ -10,7 +11,6 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use tokio::sync::watch;
-use tokio_rustls::TlsAcceptor;
 
 use super::table::Table;
 
@@ -30,19 +30,22 @@ pub(super) fn certificate(chain: &str, key: &str) -> Result<Arc<CertifiedKey>, S
     pair.map(Arc::new).map_err(|error| error.to_string())
 }
 
-pub(super) fn acceptor(table: watch::Receiver<Table>) -> io::Result<TlsAcceptor> {
+pub(super) fn acceptor(table: watch::Receiver<Table>) -> io::Result<Acceptor> {
     let made = rcgen::generate_simple_self_signed(["ingress.local".to_owned()]);
     let made = made.map_err(io::Error::other)?;
     let default = certificate(&made.cert.pem(), &made.signing_key.serialize_pem());
     let resolver = Resolver { table, default: default.map_err(io::Error::other)? };
-    let mut config = ServerConfig::builder_with_provider(base::tls::provider())
-        .with_safe_default_protocol_versions()
-        .map_err(io::Error::other)?
-        .with_no_client_auth()
-        .with_cert_resolver(Arc::new(resolver));
-    config.alpn_protocols = ["h2", "http/1.1", "http/1.0"].map(Vec::from).into();
-    config.ticketer = Ticketer::new().map_err(io::Error::other)?;
-    Ok(Arc::new(config).into())
+    let resolver: Arc<dyn ResolvesServerCert> = Arc::new(resolver);
+    Acceptor::new(base::tls::provider(), |provider| -> Result<_, rustls::Error> {
+        let mut config = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()?
+            .with_no_client_auth()
+            .with_cert_resolver(Arc::clone(&resolver));
+        config.alpn_protocols = ["h2", "http/1.1", "http/1.0"].map(Vec::from).into();
+        config.ticketer = Ticketer::new()?;
+        Ok(config)
+    })
+    .map_err(io::Error::other)
 }
 
 struct Resolver {

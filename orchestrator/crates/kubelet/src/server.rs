@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::tls::Acceptor;
 use bytes::Bytes;
 use http::request::Parts;
 use http::{Request, Response, StatusCode};
@@ -27,7 +28,6 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::{RootCertStore, ServerConfig};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
-use tokio_rustls::TlsAcceptor;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
@@ -75,7 +75,7 @@ impl std::fmt::Debug for ServerTls {
 /// A [`ServerTls`], parsed.
 #[derive(Clone)]
 struct Security {
-    acceptor: TlsAcceptor,
+    acceptor: Acceptor,
     verifier: Arc<dyn ClientCertVerifier>,
 }
 
@@ -98,13 +98,14 @@ impl Security {
                 .allow_unauthenticated()
                 .build()
                 .map_err(|error| format!("the client CA: {error}"))?;
-        let config = ServerConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .map_err(|error| error.to_string())?
-            .with_client_cert_verifier(Arc::clone(&verifier))
-            .with_single_cert(chain, key)
-            .map_err(|error| format!("the kubelet's certificate: {error}"))?;
-        Ok(Self { acceptor: TlsAcceptor::from(Arc::new(config)), verifier })
+        let acceptor = Acceptor::new(provider, |provider| {
+            ServerConfig::builder_with_provider(provider)
+                .with_safe_default_protocol_versions()?
+                .with_client_cert_verifier(Arc::clone(&verifier))
+                .with_single_cert(chain.clone(), key.clone_key())
+        })
+        .map_err(|error| format!("the kubelet's certificate: {error}"))?;
+        Ok(Self { acceptor, verifier })
     }
 }
 

@@ -56,6 +56,7 @@ impl Client {
         // kube would repeat even a write that timed out, and for hours.
         config.default_retry = false;
         config.headers = vec![(USER_AGENT, HeaderValue::from_static(AGENT))];
+        base::tls::install_default();
         let kube = kube::Client::try_from(config.clone())
             .map_err(|error| Error::Other(format!("context {context:?}: {error}")))?;
         let config = Arc::new(config);

@@ -1,17 +1,24 @@
 //! The cryptography behind every TLS connection.
 
+mod acceptor;
 pub mod bundle;
 pub mod unverified;
 pub mod clock;
 
 use std::sync::Arc;
 
+use rustls::NamedGroup;
 use rustls::crypto::CryptoProvider;
+
+pub use acceptor::Acceptor;
 
 /// ring, the only provider in this program.
 #[expect(deprecated, reason = "ring has no post-quantum key exchange; aws-lc is slow to build")]
 pub fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    let mut provider = rustls::crypto::ring::default_provider();
+    // A client sends a key share for the first group, and P-384 is by far the slowest.
+    provider.kx_groups.sort_by_key(|group| group.name() == NamedGroup::secp384r1);
+    Arc::new(provider)
 }
 
 /// Makes [`provider`] the process's default, unless it has one. reqwest takes no other.

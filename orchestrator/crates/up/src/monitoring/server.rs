@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use base::tls::Acceptor;
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::request::Parts;
@@ -22,7 +23,6 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
-use tokio_rustls::TlsAcceptor;
 use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 
@@ -45,7 +45,7 @@ const TEXT: &str = "text/plain; charset=utf-8";
 #[derive(Clone)]
 pub(super) struct Security {
     dir: std::path::PathBuf,
-    acceptor: watch::Sender<TlsAcceptor>,
+    acceptor: watch::Sender<Acceptor>,
     token_keys: SigningKeys,
 }
 
@@ -60,23 +60,24 @@ impl Security {
                 "--expose-metrics: cannot read {path} (the API server makes it in its data directory)"
             )
         };
-        let chain = CertificateDer::pem_file_iter(&certificate)
+        let chain: Vec<_> = CertificateDer::pem_file_iter(&certificate)
             .and_then(Iterator::collect)
             .with_context(|| missing(&certificate))?;
         let key = PrivateKeyDer::from_pem_file(&key).with_context(|| missing(&key))?;
-        let provider = base::tls::provider();
-        let config = ServerConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()?
-            .with_no_client_auth()
-            .with_single_cert(chain, key)?;
+        let acceptor = Acceptor::new(base::tls::provider(), |provider| {
+            ServerConfig::builder_with_provider(provider)
+                .with_safe_default_protocol_versions()?
+                .with_no_client_auth()
+                .with_single_cert(chain.clone(), key.clone_key())
+        })?;
         Ok(Self {
             dir: pki.to_owned(),
-            acceptor: watch::Sender::new(Arc::new(config).into()),
+            acceptor: watch::Sender::new(acceptor),
             token_keys: pki::token_keys(pki)?,
         })
     }
 
-    fn acceptor(&self) -> TlsAcceptor {
+    fn acceptor(&self) -> Acceptor {
         self.acceptor.borrow().clone()
     }
 
