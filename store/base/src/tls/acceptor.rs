@@ -1,8 +1,8 @@
 //! The server's side of a handshake, with the key exchange that the client expects.
 //!
-//! rustls chooses P-384 whenever both sides have it. But clients send a key share for X25519 or
-//! P-256, so that costs a second round trip, and milliseconds of CPU on either side. P-384 is
-//! therefore offered only to a client that has nothing else.
+//! rustls chooses P-384 whenever both sides have it. But most clients send a key share for X25519
+//! or P-256, so that costs a second round trip, and milliseconds of CPU on either side. P-384 is
+//! therefore offered only to a client that prefers it.
 
 use std::io;
 use std::sync::Arc;
@@ -33,9 +33,10 @@ impl Acceptor {
         Ok(Self { usual_groups: build(usual.into())?.into(), all_groups: build(provider)?.into() })
     }
 
-    /// The configuration for a client that supports these groups.
+    /// The configuration for a client that supports these groups, the preferred one first.
     pub fn config(&self, groups: &[NamedGroup]) -> Arc<ServerConfig> {
-        let is_usual = groups.iter().any(|group| USUAL_GROUPS.contains(group));
+        let mut before_p384 = groups.iter().take_while(|group| **group != NamedGroup::secp384r1);
+        let is_usual = before_p384.any(|group| USUAL_GROUPS.contains(group));
         Arc::clone(if is_usual { &self.usual_groups } else { &self.all_groups })
     }
 
@@ -74,9 +75,17 @@ mod tests {
                 .with_single_cert(vec![made.cert.der().clone()], key)
         })
         .expect("they fit");
-        for groups in [&[X25519, secp256r1, secp384r1][..], &[secp256r1, secp384r1], &[secp384r1]] {
+        for groups in [
+            &[X25519, secp256r1, secp384r1][..],
+            &[secp256r1, secp384r1],
+            &[secp384r1, secp256r1, X25519],
+            &[secp384r1],
+        ] {
             let mut provider = Arc::unwrap_or_clone(provider());
             provider.kx_groups.retain(|group| groups.contains(&group.name()));
+            if groups[0] == secp384r1 {
+                provider.kx_groups.reverse();
+            }
             let mut roots = RootCertStore::empty();
             roots.add(made.cert.der().clone()).expect("a root");
             let client = ClientConfig::builder_with_provider(provider.into())
