@@ -4,6 +4,7 @@
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use libcontainer::container::builder::ContainerBuilder;
@@ -16,9 +17,10 @@ use serde_json::Value;
 
 use super::console::ConsoleSocket;
 use super::executor::PodExecutor;
-use super::helper::{Helper, builder, chain};
-use super::protocol::{ExecRequest, StartRequest};
-use super::{cgroups, devices, home, mounts, workdir};
+use super::failure::describe;
+use super::helper::{Helper, builder};
+use super::protocol::{ExecRequest, StartRequest, WindowSize};
+use super::{binds, cgroups, console, devices, home, mounts};
 
 /// A program being started: the shim's ends of its streams, and the helper that reports the
 /// outcome.
@@ -91,12 +93,12 @@ fn mount_root(bundle: &Path, request: &StartRequest) -> io::Result<()> {
     })
 }
 
-/// Completes the spec for the mounted root, makes its working directory, and writes it.
+/// Completes the spec for the mounted root, and writes libcontainer's part of it.
 fn write_spec(pod: &Path, bundle: &Path, request: &StartRequest) -> io::Result<Value> {
     let (root, mut spec) = (bundle.join("rootfs"), request.spec.clone());
+    devices::clear_mount_point(&root)?;
     mounts::resolve(bundle, &root, &mut spec)?;
     mounts::make_nested_points(pod, &spec);
-    workdir::make(&root, &spec)?;
     let readonly = spec.pointer("/root/readonly").and_then(Value::as_bool);
     spec["root"] = serde_json::json!({
         "path": root,
@@ -104,23 +106,26 @@ fn write_spec(pod: &Path, bundle: &Path, request: &StartRequest) -> io::Result<V
     });
     home::preset(&mut spec["process"]);
     if request.host_devices {
-        spec["linux"]["devices"] = devices::of(Path::new("/dev")).into();
+        devices::add_of_node(&mut spec);
     }
-    std::fs::write(bundle.join("config.json"), serde_json::to_vec(&spec)?)?;
+    let mut config = spec.clone();
+    binds::move_to_hook(bundle, &mut config)?;
+    // The executor makes the terminal.
+    config["process"]["terminal"] = false.into();
+    std::fs::write(bundle.join("config.json"), serde_json::to_vec(&config)?)?;
     Ok(spec)
 }
 
-/// The program's ends of its streams, as libcontainer takes them.
+/// The program's ends of its streams.
 enum ChildIo {
     Pipes([OwnedFd; 3]),
-    Terminal(PathBuf),
+    Terminal(UnixStream, Option<WindowSize>),
 }
 
-fn streams(pod: &Path, name: &str, process: &Value) -> io::Result<(Io, ChildIo)> {
+fn streams(process: &Value, size: Option<WindowSize>) -> io::Result<(Io, ChildIo)> {
     if process["terminal"] == true {
-        let socket = ConsoleSocket::open(pod, name)?;
-        let path = socket.path.clone();
-        return Ok((Io::Terminal(socket), ChildIo::Terminal(path)));
+        let (ours, theirs) = ConsoleSocket::open()?;
+        return Ok((Io::Terminal(ours), ChildIo::Terminal(theirs, size)));
     }
     // Pipes for all three, because libcontainer reopens /dev/null read-only.
     let (theirs_in, stdin) = pipe2(OFlag::O_CLOEXEC)?;
@@ -136,12 +141,15 @@ fn streams(pod: &Path, name: &str, process: &Value) -> io::Result<(Io, ChildIo)>
     Ok((Io::Pipes { stdin, stdout, stderr }, ChildIo::Pipes(theirs)))
 }
 
-fn connect(builder: ContainerBuilder, theirs: ChildIo) -> ContainerBuilder {
+fn connect(id: &str, executor: PodExecutor, theirs: ChildIo) -> ContainerBuilder {
     match theirs {
         ChildIo::Pipes([stdin, stdout, stderr]) => {
+            let builder = builder(id).with_executor(executor);
             builder.with_stdin(stdin).with_stdout(stdout).with_stderr(stderr)
         }
-        ChildIo::Terminal(socket) => builder.with_console_socket(Some(socket)),
+        ChildIo::Terminal(socket, size) => {
+            builder(id).with_executor(executor.with_terminal(socket, size))
+        }
     }
 }
 
@@ -151,25 +159,24 @@ fn start_init(
     request: &StartRequest,
     spec: &Value,
 ) -> io::Result<Launched> {
-    let (io, theirs) = streams(pod, &request.id, &request.spec["process"])?;
+    let (io, theirs) = streams(&spec["process"], None)?;
     let helper = Helper::start(|| {
         cgroupfs::enter_systemd_hierarchy(&request.cgroup);
         let runtime = pod.join("runtime");
         std::fs::create_dir_all(&runtime).map_err(|error| error.to_string())?;
-        let executor = PodExecutor::new(&request.spec, request.seccomp.as_deref(), None)?;
-        let (mut container, _) = connect(builder(&request.id).with_executor(executor), theirs)
+        let executor = PodExecutor::new(&request.spec, request.seccomp.as_deref())?;
+        let (mut container, _) = connect(&request.id, executor, theirs)
             .validate_id()
             .and_then(|builder| builder.with_root_path(&runtime))
             .and_then(|builder| {
                 let init = builder.as_init(bundle).with_systemd(false);
                 init.with_detach(true).as_sibling(true).build()
             })
-            .map_err(|error| chain(&error))?;
+            .map_err(|error| binds::hook_error(bundle).unwrap_or_else(|| describe(&error)))?;
         let pid = container.pid().ok_or("libcontainer names no process")?.as_raw();
         cgroupfs::keep_from_swap(&request.cgroup);
-        let started = cgroups::protect(spec, pid)
-            .map_err(|error| format!("cannot make the cgroups read-only: {error}"))
-            .and_then(|()| container.start().map_err(|error| chain(&error)));
+        let started = finish_mounts(spec, pid)
+            .and_then(|()| container.start().map_err(|error| describe(&error)));
         if let Err(error) = started {
             let _ = nix::sys::signal::kill(Pid::from_raw(pid), Signal::SIGKILL);
             return Err(error);
@@ -179,12 +186,22 @@ fn start_init(
     Ok(Launched { io, helper })
 }
 
+/// The mounts that follow libcontainer's, while the first process `pid` waits for its start.
+fn finish_mounts(spec: &Value, pid: i32) -> Result<(), String> {
+    if spec["process"]["terminal"] == true {
+        console::mount(pid).map_err(|error| format!("cannot mount /dev/console: {error}"))?;
+    }
+    cgroups::protect(spec, pid)
+        .map_err(|error| format!("cannot make the cgroups read-only: {error}"))
+}
+
 /// Launches one more program in a running container, as its own program was. `name` is for this
-/// exec alone.
+/// exec alone, and `init` is the container's first process.
 pub(super) fn exec(
     pod: &Path,
     name: &str,
     container: &StartRequest,
+    init: i32,
     request: &ExecRequest,
 ) -> io::Result<Launched> {
     let mut process = container.spec["process"].clone();
@@ -197,21 +214,23 @@ pub(super) fn exec(
     {
         environment.push("TERM=xterm".into());
     }
-    let (io, theirs) = streams(pod, name, &process)?;
+    let (io, theirs) = streams(&process, request.size)?;
+    // The executor makes the terminal.
+    process["terminal"] = false.into();
     let helper = Helper::start(|| {
         cgroupfs::enter_systemd_hierarchy(&container.cgroup);
         let file = pod.join(format!("{name}.json"));
         std::fs::write(&file, process.to_string()).map_err(|error| error.to_string())?;
-        let executor =
-            PodExecutor::new(&container.spec, container.seccomp.as_deref(), request.size)?;
-        let started = connect(builder(&container.id).with_executor(executor), theirs)
+        let executor = PodExecutor::new(&container.spec, container.seccomp.as_deref())?;
+        let started = connect(&container.id, executor, theirs)
             .with_root_path(pod.join("runtime"))
             .and_then(|builder| {
                 let tenant = builder.as_tenant().with_process(Some(file.clone()));
+                let tenant = tenant.with_sub_cgroup(cgroups::nested(&container.cgroup, init));
                 tenant.with_detach(true).as_sibling(true).build()
             });
         let _ = std::fs::remove_file(&file);
-        started.map(|(pid, _)| pid.as_raw()).map_err(|error| chain(&error))
+        started.map(|(pid, _)| pid.as_raw()).map_err(|error| describe(&error))
     })?;
     Ok(Launched { io, helper })
 }

@@ -1,6 +1,7 @@
-//! The node's devices, for privileged containers.
+//! A container's own `/dev`, which has the node's devices if the container is privileged.
 
 use std::fs::FileType;
+use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;
 
@@ -13,8 +14,29 @@ const IN_EVERY_CONTAINER: [&str; 12] = [
     "zero",
 ];
 
+/// Removes a link or file that the image at `root` has in place of `/dev`. libcontainer would
+/// follow a link out of the root, and make and delete files of the node.
+pub(super) fn clear_mount_point(root: &Path) -> io::Result<()> {
+    let dev = root.join("dev");
+    match dev.symlink_metadata() {
+        Ok(found) if !found.is_dir() => std::fs::remove_file(dev),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Adds the node's devices to `spec`. A device that it has at the same path stays.
+pub(super) fn add_of_node(spec: &mut Value) {
+    let listed = &mut spec["linux"]["devices"];
+    let own = listed.as_array_mut().map(std::mem::take).unwrap_or_default();
+    let mut all = of(Path::new("/dev"));
+    all.retain(|device| own.iter().all(|known| known["path"] != device["path"]));
+    all.extend(own);
+    *listed = all.into();
+}
+
 /// Every device below `directory`, in the format of the OCI runtime spec.
-pub(super) fn of(directory: &Path) -> Vec<Value> {
+fn of(directory: &Path) -> Vec<Value> {
     let mut found = Vec::new();
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     for entry in entries.filter(|entry| !excluded(&entry.file_name().to_string_lossy())) {

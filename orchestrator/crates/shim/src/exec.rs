@@ -42,7 +42,8 @@ impl Shim {
         self.check_running(&request.id)?;
         let Some(live) = self.live.get(&request.id) else { return Ok(()) };
         let name = format!("exec-{client}");
-        let launched = container::exec(&self.pod, &name, &live.request, request)?;
+        let init = self.state.containers[&request.id].pid;
+        let launched = container::exec(&self.pod, &name, &live.request, init, request)?;
         let exec = Exec {
             cgroup: live.request.cgroup.clone(),
             io: Some(launched.io),

@@ -1,5 +1,5 @@
-//! The last steps before a container's program is executed: find it, load the seccomp filter, drop
-//! privileges.
+//! The last steps before a container's program is executed: find it, make its terminal, load the
+//! seccomp filter, drop privileges.
 //!
 //! libcontainer calls this inside the container, as the container's user. Loading a system call
 //! filter needs `CAP_SYS_ADMIN` unless privileges can never be gained again. A container whose spec
@@ -11,7 +11,9 @@ use std::collections::{HashMap, HashSet};
 use std::convert::Infallible;
 use std::ffi::CString;
 use std::io::Write as _;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 
 use libcontainer::capabilities::drop_privileges;
 use libcontainer::oci_spec::runtime::{
@@ -39,20 +41,18 @@ const NOT_EXECUTED: i32 = 255;
 #[derive(Clone)]
 pub(super) struct PodExecutor {
     sandbox: Option<(Filter, LinuxCapabilities)>,
-    size: Option<WindowSize>,
+    /// Where to send the terminal, if the program has one, and its size.
+    terminal: Option<(Rc<UnixStream>, Option<WindowSize>)>,
     has_home: bool,
 }
 
 impl PodExecutor {
     /// `wanted` are the capabilities to keep once the filter is loaded; `None` loads no filter.
-    /// `size` is for the terminal, if there is one.
-    pub(super) fn new(
-        spec: &Value,
-        wanted: Option<&[String]>,
-        size: Option<WindowSize>,
-    ) -> Result<Self, String> {
+    pub(super) fn new(spec: &Value, wanted: Option<&[String]>) -> Result<Self, String> {
         let has_home = home::is_set(&spec["process"]);
-        let Some(wanted) = wanted else { return Ok(Self { sandbox: None, size, has_home }) };
+        let Some(wanted) = wanted else {
+            return Ok(Self { sandbox: None, terminal: None, has_home });
+        };
         let mut set = HashSet::new();
         for name in wanted {
             let capability: Capability = serde_json::from_value(name.as_str().into())
@@ -67,15 +67,19 @@ impl PodExecutor {
             .ambient(HashSet::new())
             .build()
             .map_err(|error| error.to_string())?;
-        Ok(Self { sandbox: Some((Filter::new(spec, wanted)?, capabilities)), size, has_home })
+        Ok(Self {
+            sandbox: Some((Filter::new(spec, wanted)?, capabilities)),
+            terminal: None,
+            has_home,
+        })
+    }
+
+    pub(super) fn with_terminal(self, socket: UnixStream, size: Option<WindowSize>) -> Self {
+        Self { terminal: Some((Rc::new(socket), size)), ..self }
     }
 
     /// Returns only with the reason why the program does not run.
     fn run(&self, spec: &Spec) -> Result<Infallible, String> {
-        if let Some(size) = self.size {
-            // A program that reads the size at once must not read 0 by 0.
-            let _ = console::resize(&std::io::stdin(), size);
-        }
         let (program, arguments) = command(spec)?;
         if let Some((filter, capabilities)) = &self.sandbox {
             filter.load().map_err(|error| format!("cannot load the seccomp filter: {error}"))?;
@@ -102,8 +106,12 @@ impl Executor for PodExecutor {
         exit_now(NOT_EXECUTED)
     }
 
+    /// Also makes the terminal, which must be there before the start is reported.
     fn validate(&self, spec: &Spec) -> Result<(), ExecutorValidationError> {
-        command(spec).map(drop).map_err(ExecutorValidationError::ArgValidationError)
+        let failed = ExecutorValidationError::ArgValidationError;
+        command(spec).map_err(failed)?;
+        let Some((socket, size)) = &self.terminal else { return Ok(()) };
+        console::create(socket, *size).map_err(|error| failed(format!("open /dev/ptmx: {error}")))
     }
 
     fn setup_envs(&self, mut envs: HashMap<String, String>) -> Result<(), ExecutorSetEnvsError> {
@@ -164,7 +172,7 @@ mod tests {
 
     #[test]
     fn an_unknown_capability_is_named() {
-        let refused = PodExecutor::new(&Value::Null, Some(&["CAP_FLY".to_owned()]), None);
+        let refused = PodExecutor::new(&Value::Null, Some(&["CAP_FLY".to_owned()]));
         assert!(refused.is_err_and(|error| error.contains("CAP_FLY")));
     }
 

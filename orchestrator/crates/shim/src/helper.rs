@@ -107,19 +107,3 @@ fn reset_signals() -> nix::Result<()> {
     }
     nix::sys::signal::sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None)
 }
-
-/// An error and its causes in one line; parts that repeat their cause are left out. An executor's
-/// error about the program is returned without its wrappers.
-pub(super) fn chain(error: &dyn std::error::Error) -> String {
-    let mut parts = vec![error.to_string()];
-    let mut cause = error.source();
-    while let Some(inner) = cause {
-        let text = inner.to_string();
-        if parts.last().is_none_or(|last| !last.contains(&text)) {
-            parts.push(text);
-        }
-        cause = inner.source();
-    }
-    let text = parts.join(": ");
-    text.rfind("exec: \"").map_or_else(|| text.clone(), |program| text[program..].to_owned())
-}

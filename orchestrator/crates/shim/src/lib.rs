@@ -20,6 +20,7 @@
 //! reports state; `state.json` keeps the last state for a later kubelet.
 
 mod attach;
+mod binds;
 mod cgroups;
 mod client;
 mod console;
@@ -28,10 +29,12 @@ mod descriptors;
 mod devices;
 mod exec;
 mod executor;
+mod failure;
 mod helper;
 mod home;
 mod live;
 mod log;
+mod mount_point;
 mod mounts;
 mod pause;
 mod process;
@@ -40,7 +43,6 @@ mod sandbox;
 mod seccomp;
 mod server;
 mod session;
-mod workdir;
 
 pub use client::{Shim, ShimError, Watch};
 pub use log::files as log_files;

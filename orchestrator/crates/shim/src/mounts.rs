@@ -2,16 +2,13 @@
 //!
 //! A mount point may lie behind a link of the image: `/var/run` usually leads to `/run`. A mount
 //! hides all earlier ones below it, so mounts are ordered by the paths behind the links.
-//!
-//! Some links lead nowhere yet, such as `/etc/resolv.conf` to a file below `/run`. runc makes what
-//! they lead to and libcontainer fails, so it is given the resolved paths.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use super::workdir;
+use super::mount_point::Root;
 
 /// A mount may hide a link on the way to another, which then moves. Longer chains are refused.
 const ROUNDS_MAX: usize = 8;
@@ -31,7 +28,7 @@ pub(super) fn resolve(bundle: &Path, root: &Path, spec: &mut Value) -> io::Resul
         mounts.sort_by_cached_key(|mount| {
             let depth = path(mount, "destination").components().count();
             let is_of_pod = !path(mount, "source").starts_with(bundle);
-            (mount["type"] == "bind").then_some((depth, is_of_pod))
+            is_bind(mount).then_some((depth, is_of_pod))
         });
     }
     let directory = follow(root, path(&spec["process"], "cwd"), &places, None)?;
@@ -40,14 +37,15 @@ pub(super) fn resolve(bundle: &Path, root: &Path, spec: &mut Value) -> io::Resul
 }
 
 /// A volume of the image that a later one of the pod covers stays covered: the pod's volume may
-/// hold data at that place.
+/// hold data at that place. One at `/dev` would hide the devices.
 fn drop_covered_image_volumes(bundle: &Path, mounts: &mut Vec<Value>) {
     let is_of_image = |mount: &Value| path(mount, "source").starts_with(bundle);
     for nth in (0..mounts.len()).rev() {
         let place = path(&mounts[nth], "destination");
         let covers =
             |later: &Value| !is_of_image(later) && place.starts_with(path(later, "destination"));
-        if is_of_image(&mounts[nth]) && mounts[nth + 1..].iter().any(covers) {
+        let is_covered = place == Path::new("/dev") || mounts[nth + 1..].iter().any(covers);
+        if is_of_image(&mounts[nth]) && is_covered {
             mounts.remove(nth);
         }
     }
@@ -59,7 +57,7 @@ fn destinations(root: &Path, mounts: &[Value]) -> io::Result<Vec<PathBuf>> {
     let mut places: Vec<PathBuf> = mounts.iter().map(|mount| given(mount).to_owned()).collect();
     for _ in 0..ROUNDS_MAX {
         let before = places.clone();
-        for (nth, mount) in mounts.iter().enumerate().filter(|(_, mount)| mount["type"] == "bind") {
+        for (nth, mount) in mounts.iter().enumerate().filter(|(_, mount)| is_bind(mount)) {
             places[nth] = follow(root, given(mount), &places, Some(nth))?;
         }
         if places == before {
@@ -80,7 +78,7 @@ fn follow(
         let target = std::fs::read_link(root.join(at)).ok()?;
         let folder = Path::new("/").join(at.parent()?);
         let mut others = places.iter().enumerate().filter(|(nth, _)| Some(*nth) != own);
-        // The links of a volume may change at any time, and are left to libcontainer.
+        // The links of a volume may change at any time, and are followed when it is mounted.
         others.all(|(_, place)| !folder.starts_with(place)).then_some(target)
     };
     let found = rootfs::follow_links(given, link)
@@ -89,7 +87,7 @@ fn follow(
 }
 
 /// Makes the mount points that lie in ConfigMap, Secret and projected volumes, which are read-only
-/// for libcontainer. The kubelet makes only those that it sees without the image's links.
+/// in the container. The kubelet makes only those that it sees without the image's links.
 pub(super) fn make_nested_points(pod: &Path, spec: &Value) {
     let mounts = spec["mounts"].as_array().map_or(&[][..], Vec::as_slice);
     for (nth, mount) in mounts.iter().enumerate() {
@@ -104,21 +102,29 @@ pub(super) fn make_nested_points(pod: &Path, spec: &Value) {
             && path(mount, "source").is_dir()
         {
             // If this fails, so does the mount.
-            let _ = workdir::make_below(volume, rest);
+            let _ = Root::new(volume).and_then(|volume| volume.make_directory(rest));
         }
     }
 }
 
 pub(super) fn is_read_only(mount: &Value) -> bool {
-    let mut options = mount["options"].as_array().into_iter().flatten();
-    options.any(|option| option == "ro" || option == "rro")
+    options(mount).any(|option| option == "ro" || option == "rro")
 }
 
-fn path<'a>(object: &'a Value, field: &str) -> &'a Path {
+/// As libcontainer decides it.
+pub(super) fn is_bind(mount: &Value) -> bool {
+    mount["type"] == "bind" || options(mount).any(|option| option == "bind" || option == "rbind")
+}
+
+pub(super) fn options(mount: &Value) -> impl Iterator<Item = &str> {
+    mount["options"].as_array().into_iter().flatten().filter_map(Value::as_str)
+}
+
+pub(super) fn path<'a>(object: &'a Value, field: &str) -> &'a Path {
     Path::new(object[field].as_str().unwrap_or("/"))
 }
 
-/// JSON holds only text; any other path is left to libcontainer.
+/// JSON holds only text; any other path is resolved when it is mounted.
 fn set_path(field: &mut Value, path: &Path) {
     if let Some(text) = path.to_str() {
         *field = text.into();

@@ -28,7 +28,7 @@ use super::process::{self, Exit};
 use super::protocol::{
     ContainerPhase, ContainerState, Request, Response, Sandbox, StartRequest, State,
 };
-use super::{SANDBOX_FILE, SOCKET_FILE, STATE_FILE, sandbox};
+use super::{SANDBOX_FILE, SOCKET_FILE, STATE_FILE, binds, sandbox};
 
 /// Clients beyond this many at once are refused.
 const CLIENTS_MAX: usize = 64;
@@ -36,6 +36,7 @@ const CLIENTS_MAX: usize = 64;
 /// Runs the shim for the pod directory named in `args`. No thread may exist when this is called.
 pub fn main(args: Vec<OsString>) -> ExitCode {
     let outcome = match <[OsString; 1]>::try_from(args) {
+        Ok([argument]) if argument == binds::HOOK_ARGUMENT => binds::run_hook(),
         Ok([directory]) => run(PathBuf::from(directory)),
         Err(_) => Err(io::Error::other("usage: orchestrator shim PODDIR (the kubelet starts it)")),
     };
