@@ -115,19 +115,13 @@ impl Taps {
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
-
-    /// The number of attached clients.
-    pub(super) fn clients(&self) -> usize {
-        let mut clients: Vec<u64> = self.0.iter().map(|tap| tap.client).collect();
-        clients.dedup();
-        clients.len()
-    }
 }
 
 impl Shim {
     /// Connects a client to a container's streams: `wanted` are input, output and errors.
     pub(super) fn attach(&mut self, client: u64, id: &str, wanted: [bool; 3]) -> io::Result<()> {
         self.check_running(id)?;
+        self.admit_session(client)?;
         let Some(live) = self.live.get_mut(id) else { return Ok(()) };
         let [stdin, stdout, stderr] = wanted;
         let mut files: Vec<(Stream, OwnedFd)> = Vec::new();

@@ -1,14 +1,15 @@
 //! Programs that clients run in a container beside its own.
 //!
-//! The client gets the far ends of the program's streams, so no data passes through the shim. A
-//! program lives as long as its client's connection: when that ends first, the program is killed
-//! with all that it started.
+//! The client gets the far ends of the program's streams, so no data passes through the shim.
+//!
+//! If the connection ends before the program, a probe or hook is killed with all that it started.
+//! A user's program gets SIGHUP, as from a terminal, so jobs under `nohup` or `setsid` run on.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::{Duration, Instant};
 
-use nix::sys::signal::{Signal, kill};
+use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 
 use super::container::{self, Io};
@@ -18,8 +19,8 @@ use super::process::Exit;
 use super::protocol::{ContainerPhase, ExecRequest, NOT_RUNNING, Response, Stream};
 use super::server::Shim;
 
-/// More sessions than this at once are refused: the kubelet's own requests need connections too.
-const SESSIONS_MAX: usize = 32;
+/// More exec and attach sessions than this at once are refused. Probes and hooks do not count.
+pub(super) const SESSIONS_MAX: usize = 1024;
 /// Processes that keep forking through this many rounds of kills are left until the container ends.
 const KILL_ROUNDS: usize = 64;
 
@@ -32,14 +33,24 @@ pub(super) struct Exec {
     pub(super) helper: Option<Helper>,
     /// The program's process, once it runs.
     pid: i32,
+    /// A user's program, not a probe or hook.
+    streaming: bool,
     /// Its client is gone.
     abandoned: bool,
 }
 
 impl Shim {
     /// Launches a program for a client; its streams follow when the helper reports.
-    pub(super) fn exec(&mut self, client: u64, request: &ExecRequest) -> io::Result<()> {
+    pub(super) fn exec(
+        &mut self,
+        client: u64,
+        request: &ExecRequest,
+        streaming: bool,
+    ) -> io::Result<()> {
         self.check_running(&request.id)?;
+        if streaming {
+            self.admit_session(client)?;
+        }
         let Some(live) = self.live.get(&request.id) else { return Ok(()) };
         let name = format!("exec-{client}");
         let init = self.state.containers[&request.id].pid;
@@ -49,6 +60,7 @@ impl Shim {
             io: Some(launched.io),
             helper: Some(launched.helper),
             pid: 0,
+            streaming,
             abandoned: false,
         };
         self.execs.insert(client, exec);
@@ -65,18 +77,23 @@ impl Shim {
         }
     }
 
-    /// Fails unless the container runs and the pod is below its session limit.
+    /// Fails unless the container runs.
     pub(super) fn check_running(&self, id: &str) -> io::Result<()> {
         match self.state.containers.get(id) {
-            None => return Err(io::Error::other(format!("container not found ({id:?})"))),
-            Some(container) if container.phase != ContainerPhase::Running => {
-                return Err(io::Error::other(NOT_RUNNING));
-            }
-            Some(_) => {}
+            None => Err(io::Error::other(format!("container not found ({id:?})"))),
+            Some(container) if container.phase == ContainerPhase::Running => Ok(()),
+            Some(_) => Err(io::Error::other(NOT_RUNNING)),
         }
-        if self.execs.len() + self.taps.clients() >= SESSIONS_MAX {
+    }
+
+    /// Counts a client as a session until it disconnects. Fails at the pod's limit.
+    pub(super) fn admit_session(&mut self, client: u64) -> io::Result<()> {
+        if self.clients.iter().filter(|known| known.streams).count() >= SESSIONS_MAX {
             let message = format!("{SESSIONS_MAX} sessions are open in this pod already");
             return Err(io::Error::other(message));
+        }
+        if let Some(known) = self.clients.iter_mut().find(|known| known.id == client) {
+            known.streams = true;
         }
         Ok(())
     }
@@ -89,15 +106,15 @@ impl Shim {
         match report {
             Report::Running(pid) => {
                 exec.pid = pid;
-                if exec.abandoned {
-                    kill_session(&exec.cgroup, pid);
-                }
+                let abandoned = exec.abandoned;
                 match io.map(client_ends).transpose() {
                     Ok(files) => self.send_streams(client, files.unwrap_or_default()),
                     Err(error) => self.send(client, &Response::error(&error)),
                 }
                 if let Some(exit) = self.early.remove(&pid) {
                     self.exec_ended(pid, exit);
+                } else if abandoned {
+                    self.abandon(client);
                 }
             }
             Report::Failed(message) => {
@@ -117,15 +134,20 @@ impl Shim {
         true
     }
 
-    /// Handles a client's disconnect: drops its taps and kills its program.
+    /// Handles a client's disconnect: drops its taps and ends its program.
     pub(super) fn abandon(&mut self, client: u64) {
         self.taps.remove_client(client);
-        if let Some(exec) = self.execs.get_mut(&client) {
+        let Some(exec) = self.execs.get_mut(&client) else { return };
+        if exec.pid == 0 {
             exec.abandoned = true;
-            if exec.pid > 0 {
-                kill_session(&exec.cgroup, exec.pid);
-            }
+            return;
         }
+        if exec.streaming {
+            hang_up(exec.pid);
+        } else {
+            kill_session(&exec.cgroup, exec.pid);
+        }
+        self.execs.remove(&client);
     }
 }
 
@@ -137,6 +159,14 @@ fn client_ends(io: Io) -> io::Result<Vec<(Stream, std::os::fd::OwnedFd)>> {
         }
         Io::Terminal(socket) => vec![(Stream::Terminal, nonblocking(socket.take()?)?.into())],
     })
+}
+
+/// Sends SIGHUP to the process group of `leader`. A shell passes it on to the jobs that it owns.
+fn hang_up(leader: i32) {
+    // A stopped process handles no signal.
+    for signal in [Signal::SIGHUP, Signal::SIGCONT] {
+        let _ = killpg(Pid::from_raw(leader), signal);
+    }
 }
 
 /// Kills the session that `leader` opened and all that descends from it within the cgroup.

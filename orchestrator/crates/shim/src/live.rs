@@ -50,6 +50,8 @@ pub(super) struct Client {
     pub(super) stream: UnixStream,
     pub(super) input: Vec<u8>,
     pub(super) watches: bool,
+    /// It is a user's exec or attach session.
+    pub(super) streams: bool,
     pub(super) gone: bool,
 }
 

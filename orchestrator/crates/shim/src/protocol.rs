@@ -77,8 +77,16 @@ pub(super) enum Request {
     /// End, unless a container runs.
     Shutdown,
     /// Run one more program in a running container. Answered by its streams once it runs, and by its
-    /// exit code. It is killed when the connection ends before it.
-    Exec(ExecRequest),
+    /// exit code. It is killed when the connection ends before it, unless it is `streaming`.
+    Exec {
+        /// The program.
+        #[serde(flatten)]
+        request: ExecRequest,
+        /// A user's session, not a probe or hook: it counts towards the pod's limit, and gets
+        /// SIGHUP when the connection ends. Older shims ignore this.
+        #[serde(default)]
+        streaming: bool,
+    },
     /// Follow a running container's own streams, answered by them.
     Attach {
         /// The container.

@@ -20,7 +20,7 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 
 use super::attach::Taps;
 use super::container::{self, Io};
-use super::exec::Exec;
+use super::exec::{Exec, SESSIONS_MAX};
 use super::helper::{Helper, Report};
 use super::live::{Client, Input, Live, Output};
 use super::log::LogFile;
@@ -30,8 +30,9 @@ use super::protocol::{
 };
 use super::{SANDBOX_FILE, SOCKET_FILE, STATE_FILE, binds, sandbox};
 
-/// Clients beyond this many at once are refused.
-const CLIENTS_MAX: usize = 64;
+/// Clients beyond this many at once are refused. Sessions leave room for probes, hooks and the
+/// kubelet's other requests.
+const CLIENTS_MAX: usize = SESSIONS_MAX + 256;
 
 /// Runs the shim for the pod directory named in `args`. No thread may exist when this is called.
 pub fn main(args: Vec<OsString>) -> ExitCode {
@@ -234,6 +235,7 @@ impl Shim {
                 stream,
                 input: Vec::new(),
                 watches: false,
+                streams: false,
                 gone: false,
             });
         }
@@ -255,7 +257,7 @@ impl Shim {
                 Ok(()) => return,
                 Err(error) => Response::error(&error),
             },
-            Request::Exec(request) => match self.exec(client, &request) {
+            Request::Exec { request, streaming } => match self.exec(client, &request, streaming) {
                 Ok(()) => return,
                 Err(error) => Response::error(&error),
             },

@@ -29,8 +29,8 @@ pub struct Output {
     pub text: Vec<u8>,
 }
 
-/// Connected streams. A program started by [`Shim::open_exec`] is killed when this is dropped before
-/// it ended.
+/// Connected streams. A program started by [`Shim::open_exec`] gets SIGHUP when this is dropped
+/// before it ended.
 pub struct Session {
     /// To write into; dropping it ends the input. A terminal's input never ends.
     pub stdin: Option<Pipe>,
@@ -71,13 +71,14 @@ impl Shim {
             tty: false,
             size: None,
         };
-        let run = async { self.open_exec(request).await?.capture().await };
+        let request = Request::Exec { request, streaming: false };
+        let run = async { self.open(&request).await?.capture().await };
         timeout(limit, run).await.unwrap_or(Err(ShimError::TimedOut(limit)))
     }
 
     /// Starts a program in a running container and hands over its streams.
     pub async fn open_exec(&self, request: ExecRequest) -> Result<Session, ShimError> {
-        self.open(&Request::Exec(request)).await
+        self.open(&Request::Exec { request, streaming: true }).await
     }
 
     /// Connects to a running container's own streams.
@@ -275,6 +276,15 @@ mod tests {
         assert!(is_unknown(&line(Response::unknown_request(&error))));
         assert!(!is_unknown(&line(Response::error(&"unknown variant: no such program"))));
         assert!(!is_unknown(r#"{"answer":"error","message":"","cause":"of-a-later-shim"}"#));
+    }
+
+    #[test]
+    fn an_exec_is_understood_across_versions() {
+        let older = r#"{"op":"exec","id":"a","command":["x"],"tty":false,"size":null}"#;
+        let request: Request = serde_json::from_str(older).expect("is read");
+        assert!(matches!(request, Request::Exec { streaming: false, .. }));
+        let newer = serde_json::to_string(&request).expect("is JSON");
+        assert_eq!(newer.replace(r#","streaming":false"#, ""), older);
     }
 
     #[tokio::test]
