@@ -66,6 +66,15 @@ pub(super) fn unmount_root(pod: &Path, id: &str) {
     let _ = std::fs::remove_dir_all(pod.join("runtime").join(id));
 }
 
+/// Removes the socket that libcontainer leaves behind for each exec. None may be starting.
+pub(super) fn remove_exec_sockets(pod: &Path, id: &str) {
+    for entry in std::fs::read_dir(pod.join("runtime").join(id)).into_iter().flatten().flatten() {
+        if entry.file_name().as_encoded_bytes().starts_with(b"tenant-") {
+            let _ = std::fs::remove_file(entry.path());
+        }
+    }
+}
+
 fn lock_image(path: &Path) -> io::Result<Flock<File>> {
     let file = File::open(path)
         .map_err(|error| io::Error::other(format!("the image was removed: {error}")))?;

@@ -123,6 +123,9 @@ impl Shim {
             }
         }
         self.forget_early_exits();
+        if self.execs.values().all(|exec| exec.helper.is_none()) {
+            self.live.keys().for_each(|id| container::remove_exec_sockets(&self.pod, id));
+        }
     }
 
     /// Sends the exit code of `pid` to the client that started it; returns whether there is one.
