@@ -7,6 +7,7 @@
 mod exec;
 mod cgroups;
 mod kubelet;
+mod runtime;
 mod shim;
 
 use std::future::Future;
