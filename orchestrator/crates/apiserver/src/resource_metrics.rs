@@ -23,7 +23,7 @@ use api::kinds::strategy::{KindStrategy, TableConvertor, impl_defaults};
 use api::kinds::{NODE, POD, Resource, mirror_pod};
 use api::quantity::Format;
 use api::table::{self, Layout, column};
-use api::validate::error::{list, text};
+use api::validate::error::list;
 use api::{Key, Kind, Object, Quantity, Status};
 use registry::ListOptions;
 
@@ -32,6 +32,8 @@ const VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 const SUMMARY_PATH: &str = "/stats/summary?only_cpu_and_memory=true";
 /// A kubelet's first summary takes a second.
 const SUMMARY_LIMITS: Limits = Limits { timeout: Duration::from_secs(4), bytes_max: 8 << 20 };
+/// Kubernetes' own kubelet names no window. Its rates are those between two of cAdvisor's rounds.
+const UPSTREAM_WINDOW: &str = "10s";
 
 struct Metrics(Resource);
 
@@ -204,6 +206,21 @@ fn measure(kind: &Kind, subject: &Subject, summary: &Value) -> Option<Object> {
     let time = stats["cpu"]["time"].as_str()?;
     metrics.set("/metadata/creationTimestamp", time);
     metrics.set("/timestamp", time);
-    metrics.set("/window", text(summary, "window"));
+    metrics.set("/window", summary["window"].as_str().unwrap_or(UPSTREAM_WINDOW));
     Some(metrics)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_summary_without_a_window_still_gives_a_duration() {
+        let node =
+            Subject { key: Key::cluster("n"), uid: "u".into(), labels: None, node: "n".into() };
+        let cpu = json!({"time": "2026-01-01T00:00:00Z", "usageNanoCores": 1});
+        let summary = json!({"node": {"cpu": cpu, "memory": {"workingSetBytes": 1024}}});
+        let metrics = measure(&KINDS[0], &node, &summary).expect("it has both amounts");
+        assert_eq!(metrics.text("/window"), Some("10s"));
+    }
 }
