@@ -44,6 +44,8 @@ pub(super) struct Sandbox {
     state: State,
     up_since_ms: Option<i64>,
     address: Option<Ipv4Addr>,
+    /// Another pod may have it by now.
+    freed_address: Option<Ipv4Addr>,
     nfs: Mounter,
 }
 
@@ -63,6 +65,7 @@ impl Sandbox {
             state: State::default(),
             up_since_ms: None,
             address: None,
+            freed_address: None,
             nfs: Mounter::default(),
         }
     }
@@ -114,6 +117,11 @@ impl Sandbox {
             return Some(pod.shared().config.node_ip);
         }
         self.address.map(Into::into)
+    }
+
+    /// The address for the status. A short pod has freed it before its first status is written.
+    pub(super) fn reported_ip(&self, pod: &ManagedPod) -> Option<IpAddr> {
+        self.pod_ip(pod).or_else(|| self.freed_address.map(Into::into))
     }
 
     /// Adopts the shim that an earlier kubelet started. Returns whether that still runs.
@@ -428,7 +436,7 @@ impl Sandbox {
     async fn free_address_and_volumes(&mut self, pod: &ManagedPod) {
         pod.shared().csi.release(|uid| uid == pod.uid());
         pod.shared().volumes.release(pod.uid());
-        self.address = None;
+        self.freed_address = self.address.take().or(self.freed_address);
         if !pod.host_network()
             && let Err(error) = pod.shared().network.detach(pod.uid()).await
         {

@@ -131,7 +131,7 @@ impl StatusManager {
             })
         };
         let host_ip = pod.shared().config.node_ip.to_string();
-        let address = sandbox.pod_ip(pod).map(|address| address.to_string());
+        let address = sandbox.reported_ip(pod).map(|address| address.to_string());
         let name = format!("{}_{}", pod.key().name, pod.namespace());
         let messages: BTreeMap<String, String> = self
             .messages
