@@ -339,6 +339,12 @@ fn container<'a>(pod: &'a Object, pointer: &str) -> &'a Value {
     pod.get(&format!("/status/containerStatuses/0{pointer}")).unwrap_or(&Value::Null)
 }
 
+/// The digits of the first container's `containerID`, which name its cgroup.
+fn container_digits(pod: &Object) -> &str {
+    let id = container(pod, "/containerID").as_str().expect("it was started");
+    id.split_once("://").expect("it names the runtime").1
+}
+
 fn pid_of(node: &Node, pod: &Object) -> i32 {
     let path: PathBuf = node.dir.path().join("pods").join(pod.uid()).join("state.json");
     let state: Value =

@@ -16,6 +16,7 @@ use cgroupfs::{exists, file, set};
 
 use super::pod::limits::{PodLimits, SHARES_MAX, SHARES_MIN, container_weight, shares, weight};
 use super::pod::oci::{CPU_PERIOD_US, Qos};
+use super::pod::status::container_digest;
 
 /// The root cgroup of every kubelet with the cgroupfs driver, and of ours before its root was named
 /// after the data directory. A cgroup below it is ours only if it bears the uid of one of our pods.
@@ -26,6 +27,13 @@ pub fn of_pod(root: &str, qos: Qos, uid: &str) -> String {
     let own = qos.pod_cgroup(root, uid);
     let shared = qos.pod_cgroup(SHARED_ROOT, uid);
     if !exists(&own) && exists(&shared) { shared } else { own }
+}
+
+/// The cgroup of the attempt `id`. It bears the digits of the `containerID`, by which node agents
+/// find a process's container, unless an earlier version has started it under `id` itself.
+pub(crate) fn of_container(pod_cgroup: &str, uid: &str, id: &str) -> String {
+    let former = format!("{pod_cgroup}/{id}");
+    if exists(&former) { former } else { format!("{pod_cgroup}/{}", container_digest(uid, id)) }
 }
 
 /// The pod's cgroups below [`SHARED_ROOT`].

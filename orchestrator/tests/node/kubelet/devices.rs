@@ -178,7 +178,8 @@ fn a_container_without_a_filter_gets_one_when_it_is_adopted() {
         node.create("mighty", disk.add_to(json!({"containers": [privileged(sleeper())]}))).await;
         let (plain, mighty) = (node.running("plain").await, node.running("mighty").await);
         node.kill_kubelet().await;
-        let group = format!("{}/besteffort/pod{}/c-0", node.cgroup_root, plain.uid());
+        let id = container_digits(&plain);
+        let group = format!("{}/besteffort/pod{}/{id}", node.cgroup_root, plain.uid());
         remove_filter(&group, pid_of(&node, &plain));
         assert_eq!(node.exec_reader(&plain, "c-0").await.contains(CONTENT), cgroup::is_v2());
 

@@ -37,7 +37,7 @@ impl Node {
         } else {
             [("memory", "memory.limit_in_bytes"), ("cpu", "cpu.cfs_quota_us")]
         };
-        ["", "c-0"].map(|id| {
+        ["", container_digits(pod)].map(|id| {
             files.map(|(by, file)| {
                 let path =
                     format!("/sys/fs/cgroup/{by}{}/pod{}/{id}/{file}", self.cgroup_root, pod.uid());

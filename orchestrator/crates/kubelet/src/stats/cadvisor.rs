@@ -68,7 +68,7 @@ pub(super) fn page(sample: &Sample) -> String {
     page.sample("machine_cpu_cores", "Logical processors.", &[], host::processors() as f64);
     page.sample("machine_memory_bytes", "Installed memory.", &[], host::memory() as f64);
     usage(&mut page, sample, Group { id: ROOT, ..Group::default() });
-    for Pod { object, cgroup, state } in &sample.pods {
+    for Pod { object, cgroup, state, cgroups } in &sample.pods {
         let namespace = object.namespace().unwrap_or_default();
         let pod = Group { id: cgroup, namespace, pod: object.name(), ..Group::default() };
         usage(&mut page, sample, pod);
@@ -76,9 +76,8 @@ pub(super) fn page(sample: &Sample) -> String {
             network(&mut page, pod, state.pid);
         }
         for (id, one) in &state.containers {
-            let (name, id) = (container_digest(object.uid(), id), format!("{cgroup}/{id}"));
-            let group =
-                Group { id: &id, container: &one.name, image: &one.image, name: &name, ..pod };
+            let (name, id) = (container_digest(object.uid(), id), &cgroups[id]);
+            let group = Group { id, container: &one.name, image: &one.image, name: &name, ..pod };
             usage(&mut page, sample, group);
             let about = ["container_start_time_seconds", "Start since the Unix epoch."];
             group.add(&mut page, about, None, one.started_ms as f64 / 1e3);

@@ -60,6 +60,8 @@ struct Pod {
     object: Arc<Object>,
     cgroup: String,
     state: State,
+    /// Those of the containers, by their ids.
+    cgroups: BTreeMap<String, String>,
 }
 
 impl Stats {
@@ -128,10 +130,13 @@ impl Sample {
             let class = PodResources::of(&object).qos_class();
             let cgroup = cgroup::of_pod(&shared.config.cgroup_root, class, object.uid());
             count(cgroup.clone(), since);
+            let mut cgroups = BTreeMap::new();
             for (id, one) in &state.containers {
-                count(format!("{cgroup}/{id}"), one.started_ms);
+                let group = cgroup::of_container(&cgroup, object.uid(), id);
+                count(group.clone(), one.started_ms);
+                cgroups.insert(id.clone(), group);
             }
-            pods.push(Pod { object, cgroup, state });
+            pods.push(Pod { object, cgroup, state, cgroups });
         }
         Self { taken, time, window, usage, pods }
     }

@@ -73,9 +73,9 @@ fn network(process: &str, time: &str) -> Value {
     stats
 }
 
-fn of_pod(sample: &Sample, Pod { object, cgroup, state }: &Pod) -> Value {
+fn of_pod(sample: &Sample, Pod { object, cgroup, state, cgroups }: &Pod) -> Value {
     let containers = state.containers.iter().map(|(id, container)| {
-        let mut stats = usage(sample, &format!("{cgroup}/{id}"));
+        let mut stats = usage(sample, &cgroups[id]);
         stats["name"] = container.name.as_str().into();
         stats["startTime"] =
             Timestamp::from_millisecond(container.started_ms).ok().map(time::seconds).into();
@@ -131,7 +131,7 @@ pub(super) fn prometheus(sample: &Sample) -> String {
         families.entry(name).or_insert_with_key(head).push_str(&line);
     };
     let mut groups = vec![("node", ROOT.to_owned(), String::new())];
-    for Pod { object, cgroup, state } in &sample.pods {
+    for Pod { object, cgroup, state, cgroups } in &sample.pods {
         let pod =
             format!("namespace={:?},pod={:?}", object.namespace().unwrap_or(""), object.name());
         groups.push(("pod", cgroup.clone(), format!("{{{pod}}}")));
@@ -139,7 +139,7 @@ pub(super) fn prometheus(sample: &Sample) -> String {
             let labels = format!("{{container={:?},{pod}}}", one.name);
             let help = "Start time of the container since unix epoch in seconds";
             add("container_start_time_seconds".into(), help, &labels, one.started_ms as f64 / 1e3);
-            groups.push(("container", format!("{cgroup}/{id}"), labels));
+            groups.push(("container", cgroups[id].clone(), labels));
         }
     }
     for (level, group, labels) in groups {

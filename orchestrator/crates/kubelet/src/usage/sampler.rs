@@ -147,7 +147,8 @@ impl Pass<'_> {
             if is_running {
                 let locate = || {
                     let class = PodResources::of(pod).qos_class();
-                    format!("{}/{id}", cgroup::of_pod(&shared.config.cgroup_root, class, uid))
+                    let of_pod = cgroup::of_pod(&shared.config.cgroup_root, class, uid);
+                    cgroup::of_container(&of_pod, uid, id)
                 };
                 points.extend(self.read((uid, id), &one.name, &locate, &Reading::of_cgroup));
             }

@@ -142,7 +142,7 @@ impl ManagedPod {
     }
 
     pub(super) fn container_cgroup(&self, id: &str) -> String {
-        format!("{}/{id}", self.cgroup)
+        cgroup::of_container(&self.cgroup, &self.uid, id)
     }
 
     /// The newest version, from an update or from a write of the status.
