@@ -17,14 +17,18 @@ const SECTIONS: [(&str, &str); 17] = [
     ("Several machines on this one", "masters nodes"),
     ("Hub of a federation", "member-grace-period"),
     ("API server", "api-* tls-san enable-priority-and-fairness"),
-    ("Node", "no-node node-* kubelet-port max-pods shutdown-*"),
+    (
+        "Node",
+        "no-node node-* kubelet-port max-pods pod-max-pids allowed-unsafe-sysctls \
+         seccomp-default shutdown-*",
+    ),
     (
         "Network and DNS",
         "cluster-cidr service-cidr pod-network vxlan-port mtu no-firewall-rules no-network cni-* \
          cluster-domain resolv-conf dns-*",
     ),
     ("Ingress and load balancers", "no-ingress ingress-* no-cloud-controller"),
-    ("Images", "private-registry disable-default-registry-endpoint"),
+    ("Images", "private-registry disable-default-registry-endpoint image-gc-*"),
     ("Manifests", "manifests-dir pod-manifest-path"),
     ("Reserved resources and eviction", "system-reserved kube-reserved eviction-*"),
     ("Metrics", "expose-metrics"),

@@ -13,15 +13,31 @@ use super::error::{ImageError, at};
 use super::store::{Image, ImageStore};
 
 const PERIOD: Duration = Duration::from_secs(300);
-/// Removing begins when so much of the disk is used …
-const HIGH_PERCENT: u64 = 85;
-/// … and ends when no more than this is.
-const LOW_PERCENT: u64 = 80;
 /// A pod that was just given an image gets the time to start with it.
 const AGE_MIN: Duration = Duration::from_secs(120);
 
+/// How much of the disk is used, in percent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Thresholds {
+    /// Removing begins here; at 100, never.
+    pub high: u64,
+    /// It ends here.
+    pub low: u64,
+}
+
+impl Default for Thresholds {
+    fn default() -> Self {
+        Self { high: 85, low: 80 }
+    }
+}
+
 /// Syncs and collects images periodically until `stop`.
 pub async fn run(store: ImageStore, stop: CancellationToken) {
+    run_with(store, Thresholds::default(), stop).await;
+}
+
+/// As [`run`], with other thresholds.
+pub async fn run_with(store: ImageStore, thresholds: Thresholds, stop: CancellationToken) {
     loop {
         tokio::select! {
             () = tokio::time::sleep(PERIOD) => {}
@@ -30,7 +46,7 @@ pub async fn run(store: ImageStore, stop: CancellationToken) {
         let store = store.clone();
         let work = move || {
             store.settle()?;
-            collect(&store, || used(&store))
+            collect(&store, thresholds, || used(&store))
         };
         let collected = tokio::task::spawn_blocking(work);
         match collected.await {
@@ -47,13 +63,14 @@ pub async fn run(store: ImageStore, stop: CancellationToken) {
 
 /// Removes every image that may go, however full the disk is, and returns their names.
 pub fn remove_unused(store: &ImageStore) -> Result<Vec<String>, ImageError> {
-    collect(store, || Ok(100))
+    collect(store, Thresholds::default(), || Ok(100))
 }
 
 /// Removes images from above the high threshold down to the low one; `used` gives the disk usage in
 /// percent.
 fn collect(
     store: &ImageStore,
+    Thresholds { high, low }: Thresholds,
     used: impl Fn() -> Result<u64, ImageError>,
 ) -> Result<Vec<String>, ImageError> {
     let images = store.list()?;
@@ -62,7 +79,7 @@ fn collect(
             store.touch(image);
         }
     }
-    if used()? < HIGH_PERCENT {
+    if high == 100 || used()? < high {
         return Ok(Vec::new());
     }
     let now = SystemTime::now();
@@ -77,7 +94,7 @@ fn collect(
     old.sort_by(|left, right| right.cmp(left));
     let mut removed = Vec::new();
     for (_, name) in old {
-        if used()? <= LOW_PERCENT {
+        if used()? <= low {
             break;
         }
         match store.remove(&name) {
@@ -144,16 +161,18 @@ mod tests {
         let lock = File::open(store.use_file(&running)).expect("is there");
         let _held = Flock::lock(lock, FlockArg::LockShared).expect("nobody else holds it");
 
-        assert!(collect(&store, || Ok(84)).expect("there is room").is_empty());
+        let (usual, off) = (Thresholds::default(), Thresholds { high: 100, low: 0 });
+        assert!(collect(&store, off, || Ok(100)).expect("does nothing").is_empty());
+        assert!(collect(&store, usual, || Ok(84)).expect("there is room").is_empty());
         // Each image that goes frees three percent.
         let used = || {
             let pulled = store.list()?.values().filter(|image| image.is_pulled()).count() as u64;
             Ok(71 + 3 * pulled)
         };
-        let removed = collect(&store, used).expect("can be removed");
+        let removed = collect(&store, usual, used).expect("can be removed");
         let names = ["oldest", "older"].map(|name| format!("docker.io/library/{name}:latest"));
         assert_eq!(removed, names);
-        let removed = collect(&store, || Ok(99)).expect("removes what may go");
+        let removed = collect(&store, usual, || Ok(99)).expect("removes what may go");
         assert_eq!(removed, ["docker.io/library/recent:latest"]);
     }
 }

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use super::eviction::Pressure;
 use super::pod::static_pod::is_critical;
 use super::pod::storage::EVICTED;
-use super::pod::support::is_safe_sysctl;
+use super::pod::sysctls::{self, SysctlPattern};
 use api::resources::{self, PodResources, QosClass, ResourceList, scalar};
 use api::{Object, Quantity};
 use controller_runtime::view::{Pod, Taint, Toleration, View as _};
@@ -74,22 +74,16 @@ impl Allocations {
     }
 }
 
-/// Rejects a pod that is meant for another operating system, or sets an unsafe sysctl.
-pub(super) fn check_spec(pod: &Object) -> Result<(), Rejection> {
+/// Rejects a pod that is meant for another operating system, or sets a forbidden sysctl.
+pub(super) fn check_spec(pod: &Object, allowed: &[SysctlPattern]) -> Result<(), Rejection> {
     if pod.text("/spec/os/name").is_some_and(|name| name != "linux") {
         return Err(Rejection {
             reason: "PodOSNotSupported".into(),
             message: "Failed to admit pod as the OS field doesn't match node OS".into(),
         });
     }
-    let sysctls = pod.items("/spec/securityContext/sysctls").iter();
-    match sysctls.filter_map(|sysctl| sysctl["name"].as_str()).find(|name| !is_safe_sysctl(name)) {
-        Some(name) => Err(Rejection {
-            reason: "SysctlForbidden".into(),
-            message: format!("forbidden sysctl: {name:?} not allowlisted"),
-        }),
-        None => Ok(()),
-    }
+    sysctls::check(pod, allowed)
+        .map_err(|message| Rejection { reason: "SysctlForbidden".into(), message })
 }
 
 /// Rejects a pod whose host port is held by one of the `others`.
@@ -161,7 +155,7 @@ mod tests {
     fn another_system_and_unsafe_sysctls_are_rejected() {
         let reason = |spec: serde_json::Value| {
             let pod = Object::from_value(json!({"spec": spec})).expect("an object");
-            check_spec(&pod).err().map(|rejection| rejection.reason).unwrap_or_default()
+            check_spec(&pod, &[]).err().map(|rejection| rejection.reason).unwrap_or_default()
         };
         assert_eq!(reason(json!({"os": {"name": "linux"}})), "");
         assert_eq!(reason(json!({"os": {"name": "windows"}})), "PodOSNotSupported");

@@ -49,7 +49,8 @@ pub fn create(cgroup: &str, limits: &PodLimits) -> io::Result<()> {
     if is_v2() {
         cgroupfs::create_v2(cgroup)?;
     }
-    set(cgroup, "pids", "pids.max", "pids.max", &limits.pids.to_string())?;
+    let pids = if limits.pids < 0 { "max".to_owned() } else { limits.pids.to_string() };
+    set(cgroup, "pids", "pids.max", "pids.max", &pids)?;
     set_weight(cgroup, limits.cpu_shares)?;
     set_limits(cgroup, limits)?;
     update_qos_weight(cgroup)

@@ -38,6 +38,7 @@ pub mod probes;
 mod rotated;
 mod running;
 mod server;
+mod settings;
 mod shutdown;
 mod static_pods;
 mod stats;
@@ -59,8 +60,10 @@ use tokio_util::sync::CancellationToken;
 pub use device_filter::DeviceFilter;
 pub use local_path::locate as locate_volume;
 pub use node::NodeOptions;
+pub use pod::sysctls::SysctlPattern;
 pub use rotated::Rotated;
 pub use server::ServerTls;
+pub use settings::Settings;
 pub use shutdown::ShutdownGracePeriods;
 pub use stats::kubelet::CredentialStatus;
 pub use teardown::{RunningPods, TeardownConfig, teardown, teardown_keeping_history};
@@ -202,6 +205,7 @@ impl ShutdownHandle {
 struct Shared {
     context: Context,
     config: Config,
+    settings: Settings,
     actor: Actor,
     configs: Configs,
     images: ImageStore,
@@ -259,8 +263,7 @@ impl Shared {
     }
 }
 
-/// Runs the kubelet, with its server on `listener`, until `stop`. Pods keep running afterwards,
-/// unless [`ShutdownHandle::stop_pods`] was called.
+/// [`run_with`] the default settings.
 #[tasks::boxed]
 pub async fn run(
     context: Context,
@@ -269,7 +272,21 @@ pub async fn run(
     stop: CancellationToken,
     shutdown: ShutdownHandle,
 ) -> Result<(), KubeletError> {
-    let shared = Arc::new(prepare(context, config).await?);
+    run_with(context, config, Settings::default(), listener, stop, shutdown).await
+}
+
+/// Runs the kubelet, with its server on `listener`, until `stop`. Pods keep running afterwards,
+/// unless [`ShutdownHandle::stop_pods`] was called.
+#[tasks::boxed]
+pub async fn run_with(
+    context: Context,
+    config: Config,
+    settings: Settings,
+    listener: TcpListener,
+    stop: CancellationToken,
+    shutdown: ShutdownHandle,
+) -> Result<(), KubeletError> {
+    let shared = Arc::new(prepare(context, config, settings).await?);
     let server = Server::new(Arc::clone(&shared)).map_err(KubeletError::Tls)?;
     let port = listener.local_addr().map_or(10250, |address| address.port());
     let (sender, changes) = mpsc::channel(CHANGES);
@@ -288,7 +305,11 @@ pub async fn run(
             Box::pin(usage::run(&shared, background_stop.clone())),
             Box::pin(kept_logs::run(&shared, background_stop.clone())),
             Box::pin(kept_logs::ship(&shared, &background_stop)),
-            images::gc::run(shared.images.clone(), background_stop.clone()),
+            images::gc::run_with(
+                shared.images.clone(),
+                shared.settings.image_gc,
+                background_stop.clone()
+            ),
             node_pods::follow(
                 &shared.context,
                 shared.config.node_name.clone(),
@@ -306,7 +327,11 @@ pub async fn run(
 }
 
 /// Opens everything that can fail before the first pod.
-async fn prepare(context: Context, config: Config) -> Result<Shared, KubeletError> {
+async fn prepare(
+    context: Context,
+    config: Config,
+    settings: Settings,
+) -> Result<Shared, KubeletError> {
     if !cgroup::is_mounted() {
         return Err(KubeletError::NoCgroups);
     }
@@ -347,6 +372,7 @@ async fn prepare(context: Context, config: Config) -> Result<Shared, KubeletErro
     Ok(Shared {
         logs: kept_logs::KeptLogs::new(&context, &config),
         config,
+        settings,
         context,
         actor,
         configs,

@@ -164,7 +164,8 @@ impl PodWorkers {
             let others = others.filter(|other| !other.gone && other.rejection.is_none());
             let others = others.filter(|other| !is_mirror(&other.object));
             let pressures = self.shared.evictions.pressures.borrow().clone();
-            update.rejection = admission::check_spec(&update.object)
+            let sysctls = &self.shared.settings.allowed_unsafe_sysctls;
+            update.rejection = admission::check_spec(&update.object, sysctls)
                 .and_then(|()| admission::check_pressure(&update.object, &pressures))
                 .and_then(|()| {
                     admission::check_ports(&update.object, others.map(|other| other.object))

@@ -1,4 +1,4 @@
-//! The node's flags for static pods and for the machine's shutdown.
+//! The node's flags for how pods are run, for static pods and for the machine's shutdown.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -7,9 +7,13 @@ use anyhow::Context as _;
 
 use crate::duration;
 use host::absolute;
-use kubelet::ShutdownGracePeriods;
+use images::gc::Thresholds;
+use kubelet::{Settings, ShutdownGracePeriods, SysctlPattern};
 
-/// Flags for static pods and the shutdown.
+/// The highest limit that the kernel takes.
+const PIDS_MAX: i64 = 1 << 22;
+
+/// Flags for the pods' limits and images, static pods and the shutdown.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct PodFlags {
     /// Folder, or single file, of static pods: Pod manifests that this node runs by itself, and
@@ -23,9 +27,43 @@ pub struct PodFlags {
     /// The last part of that time, in which static and system-critical pods stop [default: a quarter]
     #[arg(long, value_name = "DURATION", value_parser = duration::below_a_day)]
     shutdown_grace_period_critical_pods: Option<Duration>,
+    /// Processes and threads that each new pod may have; 0 or -1 for no limit [default: -1]
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    #[arg(value_parser = clap::value_parser!(i64).range(-1..=PIDS_MAX))]
+    pod_max_pids: Option<i64>,
+    /// Sysctls that pods may set besides the safe ones, e.g. 'net.core.somaxconn,kernel.msg*'
+    #[arg(long, value_name = "PATTERN", value_delimiter = ',')]
+    allowed_unsafe_sysctls: Vec<SysctlPattern>,
+    /// Give containers that name no seccomp profile the profile RuntimeDefault
+    #[arg(long)]
+    seccomp_default: bool,
+    /// Remove unused images when their disk is so full; with 100, only under disk pressure
+    /// [default: 85]
+    #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u64).range(1..=100))]
+    image_gc_high_threshold: Option<u64>,
+    /// Stop removing them when it is no fuller than this [default: 80]
+    #[arg(long, value_name = "PERCENT")]
+    image_gc_low_threshold: Option<u64>,
 }
 
 impl PodFlags {
+    /// How pods are run.
+    pub fn settings(&self) -> anyhow::Result<Settings> {
+        let usual = Thresholds::default();
+        let high = self.image_gc_high_threshold.unwrap_or(usual.high);
+        let low = self.image_gc_low_threshold.unwrap_or(usual.low);
+        anyhow::ensure!(
+            low < high,
+            "--image-gc-low-threshold ({low}) must be below --image-gc-high-threshold ({high})"
+        );
+        Ok(Settings {
+            pod_max_pids: self.pod_max_pids.filter(|limit| *limit > 0),
+            allowed_unsafe_sysctls: self.allowed_unsafe_sysctls.clone(),
+            seccomp_default: self.seccomp_default,
+            image_gc: Thresholds { high, low },
+        })
+    }
+
     /// Where the static pods are, unless in the data directory.
     pub fn manifest_path(&self) -> anyhow::Result<Option<PathBuf>> {
         self.pod_manifest_path.as_deref().map(absolute).transpose()
@@ -48,6 +86,13 @@ impl PodFlags {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn zero_pids_are_no_limit_and_thresholds_are_in_order() {
+        let flags = PodFlags { pod_max_pids: Some(0), ..PodFlags::default() };
+        assert_eq!(flags.settings().expect("is valid").pod_max_pids, None);
+        assert!(PodFlags { image_gc_high_threshold: Some(80), ..flags }.settings().is_err());
+    }
 
     #[test]
     fn the_time_of_critical_pods_is_a_part_of_the_whole() {

@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 
 use crate::Shared;
 use crate::eviction::{Amount, Signal, signals};
-use crate::pod::oci::PIDS_MAX;
+use crate::pod::limits::NO_PIDS_LIMIT;
 use api::quantity::Format;
 use api::resources::ResourceList;
 use base::duration;
@@ -25,9 +25,12 @@ pub(crate) fn configz(shared: &Shared) -> Value {
     let soft = eviction.soft.iter().map(|(signal, (amount, _))| (*signal, *amount)).collect();
     let grace =
         eviction.soft.iter().map(|(signal, (_, grace))| (signal.name(), duration::format(*grace)));
+    let settings = &shared.settings;
+    let sysctls = Vec::from_iter(settings.allowed_unsafe_sysctls.iter().map(ToString::to_string));
     json!({"kubeletconfig": {
         "apiVersion": "kubelet.config.k8s.io/v1beta1",
         "kind": "KubeletConfiguration",
+        "allowedUnsafeSysctls": sysctls,
         "cgroupDriver": "cgroupfs",
         "cgroupRoot": config.cgroup_root,
         "cgroupsPerQOS": true,
@@ -40,14 +43,17 @@ pub(crate) fn configz(shared: &Shared) -> Value {
         "evictionPressureTransitionPeriod": duration::format(eviction.pressure_transition_period),
         "evictionSoft": amounts(&soft),
         "evictionSoftGracePeriod": grace.collect::<BTreeMap<_, _>>(),
+        "imageGCHighThresholdPercent": settings.image_gc.high,
+        "imageGCLowThresholdPercent": settings.image_gc.low,
         "kubeReserved": quantities(&node.kube_reserved),
         "maxPods": node.max_pods,
         "nodeLeaseDurationSeconds": controller_runtime::node_lease::DURATION_SECONDS,
         "nodeStatusMaxImages": super::IMAGES_MAX,
         "nodeStatusReportFrequency": duration::format(super::STATUS_EVERY),
         "podLogsDir": config.log_dir.display().to_string(),
-        "podPidsLimit": PIDS_MAX,
+        "podPidsLimit": settings.pod_max_pids.unwrap_or(NO_PIDS_LIMIT),
         "registerWithTaints": node.taints.iter().map(Taint::to_value).collect::<Value>(),
+        "seccompDefault": settings.seccomp_default,
         "systemReserved": quantities(&node.system_reserved),
     }})
 }

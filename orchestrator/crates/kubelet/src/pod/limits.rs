@@ -3,12 +3,13 @@
 
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 
-use super::oci::{CPU_PERIOD_US, PIDS_MAX};
+use super::oci::CPU_PERIOD_US;
 use api::resources::{PodResources, scalar};
 
 /// The kernel's bounds for `cpu.shares`.
 pub const SHARES_MIN: u64 = 2;
 pub const SHARES_MAX: u64 = 262_144;
+pub(crate) const NO_PIDS_LIMIT: i64 = -1;
 
 /// Settings of a pod's cgroup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,7 +20,7 @@ pub struct PodLimits {
     pub cpu_quota_us: Option<i64>,
     /// Bytes; `None` where a container has no limit.
     pub memory: Option<i64>,
-    /// Processes and threads.
+    /// Processes and threads; negative for no limit.
     pub pids: i64,
 }
 
@@ -53,7 +54,7 @@ impl PodLimits {
             cpu_shares: shares(scalar(&resources.requests(), "cpu")),
             cpu_quota_us: limit("cpu").map(quota),
             memory: limit("memory"),
-            pids: PIDS_MAX,
+            pids: NO_PIDS_LIMIT,
         }
     }
 }

@@ -31,4 +31,5 @@ pub mod status;
 pub mod stop;
 pub mod storage;
 pub mod support;
+pub(super) mod sysctls;
 pub mod user;

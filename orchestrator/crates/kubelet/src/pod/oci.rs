@@ -52,8 +52,6 @@ const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/s
 const ARGUMENT_BYTES_MAX: usize = 1 << 20;
 /// The umask of every process in a container, as under runc.
 const UMASK: u32 = 0o022;
-/// More processes than this in one container are refused: a fork bomb stays in its pod.
-pub(crate) const PIDS_MAX: i64 = 8192;
 pub(crate) const CPU_PERIOD_US: i64 = 100_000;
 
 /// A bind mount of a directory or file of the node into the container.
@@ -362,7 +360,6 @@ fn resources(container: &Container) -> Value {
     }
     let mut resources = json!({
         "cpu": cpu,
-        "pids": {"limit": PIDS_MAX},
         "devices": devices::oci_rules(is_privileged(container)),
     });
     if let Some(limit) = limits.memory {

@@ -20,8 +20,6 @@ enum Support {
     Values(&'static [&'static str]),
     /// Only `true`, the field's default: `false` is an unsupported request.
     True,
-    /// The name of a safe sysctl.
-    Sysctl,
     /// An object with these fields.
     Fields(&'static [(&'static str, Self)]),
     /// An object with these fields, some of which are the members of a union.
@@ -32,7 +30,7 @@ enum Support {
     Each(&'static Self),
 }
 
-use Support::{All, Amounts, Each, Fields, Sysctl, True, Union, Values};
+use Support::{All, Amounts, Each, Fields, True, Union, Values};
 
 const POD: Support = Fields(&[
     ("activeDeadlineSeconds", All),
@@ -85,26 +83,9 @@ const POD_SECURITY: Support = Fields(&[
     ("seccompProfile", All),
     ("supplementalGroups", All),
     ("supplementalGroupsPolicy", Values(&["Merge", "Strict"])),
-    ("sysctls", Each(&Fields(&[("name", Sysctl), ("value", All)]))),
+    // Admission judges them.
+    ("sysctls", All),
 ]);
-
-/// Upstream's safe sysctls: namespaced, and without effect on other pods.
-const SAFE_SYSCTLS: [&str; 14] = [
-    "kernel.shm_rmid_forced",
-    "net.ipv4.ip_local_port_range",
-    "net.ipv4.ip_local_reserved_ports",
-    "net.ipv4.ip_unprivileged_port_start",
-    "net.ipv4.ping_group_range",
-    "net.ipv4.tcp_fin_timeout",
-    "net.ipv4.tcp_keepalive_intvl",
-    "net.ipv4.tcp_keepalive_probes",
-    "net.ipv4.tcp_keepalive_time",
-    "net.ipv4.tcp_notsent_lowat",
-    "net.ipv4.tcp_rmem",
-    "net.ipv4.tcp_slow_start_after_idle",
-    "net.ipv4.tcp_syncookies",
-    "net.ipv4.tcp_wmem",
-];
 
 const VOLUME: Support = Union(&[
     ("name", All),
@@ -276,11 +257,6 @@ pub fn unsupported(spec: &Value, selinux: bool) -> Vec<String> {
     found
 }
 
-/// Whether pods may set a sysctl. Its name has either dots or slashes between its parts.
-pub(crate) fn is_safe_sysctl(name: &str) -> bool {
-    SAFE_SYSCTLS.iter().any(|safe| name == *safe || name == safe.replace('.', "/"))
-}
-
 fn walk(support: &Support, value: &Value, path: &str, found: &mut Vec<String>) {
     if let (True, Value::Bool(false)) = (support, value) {
         found.push(format!("{path}=false"));
@@ -316,8 +292,7 @@ fn walk(support: &Support, value: &Value, path: &str, found: &mut Vec<String>) {
             }
         }
         (Values(known), Value::String(text)) if known.contains(&text.as_str()) => {}
-        (Sysctl, Value::String(name)) if is_safe_sysctl(name) => {}
-        (Values(_) | Sysctl, value) => found.push(format!("{path}={value}")),
+        (Values(_), value) => found.push(format!("{path}={value}")),
         // A shape the schema does not allow; the apiserver lets none through.
         _ => found.push(path.to_owned()),
     }

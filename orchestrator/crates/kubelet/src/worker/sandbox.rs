@@ -17,7 +17,7 @@ use super::start_error::StartError;
 use super::{ManagedPod, devices, disk, record, run_blocking};
 use crate::pod::limits::PodLimits;
 use crate::pod::plan::{PlanState, SANDBOX, exit_status, is_finished};
-use crate::pod::recovery;
+use crate::pod::{recovery, sysctls};
 use crate::probes::Target;
 use crate::volumes::nfs::{Mounter, Share};
 use crate::volumes::{self, VolumeError};
@@ -213,6 +213,8 @@ impl Sandbox {
         let host_network = pod.host_network();
         // First, so that a later kubelet finds the pod whose address it has to free.
         record::write_record(pod, spec).await?;
+        // The pod may have been admitted under other settings.
+        sysctls::check(pod.object(), &pod.shared().settings.allowed_unsafe_sysctls)?;
         // A plugin names the address only when it connects the pod.
         let address = if host_network || pod.shared().network.has_plugin() {
             None
@@ -518,7 +520,7 @@ async fn write_files(
     let dir = pod.dir().to_owned();
     let group = pod.cgroup().to_owned();
     let hostname = pod.hostname();
-    let limits = PodLimits::of(pod.spec());
+    let limits = shared.settings.with_pids_limit(PodLimits::of(pod.spec()));
     let pod = pod.allocated().clone();
     let address = address.map_or(shared.config.node_ip, IpAddr::from).to_string();
     let resolv_conf = shared.network.resolv_conf();

@@ -88,6 +88,7 @@ impl ContainerStart<'_> {
         self.pod.shared().csi.prepare_for(self.pod.spec()).map_err(create_error)?;
         volume_manager::set_up(self.pod, self.sandbox, &context).await?;
         let spec = self.volumes.mount_claims(self.pod, self.sandbox).await?;
+        let spec = self.pod.shared().settings.with_seccomp_default(spec);
         let volume_use_files = self.mount_images().await?;
         let mut request = self.request(&spec, reference, image, &context).await?;
         request.volume_use_files = volume_use_files;

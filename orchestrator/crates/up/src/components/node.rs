@@ -126,7 +126,9 @@ impl Kubelet<'_> {
             log_sinks: flags.logs.sinks.clone(),
             credentials: self.keys.status.clone(),
         };
-        stage.spawn("kubelet", kubelet::run(context, config, listener, stage.token(), shutdown));
+        let settings = flags.pods.settings()?;
+        let run = kubelet::run_with(context, config, settings, listener, stage.token(), shutdown);
+        stage.spawn("kubelet", run);
         Ok(())
     }
 }

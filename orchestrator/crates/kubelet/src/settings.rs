@@ -1,0 +1,37 @@
+//! The operator's settings for how pods are run.
+
+use k8s_openapi::api::core::v1::{PodSpec, SeccompProfile};
+
+use crate::pod::limits::{NO_PIDS_LIMIT, PodLimits};
+use crate::pod::sysctls::SysctlPattern;
+
+/// Each has the default of Kubernetes' kubelet.
+#[derive(Debug, Clone, Default)]
+pub struct Settings {
+    /// The most processes and threads of one pod.
+    pub pod_max_pids: Option<i64>,
+    /// What pods may set besides the safe sysctls.
+    pub allowed_unsafe_sysctls: Vec<SysctlPattern>,
+    /// A pod that names no seccomp profile gets `RuntimeDefault`.
+    pub seccomp_default: bool,
+    /// When unused images are removed.
+    pub image_gc: images::gc::Thresholds,
+}
+
+impl Settings {
+    pub(crate) fn with_pids_limit(&self, limits: PodLimits) -> PodLimits {
+        PodLimits { pids: self.pod_max_pids.unwrap_or(NO_PIDS_LIMIT), ..limits }
+    }
+
+    pub(crate) fn with_seccomp_default(&self, mut spec: PodSpec) -> PodSpec {
+        if self.seccomp_default {
+            let profile =
+                || SeccompProfile { type_: "RuntimeDefault".into(), localhost_profile: None };
+            spec.security_context
+                .get_or_insert_default()
+                .seccomp_profile
+                .get_or_insert_with(profile);
+        }
+        spec
+    }
+}
