@@ -18,6 +18,7 @@ pub mod desired;
 pub(super) mod devices;
 pub mod env;
 pub mod fields;
+pub(super) mod hostname;
 pub mod limits;
 pub mod oci;
 pub(super) mod owners;

@@ -65,6 +65,7 @@ const POD: Support = Fields(&[
     ("securityContext", POD_SECURITY),
     ("serviceAccount", All),
     ("serviceAccountName", All),
+    ("setHostnameAsFQDN", All),
     ("shareProcessNamespace", All),
     ("subdomain", All),
     ("terminationGracePeriodSeconds", All),

@@ -46,7 +46,7 @@ pub(crate) fn write_etc(
     let hosts = if spec.host_network == Some(true) {
         hosts::of_node(spec, &std::fs::read_to_string("/etc/hosts").unwrap_or_default())
     } else {
-        hosts::own(spec, namespace, hostname, address, &dns.domain)
+        hosts::own(spec, namespace, &text(&meta.name), address, &dns.domain)
     };
     let files =
         [("hostname", format!("{hostname}\n")), ("hosts", hosts), ("resolv.conf", resolver.text())];

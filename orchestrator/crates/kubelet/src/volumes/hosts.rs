@@ -2,6 +2,8 @@
 
 use k8s_openapi::api::core::v1::{HostAlias, PodSpec};
 
+use crate::pod::hostname::Hostname;
+
 const HEADER: &str = "# Kubernetes-managed hosts file.\n\
                       127.0.0.1\tlocalhost\n\
                       ::1\tlocalhost ip6-localhost ip6-loopback\n\
@@ -15,15 +17,13 @@ const HEADER_HOST_NETWORK: &str = "# Kubernetes-managed hosts file (host network
 pub(super) fn own(
     spec: &PodSpec,
     namespace: &str,
-    hostname: &str,
+    pod: &str,
     address: &str,
     domain: &str,
 ) -> String {
-    let subdomain = spec.subdomain.as_deref().filter(|name| !name.is_empty());
-    let subdomain = subdomain.filter(|_| spec.hostname_override.is_none());
-    let full = subdomain.map(|name| format!("{hostname}.{name}.{namespace}.svc.{domain}\t"));
-    let full = full.unwrap_or_default();
-    format!("{HEADER}{address}\t{full}{hostname}\n{}", aliases(spec.host_aliases.as_deref()))
+    let Hostname { short, full } = Hostname::of(spec, namespace, pod, domain);
+    let full = full.map(|full| full + "\t").unwrap_or_default();
+    format!("{HEADER}{address}\t{full}{short}\n{}", aliases(spec.host_aliases.as_deref()))
 }
 
 /// The file of a pod in the node's network: the node's own, and the pod's aliases.

@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use crate::admission::Rejection;
 use crate::last_known::LastKnown;
 use crate::pod::desired::{DesiredPod, RestartPolicy, ephemeral};
+use crate::pod::hostname::Hostname;
 use crate::pod::limits::containers;
 use crate::pod::oci::Qos;
 use crate::pod::plan::{PodFailure, latest_attempt};
@@ -188,17 +189,14 @@ impl ManagedPod {
         self.spec().host_network == Some(true)
     }
 
-    /// The host name inside the pod.
-    pub(super) fn hostname(&self) -> String {
+    /// The host name inside the pod. In the node's network it is the machine's.
+    pub(super) fn hostname(&self) -> Result<String, String> {
         if self.host_network() {
-            return self.shared.config.node_name.clone();
+            let name = nix::unistd::gethostname().map_err(|error| format!("host name: {error}"))?;
+            return Ok(name.to_string_lossy().into_owned());
         }
-        let spec = self.spec();
-        let own = spec.hostname_override.clone().or_else(|| spec.hostname.clone());
-        let mut name = own.filter(|name| !name.is_empty()).unwrap_or_else(|| self.key.name.clone());
-        // The kernel's limit; the cut must not leave a dash or a dot at the end.
-        name.truncate(63);
-        name.trim_end_matches(['-', '.']).to_owned()
+        let domain = &self.shared.config.dns.domain;
+        Hostname::of(self.spec(), self.namespace(), &self.key.name, domain).for_kernel(self.spec())
     }
 
     /// The pod's failure, if its status already has the terminal phase Failed.

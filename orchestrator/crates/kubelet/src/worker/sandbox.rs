@@ -231,7 +231,7 @@ impl Sandbox {
         let sysctls =
             spec.security_context.iter().flat_map(|context| context.sysctls.iter().flatten());
         let sandbox = shim::Sandbox {
-            hostname: pod.hostname(),
+            hostname: pod.hostname()?,
             host_network,
             host_ipc: spec.host_ipc == Some(true),
             share_pids: spec.share_process_namespace == Some(true),
@@ -519,7 +519,7 @@ async fn write_files(
     let shared = Arc::clone(pod.shared());
     let dir = pod.dir().to_owned();
     let group = pod.cgroup().to_owned();
-    let hostname = pod.hostname();
+    let hostname = pod.hostname()?;
     let limits = shared.settings.with_pids_limit(PodLimits::of(pod.spec()));
     let pod = pod.allocated().clone();
     let address = address.map_or(shared.config.node_ip, IpAddr::from).to_string();

@@ -249,7 +249,7 @@ impl ContainerStart<'_> {
                 self.pod.dir().join("shm")
             },
             pids_of: self.pids_of(spec)?,
-            hostname: &self.pod.hostname(),
+            hostname: &self.pod.hostname().map_err(ConfigError)?,
             cgroup: &cgroup,
             qos: Qos::of(spec),
             host: &self.pod.shared().host,
