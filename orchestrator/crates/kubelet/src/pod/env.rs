@@ -11,7 +11,7 @@ use super::budget::Budget;
 pub use super::fields::{field_value, resource_value, resource_value_of};
 
 /// For all definitions of a container's variables, also those that later ones replace.
-const ENVIRONMENT_BYTES_MAX: usize = 4 << 20;
+pub(crate) const ENVIRONMENT_BYTES_MAX: usize = 4 << 20;
 /// What a definition counts besides its name and value.
 const VARIABLE_BYTES: usize = 32;
 

@@ -17,6 +17,7 @@ pub mod conditions;
 pub mod desired;
 pub(super) mod devices;
 pub mod env;
+pub(super) mod env_file;
 pub mod fields;
 pub(super) mod hostname;
 pub mod limits;

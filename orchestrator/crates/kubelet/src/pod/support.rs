@@ -190,6 +190,7 @@ const ENV: Support = Fields(&[
         Union(&[
             ("configMapKeyRef", All),
             ("fieldRef", All),
+            ("fileKeyRef", All),
             ("resourceFieldRef", All),
             ("secretKeyRef", All),
         ]),

@@ -21,6 +21,7 @@
 mod atomic;
 mod content;
 mod dns;
+pub(super) mod env_files;
 mod files;
 mod host_path;
 mod hosts;

@@ -16,7 +16,7 @@ use crate::pod::plan::{FAILED_MOUNT, PlanState, id, latest_attempt};
 use crate::pod::stop::signal_number;
 use crate::pod::support::unsupported;
 use crate::pod::user;
-use crate::volumes::{self, VolumeError};
+use crate::volumes::{self, VolumeError, env_files};
 use controller_runtime::Severity;
 use images::{Image, ImageConfig, Reference};
 use shim::{ContainerPhase, StartRequest};
@@ -206,6 +206,16 @@ impl ContainerStart<'_> {
         .await
     }
 
+    async fn environment(
+        &self,
+        context: &PodContext,
+    ) -> Result<Vec<(String, String)>, ConfigError> {
+        let (pod, shim) = (self.pod, self.sandbox.state().pid);
+        let container =
+            env_files::resolve(pod.spec(), self.container.clone(), pod.dir(), shim).await?;
+        environment(pod.allocated(), &container, context)
+    }
+
     async fn request(
         &self,
         spec: &PodSpec,
@@ -217,7 +227,7 @@ impl ContainerStart<'_> {
         let id = id(&container.name, attempt);
         let store = &self.pod.shared().images;
         let (config, [passwd, group]) = self.read_image(&image, &id).await?;
-        let environment = environment(self.pod.allocated(), container, context)?;
+        let environment = Box::pin(self.environment(context)).await?;
         let identity =
             user::resolve(spec, container, &config.user, passwd.as_deref(), group.as_deref())?;
         let layers = store.layer_names(&image);
