@@ -15,7 +15,7 @@ use super::pod::oci::Host;
 use super::{KubeletError, cgroup};
 
 /// Names of the kernel's capabilities, by number.
-const CAPABILITIES: [&str; 41] = [
+pub(crate) const CAPABILITIES: [&str; 41] = [
     "CAP_CHOWN",
     "CAP_DAC_OVERRIDE",
     "CAP_DAC_READ_SEARCH",

@@ -11,6 +11,7 @@ use super::devices;
 use super::env::{ConfigError, by_name};
 use super::limits::PodLimits;
 use super::user::User;
+use crate::host::CAPABILITIES;
 use api::quantity::Quantity;
 pub use api::resources::QosClass as Qos;
 use images::ImageConfig;
@@ -261,13 +262,7 @@ fn capabilities(input: &SpecInput<'_>) -> Result<BTreeSet<String>, ConfigError> 
     let requested =
         input.container.security_context.as_ref().and_then(|context| context.capabilities.as_ref());
     let names = |list: Option<&Vec<String>>| -> Vec<String> {
-        list.into_iter()
-            .flatten()
-            .map(|name| {
-                let name = name.to_ascii_uppercase();
-                if name == "ALL" || name.starts_with("CAP_") { name } else { format!("CAP_{name}") }
-            })
-            .collect()
+        list.into_iter().flatten().map(|name| capability_name(name)).collect()
     };
     let add = names(requested.and_then(|requested| requested.add.as_ref()));
     let drop = names(requested.and_then(|requested| requested.drop.as_ref()));
@@ -277,9 +272,9 @@ fn capabilities(input: &SpecInput<'_>) -> Result<BTreeSet<String>, ConfigError> 
     if drop.iter().any(|name| name == "ALL") {
         set.clear();
     }
-    for name in add.into_iter().filter(|name| name != "ALL") {
+    for name in add.into_iter().filter(|name| CAPABILITIES.contains(&name.as_str())) {
         if !host.capabilities.contains(&name) {
-            return Err(ConfigError(format!("capability {name} is unknown or not this node's")));
+            return Err(ConfigError(format!("this node lacks the capability {name}")));
         }
         set.insert(name);
     }
@@ -288,6 +283,19 @@ fn capabilities(input: &SpecInput<'_>) -> Result<BTreeSet<String>, ConfigError> 
     }
     set.retain(|name| host.capabilities.contains(name));
     Ok(set)
+}
+
+/// The names in `add` and `drop` that Linux does not have. They are skipped, as under containerd.
+pub(crate) fn unknown_capabilities(container: &Container) -> Vec<String> {
+    let requested = container.security_context.iter().filter_map(|of| of.capabilities.as_ref());
+    let names = requested.flat_map(|lists| lists.add.iter().chain(&lists.drop).flatten());
+    let names = names.map(|name| capability_name(name));
+    names.filter(|name| name != "ALL" && !CAPABILITIES.contains(&name.as_str())).collect()
+}
+
+fn capability_name(name: &str) -> String {
+    let name = name.to_ascii_uppercase();
+    if name == "ALL" || name.starts_with("CAP_") { name } else { format!("CAP_{name}") }
 }
 
 /// The profile of a container that gets a seccomp filter.
@@ -551,7 +559,7 @@ mod tests {
         let (spec, filter) = run(json!({
             "name": "c",
             "securityContext": {
-                "capabilities": {"drop": ["ALL"], "add": ["NET_BIND_SERVICE"]},
+                "capabilities": {"drop": ["ALL"], "add": ["NET_BIND_SERVICE", "NET_ADMN"]},
                 "allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true,
                 "seccompProfile": {"type": "RuntimeDefault"},
             },

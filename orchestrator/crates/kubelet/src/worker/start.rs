@@ -11,7 +11,9 @@ use super::{
 };
 use crate::host::{apparmor, seccomp};
 use crate::pod::env::{ConfigError, PodContext, environment};
-use crate::pod::oci::{Qos, SpecInput, build, is_privileged, seccomp_profile};
+use crate::pod::oci::{
+    Qos, SpecInput, build, is_privileged, seccomp_profile, unknown_capabilities,
+};
 use crate::pod::plan::{FAILED_MOUNT, PlanState, id, latest_attempt};
 use crate::pod::stop::signal_number;
 use crate::pod::support::unsupported;
@@ -76,6 +78,14 @@ impl ContainerStart<'_> {
         }
     }
 
+    fn report_unknown_capabilities(&self) {
+        let unknown = unknown_capabilities(self.container).join(", ");
+        if !unknown.is_empty() {
+            let text = format!("Skipped capabilities that Linux does not have: {unknown}");
+            self.event(Severity::Warning, "UnknownCapability", text);
+        }
+    }
+
     fn event(&self, severity: Severity, reason: &str, message: String) {
         self.pod.container_event(&self.container.name, severity, reason, message);
     }
@@ -98,6 +108,7 @@ impl ContainerStart<'_> {
         let outcome = self.sandbox.start_container(self.pod, self.plan_state, request).await;
         let phase = self.sandbox.state().containers.get(&id).map(|created| &created.phase);
         if phase.is_some() {
+            self.report_unknown_capabilities();
             self.event(Severity::Normal, "Created", "Container created".to_owned());
         }
         match outcome {
