@@ -42,7 +42,7 @@ pub(super) struct ImagePuller {
     ended: BTreeMap<String, PullResult>,
     /// By image.
     backoffs: BTreeMap<String, Backoff>,
-    /// By container that lacks an image: the reason and the image of its last event.
+    /// By container that waits: the reason and the image of its last event.
     reported: BTreeMap<String, (&'static str, Option<String>)>,
 }
 
@@ -74,6 +74,11 @@ impl ImagePuller {
         self.volumes.remove(container).unwrap_or_default()
     }
 
+    /// Lets the container's next start have its own events.
+    pub(super) fn started(&mut self, container: &str) {
+        self.reported.remove(container);
+    }
+
     /// Lets failed pulls be tried again at once.
     pub(super) fn end_backoffs(&mut self) {
         self.backoffs.values_mut().for_each(|backoff| backoff.until_ms = 0);
@@ -102,12 +107,10 @@ impl ImagePuller {
     ) -> Option<(Reference, Image)> {
         let name = &container.name;
         let ensured = Box::pin(self.ensure_images(pod, container)).await;
-        if ensured.is_ok() {
-            self.reported.remove(name);
-        }
         match ensured {
             Ok(Some(found)) => return Some(found),
             Ok(None) => {
+                self.reported.remove(name);
                 let initializing =
                     pod.spec().init_containers.as_ref().is_some_and(|all| !all.is_empty());
                 let reason = if initializing { "PodInitializing" } else { "ContainerCreating" };
@@ -169,7 +172,9 @@ impl ImagePuller {
         })?;
         let ended = self.ended.remove(&container.name);
         if let Some(pulled) = ended.filter(|pulled| pulled.image == text) {
-            return self.finish_pull(pod, pulled).map(|image| Some((reference, image)));
+            let image = self.finish_pull(pod, pulled)?;
+            self.reported.insert(container.name.clone(), ("Pulled", container.image.clone()));
+            return Ok(Some((reference, image)));
         }
         let store = pod.shared().images.clone();
         let desired = reference.clone();
@@ -191,7 +196,7 @@ impl ImagePuller {
             let text = format!(
                 "Container image \"{text}\" already present on machine and can be accessed by the pod"
             );
-            pod.container_event(&container.name, Severity::Normal, "Pulled", text);
+            self.event_once(pod, container, Severity::Normal, "Pulled", &text);
             return Ok(Some((reference, image)));
         }
         if policy == Some("Never") {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  pod object ─┐                         ┌─▶ sandbox: shim, network, files of the pod
-//!  shim state ─┼─▶ plan ──▶ actions ─────┼─▶ start: image, environment, volumes, container
+//!  shim state ─┼─▶ plan ──▶ actions ─────┼─▶ start: volumes, image, environment, container
 //!  probes     ─┤                         ├─▶ hooks: postStart, preStop
 //!  hooks      ─┤                         └─▶ signal, forget, remove
 //!  the clock  ─┘         └─▶ status ─────▶ the API
@@ -340,12 +340,9 @@ impl Worker {
         Box::pin(self.publish_exit(name)).await;
         let Self { pod, sandbox, images, volumes, plan_state, .. } = self;
         let Some(container) = pod.container(name) else { return };
-        let Some((reference, image)) = images.ensure(pod, plan_state, container).await else {
-            return;
-        };
         let start =
             ContainerStart { pod, container, attempt, sandbox, images, volumes, plan_state };
-        Box::pin(start.run(&reference, image)).await;
+        Box::pin(start.run()).await;
         self.begin_hook(&id(name, attempt), HookType::PostStart);
     }
 

@@ -1,4 +1,4 @@
-//! Starting one container: image, environment, identity, volumes, then the shim.
+//! Starting one container: volumes, image, environment, identity, then the shim.
 
 use std::path::{Path, PathBuf};
 
@@ -54,20 +54,16 @@ pub(super) struct ContainerStart<'a> {
 }
 
 impl ContainerStart<'_> {
-    /// Starts the container from `image`, or records why not.
-    pub(super) async fn run(mut self, reference: &Reference, image: Image) {
+    /// Starts the container, or records what it waits for.
+    pub(super) async fn run(mut self) {
+        let Err(failure) = self.try_start().await else { return };
         let name = &self.container.name;
-        match self.try_start(reference, image).await {
-            Ok(()) => _ = self.plan_state.waits.remove(name),
-            Err(failure) => {
-                let known = self.plan_state.waits.get(name);
-                let changed = known.is_none_or(|wait| wait.message != failure.message);
-                if changed && !failure.message.is_empty() {
-                    self.report(&failure);
-                }
-                failure.record(self.plan_state, name);
-            }
+        let known = self.plan_state.waits.get(name);
+        let changed = known.is_none_or(|wait| wait.message != failure.message);
+        if changed && !failure.message.is_empty() {
+            self.report(&failure);
         }
+        failure.record(self.plan_state, name);
     }
 
     fn report(&self, failure: &StartError) {
@@ -90,8 +86,9 @@ impl ContainerStart<'_> {
         self.pod.container_event(&self.container.name, severity, reason, message);
     }
 
-    /// Succeeds if the attempt counts, even if its program could not be run.
-    async fn try_start(&mut self, reference: &Reference, image: Image) -> Result<(), StartError> {
+    /// Succeeds if the attempt counts, even if its program could not be run. Also while the
+    /// container waits for its image, which the puller records.
+    async fn try_start(&mut self) -> Result<(), StartError> {
         let name = &self.container.name;
         self.check_ephemeral()?;
         let context = self.volumes.pod_context(self.pod, self.sandbox).await?;
@@ -99,8 +96,11 @@ impl ContainerStart<'_> {
         volume_manager::set_up(self.pod, self.sandbox, &context).await?;
         let spec = self.volumes.mount_claims(self.pod, self.sandbox).await?;
         let spec = self.pod.shared().settings.with_seccomp_default(spec);
+        // After the volumes, or each retry of a mount would ask the registry again.
+        let found = self.images.ensure(self.pod, self.plan_state, self.container).await;
+        let Some((reference, image)) = found else { return Ok(()) };
         let volume_use_files = self.mount_images().await?;
-        let mut request = self.request(&spec, reference, image, &context).await?;
+        let mut request = self.request(&spec, &reference, image, &context).await?;
         request.volume_use_files = volume_use_files;
         self.add_profiles(&mut request.spec, &spec).await.map_err(create_error)?;
         let id = request.id.clone();
@@ -120,6 +120,8 @@ impl ContainerStart<'_> {
             }
             Err(error) => return Err(create_error(error)),
         }
+        self.plan_state.waits.remove(name);
+        self.images.started(name);
         Ok(())
     }
 
