@@ -7,7 +7,8 @@
 //! ```
 //!
 //! The scheduler and admission hand out what is allocatable. Pods that use more are evicted before
-//! they reach the limit, at which the kernel would kill.
+//! they reach the limit, at which the kernel would kill. Huge pages count in the capacity of
+//! `memory`, but are not allocatable as such.
 
 use std::path::Path;
 use std::time::Duration;
@@ -23,19 +24,45 @@ use api::resources::{self, ResourceList};
 use api::{Object, Quantity};
 
 const ENFORCE_RETRY: Duration = Duration::from_secs(10);
+const HUGE_PAGE_POOLS: &str = "/sys/kernel/mm/hugepages";
+const HUGE_PAGES: &str = "hugepages-";
 
 /// This machine's capacity for pods.
 pub(crate) fn capacity(options: &NodeOptions, data_dir: &Path) -> Value {
-    json!({
+    let memory = signals::memory().capacity;
+    let mut all = json!({
         "cpu": host::processors().to_string(),
-        "memory": format!("{}Ki", signals::memory().capacity / 1024),
+        "memory": format!("{}Ki", memory / 1024),
         "ephemeral-storage": format!("{}Ki", host::storage(data_dir) / 1024),
         "pods": options.max_pods.to_string(),
-    })
+    });
+    for (name, bytes) in huge_pages(Path::new(HUGE_PAGE_POOLS)) {
+        // The machine's pools are no part of the memory limit of a container around the node.
+        all[name] = binary(if memory < host::memory() { 0 } else { bytes }).into();
+    }
+    all
 }
 
-/// A capacity less the reservations and the hard eviction thresholds.
+/// The resource and the bytes of each pool, from folders such as `hugepages-2048kB`.
+fn huge_pages(pools: &Path) -> Vec<(String, i64)> {
+    let read = |pool: std::fs::DirEntry| {
+        let name = pool.file_name().into_string().ok()?;
+        let kib: i64 = name.strip_prefix(HUGE_PAGES)?.strip_suffix("kB")?.parse().ok()?;
+        let pages = std::fs::read_to_string(pool.path().join("nr_hugepages")).ok()?;
+        let bytes = pages.trim().parse::<i64>().ok()? * kib * 1024;
+        Some((format!("{HUGE_PAGES}{}", binary(kib * 1024)), bytes))
+    };
+    std::fs::read_dir(pools).into_iter().flatten().flatten().filter_map(read).collect()
+}
+
+fn binary(bytes: i64) -> String {
+    Quantity::from_units(bytes).to_text(Format::Binary)
+}
+
+/// A capacity less the huge pages, the reservations and the hard eviction thresholds.
 pub(crate) fn allocatable(options: &NodeOptions, mut capacity: ResourceList) -> ResourceList {
+    let pools = capacity.iter().filter(|(name, _)| name.starts_with(HUGE_PAGES));
+    let in_pools = pools.map(|(_, bytes)| *bytes).fold(Quantity::ZERO, Quantity::plus);
     for (name, amount) in &mut capacity {
         let threshold = match name.as_str() {
             "memory" => options.eviction.hard.get(&Signal::Memory),
@@ -44,6 +71,9 @@ pub(crate) fn allocatable(options: &NodeOptions, mut capacity: ResourceList) -> 
         };
         let threshold =
             Quantity::from_units(threshold.map_or(0, |threshold| threshold.of(amount.units())));
+        if name == "memory" {
+            *amount = amount.minus(in_pools);
+        }
         *amount = amount.minus(options.reserved(name)).minus(threshold).max(Quantity::ZERO);
     }
     capacity
@@ -94,6 +124,18 @@ pub(super) async fn enforce(shared: &Shared) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn huge_pages_are_no_allocatable_memory() {
+        let pools = tempfile::tempdir().expect("a directory for the test");
+        let pool = pools.path().join("hugepages-2048kB");
+        std::fs::create_dir(&pool).expect("is new");
+        std::fs::write(pool.join("nr_hugepages"), "12\n").expect("is written");
+        assert_eq!(huge_pages(pools.path()), [("hugepages-2Mi".to_owned(), 24 << 20)]);
+        let with =
+            |memory: &str| resources::read(&json!({"memory": memory, "hugepages-2Mi": "24Mi"}));
+        assert_eq!(allocatable(&NodeOptions::default(), with("1Gi")), with("900Mi"));
+    }
 
     #[test]
     fn reservations_and_hard_thresholds_are_not_allocatable() {
