@@ -259,7 +259,7 @@ impl Server {
                 document(metrics::CONTENT_TYPE, stats::kubelet::probes(&self.shared))
             }
             ["metrics", "cadvisor"] => {
-                document(metrics::CONTENT_TYPE, stats::cadvisor_metrics(&self.shared).await)
+                document(metrics::CONTENT_TYPE, self.stats.cadvisor_metrics(&self.shared).await)
             }
             ["metrics", "resource"] => {
                 document("text/plain; version=0.0.4", stats::resource_metrics(&self.shared).await)

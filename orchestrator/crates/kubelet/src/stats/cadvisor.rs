@@ -2,9 +2,14 @@
 //! names. The counters are read at the time of the scrape.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
-use super::counters::{self, Interface, ROOT, Throttling, Traffic, field};
-use super::{Pod, Sample};
+use nix::sys::stat::{major, minor};
+
+use super::counters::{self, Disk, Interface, ROOT, Throttling, Traffic, field};
+use super::layers::Sizes;
+use super::{Pod, Sample, files};
+use crate::pod::limits::{SHARES_MAX, SHARES_MIN};
 use crate::pod::status::container_digest;
 use crate::{cgroup, host};
 use metrics::Page;
@@ -29,6 +34,9 @@ const DISK: [(&str, &str, &str); 4] = [
     ("container_fs_reads_total", "Reads completed.", "rios"),
     ("container_fs_writes_total", "Writes completed.", "wios"),
 ];
+/// Queries select a pod's traffic by `image!=""`, because other runtimes count it for the pause
+/// container.
+const SANDBOX: &str = "pause";
 
 /// The labels of one cgroup. Those of a pod have no container, and the node's have no pod.
 #[derive(Clone, Copy, Default)]
@@ -63,22 +71,42 @@ impl Group<'_> {
     }
 }
 
-pub(super) fn page(sample: &Sample) -> String {
+pub(super) fn page(sample: &Sample, layers: &Sizes, data_dir: &Path) -> String {
     let mut page = Page::default();
     page.sample("machine_cpu_cores", "Logical processors.", &[], host::processors() as f64);
     page.sample("machine_memory_bytes", "Installed memory.", &[], host::memory() as f64);
-    usage(&mut page, sample, Group { id: ROOT, ..Group::default() });
+    let node = Group { id: ROOT, ..Group::default() };
+    usage(&mut page, sample, node);
+    network(&mut page, node, "thread-self");
+    let disk = Disk::of(data_dir).unwrap_or_default();
+    let number = files::device(data_dir).unwrap_or(0);
+    let device = device_path(&format!("{}:{}", major(number), minor(number)));
+    let space = |page: &mut Page, group: Group<'_>, used: f64| {
+        let label = Some(("device", device.as_str()));
+        group.add(page, ["container_fs_usage_bytes", "Disk space in use."], label, used);
+        let size = disk.capacity_bytes as f64;
+        group.add(page, ["container_fs_limit_bytes", "Size of the disk."], label, size);
+    };
+    space(&mut page, node, disk.used_bytes as f64);
     for Pod { object, cgroup, state, cgroups } in &sample.pods {
         let namespace = object.namespace().unwrap_or_default();
         let pod = Group { id: cgroup, namespace, pod: object.name(), ..Group::default() };
         usage(&mut page, sample, pod);
+        cpu_spec(&mut page, pod);
         if object.as_value()["spec"]["hostNetwork"] != true {
-            network(&mut page, pod, state.pid);
+            let name = container_digest(object.uid(), SANDBOX);
+            let sandbox = Group { image: SANDBOX, name: &name, ..pod };
+            network(&mut page, sandbox, &state.pid.to_string());
         }
         for (id, one) in &state.containers {
             let (name, id) = (container_digest(object.uid(), id), &cgroups[id]);
             let group = Group { id, container: &one.name, image: &one.image, name: &name, ..pod };
             usage(&mut page, sample, group);
+            cpu_spec(&mut page, group);
+            tasks(&mut page, group);
+            if let Some(bytes) = layers.get(id) {
+                space(&mut page, group, *bytes as f64);
+            }
             let about = ["container_start_time_seconds", "Start since the Unix epoch."];
             group.add(&mut page, about, None, one.started_ms as f64 / 1e3);
         }
@@ -137,12 +165,53 @@ fn usage(page: &mut Page, sample: &Sample, group: Group<'_>) {
     }
 }
 
-fn network(page: &mut Page, pod: Group<'_>, pid: i32) {
-    for Interface { name, receive, transmit } in counters::interfaces(&pid.to_string()) {
+fn cpu_spec(page: &mut Page, group: Group<'_>) {
+    let [quota, period, shares] = if cgroup::is_v2() {
+        let read = |file| cgroup::read(group.id, "cpu", file).unwrap_or_default();
+        cpu_spec_v2(&read("cpu.max"), &read("cpu.weight"))
+    } else {
+        ["cpu.cfs_quota_us", "cpu.cfs_period_us", "cpu.shares"]
+            .map(|file| counters::number(group.id, "cpu", file))
+    };
+    for (about, value) in [
+        (["container_spec_cpu_quota", "CPU limit in microseconds a period."], quota),
+        (["container_spec_cpu_period", "Period of the CPU limit in microseconds."], period),
+        (["container_spec_cpu_shares", "CPU weight, in the units of cgroup v1."], shares),
+    ] {
+        if let Some(value) = value.filter(|value| *value > 0) {
+            group.add(page, about, None, value as f64);
+        }
+    }
+}
+
+/// Quota, period and shares.
+fn cpu_spec_v2(max: &str, weight: &str) -> [Option<i64>; 3] {
+    let number = |text: &str| text.trim().parse::<i64>().ok();
+    let (quota, period) = max.split_once(' ').unwrap_or_default();
+    let (least, most) = (SHARES_MIN.cast_signed(), SHARES_MAX.cast_signed());
+    let shares = number(weight).map(|weight| least + (weight - 1) * (most - least) / 9999);
+    [number(quota), number(period), shares]
+}
+
+fn tasks(page: &mut Page, group: Group<'_>) {
+    if let Some(list) = cgroup::read(group.id, "cpu", "cgroup.procs") {
+        group.add(page, ["container_processes", "Processes."], None, list.lines().count() as f64);
+    }
+    if let Some(threads) = counters::tasks(group.id) {
+        group.add(page, ["container_threads", "Threads."], None, threads as f64);
+    }
+}
+
+fn network(page: &mut Page, group: Group<'_>, process: &str) {
+    for Interface { name, receive, transmit } in counters::interfaces(process) {
+        // The far ends of containers' links, ours and `veth…`, come and go with them.
+        if name.starts_with("ve") {
+            continue;
+        }
         for (names, traffic) in [(RECEIVE, receive), (TRANSMIT, transmit)] {
             let Traffic { bytes, packets, errors, dropped } = traffic;
             for (about, count) in names.into_iter().zip([bytes, packets, errors, dropped]) {
-                pod.add(page, about, Some(("interface", &name)), count as f64);
+                group.add(page, about, Some(("interface", &name)), count as f64);
             }
         }
     }
@@ -195,6 +264,12 @@ fn device_path(number: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_cpu_settings_of_v2_are_given_as_those_of_v1() {
+        assert_eq!(cpu_spec_v2("max 100000\n", "1\n"), [None, Some(100_000), Some(2)]);
+        assert_eq!(cpu_spec_v2("5000 100000\n", "10000\n"), [5000, 100_000, 262_144].map(Some));
+    }
 
     #[test]
     fn both_versions_of_cgroups_give_the_same_disks() {

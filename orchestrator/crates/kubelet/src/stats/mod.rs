@@ -8,6 +8,7 @@ mod cadvisor;
 pub(crate) mod counters;
 pub(crate) mod files;
 pub(crate) mod kubelet;
+mod layers;
 mod render;
 pub(crate) mod volumes;
 
@@ -38,6 +39,7 @@ pub(super) struct Stats {
     last: Mutex<Option<Arc<Sample>>>,
     /// Held while the pods' files are counted, which goes on when a client has given up.
     walk: Arc<Mutex<()>>,
+    layers: layers::Layers,
 }
 
 struct Sample {
@@ -83,17 +85,19 @@ impl Stats {
         let walk = if full { Some(Arc::clone(&self.walk).lock_owned().await) } else { None };
         run_blocking(move || render::summary(&sample, &shared, walk.is_some()).to_string()).await
     }
+
+    /// The counters of [`resource_metrics`] and more, as cAdvisor names them.
+    pub(super) async fn cadvisor_metrics(&self, shared: &Arc<Shared>) -> String {
+        let sample = Sample::take(shared, None).await;
+        let layers = self.layers.sizes(shared, &sample).await;
+        let data_dir = shared.config.data_dir.clone();
+        run_blocking(move || cadvisor::page(&sample, &layers, &data_dir)).await
+    }
 }
 
 /// The present counters in the text format of Prometheus.
 pub(super) async fn resource_metrics(shared: &Arc<Shared>) -> String {
     render::prometheus(&*Sample::take(shared, None).await)
-}
-
-/// The same counters and more, as cAdvisor names them.
-pub(super) async fn cadvisor_metrics(shared: &Arc<Shared>) -> String {
-    let shared = Arc::clone(shared);
-    run_blocking(move || cadvisor::page(&Sample::read(&shared, None))).await
 }
 
 impl Sample {

@@ -1,0 +1,55 @@
+//! The sizes of the containers' writable layers, for scrapes, which cannot wait for a long walk.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use super::{Sample, files};
+use crate::Shared;
+use crate::worker::run_blocking;
+
+/// A measurement is reused for this long.
+const FRESH: Duration = Duration::from_mins(1);
+/// A walk that takes longer goes on, for the next scrape.
+const WAIT: Duration = Duration::from_secs(1);
+
+/// Bytes, by the container's cgroup.
+pub(super) type Sizes = BTreeMap<String, i64>;
+
+#[derive(Default)]
+pub(super) struct Layers {
+    sizes: Arc<Mutex<Sizes>>,
+    /// When the last walk ended. Locked during a walk.
+    walked: Arc<tokio::sync::Mutex<Option<Instant>>>,
+}
+
+impl Layers {
+    pub(super) async fn sizes(&self, shared: &Arc<Shared>, sample: &Arc<Sample>) -> Sizes {
+        let idle = Arc::clone(&self.walked).try_lock_owned().ok();
+        if let Some(mut walked) = idle.filter(|at| at.is_none_or(|at| at.elapsed() > FRESH)) {
+            let shared = Arc::clone(shared);
+            let sample = Arc::clone(sample);
+            let sizes = Arc::clone(&self.sizes);
+            let walk = run_blocking(move || {
+                let measured = measure(&shared, &sample);
+                *sizes.lock() = measured;
+                *walked = Some(Instant::now());
+            });
+            let _ = tokio::time::timeout(WAIT, walk).await;
+        }
+        self.sizes.lock().clone()
+    }
+}
+
+fn measure(shared: &Shared, sample: &Sample) -> Sizes {
+    let mut sizes = Sizes::new();
+    for pod in &sample.pods {
+        let bundles = shared.pod_dir(pod.object.uid()).join("containers");
+        for (id, cgroup) in &pod.cgroups {
+            sizes.insert(cgroup.clone(), files::usage(&[bundles.join(id).join("upper")]).bytes);
+        }
+    }
+    sizes
+}
