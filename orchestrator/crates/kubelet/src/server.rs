@@ -2,8 +2,8 @@
 //! in containers, health, forwarded ports, the pods it runs.
 //!
 //! The apiserver is admitted to all of it, by a certificate of the cluster's CA with the
-//! apiserver's name. Others get one request a connection, for health, statistics and settings, by a
-//! token.
+//! apiserver's name. Others get one request a connection, for health, statistics, settings and the
+//! list of pods, by a token.
 
 use std::collections::BTreeSet;
 use std::io;

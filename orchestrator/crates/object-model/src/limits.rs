@@ -53,7 +53,7 @@ pub const LARGE_BODIES_MAX: usize = 2;
 /// KiB of large bodies whose requests have begun. Decoded, they take many times as much.
 pub const DECODED_KIB_MAX: usize = 12 << 10;
 /// Connections to one kubelet, and so its streams and followed logs.
-pub const KUBELET_CONNECTIONS_MAX: usize = 256;
+pub const KUBELET_CONNECTIONS_MAX: usize = 1024;
 
 // Each node that shows its certificate. Its connections and watches count against no shared limit,
 // so that thousands of nodes fit, and it cannot use up a shared pool by itself.

@@ -51,7 +51,7 @@ fn a_pod_runs_is_reached_restarted_logged_and_removed() {
         let (code, _) = node.logs("/containerLogs/default/web/nope").await;
         assert_eq!(code, 404);
         let admin = node.pki.identity(Role::Admin).expect("is there");
-        let (code, _) = get(node.port, &node.pki, &admin.cert_pem, &admin.key_pem, "/pods").await;
+        let (code, _) = get(node.port, &node.pki, &admin.cert_pem, &admin.key_pem, "/exec").await;
         assert_eq!(code, 403, "only the apiserver is admitted");
 
         let first = pid_of(&node, &pod);

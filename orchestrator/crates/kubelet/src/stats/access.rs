@@ -46,6 +46,7 @@ pub(crate) fn subresources(path: &str) -> Option<&'static [&'static str]> {
         "stats" => Some(&["stats"]),
         "configz" => Some(&["configz", "proxy"]),
         "healthz" => Some(&["healthz", "proxy"]),
+        "pods" => Some(&["pods", "proxy"]),
         _ => None,
     }
 }
@@ -90,10 +91,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_opens_only_health_statistics_and_settings() {
+    fn a_token_opens_only_health_statistics_settings_and_the_list_of_pods() {
         assert_eq!(subresources("/healthz"), Some(&["healthz", "proxy"][..]));
         assert_eq!(subresources("/metrics/resource"), Some(&["metrics"][..]));
-        for path in ["/pods", "/exec/n/p/c", "/containerLogs/n/p/c", "//healthz", "*"] {
+        assert_eq!(subresources("/pods/"), Some(&["pods", "proxy"][..]));
+        for path in ["/exec/n/p/c", "/containerLogs/n/p/c", "//healthz", "*"] {
             assert_eq!(subresources(path), None, "{path}");
         }
     }
