@@ -161,7 +161,9 @@ impl Stage {
         let directory = pod_dir.join("mounts").join(container);
         let make = || {
             std::fs::create_dir_all(&directory)?;
-            match umount2(&directory, MntFlags::MNT_DETACH) {
+            // Private first, or what lies below a Bidirectional path is unmounted on the node too.
+            let private = change(&directory, MsFlags::MS_PRIVATE | MsFlags::MS_REC);
+            match private.and_then(|()| umount2(&directory, MntFlags::MNT_DETACH)) {
                 // There was none.
                 Ok(()) | Err(Errno::EINVAL) => {}
                 Err(error) => return Err(error.into()),
