@@ -96,6 +96,8 @@ pub(super) struct Csi {
     state: Mutex<State>,
     work: WorkQueue<Item>,
     needed: SetOnce<()>,
+    /// Whether a pod has mounted the folders of pods, since this kubelet started.
+    pub(super) folders_wanted: watch::Sender<bool>,
     changes: watch::Sender<()>,
     metrics: VolumeMetrics,
 }
@@ -112,6 +114,7 @@ impl Csi {
         }
         Self {
             needed: SetOnce::new_with(root.0.exists().then_some(())),
+            folders_wanted: watch::Sender::default(),
             root,
             node: config.node_name.clone(),
             token_keys: config.token_keys.clone(),
@@ -180,19 +183,27 @@ impl Csi {
             self.root.prepare()?;
             let _ = self.needed.set(());
         }
+        if spec.volumes.iter().flatten().any(|volume| self.root.shows_pods(volume)) {
+            self.folders_wanted.send_if_modified(|wanted| !std::mem::replace(wanted, true));
+        }
         Ok(())
     }
 
-    /// Requests a volume, called `name` in the pod. Returns the outcome, or `None` while it is
-    /// pending.
+    /// Requests a volume, called `name` in the pod, at `folder`. Returns the outcome, or `None`
+    /// while it is pending.
     pub(super) fn mount(
         &self,
         volume: CsiVolume,
         name: &str,
+        folder: &str,
         mount: Mount,
     ) -> Option<Result<Published, String>> {
-        let (user, mut state) = ((mount.pod.uid().to_owned(), name.to_owned()), self.state.lock());
-        let usage = state.volumes.entry(volume.clone()).or_default().entry(user).or_default();
+        let mut state = self.state.lock();
+        let users = state.volumes.entry(volume.clone()).or_default();
+        let [former, user] = [name, folder].map(|at| (mount.pod.uid().to_owned(), at.to_owned()));
+        // Earlier versions published every volume under its name in the pod.
+        let user = if users.contains_key(&former) { former } else { user };
+        let usage = users.entry(user).or_default();
         if usage.mount.replace(Arc::new(mount)).is_none() {
             self.work.add(Item::Volume(volume));
             let _ = self.needed.set(());

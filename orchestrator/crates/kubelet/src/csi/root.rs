@@ -8,6 +8,7 @@
 //! plugins_registry/*.sock                                 registrars
 //! plugins/kubernetes.io/csi/DRIVER/DIGEST/globalmount     a staged volume
 //! pods/UID/volumes/kubernetes.io~csi/NAME/mount           a published one
+//! pods/UID/volumes/*/NAME                                 see `volumes::pod_folder`
 //! ```
 //!
 //! Beside each mount point a record names its volume, from before the driver is asked to mount it
@@ -16,7 +17,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use k8s_openapi::api::core::v1::PodSpec;
+use k8s_openapi::api::core::v1::{PodSpec, Volume};
 use nix::mount::{MntFlags, umount2};
 
 use crate::volumes;
@@ -27,7 +28,7 @@ const RECORD: &str = "volume.json";
 const REGISTRY: &str = "plugins_registry";
 const OF_POD: &str = "volumes/kubernetes.io~csi";
 
-/// The uid of a pod, and the name of a volume in it.
+/// The uid of a pod, and the name of a volume in the pod's folder.
 pub(super) type User = (String, String);
 
 /// The directory `DATA_DIR/csi`. Mount points are relative to it.
@@ -62,6 +63,32 @@ impl Root {
         {
             source.path = self.on_node(&source.path).to_string_lossy().into_owned();
         }
+        self.follow_pods(spec);
+    }
+
+    /// Lets later mounts reach containers that mount the folders of pods. Manifests count on seeing
+    /// a later pod's `emptyDir` without propagation, because in Kubernetes that is no mount.
+    fn follow_pods(&self, spec: &mut PodSpec) {
+        for volume in spec.volumes.iter().flatten().filter(|volume| self.shows_pods(volume)) {
+            let all = spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten());
+            for mount in all.flat_map(|container| container.volume_mounts.iter_mut().flatten()) {
+                let may_follow =
+                    matches!(mount.recursive_read_only.as_deref(), None | Some("Disabled"));
+                if mount.name == volume.name && may_follow {
+                    mount.mount_propagation.get_or_insert_with(|| "HostToContainer".to_owned());
+                }
+            }
+        }
+    }
+
+    /// Whether a volume, once redirected, holds folders of pods.
+    pub(super) fn shows_pods(&self, volume: &Volume) -> bool {
+        let path = volume.host_path.as_ref().map(|source| Path::new(&source.path));
+        path.is_some_and(|path| path == self.0 || path.starts_with(self.0.join("pods")))
+    }
+
+    pub(crate) fn pod_folder(&self, uid: &str) -> PathBuf {
+        self.0.join("pods").join(uid)
     }
 
     /// Whether a mount point exists. Lists its parent, because `stat` hangs if the volume's server

@@ -1,6 +1,6 @@
 //! `NodeGetVolumeStats`: how full a published volume is, as its driver sees it.
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 
 use super::Csi;
 use super::root::{User, for_driver, target};
@@ -9,16 +9,17 @@ use crate::stats::counters::Disk;
 use controller_runtime::view::CsiVolume;
 
 impl Csi {
-    pub(crate) async fn volume_stats(
-        &self,
-        volume: &CsiVolume,
-        user: &User,
-    ) -> anyhow::Result<Disk> {
+    pub(crate) async fn volume_stats(&self, volume: &CsiVolume, uid: &str) -> anyhow::Result<Disk> {
         let driver = self.driver(&volume.driver)?;
         ensure!(driver.can(rpc::GET_VOLUME_STATS), "the driver has no statistics");
-        let (volume_id, path) = (volume.volume_handle.clone(), for_driver(&target(user)));
+        let user = self.user_of(volume, uid).context("the volume is not published")?;
+        let (volume_id, path) = (volume.volume_handle.clone(), for_driver(&target(&user)));
         let request = rpc::VolumePathRequest { volume_id, path };
         Ok(disk(&driver.call("NodeGetVolumeStats", request).await?))
+    }
+
+    fn user_of(&self, volume: &CsiVolume, uid: &str) -> Option<User> {
+        self.state.lock().volumes.get(volume)?.keys().find(|user| user.0 == uid).cloned()
     }
 }
 

@@ -189,7 +189,9 @@ impl Claim {
                 disk
             };
             match self.meter.clone() {
-                Meter::Driver(volume) => keep(Box::pin(csi.volume_stats(&volume, user)).await.ok()),
+                Meter::Driver(volume) => {
+                    keep(Box::pin(csi.volume_stats(&volume, &user.0)).await.ok())
+                }
                 // Not on tokio's pool, whose threads are waited for when the process ends.
                 Meter::FileSystem(path) => {
                     let (sender, receiver) = oneshot::channel();

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Everything is made in the mount namespace of the pod's shim, where its containers get their
-//! mounts from. Volumes in memory, Secrets among them, are mounted only there: they never touch a
+//! mounts from. Volumes in memory, Secrets among them, are mounted there: they never touch a
 //! disk, and go with the pod.
 //!
 //! Reading order: [`content`] computes a volume's files (pure), [`atomic`] writes them,
@@ -17,6 +17,7 @@
 //! resolves each `volumeMount` (pure), [`stage`] prepares subpaths and host paths, [`image`] the
 //! volumes that images declare. [`files`] writes the rest, with the help of [`dns`] and [`hosts`]
 //! (pure). [`persistent`] finds the volumes behind claims, and [`nfs`] mounts shares.
+//! [`pod_folder`] shows volumes to node agents, and [`env_files`] reads variables from them.
 
 mod atomic;
 mod content;
@@ -32,6 +33,7 @@ pub(crate) mod namespace;
 pub(super) mod nfs;
 mod ownership;
 pub(super) mod persistent;
+pub(super) mod pod_folder;
 mod stage;
 mod trust;
 mod volume_mount;

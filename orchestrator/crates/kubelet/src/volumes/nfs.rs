@@ -1,9 +1,9 @@
 //! `nfs` volumes, mounted by the host's `mount.nfs`.
 //!
-//! A share is mounted at `pods/<uid>/volumes/<name>` in the mount namespace of the pod's shim, and
-//! nowhere else. The node sees an empty directory there, so it can neither hang on a dead server
-//! nor delete the server's files with the pod's directory. The mount goes with the shim. The
-//! connection to the server starts from the node's network, as in Kubernetes.
+//! A share is mounted at `pods/<uid>/volumes/<name>` in the mount namespace of the pod's shim. The
+//! node sees an empty directory there, so it can neither hang on a dead server nor delete the
+//! server's files with the pod's directory. The mount goes with the shim. The connection to the
+//! server starts from the node's network, as in Kubernetes.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -146,7 +146,7 @@ async fn run_in_pod(mut command: Command, shim: i32) -> io::Result<Output> {
 }
 
 /// Reads the mount table, because `stat` hangs if the server is gone.
-fn is_mounted(target: &Path, shim: i32) -> bool {
+pub(super) fn is_mounted(target: &Path, shim: i32) -> bool {
     let table = std::fs::read(format!("/proc/{shim}/mountinfo")).unwrap_or_default();
     String::from_utf8_lossy(&table).lines().any(|line| mount_point(line) == target)
 }

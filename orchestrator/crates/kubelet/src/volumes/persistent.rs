@@ -14,6 +14,7 @@ use k8s_openapi::api::core::v1::{
 
 use super::nfs::Share;
 use super::ownership::{self, Access};
+use super::pod_folder::{Entry, Origin};
 use super::{VolumeError, directory, fs_group, host_path};
 use crate::csi::Mount;
 use crate::last_known::LastKnown;
@@ -27,6 +28,8 @@ use controller_runtime::view::{self, ClaimUse, CsiVolume, Meta, PersistentVolume
 /// A volume of the pod, and what stands behind it.
 pub(crate) struct Claimed {
     name: String,
+    /// Its name in the pod's folder: that of its PersistentVolume, if it has one.
+    folder: String,
     source: Source,
     plugin: &'static str,
     /// The claim, unless the volume is inline.
@@ -53,6 +56,19 @@ pub(crate) fn shares(all: &[Claimed]) -> Vec<(String, Share)> {
     all.iter().filter_map(share).collect()
 }
 
+/// The `local` volumes and NFS shares, for the pod's folder.
+pub(crate) fn entries(all: &[Claimed]) -> Vec<Entry> {
+    let entry = |claimed: &Claimed| {
+        let origin = match &claimed.source {
+            Source::Nfs(_) => Origin::Nfs(claimed.name.clone()),
+            Source::Path { .. } if claimed.plugin != stats::LOCAL => return None,
+            Source::Path { source, .. } => Origin::Node(source.path.clone().into()),
+        };
+        Some(Entry { plugin: claimed.plugin, name: claimed.folder.clone(), origin })
+    };
+    all.iter().filter_map(entry).collect()
+}
+
 /// Resolves the pod's claims to their volumes, and requests all its CSI volumes at once.
 pub(crate) async fn resolve(
     shared: &Shared,
@@ -65,18 +81,22 @@ pub(crate) async fn resolve(
         let name = text(volume, "name");
         let failed = |message| VolumeError::SetUp { volume: name.to_owned(), message };
         let claim_is_read_only = volume["persistentVolumeClaim"]["readOnly"] == true;
-        let publish = |id: CsiVolume, persistent, spec: serde_json::Value| {
+        let publish = |id: CsiVolume, persistent: Option<String>, spec: serde_json::Value| {
             let read_only = spec["csi"]["readOnly"] == true || claim_is_read_only;
+            let folder = csi_folder(pod, &view.claims, name, persistent.as_deref()).to_owned();
             let mount = Mount { pod: Arc::clone(pod), persistent, spec, read_only };
-            let done = shared.csi.mount(id.clone(), name, mount).ok_or(VolumeError::Pending)?;
+            let done =
+                shared.csi.mount(id.clone(), name, &folder, mount).ok_or(VolumeError::Pending)?;
             done.map(|done| existing(&done.path, done.chown, Some(id))).map_err(failed)
         };
         let (mut plugin, mut claim) = (stats::plugin(volume), None);
+        let mut folder = name.to_owned();
         let found = if let Some(used) = view.claims.iter().find(|used| used.volume == name) {
             let (persistent, spec) =
                 find(objects, &view.meta, used).await.map_err(|why| failed(why.to_string()))?;
             plugin = stats::plugin(&serde_json::json!(spec));
             claim = Some(Key::namespaced(&view.meta.namespace, &used.name));
+            folder.clone_from(&persistent);
             match spec.csi.clone() {
                 Some(csi) => publish(
                     CsiVolume { driver: csi.driver, volume_handle: csi.volume_handle },
@@ -99,9 +119,26 @@ pub(crate) async fn resolve(
             continue;
         };
         shared.volumes.desired(pod.uid(), name, plugin);
-        all.push(found.map(|source| Claimed { name: name.to_owned(), source, plugin, claim }));
+        let name = name.to_owned();
+        all.push(found.map(|source| Claimed { name, folder, source, plugin, claim }));
     }
     all.into_iter().collect()
+}
+
+/// The name under which the CSI volume `name` is published: that of its PersistentVolume, unless
+/// another volume of the pod may take that.
+fn csi_folder<'a>(
+    pod: &Object,
+    claims: &[ClaimUse],
+    name: &'a str,
+    persistent: Option<&'a str>,
+) -> &'a str {
+    let claim = claims.iter().find(|used| used.volume == name).map(|used| &used.name);
+    let first = claims.iter().find(|used| Some(&used.name) == claim);
+    let is_first = first.is_some_and(|used| used.volume == name);
+    let is_taken =
+        pod.items("/spec/volumes").iter().any(|volume| volume["name"].as_str() == persistent);
+    persistent.filter(|_| is_first && !is_taken).unwrap_or(name)
 }
 
 /// The name and the spec of the volume that a claim is bound to.
@@ -198,7 +235,7 @@ pub(crate) fn report_mounted(
     shim: i32,
     metrics: &VolumeMetrics,
 ) {
-    for Claimed { name, source, plugin, claim } in all {
+    for Claimed { name, source, plugin, claim, .. } in all {
         let meter = match source {
             Source::Path { csi: Some(volume), .. } => Some(Meter::Driver(volume.clone())),
             Source::Path { source, .. } => {

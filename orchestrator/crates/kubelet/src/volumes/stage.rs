@@ -64,7 +64,7 @@ fn failed(
 }
 
 /// Clones the mount tree at an open file; with its submounts if `whole`.
-fn copy(file: &OwnedFd, whole: bool) -> io::Result<OwnedFd> {
+pub(super) fn copy(file: &OwnedFd, whole: bool) -> io::Result<OwnedFd> {
     let below = if whole { libc::AT_RECURSIVE } else { 0 };
     let flags = (libc::AT_EMPTY_PATH | below).cast_unsigned()
         | libc::OPEN_TREE_CLONE
@@ -192,7 +192,7 @@ impl Stage {
     }
 }
 
-fn attach(tree: &OwnedFd, target: &Path) -> io::Result<()> {
+pub(super) fn attach(tree: &OwnedFd, target: &Path) -> io::Result<()> {
     // The last attempt may have left a file or a directory. Neither call removes a mount, or
     // anything that is not empty.
     let _ = std::fs::remove_dir(target);
@@ -214,7 +214,7 @@ fn bind(directory: &Path) -> nix::Result<()> {
 }
 
 /// Changes the propagation type of a mount.
-fn change(target: &Path, peers: MsFlags) -> nix::Result<()> {
+pub(super) fn change(target: &Path, peers: MsFlags) -> nix::Result<()> {
     mount(None::<&str>, target, None::<&str>, peers, None::<&str>)
 }
 

@@ -413,6 +413,7 @@ impl Sandbox {
         self.nfs = Mounter::default();
         self.watch = None;
         self.up_since_ms = None;
+        clear_folder(pod).await;
         mark_lost(&mut self.state);
         let group = pod.cgroup().to_owned();
         let outcome = run_blocking(move || {
@@ -470,6 +471,7 @@ impl Sandbox {
             kill_shim(self.state.pid, pod.dir());
         }
         self.remove_cgroup(pod).await;
+        clear_folder(pod).await;
     }
 
     /// Kills any remaining processes and removes the pod's cgroup, after its shim has ended.
@@ -531,6 +533,14 @@ async fn write_files(
             .map_err(|error| error.to_string())
     })
     .await
+}
+
+/// Unmounts the volumes that were shown to node agents, which would outlast the shim.
+async fn clear_folder(pod: &ManagedPod) {
+    let folder = pod.shared().csi.root.pod_folder(pod.uid());
+    if let Err(error) = run_blocking(move || volumes::pod_folder::clear(&folder)).await {
+        logging::warn!(pod = %pod.key(), %error, "the pod's folder is left");
+    }
 }
 
 /// Marks the containers that ran under a dead shim as lost.

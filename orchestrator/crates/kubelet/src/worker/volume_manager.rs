@@ -17,7 +17,8 @@ use crate::pod::env::PodContext;
 use crate::pod::plan::{FAILED_MOUNT, PlanState};
 use crate::pod::references::{projections, references};
 use crate::pod::services;
-use crate::volumes::{self, VolumeError, persistent};
+use crate::volumes::persistent::{self, Claimed};
+use crate::volumes::{self, VolumeError, pod_folder};
 use api::quantity::Quantity;
 use api::{Key, Status};
 use controller_runtime::Severity;
@@ -47,6 +48,9 @@ pub(super) struct VolumeManager {
     trust_bundles: Option<watch::Receiver<i64>>,
     /// Notifies a pod that waits for volumes when a CSI driver has published one.
     published: Option<watch::Receiver<()>>,
+    /// Notifies when the pod needs its folder for node agents.
+    folder_wanted: Option<watch::Receiver<bool>>,
+    has_folder: bool,
     /// When volumes that could not be brought up to date are tried again.
     refresh_ms: Option<i64>,
 }
@@ -58,6 +62,7 @@ impl VolumeManager {
         pod: &ManagedPod,
         sandbox: &Sandbox,
     ) -> Result<PodContext, Status> {
+        self.folder_wanted.get_or_insert_with(|| pod.shared().csi.folders_wanted.subscribe());
         if self.references.is_none() {
             let all = references(pod.spec());
             self.references = Some(pod.shared().configs.follow(pod.namespace(), all).await?);
@@ -114,6 +119,7 @@ impl VolumeManager {
             Box::pin(persistent::resolve(pod.shared(), pod.last_known(), pod.object())).await?;
         self.published = None;
         sandbox.mount_shares(pod, persistent::shares(&claimed))?;
+        self.has_folder = fill_folder(pod, sandbox.state().pid, &claimed).await;
         let spec = pod.spec().clone();
         let dir = pod.dir().to_owned();
         let uid = pod.uid().to_owned();
@@ -134,6 +140,9 @@ impl VolumeManager {
         sandbox: &Sandbox,
         plan_state: &mut PlanState,
     ) {
+        if let Err(error) = pod.shared().csi.prepare_for(pod.spec()) {
+            logging::warn!(pod = %pod.key(), %error, "the kubelet's directory cannot be prepared");
+        }
         // Drivers go on expanding and republishing. A failure shows when a container starts.
         let claimed = persistent::resolve(pod.shared(), pod.last_known(), pod.object());
         let claimed = Box::pin(claimed).await.unwrap_or_default();
@@ -148,6 +157,7 @@ impl VolumeManager {
         let trust_bundles = async { self.trust_bundles.as_mut()?.changed().await.ok() };
         let published = async { self.published.as_mut()?.changed().await.ok() };
         let token_key = async { self.token_key.as_mut()?.changed().await.ok() };
+        let folder_wanted = async { self.folder_wanted.as_mut()?.changed().await.ok() };
         let references = async {
             match &mut self.references {
                 Some(references) => references.changed().await,
@@ -159,6 +169,7 @@ impl VolumeManager {
             Some(()) = self.certificates.changed() => {}
             Some(()) = trust_bundles => {}
             Some(()) = published => {}
+            Some(()) = folder_wanted => {}
             Some(()) = token_key => self.tokens.make_all_due(),
         }
     }
@@ -226,6 +237,20 @@ impl VolumeManager {
         }
         if sandbox.is_up() && !pod.is_terminating() {
             self.update(pod, sandbox).await;
+            Box::pin(self.catch_up_folder(pod, sandbox.state().pid)).await;
+        }
+    }
+
+    /// Gives its folder to a pod that started before any was wanted.
+    async fn catch_up_folder(&mut self, pod: &ManagedPod, shim: i32) {
+        if self.has_folder || !is_folder_wanted(pod) {
+            return;
+        }
+        let claimed = persistent::resolve(pod.shared(), pod.last_known(), pod.object()).await;
+        let is_filled = fill_folder(pod, shim, claimed.as_deref().unwrap_or_default()).await;
+        self.has_folder = is_filled && claimed.is_ok();
+        if claimed.is_err() {
+            self.refresh_ms = self.refresh_ms.into_iter().chain([now_ms() + READ_RETRY_MS]).min();
         }
     }
 
@@ -258,6 +283,28 @@ pub(super) async fn set_up(
     let context = context.clone();
     let shim = sandbox.state().pid;
     run_blocking(move || volumes::set_up(&pod, &dir, &context, shim, &metrics)).await
+}
+
+fn is_folder_wanted(pod: &ManagedPod) -> bool {
+    *pod.shared().csi.folders_wanted.borrow()
+}
+
+/// Shows the pod's volumes to node agents, if there are any. Returns whether it has. The pod runs
+/// without that too.
+async fn fill_folder(pod: &ManagedPod, shim: i32, claimed: &[Claimed]) -> bool {
+    if !is_folder_wanted(pod) {
+        return false;
+    }
+    let mut entries = pod_folder::own_entries(pod.spec());
+    entries.extend(persistent::entries(claimed));
+    let folder = pod.shared().csi.root.pod_folder(pod.uid());
+    let dir = pod.dir().to_owned();
+    let filled = run_blocking(move || pod_folder::fill(&folder, &entries, &dir, shim)).await;
+    if let Err(error) = &filled {
+        let text = format!("A volume is missing in /var/lib/kubelet/pods: {error}");
+        pod.event(Severity::Warning, "FailedPodFolder", text);
+    }
+    filled.is_ok()
 }
 
 /// The objects of a namespace, or all, at least as recent as the pod. Without a master, those
