@@ -1,5 +1,6 @@
 //! The whole node agent on an embedded store: pods from the registry to running containers.
 
+mod agents;
 mod configuration;
 mod devices;
 mod exits;
@@ -7,6 +8,7 @@ mod images;
 mod lifecycle;
 mod probes;
 mod resources;
+mod settings;
 mod statuses;
 mod volumes;
 
@@ -46,6 +48,8 @@ struct Node {
     cgroup_root: String,
     kubelet: Option<(JoinHandle<()>, CancellationToken, ShutdownHandle)>,
     port: u16,
+    /// For the next start of the kubelet.
+    settings: kubelet::Settings,
 }
 
 impl Node {
@@ -96,6 +100,7 @@ impl Node {
             cgroup_root,
             kubelet: None,
             port: 0,
+            settings: kubelet::Settings::default(),
         };
         node.start_kubelet().await;
         node
@@ -132,9 +137,10 @@ impl Node {
             },
         };
         let (stop, shutdown) = (CancellationToken::new(), ShutdownHandle::default());
-        let running = kubelet::run(
+        let running = kubelet::run_with(
             self.context.clone().into(),
             config,
+            self.settings.clone(),
             listener,
             stop.clone(),
             shutdown.clone(),

@@ -45,7 +45,7 @@ impl Eyes {
     }
 }
 
-async fn eventually(what: &str, holds: impl Fn() -> bool) {
+pub(super) async fn eventually(what: &str, holds: impl Fn() -> bool) {
     let begun = Instant::now();
     while !holds() {
         assert!(begun.elapsed() < WAIT_TIMEOUT, "{what}");
@@ -54,7 +54,7 @@ async fn eventually(what: &str, holds: impl Fn() -> bool) {
 }
 
 impl Node {
-    async fn make(&self, kind: &'static Kind, name: &str, fields: Value) {
+    pub(super) async fn make(&self, kind: &'static Kind, name: &str, fields: Value) {
         let mut object = Object::new(kind, &Key::namespaced("default", name));
         for (field, value) in fields.as_object().expect("fields") {
             object.set(&format!("/{field}"), value.clone());

@@ -1,0 +1,63 @@
+//! Settings of the node and of a pod, as its containers meet them.
+
+use super::*;
+
+/// Runs a pod to its end; returns it, and the log of its container `c`.
+async fn run_once(node: &Node, name: &str, mut spec: Value) -> (Object, String) {
+    spec["restartPolicy"] = "Never".into();
+    node.create(name, spec).await;
+    let pod = node.wait(name, "done", |pod| pod.text("/status/phase") == Some("Succeeded")).await;
+    (pod, node.logs(&format!("/containerLogs/default/{name}/c")).await.1)
+}
+
+/// The limits on the pids of a new pod and of its container.
+async fn pids_limits(node: &Node, name: &str) -> [String; 2] {
+    node.create(name, json!({"containers": [testbox("c", &["sleep", "600"])]})).await;
+    let pod = node.running(name).await;
+    let by = if cgroup::is_v2() { "" } else { "pids" };
+    let group = format!("/sys/fs/cgroup/{by}{}/besteffort/pod{}", node.cgroup_root, pod.uid());
+    let read = |id| std::fs::read_to_string(format!("{group}/{id}/pids.max")).expect("is there");
+    ["", container_digits(&pod)].map(read)
+}
+
+#[test]
+fn the_nodes_settings_reach_new_pods() {
+    in_private_network(|| async {
+        let mut node = Node::start("settings").await;
+        assert_eq!(pids_limits(&node, "free").await, ["max\n", "max\n"]);
+        node.stop_kubelet(false).await;
+        node.settings.pod_max_pids = Some(77);
+        node.settings.allowed_unsafe_sysctls = vec!["net.core.*".parse().expect("a pattern")];
+        node.settings.seccomp_default = true;
+        node.start_kubelet().await;
+        assert_eq!(pids_limits(&node, "limited").await, ["77\n", "max\n"]);
+        let args = ["cat", "/proc/sys/net/core/somaxconn", "then", "cat", "/proc/self/status"];
+        let security = json!({"sysctls": [{"name": "net.core.somaxconn", "value": "777"}]});
+        let spec = json!({"containers": [testbox("c", &args)], "securityContext": security});
+        let (_, log) = run_once(&node, "tuned", spec).await;
+        assert!(log.starts_with("777\n") && log.contains("Seccomp:\t2"), "{log}");
+        node.end().await;
+    });
+}
+
+#[test]
+fn a_short_pod_has_its_full_name_variables_from_a_file_and_an_address() {
+    in_private_network(|| async {
+        let node = Node::start("short").await;
+        let mut init = testbox("init", &["write", "/e/env", "A='$$ $(B)'"]);
+        init["volumeMounts"] = json!([{"name": "e", "mountPath": "/e"}]);
+        let mut main = testbox("c", &["cat", "/proc/sys/kernel/hostname", "then", "env"]);
+        let source = json!({"fileKeyRef": {"volumeName": "e", "path": "env", "key": "A"}});
+        main["env"] = json!([{"name": "B", "value": "b"}, {"name": "A", "valueFrom": source}]);
+        let spec = json!({
+            "initContainers": [init], "containers": [main],
+            "subdomain": "b", "setHostnameAsFQDN": true,
+            "volumes": [{"name": "e", "emptyDir": {"medium": "Memory"}}],
+        });
+        let (_, log) = run_once(&node, "a", spec).await;
+        assert!(log.starts_with("a.b.default.svc.") && log.contains("A=$$ $(B)\n"), "{log}");
+        let spec = json!({"containers": [testbox("c", &["exit", "0"])]});
+        assert!(run_once(&node, "short", spec).await.0.text("/status/podIP").is_some());
+        node.end().await;
+    });
+}
