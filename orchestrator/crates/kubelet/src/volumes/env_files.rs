@@ -67,7 +67,8 @@ fn value(volume: &Path, wanted: &FileKeySelector) -> Result<Option<String>, Conf
     Ok(found)
 }
 
-/// A missing file is empty. So is a link out of the volume, or it would tell which files the node has.
+/// A missing file is empty. So is a link out of the volume, or it would tell which files the
+/// node has.
 fn read(volume: &Path, path: &str) -> io::Result<String> {
     let mut text = String::new();
     let Ok(found) = open_inside(volume, Path::new(path.trim_start_matches('/'))) else {
