@@ -137,7 +137,7 @@ impl Node {
             },
         };
         let (stop, shutdown) = (CancellationToken::new(), ShutdownHandle::default());
-        let running = kubelet::run_with(
+        let running = kubelet::run_configured(
             self.context.clone().into(),
             config,
             self.settings.clone(),

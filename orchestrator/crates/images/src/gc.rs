@@ -33,11 +33,11 @@ impl Default for Thresholds {
 
 /// Syncs and collects images periodically until `stop`.
 pub async fn run(store: ImageStore, stop: CancellationToken) {
-    run_with(store, Thresholds::default(), stop).await;
+    maintain(store, Thresholds::default(), stop).await;
 }
 
 /// As [`run`], with other thresholds.
-pub async fn run_with(store: ImageStore, thresholds: Thresholds, stop: CancellationToken) {
+pub async fn maintain(store: ImageStore, thresholds: Thresholds, stop: CancellationToken) {
     loop {
         tokio::select! {
             () = tokio::time::sleep(PERIOD) => {}

@@ -263,7 +263,7 @@ impl Shared {
     }
 }
 
-/// [`run_with`] the default settings.
+/// [`run_configured`] with the default settings.
 #[tasks::boxed]
 pub async fn run(
     context: Context,
@@ -272,13 +272,13 @@ pub async fn run(
     stop: CancellationToken,
     shutdown: ShutdownHandle,
 ) -> Result<(), KubeletError> {
-    run_with(context, config, Settings::default(), listener, stop, shutdown).await
+    run_configured(context, config, Settings::default(), listener, stop, shutdown).await
 }
 
 /// Runs the kubelet, with its server on `listener`, until `stop`. Pods keep running afterwards,
 /// unless [`ShutdownHandle::stop_pods`] was called.
 #[tasks::boxed]
-pub async fn run_with(
+pub async fn run_configured(
     context: Context,
     config: Config,
     settings: Settings,
@@ -305,7 +305,7 @@ pub async fn run_with(
             Box::pin(usage::run(&shared, background_stop.clone())),
             Box::pin(kept_logs::run(&shared, background_stop.clone())),
             Box::pin(kept_logs::ship(&shared, &background_stop)),
-            images::gc::run_with(
+            images::gc::maintain(
                 shared.images.clone(),
                 shared.settings.image_gc,
                 background_stop.clone()

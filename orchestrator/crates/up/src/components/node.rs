@@ -127,7 +127,8 @@ impl Kubelet<'_> {
             credentials: self.keys.status.clone(),
         };
         let settings = flags.pods.settings()?;
-        let run = kubelet::run_with(context, config, settings, listener, stage.token(), shutdown);
+        let run =
+            kubelet::run_configured(context, config, settings, listener, stage.token(), shutdown);
         stage.spawn("kubelet", run);
         Ok(())
     }
