@@ -4,9 +4,8 @@
 //! mounts. `pod_workers` admits pods and starts their workers, `static_pods` adds those from files,
 //! [`eviction`] ends pods when the node runs short, and `shutdown` stops all with the node. `configs`
 //! watches the ConfigMaps and Secrets that pods refer to, `node` maintains the Node and its Lease,
-//! `server` serves the apiserver, with the metrics of `stats` and the history of `usage`. Three
-//! crates do the rest: [`shim`] holds a pod's processes, [`images`] stores and pulls images,
-//! [`pod_network`] connects pods.
+//! `server` serves the apiserver, with the metrics of `stats` and the history of `usage`. The
+//! `runtime` has the containers and their images, and [`pod_network`] connects pods.
 //!
 //! On disk, below the data directory: `pods/<uid>/` (one pod: its shim's socket and state, its
 //! volumes, the bundles of its containers), `kubelet/addresses.json` (pod IP allocations),
@@ -14,7 +13,7 @@
 //! drivers). Logs are where every tool looks for them, in `/var/log/pods`; `kept_logs`
 //! compresses them into `kept-logs/`.
 //!
-//! The kubelet can die at any moment: pods live in their shims, and the next kubelet adopts them.
+//! The kubelet can die at any moment: pods live in the runtime, and the next kubelet adopts them.
 
 mod admission;
 pub mod cgroup;
@@ -37,6 +36,7 @@ mod pod_workers;
 pub mod probes;
 mod rotated;
 mod running;
+mod runtime;
 mod server;
 mod settings;
 mod shutdown;
@@ -77,11 +77,13 @@ use configs::Configs;
 use controller_runtime::node_pods;
 use controller_runtime::view::{Node, Service, ServicePort};
 use controller_runtime::{Backend, Cache, Context};
-use images::{ImageError, ImageStore, Puller, Sources};
+use images::{ImageError, ImageStore, Sources};
 use pod::oci::Host;
 use pod_network::{Network, NetworkConfig, NetworkError};
 use pod_workers::PodWorkers;
 use running::Running;
+use runtime::Runtime;
+use runtime::builtin::{Builtin, Images};
 use server::Server;
 
 /// Capacity of the queue of pod changes.
@@ -208,8 +210,8 @@ struct Shared {
     settings: Settings,
     actor: Actor,
     configs: Configs,
-    images: ImageStore,
-    puller: Puller,
+    runtime: Box<dyn Runtime>,
+    own_images: Arc<Images>,
     network: Network,
     host: Host,
     /// On cgroup v2.
@@ -249,12 +251,6 @@ impl Shared {
 
     fn pod_dir(&self, uid: &str) -> PathBuf {
         self.config.data_dir.join("pods").join(uid)
-    }
-
-    /// The command that imports an image into this node, to be typed as it stands.
-    fn import_hint(&self) -> String {
-        let data_dir = self.config.data_dir.display();
-        format!("orchestrator image import --data-dir {data_dir} FILE")
     }
 
     fn log_dir(&self, pod: &Key, uid: &str) -> PathBuf {
@@ -306,7 +302,7 @@ pub async fn run_configured(
             Box::pin(kept_logs::run(&shared, background_stop.clone())),
             Box::pin(kept_logs::ship(&shared, &background_stop)),
             images::gc::maintain(
-                shared.images.clone(),
+                shared.own_images.store.clone(),
                 shared.settings.image_gc,
                 background_stop.clone()
             ),
@@ -358,7 +354,9 @@ async fn prepare(
         groups: vec!["system:nodes".to_owned(), "system:authenticated".to_owned()],
         ..Actor::default()
     };
-    let puller = Puller::new(images.clone(), config.images.clone());
+    let own_images = Arc::new(Images::new(images, &config));
+    let runtime =
+        Box::new(Builtin { images: Arc::clone(&own_images), network_problem: network.problem() });
     let configs = Configs::new(context.backend().clone());
     let (host, selinux) = (host::host(), host::selinux());
     let device_filter = DeviceFilter::load();
@@ -376,8 +374,8 @@ async fn prepare(
         context,
         actor,
         configs,
-        images,
-        puller,
+        runtime,
+        own_images,
         network,
         host,
         device_filter,

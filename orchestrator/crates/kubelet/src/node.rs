@@ -22,7 +22,6 @@ pub(super) use self::configz::configz;
 pub use self::options::NodeOptions;
 use super::Shared;
 use super::eviction::Pressure;
-use super::worker::run_blocking;
 use api::kinds::NODE;
 use api::lifecycle::Subresource;
 use api::{Key, Object, Status, time};
@@ -97,7 +96,7 @@ async fn keep_status(shared: &Shared, port: u16, mut images: Value) {
     let key = Key::cluster(&shared.config.node_name);
     let mut nodes = shared.nodes.revisions();
     let mut pressures = shared.evictions.pressures.subscribe();
-    let mut network = shared.network.problem();
+    let mut problem = shared.runtime.problem();
     let mut ticks = tokio::time::interval(HEARTBEAT);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     shared.nodes.synced().await;
@@ -113,7 +112,7 @@ async fn keep_status(shared: &Shared, port: u16, mut images: Value) {
             tokio::select! {
                 Ok(()) = nodes.changed() => {}
                 Ok(()) = pressures.changed() => {}
-                Ok(()) = network.changed() => break,
+                Ok(()) = problem.changed() => break,
                 () = shared.shutting_down.cancelled(), if !shutting_down => {}
                 now = ticks.tick() => if now >= due || list_images(shared).await != images {
                     break;
@@ -146,7 +145,7 @@ fn is_current(shared: &Shared, node: &Node) -> bool {
 /// Why the node is not ready, if so.
 fn not_ready(shared: &Shared) -> Option<String> {
     let shutdown = shared.shutting_down.is_cancelled().then(|| "node is shutting down".to_owned());
-    shutdown.or_else(|| shared.network.problem().borrow().clone())
+    shutdown.or_else(|| shared.runtime.problem().borrow().clone())
 }
 
 /// Writes the Node and its status, however long that takes. Returns the images that it lists.
@@ -224,7 +223,7 @@ async fn try_register(shared: &Shared, port: u16, images: &Value) -> Result<(), 
         ]);
         node.set("/status/addresses", addresses);
         node.set("/status/daemonEndpoints", json!({"kubeletEndpoint": {"Port": port}}));
-        node.set("/status/nodeInfo", node_info());
+        node.set("/status/nodeInfo", node_info(&shared.runtime.version()));
         node.set("/status/images", images.clone());
         Ok(())
     };
@@ -284,8 +283,7 @@ fn conditions(
 }
 
 async fn list_images(shared: &Shared) -> Value {
-    let store = shared.images.clone();
-    images(&run_blocking(move || store.list()).await.unwrap_or_default())
+    images(&shared.runtime.images().list().await.unwrap_or_default())
 }
 
 /// The largest images, each with its names: by digest, then by tag.
@@ -308,7 +306,7 @@ fn images(named: &BTreeMap<String, Image>) -> Value {
     entries.collect()
 }
 
-fn node_info() -> Value {
+fn node_info(runtime: &str) -> Value {
     let read = |path: &str| {
         std::fs::read_to_string(path).map(|text| text.trim().to_owned()).unwrap_or_default()
     };
@@ -323,7 +321,7 @@ fn node_info() -> Value {
         "bootID": read("/proc/sys/kernel/random/boot_id"),
         "kernelVersion": read("/proc/sys/kernel/osrelease"),
         "osImage": image,
-        "containerRuntimeVersion": concat!("orchestrator://", env!("CARGO_PKG_VERSION")),
+        "containerRuntimeVersion": runtime,
         "kubeletVersion": KUBELET_VERSION,
         "kubeProxyVersion": "",
         "operatingSystem": "linux",

@@ -11,6 +11,7 @@ use tokio::sync::Notify;
 
 use super::pod::plan::{exit_status, latest_attempt};
 use super::probes::{ProbeResult, ProbeType};
+use super::runtime::PodRuntime;
 use api::kinds::POD;
 use api::{Key, Object};
 use shim::{ContainerPhase, State};
@@ -26,7 +27,22 @@ pub(super) struct Running {
 struct Entry {
     object: Arc<Object>,
     state: State,
+    runtime: Arc<dyn PodRuntime>,
     probes: ProbeCounts,
+}
+
+/// A pod as its worker has last published it.
+pub(super) struct PodView {
+    pub(super) object: Arc<Object>,
+    pub(super) state: State,
+    pub(super) runtime: Arc<dyn PodRuntime>,
+}
+
+impl Entry {
+    fn view(&self) -> PodView {
+        let (object, runtime) = (Arc::clone(&self.object), Arc::clone(&self.runtime));
+        PodView { object, state: self.state.clone(), runtime }
+    }
 }
 
 /// How often a pod was probed, by container, probe and result.
@@ -47,7 +63,12 @@ pub(super) struct Attempt {
 
 impl Running {
     /// Records a worker's current pod object and container states.
-    pub(super) fn publish(&self, object: &Arc<Object>, state: &State) {
+    pub(super) fn publish(
+        &self,
+        object: &Arc<Object>,
+        state: &State,
+        runtime: Arc<dyn PodRuntime>,
+    ) {
         let mut pods = self.pods.lock();
         let key = object.key();
         // A terminating pod must not overwrite its replacement of the same name.
@@ -64,7 +85,10 @@ impl Running {
                 self.started.notify_one();
             }
             let probes = before.map(|entry| entry.probes).unwrap_or_default();
-            pods.insert(key, Entry { object: Arc::clone(object), state: state.clone(), probes });
+            pods.insert(
+                key,
+                Entry { object: Arc::clone(object), state: state.clone(), runtime, probes },
+            );
         }
     }
 
@@ -160,13 +184,17 @@ impl Running {
         })
     }
 
-    /// The uid of the pod and the id of the container, if that runs.
-    pub(super) fn container(&self, key: &Key, container: &str) -> Option<(String, String)> {
+    /// The pod's runtime and the id of the container, if that runs.
+    pub(super) fn container(
+        &self,
+        key: &Key,
+        container: &str,
+    ) -> Option<(Arc<dyn PodRuntime>, String)> {
         let pods = self.pods.lock();
         let entry = pods.get(key)?;
         let (id, one) = latest_attempt(&entry.state, container)?;
         let runs = one.phase == ContainerPhase::Running;
-        runs.then(|| (entry.object.uid().to_owned(), id.to_owned()))
+        runs.then(|| (Arc::clone(&entry.runtime), id.to_owned()))
     }
 
     /// Whether the container's input ends with that of its first client.
@@ -179,13 +207,10 @@ impl Running {
         })
     }
 
-    /// The uid of the pod and the process that holds its namespaces, while a container runs.
-    pub(super) fn sandbox(&self, key: &Key) -> Option<(String, i32)> {
+    /// The pod, while a container runs.
+    pub(super) fn with_running_container(&self, key: &Key) -> Option<PodView> {
         let pods = self.pods.lock();
-        let Entry { object, state, .. } = pods.get(key)?;
-        let runs =
-            state.containers.values().any(|container| container.phase == ContainerPhase::Running);
-        runs.then(|| (object.uid().to_owned(), state.pid))
+        pods.get(key).filter(|entry| running_ids(&entry.state).next().is_some()).map(Entry::view)
     }
 
     /// Whether that very attempt still runs.
@@ -200,12 +225,8 @@ impl Running {
     }
 
     /// Every pod with its containers.
-    pub(super) fn states(&self) -> Vec<(Arc<Object>, State)> {
-        self.pods
-            .lock()
-            .values()
-            .map(|entry| (Arc::clone(&entry.object), entry.state.clone()))
-            .collect()
+    pub(super) fn states(&self) -> Vec<PodView> {
+        self.pods.lock().values().map(Entry::view).collect()
     }
 
     /// Every pod's object.
@@ -238,7 +259,7 @@ mod tests {
         let (old, new) = (pod("old", "5"), pod("new", "7"));
         let known = || running.attempt(&new.key(), "c").map(|attempt| attempt.uid);
         for (pod, uid) in [(&old, "old"), (&new, "new"), (&old, "new"), (&new, "new")] {
-            running.publish(pod, &State::default());
+            running.publish(pod, &State::default(), Arc::new(shim::Shim::at("/nonexistent")));
             assert_eq!(known().as_deref(), Some(uid));
         }
         running.forget(&old.key(), "old");

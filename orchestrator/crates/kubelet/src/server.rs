@@ -40,7 +40,6 @@ use super::streaming::{self, StreamOptions};
 use super::{Shared, kept_logs, node};
 use api::limits::KUBELET_CONNECTIONS_MAX;
 use api::{Key, x509};
-use shim::Shim;
 use streams::upgrade::{Upgrade, UpgradeSlot};
 
 /// A client that does not finish the handshake within this long is dropped.
@@ -290,7 +289,7 @@ impl Server {
         key: &Key,
         container: &str,
     ) -> Result<Response<()>, String> {
-        let Some((uid, id)) = self.shared.running.container(key, container) else {
+        let Some((runtime, id)) = self.shared.running.container(key, container) else {
             return Err(format!("container {container:?} in pod {:?} is not running", key.name));
         };
         let mut options = StreamOptions::parse(head.uri.query().unwrap_or(""))?;
@@ -301,18 +300,17 @@ impl Server {
             );
         }
         let upgrade = Upgrade::take(head).ok_or(UPGRADE_REQUIRED)?;
-        let shim = Shim::at(self.shared.pod_dir(&uid));
-        streaming::accept(shim, id, options, &head.headers, upgrade)
+        streaming::accept(runtime, id, options, &head.headers, upgrade)
     }
 
     /// Accepts a port-forward request.
     fn port_forward(&self, head: &mut Parts, key: Key) -> Result<Response<()>, String> {
         let not_running = || format!("pod {:?} is not running", key.name);
-        let (uid, shim) = self.shared.running.sandbox(&key).ok_or_else(not_running)?;
-        let netns =
-            std::fs::File::open(format!("/proc/{shim}/ns/net")).map_err(|_| not_running())?;
+        let pod = self.shared.running.with_running_container(&key).ok_or_else(not_running)?;
+        let netns = pod.runtime.network_namespace(&pod.state).ok_or_else(not_running)?;
+        let uid = pod.object.uid().to_owned();
         let upgrade = Upgrade::take(head).ok_or(UPGRADE_REQUIRED)?;
-        port_forward::accept(Pod { name: key.name, uid, netns: netns.into() }, head, upgrade)
+        port_forward::accept(Pod { name: key.name, uid, netns }, head, upgrade)
     }
 
     fn pods(&self) -> Response<Body> {

@@ -7,11 +7,11 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::worker::{HISTORY_FILES, RunningPod, kill_shim, links_dir, remove_links};
+use super::runtime::{self, builtin::kill_shim};
+use super::worker::{HISTORY_FILES, RunningPod, links_dir, remove_links};
 use super::{cgroup, host};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use shim::{STATE_FILE, State};
 
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -28,17 +28,17 @@ pub struct TeardownConfig {
     pub bridge: String,
 }
 
-/// The pods of a data directory that still run, reached through their shims.
+/// The pods of a data directory that still run, reached through their runtime.
 pub struct RunningPods(Vec<RunningPod>);
 
 impl RunningPods {
-    /// Asks every shim.
+    /// Asks the runtime.
     #[tasks::boxed]
     pub async fn find(data_dir: &Path) -> Self {
         Self::among(data_dir, &uids(data_dir)).await
     }
 
-    /// Asks the shims of the pods with these uids.
+    /// Asks it for the pods with these uids.
     pub(crate) async fn among(data_dir: &Path, uids: &[String]) -> Self {
         let pods = uids.iter().map(|uid| RunningPod::find(data_dir, uid));
         Self(futures_util::future::join_all(pods).await.into_iter().flatten().collect())
@@ -123,11 +123,7 @@ fn remove_pods(config: &TeardownConfig, keep: Keep) -> Vec<String> {
     // Kill the shims first, so that none starts a container meanwhile. Their mounts and network
     // namespaces go with them.
     for directory in uids.iter().map(|uid| pods.join(uid)) {
-        let state = std::fs::read(directory.join(STATE_FILE)).ok();
-        let state = state.and_then(|text| serde_json::from_slice::<State>(&text).ok());
-        if let Some(state) = state.filter(|state| state.pid > 1) {
-            kill_shim(state.pid, &directory);
-        }
+        kill_shim(runtime::recorded_state(&directory).pid, &directory);
     }
     remove_cgroup(&host::shims::cgroup(&config.cgroup_root), &mut failures);
     remove_cgroup(&config.cgroup_root, &mut failures);

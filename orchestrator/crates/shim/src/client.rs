@@ -47,6 +47,11 @@ impl Shim {
         Self { pod: pod.into() }
     }
 
+    #[doc(hidden)]
+    pub fn pod_dir(&self) -> &Path {
+        &self.pod
+    }
+
     /// Starts a shim from `program` (this very binary) and waits until it answers.
     pub async fn spawn(&self, program: &Path, sandbox: &Sandbox) -> Result<(), ShimError> {
         let start = async {

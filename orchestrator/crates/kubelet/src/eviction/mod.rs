@@ -35,6 +35,7 @@ use crate::kept_logs::DIRECTORY;
 use crate::pod::plan::PodFailure;
 use crate::pod::static_pod::is_critical;
 use crate::pod::storage::EVICTION_GRACE_MS;
+use crate::running::PodView;
 use crate::stats::counters;
 use crate::stats::files::{self, PodFiles};
 use crate::worker::run_blocking;
@@ -43,7 +44,6 @@ use api::Object;
 use api::kinds::POD;
 use api::resources::PodResources;
 use controller_runtime::Severity;
-use shim::State;
 
 /// Between two readings of the signals: upstream's interval, and ours near a threshold.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -155,13 +155,14 @@ impl Manager<'_> {
             return true;
         }
         let mut pods = self.shared.running.states();
-        pods.retain(|(pod, _)| POD.scheme().terminal_phase(pod).is_none() && !is_critical(pod));
-        self.evicted.retain(|uid| pods.iter().any(|(pod, _)| pod.uid() == uid));
-        pods.retain(|(pod, _)| !self.evicted.contains(pod.uid()));
+        pods.retain(|pod| {
+            POD.scheme().terminal_phase(&pod.object).is_none() && !is_critical(&pod.object)
+        });
+        self.evicted.retain(|uid| pods.iter().any(|pod| pod.object.uid() == uid));
+        pods.retain(|pod| !self.evicted.contains(pod.object.uid()));
         let shared = Arc::clone(self.shared);
         let measured = run_blocking(move || {
-            let measure = |(pod, state)| measure(&shared, signal, pod, &state);
-            pods.into_iter().filter_map(measure).collect()
+            pods.iter().filter_map(|pod| measure(&shared, signal, pod)).collect()
         });
         let Some(victim) = rank::first(resource, measured.await) else {
             // Those that are left get another turn: a busy worker may have missed its request.
@@ -176,12 +177,11 @@ impl Manager<'_> {
 
     /// Removes the unused images that can be pulled again, if they are on the disk that is short.
     async fn remove_images(&self, signal: Signal) -> bool {
-        let data_dir = &self.shared.config.data_dir;
-        if files::device(&disk_of(self.shared, signal)) != files::device(&data_dir.join("images")) {
+        let images = self.shared.runtime.images();
+        if files::device(&disk_of(self.shared, signal)) != files::device(&images.folder()) {
             return false;
         }
-        let store = self.shared.images.clone();
-        match run_blocking(move || images::gc::remove_unused(&store)).await {
+        match images.remove_unused().await {
             Ok(removed) if removed.is_empty() => false,
             Ok(removed) => {
                 logging::info!(images = removed.join(", "), "removed to free disk space");
@@ -226,7 +226,7 @@ impl Manager<'_> {
 /// A directory on the disk of a signal.
 fn disk_of(shared: &Shared, signal: Signal) -> PathBuf {
     let is_images = matches!(signal, Signal::ImageFs | Signal::ImageFsInodes);
-    shared.config.data_dir.join(if is_images { "images" } else { "pods" })
+    if is_images { shared.runtime.images().folder() } else { shared.config.data_dir.join("pods") }
 }
 
 /// Btrfs and ZFS count deleted files as free only after their next commit. Without one, every other
@@ -237,9 +237,10 @@ async fn sync_disk(path: PathBuf) {
 }
 
 /// What a pod uses of a signal. A pod without a directory was never started, and is no candidate.
-fn measure(shared: &Shared, signal: Signal, pod: Arc<Object>, state: &State) -> Option<Candidate> {
+fn measure(shared: &Shared, signal: Signal, view: &PodView) -> Option<Candidate> {
+    let PodView { object: pod, state, runtime } = view;
     let dir = Some(shared.pod_dir(pod.uid())).filter(|dir| dir.exists())?;
-    let class = PodResources::of(&pod).qos_class();
+    let class = PodResources::of(pod).qos_class();
     let group = cgroup::of_pod(&shared.config.cgroup_root, class, pod.uid());
     let files = || {
         let (logs, spec) = (shared.log_dir(&pod.key(), pod.uid()), pod.typed::<Pod>().ok()?.spec?);
@@ -249,7 +250,7 @@ fn measure(shared: &Shared, signal: Signal, pod: Arc<Object>, state: &State) -> 
         Resource::Memory => {
             let of = |group: &str| Some(counters::memory(group)?.working_set_bytes);
             let containers = state.containers.iter().filter_map(|(id, container)| {
-                Some((container.name.clone(), of(&format!("{group}/{id}"))?))
+                Some((container.name.clone(), of(&runtime.container_cgroup(&group, id))?))
             });
             (of(&group).unwrap_or(0), containers.collect())
         }
@@ -260,5 +261,5 @@ fn measure(shared: &Shared, signal: Signal, pod: Arc<Object>, state: &State) -> 
         Resource::Inodes => (files::usage(&files()?.all()).inodes, BTreeMap::new()),
         Resource::Pids => (counters::tasks(&group).unwrap_or(0), BTreeMap::new()),
     };
-    Some(Candidate { pod, used, containers })
+    Some(Candidate { pod: Arc::clone(pod), used, containers })
 }

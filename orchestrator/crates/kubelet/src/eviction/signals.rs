@@ -17,7 +17,7 @@ pub(crate) fn observe(shared: &Shared) -> Observations {
     let allocatable = counters::unreclaimable_memory(&shared.config.cgroup_root)
         .map(|used| remainder(limit, used));
     let [node_bytes, node_inodes] = disk(data_dir);
-    let [image_bytes, image_inodes] = disk(&data_dir.join("images"));
+    let [image_bytes, image_inodes] = disk(&shared.runtime.images().folder());
     let all = [
         (Signal::Memory, Some(machine)),
         (Signal::AllocatableMemory, allocatable),

@@ -17,9 +17,8 @@ use crate::pod::plan::PodFailure;
 use crate::pod::static_pod::is_critical;
 use crate::pod::storage::{EVICTED, EVICTION_GRACE_MS};
 use crate::stats::files::{self, PodFiles};
-use crate::{TeardownConfig, cgroup, server, worker};
+use crate::{TeardownConfig, cgroup, runtime, server, worker};
 use api::Key;
-use shim::Shim;
 
 /// An empty file, which needs no block of the disk.
 const MARK: &str = "evicted";
@@ -82,7 +81,7 @@ impl Writer {
         let spec = pod.typed::<Pod>().ok()?.spec?;
         let (namespace, uid) = (pod.namespace().unwrap_or_default(), pod.uid());
         let logs = server::log_directory(&node.log_dir, namespace, pod.name(), uid);
-        let state = Shim::at(&dir).recorded_state().unwrap_or_default();
+        let state = runtime::recorded_state(&dir);
         let paths = PodFiles::new(&dir, &logs, &spec, &state).on_disk_of(&dir).all();
         let cgroup = cgroup::of_pod(&node.cgroup_root, Qos::of(&spec), uid);
         Some(Self { key: pod.key(), dir, cgroup, paths })

@@ -59,11 +59,19 @@ pub struct StatusInput<'a> {
 
 /// The whole status. `last` is the status before this one.
 pub fn status(input: &StatusInput<'_>, last: &Value) -> Value {
+    status_with_ids(input, &|id| container_id(input.uid, id), last)
+}
+
+/// Gives the `containerID` of an attempt.
+type Ids<'a> = &'a dyn Fn(&str) -> String;
+
+/// [`status`] under any runtime.
+pub(crate) fn status_with_ids(input: &StatusInput<'_>, ids: Ids<'_>, last: &Value) -> Value {
     let list = |containers: &[Container], desired: &[DesiredContainer]| -> Vec<Value> {
         containers
             .iter()
             .zip(desired)
-            .map(|(spec, desired)| container(input, spec, desired))
+            .map(|(spec, desired)| container(input, ids, spec, desired))
             .collect()
     };
     let main = list(&input.spec.containers, &input.wish.main);
@@ -177,9 +185,14 @@ fn main_started(input: &StatusInput<'_>) -> bool {
     input.wish.main.iter().any(|desired| latest_attempt(input.state, &desired.name).is_some())
 }
 
-fn container(input: &StatusInput<'_>, spec: &Container, desired: &DesiredContainer) -> Value {
+fn container(
+    input: &StatusInput<'_>,
+    ids: Ids<'_>,
+    spec: &Container,
+    desired: &DesiredContainer,
+) -> Value {
     let latest = latest_attempt(input.state, &spec.name);
-    let (state, last) = states(input, spec, latest);
+    let (state, last) = states(input, ids, spec, latest);
     let id = latest.map_or("", |(id, _)| id.as_str());
     let running = latest.is_some_and(|(_, latest)| latest.phase == ContainerPhase::Running)
         && !(input.starting)(id);
@@ -198,7 +211,7 @@ fn container(input: &StatusInput<'_>, spec: &Container, desired: &DesiredContain
         "lastState": last,
     });
     if !id.is_empty() {
-        value["containerID"] = container_id(input.uid, id).into();
+        value["containerID"] = ids(id).into();
         let mounts = spec.volume_mounts.iter().flatten().map(mount);
         value["volumeMounts"] = mounts.collect::<Vec<_>>().into();
         if let Some(resources) = &spec.resources {
@@ -232,17 +245,12 @@ pub(crate) fn container_digest(uid: &str, id: &str) -> String {
     sha256_hex(&format!("{uid}/{id}"))
 }
 
-/// The `containerID` by which `status` knows an attempt. Older releases wrote the uid and the id
-/// themselves.
-pub(crate) fn reported_container_id(status: &Value, uid: &str, id: &str) -> String {
+/// The `containerID` that older releases gave an attempt, if `status` has that.
+pub(crate) fn former_container_id(status: &Value, uid: &str, id: &str) -> Option<String> {
     let former = format!("{RUNTIME}://{uid}/{id}");
     let mut all =
         list(&status["containerStatuses"]).iter().chain(list(&status["initContainerStatuses"]));
-    if all.any(|container| container["containerID"] == former) {
-        former
-    } else {
-        container_id(uid, id)
-    }
+    all.any(|container| container["containerID"] == former).then_some(former)
 }
 
 pub(super) fn sha256_hex(text: &str) -> String {
@@ -252,6 +260,7 @@ pub(super) fn sha256_hex(text: &str) -> String {
 
 fn states(
     input: &StatusInput<'_>,
+    ids: Ids<'_>,
     spec: &Container,
     latest: Option<(&String, &ContainerState)>,
 ) -> (Value, Value) {
@@ -266,7 +275,7 @@ fn states(
     let previous = latest.and_then(|(_, latest)| {
         let before = super::plan::id(name, latest.attempt.checked_sub(1)?);
         let container = input.state.containers.get(&before)?;
-        Some(terminated(input, &before, container))
+        Some(terminated(input, ids, &before, container))
     });
     let previous = previous.unwrap_or_else(|| json!({}));
     let failure = input.memory.waits.get(name).or_else(|| input.memory.waits.get(SANDBOX));
@@ -294,7 +303,7 @@ fn states(
         ContainerPhase::Failed { .. }
         | ContainerPhase::Exited { .. }
         | ContainerPhase::Lost { .. } => {
-            let end = terminated(input, id, container);
+            let end = terminated(input, ids, id, container);
             if let Some(failure) = failure.filter(|_| may_wait_again(input, spec, container)) {
                 return (failure, end);
             }
@@ -334,7 +343,12 @@ fn may_wait_again(input: &StatusInput<'_>, spec: &Container, container: &Contain
     restarts && !is_ending
 }
 
-fn terminated(input: &StatusInput<'_>, id: &str, container: &ContainerState) -> Value {
+fn terminated(
+    input: &StatusInput<'_>,
+    ids: Ids<'_>,
+    id: &str,
+    container: &ContainerState,
+) -> Value {
     let (code, signal, reason, message, finished) = match &container.phase {
         ContainerPhase::Failed { message, finished_ms } => {
             (128, 0, "StartError", Some(message.clone()), *finished_ms)
@@ -358,7 +372,7 @@ fn terminated(input: &StatusInput<'_>, id: &str, container: &ContainerState) -> 
         "reason": reason,
         "startedAt": time::seconds(timestamp(container.started_ms)),
         "finishedAt": time::seconds(timestamp(finished)),
-        "containerID": container_id(input.uid, id),
+        "containerID": ids(id),
     });
     if signal != 0 {
         inner["signal"] = signal.into();
@@ -489,9 +503,9 @@ mod tests {
         let new = "orchestrator://925c328450bdeaae0969e78b5a62a40781c40d18d160391999b0bd339d317969";
         for id in [new, "orchestrator://u/a-0"] {
             let status = json!({"initContainerStatuses": [{"containerID": id}]});
-            assert_eq!(reported_container_id(&status, "u", "a-0"), id);
+            assert_eq!(former_container_id(&status, "u", "a-0").as_deref().unwrap_or(new), id);
         }
-        assert_eq!(reported_container_id(&Value::Null, "u", "a-0"), new);
+        assert_eq!(container_id("u", "a-0"), new);
     }
 
     #[test]

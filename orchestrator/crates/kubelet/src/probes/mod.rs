@@ -1,16 +1,18 @@
 //! Startup, readiness and liveness probes.
 //!
 //! [`Schedule`] is the pure part: when to probe, and when the results reach a threshold.
-//! [`run_probe`] runs one probe: an exec in the container, an HTTP request, a gRPC health check or
+//! [`probe_once`] runs one probe: an exec in the container, an HTTP request, a gRPC health check or
 //! a TCP connection.
 
 mod grpc;
 pub mod http;
 mod schedule;
+mod shim_target;
 
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, ExecAction, Probe};
@@ -19,8 +21,9 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::pod::budget::Budget;
+use super::runtime::{PodRuntime, RuntimeError};
 pub use schedule::{Schedule, ScheduleUpdate};
-use shim::{Shim, ShimError};
+pub use shim_target::{Target, run_probe};
 
 /// The type of a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -80,15 +83,12 @@ pub fn timing(probe: &Probe) -> Timing {
 
 /// A running container, as probes and hooks reach it.
 #[derive(Debug, Clone)]
-pub struct Target {
-    /// Its id.
-    pub id: String,
-    /// Its spec.
-    pub container: Container,
-    /// The pod's IP address.
-    pub address: IpAddr,
-    /// The pod's shim.
-    pub shim: Shim,
+pub(crate) struct ProbeTarget {
+    pub(crate) id: String,
+    pub(crate) container: Container,
+    /// The pod's.
+    pub(crate) address: IpAddr,
+    pub(crate) runtime: Arc<dyn PodRuntime>,
 }
 
 /// The result of one probe.
@@ -105,7 +105,7 @@ pub enum ProbeResult {
 }
 
 /// Runs a probe once.
-pub async fn run_probe(probe: &Probe, target: &Target) -> ProbeResult {
+pub(crate) async fn probe_once(probe: &Probe, target: &ProbeTarget) -> ProbeResult {
     let limit = timing(probe).timeout;
     let (container, address) = (&target.container, target.address.to_string());
     if let Some(action) = &probe.exec {
@@ -146,15 +146,15 @@ pub async fn run_probe(probe: &Probe, target: &Target) -> ProbeResult {
 const COMMAND_BYTES_MAX: usize = 128 << 10;
 
 /// Runs an exec probe: the exit code decides the result, the output is its message.
-async fn run_exec_probe(action: &ExecAction, target: &Target, limit: Duration) -> ProbeResult {
+async fn run_exec_probe(action: &ExecAction, target: &ProbeTarget, limit: Duration) -> ProbeResult {
     let command = match probe_command(action, &target.container) {
         Ok(command) => command,
         Err(message) => return ProbeResult::Unknown(message),
     };
-    match target.shim.exec(&target.id, &command, limit).await {
+    match target.runtime.exec_sync(&target.id, &command, limit).await {
         Ok(done) if done.code == 0 => ProbeResult::Success,
         Ok(done) => ProbeResult::Failure(String::from_utf8_lossy(&done.text).into_owned()),
-        Err(ShimError::TimedOut(limit)) => ProbeResult::Failure(format!(
+        Err(RuntimeError::TimedOut(limit)) => ProbeResult::Failure(format!(
             "command timed out: \"{}\" timed out after {}s",
             command.join(" "),
             limit.as_secs()
@@ -241,7 +241,7 @@ mod tests {
             id: "c-0".into(),
             container: container(),
             address: IpAddr::from([127, 0, 0, 1]),
-            shim: Shim::at("/nonexistent"),
+            shim: shim::Shim::at("/nonexistent"),
         };
         run_probe(&probe, &target).await
     }

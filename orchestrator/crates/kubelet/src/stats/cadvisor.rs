@@ -88,7 +88,7 @@ pub(super) fn page(sample: &Sample, layers: &Sizes, data_dir: &Path) -> String {
         group.add(page, ["container_fs_limit_bytes", "Size of the disk."], label, size);
     };
     space(&mut page, node, disk.used_bytes as f64);
-    for Pod { object, cgroup, state, cgroups } in &sample.pods {
+    for Pod { object, cgroup, state, runtime, cgroups } in &sample.pods {
         let namespace = object.namespace().unwrap_or_default();
         let pod = Group { id: cgroup, namespace, pod: object.name(), ..Group::default() };
         usage(&mut page, sample, pod);
@@ -99,7 +99,7 @@ pub(super) fn page(sample: &Sample, layers: &Sizes, data_dir: &Path) -> String {
             network(&mut page, sandbox, &state.pid.to_string());
         }
         for (id, one) in &state.containers {
-            let (name, id) = (container_digest(object.uid(), id), &cgroups[id]);
+            let (name, id) = (runtime.container_digits(id), &cgroups[id]);
             let group = Group { id, container: &one.name, image: &one.image, name: &name, ..pod };
             usage(&mut page, sample, group);
             cpu_spec(&mut page, group);

@@ -10,6 +10,7 @@ use jiff::Timestamp;
 use crate::Shared;
 use crate::eviction::Signal;
 use crate::pod::storage::LIMIT_SIGNALS;
+use crate::running::PodView;
 use api::x509;
 use metrics::{
     Checks, CounterVec, DEFAULT_BUCKETS, GaugeVec, Histogram, HistogramVec, Page,
@@ -124,7 +125,7 @@ pub(crate) async fn page(shared: &Shared) -> String {
 
 fn running(page: &mut Page, shared: &Shared) {
     let (mut pods, mut containers) = (0, [("created", 0), ("running", 0), ("exited", 0)]);
-    for (_, state) in shared.running.states() {
+    for PodView { state, .. } in shared.running.states() {
         let phases = || state.containers.values().map(|container| &container.phase);
         pods += i32::from(phases().any(|phase| *phase == ContainerPhase::Running));
         for phase in phases() {

@@ -23,6 +23,8 @@ use tokio::time::Instant;
 pub(super) use self::access::{Scrapers, authorize, subresources};
 use super::worker::run_blocking;
 use super::{Shared, cgroup};
+use crate::running::PodView;
+use crate::runtime::PodRuntime;
 use api::Object;
 use api::resources::PodResources;
 use shim::{ContainerPhase, State};
@@ -62,6 +64,7 @@ struct Pod {
     object: Arc<Object>,
     cgroup: String,
     state: State,
+    runtime: Arc<dyn PodRuntime>,
     /// Those of the containers, by their ids.
     cgroups: BTreeMap<String, String>,
 }
@@ -125,7 +128,7 @@ impl Sample {
             usage.insert(group, Usage { cpu_ns, nano_cores, memory });
         };
         count(counters::ROOT.to_owned(), 0);
-        for (object, mut state) in shared.running.states() {
+        for PodView { object, mut state, runtime } in shared.running.states() {
             state.containers.retain(|_, container| container.phase == ContainerPhase::Running);
             let Some(since) = state.containers.values().map(|container| container.started_ms).min()
             else {
@@ -136,11 +139,11 @@ impl Sample {
             count(cgroup.clone(), since);
             let mut cgroups = BTreeMap::new();
             for (id, one) in &state.containers {
-                let group = cgroup::of_container(&cgroup, object.uid(), id);
+                let group = runtime.container_cgroup(&cgroup, id);
                 count(group.clone(), one.started_ms);
                 cgroups.insert(id.clone(), group);
             }
-            pods.push(Pod { object, cgroup, state, cgroups });
+            pods.push(Pod { object, cgroup, state, runtime, cgroups });
         }
         Self { taken, time, window, usage, pods }
     }

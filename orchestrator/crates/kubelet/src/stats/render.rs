@@ -23,7 +23,7 @@ pub(super) fn summary(sample: &Sample, shared: &Shared, full: bool) -> Value {
     if full {
         let (data_dir, pids) = (&shared.config.data_dir, signals::pids());
         node["fs"] = disk(data_dir, &now);
-        node["runtime"] = json!({"imageFs": disk(&data_dir.join("images"), &now)});
+        node["runtime"] = json!({"imageFs": disk(&shared.runtime.images().folder(), &now)});
         node["rlimit"] = json!({"time": now, "maxpid": pids.capacity, "curproc": pids.capacity - pids.available});
         node["network"] = network("thread-self", &now);
     }
@@ -73,7 +73,7 @@ fn network(process: &str, time: &str) -> Value {
     stats
 }
 
-fn of_pod(sample: &Sample, Pod { object, cgroup, state, cgroups }: &Pod) -> Value {
+fn of_pod(sample: &Sample, Pod { object, cgroup, state, cgroups, .. }: &Pod) -> Value {
     let containers = state.containers.iter().map(|(id, container)| {
         let mut stats = usage(sample, &cgroups[id]);
         stats["name"] = container.name.as_str().into();
@@ -131,7 +131,7 @@ pub(super) fn prometheus(sample: &Sample) -> String {
         families.entry(name).or_insert_with_key(head).push_str(&line);
     };
     let mut groups = vec![("node", ROOT.to_owned(), String::new())];
-    for Pod { object, cgroup, state, cgroups } in &sample.pods {
+    for Pod { object, cgroup, state, cgroups, .. } in &sample.pods {
         let pod =
             format!("namespace={:?},pod={:?}", object.namespace().unwrap_or(""), object.name());
         groups.push(("pod", cgroup.clone(), format!("{{{pod}}}")));

@@ -12,12 +12,13 @@ use std::time::Instant;
 use super::history::Metric;
 use super::ring::Range;
 use crate::pod::plan::latest_attempt;
+use crate::running::PodView;
 use crate::stats::counters::{self, Disk, ROOT};
 use crate::{Shared, cgroup};
 use api::Object;
 use api::kinds::POD;
 use api::resources::PodResources;
-use shim::{ContainerPhase, State};
+use shim::ContainerPhase;
 
 /// A value, with the name of its container or else an empty one.
 pub(super) type Point = (String, Metric, f32);
@@ -120,10 +121,10 @@ impl Sampler {
         };
         let node = pass.read(("", ""), "", &|| ROOT.to_owned(), &read_node);
         let mut sample = Sample { node, pods: Vec::new() };
-        for (pod, state) in shared.running.states() {
-            let points = pass.read_pod(shared, &pod, &state);
+        for pod in shared.running.states() {
+            let points = pass.read_pod(shared, &pod);
             if !points.is_empty() {
-                sample.pods.push((pod, points));
+                sample.pods.push((pod.object, points));
             }
         }
         sample
@@ -137,7 +138,8 @@ struct Pass<'a> {
 }
 
 impl Pass<'_> {
-    fn read_pod(&mut self, shared: &Shared, pod: &Object, state: &State) -> Vec<Point> {
+    fn read_pod(&mut self, shared: &Shared, view: &PodView) -> Vec<Point> {
+        let PodView { object: pod, state, runtime } = view;
         let uid = pod.uid();
         let mut points = Vec::new();
         let mut runs = false;
@@ -148,7 +150,7 @@ impl Pass<'_> {
                 let locate = || {
                     let class = PodResources::of(pod).qos_class();
                     let of_pod = cgroup::of_pod(&shared.config.cgroup_root, class, uid);
-                    cgroup::of_container(&of_pod, uid, id)
+                    runtime.container_cgroup(&of_pod, id)
                 };
                 points.extend(self.read((uid, id), &one.name, &locate, &Reading::of_cgroup));
             }
@@ -161,12 +163,12 @@ impl Pass<'_> {
             runs |= is_running;
         }
         if runs && !pod.flag("/spec/hostNetwork") {
-            let shim = state.pid.to_string();
+            let sandbox = state.pid.to_string();
             let read = |process: &str| Reading {
                 traffic: traffic(process, |_| true),
                 ..Reading::default()
             };
-            points.extend(self.read((uid, &shim), "", &|| shim.clone(), &read));
+            points.extend(self.read((uid, &sandbox), "", &|| sandbox.clone(), &read));
         }
         points
     }

@@ -8,7 +8,7 @@ use std::path::Path;
 use k8s_openapi::api::core::v1::{Container, EnvVar, FileKeySelector, PodSpec};
 
 use super::inside::open_inside;
-use super::{directory, namespace};
+use super::{MountNamespace, directory};
 use crate::pod::budget::Budget;
 use crate::pod::env::{ConfigError, ENVIRONMENT_BYTES_MAX};
 use crate::pod::env_file;
@@ -21,7 +21,7 @@ pub(crate) async fn resolve(
     spec: &PodSpec,
     mut container: Container,
     pod_dir: &Path,
-    shim: i32,
+    namespace: MountNamespace,
 ) -> Result<Container, ConfigError> {
     let budget = Budget::new("the environment", ENVIRONMENT_BYTES_MAX);
     let mut resolved = Vec::new();
@@ -37,7 +37,7 @@ pub(crate) async fn resolve(
         }
         let volume = directory(pod_dir, name);
         // Only the pod's mount namespace has a volume in memory.
-        let found = run_blocking(move || namespace::within(shim, || value(&volume, &wanted))).await;
+        let found = run_blocking(move || namespace.run(|| value(&volume, &wanted))).await;
         if let Some(found) = found.map_err(|error| ConfigError(error.to_string()))?? {
             budget.spend(found.len())?;
             // A plain value is expanded, which undoes this.

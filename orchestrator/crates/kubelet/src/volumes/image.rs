@@ -18,7 +18,7 @@ use nix::mount::{MntFlags, umount2};
 use nix::sys::stat::Mode;
 use nix::unistd::{chroot, fchdir};
 
-use super::namespace;
+use super::namespace::{self, MountNamespace};
 use super::volume_mount::absolute;
 use crate::pod::oci::Bind;
 
@@ -34,7 +34,7 @@ pub(crate) struct ImageVolumes {
 }
 
 /// Makes the declared volumes that no bind covers, in the container's bundle.
-pub(super) fn make(
+pub(crate) fn make_declared(
     declared: &ImageVolumes,
     bundle: &Path,
     binds: &[Bind],
@@ -68,21 +68,21 @@ pub(super) fn make(
     Ok(made)
 }
 
-/// Mounts an image as a volume of the pod whose shim is `shim`. Running containers keep the content
+/// Mounts an image as a volume of a pod. Running containers keep the content
 /// that the volume had when they started.
 pub(crate) fn mount_image(
     layers_dir: &Path,
     layers: &[String],
     pod_dir: &Path,
     volume: &str,
-    shim: i32,
+    namespace: MountNamespace,
 ) -> io::Result<()> {
     // An overlay without an upper directory needs two lower ones.
     let (at, empty) = (super::directory(pod_dir, volume), pod_dir.join("empty"));
     std::fs::create_dir_all(&empty)?;
     let lower: Vec<PathBuf> =
         layers.iter().map(|layer| layers_dir.join(layer)).chain([empty]).collect();
-    let mounted = namespace::within(shim, || {
+    let mounted = namespace.run(|| {
         // At the first start nothing is mounted.
         let _ = umount2(&at, MntFlags::MNT_DETACH);
         rootfs::overlay::mount(&lower, None, &at)

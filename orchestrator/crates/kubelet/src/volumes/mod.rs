@@ -47,8 +47,9 @@ use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, Volume};
 pub use self::dns::Dns;
 pub(super) use self::dns::Warning;
 pub(super) use self::files::{make_message_file, message_file, write_etc};
-pub(super) use self::image::{ImageVolumes, mount_image};
-pub(super) use self::mounts::{MountInput, binds};
+pub(super) use self::image::{ImageVolumes, make_declared, mount_image};
+pub(super) use self::mounts::{Mount, MountInput, container_mounts};
+pub(super) use self::namespace::MountNamespace;
 pub(super) use self::stage::{mount_point, share_on_node};
 use super::pod::budget::Budget;
 use super::pod::env::{ConfigError, PodContext};
@@ -135,13 +136,13 @@ fn fs_group(spec: &PodSpec) -> Option<u32> {
     group.and_then(|group| u32::try_from(group).ok())
 }
 
-/// Creates every volume of the pod, and updates those whose content the kubelet writes. `shim` is
-/// the pid of the pod's shim. Idempotent; one failing volume does not hold up the others.
+/// Creates every volume of the pod, and updates those whose content the kubelet writes. Idempotent;
+/// one failing volume does not hold up the others.
 pub(super) fn set_up(
     pod: &Pod,
     pod_dir: &Path,
     context: &PodContext,
-    shim: i32,
+    namespace: MountNamespace,
     metrics: &VolumeMetrics,
 ) -> Result<(), VolumeError> {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
@@ -172,7 +173,7 @@ pub(super) fn set_up(
             |volume| measured(volume, &|| set_up_one(pod, volume, pod_dir, context, &budget));
         Vec::from_iter(own.map(set_up))
     };
-    let own = namespace::within(shim, work).map_err(disk(pod_dir))?;
+    let own = namespace.run(work).map_err(disk(pod_dir))?;
     of_node.into_iter().chain(own).collect()
 }
 

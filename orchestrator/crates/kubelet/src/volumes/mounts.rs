@@ -6,10 +6,9 @@ use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, Volume};
 
-use super::image::{self, ImageVolumes};
 use super::stage::{self, Stage};
 use super::volume_mount::{ResolvedMount, SUBPATH_BYTES_MAX, absolute};
-use super::{message_file, namespace};
+use super::{MountNamespace, message_file};
 use crate::pod::budget::Budget;
 use crate::pod::env::ConfigError;
 use crate::pod::oci::Bind;
@@ -26,18 +25,22 @@ pub(crate) struct MountInput {
     pub(crate) container: Container,
     /// The container's variables.
     pub(crate) environment: Vec<(String, String)>,
-    /// The volumes that its image declares.
-    pub(crate) declared: ImageVolumes,
     /// The pod's directory.
     pub(crate) pod_dir: PathBuf,
     /// The container's id.
     pub(crate) id: String,
-    /// The pid of the pod's shim.
-    pub(crate) shim: i32,
+    /// The pod's mount namespace.
+    pub(crate) namespace: MountNamespace,
+}
+
+/// One mount of a container. Its source is a path in the pod's mount namespace.
+#[derive(Debug, Clone)]
+pub(crate) struct Mount {
+    pub(crate) bind: Bind,
 }
 
 /// A container's bind mounts: its volumes and the pod's own files.
-pub(crate) fn binds(input: &MountInput) -> Result<Vec<Bind>, ConfigError> {
+pub(crate) fn container_mounts(input: &MountInput) -> Result<Vec<Mount>, ConfigError> {
     let (container, pod_dir) = (&input.container, input.pod_dir.as_path());
     let mut binds = own_files(container, pod_dir, &input.id);
     let mut resolved = Vec::new();
@@ -51,14 +54,11 @@ pub(crate) fn binds(input: &MountInput) -> Result<Vec<Bind>, ConfigError> {
         binds.retain(|bind| bind.target != one.bind.target);
         resolved.push(one);
     }
-    let failed = |error: io::Error| ConfigError(error.to_string());
     if resolved.iter().any(|mount| mount.staged.is_some()) {
         stage_mounts(&mut resolved, input)?;
     }
     binds.extend(resolved.into_iter().map(|mount| mount.bind));
-    let bundle = pod_dir.join("containers").join(&input.id);
-    binds.extend(image::make(&input.declared, &bundle, &binds).map_err(failed)?);
-    Ok(binds)
+    Ok(binds.into_iter().map(|bind| Mount { bind }).collect())
 }
 
 /// The files that every container gets.
@@ -102,7 +102,7 @@ fn stage_mounts(resolved: &mut [ResolvedMount], input: &MountInput) -> Result<()
         }
         Ok(())
     };
-    namespace::within(input.shim, ready).map_err(|error| ConfigError(error.to_string()))?
+    input.namespace.run(ready).map_err(|error| ConfigError(error.to_string()))?
 }
 
 /// Makes the directories of a read-only volume on which others are mounted.

@@ -7,9 +7,32 @@ use std::os::unix::fs::MetadataExt;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns, unshare};
 
+/// Where a pod's volumes are mounted, for its runtime to find them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MountNamespace {
+    /// That of the shim with this pid. The mounts go with it.
+    Shim(i32),
+}
+
+impl MountNamespace {
+    /// Runs `work` in it.
+    pub(super) fn run<T: Send>(self, work: impl FnOnce() -> T + Send) -> io::Result<T> {
+        match self {
+            Self::Shim(pid) => within(pid, work),
+        }
+    }
+
+    /// The folder in `/proc` of a process in it.
+    pub(super) fn process(self) -> String {
+        match self {
+            Self::Shim(pid) => format!("/proc/{pid}"),
+        }
+    }
+}
+
 /// Runs `work` in the mount namespace of the process `pid`. It runs on a throw-away thread, because
 /// a thread that has changed its namespace cannot be reused.
-pub(super) fn within<T: Send>(pid: i32, work: impl FnOnce() -> T + Send) -> io::Result<T> {
+fn within<T: Send>(pid: i32, work: impl FnOnce() -> T + Send) -> io::Result<T> {
     let namespace = File::open(format!("/proc/{pid}/ns/mnt"))?;
     // A pod's mounts must never appear on the node, where they would outlive the pod.
     if namespace.metadata()?.ino() == std::fs::metadata("/proc/thread-self/ns/mnt")?.ino() {

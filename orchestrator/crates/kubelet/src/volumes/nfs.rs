@@ -15,7 +15,7 @@ use tokio::process::Command;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::{VolumeError, directory, mount_point, namespace};
+use super::{MountNamespace, VolumeError, directory, mount_point};
 use crate::worker::run_blocking;
 
 const PROGRAM: &str = "mount.nfs";
@@ -72,7 +72,7 @@ impl Mounter {
         &mut self,
         shares: Vec<(String, Share)>,
         pod_dir: &Path,
-        shim: i32,
+        namespace: MountNamespace,
     ) -> Result<(), VolumeError> {
         let (mut outcome, mut failure) = (Ok(()), None);
         for (volume, share) in shares {
@@ -85,7 +85,8 @@ impl Mounter {
                 }
                 Some(Attempt::Failed { .. }) | None => {
                     let (name, target) = (volume.clone(), directory(pod_dir, &volume));
-                    self.running.spawn(async move { (name, mount(share, target, shim).await) });
+                    self.running
+                        .spawn(async move { (name, mount(share, target, namespace).await) });
                     self.attempts
                         .insert(volume.clone(), Attempt::Running { since: Instant::now() });
                     None
@@ -106,7 +107,7 @@ impl Mounter {
     }
 }
 
-async fn mount(share: Share, target: PathBuf, shim: i32) -> Result<(), String> {
+async fn mount(share: Share, target: PathBuf, namespace: MountNamespace) -> Result<(), String> {
     if share.source.starts_with('-') {
         return Err(format!("{:?} does not begin with the name of a server", share.source));
     }
@@ -114,7 +115,7 @@ async fn mount(share: Share, target: PathBuf, shim: i32) -> Result<(), String> {
     let made = std::fs::create_dir_all(&target).and_then(|()| target.canonicalize());
     let target = made.map_err(|error| format!("{}: {error}", target.display()))?;
     // An earlier kubelet may have mounted it.
-    if is_mounted(&target, shim) {
+    if is_mounted(&target, namespace) {
         return Ok(());
     }
     let mut command = Command::new(pod_network::programs::find(PROGRAM).ok_or(NOT_INSTALLED)?);
@@ -123,9 +124,11 @@ async fn mount(share: Share, target: PathBuf, shim: i32) -> Result<(), String> {
     if !share.options.is_empty() {
         command.args(["-o", &share.options]);
     }
-    let output = tokio::time::timeout(TIMEOUT, run_in_pod(command, shim)).await;
+    let output = tokio::time::timeout(TIMEOUT, run_in_pod(command, namespace)).await;
     let why = match output {
-        Ok(Ok(output)) if output.status.success() && is_mounted(&target, shim) => return Ok(()),
+        Ok(Ok(output)) if output.status.success() && is_mounted(&target, namespace) => {
+            return Ok(());
+        }
         Ok(Ok(output)) => complaint(&output),
         Ok(Err(error)) => format!("{PROGRAM}: {error}"),
         Err(_) => format!("no answer within {} s", TIMEOUT.as_secs()),
@@ -133,8 +136,8 @@ async fn mount(share: Share, target: PathBuf, shim: i32) -> Result<(), String> {
     Err(format!("mount failed: {}: {why}", share.source))
 }
 
-/// Runs a program in the mount namespace of the process `shim`.
-async fn run_in_pod(mut command: Command, shim: i32) -> io::Result<Output> {
+/// Runs a program in a pod's mount namespace.
+async fn run_in_pod(mut command: Command, namespace: MountNamespace) -> io::Result<Output> {
     command.env("LC_ALL", "C").kill_on_drop(true);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let runtime = tokio::runtime::Handle::current();
@@ -142,12 +145,12 @@ async fn run_in_pod(mut command: Command, shim: i32) -> io::Result<Output> {
         let _runtime = runtime.enter();
         command.spawn()
     };
-    run_blocking(move || namespace::within(shim, spawn)).await??.wait_with_output().await
+    run_blocking(move || namespace.run(spawn)).await??.wait_with_output().await
 }
 
 /// Reads the mount table, because `stat` hangs if the server is gone.
-pub(super) fn is_mounted(target: &Path, shim: i32) -> bool {
-    let table = std::fs::read(format!("/proc/{shim}/mountinfo")).unwrap_or_default();
+pub(super) fn is_mounted(target: &Path, namespace: MountNamespace) -> bool {
+    let table = std::fs::read(namespace.process() + "/mountinfo").unwrap_or_default();
     String::from_utf8_lossy(&table).lines().any(|line| mount_point(line) == target)
 }
 

@@ -12,6 +12,7 @@ use k8s_openapi::api::core::v1::{
     HostPathVolumeSource, NFSVolumeSource, PersistentVolume, PersistentVolumeSpec, PodSpec,
 };
 
+use super::MountNamespace;
 use super::nfs::Share;
 use super::ownership::{self, Access};
 use super::pod_folder::{Entry, Origin};
@@ -232,7 +233,7 @@ pub(crate) fn report_mounted(
     all: &[Claimed],
     uid: &str,
     pod_dir: &Path,
-    shim: i32,
+    namespace: MountNamespace,
     metrics: &VolumeMetrics,
 ) {
     for Claimed { name, source, plugin, claim, .. } in all {
@@ -243,7 +244,8 @@ pub(crate) fn report_mounted(
             }
             // Only the pod's mount namespace has the share. A link would lead out of it.
             Source::Nfs(_) => pod_dir.canonicalize().ok().map(|dir| {
-                let inside = format!("/proc/{shim}/root{}", directory(&dir, name).display());
+                let inside =
+                    format!("{}/root{}", namespace.process(), directory(&dir, name).display());
                 Meter::FileSystem(inside.into())
             }),
         };

@@ -19,7 +19,7 @@ use nix::fcntl::{OFlag, open};
 use nix::mount::{MntFlags, MsFlags, umount2};
 use nix::sys::stat::Mode;
 
-use super::{VolumeError, directory, disk, mount_point, namespace, nfs, stage};
+use super::{MountNamespace, VolumeError, directory, disk, mount_point, nfs, stage};
 use crate::stats::volumes::{CSI, plugin};
 
 /// One volume in the folder.
@@ -57,7 +57,7 @@ pub(crate) fn fill(
     folder: &Path,
     entries: &[Entry],
     pod_dir: &Path,
-    shim: i32,
+    namespace: MountNamespace,
 ) -> Result<(), VolumeError> {
     std::fs::create_dir_all(folder.join("volumes")).map_err(disk(folder))?;
     // Secrets must stay out of reach of the node's other users.
@@ -70,7 +70,7 @@ pub(crate) fn fill(
     for Entry { plugin, name, origin } in entries {
         let point = of_plugin(folder, plugin).join(name);
         if !mounted.contains(&point) {
-            let done = mount(origin, &point, &pod_dir, shim).map_err(disk(&point));
+            let done = mount(origin, &point, &pod_dir, namespace).map_err(disk(&point));
             outcome = outcome.and(done);
             mounted.push(point);
         }
@@ -96,12 +96,19 @@ pub(crate) fn clear(folder: &Path) -> Result<(), VolumeError> {
     outcome
 }
 
-fn mount(origin: &Origin, point: &Path, pod_dir: &Path, shim: i32) -> io::Result<()> {
+fn mount(
+    origin: &Origin,
+    point: &Path,
+    pod_dir: &Path,
+    namespace: MountNamespace,
+) -> io::Result<()> {
     let tree = match origin {
         Origin::Node(path) => clone_mount(path),
-        Origin::Nfs(name) if !nfs::is_mounted(&directory(pod_dir, name), shim) => return Ok(()),
+        Origin::Nfs(name) if !nfs::is_mounted(&directory(pod_dir, name), namespace) => {
+            return Ok(());
+        }
         Origin::Pod(name) | Origin::Nfs(name) => {
-            namespace::within(shim, || clone_mount(&directory(pod_dir, name))).flatten()
+            namespace.run(|| clone_mount(&directory(pod_dir, name))).flatten()
         }
     };
     let tree = match tree {

@@ -8,7 +8,7 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use super::{ManagedPod, Sandbox};
 use crate::pod::plan::Unhealthy;
-use crate::probes::Target;
+use crate::probes::ProbeTarget;
 use crate::probes::http::{Get, GetError};
 use controller_runtime::Severity;
 use shim::{ContainerPhase, State};
@@ -64,7 +64,7 @@ pub(super) struct Hooks {
 
 impl Hooks {
     /// Starts a container's hook of this type, if it has one.
-    pub(super) fn begin(&mut self, target: Target, hook_type: HookType) {
+    pub(super) fn begin(&mut self, target: ProbeTarget, hook_type: HookType) {
         let hooks = target.container.lifecycle.clone().unwrap_or_default();
         let handler = match hook_type {
             HookType::PostStart => hooks.post_start,
@@ -133,7 +133,7 @@ impl Hooks {
     }
 }
 
-async fn run(handler: &LifecycleHandler, target: &Target) -> Result<Option<String>, String> {
+async fn run(handler: &LifecycleHandler, target: &ProbeTarget) -> Result<Option<String>, String> {
     if let Some(sleep) = &handler.sleep {
         let seconds = u64::try_from(sleep.seconds).unwrap_or(0);
         tokio::time::sleep(Duration::from_secs(seconds)).await;
@@ -141,7 +141,7 @@ async fn run(handler: &LifecycleHandler, target: &Target) -> Result<Option<Strin
     }
     if let Some(action) = &handler.exec {
         let command = action.command.clone().unwrap_or_default();
-        let done = target.shim.exec(&target.id, &command, EXEC_TIMEOUT).await;
+        let done = target.runtime.exec_sync(&target.id, &command, EXEC_TIMEOUT).await;
         return match done.map_err(|error| error.to_string())? {
             done if done.code == 0 => Ok(None),
             done => {

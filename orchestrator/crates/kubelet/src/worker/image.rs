@@ -16,14 +16,15 @@ use std::time::{Duration, Instant};
 use k8s_openapi::api::core::v1::Container;
 use tokio::task::JoinSet;
 
+use super::ManagedPod;
 use super::clock::now_ms;
 use super::pull_secrets::{logins, may_use};
 use super::start_error::{CREATE_RETRY_MS, StartError, create_error};
-use super::{ManagedPod, run_blocking};
 use crate::pod::desired::RestartPolicy;
 use crate::pod::plan::{PlanState, StartFailure, Unhealthy, latest_attempt, next_backoff_ms};
+use crate::runtime::ImageService;
 use controller_runtime::Severity;
-use images::{Cause, Image, ImageError, Progress, PullError, Reference};
+use images::{Image, Reference};
 use shim::{ContainerPhase, State};
 
 /// How long `ErrImagePull` is shown before `ImagePullBackOff`.
@@ -49,7 +50,7 @@ pub(super) struct ImagePuller {
 struct PullResult {
     container: String,
     image: String,
-    outcome: Result<Image, PullError>,
+    outcome: Result<Image, String>,
     took: Duration,
 }
 
@@ -150,17 +151,19 @@ impl ImagePuller {
                 image_pull_policy: source.pull_policy,
                 ..container.clone()
             };
-            let Some((_, image)) = self.ensure_image(pod, &desired).await? else {
+            let images = Arc::clone(&pod.shared().own_images);
+            let Some((_, image)) = self.ensure_image(images, pod, &desired).await? else {
                 return Ok(None);
             };
             self.volumes.entry(desired.name).or_default().insert(volume.name.clone(), image);
         }
-        self.ensure_image(pod, container).await
+        self.ensure_image(pod.shared().runtime.images(), pod, container).await
     }
 
     /// The image; `None` while it is being pulled.
     async fn ensure_image(
         &mut self,
+        images: Arc<dyn ImageService>,
         pod: &ManagedPod,
         container: &Container,
     ) -> Result<Option<(Reference, Image)>, StartError> {
@@ -176,15 +179,8 @@ impl ImagePuller {
             self.reported.insert(container.name.clone(), ("Pulled", container.image.clone()));
             return Ok(Some((reference, image)));
         }
-        let store = pod.shared().images.clone();
-        let desired = reference.clone();
-        let find = move || {
-            let found = store.find(&desired)?;
-            found.iter().for_each(|image| store.touch(image));
-            Ok::<_, ImageError>(found)
-        };
         let began = Instant::now();
-        let found = run_blocking(find).await;
+        let found = images.find(&reference).await;
         pod.shared().metrics.runtime_operation("image_status", began, found.is_ok());
         let found = found.map_err(create_error)?;
         let policy = container.image_pull_policy.as_deref();
@@ -203,7 +199,7 @@ impl ImagePuller {
             let message = format!(
                 "Container image \"{text}\" is not present with pull policy of Never; import it with: \
                  {}",
-                pod.shared().import_hint()
+                images.import_hint()
             );
             self.event_once(pod, container, Severity::Warning, "ErrImageNeverPull", &message);
             return Err(StartError {
@@ -212,12 +208,13 @@ impl ImagePuller {
                 retry_ms: NEVER_PULL_RETRY_MS,
             });
         }
-        self.pull(pod, container, text, reference).await.map(|()| None)
+        self.pull(images, pod, container, text, reference).await.map(|()| None)
     }
 
     /// Starts a pull, unless the image is in backoff.
     async fn pull(
         &mut self,
+        images: Arc<dyn ImageService>,
         pod: &ManagedPod,
         container: &Container,
         text: &str,
@@ -235,12 +232,11 @@ impl ImagePuller {
         pod.container_event(&container.name, Severity::Normal, "Pulling", event);
         let begun = Instant::now();
         let logins = logins(pod, &reference).await;
-        let pull = pod.shared().puller.pull(&reference, logins, Arc::new(Progress::default()));
         let container = container.name.clone();
         let image = text.to_owned();
         let shared = Arc::clone(pod.shared());
         self.pulls.spawn(async move {
-            let outcome = pull.await;
+            let outcome = images.pull(&reference, logins).await;
             shared.metrics.runtime_operation("pull_image", begun, outcome.is_ok());
             PullResult { container, image, outcome, took: begun.elapsed() }
         });
@@ -278,12 +274,7 @@ impl ImagePuller {
                 pod.container_event(&container, Severity::Normal, "Pulled", event);
                 Ok(image)
             }
-            Err(error) => {
-                let mut message = error.to_string();
-                if error.cause() == Cause::Unreachable {
-                    let hint = pod.shared().import_hint();
-                    message.push_str(&format!("; an image from a file needs no registry: {hint}"));
-                }
+            Err(message) => {
                 let event = format!("Failed to pull image \"{text}\": {message}");
                 pod.container_event(&container, Severity::Warning, "Failed", event);
                 let previous = self.backoffs.get(&text);

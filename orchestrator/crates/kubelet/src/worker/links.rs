@@ -9,7 +9,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::ManagedPod;
-use crate::pod::status::container_digest;
 use api::Key;
 use shim::{ContainerState, State};
 
@@ -44,7 +43,7 @@ struct LogLink {
 
 impl LogLink {
     fn of(pod: &ManagedPod, id: &str, container: &ContainerState) -> Self {
-        let name = link_name(pod.key(), &container.name, &container_digest(pod.uid(), id));
+        let name = link_name(pod.key(), &container.name, &pod.runtime().container_digits(id));
         Self {
             link: links_dir(&pod.shared().config.log_dir).join(name),
             log: pod.log_file(&container.name, container.attempt),

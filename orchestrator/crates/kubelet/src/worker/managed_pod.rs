@@ -16,11 +16,13 @@ use crate::pod::limits::containers;
 use crate::pod::oci::Qos;
 use crate::pod::plan::{PodFailure, latest_attempt};
 use crate::pod::references::references;
+use crate::pod::status::former_container_id;
 use crate::pod::{resize, static_pod};
+use crate::runtime::PodRuntime;
 use crate::{Shared, cgroup};
-use api::kinds::POD;
 use api::kinds::mirror_pod::is_mirror;
-use api::{Key, Object, schema};
+use api::kinds::{POD, RUNTIME_CLASS};
+use api::{Key, Object, Status, schema};
 use controller_runtime::view::ObjectRef;
 use controller_runtime::{Severity, Source};
 use shim::State;
@@ -55,7 +57,8 @@ pub(super) struct SpecChange {
 }
 
 /// One pod of this node.
-pub(super) struct ManagedPod {
+pub(crate) struct ManagedPod {
+    runtime: Arc<dyn PodRuntime>,
     shared: Arc<Shared>,
     updates: watch::Receiver<PodUpdate>,
     key: Key,
@@ -80,6 +83,7 @@ impl ManagedPod {
         let PodUpdate { object, gone, stop, .. } = updates.borrow().clone();
         let qos = Qos::of(&allocated.spec.clone().unwrap_or_default());
         Self {
+            runtime: shared.runtime.pod(&shared.pod_dir(object.uid())),
             key: object.key(),
             uid: object.uid().to_owned(),
             is_static: static_pod::is_static(&object),
@@ -96,8 +100,28 @@ impl ManagedPod {
         }
     }
 
-    pub(super) fn shared(&self) -> &Arc<Shared> {
+    pub(crate) fn shared(&self) -> &Arc<Shared> {
         &self.shared
+    }
+
+    pub(super) fn runtime(&self) -> &Arc<dyn PodRuntime> {
+        &self.runtime
+    }
+
+    /// The handler of its RuntimeClass, if it has one and may still run.
+    pub(crate) async fn runtime_handler(&self) -> Result<Option<String>, Status> {
+        let class = self.object.text("/spec/runtimeClassName");
+        let Some(class) = class.filter(|_| POD.scheme().terminal_phase(&self.object).is_none())
+        else {
+            return Ok(None);
+        };
+        let class = self.last_known.get(&RUNTIME_CLASS, &Key::cluster(class)).await?;
+        Ok(class.text("/handler").map(str::to_owned))
+    }
+
+    /// The `containerID` by which `status` knows an attempt.
+    pub(super) fn reported_container_id(&self, status: &Value, id: &str) -> String {
+        former_container_id(status, &self.uid, id).unwrap_or_else(|| self.runtime.container_id(id))
     }
 
     pub(super) fn key(&self) -> &Key {
@@ -113,7 +137,7 @@ impl ManagedPod {
         Key::namespaced(self.namespace(), name)
     }
 
-    pub(super) fn uid(&self) -> &str {
+    pub(crate) fn uid(&self) -> &str {
         &self.uid
     }
 
@@ -126,7 +150,7 @@ impl ManagedPod {
         self.first_revision
     }
 
-    pub(super) fn dir(&self) -> &Path {
+    pub(crate) fn dir(&self) -> &Path {
         &self.dir
     }
 
@@ -134,7 +158,7 @@ impl ManagedPod {
         self.shared.log_dir(&self.key, &self.uid)
     }
 
-    pub(super) fn log_file(&self, container: &str, attempt: u32) -> PathBuf {
+    pub(crate) fn log_file(&self, container: &str, attempt: u32) -> PathBuf {
         self.log_dir().join(container).join(format!("{attempt}.log"))
     }
 
@@ -142,12 +166,12 @@ impl ManagedPod {
         &self.cgroup
     }
 
-    pub(super) fn container_cgroup(&self, id: &str) -> String {
-        cgroup::of_container(&self.cgroup, &self.uid, id)
+    pub(crate) fn container_cgroup(&self, id: &str) -> String {
+        self.runtime.container_cgroup(&self.cgroup, id)
     }
 
     /// The newest version, from an update or from a write of the status.
-    pub(super) fn object(&self) -> &Arc<Object> {
+    pub(crate) fn object(&self) -> &Arc<Object> {
         &self.object
     }
 
@@ -157,7 +181,7 @@ impl ManagedPod {
     }
 
     /// The spec of [`Self::allocated`].
-    pub(super) fn spec(&self) -> &PodSpec {
+    pub(crate) fn spec(&self) -> &PodSpec {
         static EMPTY: LazyLock<PodSpec> = LazyLock::new(PodSpec::default);
         self.allocated.spec.as_ref().unwrap_or(&EMPTY)
     }
@@ -177,7 +201,7 @@ impl ManagedPod {
     }
 
     /// The spec of a container of any kind.
-    pub(super) fn container(&self, name: &str) -> Option<&Container> {
+    pub(crate) fn container(&self, name: &str) -> Option<&Container> {
         containers(self.spec()).chain(&self.ephemeral).find(|container| container.name == name)
     }
 
@@ -185,12 +209,12 @@ impl ManagedPod {
         self.ephemeral.contains(container)
     }
 
-    pub(super) fn host_network(&self) -> bool {
+    pub(crate) fn host_network(&self) -> bool {
         self.spec().host_network == Some(true)
     }
 
     /// The host name inside the pod. In the node's network it is the machine's.
-    pub(super) fn hostname(&self) -> Result<String, String> {
+    pub(crate) fn hostname(&self) -> Result<String, String> {
         if self.host_network() {
             let name = nix::unistd::gethostname().map_err(|error| format!("host name: {error}"))?;
             return Ok(name.to_string_lossy().into_owned());
@@ -297,11 +321,11 @@ impl ManagedPod {
 
     /// Shows the pod and its containers to the kubelet's server.
     pub(super) fn publish(&self, state: &State) {
-        self.shared.running.publish(&self.object, state);
+        self.shared.running.publish(&self.object, state, Arc::clone(&self.runtime));
     }
 
     /// An event about one container of the pod.
-    pub(super) fn container_event(
+    pub(crate) fn container_event(
         &self,
         container: &str,
         severity: Severity,

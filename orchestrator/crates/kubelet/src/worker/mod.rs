@@ -1,15 +1,15 @@
 //! The pod worker: one task per pod that plans, executes the actions, writes the status, and waits.
 //!
 //! ```text
-//!  pod object ─┐                         ┌─▶ sandbox: shim, network, files of the pod
-//!  shim state ─┼─▶ plan ──▶ actions ─────┼─▶ start: volumes, image, environment, container
+//!  pod object ─┐                         ┌─▶ sandbox: runtime, network, files of the pod
+//!  containers ─┼─▶ plan ──▶ actions ─────┼─▶ start: volumes, image, environment, container
 //!  probes     ─┤                         ├─▶ hooks: postStart, preStop
 //!  hooks      ─┤                         └─▶ signal, forget, remove
 //!  the clock  ─┘         └─▶ status ─────▶ the API
 //! ```
 //!
 //! A worker owns its pod's directory and everything made for it. It begins by adopting the state in
-//! that directory: a shim that outlived an earlier kubelet, or the records of a dead one. It ends
+//! that directory: a sandbox that outlived an earlier kubelet, or the records of a dead one. It ends
 //! when everything of the pod is removed.
 //!
 //! [`Worker`] only decides the order of steps, and all its methods are in this file. Each of its
@@ -17,7 +17,6 @@
 
 mod certificates;
 mod clock;
-mod devices;
 mod disk;
 mod exits;
 mod hooks;
@@ -59,20 +58,18 @@ use disk::DiskMonitor;
 use hooks::{HookType, Hooks};
 use image::ImagePuller;
 use links::LogLinks;
-use managed_pod::ManagedPod;
 use probing::{ProbeContext, Probes};
 use resizing::Resizer;
 use sandbox::{Sandbox, SandboxEvent};
-use start::{ContainerStart, stop_signal};
+use start::ContainerStart;
 use status::StatusManager;
 use volume_manager::VolumeManager;
 
 pub(super) use disk::remove_all;
 pub(super) use links::{links_dir, remove_links};
-pub(super) use managed_pod::PodUpdate;
+pub(super) use managed_pod::{ManagedPod, PodUpdate};
 pub(super) use offline::RunningPod;
 pub(super) use record::{HISTORY_FILES, read_record};
-pub(super) use sandbox::kill_shim;
 
 /// The pause while a pod's volumes or files cannot be removed.
 const REMOVE_RETRY: Duration = Duration::from_millis(500);
@@ -123,7 +120,7 @@ impl Worker {
         let pod = ManagedPod::new(shared, updates, schema::typed(&POD.definition, allocated)?);
         Ok(Self {
             plan_state: PlanState::with_failure(pod.reported_failure()),
-            sandbox: Sandbox::new(pod.dir()),
+            sandbox: Sandbox::default(),
             images: ImagePuller::default(),
             volumes: VolumeManager::default(),
             probes: Probes::default(),
@@ -175,7 +172,7 @@ impl Worker {
         histogram.observe(began.elapsed().as_secs_f64());
     }
 
-    /// Adopts the pod from an earlier kubelet: its running shim, or the state that a dead one
+    /// Adopts the pod from an earlier kubelet: its running sandbox, or the state that a dead one
     /// recorded.
     async fn adopt(&mut self) {
         let pod = &self.pod;
@@ -312,11 +309,7 @@ impl Worker {
                 pod.container_event(&name, Severity::Normal, "Killing", why);
             }
             Action::PreStop { id } => self.begin_hook(&id, HookType::PreStop),
-            Action::Terminate { id } => {
-                let container = pod.container(self.sandbox.container_name(&id));
-                let signal = stop_signal(container, pod.dir(), &id);
-                self.sandbox.signal(pod, &self.plan_state, &id, signal).await;
-            }
+            Action::Terminate { id } => self.sandbox.terminate(pod, &self.plan_state, &id).await,
             Action::Kill { id } => self.sandbox.kill(pod, &self.plan_state, &id).await,
             Action::Forget { id } => self.forget(&id).await,
             Action::ReleaseSandbox => {
@@ -372,12 +365,14 @@ impl Worker {
     async fn forget(&mut self, id: &str) {
         let pod = &self.pod;
         kept_logs::announce(pod, self.sandbox.state());
-        let Some((container, answer)) = self.sandbox.forget(pod, id).await else { return };
+        let Some(container) = self.sandbox.state().containers.get(id).cloned() else { return };
+        // First: the link's name has the id that the runtime is about to forget.
         self.log_links.forget(pod, id, &container);
+        let answer = self.sandbox.forget(pod, id).await;
         self.status.forget_message(id);
         disk::remove_container(pod, id, &container).await;
         if let Err(error) = answer {
-            self.sandbox.shim_failed(pod, &self.plan_state, &error).await;
+            self.sandbox.request_failed(pod, &self.plan_state, &error).await;
         }
     }
 

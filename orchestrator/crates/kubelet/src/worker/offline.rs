@@ -4,58 +4,54 @@
 //! on disk in place of the API.
 
 use std::net::{IpAddr, Ipv4Addr};
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, Pod};
-use serde_json::Value;
 use tokio::time::timeout;
 
 use super::clock::steady_ms;
 use super::hooks::{HookType, Hooks};
 use super::read_record;
-use super::sandbox::SIGKILL;
-use super::start::stop_signal;
 use crate::pod::desired::DesiredPod;
 use crate::pod::limits::containers;
 use crate::pod::plan::{Action, Observed, PlanState, any_running, plan};
 use crate::pod::static_pod::is_critical;
-use crate::probes::Target;
+use crate::probes::ProbeTarget;
+use crate::runtime::{PodRuntime, StateWatch, recorded_pod};
 use api::kinds::POD;
 use api::{Object, schema};
-use shim::{Shim, State, Watch};
+use shim::State;
 
-/// A shim that takes longer to answer is left to be killed.
-const SHIM_TIMEOUT: Duration = Duration::from_secs(5);
+/// A pod whose runtime takes longer to answer is left to be killed.
+const RUNTIME_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A pod with a container that runs.
 pub(crate) struct RunningPod {
-    dir: PathBuf,
+    runtime: Arc<dyn PodRuntime>,
     record: Object,
     pod: Pod,
     desired_pod: DesiredPod,
     /// Where its HTTP hooks are sent.
     address: IpAddr,
-    watch: Watch,
+    watch: Box<dyn StateWatch>,
     state: State,
 }
 
 impl RunningPod {
-    /// The pod with this uid, if its shim answers and a container runs.
+    /// The pod with this uid, if its runtime answers and a container runs.
     pub(crate) async fn find(data_dir: &Path, uid: &str) -> Option<Self> {
-        let dir = data_dir.join("pods").join(uid);
-        let connect = async {
-            let mut watch = Shim::at(&dir).watch().await.ok()?;
-            watch.next().await.filter(any_running).map(|state| (watch, state))
-        };
-        let (watch, state) = timeout(SHIM_TIMEOUT, connect).await.ok()??;
-        let record = read_record(&dir)?;
+        let runtime = recorded_pod(data_dir, uid);
+        let followed = timeout(RUNTIME_TIMEOUT, runtime.follow()).await.ok()?;
+        let (state, watch) = followed.filter(|(state, _)| any_running(state))?;
+        let record = read_record(&data_dir.join("pods").join(uid))?;
         let pod = schema::typed(&POD.definition, &record).ok()?;
         let desired_pod = DesiredPod::of(&record, &pod, true);
         let node = || record.text("/status/hostIP")?.parse().ok();
-        let address = pod_address(data_dir, uid).or_else(node);
+        let address = runtime.recorded_address().map(IpAddr::V4).or_else(node);
         let address = address.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
-        Some(Self { dir, record, pod, desired_pod, address, watch, state })
+        Some(Self { runtime, record, pod, desired_pod, address, watch, state })
     }
 
     pub(crate) fn is_critical(&self) -> bool {
@@ -71,8 +67,8 @@ impl RunningPod {
     pub(crate) async fn stop(mut self, limit: Option<Duration>) {
         let grace = self.grace_period().min(limit.unwrap_or(Duration::MAX));
         self.desired_pod.deleting = i64::try_from(grace.as_millis()).ok();
-        // The plan may add two seconds, and then the shim has to record the exit.
-        let _ = timeout(grace + SHIM_TIMEOUT, self.terminate()).await;
+        // The plan may add two seconds, and then the runtime has to record the exit.
+        let _ = timeout(grace + RUNTIME_TIMEOUT, self.terminate()).await;
     }
 
     async fn terminate(&mut self) {
@@ -89,7 +85,7 @@ impl RunningPod {
                 self.execute(action, &mut hooks).await;
             }
             tokio::select! {
-                state = self.watch.next() => match state {
+                state = self.watch.changed() => match state {
                     Some(state) => self.state = state,
                     None => return,
                 },
@@ -100,19 +96,17 @@ impl RunningPod {
     }
 
     async fn execute(&self, action: Action, hooks: &mut Hooks) {
-        let shim = Shim::at(&self.dir);
-        // A shim that fails shows in the watch.
+        let runtime = Arc::clone(&self.runtime);
+        // A sandbox that fails shows in the watch.
         match action {
             Action::PreStop { id } => {
                 if let Some(container) = self.container(&id).cloned() {
-                    let target = Target { id, container, address: self.address, shim };
+                    let target = ProbeTarget { id, container, address: self.address, runtime };
                     hooks.begin(target, HookType::PreStop);
                 }
             }
-            Action::Terminate { id } => {
-                let _ = shim.signal(&id, stop_signal(self.container(&id), &self.dir, &id)).await;
-            }
-            Action::Kill { id } => _ = shim.signal(&id, SIGKILL).await,
+            Action::Terminate { id } => _ = runtime.terminate(&id, self.container(&id)).await,
+            Action::Kill { id } => _ = runtime.kill(&id).await,
             _ => {}
         }
     }
@@ -121,13 +115,4 @@ impl RunningPod {
         let name = &self.state.containers.get(id)?.name;
         containers(self.pod.spec.as_ref()?).find(|container| container.name == *name)
     }
-}
-
-/// The address that the node has given to a pod; none to one in the host's network.
-fn pod_address(data_dir: &Path, uid: &str) -> Option<IpAddr> {
-    if let Some(address) = pod_network::plugin_address(&data_dir.join("kubelet"), uid) {
-        return Some(address.into());
-    }
-    let text = std::fs::read(data_dir.join("kubelet/addresses.json")).ok()?;
-    serde_json::from_slice::<Value>(&text).ok()?["held"][uid].as_str()?.parse().ok()
 }

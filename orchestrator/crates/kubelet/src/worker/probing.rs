@@ -13,8 +13,7 @@ use super::clock::{now_ms, steady_ms};
 use super::{Hooks, ManagedPod, Sandbox};
 use crate::pod::desired::millis;
 use crate::pod::plan::{Unhealthy, latest_attempt};
-use crate::pod::status::reported_container_id;
-use crate::probes::{ProbeResult, ProbeType, Schedule, Target, of, run_probe};
+use crate::probes::{ProbeResult, ProbeTarget, ProbeType, Schedule, of, probe_once};
 use crate::running::Running;
 use api::Key;
 use controller_runtime::Severity;
@@ -126,8 +125,7 @@ impl Probes {
         });
         for (id, (state, container)) in running {
             let probes = self.containers.entry(id.clone()).or_insert_with(|| {
-                let uid = context.pod.allocated().metadata.uid.as_deref().unwrap_or_default();
-                let container_id = reported_container_id(context.status, uid, id);
+                let container_id = context.pod.reported_container_id(context.status, id);
                 ContainerProbes::new(container, context.status, &container_id)
             });
             let active = probes.active(container, context.stopping);
@@ -147,11 +145,11 @@ impl Probes {
                 else {
                     continue;
                 };
-                let target = Target {
+                let target = ProbeTarget {
                     id: id.clone(),
                     container: container.clone(),
                     address,
-                    shim: context.sandbox.shim().clone(),
+                    runtime: Arc::clone(context.pod.runtime()),
                 };
                 let running = Arc::clone(&context.pod.shared().running);
                 let pod = context.pod.key().clone();
@@ -284,13 +282,13 @@ fn reported_readiness(status: &Value, id: &str) -> (bool, bool) {
 }
 
 /// Runs a probe, up to [`TRIES`] times while its result is unknown.
-async fn run_probe_with_retries(probe: &Probe, target: &Target) -> ProbeResult {
-    let mut result = run_probe(probe, target).await;
+async fn run_probe_with_retries(probe: &Probe, target: &ProbeTarget) -> ProbeResult {
+    let mut result = probe_once(probe, target).await;
     for _ in 1..TRIES {
         if !matches!(result, ProbeResult::Unknown(_)) {
             break;
         }
-        result = run_probe(probe, target).await;
+        result = probe_once(probe, target).await;
     }
     result
 }
@@ -298,7 +296,7 @@ async fn run_probe_with_retries(probe: &Probe, target: &Target) -> ProbeResult {
 /// Runs one probe of one container periodically, until a startup probe has a verdict or a liveness
 /// probe fails.
 async fn probe(
-    target: Target,
+    target: ProbeTarget,
     probe_type: ProbeType,
     mut schedule: Schedule,
     updates: mpsc::Sender<ProbeUpdate>,

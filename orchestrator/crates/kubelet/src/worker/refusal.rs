@@ -7,8 +7,6 @@ use super::ManagedPod;
 use crate::admission::Rejection;
 use crate::pod::status::refused;
 use crate::pod::support::unsupported;
-use api::kinds::{POD, RUNTIME_CLASS};
-use api::{Key, Status};
 
 /// How a pod that cannot run is reported.
 pub(super) struct Refusal {
@@ -24,8 +22,11 @@ pub(super) async fn check(pod: &ManagedPod, written: &Value) -> Option<Refusal> 
     let rejection = pod.latest_update().rejection;
     let spec = pod.object().get("/spec").unwrap_or(&Value::Null);
     let mut unknown = unsupported(spec, pod.shared().selinux);
-    let runtime = unsupported_runtime(pod).await;
-    unknown.extend(runtime.clone().unwrap_or_else(|status| Some(status.message)));
+    let handler = pod.runtime_handler().await;
+    unknown.extend(match &handler {
+        Ok(handler) => pod.shared().runtime.unsupported(pod.spec(), handler.as_deref()),
+        Err(status) => vec![status.message.clone()],
+    });
     let (phase, prefix, rejection) = if let Some(rejection) = rejection {
         ("Failed", "Pod was rejected: ", rejection)
     } else if unknown.is_empty() {
@@ -39,18 +40,6 @@ pub(super) async fn check(pod: &ManagedPod, written: &Value) -> Option<Refusal> 
     Some(Refusal {
         status: refused(written, phase, &rejection.reason, &message, generation),
         rejection,
-        is_transient: runtime.is_err_and(|status| status.is_retryable()),
+        is_transient: handler.is_err_and(|status| status.is_retryable()),
     })
-}
-
-/// The handler of the pod's RuntimeClass, unless it means plain Linux containers. A pod that
-/// asks for a sandboxed runtime must never run without one.
-async fn unsupported_runtime(pod: &ManagedPod) -> Result<Option<String>, Status> {
-    let class = pod.object().text("/spec/runtimeClassName");
-    let Some(class) = class.filter(|_| POD.scheme().terminal_phase(pod.object()).is_none()) else {
-        return Ok(None);
-    };
-    let class = pod.last_known().get(&RUNTIME_CLASS, &Key::cluster(class)).await?;
-    let handler = class.text("/handler").filter(|own| !["runc", "crun", "youki"].contains(own));
-    Ok(handler.map(|handler| format!("the runtime handler {handler:?}")))
 }

@@ -1,8 +1,7 @@
 //! Carries out a resize: allocates the desired resources once they fit, then actuates them.
 //!
 //! The managed pod and the record on disk always have the allocated resources. A restarted
-//! kubelet reads the actuated ones from the pod's status. Cgroups are written here and not by the
-//! shim, so that a pod can be resized whatever version its shim has.
+//! kubelet reads the actuated ones from the pod's status.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,7 +19,6 @@ use crate::cgroup;
 use crate::pod::limits::{PodLimits, containers};
 use crate::pod::plan::{Unhealthy, latest_attempt};
 use crate::pod::resize::{self, IN_PROGRESS, PENDING, Step};
-use crate::pod::status::reported_container_id;
 use api::resources::{PodResources, ResourceList};
 use api::time;
 use api::validate::error::text;
@@ -82,7 +80,7 @@ impl Resizer {
     /// Goes on with a resize that an earlier kubelet has begun.
     pub(super) fn resume(&mut self, pod: &ManagedPod, state: &State, status: &Value) {
         let behind = running_containers(pod, state).filter_map(|(id, allocated)| {
-            let container_id = reported_container_id(status, pod.uid(), id);
+            let container_id = pod.reported_container_id(status, id);
             let reported = resize::reported(status, &container_id)?;
             (Some(&reported) != allocated.resources.as_ref()).then(|| (id.clone(), reported))
         });
@@ -212,7 +210,7 @@ impl Resizer {
             let limits = PodLimits::of_container(new);
             check_usage(&group, &format!("container {:?}", new.name), limits)?;
             let began = Instant::now();
-            let resized = run_blocking(move || cgroup::resize(&group, &limits)).await;
+            let resized = pod.runtime().update_resources(pod, &id, new).await;
             pod.shared().metrics.runtime_operation("update_container", began, resized.is_ok());
             resized.map_err(|error| error.to_string())?;
             self.actuated.remove(&id);

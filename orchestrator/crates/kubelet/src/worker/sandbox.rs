@@ -1,11 +1,10 @@
-//! A pod's sandbox: its shim with the containers' states, its cgroup, its address and its NFS mounts.
+//! A pod's sandbox in the runtime, with the containers' states, its cgroup, address and NFS mounts.
 //!
-//! A sandbox is created or adopted. It ends when it is released, or is lost with its shim; the
-//! containers' states outlast it.
+//! A sandbox is created or adopted. It ends when it is released or lost; the containers' states
+//! outlast it.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -14,33 +13,31 @@ use serde_json::Value;
 use super::clock::now_ms;
 use super::exits::has_unreported_exit;
 use super::start_error::StartError;
-use super::{ManagedPod, devices, disk, record, run_blocking};
+use super::{ManagedPod, disk, record, run_blocking};
+use crate::cgroup;
 use crate::pod::limits::PodLimits;
 use crate::pod::plan::{PlanState, SANDBOX, exit_status, is_finished};
 use crate::pod::{recovery, sysctls};
-use crate::probes::Target;
+use crate::probes::ProbeTarget;
+use crate::runtime::{self, ContainerConfig, RuntimeError, StateWatch};
 use crate::volumes::nfs::{Mounter, Share};
-use crate::volumes::{self, VolumeError};
-use crate::{cgroup, host};
+use crate::volumes::{self, MountNamespace, VolumeError};
 use controller_runtime::Severity;
-use shim::{
-    ContainerPhase, ContainerState, SANDBOX_FILE, Shim, ShimError, StartRequest, State, Watch,
-};
+use shim::{ContainerPhase, SANDBOX_FILE, State};
 
-pub(super) const SIGKILL: i32 = 9;
 /// How long processes may take to die of SIGKILL.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause before a sandbox that failed is tried again.
 const RETRY_MS: i64 = 5_000;
 /// Pause while the node has no pod network.
 const NETWORK_RETRY_MS: i64 = 1_000;
-/// How long a status is held back for the shim's report of an exit.
+/// How long a status is held back for the runtime's report of an exit.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The sandbox of one pod, up or not.
+#[derive(Default)]
 pub(super) struct Sandbox {
-    shim: Shim,
-    watch: Option<Watch>,
+    watch: Option<Box<dyn StateWatch>>,
     state: State,
     up_since_ms: Option<i64>,
     address: Option<Ipv4Addr>,
@@ -58,20 +55,9 @@ pub(super) enum SandboxEvent {
 }
 
 impl Sandbox {
-    pub(super) fn new(pod_dir: &Path) -> Self {
-        Self {
-            shim: Shim::at(pod_dir),
-            watch: None,
-            state: State::default(),
-            up_since_ms: None,
-            address: None,
-            freed_address: None,
-            nfs: Mounter::default(),
-        }
-    }
-
-    pub(super) fn shim(&self) -> &Shim {
-        &self.shim
+    /// Where the pod's volumes are mounted.
+    pub(super) fn mounts(&self, pod: &ManagedPod) -> MountNamespace {
+        pod.runtime().mount_namespace(&self.state)
     }
 
     /// The containers, of this sandbox and of earlier ones.
@@ -89,20 +75,20 @@ impl Sandbox {
     }
 
     /// How a hook reaches a container, if that runs and the pod has an address.
-    pub(super) fn target(&self, pod: &ManagedPod, id: &str) -> Option<Target> {
+    pub(super) fn target(&self, pod: &ManagedPod, id: &str) -> Option<ProbeTarget> {
         let state = self.state.containers.get(id)?;
         if state.phase != ContainerPhase::Running {
             return None;
         }
-        Some(Target {
+        Some(ProbeTarget {
             id: id.to_owned(),
             container: pod.container(&state.name)?.clone(),
             address: self.pod_ip(pod)?,
-            shim: self.shim.clone(),
+            runtime: Arc::clone(pod.runtime()),
         })
     }
 
-    /// Since when the shim answers and the network is up.
+    /// Since when it runs and the network is up.
     pub(super) fn up_since_ms(&self) -> Option<i64> {
         self.up_since_ms
     }
@@ -124,46 +110,43 @@ impl Sandbox {
         self.pod_ip(pod).or_else(|| self.freed_address.map(Into::into))
     }
 
-    /// Adopts the shim that an earlier kubelet started. Returns whether that still runs.
+    /// Adopts the sandbox that an earlier kubelet started. Returns whether that still runs.
     pub(super) async fn adopt(&mut self, pod: &ManagedPod, plan_state: &mut PlanState) -> bool {
-        let Ok(mut watch) = self.shim.watch().await else { return false };
-        let Some(state) = watch.next().await else { return false };
+        let Some((state, watch)) = pod.runtime().follow().await else { return false };
         logging::info!(pod = %pod.key(), "adopted");
         self.state = state;
-        host::shims::detach(&pod.shared().config.cgroup_root, &self.state).await;
+        self.address = pod.runtime().adopt(pod, &self.state).await;
         self.watch = Some(watch);
         self.up_since_ms = Some(created_ms(pod));
         plan_state.inherited = record::read_inherited(pod);
-        self.adopt_network(pod).await;
-        devices::filter_adopted(pod, &self.state).await;
+        self.check_network(pod).await;
         true
     }
 
-    async fn adopt_network(&mut self, pod: &ManagedPod) {
+    async fn check_network(&mut self, pod: &ManagedPod) {
         if pod.host_network() {
             return;
         }
-        self.address = pod.shared().network.known_address(pod.uid());
         if self.address.is_none() && pod.shared().network.has_plugin() {
             // The last kubelet ended before the plugins had answered.
-            self.end_shim(pod).await;
+            self.stop(pod).await;
         } else if let Err(error) = pod.shared().network.check(pod.uid()).await {
             pod.event(Severity::Warning, "FailedPodSandBoxStatus", error.to_string());
         }
     }
 
-    /// Takes the containers that a dead shim recorded, and what `status` knows beyond that.
+    /// Takes the containers that a dead sandbox recorded, and what `status` knows beyond that.
     pub(super) async fn recover_from_disk(
         &mut self,
         pod: &ManagedPod,
         plan_state: &PlanState,
         status: &Value,
     ) {
-        self.state = self.shim.recorded_state().unwrap_or_default();
+        self.state = runtime::recorded_state(pod.dir());
         if self.has_containers() {
             recovery::catch_up(&mut self.state, status, now_ms());
         }
-        self.handle_shim_loss(pod, plan_state).await;
+        self.handle_loss(pod, plan_state).await;
     }
 
     /// Takes the containers that `status` lists. Returns whether there are any.
@@ -176,7 +159,7 @@ impl Sandbox {
         true
     }
 
-    /// Starts the shim and connects the network.
+    /// Starts the sandbox and connects the network.
     pub(super) async fn create(&mut self, pod: &ManagedPod, plan_state: &mut PlanState) {
         if lacks_network(pod, plan_state) {
             return;
@@ -199,7 +182,7 @@ impl Sandbox {
                 StartError { reason: "CreatePodSandboxError", message: text, retry_ms: RETRY_MS }
                     .record(plan_state, SANDBOX);
                 // Tear down the partly created sandbox.
-                self.end_shim(pod).await;
+                self.stop(pod).await;
             }
         }
     }
@@ -228,38 +211,17 @@ impl Sandbox {
         for warning in write_files(pod, address).await? {
             pod.event(Severity::Warning, warning.reason, warning.message);
         }
-        let sysctls =
-            spec.security_context.iter().flat_map(|context| context.sysctls.iter().flatten());
-        let sandbox = shim::Sandbox {
-            hostname: pod.hostname()?,
-            host_network,
-            host_ipc: spec.host_ipc == Some(true),
-            share_pids: spec.share_process_namespace == Some(true),
-            // The shim knows the node's own settings by their dotted names.
-            sysctls: sysctls
-                .map(|sysctl| (sysctl.name.replace('/', "."), sysctl.value.clone()))
-                .collect(),
-            tmpfs: volumes::tmpfs(spec, pod.dir(), pod.shared().host.memory),
-        };
-        let program = &pod.shared().config.program;
-        self.shim.spawn(program, &sandbox).await.map_err(|error| error.to_string())?;
-        let mut watch = self.shim.watch().await.map_err(|error| error.to_string())?;
-        self.state = watch.next().await.ok_or("the shim ended at once")?;
-        host::shims::detach(&pod.shared().config.cgroup_root, &self.state).await;
-        self.watch = Some(watch);
-        if !host_network {
-            let path = format!("/proc/{}/ns/net", self.state.pid);
-            let netns = std::fs::File::open(&path).map_err(|error| format!("{path}: {error}"))?;
-            let connected = pod.shared().network.connect(pod.object(), netns.into()).await;
-            self.address = Some(connected.map_err(|error| error.to_string())?);
-            if self.address != address {
-                write_files(pod, self.address).await?;
-            }
+        self.address = pod.runtime().run_sandbox(pod).await?;
+        if self.address != address {
+            write_files(pod, self.address).await?;
         }
+        let (state, watch) = pod.runtime().follow().await.ok_or("the sandbox ended at once")?;
+        self.state = state;
+        self.watch = Some(watch);
         Ok(())
     }
 
-    /// Records the containers so far: for the next shim, which carries their history on, and for
+    /// Records the containers so far: for the next sandbox, which carries their history on, and for
     /// the planner, which runs init containers again in the new sandbox.
     async fn bequeath_containers(
         &self,
@@ -269,7 +231,7 @@ impl Sandbox {
         let inherited: BTreeSet<String> = self.state.containers.keys().cloned().collect();
         record::write_inherited(pod, &inherited).await?;
         plan_state.inherited = Some(inherited);
-        let recorded = self.shim.recorded_state().unwrap_or_default();
+        let recorded = runtime::recorded_state(pod.dir());
         let is_outdated = self.state.containers.iter().any(|(id, known)| {
             recorded.containers.get(id).is_none_or(|recorded| {
                 matches!(known.phase, ContainerPhase::Exited { .. })
@@ -288,46 +250,52 @@ impl Sandbox {
         pod: &ManagedPod,
         shares: Vec<(String, Share)>,
     ) -> Result<(), VolumeError> {
-        self.nfs.mount(shares, pod.dir(), self.state.pid)
+        let namespace = self.mounts(pod);
+        self.nfs.mount(shares, pod.dir(), namespace)
     }
 
-    /// Starts a container. Afterwards [`Self::state`] shows the attempt, if the shim has made one.
+    /// Starts a container. Afterwards [`Self::state`] shows the attempt, if the runtime has made one.
     pub(super) async fn start_container(
         &mut self,
         pod: &ManagedPod,
         plan_state: &PlanState,
-        request: StartRequest,
-    ) -> Result<(), ShimError> {
-        let began = Instant::now();
-        let outcome = self.shim.start(request).await;
-        pod.shared().metrics.runtime_operation("start_container", began, outcome.is_ok());
+        config: &ContainerConfig,
+    ) -> Result<(), RuntimeError> {
+        let outcome = pod.runtime().start_container(pod, config, &self.state).await;
         // Fetch the state directly: the watch may lag.
-        match self.shim.state().await {
+        match pod.runtime().containers().await {
             Ok(state) => self.state = state,
-            Err(error) => self.shim_failed(pod, plan_state, &error).await,
+            Err(error) => self.request_failed(pod, plan_state, &error).await,
         }
         outcome
     }
 
-    pub(super) async fn signal(
+    /// Sends a container its stop signal.
+    pub(super) async fn terminate(&mut self, pod: &ManagedPod, plan_state: &PlanState, id: &str) {
+        let began = Instant::now();
+        let outcome = pod.runtime().terminate(id, pod.container(self.container_name(id))).await;
+        self.signalled(pod, plan_state, began, outcome).await;
+    }
+
+    async fn signalled(
         &mut self,
         pod: &ManagedPod,
         plan_state: &PlanState,
-        id: &str,
-        signal: i32,
+        began: Instant,
+        outcome: Result<(), RuntimeError>,
     ) {
-        let began = Instant::now();
-        let outcome = self.shim.signal(id, signal).await;
         pod.shared().metrics.runtime_operation("stop_container", began, outcome.is_ok());
         if let Err(error) = outcome {
-            self.shim_failed(pod, plan_state, &error).await;
+            self.request_failed(pod, plan_state, &error).await;
         }
     }
 
-    /// Kills a container. On cgroup v1 the shim's signal may not be enough: another process of the
+    /// Kills a container. On cgroup v1 the signal may not be enough: another process of the
     /// container can freeze it again, and the shim of an earlier release does not thaw it at all.
     pub(super) async fn kill(&mut self, pod: &ManagedPod, plan_state: &PlanState, id: &str) {
-        self.signal(pod, plan_state, id, SIGKILL).await;
+        let began = Instant::now();
+        let outcome = pod.runtime().kill(id).await;
+        self.signalled(pod, plan_state, began, outcome).await;
         if cgroup::is_v2() {
             return;
         }
@@ -338,23 +306,20 @@ impl Sandbox {
         }
     }
 
-    /// Forgets a container that has ended, and returns it with the shim's answer.
-    pub(super) async fn forget(
-        &mut self,
-        pod: &ManagedPod,
-        id: &str,
-    ) -> Option<(ContainerState, Result<(), ShimError>)> {
+    /// Forgets a container that has ended, whatever the runtime answers.
+    pub(super) async fn forget(&mut self, pod: &ManagedPod, id: &str) -> Result<(), RuntimeError> {
         let began = Instant::now();
-        let outcome = self.shim.forget(id).await;
+        let outcome = pod.runtime().remove_container(id).await;
         pod.shared().metrics.runtime_operation("remove_container", began, outcome.is_ok());
-        Some((self.state.containers.remove(id)?, outcome))
+        self.state.containers.remove(id);
+        outcome
     }
 
     /// Waits for the next event. Cancel safe.
     pub(super) async fn next(&mut self) -> SandboxEvent {
         let state = async {
             match &mut self.watch {
-                Some(watch) => watch.next().await,
+                Some(watch) => watch.changed().await,
                 None => std::future::pending().await,
             }
         };
@@ -364,7 +329,7 @@ impl Sandbox {
         }
     }
 
-    /// Waits for the shim's next state if a container has exited unreported. Returns whether one came.
+    /// Waits for the next state if a container has exited unreported. Returns whether one came.
     pub(super) async fn await_exit_report(
         &mut self,
         pod: &ManagedPod,
@@ -372,14 +337,14 @@ impl Sandbox {
     ) -> bool {
         let unreported = self.state.containers.values().any(has_unreported_exit);
         let Some(watch) = self.watch.as_mut().filter(|_| unreported) else { return false };
-        let Ok(state) = tokio::time::timeout(REPORT_TIMEOUT, watch.next()).await else {
+        let Ok(state) = tokio::time::timeout(REPORT_TIMEOUT, watch.changed()).await else {
             return false;
         };
         self.update_state(pod, plan_state, state).await;
         true
     }
 
-    /// Takes the next item of the shim's watch, which ends with the shim.
+    /// Takes the next item of the watch, which ends with the sandbox.
     pub(super) async fn update_state(
         &mut self,
         pod: &ManagedPod,
@@ -390,26 +355,26 @@ impl Sandbox {
             Some(state) if state.version > self.state.version => self.state = state,
             // Stale: a newer state was already fetched directly.
             Some(_) => {}
-            None => self.handle_shim_loss(pod, plan_state).await,
+            None => self.handle_loss(pod, plan_state).await,
         }
     }
 
-    /// Handles a failed request to the shim, which may be gone.
-    pub(super) async fn shim_failed(
+    /// Handles a failed request, after which the sandbox may be gone.
+    pub(super) async fn request_failed(
         &mut self,
         pod: &ManagedPod,
         plan_state: &PlanState,
-        error: &ShimError,
+        error: &RuntimeError,
     ) {
-        logging::warn!(pod = %pod.key(), %error, "the shim failed");
-        if matches!(error, ShimError::Gone(_)) {
-            self.handle_shim_loss(pod, plan_state).await;
+        logging::warn!(pod = %pod.key(), %error, "the runtime failed");
+        if matches!(error, RuntimeError::Gone(_)) {
+            self.handle_loss(pod, plan_state).await;
         }
     }
 
-    /// Handles the shim's death: kills its containers and marks them lost, but keeps their recorded
+    /// Handles the sandbox's death: kills its containers and marks them lost, but keeps their recorded
     /// states.
-    async fn handle_shim_loss(&mut self, pod: &ManagedPod, plan_state: &PlanState) {
+    async fn handle_loss(&mut self, pod: &ManagedPod, plan_state: &PlanState) {
         self.nfs = Mounter::default();
         self.watch = None;
         self.up_since_ms = None;
@@ -421,7 +386,7 @@ impl Sandbox {
         })
         .await;
         if let Err(error) = outcome {
-            logging::warn!(pod = %pod.key(), %error, "orphans of a dead shim are left");
+            logging::warn!(pod = %pod.key(), %error, "orphans of a dead sandbox are left");
         }
         // A finished pod gets no new sandbox whose release would free these.
         if plan_state.failed.is_some() || is_finished(pod.desired(), &self.state) {
@@ -430,9 +395,9 @@ impl Sandbox {
         }
     }
 
-    /// Releases the shim, network and CSI volumes of a finished pod; its logs and records stay.
+    /// Releases the sandbox, network and CSI volumes of a finished pod; its logs and records stay.
     pub(super) async fn release(&mut self, pod: &ManagedPod) {
-        self.end_shim(pod).await;
+        self.stop(pod).await;
         self.free_address_and_volumes(pod).await;
     }
 
@@ -447,10 +412,10 @@ impl Sandbox {
         }
     }
 
-    /// Stops the shim of a pod that stops with its node. The pod keeps its address for the next
+    /// Stops the sandbox of a pod that stops with its node. The pod keeps its address for the next
     /// start.
     pub(super) async fn suspend(&mut self, pod: &ManagedPod) {
-        self.end_shim(pod).await;
+        self.stop(pod).await;
         if !pod.host_network()
             && let Err(error) = pod.shared().network.disconnect(pod.uid()).await
         {
@@ -458,23 +423,20 @@ impl Sandbox {
         }
     }
 
-    /// Ends the shim, by force if it will not.
-    async fn end_shim(&mut self, pod: &ManagedPod) {
+    /// Ends the sandbox, by force if it will not.
+    async fn stop(&mut self, pod: &ManagedPod) {
         self.nfs = Mounter::default();
         self.watch = None;
         let began = Instant::now();
-        let stopped = self.shim.shutdown().await.is_ok();
+        let stopped = pod.runtime().stop_sandbox(&self.state).await.is_ok();
         if self.up_since_ms.take().is_some() {
             pod.shared().metrics.runtime_operation("stop_podsandbox", began, stopped);
-        }
-        if !stopped && self.state.pid > 1 {
-            kill_shim(self.state.pid, pod.dir());
         }
         self.remove_cgroup(pod).await;
         clear_folder(pod).await;
     }
 
-    /// Kills any remaining processes and removes the pod's cgroup, after its shim has ended.
+    /// Kills any remaining processes and removes the pod's cgroup, after its sandbox has ended.
     async fn remove_cgroup(&mut self, pod: &ManagedPod) {
         mark_lost(&mut self.state);
         let group = pod.cgroup().to_owned();
@@ -493,7 +455,8 @@ impl Sandbox {
     }
 }
 
-/// When the sandbox was created: the mtime of its description, which is written just before.
+/// When the sandbox was created: the mtime of a shim's description, else 0. Only sandboxes of older
+/// releases are planned by it.
 fn created_ms(pod: &ManagedPod) -> i64 {
     let written = std::fs::metadata(pod.dir().join(SANDBOX_FILE)).and_then(|file| file.modified());
     let since = written.ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
@@ -502,7 +465,7 @@ fn created_ms(pod: &ManagedPod) -> i64 {
 
 /// Makes the pod wait if it needs the pod network, and the node has none yet.
 fn lacks_network(pod: &ManagedPod, plan_state: &mut PlanState) -> bool {
-    let problem = pod.shared().network.problem().borrow().clone();
+    let problem = pod.shared().runtime.problem().borrow().clone();
     let Some(problem) = problem.filter(|_| !pod.host_network()) else { return false };
     let text = format!("network is not ready: {problem}");
     if plan_state.waits.get(SANDBOX).is_none_or(|wait| wait.message != text) {
@@ -535,7 +498,7 @@ async fn write_files(
     .await
 }
 
-/// Unmounts the volumes that were shown to node agents, which would outlast the shim.
+/// Unmounts the volumes that were shown to node agents, which would outlast the sandbox.
 async fn clear_folder(pod: &ManagedPod) {
     let folder = pod.shared().csi.root.pod_folder(pod.uid());
     if let Err(error) = run_blocking(move || volumes::pod_folder::clear(&folder)).await {
@@ -543,24 +506,11 @@ async fn clear_folder(pod: &ManagedPod) {
     }
 }
 
-/// Marks the containers that ran under a dead shim as lost.
+/// Marks the containers that ran in a dead sandbox as lost.
 fn mark_lost(state: &mut State) {
     for container in state.containers.values_mut() {
         if exit_status(&container.phase).is_none() {
             container.phase = ContainerPhase::Lost { finished_ms: now_ms() };
         }
-    }
-}
-
-/// Kills a shim by pid, if that pid still belongs to this pod's shim.
-pub(crate) fn kill_shim(pid: i32, pod_dir: &Path) {
-    let command = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    let ours =
-        command.split(|byte| *byte == 0).any(|word| word == pod_dir.as_os_str().as_encoded_bytes());
-    if ours {
-        let _ = nix::sys::signal::kill(
-            nix::unistd::Pid::from_raw(pid),
-            nix::sys::signal::Signal::SIGKILL,
-        );
     }
 }

@@ -1,46 +1,20 @@
-//! Starting one container: volumes, image, environment, identity, then the shim.
+//! Starting one container: volumes, image, environment, mounts, then the runtime.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::{Container, PodSpec};
-use serde_json::Value;
 
 use super::start_error::{StartError, create_error};
-use super::{
-    ImagePuller, ManagedPod, Sandbox, VolumeManager, devices, run_blocking, volume_manager,
-};
-use crate::host::{apparmor, seccomp};
+use super::{ImagePuller, ManagedPod, Sandbox, VolumeManager, run_blocking, volume_manager};
 use crate::pod::env::{ConfigError, PodContext, environment};
-use crate::pod::oci::{
-    Qos, SpecInput, build, is_privileged, seccomp_profile, unknown_capabilities,
-};
+use crate::pod::oci::unknown_capabilities;
 use crate::pod::plan::{FAILED_MOUNT, PlanState, id, latest_attempt};
-use crate::pod::stop::signal_number;
 use crate::pod::support::unsupported;
-use crate::pod::user;
+use crate::runtime::{ContainerConfig, RuntimeError};
 use crate::volumes::{self, VolumeError, env_files};
 use controller_runtime::Severity;
-use images::{Image, ImageConfig, Reference};
-use shim::{ContainerPhase, StartRequest};
-
-const SIGTERM: i32 = 15;
-/// Where the OCI image specification puts an image's stop signal in the runtime configuration, which
-/// lives as long as the container does.
-const STOP_SIGNAL: &str = "org.opencontainers.image.stopSignal";
-
-/// The stop signal of the image that a container was started from, if it names one.
-fn image_stop_signal(pod_dir: &Path, id: &str) -> Option<String> {
-    let config = std::fs::read(pod_dir.join("containers").join(id).join("config.json")).ok()?;
-    let config: Value = serde_json::from_slice(&config).ok()?;
-    config.get("annotations")?.get(STOP_SIGNAL)?.as_str().map(str::to_owned)
-}
-
-/// A container's stop signal: from the pod's spec, else from the image, else SIGTERM.
-pub(super) fn stop_signal(container: Option<&Container>, pod_dir: &Path, id: &str) -> i32 {
-    let from_spec = container.and_then(|spec| spec.lifecycle.as_ref()?.stop_signal.clone());
-    let named = from_spec.or_else(|| image_stop_signal(pod_dir, id));
-    named.and_then(|name| signal_number(&name)).unwrap_or(SIGTERM)
-}
+use images::{Image, Reference};
+use shim::ContainerPhase;
 
 /// The start of one container's next attempt.
 pub(super) struct ContainerStart<'a> {
@@ -99,14 +73,9 @@ impl ContainerStart<'_> {
         // After the volumes, or each retry of a mount would ask the registry again.
         let found = self.images.ensure(self.pod, self.plan_state, self.container).await;
         let Some((reference, image)) = found else { return Ok(()) };
-        let volume_use_files = self.mount_images().await?;
-        let mut request = self.request(&spec, &reference, image, &context).await?;
-        request.volume_use_files = volume_use_files;
-        self.add_profiles(&mut request.spec, &spec).await.map_err(create_error)?;
-        let id = request.id.clone();
-        devices::filter(self.pod, name, &id).await.map_err(create_error)?;
-        let outcome = self.sandbox.start_container(self.pod, self.plan_state, request).await;
-        let phase = self.sandbox.state().containers.get(&id).map(|created| &created.phase);
+        let config = Box::pin(self.config(spec, &reference, image, &context)).await?;
+        let outcome = self.sandbox.start_container(self.pod, self.plan_state, &config).await;
+        let phase = self.sandbox.state().containers.get(&config.id).map(|created| &created.phase);
         if phase.is_some() {
             self.report_unknown_capabilities();
             self.event(Severity::Normal, "Created", "Container created".to_owned());
@@ -118,28 +87,11 @@ impl ContainerStart<'_> {
                 let text = format!("Error: failed to start container \"{name}\": {error}");
                 self.event(Severity::Warning, "Failed", text);
             }
+            Err(RuntimeError::Config(error)) => return Err(error.into()),
             Err(error) => return Err(create_error(error)),
         }
         self.plan_state.waits.remove(name);
         self.images.started(name);
-        Ok(())
-    }
-
-    /// Adds the node's AppArmor and seccomp profiles to a runtime spec. They also hold for the
-    /// programs that are run in the container later.
-    async fn add_profiles(&self, oci: &mut Value, spec: &PodSpec) -> Result<(), String> {
-        let config = &self.pod.shared().config;
-        let profile = apparmor::Profile::of(spec, self.container);
-        let root = config.cgroup_root.clone();
-        if let Some(name) = run_blocking(move || profile.prepare(&root)).await? {
-            oci["process"]["apparmorProfile"] = name.into();
-        }
-        if let Some(name) = seccomp_profile(spec, self.container)
-            .and_then(|profile| profile.localhost_profile.clone())
-        {
-            let data_dir = config.data_dir.clone();
-            oci["linux"]["seccomp"] = run_blocking(move || seccomp::read(&data_dir, &name)).await?;
-        }
         Ok(())
     }
 
@@ -160,9 +112,8 @@ impl ContainerStart<'_> {
         }
     }
 
-    /// The process whose pid namespace a container joins: the pod's pause process, or the target of
-    /// an ephemeral container.
-    fn pids_of(&self, spec: &PodSpec) -> Result<Option<i32>, ConfigError> {
+    /// The id of the target of an ephemeral container, unless all share their processes anyway.
+    fn target(&self, spec: &PodSpec) -> Result<Option<String>, ConfigError> {
         let ephemeral = spec
             .ephemeral_containers
             .iter()
@@ -170,12 +121,12 @@ impl ContainerStart<'_> {
             .find(|listed| listed.name == self.container.name);
         let target = ephemeral.and_then(|ephemeral| ephemeral.target_container_name.as_deref());
         let Some(target) =
-            target.filter(|name| !name.is_empty() && self.sandbox.state().pause.is_none())
+            target.filter(|name| !name.is_empty() && spec.share_process_namespace != Some(true))
         else {
-            return Ok(self.sandbox.state().pause);
+            return Ok(None);
         };
         match latest_attempt(self.sandbox.state(), target) {
-            Some((_, latest)) if latest.phase == ContainerPhase::Running => Ok(Some(latest.pid)),
+            Some((id, latest)) if latest.phase == ContainerPhase::Running => Ok(Some(id.clone())),
             _ => Err(ConfigError(format!("unable to find target container {target}"))),
         }
     }
@@ -183,15 +134,15 @@ impl ContainerStart<'_> {
     /// Mounts the `image` volumes of a container; returns the lock files that keep their images in
     /// use.
     async fn mount_images(&mut self) -> Result<Vec<PathBuf>, VolumeError> {
-        let store = &self.pod.shared().images;
+        let store = &self.pod.shared().own_images.store;
         let mut use_files = Vec::new();
         for (volume, image) in self.images.take_volumes(&self.container.name) {
             let layers_dir = store.layers_dir();
             let layers = store.layer_names(&image);
             let dir = self.pod.dir().to_owned();
-            let shim = self.sandbox.state().pid;
+            let namespace = self.sandbox.mounts(self.pod);
             run_blocking(move || {
-                let mounted = volumes::mount_image(&layers_dir, &layers, &dir, &volume, shim);
+                let mounted = volumes::mount_image(&layers_dir, &layers, &dir, &volume, namespace);
                 mounted.map_err(|error| VolumeError::SetUp { volume, message: error.to_string() })
             })
             .await?;
@@ -200,127 +151,56 @@ impl ContainerStart<'_> {
         Ok(use_files)
     }
 
-    /// Reads the image's configuration, `passwd` and `group`, and makes the container's message file.
-    async fn read_image(
-        &self,
-        image: &Image,
-        id: &str,
-    ) -> Result<(ImageConfig, [Option<String>; 2]), StartError> {
-        let store = self.pod.shared().images.clone();
-        let dir = self.pod.dir().to_owned();
-        let image = image.clone();
-        let id = id.to_owned();
-        run_blocking(move || {
-            let config = store.config(&image).map_err(create_error)?;
-            let files = ["etc/passwd", "etc/group"].map(|path| store.read_file(&image, path));
-            volumes::make_message_file(&dir, &id)?;
-            Ok((config, files))
-        })
-        .await
-    }
-
     async fn environment(
         &self,
         context: &PodContext,
     ) -> Result<Vec<(String, String)>, ConfigError> {
-        let (pod, shim) = (self.pod, self.sandbox.state().pid);
+        let (pod, namespace) = (self.pod, self.sandbox.mounts(self.pod));
         let container =
-            env_files::resolve(pod.spec(), self.container.clone(), pod.dir(), shim).await?;
+            env_files::resolve(pod.spec(), self.container.clone(), pod.dir(), namespace).await?;
         environment(pod.allocated(), &container, context)
     }
 
-    async fn request(
-        &self,
-        spec: &PodSpec,
+    async fn config(
+        &mut self,
+        spec: PodSpec,
         reference: &Reference,
         image: Image,
         context: &PodContext,
-    ) -> Result<StartRequest, StartError> {
-        let Self { container, attempt, .. } = *self;
+    ) -> Result<ContainerConfig, StartError> {
+        let (container, attempt) = (self.container, self.attempt);
         let id = id(&container.name, attempt);
-        let store = &self.pod.shared().images;
-        let (config, [passwd, group]) = self.read_image(&image, &id).await?;
+        let volume_use_files = self.mount_images().await?;
         let environment = Box::pin(self.environment(context)).await?;
-        let identity =
-            user::resolve(spec, container, &config.user, passwd.as_deref(), group.as_deref())?;
-        let layers = store.layer_names(&image);
-        let mounts = volumes::MountInput {
+        let input = Box::new(volumes::MountInput {
             spec: spec.clone(),
             container: container.clone(),
             environment: environment.clone(),
-            declared: volumes::ImageVolumes {
-                volumes: config.volumes.keys().cloned().collect(),
-                layers_dir: store.layers_dir(),
-                layers: layers.clone(),
-            },
             pod_dir: self.pod.dir().to_owned(),
             id: id.clone(),
-            shim: self.sandbox.state().pid,
+            namespace: self.sandbox.mounts(self.pod),
+        });
+        let mount = move || {
+            volumes::make_message_file(&input.pod_dir, &input.id)?;
+            volumes::container_mounts(&input).map_err(StartError::from)
         };
-        let binds = run_blocking(move || volumes::binds(&mounts)).await?;
-        let cgroup = self.pod.container_cgroup(&id);
-        let (mut oci, seccomp) = build(&SpecInput {
-            spec,
-            container,
-            image: &config,
-            environment: &environment,
-            user: &identity,
-            binds: &binds,
-            shm: if spec.host_ipc == Some(true) {
-                "/dev/shm".into()
-            } else {
-                self.pod.dir().join("shm")
-            },
-            pids_of: self.pids_of(spec)?,
-            hostname: &self.pod.hostname().map_err(ConfigError)?,
-            cgroup: &cgroup,
-            qos: Qos::of(spec),
-            host: &self.pod.shared().host,
-        })?;
-        if !config.stop_signal.is_empty() {
-            oci["annotations"][STOP_SIGNAL] = config.stop_signal.as_str().into();
-        }
-        Ok(StartRequest {
-            name: container.name.clone(),
+        let mounts = run_blocking(mount).await?;
+        Ok(ContainerConfig {
+            id,
             attempt,
-            // The name for the status: the full name, unless the pod pins a digest.
-            image: match reference.tag() {
+            target: self.target(&spec)?,
+            spec,
+            container: container.clone(),
+            // The full name, unless the pod pins a digest.
+            image_name: match reference.tag() {
                 Some(_) => reference.to_string(),
                 None => container.image.clone().unwrap_or_default(),
             },
             image_id: format!("{}@{}", reference.name(), image.digest()),
-            spec: oci,
-            layers_dir: store.layers_dir(),
-            layers,
-            use_file: store.use_file(&image),
-            volume_use_files: Vec::new(),
-            log: self.pod.log_file(&container.name, attempt),
-            cgroup,
-            seccomp,
-            host_devices: is_privileged(container),
-            stdin: container.stdin == Some(true),
-            stdin_once: container.stdin_once == Some(true),
-            id,
+            image,
+            environment,
+            mounts,
+            volume_use_files,
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::json;
-
-    #[test]
-    fn a_container_remembers_the_stop_signal_of_its_image() {
-        let pod = tempfile::tempdir().expect("a directory");
-        let bundle = |id: &str, config: Value| {
-            let bundle = pod.path().join("containers").join(id);
-            std::fs::create_dir_all(&bundle).expect("is made");
-            std::fs::write(bundle.join("config.json"), config.to_string()).expect("is written");
-        };
-        bundle("a-0", json!({"annotations": {STOP_SIGNAL: "SIGQUIT"}}));
-        bundle("b-0", json!({}));
-        let signals = ["a-0", "b-0", "c-0"].map(|id| image_stop_signal(pod.path(), id));
-        assert_eq!(signals, [Some("SIGQUIT".to_owned()), None, None]);
     }
 }

@@ -17,7 +17,7 @@ use crate::pod::conditions::KUBELET_CONDITIONS;
 use crate::pod::plan::{PlanState, PodFailure, as_ms, exit_status};
 use crate::pod::recovery;
 use crate::pod::resize::{IN_PROGRESS, PENDING};
-use crate::pod::status::{StatusInput, status};
+use crate::pod::status::{StatusInput, status_with_ids};
 use api::kinds::POD;
 use api::lifecycle::{DeleteOptions, Preconditions, Subresource};
 use api::validate::error::list;
@@ -159,7 +159,7 @@ impl StatusManager {
         // Others write conditions too, readiness gates among them.
         let mut last = self.written.clone();
         last["conditions"] = pod.object().items("/status/conditions").into();
-        status(&input, &last)
+        status_with_ids(&input, &|id| pod.runtime().container_id(id), &last)
     }
 
     /// Reports that the pod cannot run here.

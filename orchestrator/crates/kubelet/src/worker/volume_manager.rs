@@ -18,7 +18,7 @@ use crate::pod::plan::{FAILED_MOUNT, PlanState};
 use crate::pod::references::{projections, references};
 use crate::pod::services;
 use crate::volumes::persistent::{self, Claimed};
-use crate::volumes::{self, VolumeError, pod_folder};
+use crate::volumes::{self, MountNamespace, VolumeError, pod_folder};
 use api::quantity::Quantity;
 use api::{Key, Status};
 use controller_runtime::Severity;
@@ -119,15 +119,15 @@ impl VolumeManager {
             Box::pin(persistent::resolve(pod.shared(), pod.last_known(), pod.object())).await?;
         self.published = None;
         sandbox.mount_shares(pod, persistent::shares(&claimed))?;
-        self.has_folder = fill_folder(pod, sandbox.state().pid, &claimed).await;
+        self.has_folder = fill_folder(pod, sandbox.mounts(pod), &claimed).await;
         let spec = pod.spec().clone();
         let dir = pod.dir().to_owned();
         let uid = pod.uid().to_owned();
         let metrics = pod.shared().volumes.clone();
-        let shim = sandbox.state().pid;
+        let namespace = sandbox.mounts(pod);
         run_blocking(move || {
             let spec = persistent::substitute(spec, &claimed, &dir, &metrics)?;
-            persistent::report_mounted(&claimed, &uid, &dir, shim, &metrics);
+            persistent::report_mounted(&claimed, &uid, &dir, namespace, &metrics);
             Ok(spec)
         })
         .await
@@ -146,8 +146,14 @@ impl VolumeManager {
         // Drivers go on expanding and republishing. A failure shows when a container starts.
         let claimed = persistent::resolve(pod.shared(), pod.last_known(), pod.object());
         let claimed = Box::pin(claimed).await.unwrap_or_default();
-        let shim = sandbox.state().pid;
-        persistent::report_mounted(&claimed, pod.uid(), pod.dir(), shim, &pod.shared().volumes);
+        let namespace = sandbox.mounts(pod);
+        persistent::report_mounted(
+            &claimed,
+            pod.uid(),
+            pod.dir(),
+            namespace,
+            &pod.shared().volumes,
+        );
         // ConfigMaps and Secrets may have changed while no kubelet ran.
         self.refresh(pod, sandbox, plan_state).await;
     }
@@ -237,17 +243,17 @@ impl VolumeManager {
         }
         if sandbox.is_up() && !pod.is_terminating() {
             self.update(pod, sandbox).await;
-            Box::pin(self.catch_up_folder(pod, sandbox.state().pid)).await;
+            Box::pin(self.catch_up_folder(pod, sandbox.mounts(pod))).await;
         }
     }
 
     /// Gives its folder to a pod that started before any was wanted.
-    async fn catch_up_folder(&mut self, pod: &ManagedPod, shim: i32) {
+    async fn catch_up_folder(&mut self, pod: &ManagedPod, namespace: MountNamespace) {
         if self.has_folder || !is_folder_wanted(pod) {
             return;
         }
         let claimed = persistent::resolve(pod.shared(), pod.last_known(), pod.object()).await;
-        let is_filled = fill_folder(pod, shim, claimed.as_deref().unwrap_or_default()).await;
+        let is_filled = fill_folder(pod, namespace, claimed.as_deref().unwrap_or_default()).await;
         self.has_folder = is_filled && claimed.is_ok();
         if claimed.is_err() {
             self.refresh_ms = self.refresh_ms.into_iter().chain([now_ms() + READ_RETRY_MS]).min();
@@ -279,10 +285,10 @@ pub(super) async fn set_up(
 ) -> Result<(), VolumeError> {
     let dir = pod.dir().to_owned();
     let metrics = pod.shared().volumes.clone();
+    let namespace = sandbox.mounts(pod);
     let pod = pod.allocated().clone();
     let context = context.clone();
-    let shim = sandbox.state().pid;
-    run_blocking(move || volumes::set_up(&pod, &dir, &context, shim, &metrics)).await
+    run_blocking(move || volumes::set_up(&pod, &dir, &context, namespace, &metrics)).await
 }
 
 fn is_folder_wanted(pod: &ManagedPod) -> bool {
@@ -291,7 +297,7 @@ fn is_folder_wanted(pod: &ManagedPod) -> bool {
 
 /// Shows the pod's volumes to node agents, if there are any. Returns whether it has. The pod runs
 /// without that too.
-async fn fill_folder(pod: &ManagedPod, shim: i32, claimed: &[Claimed]) -> bool {
+async fn fill_folder(pod: &ManagedPod, namespace: MountNamespace, claimed: &[Claimed]) -> bool {
     if !is_folder_wanted(pod) {
         return false;
     }
@@ -299,7 +305,7 @@ async fn fill_folder(pod: &ManagedPod, shim: i32, claimed: &[Claimed]) -> bool {
     entries.extend(persistent::entries(claimed));
     let folder = pod.shared().csi.root.pod_folder(pod.uid());
     let dir = pod.dir().to_owned();
-    let filled = run_blocking(move || pod_folder::fill(&folder, &entries, &dir, shim)).await;
+    let filled = run_blocking(move || pod_folder::fill(&folder, &entries, &dir, namespace)).await;
     if let Err(error) = &filled {
         let text = format!("A volume is missing in /var/lib/kubelet/pods: {error}");
         pod.event(Severity::Warning, "FailedPodFolder", text);

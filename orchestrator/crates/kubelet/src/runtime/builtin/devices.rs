@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use super::{ManagedPod, run_blocking};
 use crate::device_filter::DeviceFilterError;
 use crate::pod::oci::is_privileged;
 use crate::pod::plan::exit_status;
+use crate::worker::{ManagedPod, run_blocking};
 use controller_runtime::Severity;
 use shim::State;
 

@@ -1,0 +1,219 @@
+//! The built-in runtime: a [`shim`] for each pod, and the node's own store of images.
+
+mod container;
+mod devices;
+mod image_store;
+mod session;
+
+use std::net::Ipv4Addr;
+use std::os::fd::OwnedFd;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use k8s_openapi::api::core::v1::{Container, PodSpec};
+use serde_json::Value;
+use tokio::sync::watch;
+use tonic::async_trait;
+
+pub(crate) use self::image_store::Images;
+use super::{
+    ContainerConfig, ImageService, PodRuntime, Runtime, RuntimeError, StateWatch, failed,
+    network_namespace_of, sysctls, uid_of,
+};
+use crate::pod::limits::PodLimits;
+use crate::pod::status;
+use crate::streaming::StreamSession;
+use crate::volumes::{self, MountNamespace};
+use crate::worker::{ManagedPod, run_blocking};
+use crate::{cgroup, host};
+use shim::{Output, Shim, ShimError, State, Watch};
+use streams::channels::End;
+
+const SIGKILL: i32 = 9;
+/// These mean plain Linux containers. A pod that asks for a sandboxed runtime must never run without.
+const HANDLERS: [&str; 3] = ["runc", "crun", "youki"];
+
+pub(crate) struct Builtin {
+    pub(crate) images: Arc<Images>,
+    pub(crate) network_problem: watch::Receiver<Option<String>>,
+}
+
+impl Runtime for Builtin {
+    fn version(&self) -> String {
+        concat!("orchestrator://", env!("CARGO_PKG_VERSION")).to_owned()
+    }
+
+    fn problem(&self) -> watch::Receiver<Option<String>> {
+        self.network_problem.clone()
+    }
+
+    fn unsupported(&self, _spec: &PodSpec, handler: Option<&str>) -> Vec<String> {
+        let unknown = handler.filter(|handler| !HANDLERS.contains(handler));
+        Vec::from_iter(unknown.map(|handler| format!("the runtime handler {handler:?}")))
+    }
+
+    fn images(&self) -> Arc<dyn ImageService> {
+        self.images.clone()
+    }
+
+    fn pod(&self, dir: &Path) -> Arc<dyn PodRuntime> {
+        Arc::new(Shim::at(dir))
+    }
+}
+
+#[async_trait]
+impl PodRuntime for Shim {
+    async fn run_sandbox(&self, pod: &ManagedPod) -> Result<Option<Ipv4Addr>, String> {
+        let (spec, shared) = (pod.spec(), pod.shared());
+        let sandbox = shim::Sandbox {
+            hostname: pod.hostname()?,
+            host_network: pod.host_network(),
+            host_ipc: spec.host_ipc == Some(true),
+            share_pids: spec.share_process_namespace == Some(true),
+            sysctls: sysctls(spec),
+            tmpfs: volumes::tmpfs(spec, pod.dir(), shared.host.memory),
+        };
+        self.spawn(&shared.config.program, &sandbox).await.map_err(|error| error.to_string())?;
+        let state = self.state().await.map_err(|error| error.to_string())?;
+        host::shims::detach(&shared.config.cgroup_root, &state).await;
+        if pod.host_network() {
+            return Ok(None);
+        }
+        let netns = network_namespace_of(state.pid)
+            .map_err(|error| format!("the shim's network namespace: {error}"))?;
+        let connected = shared.network.connect(pod.object(), netns).await;
+        connected.map(Some).map_err(|error| error.to_string())
+    }
+
+    async fn follow(&self) -> Option<(State, Box<dyn StateWatch>)> {
+        let mut watch: Box<dyn StateWatch> = Box::new(self.watch().await.ok()?);
+        Some((watch.changed().await?, watch))
+    }
+
+    async fn adopt(&self, pod: &ManagedPod, state: &State) -> Option<Ipv4Addr> {
+        host::shims::detach(&pod.shared().config.cgroup_root, state).await;
+        devices::filter_adopted(pod, state).await;
+        if pod.host_network() { None } else { pod.shared().network.known_address(pod.uid()) }
+    }
+
+    async fn stop_sandbox(&self, state: &State) -> Result<(), RuntimeError> {
+        let stopped = self.shutdown().await;
+        if stopped.is_err() {
+            // The caller has no state yet of a sandbox that was only partly made.
+            for pid in [state.pid, super::recorded_state(self.pod_dir()).pid] {
+                kill_shim(pid, self.pod_dir());
+            }
+        }
+        Ok(stopped?)
+    }
+
+    async fn containers(&self) -> Result<State, RuntimeError> {
+        Ok(self.state().await?)
+    }
+
+    async fn start_container(
+        &self,
+        pod: &ManagedPod,
+        config: &ContainerConfig,
+        state: &State,
+    ) -> Result<(), RuntimeError> {
+        let request = Box::pin(container::request(pod, config, state)).await?;
+        devices::filter(pod, &config.container.name, &config.id).await.map_err(failed)?;
+        let began = Instant::now();
+        let outcome = self.start(request).await;
+        pod.shared().metrics.runtime_operation("start_container", began, outcome.is_ok());
+        Ok(outcome?)
+    }
+
+    async fn terminate(&self, id: &str, spec: Option<&Container>) -> Result<(), RuntimeError> {
+        Ok(self.signal(id, container::stop_signal(spec, self.pod_dir(), id)).await?)
+    }
+
+    async fn kill(&self, id: &str) -> Result<(), RuntimeError> {
+        Ok(self.signal(id, SIGKILL).await?)
+    }
+
+    async fn remove_container(&self, id: &str) -> Result<(), RuntimeError> {
+        Ok(self.forget(id).await?)
+    }
+
+    /// Without the shim, so that a pod can be resized whatever version that has.
+    async fn update_resources(
+        &self,
+        pod: &ManagedPod,
+        id: &str,
+        spec: &Container,
+    ) -> Result<(), RuntimeError> {
+        let (group, limits) = (pod.container_cgroup(id), PodLimits::of_container(spec));
+        run_blocking(move || cgroup::resize(&group, &limits)).await.map_err(failed)
+    }
+
+    async fn exec_sync(
+        &self,
+        id: &str,
+        command: &[String],
+        limit: Duration,
+    ) -> Result<Output, RuntimeError> {
+        Ok(self.exec(id, command, limit).await?)
+    }
+
+    async fn stream(&self, id: &str, client: &mut StreamSession) -> Option<End> {
+        session::serve(self, id, client).await
+    }
+
+    fn container_id(&self, id: &str) -> String {
+        status::container_id(uid_of(self.pod_dir()), id)
+    }
+
+    fn container_cgroup(&self, pod_cgroup: &str, id: &str) -> String {
+        cgroup::of_container(pod_cgroup, uid_of(self.pod_dir()), id)
+    }
+
+    fn mount_namespace(&self, state: &State) -> MountNamespace {
+        MountNamespace::Shim(state.pid)
+    }
+
+    fn network_namespace(&self, state: &State) -> Option<OwnedFd> {
+        network_namespace_of(state.pid).ok()
+    }
+
+    fn recorded_address(&self) -> Option<Ipv4Addr> {
+        let folder = self.pod_dir().parent()?.with_file_name("kubelet");
+        let uid = uid_of(self.pod_dir());
+        pod_network::plugin_address(&folder, uid).or_else(|| {
+            let text = std::fs::read(folder.join("addresses.json")).ok()?;
+            serde_json::from_slice::<Value>(&text).ok()?["held"][uid].as_str()?.parse().ok()
+        })
+    }
+}
+
+#[async_trait]
+impl StateWatch for Watch {
+    async fn changed(&mut self) -> Option<State> {
+        self.next().await
+    }
+}
+
+impl From<ShimError> for RuntimeError {
+    fn from(error: ShimError) -> Self {
+        match error {
+            ShimError::Gone(_) => Self::Gone(error.to_string()),
+            ShimError::Refused(message) => Self::Failed(message),
+            ShimError::TimedOut(limit) => Self::TimedOut(limit),
+        }
+    }
+}
+
+/// Kills a shim by pid, if that pid still belongs to this pod's shim.
+pub(crate) fn kill_shim(pid: i32, pod_dir: &Path) {
+    let command = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    let ours =
+        command.split(|byte| *byte == 0).any(|word| word == pod_dir.as_os_str().as_encoded_bytes());
+    if ours && pid > 1 {
+        let _ = nix::sys::signal::kill(
+            nix::unistd::Pid::from_raw(pid),
+            nix::sys::signal::Signal::SIGKILL,
+        );
+    }
+}
