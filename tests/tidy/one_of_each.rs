@@ -104,6 +104,7 @@ const RULES: &[(&str, &[&str], &[&str])] = &[
             "images/src/registry/",
             "ingress/src/upstream.rs",
             "log-sink/",
+            "streams/src/spdy/client.rs",
             "tunnel/",
             "store/src/rpc/peer/",
         ],

@@ -14,6 +14,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::Message;
 
+const FAILED: &str = "error executing command in container: ";
 pub(super) const STDIN: u8 = 0;
 const ERROR: u8 = 3;
 const RESIZE: u8 = 4;
@@ -170,13 +171,28 @@ pub enum End {
 }
 
 impl End {
+    /// Reads the `Status` that a server of v4 sends last.
+    pub(crate) fn of_status(text: &[u8]) -> Self {
+        let status: Value = serde_json::from_slice(text).unwrap_or_default();
+        if status["status"] == "Success" {
+            return Self::Exited(0);
+        }
+        let mut causes = status["details"]["causes"].as_array().into_iter().flatten();
+        let cause = causes.find(|cause| cause["reason"] == "ExitCode");
+        if let Some(code) = cause.and_then(|cause| cause["message"].as_str()?.parse().ok()) {
+            return Self::Exited(code);
+        }
+        let message = status["message"].as_str().unwrap_or("the stream ended without an exit code");
+        Self::Failed(message.split_once(FAILED).map_or(message, |(_, why)| why).to_owned())
+    }
+
     fn text(&self) -> Option<String> {
         match self {
             Self::Exited(0) => None,
             Self::Exited(code) => {
                 Some(format!("command terminated with non-zero exit code: exit status {code}"))
             }
-            Self::Failed(why) => Some(format!("error executing command in container: {why}")),
+            Self::Failed(why) => Some(format!("{FAILED}{why}")),
         }
     }
 

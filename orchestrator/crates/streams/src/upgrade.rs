@@ -32,7 +32,7 @@ use object_model::limits::{LINGER, MESSAGE_BYTES_MAX};
 /// The error for a WebSocket whose sub-protocols are all unknown.
 pub const NO_PROTOCOL: &str = "none of the sub-protocols asked for is spoken here";
 /// The header by which a protocol on top of SPDY is chosen.
-const SPDY_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-version");
+pub(crate) const SPDY_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-version");
 /// Bytes per read from the connection.
 const READ_BUFFER: usize = 32 << 10;
 

@@ -1,4 +1,4 @@
-//! SPDY/3.1 frames, as far as a server of Kubernetes' streams needs them. *Pure.*
+//! SPDY/3.1 frames, as far as Kubernetes' streams need them. *Pure.*
 //!
 //! ```text
 //! control  1 | version:15 | type:16 | flags:8 | length:24 | payload
@@ -204,6 +204,16 @@ impl Encoder {
             }
             Reply::Ping(number) => frame(CONTROL_V3 | PING, 0, &[&number.to_be_bytes()]),
         }
+    }
+
+    /// The frame by which a client opens a stream, with one header.
+    pub(crate) fn open(&mut self, id: StreamId, name: &str, value: &str) -> Bytes {
+        let mut block = vec![0_u8, 0, 0, 1];
+        for text in [name, value] {
+            block.put_uint(text.len() as u64, 4);
+            block.put_slice(text.as_bytes());
+        }
+        frame(CONTROL_V3 | SYN_STREAM, 0, &[&id.to_be_bytes(), &[0; 6], &self.deflate(&block)])
     }
 
     fn deflate(&mut self, block: &[u8]) -> Vec<u8> {

@@ -3,6 +3,7 @@
 //! Only clients open streams. Kubernetes' clients do not implement flow control, so a stream that
 //! is not read blocks its connection, and nothing is buffered for it.
 
+pub mod client;
 mod frame;
 pub mod remote_command;
 
