@@ -51,6 +51,12 @@ fn main_with_version(version: &str) -> ExitCode {
         return init::run().inspect_err(print_error).unwrap_or(ExitCode::FAILURE);
     }
     let mut words: Vec<OsString> = std::env::args_os().collect();
+    if words
+        .first()
+        .is_some_and(|program| std::path::Path::new(program).ends_with(pod_network::plugin::NAME))
+    {
+        return pod_network::plugin::main();
+    }
     kubectl::put_command_first(&mut words);
     if let [_, role, folder, file] = &words[..]
         && role == manifests::jsonnet::ROLE

@@ -12,7 +12,8 @@
 //! default route. Ports of the bridge are in hairpin mode, so a pod reaches itself through a
 //! Service; bridged packets pass netfilter, so pods of one node reach each other through one.
 //!
-//! The `mesh` leads to the pods of other nodes. With `cni`, plugins take the place of both.
+//! The `mesh` leads to the pods of other nodes. With `cni`, plugins take the place of both. A CRI
+//! runtime reaches the bridge through our own [`plugin`].
 //!
 //! The host may change under it. `sync` keeps the `bridge`, `forwarding` and the accept rules in the
 //! host's `firewall` in place, whenever `monitor` sees a change. All this speaks netlink; programs
@@ -27,6 +28,7 @@ mod ipam;
 mod link;
 mod mesh;
 mod monitor;
+pub mod plugin;
 mod preflight;
 #[doc(hidden)]
 pub mod programs;
@@ -195,10 +197,19 @@ impl Network {
     /// Connects the network namespace `netns` of pod `uid` and gives it its address.
     #[tasks::boxed]
     pub async fn attach(&self, uid: &str, netns: OwnedFd) -> Result<Ipv4Addr, NetworkError> {
-        let address = self.address(uid)?;
-        link::connect(&self.config, uid, address, &netns, self.mtu.load(Ordering::Relaxed)).await?;
-        link::configure(netns, address, self.config.pod_cidr, self.pool.gateway()).await?;
-        Ok(address)
+        let port = self.port(uid)?;
+        port.connect(uid, netns).await?;
+        Ok(port.address)
+    }
+
+    fn port(&self, uid: &str) -> Result<Port, NetworkError> {
+        Ok(Port {
+            bridge: self.config.bridge.clone(),
+            address: self.address(uid)?,
+            range: self.config.pod_cidr,
+            gateway: self.pool.gateway(),
+            mtu: self.mtu.load(Ordering::Relaxed),
+        })
     }
 
     /// The address of a pod that was connected earlier.
@@ -240,6 +251,23 @@ impl Network {
         let pool = Arc::clone(&self.pool);
         let uid = uid.to_owned();
         blocking(move || pool.release(&uid).map_err(kernel("freeing an address"))).await
+    }
+}
+
+/// A pod's place on the bridge.
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Port {
+    bridge: String,
+    address: Ipv4Addr,
+    range: Cidr,
+    gateway: Ipv4Addr,
+    mtu: u32,
+}
+
+impl Port {
+    async fn connect(&self, uid: &str, netns: OwnedFd) -> Result<(), NetworkError> {
+        link::connect(&self.bridge, uid, self.address, &netns, self.mtu).await?;
+        link::configure(netns, self.address, self.range, self.gateway).await
     }
 }
 

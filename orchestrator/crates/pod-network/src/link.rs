@@ -18,7 +18,7 @@ use rtnetlink::{
     new_connection,
 };
 
-use super::{NetworkConfig, NetworkError, SHARED_BRIDGE, kernel, recovery, sysctl};
+use super::{NetworkError, SHARED_BRIDGE, kernel, recovery, sysctl};
 use object_model::Cidr;
 
 /// Runs `operation` with a netlink connection of its own.
@@ -81,7 +81,7 @@ pub(super) fn hardware_address(address: Ipv4Addr) -> Vec<u8> {
 
 /// Makes the pair with one end in `netns`, and plugs the other into the bridge.
 pub(super) async fn connect(
-    config: &NetworkConfig,
+    bridge: &str,
     uid: &str,
     address: Ipv4Addr,
     netns: &OwnedFd,
@@ -89,11 +89,11 @@ pub(super) async fn connect(
 ) -> Result<(), NetworkError> {
     let name = host_link(uid);
     with_netlink(async |handle| {
-        let bridge = index_of(&handle, &config.bridge)
+        let bridge = index_of(&handle, bridge)
             .await?
-            .ok_or_else(|| kernel(config.bridge.clone())(io::ErrorKind::NotFound.into()))?;
+            .ok_or_else(|| kernel(bridge)(io::ErrorKind::NotFound.into()))?;
         if let Some(stale) = index_of(&handle, &name).await? {
-            handle.link().del(stale).execute().await.map_err(failed(name.clone()))?;
+            delete(&handle, stale, &name).await?;
         }
         let inside = LinkMessageBuilder::<LinkUnspec>::new()
             .name("eth0".to_owned())
