@@ -241,7 +241,7 @@ impl PodWorkers {
                 }
                 None => {
                     logging::warn!(uid, "removing a pod directory without a record");
-                    let _ = std::fs::remove_dir_all(entry.path());
+                    let _ = worker::remove_all(&[entry.path()]);
                 }
             }
         }

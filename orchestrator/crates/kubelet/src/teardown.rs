@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::runtime::{self, builtin::kill_shim};
 use super::worker::{HISTORY_FILES, RunningPod, links_dir, remove_links};
-use super::{cgroup, host};
+use super::{cgroup, host, volumes};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 
@@ -30,6 +30,10 @@ pub struct TeardownConfig {
 
 /// The pods of a data directory that still run, reached through their runtime.
 pub struct RunningPods(Vec<RunningPod>);
+
+// As released. Trait objects lack these.
+impl std::panic::UnwindSafe for RunningPods {}
+impl std::panic::RefUnwindSafe for RunningPods {}
 
 impl RunningPods {
     /// Asks the runtime.
@@ -134,6 +138,13 @@ fn remove_pods(config: &TeardownConfig, keep: Keep) -> Vec<String> {
         }
     }
     remove_links(&config.log_dir, &uids);
+    if let Err(error) =
+        volumes::unmount_below(&Vec::from_iter(uids.iter().map(|uid| pods.join(uid))))
+    {
+        // Removing the pods' directories would delete the data of a volume.
+        failures.push(error.to_string());
+        return failures;
+    }
     for uid in &uids {
         if keep == Keep::History {
             remove_all_but(&HISTORY_FILES, &pods.join(uid), &mut failures);

@@ -45,12 +45,13 @@ mod server;
 mod session;
 
 pub use client::{Shim, ShimError, Watch};
-pub use log::files as log_files;
+pub use log::{FILE_BYTES_MAX as LOG_BYTES_MAX, files as log_files, set_aside as set_log_aside};
 pub use protocol::{
     ContainerPhase, ContainerState, ExecRequest, Sandbox, StartRequest, State, Tmpfs, WindowSize,
 };
+pub use sandbox::mount_tmpfs;
 pub use server::main;
-pub use session::{Output, Pipe, Session, Terminal, read};
+pub use session::{CAPTURED_MAX, Output, Pipe, Session, Terminal, read};
 
 /// The file that holds the last state, readable when the shim does not respond.
 pub const STATE_FILE: &str = "state.json";

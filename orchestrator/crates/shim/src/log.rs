@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 /// A line is cut into parts of at most this many bytes.
 const PART_BYTES: usize = 16 << 10;
 /// A log file is set aside at this size,
-const FILE_BYTES_MAX: u64 = 10 << 20;
+pub const FILE_BYTES_MAX: u64 = 10 << 20;
 /// and this many of those are kept.
 const OLD_FILES: u32 = 4;
 /// Container output is readable by root and the log's group, not by every user of the node.
@@ -115,16 +115,22 @@ impl LogFile {
     }
 
     fn rotate(&mut self) -> io::Result<()> {
-        let names: Vec<PathBuf> = files(&self.path).collect();
-        for pair in names.windows(2).rev() {
-            match std::fs::rename(&pair[0], &pair[1]) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => {}
-            }
-        }
+        set_aside(&self.path)?;
         *self = Self::open(&self.path)?;
         Ok(())
     }
+}
+
+/// Gives each file of a log the next older name.
+pub fn set_aside(path: &Path) -> io::Result<()> {
+    let names: Vec<PathBuf> = files(path).collect();
+    for pair in names.windows(2).rev() {
+        match std::fs::rename(&pair[0], &pair[1]) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
 }
 
 /// The names of a log's files, the newest first.

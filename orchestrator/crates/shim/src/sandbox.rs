@@ -6,7 +6,7 @@ use std::path::Path;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 
-use super::protocol::Sandbox;
+use super::protocol::{Sandbox, Tmpfs};
 
 /// The default sysctls of a pod's network namespace, as containerd sets them: any program may bind
 /// ports below 1024 and `ping`.
@@ -42,7 +42,12 @@ pub(super) fn enter(pod: &Path, sandbox: &Sandbox) -> io::Result<()> {
     std::fs::create_dir_all(&shm)?;
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     mount(Some("shm"), &shm, Some("tmpfs"), flags, Some("mode=1777,size=64m"))?;
-    for volume in &sandbox.tmpfs {
+    mount_tmpfs(&sandbox.tmpfs)
+}
+
+/// Mounts a pod's volumes in memory, in the caller's mount namespace.
+pub fn mount_tmpfs(volumes: &[Tmpfs]) -> io::Result<()> {
+    for volume in volumes {
         std::fs::create_dir_all(&volume.path)?;
         let size = volume.size.map(|bytes| format!(",size={bytes}")).unwrap_or_default();
         let options = match volume.group {

@@ -16,7 +16,7 @@ use super::protocol::{ExecRequest, NOT_RUNNING, Request, Response, Stream, Windo
 use super::{console, descriptors};
 
 /// Probes and hooks capture at most this much of a program's output.
-const CAPTURED_MAX: usize = 10 << 10;
+pub const CAPTURED_MAX: usize = 10 << 10;
 /// Bounds the reads that drain a pipe after its program has exited.
 const LEFTOVER_READS: u32 = 1024;
 

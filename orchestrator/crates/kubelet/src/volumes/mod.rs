@@ -8,7 +8,7 @@
 //! pods/<uid>/messages/<id>       a container's termination message file
 //! ```
 //!
-//! Everything is made in the mount namespace of the pod's shim, where its containers get their
+//! Everything is made in the pod's [`MountNamespace`], where its containers get their
 //! mounts from. Volumes in memory, Secrets among them, are mounted there: they never touch a
 //! disk, and go with the pod.
 //!
@@ -50,7 +50,7 @@ pub(super) use self::files::{make_message_file, message_file, write_etc};
 pub(super) use self::image::{ImageVolumes, make_declared, mount_image};
 pub(super) use self::mounts::{Mount, MountInput, container_mounts};
 pub(super) use self::namespace::MountNamespace;
-pub(super) use self::stage::{mount_point, share_on_node};
+pub(super) use self::stage::{mount_point, share_on_node, unmount_below};
 use super::pod::budget::Budget;
 use super::pod::env::{ConfigError, PodContext};
 use super::pod::oci::amount;
@@ -91,7 +91,7 @@ fn directory(pod_dir: &Path, name: &str) -> PathBuf {
     pod_dir.join("volumes").join(name)
 }
 
-/// The memory-backed volumes, for the shim to mount. `memory` is the node's.
+/// The memory-backed volumes, for the runtime to mount. `memory` is the node's.
 pub(super) fn tmpfs(spec: &PodSpec, pod_dir: &Path, memory: i64) -> Vec<Tmpfs> {
     let memory = memory_limit(spec).map_or(memory, |limit| limit.min(memory));
     let group = fs_group(spec);

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, Volume};
 
 use super::stage::{self, Stage};
-use super::volume_mount::{ResolvedMount, SUBPATH_BYTES_MAX, absolute};
+use super::volume_mount::{Propagation, ResolvedMount, SUBPATH_BYTES_MAX, absolute};
 use super::{MountNamespace, message_file};
 use crate::pod::budget::Budget;
 use crate::pod::env::ConfigError;
@@ -37,6 +37,8 @@ pub(crate) struct MountInput {
 #[derive(Debug, Clone)]
 pub(crate) struct Mount {
     pub(crate) bind: Bind,
+    /// Later mounts below the source reach the container.
+    pub(crate) follows: bool,
 }
 
 /// A container's bind mounts: its volumes and the pod's own files.
@@ -54,11 +56,19 @@ pub(crate) fn container_mounts(input: &MountInput) -> Result<Vec<Mount>, ConfigE
         binds.retain(|bind| bind.target != one.bind.target);
         resolved.push(one);
     }
+    let mut follows = vec![false; binds.len()];
+    for ResolvedMount { bind, staged } in &mut resolved {
+        follows.push(staged.as_ref().is_some_and(|one| one.propagation != Propagation::Private));
+        // A runtime on the node binds a whole volume itself, so none is put below the pod's directory.
+        if input.namespace == MountNamespace::Node && !bind.recursive_read_only {
+            staged.take_if(|staged| staged.sub_path.as_os_str().is_empty());
+        }
+    }
     if resolved.iter().any(|mount| mount.staged.is_some()) {
         stage_mounts(&mut resolved, input)?;
     }
     binds.extend(resolved.into_iter().map(|mount| mount.bind));
-    Ok(binds.into_iter().map(|bind| Mount { bind }).collect())
+    Ok(binds.into_iter().zip(follows).map(|(bind, follows)| Mount { bind, follows }).collect())
 }
 
 /// The files that every container gets.
@@ -97,6 +107,10 @@ fn stage_mounts(resolved: &mut [ResolvedMount], input: &MountInput) -> Result<()
         for (one, tree) in resolved.iter_mut().zip(of_node) {
             let tree = tree.map_or_else(|| open(one, false), |tree| Ok(Some(tree)))?;
             if let (Some(tree), Some(staged)) = (tree, &one.staged) {
+                // Not every runtime can do that, but each keeps it.
+                if input.namespace == MountNamespace::Node && one.bind.recursive_read_only {
+                    stage::seal(&tree)?;
+                }
                 one.bind.source = stage.attach(staged, &tree)?;
             }
         }

@@ -12,6 +12,8 @@ use nix::sched::{CloneFlags, setns, unshare};
 pub(crate) enum MountNamespace {
     /// That of the shim with this pid. The mounts go with it.
     Shim(i32),
+    /// The node's. The mounts stay until [`super::unmount_below`].
+    Node,
 }
 
 impl MountNamespace {
@@ -19,6 +21,7 @@ impl MountNamespace {
     pub(super) fn run<T: Send>(self, work: impl FnOnce() -> T + Send) -> io::Result<T> {
         match self {
             Self::Shim(pid) => within(pid, work),
+            Self::Node => Ok(work()),
         }
     }
 
@@ -26,6 +29,7 @@ impl MountNamespace {
     pub(super) fn process(self) -> String {
         match self {
             Self::Shim(pid) => format!("/proc/{pid}"),
+            Self::Node => "/proc/thread-self".to_owned(),
         }
     }
 }

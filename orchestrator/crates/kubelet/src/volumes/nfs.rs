@@ -3,7 +3,8 @@
 //! A share is mounted at `pods/<uid>/volumes/<name>` in the mount namespace of the pod's shim. The
 //! node sees an empty directory there, so it can neither hang on a dead server nor delete the
 //! server's files with the pod's directory. The mount goes with the shim. The connection to the
-//! server starts from the node's network, as in Kubernetes.
+//! server starts from the node's network, as in Kubernetes. Under a CRI runtime the mount is the
+//! node's.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -13,7 +13,10 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
-use libcontainer::syscall::linux::{MOVE_MOUNT_F_EMPTY_PATH, MOVE_MOUNT_T_EMPTY_PATH};
+use libcontainer::syscall::linux::{
+    AT_EMPTY_PATH, AT_RECURSIVE, MOUNT_ATTR_RDONLY, MOVE_MOUNT_F_EMPTY_PATH,
+    MOVE_MOUNT_T_EMPTY_PATH, MountAttr,
+};
 use libcontainer::syscall::syscall::create_syscall;
 use nix::errno::Errno;
 use nix::libc;
@@ -70,6 +73,43 @@ pub(super) fn copy(file: &OwnedFd, whole: bool) -> io::Result<OwnedFd> {
         | libc::OPEN_TREE_CLONE
         | libc::OPEN_TREE_CLOEXEC;
     create_syscall().open_tree(file.as_raw_fd(), None, flags).map_err(io::Error::other)
+}
+
+/// Makes a cloned mount read-only, with all below it.
+pub(super) fn seal(tree: &OwnedFd) -> Result<(), ConfigError> {
+    let to = MountAttr { attr_set: MOUNT_ATTR_RDONLY, attr_clr: 0, propagation: 0, userns_fd: 0 };
+    let (flags, size) = (AT_EMPTY_PATH | AT_RECURSIVE, size_of::<MountAttr>());
+    let set = create_syscall().mount_setattr(tree.as_fd(), Path::new(""), flags, &to, size);
+    set.map_err(|error| ConfigError(format!("recursiveReadOnly: {error}")))
+}
+
+/// Detaches the node's mounts at and below these directories, so that removing them reaches no
+/// volume's data.
+pub(crate) fn unmount_below(directories: &[PathBuf]) -> io::Result<()> {
+    let real = Vec::from_iter(directories.iter().filter_map(|path| path.canonicalize().ok()));
+    let mounted = || -> io::Result<Vec<PathBuf>> {
+        let table = std::fs::read("/proc/thread-self/mountinfo")?;
+        let mut points = Vec::from_iter(String::from_utf8_lossy(&table).lines().map(mount_point));
+        points.retain(|point| real.iter().any(|directory| point.starts_with(directory)));
+        points.sort();
+        Ok(points)
+    };
+    let points = mounted()?;
+    if points.is_empty() {
+        return Ok(());
+    }
+    // A point may have gone with the one above it; the check below decides.
+    for point in &points {
+        // Or the unmount would take along the originals below a Bidirectional path.
+        if points.iter().any(|other| other != point && other.starts_with(point)) {
+            let _ = change(point, MsFlags::MS_PRIVATE | MsFlags::MS_REC);
+        }
+        let _ = umount2(point, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW);
+    }
+    match mounted()?.first() {
+        Some(left) => Err(io::Error::other(format!("{} stays mounted", left.display()))),
+        None => Ok(()),
+    }
 }
 
 fn check_propagation(path: &Path, wanted: Propagation) -> Result<(), ConfigError> {

@@ -93,8 +93,9 @@ pub(super) async fn remove_pod(pod: &ManagedPod, state: &State) -> Result<(), St
     run_blocking(move || remove_all(&paths)).await
 }
 
-/// Removes those of the directories that exist.
+/// Removes those of the directories that exist, but nothing that is mounted in them.
 pub(crate) fn remove_all(paths: &[PathBuf]) -> Result<(), String> {
+    volumes::unmount_below(paths).map_err(|error| error.to_string())?;
     paths.iter().try_for_each(|path| match std::fs::remove_dir_all(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             Err(format!("{}: {error}", path.display()))
