@@ -12,9 +12,10 @@ use tokio_util::sync::CancellationToken;
 use super::error::{ImageError, at};
 use super::store::{Image, ImageStore};
 
-const PERIOD: Duration = Duration::from_secs(300);
+/// Between two collections.
+pub const PERIOD: Duration = Duration::from_secs(300);
 /// A pod that was just given an image gets the time to start with it.
-const AGE_MIN: Duration = Duration::from_secs(120);
+pub const AGE_MIN: Duration = Duration::from_secs(120);
 
 /// How much of the disk is used, in percent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

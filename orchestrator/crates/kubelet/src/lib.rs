@@ -83,7 +83,7 @@ use pod_network::{Network, NetworkConfig, NetworkError};
 use pod_workers::PodWorkers;
 use running::Running;
 use runtime::Runtime;
-use runtime::builtin::{Builtin, Images};
+use runtime::builtin::Images;
 use server::Server;
 
 /// Capacity of the queue of pod changes.
@@ -282,7 +282,9 @@ pub async fn run_configured(
     stop: CancellationToken,
     shutdown: ShutdownHandle,
 ) -> Result<(), KubeletError> {
-    let shared = Arc::new(prepare(context, config, settings).await?);
+    // It may wait for a runtime.
+    let prepared = stop.run_until_cancelled(Box::pin(prepare(context, config, settings))).await;
+    let Some(shared) = prepared.transpose()?.map(Arc::new) else { return Ok(()) };
     let server = Server::new(Arc::clone(&shared)).map_err(KubeletError::Tls)?;
     let port = listener.local_addr().map_or(10250, |address| address.port());
     let (sender, changes) = mpsc::channel(CHANGES);
@@ -298,6 +300,7 @@ pub async fn run_configured(
             Box::pin(shared.csi.run(shared.context.separate(), background_stop.clone())),
             background_stop.run_until_cancelled(shared.network.maintain()),
             background_stop.run_until_cancelled(Box::pin(peers::run(&shared))),
+            background_stop.run_until_cancelled(shared.runtime.maintain(&shared)),
             Box::pin(usage::run(&shared, background_stop.clone())),
             Box::pin(kept_logs::run(&shared, background_stop.clone())),
             Box::pin(kept_logs::ship(&shared, &background_stop)),
@@ -356,10 +359,11 @@ async fn prepare(
     };
     let own_images = Arc::new(Images::new(images, &config));
     let runtime =
-        Box::new(Builtin { images: Arc::clone(&own_images), network_problem: network.problem() });
+        Box::pin(runtime::open(&config, &settings, Arc::clone(&own_images), &network)).await?;
     let configs = Configs::new(context.backend().clone());
     let (host, selinux) = (host::host(), host::selinux());
-    let device_filter = DeviceFilter::load();
+    let device_filter =
+        DeviceFilter::load().filter(|_| settings.container_runtime_endpoint.is_none());
     if let Some(error) = device_filter.as_ref().and_then(DeviceFilter::error) {
         logging::warn!(%error, "only privileged containers can start");
     }

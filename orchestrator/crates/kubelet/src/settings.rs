@@ -1,13 +1,17 @@
 //! The operator's settings for how pods are run.
 
+use std::path::PathBuf;
+
 use k8s_openapi::api::core::v1::{PodSpec, SeccompProfile};
 
 use crate::pod::limits::{NO_PIDS_LIMIT, PodLimits};
 use crate::pod::sysctls::SysctlPattern;
 
-/// Each has the default of Kubernetes' kubelet.
+/// But for the runtime, each has the default of Kubernetes' kubelet.
 #[derive(Debug, Clone, Default)]
 pub struct Settings {
+    /// The socket of a CRI runtime, in place of the built-in one.
+    pub container_runtime_endpoint: Option<PathBuf>,
     /// The most processes and threads of one pod.
     pub pod_max_pids: Option<i64>,
     /// What pods may set besides the safe sysctls.

@@ -105,6 +105,7 @@ async fn remove_node(config: &TeardownConfig, keep: Keep) -> Vec<String> {
     let uids = uids(&config.data_dir);
     let released = pod_network::release(&config.data_dir.join("kubelet")).await;
     let mut failures = Vec::from_iter(released.iter().map(ToString::to_string));
+    failures.extend(Box::pin(runtime::cri::teardown(&config.data_dir)).await);
     let blocking = tokio::task::spawn_blocking(move || remove_pods(&owned, keep)).await;
     failures.extend(blocking.unwrap_or_else(|error| vec![format!("removing the pods: {error}")]));
     if let Err(error) = pod_network::remove(&config.bridge, &uids).await {
@@ -170,7 +171,9 @@ fn remove_pods(config: &TeardownConfig, keep: Keep) -> Vec<String> {
 fn remove_kubelet_files(data_dir: &Path, keep: Keep, failures: &mut Vec<String>) {
     let directory = data_dir.join("kubelet");
     match keep {
-        Keep::History => remove_all_but(&[super::usage::FILE], &directory, failures),
+        Keep::History => {
+            remove_all_but(&[super::usage::FILE, runtime::cri::PULLS_FILE], &directory, failures)
+        }
         Keep::Nothing => remove(&directory, failures),
     }
 }

@@ -244,7 +244,8 @@ fn measure(shared: &Shared, signal: Signal, view: &PodView) -> Option<Candidate>
     let group = cgroup::of_pod(&shared.config.cgroup_root, class, pod.uid());
     let files = || {
         let (logs, spec) = (shared.log_dir(&pod.key(), pod.uid()), pod.typed::<Pod>().ok()?.spec?);
-        Some(PodFiles::new(&dir, &logs, &spec, state).on_disk_of(&disk_of(shared, signal)))
+        let files = PodFiles::new(&dir, &logs, &spec, state).with_layers_of(&**runtime, state);
+        Some(files.on_disk_of(&disk_of(shared, signal)))
     };
     let (used, containers) = match signal.resource() {
         Resource::Memory => {
@@ -258,7 +259,7 @@ fn measure(shared: &Shared, signal: Signal, view: &PodView) -> Option<Candidate>
             let usage = files()?.bytes();
             (usage.total(), usage.containers)
         }
-        Resource::Inodes => (files::usage(&files()?.all()).inodes, BTreeMap::new()),
+        Resource::Inodes => (files()?.inodes(), BTreeMap::new()),
         Resource::Pids => (counters::tasks(&group).unwrap_or(0), BTreeMap::new()),
     };
     Some(Candidate { pod: Arc::clone(pod), used, containers })

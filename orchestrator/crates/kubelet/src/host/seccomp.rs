@@ -1,6 +1,6 @@
 //! Seccomp profiles that are files of the node (`seccompProfile.type: Localhost`).
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
@@ -9,10 +9,15 @@ const ROOT: &str = "/var/lib/kubelet/seccomp";
 /// Where that directory is below the data directory, for pods that install profiles in it.
 const ROOT_OF_PODS: &str = "csi/seccomp";
 
+/// The file of the profile at a relative path.
+pub(crate) fn path(data_dir: &Path, name: &str) -> PathBuf {
+    let installed = data_dir.join(ROOT_OF_PODS).join(name);
+    if installed.exists() { installed } else { Path::new(ROOT).join(name) }
+}
+
 /// Reads the profile at a relative path. The shim judges its content.
 pub(crate) fn read(data_dir: &Path, name: &str) -> Result<Value, String> {
-    let installed = data_dir.join(ROOT_OF_PODS).join(name);
-    let path = if installed.exists() { installed } else { Path::new(ROOT).join(name) };
+    let path = path(data_dir, name);
     let text = std::fs::read(&path)
         .map_err(|error| format!("cannot load seccomp profile {path:?}: {error}"))?;
     decode(&text).map_err(|error| format!("decoding seccomp profile failed {path:?}: {error}"))

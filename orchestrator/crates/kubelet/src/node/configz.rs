@@ -27,6 +27,10 @@ pub(crate) fn configz(shared: &Shared) -> Value {
         eviction.soft.iter().map(|(signal, (_, grace))| (signal.name(), duration::format(*grace)));
     let settings = &shared.settings;
     let sysctls = Vec::from_iter(settings.allowed_unsafe_sysctls.iter().map(ToString::to_string));
+    let endpoint = settings
+        .container_runtime_endpoint
+        .as_ref()
+        .map(|socket| format!("unix://{}", socket.display()));
     json!({"kubeletconfig": {
         "apiVersion": "kubelet.config.k8s.io/v1beta1",
         "kind": "KubeletConfiguration",
@@ -36,6 +40,7 @@ pub(crate) fn configz(shared: &Shared) -> Value {
         "cgroupsPerQOS": true,
         "clusterDNS": Vec::from_iter(config.dns.server),
         "clusterDomain": config.dns.domain,
+        "containerRuntimeEndpoint": endpoint.unwrap_or_default(),
         "enforceNodeAllocatable": ["pods"],
         "evictionHard": amounts(&eviction.hard),
         "evictionMaxPodGracePeriod": eviction.max_pod_grace_period,

@@ -122,10 +122,7 @@ pub fn build(input: &SpecInput<'_>) -> Result<(Value, Option<Vec<String>>), Conf
     let filter = seccomp_profile(input.spec, input.container).is_some();
     // Mounts propagate out of the container only if its root mount is shared.
     let peers = if input.binds.iter().any(|bind| bind.shared) { "shared" } else { "slave" };
-    let open = privileged
-        || security.and_then(|context| context.proc_mount.as_deref()) == Some("Unmasked");
-    let (masked, read_only) =
-        if open { (&[][..], &[][..]) } else { (&MASKED_PATHS[..], &READONLY_PATHS[..]) };
+    let [masked, read_only] = protected_paths(input.container);
     let spec = json!({
         "ociVersion": "1.0.2",
         "process": process(input, &wanted, filter)?,
@@ -185,12 +182,21 @@ fn process(
             "bounding": granted, "effective": granted, "permitted": granted,
             "inheritable": [], "ambient": [],
         },
-        "oomScoreAdj": oom_score(input),
+        "oomScoreAdj": oom_score(input.spec, input.container, input.qos, input.host),
     });
     if no_new_privileges {
         process["noNewPrivileges"] = json!(true);
     }
     Ok(process)
+}
+
+/// The paths that are hidden from the container, and those that it may only read.
+pub(crate) fn protected_paths(container: &Container) -> [&'static [&'static str]; 2] {
+    let proc_mount = container.security_context.as_ref().and_then(|own| own.proc_mount.as_deref());
+    if is_privileged(container) || proc_mount == Some("Unmasked") {
+        return [&[], &[]];
+    }
+    [&MASKED_PATHS, &READONLY_PATHS]
 }
 
 /// Whether the container is privileged.
@@ -235,13 +241,7 @@ fn environment(input: &SpecInput<'_>) -> Result<Vec<String>, ConfigError> {
 /// `command` replaces the image's entrypoint and cmd; `args` alone replaces only cmd. `$(NAME)` is
 /// expanded in these two, and not in the image's words.
 fn arguments(input: &SpecInput<'_>) -> Result<Vec<String>, ConfigError> {
-    let variables = by_name(input.environment);
-    let budget = Budget::new("command and args", ARGUMENT_BYTES_MAX);
-    let expanded = |words: &Option<Vec<String>>| -> Result<Vec<String>, ConfigError> {
-        let words = words.iter().flatten();
-        words.map(|word| budget.expand(word, |name| variables.get(name).copied())).collect()
-    };
-    let (command, args) = (expanded(&input.container.command)?, expanded(&input.container.args)?);
+    let (command, args) = expanded_command(input.container, input.environment)?;
     // `ENTRYPOINT [""]` clears the entrypoint of a base image.
     let entrypoint = if input.image.entrypoint == [""] { &[][..] } else { &input.image.entrypoint };
     let argv = match (command.is_empty(), args.is_empty()) {
@@ -253,6 +253,20 @@ fn arguments(input: &SpecInput<'_>) -> Result<Vec<String>, ConfigError> {
         return Err(ConfigError("no command specified".to_owned()));
     }
     Ok(argv)
+}
+
+/// `command` and `args`, with `$(NAME)` expanded.
+pub(crate) fn expanded_command(
+    container: &Container,
+    environment: &[(String, String)],
+) -> Result<(Vec<String>, Vec<String>), ConfigError> {
+    let variables = by_name(environment);
+    let budget = Budget::new("command and args", ARGUMENT_BYTES_MAX);
+    let expanded = |words: &Option<Vec<String>>| -> Result<Vec<String>, ConfigError> {
+        let words = words.iter().flatten();
+        words.map(|word| budget.expand(word, |name| variables.get(name).copied())).collect()
+    };
+    Ok((expanded(&container.command)?, expanded(&container.args)?))
 }
 
 fn capabilities(input: &SpecInput<'_>) -> Result<BTreeSet<String>, ConfigError> {
@@ -293,7 +307,7 @@ pub(crate) fn unknown_capabilities(container: &Container) -> Vec<String> {
     names.filter(|name| name != "ALL" && !CAPABILITIES.contains(&name.as_str())).collect()
 }
 
-fn capability_name(name: &str) -> String {
+pub(crate) fn capability_name(name: &str) -> String {
     let name = name.to_ascii_uppercase();
     if name == "ALL" || name.starts_with("CAP_") { name } else { format!("CAP_{name}") }
 }
@@ -378,30 +392,26 @@ fn resources(container: &Container) -> Value {
 
 /// Kubernetes' OOM score adjustment: larger memory requests are killed later, node-critical pods
 /// last.
-fn oom_score(input: &SpecInput<'_>) -> i64 {
-    let node_critical = input.spec.priority_class_name.as_deref() == Some("system-node-critical");
-    let wanted = match input.qos {
+pub(crate) fn oom_score(spec: &PodSpec, container: &Container, qos: Qos, host: &Host) -> i64 {
+    let node_critical = spec.priority_class_name.as_deref() == Some("system-node-critical");
+    let wanted = match qos {
         _ if node_critical => -997,
         Qos::Guaranteed => -997,
         Qos::BestEffort => 1000,
         Qos::Burstable => {
             let memory =
                 |of: &Container| amount(of, "requests", "memory").map_or(0, Quantity::units);
-            let mut request = memory(input.container);
+            let mut request = memory(container);
             // A sidecar is not killed before the containers that it serves.
-            let is_init = input
-                .spec
-                .init_containers
-                .iter()
-                .flatten()
-                .any(|container| container.name == input.container.name);
-            if is_init && input.container.restart_policy.as_deref() == Some("Always") {
-                request = request.max(input.spec.containers.iter().map(memory).min().unwrap_or(0));
+            let is_init =
+                spec.init_containers.iter().flatten().any(|init| init.name == container.name);
+            if is_init && container.restart_policy.as_deref() == Some("Always") {
+                request = request.max(spec.containers.iter().map(memory).min().unwrap_or(0));
             }
-            (1000 - request.saturating_mul(1000) / input.host.memory.max(1)).clamp(3, 999)
+            (1000 - request.saturating_mul(1000) / host.memory.max(1)).clamp(3, 999)
         }
     };
-    wanted.max(input.host.oom_score_floor)
+    wanted.max(host.oom_score_floor)
 }
 
 #[cfg(test)]

@@ -35,8 +35,6 @@ pub fn resolve(
     let run_as_user = own.and_then(|c| c.run_as_user).or_else(|| pod.and_then(|p| p.run_as_user));
     let run_as_group =
         own.and_then(|c| c.run_as_group).or_else(|| pod.and_then(|p| p.run_as_group));
-    let non_root =
-        own.and_then(|c| c.run_as_non_root).or_else(|| pod.and_then(|p| p.run_as_non_root));
     let (image_name, image_group) = match image_user.split_once(':') {
         Some((user, group)) => (user, Some(group).filter(|group| !group.is_empty())),
         None => (image_user, None),
@@ -48,22 +46,7 @@ pub fn resolve(
         None => image_uid
             .ok_or_else(|| ConfigError(format!("no user {image_name} in the image's passwd")))?,
     };
-    if non_root == Some(true) {
-        if run_as_user.is_none() && !image_name.is_empty() && image_name.parse::<u32>().is_err() {
-            return Err(ConfigError(format!(
-                "container has runAsNonRoot and image has non-numeric user ({image_name}), cannot \
-                 verify user is non-root"
-            )));
-        }
-        if uid == 0 {
-            let who = if run_as_user.is_some() {
-                "container's runAsUser breaks non-root policy"
-            } else {
-                "container has runAsNonRoot and image will run as root"
-            };
-            return Err(ConfigError(who.to_owned()));
-        }
-    }
+    check_non_root(spec, container, image_name)?;
     let gid = match (run_as_group, image_group) {
         (Some(gid), _) => id(gid)?,
         (None, Some(name)) if run_as_user.is_none() => lookup(name, group, 2)
@@ -88,6 +71,29 @@ pub fn resolve(
     let mut seen = BTreeSet::new();
     groups.retain(|group| seen.insert(*group));
     Ok(User { uid, gid, groups })
+}
+
+/// Enforces `runAsNonRoot`. `image_user` is a name or a number, or empty for root.
+pub(crate) fn check_non_root(
+    spec: &PodSpec,
+    container: &Container,
+    image_user: &str,
+) -> Result<(), ConfigError> {
+    let (pod, own) = (spec.security_context.as_ref(), container.security_context.as_ref());
+    if own.and_then(|c| c.run_as_non_root).or_else(|| pod?.run_as_non_root) != Some(true) {
+        return Ok(());
+    }
+    let image_uid = if image_user.is_empty() { Some(0) } else { image_user.parse::<u32>().ok() };
+    let why = match (own.and_then(|c| c.run_as_user).or_else(|| pod?.run_as_user), image_uid) {
+        (Some(0), _) => "container's runAsUser breaks non-root policy".to_owned(),
+        (None, Some(0)) => "container has runAsNonRoot and image will run as root".to_owned(),
+        (None, None) => format!(
+            "container has runAsNonRoot and image has non-numeric user ({image_user}), cannot \
+             verify user is non-root"
+        ),
+        _ => return Ok(()),
+    };
+    Err(ConfigError(why))
 }
 
 /// The groups whose member lists name the user. A group of the user's own name is its primary one.

@@ -11,6 +11,7 @@
 //! a pod's containers in the pod's `state.json`, and a new sandbox carries on what it finds there.
 
 pub(crate) mod builtin;
+pub(crate) mod cri;
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -25,14 +26,18 @@ use tokio::sync::watch;
 use tonic::async_trait;
 
 use crate::pod::env::ConfigError;
+use crate::stats::files::DiskUsage;
 use crate::streaming::StreamSession;
 use crate::volumes::{Mount, MountNamespace};
 use crate::worker::ManagedPod;
+use crate::{Config, KubeletError, Settings, Shared};
 use images::{Image, Login, Reference};
+use pod_network::Network;
 use shim::{Output, State};
 use streams::channels::End;
 
 /// The node's runtime.
+#[async_trait]
 pub(crate) trait Runtime: Send + Sync {
     /// `NAME://VERSION`
     fn version(&self) -> String;
@@ -47,6 +52,9 @@ pub(crate) trait Runtime: Send + Sync {
 
     /// Addresses the pod of this directory, whether or not it has a sandbox.
     fn pod(&self, dir: &Path) -> Arc<dyn PodRuntime>;
+
+    /// Its periodic work, if it has any.
+    async fn maintain(&self, _shared: &Shared) {}
 }
 
 /// One pod in the runtime. Only its worker changes it.
@@ -65,7 +73,15 @@ pub(crate) trait PodRuntime: Debug + Send + Sync {
     /// Ends the sandbox. The caller kills what is left in the pod's cgroup.
     async fn stop_sandbox(&self, state: &State) -> Result<(), RuntimeError>;
 
+    /// Removes what a lost sandbox has left, if that does not go by itself.
+    async fn clean_up(&self) -> Result<(), RuntimeError> {
+        Ok(())
+    }
+
     async fn containers(&self) -> Result<State, RuntimeError>;
+
+    /// The containers of a sandbox that cannot be followed any more.
+    fn last_state(&self) -> State;
 
     /// Creates and starts a container. If only its program cannot run, the state shows the attempt.
     async fn start_container(
@@ -111,6 +127,11 @@ pub(crate) trait PodRuntime: Debug + Send + Sync {
 
     fn container_cgroup(&self, pod_cgroup: &str, id: &str) -> String;
 
+    /// A container's writable layer, unless that is in the pod's directory.
+    fn reported_layer(&self, _id: &str) -> Option<ReportedLayer> {
+        None
+    }
+
     fn mount_namespace(&self, state: &State) -> MountNamespace;
 
     fn network_namespace(&self, state: &State) -> Option<OwnedFd>;
@@ -149,6 +170,7 @@ pub(crate) trait ImageService: Send + Sync {
 }
 
 /// What the kubelet has prepared for one attempt of a container.
+#[derive(Default)]
 pub(crate) struct ContainerConfig {
     pub(crate) id: String,
     pub(crate) attempt: u32,
@@ -167,6 +189,14 @@ pub(crate) struct ContainerConfig {
     pub(crate) volume_use_files: Vec<PathBuf>,
     /// The running container, by id, whose pid namespace it joins.
     pub(crate) target: Option<String>,
+}
+
+/// A writable layer, as the runtime has last measured it.
+#[derive(Debug, Clone)]
+pub(crate) struct ReportedLayer {
+    /// A folder on its disk.
+    pub(crate) disk: PathBuf,
+    pub(crate) usage: DiskUsage,
 }
 
 /// Why the runtime has not done what it was asked.
@@ -188,6 +218,28 @@ fn failed(error: impl ToString) -> RuntimeError {
     RuntimeError::Failed(error.to_string())
 }
 
+/// The runtime that the settings name.
+pub(crate) async fn open(
+    config: &Config,
+    settings: &Settings,
+    images: Arc<builtin::Images>,
+    network: &Network,
+) -> Result<Box<dyn Runtime>, KubeletError> {
+    let socket = settings.container_runtime_endpoint.as_deref();
+    let at = |path: &Path, why: String| KubeletError::Directory {
+        path: path.to_owned(),
+        source: std::io::Error::other(why),
+    };
+    cri::check_unchanged(&config.data_dir, socket)
+        .await
+        .map_err(|why| at(&config.data_dir, why))?;
+    let Some(socket) = socket else {
+        return Ok(Box::new(builtin::Builtin { images, network_problem: network.problem() }));
+    };
+    let connected = cri::Cri::connect(socket, config).await.map_err(|why| at(socket, why))?;
+    Ok(Box::new(connected))
+}
+
 /// The containers as the runtime last recorded them.
 pub(crate) fn recorded_state(pod_dir: &Path) -> State {
     shim::Shim::at(pod_dir).recorded_state().unwrap_or_default()
@@ -195,7 +247,8 @@ pub(crate) fn recorded_state(pod_dir: &Path) -> State {
 
 /// The pod of a data directory, for when no kubelet runs.
 pub(crate) fn recorded_pod(data_dir: &Path, uid: &str) -> Arc<dyn PodRuntime> {
-    Arc::new(shim::Shim::at(data_dir.join("pods").join(uid)))
+    let dir = data_dir.join("pods").join(uid);
+    cri::recorded_pod(data_dir, &dir).unwrap_or_else(|| Arc::new(shim::Shim::at(dir)))
 }
 
 fn uid_of(pod_dir: &Path) -> &str {

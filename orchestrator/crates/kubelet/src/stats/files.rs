@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use k8s_openapi::api::core::v1::PodSpec;
 
 use crate::pod::storage::{self, Usage};
+use crate::runtime::{PodRuntime, ReportedLayer};
 use shim::State;
 
 /// The directories that count for one container or one volume.
@@ -17,6 +18,8 @@ type PathsByName = BTreeMap<String, Vec<PathBuf>>;
 pub(crate) struct PodFiles {
     /// Writable layers, and the volumes that the image declares.
     layers: PathsByName,
+    /// The writable layers that the runtime keeps, with their containers' names.
+    reported: Vec<(String, ReportedLayer)>,
     logs: PathsByName,
     /// `emptyDir` volumes on the disk.
     volumes: PathsByName,
@@ -42,12 +45,27 @@ impl PodFiles {
         }
         let volume = |name: &String| (name.clone(), vec![dir.join("volumes").join(name)]);
         let volumes = storage::volumes(spec).map(|source| volume(&source.name)).collect();
-        Self { layers, logs, volumes, mounted: vec![dir.join("etc"), dir.join("messages")] }
+        Self {
+            layers,
+            reported: Vec::new(),
+            logs,
+            volumes,
+            mounted: vec![dir.join("etc"), dir.join("messages")],
+        }
+    }
+
+    pub(crate) fn with_layers_of(mut self, runtime: &dyn PodRuntime, state: &State) -> Self {
+        for (id, container) in &state.containers {
+            self.reported
+                .extend(runtime.reported_layer(id).map(|layer| (container.name.clone(), layer)));
+        }
+        self
     }
 
     /// Only the directories that share a disk with `path`.
     pub(crate) fn on_disk_of(mut self, path: &Path) -> Self {
-        let (disk, Self { layers, logs, volumes, mounted }) = (device(path), &mut self);
+        let (disk, Self { layers, reported, logs, volumes, mounted }) = (device(path), &mut self);
+        reported.retain(|(_, layer)| device(&layer.disk) == disk);
         let named = [layers, logs, volumes].into_iter().flat_map(BTreeMap::values_mut);
         for paths in named.chain([mounted]) {
             paths.retain(|path| device(path) == disk);
@@ -65,17 +83,31 @@ impl PodFiles {
         self.scratch().into_iter().chain(kept).collect()
     }
 
+    pub(crate) fn inodes(&self) -> i64 {
+        usage(&self.all()).inodes
+            + self.reported.iter().map(|(_, layer)| layer.usage.inodes).sum::<i64>()
+    }
+
     /// Walks all directories.
     pub(crate) fn bytes(&self) -> Usage {
         let mut found = Usage { files: usage(&self.mounted).bytes, ..Usage::default() };
         for (name, paths) in self.layers.iter().chain(&self.logs) {
             *found.containers.entry(name.clone()).or_default() += usage(paths).bytes;
         }
+        for (name, layer) in &self.reported {
+            *found.containers.entry(name.clone()).or_default() += layer.usage.bytes;
+        }
         for (name, paths) in &self.volumes {
             found.volumes.insert(name.clone(), usage(paths).bytes);
         }
         found
     }
+}
+
+/// The writable layer of one container.
+pub(crate) fn layer(runtime: &dyn PodRuntime, pod_dir: &Path, id: &str) -> DiskUsage {
+    let walk = || usage(&[pod_dir.join("containers").join(id).join("upper")]);
+    runtime.reported_layer(id).map_or_else(walk, |layer| layer.usage)
 }
 
 /// The file system that holds `path`.

@@ -46,9 +46,9 @@ impl Layers {
 fn measure(shared: &Shared, sample: &Sample) -> Sizes {
     let mut sizes = Sizes::new();
     for pod in &sample.pods {
-        let bundles = shared.pod_dir(pod.object.uid()).join("containers");
+        let dir = shared.pod_dir(pod.object.uid());
         for (id, cgroup) in &pod.cgroups {
-            sizes.insert(cgroup.clone(), files::usage(&[bundles.join(id).join("upper")]).bytes);
+            sizes.insert(cgroup.clone(), files::layer(&*pod.runtime, &dir, id).bytes);
         }
     }
     sizes

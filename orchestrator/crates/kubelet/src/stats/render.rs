@@ -1,7 +1,7 @@
 //! A sample as the Summary API and as Prometheus have it.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -90,7 +90,12 @@ fn of_pod(sample: &Sample, Pod { object, cgroup, state, cgroups, .. }: &Pod) -> 
 }
 
 /// Writable layers, logs, and `emptyDir` volumes on the disk.
-fn add_storage(stats: &mut Value, Pod { object, state, .. }: &Pod, shared: &Shared, disk: &Value) {
+fn add_storage(
+    stats: &mut Value,
+    Pod { object, state, runtime, .. }: &Pod,
+    shared: &Shared,
+    disk: &Value,
+) {
     let (own, logs) = (shared.pod_dir(object.uid()), shared.log_dir(&object.key(), object.uid()));
     let used = |DiskUsage { bytes, inodes }| {
         let mut stats = disk.clone();
@@ -98,21 +103,20 @@ fn add_storage(stats: &mut Value, Pod { object, state, .. }: &Pod, shared: &Shar
         stats
     };
     let mut total = DiskUsage::default();
-    let mut measure = |path: PathBuf| {
-        let found = files::usage(&[path]);
+    let mut count = |found: DiskUsage| {
         total.bytes += found.bytes;
         total.inodes += found.inodes;
         used(found)
     };
     for (nth, (id, one)) in state.containers.iter().enumerate() {
-        stats["containers"][nth]["rootfs"] = measure(own.join("containers").join(id).join("upper"));
-        stats["containers"][nth]["logs"] = measure(logs.join(&one.name));
+        stats["containers"][nth]["rootfs"] = count(files::layer(&**runtime, &own, id));
+        stats["containers"][nth]["logs"] = count(files::usage(&[logs.join(&one.name)]));
     }
     let on_disk = |volume: &&Value| {
         volume.get("emptyDir").is_some_and(|source| text(source, "medium").is_empty())
     };
     let volumes = object.items("/spec/volumes").iter().filter(on_disk).map(|volume| {
-        let mut stats = measure(own.join("volumes").join(text(volume, "name")));
+        let mut stats = count(files::usage(&[own.join("volumes").join(text(volume, "name"))]));
         stats["name"] = volume["name"].clone();
         stats
     });

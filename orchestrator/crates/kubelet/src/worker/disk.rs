@@ -1,6 +1,7 @@
 //! A pod's files on the node's disk: measuring them against its storage limits, and removing them.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
@@ -31,9 +32,10 @@ impl DiskMonitor {
             self.measuring.abort_all();
         } else if self.measuring.is_empty() {
             let files = files(pod, state);
+            let (runtime, state) = (Arc::clone(pod.runtime()), state.clone());
             self.measuring.spawn(async move {
                 tokio::time::sleep(EVERY).await;
-                run_blocking(move || files.bytes()).await
+                run_blocking(move || files.with_layers_of(&*runtime, &state).bytes()).await
             });
         }
     }

@@ -13,7 +13,7 @@ const PF_EXITING: u32 = 0x4;
 
 /// Whether the shim's state says "running" of a container whose process has exited or is exiting.
 pub(super) fn has_unreported_exit(container: &ContainerState) -> bool {
-    container.phase == ContainerPhase::Running && has_exited(container.pid)
+    container.phase == ContainerPhase::Running && container.pid > 0 && has_exited(container.pid)
 }
 
 fn has_exited(pid: i32) -> bool {

@@ -154,7 +154,7 @@ impl ManagedPod {
         &self.dir
     }
 
-    pub(super) fn log_dir(&self) -> PathBuf {
+    pub(crate) fn log_dir(&self) -> PathBuf {
         self.shared.log_dir(&self.key, &self.uid)
     }
 
@@ -162,7 +162,7 @@ impl ManagedPod {
         self.log_dir().join(container).join(format!("{attempt}.log"))
     }
 
-    pub(super) fn cgroup(&self) -> &str {
+    pub(crate) fn cgroup(&self) -> &str {
         &self.cgroup
     }
 
@@ -176,7 +176,7 @@ impl ManagedPod {
     }
 
     /// The version that is acted on, with the resources that are allocated to it.
-    pub(super) fn allocated(&self) -> &Pod {
+    pub(crate) fn allocated(&self) -> &Pod {
         &self.allocated
     }
 

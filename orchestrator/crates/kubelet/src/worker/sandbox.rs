@@ -142,7 +142,7 @@ impl Sandbox {
         plan_state: &PlanState,
         status: &Value,
     ) {
-        self.state = runtime::recorded_state(pod.dir());
+        self.state = pod.runtime().last_state();
         if self.has_containers() {
             recovery::catch_up(&mut self.state, status, now_ms());
         }
@@ -378,6 +378,9 @@ impl Sandbox {
         self.nfs = Mounter::default();
         self.watch = None;
         self.up_since_ms = None;
+        if let Err(error) = pod.runtime().clean_up().await {
+            logging::warn!(pod = %pod.key(), %error, "a dead sandbox is left");
+        }
         clear_folder(pod).await;
         mark_lost(&mut self.state);
         let group = pod.cgroup().to_owned();

@@ -101,7 +101,7 @@ impl PodRuntime for Shim {
         let stopped = self.shutdown().await;
         if stopped.is_err() {
             // The caller has no state yet of a sandbox that was only partly made.
-            for pid in [state.pid, super::recorded_state(self.pod_dir()).pid] {
+            for pid in [state.pid, self.last_state().pid] {
                 kill_shim(pid, self.pod_dir());
             }
         }
@@ -110,6 +110,10 @@ impl PodRuntime for Shim {
 
     async fn containers(&self) -> Result<State, RuntimeError> {
         Ok(self.state().await?)
+    }
+
+    fn last_state(&self) -> State {
+        self.recorded_state().unwrap_or_default()
     }
 
     async fn start_container(

@@ -1,0 +1,164 @@
+//! A runtime behind the Container Runtime Interface, such as containerd.
+//!
+//! It shares the kubelet's mount, network and pid namespaces. So volumes are mounted on the node,
+//! and statistics are read from the cgroups, as under the built-in runtime.
+//!
+//! Reading order: `config` and `known` translate to and from the `messages`, `pod` drives one pod,
+//! `tracker` follows it, `monitor` watches all, and `record` lets `down` find the runtime.
+
+mod client;
+mod config;
+mod image_service;
+mod info;
+mod known;
+mod messages;
+mod monitor;
+mod pod;
+mod pull_records;
+mod record;
+mod session;
+mod tracker;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::PodSpec;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tonic::async_trait;
+
+use self::client::Client;
+use self::image_service::Images;
+use self::info::Info;
+use self::pod::Pod;
+pub(crate) use self::pull_records::PULLS_FILE;
+use self::record::Record;
+pub(crate) use self::record::{check_unchanged, recorded_pod, teardown};
+pub(crate) use self::tracker::IDS_FILE;
+use super::{ImageService, PodRuntime, ReportedLayer, Runtime};
+use crate::pod::limits::containers;
+use crate::{Config, Shared};
+use pod_network::plugin::Installation;
+
+/// How long the runtime may be silent: at the kubelet's start, and before the node is not ready.
+const PATIENCE: Duration = Duration::from_secs(30);
+const RETRY: Duration = Duration::from_millis(500);
+
+pub(crate) struct Cri {
+    remote: Arc<Remote>,
+    images: Arc<Images>,
+    info: Info,
+    problem: watch::Sender<Option<String>>,
+}
+
+/// What all pods share.
+#[derive(Debug)]
+struct Remote {
+    client: Client,
+    record: Record,
+    /// The ids of the sandboxes and containers that ran at the last listing. A pod that misses one
+    /// of its own here asks the runtime, so a listing that is out of date does no harm.
+    alive: watch::Sender<BTreeSet<String>>,
+    /// By the runtime's id of the container.
+    layers: Mutex<BTreeMap<String, ReportedLayer>>,
+}
+
+impl Remote {
+    /// Has a container's pod ask for its exit now, and not after the next listing.
+    fn report_end(&self, id: &str) {
+        self.alive.send_modify(|alive| _ = alive.remove(id));
+    }
+
+    fn new(client: Client, record: Record) -> Arc<Self> {
+        Arc::new(Self { client, record, alive: watch::Sender::default(), layers: Mutex::default() })
+    }
+}
+
+impl Cri {
+    /// Waits for the runtime at `socket`, and gives it the pod network.
+    pub(crate) async fn connect(socket: &Path, config: &Config) -> Result<Self, String> {
+        let (client, began) = (Client::new(socket), Instant::now());
+        let info = loop {
+            match Info::ask(&client.within(PATIENCE)).await {
+                Ok(info) => break info,
+                Err(error) if began.elapsed() > PATIENCE => {
+                    return Err(format!(
+                        "no container runtime serves CRI v1 here: {error}; start it with CRI turned \
+                         on, or correct --container-runtime-endpoint"
+                    ));
+                }
+                Err(_) => tokio::time::sleep(RETRY).await,
+            }
+        };
+        if info.uses_systemd {
+            let why = "the cgroup driver systemd is not supported; set SystemdCgroup = false in \
+                       containerd, or cgroup_manager = \"cgroupfs\" in CRI-O";
+            return Err(why.to_owned());
+        }
+        let plugin = config.network.cni.is_none().then(|| Installation {
+            conf_dir: info.cni_conf_dir.clone(),
+            bin_dir: info.cni_bin_dir.clone(),
+            pods_dir: config.data_dir.join("pods"),
+        });
+        let record = Record {
+            socket: socket.to_owned(),
+            name: info.name.clone(),
+            owner: config.cgroup_root.clone(),
+            plugin,
+        };
+        record.install_plugin(&config.program)?;
+        record.write(&config.data_dir)?;
+        Ok(Self {
+            images: Arc::new(Images::new(&client, &info, socket, &config.data_dir)),
+            remote: Remote::new(client, record),
+            problem: watch::Sender::new(info.problem.clone()),
+            info,
+        })
+    }
+}
+
+#[async_trait]
+impl Runtime for Cri {
+    fn version(&self) -> String {
+        format!("{}://{}", self.info.name, self.info.version)
+    }
+
+    fn problem(&self) -> watch::Receiver<Option<String>> {
+        self.problem.subscribe()
+    }
+
+    /// A runtime skips the fields that it does not know. It refuses an unknown handler itself.
+    fn unsupported(&self, spec: &PodSpec, _handler: Option<&str>) -> Vec<String> {
+        let is_strict = config::has_strict_groups(spec) && !self.info.has_groups_policy;
+        let mut lifecycles = containers(spec).filter_map(|container| container.lifecycle.as_ref());
+        let has_signal = lifecycles.any(|lifecycle| lifecycle.stop_signal.is_some());
+        let fields = [
+            is_strict.then_some("spec.securityContext.supplementalGroupsPolicy=\"Strict\""),
+            has_signal.then_some("lifecycle.stopSignal"),
+        ];
+        fields
+            .into_iter()
+            .flatten()
+            .map(|field| format!("{field} under {}", self.version()))
+            .collect()
+    }
+
+    fn images(&self) -> Arc<dyn ImageService> {
+        self.images.clone()
+    }
+
+    fn pod(&self, dir: &Path) -> Arc<dyn PodRuntime> {
+        Arc::new(Pod::at(Arc::clone(&self.remote), dir))
+    }
+
+    async fn maintain(&self, shared: &Shared) {
+        tokio::join!(
+            monitor::relist(&self.remote, &self.problem),
+            monitor::keep_house(&self.remote, shared),
+            self.images.collect_periodically(shared.settings.image_gc),
+        );
+    }
+}

@@ -1,0 +1,89 @@
+//! Which credentials have pulled from which repository. A runtime does not remember that, and an
+//! image that one pod's Secret has pulled is not for pods without it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use parking_lot::Mutex;
+
+/// In the kubelet's folder. It outlasts `down`, as the images do.
+pub(crate) const PULLS_FILE: &str = "image-pulls.json";
+/// For one repository. A pod whose credential was dropped asks the registry again.
+const FINGERPRINTS_MAX: usize = 100;
+
+/// Fingerprints, by repository. One that is not listed is open to all pods.
+type Records = BTreeMap<String, BTreeSet<String>>;
+
+pub(super) struct PullRecords {
+    file: PathBuf,
+    records: Mutex<Records>,
+}
+
+impl PullRecords {
+    pub(super) fn load(folder: &Path) -> Self {
+        let file = folder.join(PULLS_FILE);
+        let records = serde_json::from_slice(&std::fs::read(&file).unwrap_or_default());
+        Self { file, records: Mutex::new(records.unwrap_or_default()) }
+    }
+
+    /// As [`images::Image::private`].
+    pub(super) fn fingerprints(&self, repository: &str) -> BTreeSet<String> {
+        self.records.lock().get(repository).cloned().unwrap_or_default()
+    }
+
+    /// Closes a repository before a Secret's pull, whose image may arrive while no kubelet runs.
+    pub(super) fn close(&self, repository: &str) -> Result<(), String> {
+        // No credential has the empty fingerprint.
+        self.change(&|records| {
+            _ = records.entry(repository.to_owned()).or_default().insert(String::new())
+        })
+    }
+
+    /// Notes a pull that has succeeded with a Secret, or without any.
+    pub(super) fn pulled(&self, repository: &str, fingerprint: Option<&str>) -> Result<(), String> {
+        self.change(&|records| match (fingerprint, records.get_mut(repository)) {
+            (Some(fingerprint), Some(known)) => {
+                if known.len() >= FINGERPRINTS_MAX {
+                    known.pop_last();
+                }
+                known.insert(fingerprint.to_owned());
+            }
+            _ => _ = records.remove(repository),
+        })
+    }
+
+    pub(super) fn keep_only(&self, repositories: &BTreeSet<String>) -> Result<(), String> {
+        self.change(&|records| records.retain(|name, _| repositories.contains(name)))
+    }
+
+    fn change(&self, edit: &dyn Fn(&mut Records)) -> Result<(), String> {
+        let mut records = self.records.lock();
+        let mut changed = records.clone();
+        edit(&mut changed);
+        if changed != *records {
+            let text = serde_json::json!(changed).to_string();
+            base::file::write_atomic(&self.file, text.as_bytes(), 0o600)
+                .map_err(|error| format!("{}: {error}", self.file.display()))?;
+            *records = changed;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repository_is_closed_from_before_the_pull_until_one_needs_no_secret() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let load = || PullRecords::load(dir.path());
+        load().close("r").expect("is written");
+        assert!(!load().fingerprints("r").is_empty());
+        load().pulled("r", Some("f")).expect("is written");
+        assert!(load().fingerprints("r").contains("f"));
+        load().pulled("r", None).expect("is written");
+        load().pulled("r", Some("f")).expect("is written");
+        assert!(load().fingerprints("r").is_empty());
+    }
+}
