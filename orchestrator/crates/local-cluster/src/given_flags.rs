@@ -9,6 +9,10 @@ const OF_CLUSTER: [&str; 5] = ["masters", "nodes", "config", "data-dir", "kubeco
 /// Flags whose value would have to differ from machine to machine.
 const OF_ONE_MACHINE: [&str; 6] =
     ["node-name", "node-ip", "api-address", "join", "token", "token-file"];
+/// Each machine needs a runtime of its own, so this flag's value must hold [`MACHINE`].
+const RUNTIME: &str = "container-runtime-endpoint";
+/// Stands for a machine's name.
+const MACHINE: &str = "{machine}";
 /// Flags of the control plane, and settings that nodes learn when they join.
 const OF_MASTERS: [&str; 24] = [
     "api-*",
@@ -50,12 +54,23 @@ impl FromIterator<(String, Vec<String>)> for Flags {
 impl Flags {
     /// Refuses flags that cannot be given to all machines.
     pub(crate) fn check(&self) -> anyhow::Result<()> {
+        anyhow::ensure!(
+            self.get(RUNTIME).is_none_or(|socket| socket.contains(MACHINE)),
+            "--{RUNTIME}: each machine needs its own runtime; write {MACHINE} in the path for its name"
+        );
         match self.0.keys().find(|name| is_among(name, &OF_ONE_MACHINE)) {
             Some(name) => anyhow::bail!(
                 "--{name} is for one machine, and this cluster has several; give it to one with \
                  `orchestrator machine start NAME -- --{name} …`"
             ),
             None => Ok(()),
+        }
+    }
+
+    /// Fills in the name of the machine that gets them.
+    pub(crate) fn set_machine(&mut self, name: &str) {
+        for socket in self.0.get_mut(RUNTIME).into_iter().flatten() {
+            *socket = socket.replace(MACHINE, name);
         }
     }
 

@@ -118,6 +118,7 @@ impl Machine {
         let data_dir = self.data_dir();
         DataDir::prepare(&data_dir)?;
         let mut flags = if self.is_master() { flags.clone() } else { flags.of_node() };
+        flags.set_machine(&self.name);
         flags.or_default("data-dir", data_dir.display());
         flags.or_default("kubeconfig", dir.join("kubeconfig").display());
         let text =

@@ -16,6 +16,10 @@ const PIDS_MAX: i64 = 1 << 22;
 /// Flags for the pods' limits and images, static pods and the shutdown.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct PodFlags {
+    /// Run pods by the CRI runtime at this socket, e.g. unix:///run/containerd/containerd.sock
+    /// [default: the built-in runtime]
+    #[arg(long, value_name = "SOCKET", value_parser = socket)]
+    container_runtime_endpoint: Option<PathBuf>,
     /// Folder, or single file, of static pods: Pod manifests that this node runs by itself, and
     /// follows as they change [default: DATA_DIR/pod-manifests]
     #[arg(long, value_name = "PATH")]
@@ -57,6 +61,7 @@ impl PodFlags {
             "--image-gc-low-threshold ({low}) must be below --image-gc-high-threshold ({high})"
         );
         Ok(Settings {
+            container_runtime_endpoint: self.container_runtime_endpoint.clone(),
             pod_max_pids: self.pod_max_pids.filter(|limit| *limit > 0),
             allowed_unsafe_sysctls: self.allowed_unsafe_sysctls.clone(),
             seccomp_default: self.seccomp_default,
@@ -83,9 +88,21 @@ impl PodFlags {
     }
 }
 
+fn socket(text: &str) -> Result<PathBuf, &'static str> {
+    let path = PathBuf::from(text.strip_prefix("unix://").unwrap_or(text));
+    if path.is_absolute() { Ok(path) } else { Err("expected unix:///PATH") }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_runtime_is_at_a_unix_socket() {
+        assert_eq!(socket("unix:///run/c.sock"), Ok("/run/c.sock".into()));
+        assert_eq!(socket("/run/c.sock"), Ok("/run/c.sock".into()));
+        assert!(["tcp://host:1", "unix://run/c.sock", ""].iter().all(|text| socket(text).is_err()));
+    }
 
     #[test]
     fn zero_pids_are_no_limit_and_thresholds_are_in_order() {

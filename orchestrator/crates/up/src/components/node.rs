@@ -127,11 +127,33 @@ impl Kubelet<'_> {
             credentials: self.keys.status.clone(),
         };
         let settings = flags.pods.settings()?;
+        if settings.container_runtime_endpoint.is_some() {
+            check_for_cri(&config)?;
+        }
         let run =
             kubelet::run_configured(context, config, settings, listener, stage.token(), shutdown);
         stage.spawn("kubelet", run);
         Ok(())
     }
+}
+
+/// Names the flags whose work a CRI runtime does by its own configuration.
+fn check_for_cri(config: &kubelet::Config) -> anyhow::Result<()> {
+    if config.images.registries.is_some() || config.images.mirrors_only {
+        logging::warn!(
+            "with --container-runtime-endpoint, --private-registry and \
+             --disable-default-registry-endpoint hold only for image volumes"
+        );
+    }
+    let usual = CniOptions::default();
+    let is_usual =
+        |cni: &CniOptions| cni.conf_dir == usual.conf_dir && cni.bin_dirs == usual.bin_dirs;
+    anyhow::ensure!(
+        config.network.cni.as_ref().is_none_or(is_usual),
+        "with --container-runtime-endpoint the runtime calls the plugins: name their folders in its \
+         configuration, not by --cni-conf-dir and --cni-bin-dir"
+    );
+    Ok(())
 }
 
 /// What the Service proxy is started with.
