@@ -20,7 +20,7 @@ const SECTIONS: [(&str, &str); 17] = [
     (
         "Node",
         "no-node node-* kubelet-port max-pods pod-max-pids allowed-unsafe-sysctls \
-         seccomp-default shutdown-*",
+         seccomp-default container-runtime-endpoint shutdown-*",
     ),
     (
         "Network and DNS",

@@ -282,8 +282,10 @@ pub async fn run_configured(
     stop: CancellationToken,
     shutdown: ShutdownHandle,
 ) -> Result<(), KubeletError> {
-    // It may wait for a runtime.
-    let prepared = stop.run_until_cancelled(Box::pin(prepare(context, config, settings))).await;
+    // Only the wait for a CRI runtime is long enough to be given up.
+    let give_up =
+        settings.container_runtime_endpoint.as_ref().map(|_| stop.clone()).unwrap_or_default();
+    let prepared = give_up.run_until_cancelled(Box::pin(prepare(context, config, settings))).await;
     let Some(shared) = prepared.transpose()?.map(Arc::new) else { return Ok(()) };
     let server = Server::new(Arc::clone(&shared)).map_err(KubeletError::Tls)?;
     let port = listener.local_addr().map_or(10250, |address| address.port());

@@ -73,7 +73,7 @@ impl Client {
     pub(super) fn call<A: Message + Default + 'static>(
         &self,
         method: &'static str,
-        request: impl Message,
+        request: impl Message + 'static,
     ) -> BoxFuture<'static, Result<A, CallError>> {
         let decode = |answer: Result<Bytes, CallError>| {
             A::decode(answer?).map_err(|error| CallError::new(Code::Internal, error))

@@ -128,7 +128,12 @@ impl Images {
     }
 
     async fn all(&self) -> Result<Vec<messages::Image>, CallError> {
-        Ok(self.client.call::<ListImagesResponse>("ListImages", ()).await?.images)
+        Ok(self
+            .client
+            .within(super::PATIENCE)
+            .call::<ListImagesResponse>("ListImages", ())
+            .await?
+            .images)
     }
 
     /// The image with this name or id, as a pod gets it by `reference`.
