@@ -30,6 +30,7 @@
 //! | [`quota`] | the usage of each ResourceQuota |
 //! | [`garbage`] | owner references: deletes objects whose owners are gone |
 //! | [`node`] | taints and conditions of nodes, by their heartbeat |
+//! | [`node_ipam`] | a pod range for each node of another kubelet than ours |
 //! | [`eviction`] | `NoExecute` taints: evicts pods that do not tolerate them |
 //! | [`pod_gc`] | pods that no kubelet will delete |
 //! | [`pod_certificates`] | PodCertificateRequests: deletes old ones |
@@ -65,6 +66,7 @@ mod memo;
 mod migration;
 mod namespace;
 mod node;
+mod node_ipam;
 mod parallel;
 mod pod_certificates;
 mod pod_gc;
@@ -207,6 +209,7 @@ fn of_workloads(context: &Context, config: &Config) -> Vec<Runner> {
         runner(context, |context| node::NodeLifecycleController::new(context, silent_node)),
         runner(context, |context| eviction::TaintEvictionController::new(context, silent_node)),
         runner(context, |context| pod_gc::PodGc::new(context, missing_node)),
+        runner(context, node_ipam::NodeIpamController::new),
         runner(context, pod_certificates::Cleaner::new),
     ]
 }

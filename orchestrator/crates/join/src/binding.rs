@@ -146,6 +146,34 @@ pub async fn register_master(
     Ok(machine.bind(registry.store(), &decide).await?.pod_cidr)
 }
 
+/// Reserves a pod range for a Node that has registered without joining. `None` for one that has
+/// joined, and in a cluster without settings.
+#[tasks::boxed]
+pub async fn reserve_range(
+    store: &Store,
+    name: &str,
+    declared: &[Cidr],
+) -> Result<Option<Cidr>, Status> {
+    let Some(settings) = Settings::read(store).await.map_err(store_error)? else { return Ok(None) };
+    let state = State::read(store, name).await?;
+    if state.bindings.contains_key(name) {
+        return Ok(None);
+    }
+    let is_declared: IsDeclared<'_> =
+        Box::new(|range| declared.iter().any(|other| other.overlaps(range)));
+    let range = free_range(store, &state, settings.cluster_cidr, None, &is_declared).await?;
+    let txn = Txn::new()
+        .when_none_after(&key::master_binding(""), state.revision)
+        .when_none_after(key::LAST_POD_RANGE, state.revision)
+        .put(key::pod_range(range), name.to_owned())
+        .put(key::LAST_POD_RANGE, range.to_string());
+    if store.txn(txn).await.map_err(store_error)?.succeeded {
+        Ok(Some(range))
+    } else {
+        Err(Status::too_many_requests("another machine took a pod range meanwhile", 1))
+    }
+}
+
 /// A machine that is to be bound.
 pub(crate) struct Machine<'a> {
     pub(crate) name: &'a str,
@@ -178,7 +206,10 @@ impl Machine<'_> {
             let pod_cidr = match decide(&state)? {
                 Decision::AlreadyBound(binding) => return Ok(binding),
                 Decision::Range(range) => range,
-                Decision::FreeRange => self.free_range(store, &state).await?,
+                Decision::FreeRange => {
+                    free_range(store, &state, self.cluster, self.preferred, &self.is_declared)
+                        .await?
+                }
             };
             let key = self.key.clone();
             let client_key = self.client_key.clone();
@@ -192,31 +223,39 @@ impl Machine<'_> {
         }
         Err(Status::too_many_requests("too many machines are joining at once", 1))
     }
+}
 
-    /// A range that no name is bound to and no Node declares.
-    async fn free_range(&self, store: &Store, state: &State) -> Result<Cidr, Status> {
-        for range in pod_ranges::candidates(self.cluster, self.preferred, state.last_range) {
-            if !(state.has_range(range)
-                || (self.is_declared)(range)
-                || is_bound(store, range).await?)
-            {
-                return Ok(range);
-            }
+/// A range that no name is bound to and no Node declares.
+async fn free_range(
+    store: &Store,
+    state: &State,
+    cluster: Cidr,
+    preferred: Option<Cidr>,
+    is_declared: &IsDeclared<'_>,
+) -> Result<Cidr, Status> {
+    for range in pod_ranges::candidates(cluster, preferred, state.last_range) {
+        if !(state.has_range(range) || is_declared(range) || is_bound(store, range).await?) {
+            return Ok(range);
         }
-        Err(Status::forbidden_path(format!(
-            "every /24 of the pod range {} is given to a machine; retire one with \
-             `orchestrator node remove`",
-            self.cluster
-        )))
     }
+    Err(Status::forbidden_path(format!(
+        "every /24 of the pod range {cluster} is given to a machine; retire one with \
+             `orchestrator node remove`"
+    )))
 }
 
 /// Whether the name that was last given the range still has it. Its Node may not be made yet.
 async fn is_bound(store: &Store, range: Cidr) -> Result<bool, Status> {
     let owner = store.get(key::pod_range(range)).await.map_err(store_error)?;
     let Some(owner) = owner else { return Ok(false) };
-    let bound = Binding::read(store, &String::from_utf8_lossy(&owner.value)).await?;
-    Ok(bound.is_some_and(|(bound, _)| bound.pod_cidr == range))
+    let name = String::from_utf8_lossy(&owner.value).into_owned();
+    if let Some((bound, _)) = Binding::read(store, &name).await? {
+        return Ok(bound.pod_cidr == range);
+    }
+    // It may be reserved for a Node that is about to declare it.
+    let node = store.get(key::object(&NODE, &Key::cluster(&name))).await.map_err(store_error)?;
+    let node = node.and_then(|entry| codec::decode(&entry).ok());
+    Ok(node.is_some_and(|node| declared_ranges(&node).all(|declared| declared == range)))
 }
 
 /// What the binding of one name depends on, at one revision.

@@ -28,7 +28,7 @@ pub mod version;
 
 pub use binding::{
     Binding, IsDeclared, bindings, bindings_at, bound_name, check_master_name, declared_ranges,
-    forget, masters, register_master,
+    forget, masters, register_master, reserve_range,
 };
 pub use credentials::{Credentials, MACHINE_FOLDER, authority, finish_join, was_authority};
 pub use duplicate::Duplicate;
