@@ -157,6 +157,15 @@ ALL = (
         minutes=3,
     ),
     Suite(
+        "containerd",
+        "pods by containerd: streams, handlers, restarts and `down`",
+        commands=('python3 -B tests/tools/cri "$BINARIES/orchestrator"',),
+        needs="root and containerd",
+        packages="containerd runc",
+        paths=(f"{CRATES}kubelet/src/runtime/", f"{CRATES}pod-network/src/plugin.rs"),
+        minutes=2,
+    ),
+    Suite(
         "tools",
         "the benchmark `load`, the comparison `apidiff`, and doctests",
         own="binary(=store-e2e) & test(/^load::/)",

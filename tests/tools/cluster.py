@@ -7,7 +7,7 @@ import signal
 import subprocess
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -22,6 +22,8 @@ class Cluster:
         self.namespace, self.home, self.orchestrator, self.log = namespace, home, orchestrator, log
         self.data = f"--data-dir={home}/data"
         self.process: subprocess.Popen[bytes] | None = None
+        # Called again and again while `up` starts.
+        self.meanwhile: Callable[[Cluster], None] | None = None
         self.enter = ["nsenter", f"--net=/run/netns/{namespace}", "--"]
         self.kubeconfig = f"--kubeconfig={home}/kubeconfig"
 
@@ -40,6 +42,8 @@ class Cluster:
         while "is ready" not in self.log.read_text():
             if self.process.poll() is not None or time.monotonic() > deadline:
                 raise RuntimeError(f"the cluster does not start: see {self.log}")
+            if self.meanwhile:
+                self.meanwhile(self)
             time.sleep(0.2)
 
     def down(self, *flags: str) -> None:
@@ -97,7 +101,14 @@ def started(orchestrator: Path, log: Path, *flags: str) -> Iterator[Cluster]:
 
 
 @contextlib.contextmanager
-def started_many(orchestrator: Path, log: Path, masters: int, nodes: int, *flags: str) -> Iterator[Cluster]:
+def started_many(
+    orchestrator: Path,
+    log: Path,
+    masters: int,
+    nodes: int,
+    *flags: str,
+    meanwhile: Callable[[Cluster], None] | None = None,
+) -> Iterator[Cluster]:
     """Machines that have joined by token. Their logs are kept beside `log`."""
 
     def keep_logs() -> None:
@@ -107,6 +118,7 @@ def started_many(orchestrator: Path, log: Path, masters: int, nodes: int, *flags
 
     with machine(orchestrator, log) as cluster, contextlib.ExitStack() as undo:
         undo.callback(keep_logs)
+        cluster.meanwhile = meanwhile
         cluster.up(f"--masters={masters}", f"--nodes={nodes}", *flags)
         for folder in cluster.machines():
             # The route leads nowhere. Without it a query to the outside fails at once, not after a timeout.

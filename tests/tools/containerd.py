@@ -1,0 +1,156 @@
+"""A private containerd, alone or on each machine of a cluster.
+
+Needs root, a C compiler, and Debian's containerd, runc and containernetworking-plugins.
+"""
+
+import contextlib
+import hashlib
+import io
+import json
+import subprocess
+import tarfile
+import tempfile
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+
+from cluster import Cluster, end, started_many
+
+PAUSE = "sandbox.test/pause:1"
+PAUSE_SOURCE = """
+#include <signal.h>
+#include <unistd.h>
+int main(void) { signal(SIGCHLD, SIG_IGN); for (;;) pause(); }
+"""
+CONFIG = """
+version = 2
+root = "{folder}/root"
+state = "{folder}/state"
+disabled_plugins = ["io.containerd.internal.v1.opt"]
+[grpc]
+address = "{folder}/containerd.sock"
+[plugins."io.containerd.grpc.v1.cri"]
+sandbox_image = "{pause}"
+netns_mounts_under_state_dir = true
+# For a root without CAP_SYS_RESOURCE.
+restrict_oom_score_adj = true
+# The defaults of containerd 2.
+enable_unprivileged_ports = true
+enable_unprivileged_icmp = true
+[plugins."io.containerd.grpc.v1.cri".cni]
+bin_dir = "{folder}/bin"
+conf_dir = "{folder}/net.d"
+[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runsc]
+runtime_type = "io.containerd.runsc.v1"
+"""
+HANDLER = """
+[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.{name}]
+runtime_type = "io.containerd.runc.v2"
+[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.{name}.options]
+Root = "{folder}/{name}"
+"""
+# Kubernetes' suite expects the second.
+HANDLERS = ("runc", "test-handler")
+
+
+def tar(files: Mapping[str, bytes]) -> bytes:
+    packed = io.BytesIO()
+    with tarfile.open(fileobj=packed, mode="w") as archive:
+        for name, content in files.items():
+            entry = tarfile.TarInfo(name)
+            entry.size, entry.mode = len(content), 0o755
+            archive.addfile(entry, io.BytesIO(content))
+    return packed.getvalue()
+
+
+def pack_program(program: Path, name: str, target: Path) -> Path:
+    """An image whose only file and entry point is a static program."""
+    layer = tar({program.name: program.read_bytes()})
+    config = {
+        "architecture": subprocess.getoutput("dpkg --print-architecture"),
+        "os": "linux",
+        "config": {"Entrypoint": [f"/{program.name}"]},
+        "rootfs": {"type": "layers", "diff_ids": [f"sha256:{hashlib.sha256(layer).hexdigest()}"]},
+    }
+    manifest = [{"Config": "config.json", "RepoTags": [name], "Layers": ["layer.tar"]}]
+    files = {
+        "layer.tar": layer,
+        "config.json": json.dumps(config).encode(),
+        "manifest.json": json.dumps(manifest).encode(),
+    }
+    target.write_bytes(tar(files))
+    return target
+
+
+class Containerd:
+    """All its files are in `folder`, but for its shims' sockets in /run/containerd/s.
+
+    `enter` is the command that leads into the kubelet's namespaces. Take the node down before
+    `stop`: containers outlive containerd.
+    """
+
+    def __init__(self, folder: Path, log: Path, enter: Sequence[str | Path] = ()) -> None:
+        self.folder, self.log, self.enter = folder, log, enter
+        self.socket = folder / "containerd.sock"
+        self.flag = f"--container-runtime-endpoint=unix://{self.socket}"
+        self.process: subprocess.Popen[bytes] | None = None
+        (folder / "bin").mkdir(parents=True)
+        (folder / "bin/loopback").symlink_to(Path("/usr/lib/cni/loopback").resolve(strict=True))
+        handlers = "".join(HANDLER.format(folder=folder, name=name) for name in HANDLERS)
+        (folder / "config.toml").write_text(CONFIG.format(folder=folder, pause=PAUSE) + handlers)
+        build = ["cc", "-Os", "-static", "-xc", "-", "-o", f"{folder}/pause"]
+        subprocess.run(build, input=PAUSE_SOURCE, text=True, check=True)
+        log.write_text("")
+
+    def start(self) -> None:
+        self.socket.unlink(missing_ok=True)
+        line = [*self.enter, "containerd", f"--config={self.folder}/config.toml"]
+        with self.log.open("ab") as out:
+            self.process = subprocess.Popen(line, stdout=out, stderr=out, start_new_session=True)
+        deadline = time.monotonic() + 60
+        while not self.socket.exists():
+            if self.process.poll() is not None or time.monotonic() > deadline:
+                raise RuntimeError(f"containerd does not start: see {self.log}")
+            time.sleep(0.05)
+        self.import_images(pack_program(self.folder / "pause", PAUSE, self.folder / "pause.tar"))
+
+    def stop(self) -> None:
+        if self.process:
+            end(self.process)
+
+    def ctr(self, *words: str) -> str:
+        line = ["ctr", f"--address={self.socket}", "--namespace=k8s.io", *words]
+        return subprocess.check_output(line, text=True)
+
+    def import_images(self, archive: Path) -> None:
+        self.ctr("images", "import", str(archive))
+
+
+@contextlib.contextmanager
+def on_machines(
+    orchestrator: Path,
+    log: Path,
+    masters: int,
+    nodes: int,
+    *flags: str,
+) -> Iterator[tuple[Cluster, dict[str, Containerd]]]:
+    """As `started_many`, with each machine's containerd by the machine's name."""
+    runtimes: dict[str, Containerd] = {}
+    with contextlib.ExitStack() as undo:
+        top = Path(undo.enter_context(tempfile.TemporaryDirectory(prefix="containerd.")))
+
+        def start_missing(cluster: Cluster) -> None:
+            for folder in cluster.machines():
+                name = folder.name
+                # The machine's `up` has begun, and waits for its runtime.
+                if name not in runtimes and (folder / "output").exists():
+                    enter = [str(orchestrator), "machine", "exec", name, cluster.data, "--"]
+                    own_log = log.with_stem(f"{log.stem}-{name}-containerd")
+                    runtimes[name] = Containerd(top / name, own_log, enter)
+                    undo.callback(runtimes[name].stop)
+                    runtimes[name].start()
+
+        flags += (f"--container-runtime-endpoint=unix://{top}/{{machine}}/containerd.sock",)
+        fresh = started_many(orchestrator, log, masters, nodes, *flags, meanwhile=start_missing)
+        with fresh as cluster:
+            yield cluster, runtimes
