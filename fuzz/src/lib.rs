@@ -28,9 +28,9 @@ pub mod txn;
 mod model;
 
 // The store's rewriter of `:authority`, which is private to its crate.
-#[path = "../../store/src/listen/authority/hpack.rs"]
+#[path = "../../store/base/src/authority/hpack.rs"]
 mod hpack;
-#[path = "../../store/src/listen/authority/rewriter.rs"]
+#[path = "../../store/base/src/authority/rewriter.rs"]
 mod rewriter;
 
 use run::Target;

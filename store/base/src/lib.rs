@@ -3,6 +3,7 @@
 //! Neither library exports this crate.
 
 pub mod accept;
+pub mod authority;
 pub mod backoff;
 pub mod duration;
 pub mod file;

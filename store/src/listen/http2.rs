@@ -25,6 +25,7 @@ use std::io;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker, ready};
 
+use base::authority::RewriteAuthority;
 use bytes::{Buf as _, Bytes};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
@@ -38,7 +39,6 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::authority::RewriteAuthority;
 use super::gather::{Gather, GatherControl, gather};
 use super::keepalive::keepalive_timeout;
 use super::pressure::{Backpressure, Exchange};

@@ -1,8 +1,8 @@
 //! Serves HTTP/2 requests whose `:authority` is not a valid host.
 //!
 //! etcd's Go client 3.5.0 sends `#initially=[…]` there, and clients of Unix sockets send a path.
-//! etcd serves them; `h2` resets the stream and has no option against that. So an adapter under `h2`
-//! moves an invalid authority into the `host` header, where `--host-whitelist` still sees it.
+//! Go serves them; `h2` resets the stream and has no option against that. So an adapter under `h2`
+//! moves an invalid authority into the `host` header, where a check of hosts still sees it.
 //!
 //! The first request of a connection decides. If its authority is valid or absent, the adapter
 //! drops its state and reads go straight to the transport; an invalid authority later on that
@@ -23,11 +23,11 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use self::rewriter::Rewriter;
 
 /// Input after which the worker's other connections get a turn. `h2` reads until it gets `Pending`,
-/// and Huffman decoding is much slower here than there. `gather` bounds the output of a turn.
+/// and Huffman decoding is much slower here than there.
 const YIELD_BYTES: usize = 64 << 10;
 
 /// The server's side of an HTTP/2 connection, from the preface on. Writes pass unchanged.
-pub(super) struct RewriteAuthority<T> {
+pub struct RewriteAuthority<T> {
     io: T,
     /// `None` once the connection is known to need no rewriting.
     active: Option<Box<Active>>,
@@ -42,7 +42,8 @@ struct Active {
 }
 
 impl<T> RewriteAuthority<T> {
-    pub(super) fn new(io: T) -> Self {
+    /// Wraps a connection from which nothing has been read.
+    pub fn new(io: T) -> Self {
         let active = Active { rewriter: Rewriter::new(), unread: Bytes::new(), since_yield: 0 };
         Self { io, active: Some(Box::new(active)) }
     }
