@@ -24,6 +24,7 @@ mod csi;
 pub mod released;
 mod device_filter;
 pub mod eviction;
+mod grpc;
 mod kept_logs;
 mod last_known;
 mod local_path;

@@ -1,18 +1,11 @@
-//! gRPC over Unix sockets, with the messages of `csi.v1.Node` and `pluginregistration.Registration`
+//! The messages of `csi.v1.Node` and `pluginregistration.Registration`
 //! that a kubelet uses. `()` stands for a message without fields, or one whose fields are not read.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::os::fd::AsRawFd as _;
-use std::path::Path;
-use std::time::Duration;
 
-use anyhow::{Context as _, anyhow};
 use prost::Message;
-use tonic::transport::Endpoint;
-use tonic_prost::ProstCodec;
 
-const CALL_TIMEOUT: Duration = Duration::from_secs(120);
+pub(super) use crate::grpc::{call, is_final};
 
 // Capabilities of a node service.
 pub(super) const STAGE_UNSTAGE_VOLUME: i32 = 1;
@@ -26,52 +19,6 @@ pub(super) const UNIT_BYTES: i32 = 1;
 pub(super) const UNIT_INODES: i32 = 2;
 
 pub(super) type Strings = BTreeMap<String, String>;
-
-/// One call on a connection of its own.
-pub(super) async fn call<A: Message + Default + 'static>(
-    socket: &Path,
-    method: &str,
-    request: impl Message + 'static,
-) -> anyhow::Result<A> {
-    // Through the directory's descriptor: the full path may be too long for a socket.
-    let (parent, name) = socket.parent().zip(socket.file_name()).context("no socket is named")?;
-    let unreachable = || format!("cannot connect to {}", socket.display());
-    let parent = File::open(parent).with_context(unreachable)?;
-    let endpoint = Endpoint::from_shared(format!(
-        "unix:///proc/self/fd/{}/{}",
-        parent.as_raw_fd(),
-        name.display()
-    ))?;
-    let call = Box::pin(async {
-        let mut client =
-            tonic::client::Grpc::new(endpoint.connect().await.with_context(unreachable)?);
-        client.ready().await?;
-        match client
-            .unary(tonic::Request::new(request), method.parse()?, ProstCodec::default())
-            .await
-        {
-            Ok(response) => Ok(response.into_inner()),
-            Err(status) => Err(anyhow!(RpcError(status))),
-        }
-    });
-    tokio::time::timeout(CALL_TIMEOUT, call).await.context("context deadline exceeded")?
-}
-
-/// A gRPC error returned by the plugin.
-#[derive(Debug, thiserror::Error)]
-#[error("rpc error: code = {:?} desc = {}", .0.code(), .0.message())]
-pub(super) struct RpcError(tonic::Status);
-
-/// Whether a failed call is known to be over and to have left nothing behind.
-pub(super) fn is_final(error: &anyhow::Error) -> bool {
-    use tonic::Code::{Aborted, Cancelled, DeadlineExceeded, ResourceExhausted, Unavailable};
-    error.downcast_ref().is_some_and(|RpcError(status)| {
-        // A status with a source was generated locally, from a broken connection.
-        std::error::Error::source(status).is_none()
-            && ![Aborted, Cancelled, DeadlineExceeded, ResourceExhausted, Unavailable]
-                .contains(&status.code())
-    })
-}
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct PluginInfo {
