@@ -5,7 +5,8 @@
 //! [`eviction`] ends pods when the node runs short, and `shutdown` stops all with the node. `configs`
 //! watches the ConfigMaps and Secrets that pods refer to, `node` maintains the Node and its Lease,
 //! `server` serves the apiserver, with the metrics of `stats` and the history of `usage`. The
-//! `runtime` has the containers and their images, and [`pod_network`] connects pods.
+//! `runtime` has the containers and their images, [`pod_network`] connects pods, and `devices`
+//! shares out GPUs and the like.
 //!
 //! On disk, below the data directory: `pods/<uid>/` (one pod: its shim's socket and state, its
 //! volumes, the bundles of its containers), `kubelet/addresses.json` (pod IP allocations),
@@ -23,6 +24,7 @@ mod csi;
 #[doc(hidden)]
 pub mod released;
 mod device_filter;
+mod devices;
 pub mod eviction;
 mod grpc;
 mod kept_logs;
@@ -230,6 +232,7 @@ struct Shared {
     usage: usage::Usage,
     logs: kept_logs::KeptLogs,
     csi: csi::Csi,
+    devices: Arc<devices::Devices>,
     /// Cancelled when the node begins to stop its pods.
     shutting_down: CancellationToken,
 }
@@ -247,6 +250,14 @@ impl Shared {
             &self.config.node,
             &self.config.data_dir,
         )));
+        for (name, count) in self.devices.counts().all {
+            // Without any device, as just after a start, a pod is not rejected but waits.
+            if count.is_zero() {
+                capacity.remove(&name);
+            } else {
+                capacity.insert(name, count);
+            }
+        }
         node::allocatable(&self.config.node, capacity)
     }
 
@@ -304,6 +315,7 @@ pub async fn run_configured(
             background_stop.run_until_cancelled(shared.network.maintain()),
             background_stop.run_until_cancelled(Box::pin(peers::run(&shared))),
             background_stop.run_until_cancelled(shared.runtime.maintain(&shared)),
+            background_stop.run_until_cancelled(Box::pin(devices::run(&shared))),
             Box::pin(usage::run(&shared, background_stop.clone())),
             Box::pin(kept_logs::run(&shared, background_stop.clone())),
             Box::pin(kept_logs::ship(&shared, &background_stop)),
@@ -338,14 +350,7 @@ async fn prepare(
         return Err(KubeletError::NoCgroups);
     }
     host::prepare(&config.data_dir)?;
-    let directory =
-        |path: PathBuf| move |source| KubeletError::Directory { path: path.clone(), source };
-    for path in ["pods", "kubelet"].map(|name| config.data_dir.join(name)) {
-        base::file::create_dir_synced(&path, 0o755).map_err(directory(path))?;
-    }
-    std::fs::create_dir_all(&config.log_dir).map_err(directory(config.log_dir.clone()))?;
-    // A log collector mounts it before any container has a link there.
-    let _ = std::fs::create_dir_all(worker::links_dir(&config.log_dir));
+    make_directories(&config)?;
     let image_dir = config.data_dir.join("images");
     let images = tokio::task::spawn_blocking(move || ImageStore::open(image_dir));
     let record = config.data_dir.join("kubelet/addresses.json");
@@ -371,7 +376,8 @@ async fn prepare(
         logging::warn!(%error, "only privileged containers can start");
     }
     let volumes = stats::volumes::VolumeMetrics::default();
-    let csi = csi::Csi::new(&config, volumes.clone());
+    let devices = devices::Devices::open(&config.data_dir, &settings).await;
+    let csi = csi::Csi::new(&config, volumes.clone(), Arc::clone(&devices));
     let usage = usage::Usage::load(config.data_dir.join("kubelet").join(usage::FILE));
     let nodes = context.caches.named(&Key::cluster(&config.node_name));
     Ok(Shared {
@@ -396,6 +402,19 @@ async fn prepare(
         volumes,
         usage,
         csi,
+        devices,
         shutting_down: CancellationToken::new(),
     })
+}
+
+fn make_directories(config: &Config) -> Result<(), KubeletError> {
+    let directory =
+        |path: PathBuf| move |source| KubeletError::Directory { path: path.clone(), source };
+    for path in ["pods", "kubelet"].map(|name| config.data_dir.join(name)) {
+        base::file::create_dir_synced(&path, 0o755).map_err(directory(path))?;
+    }
+    std::fs::create_dir_all(&config.log_dir).map_err(directory(config.log_dir.clone()))?;
+    // A log collector mounts it before any container has a link there.
+    let _ = std::fs::create_dir_all(worker::links_dir(&config.log_dir));
+    Ok(())
 }

@@ -97,6 +97,7 @@ async fn keep_status(shared: &Shared, port: u16, mut images: Value) {
     let mut nodes = shared.nodes.revisions();
     let mut pressures = shared.evictions.pressures.subscribe();
     let mut problem = shared.runtime.problem();
+    let mut devices = shared.devices.changes();
     let mut ticks = tokio::time::interval(HEARTBEAT);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     shared.nodes.synced().await;
@@ -112,6 +113,7 @@ async fn keep_status(shared: &Shared, port: u16, mut images: Value) {
             tokio::select! {
                 Ok(()) = nodes.changed() => {}
                 Ok(()) = pressures.changed() => {}
+                Ok(()) = devices.changed() => {}
                 Ok(()) = problem.changed() => break,
                 () = shared.shutting_down.cancelled(), if !shutting_down => {}
                 now = ticks.tick() => if now >= due || list_images(shared).await != images {
@@ -135,7 +137,10 @@ fn is_current(shared: &Shared, node: &Node) -> bool {
     let ready = if not_ready(shared).is_some() { "False" } else { "True" };
     let address = shared.config.node_ip.to_string();
     let internal = node.status.addresses.iter().find(|entry| entry["type"] == "InternalIP");
-    node.status.allocatable == allocatable(&shared.config.node, node.status.capacity.clone())
+    let (devices, mut usable) = (shared.devices.counts(), node.status.capacity.clone());
+    usable.extend(devices.healthy);
+    node.status.allocatable == allocatable(&shared.config.node, usable)
+        && devices.all.iter().all(|(name, count)| node.status.capacity.get(name) == Some(count))
         && node.condition("Ready").is_some_and(|condition| condition.status == ready)
         && internal.is_some_and(|entry| entry["address"] == address)
         && Pressure::ALL.iter().all(shows)
@@ -216,7 +221,12 @@ async fn try_register(shared: &Shared, port: u16, images: &Value) -> Result<(), 
         let (old, not_ready) = (node.items("/status/conditions"), not_ready(shared));
         let conditions = conditions(old, &pressures, not_ready.as_deref(), Timestamp::now());
         node.set("/status/conditions", conditions);
-        allocatable::report(node, &shared.config.node, &shared.config.data_dir);
+        allocatable::report(
+            node,
+            &shared.config.node,
+            &shared.config.data_dir,
+            shared.devices.counts(),
+        );
         let addresses = json!([
             {"type": "InternalIP", "address": shared.config.node_ip.to_string()},
             {"type": "Hostname", "address": name},

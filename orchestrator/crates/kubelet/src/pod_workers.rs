@@ -241,6 +241,7 @@ impl PodWorkers {
                 }
                 None => {
                     logging::warn!(uid, "removing a pod directory without a record");
+                    self.shared.devices.release(&uid);
                     let _ = worker::remove_all(&[entry.path()]);
                 }
             }

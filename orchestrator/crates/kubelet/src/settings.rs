@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{PodSpec, SeccompProfile};
 use crate::pod::limits::{NO_PIDS_LIMIT, PodLimits};
 use crate::pod::sysctls::SysctlPattern;
 
-/// But for the runtime, each has the default of Kubernetes' kubelet.
+/// But for the runtime and CDI, each has the default of Kubernetes' kubelet.
 #[derive(Debug, Clone, Default)]
 pub struct Settings {
     /// The socket of a CRI runtime, in place of the built-in one.
@@ -18,6 +18,10 @@ pub struct Settings {
     pub allowed_unsafe_sysctls: Vec<SysctlPattern>,
     /// A pod that names no seccomp profile gets `RuntimeDefault`.
     pub seccomp_default: bool,
+    /// The folders of CDI files, if not the usual ones.
+    pub cdi_spec_dirs: Vec<PathBuf>,
+    /// Only plugins offer devices.
+    pub disable_cdi_resources: bool,
     /// When unused images are removed.
     pub image_gc: images::gc::Thresholds,
 }

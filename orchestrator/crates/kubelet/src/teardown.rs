@@ -7,6 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use super::devices::DEVICES_FILE;
 use super::runtime::{self, builtin::kill_shim};
 use super::worker::{HISTORY_FILES, RunningPod, links_dir, remove_links};
 use super::{cgroup, host, volumes};
@@ -171,9 +172,11 @@ fn remove_pods(config: &TeardownConfig, keep: Keep) -> Vec<String> {
 fn remove_kubelet_files(data_dir: &Path, keep: Keep, failures: &mut Vec<String>) {
     let directory = data_dir.join("kubelet");
     match keep {
-        Keep::History => {
-            remove_all_but(&[super::usage::FILE, runtime::cri::PULLS_FILE], &directory, failures)
-        }
+        Keep::History => remove_all_but(
+            &[super::usage::FILE, runtime::cri::PULLS_FILE, DEVICES_FILE],
+            &directory,
+            failures,
+        ),
         Keep::Nothing => remove(&directory, failures),
     }
 }

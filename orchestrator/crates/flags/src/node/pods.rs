@@ -41,6 +41,13 @@ pub struct PodFlags {
     /// Give containers that name no seccomp profile the profile RuntimeDefault
     #[arg(long)]
     seccomp_default: bool,
+    /// Folders of CDI files, which describe GPUs and other devices; a later one overrides an earlier
+    /// one [default: /etc/cdi,/var/run/cdi]
+    #[arg(long, value_name = "DIR", value_delimiter = ',')]
+    cdi_spec_dirs: Vec<PathBuf>,
+    /// Do not offer the devices of CDI files to pods; leave that to device plugins
+    #[arg(long)]
+    disable_cdi_resources: bool,
     /// Remove unused images when their disk is so full; with 100, only under disk pressure
     /// [default: 85]
     #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u64).range(1..=100))]
@@ -65,6 +72,8 @@ impl PodFlags {
             pod_max_pids: self.pod_max_pids.filter(|limit| *limit > 0),
             allowed_unsafe_sysctls: self.allowed_unsafe_sysctls.clone(),
             seccomp_default: self.seccomp_default,
+            cdi_spec_dirs: self.cdi_spec_dirs.clone(),
+            disable_cdi_resources: self.disable_cdi_resources,
             image_gc: Thresholds { high, low },
         })
     }

@@ -28,6 +28,7 @@ use self::operations::{Operation, Unattached};
 pub(super) use self::root::Root;
 use self::root::User;
 use super::Config;
+use super::devices::Devices;
 use super::stats::volumes::VolumeMetrics;
 use api::kinds::CSI_NODE;
 use api::{Key, Object, Status};
@@ -100,10 +101,12 @@ pub(super) struct Csi {
     pub(super) folders_wanted: watch::Sender<bool>,
     changes: watch::Sender<()>,
     metrics: VolumeMetrics,
+    /// Device plugins may register as drivers do.
+    devices: Arc<Devices>,
 }
 
 impl Csi {
-    pub(super) fn new(config: &Config, metrics: VolumeMetrics) -> Self {
+    pub(super) fn new(config: &Config, metrics: VolumeMetrics, devices: Arc<Devices>) -> Self {
         let (root, mut state) = (Root::of(&config.data_dir), State::default());
         for (volume, user) in root.records() {
             state
@@ -122,7 +125,13 @@ impl Csi {
             work: WorkQueue::default(),
             changes: watch::Sender::default(),
             metrics,
+            devices,
         }
+    }
+
+    /// Waits until a pod has needed the kubelet's directory, now or under an earlier kubelet.
+    pub(super) async fn root_is_used(&self) {
+        self.needed.wait().await;
     }
 
     pub(super) async fn run(&self, context: Context, stop: CancellationToken) {

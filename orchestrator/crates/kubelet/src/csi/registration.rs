@@ -70,13 +70,20 @@ impl Csi {
         if !socket.exists() {
             return self.deregister(socket, api).await;
         }
-        let info = rpc::call(socket, "/pluginregistration.Registration/GetInfo", ()).await?;
-        let driver = Box::pin(self.install(socket, info, api)).await;
-        let error = driver.as_ref().err().map(|why| format!("{why:#}")).unwrap_or_default();
-        let status = RegistrationStatus { plugin_registered: driver.is_ok(), error };
-        let notified =
-            rpc::call(socket, "/pluginregistration.Registration/NotifyRegistrationStatus", status)
-                .await;
+        let info: PluginInfo =
+            rpc::call(socket, "/pluginregistration.Registration/GetInfo", ()).await?;
+        let endpoint = if info.endpoint.is_empty() {
+            socket.to_owned()
+        } else {
+            self.root.on_node(&info.endpoint)
+        };
+        if info.kind == "DevicePlugin" {
+            let registered = self.devices.register(&info.name, &info.supported_versions, endpoint);
+            return notify(socket, registered.err()).await;
+        }
+        let driver = Box::pin(self.install(endpoint, info, api)).await;
+        let error = driver.as_ref().err().map(|why| format!("{why:#}"));
+        let notified = notify(socket, error).await;
         let (driver, mut state) = (driver?, self.state.lock());
         state.drivers.retain(|_, old| old.name != driver.name);
         for volume in state.volumes.keys().filter(|volume| volume.driver == driver.name) {
@@ -93,15 +100,18 @@ impl Csi {
         Ok(())
     }
 
-    async fn install(&self, socket: &Path, info: PluginInfo, api: &Api) -> anyhow::Result<Driver> {
-        let PluginInfo { kind, name, endpoint, supported_versions } = info;
+    async fn install(
+        &self,
+        endpoint: PathBuf,
+        info: PluginInfo,
+        api: &Api,
+    ) -> anyhow::Result<Driver> {
+        let PluginInfo { kind, name, supported_versions, .. } = info;
         ensure!(kind == "CSIPlugin", "no handler registered for plugin type: {kind}");
         let current = supported_versions
             .iter()
             .any(|version| version.trim_start_matches('v').starts_with("1."));
         ensure!(current, "CSI driver {name} supports no version 1.x: {supported_versions:?}");
-        let endpoint =
-            if endpoint.is_empty() { socket.into() } else { self.root.on_node(&endpoint) };
         let mut driver = Driver { name, endpoint, capabilities: Vec::new() };
         let can: NodeGetCapabilitiesResponse = driver.call("NodeGetCapabilities", ()).await?;
         driver.capabilities.extend(
@@ -158,6 +168,12 @@ impl Csi {
         }
         Ok(())
     }
+}
+
+async fn notify(socket: &Path, error: Option<String>) -> anyhow::Result<()> {
+    let status =
+        RegistrationStatus { plugin_registered: error.is_none(), error: error.unwrap_or_default() };
+    rpc::call(socket, "/pluginregistration.Registration/NotifyRegistrationStatus", status).await
 }
 
 fn label(node: &mut Object, topology: &Strings) -> Result<(), Status> {

@@ -6,6 +6,7 @@
 //!
 //! ```text
 //! plugins_registry/*.sock                                 registrars
+//! {device-plugins,pod-resources}/kubelet.sock             see `devices`
 //! plugins/kubernetes.io/csi/DRIVER/DIGEST/globalmount     a staged volume
 //! pods/UID/volumes/kubernetes.io~csi/NAME/mount           a published one
 //! pods/UID/volumes/*/NAME                                 see `volumes::pod_folder`
@@ -53,7 +54,7 @@ impl Root {
     }
 
     /// Translates a path as drivers see it to the path on the node.
-    pub(super) fn on_node(&self, path: &str) -> PathBuf {
+    pub(crate) fn on_node(&self, path: &str) -> PathBuf {
         Path::new(path).strip_prefix(SEEN_AS).map_or_else(|_| path.into(), |rest| self.0.join(rest))
     }
 

@@ -19,7 +19,7 @@ use nix::errno::Errno;
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit, setrlimit};
 
 use super::cgroup;
-use super::pod::devices::ALLOWED_DEVICES;
+use super::pod::devices::{ALLOWED_DEVICES, DeviceRule};
 use bpf::BpfError;
 
 /// Identifies our program among others on a cgroup, also for later releases. `bpftool` shows it.
@@ -53,7 +53,7 @@ fn remedy(errno: Errno) -> &'static str {
     }
 }
 
-/// The one program that all containers of a kubelet share, or why it could not be loaded.
+/// The program that all containers without devices share, or why it could not be loaded.
 #[derive(Debug)]
 pub struct DeviceFilter {
     program: Result<OwnedFd, BpfError>,
@@ -75,8 +75,12 @@ impl DeviceFilter {
     }
 
     /// Puts the filter on a container's cgroup, which is made if need be. A cgroup that has one keeps
-    /// it.
-    pub(super) fn attach(&self, cgroup: &str) -> Result<(), DeviceFilterError> {
+    /// it. A container that was `granted` devices gets a program of its own.
+    pub(super) fn attach(
+        &self,
+        cgroup: &str,
+        granted: &[DeviceRule],
+    ) -> Result<(), DeviceFilterError> {
         let program = self.program.as_ref().map_err(|error| *error)?;
         let directory = cgroup::create_for_container(cgroup)
             .and_then(File::open)
@@ -86,7 +90,11 @@ impl DeviceFilter {
                 return Ok(());
             }
         }
-        Ok(bpf::attach(program.as_fd(), directory.as_fd())?)
+        if granted.is_empty() {
+            return Ok(bpf::attach(program.as_fd(), directory.as_fd())?);
+        }
+        let own = bpf::load(&program::compile(&[&ALLOWED_DEVICES[..], granted].concat()), NAME)?;
+        Ok(bpf::attach(own.as_fd(), directory.as_fd())?)
     }
 }
 

@@ -84,16 +84,17 @@ fn allow(rule: &DeviceRule) -> Vec<Instruction> {
         DeviceType::Block => DEV_BLOCK,
         DeviceType::Char => DEV_CHAR,
     };
-    let permitted = match rule.permissions {
-        Permissions::Mknod => ACC_MKNOD,
-        Permissions::All => ACC_MKNOD | ACC_READ | ACC_WRITE,
-    };
+    let Permissions { read, write, mknod } = rule.permissions;
+    let permitted =
+        i32::from(read) * ACC_READ + i32::from(write) * ACC_WRITE + i32::from(mknod) * ACC_MKNOD;
     let mut block = vec![
         instruction(JUMP_IF_NOT_EQUAL, TYPE, kind),
         instruction(JUMP_IF_ANY_SET, ACCESS, !permitted & 0xffff),
     ];
     for (register, number) in [(MAJOR, rule.major), (MINOR, rule.minor)] {
-        block.extend(number.map(|number| instruction(JUMP_IF_NOT_EQUAL, register, number.into())));
+        block.extend(
+            number.map(|number| instruction(JUMP_IF_NOT_EQUAL, register, number.cast_signed())),
+        );
     }
     // The last jump skips the two instructions of the exit, and each before it one more.
     for (jump, skipped) in block.iter_mut().rev().zip(2..) {
@@ -159,6 +160,16 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_granted_device_opens_only_as_it_was_granted() {
+        let permissions = Permissions::parse("r").expect("is valid");
+        let (major, minor) = (Some(259), Some(65_536 + 3));
+        let program = compile(&[DeviceRule { kind: DeviceType::Block, major, minor, permissions }]);
+        assert!(allows(&program, DEV_BLOCK, ACC_READ, (259, 65_536 + 3)));
+        assert!(!allows(&program, DEV_BLOCK, ACC_READ | ACC_WRITE, (259, 65_536 + 3)));
+        assert!(!allows(&program, DEV_BLOCK, ACC_READ, (259, 3)));
     }
 
     #[test]

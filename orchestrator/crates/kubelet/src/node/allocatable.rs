@@ -16,6 +16,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::NodeOptions;
+use crate::devices::Counts;
 use crate::eviction::{Signal, signals};
 use crate::stats::counters;
 use crate::{Shared, cgroup, host};
@@ -79,15 +80,21 @@ pub(crate) fn allocatable(options: &NodeOptions, mut capacity: ResourceList) -> 
     capacity
 }
 
-/// Sets both in the Node's status. Extended resources, which others declare, are kept.
-pub(super) fn report(node: &mut Object, options: &NodeOptions, data_dir: &Path) {
+/// Sets both in the Node's status. Extended resources that others declare are kept.
+pub(super) fn report(node: &mut Object, options: &NodeOptions, data_dir: &Path, devices: Counts) {
     let mut all = node.get("/status/capacity").cloned().unwrap_or_default();
     json_patch::merge(&mut all, &capacity(options, data_dir));
+    for (name, count) in devices.all {
+        all[name] = count.to_text(Format::Decimal).into();
+    }
     node.set("/status/capacity", all.clone());
     let whole = resources::read(&all);
-    for (name, amount) in allocatable(options, whole.clone()) {
+    let mut usable = whole.clone();
+    usable.extend(devices.healthy);
+    for (name, amount) in allocatable(options, usable) {
         if whole[&name] != amount {
-            let format = if name == "cpu" { Format::Decimal } else { Format::Binary };
+            let format =
+                if name == "cpu" || name.contains('/') { Format::Decimal } else { Format::Binary };
             all[name] = amount.to_text(format).into();
         }
     }

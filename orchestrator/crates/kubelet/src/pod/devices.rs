@@ -1,4 +1,4 @@
-//! The devices that a container without privileges may use: runc's `AllowedDevices`.
+//! The devices that every container may use: runc's `AllowedDevices`.
 //!
 //! Cgroup v1 gets these rules through the OCI configuration, cgroup v2 as an eBPF program.
 
@@ -11,21 +11,45 @@ pub(crate) enum DeviceType {
     Char,
 }
 
+impl DeviceType {
+    pub(crate) fn letter(self) -> &'static str {
+        match self {
+            Self::Block => "b",
+            Self::Char => "c",
+        }
+    }
+}
+
 /// What a rule allows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Permissions {
-    /// Making the node, but not opening it.
-    Mknod,
-    /// Reading, writing and making the node.
-    All,
+pub(crate) struct Permissions {
+    pub(crate) read: bool,
+    pub(crate) write: bool,
+    pub(crate) mknod: bool,
+}
+
+impl Permissions {
+    const MKNOD: Self = Self { read: false, write: false, mknod: true };
+    const ALL: Self = Self { read: true, write: true, mknod: true };
+
+    /// From some of the letters `rwm`.
+    pub(crate) fn parse(letters: &str) -> Option<Self> {
+        let [read, write, mknod] = ['r', 'w', 'm'].map(|letter| letters.contains(letter));
+        letters.chars().all(|letter| "rwm".contains(letter)).then_some(Self { read, write, mknod })
+    }
+
+    fn letters(self) -> String {
+        let all = [(self.read, 'r'), (self.write, 'w'), (self.mknod, 'm')];
+        all.into_iter().filter_map(|(is_set, letter)| is_set.then_some(letter)).collect()
+    }
 }
 
 /// One entry of the allow list. A number that is absent matches any.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct DeviceRule {
     pub(crate) kind: DeviceType,
-    pub(crate) major: Option<u16>,
-    pub(crate) minor: Option<u16>,
+    pub(crate) major: Option<u32>,
+    pub(crate) minor: Option<u32>,
     pub(crate) permissions: Permissions,
 }
 
@@ -45,11 +69,11 @@ pub(crate) const ALLOWED_DEVICES: [DeviceRule; 11] = [
 ];
 
 const fn mknod(kind: DeviceType) -> DeviceRule {
-    DeviceRule { kind, major: None, minor: None, permissions: Permissions::Mknod }
+    DeviceRule { kind, major: None, minor: None, permissions: Permissions::MKNOD }
 }
 
-const fn char_device(major: u16, minor: Option<u16>) -> DeviceRule {
-    DeviceRule { kind: DeviceType::Char, major: Some(major), minor, permissions: Permissions::All }
+const fn char_device(major: u32, minor: Option<u32>) -> DeviceRule {
+    DeviceRule { kind: DeviceType::Char, major: Some(major), minor, permissions: Permissions::ALL }
 }
 
 /// `linux.resources.devices` of a container's OCI configuration.
@@ -61,15 +85,8 @@ pub(super) fn oci_rules(privileged: bool) -> Vec<Value> {
     rules
 }
 
-fn oci_rule(rule: &DeviceRule) -> Value {
-    let kind = match rule.kind {
-        DeviceType::Block => "b",
-        DeviceType::Char => "c",
-    };
-    let access = match rule.permissions {
-        Permissions::Mknod => "m",
-        Permissions::All => "rwm",
-    };
+pub(crate) fn oci_rule(rule: &DeviceRule) -> Value {
+    let (kind, access) = (rule.kind.letter(), rule.permissions.letters());
     let mut value = json!({"allow": true, "type": kind, "access": access});
     for (name, number) in [("major", rule.major), ("minor", rule.minor)] {
         if let Some(number) = number {

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | what starts and stops, and when; probes, hooks, status | namespaces and processes |
 //! | the pod's cgroup, address, volumes and variables | a container's cgroup, root and user |
+//! | which devices a container gets | their nodes and hooks; the device filter |
 //! | which image is pulled, with which credentials | pulling, storing and removing it |
 //! | reading logs; the protocols of clients | writing logs; the streams of programs |
 //!
@@ -25,6 +26,7 @@ use k8s_openapi::api::core::v1::{Container, PodSpec};
 use tokio::sync::watch;
 use tonic::async_trait;
 
+use crate::devices::Grant;
 use crate::pod::env::ConfigError;
 use crate::stats::files::DiskUsage;
 use crate::streaming::StreamSession;
@@ -47,6 +49,16 @@ pub(crate) trait Runtime: Send + Sync {
 
     /// What it cannot do of a pod whose RuntimeClass has this handler.
     fn unsupported(&self, spec: &PodSpec, handler: Option<&str>) -> Vec<String>;
+
+    /// Whether it has NVIDIA's own runtime. Otherwise the kubelet stands in for that.
+    fn has_nvidia_handler(&self) -> bool {
+        false
+    }
+
+    /// Whether it reads the CDI files without the kubelet.
+    fn reads_cdi_files(&self) -> bool {
+        false
+    }
 
     fn images(&self) -> Arc<dyn ImageService>;
 
@@ -185,6 +197,8 @@ pub(crate) struct ContainerConfig {
     pub(crate) environment: Vec<(String, String)>,
     /// The runtime adds `/dev/shm` and the volumes that the image declares.
     pub(crate) mounts: Vec<Mount>,
+    /// Its variables are in `environment` already.
+    pub(crate) devices: Grant,
     /// Shared locks on these keep the images of its `image` volumes.
     pub(crate) volume_use_files: Vec<PathBuf>,
     /// The running container, by id, whose pid namespace it joins.

@@ -18,7 +18,7 @@ const FILE_BYTES_MAX: u64 = 10 << 20;
 /// Changes whenever a file does: its inode, length and change time.
 type Stamp = (u64, u64, i64, i64);
 /// The manifests by file name, with their paths.
-type Listing = BTreeMap<String, (PathBuf, Stamp)>;
+pub(crate) type Listing = BTreeMap<String, (PathBuf, Stamp)>;
 
 /// The state of the folder, or of the single file that stands in its place.
 #[derive(Default)]
@@ -98,7 +98,7 @@ impl Folder {
 }
 
 /// Reads a manifest.
-pub(super) fn read(path: &Path) -> io::Result<Vec<u8>> {
+pub(crate) fn read(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
@@ -107,7 +107,8 @@ pub(super) fn read(path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-fn list(path: &Path) -> io::Result<Listing> {
+/// The files of a folder; none if it is missing.
+pub(crate) fn list(path: &Path) -> io::Result<Listing> {
     let paths = match std::fs::read_dir(path) {
         Ok(entries) => entries.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?,
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => vec![path.to_owned()],

@@ -10,7 +10,7 @@
 //! one worker running for each. A pod starts only when its predecessor of the same name is removed.
 //! A mirror pod without a static pod gets a worker that deletes it.
 
-mod folder;
+pub(crate) mod folder;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -17,6 +17,7 @@
 
 mod certificates;
 mod clock;
+mod devices;
 mod disk;
 mod exits;
 mod hooks;
@@ -107,6 +108,7 @@ pub(super) struct Worker {
     disk: DiskMonitor,
     log_links: LogLinks,
     clock: Clock,
+    device_health: watch::Receiver<()>,
 }
 
 impl Worker {
@@ -130,6 +132,7 @@ impl Worker {
             disk: DiskMonitor::default(),
             log_links: LogLinks::default(),
             clock: Clock::new(pod.shared().context.clock_jumps()),
+            device_health: pod.shared().devices.changes(),
             pod,
         })
     }
@@ -225,6 +228,9 @@ impl Worker {
         }
         if Box::pin(self.sandbox.await_exit_report(&self.pod, &self.plan_state)).await {
             return Next::Plan;
+        }
+        if !self.sandbox.is_up() && (self.plan_state.failed.is_some() || self.is_finished()) {
+            self.pod.shared().devices.release(self.pod.uid());
         }
         self.write_status().await;
         Next::Wait(self.wake_ms(planned.wake_ms, now))
@@ -410,6 +416,7 @@ impl Worker {
         self.probes = Probes::default();
         self.hooks = Hooks::default();
         self.sandbox.release(&self.pod).await;
+        self.pod.shared().devices.release(self.pod.uid());
         // The final container states belong in the status, since others may keep the object. Write
         // it before removing the files: without them, the next kubelet would know less than the
         // status.
@@ -455,6 +462,7 @@ impl Worker {
         let Self { pod, sandbox, plan_state, probes, hooks, .. } = self;
         let mut status = self.status.build(pod, sandbox, plan_state, probes, hooks);
         self.resizer.describe(sandbox.state(), &mut status);
+        pod.shared().devices.describe(pod.uid(), &mut status);
         status
     }
 
@@ -509,6 +517,7 @@ impl Worker {
                     Box::pin(self.evict_for_node(failure)).await;
                 }
             }
+            Ok(()) = self.device_health.changed(), if shared.devices.is_holder(&uid) => {}
             Some(()) = self.resizer.room() => {}
             () = self.clock.sleep_until(wake_ms) => {}
         }

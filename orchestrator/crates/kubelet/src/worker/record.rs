@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::PodSpec;
 use serde_json::json;
 
 use super::{ManagedPod, run_blocking};
+use crate::devices::DEVICES_FILE;
 use crate::runtime::cri::IDS_FILE;
 use api::Object;
 use shim::{STATE_FILE, State};
@@ -16,7 +17,8 @@ const RECORD_FILE: &str = "pod.json";
 /// The ids of the containers that ran in earlier sandboxes.
 const INHERITED_FILE: &str = "inherited.json";
 /// The entries of a pod's directory from which its status is built; `down` keeps them.
-pub(crate) const HISTORY_FILES: [&str; 4] = [RECORD_FILE, STATE_FILE, IDS_FILE, "messages"];
+pub(crate) const HISTORY_FILES: [&str; 5] =
+    [RECORD_FILE, STATE_FILE, IDS_FILE, DEVICES_FILE, "messages"];
 
 /// Reads the pod recorded in a pod directory.
 pub(crate) fn read_record(pod_dir: &Path) -> Option<Object> {

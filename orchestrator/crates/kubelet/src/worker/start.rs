@@ -1,11 +1,13 @@
-//! Starting one container: volumes, image, environment, mounts, then the runtime.
+//! Starting one container: volumes, image, environment, devices, mounts, then the runtime.
 
 use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 
 use super::start_error::{StartError, create_error};
-use super::{ImagePuller, ManagedPod, Sandbox, VolumeManager, run_blocking, volume_manager};
+use super::{
+    ImagePuller, ManagedPod, Sandbox, VolumeManager, devices, run_blocking, volume_manager,
+};
 use crate::pod::env::{ConfigError, PodContext, environment};
 use crate::pod::oci::unknown_capabilities;
 use crate::pod::plan::{FAILED_MOUNT, PlanState, id, latest_attempt};
@@ -172,6 +174,8 @@ impl ContainerStart<'_> {
         let id = id(&container.name, attempt);
         let volume_use_files = self.mount_images().await?;
         let environment = Box::pin(self.environment(context)).await?;
+        let devices = Box::pin(devices::grant(self.pod, container, &environment)).await?;
+        let environment = devices.environment(environment);
         let input = Box::new(volumes::MountInput {
             spec: spec.clone(),
             container: container.clone(),
@@ -200,6 +204,7 @@ impl ContainerStart<'_> {
             image,
             environment,
             mounts,
+            devices,
             volume_use_files,
         })
     }

@@ -21,6 +21,7 @@ use super::{
     ContainerConfig, ImageService, PodRuntime, Runtime, RuntimeError, StateWatch, failed,
     network_namespace_of, sysctls, uid_of,
 };
+use crate::devices::nvidia;
 use crate::pod::limits::PodLimits;
 use crate::pod::status;
 use crate::streaming::StreamSession;
@@ -32,7 +33,7 @@ use streams::channels::End;
 
 const SIGKILL: i32 = 9;
 /// These mean plain Linux containers. A pod that asks for a sandboxed runtime must never run without.
-const HANDLERS: [&str; 3] = ["runc", "crun", "youki"];
+const HANDLERS: [&str; 4] = ["runc", "crun", "youki", nvidia::HANDLER];
 
 pub(crate) struct Builtin {
     pub(crate) images: Arc<Images>,
@@ -122,8 +123,9 @@ impl PodRuntime for Shim {
         config: &ContainerConfig,
         state: &State,
     ) -> Result<(), RuntimeError> {
-        let request = Box::pin(container::request(pod, config, state)).await?;
-        devices::filter(pod, &config.container.name, &config.id).await.map_err(failed)?;
+        let mut request = Box::pin(container::request(pod, config, state)).await?;
+        let granted = devices::add(pod, config, &mut request.spec).await.map_err(failed)?;
+        devices::filter(pod, &config.container.name, &config.id, granted).await.map_err(failed)?;
         let began = Instant::now();
         let outcome = self.start(request).await;
         pod.shared().metrics.runtime_operation("start_container", began, outcome.is_ok());

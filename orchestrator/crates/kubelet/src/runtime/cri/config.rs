@@ -140,6 +140,7 @@ pub(super) fn container(
         stdin_once: container.stdin_once == Some(true),
         tty: container.tty == Some(true),
         linux: cri::LinuxContainerConfig { resources, security_context: security_context(input)? },
+        ..Default::default()
     })
 }
 

@@ -9,6 +9,7 @@ use super::messages::{
     DRIVER_SYSTEMD, ImageFsInfoResponse, RuntimeConfigResponse, StatusRequest, StatusResponse,
     VersionResponse,
 };
+use crate::devices::nvidia;
 
 #[derive(Default)]
 pub(super) struct Info {
@@ -16,6 +17,8 @@ pub(super) struct Info {
     pub(super) version: String,
     pub(super) problem: Option<String>,
     pub(super) has_groups_policy: bool,
+    pub(super) has_cdi: bool,
+    pub(super) has_nvidia_handler: bool,
     pub(super) uses_systemd: bool,
     pub(super) sandbox_image: String,
     pub(super) image_folder: PathBuf,
@@ -34,13 +37,17 @@ impl Info {
         let says_systemd =
             settings.linux.is_some_and(|linux| linux.cgroup_driver == DRIVER_SYSTEMD);
         let disk = disks.image_filesystems.into_iter().next().unwrap_or_default();
+        let configured =
+            Self::of_config(status.info.get("config").map_or("", String::as_str), says_systemd);
         Ok(Self {
             name: version.runtime_name,
             version: version.runtime_version.trim_start_matches('v').to_owned(),
             problem: problem(&status),
             has_groups_policy: status.features.supplemental_groups_policy,
             image_folder: disk.fs_id.mountpoint.into(),
-            ..Self::of_config(status.info.get("config").map_or("", String::as_str), says_systemd)
+            has_nvidia_handler: configured.has_nvidia_handler
+                || status.runtime_handlers.iter().any(|handler| handler.name == nvidia::HANDLER),
+            ..configured
         })
     }
 
@@ -54,6 +61,11 @@ impl Info {
         Self {
             uses_systemd: text("/containerd/defaultRuntimeName")
                 .map_or(says_systemd, |name| handlers[name]["options"]["SystemdCgroup"] == true),
+            // containerd 1.6 lacks the setting, and only its versions 1 name the sandbox's image.
+            has_cdi: config["enableCDI"]
+                .as_bool()
+                .unwrap_or_else(|| text("/sandboxImage").is_none()),
+            has_nvidia_handler: handlers.get(nvidia::HANDLER).is_some(),
             sandbox_image: text("/sandboxImage").unwrap_or_default().to_owned(),
             cni_conf_dir: text("/cni/confDir").unwrap_or("/etc/cni/net.d").into(),
             cni_bin_dir: bin_dir.unwrap_or("/opt/cni/bin").into(),
@@ -78,6 +90,16 @@ pub(super) fn problem(answer: &StatusResponse) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn containerd_1_has_cdi_only_if_it_says_so() {
+        let configs =
+            [r#"{"sandboxImage": "p"}"#, r#"{"sandboxImage": "p", "enableCDI": true}"#, ""];
+        assert_eq!(
+            configs.map(|config| Info::of_config(config, false).has_cdi),
+            [false, true, true]
+        );
+    }
 
     #[test]
     fn containerd_names_its_folders_and_its_driver() {

@@ -65,6 +65,8 @@ pub(super) struct StatusResponse {
     pub(super) status: RuntimeStatus,
     #[prost(btree_map = "string, string", tag = "2")]
     pub(super) info: Strings,
+    #[prost(message, repeated, tag = "3")]
+    pub(super) runtime_handlers: Vec<Named>,
     #[prost(message, required, tag = "4")]
     pub(super) features: RuntimeFeatures,
 }
@@ -292,6 +294,8 @@ pub(super) struct ContainerConfig {
     pub(super) envs: Vec<KeyValue>,
     #[prost(message, repeated, tag = "7")]
     pub(super) mounts: Vec<Mount>,
+    #[prost(message, repeated, tag = "8")]
+    pub(super) devices: Vec<Device>,
     #[prost(btree_map = "string, string", tag = "9")]
     pub(super) labels: Strings,
     #[prost(btree_map = "string, string", tag = "10")]
@@ -306,6 +310,25 @@ pub(super) struct ContainerConfig {
     pub(super) tty: bool,
     #[prost(message, required, tag = "15")]
     pub(super) linux: LinuxContainerConfig,
+    #[prost(message, repeated, tag = "17")]
+    pub(super) cdi_devices: Vec<Named>,
+}
+
+#[derive(Message)]
+pub(super) struct Device {
+    #[prost(string, tag = "1")]
+    pub(super) container_path: String,
+    #[prost(string, tag = "2")]
+    pub(super) host_path: String,
+    #[prost(string, tag = "3")]
+    pub(super) permissions: String,
+}
+
+/// `CDIDevice` and `RuntimeHandler`.
+#[derive(Message)]
+pub(super) struct Named {
+    #[prost(string, tag = "1")]
+    pub(super) name: String,
 }
 
 #[derive(Message)]

@@ -8,6 +8,7 @@
 
 mod client;
 mod config;
+mod devices;
 mod image_service;
 mod info;
 mod known;
@@ -144,6 +145,14 @@ impl Runtime for Cri {
             .flatten()
             .map(|field| format!("{field} under {}", self.version()))
             .collect()
+    }
+
+    fn has_nvidia_handler(&self) -> bool {
+        self.info.has_nvidia_handler
+    }
+
+    fn reads_cdi_files(&self) -> bool {
+        self.info.has_cdi
     }
 
     fn images(&self) -> Arc<dyn ImageService> {

@@ -22,7 +22,8 @@ use super::messages::{
     UpdateContainerResourcesRequest,
 };
 use super::tracker::{Tracker, Watch, stop};
-use super::{RETRY, Remote, image_service, session};
+use super::{RETRY, Remote, devices, image_service, session};
+use crate::devices::nvidia;
 use crate::host::seccomp;
 use crate::pod::limits::PodLimits;
 use crate::pod::oci::seccomp_profile;
@@ -93,6 +94,8 @@ impl Pod {
 
     async fn create_sandbox(&self, pod: &ManagedPod) -> Result<Sandbox, String> {
         let handler = pod.runtime_handler().await.map_err(|status| status.to_string())?;
+        let has_nvidia = pod.shared().runtime.has_nvidia_handler();
+        let handler = handler.filter(|handler| has_nvidia || handler != nvidia::HANDLER);
         let network = &pod.shared().network;
         let is_on_bridge = !pod.host_network() && !network.has_plugin();
         let assigned =
@@ -134,6 +137,11 @@ impl Pod {
             }
         }
         let image = image_service::status(&self.client().of_images(), &wanted.image.config).await?;
+        let resolved = if pod.shared().runtime.reads_cdi_files() {
+            None
+        } else {
+            Some(pod.shared().devices.resolve(&wanted.devices.cdi_names).await.map_err(failed)?)
+        };
         let profile = seccomp_profile(&wanted.spec, &wanted.container);
         let profile = profile.and_then(|profile| profile.localhost_profile.as_deref());
         let input = ContainerInput {
@@ -144,11 +152,12 @@ impl Pod {
             host: &pod.shared().host,
         };
         let of_pod = self.input(pod).map_err(failed)?;
-        let request = CreateContainerRequest {
+        let mut request = CreateContainerRequest {
             pod_sandbox_id: sandbox.id,
             config: config::container(&of_pod, &input)?,
             sandbox_config: config::sandbox(&of_pod),
         };
+        devices::add(&mut request.config, &wanted.devices, resolved.as_ref())?;
         make_folder(&pod.log_dir().join(&wanted.container.name)).map_err(failed)?;
         Ok(self.client().call::<Id>("CreateContainer", request).await?.id)
     }

@@ -1,0 +1,58 @@
+//! The devices of a container that is about to start: by its limits, and by NVIDIA's conventions.
+
+use k8s_openapi::api::core::v1::Container;
+
+use super::ManagedPod;
+use super::start_error::StartError;
+use crate::devices::{Grant, PLUGIN_FOLDER, POD_RESOURCES_FOLDER, nvidia};
+use crate::pod::env::ConfigError;
+use crate::pod::oci::is_privileged;
+use controller_runtime::Severity;
+
+/// `environment` is the container's own.
+pub(super) async fn grant(
+    pod: &ManagedPod,
+    container: &Container,
+    environment: &[(String, String)],
+) -> Result<Grant, StartError> {
+    let shared = pod.shared();
+    let mut grant = shared.devices.allocate(pod, container).await.map_err(ConfigError)?;
+    if shared.runtime.has_nvidia_handler() {
+        return Ok(grant);
+    }
+    let of_plugin = nvidia::of_plugin(&grant);
+    grant.cdi_names.extend(of_plugin);
+    let has_gpu = grant.cdi_names.iter().any(|name| name.contains(nvidia::VENDOR));
+    if has_gpu || !has_nvidia_class(pod).await? {
+        return Ok(grant);
+    }
+    let own = environment.iter().find(|(name, _)| name == nvidia::VARIABLE);
+    let wanted = nvidia::cdi_names(own.map_or("all", |(_, value)| value.as_str()));
+    if is_node_agent(pod, container) {
+        grant.cdi_names.extend(wanted);
+    } else if own.is_some() && !wanted.is_empty() {
+        let text = format!("{} gives no GPU here: set the limit nvidia.com/gpu", nvidia::VARIABLE);
+        pod.container_event(&container.name, Severity::Warning, "GPUNotRequested", text);
+    }
+    Ok(grant)
+}
+
+async fn has_nvidia_class(pod: &ManagedPod) -> Result<bool, api::Status> {
+    match pod.runtime_handler().await {
+        // Containers go on restarting after their class was deleted.
+        Err(status) if status.is_not_found() => Ok(false),
+        handler => Ok(handler?.as_deref() == Some(nvidia::HANDLER)),
+    }
+}
+
+/// Whether it is privileged, or mounts the folder of a socket for plugins or exporters. Whoever
+/// may run such a container can reach every device.
+fn is_node_agent(pod: &ManagedPod, container: &Container) -> bool {
+    let root = &pod.shared().csi.root;
+    let folders = [PLUGIN_FOLDER, POD_RESOURCES_FOLDER].map(|folder| root.on_node(folder));
+    let mounted = pod.spec().volumes.iter().flatten().filter(|volume| {
+        container.volume_mounts.iter().flatten().any(|mount| mount.name == volume.name)
+    });
+    let mut paths = mounted.filter_map(|volume| volume.host_path.as_ref());
+    is_privileged(container) || paths.any(|source| folders.contains(&source.path.as_str().into()))
+}
