@@ -20,7 +20,7 @@ const SECTIONS: [(&str, &str); 17] = [
     (
         "Node",
         "no-node node-* kubelet-port max-pods pod-max-pids allowed-unsafe-sysctls \
-         seccomp-default container-runtime-endpoint shutdown-*",
+         seccomp-default container-runtime-endpoint cdi-spec-dirs disable-cdi-resources shutdown-*",
     ),
     (
         "Network and DNS",

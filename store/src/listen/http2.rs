@@ -53,7 +53,7 @@ const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;
 
 /// All header fields of one request: a token is the largest of them. It also bounds how many pieces
-/// they may come in; `BLOCK_FRAMES_MAX` in `authority/rewriter.rs` repeats that bound.
+/// they may come in; `BLOCK_FRAMES_MAX` in `base::authority` repeats that bound.
 const HEADERS_BYTES_MAX: u32 = 64 << 10;
 
 /// Streams reset because of the client's own errors; more end the connection.

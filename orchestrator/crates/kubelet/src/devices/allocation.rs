@@ -44,7 +44,8 @@ impl Devices {
         };
         self.save_pod(request.uid).await.map_err(Error::msg)?;
         if held.needs_pre_start {
-            self.plugin(request)?.pre_start(&held.ids).await?;
+            // Without the plugin it cannot start, so it need not pull its image yet.
+            self.plugin(request.resource)?;
         }
         Ok(held.grant)
     }
@@ -71,7 +72,7 @@ impl Devices {
     }
 
     async fn ask_plugin(&self, request: &Request<'_>, root: &Root) -> anyhow::Result<Assignment> {
-        let plugin = self.plugin(request)?;
+        let plugin = self.plugin(request.resource)?;
         let candidates = self.inventory.lock().candidates(request).map_err(Error::msg)?;
         let preferred = plugin.preferred(candidates, request.count).await?;
         let mut held = self.inventory.lock().reserve(request, &preferred).map_err(Error::msg)?;
@@ -80,8 +81,20 @@ impl Devices {
         Ok(held)
     }
 
-    fn plugin(&self, request: &Request<'_>) -> anyhow::Result<Arc<Plugin>> {
-        self.plugins.lock().get(request.resource).cloned().with_context(|| away(request.resource))
+    /// Lets plugins prepare a container's devices, just before each of its starts.
+    pub(crate) async fn pre_start(&self, uid: &str, container: &str) -> anyhow::Result<()> {
+        let assignments = self.inventory.lock().of_pod(uid).to_vec();
+        for held in assignments {
+            if held.container == container && held.needs_pre_start {
+                let plugin = self.plugin(&held.resource)?;
+                plugin.pre_start(&held.ids).await.with_context(|| held.resource.clone())?;
+            }
+        }
+        Ok(())
+    }
+
+    fn plugin(&self, resource: &str) -> anyhow::Result<Arc<Plugin>> {
+        self.plugins.lock().get(resource).cloned().with_context(|| away(resource))
     }
 
     /// Frees the devices of a pod that will run no container again.

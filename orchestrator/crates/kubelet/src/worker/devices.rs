@@ -1,40 +1,45 @@
-//! The devices of a container that is about to start: by its limits, and by NVIDIA's conventions.
+//! The last steps for the devices of a container: their plugins, and NVIDIA's conventions.
 
 use k8s_openapi::api::core::v1::Container;
 
 use super::ManagedPod;
-use super::start_error::StartError;
+use super::start_error::{StartError, create_error};
 use crate::devices::{Grant, PLUGIN_FOLDER, POD_RESOURCES_FOLDER, nvidia};
-use crate::pod::env::ConfigError;
 use crate::pod::oci::is_privileged;
 use controller_runtime::Severity;
 
-/// `environment` is the container's own.
-pub(super) async fn grant(
+/// Completes what was allocated to a container. `environment` is the container's own.
+pub(super) async fn prepare(
     pod: &ManagedPod,
     container: &Container,
     environment: &[(String, String)],
-) -> Result<Grant, StartError> {
-    let shared = pod.shared();
-    let mut grant = shared.devices.allocate(pod, container).await.map_err(ConfigError)?;
-    if shared.runtime.has_nvidia_handler() {
-        return Ok(grant);
+    grant: &mut Grant,
+) -> Result<(), StartError> {
+    let prepared = pod.shared().devices.pre_start(pod.uid(), &container.name).await;
+    prepared.map_err(|why| create_error(format!("{why:#}")))?;
+    if pod.shared().runtime.has_nvidia_handler() {
+        return Ok(());
     }
-    let of_plugin = nvidia::of_plugin(&grant);
+    let of_plugin = nvidia::of_plugin(grant);
     grant.cdi_names.extend(of_plugin);
     let has_gpu = grant.cdi_names.iter().any(|name| name.contains(nvidia::VENDOR));
-    if has_gpu || !has_nvidia_class(pod).await? {
-        return Ok(grant);
+    let is_agent = is_node_agent(pod, container);
+    let wanted =
+        nvidia::cdi_names(match environment.iter().find(|(name, _)| name == nvidia::VARIABLE) {
+            Some((_, value)) => value.as_str(),
+            None if is_agent => "all",
+            None => "none",
+        });
+    if has_gpu || wanted.is_empty() || !has_nvidia_class(pod).await? {
+        return Ok(());
     }
-    let own = environment.iter().find(|(name, _)| name == nvidia::VARIABLE);
-    let wanted = nvidia::cdi_names(own.map_or("all", |(_, value)| value.as_str()));
-    if is_node_agent(pod, container) {
+    if is_agent {
         grant.cdi_names.extend(wanted);
-    } else if own.is_some() && !wanted.is_empty() {
+    } else {
         let text = format!("{} gives no GPU here: set the limit nvidia.com/gpu", nvidia::VARIABLE);
         pod.container_event(&container.name, Severity::Warning, "GPUNotRequested", text);
     }
-    Ok(grant)
+    Ok(())
 }
 
 async fn has_nvidia_class(pod: &ManagedPod) -> Result<bool, api::Status> {

@@ -1,4 +1,4 @@
-//! Starting one container: volumes, image, environment, devices, mounts, then the runtime.
+//! Starting one container: volumes, devices, image, environment, mounts, then the runtime.
 
 use std::path::PathBuf;
 
@@ -8,6 +8,7 @@ use super::start_error::{StartError, create_error};
 use super::{
     ImagePuller, ManagedPod, Sandbox, VolumeManager, devices, run_blocking, volume_manager,
 };
+use crate::devices::Grant;
 use crate::pod::env::{ConfigError, PodContext, environment};
 use crate::pod::oci::unknown_capabilities;
 use crate::pod::plan::{FAILED_MOUNT, PlanState, id, latest_attempt};
@@ -72,10 +73,17 @@ impl ContainerStart<'_> {
         volume_manager::set_up(self.pod, self.sandbox, &context).await?;
         let spec = self.volumes.mount_claims(self.pod, self.sandbox).await?;
         let spec = self.pod.shared().settings.with_seccomp_default(spec);
-        // After the volumes, or each retry of a mount would ask the registry again.
+        let grant = self
+            .pod
+            .shared()
+            .devices
+            .allocate(self.pod, self.container)
+            .await
+            .map_err(ConfigError)?;
+        // After volumes and devices, or each of their retries would ask the registry again.
         let found = self.images.ensure(self.pod, self.plan_state, self.container).await;
         let Some((reference, image)) = found else { return Ok(()) };
-        let config = Box::pin(self.config(spec, &reference, image, &context)).await?;
+        let config = Box::pin(self.config(spec, &reference, image, &context, grant)).await?;
         let outcome = self.sandbox.start_container(self.pod, self.plan_state, &config).await;
         let phase = self.sandbox.state().containers.get(&config.id).map(|created| &created.phase);
         if phase.is_some() {
@@ -169,13 +177,14 @@ impl ContainerStart<'_> {
         reference: &Reference,
         image: Image,
         context: &PodContext,
+        mut grant: Grant,
     ) -> Result<ContainerConfig, StartError> {
         let (container, attempt) = (self.container, self.attempt);
         let id = id(&container.name, attempt);
         let volume_use_files = self.mount_images().await?;
         let environment = Box::pin(self.environment(context)).await?;
-        let devices = Box::pin(devices::grant(self.pod, container, &environment)).await?;
-        let environment = devices.environment(environment);
+        Box::pin(devices::prepare(self.pod, container, &environment, &mut grant)).await?;
+        let environment = grant.environment(environment);
         let input = Box::new(volumes::MountInput {
             spec: spec.clone(),
             container: container.clone(),
@@ -204,7 +213,7 @@ impl ContainerStart<'_> {
             image,
             environment,
             mounts,
-            devices,
+            devices: grant,
             volume_use_files,
         })
     }
