@@ -68,6 +68,7 @@ async fn round(
     legacy_tokens::track(registry, actor).await;
     if !*bootstrapped.borrow() {
         policy::reconcile(registry, actor).await?;
+        Box::pin(add_nvidia_class(registry, actor)).await;
         bootstrapped.send_replace(true);
     }
     tokio::select! {
@@ -99,6 +100,17 @@ async fn ensure(registry: &Registry, actor: &Actor, endpoint: &Endpoint) -> Resu
         object.set("/spec/cidrs", [registry.config().service_cidr.to_string()])
     };
     create_if_missing(registry, actor, &kinds::SERVICE_CIDR, &Key::cluster(SERVICE), range).await
+}
+
+/// Manifests for k3s name this class. Nothing else needs it, so a refusal does not hold up the start.
+async fn add_nvidia_class(registry: &Registry, actor: &Actor) {
+    let (key, desired) =
+        (Key::cluster("nvidia"), |class: &mut Object| class.set("/handler", "nvidia"));
+    if let Err(status) =
+        create_if_missing(registry, actor, &kinds::RUNTIME_CLASS, &key, desired).await
+    {
+        logging::warn!("cannot create the RuntimeClass nvidia: {status}");
+    }
 }
 
 /// Creates the object unless it is there.
