@@ -53,6 +53,12 @@ pub(super) struct Mount {
     pub(super) read_only: bool,
 }
 
+impl Mount {
+    pub(super) fn is_block(&self) -> bool {
+        self.spec["volumeMode"] == "Block"
+    }
+}
+
 /// A volume that is ready for a pod.
 #[derive(Clone)]
 pub(super) struct Published {

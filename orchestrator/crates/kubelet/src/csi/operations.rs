@@ -345,6 +345,10 @@ fn capability(driver: &Driver, mount: &Mount) -> rpc::VolumeCapability {
             (_, true) => 7,                        // SINGLE_NODE_MULTI_WRITER
             (_, false) => 1,                       // SINGLE_NODE_WRITER
         };
+    let access_mode = Some(rpc::Enumerated { value });
+    if mount.is_block() {
+        return rpc::VolumeCapability { block: Some(()), mount: None, access_mode };
+    }
     let group = mount
         .pod
         .int("/spec/securityContext/fsGroup")
@@ -354,7 +358,7 @@ fn capability(driver: &Driver, mount: &Mount) -> rpc::VolumeCapability {
         mount_flags: texts(list(&mount.spec["mountOptions"])),
         volume_mount_group: group.map(|group| group.to_string()).unwrap_or_default(),
     };
-    rpc::VolumeCapability { mount: Some(mount), access_mode: Some(rpc::Enumerated { value }) }
+    rpc::VolumeCapability { block: None, mount: Some(mount), access_mode }
 }
 
 fn pod_info(Mount { pod, persistent, .. }: &Mount) -> [(String, String); 5] {

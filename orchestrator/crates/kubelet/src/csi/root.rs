@@ -8,7 +8,7 @@
 //! plugins_registry/*.sock                                 registrars
 //! {device-plugins,pod-resources}/kubelet.sock             see `devices`
 //! plugins/kubernetes.io/csi/DRIVER/DIGEST/globalmount     a staged volume
-//! pods/UID/volumes/kubernetes.io~csi/NAME/mount           a published one
+//! pods/UID/volumes/kubernetes.io~csi/NAME/mount           a published one: a folder, or a device
 //! pods/UID/volumes/*/NAME                                 see `volumes::pod_folder`
 //! ```
 //!
@@ -153,7 +153,13 @@ impl Root {
         let gone = |error: io::Error| {
             if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) }
         };
-        std::fs::remove_dir(self.0.join(point)).or_else(gone)?;
+        match std::fs::remove_dir(self.0.join(point)) {
+            // That of a block volume is a file. It cannot be removed while a device is mounted on it.
+            Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
+                std::fs::remove_file(self.0.join(point))?
+            }
+            removed => removed.or_else(gone)?,
+        }
         std::fs::remove_file(self.0.join(point).with_file_name(RECORD)).or_else(gone)?;
         for above in Path::new(point).ancestors().skip(1).filter(|path| path.iter().count() > 1) {
             // It stays while other volumes are in it.

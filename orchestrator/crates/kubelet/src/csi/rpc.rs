@@ -77,6 +77,8 @@ pub(super) struct Enumerated {
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct VolumeCapability {
+    #[prost(message, optional, tag = "1")]
+    pub(super) block: Option<()>,
     #[prost(message, optional, tag = "2")]
     pub(super) mount: Option<MountVolume>,
     #[prost(message, optional, tag = "3")]

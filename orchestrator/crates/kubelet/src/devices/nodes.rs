@@ -70,8 +70,7 @@ fn complete(node: &DeviceNode, file: Option<&Metadata>) -> Result<Located, Strin
         .ok_or_else(|| format!("invalid permissions {:?}", node.permissions))?;
     let (mode, uid, gid) = file.map_or((0o666, 0, 0), |file| (file.mode(), file.uid(), file.gid()));
     Ok(Located {
-        // A block volume's `devicePath` may be relative.
-        path: format!("/{}", node.path.trim_start_matches('/')),
+        path: node.path.clone(),
         rule: DeviceRule { kind, major: Some(major), minor: Some(minor), permissions },
         mode: node.file_mode.unwrap_or(mode) & 0o777,
         uid: node.uid.unwrap_or(uid),

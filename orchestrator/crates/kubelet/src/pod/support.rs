@@ -169,6 +169,7 @@ const CONTAINER: Support = Fields(&[
     ("terminationMessagePath", All),
     ("terminationMessagePolicy", All),
     ("tty", All),
+    ("volumeDevices", All),
     ("volumeMounts", Each(&MOUNT)),
     ("workingDir", All),
 ]);

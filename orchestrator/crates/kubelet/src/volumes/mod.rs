@@ -18,8 +18,10 @@
 //! volumes that images declare. [`files`] writes the rest, with the help of [`dns`] and [`hosts`]
 //! (pure). [`persistent`] finds the volumes behind claims, and [`nfs`] mounts shares.
 //! [`pod_folder`] shows volumes to node agents, and [`env_files`] reads variables from them.
+//! A [`block`] volume is not mounted, but becomes a device node.
 
 mod atomic;
+pub(super) mod block;
 mod content;
 mod dns;
 pub(super) mod env_files;
@@ -69,6 +71,12 @@ pub(super) enum VolumeError {
         /// What is missing or wrong.
         message: String,
     },
+    /// A block volume is used as a file system, or the reverse. The wording is upstream's.
+    #[error(
+        "Unable to attach or mount volumes: volume {volume} has volumeMode {mode}, but is specified \
+         in {field}"
+    )]
+    WrongMode { volume: String, mode: &'static str, field: &'static str },
     /// A CSI driver or an NFS server is still at work.
     #[error("waiting for a volume to be mounted")]
     Pending,

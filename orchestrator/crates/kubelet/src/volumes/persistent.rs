@@ -13,6 +13,7 @@ use k8s_openapi::api::core::v1::{
 };
 
 use super::MountNamespace;
+use super::block::{self, BLOCK_DEVICE};
 use super::nfs::Share;
 use super::ownership::{self, Access};
 use super::pod_folder::{Entry, Origin};
@@ -48,6 +49,12 @@ enum Source {
     Nfs(Share),
 }
 
+impl Source {
+    fn is_block(&self) -> bool {
+        matches!(self, Self::Path { source, .. } if source.type_.as_deref() == Some(BLOCK_DEVICE))
+    }
+}
+
 /// The NFS shares among a pod's volumes, by the names of these.
 pub(crate) fn shares(all: &[Claimed]) -> Vec<(String, Share)> {
     let share = |claimed: &Claimed| match &claimed.source {
@@ -62,7 +69,9 @@ pub(crate) fn entries(all: &[Claimed]) -> Vec<Entry> {
     let entry = |claimed: &Claimed| {
         let origin = match &claimed.source {
             Source::Nfs(_) => Origin::Nfs(claimed.name.clone()),
-            Source::Path { .. } if claimed.plugin != stats::LOCAL => return None,
+            Source::Path { .. } if claimed.plugin != stats::LOCAL || claimed.source.is_block() => {
+                return None;
+            }
             Source::Path { source, .. } => Origin::Node(source.path.clone().into()),
         };
         Some(Entry { plugin: claimed.plugin, name: claimed.folder.clone(), origin })
@@ -86,15 +95,17 @@ pub(crate) async fn resolve(
             let read_only = spec["csi"]["readOnly"] == true || claim_is_read_only;
             let folder = csi_folder(pod, &view.claims, name, persistent.as_deref()).to_owned();
             let mount = Mount { pod: Arc::clone(pod), persistent, spec, read_only };
+            let is_block = mount.is_block();
             let done =
                 shared.csi.mount(id.clone(), name, &folder, mount).ok_or(VolumeError::Pending)?;
-            done.map(|done| existing(&done.path, done.chown, Some(id))).map_err(failed)
+            done.map(|done| existing(&done.path, is_block, done.chown, Some(id))).map_err(failed)
         };
         let (mut plugin, mut claim) = (stats::plugin(volume), None);
         let mut folder = name.to_owned();
         let found = if let Some(used) = view.claims.iter().find(|used| used.volume == name) {
             let (persistent, spec) =
                 find(objects, &view.meta, used).await.map_err(|why| failed(why.to_string()))?;
+            block::check_mode(pod, name, is_block(&spec))?;
             plugin = stats::plugin(&serde_json::json!(spec));
             claim = Some(Key::namespaced(&view.meta.namespace, &used.name));
             folder.clone_from(&persistent);
@@ -159,10 +170,6 @@ async fn find(
     let spec = volume.spec.unwrap_or_default();
     let owner = spec.claim_ref.clone().and_then(|claim| claim.uid);
     anyhow::ensure!(owner == Some(claim.meta.uid), "PV {name} is not bound to PVC {key}");
-    anyhow::ensure!(
-        claim.spec.volume_mode != "Block",
-        "PV {name}: block volumes are not supported"
-    );
     Ok((name.clone(), spec))
 }
 
@@ -174,24 +181,31 @@ fn built_in(
     read_only: bool,
     data_dir: &Path,
 ) -> Result<Source, &'static str> {
+    let is_block = is_block(&spec);
     let options = spec.mount_options.unwrap_or_default();
     match (spec.nfs, spec.local, spec.host_path) {
+        (_, None, _) if is_block => Err("only csi and local volumes can have volumeMode Block"),
         (Some(nfs), ..) => Ok(Source::Nfs(Share::new(&nfs.server, &nfs.path, options, read_only))),
         (_, None, None) => Err("only csi, nfs, local and hostPath volumes are supported"),
         _ if !options.is_empty() => Err("mountOptions are not supported"),
         (_, Some(local), _) => {
             let recorded = Path::new(&local.path);
             let present = local_path::locate(data_dir, name, recorded);
-            Ok(existing(present.as_deref().unwrap_or(recorded), true, None))
+            Ok(existing(present.as_deref().unwrap_or(recorded), is_block, true, None))
         }
         (_, _, Some(source)) => Ok(Source::Path { source, managed: false, csi: None }),
     }
 }
 
-fn existing(path: &Path, managed: bool, csi: Option<CsiVolume>) -> Source {
+fn is_block(spec: &PersistentVolumeSpec) -> bool {
+    spec.volume_mode.as_deref() == Some("Block")
+}
+
+fn existing(path: &Path, is_block: bool, managed: bool, csi: Option<CsiVolume>) -> Source {
     let path = path.to_string_lossy().into_owned();
-    let source = HostPathVolumeSource { path, type_: Some("Directory".into()) };
-    Source::Path { source, managed, csi }
+    let kind = if is_block { BLOCK_DEVICE } else { "Directory" };
+    let source = HostPathVolumeSource { path, type_: Some(kind.into()) };
+    Source::Path { source, managed: managed && !is_block, csi }
 }
 
 /// Prepares the paths, and returns the spec with `hostPath` and `nfs` volumes in place of its claims.
@@ -239,6 +253,7 @@ pub(crate) fn report_mounted(
     for Claimed { name, source, plugin, claim, .. } in all {
         let meter = match source {
             Source::Path { csi: Some(volume), .. } => Some(Meter::Driver(volume.clone())),
+            _ if source.is_block() => None,
             Source::Path { source, .. } => {
                 (*plugin == stats::LOCAL).then(|| Meter::FileSystem(source.path.clone().into()))
             }

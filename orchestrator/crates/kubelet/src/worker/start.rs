@@ -73,13 +73,14 @@ impl ContainerStart<'_> {
         volume_manager::set_up(self.pod, self.sandbox, &context).await?;
         let spec = self.volumes.mount_claims(self.pod, self.sandbox).await?;
         let spec = self.pod.shared().settings.with_seccomp_default(spec);
-        let grant = self
+        let mut grant = self
             .pod
             .shared()
             .devices
             .allocate(self.pod, self.container)
             .await
             .map_err(ConfigError)?;
+        grant.edits.device_nodes.extend(volumes::block::device_nodes(&spec, self.container)?);
         // After volumes and devices, or each of their retries would ask the registry again.
         let found = self.images.ensure(self.pod, self.plan_state, self.container).await;
         let Some((reference, image)) = found else { return Ok(()) };

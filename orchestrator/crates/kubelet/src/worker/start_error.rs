@@ -48,7 +48,7 @@ impl From<Status> for StartError {
 impl From<VolumeError> for StartError {
     fn from(error: VolumeError) -> Self {
         match error {
-            VolumeError::SetUp { .. } => {
+            VolumeError::SetUp { .. } | VolumeError::WrongMode { .. } => {
                 Self { reason: FAILED_MOUNT, message: error.to_string(), retry_ms: CONFIG_RETRY_MS }
             }
             // No event: every CSI volume is pending at first.
