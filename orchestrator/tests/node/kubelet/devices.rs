@@ -3,6 +3,9 @@
 //! The disk is a loop device over a file of the test. Every container has it at `/disk` and runs as
 //! root, so only its cgroup can refuse.
 
+mod granted;
+mod plugin;
+
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::process::Command;
