@@ -48,7 +48,9 @@ mod tests {
     fn each_strategy_of_the_plugin_names_its_gpus_once() {
         let names = |value: &str, given: &[&str]| {
             let mounts = json!([{"containerPath": format!("{LIST_FOLDER}/GPU-b")}]);
-            let grant = json!({"variables": {VARIABLE: value}, "cdiNames": given, "edits": {"mounts": mounts}});
+            let grant = json!({
+                "variables": {VARIABLE: value}, "cdiNames": given, "edits": {"mounts": mounts},
+            });
             of_plugin(&serde_json::from_value(grant).expect("a grant")).join(" ")
         };
         assert_eq!(names("GPU-a,1", &[]), "nvidia.com/gpu=GPU-a nvidia.com/gpu=1");

@@ -29,12 +29,15 @@ impl Node {
             devices.extend([nth.to_string(), format!("GPU-{nth}")].map(|name| device(name, disk)));
         }
         let script = format!("echo ran > {}/hook", folder.display());
+        let (args, options) = (["sh", "-c", script.as_str()], ["ro", "nosuid", "rbind"]);
         let common = json!({
             "env": ["NVIDIA_VISIBLE_DEVICES=void"],
-            "mounts": [{"hostPath": folder, "containerPath": "/driver", "options": ["ro", "nosuid", "rbind"]}],
-            "hooks": [{"hookName": "createContainer", "path": "/bin/sh", "args": ["sh", "-c", script]}],
+            "mounts": [{"hostPath": folder, "containerPath": "/driver", "options": options}],
+            "hooks": [{"hookName": "createContainer", "path": "/bin/sh", "args": args}],
         });
-        let spec = json!({"cdiVersion": "0.5.0", "kind": GPU, "devices": devices, "containerEdits": common});
+        let spec = json!({
+            "cdiVersion": "0.5.0", "kind": GPU, "devices": devices, "containerEdits": common,
+        });
         std::fs::create_dir(&folder).expect("is new");
         std::fs::write(folder.join("gpu.json"), spec.to_string()).expect("is written");
         node.settings.cdi_spec_dirs = vec![folder];

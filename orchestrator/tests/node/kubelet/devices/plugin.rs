@@ -64,7 +64,7 @@ async fn answer(
 async fn call(folder: &Path, method: &str, message: &[u8]) -> Bytes {
     let socket = folder.join("kubelet.sock");
     let listens = || std::os::unix::net::UnixStream::connect(&socket).is_ok();
-    configuration::eventually("the kubelet listens", listens).await;
+    volumes::eventually("the kubelet listens", listens).await;
     let io = TokioIo::new(UnixStream::connect(&socket).await.expect("connects"));
     let (mut sender, connection) =
         hyper::client::conn::http2::handshake::<_, _, Full<Bytes>>(TokioExecutor::new(), io)
