@@ -1,6 +1,5 @@
 """A control plane with the nodes of `orchestrator simulate`."""
 
-import base64
 import contextlib
 import ctypes
 import http.client
@@ -8,7 +7,6 @@ import json
 import os
 import re
 import signal
-import ssl
 import subprocess
 import sys
 import tempfile
@@ -18,8 +16,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple
 
-LIBC = ctypes.CDLL(None)
-CLONE_NEWNET = 0x40000000
+from kubeapi import CLONE_NEWNET, LIBC, tls_context
+
 # A wait fails after this many seconds in which no node or pod has changed.
 PATIENCE = 300
 HEARTBEAT = 10
@@ -142,7 +140,9 @@ class Cluster:
     def request(self, method: str, path: str, body: object = None) -> Any:
         media = "application/merge-patch+json" if method == "PATCH" else "application/json"
         if not hasattr(self.local, "connection"):
-            self.local.connection = connect(self.home)
+            self.local.connection = http.client.HTTPSConnection(
+                "127.0.0.1", 6443, timeout=70, context=tls_context(self.home / "kubeconfig")
+            )
         try:
             data = None if body is None else json.dumps(body).encode()
             self.local.connection.request(method, path, data, {"Content-Type": media})
@@ -200,18 +200,6 @@ def megabytes(pid: int, field: str = "VmRSS") -> int:
 
 def report(what: str, figure: str) -> None:
     print(f"{what:<44}{figure}", flush=True)
-
-
-def connect(home: Path) -> http.client.HTTPSConnection:
-    def pem(field: str) -> str:
-        found = re.findall(rf"{field}-data\W+([\w+/=]+)", (home / "kubeconfig").read_text())
-        return base64.b64decode(found[0]).decode()
-
-    context = ssl.create_default_context(cadata=pem("certificate-authority"))
-    with tempfile.NamedTemporaryFile(dir=home) as file:
-        Path(file.name).write_text(pem("client-certificate") + pem("client-key"))
-        context.load_cert_chain(file.name)
-    return http.client.HTTPSConnection("127.0.0.1", 6443, timeout=70, context=context)
 
 
 def pod_spec(version: int) -> dict[str, Any]:

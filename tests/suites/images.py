@@ -69,7 +69,7 @@ def pack(images: list[Image], layers: Path, target: Path) -> None:
         return entry.name
 
     used = sorted({layer for image in images for layer in image.layers.split()})
-    platform = {"architecture": run("go", "env", "GOARCH").strip(), "os": "linux"}
+    platform = {"architecture": run("dpkg", "--print-architecture").strip(), "os": "linux"}
     partial, manifest = target.with_suffix(".partial"), []
     with tarfile.open(partial, "w") as archive:
         digests = {name: add(subprocess.check_output(["tar", "--xattrs", "-cC", layers / name, "."])) for name in used}

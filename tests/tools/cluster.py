@@ -36,6 +36,13 @@ class Cluster:
     def run(self, *command: str | Path) -> None:
         subprocess.run([*self.enter, *command], check=True, stdout=subprocess.DEVNULL)
 
+    def add_address(self) -> None:
+        """The node's address, on a link that leads nowhere."""
+        self.run(*"ip link add eth0 type veth peer name peer0".split())
+        self.run(*f"ip address add {NODE_ADDRESS}/24 dev eth0".split())
+        for link in ("eth0", "peer0"):
+            self.run("ip", "link", "set", link, "up")
+
     def up(self, *flags: str, command: str = "up") -> None:
         self.process = self.start(self.log, self.orchestrator, *command.split(), self.kubeconfig, *flags, self.data)
         deadline = time.monotonic() + 120
@@ -91,11 +98,7 @@ def machine(orchestrator: Path, log: Path) -> Iterator[Cluster]:
 @contextlib.contextmanager
 def started(orchestrator: Path, log: Path, *flags: str) -> Iterator[Cluster]:
     with machine(orchestrator, log) as cluster:
-        # The node's address, on a link that leads nowhere.
-        cluster.run(*"ip link add eth0 type veth peer name peer0".split())
-        cluster.run(*f"ip address add {NODE_ADDRESS}/24 dev eth0".split())
-        for link in ("eth0", "peer0"):
-            cluster.run("ip", "link", "set", link, "up")
+        cluster.add_address()
         cluster.up(*flags)
         yield cluster
 

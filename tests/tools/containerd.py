@@ -82,14 +82,26 @@ def pack_program(program: Path, name: str, target: Path) -> Path:
     return target
 
 
+def compile_static(source: str, target: Path) -> Path:
+    line = ["cc", "-Os", "-static", "-xc", "-", "-o", str(target)]
+    subprocess.run(line, input=source, text=True, check=True)
+    return target
+
+
+def pack_pause(folder: Path) -> Path:
+    return pack_program(compile_static(PAUSE_SOURCE, folder / "pause"), PAUSE, folder / "pause.tar")
+
+
 class Containerd:
     """All its files are in `folder`, but for its shims' sockets in /run/containerd/s.
 
     `enter` is the command that leads into the kubelet's namespaces. Take the node down before
-    `stop`: containers outlive containerd.
+    `stop`: containers outlive containerd. With `pause`, from `pack_pause`, it needs no compiler.
     """
 
-    def __init__(self, folder: Path, log: Path, enter: Sequence[str | Path] = ()) -> None:
+    def __init__(
+        self, folder: Path, log: Path, enter: Sequence[str | Path] = (), pause: Path | None = None
+    ) -> None:
         self.folder, self.log, self.enter = folder, log, enter
         self.socket = folder / "containerd.sock"
         self.flag = f"--container-runtime-endpoint=unix://{self.socket}"
@@ -98,8 +110,7 @@ class Containerd:
         (folder / "bin/loopback").symlink_to(Path("/usr/lib/cni/loopback").resolve(strict=True))
         handlers = "".join(HANDLER.format(folder=folder, name=name) for name in HANDLERS)
         (folder / "config.toml").write_text(CONFIG.format(folder=folder, pause=PAUSE) + handlers)
-        build = ["cc", "-Os", "-static", "-xc", "-", "-o", f"{folder}/pause"]
-        subprocess.run(build, input=PAUSE_SOURCE, text=True, check=True)
+        self.pause = pause or pack_pause(folder)
         log.write_text("")
 
     def start(self) -> None:
@@ -112,7 +123,7 @@ class Containerd:
             if self.process.poll() is not None or time.monotonic() > deadline:
                 raise RuntimeError(f"containerd does not start: see {self.log}")
             time.sleep(0.05)
-        self.import_images(pack_program(self.folder / "pause", PAUSE, self.folder / "pause.tar"))
+        self.import_images(self.pause)
 
     def stop(self) -> None:
         if self.process:
