@@ -36,6 +36,7 @@ API = tuple(
 )
 RAFT = ("store/src/raft/", "store/src/wal/", "store/src/cluster/", "store/src/engine/")
 MACHINE = ("store/src/machine/", "store/src/watch/", "store/src/rpc/", "store/src/command")
+RUNTIMEDIFF = 'python3 -B tests/suites/runtimediff/run --binaries "$BINARIES"'
 
 SEEDED_BUGS = Suite(
     "seeded-bugs",
@@ -166,6 +167,19 @@ ALL = (
         minutes=2,
     ),
     Suite(
+        "runtimediff",
+        "small pods see the same under our runtime as under containerd and runc",
+        commands=("python3 -B tests/suites/runtimediff/test_run.py", RUNTIMEDIFF),
+        needs="root and containerd",
+        packages="containerd runc",
+        paths=(
+            "tests/suites/runtimediff/",
+            *(f"{CRATES}{name}/" for name in ("shim", "rootfs", "cgroupfs")),
+            *(f"{CRATES}kubelet/src/{name}/" for name in ("pod", "runtime", "volumes")),
+        ),
+        minutes=5,
+    ),
+    Suite(
         "tools",
         "the benchmark `load`, the comparison `apidiff`, and doctests",
         own="binary(=store-e2e) & test(/^load::/)",
@@ -212,6 +226,13 @@ EMULATED = (
         commands=('python3 -B tests/tools/debian --binaries "$BINARIES" run',),
         needs=QEMU,
         packages="qemu-system-x86 mmdebstrap openssh-client debian-archive-keyring binutils",
+    ),
+    Suite(
+        "runtimediff-cgroup2",
+        "the comparison with containerd and runc, on cgroup v2 and with AppArmor",
+        commands=(f"{RUNTIMEDIFF} --emulated",),
+        needs=QEMU,
+        packages="qemu-system-x86 mmdebstrap openssh-client debian-archive-keyring",
     ),
 )
 

@@ -18,7 +18,8 @@ T = TypeVar("T")
 
 PACKAGES = (
     "systemd-sysv,udev,dbus,kmod,iproute2,iptables,nftables,procps,sudo,curl,openssh-server,"
-    "apparmor,docker.io,docker-cli,ufw,nfs-kernel-server,linux-image-cloud-amd64,tiny-initramfs"
+    "apparmor,docker.io,docker-cli,ufw,nfs-kernel-server,linux-image-cloud-amd64,tiny-initramfs,"
+    "containerd,containernetworking-plugins,python3"
 )
 ADDRESS = "10.0.2.15"
 # The guest's ports that are open at 127.0.0.1 of QEMU's namespace.
