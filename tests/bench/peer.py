@@ -91,11 +91,12 @@ def write_credentials(home: Path) -> None:
 def write_kubeconfig(home: Path, pki: Path) -> None:
     files = ("ca.crt", "admin.crt", "admin.key")
     authority, certificate, key = (base64.b64encode((pki / f).read_bytes()).decode() for f in files)
-    entries = {
-        "cluster": {"server": "https://127.0.0.1:6443", "certificate-authority-data": authority},
-        "user": {"client-certificate-data": certificate, "client-key-data": key},
-        "context": {"cluster": "peer", "user": "peer"},
-    }
+    cluster = {"server": "https://127.0.0.1:6443", "certificate-authority-data": authority}
+    user = {"client-certificate-data": certificate, "client-key-data": key}
+    (home / "kubeconfig").write_text(json.dumps(kubeconfig(cluster, user)))
+
+
+def kubeconfig(cluster: dict[str, str], user: dict[str, str]) -> dict[str, Any]:
+    entries = {"cluster": cluster, "user": user, "context": {"cluster": "peer", "user": "peer"}}
     lists = {f"{kind}s": [{"name": "peer", kind: entry}] for kind, entry in entries.items()}
-    config = {"apiVersion": "v1", "kind": "Config", "current-context": "peer", **lists}
-    (home / "kubeconfig").write_text(json.dumps(config))
+    return {"apiVersion": "v1", "kind": "Config", "current-context": "peer", **lists}

@@ -5,8 +5,9 @@ import contextlib
 import json
 import statistics
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
+from typing import TypeVar
 
 from peer import ApiServer
 from simulation import Cluster
@@ -14,7 +15,8 @@ from simulation import Cluster
 OURS, BASELINE, PEER = "ours", "baseline", "Kubernetes"
 # The result of one run, by row and name.
 Figures = dict[str, dict[str, float]]
-Sides = dict[str, Callable[[contextlib.ExitStack], Cluster]]
+T = TypeVar("T")
+Sides = dict[str, Callable[[contextlib.ExitStack], T]]
 # The cell of each row; empty where there is no figure.
 Column = Callable[[str], str]
 
@@ -26,26 +28,32 @@ def program(text: str) -> Path:
     return Path(text).resolve()
 
 
-def parse_sides(
-    parser: argparse.ArgumentParser,
-    ours: type[Cluster] = Cluster,
-    peer: type[ApiServer] | None = None,
-) -> tuple[argparse.Namespace, Sides]:
+def parse_flags(parser: argparse.ArgumentParser, programs: Sequence[str]) -> argparse.Namespace:
     """Adds the flags that say who is compared and how often, and parses the command line."""
     parser.add_argument("binary", type=program, help="the program `orchestrator`")
     parser.add_argument("--baseline", type=program, metavar="BINARY", help="an earlier one")
-    if peer:
-        parser.add_argument("--peer", type=Path, help=f"a folder with {', '.join(peer.PROGRAMS)}")
+    if programs:
+        parser.add_argument("--peer", type=Path, help=f"a folder with {', '.join(programs)}")
     parser.add_argument("--rounds", type=int, default=1, help="runs of each, in turns [1]")
     args = parser.parse_args()
     if args.rounds < 1:
         parser.error("it takes one round")
-    sides: Sides = {OURS: lambda undo: ours(args.binary, undo)}
+    if missing := [it for it in programs if args.peer and not (args.peer / it).exists()]:
+        parser.error(f"first run: tests/tools/kubernetes {args.peer} {' '.join(missing)}")
+    return args
+
+
+def parse_sides(
+    parser: argparse.ArgumentParser,
+    ours: type[Cluster] = Cluster,
+    peer: type[ApiServer] | None = None,
+) -> tuple[argparse.Namespace, Sides[Cluster]]:
+    """As `parse_flags`, with a control plane for each side."""
+    args = parse_flags(parser, peer.PROGRAMS if peer else ())
+    sides: Sides[Cluster] = {OURS: lambda undo: ours(args.binary, undo)}
     if args.baseline:
         sides[BASELINE] = lambda undo: ours(args.binary, undo, args.baseline)
     if peer and args.peer:
-        if missing := [it for it in peer.PROGRAMS if not (args.peer / it).exists()]:
-            parser.error(f"first run: tests/tools/kubernetes {args.peer} {' '.join(missing)}")
         sides[PEER] = lambda undo: peer(args.binary, undo, args.peer.resolve())
     return args, sides
 
@@ -53,7 +61,7 @@ def parse_sides(
 class Rounds:
     """Each run has a new cluster. Every other round takes the sides in reverse order."""
 
-    def __init__(self, sides: Sides, count: int, run: Callable[[Cluster], Figures]) -> None:
+    def __init__(self, sides: Sides[T], count: int, run: Callable[[T], Figures]) -> None:
         self.runs: dict[str, list[Figures]] = {side: [] for side in sides}
         for nth in range(count):
             for side in reversed(sides) if nth % 2 else sides:
