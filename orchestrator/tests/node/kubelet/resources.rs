@@ -8,11 +8,16 @@ const MIB: i64 = 1 << 20;
 
 impl Node {
     pub(super) async fn resize(&self, cpu: &str, memory: &str) -> Object {
+        self.resize_at(
+            "/spec/containers/0/resources",
+            json!({"limits": {"cpu": cpu, "memory": memory}}),
+        )
+        .await
+    }
+
+    async fn resize_at(&self, pointer: &str, resources: Value) -> Object {
         let change = |pod: &mut Object| {
-            pod.set(
-                "/spec/containers/0/resources",
-                json!({"limits": {"cpu": cpu, "memory": memory}}),
-            );
+            pod.set(pointer, resources.clone());
             Ok(())
         };
         let key = Key::namespaced("default", "p");
@@ -80,6 +85,34 @@ fn usage_is_measured_and_limits_change_in_place() {
         assert_eq!(container(&stuck, "/allocatedResources/memory"), "20Mi");
         assert_eq!(container(&stuck, "/resources/limits/memory"), "128Mi");
         node.resize("100m", "60Mi").await;
+        let shrunk =
+            node.wait("p", "resized", |pod| pod.condition("PodResizeInProgress").is_none()).await;
+        assert_eq!(node.limits(&shrunk), [[60 * MIB, 10_000]; 2]);
+        node.end().await;
+    });
+}
+
+#[test]
+fn a_container_follows_the_limits_of_its_pod() {
+    in_private_network(|| async {
+        let mut node = Node::start("podlevel").await;
+        let size = |cpu: &str, memory: &str| {
+            let amounts = json!({"cpu": cpu, "memory": memory});
+            json!({"requests": amounts, "limits": amounts})
+        };
+        let eater = testbox("c", &["eat", "32"]);
+        node.create("p", json!({"containers": [eater], "resources": size("500m", "64Mi")})).await;
+        assert_eq!(node.limits(&node.running("p").await), [[64 * MIB, 50_000]; 2]);
+        node.logged("/containerLogs/default/p/c", "holds 32").await;
+        let grown = node.resize_at("/spec/resources", size("700m", "128Mi")).await;
+        assert_eq!(node.limits(&grown), [[128 * MIB, 70_000]; 2]);
+        node.resize_at("/spec/resources", size("700m", "16Mi")).await;
+        node.kill_kubelet().await;
+        node.start_kubelet().await;
+        let stuck = node.resize_at("/spec/resources", size("700m", "20Mi")).await;
+        assert_eq!(stuck.text("/status/allocatedResources/memory"), Some("20Mi"));
+        assert_eq!(stuck.text("/status/resources/limits/memory"), Some("128Mi"));
+        node.resize_at("/spec/resources", size("100m", "60Mi")).await;
         let shrunk =
             node.wait("p", "resized", |pod| pod.condition("PodResizeInProgress").is_none()).await;
         assert_eq!(node.limits(&shrunk), [[60 * MIB, 10_000]; 2]);

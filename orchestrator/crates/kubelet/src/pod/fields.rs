@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{Container, ObjectFieldSelector, Pod, ResourceFieldSelector};
 
 use super::env::{ConfigError, PodContext};
+use super::limits::with_pod_limits;
 use api::quantity::Quantity;
 
 /// A field of the pod, for variables and downward API volumes.
@@ -92,7 +93,7 @@ pub fn resource_value_of(
         .flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
     let found = containers.into_iter().find(|container| container.name == name);
     let container = found.ok_or_else(|| ConfigError(format!("container {name} not found")))?;
-    extract(container, resource, context)
+    extract(pod, container, resource, context)
 }
 
 /// A resource of the container that `resource` names, or of `container` itself.
@@ -103,14 +104,15 @@ pub fn resource_value(
     context: &PodContext,
 ) -> Result<String, ConfigError> {
     match resource.container_name.as_deref() {
-        None | Some("") => extract(container, resource, context),
+        None | Some("") => extract(pod, container, resource, context),
         Some(_) => resource_value_of(pod, resource, context),
     }
 }
 
-/// A limit or request, in units of the divisor, rounded up. A missing limit defaults to the node's
-/// capacity.
+/// A limit or request, in units of the divisor, rounded up. A missing limit defaults to the pod's,
+/// then to the node's capacity.
 fn extract(
+    pod: &Pod,
     container: &Container,
     resource: &ResourceFieldSelector,
     context: &PodContext,
@@ -118,6 +120,8 @@ fn extract(
     let unsupported =
         || ConfigError(format!("unsupported container resource : {}", resource.resource));
     let (kind, name) = resource.resource.split_once('.').ok_or_else(unsupported)?;
+    let container =
+        with_pod_limits(container, pod.spec.as_ref().and_then(|spec| spec.resources.as_ref()));
     let resources = container.resources.as_ref();
     let (map, node) = match kind {
         "limits" => (resources.and_then(|all| all.limits.as_ref()), Some(context)),

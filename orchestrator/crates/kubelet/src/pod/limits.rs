@@ -1,10 +1,10 @@
-//! Pod-level cgroup settings: CPU shares from the pod's requests, and the sum of its containers'
-//! limits.
+//! Pod-level cgroup settings: CPU shares from the pod's requests, and its own limits or the sum of
+//! its containers'.
 
-use k8s_openapi::api::core::v1::{Container, PodSpec};
+use k8s_openapi::api::core::v1::{Container, PodSpec, ResourceRequirements};
 
-use super::oci::CPU_PERIOD_US;
-use api::resources::{PodResources, scalar};
+use super::oci::{CPU_PERIOD_US, amount};
+use api::resources::{PodResources, RESIZABLE, scalar};
 
 /// The kernel's bounds for `cpu.shares`.
 pub const SHARES_MIN: u64 = 2;
@@ -46,8 +46,9 @@ impl PodLimits {
         let resources = PodResources::from(spec);
         let limit = |name: &str| {
             let mut all = resources.containers.iter().chain(&resources.init_containers);
-            all.all(|container| scalar(&container.resources.limits, name) > 0)
-                .then(|| scalar(&resources.limits(), name))
+            let is_limited = scalar(&resources.resources.limits, name) > 0
+                || all.all(|container| scalar(&container.resources.limits, name) > 0);
+            is_limited.then(|| scalar(&resources.limits(), name)).filter(|limit| *limit > 0)
         };
         let quota = |milli: i64| (milli.saturating_mul(CPU_PERIOD_US) / 1000).max(1000);
         Self {
@@ -57,6 +58,33 @@ impl PodLimits {
             pids: NO_PIDS_LIMIT,
         }
     }
+}
+
+/// The container with the pod's limit for each resource that it does not limit itself. Programs
+/// size their heaps and thread pools by their own cgroup, and cannot see the pod's.
+pub(crate) fn with_pod_limits(
+    container: &Container,
+    pod: Option<&ResourceRequirements>,
+) -> Container {
+    let mut limited = container.clone();
+    for (name, limit) in pod.and_then(|pod| pod.limits.as_ref()).into_iter().flatten() {
+        // Zero is no limit on CPU and memory, but is one on huge pages.
+        let own = amount(container, "limits", name);
+        if own.is_none_or(|own| own.is_zero() && RESIZABLE.contains(&name.as_str())) {
+            let limits = limited.resources.get_or_insert_default().limits.get_or_insert_default();
+            limits.insert(name.clone(), limit.clone());
+        }
+    }
+    limited
+}
+
+/// Each container's share of the memory that the pod requests beyond its containers.
+pub(super) fn spare_memory(spec: &PodSpec) -> i64 {
+    let mut resources = PodResources::from(spec);
+    let of_pod = scalar(&resources.requests(), "memory");
+    resources.resources = api::resources::Resources::default();
+    let spare = of_pod.saturating_sub(scalar(&resources.requests(), "memory"));
+    spare.max(0) / i64::try_from(containers(spec).count()).unwrap_or(1).max(1)
 }
 
 /// Converts millicores to `cpu.shares`.
@@ -106,6 +134,20 @@ mod tests {
         assert_eq!((pod.cpu_shares, pod.memory), (1024, Some(2 << 20)));
         let none = limits(json!({"containers": [{"name": "a"}]}));
         assert_eq!((none.cpu_shares, none.memory), (SHARES_MIN, None));
+    }
+
+    #[test]
+    fn containers_share_the_resources_of_their_pod() {
+        let own = container(json!({}), json!({"cpu": "0", "memory": "2Mi"}));
+        let of_pod =
+            json!({"requests": {"memory": "4Mi"}, "limits": {"cpu": "1", "memory": "8Mi"}});
+        let spec = json!({"containers": [own, {"name": "b"}], "resources": of_pod});
+        let spec: PodSpec = serde_json::from_value(spec).expect("a spec");
+        assert_eq!((PodLimits::of(&spec).memory, spare_memory(&spec)), (Some(8 << 20), 1 << 20));
+        for (one, memory) in spec.containers.iter().zip([2 << 20, 8 << 20]) {
+            let got = PodLimits::of_container(&with_pod_limits(one, spec.resources.as_ref()));
+            assert_eq!((got.cpu_quota_us, got.memory), (Some(100_000), Some(memory)));
+        }
     }
 
     #[test]

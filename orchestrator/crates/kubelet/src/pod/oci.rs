@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::budget::Budget;
 use super::devices;
 use super::env::{ConfigError, by_name};
-use super::limits::PodLimits;
+use super::limits::{PodLimits, spare_memory, with_pod_limits};
 use super::user::User;
 use crate::host::CAPABILITIES;
 use api::quantity::Quantity;
@@ -135,7 +135,7 @@ pub fn build(input: &SpecInput<'_>) -> Result<(Value, Option<Vec<String>>), Conf
             "namespaces": namespaces(input),
             "cgroupsPath": input.cgroup,
             "rootfsPropagation": peers,
-            "resources": resources(input.container),
+            "resources": resources(&with_pod_limits(input.container, input.spec.resources.as_ref())),
             "maskedPaths": masked,
             "readonlyPaths": read_only,
         },
@@ -408,6 +408,7 @@ pub(crate) fn oom_score(spec: &PodSpec, container: &Container, qos: Qos, host: &
             if is_init && container.restart_policy.as_deref() == Some("Always") {
                 request = request.max(spec.containers.iter().map(memory).min().unwrap_or(0));
             }
+            request = request.saturating_add(spare_memory(spec));
             (1000 - request.saturating_mul(1000) / host.memory.max(1)).clamp(3, 999)
         }
     };

@@ -4,7 +4,7 @@
 use k8s_openapi::api::core::v1::{Container, PodSpec, ResourceRequirements};
 use serde_json::{Value, json};
 
-use super::limits::containers;
+use super::limits::{containers, with_pod_limits};
 use super::oci::amount;
 use api::resources::RESIZABLE;
 use api::validate::error::list;
@@ -45,6 +45,15 @@ pub fn assign(spec: &mut PodSpec, of: impl Fn(&str) -> Option<ResourceRequiremen
     }
 }
 
+/// The spec with the limits that its containers inherit from the pod.
+pub(crate) fn effective(spec: &PodSpec) -> PodSpec {
+    let mut all = spec.clone();
+    for one in all.containers.iter_mut().chain(all.init_containers.iter_mut().flatten()) {
+        *one = with_pod_limits(one, spec.resources.as_ref());
+    }
+    all
+}
+
 /// Gives `spec` all the resources of `source`.
 pub fn copy(spec: &mut PodSpec, source: &PodSpec) {
     assign(spec, |name| {
@@ -73,6 +82,9 @@ pub fn event_text(what: &str, spec: &PodSpec, generation: i64, error: &str) -> S
     let mut summary = json!({"containers": brief(&spec.containers), "generation": generation});
     if let Some(init) = &spec.init_containers {
         summary["initContainers"] = brief(init);
+    }
+    if let Some(resources) = &spec.resources {
+        summary["resources"] = json!(resources);
     }
     if !error.is_empty() {
         summary["error"] = error.into();

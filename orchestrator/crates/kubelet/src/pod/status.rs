@@ -16,6 +16,8 @@ use super::oci::Qos;
 use super::plan::{
     FAILED_MOUNT, PlanState, SANDBOX, any_running, exit_status, is_finished, latest_attempt,
 };
+use api::quantity::Format;
+use api::resources::PodResources;
 use api::time;
 use api::validate::error::list;
 use shim::{ContainerPhase, ContainerState, State};
@@ -125,10 +127,24 @@ pub(crate) fn status_with_ids(input: &StatusInput<'_>, ids: Ids<'_>, last: &Valu
     if !ephemeral.is_empty() {
         status.insert("ephemeralContainerStatuses".into(), ephemeral.into());
     }
+    if let Some(resources) = &input.spec.resources {
+        status.insert("resources".into(), json!(resources));
+        status.insert("allocatedResources".into(), allocated_resources(input.spec));
+    }
     // The class that the pod was created with cannot be changed.
     let class = last["qosClass"].as_str().unwrap_or_else(|| Qos::of(input.spec).text());
     status.insert("qosClass".into(), class.into());
     Value::Object(status)
+}
+
+fn allocated_resources(spec: &PodSpec) -> Value {
+    let mut all = Map::new();
+    for (name, amount) in PodResources::from(spec).requests() {
+        let is_binary = name != "cpu" && amount.units() % 1024 == 0;
+        let format = if is_binary { Format::Binary } else { Format::Decimal };
+        all.insert(name, amount.to_text(format).into());
+    }
+    Value::Object(all)
 }
 
 /// The status of a pod that this node rejects or cannot run, with the reason.
@@ -214,6 +230,10 @@ fn container(
         value["containerID"] = ids(id).into();
         let mounts = spec.volume_mounts.iter().flatten().map(mount);
         value["volumeMounts"] = mounts.collect::<Vec<_>>().into();
+        // A restarted kubelet finds an unfinished resize of inherited limits by this field.
+        if input.spec.resources.is_some() {
+            value["resources"] = json!({});
+        }
         if let Some(resources) = &spec.resources {
             value["resources"] = json!(resources);
             if let Some(requests) = &resources.requests {

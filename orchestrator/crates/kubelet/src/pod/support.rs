@@ -59,6 +59,7 @@ const POD: Support = Fields(&[
     ("priority", All),
     ("priorityClassName", All),
     ("readinessGates", All),
+    ("resources", RESOURCES),
     ("restartPolicy", All),
     ("runtimeClassName", All),
     ("schedulerName", All),

@@ -58,6 +58,7 @@ use super::pod::env::{ConfigError, PodContext};
 use super::pod::oci::amount;
 use super::stats::volumes::{VolumeMetrics, plugin};
 use api::quantity::Quantity;
+use api::resources::{PodResources, scalar};
 use shim::Tmpfs;
 
 /// Why volumes are not ready.
@@ -121,8 +122,12 @@ fn in_memory(volume: &Volume) -> bool {
         || volume.downward_api.is_some()
 }
 
-/// The memory that all containers of the pod together may use; none where one has no limit.
+/// The memory that all containers of the pod together may use, if that is limited.
 fn memory_limit(spec: &PodSpec) -> Option<i64> {
+    let of_pod = scalar(&PodResources::from(spec).resources.limits, "memory");
+    if of_pod > 0 {
+        return Some(of_pod);
+    }
     let limit = |container: &Container| {
         amount(container, "limits", "memory").map(Quantity::units).filter(|limit| *limit > 0)
     };

@@ -16,8 +16,8 @@ use super::clock::now_ms;
 use super::record::write_record;
 use super::{ManagedPod, Sandbox, run_blocking};
 use crate::cgroup;
-use crate::pod::limits::{PodLimits, containers};
-use crate::pod::plan::{Unhealthy, latest_attempt};
+use crate::pod::limits::{PodLimits, containers, with_pod_limits};
+use crate::pod::plan::{Unhealthy, any_running, latest_attempt};
 use crate::pod::resize::{self, IN_PROGRESS, PENDING, Step};
 use api::resources::{PodResources, ResourceList};
 use api::time;
@@ -38,8 +38,10 @@ pub(super) struct Resizer {
     /// Containers, by id, that are stopped in order to be resized.
     restarting: BTreeSet<String>,
     /// The actuated resources of running containers, by id, where they differ from the allocated
-    /// ones.
+    /// ones. They include the limits inherited from the pod.
     actuated: BTreeMap<String, ResourceRequirements>,
+    /// The actuated pod-level resources, until the pod's cgroup has the allocated ones.
+    actuated_pod: Option<ResourceRequirements>,
     pending: Option<Condition>,
     in_progress: Option<Condition>,
 }
@@ -79,13 +81,23 @@ impl Resizer {
 
     /// Goes on with a resize that an earlier kubelet has begun.
     pub(super) fn resume(&mut self, pod: &ManagedPod, state: &State, status: &Value) {
-        let behind = running_containers(pod, state).filter_map(|(id, allocated)| {
+        let spec = resize::effective(pod.spec());
+        let of_pod: ResourceRequirements =
+            serde_json::from_value(status["resources"].clone()).unwrap_or_default();
+        let behind = running_containers(&spec, state).filter_map(|(id, allocated)| {
             let container_id = pod.reported_container_id(status, id);
-            let reported = resize::reported(status, &container_id)?;
-            (Some(&reported) != allocated.resources.as_ref()).then(|| (id.clone(), reported))
+            let resources = Some(resize::reported(status, &container_id)?);
+            let reported = Container { resources, ..Container::default() };
+            let actuated = with_pod_limits(&reported, Some(&of_pod)).resources?;
+            (Some(&actuated) != allocated.resources.as_ref()).then(|| (id.clone(), actuated))
         });
         self.actuated = behind.collect();
-        if !self.actuated.is_empty() || pod.object().condition(IN_PROGRESS).is_some() {
+        let is_behind = spec.resources.as_ref().is_some_and(|allocated| *allocated != of_pod);
+        self.actuated_pod = (is_behind && any_running(state)).then_some(of_pod);
+        if !self.actuated.is_empty()
+            || self.actuated_pod.is_some()
+            || pod.object().condition(IN_PROGRESS).is_some()
+        {
             let generation = pod.generation();
             self.in_progress = Some(Condition { generation, ..Condition::default() });
         }
@@ -98,18 +110,11 @@ impl Resizer {
         self.room = None;
         let Some(desired) = self.desired.clone() else { return false };
         let room = pod.shared().allocations.changes();
-        let wanted = PodResources::from(&desired);
-        let admitted = if wanted.resources.requested().is_empty() {
-            let admitted = pod.shared().allocations.admit(
-                pod.uid(),
-                wanted.requests(),
-                &pod.shared().allocatable(),
-            );
-            admitted.map_err(|rejection| ("Deferred", rejection.message))
-        } else {
-            Err(("Infeasible", "this node does not honour yet: spec.resources".to_owned()))
-        };
-        if let Err((reason, message)) = admitted {
+        let wanted = PodResources::from(&desired).requests();
+        let admitted =
+            pod.shared().allocations.admit(pod.uid(), wanted, &pod.shared().allocatable());
+        if let Err(rejection) = admitted {
+            let (reason, message) = ("Deferred", rejection.message);
             if last.is_none_or(|last| last.generation != generation) {
                 let text = resize::event_text(reason, &desired, generation, &message);
                 pod.event(Severity::Warning, &format!("Resize{reason}"), text);
@@ -122,7 +127,11 @@ impl Resizer {
             logging::warn!(pod = %pod.key(), error, "the pod's new resources cannot be recorded");
             return false;
         }
-        let running = running_containers(pod, state);
+        let old = resize::effective(pod.spec());
+        if desired.resources != old.resources && self.actuated_pod.is_none() {
+            self.actuated_pod = Some(old.resources.clone().unwrap_or_default());
+        }
+        let running = running_containers(&old, state);
         let mut actuated: BTreeMap<_, _> = running
             .map(|(id, container)| (id.clone(), container.resources.clone().unwrap_or_default()))
             .collect();
@@ -143,8 +152,9 @@ impl Resizer {
     pub(super) async fn actuate(&mut self, pod: &mut ManagedPod, sandbox: &Sandbox) {
         let Some(last) = self.in_progress.take() else { return };
         let spec = pod.spec().clone();
+        let effective = Box::new(resize::effective(&spec));
         let generation = last.generation;
-        self.in_progress = match self.try_actuate(pod, sandbox, &spec).await {
+        self.in_progress = match self.try_actuate(pod, sandbox, &effective).await {
             Ok(()) if self.restarting.is_empty() => {
                 pod.event(
                     Severity::Normal,
@@ -198,9 +208,14 @@ impl Resizer {
         }
         pod.update_desired(state, restarting);
         if !sandbox.is_up() {
+            self.actuated_pod = None;
             return Ok(());
         }
-        let before = PodLimits::of(&old);
+        old.resources = self.actuated_pod.clone().or_else(|| spec.resources.clone());
+        // A container may have a higher limit than the pod, from a resize that was overtaken.
+        let before = containers(&old)
+            .map(PodLimits::of_container)
+            .fold(PodLimits::of(&old), PodLimits::widened);
         let after = PodLimits::of(spec);
         if !self.actuated.is_empty() {
             limit_pod(pod, after.widened(before)).await?;
@@ -217,12 +232,16 @@ impl Resizer {
         }
         if self.actuated.is_empty() {
             limit_pod(pod, after).await?;
+            self.actuated_pod = None;
         }
         Ok(())
     }
 
     /// Adds the actuated resources and the resize conditions to a status.
     pub(super) fn describe(&self, state: &State, status: &mut Value) {
+        if let Some(actuated) = &self.actuated_pod {
+            status["resources"] = json!(actuated);
+        }
         for list in ["containerStatuses", "initContainerStatuses"] {
             for container in
                 status.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten()
@@ -254,10 +273,10 @@ impl Resizer {
 }
 
 fn running_containers<'a>(
-    pod: &'a ManagedPod,
+    spec: &'a PodSpec,
     state: &'a State,
 ) -> impl Iterator<Item = (&'a String, &'a Container)> {
-    containers(pod.spec()).filter_map(|container| {
+    containers(spec).filter_map(|container| {
         let (id, latest) = latest_attempt(state, &container.name)?;
         (latest.phase == ContainerPhase::Running).then_some((id, container))
     })

@@ -11,7 +11,7 @@ use crate::host::CAPABILITIES;
 use crate::host::apparmor::Profile;
 use crate::pod::desired::ephemeral;
 use crate::pod::env::ConfigError;
-use crate::pod::limits::{PodLimits, containers};
+use crate::pod::limits::{PodLimits, containers, with_pod_limits};
 use crate::pod::oci::{self, Host, Qos};
 use crate::pod::user;
 use crate::runtime::{ContainerConfig, sysctls};
@@ -117,7 +117,8 @@ pub(super) fn container(
         key: key.clone(),
         value: value.clone().into_bytes(),
     };
-    let mut resources = resources(PodLimits::of_container(container));
+    let limited = with_pod_limits(container, spec.resources.as_ref());
+    let mut resources = resources(PodLimits::of_container(&limited));
     resources.oom_score_adj = oci::oom_score(spec, container, Qos::of(spec), input.host);
     if input.host.cgroup_v2 && resources.memory_limit_in_bytes > 0 {
         resources.unified = strings(&[("memory.oom.group", "1")]);
