@@ -11,6 +11,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use super::eviction::Pressure;
+use super::pod::huge_pages;
 use super::pod::static_pod::is_critical;
 use super::pod::storage::EVICTED;
 use super::pod::sysctls::{self, SysctlPattern};
@@ -51,9 +52,9 @@ impl Allocations {
                 scalar(&requests, name) > pods.get(uid).map_or(0, |had| scalar(had, name))
             };
             let names =
-                ["pods", "cpu", "memory"].into_iter().chain(capacity.keys().map(String::as_str));
+                ["pods", "cpu", "memory"].into_iter().chain(requests.keys().map(String::as_str));
             rejection = names
-                .filter(|name| capacity.contains_key(*name))
+                .filter(|name| capacity.contains_key(counted_with(name)))
                 .filter(grows)
                 .find_map(|name| shortage(name, [&requests, &used, capacity]));
             if rejection.is_none() {
@@ -133,6 +134,11 @@ pub(super) fn check_pressure(
         reason: EVICTED.to_owned(),
         message: format!("The node had condition: [{}]. ", conditions.join(" ")),
     })
+}
+
+/// A node that counts memory also counts the sizes of huge pages that it lacks.
+fn counted_with(resource: &str) -> &str {
+    if resource.starts_with(huge_pages::PREFIX) { "memory" } else { resource }
 }
 
 fn shortage(resource: &str, amounts: [&ResourceList; 3]) -> Option<Rejection> {

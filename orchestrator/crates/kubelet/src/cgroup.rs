@@ -14,6 +14,7 @@ pub use cgroupfs::{
 pub(crate) use cgroupfs::{create_for_container, memory_usage, read};
 use cgroupfs::{exists, file, set};
 
+use super::pod::huge_pages;
 use super::pod::limits::{PodLimits, SHARES_MAX, SHARES_MIN, container_weight, shares, weight};
 use super::pod::oci::{CPU_PERIOD_US, Qos};
 use super::pod::status::container_digest;
@@ -54,6 +55,20 @@ pub fn create(cgroup: &str, limits: &PodLimits) -> io::Result<()> {
     set_weight(cgroup, limits.cpu_shares)?;
     set_limits(cgroup, limits)?;
     update_qos_weight(cgroup)
+}
+
+pub(crate) fn limit_huge_pages(cgroup: &str, limits: &[huge_pages::Limit]) -> io::Result<()> {
+    for huge_pages::Limit { page_size, limit } in limits {
+        let write = |counter: &str| {
+            let [v1, v2] = ["limit_in_bytes", "max"]
+                .map(|name| format!("hugetlb.{page_size}{counter}.{name}"));
+            set(cgroup, "hugetlb", &v1, &v2, &limit.to_string())
+        };
+        write("")?;
+        // With this limit, which needs Linux 5.7, `mmap` fails. Without it the program gets SIGBUS.
+        let _ = write(".rsvd");
+    }
+    Ok(())
 }
 
 /// Changes the limits of a container that runs.

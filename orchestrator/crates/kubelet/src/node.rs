@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-pub(super) use self::allocatable::{allocatable, capacity};
+pub(super) use self::allocatable::{allocatable, capacity, huge_page_sizes};
 pub(super) use self::configz::configz;
 pub use self::options::NodeOptions;
 use super::Shared;

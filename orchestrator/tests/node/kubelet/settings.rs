@@ -61,3 +61,25 @@ fn a_short_pod_has_its_full_name_variables_from_a_file_and_an_address() {
         node.end().await;
     });
 }
+
+/// It requests none: reserving pages would change the whole machine.
+#[test]
+fn a_volume_of_huge_pages_is_mounted_and_an_unknown_size_is_rejected() {
+    in_private_network(|| async {
+        let node = Node::start("huge").await;
+        let mut main = testbox("c", &["cat", "/proc/mounts"]);
+        main["resources"] = json!({"limits": {"memory": "64Mi", "hugepages-3Mi": "3Mi"}});
+        node.create("odd", json!({"containers": [main]})).await;
+        node.wait("odd", "rejected", |pod| {
+            pod.text("/status/reason") == Some("OutOfhugepages-3Mi")
+        })
+        .await;
+        main["resources"] = json!({"limits": {"memory": "64Mi", "hugepages-2Mi": "0"}});
+        main["volumeMounts"] = json!([{"name": "h", "mountPath": "/h"}]);
+        let volume = json!({"name": "h", "emptyDir": {"medium": "HugePages"}});
+        let (_, log) =
+            run_once(&node, "p", json!({"containers": [main], "volumes": [volume]})).await;
+        assert!(log.contains(" /h hugetlbfs ") && log.contains("pagesize=2M"), "{log}");
+        node.end().await;
+    });
+}

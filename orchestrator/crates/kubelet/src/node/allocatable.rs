@@ -11,6 +11,7 @@
 //! `memory`, but are not allocatable as such.
 
 use std::path::Path;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -18,6 +19,7 @@ use serde_json::{Value, json};
 use super::NodeOptions;
 use crate::devices::Counts;
 use crate::eviction::{Signal, signals};
+use crate::pod::huge_pages::{PREFIX as HUGE_PAGES, page_size};
 use crate::stats::counters;
 use crate::{Shared, cgroup, host};
 use api::quantity::Format;
@@ -26,7 +28,6 @@ use api::{Object, Quantity};
 
 const ENFORCE_RETRY: Duration = Duration::from_secs(10);
 const HUGE_PAGE_POOLS: &str = "/sys/kernel/mm/hugepages";
-const HUGE_PAGES: &str = "hugepages-";
 
 /// This machine's capacity for pods.
 pub(crate) fn capacity(options: &NodeOptions, data_dir: &Path) -> Value {
@@ -42,6 +43,20 @@ pub(crate) fn capacity(options: &NodeOptions, data_dir: &Path) -> Value {
         all[name] = binary(if memory < host::memory() { 0 } else { bytes }).into();
     }
     all
+}
+
+/// The sizes of huge pages that cgroups can limit on this node.
+pub(crate) fn huge_page_sizes() -> &'static [i64] {
+    static SIZES: LazyLock<Vec<i64>> = LazyLock::new(|| {
+        if !cgroupfs::has_controller("hugetlb") {
+            return Vec::new();
+        }
+        huge_pages(Path::new(HUGE_PAGE_POOLS))
+            .iter()
+            .filter_map(|(name, _)| page_size(name))
+            .collect()
+    });
+    &SIZES
 }
 
 /// The resource and the bytes of each pool, from folders such as `hugepages-2048kB`.

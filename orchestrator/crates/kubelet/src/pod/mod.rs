@@ -20,6 +20,7 @@ pub mod env;
 pub(super) mod env_file;
 pub mod fields;
 pub(super) mod hostname;
+pub(super) mod huge_pages;
 pub mod limits;
 pub mod oci;
 pub(super) mod owners;

@@ -10,6 +10,7 @@
 
 use serde_json::Value;
 
+use super::huge_pages;
 use api::Quantity;
 
 /// The values supported at one path of the spec.
@@ -24,13 +25,15 @@ enum Support {
     Fields(&'static [(&'static str, Self)]),
     /// An object with these fields, some of which are the members of a union.
     Union(&'static [(&'static str, Self)]),
-    /// Amounts of these resources, and of extended ones, which are only counted.
+    /// The medium of an `emptyDir`.
+    Medium,
+    /// Amounts of these resources, of huge pages, and of extended resources, which are only counted.
     Amounts(&'static [&'static str]),
     /// A list of such elements.
     Each(&'static Self),
 }
 
-use Support::{All, Amounts, Each, Fields, True, Union, Values};
+use Support::{All, Amounts, Each, Fields, Medium, True, Union, Values};
 
 const POD: Support = Fields(&[
     ("activeDeadlineSeconds", All),
@@ -96,7 +99,7 @@ const VOLUME: Support = Union(&[
         Fields(&[("defaultMode", All), ("items", KEYS), ("name", All), ("optional", All)]),
     ),
     ("downwardAPI", Fields(&[("defaultMode", All), ("items", Each(&DOWNWARD_FILE))])),
-    ("emptyDir", Fields(&[("medium", Values(&["", "Memory"])), ("sizeLimit", All)])),
+    ("emptyDir", Fields(&[("medium", Medium), ("sizeLimit", All)])),
     ("csi", All),
     ("ephemeral", All),
     ("hostPath", All),
@@ -286,7 +289,10 @@ fn walk(support: &Support, value: &Value, path: &str, found: &mut Vec<String>) {
             let nonzero =
                 |amount| Quantity::from_json(amount).is_none_or(|amount| !amount.is_zero());
             let unknown = amounts.iter().filter(|(name, amount)| {
-                !known.contains(&name.as_str()) && !name.contains('/') && nonzero(amount)
+                !known.contains(&name.as_str())
+                    && !name.contains('/')
+                    && huge_pages::page_size(name).is_none()
+                    && nonzero(amount)
             });
             found.extend(unknown.map(|(name, _)| format!("{path}.{name}")));
         }
@@ -296,7 +302,9 @@ fn walk(support: &Support, value: &Value, path: &str, found: &mut Vec<String>) {
             }
         }
         (Values(known), Value::String(text)) if known.contains(&text.as_str()) => {}
-        (Values(_), value) => found.push(format!("{path}={value}")),
+        (Medium, Value::String(text))
+            if text == "Memory" || text.starts_with(huge_pages::MEDIUM) => {}
+        (Values(_) | Medium, value) => found.push(format!("{path}={value}")),
         // A shape the schema does not allow; the apiserver lets none through.
         _ => found.push(path.to_owned()),
     }
@@ -343,7 +351,7 @@ mod tests {
                 "securityContext": {"procMount": "Other"},
             }],
             "volumes": [
-                {"name": "v", "iscsi": {"lun": 1}}, {"name": "m", "emptyDir": {"medium": "HugePages"}},
+                {"name": "v", "iscsi": {"lun": 1}}, {"name": "m", "emptyDir": {"medium": "Tape"}},
                 {"name": "t", "projected": {"sources": [
                     {"secret": {"name": "s"}}, {"podCertificate": {"path": "token"}}]}}],
             "hostPID": true, "hostUsers": false,
@@ -357,7 +365,7 @@ mod tests {
                 "spec.containers[0].securityContext.procMount=\"Other\"",
                 "spec.hostUsers=false",
                 "spec.volumes[0].iscsi",
-                "spec.volumes[1].emptyDir.medium=\"HugePages\"",
+                "spec.volumes[1].emptyDir.medium=\"Tape\"",
                 "spec.volumes[2].projected.sources[1].podCertificate.path",
             ]
         );

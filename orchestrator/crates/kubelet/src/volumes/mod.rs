@@ -45,6 +45,8 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, Volume};
+use nix::mount::MsFlags;
+use nix::sys::statfs::{HUGETLBFS_MAGIC, statfs};
 
 pub use self::dns::Dns;
 pub(super) use self::dns::Warning;
@@ -55,6 +57,7 @@ pub(super) use self::namespace::MountNamespace;
 pub(super) use self::stage::{mount_point, share_on_node, unmount_below};
 use super::pod::budget::Budget;
 use super::pod::env::{ConfigError, PodContext};
+use super::pod::huge_pages;
 use super::pod::oci::amount;
 use super::stats::volumes::{VolumeMetrics, plugin};
 use api::quantity::Quantity;
@@ -204,12 +207,32 @@ fn set_up_one(
         Ok(Some(payload)) => make_directory(&path, None)
             .and_then(|()| atomic::write(&path, &payload, group))
             .and_then(|()| mounts::make_nested(pod, volume, &path)),
-        Ok(None) => make_directory(&path, group),
+        Ok(None) => {
+            make_directory(&path, group).and_then(|()| mount_huge_pages(pod, volume, &path))
+        }
         Err(ConfigError(message)) => return Err(failed(message)),
     };
     let shared = pod.spec.as_ref().is_some_and(|spec| volume_mount::is_shared(spec, &volume.name));
     let written = written.and_then(|()| if shared { stage::share(&path) } else { Ok(()) });
     written.map_err(|error| failed(error.to_string()))
+}
+
+/// Does nothing for other volumes, or for one that is mounted already.
+fn mount_huge_pages(pod: &Pod, volume: &Volume, path: &Path) -> io::Result<()> {
+    let Some((spec, medium)) = pod.spec.as_ref().zip(huge_pages::medium(volume)) else {
+        return Ok(());
+    };
+    if statfs(path)?.filesystem_type() == HUGETLBFS_MAGIC {
+        return Ok(());
+    }
+    let size = huge_pages::volume_page_size(spec, medium).map_err(io::Error::other)?;
+    let options = format!("mode=777,pagesize={size}");
+    let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+    nix::mount::mount(Some("nodev"), path, Some("hugetlbfs"), flags, Some(options.as_str()))?;
+    if let Some(group) = fs_group(spec) {
+        ownership::set_group(path, group, ownership::Access::ReadWrite)?;
+    }
+    Ok(())
 }
 
 /// Atomically creates a world-writable directory, owned by the pod's `fsGroup` if it has one. An

@@ -15,6 +15,8 @@ use super::exits::has_unreported_exit;
 use super::start_error::StartError;
 use super::{ManagedPod, disk, record, run_blocking};
 use crate::cgroup;
+use crate::node::huge_page_sizes;
+use crate::pod::huge_pages;
 use crate::pod::limits::PodLimits;
 use crate::pod::plan::{PlanState, SANDBOX, exit_status, is_finished};
 use crate::pod::{recovery, sysctls};
@@ -489,11 +491,13 @@ async fn write_files(
     let group = pod.cgroup().to_owned();
     let hostname = pod.hostname()?;
     let limits = shared.settings.with_pids_limit(PodLimits::of(pod.spec()));
+    let pages = huge_pages::of_pod(pod.spec(), huge_page_sizes());
     let pod = pod.allocated().clone();
     let address = address.map_or(shared.config.node_ip, IpAddr::from).to_string();
     let resolv_conf = shared.network.resolv_conf();
     run_blocking(move || {
         let made = shared.metrics.cgroup_operation("create", || cgroup::create(&group, &limits));
+        let made = made.and_then(|()| cgroup::limit_huge_pages(&group, &pages));
         made.map_err(|error| format!("cgroup {group}: {error}"))?;
         volumes::write_etc(&pod, &dir, &hostname, &address, &shared.config.dns, resolv_conf)
             .map_err(|error| error.to_string())

@@ -6,7 +6,9 @@ use k8s_openapi::api::core::v1::{Container, PodSpec};
 use serde_json::Value;
 
 use crate::host::{apparmor, seccomp};
+use crate::node::huge_page_sizes;
 use crate::pod::env::ConfigError;
+use crate::pod::huge_pages;
 use crate::pod::oci::{Bind, Qos, SpecInput, build, is_privileged, seccomp_profile};
 use crate::pod::stop::signal_number;
 use crate::pod::user::{self, User};
@@ -60,6 +62,8 @@ pub(super) async fn request(
         qos: Qos::of(spec),
         host: &pod.shared().host,
     })?;
+    let pages = huge_pages::of_container(spec, container, huge_page_sizes());
+    oci["linux"]["resources"]["hugepageLimits"] = serde_json::json!(pages);
     if !image.stop_signal.is_empty() {
         oci["annotations"][STOP_SIGNAL] = image.stop_signal.as_str().into();
     }

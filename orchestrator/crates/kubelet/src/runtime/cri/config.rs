@@ -11,6 +11,7 @@ use crate::host::CAPABILITIES;
 use crate::host::apparmor::Profile;
 use crate::pod::desired::ephemeral;
 use crate::pod::env::ConfigError;
+use crate::pod::huge_pages;
 use crate::pod::limits::{PodLimits, containers, with_pod_limits};
 use crate::pod::oci::{self, Host, Qos};
 use crate::pod::user;
@@ -47,6 +48,7 @@ pub(super) struct ContainerInput<'a> {
     /// Its `Localhost` profile.
     pub(super) seccomp_file: Option<PathBuf>,
     pub(super) host: &'a Host,
+    pub(super) huge_page_sizes: &'a [i64],
 }
 
 impl PodInput<'_> {
@@ -120,6 +122,13 @@ pub(super) fn container(
     let limited = with_pod_limits(container, spec.resources.as_ref());
     let mut resources = resources(PodLimits::of_container(&limited));
     resources.oom_score_adj = oci::oom_score(spec, container, Qos::of(spec), input.host);
+    for huge_pages::Limit { page_size, limit } in
+        huge_pages::of_container(spec, container, input.huge_page_sizes)
+    {
+        resources
+            .hugepage_limits
+            .push(cri::HugepageLimit { page_size, limit: limit.unsigned_abs() });
+    }
     if input.host.cgroup_v2 && resources.memory_limit_in_bytes > 0 {
         resources.unified = strings(&[("memory.oom.group", "1")]);
     }
@@ -317,6 +326,7 @@ mod tests {
             target: None,
             seccomp_file: None,
             host: &crate::host::host(),
+            huge_page_sizes: &[],
         })
     }
 

@@ -379,8 +379,18 @@ pub(super) struct LinuxContainerResources {
     pub(super) memory_limit_in_bytes: i64,
     #[prost(int64, tag = "5")]
     pub(super) oom_score_adj: i64,
+    #[prost(message, repeated, tag = "8")]
+    pub(super) hugepage_limits: Vec<HugepageLimit>,
     #[prost(btree_map = "string, string", tag = "9")]
     pub(super) unified: Strings,
+}
+
+#[derive(Message)]
+pub(super) struct HugepageLimit {
+    #[prost(string, tag = "1")]
+    pub(super) page_size: String,
+    #[prost(uint64, tag = "2")]
+    pub(super) limit: u64,
 }
 
 #[derive(Message)]

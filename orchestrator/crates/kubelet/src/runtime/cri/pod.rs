@@ -150,6 +150,7 @@ impl Pod {
             target: wanted.target.as_deref().map(|target| self.id(target)).transpose()?,
             seccomp_file: profile.map(|name| seccomp::path(&pod.shared().config.data_dir, name)),
             host: &pod.shared().host,
+            huge_page_sizes: crate::node::huge_page_sizes(),
         };
         let of_pod = self.input(pod).map_err(failed)?;
         let mut request = CreateContainerRequest {
