@@ -442,6 +442,7 @@ fn only_named_files_run_programs() {
         "orchestrator/crates/shim/src/",
         "orchestrator/crates/pod-network/src/programs.rs",
         "orchestrator/crates/kubelet/src/volumes/nfs.rs",
+        "orchestrator/crates/images/src/registry/providers/mod.rs",
         "orchestrator/crates/kubelet/src/host/apparmor.rs",
         "orchestrator/crates/manifests/src/jsonnet.rs",
         "orchestrator/crates/local-cluster/src/machine.rs",

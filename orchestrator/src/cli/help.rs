@@ -28,7 +28,7 @@ const SECTIONS: [(&str, &str); 17] = [
          cluster-domain resolv-conf dns-*",
     ),
     ("Ingress and load balancers", "no-ingress ingress-* no-cloud-controller"),
-    ("Images", "private-registry disable-default-registry-endpoint image-gc-*"),
+    ("Images", "private-registry disable-default-registry-endpoint image-gc-* image-credential-*"),
     ("Manifests", "manifests-dir pod-manifest-path"),
     ("Reserved resources and eviction", "system-reserved kube-reserved eviction-*"),
     ("Metrics", "expose-metrics"),

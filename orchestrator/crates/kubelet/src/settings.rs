@@ -1,6 +1,7 @@
 //! The operator's settings for how pods are run.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{PodSpec, SeccompProfile};
 
@@ -22,6 +23,8 @@ pub struct Settings {
     pub cdi_spec_dirs: Vec<PathBuf>,
     /// Only plugins offer devices.
     pub disable_cdi_resources: bool,
+    /// Programs that give the node credentials for registries.
+    pub credential_providers: Arc<images::registry::CredentialProviders>,
     /// When unused images are removed.
     pub image_gc: images::gc::Thresholds,
 }

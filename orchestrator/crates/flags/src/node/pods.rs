@@ -8,6 +8,7 @@ use anyhow::Context as _;
 use crate::duration;
 use host::absolute;
 use images::gc::Thresholds;
+use images::registry::CredentialProviders;
 use kubelet::{Settings, ShutdownGracePeriods, SysctlPattern};
 
 /// The highest limit that the kernel takes.
@@ -48,6 +49,13 @@ pub struct PodFlags {
     /// Do not offer the devices of CDI files to pods; leave that to device plugins
     #[arg(long)]
     disable_cdi_resources: bool,
+    /// A CredentialProviderConfig, or a folder of them: programs that give the node credentials for
+    /// registries
+    #[arg(long, value_name = "PATH")]
+    image_credential_provider_config: Option<PathBuf>,
+    /// The folder of these programs
+    #[arg(long, value_name = "DIR")]
+    image_credential_provider_bin_dir: Option<PathBuf>,
     /// Remove unused images when their disk is so full; with 100, only under disk pressure
     /// [default: 85]
     #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u64).range(1..=100))]
@@ -74,8 +82,21 @@ impl PodFlags {
             seccomp_default: self.seccomp_default,
             cdi_spec_dirs: self.cdi_spec_dirs.clone(),
             disable_cdi_resources: self.disable_cdi_resources,
+            credential_providers: self.credential_providers()?.into(),
             image_gc: Thresholds { high, low },
         })
+    }
+
+    fn credential_providers(&self) -> anyhow::Result<CredentialProviders> {
+        match (&self.image_credential_provider_config, &self.image_credential_provider_bin_dir) {
+            (None, None) => Ok(CredentialProviders::default()),
+            (Some(config), Some(bin_dir)) => CredentialProviders::load(config, &absolute(bin_dir)?)
+                .map_err(|why| anyhow::anyhow!("--image-credential-provider-config: {why}")),
+            _ => anyhow::bail!(
+                "--image-credential-provider-config and --image-credential-provider-bin-dir need \
+                 each other"
+            ),
+        }
     }
 
     /// Where the static pods are, unless in the data directory.

@@ -173,7 +173,7 @@ impl Keyring {
         Ok(())
     }
 
-    fn add(&mut self, auths: &BTreeMap<String, Entry>) -> Result<(), String> {
+    pub(super) fn add(&mut self, auths: &BTreeMap<String, Entry>) -> Result<(), String> {
         let mut entries = Vec::new();
         for (name, entry) in auths {
             let credential = entry.credential().map_err(|error| format!("{name}: {error}"))?;
@@ -233,7 +233,7 @@ fn key(name: &str) -> String {
 
 /// Whether an entry is meant for an image: `*` stands for any part of a host's name, and the path is
 /// the beginning of the image's.
-fn matches(key: &str, image: &str) -> bool {
+pub(super) fn matches(key: &str, image: &str) -> bool {
     let split = |text: &str| {
         let (host, path) = text.split_once('/').unwrap_or((text, ""));
         let (host, port) = host.rsplit_once(':').unwrap_or((host, ""));

@@ -4,11 +4,13 @@ mod auth;
 mod client;
 mod config;
 mod credentials;
+mod providers;
 mod redirect;
 mod tls;
 
 pub use client::RegistryError;
 pub use config::{DEFAULT_FILE, Registries};
 pub use credentials::{Credential, Keyring};
+pub use providers::CredentialProviders;
 
 pub(super) use client::Repository;

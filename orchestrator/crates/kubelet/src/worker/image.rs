@@ -24,7 +24,7 @@ use crate::pod::desired::RestartPolicy;
 use crate::pod::plan::{PlanState, StartFailure, Unhealthy, latest_attempt, next_backoff_ms};
 use crate::runtime::ImageService;
 use controller_runtime::Severity;
-use images::{Image, Reference};
+use images::{Image, Login, Reference};
 use shim::{ContainerPhase, State};
 
 /// How long `ErrImagePull` is shown before `ImagePullBackOff`.
@@ -231,11 +231,15 @@ impl ImagePuller {
         let event = format!("Pulling image \"{text}\"");
         pod.container_event(&container.name, Severity::Normal, "Pulling", event);
         let begun = Instant::now();
-        let logins = logins(pod, &reference).await;
+        let mut logins = logins(pod, &reference).await;
         let container = container.name.clone();
         let image = text.to_owned();
         let shared = Arc::clone(pod.shared());
         self.pulls.spawn(async move {
+            // Here, so that a slow provider does not hold up the pod's worker.
+            for credential in shared.settings.credential_providers.lookup(&reference).await {
+                logins.push(Login { credential, private: false });
+            }
             let outcome = images.pull(&reference, logins).await;
             shared.metrics.runtime_operation("pull_image", begun, outcome.is_ok());
             PullResult { container, image, outcome, took: begun.elapsed() }
