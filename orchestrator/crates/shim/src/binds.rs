@@ -24,10 +24,12 @@ use libcontainer::syscall::linux::{
 use libcontainer::syscall::syscall::create_syscall;
 use nix::libc;
 use nix::sched::{CloneFlags, setns};
+use nix::sys::statfs::{OVERLAYFS_SUPER_MAGIC, fstatfs};
 use serde_json::{Value, json};
 
 use super::mount_point::{Root, UNCHANGED, cause, open_path, os_error, set_attributes};
-use super::mounts::{is_bind, options, path};
+use super::mounts::{is_bind, is_read_only, options, path};
+use super::user_namespace::UserNamespace;
 
 /// The argument that makes a shim process the hook.
 pub(super) const HOOK_ARGUMENT: &str = "--bind";
@@ -50,8 +52,10 @@ pub(super) fn move_to_hook(bundle: &Path, spec: &mut Value) -> io::Result<()> {
         None => *hooks = json!([own]),
     }
     let _ = std::fs::remove_file(bundle.join(ERROR_FILE));
-    let input =
-        json!({"root": spec["root"]["path"], "cwd": spec["process"]["cwd"], "binds": binds});
+    let input = json!({
+        "root": spec["root"]["path"], "cwd": spec["process"]["cwd"], "binds": binds,
+        "annotations": spec["annotations"],
+    });
     std::fs::write(bundle.join(INPUT_FILE), input.to_string())
 }
 
@@ -68,7 +72,8 @@ pub(super) fn run_hook() -> io::Result<()> {
     let pid = pid.ok_or_else(|| io::Error::other("the container's state has no pid"))?;
     let input: Value = serde_json::from_slice(&std::fs::read(bundle.join(INPUT_FILE))?)?;
     let root = Root::new(path(&input, "root"))?;
-    in_mount_namespace(pid, &|| mount_all(&root, &input)).inspect_err(|error| {
+    let users = UserNamespace::of(&bundle.join("../.."), &input)?;
+    in_mount_namespace(pid, &|| mount_all(&root, &input, users.as_ref())).inspect_err(|error| {
         let _ = std::fs::write(bundle.join(ERROR_FILE), error.to_string());
     })
 }
@@ -83,13 +88,14 @@ pub(super) fn in_mount_namespace(pid: i32, work: &dyn Fn() -> io::Result<()>) ->
     outcome
 }
 
-fn mount_all(root: &Root, input: &Value) -> io::Result<()> {
+fn mount_all(root: &Root, input: &Value, users: Option<&UserNamespace>) -> io::Result<()> {
+    users.map_or(Ok(()), UserNamespace::own_new_files)?;
     for bind in input["binds"].as_array().into_iter().flatten() {
         let (source, destination) = (path(bind, "source"), path(bind, "destination"));
         if destination == Path::new(TERMINATION_LOG) && root.has_node_dev() {
             continue;
         }
-        mount(root, bind).map_err(|error| {
+        mount(root, bind, users).map_err(|error| {
             let why = cause(&error);
             io::Error::other(format!(
                 "error mounting {source:?} to rootfs at {destination:?}: {why}"
@@ -102,9 +108,17 @@ fn mount_all(root: &Root, input: &Value) -> io::Result<()> {
     })
 }
 
-fn mount(root: &Root, bind: &Value) -> io::Result<()> {
+fn mount(root: &Root, bind: &Value, users: Option<&UserNamespace>) -> io::Result<()> {
     let source = open_path(path(bind, "source"))?;
     let tree = clone_tree(&source, options(bind).any(|option| option == "rbind"))?;
+    if let Some(users) = users {
+        // The overlay of an `image` volume cannot be mapped.
+        let is_image =
+            is_read_only(bind) && fstatfs(&source)?.filesystem_type() == OVERLAYFS_SUPER_MAGIC;
+        if !is_image {
+            users.map(&tree)?;
+        }
+    }
     for option in options(bind).filter(|option| !matches!(*option, "bind" | "rbind" | "rw")) {
         let (change, recursive) = attributes(option)
             .map(|change| (change, false))

@@ -16,10 +16,12 @@ use nix::unistd::{Pid, Uid, fchown, pipe2};
 use serde_json::Value;
 
 use super::console::ConsoleSocket;
-use super::executor::PodExecutor;
+use super::executor::{PodExecutor, Role};
 use super::failure::describe;
 use super::helper::{Helper, builder};
+use super::mount_point::{Root, open_path};
 use super::protocol::{ExecRequest, StartRequest, WindowSize};
+use super::user_namespace::{UserNamespace, allow_entry};
 use super::{binds, cgroups, console, devices, home, mounts};
 
 /// A program being started: the shim's ends of its streams, and the helper that reports the
@@ -50,7 +52,10 @@ pub(super) fn launch(
     let bundle = bundle(pod, &request.id);
     let files = request.volume_use_files.iter().chain([&request.use_file]);
     let use_locks = files.map(|file| lock_image(file)).collect::<io::Result<_>>()?;
-    mount_root(&bundle, request)?;
+    match UserNamespace::of(pod, &request.spec)? {
+        Some(users) => mount_mapped_root(&bundle, request, &users)?,
+        None => mount_root(&bundle, &request.layers_dir, request)?,
+    }
     let launched =
         write_spec(pod, &bundle, request).and_then(|spec| start_init(pod, &bundle, request, &spec));
     if launched.is_err() {
@@ -83,11 +88,10 @@ fn lock_image(path: &Path) -> io::Result<Flock<File>> {
 }
 
 /// Mounts the container's root: the image's layers below, a writable directory above.
-fn mount_root(bundle: &Path, request: &StartRequest) -> io::Result<()> {
+fn mount_root(bundle: &Path, layers: &Path, request: &StartRequest) -> io::Result<()> {
     let root = bundle.join("rootfs");
     std::fs::create_dir_all(&root)?;
-    let mut lower: Vec<PathBuf> =
-        request.layers.iter().map(|layer| request.layers_dir.join(layer)).collect();
+    let mut lower: Vec<PathBuf> = request.layers.iter().map(|layer| layers.join(layer)).collect();
     // An image may have no layer, but an overlay needs one.
     if lower.is_empty() {
         std::fs::create_dir_all(bundle.join("empty"))?;
@@ -100,6 +104,24 @@ fn mount_root(bundle: &Path, request: &StartRequest) -> io::Result<()> {
         };
         io::Error::other(format!("cannot mount the image: {cause}"))
     })
+}
+
+/// [`mount_root`] on idmapped layers.
+fn mount_mapped_root(
+    bundle: &Path,
+    request: &StartRequest,
+    users: &UserNamespace,
+) -> io::Result<()> {
+    std::fs::create_dir_all(bundle.join("upper"))?;
+    std::os::unix::fs::chown(bundle.join("upper"), Some(users.root), Some(users.root))?;
+    let tree = binds::clone_tree(&open_path(&request.layers_dir)?, false)?;
+    users.map(&tree)?;
+    Root::new(bundle)?.attach(&tree, Path::new("/layers"))?;
+    let layers = bundle.join("layers");
+    let mounted = mount_root(bundle, &layers, request);
+    // The overlay has its own copy of the mount. Removing the bundle must not reach the layers.
+    umount2(&layers, MntFlags::MNT_DETACH)?;
+    mounted
 }
 
 /// Completes the spec for the mounted root, and writes libcontainer's part of it.
@@ -118,6 +140,9 @@ fn write_spec(pod: &Path, bundle: &Path, request: &StartRequest) -> io::Result<V
         devices::add_of_node(&mut spec);
     }
     let mut config = spec.clone();
+    if UserNamespace::of(pod, &spec)?.is_some() {
+        allow_entry(&mut config["process"]);
+    }
     binds::move_to_hook(bundle, &mut config)?;
     // The executor makes the terminal.
     config["process"]["terminal"] = false.into();
@@ -174,6 +199,7 @@ fn start_init(
         let runtime = pod.join("runtime");
         std::fs::create_dir_all(&runtime).map_err(|error| error.to_string())?;
         let executor = PodExecutor::new(&request.spec, request.seccomp.as_deref())?;
+        let executor = executor.with_user_namespace(pod, &request.spec, Role::Init)?;
         let (mut container, _) = connect(&request.id, executor, theirs)
             .validate_id()
             .and_then(|builder| builder.with_root_path(&runtime))
@@ -216,6 +242,9 @@ pub(super) fn exec(
     let mut process = container.spec["process"].clone();
     process["args"] = serde_json::json!(request.command);
     process["terminal"] = request.tty.into();
+    if UserNamespace::of(pod, &container.spec)?.is_some() {
+        allow_entry(&mut process);
+    }
     home::preset(&mut process);
     if request.tty
         && let Some(environment) = process["env"].as_array_mut()
@@ -231,6 +260,7 @@ pub(super) fn exec(
         let file = pod.join(format!("{name}.json"));
         std::fs::write(&file, process.to_string()).map_err(|error| error.to_string())?;
         let executor = PodExecutor::new(&container.spec, container.seccomp.as_deref())?;
+        let executor = executor.with_user_namespace(pod, &container.spec, Role::Exec)?;
         let started = connect(&container.id, executor, theirs)
             .with_root_path(pod.join("runtime"))
             .and_then(|builder| {

@@ -26,12 +26,14 @@ use libcontainer::workload::{
 };
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, AtFlags};
+use nix::sched::{CloneFlags, unshare};
 use nix::unistd::{AccessFlags, execv, faccessat};
 use serde_json::Value;
 
 use super::helper::exit_now;
 use super::protocol::WindowSize;
 use super::seccomp::Filter;
+use super::user_namespace::UserNamespace;
 use super::{console, home};
 
 /// The exit code of a program that was found but could not be executed, as under runc.
@@ -44,6 +46,15 @@ pub(super) struct PodExecutor {
     /// Where to send the terminal, if the program has one, and its size.
     terminal: Option<(Rc<UnixStream>, Option<WindowSize>)>,
     has_home: bool,
+    /// The pod's user namespace, and the capabilities to keep in it.
+    users: Option<Rc<(UserNamespace, LinuxCapabilities, Role)>>,
+}
+
+/// Which process of its container the program is.
+#[derive(PartialEq, Eq)]
+pub(super) enum Role {
+    Init,
+    Exec,
 }
 
 impl PodExecutor {
@@ -51,7 +62,7 @@ impl PodExecutor {
     pub(super) fn new(spec: &Value, wanted: Option<&[String]>) -> Result<Self, String> {
         let has_home = home::is_set(&spec["process"]);
         let Some(wanted) = wanted else {
-            return Ok(Self { sandbox: None, terminal: None, has_home });
+            return Ok(Self { sandbox: None, terminal: None, has_home, users: None });
         };
         let mut set = HashSet::new();
         for name in wanted {
@@ -71,7 +82,25 @@ impl PodExecutor {
             sandbox: Some((Filter::new(spec, wanted)?, capabilities)),
             terminal: None,
             has_home,
+            users: None,
         })
+    }
+
+    /// Changes nothing unless `spec` asks for one.
+    pub(super) fn with_user_namespace(
+        self,
+        pod: &Path,
+        spec: &Value,
+        role: Role,
+    ) -> Result<Self, String> {
+        let Some(namespace) = UserNamespace::of(pod, spec).map_err(|error| error.to_string())?
+        else {
+            return Ok(self);
+        };
+        let capabilities: LinuxCapabilities =
+            serde_json::from_value(spec["process"]["capabilities"].clone())
+                .map_err(|error| error.to_string())?;
+        Ok(Self { users: Some(Rc::new((namespace, capabilities, role))), ..self })
     }
 
     pub(super) fn with_terminal(self, socket: UnixStream, size: Option<WindowSize>) -> Self {
@@ -80,6 +109,15 @@ impl PodExecutor {
 
     /// Returns only with the reason why the program does not run.
     fn run(&self, spec: &Spec) -> Result<Infallible, String> {
+        if let Some((_, capabilities, role)) = self.users.as_deref() {
+            // The pod owns the copy, in which the kernel locks all mounts and their `ro`.
+            if *role == Role::Init {
+                unshare(CloneFlags::CLONE_NEWNS)
+                    .map_err(|error| format!("cannot copy the mount namespace: {error}"))?;
+            }
+            drop_privileges(capabilities, create_syscall().as_ref())
+                .map_err(|error| format!("cannot drop capabilities: {error}"))?;
+        }
         let (program, arguments) = command(spec)?;
         if let Some((filter, capabilities)) = &self.sandbox {
             filter.load().map_err(|error| format!("cannot load the seccomp filter: {error}"))?;
@@ -106,10 +144,15 @@ impl Executor for PodExecutor {
         exit_now(NOT_EXECUTED)
     }
 
-    /// Also makes the terminal, which must be there before the start is reported.
+    /// Also enters the user namespace and makes the terminal, before the start is reported.
     fn validate(&self, spec: &Spec) -> Result<(), ExecutorValidationError> {
         let failed = ExecutorValidationError::ArgValidationError;
         command(spec).map_err(failed)?;
+        if let Some((namespace, ..)) = self.users.as_deref() {
+            namespace
+                .enter()
+                .map_err(|error| failed(format!("cannot enter the user namespace: {error}")))?;
+        }
         let Some((socket, size)) = &self.terminal else { return Ok(()) };
         console::create(socket, *size).map_err(|error| failed(format!("open /dev/ptmx: {error}")))
     }

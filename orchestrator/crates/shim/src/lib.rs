@@ -43,6 +43,7 @@ mod sandbox;
 mod seccomp;
 mod server;
 mod session;
+pub mod user_namespace;
 
 pub use client::{Shim, ShimError, Watch};
 pub use log::{FILE_BYTES_MAX as LOG_BYTES_MAX, files as log_files, set_aside as set_log_aside};

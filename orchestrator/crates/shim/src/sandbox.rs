@@ -7,11 +7,7 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 
 use super::protocol::{Sandbox, Tmpfs};
-
-/// The default sysctls of a pod's network namespace, as containerd sets them: any program may bind
-/// ports below 1024 and `ping`.
-const NETWORK_SETTINGS: [(&str, &str); 2] =
-    [("ip_unprivileged_port_start", "0"), ("ping_group_range", "0 2147483647")];
+use super::user_namespace::{self, ID_COUNT};
 
 /// Leaves the node's namespaces for the pod's own; containers inherit them from here.
 pub(super) fn enter(pod: &Path, sandbox: &Sandbox) -> io::Result<()> {
@@ -19,7 +15,27 @@ pub(super) fn enter(pod: &Path, sandbox: &Sandbox) -> io::Result<()> {
     flags.set(CloneFlags::CLONE_NEWNET, !sandbox.host_network);
     flags.set(CloneFlags::CLONE_NEWIPC, !sandbox.host_ipc);
     unshare(flags)?;
-    for (name, value) in NETWORK_SETTINGS.iter().filter(|_| !sandbox.host_network) {
+    // The node's later mounts and unmounts still reach here; ours never reach the node.
+    mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&str>)?;
+    match user_namespace::recorded_root(pod)? {
+        Some(root) => user_namespace::create(pod, root, &|| set_sysctls(sandbox, ID_COUNT - 1))
+            .map_err(|error| io::Error::other(format!("the pod's user namespace: {error}")))?,
+        None => set_sysctls(sandbox, i32::MAX.unsigned_abs())?,
+    }
+    nix::unistd::sethostname(&sandbox.hostname)?;
+    // POSIX shared memory belongs to the ipc namespace: one for all containers of the pod.
+    let shm = pod.join("shm");
+    std::fs::create_dir_all(&shm)?;
+    let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+    mount(Some("shm"), &shm, Some("tmpfs"), flags, Some("mode=1777,size=64m"))?;
+    mount_tmpfs(&sandbox.tmpfs)
+}
+
+fn set_sysctls(sandbox: &Sandbox, group_max: u32) -> io::Result<()> {
+    // As under containerd, any program may bind ports below 1024 and `ping`.
+    let groups = format!("0 {group_max}");
+    let defaults = [("ip_unprivileged_port_start", "0"), ("ping_group_range", groups.as_str())];
+    for (name, value) in defaults.iter().filter(|_| !sandbox.host_network) {
         if let Err(error) = std::fs::write(format!("/proc/sys/net/ipv4/{name}"), value) {
             // Not fatal: only unprivileged programs need it.
             let _ = writeln!(io::stderr(), "shim: {name}: {error}");
@@ -34,15 +50,7 @@ pub(super) fn enter(pod: &Path, sandbox: &Sandbox) -> io::Result<()> {
         std::fs::write(format!("/proc/sys/{}", name.replace('.', "/")), value)
             .map_err(|error| io::Error::other(format!("sysctl {name}: {error}")))?;
     }
-    // The node's later mounts and unmounts still reach here; ours never reach the node.
-    mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&str>)?;
-    nix::unistd::sethostname(&sandbox.hostname)?;
-    // POSIX shared memory belongs to the ipc namespace: one for all containers of the pod.
-    let shm = pod.join("shm");
-    std::fs::create_dir_all(&shm)?;
-    let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
-    mount(Some("shm"), &shm, Some("tmpfs"), flags, Some("mode=1777,size=64m"))?;
-    mount_tmpfs(&sandbox.tmpfs)
+    Ok(())
 }
 
 /// Mounts a pod's volumes in memory, in the caller's mount namespace.

@@ -83,3 +83,39 @@ fn a_volume_of_huge_pages_is_mounted_and_an_unknown_size_is_rejected() {
         node.end().await;
     });
 }
+
+#[test]
+fn a_container_and_its_execs_run_in_the_pods_user_namespace() {
+    use std::os::unix::fs::MetadataExt as _;
+    in_private_network(|| async {
+        let node = Node::start("userns").await;
+        let mut main = testbox("c", &["write", "/own", "x", "then", "sleep", "600"]);
+        main["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
+        let command = ["/bin/testbox", "write", "/v/hook", "x"];
+        main["lifecycle"] = json!({"postStart": {"exec": {"command": command}}});
+        let volume = json!({"name": "v", "emptyDir": {}});
+        node.create("p", json!({"hostUsers": false, "containers": [main], "volumes": [volume]}))
+            .await;
+        let pod = node.running("p").await;
+        let dir = node.dir.path().join("pods").join(pod.uid());
+        let root = std::fs::read_to_string(dir.join("userns")).expect("is recorded");
+        let read = |name: &str| {
+            std::fs::read_to_string(format!("/proc/{}/{name}", pid_of(&node, &pod))).expect("runs")
+        };
+        assert_eq!(
+            Vec::from_iter(read("uid_map").split_whitespace()),
+            ["0", root.as_str(), "65536"]
+        );
+        let status = read("status");
+        assert!(status.contains(&format!("Uid:\t{root}\t")), "{status}");
+        let bounding = status.lines().find_map(|line| line.strip_prefix("CapBnd:\t"));
+        let bounding = u64::from_str_radix(bounding.expect("is listed"), 16).expect("a number");
+        assert_eq!(bounding & !0xa804_25fb, 0, "only default capabilities");
+        assert_eq!(dir.join("volumes/v/hook").metadata().expect("is written").uid(), 0);
+        let shim = shim::Shim::at(&dir);
+        let command = ["/bin/testbox", "cat", "/proc/self/uid_map"].map(String::from);
+        let output = shim.exec("c-0", &command, Duration::from_secs(30)).await.expect("runs");
+        assert_eq!(String::from_utf8_lossy(&output.text), read("uid_map"));
+        node.end().await;
+    });
+}

@@ -38,7 +38,8 @@ fn statuses_say_what_happened() {
         .await;
         node.create("crash", json!({"containers": [testbox("c", &["exit", "1"])]})).await;
         let plain = testbox("c", &["http"]);
-        node.create("fancy", json!({"hostUsers": false, "containers": [plain]})).await;
+        let volume = json!({"name": "v", "flocker": {"datasetName": "d"}});
+        node.create("fancy", json!({"volumes": [volume], "containers": [plain]})).await;
 
         let done =
             node.wait("done", "done", |pod| pod.text("/status/phase") == Some("Succeeded")).await;
@@ -75,7 +76,7 @@ fn statuses_say_what_happened() {
         let fancy = node.wait("fancy", "refused", |pod| pod.text("/status/reason").is_some()).await;
         assert_eq!(fancy.text("/status/phase"), Some("Pending"));
         let message = fancy.text("/status/message").unwrap_or_default();
-        assert!(message.contains("spec.hostUsers=false"), "{message}");
+        assert!(message.contains("spec.volumes[0].flocker"), "{message}");
         for name in ["done", "failed", "eater", "absent", "nocmd", "crash", "fancy"] {
             node.delete(name).await;
         }

@@ -4,9 +4,8 @@
 //! the pod Pending, with an event that lists it: better a pod that waits than one that runs without
 //! what its author asked for.
 //!
-//! A value that is null, `false`, zero or empty counts as unset, however deeply it is nested. There
-//! are two exceptions, and the table marks them: fields that are true by default, and unions, where
-//! an empty member is a choice too (`emptyDir: {}`).
+//! A value that is null, `false`, zero or empty counts as unset, however deeply it is nested. The
+//! table marks the exception: unions, where an empty member is a choice too (`emptyDir: {}`).
 
 use serde_json::Value;
 
@@ -19,8 +18,6 @@ enum Support {
     All,
     /// These values only.
     Values(&'static [&'static str]),
-    /// Only `true`, the field's default: `false` is an unsupported request.
-    True,
     /// An object with these fields.
     Fields(&'static [(&'static str, Self)]),
     /// An object with these fields, some of which are the members of a union.
@@ -33,7 +30,7 @@ enum Support {
     Each(&'static Self),
 }
 
-use Support::{All, Amounts, Each, Fields, Medium, True, Union, Values};
+use Support::{All, Amounts, Each, Fields, Medium, Union, Values};
 
 const POD: Support = Fields(&[
     ("activeDeadlineSeconds", All),
@@ -49,7 +46,7 @@ const POD: Support = Fields(&[
     ("hostIPC", All),
     ("hostNetwork", All),
     ("hostPID", All),
-    ("hostUsers", True),
+    ("hostUsers", All),
     ("hostname", All),
     ("hostnameOverride", All),
     ("imagePullSecrets", All),
@@ -265,15 +262,11 @@ pub fn unsupported(spec: &Value, selinux: bool) -> Vec<String> {
 }
 
 fn walk(support: &Support, value: &Value, path: &str, found: &mut Vec<String>) {
-    if let (True, Value::Bool(false)) = (support, value) {
-        found.push(format!("{path}=false"));
-        return;
-    }
     if is_unset(value) {
         return;
     }
     match (support, value) {
-        (All, _) | (True, Value::Bool(_)) => {}
+        (All, _) => {}
         (Fields(known) | Union(known), Value::Object(fields)) => {
             for (name, value) in fields {
                 let path = format!("{path}.{name}");
@@ -363,7 +356,6 @@ mod tests {
             [
                 "spec.containers[0].lifecycle.preStop.tcpSocket",
                 "spec.containers[0].securityContext.procMount=\"Other\"",
-                "spec.hostUsers=false",
                 "spec.volumes[0].iscsi",
                 "spec.volumes[1].emptyDir.medium=\"Tape\"",
                 "spec.volumes[2].projected.sources[1].podCertificate.path",

@@ -13,6 +13,7 @@
 
 pub(crate) mod builtin;
 pub(crate) mod cri;
+mod id_ranges;
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;

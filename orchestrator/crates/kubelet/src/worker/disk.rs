@@ -63,6 +63,10 @@ pub(super) fn check_limits(pod: &ManagedPod, usage: &Usage) -> Option<PodFailure
 /// Removes the writable layers and `emptyDir` volumes of a pod that has ended; of an evicted
 /// one, also the logs.
 pub(super) async fn reclaim(pod: &ManagedPod, state: &State, plan_state: &PlanState) {
+    if pod.spec().host_users == Some(false) && cgroupfs::processes(pod.cgroup()).is_empty() {
+        // Frees its range of ids.
+        let _ = std::fs::remove_file(pod.dir().join(shim::user_namespace::RECORD_FILE));
+    }
     let evicted = plan_state.failed.as_ref().is_some_and(|failure| failure.reason == EVICTED);
     if evicted {
         kept_logs::release(pod, state).await;

@@ -12,7 +12,7 @@ use crate::pod::huge_pages;
 use crate::pod::oci::{Bind, Qos, SpecInput, build, is_privileged, seccomp_profile};
 use crate::pod::stop::signal_number;
 use crate::pod::user::{self, User};
-use crate::runtime::{ContainerConfig, RuntimeError, failed};
+use crate::runtime::{ContainerConfig, RuntimeError, failed, id_ranges};
 use crate::worker::{ManagedPod, run_blocking};
 use crate::{Config, volumes};
 use images::ImageConfig;
@@ -66,6 +66,9 @@ pub(super) async fn request(
     oci["linux"]["resources"]["hugepageLimits"] = serde_json::json!(pages);
     if !image.stop_signal.is_empty() {
         oci["annotations"][STOP_SIGNAL] = image.stop_signal.as_str().into();
+    }
+    if let Some(root) = id_ranges::root_of(pod).await.map_err(failed)? {
+        super::user_namespace::apply(&mut oci, &user, root)?;
     }
     add_profiles(&mut oci, &pod.shared().config, spec, container).await.map_err(failed)?;
     Ok(StartRequest {

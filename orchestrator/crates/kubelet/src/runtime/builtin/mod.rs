@@ -4,6 +4,7 @@ mod container;
 mod devices;
 mod image_store;
 mod session;
+mod user_namespace;
 
 use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
@@ -19,7 +20,7 @@ use tonic::async_trait;
 pub(crate) use self::image_store::Images;
 use super::{
     ContainerConfig, ImageService, PodRuntime, Runtime, RuntimeError, StateWatch, failed,
-    network_namespace_of, sysctls, uid_of,
+    id_ranges, network_namespace_of, sysctls, uid_of,
 };
 use crate::devices::nvidia;
 use crate::pod::limits::PodLimits;
@@ -49,9 +50,10 @@ impl Runtime for Builtin {
         self.network_problem.clone()
     }
 
-    fn unsupported(&self, _spec: &PodSpec, handler: Option<&str>) -> Vec<String> {
+    fn unsupported(&self, spec: &PodSpec, handler: Option<&str>) -> Vec<String> {
         let unknown = handler.filter(|handler| !HANDLERS.contains(handler));
-        Vec::from_iter(unknown.map(|handler| format!("the runtime handler {handler:?}")))
+        let unknown = unknown.map(|handler| format!("the runtime handler {handler:?}"));
+        unknown.into_iter().chain(user_namespace::unsupported(spec)).collect()
     }
 
     fn images(&self) -> Arc<dyn ImageService> {
@@ -75,6 +77,8 @@ impl PodRuntime for Shim {
             sysctls: sysctls(spec),
             tmpfs: volumes::tmpfs(spec, pod.dir(), shared.host.memory),
         };
+        // The shim reads the record.
+        id_ranges::root_of(pod).await?;
         self.spawn(&shared.config.program, &sandbox).await.map_err(|error| error.to_string())?;
         let state = self.state().await.map_err(|error| error.to_string())?;
         host::shims::detach(&shared.config.cgroup_root, &state).await;

@@ -17,6 +17,7 @@ use crate::pod::oci::{self, Host, Qos};
 use crate::pod::user;
 use crate::runtime::{ContainerConfig, sysctls};
 use crate::volumes::Mount;
+use shim::user_namespace::ID_COUNT;
 
 // Labels. `crictl` and node agents read those of Kubernetes.
 pub(super) const OWNER: &str = "orchestrator.local/node";
@@ -38,6 +39,8 @@ pub(super) struct PodInput<'a> {
     pub(super) resolver: ResolvConf,
     /// Host ports are passed to CNI plugins.
     pub(super) maps_ports: bool,
+    /// The id of the pod's root on the node, if it has a user namespace.
+    pub(super) root_id: Option<u32>,
 }
 
 pub(super) struct ContainerInput<'a> {
@@ -57,6 +60,18 @@ impl PodInput<'_> {
         let [name, namespace, uid] =
             [name, namespace, uid].map(|text| text.clone().unwrap_or_default());
         cri::PodSandboxMetadata { name, uid, namespace }
+    }
+
+    fn id_mappings(&self) -> Vec<cri::IdMapping> {
+        Vec::from_iter(self.root_id.map(|host_id| cri::IdMapping { host_id, length: ID_COUNT }))
+    }
+
+    fn user_namespace(&self) -> Option<cri::UserNamespace> {
+        self.root_id.is_some().then(|| cri::UserNamespace {
+            mode: cri::NAMESPACE_POD,
+            uids: self.id_mappings(),
+            gids: self.id_mappings(),
+        })
     }
 
     /// Adds the kubelet's labels, which a pod's own cannot replace.
@@ -96,7 +111,10 @@ pub(super) fn sandbox(pod: &PodInput<'_>) -> cri::PodSandboxConfig {
         linux: cri::LinuxPodSandboxConfig {
             cgroup_parent: pod.cgroup.to_owned(),
             security_context: cri::LinuxSandboxSecurityContext {
-                namespace_options: namespaces(spec, None),
+                namespace_options: cri::NamespaceOption {
+                    userns_options: pod.user_namespace(),
+                    ..namespaces(spec, None)
+                },
                 run_as_user: user.map(|value| Int64Value { value }),
                 privileged,
                 seccomp: profile(cri::PROFILE_RUNTIME_DEFAULT, ""),
@@ -132,6 +150,8 @@ pub(super) fn container(
     if input.host.cgroup_v2 && resources.memory_limit_in_bytes > 0 {
         resources.unified = strings(&[("memory.oom.group", "1")]);
     }
+    let mut security_context = security_context(input)?;
+    security_context.namespace_options.userns_options = pod.user_namespace();
     Ok(cri::ContainerConfig {
         log_path: log_path(&metadata),
         metadata,
@@ -143,13 +163,13 @@ pub(super) fn container(
         args,
         working_dir: container.working_dir.clone().unwrap_or_default(),
         envs: environment.iter().map(variable).collect(),
-        mounts: input.wanted.mounts.iter().map(mount).collect(),
+        mounts: input.wanted.mounts.iter().map(|one| mount(pod, one)).collect(),
         labels: pod.label(strings(&[(CONTAINER_NAME, &container.name)])),
         annotations: strings(&[(IMAGE, image_name), (IMAGE_ID, image_id)]),
         stdin: container.stdin == Some(true),
         stdin_once: container.stdin_once == Some(true),
         tty: container.tty == Some(true),
-        linux: cri::LinuxContainerConfig { resources, security_context: security_context(input)? },
+        linux: cri::LinuxContainerConfig { resources, security_context },
         ..Default::default()
     })
 }
@@ -260,14 +280,17 @@ fn namespaces(spec: &PodSpec, target: Option<&str>) -> cri::NamespaceOption {
         pid,
         ipc: mode(spec.host_ipc),
         target_id: target.to_owned(),
+        userns_options: None,
     }
 }
 
-fn mount(Mount { bind, follows }: &Mount) -> cri::Mount {
+fn mount(pod: &PodInput<'_>, Mount { bind, follows }: &Mount) -> cri::Mount {
     cri::Mount {
         container_path: bind.target.clone(),
         host_path: bind.source.display().to_string(),
         readonly: bind.read_only,
+        uid_mappings: pod.id_mappings(),
+        gid_mappings: pod.id_mappings(),
         propagation: match (bind.shared, *follows) {
             (true, _) => cri::PROPAGATION_BIDIRECTIONAL,
             (false, true) => cri::PROPAGATION_HOST_TO_CONTAINER,

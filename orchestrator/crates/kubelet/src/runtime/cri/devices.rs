@@ -53,6 +53,7 @@ pub(super) fn add(
             container_path: mount.container_path,
             host_path: mount.host_path,
             propagation: cri::PROPAGATION_PRIVATE,
+            ..Default::default()
         });
     }
     Ok(())

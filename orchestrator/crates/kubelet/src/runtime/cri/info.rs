@@ -19,6 +19,8 @@ pub(super) struct Info {
     pub(super) has_groups_policy: bool,
     pub(super) has_cdi: bool,
     pub(super) has_nvidia_handler: bool,
+    /// The handlers that have them. The default one has the empty name.
+    pub(super) with_user_namespaces: Vec<String>,
     pub(super) uses_systemd: bool,
     pub(super) sandbox_image: String,
     pub(super) image_folder: PathBuf,
@@ -47,6 +49,12 @@ impl Info {
             image_folder: disk.fs_id.mountpoint.into(),
             has_nvidia_handler: configured.has_nvidia_handler
                 || status.runtime_handlers.iter().any(|handler| handler.name == nvidia::HANDLER),
+            with_user_namespaces: status
+                .runtime_handlers
+                .iter()
+                .filter(|handler| handler.features.user_namespaces)
+                .map(|handler| handler.name.clone())
+                .collect(),
             ..configured
         })
     }

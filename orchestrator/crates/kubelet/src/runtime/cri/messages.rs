@@ -66,9 +66,23 @@ pub(super) struct StatusResponse {
     #[prost(btree_map = "string, string", tag = "2")]
     pub(super) info: Strings,
     #[prost(message, repeated, tag = "3")]
-    pub(super) runtime_handlers: Vec<Named>,
+    pub(super) runtime_handlers: Vec<RuntimeHandler>,
     #[prost(message, required, tag = "4")]
     pub(super) features: RuntimeFeatures,
+}
+
+#[derive(Message)]
+pub(super) struct RuntimeHandler {
+    #[prost(string, tag = "1")]
+    pub(super) name: String,
+    #[prost(message, required, tag = "2")]
+    pub(super) features: RuntimeHandlerFeatures,
+}
+
+#[derive(Message)]
+pub(super) struct RuntimeHandlerFeatures {
+    #[prost(bool, tag = "2")]
+    pub(super) user_namespaces: bool,
 }
 
 #[derive(Message)]
@@ -201,6 +215,26 @@ pub(super) struct NamespaceOption {
     pub(super) ipc: i32,
     #[prost(string, tag = "4")]
     pub(super) target_id: String,
+    #[prost(message, optional, tag = "5")]
+    pub(super) userns_options: Option<UserNamespace>,
+}
+
+#[derive(Message)]
+pub(super) struct UserNamespace {
+    #[prost(int32, tag = "1")]
+    pub(super) mode: i32,
+    #[prost(message, repeated, tag = "2")]
+    pub(super) uids: Vec<IdMapping>,
+    #[prost(message, repeated, tag = "3")]
+    pub(super) gids: Vec<IdMapping>,
+}
+
+#[derive(Message)]
+pub(super) struct IdMapping {
+    #[prost(uint32, tag = "1")]
+    pub(super) host_id: u32,
+    #[prost(uint32, tag = "3")]
+    pub(super) length: u32,
 }
 
 #[derive(Message)]
@@ -324,7 +358,7 @@ pub(super) struct Device {
     pub(super) permissions: String,
 }
 
-/// `CDIDevice` and `RuntimeHandler`.
+/// `CDIDevice`.
 #[derive(Message)]
 pub(super) struct Named {
     #[prost(string, tag = "1")]
@@ -357,6 +391,10 @@ pub(super) struct Mount {
     pub(super) readonly: bool,
     #[prost(int32, tag = "5")]
     pub(super) propagation: i32,
+    #[prost(message, repeated, tag = "6")]
+    pub(super) uid_mappings: Vec<IdMapping>,
+    #[prost(message, repeated, tag = "7")]
+    pub(super) gid_mappings: Vec<IdMapping>,
 }
 
 #[derive(Message)]

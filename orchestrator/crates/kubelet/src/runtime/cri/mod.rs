@@ -132,11 +132,21 @@ impl Runtime for Cri {
     }
 
     /// A runtime skips the fields that it does not know. It refuses an unknown handler itself.
-    fn unsupported(&self, spec: &PodSpec, _handler: Option<&str>) -> Vec<String> {
+    fn unsupported(&self, spec: &PodSpec, handler: Option<&str>) -> Vec<String> {
         let is_strict = config::has_strict_groups(spec) && !self.info.has_groups_policy;
         let mut lifecycles = containers(spec).filter_map(|container| container.lifecycle.as_ref());
         let has_signal = lifecycles.any(|lifecycle| lifecycle.stop_signal.is_some());
+        // A runtime without the feature would ignore the request.
+        let handler = handler.filter(|name| {
+            self.info.has_nvidia_handler || *name != crate::devices::nvidia::HANDLER
+        });
+        let can_map =
+            self.info.with_user_namespaces.iter().any(|name| name == handler.unwrap_or(""));
+        let is_mapped = spec.host_users == Some(false);
+        let has_image = spec.volumes.iter().flatten().any(|volume| volume.image.is_some());
         let fields = [
+            (is_mapped && !can_map).then_some("spec.hostUsers=false"),
+            (is_mapped && has_image).then_some("an image volume with spec.hostUsers=false"),
             is_strict.then_some("spec.securityContext.supplementalGroupsPolicy=\"Strict\""),
             has_signal.then_some("lifecycle.stopSignal"),
         ];

@@ -29,7 +29,7 @@ use crate::pod::limits::PodLimits;
 use crate::pod::oci::seccomp_profile;
 use crate::pod::status::container_digest;
 use crate::runtime::{
-    ContainerConfig, PodRuntime, ReportedLayer, RuntimeError, StateWatch, failed,
+    ContainerConfig, PodRuntime, ReportedLayer, RuntimeError, StateWatch, failed, id_ranges,
     network_namespace_of, recorded_state, uid_of,
 };
 use crate::streaming::StreamSession;
@@ -69,7 +69,11 @@ impl Pod {
         self.tracker.id(id).ok_or_else(|| failed(format!("the runtime has no container {id}")))
     }
 
-    fn input<'a>(&'a self, pod: &'a ManagedPod) -> Result<PodInput<'a>, String> {
+    fn input<'a>(
+        &'a self,
+        pod: &'a ManagedPod,
+        root_id: Option<u32>,
+    ) -> Result<PodInput<'a>, String> {
         Ok(PodInput {
             metadata: &pod.allocated().metadata,
             spec: pod.spec(),
@@ -79,6 +83,7 @@ impl Pod {
             log_dir: pod.log_dir(),
             resolver: base::resolv_conf::read(&pod.dir().join("etc/resolv.conf")),
             maps_ports: pod.shared().network.has_plugin(),
+            root_id,
         })
     }
 
@@ -94,6 +99,7 @@ impl Pod {
 
     async fn create_sandbox(&self, pod: &ManagedPod) -> Result<Sandbox, String> {
         let handler = pod.runtime_handler().await.map_err(|status| status.to_string())?;
+        let root_id = id_ranges::root_of(pod).await?;
         let has_nvidia = pod.shared().runtime.has_nvidia_handler();
         let handler = handler.filter(|handler| has_nvidia || handler != nvidia::HANDLER);
         let network = &pod.shared().network;
@@ -102,7 +108,7 @@ impl Pod {
             is_on_bridge.then(|| pod_network::plugin::prepare(network, pod.uid(), pod.dir()));
         let assigned = assigned.transpose().map_err(|error| error.to_string())?;
         let request = RunPodSandboxRequest {
-            config: config::sandbox(&self.input(pod)?),
+            config: config::sandbox(&self.input(pod, root_id)?),
             runtime_handler: handler.unwrap_or_default(),
         };
         let Id { id } = self.client().call::<Id>("RunPodSandbox", request).await?;
@@ -142,6 +148,7 @@ impl Pod {
         } else {
             Some(pod.shared().devices.resolve(&wanted.devices.cdi_names).await.map_err(failed)?)
         };
+        let root_id = id_ranges::root_of(pod).await.map_err(failed)?;
         let profile = seccomp_profile(&wanted.spec, &wanted.container);
         let profile = profile.and_then(|profile| profile.localhost_profile.as_deref());
         let input = ContainerInput {
@@ -152,7 +159,7 @@ impl Pod {
             host: &pod.shared().host,
             huge_page_sizes: crate::node::huge_page_sizes(),
         };
-        let of_pod = self.input(pod).map_err(failed)?;
+        let of_pod = self.input(pod, root_id).map_err(failed)?;
         let mut request = CreateContainerRequest {
             pod_sandbox_id: sandbox.id,
             config: config::container(&of_pod, &input)?,
