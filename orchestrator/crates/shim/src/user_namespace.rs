@@ -54,10 +54,13 @@ pub(super) struct UserNamespace {
 }
 
 impl UserNamespace {
-    /// The namespace that the annotations of `spec` ask for.
+    /// The pod's, if it has one. A `spec` with other ids is refused: it would run outside of it.
     pub(super) fn of(pod: &Path, spec: &Value) -> io::Result<Option<Self>> {
-        let Some(root) = spec["annotations"][ANNOTATION].as_str() else { return Ok(None) };
-        let root = root.parse().map_err(io::Error::other)?;
+        let root = recorded_root(pod)?;
+        if spec["annotations"][ANNOTATION].as_str().and_then(|id| id.parse::<u32>().ok()) != root {
+            return Err(io::Error::other("the container's ids are not those of its pod"));
+        }
+        let Some(root) = root else { return Ok(None) };
         Ok(Some(Self { handle: File::open(pod.join(HANDLE_FILE))?, root }))
     }
 
@@ -142,4 +145,23 @@ fn map_and_join(pod: &Path, root: u32, child: u32) -> io::Result<()> {
         setns(File::open(format!("/proc/{child}/ns/{kind}"))?, CloneFlags::empty())?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_container_has_the_ids_of_its_pod() {
+        let pod = tempfile::tempdir().expect("a directory");
+        std::fs::write(pod.path().join(HANDLE_FILE), "").expect("is written");
+        let is_accepted = |id: Option<&str>| {
+            let spec = serde_json::json!({"annotations": {ANNOTATION: id}});
+            UserNamespace::of(pod.path(), &spec).is_ok()
+        };
+        let ids = [None, Some("65536"), Some("0")];
+        assert_eq!(ids.map(is_accepted), [true, false, false]);
+        std::fs::write(pod.path().join(RECORD_FILE), "65536").expect("is written");
+        assert_eq!(ids.map(is_accepted), [false, true, false]);
+    }
 }
