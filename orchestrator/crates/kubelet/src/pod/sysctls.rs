@@ -88,8 +88,7 @@ pub(crate) fn check(pod: &Object, allowed: &[SysctlPattern]) -> Result<(), Strin
             None => return Err(format!("forbidden sysctl: {name:?} not allowlisted")),
             Some(Namespace::Ipc) if pod.flag("/spec/hostIPC") => "IPC",
             Some(Namespace::Net) if pod.flag("/spec/hostNetwork") => "Net",
-            // The shim writes sysctls in the node's user namespace.
-            Some(Namespace::User) => "User",
+            Some(Namespace::User) if pod["spec"]["hostUsers"] != false => "User",
             Some(_) => continue,
         };
         return Err(format!("forbidden sysctl: {name:?} not allowed with host {shared} enabled"));
@@ -138,5 +137,8 @@ mod tests {
             let pod = Object::from_value(json!({"spec": spec})).expect("an object");
             assert_eq!(check(&pod, &allowed).is_ok(), is_allowed, "{name} {shared}");
         }
+        let context = json!({"sysctls": [{"name": "user.max_user_namespaces"}]});
+        let pod = json!({"spec": {"hostUsers": false, "securityContext": context}});
+        assert_eq!(check(&Object::from_value(pod).expect("an object"), &allowed), Ok(()));
     }
 }
