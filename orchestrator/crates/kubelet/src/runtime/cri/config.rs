@@ -208,13 +208,10 @@ fn security_context(
         &image_uid.map_or_else(|| image.username.clone(), |uid| uid.to_string()),
     )?;
     let group = own.run_as_group.or(of_pod.run_as_group);
-    // A runtime takes no group without a user.
-    let (user, run_as_username) = match (own.run_as_user.or(of_pod.run_as_user), group) {
-        (None, Some(_)) if image.username.is_empty() => {
-            (Some(image_uid.unwrap_or(0)), String::new())
-        }
-        (None, Some(_)) => (None, image.username.clone()),
-        (user, _) => (user, String::new()),
+    // Without a user, containerd 1.6 takes no group, and gives the image's user the groups of root.
+    let (user, run_as_username) = match own.run_as_user.or(of_pod.run_as_user).or(image_uid) {
+        None if !image.username.is_empty() => (None, image.username.clone()),
+        user => (Some(user.unwrap_or(0)), String::new()),
     };
     let [masked_paths, readonly_paths] = oci::protected_paths(container)
         .map(|paths| Vec::from_iter(paths.iter().map(|path| (*path).to_owned())));
@@ -354,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn the_images_user_is_checked_and_accompanies_a_group() {
+    fn the_images_user_is_checked_and_always_passed_on() {
         for (uid, name, runs) in
             [(None, "", false), (Some(0), "", false), (None, "app", false), (Some(7), "", true)]
         {
@@ -363,7 +360,7 @@ mod tests {
         for (uid, name, passed) in
             [(None, "", Some(0)), (Some(7), "", Some(7)), (None, "app", None)]
         {
-            let made = context(json!({"runAsGroup": 5}), uid, name).expect("is valid");
+            let made = context(json!({}), uid, name).expect("is valid");
             assert_eq!(
                 (made.run_as_user.map(|uid| uid.value), made.run_as_username.as_str()),
                 (passed, name)
