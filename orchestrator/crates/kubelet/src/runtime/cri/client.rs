@@ -12,8 +12,8 @@ use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
 use super::messages::{
-    Container, ContainerFilter, Id, ListContainersRequest, ListContainersResponse,
-    ListPodSandboxRequest, ListPodSandboxResponse, PodSandbox, PodSandboxFilter, Strings,
+    Container, ContainerFilter, Id, LabelFilter, ListContainersRequest, ListContainersResponse,
+    ListPodSandboxResponse, ListRequest, PodSandbox, Strings,
 };
 use crate::grpc::Encoded;
 use crate::runtime::RuntimeError;
@@ -109,7 +109,7 @@ impl Client {
         &self,
         label_selector: Strings,
     ) -> Result<Vec<PodSandbox>, CallError> {
-        let request = ListPodSandboxRequest { filter: PodSandboxFilter { label_selector } };
+        let request = ListRequest { filter: LabelFilter { label_selector } };
         Ok(self.call::<ListPodSandboxResponse>("ListPodSandbox", request).await?.items)
     }
 

@@ -274,14 +274,15 @@ pub(super) struct PodSandboxNetworkStatus {
     pub(super) ip: String,
 }
 
+/// `ListPodSandboxRequest` and `ListContainerStatsRequest`.
 #[derive(Message)]
-pub(super) struct ListPodSandboxRequest {
+pub(super) struct ListRequest {
     #[prost(message, required, tag = "1")]
-    pub(super) filter: PodSandboxFilter,
+    pub(super) filter: LabelFilter,
 }
 
 #[derive(Message)]
-pub(super) struct PodSandboxFilter {
+pub(super) struct LabelFilter {
     #[prost(btree_map = "string, string", tag = "3")]
     pub(super) label_selector: Strings,
 }

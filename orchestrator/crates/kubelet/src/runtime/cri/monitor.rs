@@ -9,8 +9,8 @@ use tokio::time::{Instant, sleep};
 
 use super::client::{CallError, Client};
 use super::messages::{
-    CONTAINER_RUNNING, Container, ContainerFilter, ListContainerStatsResponse, SANDBOX_READY,
-    StatusResponse,
+    CONTAINER_RUNNING, Container, ContainerFilter, LabelFilter, ListContainerStatsResponse,
+    ListRequest, SANDBOX_READY, StatusResponse,
 };
 use super::{PATIENCE, Remote, config, info};
 use crate::runtime::ReportedLayer;
@@ -113,7 +113,9 @@ async fn rotate(client: &Client, id: &str, log: &Path) -> Result<(), String> {
 }
 
 async fn measure_layers(remote: &Remote) -> Result<(), String> {
-    let all: ListContainerStatsResponse = remote.client.call("ListContainerStats", ()).await?;
+    // Without a filter, older versions of containerd list nothing.
+    let request = ListRequest { filter: LabelFilter { label_selector: remote.record.labels() } };
+    let all: ListContainerStatsResponse = remote.client.call("ListContainerStats", request).await?;
     let layers = all.stats.into_iter().map(|stats| {
         let layer = stats.writable_layer;
         let usage = DiskUsage { bytes: layer.used_bytes.value, inodes: layer.inodes_used.value };
