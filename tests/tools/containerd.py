@@ -93,7 +93,7 @@ def pack_pause(folder: Path) -> Path:
 
 
 class Containerd:
-    """All its files are in `folder`, but for its shims' sockets in /run/containerd/s.
+    """All its files are in `folder`, but for its shims' sockets in /run/containerd/s and CNI's cache.
 
     `enter` is the command that leads into the kubelet's namespaces. Take the node down before
     `stop`: containers outlive containerd. With `pause`, from `pack_pause`, it needs no compiler.
@@ -149,6 +149,7 @@ def on_machines(
     runtimes: dict[str, Containerd] = {}
     with contextlib.ExitStack() as undo:
         top = Path(undo.enter_context(tempfile.TemporaryDirectory(prefix="containerd.")))
+        pause = pack_pause(top)
 
         def start_missing(cluster: Cluster) -> None:
             for folder in cluster.machines():
@@ -157,7 +158,7 @@ def on_machines(
                 if name not in runtimes and (folder / "output").exists():
                     enter = [str(orchestrator), "machine", "exec", name, cluster.data, "--"]
                     own_log = log.with_stem(f"{log.stem}-{name}-containerd")
-                    runtimes[name] = Containerd(top / name, own_log, enter)
+                    runtimes[name] = Containerd(top / name, own_log, enter, pause)
                     undo.callback(runtimes[name].stop)
                     runtimes[name].start()
 
