@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::pod::devices::{DeviceRule, oci_rule};
+use crate::pod::devices::DeviceRule;
 
 /// All that the kubelet asks a runtime to add to a container.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -72,9 +72,9 @@ pub(crate) struct Hook {
 pub(crate) struct Located {
     pub(crate) path: String,
     pub(crate) rule: DeviceRule,
-    pub(super) mode: u32,
-    pub(super) uid: u32,
-    pub(super) gid: u32,
+    pub(crate) mode: u32,
+    pub(crate) uid: u32,
+    pub(crate) gid: u32,
 }
 
 impl Grant {
@@ -114,6 +114,12 @@ impl DeviceNode {
 }
 
 impl DeviceMount {
+    pub(crate) fn bind(host_path: String, container_path: String, read_only: bool) -> Self {
+        let options = ["rbind", "rprivate", if read_only { "ro" } else { "rw" }];
+        let options = options.map(str::to_owned).into();
+        Self { host_path, container_path, options, kind: String::new() }
+    }
+
     pub(crate) fn file_system(&self) -> &str {
         if matches!(self.kind.as_str(), "" | "none") { "bind" } else { &self.kind }
     }
@@ -178,7 +184,6 @@ impl Edits {
                 "path": path, "type": rule.kind.letter(), "major": rule.major, "minor": rule.minor,
                 "fileMode": mode, "uid": uid, "gid": gid,
             }));
-            list(&mut oci["linux"]["resources"]["devices"]).push(oci_rule(rule));
         }
         for mount in &self.mounts {
             let mounts = list(&mut oci["mounts"]);

@@ -37,7 +37,7 @@ use tokio::sync::{Notify, watch};
 
 use self::cdi_files::CdiFiles;
 pub(crate) use self::checkpoint::DEVICES_FILE;
-pub(crate) use self::edits::{DeviceNode, Edits, Grant};
+pub(crate) use self::edits::{DeviceMount, DeviceNode, Edits, Grant, Located};
 use self::inventory::Inventory;
 pub(crate) use self::nodes::locate;
 use self::plugin::Plugin;

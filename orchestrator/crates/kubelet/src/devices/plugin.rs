@@ -141,13 +141,8 @@ fn grant(answer: ContainerAllocateResponse, root: &Root) -> Grant {
         grant.edits.device_nodes.push(DeviceNode::new(path, host_path, device.permissions));
     }
     for mount in answer.mounts {
-        let options = ["rbind", "rprivate", if mount.read_only { "ro" } else { "rw" }];
-        grant.edits.mounts.push(DeviceMount {
-            host_path: on_node(&mount.host_path),
-            container_path: mount.container_path,
-            options: options.map(str::to_owned).into(),
-            ..DeviceMount::default()
-        });
+        let source = on_node(&mount.host_path);
+        grant.edits.mounts.push(DeviceMount::bind(source, mount.container_path, mount.read_only));
     }
     grant
 }
