@@ -78,9 +78,13 @@ impl Catalog {
     }
 
     /// The kinds that the node may offer. Plugins and drivers put `k8s` in the vendor of the files
-    /// that they write for their own use.
+    /// that they write for their own use. `nvidia.com/gpu.coherent` repeats devices of
+    /// `nvidia.com/gpu`.
     pub(super) fn public_kinds(&self) -> impl Iterator<Item = &String> {
-        self.0.keys().filter(|kind| kind.split(['.', '/']).all(|label| label != "k8s"))
+        self.0.keys().filter(move |kind| {
+            kind.split(['.', '/']).all(|label| label != "k8s")
+                && kind.rsplit_once('.').is_none_or(|(whole, _)| !self.0.contains_key(whole))
+        })
     }
 
     /// The distinct devices of a kind. Of names with the same edits the longest counts: a serial
@@ -145,7 +149,7 @@ mod tests {
     fn a_device_is_offered_once() {
         let devices = [("0", "A=0"), ("GPU-a", "A=0"), ("1", "A=1"), ("all", "A=0,1")];
         let mut catalog = Catalog::default();
-        for kind in ["a.com/gpu", "k8s.device-plugin.a.com/gpu"] {
+        for kind in ["a.com/gpu", "a.com/gpu.coherent", "k8s.device-plugin.a.com/gpu"] {
             catalog.add(&file(kind, &devices), 0).expect("is valid");
         }
         assert_eq!(Vec::from_iter(catalog.public_kinds()), ["a.com/gpu"]);

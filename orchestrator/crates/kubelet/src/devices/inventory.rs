@@ -154,12 +154,17 @@ impl Inventory {
         let own = self.assignment(request).into_iter().flat_map(|own| &own.ids);
         let mut held = Vec::from_iter(own.filter_map(|id| free.take(id)));
         let mut passed_on: Vec<&String> = Vec::new();
+        // Pods keep their GPUs when a plugin comes or goes, which may rename and slice them.
+        let is_related = |other: &str| {
+            other == name || nvidia::covers(name, other) || nvidia::covers(other, name)
+        };
         for (holder, assignments) in &self.pods {
-            for other in assignments.iter().filter(|other| other.resource == name) {
-                if holder == uid && other.is_init {
+            for other in assignments.iter().filter(|other| is_related(&other.resource)) {
+                let is_own = other.container == request.container && other.resource == name;
+                if holder == uid && (other.is_init || is_own) {
                     passed_on.extend(&other.ids);
                 } else {
-                    other.ids.iter().for_each(|id| _ = free.remove(id));
+                    free.retain(|id| !other.ids.iter().any(|taken| nvidia::overlap(id, taken)));
                 }
             }
         }
@@ -261,6 +266,20 @@ mod tests {
                 offer(&mut node, since + later);
                 assert_eq!(node.resources[GPU].healthy().count(), healthy);
             }
+        }
+    }
+
+    #[test]
+    fn a_gpu_is_not_given_whole_and_in_slices_at_once() {
+        const SHARED: &str = "nvidia.com/gpu.shared";
+        let mut node = Inventory::default();
+        offer(&mut node, Instant::now());
+        let device = Device { is_healthy: true, numa_nodes: Vec::new() };
+        let slices = ["a::0", "b::1", "b::10"].map(|id| (id.to_owned(), device.clone()));
+        node.declare(SHARED).expect("is valid").devices = slices.into();
+        for (resource, id) in [(GPU, "a"), (SHARED, "b::1"), (SHARED, "b::10"), (GPU, "c")] {
+            let request = Request { uid: id, container: "c", is_init: false, resource, count: 1 };
+            assert_eq!(node.reserve(&request, &[]).expect("one is free").ids, [id]);
         }
     }
 

@@ -18,6 +18,12 @@ pub(super) fn covers(resource: &str, kind: &str) -> bool {
     kind == KIND && resource.starts_with(VENDOR)
 }
 
+/// Whether two ids are one device, or a GPU and a time slice of it, such as `GPU-a::1`.
+pub(super) fn overlap(one: &str, other: &str) -> bool {
+    let rest = one.strip_prefix(other).or_else(|| other.strip_prefix(one));
+    rest.is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
+}
+
 /// The CDI names for a value of the variable.
 pub(crate) fn cdi_names(value: &str) -> Vec<String> {
     let ids = value.split(',').map(str::trim).filter(|id| !matches!(*id, "" | "void" | "none"));
