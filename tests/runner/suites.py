@@ -37,6 +37,7 @@ API = tuple(
 RAFT = ("store/src/raft/", "store/src/wal/", "store/src/cluster/", "store/src/engine/")
 MACHINE = ("store/src/machine/", "store/src/watch/", "store/src/rpc/", "store/src/command")
 RUNTIMEDIFF = 'python3 -B tests/suites/runtimediff/run --binaries "$BINARIES"'
+PLUGINS = 'python3 -B tests/suites/plugins --binaries "$BINARIES"'
 
 SEEDED_BUGS = Suite(
     "seeded-bugs",
@@ -178,6 +179,20 @@ ALL = (
             *(f"{CRATES}kubelet/src/{name}/" for name in ("pod", "runtime", "volumes")),
         ),
         minutes=5,
+    ),
+    Suite(
+        "plugins",
+        "Kubernetes' sample device plugin, and its host-path CSI driver with a block volume",
+        commands=(f"{PLUGINS} device-plugin", f"{PLUGINS} host-path"),
+        needs="root, Go, apt and the plugin's Go module",
+        paths=(
+            "tests/suites/plugins",
+            *(
+                f"{CRATES}kubelet/src/{name}"
+                for name in ("devices/", "csi/", "grpc", "volumes/block", "runtime/builtin/devices")
+            ),
+        ),
+        minutes=6,
     ),
     Suite(
         "tools",
