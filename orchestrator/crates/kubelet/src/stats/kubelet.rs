@@ -13,7 +13,7 @@ use crate::pod::storage::LIMIT_SIGNALS;
 use crate::running::PodView;
 use api::x509;
 use metrics::{
-    Checks, CounterVec, DEFAULT_BUCKETS, GaugeVec, Histogram, HistogramVec, Page,
+    Checks, Counter, CounterVec, DEFAULT_BUCKETS, GaugeVec, Histogram, HistogramVec, Page,
     exponential_buckets,
 };
 use shim::ContainerPhase;
@@ -41,6 +41,8 @@ pub(crate) struct Metrics {
     runtime_errors: CounterVec<1>,
     runtime_durations: HistogramVec<1>,
     cgroup_manager: HistogramVec<1>,
+    user_namespaced_pods: Counter,
+    user_namespaced_errors: Counter,
     /// Counters, but their name does not end in `_total`.
     pub(crate) evictions: GaugeVec<1>,
     pub(crate) checks: Checks,
@@ -62,6 +64,8 @@ impl Default for Metrics {
             runtime_errors: CounterVec::new(OPERATION),
             runtime_durations: HistogramVec::new(OPERATION, exponential_buckets(0.005, 2.5, 14)),
             cgroup_manager: HistogramVec::new(OPERATION, DEFAULT_BUCKETS),
+            user_namespaced_pods: Counter::default(),
+            user_namespaced_errors: Counter::default(),
             evictions,
             checks,
         }
@@ -76,6 +80,12 @@ impl Metrics {
         self.runtime_durations.with([name]).observe(began.elapsed().as_secs_f64());
     }
 
+    /// Records the start of a sandbox with `hostUsers: false`.
+    pub(crate) fn user_namespaced_pod(&self, succeeded: bool) {
+        self.user_namespaced_pods.inc();
+        self.user_namespaced_errors.inc_by((!succeeded).into());
+    }
+
     /// Times the `create`, `update` or `destroy` of a pod's cgroup.
     pub(crate) fn cgroup_operation<T>(&self, name: &'static str, work: impl FnOnce() -> T) -> T {
         let (began, outcome) = (Instant::now(), work());
@@ -88,6 +98,14 @@ impl Metrics {
         page.include("kubelet_pod_start_duration_seconds", help, self.pod_start.clone());
         let help = "Pods evicted, by signal";
         page.include("kubelet_evictions", help, self.evictions.clone());
+        let name = "kubelet_started_user_namespaced_pods";
+        page.include(
+            name,
+            "Starts of pods with a user namespace",
+            self.user_namespaced_pods.clone(),
+        );
+        let name = "kubelet_started_user_namespaced_pods_errors";
+        page.include(name, "Failed starts of such pods", self.user_namespaced_errors.clone());
         for (name, help, counters) in [
             ("kubelet_runtime_operations", "Calls of the runtime", &self.runtime_operations),
             ("kubelet_runtime_operations_errors", "Failed calls", &self.runtime_errors),

@@ -173,6 +173,9 @@ impl Sandbox {
         let began = Instant::now();
         let outcome = self.try_create(pod, plan_state).await;
         pod.shared().metrics.runtime_operation("run_podsandbox", began, outcome.is_ok());
+        if pod.spec().host_users == Some(false) {
+            pod.shared().metrics.user_namespaced_pod(outcome.is_ok());
+        }
         match outcome {
             Ok(()) => {
                 plan_state.waits.remove(SANDBOX);
