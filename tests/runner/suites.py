@@ -37,7 +37,6 @@ API = tuple(
 RAFT = ("store/src/raft/", "store/src/wal/", "store/src/cluster/", "store/src/engine/")
 MACHINE = ("store/src/machine/", "store/src/watch/", "store/src/rpc/", "store/src/command")
 RUNTIMEDIFF = 'python3 -B tests/suites/runtimediff/run --binaries "$BINARIES"'
-PLUGINS = 'python3 -B tests/suites/plugins --binaries "$BINARIES"'
 
 SEEDED_BUGS = Suite(
     "seeded-bugs",
@@ -163,7 +162,7 @@ ALL = (
         "pods by containerd: streams, handlers, restarts and `down`",
         commands=('python3 -B tests/tools/cri "$BINARIES/orchestrator"',),
         needs="root and containerd",
-        packages="containerd runc",
+        packages="containerd runc runsc",
         paths=(f"{CRATES}kubelet/src/runtime/", f"{CRATES}pod-network/src/plugin.rs"),
         minutes=2,
     ),
@@ -181,16 +180,13 @@ ALL = (
         minutes=5,
     ),
     Suite(
-        "plugins",
-        "Kubernetes' sample device plugin, and its host-path CSI driver with a block volume",
-        commands=(f"{PLUGINS} device-plugin", f"{PLUGINS} host-path"),
-        needs="root, Go, apt and the plugin's Go module",
+        "device-plugin",
+        "Kubernetes' sample device plugin, from its published manifest",
+        commands=('python3 -B tests/suites/device-plugin --binaries "$BINARIES"',),
+        needs="root, Go and apt",
         paths=(
-            "tests/suites/plugins",
-            *(
-                f"{CRATES}kubelet/src/{name}"
-                for name in ("devices/", "csi/", "grpc", "volumes/block", "runtime/builtin/devices")
-            ),
+            "tests/suites/device-plugin",
+            *(f"{CRATES}kubelet/src/{name}" for name in ("devices/", "runtime/builtin/devices")),
         ),
         minutes=6,
     ),

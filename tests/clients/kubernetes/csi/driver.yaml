@@ -7,6 +7,7 @@ spec:
   tokenRequests: [{audience: vault}]
   serviceAccountTokenInSecrets: true
 ---
+# With the mounts of Kubernetes' host-path driver and its registrar.
 apiVersion: v1
 kind: Pod
 metadata: {name: driver}
@@ -19,6 +20,7 @@ spec:
     volumeMounts:
     - {name: program, mountPath: /driver}
     - {name: disks, mountPath: /disks}
+    - {name: dev, mountPath: /dev}
     - {name: socket, mountPath: /csi}
     - {name: registration, mountPath: /registration}
     - {name: pods, mountPath: /var/lib/kubelet/pods, mountPropagation: Bidirectional}
@@ -26,6 +28,7 @@ spec:
   volumes:
   - {name: program, hostPath: {path: CLIENT}}
   - {name: disks, hostPath: {path: HOME/disks}}
+  - {name: dev, hostPath: {path: /dev, type: Directory}}
   - {name: socket, hostPath: {path: /var/lib/kubelet/plugins/dir, type: DirectoryOrCreate}}
   - {name: registration, hostPath: {path: /var/lib/kubelet/plugins_registry, type: Directory}}
   - {name: pods, hostPath: {path: /var/lib/kubelet/pods, type: Directory}}

@@ -1,5 +1,6 @@
 // A CSI driver for tests, on the official bindings. A volume is a directory that is bind-mounted; an
-// inline volume is a tmpfs. It logs each call, and serves its own registration.
+// inline volume is a tmpfs, and a block volume a file behind a loop device. It logs each call, and
+// serves its own registration.
 package main
 
 import (
@@ -14,6 +15,7 @@ import (
 	"syscall"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
+	"golang.org/x/sys/unix"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -57,12 +59,18 @@ func (driver) NodeGetCapabilities(context.Context, *csi.NodeGetCapabilitiesReque
 }
 
 func (driver) NodeStageVolume(_ context.Context, r *csi.NodeStageVolumeRequest) (*csi.NodeStageVolumeResponse, error) {
+	if r.VolumeCapability.GetBlock() != nil {
+		return &csi.NodeStageVolumeResponse{}, nil
+	}
 	return &csi.NodeStageVolumeResponse{}, mount("/disks/"+r.VolumeId, r.StagingTargetPath, syscall.MS_BIND)
 }
 
 func (driver) NodePublishVolume(_ context.Context, r *csi.NodePublishVolumeRequest) (*csi.NodePublishVolumeResponse, error) {
 	if why := r.VolumeContext["refuse"]; why != "" {
 		return nil, status.Error(codes.InvalidArgument, why)
+	}
+	if r.VolumeCapability.GetBlock() != nil {
+		return &csi.NodePublishVolumeResponse{}, publishBlock("/disks/"+r.VolumeId, r.TargetPath)
 	}
 	if err := os.Mkdir(r.TargetPath, 0o750); err != nil && !os.IsExist(err) {
 		return nil, err
@@ -83,6 +91,31 @@ func (driver) NodeUnpublishVolume(_ context.Context, r *csi.NodeUnpublishVolumeR
 
 func (driver) NodeUnstageVolume(_ context.Context, r *csi.NodeUnstageVolumeRequest) (*csi.NodeUnstageVolumeResponse, error) {
 	return &csi.NodeUnstageVolumeResponse{}, unmount(r.StagingTargetPath)
+}
+
+// The loop device stays open, and is freed when the driver ends.
+func publishBlock(file, target string) error {
+	if mounted(target) {
+		return nil
+	}
+	// A failed open shows in the ioctl.
+	control, _ := unix.Open("/dev/loop-control", unix.O_RDWR, 0)
+	number, err := unix.IoctlRetInt(control, unix.LOOP_CTL_GET_FREE)
+	if err != nil {
+		return err
+	}
+	device := fmt.Sprint("/dev/loop", number)
+	loop, _ := unix.Open(device, unix.O_RDWR, 0)
+	data, _ := unix.Open(file, unix.O_RDWR, 0)
+	config := unix.LoopConfig{Fd: uint32(data), Info: unix.LoopInfo64{Flags: unix.LO_FLAGS_AUTOCLEAR}}
+	if err := unix.IoctlLoopConfigure(loop, &config); err != nil {
+		unix.Close(loop)
+		return err
+	}
+	if err := os.WriteFile(target, nil, 0o600); err != nil {
+		return err
+	}
+	return mount(device, target, syscall.MS_BIND)
 }
 
 func mounted(target string) bool {
