@@ -20,7 +20,8 @@ pub struct PodFlags {
     /// Run pods by the CRI runtime at this socket, e.g. unix:///run/containerd/containerd.sock
     /// [default: the built-in runtime]
     #[arg(long, value_name = "SOCKET", value_parser = socket)]
-    container_runtime_endpoint: Option<PathBuf>,
+    // No `PathBuf`: flags of that type are made absolute, and a URL looks relative.
+    container_runtime_endpoint: Option<String>,
     /// Folder, or single file, of static pods: Pod manifests that this node runs by itself, and
     /// follows as they change [default: DATA_DIR/pod-manifests]
     #[arg(long, value_name = "PATH")]
@@ -76,7 +77,7 @@ impl PodFlags {
             "--image-gc-low-threshold ({low}) must be below --image-gc-high-threshold ({high})"
         );
         Ok(Settings {
-            container_runtime_endpoint: self.container_runtime_endpoint.clone(),
+            container_runtime_endpoint: self.container_runtime_endpoint.as_ref().map(PathBuf::from),
             pod_max_pids: self.pod_max_pids.filter(|limit| *limit > 0),
             allowed_unsafe_sysctls: self.allowed_unsafe_sysctls.clone(),
             seccomp_default: self.seccomp_default,
@@ -118,9 +119,9 @@ impl PodFlags {
     }
 }
 
-fn socket(text: &str) -> Result<PathBuf, &'static str> {
-    let path = PathBuf::from(text.strip_prefix("unix://").unwrap_or(text));
-    if path.is_absolute() { Ok(path) } else { Err("expected unix:///PATH") }
+fn socket(text: &str) -> Result<String, &'static str> {
+    let path = text.strip_prefix("unix://").unwrap_or(text);
+    if path.starts_with('/') { Ok(path.to_owned()) } else { Err("expected unix:///PATH") }
 }
 
 #[cfg(test)]
