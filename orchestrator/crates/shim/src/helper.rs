@@ -13,8 +13,9 @@ use std::time::Instant;
 use libcontainer::container::builder::ContainerBuilder;
 use libcontainer::syscall::syscall::SyscallType;
 use nix::fcntl::OFlag;
+use nix::libc;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, SigmaskHow, Signal, sigaction};
+use nix::sys::signal::{SigSet, SigmaskHow};
 use nix::unistd::{ForkResult, fork, pipe2};
 use serde::{Deserialize, Serialize};
 
@@ -91,19 +92,21 @@ pub(super) fn builder(id: &str) -> ContainerBuilder {
 #[expect(unsafe_code, reason = "a forked child must not run the exit handlers it inherited")]
 pub(super) fn exit_now(code: i32) -> ! {
     // SAFETY: ends the process; nothing of it is used afterwards.
-    unsafe { nix::libc::_exit(code) }
+    unsafe { libc::_exit(code) }
 }
 
 /// The new process inherits the signal mask and every ignored signal: give it a clean slate.
 fn reset_signals() -> nix::Result<()> {
-    let default = SigAction::new(SigHandler::SigDfl, SaFlags::empty(), SigSet::empty());
+    // The kernel's `struct sigaction` for the default action, and the size of its signal mask.
+    let (default, mask_bytes) = ([0_u64; 4], size_of::<u64>());
+    let (new, old) = (default.as_ptr(), std::ptr::null_mut::<u64>());
     // A shell starts background jobs with SIGQUIT ignored, which is the stop signal of some images.
-    for signal in
-        Signal::iterator().filter(|signal| !matches!(signal, Signal::SIGKILL | Signal::SIGSTOP))
-    {
-        // SAFETY: the default action runs no code of ours.
-        #[expect(unsafe_code, reason = "sigaction is unsafe for handlers; this sets none")]
-        unsafe { sigaction(signal, &default) }?;
+    // glibc starts programs with 32 and 33 ignored, and its `sigaction` refuses these two.
+    for signal in (1..=libc::SIGRTMAX()).filter(|n| !matches!(*n, libc::SIGKILL | libc::SIGSTOP)) {
+        // SAFETY: the kernel only reads `default`, which sets no handler.
+        #[expect(unsafe_code, reason = "no wrapper takes every signal")]
+        let result = unsafe { libc::syscall(libc::SYS_rt_sigaction, signal, new, old, mask_bytes) };
+        nix::errno::Errno::result(result)?;
     }
     nix::sys::signal::sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None)
 }
