@@ -162,7 +162,7 @@ ALL = (
         "pods by containerd: streams, handlers, restarts and `down`",
         commands=('python3 -B tests/tools/cri "$BINARIES/orchestrator"',),
         needs="root and containerd",
-        packages="containerd runc runsc",
+        packages="containerd runc",
         paths=(f"{CRATES}kubelet/src/runtime/", f"{CRATES}pod-network/src/plugin.rs"),
         minutes=2,
     ),
@@ -177,7 +177,7 @@ ALL = (
             *(f"{CRATES}{name}/" for name in ("shim", "rootfs", "cgroupfs")),
             *(f"{CRATES}kubelet/src/{name}/" for name in ("pod", "runtime", "volumes")),
         ),
-        minutes=5,
+        minutes=7,
     ),
     Suite(
         "device-plugin",

@@ -110,7 +110,7 @@ class Case:
         # Unlike a deletion, a failed probe stops the container and leaves its status and log.
         alive = {"exec": {"command": call("test ! -e /dev/shm/stop")}}
         stopped = {"livenessProbe": alive | often}
-        on_stop = call("trap 'replay; exit' TERM; be_stopped")
+        on_stop = call("trap 'replay; exit 0' TERM; be_stopped")
         fields: dict[str, Json] = {
             "entrypoint": {},
             "stopped": {"command": self.command(), **stopped},

@@ -64,7 +64,9 @@ class Pod:
         return None if may_restart else state.get("terminated")
 
     def log(self, name: str) -> View:
-        return lines(self.api.send("GET", f"{self.path}/log?container={name}"))
+        text = self.api.send("GET", f"{self.path}/log?container={name}")
+        # A terminal ends every line so. The pod `log-crlf` shows what a runtime does with that.
+        return lines(text.replace("\r\n", "\n") if "tty" in self.case.settings else text)
 
     def outcome(self, name: str) -> View:
         state = until("the container's end", lambda: self.final_state(name), self.patience)

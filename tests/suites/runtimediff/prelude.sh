@@ -65,7 +65,7 @@ calls() {
   try unshare -u true
   try unshare -U true
   try linux32 true
-  try renice -n -1 $$
+  try renice -n -1 0
   try ip link set lo mtu 9000
   try mount -t tmpfs none /data
 }
