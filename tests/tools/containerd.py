@@ -91,7 +91,7 @@ def pack_pause(folder: Path) -> Path:
 
 
 class Containerd:
-    """All its files are in `folder`, but for its shims' sockets in /run/containerd/s and CNI's cache.
+    """All its files are in `folder`, but for the sockets in /run/containerd/s and CNI's cache.
 
     `enter` is the command that leads into the kubelet's namespaces. Take the node down before
     `stop`: containers outlive containerd. With `pause`, from `pack_pause`, it needs no compiler.
