@@ -3,7 +3,13 @@
 /// What stands before the error of one of libcontainer's processes.
 const WRAPPERS: [&str; 2] = ["exec process failed with error ", "intermediate process error "];
 /// Parts of the errors that a tiny memory limit gives.
-const OUT_OF_MEMORY: [&str; 4] = ["ENOMEM", "(os error 12)", "memory.limit_in_bytes", "memory.max"];
+const OUT_OF_MEMORY: [&str; 5] = [
+    "unable to set memory limit",
+    "ENOMEM",
+    "(os error 12)",
+    "memory.limit_in_bytes",
+    "memory.max",
+];
 
 /// An error and its causes in one line; parts that repeat their cause are left out.
 pub(super) fn describe(error: &dyn std::error::Error) -> String {
