@@ -44,7 +44,8 @@ fn the_nodes_settings_reach_new_pods() {
 fn a_short_pod_has_its_full_name_variables_from_a_file_and_an_address() {
     in_private_network(|| async {
         let node = Node::start("short").await;
-        let mut init = testbox("init", &["write", "/e/env", "A='$$ $(B)'"]);
+        // In arguments, `$$` stands for `$`.
+        let mut init = testbox("init", &["write", "/e/env", "A='$$$$ $(B)'"]);
         init["volumeMounts"] = json!([{"name": "e", "mountPath": "/e"}]);
         let mut main = testbox("c", &["cat", "/proc/sys/kernel/hostname", "then", "env"]);
         let source = json!({"fileKeyRef": {"volumeName": "e", "path": "env", "key": "A"}});

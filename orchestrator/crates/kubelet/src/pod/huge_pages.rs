@@ -78,9 +78,11 @@ mod tests {
     use super::*;
 
     fn spec() -> PodSpec {
+        // The API server defaults the requests to the limits.
+        let of_pod = json!({"hugepages-2Mi": "4Mi", "hugepages-1Gi": "1Gi"});
         let spec = json!({
             "containers": [{"name": "a", "resources": {"limits": {"hugepages-2Mi": "2Mi"}}}],
-            "resources": {"limits": {"hugepages-2Mi": "4Mi", "hugepages-1Gi": "1Gi"}},
+            "resources": {"limits": of_pod, "requests": of_pod},
         });
         serde_json::from_value(spec).expect("a spec")
     }
