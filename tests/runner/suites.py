@@ -162,9 +162,10 @@ ALL = (
         "pods by containerd: streams, handlers, restarts and `down`",
         commands=('python3 -B tests/tools/cri "$BINARIES/orchestrator"',),
         needs="root and containerd",
-        packages="containerd runc",
+        tools="containerd-shim-runsc-v1",
+        packages="containerd runc runsc",
         paths=(f"{CRATES}kubelet/src/runtime/", f"{CRATES}pod-network/src/plugin.rs"),
-        minutes=2,
+        minutes=3,
     ),
     Suite(
         "runtimediff",

@@ -41,6 +41,7 @@ EVIDENCE = {
     "qemu-system-x86": "qemu-system-x86_64",
     "rpm": "rpmbuild",
     "runc": "runc",
+    "runsc": "runsc",
     "skopeo": "skopeo",
     "systemd": "systemd-analyze",
     "util-linux": "nsenter",

@@ -40,6 +40,8 @@ enable_unprivileged_icmp = true
 [plugins."io.containerd.grpc.v1.cri".cni]
 bin_dir = "{folder}/bin"
 conf_dir = "{folder}/net.d"
+[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runsc]
+runtime_type = "io.containerd.runsc.v1"
 """
 HANDLER = """
 [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.{name}]
