@@ -1,0 +1,1 @@
+../tools/vm.py
