@@ -8,6 +8,7 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
+from kubeapi import make_kubeconfig
 from simulation import Cluster, Process
 
 STORE = "http://127.0.0.1:2379"
@@ -93,10 +94,4 @@ def write_kubeconfig(home: Path, pki: Path) -> None:
     authority, certificate, key = (base64.b64encode((pki / f).read_bytes()).decode() for f in files)
     cluster = {"server": "https://127.0.0.1:6443", "certificate-authority-data": authority}
     user = {"client-certificate-data": certificate, "client-key-data": key}
-    (home / "kubeconfig").write_text(json.dumps(kubeconfig(cluster, user)))
-
-
-def kubeconfig(cluster: dict[str, str], user: dict[str, str]) -> dict[str, Any]:
-    entries = {"cluster": cluster, "user": user, "context": {"cluster": "peer", "user": "peer"}}
-    lists = {f"{kind}s": [{"name": "peer", kind: entry}] for kind, entry in entries.items()}
-    return {"apiVersion": "v1", "kind": "Config", "current-context": "peer", **lists}
+    (home / "kubeconfig").write_text(json.dumps(make_kubeconfig(cluster, user)))

@@ -8,14 +8,19 @@ import secrets
 import shutil
 import signal
 import subprocess
+import time
+from collections.abc import Callable
 from pathlib import Path
 
 from cluster import TARGET, end, started_many
 from containerd import Containerd, pack_program
-from kubeapi import PODS, Json, entered, manifest, pem, until
-from peer import kubeconfig
+from kubeapi import PODS, Json, entered, make_kubeconfig, manifest, until
 
 NAME = "worker"
+MASTER = "master-1"
+NODES = "/api/v1/nodes"
+OWN_NODE = f"{NODES}?fieldSelector=metadata.name={NAME}"
+CSRS = "/apis/certificates.k8s.io/v1/certificatesigningrequests"
 IMAGE = "images.test/busybox:1"
 PODS_MAX = 250
 LOGS = TARGET / "bench-node"
@@ -37,11 +42,6 @@ do
   mount --bind /run/${name##*/} /proc/sys/$name
 done
 """
-BRIDGE = {
-    "type": "bridge",
-    "isGateway": True,
-    "ipam": {"type": "host-local", "subnet": "10.250.0.0/24"},
-}
 KUBELET = {
     "apiVersion": "kubelet.config.k8s.io/v1beta1",
     "kind": "KubeletConfiguration",
@@ -56,12 +56,15 @@ KUBELET = {
     "makeIPTablesUtilChains": False,
     "maxPods": PODS_MAX,
     "resolvConf": "",
+    "rotateCertificates": True,
+    "serverTLSBootstrap": True,
 }
 RBAC = "rbac.authorization.k8s.io"
-BOOTSTRAP_ROLES = (
-    "system:node-bootstrapper",
-    "system:certificates.k8s.io:certificatesigningrequests:nodeclient",
-)
+GROUP_BY_ROLE = {
+    "system:node-bootstrapper": "system:bootstrappers",
+    "system:certificates.k8s.io:certificatesigningrequests:nodeclient": "system:bootstrappers",
+    "system:certificates.k8s.io:certificatesigningrequests:selfnodeclient": "system:nodes",
+}
 
 
 class Worker:
@@ -74,22 +77,28 @@ class Worker:
         self.api = undo.enter_context(entered(self.cluster))
         self.home = Path(self.cluster.home)
         self.image = pack_program(Path("/bin/busybox"), IMAGE, self.home / "busybox.tar")
-        self.cluster.run(master, "machine", "add", NAME, self.cluster.data)
+        add = [*self.cluster.enter, str(master), "machine", "add", NAME, self.cluster.data]
+        self.address = subprocess.check_output(add, text=True).strip()
         self.enter = [str(master), "machine", "exec", NAME, self.cluster.data, "--"]
         self.enter += ["prlimit", f"--locks={MARK}", "--"]
 
     def start(self, program: Path, *words: str) -> None:
-        log = LOGS / f"{program.name}.log"
-        process = self.cluster.start(log, *self.enter, program, *words)
-        self.undo.callback(end, process)
+        self.log = LOGS / f"{program.name}.log"
+        self.process = self.cluster.start(self.log, *self.enter, program, *words)
+        self.undo.callback(end, self.process)
 
-        def has_joined() -> bool:
-            if process.poll() is not None:
-                raise RuntimeError(f"the node has ended: see {log}")
-            nodes = self.api.get(f"/api/v1/nodes?fieldSelector=metadata.name={NAME}")["items"]
-            return any(is_ready(node) and not node["spec"].get("taints") for node in nodes)
+    def wait_for(self, what: str, path: str, matches: Callable[[Json], object]) -> Json:
+        """The first matching object of a list. Fails at once if the node ends."""
 
-        until(f"a Ready node: see {log}", has_joined)
+        def find() -> Json | None:
+            if self.process.poll() is not None:
+                raise RuntimeError(f"the node has ended: see {self.log}")
+            return next(filter(matches, self.api.get(path)["items"]), None)
+
+        return until(f"{what}: see {self.log}", find)
+
+    def wait_until_ready(self) -> None:
+        self.wait_for("Ready", OWN_NODE, lambda n: is_ready(n) and not n["spec"].get("taints"))
 
     def delete_pods(self) -> None:
         self.api.send("DELETE", PODS)
@@ -108,27 +117,43 @@ class Ours(Worker):
         shutil.copy(binary, copy)
         join = f"--join=https://{self.api.server}", f"--token-file={token}"
         self.start(copy, "up", *join, f"--max-pods={PODS_MAX}")
+        self.wait_until_ready()
 
 
 class Upstream(Worker):
+    """Joins by the steps of "Kubernetes' kubelet" in orchestrator/docs/runtimes.md."""
+
     def __init__(self, master: Path, undo: contextlib.ExitStack, kubelet: Path) -> None:
         super().__init__(master, undo)
         cgroup = self.make_cgroup()
         undo.callback(until, "the end of the node's processes", lambda: not kill_marked())
+        # The machines' gateway routes the pods' ranges too, which would hide a missing route.
+        self.cluster.run(*self.enter, "ip", "route", "del", "default")
+        runtime = self.start_containerd()
+        authority = f"{self.home}/data/machines/{MASTER}/data/pki/ca.crt"
         config = KUBELET | {
+            "authentication": {"x509": {"clientCAFile": authority}},
             "cgroupRoot": f"/{cgroup}",
-            "containerRuntimeEndpoint": f"unix://{self.start_containerd()}",
+            "containerRuntimeEndpoint": f"unix://{runtime.socket}",
             "volumePluginDir": f"{self.home}/volume-plugins",
         }
         (self.home / "config").write_text(json.dumps(config))
-        (self.home / "bootstrap").write_text(json.dumps(self.bootstrap_kubeconfig()))
+        server = {"server": f"https://{self.api.server}", "certificate-authority": authority}
+        bootstrap = make_kubeconfig(server, {"token": self.make_token()})
+        (self.home / "bootstrap").write_text(json.dumps(bootstrap))
         self.start(
             kubelet,
             f"--config={self.home}/config",
             f"--bootstrap-kubeconfig={self.home}/bootstrap",
             f"--kubeconfig={self.home}/kubelet.conf",
             f"--root-dir={self.home}/kubelet",
+            # Without it, each update of the status asks DNS for the node's name.
+            f"--node-ip={self.address}",
         )
+        self.approve_serving_certificate()
+        self.configure_cni(runtime)
+        self.add_route_to_master()
+        self.wait_until_ready()
 
     def make_cgroup(self) -> str:
         """Below the default root, the kubelet would kill the pods of any other."""
@@ -143,34 +168,51 @@ class Upstream(Worker):
             self.undo.callback(remove_cgroup, top / name)
         return name
 
-    def start_containerd(self) -> Path:
+    def start_containerd(self) -> Containerd:
         runtime = Containerd(self.home / "containerd", LOGS / "containerd.log", self.enter)
         self.cluster.run(*self.enter, "bash", "-ec", ISOLATE, runtime.socket)
         for plugin in ("bridge", "host-local"):
             (runtime.folder / "bin" / plugin).symlink_to(f"/usr/lib/cni/{plugin}")
-        network = {"cniVersion": "0.4.0", "name": "pods", "plugins": [BRIDGE]}
         (runtime.folder / "net.d").mkdir()
-        (runtime.folder / "net.d/pods.conflist").write_text(json.dumps(network))
         self.undo.callback(runtime.stop)
         runtime.start()
         runtime.import_images(self.image)
-        return runtime.socket
+        return runtime
 
-    def bootstrap_kubeconfig(self) -> Json:
+    def make_token(self) -> str:
         name, secret = secrets.token_hex(3), secrets.token_hex(8)
         data = {"token-id": name, "token-secret": secret, "usage-bootstrap-authentication": "true"}
+        data["expiration"] = time.strftime("%FT%TZ", time.gmtime(time.time() + 86400))
         token = manifest("Secret", f"bootstrap-token-{name}", stringData=data)
         token["type"] = "bootstrap.kubernetes.io/token"
         self.api.send("POST", "/api/v1/namespaces/kube-system/secrets", token)
-        for role in BOOTSTRAP_ROLES:
+        for role, group in GROUP_BY_ROLE.items():
             binding = manifest("ClusterRoleBinding", f"bench:{role}", f"{RBAC}/v1")
             binding["roleRef"] = {"apiGroup": RBAC, "kind": "ClusterRole", "name": role}
-            binding["subjects"] = [{"kind": "Group", "name": "system:bootstrappers"}]
+            binding["subjects"] = [{"kind": "Group", "name": group}]
             self.api.send("POST", f"/apis/{RBAC}/v1/clusterrolebindings", binding)
-        authority = self.home / "ca.crt"
-        authority.write_text(pem(self.api.kubeconfig, "certificate-authority"))
-        server = {"server": f"https://{self.api.server}", "certificate-authority": str(authority)}
-        return kubeconfig(server, {"token": f"{name}.{secret}"})
+        return f"{name}.{secret}"
+
+    def approve_serving_certificate(self) -> None:
+        serving = f"{CSRS}?fieldSelector=spec.signerName=kubernetes.io/kubelet-serving"
+        user = f"system:node:{NAME}"
+        request = self.wait_for("a CSR", serving, lambda csr: csr["spec"]["username"] == user)
+        request["status"] = {"conditions": [{"type": "Approved", "status": "True"}]}
+        self.api.send("PUT", f"{CSRS}/{request['metadata']['name']}/approval", request)
+        self.wait_for("a certificate", serving, lambda csr: csr["status"].get("certificate"))
+
+    def configure_cni(self, runtime: Containerd) -> None:
+        node = self.wait_for("a podCIDR", OWN_NODE, lambda node: node["spec"].get("podCIDR"))
+        ipam = {"type": "host-local", "subnet": node["spec"]["podCIDR"]}
+        bridge = {"type": "bridge", "isDefaultGateway": True, "ipam": ipam}
+        network = {"cniVersion": "0.4.0", "name": "pods", "plugins": [bridge]}
+        (runtime.folder / "net.d/pods.conflist").write_text(json.dumps(network))
+
+    def add_route_to_master(self) -> None:
+        node = self.api.get(f"{NODES}/{MASTER}")
+        addresses = {one["type"]: one["address"] for one in node["status"]["addresses"]}
+        route = node["spec"]["podCIDR"], "via", addresses["InternalIP"]
+        self.cluster.run(*self.enter, "ip", "route", "add", *route)
 
 
 def is_ready(pod_or_node: Json) -> bool:

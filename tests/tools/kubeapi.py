@@ -80,6 +80,12 @@ def manifest(kind: str, name: str, version: str = "v1", /, **fields: object) -> 
     return {"apiVersion": version, "kind": kind, "metadata": {"name": name}, **fields}
 
 
+def make_kubeconfig(cluster: dict[str, str], user: dict[str, str]) -> Json:
+    entries = {"cluster": cluster, "user": user, "context": {"cluster": "peer", "user": "peer"}}
+    lists = {f"{kind}s": [{"name": "peer", kind: entry}] for kind, entry in entries.items()}
+    return {"apiVersion": "v1", "kind": "Config", "current-context": "peer", **lists}
+
+
 def pem(kubeconfig: Path, field: str) -> str:
     found = re.findall(rf"{field}-data\W+([\w+/=]+)", kubeconfig.read_text())
     return base64.b64decode(found[0]).decode()
