@@ -227,8 +227,12 @@ fn a_cluster_sends_only_as_its_own_pods(federation: &Federation, far: &Machine, 
 fn what_is_deleted_comes_back(federation: &Federation, pods: &Pods) {
     let (eu, us) = (federation.member("eu"), federation.member("us"));
     let device = eu.machine.sh("ip -brief link show type vxlan | cut -d' ' -f1");
-    for fault in [format!("ip link delete {device}"), format!("nft delete table peers-{device}")] {
+    let table = format!("peers-{}", device.trim());
+    for fault in [format!("ip link delete {device}"), format!("nft delete table {table}")] {
         eu.machine.sh(&fault);
+        // Without the table a connection is made too, but masqueraded.
+        let has_table = || eu.machine.sh("nft list tables").contains(&table).then_some(());
+        eventually("the table is back", has_table);
         pods.eu.reaches(pods.far, &format!("after `{fault}`"));
     }
     eu.kubectl("delete endpointslices --wait=false -l multicluster.kubernetes.io/service-name=far");
