@@ -19,7 +19,7 @@ const SECTIONS: [(&str, &str); 17] = [
     ("API server", "api-* tls-san enable-priority-and-fairness"),
     (
         "Node",
-        "no-node node-* kubelet-port max-pods pod-max-pids allowed-unsafe-sysctls \
+        "no-node node-* kubelet-port max-pods pod-max-pids cpu-cfs-quota allowed-unsafe-sysctls \
          seccomp-default container-runtime-endpoint cdi-spec-dirs disable-cdi-resources shutdown-*",
     ),
     (
@@ -32,7 +32,7 @@ const SECTIONS: [(&str, &str); 17] = [
     ("Manifests", "manifests-dir pod-manifest-path"),
     ("Reserved resources and eviction", "system-reserved kube-reserved eviction-*"),
     ("Metrics", "expose-metrics"),
-    ("Logs of containers", "log-retention log-retention-size log-sink log-sink-*"),
+    ("Logs of containers", "container-log-* log-retention log-retention-size log-sink log-sink-*"),
     ("Store", "store-* compaction-interval history-retention secrets-encryption"),
     ("Snapshots", "etcd-disable-snapshots etcd-snapshot-*"),
     ("Snapshots in S3", "etcd-s3 etcd-s3-*"),

@@ -67,6 +67,7 @@ pub use pod::sysctls::SysctlPattern;
 pub use rotated::Rotated;
 pub use server::ServerTls;
 pub use settings::Settings;
+pub use shim::LogRotation;
 pub use shutdown::ShutdownGracePeriods;
 pub use stats::kubelet::CredentialStatus;
 pub use teardown::{RunningPods, TeardownConfig, teardown, teardown_keeping_history};

@@ -15,6 +15,10 @@ pub struct Settings {
     pub container_runtime_endpoint: Option<PathBuf>,
     /// The most processes and threads of one pod.
     pub pod_max_pids: Option<i64>,
+    /// CPU limits are not enforced.
+    pub disable_cpu_cfs_quota: bool,
+    /// The limits of each container's log.
+    pub log_rotation: shim::LogRotation,
     /// What pods may set besides the safe sysctls.
     pub allowed_unsafe_sysctls: Vec<SysctlPattern>,
     /// A pod that names no seccomp profile gets `RuntimeDefault`.
@@ -30,8 +34,16 @@ pub struct Settings {
 }
 
 impl Settings {
-    pub(crate) fn with_pids_limit(&self, limits: PodLimits) -> PodLimits {
-        PodLimits { pids: self.pod_max_pids.unwrap_or(NO_PIDS_LIMIT), ..limits }
+    pub(crate) fn pod_limits(&self, limits: PodLimits) -> PodLimits {
+        PodLimits {
+            pids: self.pod_max_pids.unwrap_or(NO_PIDS_LIMIT),
+            ..self.container_limits(limits)
+        }
+    }
+
+    pub(crate) fn container_limits(&self, limits: PodLimits) -> PodLimits {
+        let cpu_quota_us = limits.cpu_quota_us.filter(|_| !self.disable_cpu_cfs_quota);
+        PodLimits { cpu_quota_us, ..limits }
     }
 
     pub(crate) fn with_seccomp_default(&self, mut spec: PodSpec) -> PodSpec {

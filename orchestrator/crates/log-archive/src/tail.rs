@@ -22,9 +22,9 @@ use crate::segment::replace_file;
 use crate::stream::{Source, StreamId};
 
 pub(crate) const EXTENSION: &str = "tail";
-/// The shim's rotation: the size of a file, and the number of old ones.
+/// The shim's default rotation: the size of a file, and the number of old ones.
 const FILE_BYTES: u64 = 10 << 20;
-const OLD_FILES: u32 = 4;
+const OLD_FILES: u16 = 4;
 
 /// What is remembered of a run while the shim's files exist.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -94,7 +94,8 @@ impl Tail {
 
     /// Removes the shim's files, and only then the checkpoint: without it they would look new.
     pub(crate) fn remove(&self, dir: &Path) {
-        for path in names(&self.state.path).rev().chain(self.checkpoint(dir)) {
+        let files = Vec::from_iter(names(&self.state.path));
+        for path in files.into_iter().rev().chain(self.checkpoint(dir)) {
             let _ = fs::remove_file(path);
         }
     }
@@ -135,7 +136,8 @@ impl Tail {
             }
         }
         let mut next = self.state.bases.last().map_or(0, |(_, base)| {
-            let lengths = self.live.files.iter().chain(&files).map(|file| file.bytes);
+            // A file that was lost was about as long as its successors.
+            let lengths = self.live.files.iter().chain(&files).chain(&found).map(|file| file.bytes);
             base + lengths.fold(FILE_BYTES, u64::max) + FILE_BYTES
         });
         for mut file in found.into_iter().rev() {
@@ -270,8 +272,12 @@ impl LiveFile {
     }
 }
 
-/// The names of a log's files, the newest first.
-fn names(path: &Path) -> impl DoubleEndedIterator<Item = PathBuf> {
-    let old = (1..=OLD_FILES).map(|number| path.with_added_extension(number.to_string()));
+/// The names of a log's files, the newest first. Each container may have its own number of them.
+fn names(path: &Path) -> impl Iterator<Item = PathBuf> {
+    let name = move |age: u16| path.with_added_extension(age.to_string());
+    // During a rotation one name is missing.
+    let goes_on =
+        move |age: &u16| *age <= OLD_FILES || name(*age).exists() || name(age + 1).exists();
+    let old = (1..u16::MAX).take_while(goes_on).map(name);
     std::iter::once(path.to_owned()).chain(old)
 }

@@ -77,8 +77,12 @@ impl Node {
     }
 
     fn rotate(&self, pod: &str) {
+        self.rotate_keeping(pod, 4);
+    }
+
+    fn rotate_keeping(&self, pod: &str, old_files: u32) {
         let name = |n| self.dir.path().join(pod).join(format!("0.log.{n}"));
-        (1..4).rev().for_each(|n| _ = fs::rename(name(n), name(n + 1)));
+        (1..old_files).rev().for_each(|n| _ = fs::rename(name(n), name(n + 1)));
         fs::rename(self.path(pod), name(1)).expect("renamed");
     }
 
@@ -190,14 +194,15 @@ fn a_kill_between_a_segment_and_its_checkpoint_doubles_nothing() {
 
 #[test]
 fn files_that_rotate_while_nobody_looks_are_kept_or_reported() {
-    for (rotations, lost) in [(4, 0..0), (6, 10..20)] {
+    for (old_files, rotations, lost) in [(4, 4, 0..0), (4, 6, 10..20), (8, 8, 0..0), (1, 3, 10..20)]
+    {
         let mut node = Node::new(Retention::default());
         node.announce("a", false);
         node.write("a", 0..10);
         let from = node.read(0).next;
         node.restart();
         for file in 1..=rotations {
-            node.rotate("a");
+            node.rotate_keeping("a", old_files);
             node.write("a", file * 10..file * 10 + 10);
         }
         node.maintain();

@@ -46,7 +46,7 @@ mod session;
 pub mod user_namespace;
 
 pub use client::{Shim, ShimError, Watch};
-pub use log::{FILE_BYTES_MAX as LOG_BYTES_MAX, files as log_files, set_aside as set_log_aside};
+pub use log::{LogRotation, files as log_files, set_aside as set_log_aside};
 pub use protocol::{
     ContainerPhase, ContainerState, ExecRequest, Sandbox, StartRequest, State, Tmpfs, WindowSize,
 };

@@ -5,7 +5,7 @@
 //! 2026-11-24T20:26:00.123456789Z stderr P the first 16 KiB of a longer one
 //! ```
 //!
-//! A file is renamed aside at 10 MiB and four older ones are kept, so that a chatty container cannot
+//! A file is renamed aside when it is full and only a few are kept, so that a chatty container cannot
 //! fill the disk. Output that cannot be written is dropped: a full disk must not stop the container.
 
 use std::fs::{File, OpenOptions};
@@ -13,14 +13,45 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use serde_json::Value;
+
 /// A line is cut into parts of at most this many bytes.
 const PART_BYTES: usize = 16 << 10;
-/// A log file is set aside at this size,
-pub const FILE_BYTES_MAX: u64 = 10 << 20;
-/// and this many of those are kept.
-const OLD_FILES: u32 = 4;
+/// The annotations of a runtime spec that hold its [`LogRotation`].
+const MAX_SIZE: &str = "orchestrator.local/log-max-size";
+const MAX_FILES: &str = "orchestrator.local/log-max-files";
 /// Container output is readable by root and the log's group, not by every user of the node.
 const FILE_MODE: u32 = 0o640;
+
+/// The limits of one container's log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LogRotation {
+    /// A file is set aside at this many bytes.
+    pub max_size: u64,
+    /// Counts the one that is being written, too.
+    pub max_files: u16,
+}
+
+impl Default for LogRotation {
+    fn default() -> Self {
+        Self { max_size: 10 << 20, max_files: 5 }
+    }
+}
+
+impl LogRotation {
+    /// Passes the limits to the shim that starts a container by `spec`.
+    pub fn annotate(self, spec: &mut Value) {
+        spec["annotations"][MAX_SIZE] = self.max_size.to_string().into();
+        spec["annotations"][MAX_FILES] = self.max_files.to_string().into();
+    }
+
+    pub(super) fn of(spec: &Value) -> Option<Self> {
+        Some(Self {
+            max_size: spec["annotations"][MAX_SIZE].as_str()?.parse().ok()?,
+            max_files: spec["annotations"][MAX_FILES].as_str()?.parse().ok()?,
+        })
+    }
+}
 
 /// Cuts a byte stream into log entries; keeps the unfinished rest.
 #[derive(Debug, Default)]
@@ -71,18 +102,19 @@ pub(super) struct LogFile {
     path: PathBuf,
     file: File,
     bytes: u64,
+    rotation: LogRotation,
     /// A failed write has left half an entry.
     is_torn: bool,
 }
 
 impl LogFile {
-    pub(super) fn open(path: &Path) -> io::Result<Self> {
+    pub(super) fn open(path: &Path, rotation: LogRotation) -> io::Result<Self> {
         if let Some(directory) = path.parent() {
             std::fs::create_dir_all(directory)?;
         }
         let file = OpenOptions::new().create(true).append(true).mode(FILE_MODE).open(path)?;
         let bytes = file.metadata()?.len();
-        Ok(Self { path: path.to_owned(), file, bytes, is_torn: false })
+        Ok(Self { path: path.to_owned(), file, bytes, rotation, is_torn: false })
     }
 
     /// Writes entries already formatted by [`format_entry`].
@@ -91,9 +123,9 @@ impl LogFile {
         if self.is_torn && !self.append(b"\n") {
             return;
         }
-        if self.bytes >= FILE_BYTES_MAX && self.rotate().is_err() {
+        if self.bytes >= self.rotation.max_size && self.rotate().is_err() {
             // The old file is still open: go on with it, and try again once it has grown more.
-            self.bytes = FILE_BYTES_MAX / 2;
+            self.bytes = self.rotation.max_size / 2;
         }
         self.append(entries);
     }
@@ -115,15 +147,19 @@ impl LogFile {
     }
 
     fn rotate(&mut self) -> io::Result<()> {
-        set_aside(&self.path)?;
-        *self = Self::open(&self.path)?;
+        set_aside(&self.path, self.rotation.max_files)?;
+        *self = Self::open(&self.path, self.rotation)?;
         Ok(())
     }
 }
 
 /// Gives each file of a log the next older name.
-pub fn set_aside(path: &Path) -> io::Result<()> {
-    let names: Vec<PathBuf> = files(path).collect();
+pub fn set_aside(path: &Path, max_files: u16) -> io::Result<()> {
+    // These are left from a higher limit.
+    for surplus in files(path).skip(usize::from(max_files)) {
+        let _ = std::fs::remove_file(surplus);
+    }
+    let names = Vec::from_iter((0..max_files).map(|age| name(path, age)));
     for pair in names.windows(2).rev() {
         match std::fs::rename(&pair[0], &pair[1]) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -133,10 +169,18 @@ pub fn set_aside(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The names of a log's files, the newest first.
+/// The names of a log's files, the newest first: those of the default rotation, and as many more
+/// as exist.
 pub fn files(path: &Path) -> impl Iterator<Item = PathBuf> {
-    let old = (1..=OLD_FILES).map(|number| path.with_added_extension(number.to_string()));
-    std::iter::once(path.to_owned()).chain(old)
+    let usual = LogRotation::default().max_files;
+    // During a rotation one name is missing.
+    let goes_on =
+        move |age: &u16| *age < usual || name(path, *age).exists() || name(path, age + 1).exists();
+    (0..u16::MAX).take_while(goes_on).map(move |age| name(path, age))
+}
+
+fn name(path: &Path, age: u16) -> PathBuf {
+    if age == 0 { path.to_owned() } else { path.with_added_extension(age.to_string()) }
 }
 
 /// Appends one entry in CRI format.
@@ -186,7 +230,7 @@ mod tests {
     fn an_entry_after_a_torn_one_begins_a_line() {
         let dir = tempfile::tempdir().expect("a directory for the test");
         let path = dir.path().join("0.log");
-        let mut log = LogFile::open(&path).expect("opens");
+        let mut log = LogFile::open(&path, LogRotation::default()).expect("opens");
         log.append(b"whole\nto");
         log.write(b"next\n");
         log.write(b"last\n");
@@ -194,12 +238,30 @@ mod tests {
     }
 
     #[test]
+    fn readers_find_all_files_and_a_lower_limit_removes_the_surplus() {
+        let dir = tempfile::tempdir().expect("a directory for the test");
+        let path = dir.path().join("0.log");
+        let mut spec = Value::Null;
+        LogRotation { max_size: 2, max_files: 8 }.annotate(&mut spec);
+        let mut log = LogFile::open(&path, LogRotation::of(&spec).expect("is set")).expect("opens");
+        (b'0'..=b'9').for_each(|digit| log.write(&[digit, b'\n']));
+        let read =
+            || String::from_iter(files(&path).flat_map(std::fs::read_to_string)).replace('\n', "");
+        assert_eq!(read(), "98765432");
+        std::fs::rename(name(&path, 6), name(&path, 7)).expect("a rotation begins");
+        assert_eq!(read(), "9876543");
+        set_aside(&path, 2).expect("renames");
+        assert_eq!(read(), "9");
+        assert_eq!(dir.path().read_dir().expect("lists").count(), 1);
+    }
+
+    #[test]
     fn a_full_file_is_set_aside_and_the_oldest_goes() {
         let dir = tempfile::tempdir().expect("a directory for the test");
         let path = dir.path().join("0.log");
-        let mut log = LogFile::open(&path).expect("opens");
+        let mut log = LogFile::open(&path, LogRotation::default()).expect("opens");
         for _ in 0..6 {
-            log.bytes = FILE_BYTES_MAX;
+            log.bytes = log.rotation.max_size;
             log.write(b"entry\n");
         }
         let mut names: Vec<String> = std::fs::read_dir(dir.path())

@@ -23,7 +23,7 @@ use super::container::{self, Io};
 use super::exec::{Exec, SESSIONS_MAX};
 use super::helper::{Helper, Report};
 use super::live::{Client, Input, Live, Output};
-use super::log::LogFile;
+use super::log::{LogFile, LogRotation};
 use super::process::{self, Exit};
 use super::protocol::{
     ContainerPhase, ContainerState, Request, Response, Sandbox, StartRequest, State,
@@ -296,7 +296,7 @@ impl Shim {
         if self.state.containers.contains_key(&request.id) {
             return Err(io::Error::other(format!("container {} exists", request.id)));
         }
-        let log = LogFile::open(&request.log)?;
+        let log = LogFile::open(&request.log, LogRotation::of(&request.spec).unwrap_or_default())?;
         let started_ms = now_ms();
         let (launched, use_locks) = container::launch(&self.pod, &request)?;
         let id = request.id.clone();

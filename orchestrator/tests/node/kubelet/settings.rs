@@ -41,6 +41,37 @@ fn the_nodes_settings_reach_new_pods() {
 }
 
 #[test]
+fn the_node_sets_the_rotation_of_logs_and_turns_cpu_quotas_off() {
+    in_private_network(|| async {
+        let mut node = Node::start("quota").await;
+        node.stop_kubelet(false).await;
+        node.settings.disable_cpu_cfs_quota = true;
+        node.settings.log_rotation.max_size = 1;
+        node.settings.log_rotation.max_files = 2;
+        node.start_kubelet().await;
+        let mut main = testbox("c", &["sleep", "600"]);
+        main["resources"] = json!({"limits": {"cpu": "100m"}});
+        node.create("p", json!({"containers": [main]})).await;
+        let pod = node.running("p").await;
+        let (by, file, none) = if cgroup::is_v2() {
+            ("", "cpu.max", "max")
+        } else {
+            ("cpu", "cpu.cfs_quota_us", "-1")
+        };
+        let group = format!("/sys/fs/cgroup/{by}{}/burstable/pod{}", node.cgroup_root, pod.uid());
+        for id in ["", container_digits(&pod)] {
+            let quota = std::fs::read_to_string(format!("{group}/{id}/{file}")).expect("is there");
+            assert!(quota.starts_with(none), "{id}: {quota}");
+        }
+        // Far more than two reads of a pipe, each of which fills a file.
+        let spec = json!({"containers": [testbox("c", &["logs", "1000", "0", "1000"])]});
+        let lines = run_once(&node, "chatty", spec).await.1.lines().count();
+        assert!((1..1000).contains(&lines), "{lines}");
+        node.end().await;
+    });
+}
+
+#[test]
 fn a_short_pod_has_its_full_name_variables_from_a_file_and_an_address() {
     in_private_network(|| async {
         let node = Node::start("short").await;

@@ -29,7 +29,7 @@ impl LogFlags {
     }
 }
 
-fn bytes(text: &str) -> Result<u64, &'static str> {
+pub(super) fn bytes(text: &str) -> Result<u64, &'static str> {
     let bytes = Quantity::parse(text).and_then(|quantity| u64::try_from(quantity.units()).ok());
     // "500m" is half a byte.
     let bytes = bytes.filter(|bytes| *bytes == 0 || *bytes >= 4 << 10);

@@ -9,10 +9,12 @@ use crate::duration;
 use host::absolute;
 use images::gc::Thresholds;
 use images::registry::CredentialProviders;
-use kubelet::{Settings, ShutdownGracePeriods, SysctlPattern};
+use kubelet::{LogRotation, Settings, ShutdownGracePeriods, SysctlPattern};
 
 /// The highest limit that the kernel takes.
 const PIDS_MAX: i64 = 1 << 22;
+/// A reader of a log has all its files open.
+const LOG_FILES_MAX: i64 = 100;
 
 /// Flags for the pods' limits and images, static pods and the shutdown.
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -37,6 +39,16 @@ pub struct PodFlags {
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     #[arg(value_parser = clap::value_parser!(i64).range(-1..=PIDS_MAX))]
     pod_max_pids: Option<i64>,
+    /// Enforce the CPU limits of new pods. With false, they are never throttled [default: true]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    cpu_cfs_quota: Option<bool>,
+    /// Rotate a container's log file at this size [default: 10Mi]
+    #[arg(long, value_name = "BYTES", value_parser = log_size)]
+    container_log_max_size: Option<u64>,
+    /// Log files of each container, with the one being written; from 2 to 100 [default: 5]
+    #[arg(long, value_name = "N")]
+    #[arg(value_parser = clap::value_parser!(u16).range(2..=LOG_FILES_MAX))]
+    container_log_max_files: Option<u16>,
     /// Sysctls that pods may set besides the safe ones, e.g. 'net.core.somaxconn,kernel.msg*'
     #[arg(long, value_name = "PATTERN", value_delimiter = ',')]
     allowed_unsafe_sysctls: Vec<SysctlPattern>,
@@ -76,9 +88,15 @@ impl PodFlags {
             low < high,
             "--image-gc-low-threshold ({low}) must be below --image-gc-high-threshold ({high})"
         );
+        let logs = LogRotation::default();
         Ok(Settings {
             container_runtime_endpoint: self.container_runtime_endpoint.as_ref().map(PathBuf::from),
             pod_max_pids: self.pod_max_pids.filter(|limit| *limit > 0),
+            disable_cpu_cfs_quota: self.cpu_cfs_quota == Some(false),
+            log_rotation: LogRotation {
+                max_size: self.container_log_max_size.unwrap_or(logs.max_size),
+                max_files: self.container_log_max_files.unwrap_or(logs.max_files),
+            },
             allowed_unsafe_sysctls: self.allowed_unsafe_sysctls.clone(),
             seccomp_default: self.seccomp_default,
             cdi_spec_dirs: self.cdi_spec_dirs.clone(),
@@ -119,6 +137,11 @@ impl PodFlags {
     }
 }
 
+fn log_size(text: &str) -> Result<u64, &'static str> {
+    let bytes = super::logs::bytes(text).ok().filter(|bytes| *bytes > 0);
+    bytes.ok_or("expected a size of at least 4Ki, such as 50Mi")
+}
+
 fn socket(text: &str) -> Result<String, &'static str> {
     let path = text.strip_prefix("unix://").unwrap_or(text);
     if path.starts_with('/') { Ok(path.to_owned()) } else { Err("expected unix:///PATH") }
@@ -133,6 +156,12 @@ mod tests {
         assert_eq!(socket("unix:///run/c.sock"), Ok("/run/c.sock".into()));
         assert_eq!(socket("/run/c.sock"), Ok("/run/c.sock".into()));
         assert!(["tcp://host:1", "unix://run/c.sock", ""].iter().all(|text| socket(text).is_err()));
+    }
+
+    #[test]
+    fn a_log_file_has_room_for_some_lines() {
+        assert_eq!(log_size("50Mi"), Ok(50 << 20));
+        assert!(["0", "10m", "10", "-1Mi"].iter().all(|text| log_size(text).is_err()));
     }
 
     #[test]

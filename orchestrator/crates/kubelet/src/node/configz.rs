@@ -31,6 +31,7 @@ pub(crate) fn configz(shared: &Shared) -> Value {
         .container_runtime_endpoint
         .as_ref()
         .map(|socket| format!("unix://{}", socket.display()));
+    let log_size = api::Quantity::from_units(settings.log_rotation.max_size.cast_signed());
     json!({"kubeletconfig": {
         "apiVersion": "kubelet.config.k8s.io/v1beta1",
         "kind": "KubeletConfiguration",
@@ -40,7 +41,10 @@ pub(crate) fn configz(shared: &Shared) -> Value {
         "cgroupsPerQOS": true,
         "clusterDNS": Vec::from_iter(config.dns.server),
         "clusterDomain": config.dns.domain,
+        "containerLogMaxFiles": settings.log_rotation.max_files,
+        "containerLogMaxSize": log_size.to_text(Format::Binary),
         "containerRuntimeEndpoint": endpoint.unwrap_or_default(),
+        "cpuCFSQuota": !settings.disable_cpu_cfs_quota,
         "enforceNodeAllocatable": ["pods"],
         "evictionHard": amounts(&eviction.hard),
         "evictionMaxPodGracePeriod": eviction.max_pod_grace_period,

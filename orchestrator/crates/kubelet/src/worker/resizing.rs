@@ -285,7 +285,7 @@ fn running_containers<'a>(
 async fn limit_pod(pod: &ManagedPod, limits: PodLimits) -> Result<(), String> {
     let group = pod.cgroup().to_owned();
     let shared = Arc::clone(pod.shared());
-    let limits = shared.settings.with_pids_limit(limits);
+    let limits = shared.settings.pod_limits(limits);
     run_blocking(move || {
         check_usage(&group, "pod", limits)?;
         let set = shared.metrics.cgroup_operation("update", || cgroup::create(&group, &limits));

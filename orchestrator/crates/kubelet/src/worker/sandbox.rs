@@ -493,7 +493,7 @@ async fn write_files(
     let dir = pod.dir().to_owned();
     let group = pod.cgroup().to_owned();
     let hostname = pod.hostname()?;
-    let limits = shared.settings.with_pids_limit(PodLimits::of(pod.spec()));
+    let limits = shared.settings.pod_limits(PodLimits::of(pod.spec()));
     let pages = huge_pages::of_pod(pod.spec(), huge_page_sizes());
     let pod = pod.allocated().clone();
     let address = address.map_or(shared.config.node_ip, IpAddr::from).to_string();

@@ -64,6 +64,11 @@ pub(super) async fn request(
     })?;
     let pages = huge_pages::of_container(spec, container, huge_page_sizes());
     oci["linux"]["resources"]["hugepageLimits"] = serde_json::json!(pages);
+    if pod.shared().settings.disable_cpu_cfs_quota
+        && let Some(cpu) = oci["linux"]["resources"]["cpu"].as_object_mut()
+    {
+        cpu.remove("quota");
+    }
     if !image.stop_signal.is_empty() {
         oci["annotations"][STOP_SIGNAL] = image.stop_signal.as_str().into();
     }

@@ -129,6 +129,8 @@ impl PodRuntime for Shim {
     ) -> Result<(), RuntimeError> {
         let mut request = Box::pin(container::request(pod, config, state)).await?;
         let granted = devices::add(pod, config, &mut request.spec).await.map_err(failed)?;
+        // After the devices, whose plugins may set any annotation.
+        pod.shared().settings.log_rotation.annotate(&mut request.spec);
         devices::filter(pod, &config.container.name, &config.id, granted).await.map_err(failed)?;
         let began = Instant::now();
         let outcome = self.start(request).await;
@@ -155,7 +157,8 @@ impl PodRuntime for Shim {
         id: &str,
         spec: &Container,
     ) -> Result<(), RuntimeError> {
-        let (group, limits) = (pod.container_cgroup(id), PodLimits::of_container(spec));
+        let group = pod.container_cgroup(id);
+        let limits = pod.shared().settings.container_limits(PodLimits::of_container(spec));
         run_blocking(move || cgroup::resize(&group, &limits)).await.map_err(failed)
     }
 

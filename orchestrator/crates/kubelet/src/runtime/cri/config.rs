@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::{Container, PodSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::messages::{self as cri, Int64Value, SecurityProfile, Strings};
+use crate::Settings;
 use crate::host::CAPABILITIES;
 use crate::host::apparmor::Profile;
 use crate::pod::desired::ephemeral;
@@ -186,6 +187,13 @@ pub(super) fn resources(limits: PodLimits) -> cri::LinuxContainerResources {
         cpu_shares: limits.cpu_shares.cast_signed(),
         memory_limit_in_bytes: limits.memory.unwrap_or(0),
         ..Default::default()
+    }
+}
+
+pub(super) fn apply_settings(resources: &mut cri::LinuxContainerResources, settings: &Settings) {
+    if settings.disable_cpu_cfs_quota {
+        // With 0, a resize would leave an earlier quota in place.
+        resources.cpu_quota = -1;
     }
 }
 

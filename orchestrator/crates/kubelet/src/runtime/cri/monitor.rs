@@ -16,6 +16,7 @@ use super::{PATIENCE, Remote, config, info};
 use crate::runtime::ReportedLayer;
 use crate::stats::files::DiskUsage;
 use crate::{Shared, server};
+use shim::LogRotation;
 
 /// Both are upstream's.
 const RELIST: Duration = Duration::from_secs(1);
@@ -72,7 +73,7 @@ pub(super) async fn keep_house(remote: &Remote, shared: &Shared) {
         sleep(HOUSEKEEPING).await;
         let outcomes = [
             remote.record.install_plugin(&shared.config.program),
-            rotate_logs(remote, &shared.config.log_dir).await,
+            rotate_logs(remote, shared).await,
             measure_layers(remote).await,
             remove_orphans(remote, shared).await,
         ];
@@ -85,11 +86,12 @@ pub(super) async fn keep_house(remote: &Remote, shared: &Shared) {
     }
 }
 
-async fn rotate_logs(remote: &Remote, log_dir: &Path) -> Result<(), String> {
+async fn rotate_logs(remote: &Remote, shared: &Shared) -> Result<(), String> {
+    let limits = shared.settings.log_rotation;
     let mut outcome = Ok(());
     for container in running_containers(remote).await? {
-        if let Some(log) = log_file(log_dir, &container) {
-            outcome = outcome.and(rotate(&remote.client, &container.id, &log).await);
+        if let Some(log) = log_file(&shared.config.log_dir, &container) {
+            outcome = outcome.and(rotate(&remote.client, &container.id, &log, limits).await);
         }
     }
     outcome
@@ -102,12 +104,13 @@ fn log_file(log_dir: &Path, Container { labels, metadata, .. }: &Container) -> O
 }
 
 /// Rotates as a shim does. Until the runtime has reopened the log, it writes to the renamed file.
-async fn rotate(client: &Client, id: &str, log: &Path) -> Result<(), String> {
+async fn rotate(client: &Client, id: &str, log: &Path, limits: LogRotation) -> Result<(), String> {
     if let Ok(file) = log.metadata() {
-        if file.len() < shim::LOG_BYTES_MAX {
+        if file.len() < limits.max_size {
             return Ok(());
         }
-        shim::set_log_aside(log).map_err(|error| format!("{}: {error}", log.display()))?;
+        shim::set_log_aside(log, limits.max_files)
+            .map_err(|error| format!("{}: {error}", log.display()))?;
     }
     Ok(client.act("ReopenContainerLog", id).await?)
 }

@@ -107,10 +107,11 @@ impl Pod {
         let assigned =
             is_on_bridge.then(|| pod_network::plugin::prepare(network, pod.uid(), pod.dir()));
         let assigned = assigned.transpose().map_err(|error| error.to_string())?;
-        let request = RunPodSandboxRequest {
+        let mut request = RunPodSandboxRequest {
             config: config::sandbox(&self.input(pod, root_id)?),
             runtime_handler: handler.unwrap_or_default(),
         };
+        config::apply_settings(&mut request.config.linux.resources, &pod.shared().settings);
         let Id { id } = self.client().call::<Id>("RunPodSandbox", request).await?;
         let request = InspectRequest { id: id.clone(), verbose: true };
         let made: PodSandboxStatusResponse =
@@ -165,6 +166,8 @@ impl Pod {
             config: config::container(&of_pod, &input)?,
             sandbox_config: config::sandbox(&of_pod),
         };
+        config::apply_settings(&mut request.config.linux.resources, &pod.shared().settings);
+        config::apply_settings(&mut request.sandbox_config.linux.resources, &pod.shared().settings);
         devices::add(&mut request.config, &wanted.devices, resolved.as_ref())?;
         make_folder(&pod.log_dir().join(&wanted.container.name)).map_err(failed)?;
         Ok(self.client().call::<Id>("CreateContainer", request).await?.id)
@@ -296,11 +299,12 @@ impl PodRuntime for Pod {
 
     async fn update_resources(
         &self,
-        _pod: &ManagedPod,
+        pod: &ManagedPod,
         id: &str,
         spec: &Container,
     ) -> Result<(), RuntimeError> {
-        let linux = config::resources(PodLimits::of_container(spec));
+        let mut linux = config::resources(PodLimits::of_container(spec));
+        config::apply_settings(&mut linux, &pod.shared().settings);
         let request = UpdateContainerResourcesRequest { container_id: self.id(id)?, linux };
         Ok(self.client().call::<()>("UpdateContainerResources", request).await?)
     }
