@@ -234,11 +234,23 @@ async fn try_register(shared: &Shared, port: u16, images: &Value) -> Result<(), 
         node.set("/status/addresses", addresses);
         node.set("/status/daemonEndpoints", json!({"kubeletEndpoint": {"Port": port}}));
         node.set("/status/nodeInfo", node_info(&shared.runtime.version()));
+        report_features(node, &shared.runtime.features());
         node.set("/status/images", images.clone());
         Ok(())
     };
     let key = Key::cluster(name);
     shared.backend().modify(&shared.actor, &NODE, &key, Subresource::Status, update).await.map(drop)
+}
+
+fn report_features(node: &mut Object, features: &crate::runtime::Features) {
+    // Under a CRI runtime the kubelet makes mounts recursively read-only itself.
+    let handlers = features.user_namespaces.iter().map(|(name, can_map)| {
+        let features = json!({"recursiveReadOnlyMounts": true, "userNamespaces": can_map});
+        json!({"name": name, "features": features})
+    });
+    node.set("/status/runtimeHandlers", handlers.collect::<Value>());
+    let has_policy = features.supplemental_groups_policy;
+    node.set("/status/features", json!({"supplementalGroupsPolicy": has_policy}));
 }
 
 /// The labels that every kubelet sets.

@@ -129,6 +129,12 @@ fn a_container_and_its_execs_run_in_the_pods_user_namespace() {
         node.create("p", json!({"hostUsers": false, "containers": [main], "volumes": [volume]}))
             .await;
         let pod = node.running("p").await;
+        let own = node.registry.get(&NODE, &Key::cluster("node")).await.expect("is registered");
+        let features = json!({"recursiveReadOnlyMounts": true, "userNamespaces": true});
+        assert_eq!(
+            own.items("/status/runtimeHandlers")[0],
+            json!({"name": "", "features": features})
+        );
         let dir = node.dir.path().join("pods").join(pod.uid());
         let root = std::fs::read_to_string(dir.join("userns")).expect("is recorded");
         let read = |name: &str| {

@@ -51,6 +51,8 @@ pub(crate) trait Runtime: Send + Sync {
     /// What it cannot do of a pod whose RuntimeClass has this handler.
     fn unsupported(&self, spec: &PodSpec, handler: Option<&str>) -> Vec<String>;
 
+    fn features(&self) -> Features;
+
     /// Whether it has NVIDIA's own runtime. Otherwise the kubelet stands in for that.
     fn has_nvidia_handler(&self) -> bool {
         false
@@ -68,6 +70,14 @@ pub(crate) trait Runtime: Send + Sync {
 
     /// Its periodic work, if it has any.
     async fn maintain(&self, _shared: &Shared) {}
+}
+
+/// What a runtime can do, for the Node's status.
+#[derive(Clone, Default)]
+pub(crate) struct Features {
+    /// Whether each handler has user namespaces. The default one has the empty name.
+    pub(crate) user_namespaces: BTreeMap<String, bool>,
+    pub(crate) supplemental_groups_policy: bool,
 }
 
 /// One pod in the runtime. Only its worker changes it.

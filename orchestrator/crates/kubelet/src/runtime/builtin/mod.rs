@@ -19,7 +19,7 @@ use tonic::async_trait;
 
 pub(crate) use self::image_store::Images;
 use super::{
-    ContainerConfig, ImageService, PodRuntime, Runtime, RuntimeError, StateWatch, failed,
+    ContainerConfig, Features, ImageService, PodRuntime, Runtime, RuntimeError, StateWatch, failed,
     id_ranges, network_namespace_of, sysctls, uid_of,
 };
 use crate::devices::nvidia;
@@ -54,6 +54,11 @@ impl Runtime for Builtin {
         let unknown = handler.filter(|handler| !HANDLERS.contains(handler));
         let unknown = unknown.map(|handler| format!("the runtime handler {handler:?}"));
         unknown.into_iter().chain(user_namespace::unsupported(spec)).collect()
+    }
+
+    fn features(&self) -> Features {
+        let handlers = HANDLERS.into_iter().chain([""]).map(|name| (name.to_owned(), true));
+        Features { user_namespaces: handlers.collect(), supplemental_groups_policy: true }
     }
 
     fn images(&self) -> Arc<dyn ImageService> {

@@ -10,17 +10,16 @@ use super::messages::{
     VersionResponse,
 };
 use crate::devices::nvidia;
+use crate::runtime::Features;
 
 #[derive(Default)]
 pub(super) struct Info {
     pub(super) name: String,
     pub(super) version: String,
     pub(super) problem: Option<String>,
-    pub(super) has_groups_policy: bool,
+    pub(super) features: Features,
     pub(super) has_cdi: bool,
     pub(super) has_nvidia_handler: bool,
-    /// The handlers that have them. The default one has the empty name.
-    pub(super) with_user_namespaces: Vec<String>,
     pub(super) uses_systemd: bool,
     pub(super) sandbox_image: String,
     pub(super) image_folder: PathBuf,
@@ -45,16 +44,17 @@ impl Info {
             name: version.runtime_name,
             version: version.runtime_version.trim_start_matches('v').to_owned(),
             problem: problem(&status),
-            has_groups_policy: status.features.supplemental_groups_policy,
+            features: Features {
+                user_namespaces: status
+                    .runtime_handlers
+                    .iter()
+                    .map(|handler| (handler.name.clone(), handler.features.user_namespaces))
+                    .collect(),
+                supplemental_groups_policy: status.features.supplemental_groups_policy,
+            },
             image_folder: disk.fs_id.mountpoint.into(),
             has_nvidia_handler: configured.has_nvidia_handler
                 || status.runtime_handlers.iter().any(|handler| handler.name == nvidia::HANDLER),
-            with_user_namespaces: status
-                .runtime_handlers
-                .iter()
-                .filter(|handler| handler.features.user_namespaces)
-                .map(|handler| handler.name.clone())
-                .collect(),
             ..configured
         })
     }

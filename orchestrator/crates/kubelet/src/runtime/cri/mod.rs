@@ -39,7 +39,7 @@ pub(crate) use self::pull_records::PULLS_FILE;
 use self::record::Record;
 pub(crate) use self::record::{check_unchanged, recorded_pod, teardown};
 pub(crate) use self::tracker::IDS_FILE;
-use super::{ImageService, PodRuntime, ReportedLayer, Runtime};
+use super::{Features, ImageService, PodRuntime, ReportedLayer, Runtime};
 use crate::pod::limits::containers;
 use crate::{Config, Shared};
 use pod_network::plugin::Installation;
@@ -133,15 +133,15 @@ impl Runtime for Cri {
 
     /// A runtime skips the fields that it does not know. It refuses an unknown handler itself.
     fn unsupported(&self, spec: &PodSpec, handler: Option<&str>) -> Vec<String> {
-        let is_strict = config::has_strict_groups(spec) && !self.info.has_groups_policy;
+        let is_strict =
+            config::has_strict_groups(spec) && !self.info.features.supplemental_groups_policy;
         let mut lifecycles = containers(spec).filter_map(|container| container.lifecycle.as_ref());
         let has_signal = lifecycles.any(|lifecycle| lifecycle.stop_signal.is_some());
         // A runtime without the feature would ignore the request.
         let handler = handler.filter(|name| {
             self.info.has_nvidia_handler || *name != crate::devices::nvidia::HANDLER
         });
-        let can_map =
-            self.info.with_user_namespaces.iter().any(|name| name == handler.unwrap_or(""));
+        let can_map = self.info.features.user_namespaces.get(handler.unwrap_or("")) == Some(&true);
         let is_mapped = spec.host_users == Some(false);
         let has_image = spec.volumes.iter().flatten().any(|volume| volume.image.is_some());
         let fields = [
@@ -155,6 +155,10 @@ impl Runtime for Cri {
             .flatten()
             .map(|field| format!("{field} under {}", self.version()))
             .collect()
+    }
+
+    fn features(&self) -> Features {
+        self.info.features.clone()
     }
 
     fn has_nvidia_handler(&self) -> bool {
