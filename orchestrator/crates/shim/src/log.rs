@@ -5,7 +5,7 @@
 //! 2026-11-24T20:26:00.123456789Z stderr P the first 16 KiB of a longer one
 //! ```
 //!
-//! A file is renamed aside when it is full and only a few are kept, so that a chatty container cannot
+//! A file is renamed aside when it is full and a few are kept, so that a chatty container cannot
 //! fill the disk. Output that cannot be written is dropped: a full disk must not stop the container.
 
 use std::fs::{File, OpenOptions};
