@@ -85,11 +85,10 @@ const FLAGS: &Table = &[
     ("service-node-port-range", "the range is always 30000-32767"),
     ("default-local-storage-path", "volumes are in the folder of --data-dir"),
     ("system-default-registry airgap-extra-registry", "there are no system images to pull"),
-    ("image-credential-provider-*", "put credentials into the file of --private-registry"),
     (
-        "docker container-runtime-endpoint image-service-endpoint default-runtime snapshotter \
+        "docker image-service-endpoint default-runtime snapshotter \
          pause-image nonroot-devices prefer-bundled-bin",
-        "leave it out: the container runtime is built in",
+        "leave it out: the container runtime is built in, or see --container-runtime-endpoint",
     ),
     ("rootless", "a node needs root; with --no-node the control plane runs without"),
     ("selinux", "containers get no SELinux labels"),
@@ -104,7 +103,7 @@ const COMPONENTS: &Table = &[
     ("local-storage", "local-storage is built in: make another StorageClass the default"),
     ("coredns", "the DNS server is built in and always runs"),
     ("metrics-server", "resource metrics are built in: an APIService replaces them"),
-    ("runtimes", "no RuntimeClasses are installed"),
+    ("runtimes", "the only RuntimeClass is nvidia, and it cannot be left out"),
 ];
 
 fn look_up(table: &Table, name: &str) -> Option<&'static str> {

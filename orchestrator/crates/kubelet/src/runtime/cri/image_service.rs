@@ -48,7 +48,7 @@ impl Images {
             client: runtime.of_images(),
             folder: info.image_folder.clone(),
             import_hint: match info.name.as_str() {
-                "cri-o" => "podman load --input FILE".to_owned(),
+                "cri-o" => "podman load -i FILE".to_owned(),
                 _ => format!("ctr -a {} -n k8s.io images import FILE", socket.display()),
             },
             sandbox_image: Reference::parse(&info.sandbox_image).ok(),
