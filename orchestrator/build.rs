@@ -6,8 +6,8 @@ use std::process::Command;
 
 /// Keeps identical functions once.
 const FOLD: &str = "-Wl,--icf=all";
-/// Packs relocations. The binary then needs glibc 2.36, so packages go without.
-const PACK: &str = "-Wl,-z,pack-relative-relocs";
+/// Spares each shim its own copy of 4 MB of relocated pointers, and the time to write them.
+const FIXED_ADDRESS: &str = "-no-pie";
 
 fn variable(name: &str) -> OsString {
     std::env::var_os(name).expect("cargo sets it for build scripts")
@@ -30,9 +30,7 @@ fn works(option: &str) -> bool {
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
-    println!("cargo::rerun-if-env-changed=ORCHESTRATOR_PORTABLE");
-    let portable = std::env::var_os("ORCHESTRATOR_PORTABLE").is_some();
-    for option in if portable { &[FOLD][..] } else { &[FOLD, PACK] } {
+    for option in [FOLD, FIXED_ADDRESS] {
         if variable("DEBUG") == "false" && works(option) {
             println!("cargo::rustc-link-arg-bins={option}");
         }
