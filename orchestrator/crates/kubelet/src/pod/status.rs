@@ -129,22 +129,22 @@ pub(crate) fn status_with_ids(input: &StatusInput<'_>, ids: Ids<'_>, last: &Valu
     }
     if let Some(resources) = &input.spec.resources {
         status.insert("resources".into(), json!(resources));
-        status.insert("allocatedResources".into(), allocated_resources(input.spec));
     }
+    status.extend(allocated_resources(input.spec).map(|all| ("allocatedResources".into(), all)));
     // The class that the pod was created with cannot be changed.
     let class = last["qosClass"].as_str().unwrap_or_else(|| Qos::of(input.spec).text());
     status.insert("qosClass".into(), class.into());
     Value::Object(status)
 }
 
-fn allocated_resources(spec: &PodSpec) -> Value {
+fn allocated_resources(spec: &PodSpec) -> Option<Value> {
     let mut all = Map::new();
     for (name, amount) in PodResources::from(spec).requests() {
         let is_binary = name != "cpu" && amount.units() % 1024 == 0;
         let format = if is_binary { Format::Binary } else { Format::Decimal };
         all.insert(name, amount.to_text(format).into());
     }
-    Value::Object(all)
+    (!all.is_empty()).then_some(Value::Object(all))
 }
 
 /// The status of a pod that this node rejects or cannot run, with the reason.
