@@ -6,6 +6,7 @@ import ctypes
 import http.client
 import json
 import re
+import select
 import ssl
 import tempfile
 import time
@@ -29,11 +30,22 @@ class ApiError(Exception):
 
 
 class Api:
-    """Each request has its own connection, so threads may share this."""
+    """Threads may share this. It keeps its connections: emulated, a handshake takes a second."""
 
     def __init__(self, kubeconfig: Path) -> None:
         self.kubeconfig, self.context = kubeconfig, tls_context(kubeconfig)
         self.server: str = re.findall(r"https://([\w.:-]+)", kubeconfig.read_text())[0]
+        self.idle: list[http.client.HTTPSConnection] = []
+
+    def connection(self) -> http.client.HTTPSConnection:
+        try:
+            kept = self.idle.pop()
+        except IndexError:
+            return http.client.HTTPSConnection(self.server, timeout=300, context=self.context)
+        # If it can be read, the server has closed it. The next request then connects again.
+        if kept.sock and select.select([kept.sock], [], [], 0)[0]:
+            kept.close()
+        return kept
 
     @contextlib.contextmanager
     def open(
@@ -41,13 +53,16 @@ class Api:
     ) -> Iterator[http.client.HTTPResponse]:
         media = "strategic-merge-patch+json" if method == "PATCH" else "json"
         data = None if body is None else json.dumps(body).encode()
-        connection = http.client.HTTPSConnection(self.server, timeout=300, context=self.context)
-        with contextlib.closing(connection):
+        with contextlib.ExitStack() as undo:
+            connection = undo.enter_context(contextlib.closing(self.connection()))
             connection.request(method, path, data, {"Content-Type": f"application/{media}"})
             response = connection.getresponse()
             if response.status >= 300:
                 raise ApiError(f"{method} {path}: {response.read().decode()}")
             yield response
+            if response.isclosed():
+                undo.pop_all()
+                self.idle.append(connection)
 
     def send(self, method: str, path: str, body: object = None) -> str:
         with self.open(method, path, body) as response:

@@ -132,7 +132,8 @@ class Machine:
             "m": "3072",
             "display": "none",
             "kernel": self.folder / "kernel",
-            "append": "root=/dev/nvme0n1 rw console=ttyS0 mitigations=off quiet",
+            # QEMU translates a program anew for each address at which it runs.
+            "append": "root=/dev/nvme0n1 rw console=ttyS0 mitigations=off norandmaps quiet",
             "serial": f"file:{self.folder}/console.log",
             "nic": f"user,model=virtio-net-pci,restrict=on{forwards}",
             "pidfile": self.folder / "pid",
