@@ -80,6 +80,11 @@ impl Metrics {
         self.runtime_durations.with([name]).observe(began.elapsed().as_secs_f64());
     }
 
+    /// Records that a container of a pod with `hostUsers: false` has failed to start.
+    pub(crate) fn user_namespaced_error(&self) {
+        self.user_namespaced_errors.inc();
+    }
+
     /// Records the start of a sandbox with `hostUsers: false`.
     pub(crate) fn user_namespaced_pod(&self, succeeded: bool) {
         self.user_namespaced_pods.inc();

@@ -267,6 +267,9 @@ impl Sandbox {
         config: &ContainerConfig,
     ) -> Result<(), RuntimeError> {
         let outcome = pod.runtime().start_container(pod, config, &self.state).await;
+        if outcome.is_err() && pod.spec().host_users == Some(false) {
+            pod.shared().metrics.user_namespaced_error();
+        }
         // Fetch the state directly: the watch may lag.
         match pod.runtime().containers().await {
             Ok(state) => self.state = state,
