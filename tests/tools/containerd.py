@@ -42,6 +42,14 @@ bin_dir = "{folder}/bin"
 conf_dir = "{folder}/net.d"
 [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runsc]
 runtime_type = "io.containerd.runsc.v1"
+options = {{ TypeUrl = "io.containerd.runsc.v1.options", ConfigPath = "{folder}/runsc.toml" }}
+"""
+# The kernel's stack, in the pod's namespace. On new kernels Debian's runsc takes each namespace for
+# the node's, and refuses to put its own stack there.
+RUNSC = """
+root = "{folder}/runsc"
+[runsc_config]
+network = "host"
 """
 HANDLER = """
 [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.{name}]
@@ -110,6 +118,7 @@ class Containerd:
         (folder / "bin/loopback").symlink_to(Path("/usr/lib/cni/loopback").resolve(strict=True))
         handlers = "".join(HANDLER.format(folder=folder, name=name) for name in HANDLERS)
         (folder / "config.toml").write_text(CONFIG.format(folder=folder, pause=PAUSE) + handlers)
+        (folder / "runsc.toml").write_text(RUNSC.format(folder=folder))
         self.pause = pause or pack_pause(folder)
         log.write_text("")
 
