@@ -20,7 +20,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::PodSpec;
 use parking_lot::Mutex;
 use serde_json::Value;
-use tokio::sync::{SetOnce, watch};
+use tokio::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard, SetOnce, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -37,6 +37,8 @@ use controller_runtime::view::{CsiVolume, Node};
 use controller_runtime::{Api, Context, Controller, Error, Next, WorkQueue, controller};
 use jwt::SigningKeys;
 
+/// A volume or a start that hangs holds up other pods no longer than this.
+const FOLDERS_WAIT: Duration = Duration::from_secs(10);
 const SCAN_EVERY: Duration = Duration::from_secs(1);
 /// While a volume waits to be attached, a CSIDriver may appear that says it need not be.
 const RECHECK: Duration = Duration::from_secs(10);
@@ -105,6 +107,9 @@ pub(super) struct Csi {
     needed: SetOnce<()>,
     /// Whether a pod has mounted the folders of pods, since this kubelet started.
     pub(super) folders_wanted: watch::Sender<bool>,
+    /// Keeps the filling of those folders apart from the start of a container that mounts them.
+    /// Its copy is detached for a moment, and Linux propagates no mount into a detached tree.
+    folders: RwLock<()>,
     changes: watch::Sender<()>,
     metrics: VolumeMetrics,
     /// Device plugins may register as drivers do.
@@ -124,6 +129,7 @@ impl Csi {
         Self {
             needed: SetOnce::new_with(root.0.exists().then_some(())),
             folders_wanted: watch::Sender::default(),
+            folders: RwLock::default(),
             root,
             node: config.node_name.clone(),
             token_keys: config.token_keys.clone(),
@@ -202,6 +208,17 @@ impl Csi {
             self.folders_wanted.send_if_modified(|wanted| !std::mem::replace(wanted, true));
         }
         Ok(())
+    }
+
+    /// To be held while a container starts, in case its pod mounts the folders of pods.
+    pub(super) async fn lock_to_start(&self, spec: &PodSpec) -> Option<RwLockWriteGuard<'_, ()>> {
+        spec.volumes.iter().flatten().find(|volume| self.root.shows_pods(volume))?;
+        tokio::time::timeout(FOLDERS_WAIT, self.folders.write()).await.ok()
+    }
+
+    /// To be held while a pod's folder is filled.
+    pub(super) async fn lock_to_fill(&self) -> Option<RwLockReadGuard<'_, ()>> {
+        tokio::time::timeout(FOLDERS_WAIT, self.folders.read()).await.ok()
     }
 
     /// Requests a volume, called `name` in the pod, at `folder`. Returns the outcome, or `None`

@@ -84,6 +84,7 @@ impl ContainerStart<'_> {
         // After volumes and devices, or each of their retries would ask the registry again.
         let found = self.images.ensure(self.pod, self.plan_state, self.container).await;
         let Some((reference, image)) = found else { return Ok(()) };
+        let _folders = self.pod.shared().csi.lock_to_start(self.pod.spec()).await;
         let config = Box::pin(self.config(spec, &reference, image, &context, grant)).await?;
         let outcome = self.sandbox.start_container(self.pod, self.plan_state, &config).await;
         let phase = self.sandbox.state().containers.get(&config.id).map(|created| &created.phase);

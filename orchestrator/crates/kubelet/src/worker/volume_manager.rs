@@ -305,6 +305,7 @@ async fn fill_folder(pod: &ManagedPod, namespace: MountNamespace, claimed: &[Cla
     entries.extend(persistent::entries(claimed));
     let folder = pod.shared().csi.root.pod_folder(pod.uid());
     let dir = pod.dir().to_owned();
+    let _folders = pod.shared().csi.lock_to_fill().await;
     let filled = run_blocking(move || pod_folder::fill(&folder, &entries, &dir, namespace)).await;
     if let Err(error) = &filled {
         let text = format!("A volume is missing in /var/lib/kubelet/pods: {error}");
