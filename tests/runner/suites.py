@@ -228,7 +228,7 @@ EMULATED = (
     Suite(
         "cgroup2",
         "the node on cgroup v2",
-        commands=("tests/tools/cgroup2 shim:: devices:: statuses_say",),
+        commands=("tests/tools/cgroup2 shim:: devices:: statuses_say nested_cgroup",),
         needs=QEMU,
         packages="qemu-system-x86 cpio",
     ),
