@@ -148,9 +148,6 @@ pub(super) fn container(
             .hugepage_limits
             .push(cri::HugepageLimit { page_size, limit: limit.unsigned_abs() });
     }
-    if input.host.cgroup_v2 && resources.memory_limit_in_bytes > 0 {
-        resources.unified = strings(&[("memory.oom.group", "1")]);
-    }
     let mut security_context = security_context(input)?;
     security_context.namespace_options.userns_options = pod.user_namespace();
     Ok(cri::ContainerConfig {

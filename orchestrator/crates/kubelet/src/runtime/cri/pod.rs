@@ -168,6 +168,12 @@ impl Pod {
         };
         config::apply_settings(&mut request.config.linux.resources, &pod.shared().settings);
         config::apply_settings(&mut request.sandbox_config.linux.resources, &pod.shared().settings);
+        // Files of cgroup v2. The runtime would fail on one that this kernel lacks.
+        for (file, value) in [("memory.oom.group", "1"), ("memory.swap.max", "0")] {
+            if cgroupfs::read(pod.cgroup(), "memory", file).is_some() {
+                request.config.linux.resources.unified.insert(file.into(), value.into());
+            }
+        }
         devices::add(&mut request.config, &wanted.devices, resolved.as_ref())?;
         make_folder(&pod.log_dir().join(&wanted.container.name)).map_err(failed)?;
         Ok(self.client().call::<Id>("CreateContainer", request).await?.id)
