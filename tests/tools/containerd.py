@@ -32,8 +32,7 @@ address = "{folder}/containerd.sock"
 [plugins."io.containerd.grpc.v1.cri"]
 sandbox_image = "{pause}"
 netns_mounts_under_state_dir = true
-# For a root without CAP_SYS_RESOURCE.
-restrict_oom_score_adj = true
+restrict_oom_score_adj = {restrict}
 # The defaults of containerd 2.
 enable_unprivileged_ports = true
 enable_unprivileged_icmp = true
@@ -59,6 +58,12 @@ Root = "{folder}/{name}"
 """
 # Kubernetes' suite expects the second.
 HANDLERS = ("runc", "test-handler")
+CAP_SYS_RESOURCE = 1 << 24
+
+
+def may_lower_oom() -> bool:
+    capabilities = Path("/proc/self/status").read_text().partition("CapEff:")[2].split()[0]
+    return bool(int(capabilities, 16) & CAP_SYS_RESOURCE)
 
 
 def tar(files: Mapping[str, bytes]) -> bytes:
@@ -117,7 +122,8 @@ class Containerd:
         (folder / "bin").mkdir(parents=True)
         (folder / "bin/loopback").symlink_to(Path("/usr/lib/cni/loopback").resolve(strict=True))
         handlers = "".join(HANDLER.format(folder=folder, name=name) for name in HANDLERS)
-        (folder / "config.toml").write_text(CONFIG.format(folder=folder, pause=PAUSE) + handlers)
+        config = CONFIG.format(folder=folder, pause=PAUSE, restrict=json.dumps(not may_lower_oom()))
+        (folder / "config.toml").write_text(config + handlers)
         (folder / "runsc.toml").write_text(RUNSC.format(folder=folder))
         self.pause = pause or pack_pause(folder)
         log.write_text("")
