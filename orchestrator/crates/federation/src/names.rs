@@ -35,9 +35,11 @@ pub const CLUSTER_PROFILE: Kind =
     Kind::new("multicluster.x-k8s.io/v1alpha1", "ClusterProfile", "clusterprofiles");
 pub const CRD: Kind =
     Kind::new("apiextensions.k8s.io/v1", "CustomResourceDefinition", "customresourcedefinitions");
+pub(crate) const EVENT: Kind = Kind::new("v1", "Event", "events");
 pub const LEASE: Kind = Kind::new("coordination.k8s.io/v1", "Lease", "leases");
 pub const NAMESPACE: Kind = Kind::new("v1", "Namespace", "namespaces");
 pub const NODE: Kind = Kind::new("v1", "Node", "nodes");
+pub(crate) const POD: Kind = Kind::new("v1", "Pod", "pods");
 pub const SECRET: Kind = Kind::new("v1", "Secret", "secrets");
 pub const WORK: Kind = Kind::new(API_VERSION, "Work", "works");
 

@@ -4,6 +4,7 @@
 
 mod membership;
 mod placement;
+mod problems;
 mod safeguards;
 mod services;
 

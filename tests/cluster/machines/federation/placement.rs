@@ -4,7 +4,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use super::{Cluster, Federation, safeguards};
+use super::{Cluster, Federation, problems, safeguards};
 use tests::process::eventually;
 use tests::world::{run, text};
 use tests::{browser, tools};
@@ -54,6 +54,7 @@ fn objects_run_where_the_policy_says_through_outages() {
     std::thread::scope(|scope| {
         scope.spawn(|| a_chart_lives_through_the_hub(&federation));
         scope.spawn(|| safeguards::data_and_pod_security_hold(&federation));
+        scope.spawn(|| problems::the_hub_says_why_a_workload_does_not_run(&federation));
         replicas_are_divided_and_dependencies_follow(&federation);
         the_dashboard_shows_it(&federation);
         a_rejected_change_is_reported_and_retried(&federation);
@@ -187,7 +188,7 @@ fn replicas_fail_over_and_come_back(federation: &Federation) {
 
 fn leaving_keeps_the_objects_unless_told_otherwise(federation: &Federation) {
     let (_, [eu, _, ap]) = clusters(federation);
-    ap.federation(&["leave"]);
+    assert!(ap.federation(&["leave"]).contains("--label tier=prod"));
     eu.kubectl("create secret generic own");
     eu.federation(&["leave", "--delete-objects"]);
     assert_eq!(eu.kubectl("get deployments,secrets -o name").trim(), "secret/own");

@@ -94,7 +94,7 @@ fn policy(members: &[&str]) -> String {
     policy.to_string()
 }
 
-fn wait_for_status(hub: &Cluster, text: &str) {
+pub(super) fn wait_for_status(hub: &Cluster, text: &str) {
     eventually(text, || words(&hub.federation(&["status"])).contains(text).then_some(()));
 }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 
+use super::status::labels;
 use super::{Target, print, wait_for};
 use crate::member::Member;
 use crate::membership::credential::{Credential, REQUESTED, STOPPED};
@@ -36,12 +37,13 @@ impl Leave {
         let name = &credential.name;
         Credential::set_leaving(&local, REQUESTED).await?;
         wait_for(&local, &Credential::path(), AGENT_TIMEOUT, has_agent_stopped).await;
-        if let Err(error) = tell_hub(&credential).await {
+        let profile = tell_hub(&credential).await.unwrap_or_else(|error| {
             print(&format!(
                 "warning: the hub was not told: {}; run `orchestrator federation remove {name}` there",
                 error.message()
             ));
-        }
+            None
+        });
         services::member::remove(&local).await?;
         if self.delete_objects {
             work::delete_all(&local, &credential.cluster_set()).await?;
@@ -50,6 +52,7 @@ impl Leave {
         local.delete(&Credential::path(), None).await?;
         let fate = if self.delete_objects { "is deleted" } else { "stays" };
         print(&format!("{name} has left the federation. What the hub had placed in it {fate}."));
+        profile.iter().for_each(remind_of_labels);
         Ok(())
     }
 }
@@ -58,15 +61,31 @@ fn has_agent_stopped(secret: Option<Object>) -> bool {
     secret.is_none_or(|secret| Credential::of(&secret).leaving.as_deref() == Some(STOPPED))
 }
 
-async fn tell_hub(credential: &Credential) -> Result<(), Error> {
+/// Deletes the member's ClusterProfile, and returns it.
+async fn tell_hub(credential: &Credential) -> Result<Option<Object>, Error> {
     if !credential.has_joined() {
-        return Ok(());
+        return Ok(None);
     }
-    let profile = CLUSTER_PROFILE.path(&Member::key(&credential.name));
-    match credential.connect(&Tasks::new())?.delete(&profile, None).await {
+    let path = CLUSTER_PROFILE.path(&Member::key(&credential.name));
+    let hub = credential.connect(&Tasks::new())?;
+    let deleting = async {
+        let profile = hub.get(&path).await?;
+        hub.delete(&path, None).await.map(|()| profile)
+    };
+    match deleting.await {
         // The hub has removed it already.
-        Err(error) if error.code() == Some(403) => Ok(()),
+        Err(error) if error.code() == Some(403) => Ok(None),
         deleted => deleted,
+    }
+}
+
+/// Policies would not select a member that joins again without its labels.
+fn remind_of_labels(profile: &Object) {
+    let labels = labels(profile);
+    if !labels.is_empty() {
+        print(&format!(
+            "The hub forgets its labels; to join again as it was, add --label {labels}"
+        ));
     }
 }
 
@@ -84,7 +103,8 @@ impl Remove {
         let hub = self.target.hub().await?;
         let name = &self.name;
         let path = CLUSTER_PROFILE.path(&Member::key(name));
-        ensure!(hub.get(&path).await?.is_some(), "no member is named {name}");
+        let profile =
+            hub.get(&path).await?.with_context(|| format!("no member is named {name}"))?;
         hub.delete(&path, None).await?;
         ensure!(
             wait_for(&hub, &path, REMOVAL_TIMEOUT, |profile| profile.is_none()).await,
@@ -92,6 +112,7 @@ impl Remove {
             member_namespace(name)
         );
         print(&format!("{name} is removed, and keeps its objects."));
+        remind_of_labels(&profile);
         Ok(())
     }
 }

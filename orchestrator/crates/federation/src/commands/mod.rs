@@ -32,7 +32,7 @@ pub enum Command {
     Token(token::Args),
     /// On a cluster: become a member of a hub
     Join(join::Args),
-    /// Show the members, their health and capacity, and what runs where
+    /// Show the members, their health and capacity, what runs where, and what does not and why
     Status(Target),
     /// On the hub: show what a change of policies would add and withdraw, and change nothing
     Plan(dry_run::Args),

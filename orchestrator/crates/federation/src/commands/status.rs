@@ -25,19 +25,26 @@ async fn of_hub(hub: &Api) -> anyhow::Result<()> {
     let profiles = hub.list(&CLUSTER_PROFILE.list_path(Some(SYSTEM_NAMESPACE))).await?;
     if profiles.is_empty() {
         print("The hub has no members; `orchestrator federation token` says how to add one.");
-        return Ok(());
+    } else {
+        print_members(&profiles);
     }
-    print_members(&profiles);
     for profile in &profiles {
         warn_of_ranges(hub, profile.name()).await?;
     }
-    print("");
-    let overview = placement::overview(hub).await?;
-    match overview.rows {
-        rows if rows.is_empty() => print("No PropagationPolicy has placed anything."),
-        rows => print_table(["NAMESPACE", "OBJECT", "MEMBERS"], rows),
+    let (placed, problems) = placement::overview(hub).await?;
+    if !profiles.is_empty() {
+        print("");
+        match placed.rows {
+            rows if rows.is_empty() => print("No PropagationPolicy has placed anything."),
+            rows => print_table(["NAMESPACE", "OBJECT", "MEMBERS"], rows),
+        }
+        placed.notes.iter().for_each(|note| print(note));
     }
-    overview.notes.iter().for_each(|note| print(note));
+    if !problems.rows.is_empty() {
+        print("");
+        print_table(["NAMESPACE", "OBJECT", "PROBLEM", "MESSAGE"], problems.rows);
+    }
+    problems.notes.iter().for_each(|note| print(note));
     Ok(())
 }
 
@@ -80,7 +87,6 @@ fn member_row(profile: &Object) -> [String; 8] {
     let share = |free: i64, all: i64, unit: f64| {
         format!("{:.1}/{:.1}", free as f64 / unit, all as f64 / unit)
     };
-    let labels = profile.labels().filter(|(key, _)| *key != MANAGER_LABEL);
     [
         profile.name().to_owned(),
         status,
@@ -89,6 +95,12 @@ fn member_row(profile: &Object) -> [String; 8] {
         share(free.cpu_millis, all.cpu_millis, 1000.0),
         share(free.memory_bytes, all.memory_bytes, f64::from(1 << 30)) + "Gi",
         format!("{}/{}", free.pods, all.pods),
-        Vec::from_iter(labels.map(|(key, value)| format!("{key}={value}"))).join(","),
+        labels(profile),
     ]
+}
+
+/// A member's labels, as `--label` takes them.
+pub(super) fn labels(profile: &Object) -> String {
+    let labels = profile.labels().filter(|(key, _)| *key != MANAGER_LABEL);
+    Vec::from_iter(labels.map(|(key, value)| format!("{key}={value}"))).join(",")
 }

@@ -10,10 +10,15 @@ spec:
   - name: v1alpha1
     served: true
     storage: true
+    subresources: {status: {}}
     additionalPrinterColumns:
     - {name: Replicas, type: string, jsonPath: .spec.placement.replicaScheduling}
     - {name: Failover, type: integer, jsonPath: .spec.failover.tolerationSeconds}
+    - {name: Objects, type: integer, jsonPath: .status.selectedObjects}
+    - {name: Members, type: integer, jsonPath: .status.selectedMembers}
+    - {name: Status, type: string, jsonPath: '.status.conditions[?(@.type=="Resolved")].reason'}
     - {name: Age, type: date, jsonPath: .metadata.creationTimestamp}
+    - {name: Message, type: string, jsonPath: '.status.conditions[?(@.type=="Resolved")].message', priority: 1}
     schema:
       openAPIV3Schema:
         description: Says in which members the objects of its namespace run.
@@ -110,6 +115,26 @@ spec:
                     minimum: 0
                     maximum: 31536000
                     default: 300
+          status:
+            type: object
+            properties:
+              selectedObjects: {type: integer, description: The objects for which it is the closest policy.}
+              selectedMembers: {type: integer}
+              conditions:
+                description: Resolved is false if it selects nothing, or names a kind or a member that the hub lacks.
+                type: array
+                x-kubernetes-list-type: map
+                x-kubernetes-list-map-keys: [type]
+                items:
+                  type: object
+                  required: [type, status]
+                  properties:
+                    type: {type: string}
+                    status: {type: string, enum: ["True", "False", Unknown]}
+                    reason: {type: string}
+                    message: {type: string}
+                    observedGeneration: {type: integer}
+                    lastTransitionTime: {type: string, format: date-time}
 ---
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
@@ -195,7 +220,12 @@ spec:
               phase:
                 type: string
                 enum: [Pending, Progressing, Ready, Complete, Failed, Conflict, Rejected, Deleting, Deleted, Kept]
-              message: {type: string, maxLength: 1000}
+              message: {type: string, maxLength: 1000, description: "Why the copy is refused, kept, stuck or failed."}
+              omitted:
+                description: Fields that the member does not know. They have their default values, and are left out.
+                type: array
+                maxItems: 16
+                items: {type: string, maxLength: 256}
               generation: {type: integer, description: The generation of the copy.}
               replicas: {type: integer, minimum: 0, maximum: 2147483647, description: The pods that the copy asks for.}
               availableReplicas: {type: integer, minimum: 0, maximum: 2147483647}

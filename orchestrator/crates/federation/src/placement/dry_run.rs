@@ -36,20 +36,24 @@ pub(crate) async fn dry_run(
         }
     };
     hub.list_each(&WORK.list_path(None), &mut add).await?;
-    let namespaces = changes.keys().filter_map(|key| key.namespace.as_deref()).collect();
-    snapshot.templates = templates(hub, &namespaces).await?;
+    let namespaces = BTreeSet::from_iter(changes.keys().filter_map(|key| key.namespace.as_deref()));
+    snapshot.templates = templates(hub, |_| true, &|name| namespaces.contains(name)).await?;
     Ok(snapshot.preview())
 }
 
-/// The templates of some namespaces, and those of none.
-async fn templates(hub: &Api, namespaces: &BTreeSet<&str>) -> Result<Vec<Arc<Template>>, Error> {
+/// The templates of some kinds, in some namespaces and in none.
+pub(super) async fn templates(
+    hub: &Api,
+    kinds: fn(&Resource) -> bool,
+    namespaces: &(dyn Fn(&str) -> bool + Sync),
+) -> Result<Vec<Arc<Template>>, Error> {
     let mut templates = Vec::new();
     let mut resources = Vec::from_iter(Resource::built_in());
     hub.list_each(&CRD.list_path(None), &mut |crd| resources.extend(Resource::of_crd(&crd)))
         .await?;
-    for resource in resources.into_iter().map(Arc::new) {
+    for resource in resources.into_iter().filter(kinds).map(Arc::new) {
         let mut add = |object: Object| {
-            if object.namespace().is_none_or(|name| namespaces.contains(name)) {
+            if object.namespace().is_none_or(namespaces) {
                 templates.extend(Template::of(&resource, object).map(Arc::new));
             }
         };

@@ -6,11 +6,14 @@
 //! ```
 //!
 //! The unit of work is one template. All decisions are recorded in its Works, so a restarted hub
-//! decides the same and writes nothing.
+//! decides the same and writes nothing. What is wrong with a template shows in its events and its
+//! status; `policies` does the same for each policy.
 
 mod plan;
 mod templates;
 mod write;
+mod policies;
+mod events;
 mod overview;
 mod dry_run;
 
@@ -23,8 +26,10 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 
 pub(crate) use self::dry_run::dry_run;
+use self::events::Events;
 pub(crate) use self::overview::overview;
 use self::plan::{Index, Input, Policy, Template};
+use self::policies::Due;
 use self::templates::{Lookup, Templates};
 use crate::connection::other;
 use crate::hub::Hub;
@@ -62,17 +67,16 @@ struct Placer {
     indexed_version: AtomicI64,
     /// The `resourceVersion` and time of a template's last write of a Work, until it is indexed.
     written: Mutex<BTreeMap<ObjectId, (i64, Instant)>>,
-    /// Hashes of a template's present warnings that have an event.
-    warned: Mutex<BTreeMap<ObjectId, BTreeSet<u64>>>,
+    events: Events,
     connected_since: Mutex<Option<Timestamp>>,
 }
 
 /// Runs until it is dropped.
 pub(crate) async fn run(hub: &Hub) {
-    let queue = WorkQueue::default();
+    let (queue, reviews) = (WorkQueue::default(), Due::default());
     let placer = Arc::new(Placer {
         hub: hub.clone(),
-        templates: Templates::new(&hub.api, queue.clone()),
+        templates: Templates::new(&hub.api, queue.clone(), reviews.clone()),
         queue,
         policies: hub
             .api
@@ -83,7 +87,7 @@ pub(crate) async fn run(hub: &Hub) {
         index: Mutex::default(),
         indexed_version: AtomicI64::new(0),
         written: Mutex::default(),
-        warned: Mutex::default(),
+        events: Events::default(),
         connected_since: Mutex::default(),
     });
     let works = hub.api.project(WORK.list_path(None), |work| {
@@ -121,6 +125,7 @@ pub(crate) async fn run(hub: &Hub) {
         placer.policies.run(),
         placer.pod_security.run(),
         placer.templates.run(),
+        policies::run(hub, &placer.templates, &reviews),
         place
     );
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::plan::Template;
+use super::policies::Due;
 use crate::Api;
 use crate::names::CRD;
 use crate::work::resource::{ObjectId, Resource, list_path};
@@ -19,6 +20,7 @@ type Watched = Option<Started<Template>>;
 pub(super) struct Templates {
     api: Api,
     changed: WorkQueue<ObjectId>,
+    reviews: Due,
     watches: ProjectionSet,
     by_resource: Mutex<BTreeMap<String, Watched>>,
     crds: Projection<Option<Resource>>,
@@ -34,10 +36,11 @@ pub(super) enum Lookup {
 }
 
 impl Templates {
-    pub(super) fn new(api: &Api, changed: WorkQueue<ObjectId>) -> Arc<Self> {
+    pub(super) fn new(api: &Api, changed: WorkQueue<ObjectId>, reviews: Due) -> Arc<Self> {
         let templates = Arc::new(Self {
             api: api.clone(),
             changed,
+            reviews,
             watches: ProjectionSet::default(),
             by_resource: Mutex::default(),
             orphaned: Arc::default(),
@@ -52,6 +55,7 @@ impl Templates {
             let watched =
                 crd.map(|served| served.as_ref().map(|resource| templates.watch(resource)));
             templates.replace(&key.name, watched);
+            templates.reviews.all();
         });
         templates
     }
@@ -71,6 +75,17 @@ impl Templates {
         template.map_or(if is_synced { Lookup::Absent } else { Lookup::Unknown }, Lookup::Found)
     }
 
+    /// Whether every kind has been listed.
+    pub(super) fn is_synced(&self) -> bool {
+        self.crds.is_synced() && self.by_resource.lock().values().flatten().all(|it| it.is_synced())
+    }
+
+    /// The kinds whose objects can be placed.
+    pub(super) fn kinds(&self) -> Vec<Resource> {
+        let custom = self.crds.all().into_iter().filter_map(|(_, served)| (*served).clone());
+        Resource::built_in().chain(custom).collect()
+    }
+
     /// Call it after [`Self::get`], or a deletion may be seen without its policy.
     pub(super) fn orphaned(&self, id: &ObjectId) -> Option<String> {
         self.orphaned.lock().get(id).cloned()
@@ -83,11 +98,20 @@ impl Templates {
         }
     }
 
-    /// Enqueues the templates that a policy in `namespace` may select.
-    pub(super) fn enqueue_for_policies(&self, namespace: &str) {
+    /// The templates that a policy in `namespace` may select.
+    pub(super) fn selectable_from(&self, namespace: &str) -> Vec<Arc<Template>> {
+        let mut templates = Vec::new();
         for cache in self.by_resource.lock().values().flatten() {
-            let templates = cache.in_namespace(namespace).into_iter().chain(cache.cluster_scoped());
-            templates.for_each(|(_, template)| self.changed.add(template.id.clone()));
+            let near = cache.in_namespace(namespace).into_iter().chain(cache.cluster_scoped());
+            templates.extend(near.map(|(_, template)| template));
+        }
+        templates.retain(|template| template.policy_namespaces().any(|name| name == namespace));
+        templates
+    }
+
+    pub(super) fn enqueue_for_policies(&self, namespace: &str) {
+        for template in self.selectable_from(namespace) {
+            self.changed.add(template.id.clone());
         }
     }
 
@@ -114,8 +138,13 @@ impl Templates {
             }
             Template::of(&resource, object)
         });
+        let reviews = self.reviews.clone();
         cache.on_change(move |_, old, new| {
             new.or(old).into_iter().for_each(|template| changed.add(template.id.clone()));
+            if !old.zip(new).is_some_and(|(old, new)| old.is_selected_like(new)) {
+                let namespaces = old.into_iter().chain(new).flat_map(Template::policy_namespaces);
+                namespaces.for_each(|namespace| reviews.namespace(namespace));
+            }
         });
         self.watches.start(cache)
     }

@@ -1,26 +1,23 @@
 //! Carries out a plan: the Works, the template's status, and events.
 
-use std::collections::BTreeSet;
 use std::time::Instant;
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use super::Placer;
-use super::plan::{Action, Input, Template};
+use super::events::Subject;
+use super::plan::{Action, Input, Template, Warning};
 use super::templates::Lookup;
-use crate::Error;
 use crate::connection::found;
-use crate::names::{FIELD_MANAGER, Kind, WORK, member_namespace};
+use crate::names::{WORK, member_namespace};
 use crate::work::model::{Spec, Work};
-use crate::work::resource::{ObjectId, hash};
+use crate::work::resource::ObjectId;
+use crate::{Api, Error};
 use api::{Key, Object};
 
-const EVENT: Kind = Kind::new("v1", "Event", "events");
 /// The Works of one template that are written at a time.
 const BATCH: usize = 16;
-/// A mistake that all members report gets this many events.
-const WARNINGS_MAX: usize = 5;
 
 impl Placer {
     /// Attempts every action, and returns the first error.
@@ -90,47 +87,41 @@ impl Placer {
         status: Option<&Value>,
     ) -> Result<(), Error> {
         let Some((template, status)) = input.template.as_ref().zip(status) else { return Ok(()) };
-        let version = template.resource_version.to_string();
-        let patch = json!([
-            {"op": "replace", "path": "/metadata/resourceVersion", "value": version},
-            {"op": "add", "path": "/status", "value": status},
-        ]);
-        let path = format!("{}/status", template.id.path(&template.resource.version));
-        match found(self.hub.api.json_patch(&path, &patch).await) {
-            // After a conflict the newer template is on its way to the queue.
-            Err(error) if error.code() != Some(409) => Err(error),
-            _ => Ok(()),
-        }
+        let path = template.id.path(&template.resource.version);
+        found(replace_status(&self.hub.api, &path, template.resource_version, status).await)
+            .map(drop)
     }
 
-    /// A warning gets one event, however long it lasts.
     pub(super) async fn write_warnings(
         &self,
         input: &Input,
-        warnings: &[(&'static str, String)],
+        warnings: &[Warning],
     ) -> Result<(), Error> {
-        let before = self.warned.lock().remove(&input.id).unwrap_or_default();
-        let Some(template) = input.template.as_ref().filter(|_| !warnings.is_empty()) else {
+        let Some(Template { id, resource, uid, .. }) = input.template.as_deref() else {
+            self.events.forget(&input.id);
             return Ok(());
         };
-        let mut warned = BTreeSet::new();
-        for (reason, message) in warnings.iter().take(WARNINGS_MAX) {
-            let hash = hash(&[&template.uid, message]);
-            warned.insert(hash);
-            if before.contains(&hash) {
-                continue;
-            }
-            let namespace =
-                if input.id.namespace.is_empty() { "default" } else { &input.id.namespace };
-            let key = Key::namespaced(namespace, format!("placement.{hash:016x}"));
-            let event = EVENT.object(&key, event(template, reason, message, input.now));
-            match self.hub.api.create(&EVENT.list_path(Some(namespace)), &event).await {
-                Err(error) if error.code() != Some(409) => return Err(error),
-                _ => {}
-            }
-        }
-        self.warned.lock().insert(input.id.clone(), warned);
-        Ok(())
+        let subject =
+            Subject { id, api_version: &resource.api_version(), kind: &resource.kind, uid };
+        self.events.record(&self.hub.api, subject, warnings).await
+    }
+}
+
+/// Writes the status of the object at `path`, if that still has this `resourceVersion`.
+pub(super) async fn replace_status(
+    api: &Api,
+    path: &str,
+    version: i64,
+    status: &Value,
+) -> Result<(), Error> {
+    let patch = json!([
+        {"op": "replace", "path": "/metadata/resourceVersion", "value": version.to_string()},
+        {"op": "add", "path": "/status", "value": status},
+    ]);
+    match api.json_patch(&format!("{path}/status"), &patch).await {
+        // After a conflict the newer object is on its way to the queue.
+        Err(error) if error.code() != Some(409) => Err(error),
+        _ => Ok(()),
     }
 }
 
@@ -144,17 +135,4 @@ fn patch(old: &Work, fields: &[(&str, Value)]) -> Value {
     let changes =
         fields.iter().map(|(path, value)| json!({"op": "add", "path": path, "value": value}));
     tests.into_iter().chain(changes).collect()
-}
-
-fn event(template: &Template, reason: &str, message: &str, now: jiff::Timestamp) -> Value {
-    let (Template { id, resource, uid, .. }, now) = (template, api::time::seconds(now));
-    json!({
-        "involvedObject": {
-            "apiVersion": resource.api_version(), "kind": resource.kind,
-            "namespace": id.namespace, "name": id.name, "uid": uid,
-        },
-        "type": "Warning", "reason": reason, "message": message,
-        "source": {"component": FIELD_MANAGER},
-        "count": 1, "firstTimestamp": now, "lastTimestamp": now,
-    })
 }

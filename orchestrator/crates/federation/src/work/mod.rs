@@ -1,17 +1,21 @@
 //! The member's side of placement: it carries out its Works, mends drift, and reports.
 //!
-//! Applying and reporting have a queue each, so a hub that does not answer holds up no repair. A Work
-//! that disappears ends the care for its copy and nothing else: only `spec.delete` deletes.
+//! Applying, reporting and the checks of unready copies have a queue each, so a hub that does not
+//! answer holds up no repair. A Work that disappears ends the care for its copy and nothing else:
+//! only `spec.delete` deletes.
 
 pub(crate) mod data;
 pub(crate) mod model;
 pub(crate) mod pod_security;
 pub(crate) mod resource;
 
+mod cause;
+mod checks;
 mod copies;
 mod decide;
 mod namespaces;
 mod owners;
+mod write;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,13 +25,15 @@ use parking_lot::Mutex;
 use serde::Deserialize as _;
 use serde_json::json;
 
+use self::checks::Checks;
 pub(crate) use self::copies::delete_all;
 use self::copies::{Copies, KindWatch};
 use self::decide::{Step, configuration, decide, fingerprint};
-use self::model::{JsonText, Phase, Report, Work};
+use self::model::{JsonText, Phase, Report, Work, bounded};
 use self::namespaces::{Demand, Namespaces};
 use self::owners::DataOwners;
 use self::resource::{NAMESPACES, ObjectId};
+use self::write::Written;
 use crate::Error;
 use crate::agent::Agent;
 use crate::connection::found;
@@ -63,6 +69,8 @@ struct Progress {
     received: Instant,
     /// The copy's fingerprint after the last apply, and whether it had an autoscaler.
     applied: Option<(u64, bool)>,
+    /// The fields that the last apply has left out.
+    omitted: Vec<String>,
     repaired: Option<Instant>,
     /// Until `is_attempted`, it is that on the previous order.
     report: Report,
@@ -79,13 +87,14 @@ struct Applier<'a> {
     copies: Copies,
     namespaces: Arc<Namespaces>,
     data_owners: DataOwners,
+    checks: Checks,
     progress: Mutex<BTreeMap<String, Progress>>,
     reports: WorkQueue<String>,
 }
 
 /// Runs until it is dropped.
 pub(crate) async fn run(agent: &Agent) {
-    let applies = WorkQueue::default();
+    let (applies, reports) = (WorkQueue::default(), WorkQueue::default());
     let applier = Applier {
         agent,
         orders: agent.hub.project(WORK.list_path(Some(&agent.namespace)), Order::of),
@@ -95,8 +104,9 @@ pub(crate) async fn run(agent: &Agent) {
         copies: Copies::new(&agent.local, applies.clone()),
         namespaces: Arc::new(Namespaces::new(&agent.local)),
         data_owners: DataOwners::default(),
+        checks: Checks::new(&agent.local, reports.clone()),
         progress: Mutex::default(),
-        reports: WorkQueue::default(),
+        reports,
     };
     let namespaces = Arc::clone(&applier.namespaces);
     applier.orders.on_change(move |_, old, new| {
@@ -122,6 +132,7 @@ pub(crate) async fn run(agent: &Agent) {
         applier.orders.run(),
         applier.autoscalers.run(),
         applier.copies.run(),
+        applier.checks.run(&agent.runner),
         apply,
         agent
             .runner
@@ -162,6 +173,7 @@ impl Progress {
             earlier => Self {
                 received: Instant::now(),
                 applied: None,
+                omitted: Vec::new(),
                 repaired: None,
                 report: earlier.map_or(&order.work.report, |earlier| &earlier.report).clone(),
                 is_attempted: false,
@@ -180,12 +192,18 @@ impl Progress {
     fn record(&mut self, report: Report) {
         (self.report, self.is_attempted) = (report, true);
     }
+
+    fn record_copy(&mut self, copy: &Object) {
+        let report = Report::of_copy(&self.order.work.spec, copy);
+        self.record(Report { omitted: self.omitted.clone(), ..report });
+    }
 }
 
 impl Applier<'_> {
     async fn reconcile(&self, name: String) -> Reconciled {
         let Some(order) = self.orders.get(&self.key(&name)) else {
             self.progress.lock().remove(&name);
+            self.checks.forget(&name);
             return Ok(None);
         };
         let mut progress = Progress::resume(self.progress.lock().get(&name), Arc::clone(&order));
@@ -201,9 +219,12 @@ impl Applier<'_> {
             progress.record(Report {
                 observed_revision: order.work.spec.revision,
                 phase: Phase::Rejected,
-                message: error.message().chars().take(900).collect(),
+                message: bounded(&error.message()),
                 ..progress.report.clone()
             });
+        }
+        if progress.is_attempted {
+            self.checks.follow(&name, &order, progress.report.phase);
         }
         self.progress.lock().insert(name.clone(), progress);
         self.reports.add(name);
@@ -283,7 +304,7 @@ impl Applier<'_> {
                 .any(|(_, target)| **target == *id);
         let state = |copy: &Object| Some((fingerprint(copy), is_autoscaled));
         if let Some(copy) = live.as_ref().filter(|copy| state(copy) == progress.applied) {
-            progress.record(Report::of_copy(spec, copy));
+            progress.record_copy(copy);
             return Ok(None);
         }
         let pause = progress.repaired.and_then(|at| REPAIR_INTERVAL.checked_sub(at.elapsed()));
@@ -297,12 +318,12 @@ impl Applier<'_> {
             live.as_ref(),
             is_autoscaled,
         );
-        let copy = self.namespaces.apply(spec, &config).await?;
+        let Written { copy, omitted } = self.namespaces.apply(spec, &config, live.as_ref()).await?;
         if progress.applied.is_some() && live.as_ref().and_then(state) != state(&copy) {
             progress.repaired = Some(Instant::now());
         }
-        progress.applied = state(&copy);
-        progress.record(Report::of_copy(spec, &copy));
+        (progress.applied, progress.omitted) = (state(&copy), omitted);
+        progress.record_copy(&copy);
         Ok(None)
     }
 
@@ -326,7 +347,9 @@ impl Applier<'_> {
         let progress = self.progress.lock();
         let progress =
             progress.get(name).filter(|known| known.is_attempted && known.order.is_same(&order))?;
-        Some((order, progress.report.clone()))
+        let mut report = progress.report.clone();
+        report.message = self.checks.cause(name).unwrap_or(report.message);
+        Some((order, report))
     }
 
     fn key(&self, name: &str) -> Key {

@@ -11,6 +11,8 @@ use api::Object;
 
 /// With the value `true`, this annotation of a template asks that no policy place it.
 pub(crate) const WITHDRAW: &str = "federation.orchestrator.local/withdraw";
+/// Within the bound of a Work's schema.
+const MESSAGE_CHARS_MAX: usize = 900;
 
 /// A Work without its manifest.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -69,6 +71,8 @@ pub(crate) struct Report {
     pub(crate) phase: Phase,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) message: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) omitted: Vec<String>,
     pub(crate) generation: i64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) replicas: Option<i64>,
@@ -118,6 +122,21 @@ impl Work {
             (false, true) => Phase::Deleting,
             (false, false) => Phase::Pending,
         }
+    }
+
+    /// What the member reports as wrong under the present order: a reason and a message.
+    pub(crate) fn problem(&self) -> Option<(&'static str, &str)> {
+        let Report { observed_revision, phase, message, .. } = &self.report;
+        let reason = match phase {
+            _ if *observed_revision != self.spec.revision => return None,
+            Phase::Conflict => "Conflict",
+            Phase::Rejected => "Rejected",
+            _ if message.is_empty() => return None,
+            Phase::Pending | Phase::Progressing => "Stuck",
+            Phase::Failed => "Failed",
+            _ => return None,
+        };
+        Some((reason, message))
     }
 
     /// Why the hub or the agent keeps the copy.
@@ -216,6 +235,11 @@ impl Phase {
             ),
         }
     }
+}
+
+/// As much of a message as fits into a report.
+pub(super) fn bounded(message: &str) -> String {
+    message.chars().take(MESSAGE_CHARS_MAX).collect()
 }
 
 /// The pods of a workload.

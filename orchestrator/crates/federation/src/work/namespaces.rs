@@ -10,6 +10,7 @@ use serde_json::json;
 use super::decide::MANAGED_LABEL;
 use super::model::Spec;
 use super::pod_security::{Labels, labels, secured};
+use super::write::{Written, write};
 use crate::names::NAMESPACE;
 use crate::reconcile::{Reconciled, Runner};
 use crate::{Api, Error};
@@ -62,14 +63,18 @@ impl Namespaces {
         }
     }
 
-    /// Applies `config`, after preparing its namespace.
-    pub(super) async fn apply(&self, spec: &Spec, config: &Object) -> Result<Object, Error> {
+    /// Writes `config` over `live`, after preparing its namespace.
+    pub(super) async fn apply(
+        &self,
+        spec: &Spec,
+        config: &Object,
+        live: Option<&Object>,
+    ) -> Result<Written, Error> {
         let name = &spec.object.namespace;
-        let path = spec.object.path(&spec.version);
         // The Work may be gone by now, and count no more.
         let demands = [self.demands_in(name), vec![spec.pod_security.clone()]].concat();
         if demands.iter().all(Labels::is_empty) {
-            match self.api.apply(&path, config.as_value()).await {
+            match write(&self.api, spec, config, live).await {
                 Err(error) if error.code() == Some(404) && !name.is_empty() => {}
                 result => return result,
             }
@@ -81,7 +86,7 @@ impl Namespaces {
             // If another has been faster, the retry checks the labels.
             self.api.create(&NAMESPACE.list_path(None), new.as_value()).await?;
         }
-        self.api.apply(&path, config.as_value()).await
+        write(&self.api, spec, config, live).await
     }
 
     async fn reconcile(&self, name: String) -> Reconciled {

@@ -16,6 +16,8 @@ pub(crate) const JOBS: &str = "jobs.batch";
 pub(crate) const NAMESPACES: &str = "namespaces";
 pub(crate) const STATEFUL_SETS: &str = "statefulsets.apps";
 pub(crate) const VOLUMES: &str = "persistentvolumes";
+const REPLICATED: [&str; 4] =
+    ["deployments.apps", STATEFUL_SETS, "replicasets.apps", "replicationcontrollers"];
 
 /// Built-in kinds that record the state of one cluster.
 const LOCAL_KINDS: &[&str] = &[
@@ -32,6 +34,16 @@ const LOCAL_KINDS: &[&str] = &[
     "ServiceCIDR",
     "StorageVersionMigration",
     "VolumeAttachment",
+];
+
+/// Kinds that do nothing on a hub, and travel only by a policy. Workloads and custom kinds do too.
+const POLICY_KINDS: &[&str] = &[
+    "CronJob",
+    "HorizontalPodAutoscaler",
+    "Ingress",
+    "NetworkPolicy",
+    "PodDisruptionBudget",
+    "Service",
 ];
 
 /// A kind in one version.
@@ -87,8 +99,18 @@ impl Resource {
         })
     }
 
+    /// Whether an object of it that no policy selects is likely a mistake. Other kinds may be
+    /// dependencies, or serve the hub itself.
+    pub(crate) fn needs_policy(&self) -> bool {
+        self.is_custom || has_pods(&self.name) || POLICY_KINDS.contains(&self.kind.as_str())
+    }
+
+    pub(crate) fn group(&self) -> &str {
+        split(&self.name).1
+    }
+
     pub(crate) fn api_version(&self) -> String {
-        group_version(split(&self.name).1, &self.version)
+        group_version(self.group(), &self.version)
     }
 }
 
@@ -107,10 +129,6 @@ impl ObjectId {
             .filter(Self::has_replicas)
     }
 
-    pub(crate) fn group(&self) -> &str {
-        split(&self.resource).1
-    }
-
     pub(crate) fn path(&self, version: &str) -> String {
         format!("{}/{}", list_path(&self.resource, version, &self.namespace), escape(&self.name))
     }
@@ -125,8 +143,12 @@ impl ObjectId {
 
     /// Whether its `spec.replicas` can be divided.
     pub(crate) fn has_replicas(&self) -> bool {
-        ["deployments.apps", STATEFUL_SETS, "replicasets.apps", "replicationcontrollers"]
-            .contains(&self.resource.as_str())
+        REPLICATED.contains(&self.resource.as_str())
+    }
+
+    /// Whether it is a pod, or has a selector of its pods.
+    pub(crate) fn has_pods(&self) -> bool {
+        has_pods(&self.resource)
     }
 
     /// Whether it runs to an end, after which it must not run again.
@@ -163,6 +185,10 @@ pub(crate) fn hash(parts: &[&str]) -> u64 {
         .iter()
         .fold(Sha256::new(), |digest, part| digest.chain_update(part).chain_update([0]));
     digest.finalize().iter().take(8).fold(0, |hash, byte| (hash << 8) | u64::from(*byte))
+}
+
+fn has_pods(resource: &str) -> bool {
+    REPLICATED.contains(&resource) || matches!(resource, DAEMON_SETS | JOBS | "pods")
 }
 
 /// The plural and the group.

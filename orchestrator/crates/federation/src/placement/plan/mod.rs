@@ -6,8 +6,10 @@ mod template;
 mod divide;
 mod withdraw;
 mod status;
+mod explain;
 mod index;
 mod preview;
+mod review;
 #[cfg(test)]
 mod tests;
 
@@ -21,6 +23,7 @@ use self::divide::{Allocation, divide, is_healthy};
 pub(super) use self::index::Index;
 pub(super) use self::policy::{ADMIN_NAMESPACE, Policy};
 pub(super) use self::preview::Snapshot;
+pub(super) use self::review::{NO_OBJECT, RESOLVED, Review};
 use self::status::CopyStatus;
 pub(super) use self::template::Template;
 use crate::member::Member;
@@ -31,6 +34,9 @@ use api::Object;
 
 /// Bounds the Work of a workload that changes again and again and never becomes ready.
 const FORMER_DEPENDENCIES_MAX: usize = 256;
+
+/// The reason and the message of an event.
+pub(super) type Warning = (&'static str, String);
 
 #[derive(Default)]
 pub(super) struct Input {
@@ -58,9 +64,8 @@ pub(super) struct Plan {
     /// Each with its member.
     pub(super) actions: Vec<(String, Action)>,
     pub(super) status: Option<Value>,
-    /// The reasons and messages of events about the template.
-    pub(super) warnings: Vec<(&'static str, String)>,
-    /// The next eviction.
+    pub(super) warnings: Vec<Warning>,
+    /// The next eviction, or the end of the wait for a policy.
     pub(super) again_at: Option<Timestamp>,
     /// By digest, so that equal copies share one.
     manifests: BTreeMap<String, Arc<Object>>,
@@ -96,12 +101,7 @@ pub(super) fn plan(input: &Input) -> Plan {
     let mut copies = Vec::new();
     let targets = input.targets();
     let mut absent = input.divided_replicas().unwrap_or(0);
-    if let Some(policy) = &input.policy
-        && input.template.is_some()
-        && !input.selects_a_member()
-    {
-        plan.warnings.push(("NoMember", format!("the policy {} selects no member", policy.name)));
-    }
+    plan.warn_if_unplaced(input);
     for member in &input.members {
         let work = input.works.get(&member.name).map(|work| &**work);
         let target = targets.get(member.name.as_str());
@@ -126,8 +126,9 @@ pub(super) fn plan(input: &Input) -> Plan {
     if !targets.is_empty() || !input.works.is_empty() || input.policy.is_some() {
         plan.status = status::aggregate(template, &copies, absent);
     }
+    plan.set_failure(template, input.now);
     let evictions = input.members.iter().filter_map(|member| input.eviction(member));
-    plan.again_at = evictions.filter(|at| *at > input.now).min();
+    plan.again_at = evictions.filter(|at| *at > input.now).chain(plan.again_at).min();
     plan
 }
 
@@ -294,10 +295,14 @@ impl Plan {
             }
         }
         let Some(work) = current else { return target.pending(work) };
-        match work.phase() {
-            Phase::Conflict => self.warn("Conflict", member, &work.report.message),
-            Phase::Rejected => self.warn("Rejected", member, &work.report.message),
-            _ => {}
+        // The report of a silent member may be out of date.
+        if let Some((reason, why)) = work.problem().filter(|_| is_healthy(member)) {
+            self.warn(reason, member, why);
+        }
+        if work.phase().is_observed() && !work.report.omitted.is_empty() {
+            let fields = work.report.omitted.join(", ");
+            let why = format!("left out the defaults that the member does not know: {fields}");
+            self.warn("FieldOmitted", member, &why);
         }
         target.reported(work)
     }

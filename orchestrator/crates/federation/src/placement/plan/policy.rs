@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::Template;
 use crate::member::Member;
-use crate::work::resource::group_of;
+use crate::work::resource::{Resource, group_of};
 use api::{LabelSelector, Object};
 
 /// A policy in this namespace reaches cluster-scoped objects, because only administrators write here.
@@ -20,20 +20,20 @@ pub(crate) const ADMIN_NAMESPACE: &str = "kube-system";
 pub(crate) struct Policy {
     /// `namespace/name`.
     #[serde(skip)]
-    pub(super) name: String,
+    pub(crate) name: String,
     #[serde(skip)]
-    is_admins: bool,
-    resource_selectors: Vec<ResourceSelector>,
+    pub(super) is_admins: bool,
+    pub(super) resource_selectors: Vec<ResourceSelector>,
     pub(super) placement: Placement,
-    overrides: Vec<Override>,
+    pub(super) overrides: Vec<Override>,
     pub(super) failover: Option<Failover>,
 }
 
 #[derive(Debug, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct ResourceSelector {
-    api_version: Option<String>,
-    kind: Option<String>,
+pub(super) struct ResourceSelector {
+    pub(super) api_version: Option<String>,
+    pub(super) kind: Option<String>,
     name: Option<String>,
     label_selector: LabelSelector,
 }
@@ -41,7 +41,7 @@ struct ResourceSelector {
 #[derive(Debug, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct Placement {
-    cluster_names: Vec<String>,
+    pub(super) cluster_names: Vec<String>,
     cluster_selector: LabelSelector,
     replica_scheduling: String,
     pub(super) weights: BTreeMap<String, i64>,
@@ -50,10 +50,10 @@ pub(super) struct Placement {
 
 #[derive(Debug, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Override {
-    cluster_names: Vec<String>,
+pub(super) struct Override {
+    pub(super) cluster_names: Vec<String>,
     cluster_selector: LabelSelector,
-    resource_selectors: Vec<ResourceSelector>,
+    pub(super) resource_selectors: Vec<ResourceSelector>,
     patch: Vec<Value>,
 }
 
@@ -65,7 +65,7 @@ pub(super) struct Failover {
 
 /// How closely a selector describes an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Match {
+pub(super) enum Match {
     Everything,
     Kind,
     Labels,
@@ -91,7 +91,7 @@ impl Policy {
         best.filter(|_| !template.is_withdrawn).map(|(_, policy)| Arc::clone(policy))
     }
 
-    fn matches(&self, template: &Template) -> Option<Match> {
+    pub(super) fn matches(&self, template: &Template) -> Option<Match> {
         let how = match &self.resource_selectors[..] {
             [] => Some(Match::Everything),
             selectors => selectors.iter().filter_map(|selector| selector.matches(template)).max(),
@@ -130,18 +130,23 @@ impl Policy {
 impl ResourceSelector {
     fn matches(&self, template: &Template) -> Option<Match> {
         let matches = self.name.as_ref().is_none_or(|name| *name == template.id.name)
-            && self.kind.as_ref().is_none_or(|kind| *kind == template.resource.kind)
-            && self
-                .api_version
-                .as_ref()
-                .is_none_or(|version| group_of(version) == template.id.group())
+            && self.matches_kind(&template.resource)
             && self.label_selector.matches_map(&template.labels);
-        matches.then(|| match self {
+        matches.then(|| self.closeness())
+    }
+
+    pub(super) fn matches_kind(&self, resource: &Resource) -> bool {
+        self.kind.as_ref().is_none_or(|kind| *kind == resource.kind)
+            && self.api_version.as_ref().is_none_or(|version| group_of(version) == resource.group())
+    }
+
+    pub(super) fn closeness(&self) -> Match {
+        match self {
             Self { name: Some(_), .. } => Match::Name,
             _ if !self.label_selector.is_everything() => Match::Labels,
             Self { kind: None, api_version: None, .. } => Match::Everything,
             _ => Match::Kind,
-        })
+        }
     }
 }
 

@@ -76,19 +76,41 @@ impl Snapshot {
         has_changed
     }
 
+    /// A row for each cause that keeps a template from a member, and so shows in no Work: its
+    /// namespace, `deployment/web`, a reason and a message.
+    pub(crate) fn obstacles(&self) -> Vec<[String; 4]> {
+        let mut rows = Vec::new();
+        for template in &self.templates {
+            let input = self.input(template);
+            let has_overrides = input.policy.as_ref().is_some_and(|it| !it.overrides.is_empty());
+            let warnings = if has_overrides { plan(&input).warnings } else { Vec::new() };
+            let failed = warnings.into_iter().find(|(reason, _)| *reason == "OverrideFailed");
+            rows.extend(input.unplaced().or(failed).map(|(reason, why)| {
+                [template.id.namespace.clone(), title(template), reason.to_owned(), why]
+            }));
+        }
+        rows.sort();
+        rows
+    }
+
+    pub(super) fn policies_in(&self, namespace: &str) -> impl Iterator<Item = &Arc<Policy>> {
+        let first = Key::namespaced(namespace, "");
+        let from = self.policies.range(first.clone()..);
+        from.take_while(move |(key, _)| key.namespace == first.namespace).map(|(_, policy)| policy)
+    }
+
+    pub(super) fn policy_of(&self, template: &Template) -> Option<Arc<Policy>> {
+        let policies = template.policy_namespaces().flat_map(|name| self.policies_in(name));
+        Policy::choose(&Vec::from_iter(policies.cloned()), template)
+    }
+
     fn input(&self, template: &Arc<Template>) -> Input {
-        let policies = self.policies.iter().filter(|(key, _)| {
-            template
-                .policy_namespaces()
-                .any(|namespace| key.namespace.as_deref() == Some(namespace))
-        });
-        let policies = Vec::from_iter(policies.map(|(_, policy)| Arc::clone(policy)));
         let find_policy = |key: &Key| Ok::<_, Infallible>(self.policies.get(key).cloned());
         let Ok(required_in) = self.index.required_in(&template.id, find_policy);
         Input {
             id: template.id.clone(),
             template: Some(Arc::clone(template)),
-            policy: Policy::choose(&policies, template),
+            policy: self.policy_of(template),
             required_in,
             members: self.members.clone(),
             works: self.index.works(&template.id),

@@ -195,7 +195,7 @@ fn set_count(status: &mut Object, field: &str, count: i64) {
 }
 
 /// Equality for a built-in kind, where the server drops and adds zero values.
-fn is_equivalent(one: &Value, other: &Value) -> bool {
+pub(super) fn is_equivalent(one: &Value, other: &Value) -> bool {
     if one.is_object() || other.is_object() {
         let mut fields = [one, other].into_iter().filter_map(Value::as_object).flatten();
         return fields.all(|(name, _)| is_equivalent(&one[name], &other[name]));

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::ADMIN_NAMESPACE;
@@ -34,6 +35,7 @@ pub(crate) struct Template {
     pub(crate) resource_version: i64,
     /// Whose policies select it: its own namespace, or else that of its Helm release.
     policy_namespace: Option<String>,
+    pub(super) created: Timestamp,
     pub(super) generation: i64,
     pub(super) labels: BTreeMap<String, String>,
     pub(super) replicas: Option<i64>,
@@ -62,6 +64,7 @@ impl Template {
             uid: object.uid().to_owned(),
             resource_version: object.resource_version().unwrap_or(0),
             policy_namespace: object.namespace().or(release).map(str::to_owned),
+            created: object.creation_timestamp().unwrap_or_default(),
             generation: object.generation(),
             labels: object.labels().map(|(key, value)| (key.into(), value.into())).collect(),
             replicas: object.int("/spec/replicas").filter(|_| id.has_replicas()),
@@ -79,6 +82,13 @@ impl Template {
     pub(crate) fn policy_namespaces(&self) -> impl Iterator<Item = &str> {
         let admins = self.id.namespace.is_empty().then_some(ADMIN_NAMESPACE);
         self.policy_namespace.as_deref().into_iter().chain(admins)
+    }
+
+    /// Whether the same policies select both versions of a template.
+    pub(crate) fn is_selected_like(&self, other: &Self) -> bool {
+        let [one, other] =
+            [self, other].map(|it| (&it.policy_namespace, &it.labels, it.is_withdrawn));
+        one == other
     }
 
     /// The manifest for one member, with its overrides and its allocation of divided replicas.

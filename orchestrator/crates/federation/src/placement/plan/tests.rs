@@ -146,6 +146,13 @@ impl Input {
         self.template.as_ref().expect("a template").status.parse()
     }
 
+    /// The reason and the message of the template's condition.
+    fn failure(&self) -> Option<(String, String)> {
+        let template = object(json!({"status": self.status().into_value()}));
+        let condition = template.condition(explain::FAILURE)?;
+        Some((condition["reason"].as_str()?.into(), condition["message"].as_str()?.into()))
+    }
+
     /// The observed generation, and all, updated and available replicas.
     fn counts(&self) -> [i64; 4] {
         ["/observedGeneration", "/replicas", "/updatedReplicas", "/availableReplicas"]
@@ -542,4 +549,101 @@ fn a_preview_follows_a_change_to_its_end_with_the_dependencies() {
     );
     assert_eq!(preview("deployment", "us"), ["deployment/web us keep: Unplaced"]);
     assert_eq!(preview("Deployment", "us"), ["deployment/web us place again"]);
+}
+
+#[test]
+fn a_workload_that_no_policy_selects_says_so_once_its_policy_is_overdue() {
+    let elsewhere = |kind: &str, metadata: Value| {
+        let template = template(kind, &json!({"metadata": metadata}));
+        Input { template, ..Input::default() }
+    };
+    let mut hub = elsewhere("Deployment", json!({}));
+    assert!(plan(&hub).warnings.is_empty() && plan(&hub).status.is_none());
+    hub.now = plan(&hub).again_at.expect("the end of the wait");
+    hub.settle();
+    assert_eq!(
+        (plan(&hub).warnings[0].0, hub.failure().unwrap().0.as_str()),
+        ("NoPolicy", "NoPolicy")
+    );
+    hub.members.push(Arc::new(Member { name: "eu".into(), ..Member::default() }));
+    assert_eq!((hub.place(&["eu"]).as_str(), hub.failure()), ("eu", None));
+
+    for (kind, metadata, is_warned) in [
+        ("Service", json!({}), true),
+        ("databases.example.com", json!({"namespace": null}), true),
+        ("ConfigMap", json!({}), false),
+        ("Service", json!({"namespace": ADMIN_NAMESPACE}), false),
+        ("Deployment", json!({"annotations": {WITHDRAW: "true"}}), false),
+    ] {
+        assert_eq!(elsewhere(kind, metadata).unplaced().is_some(), is_warned, "{kind}");
+    }
+}
+
+#[test]
+fn a_stuck_copy_shows_its_cause_in_the_template_while_that_lasts() {
+    let mut hub = Input::running(1, &json!({}));
+    let stick = |hub: &mut Input, member: &str| {
+        hub.report(member, &pods(0));
+        Arc::make_mut(hub.works.get_mut(member).unwrap()).report.message = "no image".into();
+        hub.settle();
+    };
+    let stuck = |message: &str| Some(("Stuck".to_owned(), message.to_owned()));
+    stick(&mut hub, "eu");
+    assert_eq!(hub.failure(), stuck("eu: no image"));
+    hub.now += SignedDuration::from_hours(1);
+    assert!(plan(&hub).status.is_none(), "time alone changes nothing");
+    stick(&mut hub, "us");
+    assert_eq!(hub.failure(), stuck("eu: no image (and 1 more)"));
+    hub.silence(&["eu"], 1);
+    assert_eq!(hub.failure(), stuck("us: no image"));
+    hub.update(&json!({"replicas": 2}));
+    assert_eq!(hub.failure(), None, "the cause was that of the previous manifest");
+
+    hub.ready(&ALL);
+    Arc::make_mut(hub.works.get_mut("us").unwrap()).report.omitted = vec!["spec.new".into()];
+    hub.settle();
+    assert_eq!((plan(&hub).warnings[0].0, hub.failure()), ("FieldOmitted", None));
+}
+
+#[test]
+fn a_review_counts_what_a_policy_selects_and_names_its_mistake() {
+    let hub = Input::running(1, &json!({}));
+    let templates = Vec::from_iter(hub.template);
+    let mut snapshot = Snapshot { templates, members: hub.members, ..Snapshot::default() };
+    let kinds = Vec::from_iter(Resource::built_in());
+    let mut review = |namespace: &str, name: &str, spec: Value| {
+        let key = api::Key::namespaced(namespace, name);
+        snapshot.policies.insert(key.clone(), named_policy(namespace, name, &spec));
+        snapshot.review(namespace, &kinds).remove(&key.to_string()).expect("a review")
+    };
+    let selecting = |selector: Value| json!({"resourceSelectors": [selector]});
+    let placing = |placement: Value| json!({"placement": placement});
+    let hint = "; did you mean {apiVersion: apps/v1, kind: Deployment}?";
+    for (spec, reason, end) in [
+        (selecting(json!({"kind": "deployment"})), "UnknownKind", hint),
+        (selecting(json!({"kind": "Deployment."})), "UnknownKind", hint),
+        (selecting(json!({"kind": "deployments"})), "UnknownKind", hint),
+        (selecting(json!({"apiVersion": "v1", "kind": "Deployment"})), "UnknownKind", hint),
+        (selecting(json!({"apiVersion": "app/v1"})), "UnknownKind", "group \"app\""),
+        (selecting(json!({"kind": "Node"})), "UnknownKind", "\"Node\""),
+        (selecting(json!({"name": "wbe"})), NO_OBJECT, "no object"),
+        (placing(json!({"weights": {"EU": 2}})), "UnknownMember", "\"EU\""),
+        (placing(json!({"clusterSelector": {"matchLabels": {"a": "b"}}})), "NoMember", "labels"),
+        (placing(json!({"clusterNames": ["eu"], "weights": {"eu": 0}})), "NoMember", "weight 0"),
+    ] {
+        let findings = review("a", "p", spec).findings;
+        assert!(
+            matches!(&findings[..], [(it, why)] if *it == reason && why.ends_with(end)),
+            "{findings:?}"
+        );
+    }
+    assert_eq!(review(ADMIN_NAMESPACE, "p", json!({})).findings[0].0, "SelectorTooBroad");
+    let good = review("a", "p", placing(json!({"clusterNames": ["eu", "us"]})));
+    assert_eq!((good.objects, good.members, good.findings.len()), (1, 2, 0));
+    assert_eq!(review("a", "q", json!({})).findings[0].0, "Shadowed");
+
+    let mut stored = object(json!({"metadata": {"generation": 4}}));
+    stored.set("/status", good.status(&stored, Timestamp::UNIX_EPOCH));
+    assert_eq!(stored.condition(RESOLVED).unwrap()["observedGeneration"], 4);
+    assert_eq!(good.status(&stored, Timestamp::MAX), None);
 }
