@@ -62,7 +62,8 @@ fn measure(megabytes: usize) -> Result<()> {
 /// Has the pods write so many files in turns. Returns the time that archiving them took.
 fn fill(archive: &Archive, dir: &Path, files: usize) -> Result<Duration> {
     let (mut time, mut seed) = (Timestamp::now() - SignedDuration::from_hours(24), 1_u64);
-    let (path, mut archiving) = (dir.join("0.log"), Duration::ZERO);
+    let (path, mut archiving) = (dir.join("pod/container/0.log"), Duration::ZERO);
+    fs::create_dir_all(dir.join("pod/container"))?;
     fs::create_dir(dir.join("zstd"))?;
     for file in 0..files {
         let mut text = String::new();

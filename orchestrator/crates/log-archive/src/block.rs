@@ -5,7 +5,9 @@
 //! text's length, the flags, and the steps of position and time from the line before.
 
 use crate::Level;
+use crate::escapes::push_without_escapes;
 use crate::stream::{Line, Output, timestamp};
+use crate::trace::Entries;
 
 /// A block covers about so many bytes of a log file.
 pub(crate) const BLOCK_BYTES: usize = 256 << 10;
@@ -32,8 +34,7 @@ pub(crate) struct Head {
     pub(crate) output: Output,
     /// It begins between the parts of another line, where no reader can start.
     pub(crate) is_within_group: bool,
-    /// `None` if the text has not been looked at.
-    level: Option<Option<Level>>,
+    pub(crate) level: Option<Level>,
     /// Where the text begins in the block's.
     offset: usize,
 }
@@ -85,14 +86,29 @@ impl Block {
         &self.text[self.offset(index)..self.offset(index + 1) - 1]
     }
 
-    pub(crate) fn level(&self, index: usize) -> Option<Level> {
-        self.heads[index].level.unwrap_or_else(|| Level::of(self.text_of(index)))
+    /// Sets the levels of the lines from `first` on. `entries` has seen the lines before those.
+    pub(crate) fn find_levels(&mut self, first: usize, entries: &mut Entries) {
+        for index in first..self.heads.len() {
+            let Head { output, time, .. } = self.heads[index];
+            self.heads[index].level = entries.level(self.text_of(index), output, time);
+        }
+    }
+
+    /// The same lines as a reader sees them.
+    pub(crate) fn without_escapes(&self) -> Self {
+        let mut plain = Self::new(self.end, self.text.len());
+        for (index, head) in self.heads.iter().enumerate() {
+            plain.heads.push(Head { offset: plain.text.len(), ..*head });
+            push_without_escapes(&mut plain.text, self.text_of(index));
+            plain.text.push(b'\n');
+        }
+        plain
     }
 
     pub(crate) fn line(&self, index: usize) -> Line {
-        let Head { position, time, output, .. } = self.heads[index];
+        let Head { position, time, output, level, .. } = self.heads[index];
         let text = String::from_utf8_lossy(self.text_of(index)).into_owned();
-        Line { position, time: timestamp(time), output, level: self.level(index), text }
+        Line { position, time: timestamp(time), output, level, text }
     }
 
     /// The texts, then the heads.
@@ -104,7 +120,7 @@ impl Block {
             let length = self.text_of(index).len() as u64;
             let flags = (u64::from(head.output == Output::Stderr) * IS_STDERR)
                 | (u64::from(head.is_within_group) * IS_WITHIN_GROUP)
-                | (self.level(index).map_or(0, |level| level as u64 + 1) << LEVEL_SHIFT);
+                | (head.level.map_or(0, |level| level as u64 + 1) << LEVEL_SHIFT);
             let later = head.time.wrapping_sub(time).cast_unsigned();
             for number in [length, flags, head.position.wrapping_sub(position), later] {
                 write_varint(&mut bytes, number);
@@ -130,7 +146,7 @@ impl Block {
             time = time.wrapping_add(read_varint(&mut rest)?.cast_signed());
             let output = if flags & IS_STDERR == 0 { Output::Stdout } else { Output::Stderr };
             let level = usize::try_from(flags >> LEVEL_SHIFT).ok()?.checked_sub(1);
-            let level = Some(level.and_then(|index| Level::ALL.get(index).copied()));
+            let level = level.and_then(|index| Level::ALL.get(index).copied());
             let is_within_group = flags & IS_WITHIN_GROUP != 0;
             heads.push(Head { position, time, output, is_within_group, level, offset });
             position = position.wrapping_add(length);

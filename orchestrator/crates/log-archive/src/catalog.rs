@@ -49,7 +49,7 @@ pub(crate) struct Place {
 #[derive(Clone)]
 enum Store {
     Segment(Arc<Segment>, usize),
-    Live(Arc<Live>),
+    Live(Arc<Live>, usize),
 }
 
 impl Catalog {
@@ -108,10 +108,10 @@ impl Entry {
         // The writer publishes a segment before it drops that segment's live blocks.
         let archived_end = self.segments.last().map_or(0, |segment| segment.end());
         let live = self.live.iter().flat_map(move |live| {
-            let spans = live.spans.iter().filter(move |span| span.end > archived_end);
-            spans.map(move |span| Place {
-                span: Span { start: span.start.max(from).max(archived_end), ..*span },
-                store: Store::Live(Arc::clone(live)),
+            let spans = live.blocks.iter().map(|block| block.span).enumerate();
+            spans.filter(move |(_, span)| span.end > archived_end).map(move |(index, span)| Place {
+                span: Span { start: span.start.max(from).max(archived_end), ..span },
+                store: Store::Live(Arc::clone(live), index),
             })
         });
         archived.chain(live).filter(move |place| place.span.end > from)
@@ -127,7 +127,7 @@ impl Place {
         wanted: &dyn Fn(&[u8]) -> bool,
     ) -> io::Result<Option<Block>> {
         match &self.store {
-            Store::Live(live) => live.block(self.span.start, self.span.end).map(Some),
+            Store::Live(live, index) => live.block(*index, self.span.start).map(Some),
             Store::Segment(segment, index) => match reader.read(dir, (segment, *index), wanted) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
                 read => read,

@@ -45,6 +45,9 @@ pub struct Match {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Reply {
+    /// The first reply to a query with [newer filters](crate::Query::newer_filters): those that the
+    /// kubelet applies.
+    Applied(Vec<String>),
     /// Before `End` the newest first, after it the oldest.
     Match(Box<Match>),
     /// A line after a match that was sent while following.

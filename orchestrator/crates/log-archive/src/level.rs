@@ -1,11 +1,15 @@
-//! The severity that a line states, in the formats of the common logging libraries.
+//! The severity that a line states, in the formats of the common logging libraries. Pure.
 //!
-//! Only a level field or a mark near the start counts. A line that merely mentions an error, as in
-//! `GET /error 200`, has no level.
+//! Only a level field or a mark near the start counts, whichever comes first. A line that merely
+//! mentions an error, as in `GET /error 200`, has no level. `trace` adds the levels of stack traces.
 
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
+
+/// The version of the rules here and in `trace`. Raise it when they change: a segment stores the
+/// levels of its lines, and those of another version are found anew each time that it is read.
+pub(crate) const RULES: u32 = 1;
 
 /// A plain line states its level within so many bytes, after a time and a thread's name.
 const PLAIN_BYTES: usize = 96;
@@ -22,6 +26,20 @@ const KEYS: [&str; 11] = [
     "@level",
     "@l",
     "s",
+];
+/// The beginnings of the messages of runtimes, which have no mark.
+const PHRASES: [(&str, Level); 11] = [
+    ("fatal ", Level::Fatal),
+    ("Fatal error", Level::Fatal),
+    ("Fatal Python error", Level::Fatal),
+    ("Parse error:", Level::Fatal),
+    ("Segmentation fault", Level::Fatal),
+    ("Stack overflow.", Level::Fatal),
+    ("Process terminated.", Level::Fatal),
+    ("terminate called ", Level::Fatal),
+    ("http: panic serving ", Level::Error),
+    ("fail: ", Level::Error),
+    ("Deprecated: ", Level::Warn),
 ];
 
 /// How severe a line is, the least first.
@@ -51,11 +69,13 @@ impl Level {
         ["trace", "debug", "info", "warn", "error", "fatal"][self as usize]
     }
 
-    /// The level that a line states.
+    /// The level that a line without escape sequences states.
     pub(crate) fn of(line: &[u8]) -> Option<Self> {
         match line.trim_ascii_start() {
-            [b'{', members @ ..] => json(members, true),
-            line => klog(line).or_else(|| logfmt(line)).or_else(|| plain(line)),
+            // Serilog's compact format leaves out the level `Information`.
+            [b'{', members @ ..] => json(members, true)
+                .or_else(|| members.starts_with(b"\"@t\":").then_some(Self::Info)),
+            text => klog(text).or_else(|| plain(text, text.len() < line.len())),
         }
     }
 }
@@ -76,19 +96,33 @@ fn named(word: &[u8]) -> Option<Level> {
     lower.copy_from_slice(word);
     lower.make_ascii_lowercase();
     Some(match &*lower {
-        b"trace" | b"trc" | b"trce" | b"verbose" => Level::Trace,
-        b"debug" | b"dbg" | b"dbug" | b"debu" => Level::Debug,
+        b"trace" | b"trc" | b"trce" | b"verbose" | b"vrb" | b"silly" | b"finer" | b"finest" => {
+            Level::Trace
+        }
+        b"debug" | b"dbg" | b"dbug" | b"debu" | b"debg" | b"fine" => Level::Debug,
         b"info" | b"inf" | b"information" | b"notice" => Level::Info,
         b"warn" | b"wrn" | b"warning" => Level::Warn,
         b"error" | b"err" | b"erro" | b"eror" | b"severe" => Level::Error,
         b"fatal" | b"ftl" | b"fata" | b"crit" | b"critical" | b"alert" | b"emerg"
-        | b"emergency" | b"panic" | b"dpanic" => Level::Fatal,
+        | b"emergency" | b"panic" | b"pnc" | b"pani" | b"dpanic" => Level::Fatal,
         _ => return None,
     })
 }
 
 fn letter(byte: u8) -> Option<Level> {
     b"TDIWEF".iter().position(|own| *own == byte).map(|index| Level::ALL[index])
+}
+
+/// Whether an indented text begins as a logger's line does: with a time, a bracket or a level.
+pub(crate) fn begins_like_entry(text: &[u8]) -> bool {
+    let word = value_word(text);
+    matches!(text, [b'0'..=b'9' | b'[', ..])
+        || (word.iter().all(u8::is_ascii_uppercase) && named(word).is_some())
+}
+
+/// Whether a class has the name of an exception.
+pub(crate) fn is_exception(name: &[u8]) -> bool {
+    name.ends_with(b"Error") || name.ends_with(b"Exception") || name == b"java.lang.Throwable"
 }
 
 /// The level of a field, if that is the level field. The numbers are those of pino and Bunyan.
@@ -117,7 +151,7 @@ fn json(mut rest: &[u8], is_outermost: bool) -> Option<Level> {
                 let value = rest.trim_ascii_start().strip_prefix(b":").filter(|_| depth == 0);
                 let found = match value.map(<[u8]>::trim_ascii_start) {
                     Some([b'{', inner @ ..]) if is_outermost && key == b"log" => json(inner, false),
-                    Some(value) => field(key, word(value)),
+                    Some(value) => field(key, value_word(value)),
                     None => None,
                 };
                 if found.is_some() {
@@ -142,15 +176,19 @@ fn quoted(text: &[u8]) -> Option<(&[u8], &[u8])> {
 }
 
 /// The letters and digits at the start of a value.
-fn word(value: &[u8]) -> &[u8] {
+fn value_word(value: &[u8]) -> &[u8] {
     let value = value.strip_prefix(b"\"").unwrap_or(value);
     &value[..value.iter().take_while(|byte| byte.is_ascii_alphanumeric()).count()]
 }
 
-/// `E1124 20:26:00.123456       1 main.go:12] text`
+/// `E1124 20:26:00.123456 1 main.go:12] text`, also with the year, and Tornado's `[E 261124 20:26`.
 fn klog(line: &[u8]) -> Option<Level> {
-    let [first, date @ .., b' ', _, _, b':'] = line.first_chunk::<9>()? else { return None };
-    letter(*first).filter(|_| date.iter().all(u8::is_ascii_digit))
+    let (first, rest) = match line {
+        [b'[', first, b' ', rest @ ..] | [first, rest @ ..] => (letter(*first)?, rest),
+        [] => return None,
+    };
+    let date = rest.iter().take_while(|byte| byte.is_ascii_digit() || **byte == b'-').count();
+    (date >= 4 && matches!(&rest[date..], [b' ', _, _, b':', ..])).then_some(first)
 }
 
 /// `time=… level=error msg="text"`
@@ -163,79 +201,120 @@ fn logfmt(mut rest: &[u8]) -> Option<Level> {
             continue;
         }
         let key = before.rsplit(u8::is_ascii_whitespace).next()?;
-        if let Some(level) = field(key, word(after)).filter(|_| key != b"s") {
+        if let Some(level) = field(key, value_word(after)).filter(|_| key != b"s") {
             return Some(level);
         }
         rest = after;
     }
 }
 
-/// The first name of a level that stands out: `ERROR`, `[error]`, `error:` at the start, or between
-/// tabs.
-fn plain(line: &[u8]) -> Option<Level> {
-    let mut at = 0;
-    let mut before = b'\n';
-    while at < line.len().min(PLAIN_BYTES) {
-        let rest = &line[at..];
-        if rest.starts_with(b"\x1b[") {
-            at += rest.iter().position(u8::is_ascii_alphabetic)? + 1;
-            continue;
-        }
-        let length =
-            rest.iter().take_while(|byte| byte.is_ascii_alphanumeric() || **byte == b'_').count();
-        let word = &rest[..length];
-        let after = rest.get(length).copied().unwrap_or(b'\n');
-        let stands_out = match (before, after) {
-            (b'[' | b':', b']') | (b'\t', b'\t') | (b'\n', b':') => true,
-            (b'\n', b' ') if word == b"fatal" => true,
-            (b'/' | b'=' | b'.', _) => false,
-            _ => word.iter().all(u8::is_ascii_uppercase),
+/// A line that is not JSON. A label at the start of an indented one is rather a key of an object.
+fn plain(line: &[u8], is_indented: bool) -> Option<Level> {
+    let message = after_header(line);
+    let Marks { first, hint } = marks(line);
+    let header_bytes = line.len() - message.len();
+    let is_key = is_indented && header_bytes == 0;
+    first
+        .and_then(|(at, level)| (at < header_bytes).then_some(level))
+        .or_else(|| if is_key { None } else { label(message) })
+        .or_else(|| first.map(|(_, level)| level))
+        .or_else(|| logfmt(line))
+        .or(hint)
+}
+
+/// Skips what loggers put before a message: times, numbers, and names in brackets.
+fn after_header(line: &[u8]) -> &[u8] {
+    let mut rest = line;
+    while line.len() - rest.len() < PLAIN_BYTES {
+        let last = match rest {
+            [b'[', ..] => b']',
+            [b'(', ..] => b')',
+            [b'0'..=b'9', ..] | [b'-' | b'|', b' ', ..] | [b'A' | b'P', b'M', b' ', ..] => b' ',
+            _ => break,
         };
-        if stands_out && let Some(level) = named(word) {
-            return Some(level);
-        }
-        at += length.max(1);
-        before = line[at - 1];
+        let Some(end) = rest.iter().take(PLAIN_BYTES).position(|byte| *byte == last) else { break };
+        rest = rest[end + 1..].trim_ascii_start();
     }
-    None
+    rest
+}
+
+/// The level with which a message begins: `error: text`, `app.rb:3: warning: text`, or a phrase.
+fn label(message: &[u8]) -> Option<Level> {
+    // PHP-FPM passes on every message of PHP as a notice.
+    let message = message.strip_prefix(b"NOTICE: PHP message: ").unwrap_or(message);
+    let message = message.strip_prefix(b"PHP ").unwrap_or(message);
+    let mut words = message[..message.len().min(PLAIN_BYTES)].split(|byte| *byte == b' ');
+    let (first, second) = (words.next()?, words.next().unwrap_or_default());
+    let of_label = |word: &[u8]| {
+        let name = word.strip_suffix(b":")?;
+        named(name).or_else(|| name.ends_with(b"Warning").then_some(Level::Warn))
+    };
+    let level = match first {
+        b"npm" => named(value_word(second)),
+        // Ruby's Semantic Logger: `E [1:main] Shop -- text`
+        [one] if second.starts_with(b"[") => letter(*one),
+        [.., b':'] => {
+            of_label(first).or_else(|| of_label(second).filter(|level| *level >= Level::Warn))
+        }
+        _ => None,
+    };
+    let begins = |phrase: &[u8]| phrase.first() == first.first() && message.starts_with(phrase);
+    level.or_else(|| Some(PHRASES.iter().find(|(phrase, _)| begins(phrase.as_bytes()))?.1))
+}
+
+/// The words near the start of a line that tell its level.
+#[derive(Default)]
+struct Marks {
+    /// The first name of a level that stands out, as in `ERROR` or `[error]`, and where it is.
+    first: Option<(usize, Level)>,
+    /// From a word that counts only if nothing else does, such as `TypeError:` within a message.
+    hint: Option<Level>,
+}
+
+fn marks(line: &[u8]) -> Marks {
+    let mut marks = Marks::default();
+    let mut at = 0;
+    while at < line.len().min(PLAIN_BYTES) {
+        let is_word = |byte: &&u8| byte.is_ascii_alphanumeric() || **byte == b'_';
+        let (word, rest) = line[at..].split_at(line[at..].iter().take_while(is_word).count());
+        if word.first().is_some_and(u8::is_ascii_alphabetic) {
+            let before = line[..at].last().copied().unwrap_or(b'\n');
+            match rest {
+                // The level field has come first, or a quoted value, whose words are no marks.
+                [b'=', value @ ..] if value.starts_with(b"\"") => break,
+                [b'=', value @ ..] if field(word, value_word(value)).is_some() => break,
+                [b':', b' ', ..] if is_exception(word) => marks.hint = Some(Level::Error),
+                _ => {}
+            }
+            if stands_out(before, word, rest) {
+                marks.first = named(word).map(|level| (at, level));
+                if marks.first.is_some() {
+                    break;
+                }
+                // The names for `info` of PostgreSQL and NestJS, of Loguru, and of MySQL.
+                if matches!(word, b"LOG" | b"SUCCESS" | b"Note" | b"System") {
+                    marks.hint.get_or_insert(Level::Info);
+                }
+            }
+        }
+        at += word.len() + 1;
+    }
+    marks
+}
+
+fn stands_out(before: u8, word: &[u8], rest: &[u8]) -> bool {
+    let is_capitals = || word.iter().all(u8::is_ascii_uppercase);
+    match (before, rest) {
+        // structlog pads the name within its brackets.
+        (b'[' | b':', _) if rest.trim_ascii_start().starts_with(b"]") => true,
+        (b'\t', [b'\t', ..]) | (b'|', [b'|', ..]) => true,
+        (b'\n', [b':', after @ ..]) if !after.starts_with(b" ") => true,
+        // Monolog: `production.ERROR: text`
+        (b'.', [b':', ..]) => is_capitals(),
+        (b'/' | b'=' | b'.', _) | (_, [b'=', ..]) => false,
+        _ => is_capitals(),
+    }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_common_formats_are_understood() {
-        for (level, line) in [
-            ("error", r#"{"ts":1.5,"level":"error","msg":"x"}"#),
-            ("info", r#"{"msg":"\"level\":\"error\"","a":{"level":"error"}, "Level" : "INFO"}"#),
-            ("warn", r#"{"severity":"WARNING"}"#),
-            ("error", r#"{"level":50,"time":1}"#),
-            ("debug", r#"{"log":{"logger":"a","level":"debug"}}"#),
-            ("warn", r#"{"t":{"$date":"2026"},"s":"W","c":"NETWORK"}"#),
-            ("", r#"{"msg":"ERROR", "s":"error"}"#),
-            ("", r#"{"cut":"sho\"#),
-            ("warn", r#"time="2026" msg="level=error" level=warning"#),
-            ("error", r#"t=1 lvl="eror""#),
-            ("error", "E1124 20:26:00.123456       1 main.go:12] INFO"),
-            ("info", "I1124 20:26:00.123456       1 main.go:12] level=error"),
-            ("error", "2026/11/24 20:26:00 [error] 7#7: open() failed"),
-            ("warn", "[Tue Nov 24 20:26:00.1 2026] [core:warn] [pid 1] text"),
-            ("info", "2026-11-24 20:26:00.123  INFO 1 --- [main] ERROR is a word"),
-            ("error", "2026-11-24T20:26:00Z\terror\tsetup\ttext"),
-            ("error", "\x1b[2m20:26\x1b[0m \x1b[31mERROR\x1b[0m text"),
-            ("warn", "WARNING:root:text"),
-            ("fatal", "2026-11-24 20:26:00 UTC [1] FATAL:  role does not exist"),
-            ("fatal", "panic: runtime error: index out of range"),
-            ("fatal", "fatal error: all goroutines are asleep"),
-            ("error", "Error: cannot find module"),
-            ("", r#"10.0.0.1 - - "GET /ERROR?level=error HTTP/1.1" 200"#),
-            ("", "finished without error, ERROR_COUNT 0"),
-            ("", "Error handling is on"),
-            ("", "\x1b["),
-            ("", ""),
-        ] {
-            assert_eq!(Level::of(line.as_bytes()).map_or("", Level::name), level, "{line}");
-        }
-    }
-}
+mod tests;

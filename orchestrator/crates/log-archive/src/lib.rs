@@ -9,18 +9,22 @@
 //! There is no index: a search decompresses the blocks of the selected streams and time range, the
 //! newest first, and runs the pattern over each as a whole.
 //!
-//! Reading order: `stream` has the words, `records` and `level` parse, `block` and `segment` are the
-//! format on disk. `tail` follows one container's files, `writer` all of them, and `catalog` is what
-//! readers see. `query`, `search`, `found`, `histogram` and `follow` make up the search, and
-//! `budget` bounds the memory of all searches.
+//! Reading order: `stream` has the words, `records` and `escapes` parse, `level` and `trace` find
+//! each line's level, and `block` and `segment` are the format on disk. `log_folder` opens one
+//! container's files, `tail` follows them, `writer` those of all, and `catalog` is what readers see.
+//! `query`, `search`, `found`, `histogram` and `follow` make up the search, and `budget` bounds the
+//! memory of all searches.
 //!
 //! Nothing here is async or runs by itself: the kubelet calls [`Archive::maintain`].
 
 mod stream;
 mod records;
+mod escapes;
 mod level;
+mod trace;
 mod block;
 mod segment;
+mod log_folder;
 mod tail;
 mod writer;
 mod catalog;
@@ -41,6 +45,7 @@ pub use follow::Follower;
 pub use found::{Found, Key, Match, Reply};
 pub use histogram::Histogram;
 pub use level::Level;
+pub use log_folder::LogFolder;
 pub use query::{Grant, Query, Search};
 pub use retention::Retention;
 pub use search::Outcome;

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Level;
 use crate::block::Block;
+use crate::escapes::{has_escapes, without_escapes};
 use crate::found::Key;
 use crate::stream::{Line, Source, nanoseconds};
 use object_model::LabelSelector;
@@ -16,6 +17,8 @@ use object_model::LabelSelector;
 const PATTERN_BYTES_MAX: usize = 4 << 20;
 /// Nearly all patterns that people write take less.
 const SMALL_PATTERN_BYTES: usize = 512 << 10;
+/// A pattern with one of these looks for escape sequences, and sees the lines as they were written.
+const NAMES_OF_ESC: [&str; 4] = ["\x1b", r"\x1b", r"\u001b", "{1b}"];
 
 /// A search. An empty text selects all.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -27,6 +30,8 @@ pub struct Query {
     pub namespace: String,
     /// The pod's name.
     pub pod: String,
+    /// A regular expression that the pod's name contains.
+    pub pod_pattern: String,
     /// The pod's uid.
     pub uid: String,
     /// The container's name.
@@ -37,7 +42,9 @@ pub struct Query {
     pub label_selector: String,
     /// A regular expression that the line contains.
     pub grep: String,
-    /// Of `grep`.
+    /// One that it does not contain.
+    pub exclude: String,
+    /// Of `grep` and `exclude`.
     pub ignore_case: bool,
     /// The least level.
     pub level: Option<Level>,
@@ -73,10 +80,14 @@ pub struct Search {
     pub(crate) query: Query,
     pub(crate) times: RangeInclusive<i64>,
     selector: LabelSelector,
+    pod_pattern: Option<Regex>,
     pattern: Option<Regex>,
+    exclude: Option<Regex>,
     weight: usize,
     /// The pattern means the same within a block as on a line alone.
     scans_blocks: bool,
+    /// The patterns see the lines without their escape sequences.
+    drops_escapes: bool,
 }
 
 impl Query {
@@ -84,33 +95,47 @@ impl Query {
     pub fn reaches(&self, key: Key) -> bool {
         self.before.is_none_or(|before| key < before)
     }
+
+    /// The names of its filters that the first release of the search did not have. A server of that
+    /// release ignores them, so an answer counts only if it begins by confirming them.
+    pub fn newer_filters(&self) -> Vec<String> {
+        let filters = [("podPattern", &self.pod_pattern), ("exclude", &self.exclude)];
+        let used = filters.into_iter().filter(|(_, value)| !value.is_empty());
+        used.map(|(name, _)| name.to_owned()).collect()
+    }
 }
 
 impl Search {
-    /// Fails with a message for the user if the selector or the pattern is malformed.
+    /// Fails with a message for the user if the selector or a pattern is malformed.
     pub fn new(query: Query) -> Result<Self, String> {
         let selector =
             LabelSelector::parse(&query.label_selector).map_err(|status| status.message)?;
-        let mut pattern = RegexBuilder::new(&query.grep);
-        pattern.case_insensitive(query.ignore_case).multi_line(true).crlf(true);
-        pattern.dfa_size_limit(PATTERN_BYTES_MAX);
-        let mut build = |bytes| (!query.grep.is_empty()).then(|| pattern.size_limit(bytes).build());
-        let (pattern, weight) = match build(SMALL_PATTERN_BYTES).transpose() {
-            Err(regex::Error::CompiledTooBig(_)) => {
-                (build(PATTERN_BYTES_MAX).transpose(), PATTERN_BYTES_MAX / SMALL_PATTERN_BYTES)
-            }
-            small => (small, 1),
-        };
-        let pattern = pattern.map_err(|error| format!("grep: {error}"))?;
+        let mut weight = 1;
+        let pattern = compile("grep", &query.grep, query.ignore_case, &mut weight)?;
+        let exclude = compile("exclude", &query.exclude, query.ignore_case, &mut weight)?;
+        let pod_pattern = compile("podPattern", &query.pod_pattern, false, &mut weight)?;
+        let patterns = [&*query.grep, &query.exclude].concat().to_ascii_lowercase();
+        let drops_escapes =
+            !patterns.is_empty() && !NAMES_OF_ESC.iter().any(|name| patterns.contains(name));
         let clears_flag =
             |group: &str| group.split([':', ')']).next().is_some_and(|flags| flags.contains('-'));
         let scans_blocks = ![r"\A", r"\z", r"\r"].iter().any(|escape| query.grep.contains(escape))
             && !query.grep.split("(?").skip(1).any(clears_flag);
         let times = query.since.unwrap_or(i64::MIN)..=query.until.unwrap_or(i64::MAX);
-        Ok(Self { query, times, selector, pattern, weight, scans_blocks })
+        Ok(Self {
+            query,
+            times,
+            selector,
+            pod_pattern,
+            pattern,
+            exclude,
+            weight,
+            scans_blocks,
+            drops_escapes,
+        })
     }
 
-    /// For how many ordinary searches it counts, by the size of its pattern.
+    /// For how many ordinary searches it counts, by the size of its patterns.
     pub fn weight(&self) -> usize {
         self.weight
     }
@@ -132,6 +157,10 @@ impl Search {
         is_granted
             && is(namespace, &source.namespace)
             && is(pod, &source.pod)
+            && self
+                .pod_pattern
+                .as_ref()
+                .is_none_or(|pattern| pattern.is_match(source.pod.as_bytes()))
             && is(uid, &source.uid)
             && is(container, &source.container)
             && (owner.is_empty() || source.owners.contains(owner))
@@ -143,19 +172,25 @@ impl Search {
     }
 
     pub(crate) fn matches(&self, line: &Line) -> bool {
+        let text = line.text.as_bytes();
+        let text = if self.drops_escapes { without_escapes(text) } else { text.into() };
         self.times.contains(&nanoseconds(line.time))
             && line.level >= self.query.level
-            && self.pattern.as_ref().is_none_or(|pattern| pattern.is_match(line.text.as_bytes()))
+            && self.matches_text(&text)
     }
 
     /// Whether a block with this text may have a match.
     pub(crate) fn may_match(&self, text: &[u8]) -> bool {
-        !self.scans_blocks || self.pattern.as_ref().is_none_or(|pattern| pattern.is_match(text))
+        let scanner = self.pattern.as_ref().filter(|_| self.scans_blocks);
+        scanner.is_none_or(|pattern| self.must_drop_escapes(text) || pattern.is_match(text))
     }
 
     /// The indexes of the lines that match.
     pub(crate) fn matches_in(&self, block: &Block) -> Vec<usize> {
+        let plain = self.must_drop_escapes(&block.text).then(|| block.without_escapes());
+        let block = plain.as_ref().unwrap_or(block);
         let mut scanner = self.pattern.as_ref().filter(|_| self.scans_blocks);
+        let has_patterns = self.pattern.is_some() || self.exclude.is_some();
         let mut found = Vec::new();
         let mut index = 0;
         while index < block.heads.len() {
@@ -166,11 +201,8 @@ impl Search {
                 scanner = scanner.filter(|_| hit.end() < block.offset(index + 1));
             }
             if self.times.contains(&block.heads[index].time)
-                && self.query.level.is_none_or(|least| block.level(index) >= Some(least))
-                && self
-                    .pattern
-                    .as_ref()
-                    .is_none_or(|pattern| pattern.is_match(block.text_of(index)))
+                && block.heads[index].level >= self.query.level
+                && (!has_patterns || self.matches_text(block.text_of(index)))
             {
                 found.push(index);
             }
@@ -178,4 +210,36 @@ impl Search {
         }
         found
     }
+
+    fn matches_text(&self, line: &[u8]) -> bool {
+        self.pattern.as_ref().is_none_or(|pattern| pattern.is_match(line))
+            && self.exclude.as_ref().is_none_or(|pattern| !pattern.is_match(line))
+    }
+
+    fn must_drop_escapes(&self, text: &[u8]) -> bool {
+        self.drops_escapes && has_escapes(text)
+    }
+}
+
+/// `None` for an empty pattern. A large one adds to the search's `weight`.
+fn compile(
+    name: &str,
+    pattern: &str,
+    ignore_case: bool,
+    weight: &mut usize,
+) -> Result<Option<Regex>, String> {
+    if pattern.is_empty() {
+        return Ok(None);
+    }
+    let mut builder = RegexBuilder::new(pattern);
+    builder.case_insensitive(ignore_case).multi_line(true).crlf(true);
+    builder.dfa_size_limit(PATTERN_BYTES_MAX);
+    let built = match builder.size_limit(SMALL_PATTERN_BYTES).build() {
+        Err(regex::Error::CompiledTooBig(_)) => {
+            *weight += PATTERN_BYTES_MAX / SMALL_PATTERN_BYTES - 1;
+            builder.size_limit(PATTERN_BYTES_MAX).build()
+        }
+        small => small,
+    };
+    built.map(Some).map_err(|error| format!("{name}: {error}"))
 }

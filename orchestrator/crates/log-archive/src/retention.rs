@@ -1,10 +1,10 @@
-//! Which segments go: those past the age, then the oldest of the largest writer.
+//! Which segments go: those past the age, then the oldest of the largest namespace's largest writer.
 //!
 //! A *writer* is a workload, or a pod that has none. So a noisy Deployment loses its own old lines,
-//! however often its pods are replaced, and never the few of a quiet one.
+//! however often its pods are replaced, and a team gains no room by having many workloads.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +14,9 @@ use crate::segment::Segment;
 /// Each segment costs an inode and up to a kilobyte of memory, however small it is. A CronJob that
 /// runs every minute leaves half as many in a week.
 pub(crate) const SEGMENTS_MAX: u64 = 20_000;
+
+/// The last is the first to go.
+type Segments<'a> = Vec<&'a Arc<Segment>>;
 
 /// How much of its containers' logs a node keeps. With either bound at zero it keeps none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,31 +58,40 @@ pub(crate) fn excess(
     if total <= limit {
         return Vec::new();
     }
-    let mut writers: BTreeMap<_, Vec<&Arc<Segment>>> = BTreeMap::new();
+    let mut namespaces: BTreeMap<&str, BTreeMap<&str, Segments<'_>>> = BTreeMap::new();
     for entry in catalog.entries.values() {
-        let writer = (&entry.source.namespace, entry.source.owner().unwrap_or(&entry.source.pod));
+        let writers = namespaces.entry(&entry.source.namespace).or_default();
+        let writer = entry.source.owner().unwrap_or(&entry.source.pod);
         writers.entry(writer).or_default().extend(&entry.segments);
     }
-    let mut writers = Vec::from_iter(writers.into_values());
-    for own in &mut writers {
-        own.sort_by_cached_key(|segment| Reverse((segment.newest(), segment.start())));
-    }
-    // Of writers of one size, the one with the oldest lines loses.
-    let rank = |size: u64, index: usize, own: &[&Arc<Segment>]| {
-        Some((size, Reverse(own.last()?.newest()), index))
-    };
-    let sizes = writers.iter().enumerate().filter_map(|(index, own)| {
-        rank(own.iter().map(|segment| weight(segment)).sum(), index, own)
+    let namespaces = namespaces.into_values().map(|mut writers| {
+        for own in writers.values_mut() {
+            own.sort_by_cached_key(|segment| Reverse((segment.newest(), segment.start())));
+        }
+        share_out(writers.into_values().collect(), weight)
     });
-    let mut largest = BinaryHeap::from_iter(sizes);
+    let mut kept = share_out(namespaces.collect(), weight);
     let mut removed = Vec::new();
     while total > limit
-        && let Some((size, _, index)) = largest.pop()
-        && let Some(oldest) = writers[index].pop()
+        && let Some(last) = kept.pop()
     {
-        total -= weight(oldest);
-        largest.extend(rank(size - weight(oldest), index, &writers[index]));
-        removed.push(Arc::clone(oldest));
+        total -= weight(last);
+        removed.push(Arc::clone(last));
     }
     removed
+}
+
+/// Merges the segments of several owners so that the next to go is always one of the owner who has
+/// the most left. Of owners of one size, the one with the older lines loses.
+fn share_out(owners: Vec<Segments<'_>>, weight: fn(&Segment) -> u64) -> Segments<'_> {
+    let mut ranked = Vec::new();
+    for own in owners {
+        let mut size = 0;
+        for segment in own {
+            size += weight(segment);
+            ranked.push(((size, Reverse(segment.newest())), segment));
+        }
+    }
+    ranked.sort_by_key(|(rank, _)| *rank);
+    ranked.into_iter().map(|(_, segment)| segment).collect()
 }

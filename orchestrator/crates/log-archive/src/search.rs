@@ -246,7 +246,8 @@ fn count(histogram: &mut Histogram, block: &Block, matches: &[usize]) {
         let run;
         (run, rest) =
             rest.split_at(rest.iter().take_while(|index| bucket.contains(&millis(index))).count());
-        let errors = run.iter().filter(|index| block.level(**index) >= Some(Level::Error)).count();
+        let errors =
+            run.iter().filter(|index| block.heads[**index].level >= Some(Level::Error)).count();
         histogram.add(time, [run.len() as u64, errors as u64]);
     }
 }

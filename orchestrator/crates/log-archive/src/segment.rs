@@ -3,7 +3,8 @@
 //!
 //! ```text
 //! "OLOG"  version: u32  header's length: u32  header's CRC-32: u32     (little-endian)
-//! header: JSON with the stream's id and source, and the span, sizes and CRC-32 of each block
+//! header: JSON with the stream's id and source, the version of the rules that gave the levels,
+//!         and the span, sizes and CRC-32 of each block
 //! one zstd frame for each block
 //! ```
 
@@ -16,7 +17,9 @@ use serde::{Deserialize, Serialize};
 use zstd::bulk::{Compressor, Decompressor};
 
 use crate::block::{Block, Span};
+use crate::level::RULES;
 use crate::stream::{Source, StreamId};
+use crate::trace::Entries;
 
 pub(crate) const EXTENSION: &str = "zlog";
 /// Of a file that is being written.
@@ -30,6 +33,8 @@ const PREAMBLE_BYTES: u64 = 16;
 const ZSTD_LEVEL: i32 = 3;
 /// A file takes a multiple of this on most disks.
 const DISK_BLOCK_BYTES: u64 = 4096;
+/// When a block's levels are found anew, a trace may begin so many lines before it.
+const LOOK_BACK_LINES: usize = 500;
 
 /// A segment on disk.
 #[derive(Debug)]
@@ -38,6 +43,8 @@ pub(crate) struct Segment {
     /// Never empty.
     pub(crate) frames: Box<[Frame]>,
     first_frame_at: u64,
+    /// The version of the rules that gave its lines their levels.
+    rules: u32,
 }
 
 /// A compressed block.
@@ -58,6 +65,8 @@ pub(crate) struct Frame {
 struct Header {
     stream: StreamId,
     source: Source,
+    #[serde(default)]
+    rules: u32,
     frames: Vec<Frame>,
 }
 
@@ -93,13 +102,13 @@ impl Segment {
             });
             body.extend_from_slice(&compressed);
         }
-        let header = Header { stream, source: source.clone(), frames };
+        let header = Header { stream, source: source.clone(), rules: RULES, frames };
         let json = serde_json::to_vec(&header)?;
         let length = u32::try_from(json.len()).map_err(io::Error::other)?;
         let [version, length, crc] =
             [VERSION, length, crc32fast::hash(&json)].map(u32::to_le_bytes);
         let first_frame_at = PREAMBLE_BYTES + json.len() as u64;
-        let segment = Self { stream, frames: header.frames.into(), first_frame_at };
+        let segment = Self { stream, frames: header.frames.into(), first_frame_at, rules: RULES };
         let preamble = [MAGIC, version, length, crc];
         replace_file(&segment.path(dir), &[preamble.as_flattened(), &json, &body])?;
         Ok(segment)
@@ -122,10 +131,10 @@ impl Segment {
             return Err(damaged());
         }
         let header = serde_json::from_slice::<Header>(&json).ok();
-        let Header { stream, source, frames } =
+        let Header { stream, source, rules, frames } =
             header.filter(|header| !header.frames.is_empty()).ok_or_else(damaged)?;
         let first_frame_at = PREAMBLE_BYTES + u64::from(length);
-        Ok((Self { stream, frames: frames.into(), first_frame_at }, source))
+        Ok((Self { stream, frames: frames.into(), first_frame_at, rules }, source))
     }
 
     pub(crate) fn path(&self, dir: &Path) -> PathBuf {
@@ -167,6 +176,27 @@ impl Frame {
 impl Reader {
     /// Reads one block of a segment; `None` if its text is not `wanted`.
     pub(crate) fn read(
+        &mut self,
+        dir: &Path,
+        (segment, index): (&Segment, usize),
+        wanted: &dyn Fn(&[u8]) -> bool,
+    ) -> io::Result<Option<Block>> {
+        let Some(mut block) = self.decode(dir, (segment, index), wanted)? else { return Ok(None) };
+        if segment.rules != RULES {
+            let mut entries = Entries::default();
+            // Damage to the block before is reported by those who want its lines.
+            if index > 0
+                && let Ok(Some(mut before)) = self.decode(dir, (segment, index - 1), &|_| true)
+            {
+                let first = before.heads.len().saturating_sub(LOOK_BACK_LINES);
+                before.find_levels(first, &mut entries);
+            }
+            block.find_levels(0, &mut entries);
+        }
+        Ok(Some(block))
+    }
+
+    fn decode(
         &mut self,
         dir: &Path,
         (segment, index): (&Segment, usize),

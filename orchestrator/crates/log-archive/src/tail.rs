@@ -7,6 +7,9 @@
 //!
 //! If the shim has removed files that were never seen, the positions leave a gap of at least one
 //! file, and readers are told that they have skipped it.
+//!
+//! A line's level may depend on the lines before it, while readers start anywhere. So levels are
+//! found here, where each line passes once and in order, and kept in memory until it is archived.
 
 use std::fs::{self, File};
 use std::io;
@@ -16,10 +19,13 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::Level;
 use crate::block::{BLOCK_BYTES, Block, Span};
+use crate::log_folder::LogFolder;
 use crate::records::{self, GROUP_BYTES_MAX, TIME_BYTES};
 use crate::segment::replace_file;
 use crate::stream::{Source, StreamId};
+use crate::trace::Entries;
 
 pub(crate) const EXTENSION: &str = "tail";
 /// The shim's default rotation: the size of a file, and the number of old ones.
@@ -45,9 +51,16 @@ pub(crate) struct Checkpoint {
 /// The part of a stream that is only in the shim's files.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Live {
-    pub(crate) spans: Vec<Span>,
+    pub(crate) blocks: Vec<LiveBlock>,
     /// The oldest first.
     files: Vec<LiveFile>,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct LiveBlock {
+    pub(crate) span: Span,
+    /// Of each line.
+    levels: Arc<[Option<Level>]>,
 }
 
 #[derive(Debug, Clone)]
@@ -70,6 +83,8 @@ pub(crate) struct Tail {
     /// This kubelet has seen the pod in the API, so it belongs to the present namespace of its name.
     pub(crate) is_listed: bool,
     saved: Checkpoint,
+    /// Has seen the lines before `end`.
+    entries: Entries,
 }
 
 impl Tail {
@@ -94,9 +109,12 @@ impl Tail {
 
     /// Removes the shim's files, and only then the checkpoint: without it they would look new.
     pub(crate) fn remove(&self, dir: &Path) {
-        let files = Vec::from_iter(names(&self.state.path));
-        for path in files.into_iter().rev().chain(self.checkpoint(dir)) {
-            let _ = fs::remove_file(path);
+        if let Ok(folder) = LogFolder::of(&self.state.path) {
+            let files = Vec::from_iter(names(&self.state.path));
+            files.iter().rev().for_each(|file| folder.remove(file));
+        }
+        if let Some(checkpoint) = self.checkpoint(dir) {
+            let _ = fs::remove_file(checkpoint);
         }
     }
 
@@ -110,14 +128,12 @@ impl Tail {
 
     /// Finds new files, and gives them their bases.
     pub(crate) fn find_files(&mut self) -> io::Result<()> {
+        let folder = LogFolder::of(&self.state.path)?;
         let mut found: Vec<LiveFile> = Vec::new();
         // In the direction of a rotation's renames, which may show a file twice but hides none. A
         // file's length is read after its successor was seen, so it is final.
         for name in names(&self.state.path) {
-            let file = match File::open(name) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                opened => opened?,
-            };
+            let Some(file) = folder.open(&name)? else { continue };
             let Some(file) = LiveFile::of(Arc::new(file), 0)? else { continue };
             let is_oldest =
                 self.state.bases.first().is_some_and(|(time, _)| *time == file.first_time);
@@ -159,9 +175,9 @@ impl Tail {
         }
         self.live.files = files;
         let start = self.live.files.first().map_or(u64::MAX, |file| file.base);
-        self.live.spans.retain(|span| span.end > start.max(self.state.archived));
-        if let Some(first) = self.live.spans.first_mut() {
-            first.start = first.start.max(start);
+        self.live.blocks.retain(|block| block.span.end > start.max(self.state.archived));
+        if let Some(first) = self.live.blocks.first_mut() {
+            first.span.start = first.span.start.max(start);
         }
     }
 
@@ -170,20 +186,13 @@ impl Tail {
         self.end = self.end.max(self.state.archived);
         while let Some(file) = self.live.files.iter().find(|file| file.end() > self.end) {
             let start = self.end.max(file.base);
-            let block = self.next_block(start)?;
+            let mut block = self.next_block(start)?;
             if block.end == start {
                 break;
             }
-            let span = block.span(start);
-            match self.live.spans.last_mut() {
-                Some(last) if last.end == start && span.end - last.start <= BLOCK_BYTES as u64 => {
-                    let (oldest, newest) =
-                        (last.oldest.min(span.oldest), last.newest.max(span.newest));
-                    *last = Span { start: last.start, end: span.end, oldest, newest };
-                }
-                _ => self.live.spans.push(span),
-            }
-            self.end = span.end;
+            block.find_levels(0, &mut self.entries);
+            self.live.push(block.span(start), &block);
+            self.end = block.end;
         }
         Ok(())
     }
@@ -212,7 +221,7 @@ impl Tail {
     /// Whether there are lines in a file that the shim no longer writes.
     pub(crate) fn has_closed_lines(&self) -> bool {
         let newest = self.live.files.last().map_or(0, |file| file.base);
-        self.live.spans.first().is_some_and(|span| self.state.ended || span.start < newest)
+        self.live.blocks.first().is_some_and(|block| self.state.ended || block.span.start < newest)
     }
 
     /// Lets go of the files that are archived, or that the shim has removed. The newest one tells
@@ -229,10 +238,32 @@ impl Tail {
 }
 
 impl Live {
-    /// The lines between two positions at which groups begin.
-    pub(crate) fn block(&self, start: u64, end: u64) -> io::Result<Block> {
-        let bytes = self.read(start, usize::try_from(end - start).map_err(io::Error::other)?)?;
-        Ok(records::parse(&bytes, start, true))
+    /// The lines of one of its blocks, from a position on at which a group begins.
+    pub(crate) fn block(&self, index: usize, start: u64) -> io::Result<Block> {
+        let LiveBlock { span, levels } = &self.blocks[index];
+        let bytes =
+            self.read(start, usize::try_from(span.end - start).map_err(io::Error::other)?)?;
+        let mut block = records::parse(&bytes, start, true);
+        for (head, level) in block.heads.iter_mut().rev().zip(levels.iter().rev()) {
+            head.level = *level;
+        }
+        Ok(block)
+    }
+
+    /// Adds new lines, to the last block if that has room.
+    fn push(&mut self, mut span: Span, lines: &Block) {
+        let has_room = |last: &mut LiveBlock| {
+            last.span.end == span.start && span.end - last.span.start <= BLOCK_BYTES as u64
+        };
+        let mut levels = Vec::new();
+        if let Some(last) = self.blocks.pop_if(has_room) {
+            span.start = last.span.start;
+            span.oldest = span.oldest.min(last.span.oldest);
+            span.newest = span.newest.max(last.span.newest);
+            levels.extend_from_slice(&last.levels);
+        }
+        levels.extend(lines.heads.iter().map(|head| head.level));
+        self.blocks.push(LiveBlock { span, levels: levels.into() });
     }
 
     /// Up to `wanted` bytes from `start` on, as far as there is no gap.

@@ -3,14 +3,17 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write as _;
+use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use nix::sys::stat::Mode;
 use parking_lot::Mutex;
 
+use crate::segment::Segment;
 use crate::stream::timestamp;
 use crate::*;
 
@@ -44,13 +47,14 @@ impl Node {
     }
 
     fn path(&self, pod: &str) -> PathBuf {
-        self.dir.path().join(pod).join("0.log")
+        self.dir.path().join(pod).join("c/0.log")
     }
 
+    /// A pod's name has the form `APP[-SUFFIX][.NAMESPACE]`.
     fn announce(&self, pod: &str, ended: bool) {
         let app = pod.split('-').next().expect("a first part");
         let source = Source {
-            namespace: "ns".into(),
+            namespace: pod.split_once('.').map_or("ns", |(_, namespace)| namespace).into(),
             pod: pod.into(),
             uid: format!("uid-{pod}"),
             labels: [("app", app)].into_iter().collect(),
@@ -66,7 +70,7 @@ impl Node {
             self.now += SECOND / 1000;
             writeln!(bytes, "{:.9} {record}", timestamp(self.now)).expect("in memory");
         }
-        fs::create_dir_all(self.dir.path().join(pod)).expect("made");
+        fs::create_dir_all(self.dir.path().join(pod).join("c")).expect("made");
         let file = fs::OpenOptions::new().create(true).append(true).open(self.path(pod));
         file.expect("opens").write_all(&bytes).expect("written");
         self.archive.touch(self.path(pod));
@@ -81,7 +85,7 @@ impl Node {
     }
 
     fn rotate_keeping(&self, pod: &str, old_files: u32) {
-        let name = |n| self.dir.path().join(pod).join(format!("0.log.{n}"));
+        let name = |n| self.path(pod).with_file_name(format!("0.log.{n}"));
         (1..old_files).rev().for_each(|n| _ = fs::rename(name(n), name(n + 1)));
         fs::rename(self.path(pod), name(1)).expect("renamed");
     }
@@ -265,6 +269,38 @@ fn the_largest_writer_loses_first_and_all_expire() {
 }
 
 #[test]
+fn many_small_workloads_displace_no_log_of_another_namespace() {
+    let mut node = Node::new(Retention { bytes: 40 << 10, ..Retention::default() });
+    (0..4).for_each(|n| node.run(&format!("web-{n}.quiet"), n..n + 1));
+    (4..30).for_each(|n| node.run(&format!("job{n}.busy"), n..n + 1));
+    assert_eq!(node.grep(""), Vec::from_iter((0..4).chain(24..30)));
+}
+
+#[test]
+fn no_link_below_the_folder_of_all_pods_is_followed() {
+    let mut node = Node::new(Retention::default());
+    node.write("outside", 0..1);
+    let outside = node.path("outside");
+    for (pod, depth) in [("file", 0), ("container", 1), ("pod", 2)] {
+        let link = node.path(pod).ancestors().nth(depth).expect("deep enough").to_owned();
+        fs::create_dir_all(link.parent().expect("a folder")).expect("made");
+        symlink(outside.ancestors().nth(depth).expect("deep enough"), link).expect("made");
+        node.announce(pod, false);
+    }
+    node.write("fifo", 1..2);
+    nix::unistd::mkfifo(&node.path("fifo").with_extension("log.1"), Mode::S_IRWXU).expect("made");
+    node.announce("fifo", false);
+    assert_eq!(node.grep(""), [1]);
+    node.archive.release(node.dir.path());
+    assert!(node.grep("") == [1] && outside.exists() && !node.path("fifo").exists());
+
+    let root = node.dir.path().join("root");
+    symlink(node.dir.path(), &root).expect("made");
+    let log = root.join("outside/c/0.log");
+    assert!(LogFolder::of(&log).and_then(|folder| folder.open(&log)).expect("read").is_some());
+}
+
+#[test]
 fn without_retention_only_the_shims_files_are_read() {
     let mut node = Node::new(Retention { bytes: 0, ..Retention::default() });
     node.announce("a", false);
@@ -338,6 +374,107 @@ fn a_pattern_sees_each_line_alone() {
         1001
     );
     assert!(Search::new(query("(")).is_err_and(|text| text.contains("unclosed group")));
+}
+
+#[test]
+fn pods_are_selected_and_lines_excluded_by_patterns() {
+    let node = two_pods();
+    let count = |query| node.search(query).found.into_matches().len();
+    assert_eq!(count(Query { pod_pattern: "^[b-z]".into(), ..query("ERROR") }), 120);
+    assert_eq!(count(Query { exclude: "info".into(), ignore_case: true, ..query("") }), 220);
+    assert_eq!(count(Query { exclude: r"^\d{3,} ".into(), ..query("ERROR") }), 1);
+    let broken = Search::new(Query { pod_pattern: "(".into(), ..query("") });
+    assert!(broken.is_err_and(|text| text.starts_with("podPattern: ")));
+}
+
+#[test]
+fn a_pattern_sees_a_line_without_its_colours_unless_it_asks_for_them() {
+    let mut node = Node::new(Retention::default());
+    let excluding = Query { exclude: "id=7f".into(), ..query("") };
+    let cases = [
+        (query("id=7f$"), vec![1, 2]),
+        (query("36m"), vec![3]),
+        (query(r"\x1B\[36m"), vec![1]),
+        (excluding, vec![3]),
+    ];
+    let follower = |query: &Query| node.search(Query { follow: true, ..query.clone() }).follower;
+    let followers = Vec::from_iter(cases.iter().map(|(query, _)| follower(query)));
+    let lines = ["1 \x1b[36mid=\x1b[0m7f\x1b[K", "2 id=7f", "3 took 36ms"];
+    node.write_records("a", lines.map(|line| format!("stdout F {line}")));
+    node.announce("a", false);
+    for ((query, expected), mut follower) in cases.iter().zip(followers) {
+        let found = node.search(query.clone()).found.into_matches();
+        assert_eq!(numbers(found.iter().map(|one| &one.line)), *expected, "{query:?}");
+        assert_eq!(follower.read().len(), expected.len(), "{query:?}");
+    }
+    node.run("a", 0..0);
+    let archived = node.search(query("^1 id=7f")).found.into_matches();
+    assert_eq!(archived[0].line.text, lines[0]);
+}
+
+/// A warning with a trace of 150 kB, and a line that has no level.
+fn trace() -> Vec<String> {
+    let frames = (1..100).map(|n| format!("\tat shop.Bank.call{n}({})", "-".repeat(1500)));
+    let lines = ["WARN no answer".to_owned()].into_iter().chain(frames).chain(["served".into()]);
+    lines.map(|line| format!("stderr F {line}")).collect()
+}
+
+fn count_by_level(node: &Node) -> [usize; 3] {
+    let count = |level| node.search(Query { level, ..query("") }).found.into_matches().len();
+    [None, Some(Level::Warn), Some(Level::Error)].map(count)
+}
+
+#[test]
+fn a_trace_keeps_its_level_across_reads_blocks_and_files() {
+    let mut node = Node::new(Retention::default());
+    node.announce("a", false);
+    let warnings = Query { level: Some(Level::Warn), follow: true, ..query("") };
+    let mut follower = node.search(warnings).follower;
+    let mut followed = 0;
+    for (nth, part) in [trace(), trace(), trace(), trace()].concat().chunks(30).enumerate() {
+        node.write_records("a", part.to_vec());
+        followed += follower.read().len();
+        if nth == 8 {
+            node.rotate("a");
+        }
+        node.maintain();
+    }
+    assert_eq!((followed, count_by_level(&node)), (400, [404, 400, 0]));
+    assert_eq!(node.read(0).lines.iter().filter(|it| it.level == Some(Level::Warn)).count(), 400);
+    node.run("a", 0..0);
+    node.restart();
+    assert_eq!(count_by_level(&node), [404, 400, 0]);
+}
+
+#[test]
+fn the_levels_that_an_earlier_release_has_stored_are_found_anew() {
+    let mut node = Node::new(Retention::default());
+    node.write_records("a", [trace(), trace()].concat());
+    let records = fs::read(node.path("a")).expect("there");
+    // The second block begins within the second trace.
+    let first = records::parse(&records[..records.len() * 3 / 4], 0, false);
+    let middle = first.end;
+    let second = records::parse(&records[usize::try_from(middle).expect("small")..], middle, true);
+    let mut blocks = [(0, first), (middle, second)].into_iter().map(|(start, mut block)| {
+        block.heads.iter_mut().for_each(|head| head.level = Some(Level::Fatal));
+        Ok((block.span(start), block))
+    });
+    let (dir, source) = (node.dir.path().join("logs"), Source::default());
+    fs::create_dir(&dir).expect("made");
+    let segment = Segment::write(&dir, (StreamId::new(&source, 0), &source), &mut blocks);
+    assert_eq!(count_by_level(&node), [202, 202, 202], "levels of today's rules are believed");
+
+    // Renames the header's field, which earlier releases did not write.
+    let file = segment.expect("written").path(&dir);
+    let mut bytes = fs::read(&file).expect("there");
+    let field = memchr::memmem::find(&bytes, b"\"rules\"").expect("in the header");
+    bytes[field + 1] = b'_';
+    let length = u32::from_le_bytes(bytes[8..12].try_into().expect("four bytes")) as usize;
+    let crc = crc32fast::hash(&bytes[16..16 + length]);
+    bytes[12..16].copy_from_slice(&crc.to_le_bytes());
+    fs::write(&file, bytes).expect("written");
+    node.restart();
+    assert_eq!(count_by_level(&node), [202, 200, 0]);
 }
 
 #[test]

@@ -234,18 +234,18 @@ fn publish(shared: &Shared, tail: &Tail) {
 /// Compresses all whole lines of a run that are in no segment yet.
 fn archive(shared: &Shared, tail: &mut Tail) -> io::Result<()> {
     let Some(id) = tail.state.stream else { return Ok(()) };
-    while !tail.live.spans.is_empty() {
+    while !tail.live.blocks.is_empty() {
         let disk = nix::sys::statvfs::statvfs(&shared.dir)?;
         if disk.blocks_available().saturating_mul(disk.fragment_size()) < FREE_BYTES_MIN {
             return Err(io::Error::other("the disk is nearly full"));
         }
         let live = &tail.live;
-        let count = tail.live.spans.len().min(BLOCKS_MAX);
-        let spans = live.spans[..count].iter();
-        let mut blocks = spans.map(|span| Ok((*span, live.block(span.start, span.end)?)));
+        let count = live.blocks.len().min(BLOCKS_MAX);
+        let spans = live.blocks[..count].iter().map(|block| block.span).enumerate();
+        let mut blocks = spans.map(|(index, span)| Ok((span, live.block(index, span.start)?)));
         let segment = Segment::write(&shared.dir, (id, &tail.state.source), &mut blocks)?;
         tail.state.archived = segment.end();
-        tail.live.spans.drain(..count);
+        tail.live.blocks.drain(..count);
         shared.catalog().add_segment(segment);
     }
     Ok(())

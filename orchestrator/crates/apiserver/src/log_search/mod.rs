@@ -109,7 +109,8 @@ async fn search(server: Arc<Server>, query: Query) -> Result<Body, Status> {
     let histogram = histogram.map(|counts| render::histogram(counts, &query, began));
     notes.push(render::end(&found));
     let lines = render::matches(found.into_matches(), memory).map(Bytes::from_owner);
-    let stored = stream::iter(histogram.into_iter().chain(lines).chain(notes));
+    let first = render::applied(&query).into_iter().chain(histogram);
+    let stored = stream::iter(first.chain(lines).chain(notes));
     let (stop, no_quorum) = (server.stop.clone(), server.quorum.lost());
     let end = async move { stop.run_until_cancelled(no_quorum).await };
     let following = query.follow.then(|| Follow::new(server, query, began, answers).into_stream());

@@ -61,6 +61,13 @@ pub(super) async fn ask(
     let body = timeout(SILENCE_MAX, post(server, node, query)).await.map_err(|_| LATE)??;
     let budget = server.log_searches.replies.clone();
     let mut replies = Replies { node: node.to_owned(), body, unread: Bytes::new(), budget };
+    let filters = query.newer_filters();
+    if !filters.is_empty()
+        && !matches!(replies.next().await?.0, Reply::Applied(applied) if applied == filters)
+    {
+        let filters = filters.join(" and ");
+        return Err(format!("its release cannot search by {filters}: upgrade the node"));
+    }
     loop {
         let (reply, _memory) = replies.next().await?;
         let mut merged = merged.lock();
@@ -79,7 +86,7 @@ pub(super) async fn ask(
                 merged.found.raise_floor(floor);
                 return Ok((problem, replies));
             }
-            Reply::Context(_) | Reply::Heartbeat => {}
+            Reply::Applied(_) | Reply::Context(_) | Reply::Heartbeat => {}
         }
     }
 }

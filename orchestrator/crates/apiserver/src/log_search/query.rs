@@ -8,7 +8,7 @@ const LIMIT_DEFAULT: usize = 1000;
 const LIMIT_MAX: usize = 1_000_000;
 const CONTEXT_MAX: usize = 100;
 const BUCKETS_MAX: usize = 1000;
-const GREP_BYTES_MAX: usize = 4096;
+const PATTERN_BYTES_MAX: usize = 4096;
 const SELECTOR_BYTES_MAX: usize = 8192;
 
 /// Reads and checks them, but compiles neither pattern nor selector.
@@ -33,11 +33,13 @@ pub(super) fn parse(parameters: &route::Query) -> Result<Query, Status> {
         grants: None,
         namespace: text("namespace"),
         pod: text("pod"),
+        pod_pattern: text("podPattern"),
         uid: text("uid"),
         container: text("container"),
         owner: text("owner"),
         label_selector: text("labelSelector"),
         grep: text("grep"),
+        exclude: text("exclude"),
         ignore_case: parameters.get("ignoreCase").is_some() && parameters.flag("ignoreCase"),
         level: parameters.get("level").map(str::parse).transpose().map_err(Status::bad_request)?,
         since: time("sinceTime")?,
@@ -57,12 +59,15 @@ pub(super) fn parse(parameters: &route::Query) -> Result<Query, Status> {
     if !query.owner.is_empty() && !query.owner.contains('/') {
         return Err(Status::bad_request("owner must be a kind and a name, as in Deployment/web"));
     }
-    if query.grep.len() > GREP_BYTES_MAX {
-        return Err(Status::bad_request(format!("grep may have at most {GREP_BYTES_MAX} bytes")));
-    }
-    if query.label_selector.len() > SELECTOR_BYTES_MAX {
-        let text = format!("labelSelector may have at most {SELECTOR_BYTES_MAX} bytes");
-        return Err(Status::bad_request(text));
+    for (name, max) in [
+        ("grep", PATTERN_BYTES_MAX),
+        ("exclude", PATTERN_BYTES_MAX),
+        ("podPattern", PATTERN_BYTES_MAX),
+        ("labelSelector", SELECTOR_BYTES_MAX),
+    ] {
+        if parameters.get(name).is_some_and(|value| value.len() > max) {
+            return Err(Status::bad_request(format!("{name} may have at most {max} bytes")));
+        }
     }
     Ok(query)
 }
@@ -77,7 +82,7 @@ fn parse_token(text: &str) -> Option<Key> {
     Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))
 }
 
-/// Fails if the pattern or the selector is malformed.
+/// Fails if a pattern or the selector is malformed.
 pub(super) fn compile(query: &Query) -> Result<(), Status> {
     Search::new(query.clone()).map(drop).map_err(Status::bad_request)
 }
@@ -98,6 +103,8 @@ mod tests {
             ("level=loud", "choose one of trace, debug"),
             ("sinceTime=1h", "sinceTime must be a time"),
             ("grep=(", "unclosed group"),
+            ("exclude=(", "exclude: "),
+            ("podPattern=(", "podPattern: "),
             ("labelSelector=a%20b", "unable to parse requirement"),
             ("continue=1.2", "continue must be"),
             ("owner=web", "Deployment/web"),

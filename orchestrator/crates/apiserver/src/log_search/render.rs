@@ -99,6 +99,12 @@ pub(super) fn histogram(mut histogram: Histogram, query: &Query, now: i64) -> By
     }))
 }
 
+/// Confirms the filters that an API server of an earlier release would have ignored.
+pub(super) fn applied(query: &Query) -> Option<Bytes> {
+    let filters = query.newer_filters();
+    (!filters.is_empty()).then(|| note(&json!({"type": "applied", "parameters": filters})))
+}
+
 pub(super) fn unreachable(node: &str, error: &str) -> Bytes {
     note(&json!({"type": "unreachable", "node": node, "error": error}))
 }

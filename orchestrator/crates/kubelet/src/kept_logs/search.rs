@@ -97,6 +97,11 @@ pub(crate) async fn accept(
     permit.merge(admit(search.weight() - 1)?);
     Ok(async move {
         let _permit = permit;
+        let filters = search.query().newer_filters();
+        if !filters.is_empty() {
+            let applied = lines([Reply::Applied(filters)].into_iter());
+            let _ = pieces.send(Ok(applied.into())).await;
+        }
         tokio::select! {
             _ = answer(&shared, search, &pieces) => {}
             () = beat(&pieces) => {}

@@ -1,0 +1,38 @@
+//! Traces as the runtimes and their loggers write them.
+
+use super::*;
+
+const SECOND: i64 = 1_000_000_000;
+
+fn letter(level: Option<Level>) -> char {
+    level.map_or('-', |level| char::from(b"tdiwef"[level as usize]))
+}
+
+#[test]
+fn a_trace_has_the_level_of_its_entry_and_ends_with_its_last_line() {
+    let mut entries = Entries::default();
+    for (number, case) in (1..).zip(include_str!("cases.txt").lines()) {
+        let Some((expected, line)) = case.split_once('|') else {
+            entries = Entries::default();
+            continue;
+        };
+        let level = entries.level(line.as_bytes(), Output::Stderr, 0);
+        assert_eq!(letter(level).to_string(), expected, "cases.txt:{number}: {line}");
+    }
+}
+
+#[test]
+fn an_entry_keeps_to_its_output_and_its_time() {
+    let mut entries = Entries::default();
+    for (expected, second, output, line) in [
+        ('e', 0, Output::Stderr, "\x1b[31mTypeError\x1b[0m: no card"),
+        ('i', 0, Output::Stdout, "INFO served"),
+        ('e', 1, Output::Stderr, "\x1b[90m    ... 3 lines matching cause stack trace ...\x1b[39m"),
+        ('e', 1, Output::Stdout, "java.io.IOException: printed a second later"),
+        ('-', 9, Output::Stderr, "    indented, but much later"),
+        ('-', 9, Output::Stdout, "no message of the exception"),
+    ] {
+        let level = entries.level(line.as_bytes(), output, second * SECOND);
+        assert_eq!(letter(level), expected, "{line}");
+    }
+}
