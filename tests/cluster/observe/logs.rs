@@ -23,11 +23,13 @@ fn logs_are_kept_and_searched_on_all_nodes() {
     start_pods(&cluster);
     one_pod_reads_as_with_kubectl(&cluster);
     a_search_merges_nodes_and_filters(&cluster);
+    patterns_select_pods_and_lines(&cluster);
     a_deleted_pod_can_still_be_read(&cluster);
     users_see_only_what_their_roles_allow(&cluster);
     a_namespace_takes_its_lines_along(&cluster);
     a_killed_node_is_named_and_loses_no_line(&cluster);
     without_retention_the_archive_is_emptied(&cluster);
+    followers_say_that_a_killed_server_is_lost(&cluster);
 }
 
 fn command(cluster: &Machines, args: &str) -> Command {
@@ -176,6 +178,20 @@ fn a_search_merges_nodes_and_filters(cluster: &Machines) {
     refused(cluster, "--level loud", "choose one of");
 }
 
+fn patterns_select_pods_and_lines(cluster: &Machines) {
+    let sorted = |args: &str| BTreeSet::from_iter(logs(cluster, args));
+    let both = ["[pod/job/c] no end", "[pod/two/b] three"].map(str::to_owned).into();
+    assert_eq!(sorted("^(two|job)$ --grep ^t --grep end -i -e TWO -e none"), both);
+    assert_eq!(logs(cluster, "pen -A"), ["[team/open/c] open"]);
+    assert_eq!(logs(cluster, "o -l pod=job --exclude end"), ["[pod/job/c] why it failed"]);
+    assert_eq!(logs(cluster, "web --grep ^last --prefix=false"), ["^[[2Jlast"; 2]);
+    let web = try_logs(cluster, "web");
+    assert!(lines(&web.stdout).len() == 8 && text(&web).contains("No pod is named web"), "{web:?}");
+    refused(cluster, "web -p", r#"pods "web" not found"#);
+    refused(cluster, "web(", "podPattern: ");
+    refused(cluster, "ds/web -A", "cannot be used with --all-namespaces");
+}
+
 fn a_deleted_pod_can_still_be_read(cluster: &Machines) {
     cluster.kubectl("delete pod job two");
     await_lines(cluster, "--grep . -l pod -o json", 5);
@@ -251,6 +267,9 @@ fn a_killed_node_is_named_and_loses_no_line(cluster: &Machines) {
 
     cluster.kubectl("delete pod flood");
     assert_eq!(counted(cluster, "pod=flood")[0], 1702);
+    // The name of a pod that is gone is no pattern.
+    apply(cluster, &[talker("default", "flood-2", MASTER, "line 100 of another\n")]);
+    await_lines(cluster, "flood-2", 1);
     let whole = logs(cluster, "flood");
     let numbers = whole.iter().filter_map(|line| line.split(' ').nth(1)?.parse::<u32>().ok());
     assert!(whole.len() == 1702 && numbers.eq(0..1700), "{} lines", whole.len());
@@ -264,4 +283,19 @@ fn without_retention_the_archive_is_emptied(cluster: &Machines) {
     node.start(&["--log-retention-size=0"]);
     await_lines(cluster, "--grep ^(done|late|no.end)$", 1);
     refused(cluster, "job", r#"pods "job" not found"#);
+}
+
+fn followers_say_that_a_killed_server_is_lost(cluster: &Machines) {
+    let followers = [("pod", "flood-2 -f"), ("search", "^flood- -f")].map(|(name, args)| {
+        let output = cluster.dir().join(format!("{name}.log"));
+        let mut follower = Process::start(&mut command(cluster, args), &output);
+        follower.wait_for("of another", 0);
+        follower
+    });
+    cluster.named(MASTER).kill();
+    for mut follower in followers {
+        assert_eq!(follower.wait().code(), Some(1));
+        let output = follower.output();
+        assert!(output.ends_with(" was lost\n") && !output.contains("rustls"), "{output}");
+    }
 }

@@ -12,7 +12,8 @@ use tempfile::SpooledTempFile;
 use user_client::{Client, Error};
 
 use super::line::{Line, Message, Printer};
-use super::search::{Answer, LIMIT_MAX, exit_code, limit_of, pods_of, unreachable};
+use super::search::{Answer, LIMIT_MAX, exit_code, limit_of, unreachable};
+use super::selection::pods_of;
 use super::{Args, note};
 use crate::print;
 
@@ -66,7 +67,7 @@ pub(super) async fn run(
                     _ = warnings.insert(unreachable(&node, &error))
                 }
                 Message::End { truncated, next } => break (truncated, next),
-                Message::Reachable { .. } | Message::Other => {}
+                Message::Applied { .. } | Message::Reachable { .. } | Message::Other => {}
             }
         };
         log.prepend(lines).context("cannot keep the log in $TMPDIR")?;

@@ -16,6 +16,9 @@ const PLAIN: &str = "\x1b[0m";
 #[derive(Debug, Deserialize)]
 #[serde(tag = "type", rename_all = "lowercase")]
 pub(super) enum Message {
+    Applied {
+        parameters: Vec<String>,
+    },
     Line(Box<Line>),
     Unreachable {
         node: String,

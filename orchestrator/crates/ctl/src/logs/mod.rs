@@ -1,12 +1,13 @@
 //! `logs`: one pod's log as kubectl prints it, or a search in the logs of all nodes.
 //!
-//! `pod` reads `pods/log`. `search` asks the API server's search, `kept` does so for a pod that is
-//! gone, and `line` prints what they find.
+//! `pod` reads `pods/log`. `search` asks the API server's search for the pods of `selection`, `kept`
+//! does so for a pod that is gone, and `line` prints what they find.
 
 mod kept;
 mod line;
 mod pod;
 mod search;
+mod selection;
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -22,21 +23,23 @@ use crate::get::moment::Moment;
 const SEARCH: &str = "Search in all nodes, also in pods that are gone";
 const EXAMPLES: &str = "\
 With a pod and none of the flags of a search, this prints what kubectl does. If the pod is gone, it
-prints the log that its node has kept.
+prints the log that its node has kept. A word that names no pod is a pattern of names, as in stern.
 
 Examples:
   orchestrator logs web-0 -f
   orchestrator logs deployment/web --all-pods -f       all its pods, and those to come
   orchestrator logs -l app=web --level error --since 1h
+  orchestrator logs '^(web|api)-' -f -e /healthz       pods by a pattern, without some lines
   orchestrator logs -A --grep 'request_id=7f3a' -C 3
   orchestrator logs cronjob/backup --since 2d --until 1d -o json";
 
 /// The flags of `logs`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = EXAMPLES, group = clap::ArgGroup::new("patterns").multiple(true))]
 pub struct Args {
-    /// A pod, or TYPE/NAME of a workload or Service [default: search the namespace]
-    #[arg(value_name = "POD", conflicts_with_all = ["selector", "all_namespaces"])]
+    /// A pod, TYPE/NAME of a workload or Service, or a regular expression of pods' names [default:
+    /// search the namespace]
+    #[arg(value_name = "POD")]
     pod: Option<String>,
     /// The same as -c
     #[arg(value_name = "CONTAINER", conflicts_with = "container")]
@@ -90,13 +93,18 @@ pub struct Args {
     /// All pods of TYPE/NAME, not one of them
     #[arg(long, switch(), help_heading = SEARCH)]
     all_pods: bool,
-    /// Only lines that match this regular expression
+    /// Only lines that match this regular expression, or one of several
     #[arg(long, value_name = "REGEX", allow_hyphen_values = true, help_heading = SEARCH)]
-    grep: Option<String>,
-    /// Ignore case in --grep
-    #[arg(short, long, requires = "grep", help_heading = SEARCH)]
+    #[arg(group = "patterns")]
+    grep: Vec<String>,
+    /// No lines that match this regular expression; may be repeated
+    #[arg(short, long, value_name = "REGEX", allow_hyphen_values = true, help_heading = SEARCH)]
+    #[arg(group = "patterns")]
+    exclude: Vec<String>,
+    /// Ignore case in --grep and --exclude
+    #[arg(short, long, requires = "patterns", help_heading = SEARCH)]
     ignore_case: bool,
-    /// Only lines of this level or worse: trace, debug, info, warn, error, fatal
+    /// Only lines and stack traces of this level or worse: trace, debug, info, warn, error, fatal
     #[arg(long, value_name = "LEVEL", help_heading = SEARCH)]
     level: Option<String>,
     /// Also print so many lines before and after each match
@@ -119,9 +127,13 @@ impl Args {
         self.since = self.since_time.map(Moment::Instant).or(self.since);
         self.check()?;
         let client = Client::connect(&self.options).await?;
-        let Some(word) = self.pod.as_deref().filter(|_| !self.is_search()) else {
-            return search::run(&client, &self).await;
+        let Some(word) = self.pod.as_deref() else {
+            return search::run(&client, &self, None).await;
         };
+        if self.is_search() {
+            let pods = selection::select(&client, &self, word).await?;
+            return search::run(&client, &self, Some(pods)).await;
+        }
         let (pod, count) = match choose::pod(&client, word, self.pod_running_timeout).await {
             Ok(chosen) => chosen,
             Err(error) => return self.without_pod(&client, word, error).await,
@@ -138,7 +150,8 @@ impl Args {
         pod::run(&client, &self, &pod).await.map(|()| ExitCode::SUCCESS)
     }
 
-    /// Prints what the nodes have kept of `word`, or else fails as kubectl does.
+    /// Prints what the nodes have kept of `word`, or of the pods whose names contain it, or else
+    /// fails as kubectl does.
     async fn without_pod(
         &self,
         client: &Client,
@@ -151,20 +164,30 @@ impl Args {
         {
             return Ok(code);
         }
-        Err(match refusal.filter(|refusal| refusal.code() == Some(404)) {
-            Some(missing) => anyhow!(
-                "error from server (NotFound): {} in namespace {:?}",
-                missing.message(),
-                client.namespace()
-            ),
-            None => error,
-        })
+        let Some(missing) = refusal.filter(|refusal| refusal.code() == Some(404)) else {
+            return Err(error);
+        };
+        let needs_one_pod = self.previous || self.limit_bytes > 0;
+        if !word.contains('/')
+            && !needs_one_pod
+            && let Some(pods) = selection::as_pattern(client, word).await
+        {
+            return search::run(client, self, Some(pods)).await;
+        }
+        Err(anyhow!(
+            "error from server (NotFound): {} in namespace {:?}",
+            missing.message(),
+            client.namespace()
+        ))
     }
 
     fn is_search(&self) -> bool {
-        let texts = [&self.selector, &self.grep, &self.level, &self.output];
-        self.pod.is_none()
+        let texts = [&self.selector, &self.level, &self.output];
+        self.pod.as_deref().is_none_or(selection::is_pattern)
             || self.all_pods
+            || self.all_namespaces
+            || !self.grep.is_empty()
+            || !self.exclude.is_empty()
             || texts.iter().any(|text| text.is_some())
             || self.context_lines.is_some()
             || self.until.is_some()
@@ -180,12 +203,26 @@ impl Args {
             self.tail.is_none_or(|tail| tail >= -1),
             "--tail must be greater than or equal to -1"
         );
+        if let Some(word) = self.pod.as_ref().filter(|word| word.contains('/')) {
+            ensure!(self.selector.is_none(), "{word} cannot be used with --selector");
+            ensure!(!self.all_namespaces, "{word} cannot be used with --all-namespaces");
+        }
         ensure!(!self.follow || self.until.is_none(), "--follow cannot be used with --until");
         if self.is_search() {
             ensure!(!self.previous, "--previous needs one pod: a search covers all runs anyway");
             ensure!(self.limit_bytes == 0, "--limit-bytes needs one pod: limit a search by --tail");
         }
         Ok(())
+    }
+}
+
+/// The error for an answer that breaks off. The cause would only be TLS's or HTTP's word for that.
+fn broken_off(error: Error) -> Error {
+    match error {
+        Error::Unreachable { server, .. } => {
+            Error::Other(format!("the connection to the server {server} was lost"))
+        }
+        other => other,
     }
 }
 

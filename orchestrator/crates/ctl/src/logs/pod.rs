@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use user_client::{Client, Error, escape, with_query};
 
 use super::line::as_text;
-use super::{Args, note};
+use super::{Args, broken_off, note};
 use crate::exec::choose;
 use crate::get::moment::Moment;
 use crate::print::{self, text};
@@ -109,7 +109,8 @@ async fn copy(client: &Client, path: &str, prefix: &str, is_shared: bool) -> Res
     let mut is_within_line = false;
     let is_terminal = io::stdout().is_terminal();
     while let Some(frame) = body.frame().await {
-        let data = frame.map_err(|error| client.error(&error))?.into_data().unwrap_or_default();
+        let frame = frame.map_err(|error| broken_off(client.error(&error)))?;
+        let data = frame.into_data().unwrap_or_default();
         for part in data.split_inclusive(|byte| *byte == b'\n') {
             if !std::mem::replace(&mut is_within_line, !part.ends_with(b"\n")) {
                 out.extend_from_slice(prefix.as_bytes());

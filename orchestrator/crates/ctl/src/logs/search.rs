@@ -3,34 +3,23 @@
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, bail};
-use api::Object;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use user_client::{Client, Discovery, Error, JSON, Lines, with_query};
+use user_client::{Client, Error, Lines, with_query};
 
 use super::line::{Message, Printer};
-use super::{Args, note};
-use crate::exec::choose;
+use super::{Args, broken_off, note};
 use crate::get::moment::Moment;
 use crate::print;
-use crate::select::{Target, split};
 
 /// The server's largest `limit`.
 pub(super) const LIMIT_MAX: i64 = 1_000_000;
 const LIMIT_DEFAULT: i64 = 1000;
-/// The nodes know the pods of these kinds by their owners, also after the workload is deleted.
-const WORKLOADS: [&str; 7] = [
-    "Deployment",
-    "ReplicaSet",
-    "StatefulSet",
-    "DaemonSet",
-    "Job",
-    "CronJob",
-    "ReplicationController",
-];
+/// The parameters that a server of an earlier release ignores. A later one confirms them.
+const NEWER_PARAMETERS: [&str; 2] = ["podPattern", "exclude"];
 
 /// The name and value of a parameter of the search.
-type Parameter = (&'static str, String);
+pub(super) type Parameter = (&'static str, String);
 
 /// A search's answer, as it arrives.
 pub(super) struct Answer {
@@ -41,14 +30,12 @@ pub(super) struct Answer {
     truncated: Option<bool>,
 }
 
-/// Prints the matches.
-pub(super) async fn run(client: &Client, args: &Args) -> Result<ExitCode> {
-    let pods = match &args.pod {
-        Some(word) => pods_of(client, word).await?,
-        None => ("labelSelector", args.selector.clone().unwrap_or_default()),
-    };
+/// Prints the matches in the logs of `pods`, or of all.
+pub(super) async fn run(client: &Client, args: &Args, pods: Option<Parameter>) -> Result<ExitCode> {
+    let labels = args.selector.clone().map(|selector| ("labelSelector", selector));
+    let selection = Vec::from_iter(pods.into_iter().chain(labels));
     let limit = args.tail.map_or(LIMIT_DEFAULT, limit_of);
-    let mut answer = Answer::open(client, args, &[pods], limit, args.follow).await?;
+    let mut answer = Answer::open(client, args, &selection, limit, args.follow).await?;
     let printer = Printer::for_search(args);
     let mut out = String::new();
     let mut count = 0;
@@ -93,24 +80,12 @@ pub(super) fn limit_of(tail: i64) -> i64 {
     if tail < 0 { LIMIT_MAX } else { tail.min(LIMIT_MAX) }
 }
 
-pub(super) async fn pods_of(client: &Client, word: &str) -> Result<Parameter> {
-    if !word.contains('/') {
-        return Ok(("pod", word.to_owned()));
+/// One regular expression that matches where any of `patterns` does.
+fn any_of(patterns: &[String]) -> String {
+    match patterns {
+        [one] => one.clone(),
+        _ => Vec::from_iter(patterns.iter().map(|pattern| format!("(?:{pattern})"))).join("|"),
     }
-    let (kind, name) = split(word)?;
-    let discovery = Discovery::fetch(client).await?;
-    let resource = discovery.find(kind)?;
-    let owner = ("owner", format!("{}/{name}", resource.kind));
-    if resource.kind == "Pod" {
-        return Ok(("pod", name.to_owned()));
-    }
-    if WORKLOADS.contains(&resource.kind.as_str()) {
-        return Ok(owner);
-    }
-    let path = Target::named(resource, client.namespace(), name)?.path();
-    let selector = Object::from_value(client.get(&path, JSON).await?)
-        .and_then(|object| choose::selector(&object));
-    Ok(selector.map_or(owner, |selector| ("labelSelector", selector)))
 }
 
 impl Answer {
@@ -129,7 +104,8 @@ impl Answer {
         let others = [
             ("namespace", if args.all_namespaces { "" } else { client.namespace() }.to_owned()),
             ("container", text(&args.container)),
-            ("grep", text(&args.grep)),
+            ("grep", any_of(&args.grep)),
+            ("exclude", any_of(&args.exclude)),
             ("ignoreCase", args.ignore_case.to_string()),
             ("level", text(&args.level)),
             ("sinceTime", time(args.since)?),
@@ -138,21 +114,33 @@ impl Answer {
             ("limit", limit.to_string()),
             ("follow", follow.to_string()),
         ];
-        let parameters =
-            selection.iter().chain(&others).map(|(name, value)| (*name, value.as_str()));
-        let path = with_query("/orchestrator/v1/logs", &Vec::from_iter(parameters));
-        match client.lines(&path, "application/jsonl, application/json").await {
+        Self::request(client, &[selection, &others].concat()).await
+    }
+
+    pub(super) async fn request(client: &Client, parameters: &[Parameter]) -> Result<Self> {
+        let pairs = parameters.iter().map(|(name, value)| (*name, value.as_str()));
+        let path = with_query("/orchestrator/v1/logs", &Vec::from_iter(pairs));
+        let mut answer = match client.lines(&path, "application/jsonl, application/json").await {
             Err(error) if is_unknown_path(&error) => bail!(
                 "{} cannot search logs, which needs a current orchestrator cluster: name one pod \
                  without the flags of a search, or use kubectl",
                 client.server()
             ),
-            lines => Ok(Self { lines: lines?, is_incomplete: false, truncated: None }),
+            lines => Self { lines: lines?, is_incomplete: false, truncated: None },
+        };
+        let newer = newer_of(parameters);
+        if !newer.is_empty() && !confirms(&answer.next().await?, &newer) {
+            bail!(
+                "{} runs an earlier release, which knows neither --exclude nor patterns of pods: \
+                 upgrade the masters",
+                client.server()
+            );
         }
+        Ok(answer)
     }
 
     pub(super) async fn next(&mut self) -> Result<String> {
-        self.lines.next().await?.context("the server has ended the search")
+        self.lines.next().await.map_err(broken_off)?.context("the server has ended the search")
     }
 
     /// Handles a message that is no line, after `count` matches.
@@ -171,12 +159,46 @@ impl Answer {
                     ));
                 }
             }
-            Message::Line(_) | Message::Other => {}
+            Message::Applied { .. } | Message::Line(_) | Message::Other => {}
         }
     }
+}
+
+/// The names of those that are set and among [`NEWER_PARAMETERS`].
+fn newer_of(parameters: &[Parameter]) -> Vec<&'static str> {
+    let set = parameters.iter().filter(|(_, value)| !value.is_empty());
+    set.map(|(name, _)| *name).filter(|name| NEWER_PARAMETERS.contains(name)).collect()
+}
+
+/// Whether the first line of an answer says that the server applies these parameters.
+fn confirms(first_line: &str, names: &[&str]) -> bool {
+    let Ok(Message::Applied { parameters }) = serde_json::from_str(first_line) else {
+        return false;
+    };
+    names.iter().all(|name| parameters.iter().any(|applied| applied == name))
 }
 
 /// Kubernetes authorizes an unknown path before it looks for it.
 fn is_unknown_path(error: &Error) -> bool {
     error.code() == Some(404) || error.is_forbidden_path()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_that_does_not_confirm_a_newer_parameter_is_not_believed() {
+        let parameters = [("grep", "a".into()), ("podPattern", String::new())];
+        assert!(newer_of(&parameters).is_empty());
+        let newer = newer_of(&[("exclude", "a".into()), ("podPattern", "b".into())]);
+        assert!(confirms(r#"{"type":"applied","parameters":["podPattern","exclude"]}"#, &newer));
+        for first_line in [
+            r#"{"type":"applied","parameters":["exclude"]}"#,
+            r#"{"type":"line","text":"a"}"#,
+            r#"{"type":"end","truncated":false}"#,
+        ] {
+            assert!(!confirms(first_line, &newer), "{first_line}");
+        }
+    }
 }
