@@ -59,7 +59,6 @@ const FLAGS: &Table = &[
     ),
     ("etcd-s3-config-secret", "use --etcd-s3-credentials-file"),
     ("etcd-s3-proxy", "set the variable HTTPS_PROXY"),
-    ("etcd-s3-bucket-lookup-type", "see --etcd-s3-endpoint"),
     ("secrets-encryption-provider", "use --secrets-encryption, which has one cipher"),
     ("s server", "use --join"),
     ("t", "use --token"),

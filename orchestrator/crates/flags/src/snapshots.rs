@@ -7,10 +7,11 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use url::Url;
 
 use crate::duration;
 use api::schedule::Schedule;
-use backup::s3::{self, AccessKey, Bucket, Credentials, Sensitive};
+use backup::s3::{self, AccessKey, Bucket, Credentials, Environment, Role, Sensitive};
 use host::absolute;
 
 const CONFIG_VARIABLE: &str = "ORCHESTRATOR_CONFIG";
@@ -18,6 +19,9 @@ const CONFIG_DEFAULT: &str = "/etc/orchestrator/config.yaml";
 const CRON: &str = "0 */12 * * *";
 const RETENTION: usize = 5;
 const S3_TIMEOUT: Duration = Duration::from_secs(300);
+/// How the names of servers begin and end that refuse a bucket in the path: Alibaba's and Tencent's.
+const VIRTUAL_HOSTED_ONLY: [(&str, &str); 3] =
+    [("oss-", ".aliyuncs.com"), ("s3.", ".aliyuncs.com"), ("cos.", ".myqcloud.com")];
 
 /// Where this machine has the settings that a snapshot includes.
 #[derive(Debug, Clone, clap::Args)]
@@ -154,10 +158,14 @@ pub struct Places {
     /// Server, as HOST, HOST:PORT or a URL [default: that of AWS in the region]
     #[arg(long, value_name = "HOST", help_heading = "Snapshots")]
     etcd_s3_endpoint: Option<String>,
+    /// Where requests name the bucket [default: auto]
+    #[arg(long, value_name = "TYPE", ignore_case = true, help_heading = "Snapshots")]
+    etcd_s3_bucket_lookup_type: Option<BucketLookup>,
     /// Region [default: $AWS_REGION, $AWS_DEFAULT_REGION or us-east-1]
     #[arg(long, value_name = "NAME", help_heading = "Snapshots")]
     etcd_s3_region: Option<String>,
-    /// CA that signed the server's certificate (PEM) [default: those of this host]
+    /// CA that signed the server's certificate, or that certificate (PEM) [default: the CAs of this
+    /// host]
     #[arg(long, value_name = "FILE", help_heading = "Snapshots")]
     etcd_s3_endpoint_ca: Option<PathBuf>,
     /// Accept any certificate from the server
@@ -180,7 +188,8 @@ pub struct Places {
     /// $AWS_SHARED_CREDENTIALS_FILE]
     #[arg(long, value_name = "FILE", help_heading = "Snapshots")]
     etcd_s3_credentials_file: Option<PathBuf>,
-    /// Ask the cloud's instance metadata service for credentials
+    /// Use a role: the web identity or the container's role that the AWS_* variables name, or else
+    /// the machine's, from the instance metadata service
     #[arg(long, help_heading = "Snapshots")]
     etcd_s3_instance_credentials: bool,
     /// Time for one request, which carries up to 5 MiB [default: 5m]
@@ -188,8 +197,15 @@ pub struct Places {
     etcd_s3_timeout: Option<Duration>,
 }
 
-/// Looks up an environment variable.
-type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+enum BucketLookup {
+    /// dns for Alibaba OSS and Tencent COS, else path
+    Auto,
+    /// BUCKET.HOST/KEY
+    Dns,
+    /// HOST/BUCKET/KEY
+    Path,
+}
 
 impl Places {
     pub fn folder(&self, data_dir: &Path) -> anyhow::Result<PathBuf> {
@@ -222,19 +238,37 @@ impl Places {
         let region = region.or_else(|| env("AWS_REGION")).or_else(|| env("AWS_DEFAULT_REGION"));
         let region = region.unwrap_or_else(|| "us-east-1".to_owned());
         ensure!(is_plain_name(&region), "--etcd-s3-region {region:?} is no region's name");
+        let mut endpoint = self.endpoint()?;
+        let is_virtual_hosted = self.is_virtual_hosted(endpoint.as_ref());
+        if is_virtual_hosted {
+            endpoint = endpoint.map(|url| with_bucket_in_host(url, &bucket)).transpose()?;
+        }
+        let credentials = self.credentials(env, &region)?;
         Ok(Some(s3::Config {
-            endpoint: self.endpoint()?,
+            endpoint,
+            is_virtual_hosted,
             ca_file: self.etcd_s3_endpoint_ca.clone(),
             skip_verify: self.etcd_s3_skip_ssl_verify,
             region,
             bucket,
             folder: self.etcd_s3_folder.clone().unwrap_or_default(),
-            credentials: self.credentials(env)?,
+            credentials,
             timeout: self.etcd_s3_timeout.unwrap_or(S3_TIMEOUT),
         }))
     }
 
-    fn endpoint(&self) -> anyhow::Result<Option<String>> {
+    fn is_virtual_hosted(&self, endpoint: Option<&Url>) -> bool {
+        let host = endpoint.and_then(Url::domain).unwrap_or_default();
+        match self.etcd_s3_bucket_lookup_type {
+            Some(BucketLookup::Dns) => true,
+            Some(BucketLookup::Path) => false,
+            Some(BucketLookup::Auto) | None => VIRTUAL_HOSTED_ONLY
+                .iter()
+                .any(|(start, end)| host.starts_with(start) && host.ends_with(end)),
+        }
+    }
+
+    fn endpoint(&self) -> anyhow::Result<Option<Url>> {
         // k3s's default, which stands for the region's server.
         let given = self.etcd_s3_endpoint.as_deref().filter(|host| *host != "s3.amazonaws.com");
         let Some(given) = given else {
@@ -243,8 +277,8 @@ impl Places {
         };
         let scheme = if self.etcd_s3_insecure { "http" } else { "https" };
         let url = if given.contains("://") { given.into() } else { format!("{scheme}://{given}") };
-        match url::Url::parse(&url) {
-            Ok(url) if [scheme, "http"].contains(&url.scheme()) => Ok(Some(url.into())),
+        match Url::parse(&url) {
+            Ok(url) if [scheme, "http"].contains(&url.scheme()) => Ok(Some(url)),
             Ok(url) if url.scheme() == "https" => {
                 bail!("--etcd-s3-insecure means HTTP, but --etcd-s3-endpoint is {given}")
             }
@@ -252,8 +286,8 @@ impl Places {
         }
     }
 
-    /// Flags go before variables. Nothing is a fallback for missing credentials.
-    fn credentials(&self, env: Environment<'_>) -> anyhow::Result<Credentials> {
+    /// Flags go before variables, and keys before roles. The machine's role is never a fallback.
+    fn credentials(&self, env: Environment<'_>, region: &str) -> anyhow::Result<Credentials> {
         let file = |path: &Path| {
             let profile = env("AWS_PROFILE");
             AccessKey::read(path, profile.as_deref().unwrap_or("default")).map(Credentials::Key)
@@ -261,7 +295,10 @@ impl Places {
         let has_key = self.etcd_s3_access_key.is_some() || self.etcd_s3_secret_key.is_some();
         match (has_key, &self.etcd_s3_credentials_file, self.etcd_s3_instance_credentials) {
             (false, Some(path), false) => return file(path),
-            (false, None, true) => return Ok(Credentials::Instance),
+            (false, None, true) => {
+                let role = Role::of_process(env, region)?;
+                return role.map_or_else(|| Role::of_instance(env), Ok).map(Credentials::Role);
+            }
             (_, None, false) => {}
             _ => bail!(
                 "give only one of --etcd-s3-access-key, --etcd-s3-credentials-file and \
@@ -279,6 +316,9 @@ impl Places {
                 Ok(Credentials::Key(AccessKey { id, secret, session_token }))
             }
             (None, None, Some(path)) => file(Path::new(&path)),
+            (None, None, None) if let Some(role) = Role::of_process(env, region)? => {
+                Ok(Credentials::Role(role))
+            }
             _ => bail!(
                 "S3 needs credentials: --etcd-s3-credentials-file, or --etcd-s3-access-key with \
                  --etcd-s3-secret-key, or AWS_ACCESS_KEY_ID with AWS_SECRET_ACCESS_KEY, or \
@@ -286,6 +326,17 @@ impl Places {
             ),
         }
     }
+}
+
+fn with_bucket_in_host(mut url: Url, bucket: &str) -> anyhow::Result<Url> {
+    let wrong = "--etcd-s3-bucket-lookup-type dns needs";
+    let host = url.domain().with_context(|| format!("{wrong} a name as --etcd-s3-endpoint"))?;
+    let host = format!("{bucket}.{host}");
+    ensure!(
+        url.set_host(Some(&host)).is_ok() && url.domain() == Some(&*host),
+        "{wrong} a bucket whose name is a DNS name in lower case, not {bucket:?}"
+    );
+    Ok(url)
 }
 
 /// Whether a name needs no escaping in a path or a URL.
@@ -339,8 +390,47 @@ mod tests {
     }
 
     #[test]
+    fn the_machines_role_needs_its_flag_and_comes_last() {
+        let web = [("AWS_WEB_IDENTITY_TOKEN_FILE", "/token"), ("AWS_ROLE_ARN", "arn")];
+        let key = [("AWS_ACCESS_KEY_ID", "key"), ("AWS_SECRET_ACCESS_KEY", "s")];
+        let signer = |flags: &str, env: &[(&str, &str)]| {
+            let config = s3(&format!("--etcd-s3 --etcd-s3-bucket b {flags}"), env).expect("valid");
+            match config.credentials {
+                Credentials::Key(key) => key.id,
+                Credentials::Role(role) => role.to_string(),
+            }
+        };
+        let flag = "--etcd-s3-instance-credentials";
+        assert_eq!(signer("", &[web, key].concat()), "key");
+        assert!(signer("", &web).starts_with("arn at "));
+        assert!(signer(flag, &[web, key].concat()).starts_with("arn at "));
+        assert!(signer(flag, &key).starts_with("the machine's role"));
+    }
+
+    #[test]
+    fn the_lookup_type_puts_the_bucket_into_the_host() {
+        for (endpoint, lookup, url, is_virtual_hosted) in [
+            ("s3.test:9000", "auto", "https://s3.test:9000/", false),
+            ("s3.test:9000", "DNS", "https://b.s3.test:9000/", true),
+            ("oss-eu.aliyuncs.com", "auto", "https://b.oss-eu.aliyuncs.com/", true),
+            ("cos.eu.myqcloud.com", "path", "https://cos.eu.myqcloud.com/", false),
+        ] {
+            let flags = format!(
+                "--etcd-s3 --etcd-s3-bucket b --etcd-s3-access-key a --etcd-s3-secret-key s \
+                 --etcd-s3-endpoint {endpoint} --etcd-s3-bucket-lookup-type {lookup}"
+            );
+            let config = s3(&flags, &[]).expect("valid");
+            assert_eq!(config.endpoint.expect("given").as_str(), url);
+            assert_eq!(config.is_virtual_hosted, is_virtual_hosted, "{endpoint} {lookup}");
+        }
+    }
+
+    #[test]
     fn mistakes_are_named() {
+        let dns = "--etcd-s3 --etcd-s3-bucket-lookup-type dns --etcd-s3-endpoint";
         for (flags, says) in [
+            (&*format!("{dns} 192.0.2.1 --etcd-s3-bucket b"), "needs a name"),
+            (&*format!("{dns} s3.test --etcd-s3-bucket B"), "in lower case"),
             ("--etcd-s3", "needs --etcd-s3-bucket"),
             ("--etcd-s3 --etcd-s3-bucket b/c", "--etcd-s3-folder"),
             ("--etcd-s3 --etcd-s3-bucket b", "needs credentials"),

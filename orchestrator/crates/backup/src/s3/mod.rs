@@ -1,37 +1,51 @@
 //! Snapshots in a folder of an S3 bucket. Files travel in parts, one at a time.
 
+mod connector;
+mod role;
+#[cfg(test)]
+mod tests;
+
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
 use jiff::Timestamp;
-use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::aws::{
+    AmazonS3, AmazonS3Builder, AwsCredential, AwsCredentialProvider, Checksum,
+};
 use object_store::path::Path as Key;
-use object_store::{Certificate, ClientOptions, MultipartUpload, RetryConfig};
+use object_store::{MultipartUpload, RetryConfig, StaticCredentialProvider};
 use object_store::{ObjectStore as _, ObjectStoreExt as _};
 use tokio::io::AsyncReadExt as _;
+use url::Url;
 
+use self::connector::Connector;
+pub use self::role::{Environment, Role};
 pub use crate::credentials::{AccessKey, Sensitive};
 use crate::{Listed, archive};
 
 /// The smallest part that S3 takes.
 const PART_BYTES: u64 = 5 << 20;
 const RETRIES_MAX: usize = 3;
+/// The codes with which a bucket with Object Lock refuses an upload that has no checksum.
+const CHECKSUM_MISSING: [&str; 2] = ["InvalidRequest", "MissingContentMD5"];
 
 /// How requests are signed.
 #[derive(Debug, Clone)]
 pub enum Credentials {
     Key(AccessKey),
-    /// By the role of this machine, from its cloud's instance metadata service.
-    Instance,
+    Role(Role),
 }
 
 /// Where a bucket is, and how it is reached.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// A URL; `None` for AWS.
-    pub endpoint: Option<String>,
+    /// `None` for AWS.
+    pub endpoint: Option<Url>,
+    /// The bucket is named by the host, which `endpoint` then includes, and not by the path.
+    pub is_virtual_hosted: bool,
     pub ca_file: Option<PathBuf>,
     pub skip_verify: bool,
     pub region: String,
@@ -46,6 +60,9 @@ pub struct Config {
 #[derive(Debug)]
 pub struct Bucket {
     client: AmazonS3,
+    /// For buckets that ask for checksums; not every compatible server takes them.
+    with_checksums: AmazonS3,
+    role: Option<Role>,
     name: String,
     folder: Key,
 }
@@ -53,37 +70,38 @@ pub struct Bucket {
 impl Bucket {
     /// Checks the configuration; nothing is sent yet.
     pub fn new(config: &Config) -> anyhow::Result<Self> {
-        base::tls::install_default();
-        let is_plain = config.endpoint.as_ref().is_some_and(|url| url.starts_with("http://"));
-        let mut options = ClientOptions::new()
-            .with_allow_http(is_plain)
-            .with_allow_invalid_certificates(config.skip_verify)
-            .with_timeout(config.timeout)
-            // Either way they are not needed, and a machine may have none.
-            .with_no_system_certificates(is_plain || config.ca_file.is_some());
-        for certificate in config.ca_file.as_deref().map(read_ca).transpose()?.unwrap_or_default() {
-            options = options.with_root_certificate(certificate);
-        }
+        let (credentials, role) = match &config.credentials {
+            Credentials::Key(key) => (provider_of_key(key), None),
+            Credentials::Role(role) => (provider_of_role(config, role)?, Some(role.clone())),
+        };
         let mut builder = AmazonS3Builder::new()
-            .with_client_options(options)
-            .with_retry(RetryConfig { max_retries: RETRIES_MAX, ..RetryConfig::default() })
+            .with_credentials(credentials)
             // Not every compatible server deletes in bulk.
             .with_disable_bulk_delete(true)
-            .with_region(&config.region)
-            .with_bucket_name(&config.bucket);
+            .with_virtual_hosted_style_request(config.is_virtual_hosted);
         if let Some(endpoint) = &config.endpoint {
-            builder = builder.with_endpoint(endpoint);
+            builder = builder.with_endpoint(endpoint.as_str().trim_end_matches('/'));
         }
-        // A builder without a key asks the instance metadata service.
-        if let Credentials::Key(AccessKey { id, secret, session_token }) = &config.credentials {
-            builder = builder.with_access_key_id(id).with_secret_access_key(&secret.0);
-            if let Some(token) = session_token {
-                builder = builder.with_token(&token.0);
-            }
-        }
-        let folder = Key::parse(&config.folder).map_err(plain).context("bad S3 folder")?;
-        let client = builder.build().map_err(plain).context("bad S3 settings")?;
-        Ok(Self { client, name: config.bucket.clone(), folder })
+        let connector = Connector::to_bucket(config)?;
+        Ok(Self {
+            client: build(builder.clone(), config, connector.clone())?,
+            with_checksums: build(
+                builder.with_checksum_algorithm(Checksum::SHA256),
+                config,
+                connector,
+            )?,
+            role,
+            name: config.bucket.clone(),
+            folder: Key::parse(&config.folder).map_err(plain).context("bad S3 folder")?,
+        })
+    }
+
+    /// Gets the key of a role, which the client then keeps. A request would do so too, but its error
+    /// would not say which server has refused.
+    async fn assume_role(&self) -> anyhow::Result<()> {
+        let Some(role) = &self.role else { return Ok(()) };
+        let key = self.client.credentials().get_credential().await.map_err(plain);
+        key.map(drop).with_context(|| format!("cannot get a key for {role}"))
     }
 
     fn key(&self, name: &str) -> anyhow::Result<Key> {
@@ -99,6 +117,7 @@ impl Bucket {
     /// The snapshots in the folder, by their extension.
     #[tasks::boxed]
     pub async fn list(&self) -> anyhow::Result<Vec<Listed>> {
+        self.assume_role().await?;
         let found = self.client.list_with_delimiter(Some(&self.folder)).await.map_err(plain);
         let found = found.with_context(|| format!("cannot list {}", self.url("")))?;
         let listed = found.objects.iter().filter_map(|object| {
@@ -113,27 +132,22 @@ impl Bucket {
     /// Uploads a file. The object appears whole or not at all.
     #[tasks::boxed]
     pub async fn upload(&self, path: &Path, name: &str) -> anyhow::Result<()> {
-        let upload = async {
-            let mut file = tokio::fs::File::open(path).await?;
-            let key = self.key(name)?;
-            if file.metadata().await?.len() <= PART_BYTES {
-                let whole = read_part(&mut file).await?;
-                return self.client.put(&key, whole.into()).await.map(drop).map_err(plain);
+        self.assume_role().await?;
+        let key = self.key(name)?;
+        let lacks_checksum = |Refusal { code, .. }: &Refusal| CHECKSUM_MISSING.contains(&&**code);
+        let sent = match send(&self.client, path, &key).await {
+            Err(error) if error.downcast_ref().is_some_and(lacks_checksum) => {
+                send(&self.with_checksums, path, &key).await
             }
-            let mut upload = self.client.put_multipart(&key).await.map_err(plain)?;
-            let sent = send_parts(&mut file, &mut *upload).await;
-            if sent.is_err() {
-                // Parts cost money; the first error is the one to report.
-                let _ = upload.abort().await;
-            }
-            sent
+            sent => sent,
         };
-        upload.await.with_context(|| format!("cannot upload {}", self.url(name)))
+        sent.with_context(|| format!("cannot upload {}", self.url(name)))
     }
 
     /// Downloads a snapshot into `file`.
     #[tasks::boxed]
     pub async fn download(&self, name: &str, file: &mut std::fs::File) -> anyhow::Result<()> {
+        self.assume_role().await?;
         let download = async {
             let key = self.key(name)?;
             let size = self.client.head(&key).await.map_err(plain)?.size;
@@ -149,16 +163,52 @@ impl Bucket {
     /// Deletes a snapshot.
     #[tasks::boxed]
     pub async fn delete(&self, name: &str) -> anyhow::Result<()> {
+        self.assume_role().await?;
         let deleted = self.client.delete(&self.key(name)?).await.map_err(plain);
         deleted.with_context(|| format!("cannot delete {}", self.url(name)))
     }
 }
 
-fn read_ca(path: &Path) -> anyhow::Result<Vec<Certificate>> {
-    let pem = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
-    let pem = base::text::decode_lossy(&pem);
-    let found = Certificate::from_pem_bundle(pem.as_bytes()).ok().filter(|all| !all.is_empty());
-    found.with_context(|| format!("{} holds no certificate in PEM", path.display()))
+fn build(
+    builder: AmazonS3Builder,
+    config: &Config,
+    connector: Connector,
+) -> anyhow::Result<AmazonS3> {
+    let builder = builder
+        .with_http_connector(connector)
+        .with_retry(RetryConfig { max_retries: RETRIES_MAX, ..RetryConfig::default() })
+        .with_region(&config.region)
+        .with_bucket_name(&config.bucket);
+    builder.build().map_err(plain).context("bad S3 settings")
+}
+
+fn provider_of_key(AccessKey { id, secret, session_token }: &AccessKey) -> AwsCredentialProvider {
+    Arc::new(StaticCredentialProvider::new(AwsCredential {
+        key_id: id.clone(),
+        secret_key: secret.0.clone(),
+        token: session_token.as_ref().map(|token| token.0.clone()),
+    }))
+}
+
+/// `object_store` makes the providers of roles only as parts of a client.
+fn provider_of_role(config: &Config, role: &Role) -> anyhow::Result<AwsCredentialProvider> {
+    let connector = Connector::to_credentials(config, &role.server)?;
+    Ok(Arc::clone(build(role.builder(), config, connector)?.credentials()))
+}
+
+async fn send(client: &AmazonS3, path: &Path, key: &Key) -> anyhow::Result<()> {
+    let mut file = tokio::fs::File::open(path).await?;
+    if file.metadata().await?.len() <= PART_BYTES {
+        let whole = read_part(&mut file).await?;
+        return client.put(key, whole.into()).await.map(drop).map_err(plain);
+    }
+    let mut upload = client.put_multipart(key).await.map_err(plain)?;
+    let sent = send_parts(&mut file, &mut *upload).await;
+    if sent.is_err() {
+        // Parts cost money; the first error is the one to report.
+        let _ = upload.abort().await;
+    }
+    sent
 }
 
 async fn read_part(file: &mut tokio::fs::File) -> std::io::Result<Vec<u8>> {
@@ -181,6 +231,14 @@ async fn send_parts(
     }
 }
 
+/// An error that a server has sent.
+#[derive(Debug, thiserror::Error)]
+#[error("the server answers {code}: {message}")]
+struct Refusal {
+    code: String,
+    message: String,
+}
+
 /// An error of the client in one line. Its causes repeat each other, and servers answer in XML.
 fn plain(error: impl std::error::Error) -> anyhow::Error {
     let mut text = error.to_string();
@@ -195,7 +253,9 @@ fn plain(error: impl std::error::Error) -> anyhow::Error {
         Some(rest.split_once('<')?.0)
     };
     match (element("Code"), element("Message")) {
-        (Some(code), Some(message)) => anyhow!("the server answers {code}: {message}"),
+        (Some(code), Some(message)) => {
+            Refusal { code: code.into(), message: message.into() }.into()
+        }
         _ => anyhow!("{}", Vec::from_iter(text.split_whitespace()).join(" ")),
     }
 }
