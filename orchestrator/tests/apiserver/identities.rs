@@ -64,6 +64,7 @@ async fn a_node_joins_by_a_token_and_touches_only_its_own() {
 }
 
 /// Answers every request with one document, which is both the provider's description and its keys.
+/// Like a web firewall, it refuses a request without a `User-Agent`.
 async fn provide(listener: TcpListener, pki: Pki, issuer: String, own: Pem) {
     let certificate = CertificateDer::from_pem_slice(own.certificates.as_bytes()).expect("PEM");
     let key = PrivateKeyDer::from_pem_slice(own.key.as_bytes()).expect("PEM");
@@ -75,8 +76,13 @@ async fn provide(listener: TcpListener, pki: Pki, issuer: String, own: Pem) {
     let document = json!({"issuer": issuer, "jwks_uri": issuer, "keys": pki.token_keys.public()});
     while let Ok((stream, _)) = listener.accept().await {
         let mut lines = BufReader::new(acceptor.accept(stream).await.expect("trusted")).lines();
-        while lines.next_line().await.expect("reads").is_some_and(|line| !line.is_empty()) {}
-        let answer = format!("HTTP/1.0 200 OK\r\n\r\n{document}");
+        let mut status = "403 Forbidden";
+        while let Some(line) = lines.next_line().await.expect("reads").filter(|it| !it.is_empty()) {
+            if line.starts_with("user-agent: ") {
+                status = "200 OK";
+            }
+        }
+        let answer = format!("HTTP/1.0 {status}\r\n\r\n{document}");
         lines.get_mut().write_all(answer.as_bytes()).await.expect("writes");
         lines.get_mut().shutdown().await.expect("closes");
     }

@@ -60,7 +60,11 @@ impl Oidc {
     /// `ca` signs the provider's certificate, in PEM; without one the system's are trusted.
     pub fn new(config: OidcConfig, ca: Option<&[u8]>) -> reqwest::Result<Self> {
         base::tls::install_default();
-        let mut client = reqwest::Client::builder().https_only(true).timeout(FETCH_TIMEOUT);
+        let mut client = reqwest::Client::builder()
+            // Web firewalls refuse requests that have none.
+            .user_agent(concat!("orchestrator/", env!("CARGO_PKG_VERSION")))
+            .https_only(true)
+            .timeout(FETCH_TIMEOUT);
         if let Some(pem) = ca {
             let pem = pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(pem);
             let certificates = reqwest::Certificate::from_pem_bundle(pem)?;
@@ -90,7 +94,7 @@ impl Oidc {
 
     /// Whether a token says that it is this provider's.
     pub(super) fn issued(&self, token: &Jwt<'_>) -> bool {
-        token.issuer() == self.config.issuer
+        self.config.is_issuer(token.issuer())
     }
 
     /// Verifies a token of this provider and returns its user.
@@ -146,6 +150,12 @@ impl Oidc {
 }
 
 impl OidcConfig {
+    /// Google alone may leave the scheme out (OpenID Connect Core 1.0, section 15.6.2).
+    fn is_issuer(&self, claim: &str) -> bool {
+        let google = (claim == "accounts.google.com").then_some("https://accounts.google.com");
+        self.issuer == google.unwrap_or(claim)
+    }
+
     fn user(&self, claims: &Value, now: f64) -> Result<Actor, String> {
         let name = text(claims, &self.username_claim);
         let wrong = self.required.iter().find(|(claim, value)| claims[claim] != *value);
@@ -194,6 +204,17 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn only_google_may_leave_the_scheme_out() {
+        let takes = |issuer: &str, claim| {
+            OidcConfig { issuer: issuer.into(), ..OidcConfig::default() }.is_issuer(claim)
+        };
+        assert!(takes("https://accounts.google.com", "accounts.google.com"));
+        assert!(takes("https://accounts.google.com", "https://accounts.google.com"));
+        assert!(!takes("https://id.test", "id.test"));
+        assert!(!takes("https://id.test", "accounts.google.com"));
+    }
 
     #[test]
     fn each_claim_can_spoil_a_token() {
