@@ -13,6 +13,23 @@ const COMMIT: &str = git_version::git_version!(
     fallback = "unknown"
 );
 
+/// Stands in for glibc's `hypot`, which Jsonnet's `std.hypot` calls. That symbol has the version
+/// 2.35, and would alone keep the program from loading on RHEL 9. `cabs` computes the same, and has
+/// never had a new version.
+#[cfg(all(target_env = "gnu", any(target_arch = "x86_64", target_arch = "aarch64")))]
+#[expect(unsafe_code, reason = "it replaces a function of C by one with the same signature")]
+#[unsafe(no_mangle)]
+extern "C" fn hypot(x: f64, y: f64) -> f64 {
+    /// Both architectures pass C's `double complex` as they pass this.
+    #[repr(C)]
+    struct Complex(f64, f64);
+
+    unsafe extern "C" {
+        safe fn cabs(number: Complex) -> f64;
+    }
+    cabs(Complex(x, y))
+}
+
 fn main() -> ExitCode {
     let mut args = std::env::args_os();
     let is_shim = args.nth(1).is_some_and(|role| role == "shim");

@@ -16,6 +16,12 @@ fn the_orchestrator_is_packaged() {
     check("orchestrator", "etc/orchestrator/config.yaml", data, |root| {
         let wants = root.join("etc/systemd/system/multi-user.target.wants");
         assert!(wants.join("orchestrator.service").is_symlink(), "the service is enabled");
+        // The program has a `hypot` of its own, for the sake of older systems.
+        let map =
+            "{apiVersion: 'v1', kind: 'ConfigMap', metadata: {name: 'n%d' % std.hypot(3, 4)}}";
+        write(root.join("map.jsonnet"), map);
+        let mut compile = Command::new(root.join("usr/bin/orchestrator"));
+        assert!(run(compile.arg("compile").arg(root.join("map.jsonnet"))).contains("name: n5"));
     });
 }
 
@@ -43,7 +49,7 @@ fn check(name: &str, settings: &str, data: (&str, &str), installed: impl Fn(&Pat
     check_tarball(name, tarball, &dir.path().join("tarball"));
 
     let depends = run(Command::new("dpkg-deb").arg("--field").arg(deb).arg("Depends"));
-    assert!(depends.starts_with("libc6 (>= 2."), "{depends}");
+    check_glibc(&depends, "libc6 (>= 2.");
     let root = dir.path().join("deb");
     write(root.join("var/lib/dpkg/status"), "");
     let dpkg = |action: &str, package: &Path| {
@@ -82,8 +88,23 @@ fn check_rpm(name: &str, settings: &str, rpm: &Path) {
     for line in [format!("/{settings} -rw------- cn\n"), format!("/usr/bin/{name} -rwxr-xr-x \n")] {
         assert!(files.contains(&line), "{line} is not in {files}");
     }
-    assert!(query(&["--requires"]).contains("libc.so.6(GLIBC_2."));
+    check_glibc(&query(&["--requires"]), "(GLIBC_2.");
     assert!(query(&["--scripts"]).contains(&format!("try-restart {name}.service")));
+}
+
+/// What Debian 12 or an older system has built must install on RHEL 9. In `requirements`, each minor
+/// version of glibc follows `prefix`.
+fn check_glibc(requirements: &str, prefix: &str) {
+    const RHEL_9: u32 = 34;
+    const DEBIAN_12: u32 = 36;
+    let newest = |text: &str, prefix: &str| {
+        let minor = |rest: &str| rest.split(['.', ')', '\n']).next()?.parse::<u32>().ok();
+        let newest = text.split(prefix).skip(1).filter_map(minor).max();
+        newest.unwrap_or_else(|| panic!("no {prefix} is in {text}"))
+    };
+    let own = newest(&run(Command::new("getconf").arg("GNU_LIBC_VERSION")), "glibc 2.");
+    let allowed = if own <= DEBIAN_12 { RHEL_9 } else { own };
+    assert!(newest(requirements, prefix) <= allowed, "see `objdump -T`: {requirements}");
 }
 
 fn check_tarball(name: &str, tarball: &Path, root: &Path) {
