@@ -256,6 +256,13 @@ fn what_is_flapped_deleted_or_flushed_comes_back(two: &Two<'_>) {
         two.node.sh(&fault);
         two.new.reaches(two.old, &format!("after `{fault}`"));
     }
+    for link in [device, device.trim_end_matches("-v")] {
+        let setting = format!("/proc/sys/net/ipv4/conf/{link}/rp_filter");
+        two.node.sh(&format!("echo 1 > {setting}"));
+        eventually("rp_filter is loose again", || {
+            (two.node.sh(&format!("cat {setting}")).trim() == "2").then_some(())
+        });
+    }
     eventually("the port is guarded again", || {
         two.node.sh("nft list tables").contains(&table).then_some(())
     });
@@ -284,6 +291,7 @@ fn a_blocked_port_shows_in_a_condition(two: &Two<'_>) {
         let message = condition(cluster, own, [CONDITION, "True", "VxlanBlocked"]);
         let named = format!("{} ({})", peer.name(), peer.address());
         assert!(message.contains(&named) && message.contains("UDP port 8472"), "{message}");
+        assert!(message.contains("checksum offload"), "{message}");
     }
     let nodes = cluster.items("nodes");
     assert!(nodes.iter().all(|node| node["spec"]["taints"].as_array().is_none_or(Vec::is_empty)));
@@ -367,6 +375,7 @@ fn cni_plugins_connect_the_pods() {
     only_pods_of_the_hosts_network_start_without_a_configuration(cluster, master);
     let web = a_configuration_makes_the_node_ready(cluster, master, folder.path());
     pods_of_a_plugin_reach_names_services_and_the_api(cluster, master, web);
+    the_dns_server_answers_nodes_and_no_other_host(cluster, web, &flags[1..]);
     addresses_are_freed_after_a_restart_and_without_the_configuration(
         cluster,
         master,
@@ -430,6 +439,29 @@ fn pods_of_a_plugin_reach_names_services_and_the_api(cluster: &Machines, node: &
     eventually("the host port answers", || {
         cluster.http(&format!("http://{}:8081", node.address())).ok()
     });
+}
+
+/// With Cilium, a pod's query comes from its node's address.
+fn the_dns_server_answers_nodes_and_no_other_host(cluster: &Machines, web: End, flags: &[&str]) {
+    const QUERY: &[u8] = b"\0\x01\x01\0\0\x01\0\0\0\0\0\0\x07cluster\x05local\0\0\x06\0\x01";
+    let server = (cluster.masters[0].address(), 53).into();
+    let node = cluster.join("node-1", &[], flags);
+    let ask = |host: End| {
+        let socket = host.within(|| UdpSocket::bind("0.0.0.0:0")).expect("a port");
+        socket.set_read_timeout(Some(TIMEOUT / 10)).expect("not zero");
+        socket.send_to(QUERY, server).expect("sent");
+        socket
+    };
+    let connect = |host: End| host.within(|| TcpStream::connect_timeout(&server, TIMEOUT / 10));
+    let (peer, outsider) =
+        (End::of_host(&node, web), End { pid: cluster.process.pid().as_raw(), ..web });
+    let is_answered = || ask(peer).recv(&mut [0; 512]).and_then(|_| connect(peer)).ok();
+    eventually("the other node is answered", is_answered);
+    let unanswered = ask(outsider);
+    // The server answers in order of arrival.
+    eventually("a later query is answered", is_answered);
+    unanswered.recv(&mut [0; 512]).expect_err("the server is no open resolver");
+    connect(outsider).expect_err("nor by TCP");
 }
 
 fn addresses_are_freed_after_a_restart_and_without_the_configuration(

@@ -45,6 +45,7 @@
 //!   chain local { type filter hook output priority filter
 //!     the same four rules }
 //!   chain input { type filter hook input priority filter
+//!     to the DNS server at the node's address: drop, unless from a pod or a node
 //!     the last two }
 //! }
 //! ```
@@ -116,6 +117,9 @@ impl Dispatch {
     }
 }
 
+/// The bit that the pod network's table sets on packets from the cluster's other nodes.
+const FROM_NODE_MARK: u32 = 0x1000;
+
 /// The most clients with session affinity at a time; further clients are balanced without it.
 const CLIENTS_MAX: u32 = 1 << 16;
 
@@ -131,7 +135,7 @@ pub(super) struct Ranges {
 pub(super) struct Writer {
     table: String,
     ranges: Ranges,
-    /// A socket of this node that only pods and the node itself may reach.
+    /// A socket of this node that only pods and nodes may reach.
     pub(super) private: Option<SocketAddrV4>,
     chains: Chains,
 }
@@ -222,8 +226,10 @@ impl Writer {
             let (address, port) = (socket.ip().octets(), socket.port().to_be_bytes());
             let to_socket =
                 load_frontend().between(KEY, &address, &address).between(KEY + 2, &port, &port);
-            let from_no_pod = rule().range(Source, IsNot, cluster);
-            batch.add_rule("input", from_no_pod.and(&to_socket).and(drop_from_outside));
+            let from_no_pod = rule().range(Source, IsNot, cluster).and(&to_socket);
+            let from_node = from_no_pod.clone().marked(FROM_NODE_MARK);
+            batch.add_rule("input", from_node.verdict(Verdict::Accept));
+            batch.add_rule("input", from_no_pod.and(drop_from_outside));
         }
         for name in ["forward", "local", "input"] {
             reject(batch, name, rule().new_connection().and(&frontend_in(SET_CLOSED)));

@@ -12,6 +12,7 @@ use super::Peer;
 use super::filter::Filter;
 use super::links::{CLUSTER_SET_PROTOCOL, Links, PROTOCOL};
 use crate::firewalld;
+use crate::monitor::{ALL_LINKS, rp_filter_reset};
 use object_model::Cidr;
 
 const NEW_LINK: u16 = 16;
@@ -70,7 +71,7 @@ pub(super) fn loses_route(kind: u16, body: &[u8], links: &Links<'_>, peers: &Pee
         NEW_ADDRESS | DEL_ADDRESS => true,
         DEL_ROUTE if is_peer_route(kind, body) => destination(body).is_some_and(|ip| peers.has(ip)),
         DEL_NEIGHBOUR if index == links.device => destination(body).is_some_and(|ip| peers.has(ip)),
-        _ => false,
+        _ => resets_device(kind, body, links),
     }
 }
 
@@ -93,8 +94,14 @@ pub(super) fn concerns_clusters(kind: u16, body: &[u8], links: &Links<'_>, own: 
         NEW_ADDRESS | DEL_ADDRESS | DEL_ROUTE => true,
         NEW_ROUTE => body.get(ROUTE_PROTOCOL_OFFSET) != Some(&CLUSTER_SET_PROTOCOL.into()),
         DEL_NEIGHBOUR => link_index(body) == links.device,
-        _ => false,
+        _ => resets_device(kind, body, links),
     }
+}
+
+/// Whether the `rp_filter` of the vxlan device may be strict again.
+fn resets_device(kind: u16, body: &[u8], links: &Links<'_>) -> bool {
+    let reset = rp_filter_reset(kind, body).zip(links.device);
+    reset.is_some_and(|(link, device)| link == device || link == ALL_LINKS)
 }
 
 /// Whether a notification of nf_tables may tell of a loss in this table.

@@ -12,7 +12,8 @@
 //!     VXLAN ip saddr @nodes ip daddr OWN mark accept
 //!     VXLAN drop
 //!     iifname orch-…-v mark                       without vxlan: ip saddr 10.244.0.0/16
-//!     ip saddr @nodes tcp dport 6443 mark         so for each port of the cluster, and for probes }
+//!     ip saddr @nodes tcp dport 6443 mark         so for each port of the cluster, and for probes
+//!     ip saddr @nodes ip daddr OWN th dport 53 mark      with a CNI plugin }
 //!   chain routed { hook forward priority mangle
 //!     VXLAN ip daddr @nodes ip saddr != @nodes drop      masquerading would make it a node's
 //!     ct status dnat, from or to a pod or a node: mark }
@@ -46,6 +47,7 @@ pub(crate) const TABLE_PREFIX: &str = "peers-";
 pub(super) const NODES: &str = "nodes";
 /// The 24 bits of the identifier follow the UDP header and four bytes of flags.
 const VNI_OFFSET: u32 = 12;
+const DNS_PORT: u16 = 53;
 
 #[derive(Debug, Clone)]
 pub(super) struct Chain {
@@ -109,6 +111,11 @@ impl Filter {
         // The firewall has no rules for the links of a plugin.
         if network.has_plugin() {
             routed.extend([from_pod, to_pod].map(marking));
+            // Cilium sends the queries of all pods to the DNS server in the slice of `kube-dns`, from
+            // their nodes' addresses. The proxy's table, which guards that server, goes by the mark.
+            let to_own = rule().address(Destination, options.address).and(from_node);
+            let to_dns = |protocol| to_own.clone().destination_port(protocol, DNS_PORT);
+            delivered.extend([UDP, TCP].map(|protocol| to_dns(protocol).set_mark(MARK)));
         }
         sent.extend([to_pod, to_node].map(marking));
         let chains = vec![

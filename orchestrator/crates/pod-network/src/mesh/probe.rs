@@ -157,7 +157,9 @@ fn report(
             "VxlanBlocked",
             format!(
                 "cannot reach {pods} by vxlan; {first}allow UDP port {port} between the nodes, in \
-                 both directions"
+                 both directions. If it is open, turn off checksum offload, as VMware needs \
+                 (ethtool -K VXLAN_DEVICE tx-checksum-ip-generic off), or choose another \
+                 --vxlan-port"
             ),
         ),
         None => (
