@@ -11,8 +11,8 @@
 mod merge;
 
 use std::fs;
-use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 use nix::unistd::{Gid, Uid, User, chown};
@@ -130,6 +130,28 @@ pub fn remove(target: &Target, context: &str, ca_pem: &str) -> Result<bool, Erro
     let Some(text) = after else { return Ok(false) };
     write(&path, &text, target.owner)?;
     Ok(true)
+}
+
+/// Makes `context` the current one in a file that exists and may be written. The file keeps its
+/// owner and mode, and where possible all its other lines.
+pub fn use_context(file: &Path, context: &str) -> Result<(), Error> {
+    let at = |source| Error::File { path: file.to_owned(), source };
+    let path = real_path(file)?;
+    let held = fs::metadata(&path).map_err(at)?;
+    // `/dev/null` is often the first in `$KUBECONFIG`, and must not be replaced.
+    if !held.is_file() {
+        return Err(at(io::Error::other("it is not a regular file")));
+    }
+    fs::File::options().append(true).open(&path).map_err(at)?;
+    let text = merge::with_current(&fs::read_to_string(&path).map_err(at)?, context)
+        .map_err(|source| Error::Content { path: file.to_owned(), source })?;
+    let temporary = path.with_extension(format!("new-{}", std::process::id()));
+    let replacement = base::file::Replacement::via(temporary, &path, 0o600).map_err(at)?;
+    let mut new = replacement.file();
+    new.write_all(text.as_bytes()).map_err(at)?;
+    fchown(new, Some(held.uid()), Some(held.gid())).map_err(at)?;
+    new.set_permissions(held.permissions()).map_err(at)?;
+    replacement.commit().map_err(at)
 }
 
 /// Follows a symbolic link, so that it is the target that is replaced.

@@ -120,6 +120,25 @@ pub(super) fn without(
     print(&root).map(Some)
 }
 
+/// The text with another current context. Only that line changes, so comments stay, unless the text
+/// has a form in which one line cannot say it, such as JSON.
+pub(super) fn with_current(before: &str, name: &str) -> Result<String, MergeError> {
+    const KEY: &str = "current-context";
+    let mut root = parse(before)?;
+    root.insert(KEY.into(), name.into());
+    let line = print(&Map::from_iter([(KEY.into(), name.into())]))?;
+    let line = if before.contains("\r\n") { line.replace('\n', "\r\n") } else { line };
+    let mut lines = Vec::from_iter(before.split_inclusive('\n'));
+    let is_it = |line: &str| line.strip_prefix(KEY).is_some_and(|rest| rest.starts_with(':'));
+    match lines.iter().position(|line| is_it(line)) {
+        Some(at) => lines[at] = &line,
+        None if before.is_empty() || before.ends_with('\n') => lines.push(&line),
+        None => lines.extend(["\n", &line]),
+    }
+    let edited = lines.concat();
+    if parse(&edited).is_ok_and(|read| read == root) { Ok(edited) } else { print(&root) }
+}
+
 fn parse(text: &str) -> Result<Map<String, Value>, MergeError> {
     if text.trim().is_empty() {
         return Ok(Map::new());

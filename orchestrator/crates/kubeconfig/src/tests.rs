@@ -180,3 +180,34 @@ fn the_file_is_private_and_links_are_followed() {
     let made = fs::metadata(dir.path().join("new/.kube")).expect("made");
     assert_eq!(made.permissions().mode() & 0o777, 0o700);
 }
+
+#[test]
+fn another_current_context_changes_one_line_and_nothing_else_of_the_file() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (file, link) = (dir.path().join("config"), dir.path().join("link"));
+    let before = format!("# mine{FOREIGN}# the end");
+    fs::write(&file, &before).expect("written");
+    fs::set_permissions(&file, fs::Permissions::from_mode(0o640)).expect("it is ours");
+    std::os::unix::fs::symlink(&file, &link).expect("linked");
+    use_context(&link, "007").expect("switched");
+    let expected = before.replace("current-context: work", "current-context: \"007\"");
+    assert_eq!(fs::read_to_string(&file).expect("it is there"), expected);
+    assert_eq!(file.metadata().expect("it is there").mode() & 0o777, 0o640);
+    assert!(link.is_symlink());
+    assert!(use_context(dir.path(), "a").is_err());
+}
+
+#[test]
+fn the_current_context_is_set_in_every_form_of_file() {
+    for before in [
+        "x: 1",
+        "x: 1\r\ncurrent-context: old\r\n",
+        "current-context:\n  old\nx: 1\n",
+        "{\"x\": 1,\n\"current-context\": \"old\"}\n",
+    ] {
+        let after = merge::with_current(before, "a: b").expect("it is YAML");
+        let read: Value = serde_saphyr::from_str(&after).expect("it is YAML");
+        assert_eq!(read, json!({"x": 1, "current-context": "a: b"}), "{after}");
+    }
+    assert!(merge::with_current("x: [", "a").is_err());
+}

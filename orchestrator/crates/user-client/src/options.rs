@@ -14,7 +14,7 @@ const OF_SERVICE: &str = "/etc/orchestrator/kubeconfig";
 /// kubectl's flags for the connection.
 #[derive(Debug, Clone, Default, clap::Args)]
 #[group(id = "connection")]
-#[command(next_help_heading = "Cluster and user")]
+#[command(next_help_heading = Options::HEADING)]
 pub struct Options {
     /// The namespace [default: that of the context]
     #[arg(short, long, value_name = "NAME")]
@@ -49,6 +49,9 @@ pub struct Options {
 }
 
 impl Options {
+    /// Above these flags in a command's help.
+    pub const HEADING: &str = "Cluster and user";
+
     /// The settings of the connection, and the name of their context.
     pub(crate) async fn load(&self) -> Result<(Config, String), Error> {
         let (mut config, context) = match self.read()? {
@@ -79,16 +82,22 @@ impl Options {
         Ok((config, context))
     }
 
-    /// The merged files, or `None` if there are none.
-    fn read(&self) -> Result<Option<Kubeconfig>, Error> {
-        let paths = match &self.kubeconfig {
+    /// The files of the kubeconfig. A setting of an earlier one wins.
+    pub fn paths(&self) -> Vec<PathBuf> {
+        match &self.kubeconfig {
             Some(path) => vec![path.clone()],
             None => default_paths(&kubeconfig::Caller::from_env()),
-        };
+        }
+    }
+
+    /// The merged files, or `None` if there are none.
+    pub fn read(&self) -> Result<Option<Kubeconfig>, Error> {
         let mut merged: Option<Kubeconfig> = None;
-        for path in paths {
+        for path in self.paths() {
             let failed = |error| Error::Other(format!("kubeconfig {}: {error}", path.display()));
-            let next = Kubeconfig::read_from(&path).map_err(failed)?;
+            let mut next = Kubeconfig::read_from(&path).map_err(failed)?;
+            // As in kubectl, an empty name leaves the choice to the next file.
+            next.current_context.take_if(|name| name.is_empty());
             merged = Some(match merged {
                 Some(first) => first.merge(next).map_err(failed)?,
                 None => next,
