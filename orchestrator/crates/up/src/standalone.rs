@@ -18,7 +18,7 @@ use crate::components::node::{DnsServer, Kubelet, NodeKeys, Proxy};
 use crate::components::{self, Stage};
 use cluster_store::backend;
 use flags::{MetricsFlags, config};
-use host::data_dir::DataDir;
+use host::data_dir::{DataDir, LOG_FILE};
 use host::footprint::Footprint;
 use host::ranges::{Ranges, RequestedRanges};
 use host::record::{NodeTrace, Record};
@@ -155,17 +155,40 @@ pub fn kubelet(args: &flags::Kubelet) -> anyhow::Result<()> {
 /// Runs the Service proxy alone.
 pub fn proxy(args: &flags::Proxy) -> anyhow::Result<()> {
     let (ranges, footprint) = ranges_and_footprint(&args.cidrs, &args.component.data)?;
-    root::require("the Service proxy")?;
+    root::require("the Service proxy (for a proxy to the API, use `kubectl proxy`)")?;
+    refuse_beside_up(&absolute(&args.component.data.data_dir)?)?;
     let proxy = Proxy {
         node_name: &name_of_node(args.node_name.as_deref(), &args.component)?,
         is_master: false,
         ranges,
         footprint: &footprint,
         dns_server: None,
+        cluster_ports: proxy::ClusterPorts::default(),
     };
     run(&args.component, Some(ranges), args.metrics, async |process| {
         proxy.start(&process.stage, &process.context)
     })
+}
+
+/// Two proxies of one data directory would replace each other's table without end.
+///
+/// A kubelet that runs alone holds the directory too, and needs a proxy. Only `up` has its log open.
+fn refuse_beside_up(data_dir: &Path) -> anyhow::Result<()> {
+    let has_node = Record::read(data_dir)?.is_some_and(|record| record.node.is_some());
+    let holder = std::fs::read_to_string(data_dir.join("lock")).unwrap_or_default();
+    let (Ok(pid), Ok(log)) = (holder.trim().parse::<u32>(), data_dir.join(LOG_FILE).canonicalize())
+    else {
+        return Ok(());
+    };
+    let mut files = std::fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+    let is_up = files.any(|file| file.path().read_link().is_ok_and(|path| path == log));
+    anyhow::ensure!(
+        !(has_node && is_up),
+        "`orchestrator up` (process {pid}) already runs the Service proxy of {}. For a proxy to the \
+         API, use `kubectl proxy`; to reach a pod or Service, `orchestrator port-forward`",
+        data_dir.display()
+    );
+    Ok(())
 }
 
 /// Runs the cluster's DNS server alone.
