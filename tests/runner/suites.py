@@ -74,8 +74,9 @@ ALL = (
     ),
     Suite(
         "newest-kubectl",
-        "kubectl 1.37, built from source; our `get` and `apply` beside it",
-        own="test(/^(transcripts::newest_kubectl|apply::objects_are|get::get_and_describe)/)",
+        "kubectl 1.37, built from source; our commands beside it",
+        own="test(/^(transcripts::newest_kubectl|apply::objects_are|get::get_and_describe)/)"
+        " | test(/^operations::each_command_prints/)",
         tools="kubectl-1.37",
         paths=(*API, f"{CRATES}ctl/", f"{CRATES}user-client/", "tests/cluster/observe/"),
         minutes=2.5,

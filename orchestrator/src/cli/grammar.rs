@@ -93,7 +93,7 @@ pub(super) enum Command {
     Controllers(flags::Controllers),
     /// Run the node agent alone against a store
     Kubelet(Box<flags::Kubelet>),
-    /// Run the Service proxy alone against a store
+    /// Run the Service proxy alone against a store; this is not `kubectl proxy`
     Proxy(flags::Proxy),
     /// Run the cluster's DNS server alone against a store
     Dns(Box<flags::Dns>),

@@ -1,7 +1,22 @@
-//! The layout of `up --help`. Its flags are declared in groups for each component; here they are
-//! arranged by what a reader looks for.
+//! The layout of `--help` and `up --help`. Commands and flags are declared by the crate that has
+//! them; here they are arranged by what a reader looks for.
 
-use clap::Command;
+use clap::{Command, CommandFactory as _};
+
+/// Each heading of `--help`, and its commands in their order. The last takes all that are left.
+const COMMANDS: [(&str, &str); 8] = [
+    ("Run a cluster", "up down status check service env image"),
+    ("See what runs", "get describe why logs top history dashboard"),
+    ("Deploy from files", "apply diff delete compile"),
+    ("Make and change objects", "create run expose edit patch label annotate set"),
+    ("Operate workloads", "scale rollout rewind wait exec cp port-forward"),
+    (
+        "Machines, clusters and access",
+        "token node drain cordon uncordon machine simulate federation config auth",
+    ),
+    ("Maintenance", "snapshot cluster-reset defrag certificate secrets-encrypt"),
+    ("Single components, and more", ""),
+];
 
 pub(super) const AFTER_UP: &str = "\
 No flag is needed: `sudo orchestrator up` starts a cluster and makes it kubectl's current context.
@@ -40,6 +55,31 @@ const SECTIONS: [(&str, &str); 17] = [
     ("Audit log", "audit-*"),
 ];
 
+/// The grammar, with a help that lists its commands under the headings of [`COMMANDS`].
+pub(super) fn overview() -> Command {
+    let grammar = super::grammar::Args::command();
+    let style = grammar.get_styles().get_header();
+    let mut left = Vec::from_iter(grammar.get_subcommands().filter(|it| !it.is_hide_set()));
+    let mut sections = String::new();
+    for (heading, names) in COMMANDS {
+        let mut section = Command::new("").help_template("{subcommands}");
+        for name in names.split(' ') {
+            for command in left.extract_if(.., |it| name.is_empty() || it.get_name() == name) {
+                let about = command.get_about().cloned().unwrap_or_default();
+                section =
+                    section.subcommand(Command::new(command.get_name().to_owned()).about(about));
+            }
+        }
+        let lines = section.disable_help_subcommand(true).render_help();
+        sections += &format!("{style}{heading}:{style:#}\n{}\n", lines.ansi());
+    }
+    let template = format!(
+        "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{sections}{style}Options:{style:#}\n\
+         {{options}}{{after-help}}"
+    );
+    grammar.help_template(template)
+}
+
 /// Whether `name` is `pattern`, or begins as one that ends in `*`.
 pub(super) fn is_match(pattern: &str, name: &str) -> bool {
     pattern.strip_suffix('*').map_or(name == pattern, |prefix| name.starts_with(prefix))
@@ -73,10 +113,22 @@ fn ids(command: &Command, pattern: &str) -> Vec<clap::Id> {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory as _;
-
     use super::*;
     use crate::cli::grammar::Args;
+
+    #[test]
+    fn the_overview_has_each_command_once_with_its_summary() {
+        let (grammar, help) = (Args::command(), overview().render_help().to_string());
+        for name in COMMANDS.iter().flat_map(|(_, names)| names.split_whitespace()) {
+            assert!(grammar.find_subcommand(name).is_some(), "there is no command {name}");
+        }
+        for command in grammar.get_subcommands().filter(|command| !command.is_hide_set()) {
+            let name = command.get_name();
+            assert_eq!(help.matches(&format!("\n  {name}  ")).count(), 1, "{name}: {help}");
+            assert!(command.get_about().is_some(), "{name}");
+        }
+        assert!(help.contains("Getting started:") && !help.contains("shim"), "{help}");
+    }
 
     #[test]
     fn the_help_of_up_has_its_sections_in_order_and_few_flags_outside_them() {

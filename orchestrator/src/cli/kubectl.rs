@@ -6,9 +6,8 @@ use clap::Subcommand as _;
 use clap::error::{ContextKind, ErrorKind};
 
 /// The commands of kubectl that we do not have.
-const COMMANDS: &str = "annotate api-resources api-versions attach auth autoscale cluster-info \
-    config cordon cp create debug drain edit events explain expose kustomize label patch \
-    port-forward proxy replace rollout run scale set taint top uncordon wait";
+const COMMANDS: &str = "api-resources api-versions attach autoscale cluster-info debug events \
+    explain kustomize replace taint";
 
 /// Flags with a value that kubectl users put before the command, often by an alias.
 const LEADING: [&str; 6] = ["-n", "--namespace", "--context", "--kubeconfig", "--as", "--token"];
@@ -35,7 +34,15 @@ pub(super) fn explain(error: &clap::Error, words: &[OsString]) -> Option<String>
                 "unknown command {command:?}: use `kubectl {command}`, which works with this cluster"
             ))
         }
+        ErrorKind::InvalidSubcommand if ctl::Command::has_subcommand(command) => {
+            let (known, unknown) = (known_words(words), error.get(ContextKind::InvalidSubcommand)?);
+            Some(format!(
+                "unknown command \"{known} {unknown}\": see `orchestrator {known} --help`, and use \
+                 kubectl for the commands that it lacks"
+            ))
+        }
         ErrorKind::UnknownArgument if ctl::Command::has_subcommand(command) => {
+            let command = known_words(words);
             let flag = error.get(ContextKind::InvalidArg)?.to_string();
             let similar = error.get(ContextKind::SuggestedArg);
             let similar = similar.map(|flag| format!("did you mean {flag}? ")).unwrap_or_default();
@@ -48,6 +55,20 @@ pub(super) fn explain(error: &clap::Error, words: &[OsString]) -> Option<String>
         }
         _ => None,
     }
+}
+
+/// The command with its sub-commands, such as `create secret`.
+fn known_words(words: &[OsString]) -> String {
+    let mut grammar = ctl::Command::augment_subcommands(clap::Command::new(""));
+    grammar.build();
+    let (mut command, mut names) = (&grammar, Vec::new());
+    for word in &words[1..] {
+        if let Some(below) = command.find_subcommand(word) {
+            names.push(below.get_name());
+            command = below;
+        }
+    }
+    names.join(" ")
 }
 
 fn is_client(command: &str) -> bool {
@@ -69,6 +90,31 @@ mod tests {
             let mut words = Vec::from_iter(typed.split(' ').map(OsString::from));
             put_command_first(&mut words);
             assert_eq!(words.join(" ".as_ref()), *read);
+        }
+    }
+
+    /// clap checks this only with debug assertions. A sub-command's flag with the name of an
+    /// inherited one would take its value.
+    #[test]
+    fn no_two_flags_of_a_command_share_a_name() {
+        let mut grammar = ctl::Command::augment_subcommands(clap::Command::new(""));
+        grammar.build();
+        let mut commands = vec![&grammar];
+        while let Some(command) = commands.pop() {
+            let mut names = std::collections::BTreeSet::new();
+            for arg in command.get_arguments() {
+                let short = arg.get_short().map(|letter| format!("-{letter}"));
+                let long = arg.get_long().map(|name| format!("--{name}"));
+                for name in [Some(arg.get_id().to_string()), short, long].into_iter().flatten() {
+                    assert!(names.insert(name.clone()), "{} has {name} twice", command.get_name());
+                }
+                let below = command.get_subcommands().flat_map(clap::Command::get_arguments);
+                for same in below.filter(|own| arg.is_global_set() && own.get_id() == arg.get_id())
+                {
+                    assert!(same.is_global_set(), "{} hides {arg}", command.get_name());
+                }
+            }
+            commands.extend(command.get_subcommands());
         }
     }
 }

@@ -68,6 +68,10 @@ fn main_with_version(version: &str) -> ExitCode {
     {
         return watchdog::finish(&local::status(data_dir.as_ref()));
     }
+    if matches!(&words[..], [_, word] if word == "--help" || word == "-h" || word == "help") {
+        let _ = help::overview().print_help();
+        return ExitCode::SUCCESS;
+    }
     let (args, sources) = match settings::parse(&words, settings::DEFAULT_FILE.as_ref()) {
         Ok(parsed) => parsed,
         // Version and help are "errors" of the parser too.
@@ -194,7 +198,11 @@ mod tests {
             (&["up", "--disable", "traefik"], "unknown flag --disable: use --no-ingress"),
             (&["up", "--disable=servicelb,traefik"], "--no-cloud-controller; use --no-ingress"),
             (&["up", "--kube-apiserver-arg=oidc-client-id=a"], "use --oidc-client-id"),
-            (&["rollout", "undo"], "unknown command \"rollout\": use `kubectl rollout`"),
+            (&["taint", "node"], "unknown command \"taint\": use `kubectl taint`"),
+            (&["create", "ingress", "a"], "\"create ingress\": see `orchestrator create --help`"),
+            (&["set", "env", "a"], "and use kubectl for the commands that it lacks"),
+            (&["rollout", "-n", "a", "undo", "--frob"], "see `orchestrator rollout undo --help`"),
+            (&["create", "-l", "a=b", "ns", "c"], "required arguments were not provided"),
             (&["get", "pods", "--frob"], "unknown flag --frob: see `orchestrator get --help`"),
             (&["up", "-d", "/data"], "unknown flag -d: use --data-dir"),
         ] {

@@ -8,21 +8,19 @@ use anyhow::{Result, anyhow, bail, ensure};
 use http::Method;
 use serde_json::{Value, json};
 use tokio::time::Instant;
-use user_client::{Client, Discovery, Error, JSON, Options, with_query};
+use user_client::{Client, Discovery, Options};
 
 use crate::apply::is_unreachable;
 use crate::apply::write::warn;
 use crate::files::{FileObject, Files, refused};
-use crate::flags::{DryRun, GoFlag as _, duration};
+use crate::flags::{DryRun, GoFlag as _, WAIT_MAX, duration};
 use crate::print::{self, items, text};
 use crate::print_error;
 use crate::select::{Selectors, Target};
+use crate::watch::Watch;
 
 const METADATA_LIST: &str =
     "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io,application/json";
-/// What `--timeout=0` stands for, as in kubectl.
-const WAIT_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
-const REWATCH_PAUSE: Duration = Duration::from_secs(1);
 
 const EXAMPLES: &str = "\
 Examples:
@@ -265,7 +263,8 @@ async fn wait_for_all(
     for (target, uid) in objects {
         let plural = &target.resource.plural;
         let name = target.name.as_deref().unwrap_or_default();
-        let gone = tokio::time::timeout_at(deadline, wait_for(client, target, uid)).await;
+        let mut watch = Watch::new(client, target);
+        let gone = tokio::time::timeout_at(deadline, watch.until_gone(text(uid))).await;
         match gone.map_err(|_| anyhow!("timed out waiting for the condition on {plural}/{name}"))? {
             // The user may delete and not watch, or the whole resource has gone.
             Err(error) if matches!(error.code(), Some(403..=405)) => {}
@@ -273,26 +272,4 @@ async fn wait_for_all(
         }
     }
     Ok(())
-}
-
-/// Waits until no object has this UID. Another may have taken its name.
-async fn wait_for(client: &Client, target: &Target, uid: &Value) -> Result<(), Error> {
-    let name = target.name.as_deref().unwrap_or_default();
-    let name = name.replace('\\', "\\\\").replace(',', "\\,").replace('=', "\\=");
-    let path =
-        Target { name: None, fields: format!("metadata.name={name}"), ..target.clone() }.path();
-    loop {
-        let list = client.get(&path, METADATA_LIST).await?;
-        if !items(&list["items"]).iter().any(|item| item["metadata"]["uid"] == *uid) {
-            return Ok(());
-        }
-        let from = ("resourceVersion", text(&list["metadata"]["resourceVersion"]));
-        let mut events = client.lines(&with_query(&path, &[("watch", "true"), from]), JSON).await?;
-        while let Ok(Some(line)) = events.next().await {
-            if serde_json::from_str(&line).is_ok_and(|event: Value| event["type"] == "DELETED") {
-                return Ok(());
-            }
-        }
-        tokio::time::sleep(REWATCH_PAUSE).await;
-    }
 }

@@ -120,6 +120,23 @@ impl FileObject {
         options: &Options,
     ) -> Result<Target> {
         let Self { place, object } = self;
+        let Target { resource, namespace, .. } = self.collection(discovery, client, options)?;
+        ensure!(
+            !object.name().is_empty() || object.get("/metadata/generateName").is_none(),
+            "{place}: metadata.name is missing; for generateName use `orchestrator create`"
+        );
+        Target::named(&resource, &namespace.unwrap_or_default(), object.name())
+            .with_context(|| place.clone())
+    }
+
+    /// The list that it belongs to. For this it needs no name.
+    pub(crate) fn collection(
+        &self,
+        discovery: &Discovery,
+        client: &Client,
+        options: &Options,
+    ) -> Result<Target> {
+        let Self { place, object } = self;
         let name = object.name();
         let own = object.namespace().unwrap_or_default();
         let (version, kind) = (object.api_version(), object.kind());
@@ -137,11 +154,8 @@ impl FileObject {
                  namespace {required:?}. You must pass '--namespace={own}' to perform this operation."
             );
         }
-        ensure!(
-            !name.is_empty() || object.get("/metadata/generateName").is_none(),
-            "{place}: metadata.name is missing; for generateName use `kubectl create`"
-        );
-        Target::named(resource, namespace, name).with_context(|| place.clone())
+        let namespace = resource.namespaced.then(|| namespace.to_owned());
+        Ok(Target { resource: resource.clone(), namespace, ..Target::default() })
     }
 }
 

@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use clap::ArgAction;
 
+/// What a wait without a timeout stands for, as in kubectl.
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
+
 /// The value of `--dry-run`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum DryRun {
@@ -49,6 +52,11 @@ impl GoFlag for clap::Arg {
         let flag = self.optional_value("true").value_name("BOOL").default_value("false");
         flag.hide_default_value(true).hide_possible_values(true)
     }
+}
+
+/// For `mut_args` of a command with sub-commands: its flags may stand before or after those.
+pub(crate) fn inherited(arg: clap::Arg) -> clap::Arg {
+    arg.global(true)
 }
 
 /// The value of a timeout flag.

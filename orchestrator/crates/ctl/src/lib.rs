@@ -7,7 +7,9 @@ mod select;
 mod print;
 mod get;
 mod describe;
+mod past;
 mod history;
+mod rewind;
 mod why;
 mod flags;
 mod files;
@@ -16,6 +18,25 @@ mod diff;
 mod delete;
 mod compile;
 mod exec;
+mod watch;
+mod change;
+mod operations;
+mod create;
+mod run;
+mod expose;
+mod edit;
+mod patch;
+mod label;
+mod set;
+mod scale;
+mod rollout;
+mod wait;
+mod top;
+mod cp;
+mod port_forward;
+mod drain;
+mod auth;
+mod config;
 mod logs;
 
 use std::io::ErrorKind;
@@ -27,6 +48,7 @@ pub enum Command {
     Get(get::Args),
     Describe(describe::Args),
     History(history::Args),
+    Rewind(rewind::Args),
     Why(why::Args),
     /// Create or update the objects of YAML, JSON and Jsonnet files
     Apply(apply::Args),
@@ -40,6 +62,8 @@ pub enum Command {
     Exec(exec::Args),
     /// Print the log of a container, or search the logs of all nodes, also of pods that are gone
     Logs(logs::Args),
+    #[command(flatten)]
+    Operation(Box<operations::Operation>),
 }
 
 impl Command {
@@ -66,6 +90,7 @@ impl Command {
             Self::Get(args) => args.run().await,
             Self::Describe(args) => args.run().await,
             Self::History(args) => args.run().await,
+            Self::Rewind(args) => args.run().await,
             Self::Why(args) => args.run().await,
             Self::Apply(args) => args.run().await,
             Self::Diff(args) => args.run().await,
@@ -73,6 +98,7 @@ impl Command {
             Self::Compile(args) => args.run().await,
             Self::Exec(args) => args.run().await,
             Self::Logs(args) => args.run().await,
+            Self::Operation(operation) => operation.run().await,
         }
     }
 }

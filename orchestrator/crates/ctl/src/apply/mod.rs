@@ -5,7 +5,7 @@
 //! change from client-side to server-side apply.
 
 mod migrate;
-mod three_way;
+pub(crate) mod three_way;
 pub(crate) mod write;
 
 use std::process::ExitCode;
@@ -58,7 +58,7 @@ pub struct Args {
 }
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
-enum Validation {
+pub(crate) enum Validation {
     #[value(alias = "true")]
     Strict,
     Warn,
@@ -74,8 +74,8 @@ enum Output {
 }
 
 /// The server's resources, which grow by the definitions that this run applies.
-struct Resources {
-    discovery: Discovery,
+pub(crate) struct Resources {
+    pub(crate) discovery: Discovery,
     /// The `apiVersion` and `kind` of each that has been defined, and not yet waited for.
     expected: Vec<(String, String)>,
 }
@@ -89,14 +89,8 @@ impl Args {
         let objects = self.input.read().await?;
         ensure!(!objects.is_empty(), "no objects passed to apply");
         let client = Client::connect(&self.options).await?;
-        let validation = match self.validate {
-            Validation::Strict => "Strict",
-            Validation::Warn => "Warn",
-            Validation::Ignore => "Ignore",
-        };
-        let writer = self.input.writer(&client, self.dry_run, validation);
-        let mut resources =
-            Resources { discovery: Discovery::fetch(&client).await?, expected: Vec::new() };
+        let writer = self.input.writer(&client, self.dry_run, self.validate.parameter());
+        let mut resources = Resources::new(Discovery::fetch(&client).await?);
         let mut applied = Vec::new();
         let mut code = ExitCode::SUCCESS;
         for object in objects {
@@ -175,8 +169,23 @@ impl Args {
     }
 }
 
+impl Validation {
+    /// The value of the query's `fieldValidation`.
+    pub(crate) fn parameter(self) -> &'static str {
+        match self {
+            Self::Strict => "Strict",
+            Self::Warn => "Warn",
+            Self::Ignore => "Ignore",
+        }
+    }
+}
+
 impl Resources {
-    fn expect_kinds_of(&mut self, object: &Object) {
+    pub(crate) fn new(discovery: Discovery) -> Self {
+        Self { discovery, expected: Vec::new() }
+    }
+
+    pub(crate) fn expect_kinds_of(&mut self, object: &Object) {
         if object.kind() == "CustomResourceDefinition" {
             let spec = &object.as_value()["spec"];
             let (group, kind) = (print::text(&spec["group"]), print::text(&spec["names"]["kind"]));
@@ -189,7 +198,7 @@ impl Resources {
     }
 
     /// Waits until the kind of `object` is served, if it has just been defined.
-    async fn wait_for(&mut self, client: &Client, object: &Object) -> Result<()> {
+    pub(crate) async fn wait_for(&mut self, client: &Client, object: &Object) -> Result<()> {
         let wanted = (object.api_version().to_owned(), object.kind().to_owned());
         let Some(index) = self.expected.iter().position(|expected| *expected == wanted) else {
             return Ok(());

@@ -23,7 +23,7 @@ use crate::print::{entries, items};
 type Fields = Map<String, Value>;
 
 /// `{}` if nothing is to be changed. `definition` is the schema of a built-in kind.
-pub(super) fn patch(
+pub(crate) fn patch(
     definition: Option<&str>,
     original: &Value,
     modified: &Value,

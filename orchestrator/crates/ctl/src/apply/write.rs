@@ -20,7 +20,7 @@ pub(crate) const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-config
 pub(super) const APPLY_PATCH: &str = "application/apply-patch+yaml";
 const CLIENT_SIDE_MANAGER: &str = "kubectl-client-side-apply";
 /// How often a patch is made anew for an object that somebody else has changed meanwhile.
-pub(super) const CONFLICT_RETRIES: u32 = 5;
+pub(crate) const CONFLICT_RETRIES: u32 = 5;
 const CONFLICT_PAUSE: Duration = Duration::from_millis(200);
 
 /// The flags that say what is applied, and how.
@@ -47,7 +47,7 @@ pub(crate) struct Input {
 /// An object of a file, and its place in the cluster.
 pub(crate) struct Desired {
     pub(crate) target: Target,
-    pub(super) object: Object,
+    pub(crate) object: Object,
     place: String,
 }
 
@@ -124,17 +124,19 @@ impl Desired {
         object.set_annotation(LAST_APPLIED, &(print::compact_json(object.as_value()) + "\n"));
         object
     }
-
-    /// The name of its kind's schema. A custom resource has none.
-    fn definition(&self) -> Option<&'static str> {
-        let own = (self.object.api_version(), self.object.kind());
-        let kind =
-            api::kinds::built_in().find(|kind| kind.kind == own.1 && kind.api_version() == own.0);
-        kind.map(|kind| kind.definition.as_str())
-    }
 }
 
-impl Writer<'_> {
+impl<'a> Writer<'a> {
+    /// `validation` is the query's `fieldValidation`.
+    pub(crate) fn new(
+        client: &'a Client,
+        manager: &'a str,
+        dry_run: DryRun,
+        validation: &'a str,
+    ) -> Self {
+        Self { client, manager, dry_run, validation, force: false }
+    }
+
     /// The object as it now is, and `created`, `configured` or `unchanged`.
     pub(super) async fn apply_on_client(
         &self,
@@ -218,7 +220,7 @@ impl Writer<'_> {
     ) -> Result<Option<Object>, Error> {
         let original = last_applied(live)
             .map_err(|error| Error::Other(format!("{}: {error:#}", desired.place)))?;
-        let definition = desired.definition();
+        let definition = definition_of(&desired.object);
         let patch = three_way::patch(definition, &original, modified.as_value(), live.as_value());
         if patch == json!({}) {
             return Ok(None);
@@ -272,11 +274,19 @@ fn last_applied(live: &Object) -> Result<Value> {
         .with_context(|| format!("the annotation {LAST_APPLIED} of {} is not JSON", live.name()))
 }
 
-fn object_of(answer: Value) -> Result<Object, Error> {
+/// The name of the schema of an object's kind. A custom resource has none.
+pub(crate) fn definition_of(object: &Object) -> Option<&'static str> {
+    let own = (object.api_version(), object.kind());
+    let kind =
+        api::kinds::built_in().find(|kind| kind.kind == own.1 && kind.api_version() == own.0);
+    kind.map(|kind| kind.definition.as_str())
+}
+
+pub(crate) fn object_of(answer: Value) -> Result<Object, Error> {
     Object::from_value(answer).ok_or_else(|| Error::Other("the server sent no object".to_owned()))
 }
 
-fn remove_nulls(value: &mut Value) {
+pub(crate) fn remove_nulls(value: &mut Value) {
     match value {
         Value::Object(fields) => {
             fields.retain(|_, field| !field.is_null());

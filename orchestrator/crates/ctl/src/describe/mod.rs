@@ -24,6 +24,8 @@ use serde_json::Value;
 use user_client::{Error, Options};
 
 use self::page::Page;
+pub(crate) use self::rbac::rule_lines;
+pub(crate) use self::workload::owned;
 use crate::flags::GoFlag as _;
 use crate::get::query::{Query, finish, report_none};
 use crate::get::reader::{self, Form, Reader};
@@ -112,6 +114,13 @@ impl Args {
         }
         Ok(!objects.is_empty())
     }
+}
+
+/// The description of a pod template alone.
+pub(crate) fn pod_template(template: &Value) -> String {
+    let mut page = Page::new(jiff::Timestamp::now(), jiff::tz::TimeZone::UTC);
+    pod::template(&mut page, template);
+    page.finish()
 }
 
 async fn describe(reader: &Reader, object: &Value, show_events: bool) -> Result<String, Error> {

@@ -20,14 +20,23 @@ pub(super) fn role(page: &mut Page, role: &Value) {
     page.lines(role, &[NAME, LABELS, ANNOTATIONS, "PolicyRule:"]);
     page.line("  Resources\tNon-Resource URLs\tResource Names\tVerbs");
     page.line("  ---------\t-----------------\t--------------\t-----");
-    let mut rows = rows(items(&role["rules"]));
+    for line in rule_lines(items(&role["rules"])) {
+        page.line(&format!("  {line}"));
+    }
+}
+
+/// The rows of a table of rules, with tabs between their cells.
+pub(crate) fn rule_lines(rules: &[Value]) -> Vec<String> {
+    let mut rows = rows(rules);
     // kubectl sorts by the text of Go's struct, in which each field ends with a bracket.
     rows.sort_by_cached_key(|(subject, verbs)| format!("{verbs}]{}]", subject.join("]")));
+    let mut lines = Vec::new();
     for ([group, resource, name, url], verbs) in rows {
         let (main, subresource) = resource.split_at(resource.find('/').unwrap_or(resource.len()));
         let dot = if group.is_empty() { "" } else { "." };
-        page.line(&format!("  {main}{dot}{group}{subresource}\t[{url}]\t[{name}]\t[{verbs}]"));
+        lines.push(format!("{main}{dot}{group}{subresource}\t[{url}]\t[{name}]\t[{verbs}]"));
     }
+    lines
 }
 
 pub(super) fn binding(page: &mut Page, binding: &Value) {

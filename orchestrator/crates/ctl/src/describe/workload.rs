@@ -236,7 +236,7 @@ async fn pod_phases(page: &mut Page, owner: &Value, reader: &Reader) -> Result<(
 }
 
 /// The objects of a resource that `owner` selects and controls.
-async fn owned(
+pub(crate) async fn owned(
     owner: &Value,
     api: &str,
     resource: &str,

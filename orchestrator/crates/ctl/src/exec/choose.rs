@@ -22,26 +22,39 @@ pub(crate) async fn pod(
     word: &str,
     patience: Duration,
 ) -> Result<(Object, usize)> {
-    let pods = Resource {
-        version: "v1".into(),
-        plural: "pods".into(),
-        namespaced: true,
-        ..Resource::default()
-    };
+    pod_of(client, named(client, word).await?, word, patience).await
+}
+
+/// The resource of pods, for which no discovery is needed.
+pub(crate) fn pods() -> Resource {
+    let (version, plural) = ("v1".into(), "pods".into());
+    Resource { version, plural, namespaced: true, ..Resource::default() }
+}
+
+/// The pod `NAME`, or the object `TYPE/NAME`.
+pub(crate) async fn named(client: &Client, word: &str) -> Result<Object> {
     let target = if word.contains('/') {
         let (kind, name) = split(word)?;
         Target::named(Discovery::fetch(client).await?.find(kind)?, client.namespace(), name)?
     } else {
-        Target::named(&pods, client.namespace(), word)?
+        Target::named(&pods(), client.namespace(), word)?
     };
-    let object = Object::from_value(client.get(&target.path(), JSON).await?);
-    let object = object.context("the server sent no object")?;
+    Object::from_value(client.get(&target.path(), JSON).await?).context("the server sent no object")
+}
+
+/// [`pod`] for the object that `word` names.
+pub(crate) async fn pod_of(
+    client: &Client,
+    object: Object,
+    word: &str,
+    patience: Duration,
+) -> Result<(Object, usize)> {
     if object.kind() == "Pod" {
         return Ok((object, 1));
     }
     let selector = selector(&object).with_context(|| format!("{word} selects no pods"))?;
     let path =
-        with_query(&pods.path(Some(client.namespace()), None), &[("labelSelector", &selector)]);
+        with_query(&pods().path(Some(client.namespace()), None), &[("labelSelector", &selector)]);
     let start = Instant::now();
     loop {
         let list = client.get(&path, JSON).await?;

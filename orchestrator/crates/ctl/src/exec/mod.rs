@@ -1,4 +1,4 @@
-//! `exec`: runs a command in a container.
+//! `exec`: runs a command in a container. `cp` and `run` reach containers in the same way.
 //!
 //! `choose` finds the pod and the container, `session` copies the streams, and `terminal` has the
 //! user's terminal.
@@ -12,8 +12,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use user_client::{Client, Options, escape};
+use api::Object;
+use user_client::{Client, Error, Options, escape};
 
+pub(crate) use self::session::{CHUNK_BYTES, PING_INTERVAL, Session, Streams};
 use crate::flags::duration;
 
 const EXAMPLES: &str = "\
@@ -55,6 +57,14 @@ pub struct Args {
     options: Options,
 }
 
+/// A container that a session can be opened with.
+pub(crate) struct Container<'a> {
+    client: &'a Client,
+    /// That of its pod.
+    path: String,
+    pub(crate) name: String,
+}
+
 impl Args {
     pub(crate) async fn run(self) -> Result<ExitCode> {
         ensure!(
@@ -67,37 +77,74 @@ impl Args {
         );
         let client = Client::connect(&self.options).await?;
         let (pod, _) = choose::pod(&client, &self.pod, self.pod_running_timeout).await?;
+        let container = Container::for_exec(&client, &pod, self.container.as_deref(), self.quiet)?;
+        let tty = has_terminal(self.stdin && self.tty, self.quiet);
+        let command = Vec::from_iter(self.command.iter().map(String::as_str));
+        let session = container.connect(&command, self.stdin, tty).await?;
+        Ok(exit_code(session.run(Streams::standard()?).await?))
+    }
+}
+
+impl<'a> Container<'a> {
+    /// The one that is named, or else the default one.
+    pub(crate) fn of(
+        client: &'a Client,
+        pod: &Object,
+        name: Option<&str>,
+        quiet: bool,
+    ) -> Result<Self> {
+        let path = choose::pods().path(pod.namespace(), Some(pod.name()));
+        Ok(Self { client, path, name: choose::container(pod, name, quiet)? })
+    }
+
+    /// As [`Self::of`], in a pod that has not ended.
+    pub(crate) fn for_exec(
+        client: &'a Client,
+        pod: &Object,
+        name: Option<&str>,
+        quiet: bool,
+    ) -> Result<Self> {
         let phase = pod.text("/status/phase").unwrap_or_default();
         ensure!(
             !matches!(phase, "Succeeded" | "Failed"),
             "cannot exec into a container in a completed pod; current phase is {phase}"
         );
-        let container = choose::container(&pod, self.container.as_deref(), self.quiet)?;
-        let stdin = self.stdin;
-        let tty = self.has_terminal();
-        let mut path = format!(
-            "/api/v1/namespaces/{}/pods/{}/exec?container={}&stdin={stdin}&stdout=true&stderr={}&tty={tty}",
-            escape(client.namespace()),
-            escape(pod.name()),
-            escape(&container),
-            !tty
-        );
-        path.extend(self.command.iter().map(|word| format!("&command={}", escape(word))));
-        let session = session::run(client.websocket(&path).await?, stdin, tty);
-        let code = if tty { terminal::in_raw_mode(session).await? } else { session.await? };
-        if code != 0 {
-            crate::print::note(&format!("command terminated with exit code {code}"));
-        }
-        Ok(code.into())
+        Self::of(client, pod, name, quiet)
     }
 
-    fn has_terminal(&self) -> bool {
-        let is_wanted = self.stdin && self.tty;
-        let is_there = std::io::stdin().is_terminal();
-        if is_wanted && !is_there && !self.quiet {
-            let note = "Unable to use a TTY - input is not a terminal or the right kind of file";
-            crate::print::note(note);
-        }
-        is_wanted && is_there
+    /// Starts a command. Without one, attaches to the container's own program.
+    pub(crate) async fn connect(
+        &self,
+        command: &[&str],
+        stdin: bool,
+        tty: bool,
+    ) -> Result<Session, Error> {
+        let mut path = format!(
+            "{}/{}?container={}&stdin={stdin}&stdout=true&stderr={}&tty={tty}",
+            self.path,
+            if command.is_empty() { "attach" } else { "exec" },
+            escape(&self.name),
+            !tty
+        );
+        path.extend(command.iter().map(|word| format!("&command={}", escape(word))));
+        Ok(Session { connection: self.client.websocket(&path).await?, stdin, tty })
     }
+}
+
+/// Whether a terminal is wanted, and standard input is one.
+pub(crate) fn has_terminal(is_wanted: bool, quiet: bool) -> bool {
+    let is_there = std::io::stdin().is_terminal();
+    if is_wanted && !is_there && !quiet {
+        let note = "Unable to use a TTY - input is not a terminal or the right kind of file";
+        crate::print::note(note);
+    }
+    is_wanted && is_there
+}
+
+/// Ours is that of the command. A failure is told too.
+pub(crate) fn exit_code(code: u8) -> ExitCode {
+    if code != 0 {
+        crate::print::note(&format!("command terminated with exit code {code}"));
+    }
+    code.into()
 }

@@ -4,7 +4,7 @@
 //! `cat` reads on only while its output is taken.
 
 use std::convert::Infallible;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::pin::pin;
 use std::time::Duration;
 
@@ -26,28 +26,58 @@ const STATUS: u8 = 3;
 const RESIZE: u8 = 4;
 /// Ends the channel that follows.
 const CLOSE: u8 = 255;
-const CHUNK_BYTES: usize = 32 << 10;
+pub(crate) const CHUNK_BYTES: usize = 32 << 10;
 /// Keeps proxies from closing an idle session.
-const PING_INTERVAL: Duration = Duration::from_secs(20);
+pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(20);
 const LOST: &str = "the connection ended before the command did";
 
-/// Runs until the command ends, and returns its exit code.
-pub(super) async fn run(
-    connection: kube::client::Connection,
-    stdin: bool,
-    tty: bool,
-) -> Result<u8> {
-    let can_close_stdin = connection.supports_stream_close();
-    let (sink, stream) = connection.into_stream().split();
-    tokio::select! {
-        code = receive(stream) => code,
-        Err(error) = send(sink, stdin, tty, can_close_stdin) => Err(error),
+/// An open WebSocket, and what it was opened with.
+pub(crate) struct Session {
+    pub(super) connection: kube::client::Connection,
+    pub(super) stdin: bool,
+    pub(super) tty: bool,
+}
+
+/// Our ends of the command's streams. `input` is read only by a session with `stdin`.
+pub(crate) struct Streams {
+    pub(crate) input: OwnedFd,
+    pub(crate) output: OwnedFd,
+    pub(crate) errors: OwnedFd,
+}
+
+impl Streams {
+    /// Those of this process.
+    pub(crate) fn standard() -> std::io::Result<Self> {
+        Ok(Self {
+            input: std::io::stdin().as_fd().try_clone_to_owned()?,
+            output: std::io::stdout().as_fd().try_clone_to_owned()?,
+            errors: std::io::stderr().as_fd().try_clone_to_owned()?,
+        })
     }
 }
 
-async fn receive(stream: impl Stream<Item = Result<Message, Error>>) -> Result<u8> {
+impl Session {
+    /// Runs until the command ends, and returns its exit code.
+    pub(crate) async fn run(self, Streams { input, output, errors }: Streams) -> Result<u8> {
+        let Self { connection, stdin, tty } = self;
+        let can_close_stdin = connection.supports_stream_close();
+        let (sink, stream) = connection.into_stream().split();
+        let copying = Box::pin(async {
+            tokio::select! {
+                code = receive(stream, file(output), file(errors)) => code,
+                Err(error) = send(sink, file(input), stdin, tty, can_close_stdin) => Err(error),
+            }
+        });
+        if tty { terminal::in_raw_mode(copying).await } else { copying.await }
+    }
+}
+
+async fn receive(
+    stream: impl Stream<Item = Result<Message, Error>>,
+    mut stdout: File,
+    mut stderr: File,
+) -> Result<u8> {
     let mut stream = pin!(stream);
-    let (mut stdout, mut stderr) = (file(std::io::stdout())?, file(std::io::stderr())?);
     while let Some(message) = stream.next().await {
         let Message::Binary(bytes) = message.context(LOST)? else { continue };
         let (output, bytes) = match &bytes[..] {
@@ -67,12 +97,12 @@ async fn receive(stream: impl Stream<Item = Result<Message, Error>>) -> Result<u
 /// Ends only if standard input cannot be read.
 async fn send(
     sink: impl Sink<Message>,
+    mut stdin: File,
     mut has_stdin: bool,
     tty: bool,
     can_close_stdin: bool,
 ) -> Result<Infallible> {
     let mut sink = pin!(sink);
-    let mut stdin = file(std::io::stdin())?;
     let mut resized = signal(SignalKind::window_change())?;
     let mut pings = tokio::time::interval(PING_INTERVAL);
     pings.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -110,9 +140,9 @@ fn frame(channel: u8, bytes: &[u8]) -> Message {
     Message::binary([&[channel], bytes].concat())
 }
 
-/// A standard stream that blocks another thread, and not the runtime.
-fn file(stream: impl AsFd) -> std::io::Result<File> {
-    Ok(File::from_std(stream.as_fd().try_clone_to_owned()?.into()))
+/// A stream that blocks another thread, and not the runtime.
+fn file(stream: OwnedFd) -> File {
+    File::from_std(stream.into())
 }
 
 fn exit_code(status: &Value) -> Result<u8> {

@@ -14,7 +14,7 @@ use crate::print::{self, TabWriter, sort::sort};
 const FORMATS: &str = "custom-columns,custom-columns-file,json,jsonpath,jsonpath-as-json,\
                        jsonpath-file,name,wide,yaml";
 
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 #[command(next_help_heading = "Output")]
 pub(super) struct Output {
     /// wide, name, json, yaml, jsonpath=TEMPLATE, jsonpath-as-json=TEMPLATE, jsonpath-file=FILE,
@@ -51,7 +51,7 @@ pub(super) struct Output {
 }
 
 /// Prints objects in a format other than the server's tables.
-pub(super) struct ObjectPrinter {
+pub(crate) struct ObjectPrinter {
     format: Format,
     show_managed_fields: bool,
     /// Whether something was printed, after which YAML needs a `---`.
@@ -161,7 +161,14 @@ impl Output {
 }
 
 impl ObjectPrinter {
-    pub(super) fn object(&mut self, mut object: Value) -> Result<String> {
+    /// For the commands that have `--output` and no other flags of printing.
+    pub(crate) fn of_format(format: &str) -> Result<Self> {
+        let format = Some(format.to_owned());
+        let output = Output { format, allow_missing_template_keys: true, ..Output::default() };
+        output.object_printer()?.context("only `get` has the output format wide")
+    }
+
+    pub(crate) fn object(&mut self, mut object: Value) -> Result<String> {
         self.trim(&mut object);
         self.render(&object, std::slice::from_ref(&object))
     }

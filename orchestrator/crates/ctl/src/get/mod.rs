@@ -6,7 +6,7 @@
 pub(crate) mod query;
 pub(crate) mod reader;
 pub(crate) mod moment;
-mod format;
+pub(crate) mod format;
 mod watch;
 
 use std::process::ExitCode;

@@ -8,7 +8,7 @@ use api::LabelSelector;
 use user_client::{Client, Discovery, Error, Options};
 
 use super::moment::Moment;
-use super::reader::Reader;
+use super::reader::{CHUNK_SIZE, Reader};
 use crate::files::Files;
 use crate::select::{Selectors, Target};
 
@@ -25,7 +25,7 @@ pub(crate) struct Query {
     #[arg(long, value_name = "TIME", value_parser = Moment::parse)]
     pub(super) at: Option<Moment>,
     /// Fetch long lists in pages of this many objects; 0 fetches them whole
-    #[arg(long, value_name = "N", default_value_t = 500)]
+    #[arg(long, value_name = "N", default_value_t = CHUNK_SIZE)]
     chunk_size: u32,
 }
 

@@ -8,6 +8,9 @@ use crate::print::table::{is_table, of_objects};
 use crate::print::text;
 use crate::select::Target;
 
+/// Objects in a page, unless a flag says otherwise.
+pub(super) const CHUNK_SIZE: u32 = 500;
+
 /// What to ask the server for.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Form {
@@ -37,8 +40,13 @@ impl Form {
 }
 
 impl Reader {
-    pub(super) fn new(client: Client, at: Option<Timestamp>, chunk_size: u32) -> Self {
+    pub(crate) fn new(client: Client, at: Option<Timestamp>, chunk_size: u32) -> Self {
         Self { client, at, chunk_size }
+    }
+
+    /// For a command without `--at` and `--chunk-size`.
+    pub(crate) fn of_present(client: &Client) -> Self {
+        Self::new(client.clone(), None, CHUNK_SIZE)
     }
 
     pub(crate) fn client(&self) -> &Client {

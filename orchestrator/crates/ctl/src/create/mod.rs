@@ -1,0 +1,198 @@
+//! `create`: makes an object of a few flags, or the objects of files.
+//!
+//! `data` makes ConfigMaps and Secrets, and `workload` Deployments and Jobs.
+
+mod data;
+mod workload;
+
+use std::io::IsTerminal as _;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Result, anyhow, bail, ensure};
+use http::Method;
+use serde_json::{Value, json};
+use user_client::{Client, Discovery, Options, escape};
+
+use crate::apply::write::{Desired, Writer};
+use crate::apply::{Resources, Validation};
+use crate::change::{Printer, WriteFlags, report, say};
+use crate::files::{FileObject, Files};
+use crate::flags::{DryRun, GoFlag as _, duration};
+use crate::print::text;
+
+const MANAGER: &str = "kubectl-create";
+
+const EXAMPLES: &str = "\
+Examples:
+  orchestrator create namespace shop
+  orchestrator create secret generic db --from-literal password=hunter2
+  orchestrator create deployment web --image nginx:1.27 --dry-run=client -o yaml > web.yaml
+  orchestrator create job backup-now --from cronjob/backup
+  orchestrator create -f job.yaml";
+
+/// Make an object of a few flags, or the objects of files; it is an error if one exists
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES, mut_args(inherited_or_for_files))]
+pub struct Args {
+    #[command(subcommand)]
+    command: Option<Command>,
+    /// Only the objects of the files that have these labels
+    #[arg(short = 'l', long, value_name = "SELECTOR")]
+    selector: Option<String>,
+    /// What the server does about unknown fields in the files
+    #[arg(long, value_name = "HOW", default_value = "strict", optional_value("strict"))]
+    validate: Validation,
+    #[command(flatten)]
+    files: Files,
+    #[command(flatten)]
+    flags: WriteFlags,
+    #[command(flatten)]
+    options: Options,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Make a namespace
+    #[command(visible_alias = "ns")]
+    Namespace { name: String },
+    /// Make a Secret
+    #[command(subcommand)]
+    Secret(data::Secret),
+    /// Make a ConfigMap of values, files or folders
+    #[command(visible_alias = "cm")]
+    Configmap(data::Sources),
+    /// Make a Deployment of an image
+    #[command(visible_alias = "deploy")]
+    Deployment(workload::Deployment),
+    /// Make a Job of an image, or run a CronJob now
+    Job(workload::Job),
+    /// Make a service account
+    #[command(visible_alias = "sa")]
+    Serviceaccount { name: String },
+    /// Print a token of a service account; for machines that join, see `orchestrator token`
+    Token(Token),
+}
+
+#[derive(Debug, clap::Args)]
+struct Token {
+    /// The service account
+    name: String,
+    /// How long it is valid, e.g. 8h [default: as the server decides]
+    #[arg(long, value_parser = duration)]
+    duration: Option<Duration>,
+    /// Whom it is for; may be repeated [default: the API server]
+    #[arg(long)]
+    audience: Vec<String>,
+}
+
+/// The sub-commands take the flags of the connection and of writing. All others are about files.
+fn inherited_or_for_files(arg: clap::Arg) -> clap::Arg {
+    let id = arg.get_id().as_str();
+    if matches!(id, "dry_run" | "output") || arg.get_help_heading() == Some(Options::HEADING) {
+        arg.global(true)
+    } else if matches!(id, "filenames" | "kustomize") || arg.is_global_set() {
+        arg
+    } else {
+        arg.requires("filenames")
+    }
+}
+
+impl Args {
+    pub(crate) async fn run(self) -> Result<ExitCode> {
+        let printer = self.flags.printer()?;
+        let Some(command) = &self.command else { return self.create_from_files(&printer).await };
+        ensure!(self.files.is_empty(), "with -f the files name the objects: leave out the kind");
+        let object = match command {
+            Command::Namespace { name } => {
+                object("v1", "Namespace", name, json!({"spec": {}, "status": {}}))
+            }
+            Command::Secret(secret) => secret.build()?,
+            Command::Configmap(sources) => sources.config_map()?,
+            Command::Deployment(deployment) => deployment.build()?,
+            Command::Job(job) => job.build(&self.options).await?,
+            Command::Serviceaccount { name } => object("v1", "ServiceAccount", name, json!({})),
+            Command::Token(token) => return self.request_token(token, &printer).await,
+        };
+        ensure!(object["metadata"]["name"] != "", "name must be specified");
+        let kind = text(&object["kind"]).to_lowercase();
+        let created = match self.flags.create(&self.options, MANAGER, object).await {
+            Ok(created) => created,
+            Err(error) if kind == "namespace" => return Err(error.into()),
+            Err(error) if kind == "secret" => bail!("failed to create secret {}", error.message()),
+            Err(error) => bail!("failed to create {kind}: {}", error.message()),
+        };
+        printer.print(&created, "created")?;
+        Ok(ExitCode::SUCCESS)
+    }
+
+    async fn create_from_files(&self, printer: &Printer) -> Result<ExitCode> {
+        ensure!(!self.files.is_empty(), "name a kind, as in `orchestrator create job`, or give -f");
+        let objects = self.files.read(self.selector.as_deref()).await?;
+        ensure!(!objects.is_empty(), "no objects passed to create");
+        let client = Client::connect(&self.options).await?;
+        let writer = Writer::new(&client, MANAGER, self.flags.dry_run, self.validate.parameter());
+        let mut resources = Resources::new(Discovery::fetch(&client).await?);
+        let mut code = ExitCode::SUCCESS;
+        for declared in objects {
+            let created = self.create_declared(&writer, &mut resources, declared).await;
+            report(created.and_then(|created| printer.print(&created, "created")), &mut code)?;
+        }
+        Ok(code)
+    }
+
+    async fn create_declared(
+        &self,
+        writer: &Writer<'_>,
+        resources: &mut Resources,
+        declared: Result<FileObject>,
+    ) -> Result<Value> {
+        let declared = declared?;
+        resources.wait_for(writer.client, &declared.object).await?;
+        let list = declared.collection(&resources.discovery, writer.client, &self.options)?;
+        let desired = Desired::new(list, declared)?;
+        let created = writer.create(&desired, desired.object.clone()).await?;
+        if self.flags.dry_run == DryRun::None {
+            resources.expect_kinds_of(&created);
+        }
+        Ok(created.into_value())
+    }
+
+    async fn request_token(&self, token: &Token, printer: &Printer) -> Result<ExitCode> {
+        ensure!(self.flags.dry_run == DryRun::None, "a token is not stored: leave out --dry-run");
+        let lifetime = token.duration.filter(|lifetime| !lifetime.is_zero());
+        ensure!(
+            lifetime.is_none_or(|lifetime| lifetime.subsec_nanos() == 0),
+            "--duration cannot be expressed in units less than seconds"
+        );
+        ensure!(!token.name.is_empty(), "service account name is required");
+        let client = Client::connect(&self.options).await?;
+        let (namespace, name) = (escape(client.namespace()), escape(&token.name));
+        let path = format!("/api/v1/namespaces/{namespace}/serviceaccounts/{name}/token");
+        let mut spec = json!({"audiences": token.audience});
+        if let Some(lifetime) = lifetime {
+            spec["expirationSeconds"] = lifetime.as_secs().into();
+        }
+        let request =
+            json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec});
+        let answer = client.json(Method::POST, &path, Some(&request)).await;
+        let answer =
+            answer.map_err(|error| anyhow!("failed to create token: {}", error.message()))?;
+        if self.flags.output.is_some() {
+            printer.print(&answer, "created")?;
+        } else {
+            // A file gets the token and nothing else.
+            let end = if std::io::stdout().is_terminal() { "\n" } else { "" };
+            say(&format!("{}{end}", text(&answer["status"]["token"])))?;
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+/// An object with these further `fields`.
+pub(crate) fn object(api_version: &str, kind: &str, name: &str, mut fields: Value) -> Value {
+    fields["apiVersion"] = api_version.into();
+    fields["kind"] = kind.into();
+    fields["metadata"]["name"] = name.into();
+    fields
+}

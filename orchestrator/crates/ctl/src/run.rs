@@ -1,0 +1,281 @@
+//! `run`: makes a pod with one container, and may attach to it until it ends.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use api::Object;
+use api::patch::Patch;
+use http::Method;
+use serde_json::{Map, Value, json};
+use user_client::{Client, Options, with_query};
+
+use crate::apply::write::object_of;
+use crate::change::{WriteFlags, label_map, say, unless_empty};
+use crate::create::object;
+use crate::exec::{Container, Streams, choose, has_terminal};
+use crate::flags::{DryRun, GoFlag as _, duration};
+use crate::print::{self, text};
+use crate::select::Target;
+use crate::watch::Watch;
+
+const EXAMPLES: &str = "\
+Examples:
+  orchestrator run web --image nginx:1.27 --port 80
+  orchestrator run shell -it --rm --restart Never --image busybox -- sh
+  orchestrator run web --image nginx:1.27 --dry-run=client -o yaml > web.yaml";
+
+/// Start a pod with an image. With -i, attach to it, and exit with its code if it is not restarted
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// The name of the pod and of its container
+    name: String,
+    /// The container's arguments; after -- they may begin with a dash
+    #[arg(value_name = "ARG")]
+    arguments: Vec<String>,
+    /// The container's image
+    #[arg(long)]
+    image: String,
+    /// The first argument is the program, instead of the image's
+    #[arg(long, switch())]
+    command: bool,
+    /// A variable; may be repeated
+    #[arg(long, value_name = "NAME=VALUE")]
+    env: Vec<String>,
+    /// The container's port
+    #[arg(long)]
+    port: Option<u16>,
+    /// [default: run=NAME]
+    #[arg(short, long, value_name = "KEY=VALUE,...")]
+    labels: Option<String>,
+    /// An annotation; may be repeated
+    #[arg(long, value_name = "KEY=VALUE")]
+    annotations: Vec<String>,
+    /// When the container is started again
+    #[arg(long, value_name = "WHEN", default_value = "Always")]
+    #[arg(value_parser = ["Always", "OnFailure", "Never"])]
+    restart: String,
+    /// When the image is pulled
+    #[arg(long, value_name = "WHEN", value_parser = ["Always", "IfNotPresent", "Never"])]
+    image_pull_policy: Option<String>,
+    /// Give the container all of root's rights on its node
+    #[arg(long, switch())]
+    privileged: bool,
+    /// A merge patch for the pod, e.g. '{"spec": {"nodeName": "n1"}}'
+    #[arg(long, value_name = "JSON")]
+    overrides: Option<String>,
+    /// Pass standard input to the container
+    #[arg(short = 'i', long)]
+    stdin: bool,
+    /// With -i, give the container a terminal
+    #[arg(short, long)]
+    tty: bool,
+    /// Print the container's output until it ends [default: with -i]
+    #[arg(long, value_name = "BOOL", optional_value("true"), hide_possible_values = true)]
+    attach: Option<bool>,
+    /// Delete the pod when the attached session ends
+    #[arg(long, switch())]
+    rm: bool,
+    /// Print only what the container prints
+    #[arg(short, long)]
+    quiet: bool,
+    /// How long to wait for the container to start
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = duration)]
+    pod_running_timeout: Duration,
+    #[command(flatten)]
+    flags: WriteFlags,
+    #[command(flatten)]
+    options: Options,
+}
+
+impl Args {
+    pub(crate) async fn run(self) -> Result<ExitCode> {
+        let attaches = self.attach.unwrap_or(self.stdin);
+        ensure!(
+            self.stdin || !self.tty,
+            "-i/--stdin is required for containers with -t/--tty=true"
+        );
+        ensure!(attaches || !self.rm, "--rm should only be used for attached containers");
+        ensure!(
+            !attaches || self.flags.dry_run == DryRun::None,
+            "--dry-run=[server|client] can't be used with attached containers options (--attach, \
+             --stdin, or --tty)"
+        );
+        ensure!(
+            !attaches || self.flags.output.is_none(),
+            "an attached pod is not printed: leave out -o"
+        );
+        let printer = self.flags.printer()?;
+        let pod = self.flags.create(&self.options, "kubectl-run", self.pod()?).await?;
+        if !attaches {
+            return printer.print(&pod, "created").map(|()| ExitCode::SUCCESS);
+        }
+        let (client, pod) = (Client::connect(&self.options).await?, object_of(pod)?);
+        let namespace = pod.namespace().unwrap_or_default();
+        let target = Target::named(&choose::pods(), namespace, pod.name())?;
+        let ended = tokio::select! {
+            ended = self.follow(&client, &target) => ended,
+            _ = tokio::signal::ctrl_c() => Err(anyhow!("stopped by SIGINT")),
+        };
+        if self.rm {
+            let options = json!({"preconditions": {"uid": pod.uid()}});
+            match client.json(Method::DELETE, &target.path(), Some(&options)).await {
+                Err(error) if !matches!(error.code(), Some(404 | 409)) => return Err(error.into()),
+                Ok(_) if !self.quiet => {
+                    say(&format!("pod {:?} deleted from {namespace} namespace\n", pod.name()))?;
+                }
+                _ => {}
+            }
+        }
+        ended
+    }
+
+    fn pod(&self) -> Result<Value> {
+        let mut variables = Vec::new();
+        for variable in &self.env {
+            let pair = variable.split_once('=').filter(|(name, _)| !name.is_empty());
+            let (name, value) = pair.with_context(|| format!("invalid env: {variable}"))?;
+            variables.push(json!({"name": name, "value": unless_empty(value.into())}));
+        }
+        let mut annotations = Map::new();
+        for annotation in &self.annotations {
+            let pair = annotation.split_once('=');
+            let (key, value) =
+                pair.with_context(|| format!("invalid annotations format: {annotation}"))?;
+            annotations.insert(key.to_owned(), value.into());
+        }
+        let labels = match &self.labels {
+            Some(list) => label_map(list)?,
+            None => json!({"run": self.name}),
+        };
+        let words = if self.command { "command" } else { "args" };
+        let container = json!({
+            "name": self.name,
+            "image": self.image,
+            words: unless_empty(json!(self.arguments)),
+            "env": unless_empty(variables.into()),
+            "ports": self.port.map(|port| json!([{"containerPort": port}])),
+            "imagePullPolicy": self.image_pull_policy,
+            "securityContext": self.privileged.then(|| json!({"privileged": true})),
+            "stdin": self.stdin.then_some(true),
+            "stdinOnce": self.stdin.then_some(true),
+            "tty": self.tty.then_some(true),
+            "resources": {},
+        });
+        let fields = json!({
+            "metadata": {"labels": labels, "annotations": unless_empty(annotations.into())},
+            "spec": {
+                "containers": [container],
+                "dnsPolicy": "ClusterFirst",
+                "restartPolicy": self.restart,
+            },
+            "status": {},
+        });
+        let pod = object("v1", "Pod", &self.name, fields);
+        let Some(overrides) = &self.overrides else { return Ok(pod) };
+        let patch = serde_json::from_str(overrides).context("--overrides is not JSON")?;
+        let pod = api::patch::apply("", &object_of(pod)?, &Patch::Merge(patch));
+        let pod = pod.map_err(|status| anyhow!("--overrides: {}", status.message))?;
+        ensure!(
+            pod.kind() == "Pod" && !pod.name().is_empty(),
+            "--overrides must leave a named pod"
+        );
+        Ok(pod.into_value())
+    }
+
+    /// Copies the container's streams until it ends, and returns its exit code.
+    async fn follow(&self, client: &Client, target: &Target) -> Result<ExitCode> {
+        let mut watch = Watch::new(client, target);
+        let pod = self.wait(&mut watch, has_started).await?;
+        let container = Container::of(client, &pod, None, self.quiet)?;
+        let log = format!("{}/log", target.path());
+        let log = with_query(&log, &[("container", &container.name)]);
+        // An attached client gets only what is written from then on.
+        let printed = print_log(client, &log, 0).await?;
+        if is_running(&pod, &container.name) {
+            let tty = has_terminal(self.tty, self.quiet);
+            if !self.quiet {
+                print::note(
+                    "All commands and output from this session will be recorded in container logs, \
+                     including credentials and sensitive information passed through the command \
+                     prompt.\nIf you don't see a command prompt, try pressing enter.",
+                );
+            }
+            match container.connect(&[], self.stdin, tty).await {
+                Ok(session) => drop(session.run(Streams::standard()?).await?),
+                Err(error) => {
+                    print::note(&format!(
+                        "warning: couldn't attach to pod/{}, falling back to streaming logs: {}",
+                        pod.name(),
+                        error.message()
+                    ));
+                    print_log(client, &with_query(&log, &[("follow", "true")]), printed).await?;
+                }
+            }
+        }
+        if pod.text("/spec/restartPolicy") == Some("Always") {
+            return Ok(ExitCode::SUCCESS);
+        }
+        let pod = if is_finished(&pod) { pod } else { self.wait(&mut watch, is_finished).await? };
+        exit_code(&pod)
+    }
+
+    async fn wait(&self, watch: &mut Watch<'_>, is_ready: fn(&Object) -> bool) -> Result<Object> {
+        let ready = async {
+            loop {
+                let pod = watch.next().await?.context("the pod has been deleted")?;
+                if is_ready(&pod) {
+                    return anyhow::Ok(pod);
+                }
+            }
+        };
+        let limit = Some(self.pod_running_timeout).filter(|limit| !limit.is_zero());
+        let ready = tokio::time::timeout(limit.unwrap_or(Duration::MAX), ready).await.ok();
+        ready.context("timed out waiting for the condition")?
+    }
+}
+
+/// Prints a log but for its first `skipped` bytes, and returns its length.
+async fn print_log(client: &Client, path: &str, skipped: usize) -> Result<usize> {
+    use http_body_util::BodyExt as _;
+    let mut body = client.open(http::Request::get(path).body(bytes::Bytes::new())?).await?;
+    let mut length = 0;
+    while let Some(frame) = body.frame().await {
+        let bytes = frame.map_err(|error| client.error(&error))?.into_data().unwrap_or_default();
+        print::out(bytes.get(skipped.saturating_sub(length)..).unwrap_or_default())?;
+        length += bytes.len();
+    }
+    Ok(length)
+}
+
+/// Whether every container runs or has run. One that ends at once is never seen running.
+fn has_started(pod: &Object) -> bool {
+    let has_run = |status: &Value| {
+        status["state"]["waiting"].is_null() || status["lastState"]["terminated"].is_object()
+    };
+    let statuses = pod.items("/status/containerStatuses");
+    is_finished(pod) || (!statuses.is_empty() && statuses.iter().all(has_run))
+}
+
+fn is_running(pod: &Object, container: &str) -> bool {
+    let mut statuses = pod.items("/status/containerStatuses").iter();
+    statuses.any(|status| status["name"] == container && status["state"]["running"].is_object())
+}
+
+fn is_finished(pod: &Object) -> bool {
+    matches!(pod.text("/status/phase"), Some("Succeeded" | "Failed"))
+}
+
+fn exit_code(pod: &Object) -> Result<ExitCode> {
+    if pod.text("/status/phase") == Some("Succeeded") {
+        return Ok(ExitCode::SUCCESS);
+    }
+    let ended = &pod.as_value()["status"]["containerStatuses"][0]["state"]["terminated"];
+    let Some(Ok(code @ 1..)) = ended["exitCode"].as_u64().map(u8::try_from) else {
+        bail!("pod {} failed with unknown exit code", pod.key());
+    };
+    let (reason, message) = (text(&ended["reason"]), text(&ended["message"]));
+    print::note(format!("pod {} terminated ({reason})\n{message}", pod.key()).trim_end());
+    Ok(code.into())
+}

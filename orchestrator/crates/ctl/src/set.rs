@@ -1,0 +1,116 @@
+//! `set image`: changes the images in a pod or in the pod template of a workload.
+
+use std::process::ExitCode;
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use serde_json::Value;
+use user_client::Options;
+
+use crate::change::{Selected, Selection, WriteFlags, Writer, for_each};
+use crate::flags::inherited;
+
+const EXAMPLES: &str = "\
+After the objects, CONTAINER=IMAGE names each change. The container * is every one.
+
+Examples:
+  orchestrator set image deployment/web app=shop/web:1.4
+  orchestrator set image deployments,cronjobs -l app=shop '*=shop/web:1.4'";
+
+/// Change the image of containers
+#[derive(Debug, clap::Args)]
+#[command(mut_args(inherited))]
+pub struct Args {
+    #[command(subcommand)]
+    command: Command,
+    #[command(flatten)]
+    options: Options,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Change the images of a workload's containers, which rolls it out
+    #[command(after_help = EXAMPLES)]
+    Image {
+        #[command(flatten)]
+        selection: Selection,
+        #[command(flatten)]
+        flags: WriteFlags,
+    },
+}
+
+impl Args {
+    pub(crate) async fn run(self) -> Result<ExitCode> {
+        let Command::Image { mut selection, flags } = self.command;
+        let words = selection.take_changes("image")?;
+        let mut images = Vec::new();
+        for word in &words {
+            images.push(
+                word.split_once('=').with_context(|| format!("invalid image format: {word}"))?,
+            );
+        }
+        ensure!(!images.is_empty(), "at least one image update is required");
+        ensure!(
+            images.len() == 1 || images.iter().all(|(container, _)| *container != "*"),
+            "all containers are already specified by *, but saw more than one \
+             container_name=container_image pairs"
+        );
+        let writer = flags.writer(&self.options, "kubectl-set").await?;
+        let objects = selection.find_or_say(&writer.client, &self.options).await?;
+        for_each(objects, async |selected| set_images(&writer, &selected, &images).await).await
+    }
+}
+
+/// A container that the object lacks is an error, after the others have been changed.
+async fn set_images(writer: &Writer, selected: &Selected, images: &[(&str, &str)]) -> Result<()> {
+    let mut changed = selected.object.clone();
+    let spec = pod_spec(selected).and_then(|pointer| changed.get_mut(pointer));
+    let spec = spec.with_context(|| {
+        format!("{} the object is not a pod or does not have a pod template", selected.reference())
+    })?;
+    let mut absent = None;
+    for (container, image) in images {
+        if !set_image(spec, container, image) {
+            absent = Some(container);
+        }
+    }
+    let updated = writer.update(selected, &changed).await.map_err(|error| {
+        anyhow!("failed to patch image update to pod template: {}", error.message())
+    })?;
+    if let Some(object) = updated {
+        writer.printer.print(object.as_value(), "image updated")?;
+    }
+    match absent {
+        Some(container) => bail!("unable to find container named {container:?}"),
+        None => Ok(()),
+    }
+}
+
+/// The JSON pointer of the pod's spec in an object of a built-in kind.
+pub(crate) fn pod_spec(selected: &Selected) -> Option<&'static str> {
+    match selected.group_kind().as_str() {
+        "Pod" => Some("/spec"),
+        "CronJob.batch" => Some("/spec/jobTemplate/spec/template/spec"),
+        "ReplicationController"
+        | "Deployment.apps"
+        | "ReplicaSet.apps"
+        | "StatefulSet.apps"
+        | "DaemonSet.apps"
+        | "Job.batch" => Some("/spec/template/spec"),
+        _ => None,
+    }
+}
+
+/// Returns whether the spec has such a container.
+fn set_image(spec: &mut Value, name: &str, image: &str) -> bool {
+    let mut is_found = false;
+    for list in ["initContainers", "containers"] {
+        let Some(Value::Array(containers)) = spec.get_mut(list) else { continue };
+        for container in containers {
+            if name == "*" || container["name"] == name {
+                container["image"] = image.into();
+                is_found = true;
+            }
+        }
+    }
+    is_found
+}

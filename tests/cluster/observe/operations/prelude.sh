@@ -1,0 +1,29 @@
+# shellcheck shell=bash
+# The functions of transcript.txt.
+set -o pipefail
+
+# The program, in its namespace.
+k() { "$PROGRAM" -n "$NS" "$@"; }
+
+# field OBJECT PATH prints fields of an object, and a line break.
+field() { k get "$1" -o "jsonpath=$2{'\n'}"; }
+
+# Waits for a roll-out, whose lines of progress differ from run to run.
+rolled_out() { k rollout status "$@" | tail -1; }
+
+# editor COMMAND... makes an editor that runs the next of the commands each time, with the file as $1.
+editor() {
+  printf '%s\n' "$@" >turns
+  # shellcheck disable=SC2016
+  echo 'turn=$(head -1 turns); sed -i 1d turns; eval "$turn"' >editor
+  export EDITOR='sh editor'
+}
+
+# forwarding ARGUMENT... starts port-forward for the rest of the line, with its output in `forwarded`.
+forwarding() {
+  : >forwarded
+  "$PROGRAM" -n "$NS" port-forward "$@" >forwarded 2>&1 &
+  forwarder=$!
+  trap 'kill "$forwarder" 2>/dev/null; wait' EXIT
+  until grep -q Forwarding forwarded || ! kill -0 "$forwarder"; do sleep 0.05; done
+}
