@@ -1,9 +1,12 @@
 /** Users who are not the administrator. */
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import http from "node:http";
+import net from "node:net";
 
 import { dashboard, inspect, sees, test } from "./browser.js";
-import { account, apply, kubeconfigWith, kubectl, namespace } from "./cluster.js";
+import { account, apply, eventually, kubeconfigWith, kubectl, namespace } from "./cluster.js";
 import { confirm, follow, openTab, press, running, testbox, workload } from "./objects.js";
 
 test("a user who may only view one namespace gets it, and no action", async ({ visit }) => {
@@ -54,4 +57,35 @@ test("a token logs in, with its own rights", async ({ visit }) => {
 
   await page.goto("/resources/configmaps/default/kube-root-ca.crt");
   await sees(page, "You do not have access");
+});
+
+test("neither strangers nor one token lock the others out", async () => {
+  const ns = await namespace("careless");
+  const [careless, other] = [await account(ns, "careless", "view"), await account(ns, "other", "view")];
+  const { hostname: host, port } = new URL(await dashboard("--token-login"));
+  const open = [];
+  /** The server may close it at any time. */
+  const keep = (connection) => (open.push(connection), connection.on("error", () => {}));
+  /** Sends the head of a request on a connection of its own, which stays open. */
+  const ask = async (token, path, more = {}) => {
+    const headers = { Authorization: `Bearer ${token}`, ...more };
+    const request = keep(http.request({ host, port, path, headers, agent: false }));
+    request.flushHeaders();
+    return (await once(request, "response"))[0];
+  };
+  try {
+    while (open.length < 520) await once(keep(net.connect(Number(port), host).resume()), "connect");
+    await eventually("the oldest is closed", () => open[0].destroyed);
+    const upload = await ask("not-a-token", "/-/k8s/api", { "Content-Length": 8_000_000 });
+    assert.equal(upload.statusCode, 401, "a large body is not awaited");
+
+    const watch = `/-/k8s/api/v1/namespaces/${ns}/pods?watch=1`;
+    let answer;
+    do answer = await ask(careless, watch);
+    while (answer.statusCode === 200);
+    assert.match((await answer.toArray()).join(""), /this token has 384 of the dashboard's 512 connections/);
+    assert.equal((await ask(other, watch)).statusCode, 200);
+  } finally {
+    for (const connection of open) connection.destroy();
+  }
 });

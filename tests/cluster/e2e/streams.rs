@@ -42,6 +42,7 @@ fn programs_run_in_containers_for_kubectl() {
         ports_are_forwarded(&cluster, websockets);
     }
     requests_are_proxied(&cluster);
+    a_careless_namespace_leaves_the_kubelet_to_the_others(&cluster);
     assert_eq!(slow.join().expect("it reads"), 100_000);
     cluster.purge();
 }
@@ -299,4 +300,37 @@ fn requests_are_proxied(cluster: &Cluster) {
     );
     let node = cluster.kubectl("get nodes -o jsonpath={.items[0].metadata.name}");
     assert_eq!(get(&format!("/api/v1/nodes/{}/proxy/healthz", node.trim())).trim(), "ok");
+}
+
+/// Opens more silent connections than the kubelet has slots, and then streams until one is refused.
+/// Prints the refusal, and the status of a request for a log of another namespace.
+const CARELESS: &str = r#"
+import http.client, resource, socket, ssl, sys
+resource.setrlimit(resource.RLIMIT_NOFILE, (4096, 4096))
+held, tls = [socket.create_connection(("127.0.0.1", 10250)) for _ in range(1100)], ssl._create_unverified_context()
+held[0].settimeout(5)
+assert held[0].recv(1) == b"", "the oldest is closed"
+def ask(method, path, headers):
+    held.append(http.client.HTTPSConnection("127.0.0.1", 6443, context=tls, timeout=60))
+    held[-1].request(method, "/api/v1/namespaces/" + path, headers={"Authorization": "Bearer " + sys.argv[1], **headers})
+    return held[-1].getresponse()
+upgrade = {"Connection": "Upgrade", "Upgrade": "SPDY/3.1", "X-Stream-Protocol-Version": "portforward.k8s.io"}
+while (answer := ask("POST", "careless/pods/box/portforward", upgrade)).status == 101:
+    pass
+print(answer.status, answer.read().decode(), "others:", ask("GET", "default/pods/talk/log", {}).status)
+"#;
+
+fn a_careless_namespace_leaves_the_kubelet_to_the_others(cluster: &Cluster) {
+    cluster.kubectl("create namespace careless");
+    cluster
+        .kubectl("create clusterrolebinding a --clusterrole=edit --serviceaccount=default:default");
+    cluster.kubectl("run box -n careless --image=testbox:v1");
+    cluster.kubectl("wait pod/box -n careless --for=condition=Ready --timeout=60s");
+    let token = cluster.kubectl("create token default");
+    let said = run(cluster.world.command("python3").args(["-c", CARELESS, token.trim()]));
+    assert!(said.starts_with("429 ") && said.contains(" of the 896 streams that node"), "{said}");
+    assert!(said.trim_end().ends_with("others: 200"), "{said}");
+    eventually("its streams have ended", || {
+        cluster.try_kubectl("logs box -n careless").status.success().then_some(())
+    });
 }

@@ -133,6 +133,8 @@ pub(super) async fn call_kubelet(
         StatusCode::NOT_FOUND => {
             Status { reason: "NotFound", code: 404, ..Status::bad_request(text) }
         }
+        // Without `Retry-After`: streams last, and a client that retries hides the reason meanwhile.
+        StatusCode::TOO_MANY_REQUESTS => Status::new(429, "TooManyRequests", text),
         _ => Status::internal(format!("the kubelet answered {code}: {text}")),
     })
 }

@@ -1,11 +1,8 @@
 //! The client of a connection, and the limits on connections.
 //!
-//! A connection uses memory before it is authenticated. So unauthenticated connections share
-//! [`UNAUTHENTICATED_MAX`] slots, and when these are taken, a new connection evicts the oldest:
-//! idle connections cannot lock clients out. A connection that authenticates, by a certificate or
-//! with its first request, is not evicted for unauthenticated ones, unless all [`CONNECTIONS_MAX`]
-//! authenticated slots are taken. A node takes none of these: it has [`NODE_CONNECTIONS_MAX`] of its
-//! own, and evicts only itself.
+//! Connections share the slots of a [`Limiter`]: [`UNAUTHENTICATED_MAX`], and [`CONNECTIONS_MAX`] for
+//! those that have authenticated, by a certificate or with their first request. A node takes none
+//! of these: it has [`NODE_CONNECTIONS_MAX`] of its own, and evicts only itself.
 //!
 //! Thousands of nodes that reconnect together would evict each other's handshakes. So before the
 //! first eviction the listener pauses, for as long as nodes keep completing theirs.
@@ -18,13 +15,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::identity::ClientCert;
 use super::node_pools::NodePools;
 use api::limits::{CONNECTIONS_MAX, IDLE_TIMEOUT, NODE_CONNECTIONS_MAX, UNAUTHENTICATED_MAX};
+use streams::connections::{Limiter, Slot};
 
 /// A pause of the listener ends when no node has authenticated for this long.
 const PAUSE: Duration = Duration::from_secs(2);
@@ -33,12 +30,11 @@ const PAUSE_INTERVAL: Duration = Duration::from_secs(20);
 /// How often a paused listener looks for free slots.
 const PAUSE_POLL: Duration = Duration::from_millis(10);
 
-/// The slots for authenticated and unauthenticated connections.
+/// The slots for the connections of nodes and of other clients.
 #[derive(Debug)]
 pub(super) struct ConnectionLimiter {
-    unauthenticated: Mutex<Unauthenticated>,
-    unauthenticated_max: usize,
-    authenticated: Arc<Semaphore>,
+    slots: Arc<Limiter>,
+    pause: Mutex<Pause>,
     /// The nodes that have a connection.
     nodes: Mutex<BTreeMap<String, Node>>,
     idle: Duration,
@@ -51,27 +47,23 @@ struct Node {
     pools: Arc<NodePools>,
 }
 
-/// The unauthenticated connections in order of arrival, each with the token that evicts it.
+/// The current or last pause of the listener.
 #[derive(Debug, Default)]
-struct Unauthenticated {
-    present: BTreeMap<u64, CancellationToken>,
-    last: u64,
-    /// The end of the current or last pause of the listener.
-    pause_end: Option<Instant>,
+struct Pause {
+    end: Option<Instant>,
 }
 
-impl Unauthenticated {
+impl Pause {
     /// Whether a listener that finds no free slot is to wait for one.
-    fn should_pause(&mut self, now: Instant) -> bool {
-        self.pause_end.take_if(|end| *end + PAUSE_INTERVAL <= now);
-        now < *self.pause_end.get_or_insert(now + PAUSE)
+    fn is_due(&mut self, now: Instant) -> bool {
+        self.end.take_if(|end| *end + PAUSE_INTERVAL <= now);
+        now < *self.end.get_or_insert(now + PAUSE)
     }
 
-    /// Frees the slot of a node that has authenticated, and extends a current pause.
-    fn remove_node(&mut self, number: u64, now: Instant) {
-        self.present.remove(&number);
-        if self.pause_end.is_some_and(|end| now < end) {
-            self.pause_end = Some(now + PAUSE);
+    /// Extends a current pause, because a node has authenticated.
+    fn extend(&mut self, now: Instant) {
+        if self.end.is_some_and(|end| now < end) {
+            self.end = Some(now + PAUSE);
         }
     }
 }
@@ -86,14 +78,8 @@ impl ConnectionLimiter {
         authenticated_max: usize,
         idle: Duration,
     ) -> Arc<Self> {
-        let authenticated = Arc::new(Semaphore::new(authenticated_max));
-        Arc::new(Self {
-            unauthenticated: Mutex::default(),
-            unauthenticated_max,
-            authenticated,
-            nodes: Mutex::default(),
-            idle,
-        })
+        let slots = Limiter::new(unauthenticated_max, authenticated_max);
+        Arc::new(Self { slots, pause: Mutex::default(), nodes: Mutex::default(), idle })
     }
 
     /// Resolves when the next connection may be accepted.
@@ -104,81 +90,66 @@ impl ConnectionLimiter {
     }
 
     fn is_paused(&self, now: Instant) -> bool {
-        let mut slots = self.unauthenticated.lock();
-        slots.present.len() >= self.unauthenticated_max && slots.should_pause(now)
+        self.slots.is_full() && self.pause.lock().is_due(now)
     }
 
     /// A slot for a new connection, which may evict the oldest unauthenticated one.
     pub(super) fn take(self: &Arc<Self>) -> ConnectionSlot {
-        let mut unauthenticated = self.unauthenticated.lock();
-        unauthenticated.last += 1;
-        let number = unauthenticated.last;
-        let ended = CancellationToken::new();
-        unauthenticated.present.insert(number, ended.clone());
-        if unauthenticated.present.len() > self.unauthenticated_max
-            && let Some((_, oldest)) = unauthenticated.present.pop_first()
-        {
-            oldest.cancel();
-        }
-        ConnectionSlot {
-            number,
-            ended,
-            authenticated: Mutex::default(),
-            node: None,
-            all: Arc::clone(self),
-        }
+        ConnectionSlot { shared: self.slots.take(), node: None, all: Arc::clone(self) }
     }
 }
 
 /// The slot of one connection, released on drop.
 #[derive(Debug)]
 pub(super) struct ConnectionSlot {
-    number: u64,
-    ended: CancellationToken,
-    authenticated: Mutex<Option<OwnedSemaphorePermit>>,
-    /// The node whose certificate it has shown.
-    node: Option<(String, Arc<NodePools>)>,
+    shared: Slot,
+    /// Set if it has shown a node's certificate.
+    node: Option<NodeSlot>,
     all: Arc<ConnectionLimiter>,
+}
+
+#[derive(Debug)]
+struct NodeSlot {
+    name: String,
+    /// Its key in [`Node::connections`].
+    number: u64,
+    pools: Arc<NodePools>,
 }
 
 impl ConnectionSlot {
     /// Resolves when the connection is evicted.
     pub(super) async fn evicted(&self) {
-        self.ended.cancelled().await;
+        self.shared.evicted().await;
     }
 
-    fn give_to_node(&mut self, name: &str) {
-        self.all.unauthenticated.lock().remove_node(self.number, Instant::now());
+    fn give_to_node(&mut self, name: &str, now: Instant) {
+        let (number, eviction) = self.shared.exempt();
+        self.all.pause.lock().extend(now);
         let mut nodes = self.all.nodes.lock();
         let node = nodes.entry(name.to_owned()).or_default();
-        node.connections.insert(self.number, self.ended.clone());
+        node.connections.insert(number, eviction);
         if node.connections.len() > NODE_CONNECTIONS_MAX
             && let Some((_, oldest)) = node.connections.pop_first()
         {
             oldest.cancel();
         }
-        self.node = Some((name.to_owned(), Arc::clone(&node.pools)));
+        let pools = Arc::clone(&node.pools);
+        self.node = Some(NodeSlot { name: name.to_owned(), number, pools });
     }
 
     fn promote(&self) {
-        let mut authenticated = self.authenticated.lock();
-        if authenticated.is_none()
-            && self.node.is_none()
-            && let Ok(permit) = self.all.authenticated.clone().try_acquire_owned()
-        {
-            *authenticated = Some(permit);
-            self.all.unauthenticated.lock().present.remove(&self.number);
+        if self.node.is_none() {
+            self.shared.promote();
         }
     }
 }
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        self.all.unauthenticated.lock().present.remove(&self.number);
-        let Some((name, _)) = &self.node else { return };
+        let Some(NodeSlot { name, number, .. }) = &self.node else { return };
         let mut nodes = self.all.nodes.lock();
         let Some(node) = nodes.get_mut(name) else { return };
-        node.connections.remove(&self.number);
+        node.connections.remove(number);
         if node.connections.is_empty() {
             nodes.remove(name);
         }
@@ -202,7 +173,7 @@ impl Peer {
     pub(super) fn new(client_cert: ClientCert, mut slot: ConnectionSlot) -> Self {
         if let ClientCert::Valid { user, .. } = &client_cert {
             match user.node() {
-                Some(node) => slot.give_to_node(node),
+                Some(node) => slot.give_to_node(node, Instant::now()),
                 None => slot.promote(),
             }
         }
@@ -217,12 +188,12 @@ impl Peer {
 
     /// The node whose certificate the connection was opened with.
     pub(crate) fn node(&self) -> Option<&str> {
-        self.slot.node.as_ref().map(|(name, _)| name.as_str())
+        self.slot.node.as_ref().map(|node| node.name.as_str())
     }
 
     /// The pools of that node.
     pub(super) fn node_pools(&self) -> Option<&NodePools> {
-        self.slot.node.as_ref().map(|(_, pools)| &**pools)
+        self.slot.node.as_ref().map(|node| &*node.pools)
     }
 
     /// Records that the connection has authenticated, which protects it from eviction.
@@ -281,45 +252,24 @@ impl Drop for RequestGuard {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use futures_util::FutureExt as _;
 
-    /// Goal: silent connections lock no client out, and evict no authenticated connection.
-    #[test]
-    fn strangers_make_room_for_each_other() {
-        let limiter = ConnectionLimiter::with(2, 1, IDLE_TIMEOUT);
-        let (first, second, third) = (limiter.take(), limiter.take(), limiter.take());
-        assert!(first.ended.is_cancelled(), "the longest there goes");
-        second.promote();
-        let (fourth, fifth) = (limiter.take(), limiter.take());
-        assert!(!second.ended.is_cancelled(), "who is known stays");
-        assert!(third.ended.is_cancelled());
-        fourth.promote();
-        let _sixth = limiter.take();
-        assert!(fourth.ended.is_cancelled(), "there was no place among the known");
-        drop((second, fifth));
-        fourth.promote();
-        assert_eq!(
-            limiter.authenticated.available_permits(),
-            0,
-            "a place that was given back is used"
-        );
-    }
+    use super::*;
 
     #[test]
     fn a_full_listener_pauses_only_while_nodes_authenticate() {
         let (limiter, mut now) = (ConnectionLimiter::with(1, 1, IDLE_TIMEOUT), Instant::now());
         for _ in 0..10 {
             assert!(!limiter.is_paused(now));
-            let node = limiter.take();
+            let mut node = limiter.take();
             assert!(limiter.is_paused(now));
             now += PAUSE / 2;
-            limiter.unauthenticated.lock().remove_node(node.number, now);
+            node.give_to_node("n", now);
         }
         let _silent = limiter.take();
         now += PAUSE;
         assert!(!limiter.is_paused(now));
-        let node = limiter.take();
-        limiter.unauthenticated.lock().remove_node(node.number, now);
+        limiter.take().give_to_node("n", now);
         let _silent = limiter.take();
         assert!(!limiter.is_paused(now), "a node amid a flood begins no pause");
         assert!(limiter.is_paused(now + PAUSE_INTERVAL));
@@ -336,9 +286,9 @@ mod tests {
         };
         let quiet = connect("quiet");
         let greedy = Vec::from_iter((0..=NODE_CONNECTIONS_MAX).map(|_| connect("greedy")));
-        let evicted = [&quiet, &greedy[0], &greedy[1]].map(|peer| peer.slot.ended.is_cancelled());
-        assert_eq!(evicted, [false, true, false]);
-        assert_eq!(limiter.authenticated.available_permits(), 1);
+        let is_evicted = |peer: &Peer| peer.evicted().now_or_never().is_some();
+        assert_eq!([&quiet, &greedy[0], &greedy[1]].map(is_evicted), [false, true, false]);
+        assert!(!quiet.slot.shared.is_promoted() && !limiter.slots.is_full());
         drop((quiet, greedy));
         assert!(limiter.nodes.lock().is_empty());
     }

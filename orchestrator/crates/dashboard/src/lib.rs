@@ -29,10 +29,11 @@ use anyhow::Context as _;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use streams::connections::{Limiter, Shares};
 use tasks::Tasks;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::Semaphore;
 
 use assets::Assets;
 use login::{Holder, Logins};
@@ -42,7 +43,10 @@ use upstream::Upstream;
 
 /// A fixed port, so that addresses of pages stay valid from one start to the next.
 const PORT: u16 = 8090;
+/// Connections that have shown a key or a valid token.
 const CONNECTIONS_MAX: usize = 512;
+/// Other connections. The oldest is evicted.
+const UNAUTHENTICATED_MAX: usize = 256;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -86,12 +90,19 @@ impl Args {
     async fn serve(self) -> anyhow::Result<()> {
         let mut terminate = signal(SignalKind::terminate())?;
         let mut interrupt = signal(SignalKind::interrupt())?;
+        // Each watch of each user takes a descriptor. No browser inherits the higher limit.
+        if self.token_login
+            && let Ok((_, hard)) = getrlimit(Resource::RLIMIT_NOFILE)
+        {
+            let _ = setrlimit(Resource::RLIMIT_NOFILE, hard, hard);
+        }
         let upstream = Upstream::connect(self.connection, self.token_login).await?;
         let listener = listen(self.listen).await?;
         let server = Arc::new(Server {
             upstream,
             logins: (!self.token_login).then(Logins::default),
             assets: self.assets.map_or(Assets::Embedded, Assets::Folder),
+            shares: Shares::new(CONNECTIONS_MAX),
             tasks: Tasks::new(),
         });
         tokio::select! {
@@ -151,23 +162,26 @@ async fn announce(server: &Server, address: SocketAddr, open: bool) -> Infallibl
 }
 
 async fn accept(server: &Arc<Server>, listener: &TcpListener) -> Infallible {
-    let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let limiter = Limiter::new(UNAUTHENTICATED_MAX, CONNECTIONS_MAX);
     loop {
-        let slot = Arc::new(Arc::clone(&slots).acquire_owned().await.expect("it is never closed"));
         let (stream, client) = base::accept::next(listener).await;
         let _ = stream.set_nodelay(true);
         let Ok(peer) = stream.local_addr().map(|server| Peer { client, server }) else { continue };
-        let shared = Arc::clone(server);
-        let service = service_fn(move |mut request: http::Request<_>| {
-            // A WebSocket keeps the slot with its request.
-            request.extensions_mut().insert(Arc::clone(&slot));
-            let server = Arc::clone(&shared);
-            async move { Ok::<_, Infallible>(server.answer(request, peer).await) }
+        let slot = Arc::new(limiter.take());
+        let shared = (Arc::clone(server), Arc::clone(&slot));
+        let service = service_fn(move |request| {
+            let (server, slot) = shared.clone();
+            async move { Ok::<_, Infallible>(server.answer(request, peer, slot).await) }
         });
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())
             .serve_connection(TokioIo::new(stream), service)
             .with_upgrades();
-        server.tasks.spawn_transient(Box::pin(async move { _ = connection.await }));
+        server.tasks.spawn_transient(Box::pin(async move {
+            tokio::select! {
+                _ = connection => {}
+                () = slot.evicted() => {}
+            }
+        }));
     }
 }

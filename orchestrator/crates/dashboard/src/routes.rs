@@ -21,10 +21,12 @@ use http::header::{self, HeaderName, HeaderValue};
 use http::{HeaderMap, Request, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::body::Incoming;
+use hyper::body::{Body as _, Incoming};
 use jiff::Timestamp;
 use object_model::Status;
 use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+use streams::connections::{OverShare, Shares, Slot};
 use tasks::Tasks;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use user_client::{Error, JSON, explain_pod};
@@ -33,10 +35,12 @@ use crate::assets::Assets;
 use crate::login::{Holder, Logins};
 use crate::peer::Peer;
 use crate::upstream::{Link, Upstream};
-use crate::{diagnose, diff, guard, socket};
+use crate::{CONNECTIONS_MAX, diagnose, diff, guard, socket};
 
 /// Two texts of the largest object.
 const BODY_BYTES_MAX: usize = 8 << 20;
+/// A body of this size is passed on before its sender's token is checked.
+const UNVERIFIED_BYTES_MAX: u64 = 64 << 10;
 const LOGIN_BYTES_MAX: usize = 1024;
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 const PROTOCOL: &str = "dashboard.v1";
@@ -50,6 +54,8 @@ pub(crate) struct Server {
     /// `None` if users log in with their own tokens.
     pub(crate) logins: Option<Logins>,
     pub(crate) assets: Assets,
+    /// The connections of each token.
+    pub(crate) shares: Arc<Shares>,
     pub(crate) tasks: Tasks,
 }
 
@@ -59,6 +65,8 @@ pub(crate) struct User {
     server: Arc<Server>,
     /// The `Authorization` of a user with a token.
     token: Option<HeaderValue>,
+    /// That of the request's connection. A WebSocket keeps it.
+    slot: Arc<Slot>,
 }
 
 impl User {
@@ -75,19 +83,36 @@ impl User {
         &self.server.tasks
     }
 
-    /// Has the API server check a token, before we work for its holder.
-    async fn verify(&self) -> Result<(), Error> {
-        if self.token.is_some() {
-            let link = self.link();
-            link.unless_lost(link.client.get("/api", JSON)).await?;
+    /// Counts the connection as this user's. The API server checks a token first, unless that can be
+    /// left to the request itself: one that is only `forwarded`, on a connection that is known.
+    async fn admit(&self, forwarded: bool) -> Result<(), Error> {
+        if let Some(token) = &self.token {
+            if !forwarded || !self.slot.is_promoted() {
+                let link = self.link();
+                link.unless_lost(link.client.get("/api", JSON)).await?;
+            }
+            let owner = URL_SAFE_NO_PAD.encode(Sha256::digest(token.as_bytes()));
+            self.slot.charge(&self.server.shares, &owner).map_err(|OverShare { held }| {
+                let why = format!(
+                    "this token has {held} of the dashboard's {CONNECTIONS_MAX} connections; the \
+                     rest is for other users"
+                );
+                Status::new(429, "TooManyRequests", why)
+            })?;
         }
+        self.slot.promote();
         Ok(())
     }
 }
 
 impl Server {
-    pub(crate) async fn answer(self: Arc<Self>, request: Request<Incoming>, peer: Peer) -> Answer {
-        let mut answer = self.route(request, peer).await.unwrap_or_else(|error| {
+    pub(crate) async fn answer(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+        peer: Peer,
+        slot: Arc<Slot>,
+    ) -> Answer {
+        let mut answer = self.route(request, peer, slot).await.unwrap_or_else(|error| {
             let status = error.to_status();
             let code = status["code"].as_u64().and_then(|code| u16::try_from(code).ok());
             let code = code.and_then(|code| StatusCode::from_u16(code).ok());
@@ -110,6 +135,7 @@ impl Server {
         self: Arc<Self>,
         request: Request<Incoming>,
         peer: Peer,
+        slot: Arc<Slot>,
     ) -> Result<Answer, Error> {
         // Without rights of our own, a foreign site gains nothing, and an Ingress may use any name.
         if self.logins.is_some() && !guard::is_local_host(text(request.headers(), &header::HOST)) {
@@ -133,12 +159,12 @@ impl Server {
                 let why = "this code is used, has expired or is another user's";
                 json!({"key": key.ok_or_else(|| Status::new(401, "Unauthorized", why))?})
             }
-            _ => return self.user(request.headers())?.route(route, request).await,
+            _ => return self.user(request.headers(), slot)?.route(route, request).await,
         };
         Ok(whole(value.to_string(), JSON))
     }
 
-    fn user(self: &Arc<Self>, headers: &HeaderMap) -> Result<User, Status> {
+    fn user(self: &Arc<Self>, headers: &HeaderMap, slot: Arc<Slot>) -> Result<User, Status> {
         let offered = text(headers, &header::SEC_WEBSOCKET_PROTOCOL).split(',');
         let of_socket = offered.filter_map(|protocol| {
             let key = URL_SAFE_NO_PAD.decode(protocol.trim().strip_prefix(KEY_PROTOCOL)?).ok()?;
@@ -152,16 +178,18 @@ impl Server {
             Some(_) => return Err(Status::unauthorized()),
             None => Some(format!("Bearer {key}").try_into().map_err(|_| Status::unauthorized())?),
         };
-        Ok(User { server: Arc::clone(self), token })
+        Ok(User { server: Arc::clone(self), token, slot })
     }
 }
 
 impl User {
     async fn route(self, route: &str, request: Request<Incoming>) -> Result<Answer, Error> {
         if route.starts_with("k8s/") {
+            let bytes = request.body().size_hint().upper();
+            self.admit(bytes.is_some_and(|bytes| bytes <= UNVERIFIED_BYTES_MAX)).await?;
             return self.forward(request).await;
         }
-        self.verify().await?;
+        self.admit(false).await?;
         let value = match (request.method().as_str(), route, &self.server.logins) {
             ("GET", "socket", _) => return Ok(self.upgrade(request)?),
             ("GET", "context", _) => {
@@ -238,7 +266,10 @@ impl User {
             .body(UnsyncBoxBody::default());
         self.tasks().clone().spawn_transient(Box::pin(async move {
             if let Ok(upgraded) = hyper::upgrade::on(&mut request).await {
-                socket::serve(upgraded, &self).await;
+                tokio::select! {
+                    () = socket::serve(upgraded, &self) => {}
+                    () = self.slot.evicted() => {}
+                }
             }
         }));
         Ok(answer.expect("the headers are valid"))

@@ -4,6 +4,9 @@
 //! The apiserver is admitted to all of it, by a certificate of the cluster's CA with the
 //! apiserver's name. Others get one request a connection, for health, statistics, settings and the
 //! list of pods, by a token.
+//!
+//! Connections without a credential give way to new ones, and streams are shared out by the
+//! namespace of their pod ([`streams::connections`]).
 
 use std::collections::BTreeSet;
 use std::io;
@@ -28,6 +31,7 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::{RootCertStore, ServerConfig};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
+use tokio_rustls::server::TlsStream;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
@@ -38,8 +42,9 @@ use super::port_forward::{self, Pod};
 use super::stats::{self, Stats};
 use super::streaming::{self, StreamOptions};
 use super::{Shared, kept_logs, node};
-use api::limits::KUBELET_CONNECTIONS_MAX;
+use api::limits::{KUBELET_CONNECTIONS_MAX, UNAUTHENTICATED_MAX};
 use api::{Key, x509};
+use streams::connections::{Limiter, OverShare, Shares, Slot};
 use streams::upgrade::{Upgrade, UpgradeSlot};
 
 /// A client that does not finish the handshake within this long is dropped.
@@ -47,6 +52,9 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a client other than the apiserver may hold a connection.
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(15);
+/// Logs, `exec`, `attach` and `port-forward` at once. The other connections stay free for
+/// statistics and searches.
+const STREAMS_MAX: usize = KUBELET_CONNECTIONS_MAX - 128;
 const UPGRADE_REQUIRED: &str = "Upgrade request required";
 
 type Body = BoxBody<Bytes, io::Error>;
@@ -112,6 +120,8 @@ impl Security {
 pub(super) struct Server {
     shared: Arc<Shared>,
     stats: Stats,
+    /// By namespace.
+    streams: Arc<Shares>,
     /// What [`Self::security`] has made last, and the rotations since.
     security: Mutex<(Option<Security>, watch::Receiver<Option<ServerTls>>)>,
 }
@@ -121,7 +131,7 @@ impl Server {
     pub(super) fn new(shared: Arc<Shared>) -> Result<Self, String> {
         let rotations = shared.config.rotated.tls.subscribe();
         let security = Mutex::new((Some(Security::new(&shared.config.current_tls())?), rotations));
-        Ok(Self { shared, stats: Stats::default(), security })
+        Ok(Self { shared, stats: Stats::default(), streams: Shares::new(STREAMS_MAX), security })
     }
 
     /// Made anew after a rotation, so no session is resumed with a certificate that was rotated out.
@@ -139,12 +149,22 @@ impl Server {
     /// Serves until `stop`; responses in progress are cut off.
     pub(super) async fn run(self, listener: TcpListener, stop: CancellationToken) {
         let server = Arc::new(self);
-        let serve = |stream, _| Arc::clone(&server).serve(stream);
-        stop.run_until_cancelled(base::accept::serve(&listener, KUBELET_CONNECTIONS_MAX, serve))
-            .await;
+        let limiter = Limiter::new(UNAUTHENTICATED_MAX, KUBELET_CONNECTIONS_MAX);
+        let serve = |stream, _| {
+            let (server, slot) = (Arc::clone(&server), Arc::new(limiter.take()));
+            async move {
+                tokio::select! {
+                    () = server.serve(stream, Arc::clone(&slot)) => {}
+                    () = slot.evicted() => {}
+                }
+            }
+        };
+        // One more than there are slots, for the connection that evicts another.
+        let tasks_max = UNAUTHENTICATED_MAX + KUBELET_CONNECTIONS_MAX + 1;
+        stop.run_until_cancelled(base::accept::serve(&listener, tasks_max, serve)).await;
     }
 
-    async fn serve(self: Arc<Self>, stream: TcpStream) {
+    async fn serve(self: Arc<Self>, stream: TcpStream, slot: Arc<Slot>) {
         // Streams are interactive. A socket that has failed shows in the handshake.
         let _ = stream.set_nodelay(true);
         let mut rotations = self.shared.config.rotated.tls.subscribe();
@@ -171,28 +191,31 @@ impl Server {
             })
         };
         tokio::select! {
-            () = Arc::clone(&self).serve_http(stream) => {}
+            () = Arc::clone(&self).serve_http(stream, slot) => {}
             () = async { while rotations.changed().await.is_ok() && is_trusted() {} } => {}
         }
     }
 
-    async fn serve_http(self: Arc<Self>, stream: tokio_rustls::server::TlsStream<TcpStream>) {
+    async fn serve_http(self: Arc<Self>, stream: TlsStream<TcpStream>, slot: Arc<Slot>) {
         let admitted = stream
             .get_ref()
             .1
             .peer_certificates()
             .and_then(|chain| x509::common_name(x509::certificate(chain.first()?)?.subject()))
             .is_some_and(|name| self.shared.config.tls.admitted.contains(&name));
+        if admitted {
+            slot.promote();
+        }
         let afterwards = UpgradeSlot::default();
         let later = afterwards.clone();
         let service = service_fn(move |mut request: Request<Incoming>| {
-            let server = Arc::clone(&self);
+            let (server, slot) = (Arc::clone(&self), Arc::clone(&slot));
             request.extensions_mut().insert(later.clone());
             async move {
                 Ok::<_, std::convert::Infallible>(if admitted {
-                    server.handle(request).await
+                    server.handle_apiserver(request, &slot).await
                 } else {
-                    Box::pin(server.handle_scraper(request)).await
+                    Box::pin(server.handle_scraper(request, &slot)).await
                 })
             }
         });
@@ -207,12 +230,29 @@ impl Server {
         afterwards.run().await;
     }
 
-    async fn handle_scraper(&self, request: Request<Incoming>) -> Response<Body> {
+    async fn handle_apiserver(&self, request: Request<Incoming>, slot: &Slot) -> Response<Body> {
+        if let Some(namespace) = streaming_namespace(request.uri().path())
+            && let Err(OverShare { held }) = slot.charge(&self.streams, namespace)
+        {
+            let why = format!(
+                "namespace {namespace:?} has {held} of the {STREAMS_MAX} streams that node {:?} \
+                 serves at once (logs, exec, attach, port-forward); the rest is for other namespaces",
+                self.shared.config.node_name
+            );
+            return text(StatusCode::TOO_MANY_REQUESTS, why);
+        }
+        self.handle(request).await
+    }
+
+    async fn handle_scraper(&self, request: Request<Incoming>, slot: &Slot) -> Response<Body> {
         let Some(subresources) = stats::subresources(request.uri().path()) else {
             return text(StatusCode::FORBIDDEN, "Forbidden: only the apiserver is admitted");
         };
         match stats::authorize(&self.shared, request.headers(), subresources).await {
-            Ok(()) => self.handle(request).await,
+            Ok(()) => {
+                slot.promote();
+                self.handle(request).await
+            }
             Err((status, why)) => text(status, why),
         }
     }
@@ -375,6 +415,13 @@ impl Server {
             Err((status, why)) => text(status, why),
         }
     }
+}
+
+/// The pod's namespace, if the response to this path lasts as long as the client likes.
+fn streaming_namespace(path: &str) -> Option<&str> {
+    let mut parts = path.trim_matches('/').split('/');
+    let is_stream = matches!(parts.next()?, "containerLogs" | "exec" | "attach" | "portForward");
+    parts.next().filter(|_| is_stream)
 }
 
 /// A response of what `produce` sends. Its body polls `produce` itself: no task is left behind.
