@@ -113,6 +113,35 @@ async fn bodies_beyond_a_limit_are_refused() {
     api.end().await;
 }
 
+/// Goal: a loop over one large object is told the limit, and holds up no other write.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rewrite_loop_is_refused_and_others_write_on() {
+    let Some(api) = Api::start().await else { return };
+    api.line("create rolebinding all --clusterrole=cluster-admin --user=jane").await;
+    api.line("create configmap state").await;
+    api.line("create configmap other").await;
+    let (pki, jane) = (pki(api.folder.path().join("pki")), "Impersonate-User: jane\r\n");
+    let patch = async |user: &str, name: &str, data: Value| {
+        let path = format!("/api/v1/namespaces/default/configmaps/{name}");
+        let body = json!({"data": data});
+        let rest = format!("{user}Content-Type: application/merge-patch+json\r\n\r\n{body}");
+        tls::ask(&pki, api.address, "PATCH", &path, &rest).await
+    };
+    let is_done = |answer: &str| answer.starts_with("HTTP/1.1 200 ");
+    let mut answer = patch(jane, "state", json!({"fill": "x".repeat(1_000_000)})).await;
+    let mut rewrites = 0;
+    while is_done(&answer) {
+        rewrites += 1;
+        assert!(rewrites < 1000, "the loop is not refused");
+        answer = patch(jane, "state", json!({"nth": rewrites.to_string()})).await;
+    }
+    assert!(rewrites > 64 && answer.starts_with("HTTP/1.1 429 "), "{rewrites}: {answer:.600}");
+    assert!(answer.contains("retry-after: 1") && answer.contains("1 MiB a second"), "{answer}");
+    assert!(is_done(&patch(jane, "other", json!({"a": "b"})).await));
+    assert!(is_done(&patch("", "state", json!({"fill": null})).await), "an admin can repair it");
+    api.end().await;
+}
+
 pub(super) const SILENT_WEBHOOK: &str = "
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingWebhookConfiguration

@@ -65,6 +65,7 @@ pub(crate) struct Server {
     pub(crate) quorum: super::quorum::Quorum,
     pub(crate) flow_control: FlowControl,
     pub(crate) pools: Pools,
+    pub(crate) rewrites: super::rewrites::Rewrites,
     pub(crate) log_searches: log_search::Limits,
     pub(crate) tunnels: Arc<tunnels::Tunnels>,
     pub(crate) aggregator: Aggregator,

@@ -59,6 +59,7 @@ mod resource;
 mod resource_metrics;
 mod respond;
 mod review;
+mod rewrites;
 mod route;
 mod stream;
 mod proxy;
@@ -80,7 +81,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::admin::AdminPath;
 pub use self::aggregator::FrontProxy;
-pub use self::audit::Audit;
+pub use self::audit::{Audit, AuditFile};
 pub use self::bearer::StaticToken;
 pub use self::credentials::Credentials;
 pub use self::oidc::{Oidc, OidcConfig};
@@ -214,6 +215,7 @@ async fn serve(config: Config, context: &Context, leaving: CancellationToken) ->
         quorum: quorum::Quorum::default(),
         flow_control: flow_control::FlowControl::new(!config.is_flow_control_disabled),
         pools: pools::Pools::new(),
+        rewrites: rewrites::Rewrites::default(),
         log_searches: log_search::Limits::default(),
         tunnels: tunnels::Tunnels::new(&config.registry, machines.clone()),
         aggregator: aggregator::Aggregator::default(),

@@ -44,7 +44,7 @@ pub(super) async fn handle(
                 .await?,
         )
     };
-    Ok(format.respond_written(code, subresource.kind(kind), object))
+    Ok(server.rewrites.respond(&request, &format, code, subresource.kind(kind), object))
 }
 
 fn document(

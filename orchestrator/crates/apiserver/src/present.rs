@@ -127,6 +127,11 @@ impl ResponseFormat {
         respond::bytes(StatusCode::OK, self.encoding.media, body)
     }
 
+    /// Whether a response is the whole object, without indentation.
+    pub(crate) fn is_compact_object(&self) -> bool {
+        matches!(self.form, Form::Object | Form::Protobuf) && !self.encoding.pretty
+    }
+
     /// Answers a write with its result.
     pub(crate) fn respond_written(
         &self,

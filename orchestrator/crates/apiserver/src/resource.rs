@@ -48,6 +48,7 @@ pub(crate) async fn handle(
         return Box::pin(super::resource_metrics::handle(server, kind, &request)).await;
     };
     check_scope(kind, &request)?;
+    server.rewrites.admit(&request)?;
     if let Some(warning) = kind.validation().deprecation_warning() {
         request.warnings.add(warning);
     }
@@ -266,7 +267,7 @@ async fn update(
         }
         updated => (StatusCode::OK, updated?),
     };
-    Ok(format.respond_written(code, subresource.kind(kind), updated))
+    Ok(server.rewrites.respond(&request, &format, code, subresource.kind(kind), updated))
 }
 
 async fn delete(

@@ -10,6 +10,8 @@ use host::addresses::own_addresses;
 pub const DEFAULT_API_PORT: u16 = 6443;
 /// The default of `--compaction-interval`.
 pub const COMPACTION_SECONDS: u64 = 300;
+/// The default of `--audit-log-maxbackup`.
+pub const AUDIT_BACKUPS: u32 = 1;
 const RETENTION_DEFAULT: Duration = Duration::from_secs(3600);
 
 /// Flags of the API server.
@@ -30,6 +32,9 @@ pub struct ApiFlags {
     pub compaction_interval: u64,
     #[command(flatten)]
     pub access: Box<Access>,
+    /// Number of full audit logs that are kept, as FILE.1, FILE.2 and so on; 0 keeps all
+    #[arg(long, value_name = "COUNT", default_value_t = AUDIT_BACKUPS)]
+    pub audit_log_maxbackup: u32,
     #[command(flatten)]
     pub history: HistoryFlags,
     #[command(flatten)]

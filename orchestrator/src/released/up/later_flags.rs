@@ -72,6 +72,7 @@ impl UpOptions {
                 tls_san: self.tls_san,
                 compaction_interval: args.compaction_interval,
                 access: args.access,
+                audit_log_maxbackup: flags::api_server::AUDIT_BACKUPS,
                 history: self.history,
                 flow_control: self.flow_control,
             },

@@ -33,6 +33,7 @@ pub fn apiserver_with_flow_control(
         tls_san: Vec::new(),
         compaction_interval,
         access,
+        audit_log_maxbackup: flags::api_server::AUDIT_BACKUPS,
         history: history.clone(),
         flow_control: flow_control.clone(),
     };

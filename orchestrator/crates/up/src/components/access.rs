@@ -4,9 +4,8 @@ use std::io::Write;
 
 use anyhow::{Context as _, anyhow, ensure};
 
-use apiserver::{Audit, Oidc, OidcConfig};
+use apiserver::{Audit, AuditFile, Oidc, OidcConfig};
 use flags::Access;
-use logging::BoundedFile;
 use registry::token::ISSUER;
 
 pub(crate) fn oidc(flags: &Access) -> anyhow::Result<Option<Oidc>> {
@@ -37,7 +36,7 @@ pub(crate) fn oidc(flags: &Access) -> anyhow::Result<Option<Oidc>> {
     Oidc::new(config, ca.as_deref()).map(Some).context("cannot use the CAs of the OIDC provider")
 }
 
-pub(super) fn audit(flags: &Access) -> anyhow::Result<Option<Audit>> {
+pub(super) fn audit(flags: &Access, backups_max: u32) -> anyhow::Result<Option<Audit>> {
     let (Some(policy), Some(path)) = (&flags.audit_policy_file, &flags.audit_log_path) else {
         return Ok(None);
     };
@@ -45,7 +44,8 @@ pub(super) fn audit(flags: &Access) -> anyhow::Result<Option<Audit>> {
     let log: Box<dyn Write + Send> = if path.as_os_str() == "-" {
         Box::new(std::io::stdout())
     } else {
-        let file = BoundedFile::open(path, u64::from(flags.audit_log_maxsize.get()) << 20);
+        let bytes_max = u64::from(flags.audit_log_maxsize.get()) << 20;
+        let file = AuditFile::open(path, bytes_max, backups_max);
         Box::new(file.context("cannot open --audit-log-path")?)
     };
     Audit::new(&text, log)

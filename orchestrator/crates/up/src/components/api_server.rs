@@ -63,7 +63,7 @@ impl ApiServer<'_> {
             kubelet_client: pem(pki.identity(Role::ApiserverKubeletClient)?),
             ca: pki.ca_pem.clone(),
             oidc: access::oidc(&flags.access)?,
-            audit: access::audit(&flags.access)?,
+            audit: access::audit(&flags.access, flags.audit_log_maxbackup)?,
             tokens: Vec::new(),
             token_keys: pki.token_keys.clone(),
             registry,
