@@ -37,6 +37,9 @@ fn a_pod_uses_the_api_as_its_service_account() {
     let refused = inside("get secrets");
     assert!(refused.contains(r#""system:serviceaccount:default:robot" cannot list"#), "{refused}");
     eventually("the pod lists pods", || inside("get pods -o name").contains("pod/p").then_some(()));
+    eventually("and their metrics", || {
+        inside("get pods.metrics.k8s.io -o name").contains("metrics.k8s.io/p").then_some(())
+    });
 
     let file = cluster.dir().join("secret.yaml");
     let secret = "apiVersion: v1\nkind: Secret\ntype: kubernetes.io/service-account-token\n\

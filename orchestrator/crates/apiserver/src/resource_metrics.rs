@@ -190,7 +190,12 @@ fn measure(kind: &Kind, subject: &Subject, summary: &Value) -> Option<Object> {
     let mut metrics = Object::new(kind, &subject.key);
     let mut stats = &summary["node"];
     if kind.namespaced {
-        stats = list(&summary["pods"]).iter().find(|pod| pod["podRef"]["uid"] == subject.uid)?;
+        // The uid may be from an annotation, which anybody can give to a pod.
+        let is_subject = |pod: &Value| {
+            pod["uid"] == subject.uid
+                && pod["namespace"].as_str() == subject.key.namespace.as_deref()
+        };
+        stats = list(&summary["pods"]).iter().find(|pod| is_subject(&pod["podRef"]))?;
         let container =
             |stats: &Value| Some(json!({"name": stats["name"], "usage": usage(stats)?}));
         metrics.set(
@@ -222,5 +227,17 @@ mod tests {
         let summary = json!({"node": {"cpu": cpu, "memory": {"workingSetBytes": 1024}}});
         let metrics = measure(&KINDS[0], &node, &summary).expect("it has both amounts");
         assert_eq!(metrics.text("/window"), Some("10s"));
+    }
+
+    #[test]
+    fn a_uid_leads_to_no_pod_of_another_namespace() {
+        let cpu = json!({"time": "2026-01-01T00:00:00Z"});
+        let summary = json!({"pods": [{"podRef": {"namespace": "a", "uid": "u"}, "cpu": cpu}]});
+        let is_shown = |namespace| {
+            let key = Key::namespaced(namespace, "p");
+            let pod = Subject { key, uid: "u".into(), labels: None, node: "n".into() };
+            measure(&KINDS[1], &pod, &summary).is_some()
+        };
+        assert_eq!(["a", "b"].map(is_shown), [true, false]);
     }
 }

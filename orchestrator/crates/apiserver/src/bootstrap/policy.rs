@@ -20,7 +20,7 @@ const AT_ONCE: usize = 16;
 
 /// Writes what is missing. An object that is refused does not hold up the others.
 pub(super) async fn reconcile(registry: &Registry, actor: &Actor) -> Result<(), Status> {
-    let writes: Vec<_> = POLICY.lines().map(expected).collect();
+    let writes: Vec<_> = POLICY.lines().map(expected).chain([metrics_reader()]).collect();
     let mut writes = futures_util::stream::iter(writes)
         .map(|object| Box::pin(reconcile_one(registry, actor, object)))
         .buffer_unordered(AT_ONCE);
@@ -42,6 +42,21 @@ fn expected(line: &str) -> Object {
     object.set_annotation(AUTOUPDATE, "true");
     object.set_label("kubernetes.io/bootstrapping", "rbac-defaults");
     object
+}
+
+/// Lets `view`, and so `edit` and `admin`, read the metrics of pods, as a role of metrics-server does.
+/// It has neither that role's name nor the label of Kubernetes' own roles.
+fn metrics_reader() -> Object {
+    let role = json!({
+        "kind": "ClusterRole",
+        "metadata": {
+            "name": "orchestrator:aggregated-metrics-reader",
+            "labels": {"rbac.authorization.k8s.io/aggregate-to-view": "true"},
+            "annotations": {AUTOUPDATE: "true"},
+        },
+        "rules": [{"apiGroups": ["metrics.k8s.io"], "resources": ["pods"], "verbs": ["get", "list"]}],
+    });
+    Object::from_value(role).expect("made as an object")
 }
 
 async fn reconcile_one(registry: &Registry, actor: &Actor, desired: Object) -> Result<(), Status> {
@@ -98,7 +113,7 @@ mod tests {
 
     #[test]
     fn what_is_missing_comes_back_and_what_was_added_stays() {
-        for desired in POLICY.lines().map(expected) {
+        for desired in POLICY.lines().map(expected).chain([metrics_reader()]) {
             assert_eq!(complete(desired.clone(), &desired), desired);
         }
         let rule = |verbs: &[&str]| json!({"verbs": verbs, "nonResourceURLs": ["/a"]});
