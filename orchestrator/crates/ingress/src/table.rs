@@ -18,6 +18,9 @@ use api::Key;
 use controller_runtime::view::Ingress;
 use controller_runtime::visits;
 
+/// The warning about a shared host names so many other namespaces.
+const NAMED_MAX: usize = 3;
+
 /// The reason and the message of an event.
 pub(super) type Warning = (&'static str, String);
 
@@ -82,6 +85,10 @@ impl Entry {
         Self { ingress, routes, listed, implied, warnings, rank }
     }
 
+    fn namespace(&self) -> &str {
+        &self.ingress.source.meta.namespace
+    }
+
     fn claims(&self) -> impl Iterator<Item = (Claim, &Route)> {
         self.routes.iter().enumerate().map(|(nth, route)| ((Arc::clone(&self.rank), nth), route))
     }
@@ -131,6 +138,8 @@ struct Host {
     certificates: BTreeMap<Arc<Rank>, Arc<CertifiedKey>>,
     /// Of those that only have a rule for it.
     implied: BTreeMap<Arc<Rank>, Arc<CertifiedKey>>,
+    /// The Ingresses that name it, by namespace. Rules without a host name none.
+    namespaces: BTreeMap<String, BTreeSet<Key>>,
 }
 
 #[derive(Default)]
@@ -146,8 +155,12 @@ impl Table {
         let mut affected = BTreeSet::new();
         let mut paths = BTreeSet::new();
         let mut left = Vec::new();
+        let mut sharers = BTreeMap::new();
         for (key, new) in changes {
             let old = self.entries.remove(&key);
+            for host in old.iter().chain(&new).flat_map(Entry::hosts) {
+                sharers.entry(host.clone()).or_insert_with(|| self.sharers(host));
+            }
             old.iter().for_each(|old| self.unlink(old));
             new.iter().for_each(|new| self.link(new));
             let rules =
@@ -169,6 +182,11 @@ impl Table {
                 affected.extend(path.claims.iter().map(|(rank, _)| rank.key.clone()));
             }
         }
+        for (host, before) in sharers {
+            if self.sharers(&host) != before {
+                affected.extend(self.hosts[host_key(&host)].namespaces.values().flatten().cloned());
+            }
+        }
         for name in left.iter().flat_map(Entry::hosts).map(|host| host_key(host)) {
             if self
                 .hosts
@@ -180,6 +198,13 @@ impl Table {
         }
         visits::add(affected.len());
         affected
+    }
+
+    /// The first namespaces that name a host: enough to leave one out, name [`NAMED_MAX`], and see
+    /// whether there are more. Further ones change no warning, so they cost no visits.
+    fn sharers(&self, host: &str) -> Vec<String> {
+        let all = self.hosts.get(host_key(host)).into_iter().flat_map(|it| it.namespaces.keys());
+        all.take(NAMED_MAX + 2).cloned().collect()
     }
 
     fn host(&mut self, name: &str) -> &mut Host {
@@ -204,6 +229,10 @@ impl Table {
         for (name, certificate) in &entry.implied {
             self.host(name).implied.insert(rank(), Arc::clone(certificate));
         }
+        for name in entry.hosts().filter(|name| !name.is_empty()) {
+            let keys = self.host(name).namespaces.entry(entry.namespace().to_owned()).or_default();
+            keys.insert(entry.rank.key.clone());
+        }
     }
 
     fn unlink(&mut self, entry: &Entry) {
@@ -215,6 +244,10 @@ impl Table {
             host.listed.remove(&entry.rank);
             host.certificates.remove(&entry.rank);
             host.implied.remove(&entry.rank);
+            let keys = host.namespaces.get_mut(entry.namespace());
+            if keys.is_some_and(|keys| keys.remove(&entry.rank.key) && keys.is_empty()) {
+                host.namespaces.remove(entry.namespace());
+            }
         }
     }
 
@@ -235,7 +268,8 @@ impl Table {
         all
     }
 
-    /// The warnings of one of the table's entries, with the conflicts that it has lost.
+    /// The warnings of one of the table's entries, with the conflicts that it has lost and the hosts
+    /// that it shares.
     pub(super) fn warnings(&self, entry: &Entry) -> BTreeSet<Warning> {
         let conflicts = entry.claims().filter_map(|(claim, Route { rule, .. })| {
             let chosen = &self.hosts[host_key(&rule.host)].paths[&rule.path.precedence()].chosen;
@@ -245,7 +279,21 @@ impl Table {
                 None => format!("no other Ingress has {name}"),
             })
         });
-        conflicts.map(|why| ("RuleIgnored", why)).chain(entry.warnings.iter().cloned()).collect()
+        let shared = entry.hosts().filter_map(|host| self.shared_host(entry, host));
+        let conflicts = conflicts.map(|why| ("RuleIgnored", why));
+        conflicts.chain(shared).chain(entry.warnings.iter().cloned()).collect()
+    }
+
+    /// Any namespace can take paths of any host, as with ingress-nginx. Both sides are told.
+    fn shared_host(&self, entry: &Entry, host: &str) -> Option<Warning> {
+        let mut others = self.sharers(host);
+        others.retain(|namespace| namespace != entry.namespace());
+        let more = if others.len() > NAMED_MAX { " and more" } else { "" };
+        others.truncate(NAMED_MAX);
+        (!others.is_empty()).then(|| {
+            let names = others.join(", ");
+            ("HostShared", format!("host {host:?} is also used by other namespaces: {names}{more}"))
+        })
     }
 
     pub(super) fn routes(&self, host: &str) -> Routes {

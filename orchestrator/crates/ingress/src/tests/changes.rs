@@ -170,6 +170,42 @@ async fn a_table_that_follows_changes_equals_a_new_one() {
 }
 
 #[tokio::test]
+async fn namespaces_that_share_a_host_are_told_of_each_other() {
+    let (objects, services) = (Classified::default(), Cache::default());
+    let mut follower = Follower::new(&objects, &services);
+    objects.classes.put(class());
+    let add = |namespace: &str, host: &str, nth: usize| {
+        let mut ingress = ingress(nth, host, nth);
+        ingress.meta.namespace = namespace.to_owned();
+        objects.ingresses.put(ingress);
+    };
+    let others = |follower: &Follower, namespace: &str, nth: usize| {
+        let mut warnings = follower.warnings[&Key::namespaced(namespace, nth.to_string())].iter();
+        let (_, message) = warnings.find(|(reason, _)| *reason == "HostShared")?;
+        Some(message.split_once(": ")?.1.to_owned())
+    };
+    for (nth, (namespace, host)) in [("a", "a.test"), ("a", ""), ("b", "")].into_iter().enumerate()
+    {
+        add(namespace, host, nth);
+    }
+    follower.update().await;
+    assert_eq!([0, 1].map(|nth| others(&follower, "a", nth)), [None, None]);
+    add("b", "a.test", 3);
+    follower.update().await;
+    assert_eq!(others(&follower, "a", 0).as_deref(), Some("b"));
+    assert_eq!(others(&follower, "b", 3).as_deref(), Some("a"));
+    objects.ingresses.delete(&Key::namespaced("b", "3"));
+    follower.update().await;
+    assert_eq!(others(&follower, "a", 0), None);
+
+    (10..20).for_each(|nth| add(&format!("n{nth}"), "a.test", nth));
+    follower.update().await;
+    assert_eq!(others(&follower, "a", 0).as_deref(), Some("n10, n11, n12 and more"));
+    add("n20", "a.test", 20);
+    assert!(follower.update().await < 10, "one more namespace visits none of the others");
+}
+
+#[tokio::test]
 async fn an_ingress_without_memory_for_its_expressions_is_closed_until_there_is_room() {
     let with_paths = |nth: usize, path: &str, count: usize| -> Ingress {
         let backend = json!({"service": {"name": "0", "port": {"number": 80}}});
