@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 
 import { inspect, misses, sees, test } from "./browser.js";
 import { apply, eventually, kubectl, namespace } from "./cluster.js";
-import { openTab, pod, running, script, testbox } from "./objects.js";
+import { follow, openTab, pod, running, script, testbox } from "./objects.js";
 
 let started;
 
@@ -84,4 +84,25 @@ test("the terminal resizes, scrolls back, copies, composes and lets the keyboard
   await page.getByRole("button", { name: "New session" }).and(page.locator(":focus")).waitFor();
   await page.getByLabel("Container").selectOption("bare");
   await sees(page, "Name a program of the image");
+});
+
+test("a command runs on behind another tab, and leaving the page asks first", async ({ page }) => {
+  const { screen, run } = await openTerminal(page);
+  await run("size=$(stty size); echo waits$((1+1)); until [ -e /tmp/go ]; do usleep 50000; done");
+  await run('[ "$size" = "$(stty size)" ] && echo same$((1+1)) | tee /tmp/size');
+  await sees(screen, "waits2");
+  await openTab(page, "Logs");
+  await kubectl("-n terminal exec box -c shell -- touch /tmp/go");
+  const size = () => kubectl("-n terminal exec box -c shell -- cat /tmp/size").catch(() => "");
+  assert.equal(await eventually("the command has ended", size), "same2\n");
+  await openTab(page, "Terminal");
+  await sees(screen, "same2");
+  await run("echo again$((1+1)); exec sleep 1234");
+  await sees(screen, "again2");
+
+  await page.evaluate(() => (globalThis.confirm = (question) => Boolean((globalThis.asked = question))));
+  await follow(page.getByRole("navigation", { name: "Main" }), "Pods");
+  assert.match(await page.evaluate(() => globalThis.asked), /ends its terminal/);
+  const hasEnded = async () => !(await kubectl("-n terminal exec box -c shell -- ps")).includes("sleep 1234");
+  await eventually("the command has ended with the page", hasEnded);
 });

@@ -19,6 +19,7 @@ import { withQuery } from "./paths.js";
  * @typedef {object} View
  * @property {HTMLElement} root an empty flex column in the document, which scrolls if it overflows
  * @property {AbortSignal} signal aborts when the view ends
+ * @property {AbortSignal} pageSignal aborts when the path changes, so it outlasts the views of a page's tabs
  * @property {URLSearchParams} query
  * @property {string} namespace the object's own on its page, else the chosen one; empty for all
  * @property {string | null} at the slider's time in RFC 3339, null when live; the past is read-only
@@ -30,8 +31,8 @@ import { withQuery } from "./paths.js";
 /** Fires `navigate` when the address needs a new view. */
 export const routing = new EventTarget();
 
-/** @type {Set<() => boolean>} */
-const guards = new Set();
+/** Each with its question. @type {Map<(isSamePage: boolean) => boolean, string>} */
+const guards = new Map();
 let shown = "";
 
 export const currentQuery = () => new URLSearchParams(location.search);
@@ -71,7 +72,7 @@ export function hrefWith(changes) {
  * @param {{replace?: boolean}} [options] `replace` leaves no step for the Back button
  */
 export function navigate(address, { replace = false } = {}) {
-  if (!mayLeave()) return;
+  if (!mayLeave(address)) return;
   setAddress(address, replace || address === shown);
   routing.dispatchEvent(new Event("navigate"));
 }
@@ -88,10 +89,11 @@ export function setQuery(changes, { push = false } = {}) {
 /**
  * Asks before the user leaves, until `signal` aborts and as long as `hasUnsavedWork` says so.
  * @param {AbortSignal} signal
- * @param {() => boolean} hasUnsavedWork
+ * @param {(isSamePage: boolean) => boolean} hasUnsavedWork is told whether the next view has the same path
+ * @param {string} [question]
  */
-export function guardLeaving(signal, hasUnsavedWork) {
-  guards.add(hasUnsavedWork);
+export function guardLeaving(signal, hasUnsavedWork, question = "Discard your unsaved changes?") {
+  guards.set(hasUnsavedWork, question);
   signal.addEventListener("abort", () => guards.delete(hasUnsavedWork));
 }
 
@@ -104,17 +106,24 @@ export function setTitle(...parts) {
 export function startRouter() {
   shown = location.pathname + location.search;
   document.addEventListener("click", followLink);
-  addEventListener("beforeunload", (event) => hasUnsavedWork() && event.preventDefault());
+  addEventListener("beforeunload", (event) => questionBeforeLeaving(false) && event.preventDefault());
   addEventListener("popstate", () => {
     if (location.pathname + location.search === shown) return;
-    if (!mayLeave()) return setAddress(shown, false);
+    if (!mayLeave(location.href)) return setAddress(shown, false);
     shown = location.pathname + location.search;
     routing.dispatchEvent(new Event("navigate"));
   });
 }
 
-const hasUnsavedWork = () => [...guards].some((guard) => guard());
-const mayLeave = () => !hasUnsavedWork() || confirm("Discard your unsaved changes?");
+/** @param {boolean} isSamePage */
+const questionBeforeLeaving = (isSamePage) => [...guards].find(([guard]) => guard(isSamePage))?.[1];
+
+/** @param {string} address */
+function mayLeave(address) {
+  const [from, to] = [shown, address].map((it) => new URL(it, location.origin).pathname);
+  const question = questionBeforeLeaving(from === to);
+  return !question || confirm(question);
+}
 
 /** @param {string} address @param {boolean} replace */
 function setAddress(address, replace) {

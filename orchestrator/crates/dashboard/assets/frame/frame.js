@@ -40,6 +40,7 @@ class Frame {
   #crumbs = h("ol", "crumbs");
   #tools = h("div", "row");
   #view = new AbortController();
+  #page = new AbortController();
   #path = "";
   #rights = ALL_RIGHTS;
   #identity;
@@ -77,9 +78,13 @@ class Frame {
   async showAddress() {
     this.#view.abort();
     this.#view = new AbortController();
-    const view = this.#newView();
     const isSamePage = this.#path === location.pathname;
-    this.#path = location.pathname;
+    if (!isSamePage) {
+      this.#page.abort();
+      this.#page = new AbortController();
+      this.#path = location.pathname;
+    }
+    const view = this.#newView();
     this.#setDrawer(false);
     this.#drawScope(view);
     void this.#loadRights(view);
@@ -103,7 +108,8 @@ class Frame {
     const at = chosenTime(currentQuery());
     setQuery({ ns: namespace, at });
     const root = h("div", { class: "view", tabindex: -1 });
-    return { root, signal: this.#view.signal, query: currentQuery(), namespace, at };
+    const signals = { signal: this.#view.signal, pageSignal: this.#page.signal };
+    return { root, ...signals, query: currentQuery(), namespace, at };
   }
 
   /** @param {View} view */

@@ -93,7 +93,10 @@ export class Screen {
     );
     this.#input.addEventListener("compositionstart", () => this.#input.classList.add("composing"));
     this.#input.addEventListener("compositionend", () => this.#flush());
-    const observer = new ResizeObserver(() => this.send({ op: "resize", ...this.size() }));
+    // Out of the document it has no size, and the program keeps the one that it had.
+    const observer = new ResizeObserver(
+      () => element.isConnected && this.send({ op: "resize", ...this.size() }),
+    );
     observer.observe(this.#grid);
     signal.addEventListener("abort", () => observer.disconnect());
   }
@@ -108,17 +111,8 @@ export class Screen {
     };
   }
 
-  /** Whether a program such as `vi` has the whole screen. */
-  get isFullScreen() {
-    return this.#frame.alternate;
-  }
-
   focus() {
     this.#input.focus({ preventScroll: true });
-  }
-
-  clear() {
-    this.draw({ ...this.#frame, rows: 0, cursor: null, scrolled: 0, alternate: false, lines: [] });
   }
 
   /** @param {Frame} frame */
