@@ -52,6 +52,7 @@ pub async fn run_with(
         metric: config.metric,
         dns_server: options.name_server,
         is_master: options.is_master,
+        cluster_ports: ::proxy::ClusterPorts::default(),
     };
     ::proxy::run(context.for_node(), config, stop).await
 }

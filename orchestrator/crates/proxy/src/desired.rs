@@ -10,10 +10,11 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
+use super::cluster_ports::{self, Conflicts};
 use super::health::HealthChecks;
 use super::host_ports::HostPorts;
 use super::neighbours::Neighbours;
-use super::plan::{self, Changes, Endpoint, Plan, Protocol, ServicePort};
+use super::plan::{self, Changes, Endpoint, Frontend, Plan, Protocol, ServicePort};
 use super::reservations::{IngressPorts, Port, Reservations};
 use super::view::{self, Place};
 use super::{COMPONENT, Config, DirtySet, conntrack};
@@ -26,6 +27,8 @@ use controller_runtime::{Cache, Context, Severity};
 /// The dirty-set name of the reserved ports, and the plan's name of the way to the ingress proxies.
 /// A Service's name has a slash.
 pub(super) const PORTS: &str = "ports";
+/// The dirty-set name of the addresses of masters and nodes.
+const ADDRESSES: &str = "addresses";
 /// Marks a Service that another proxy implements.
 const OTHER_PROXY: &str = "service.kubernetes.io/service-proxy-name";
 
@@ -42,6 +45,7 @@ pub(super) struct DesiredState {
     pub(super) host_ports: HostPorts,
     health: HealthChecks,
     reservations: Reservations,
+    conflicts: Conflicts,
     pub(super) reserved: watch::Sender<ReservedPorts>,
     to_ingress: Planned,
     pub(super) plan: Arc<Plan>,
@@ -49,14 +53,17 @@ pub(super) struct DesiredState {
 
 impl DesiredState {
     pub(super) fn new(context: Context, config: Config) -> Self {
+        let (slices, nodes) = (context.caches.get(), context.caches.summaries());
+        let Config { cluster_ports, service_cidr, .. } = config;
         Self {
+            conflicts: Conflicts::new(cluster_ports, service_cidr, slices.clone(), nodes.clone()),
             services: context.caches.get(),
-            slices: context.caches.get(),
+            slices,
             own_node: context.caches.named(&Key::cluster(&config.node_name)),
-            nodes: context.caches.summaries(),
+            nodes,
             host_ports: HostPorts::default(),
             health: HealthChecks::default(),
-            reservations: Reservations::default(),
+            reservations: Reservations::new(cluster_ports),
             reserved: watch::Sender::default(),
             to_ingress: Planned::default(),
             plan: Arc::default(),
@@ -96,18 +103,48 @@ impl DesiredState {
                 marks.add(PORTS.to_owned());
             }
         });
+        self.follow_cluster_ports(dirty);
         self.services.synced().await;
         self.slices.synced().await;
         self.own_node.synced().await;
         self.nodes.synced().await;
     }
 
+    /// Marks the changes that decide which frontends the cluster itself needs.
+    fn follow_cluster_ports(&self, dirty: &DirtySet) {
+        let (marks, services, api) =
+            (dirty.clone(), self.services.clone(), cluster_ports::api_slice());
+        self.slices.subscribe(move |change| {
+            if *change.key != api {
+                return;
+            }
+            marks.add(ADDRESSES.to_owned());
+            let [old, new] = [change.old, change.new].map(|slice| cluster_ports::port_of(slice?));
+            if old != new {
+                services.keys().iter().for_each(|key| marks.add(key.to_string()));
+            }
+        });
+        let marks = dirty.clone();
+        self.nodes.subscribe(move |change| {
+            let [old, new] = [change.old, change.new].map(|node| {
+                node.map(|node| (cluster_ports::is_master(node), cluster_ports::addresses_of(node)))
+            });
+            if old != new {
+                marks.add(ADDRESSES.to_owned());
+            }
+        });
+    }
+
     /// Replans the dirty Services. Deleted Services come first, to free their addresses for the
     /// others.
     pub(super) fn update(&mut self, mut dirty: BTreeSet<String>) -> Changes {
         let node = self.own_node.get(&Key::cluster(&self.config.node_name));
+        if dirty.remove(ADDRESSES) {
+            dirty.append(&mut self.conflicts.dependents);
+        }
         let mut reserve = dirty.contains(PORTS);
         for name in &dirty {
+            self.conflicts.dependents.remove(name);
             let service = self.services.get(&view::key(name));
             let ports = service.map(|service| balanced_ports(&service)).unwrap_or_default();
             reserve |= self.reservations.want(name, ports);
@@ -131,6 +168,7 @@ impl DesiredState {
                     if let Some(others) = &mut neighbours {
                         self.yield_ports(&name, &mut service, others);
                     }
+                    self.withhold_cluster_ports(&name, &mut service);
                     there.push((name, (service, slices)));
                 }
                 None => gone.push(name),
@@ -202,6 +240,28 @@ impl DesiredState {
                 let events = &self.context.events;
                 events.report(COMPONENT, &about, Severity::Warning, "NodePortInUse", text);
             }
+        }
+    }
+
+    /// Withholds the frontends that the cluster itself needs, and records an event for the first.
+    fn withhold_cluster_ports(&mut self, name: &str, service: &mut plan::Service) {
+        let conflicts = self.conflicts.of(name, service);
+        service.withheld.extend(conflicts.iter().map(|(frontend, _)| *frontend));
+        let Some((Frontend { address, protocol, port, .. }, owner)) = conflicts.first() else {
+            return;
+        };
+        // All nodes find the same, so they leave the event to the masters that are nodes.
+        let has_master = || self.nodes.list().iter().any(|node| cluster_ports::is_master(node));
+        if let Some(service) = self.services.get(&view::key(name))
+            && (self.config.is_master || !has_master())
+        {
+            let (protocol, owner) = (protocol.name(), owner.name());
+            let text = format!(
+                "{protocol} port {port} of {address} belongs to {owner}, and does not lead to this \
+                 Service; choose another port or address"
+            );
+            let (events, about) = (&self.context.events, ObjectRef::to(&*service));
+            events.report(COMPONENT, &about, Severity::Warning, "PortInUse", text);
         }
     }
 

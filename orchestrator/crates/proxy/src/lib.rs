@@ -9,9 +9,9 @@
 //! chains that they lead to, as one transaction of the kernel. `routes` routes the Service
 //! range to the rules, `conntrack` clears stale UDP flows, `neighbours` finds the node ports of
 //! other clusters on this machine, `health` serves health check node ports, `reservations` holds the
-//! ports of load balancers, and `policy` enforces NetworkPolicies. This file is the sync loop: a
-//! change of a Service or slice marks the Service dirty, and all dirty Services are planned
-//! (`desired`) and written together.
+//! ports of load balancers, `cluster_ports` keeps Services off the cluster's own, and `policy`
+//! enforces NetworkPolicies. This file is the sync loop: a change of a Service or slice marks the
+//! Service dirty, and all dirty Services are planned (`desired`) and written together.
 //!
 //! At start, once its caches are synced, the proxy replaces the whole table in one transaction, so
 //! the table of an earlier process keeps working until then. For the same reason a stopping proxy
@@ -19,6 +19,7 @@
 //! after the kernel rejects a transaction (which then changed nothing), and after `guard` sees the
 //! table deleted. A kernel that can never take the table ends the proxy at once ([`preflight`]).
 
+mod cluster_ports;
 mod conntrack;
 mod desired;
 mod guard;
@@ -53,6 +54,7 @@ use nftables::{Notified, Request, Socket};
 use plan::{Changes, Element, Frontend, Plan, Protocol};
 use ruleset::{Ranges, Writer};
 
+pub use cluster_ports::ClusterPorts;
 pub use nftables::Error as KernelError;
 
 const COMPONENT: &str = "orchestrator-proxy";
@@ -84,6 +86,8 @@ pub struct Config {
     /// This machine is a master. It leaves the ports of Ingresses to its own ingress proxy, and
     /// NetworkPolicies let it reach the pods of all nodes.
     pub is_master: bool,
+    /// The ports that no Service gets, besides that of the API server.
+    pub cluster_ports: ClusterPorts,
 }
 
 /// Why the proxy cannot run.

@@ -102,6 +102,8 @@ pub(super) struct Service {
     pub(super) addresses: Vec<Ipv4Addr>,
     /// The `externalIPs`.
     pub(super) external: Vec<Ipv4Addr>,
+    /// The frontends at external and load balancer IPs that it does not get: the cluster needs them.
+    pub(super) withheld: BTreeSet<Frontend>,
     /// The `loadBalancerSourceRanges`; `None` admits all clients.
     pub(super) sources: Option<BTreeSet<Cidr>>,
     pub(super) ports: Vec<ServicePort>,
@@ -458,6 +460,9 @@ fn desired_frontends(service: &Service, slices: &[Slice]) -> BTreeMap<Frontend, 
         let internal = service.external_local_only.then(|| select_endpoints(false, slices, port));
         for (address, number, targets) in externals.chain(balanced).chain(nodes) {
             let frontend = Frontend::new(address, port.protocol, number);
+            if service.withheld.contains(&frontend) {
+                continue;
+            }
             add(frontend, targets);
             if let Some(targets) = &internal {
                 add(Frontend { internal: true, ..frontend }, targets);

@@ -13,8 +13,8 @@ use std::os::fd::OwnedFd;
 
 use tokio::sync::watch;
 
-use super::RETRY;
 use super::plan::{Frontend, Protocol};
+use super::{ClusterPorts, RETRY};
 use api::kinds::NODE;
 use api::lifecycle::Subresource;
 use api::{Key, Object};
@@ -38,6 +38,7 @@ pub(super) struct Reservations {
     address: Option<Ipv4Addr>,
     /// The ports of the ingress proxies.
     taken: BTreeSet<u16>,
+    cluster_ports: ClusterPorts,
 }
 
 #[derive(Debug)]
@@ -56,6 +57,10 @@ pub(super) struct IngressPorts {
 }
 
 impl Reservations {
+    pub(super) fn new(cluster_ports: ClusterPorts) -> Self {
+        Self { cluster_ports, ..Self::default() }
+    }
+
     /// Sets the ports that a Service needs, and returns whether they have changed.
     pub(super) fn want(&mut self, service: &str, ports: Vec<Port>) -> bool {
         let has_changed = match ports.is_empty() {
@@ -135,6 +140,10 @@ impl Reservations {
     fn open(&mut self, socket: Frontend) -> Result<(), String> {
         if socket.protocol == Protocol::Tcp && self.taken.contains(&socket.port) {
             return Err("Address already in use by the ingress controller".to_owned());
+        }
+        // Some of these are opened only when a second machine joins.
+        if let Some(owner) = self.cluster_ports.owner_of((socket.protocol, socket.port)) {
+            return Err(format!("Address already in use by {}", owner.name()));
         }
         match self.sockets.entry(socket) {
             Entry::Occupied(entry) => entry.into_mut().users += 1,

@@ -49,6 +49,7 @@ pub(super) fn service(stored: &stored_view::Service) -> Service {
             .filter_map(|text| text.parse().ok())
             .filter(|_| address.is_some())
             .collect(),
+        withheld: BTreeSet::new(),
         sources: sources(stored),
         ports: ports.collect(),
         local_only: spec.internal_traffic_policy == "Local",

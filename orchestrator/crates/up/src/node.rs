@@ -47,6 +47,7 @@ impl NodeSetup<'_> {
             ranges: self.ranges(),
             footprint: self.footprint,
             dns_server: Some(dns_server),
+            cluster_ports: self.cluster_ports(),
         };
         proxy.start(&stages.edge, context)?;
         Ok(format!("{node_name} is {}", self.await_ready(context, started).await))
@@ -115,6 +116,21 @@ impl NodeSetup<'_> {
         }
         mesh.tcp_ports.extend(flags.metrics.ports(self.is_master()));
         Some(mesh)
+    }
+
+    /// The ports that no Service gets.
+    fn cluster_ports(&self) -> proxy::ClusterPorts {
+        let (flags, settings) = (&self.config.flags, &self.membership.settings);
+        let has_store = self.is_master() && flags.store.remote.store_endpoints.is_empty();
+        proxy::ClusterPorts {
+            kubelet: Some(flags.node.kubelet_port),
+            vxlan: match settings.transport {
+                Transport::Vxlan { port, .. } => Some(port),
+                Transport::Direct | Transport::Cni => None,
+            },
+            store_peers: has_store.then_some(flags.store.member.store_peer_port),
+            api_vip: settings.api_vip,
+        }
     }
 
     /// Waits for the kubelet that was `started` then, and returns the state of its Node.

@@ -34,8 +34,7 @@ fn services_get_free_ports_at_the_nodes_address() {
     let port = cluster.kubectl("get service web -o jsonpath={.spec.healthCheckNodePort}");
     answers(cluster, &format!("localhost:{port}"), &["200 OK", "\"localEndpoints\":1"]);
 
-    cluster.kubectl("create service loadbalancer api --tcp=6443");
-    shows(cluster, "events --for service/api", "Address already in use");
+    the_cluster_keeps_its_own_ports(cluster);
     cluster.kubectl("create service loadbalancer later --tcp=8000");
     shows(cluster, "events --for service/later", "Service default/web has it");
     cluster.process.kill();
@@ -48,6 +47,25 @@ fn services_get_free_ports_at_the_nodes_address() {
     until("its IPAddress goes", || cluster.kubectl("get ipaddresses"), |all| !all.contains("/web"));
     written_endpoints_go_with_their_service(cluster);
     flags_switch_controllers_off(cluster);
+}
+
+fn the_cluster_keeps_its_own_ports(cluster: &Cluster) {
+    cluster.kubectl("create service loadbalancer api --tcp=6443");
+    shows(cluster, "events --for service/api", "Address already in use");
+    cluster.kubectl("create service loadbalancer peers --tcp=2380");
+    shows(cluster, "events --for service/peers", "in use by the masters' store");
+
+    let port = |port: u16| json!({"name": format!("p{port}"), "port": port, "targetPort": 8080});
+    let ports = [6443, 10250, 8001].map(port);
+    let spec = json!({"externalIPs": [NODE], "selector": {"app": "web"}, "ports": ports});
+    apply(cluster, "Service", json!({"name": "external"}), spec);
+    shows(cluster, "events --for service/external", "6443 of 10.244.0.1 belongs to the API server");
+    let get = |url: String| {
+        stdout(cluster.world.command("curl").args(["-sk", "--noproxy", "*", "-m", "5", &url]))
+    };
+    until("its other port", || get(format!("{NODE}:8001")), |said| said.contains("web v1"));
+    assert_eq!(get(format!("https://{NODE}:6443/livez")), "ok");
+    assert_eq!(get(format!("https://{NODE}:10250/healthz")), "Unauthorized");
 }
 
 fn written_endpoints_go_with_their_service(cluster: &Cluster) {

@@ -164,6 +164,7 @@ pub(crate) struct Proxy<'a> {
     pub(crate) footprint: &'a Footprint,
     /// That of this process, if it has one.
     pub(crate) dns_server: Option<SocketAddrV4>,
+    pub(crate) cluster_ports: proxy::ClusterPorts,
 }
 
 impl Proxy<'_> {
@@ -178,6 +179,7 @@ impl Proxy<'_> {
             metric: self.footprint.metric,
             dns_server: self.dns_server,
             is_master: self.is_master,
+            cluster_ports: self.cluster_ports,
         };
         stage.spawn("proxy", proxy::run(context, config, stage.token()));
         Ok(())

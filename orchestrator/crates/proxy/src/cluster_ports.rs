@@ -1,0 +1,228 @@
+//! The ports that the cluster itself needs at its machines' addresses, which no Service gets. Pure.
+//!
+//! A Service's rules come before any program that listens, and also catch the packets that leave a
+//! node. So each proxy spares the ports of all machines, not only its own. It learns the API
+//! server's port from the slice `kubernetes`, and takes the others to be those of its own machine.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+
+use super::plan::{Frontend, Protocol, Service};
+use super::reservations::Port;
+use api::{Cidr, Key};
+use controller_runtime::Cache;
+use controller_runtime::view::Node;
+use controller_runtime::view::discovery::EndpointSlice;
+
+/// The label of a master's node.
+const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
+/// The port of the Service `kubernetes`.
+const API_SERVICE_PORT: u16 = 443;
+
+/// What only this machine's settings tell of the cluster's own ports. `None` is unknown or unused.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct ClusterPorts {
+    pub kubelet: Option<u16>,
+    pub vxlan: Option<u16>,
+    /// Set on a master, also while it is alone and has not opened the port.
+    pub store_peers: Option<u16>,
+    /// The address that the masters share.
+    pub api_vip: Option<Ipv4Addr>,
+}
+
+impl ClusterPorts {
+    /// The component of this machine that needs the port. The API server is not among them: it
+    /// listens all the time.
+    pub(super) fn owner_of(&self, (protocol, port): Port) -> Option<Owner> {
+        match protocol {
+            Protocol::Tcp if self.kubelet == Some(port) => Some(Owner::Kubelet),
+            Protocol::Tcp if self.store_peers == Some(port) => Some(Owner::StorePeers),
+            Protocol::Udp if self.vxlan == Some(port) => Some(Owner::PodNetwork),
+            _ => None,
+        }
+    }
+}
+
+/// The component that a port belongs to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Owner {
+    ApiServer,
+    StorePeers,
+    Kubelet,
+    PodNetwork,
+}
+
+impl Owner {
+    /// Its name within a sentence.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::ApiServer => "the API server",
+            Self::StorePeers => "the masters' store",
+            Self::Kubelet => "the kubelet",
+            Self::PodNetwork => "the pod network",
+        }
+    }
+
+    fn is_on_all_nodes(self) -> bool {
+        matches!(self, Self::Kubelet | Self::PodNetwork)
+    }
+}
+
+/// Finds the external IPs and load balancer IPs at which a Service would take such a port.
+pub(super) struct Conflicts {
+    ports: ClusterPorts,
+    /// The ClusterIP and the port of the Service `kubernetes`.
+    api_service: Option<Frontend>,
+    slices: Cache<EndpointSlice>,
+    nodes: Cache<Node>,
+    /// The Services that use the number of such a port, whose plans depend on the machines'
+    /// addresses.
+    pub(super) dependents: BTreeSet<String>,
+}
+
+impl Conflicts {
+    pub(super) fn new(
+        ports: ClusterPorts,
+        service_cidr: Cidr,
+        slices: Cache<EndpointSlice>,
+        nodes: Cache<Node>,
+    ) -> Self {
+        let api_service =
+            service_cidr.nth(1).map(|ip| Frontend::new(ip, Protocol::Tcp, API_SERVICE_PORT));
+        Self { ports, api_service, slices, nodes, dependents: BTreeSet::new() }
+    }
+
+    /// The frontends that the Service must not have. The nodes are visited only if it uses the
+    /// number of one of the ports.
+    pub(super) fn of(&mut self, name: &str, service: &Service) -> Vec<(Frontend, Owner)> {
+        let api = self.slices.get(&api_slice());
+        let api_port = api.as_deref().and_then(port_of).map(|port| (Protocol::Tcp, port));
+        let owned = |frontend: Frontend| {
+            let port = (frontend.protocol, frontend.port);
+            let is_api = Some(port) == api_port || Some(frontend) == self.api_service;
+            let owner = if is_api { Owner::ApiServer } else { self.ports.owner_of(port)? };
+            Some((frontend, owner))
+        };
+        let mut found = Vec::from_iter(outside_frontends(service).filter_map(owned));
+        if found.is_empty() {
+            return found;
+        }
+        self.dependents.insert(name.to_owned());
+        let servers = api.iter().flat_map(|slice| slice.endpoints.iter());
+        let servers = servers.filter_map(|server| server.address().parse::<Ipv4Addr>().ok());
+        let mut masters = BTreeSet::from_iter(servers.chain(self.ports.api_vip));
+        let mut others = BTreeSet::new();
+        for node in self.nodes.list() {
+            let addresses = if is_master(&node) { &mut masters } else { &mut others };
+            addresses.extend(addresses_of(&node));
+        }
+        found.retain(|(frontend, owner)| {
+            Some(*frontend) == self.api_service
+                || masters.contains(&frontend.address)
+                || owner.is_on_all_nodes() && others.contains(&frontend.address)
+        });
+        found
+    }
+}
+
+/// The slice that leads to the API servers.
+pub(super) fn api_slice() -> Key {
+    Key::namespaced("default", "kubernetes")
+}
+
+/// The port of the API servers in that slice.
+pub(super) fn port_of(api: &EndpointSlice) -> Option<u16> {
+    u16::try_from(api.ports.first()?["port"].as_u64()?).ok()
+}
+
+pub(super) fn is_master(node: &Node) -> bool {
+    node.meta.labels.contains_key(CONTROL_PLANE)
+}
+
+pub(super) fn addresses_of(node: &Node) -> Vec<Ipv4Addr> {
+    let entries = node.status.addresses.iter();
+    entries.filter_map(|entry| entry["address"].as_str()?.parse().ok()).collect()
+}
+
+fn outside_frontends(service: &Service) -> impl Iterator<Item = Frontend> {
+    service.ports.iter().flat_map(|port| {
+        let addresses = service.external.iter().chain(&port.balanced);
+        addresses.map(|address| Frontend::new(*address, port.protocol, port.port))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::plan::{Element, Plan, ServicePort};
+
+    /// A master at 192.0.2.1, a node at .2, a master that is no node at .3, and the shared address .4.
+    fn conflicts() -> Conflicts {
+        let (slices, nodes) = (Cache::default(), Cache::default());
+        let api = json!({
+            "metadata": {"namespace": "default", "name": "kubernetes"}, "addressType": "IPv4",
+            "endpoints": [{"addresses": ["192.0.2.3"]}], "ports": [{"port": 6443}],
+        });
+        slices.put(serde_json::from_value(api).expect("a slice"));
+        for (ip, labels) in [("192.0.2.1", json!({CONTROL_PLANE: ""})), ("192.0.2.2", json!({}))] {
+            let node: Value = json!({
+                "metadata": {"name": ip, "labels": labels},
+                "status": {"addresses": [{"type": "InternalIP", "address": ip}]},
+            });
+            nodes.put(serde_json::from_value(node).expect("a node"));
+        }
+        let ports = ClusterPorts {
+            kubelet: Some(10250),
+            vxlan: Some(8472),
+            store_peers: Some(2380),
+            api_vip: Some([192, 0, 2, 4].into()),
+        };
+        Conflicts::new(ports, "10.96.0.0/12".parse().expect("a range"), slices, nodes)
+    }
+
+    fn port(protocol: Protocol, port: u16) -> ServicePort {
+        ServicePort { protocol, port, ..ServicePort::default() }
+    }
+
+    #[test]
+    fn a_port_is_spared_where_the_cluster_needs_it() {
+        let addresses = Vec::from_iter((1..=5).map(|last| Ipv4Addr::new(192, 0, 2, last)));
+        for (protocol, number, spared) in [
+            (Protocol::Tcp, 6443, &[1, 3, 4][..]),
+            (Protocol::Tcp, 2380, &[1, 3, 4]),
+            (Protocol::Tcp, 10250, &[1, 2, 3, 4]),
+            (Protocol::Udp, 8472, &[1, 2, 3, 4]),
+            (Protocol::Udp, 6443, &[]),
+            (Protocol::Tcp, 443, &[]),
+        ] {
+            let (ports, external) = (vec![port(protocol, number)], addresses.clone());
+            let balanced = ServicePort { balanced: addresses.clone(), ..port(protocol, number) };
+            for service in [
+                Service { ports, external, ..Service::default() },
+                Service { ports: vec![balanced], ..Service::default() },
+            ] {
+                let mut conflicts = conflicts();
+                let found = conflicts.of("a/web", &service);
+                let found = Vec::from_iter(found.iter().map(|(at, _)| at.address.octets()[3]));
+                assert_eq!(found, spared, "{protocol:?} {number}");
+                assert_eq!(conflicts.dependents.is_empty(), spared.is_empty());
+            }
+        }
+    }
+
+    #[test]
+    fn a_service_keeps_its_other_ports_at_the_address_of_the_api() {
+        let (address, ports) = ([10, 96, 0, 1].into(), [443, 80].map(|it| port(Protocol::Tcp, it)));
+        let mut service =
+            Service { external: vec![address], ports: ports.into(), ..Service::default() };
+        let at = |number| Frontend::new(address, Protocol::Tcp, number);
+        assert_eq!(conflicts().of("a/web", &service), [(at(443), Owner::ApiServer)]);
+        service.withheld.insert(at(443));
+        assert_eq!(
+            Plan::default().set("a/web", Some(&service), &[]).add,
+            [Element::Closed(at(80))]
+        );
+    }
+}
