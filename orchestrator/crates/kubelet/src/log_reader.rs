@@ -2,7 +2,7 @@
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +14,9 @@ use tokio::sync::mpsc;
 
 use super::logs::{Filter, Lines, Query, entry};
 use super::running::Running;
+use super::worker::run_blocking;
 use api::Key;
+use log_archive::LogFolder;
 use shim::log_files;
 
 /// Poll interval at the end of a followed log.
@@ -23,6 +25,8 @@ const FOLLOW_STEP: Duration = Duration::from_millis(50);
 const CHUNK: usize = 32 << 10;
 /// Longer lines than any writer of ours makes end the reading.
 const LINE_MAX: usize = 1 << 20;
+
+type Pieces = mpsc::Sender<io::Result<Bytes>>;
 
 pub(super) struct LogReader {
     pub(super) path: PathBuf,
@@ -40,17 +44,19 @@ struct LogFile {
 }
 
 impl LogReader {
-    pub(super) async fn send(self, pieces: &mpsc::Sender<io::Result<Bytes>>) -> io::Result<()> {
+    pub(super) async fn send(self, pieces: &Pieces) -> io::Result<()> {
         let now = Timestamp::now();
-        let lines = if self.query.tail_lines.is_some() { self.count(now).await? } else { 0 };
-        let mut filter = Filter::new(&self.query, now, lines);
-        let mut newer = self.files_after(None).await?;
-        let Some(mut file) = newer.pop() else {
-            // An eviction has removed the log, or the container ran on another machine.
-            let text = format!("unable to retrieve container logs for {}\n", self.container);
-            let _ = pieces.send(Ok(text.into())).await;
-            return Ok(());
+        let opened = async {
+            let lines = if self.query.tail_lines.is_some() { self.count(now).await? } else { 0 };
+            io::Result::Ok((lines, self.files_after(None).await?))
         };
+        let (lines, mut newer) = match opened.await {
+            Ok(opened) => opened,
+            Err(error) => return self.send_missing(pieces, &format!(": {error}")).await,
+        };
+        // An eviction has removed the log, or the container ran on another machine.
+        let Some(mut file) = newer.pop() else { return self.send_missing(pieces, "").await };
+        let mut filter = Filter::new(&self.query, now, lines);
         loop {
             // Check both before reading, so that all output written before an exit or a rotation is
             // read.
@@ -75,24 +81,16 @@ impl LogReader {
         }
     }
 
-    /// Opens the files newer than the one with inode `last`, newest first. A rotation renames files
-    /// in the same direction, so a file may be met twice, but none is missed.
+    /// The response has begun, so an error is its text, as upstream.
+    async fn send_missing(&self, pieces: &Pieces, cause: &str) -> io::Result<()> {
+        let text = format!("unable to retrieve container logs for {}{cause}\n", self.container);
+        let _ = pieces.send(Ok(text.into())).await;
+        Ok(())
+    }
+
     async fn files_after(&self, last: Option<u64>) -> io::Result<Vec<LogFile>> {
-        let mut files: Vec<LogFile> = Vec::new();
-        for name in log_files(&self.path) {
-            let file = match File::open(name).await {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                opened => opened?,
-            };
-            let inode = file.metadata().await?.ino();
-            if Some(inode) == last {
-                break;
-            }
-            if files.iter().all(|opened| opened.inode != inode) {
-                files.push(LogFile { inode, reader: BufReader::new(file) });
-            }
-        }
-        Ok(files)
+        let path = self.path.clone();
+        run_blocking(move || open_after(&path, last)).await
     }
 
     /// Counts the lines that match the query's time and stream.
@@ -113,11 +111,29 @@ impl LogReader {
     }
 }
 
+/// Opens the files newer than the one with inode `last`, newest first. A rotation renames files in
+/// the same direction, so a file may be met twice, but none is missed.
+fn open_after(path: &Path, last: Option<u64>) -> io::Result<Vec<LogFile>> {
+    let folder = LogFolder::of(path)?;
+    let mut files: Vec<LogFile> = Vec::new();
+    for name in log_files(path) {
+        let Some(file) = folder.open(&name)? else { continue };
+        let inode = file.metadata()?.ino();
+        if Some(inode) == last {
+            break;
+        }
+        if files.iter().all(|opened| opened.inode != inode) {
+            files.push(LogFile { inode, reader: BufReader::new(File::from_std(file)) });
+        }
+    }
+    Ok(files)
+}
+
 /// Sends every complete line available; returns whether more may be sent.
 async fn drain(
     reader: &mut BufReader<File>,
     filter: &mut Filter,
-    pieces: &mpsc::Sender<io::Result<Bytes>>,
+    pieces: &Pieces,
 ) -> io::Result<bool> {
     let mut out = Vec::new();
     let mut line = Vec::new();
@@ -147,12 +163,42 @@ async fn drain(
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::symlink;
+
     use super::*;
+
+    fn follower(path: PathBuf) -> LogReader {
+        LogReader {
+            path,
+            query: Query { follow: true, ..Query::default() },
+            running: Arc::default(),
+            key: Key::namespaced("ns", "pod"),
+            container: "c".into(),
+            attempt: 0,
+        }
+    }
+
+    #[tokio::test]
+    async fn no_log_is_read_through_a_link() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let at = |path: &str| folder.path().join(path);
+        std::fs::create_dir_all(at("pods/pod/c")).expect("made");
+        std::fs::write(at("0.log"), "2026-01-01T00:00:00Z stdout F secret\n").expect("written");
+        symlink(at("0.log"), at("pods/pod/c/0.log")).expect("is new");
+        symlink(folder.path(), at("pods/pod/linked")).expect("is new");
+        for (log, end) in [("c/0.log", "for c\n"), ("linked/0.log", "is a link or a file\n")] {
+            let (pieces, mut received) = mpsc::channel(1);
+            follower(at("pods/pod").join(log)).send(&pieces).await.expect("sent");
+            let text = received.recv().await.expect("a piece").expect("no error");
+            assert!(text.starts_with(b"unable to") && text.ends_with(end.as_bytes()), "{text:?}");
+        }
+    }
 
     #[tokio::test]
     async fn a_follower_that_is_rotations_behind_misses_no_file() {
         let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("0.log");
+        std::fs::create_dir_all(folder.path().join("pod/c")).expect("made");
+        let path = folder.path().join("pod/c/0.log");
         let names: Vec<PathBuf> = log_files(&path).collect();
         let rotate = |text: &str| {
             names.windows(2).rev().for_each(|pair| _ = std::fs::rename(&pair[0], &pair[1]));
@@ -160,14 +206,7 @@ mod tests {
             std::fs::write(&names[0], line).expect("written");
         };
         ["a", "b", "c"].into_iter().for_each(rotate);
-        let reader = LogReader {
-            path,
-            query: Query { follow: true, ..Query::default() },
-            running: Arc::default(),
-            key: Key::namespaced("ns", "pod"),
-            container: "c".into(),
-            attempt: 0,
-        };
+        let reader = follower(path);
         let (pieces, mut received) = mpsc::channel::<io::Result<Bytes>>(1);
         let client = async {
             let mut all = Vec::new();

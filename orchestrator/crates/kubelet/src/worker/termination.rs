@@ -6,6 +6,7 @@ use std::path::Path;
 
 use super::ManagedPod;
 use crate::{logs, volumes};
+use log_archive::LogFolder;
 use shim::ContainerState;
 
 /// A longer message is cut to its last so many bytes.
@@ -24,7 +25,7 @@ pub(super) fn termination_message(
     code: i32,
 ) -> String {
     let file = volumes::message_file(pod.dir(), id);
-    let text = tail(&file, MESSAGE_BYTES).unwrap_or_default();
+    let text = File::open(file).and_then(|file| tail(file, MESSAGE_BYTES)).unwrap_or_default();
     let policy = pod
         .container(&ended.name)
         .and_then(|container| container.termination_message_policy.as_deref());
@@ -36,8 +37,7 @@ pub(super) fn termination_message(
 
 /// The last `max` bytes of a file. The container controls the file's size, so it is never read
 /// whole.
-fn tail(path: &Path, max: u64) -> io::Result<Vec<u8>> {
-    let mut file = File::open(path)?;
+fn tail(mut file: File, max: u64) -> io::Result<Vec<u8>> {
     let length = file.metadata()?.len();
     file.seek(SeekFrom::Start(length.saturating_sub(max)))?;
     let mut bytes = Vec::new();
@@ -47,7 +47,8 @@ fn tail(path: &Path, max: u64) -> io::Result<Vec<u8>> {
 
 /// The end of a log, as plain text.
 fn log_tail(path: &Path) -> String {
-    let bytes = tail(path, LOG_READ_BYTES).unwrap_or_default();
+    let file = LogFolder::of(path).and_then(|folder| folder.open(path)).ok().flatten();
+    let bytes = file.and_then(|file| tail(file, LOG_READ_BYTES).ok()).unwrap_or_default();
     let mut text = String::new();
     for line in bytes.split(|byte| *byte == b'\n') {
         if let Some(entry) = logs::entry(line) {
@@ -75,15 +76,16 @@ mod tests {
         let path = dir.path().join("message");
         std::fs::write(&path, "one two").expect("is written");
         for (max, end) in [(3, "two"), (7, "one two"), (100, "one two")] {
-            assert_eq!(tail(&path, max).expect("is read"), end.as_bytes(), "{max}");
+            let file = File::open(&path).expect("opens");
+            assert_eq!(tail(file, max).expect("is read"), end.as_bytes(), "{max}");
         }
-        assert!(tail(&dir.path().join("none"), 3).is_err());
     }
 
     #[test]
     fn the_end_of_a_log_has_few_lines() {
         let dir = tempfile::tempdir().expect("a directory");
-        let path = dir.path().join("0.log");
+        std::fs::create_dir_all(dir.path().join("pod/c")).expect("is made");
+        let path = dir.path().join("pod/c/0.log");
         let line = |nth: usize| format!("2026-01-01T00:00:00Z stdout F {nth}\n");
         std::fs::write(&path, (0..5_000).map(line).collect::<String>()).expect("is written");
         let text = log_tail(&path);
