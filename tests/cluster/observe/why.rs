@@ -14,6 +14,32 @@ spec: {taints: [{key: team, value: ml, effect: NoSchedule}]}
 status: {allocatable: {cpu: 2, pods: 9}, conditions: [{type: Ready, status: 'True'}]}
 ";
 
+const APP: &str = "
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: web}
+spec:
+  selector: {matchLabels: {app: web}}
+  template:
+    metadata: {labels: {app: web}}
+    spec: {serviceAccountName: absent, containers: [{name: c, image: app}]}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec: {selector: {app: web}, ports: [{port: 80}]}
+---
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata: {name: web}
+spec: {defaultBackend: {service: {name: web, port: {number: 80}}}}
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: data}
+spec: {storageClassName: fast, accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
+";
+
 #[test]
 fn remedies_work_and_rights_are_respected() {
     if !tests::root("why::remedies_work_and_rights_are_respected") {
@@ -59,6 +85,15 @@ fn remedies_work_and_rights_are_respected() {
         "{limited}"
     );
     says("absent", "NotFound");
-    says("pod/..", "not a valid name");
-    says("deploy/web", "explains pods");
+    says("pod/..", "invalid resource name");
+    says("cm/web", "explains pods, workloads");
+
+    cluster.apply(APP);
+    says("deploy/web", r#"serviceaccount "absent" not found"#);
+    says("ingress/web", "Its selector app=web matches no running pod.");
+    cluster.kubectl("create serviceaccount absent");
+    cluster.kubectl("rollout restart deployment/web");
+    let chain = says("ingress/web", "untolerated taint");
+    assert!(chain.contains("Service default/web has 0 of"), "{chain}");
+    says("pvc/data", r#"storage class "fast" exists"#);
 }

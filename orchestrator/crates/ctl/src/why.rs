@@ -1,30 +1,36 @@
-//! `why`: why a pod waits, and what would let it run. The text comes from [`explain_pod`].
+//! `why`: why an object does not do its work, and what would change that. The text comes from
+//! [`explain`].
 
 use std::process::ExitCode;
 
-use anyhow::{Result, bail, ensure};
-use user_client::{Client, Options, explain_pod};
+use anyhow::{Context as _, Result, bail, ensure};
+use api::Object;
+use user_client::{Client, Discovery, JSON, Options, explain, has_explanation};
 
-use crate::{print, select};
+use crate::print;
+use crate::select::{self, Target};
 
 const EXAMPLES: &str = "\
 Examples:
-  orchestrator why pod/web-0
   orchestrator why web-0 -n shop
+  orchestrator why deploy/web
+  orchestrator why ingress/shop
 
 A pod without a node gets each reason for which nodes refuse it, with a remedy such as the largest
 request that would fit or the toleration to add. A node counts under the first check that it fails,
 so ask again after a change. On its node, a pod may wait for an image, a ConfigMap, a volume, an init
-container or a probe, or keep crashing.
+container or a probe, or keep crashing; then its last lines are shown.
 
-You need the right to get the pod. Events, claims, nodes and other pods add detail if you may read them.";
+An Ingress leads on to its Services, and a Service or a workload to one pod for each way of failing.
 
-/// Say why a pod is not running or not ready, and what would change that
+You need the right to get the object. Events, logs and other objects add detail if you may read them.";
+
+/// Say why a pod, workload, Service, Ingress or claim does not work, and what would change that
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// The pod: pod/NAME, pod NAME, or NAME
-    #[arg(value_name = "POD", required = true, num_args = 1..=2)]
+    /// TYPE/NAME, TYPE NAME, or the name of a pod
+    #[arg(value_name = "OBJECT", required = true, num_args = 1..=2)]
     words: Vec<String>,
     #[command(flatten)]
     connection: Options,
@@ -32,19 +38,23 @@ pub struct Args {
 
 impl Args {
     pub(crate) async fn run(self) -> Result<ExitCode> {
-        let (kind, name) = match &self.words[..] {
+        let (word, name) = match &self.words[..] {
             [both] if both.contains('/') => select::split(both)?,
             [name] => ("pod", name.as_str()),
-            [kind, name] if !kind.contains('/') => (kind.as_str(), name.as_str()),
-            _ => bail!("name one pod, as in `orchestrator why pod/web-0`"),
+            [word, name] if !word.contains('/') => (word.as_str(), name.as_str()),
+            _ => bail!("name one object, as in `orchestrator why deploy/web`"),
         };
-        ensure!(
-            matches!(kind.to_lowercase().as_str(), "po" | "pod" | "pods"),
-            "`why` explains pods, not {kind:?}: choose one from `orchestrator get pods`"
-        );
         let client = Client::connect(&self.connection).await?;
-        let explanation = explain_pod(&client, client.namespace(), name).await?;
-        print::show(&explanation.text)?;
+        let discovery = Discovery::fetch(&client).await?;
+        let resource = discovery.find(word)?;
+        ensure!(
+            has_explanation(resource),
+            "`why` explains pods, workloads, Services, Ingresses and claims, not {word:?}: \
+             try `orchestrator describe`"
+        );
+        let target = Target::named(resource, client.namespace(), name)?;
+        let object = Object::from_value(client.get(&target.path(), JSON).await?);
+        print::show(&explain(&client, object.context("the server sent no object")?).await)?;
         Ok(ExitCode::SUCCESS)
     }
 }

@@ -1,29 +1,63 @@
 //! The text of `orchestrator why`: each cause, and what would let the pod run. Pure.
 //!
 //! `unscheduled` explains a pod without a node, from the scheduler's message and the `nodes`, and
-//! `bound` has the words for all other causes.
+//! `bound` has the words for all other causes. `related` explains the objects that depend on pods,
+//! and claims.
 
 mod bound;
 mod nodes;
+pub mod related;
 #[cfg(test)]
 mod tests;
 mod unscheduled;
+
+use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 use object_model::Object;
 
 pub use self::nodes::largest_first;
 pub use self::unscheduled::claim_names;
+use crate::container::Fault;
 pub use crate::messages::scheduler::{Reason, reasons};
-use crate::rules::{Diagnosis, Stage};
+use crate::rules::{Cause, Diagnosis, Stage};
 use crate::{Facts, field, list};
 
-/// The answer for one pod.
-#[derive(Debug)]
+/// The answer for one object.
+#[derive(Debug, Default)]
 pub struct Explanation {
-    /// False for a pod that is ready or has ended.
+    /// False for an object that is ready or has ended.
     pub waits: bool,
     pub text: String,
+    /// The runs of a pod's containers whose last lines may show the cause.
+    pub crashes: Vec<Crash>,
+    /// The objects that hold this one up, and need an explanation of their own.
+    pub blockers: Vec<Object>,
+}
+
+/// A run of a container that has failed.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Crash {
+    pub container: String,
+    /// Its log is that of the run before the present one.
+    pub previous: bool,
+}
+
+impl Explanation {
+    fn new(headline: &str, findings: Vec<Finding>, waits: bool, gaps: &BTreeSet<String>) -> Self {
+        let mut text = format!("{headline}.\n");
+        for Finding { cause, details, remedy } in findings {
+            text += &format!("\n{cause}\n");
+            for line in details.iter().flat_map(|detail| detail.lines()) {
+                text += &format!("  {line}\n");
+            }
+            text += &format!("  -> {remedy}\n");
+        }
+        if waits && !gaps.is_empty() {
+            text += &format!("\nDetails may be missing. Could not read: {}.\n", list(gaps));
+        }
+        Self { waits, text, ..Self::default() }
+    }
 }
 
 /// One obstacle.
@@ -59,22 +93,24 @@ pub fn explain(pod: &Object, facts: &Facts, now: Timestamp) -> Explanation {
         Stage::Gated | Stage::Unscheduled => unscheduled::findings(pod, facts),
         _ => causes.iter().filter_map(|cause| bound::finding(pod, cause)).collect(),
     };
-    let mut text = format!("Pod {} {state}.\n", pod.key());
-    for Finding { cause, details, remedy } in findings {
-        text += &format!("\n{cause}\n");
-        for line in details.iter().flat_map(|detail| detail.lines()) {
-            text += &format!("  {line}\n");
-        }
-        text += &format!("  -> {remedy}\n");
-    }
     let waits = !matches!(stage, Stage::Ready | Stage::Completed | Stage::Failed);
-    if waits && !facts.gaps.is_empty() {
-        text += &format!("\nDetails may be missing. Could not read: {}.\n", list(&facts.gaps));
-    }
-    Explanation { waits, text }
+    let headline = format!("Pod {} {state}", pod.key());
+    let mut crashes = Vec::from_iter(causes.iter().filter_map(crash));
+    crashes.dedup();
+    Explanation { crashes, ..Explanation::new(&headline, findings, waits, &facts.gaps) }
 }
 
-/// The pod as the arguments of a command.
-fn arguments(pod: &Object) -> String {
-    format!("{} -n {}", pod.name(), pod.namespace().unwrap_or_default())
+fn crash(cause: &Cause<'_>) -> Option<Crash> {
+    let Cause::Container(container, fault) = cause else { return None };
+    let previous = match fault {
+        Fault::Exited(_) => false,
+        Fault::BackingOff(_) | Fault::Restarted(_) => true,
+        _ => return None,
+    };
+    Some(Crash { container: container.name().to_owned(), previous })
+}
+
+/// An object's name and namespace as the arguments of a command.
+fn arguments(object: &Object) -> String {
+    format!("{} -n {}", object.name(), object.namespace().unwrap_or_default())
 }

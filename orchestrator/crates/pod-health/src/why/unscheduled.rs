@@ -64,7 +64,7 @@ fn preemption(pod: &Object, facts: &Facts) -> Option<Finding> {
 }
 
 /// Nothing for a claim that in turn waits for the pod's node.
-fn unbound(claim: &Object, event: Option<&Value>) -> Option<Finding> {
+pub(super) fn unbound(claim: &Object, event: Option<&Value>) -> Option<Finding> {
     let reason = event.map_or("", |event| text(&event["reason"]));
     if matches!(reason, "WaitForFirstConsumer" | "WaitForPodScheduled")
         && claim.annotation(object_model::storage::SELECTED_NODE).is_none()

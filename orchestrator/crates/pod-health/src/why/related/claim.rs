@@ -1,0 +1,48 @@
+//! Why a PersistentVolumeClaim has no volume, or does not go. Pure.
+
+use object_model::Object;
+
+use super::{BLOCKERS_MAX, Related, title};
+use crate::why::unscheduled::{claim_names, unbound};
+use crate::why::{Explanation, Finding};
+use crate::{field, list};
+
+pub(super) fn explain(claim: &Object, related: &Related) -> Explanation {
+    let uses = |pod: &&Object| claim_names(pod).iter().any(|name| name == claim.name());
+    let users = Vec::from_iter(related.pods().iter().filter(uses));
+    let volume = field(claim, "/spec/volumeName");
+    let mut blockers = Vec::new();
+    let (state, finding) = match field(claim, "/status/phase") {
+        _ if claim.is_deleting() => ("is being deleted".to_owned(), Some(held(claim, &users))),
+        "Bound" => (format!("is bound to the volume {volume}"), None),
+        "Lost" => {
+            let remedy = "Create that volume again, or delete the claim and create it anew.";
+            let cause = format!("Its volume {volume} is gone, or belongs to another claim.");
+            ("has lost its volume".to_owned(), Some(Finding::new(cause, remedy)))
+        }
+        _ => {
+            let finding = unbound(claim, related.events.last()).unwrap_or_else(|| {
+                blockers.extend(users.iter().take(BLOCKERS_MAX).map(|pod| (*pod).clone()));
+                let remedy = match users.is_empty() {
+                    true => "Create a pod that uses it.",
+                    false => "See why its pod has no node.",
+                };
+                Finding::new("Its class makes a volume only for a pod that has a node.", remedy)
+            });
+            ("is pending".to_owned(), Some(finding))
+        }
+    };
+    let waits = finding.is_some();
+    let headline = format!("{} {state}", title(claim));
+    let own = Explanation::new(&headline, Vec::from_iter(finding), waits, &related.gaps);
+    Explanation { blockers, ..own }
+}
+
+fn held(claim: &Object, users: &[&Object]) -> Finding {
+    if users.is_empty() {
+        let cause = format!("It has finalizers: {}.", list(claim.finalizers()));
+        return Finding::new(cause, "Check that the controllers that remove them run.");
+    }
+    let cause = format!("Pods still use it: {}.", list(users.iter().map(|pod| pod.name())));
+    Finding::new(cause, "It goes with the last of them, and may take its files along.")
+}
