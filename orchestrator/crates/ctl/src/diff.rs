@@ -1,6 +1,6 @@
 //! `diff`: shows what `apply` would change, by a dry run on the server.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, bail};
@@ -8,7 +8,7 @@ use api::Object;
 use api::managed::MANAGED_FIELDS;
 use serde_json::Value;
 use similar::TextDiff;
-use user_client::{Client, Discovery, Options, to_yaml};
+use user_client::{Client, Discovery, Options, Resource, to_yaml};
 
 use crate::apply::is_unreachable;
 use crate::apply::write::{Desired, Input, LAST_APPLIED, Writer, warn_if_deleting};
@@ -48,6 +48,34 @@ pub struct Args {
 /// The YAML of each object as it is and as it would be, by the name of its file.
 type Texts = BTreeMap<String, [String; 2]>;
 
+/// What the objects so far would create, and later ones need. The server cannot make a dry run of
+/// those, so they are shown as they are declared.
+#[derive(Default)]
+struct Prerequisites {
+    namespaces: BTreeSet<String>,
+    /// The resources of CustomResourceDefinitions that the server does not serve yet.
+    resources: Discovery,
+}
+
+impl Prerequisites {
+    fn add(&mut self, merged: &Object, is_new: bool) {
+        if is_new && merged.kind() == "Namespace" {
+            self.namespaces.insert(merged.name().to_owned());
+        }
+        if merged.kind() == "CustomResourceDefinition" {
+            let spec = &merged["spec"];
+            let served = print::items(&spec["versions"]).iter().filter(|it| it["served"] == true);
+            self.resources.resources.extend(served.map(|version| Resource {
+                group: print::text(&spec["group"]).to_owned(),
+                version: print::text(&version["name"]).to_owned(),
+                kind: print::text(&spec["names"]["kind"]).to_owned(),
+                namespaced: spec["scope"] == "Namespaced",
+                ..Resource::default()
+            }));
+        }
+    }
+}
+
 impl Args {
     pub(crate) async fn run(self) -> Result<ExitCode> {
         Ok(ExitCode::from(self.compare_all().await.unwrap_or_else(|error| {
@@ -65,9 +93,10 @@ impl Args {
         let discovery = Discovery::fetch(&client).await?;
         let writer = self.input.writer(&client, DryRun::Server, "");
         let mut texts = Texts::new();
+        let mut prerequisites = Prerequisites::default();
         let mut has_failed = false;
         for object in objects {
-            match self.compare(&writer, &discovery, object).await {
+            match self.compare(&writer, &discovery, &mut prerequisites, object).await {
                 Ok((name, sides)) => drop(texts.insert(name, sides)),
                 Err(error) if is_unreachable(&error) => return Err(error),
                 Err(error) => {
@@ -88,12 +117,23 @@ impl Args {
         &self,
         writer: &Writer<'_>,
         discovery: &Discovery,
+        prerequisites: &mut Prerequisites,
         declared: Result<FileObject>,
     ) -> Result<(String, [String; 2])> {
         let declared = declared?;
-        let target = declared.target(discovery, writer.client, &self.options)?;
+        let object = &declared.object;
+        let is_served = discovery.of_kind(object.api_version(), object.kind()).is_some();
+        let resources = if is_served { discovery } else { &prerequisites.resources };
+        let target = declared.target(resources, writer.client, &self.options)?;
+        let has_namespace =
+            target.namespace.as_ref().is_none_or(|name| !prerequisites.namespaces.contains(name));
         let desired = Desired::new(target, declared)?;
-        let (mut live, mut merged) = self.dry_run(writer, &desired).await?;
+        let (mut live, mut merged) = if is_served && has_namespace {
+            self.dry_run(writer, &desired).await?
+        } else {
+            (None, as_declared(&desired))
+        };
+        prerequisites.add(&merged, live.is_none());
         warn_if_deleting(&merged);
         if !self.show_managed_fields {
             live.iter_mut()
@@ -136,6 +176,24 @@ impl Args {
     }
 }
 
+/// An object as the server would store it, but without defaults.
+fn as_declared(desired: &Desired) -> Object {
+    let mut object = desired.configuration();
+    if object.annotations().next().is_none() {
+        object.remove("/metadata/annotations");
+    }
+    // Only `data` is masked.
+    if object.kind() == "Secret"
+        && let Some(plain) = object.remove("/stringData")
+    {
+        for (key, value) in print::entries(&plain) {
+            let encoded = api::bytes::encode(print::text(value).as_bytes());
+            object.set(&format!("/data/{}", api::object::escape(key)), encoded);
+        }
+    }
+    object
+}
+
 /// `apps.v1.Deployment.default.web`.
 fn file_name(object: &Object) -> String {
     let namespace = object.namespace().unwrap_or_default();
@@ -144,10 +202,10 @@ fn file_name(object: &Object) -> String {
 }
 
 /// Hides a Secret's values, but not which of them differ. Its last applied configuration has them too.
-fn mask(before: &mut Value, after: &mut Value) {
+pub(crate) fn mask(before: &mut Value, after: &mut Value) {
     let names = print::entries(&before["data"]).chain(print::entries(&after["data"]));
     let pointers = names.map(|(name, _)| format!("/data/{}", api::object::escape(name)));
-    let mut pointers = std::collections::BTreeSet::from_iter(pointers);
+    let mut pointers = BTreeSet::from_iter(pointers);
     pointers.insert(format!("/metadata/annotations/{}", api::object::escape(LAST_APPLIED)));
     for pointer in pointers {
         match (before.pointer_mut(&pointer), after.pointer_mut(&pointer)) {
