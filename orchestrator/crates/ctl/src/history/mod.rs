@@ -1,40 +1,44 @@
-//! `history`: who changed which fields of an object when.
+//! `history`: who changed which fields of an object when, or of all objects of a namespace.
 //!
 //! The server compares the versions, and masks the values of Secrets; `report` makes text of that.
 
 mod report;
 
+use std::cmp::Reverse;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, bail};
+use api::Object;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use serde_json::{Value, json};
 use user_client::{Client, Discovery, JSON, Options, to_yaml, with_query};
 
 use crate::get::moment::Moment;
+use crate::past::{Contents, HISTORY, Versions, Window};
 use crate::print::{self, items, text};
 use crate::select::{self, Target};
 
-const ROOT: &str = "/orchestrator/v1/history";
 const EXAMPLES: &str = "\
 Examples:
   orchestrator history deploy/web
   orchestrator history pod/web-0 --status       # also of a pod that is gone
   orchestrator history cm settings --since 15m -o yaml
+  orchestrator history -n shop --since 10m      # of the whole namespace
 
 The newest change comes first. `orchestrator get --at TIME` shows the whole object as it was.";
 
-/// Show who changed which fields of an object when, also of a deleted one
+/// Show who changed which fields when: of an object, also a deleted one, or of a namespace
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// The object, e.g. deploy/web, or its kind alone
+    /// The object, e.g. deploy/web, or its kind alone [default: all objects of the namespace]
     #[arg(value_name = "KIND/NAME")]
-    object: String,
+    object: Option<String>,
     /// The name, after a kind alone
     name: Option<String>,
-    /// Also show changes of the status, which the cluster's components write
+    /// Also show what the cluster's components write: the status, and in a namespace the objects
+    /// that have a controller
     #[arg(long)]
     status: bool,
     /// Only changes since then, e.g. 10m, 15:04 or 2026-01-02T15:04:05Z
@@ -62,31 +66,35 @@ struct Changes {
     items: Vec<Value>,
     /// The limit has left older ones out.
     is_cut: bool,
-}
-
-impl Changes {
-    /// Whether they reach back to the object's creation.
-    fn is_complete(&self) -> bool {
-        self.items.last().is_some_and(|last| last["type"] == "ADDED")
-    }
+    /// They reach back to the creation of the one object.
+    is_complete: bool,
 }
 
 impl Args {
     pub(crate) async fn run(self) -> Result<ExitCode> {
-        let (word, name) = match &self.name {
-            Some(name) if !self.object.contains('/') => (self.object.as_str(), name.as_str()),
-            None if self.object.contains('/') => select::split(&self.object)?,
-            _ => bail!("name one object, as in `orchestrator history deploy/web`"),
+        let named = match (&self.object, &self.name) {
+            (None, _) => None,
+            (Some(kind), Some(name)) if !kind.contains('/') => Some((kind.as_str(), name.as_str())),
+            (Some(both), None) if both.contains('/') => Some(select::split(both)?),
+            _ => bail!("name one object, as in `orchestrator history deploy/web`, or none"),
         };
         let client = Client::connect(&self.connection).await?;
         let discovery = Discovery::fetch(&client).await?;
-        let target = Target::named(discovery.find(word)?, client.namespace(), name)?;
-        let (now, oldest) = window(&client).await?;
+        let Window { now, oldest } = Window::fetch(&client).await?;
         let zone = TimeZone::system();
         let since = self.since.map(|since| since.seen_from(now, zone.clone())).transpose();
         let since = since.context("--since is out of range")?;
-        let changes = self.fetch(&client, &target, since).await?;
-        let data = || json!({"items": changes.items, "complete": changes.is_complete()});
+        let changes = match named {
+            Some((word, name)) => {
+                let target = Target::named(discovery.find(word)?, client.namespace(), name)?;
+                self.fetch(&client, &target, since).await?
+            }
+            None => {
+                let since = since.map_or(oldest, |since| since.clamp(oldest.min(now), now));
+                self.fetch_namespace(&client, &discovery, since).await?
+            }
+        };
+        let data = || json!({"items": changes.items, "complete": changes.is_complete});
         match self.output {
             Some(Format::Json) => print::data(&print::json(&data()))?,
             Some(Format::Yaml) => print::data(&to_yaml(&data()))?,
@@ -102,6 +110,37 @@ impl Args {
         Ok(ExitCode::SUCCESS)
     }
 
+    /// The changes of every object that differs from what it was, merged by revision.
+    async fn fetch_namespace(
+        &self,
+        client: &Client,
+        discovery: &Discovery,
+        since: Timestamp,
+    ) -> Result<Changes> {
+        let contents = Contents::read(client, discovery, since).await?;
+        contents.note_forbidden();
+        let is_wanted = |versions: &&Versions| {
+            let [past, live] = [&versions.past, &versions.live]
+                .map(|object| object.as_ref().and_then(Object::resource_version));
+            past != live && (self.status || !versions.has_controller())
+        };
+        let mut all = Changes::default();
+        for versions in contents.objects.iter().filter(is_wanted) {
+            let own = self.fetch(client, &versions.target, Some(since)).await?;
+            all.is_cut |= own.is_cut;
+            all.items.extend(own.items.into_iter().map(|mut item| {
+                item["object"] = versions.name().into();
+                item
+            }));
+        }
+        all.items.sort_by_key(|item| Reverse(text(&item["resourceVersion"]).parse::<i64>().ok()));
+        if self.limit > 0 && all.items.len() > self.limit {
+            all.items.truncate(self.limit);
+            all.is_cut = true;
+        }
+        Ok(all)
+    }
+
     /// Reads pages up to the limit. Of an object that changes often, a page may be empty.
     async fn fetch(
         &self,
@@ -110,9 +149,9 @@ impl Args {
         since: Option<Timestamp>,
     ) -> Result<Changes> {
         let since = since.map(|since| since.to_string()).unwrap_or_default();
-        let path = format!("{ROOT}{}", target.path());
+        let path = format!("{HISTORY}{}", target.path());
         let status = self.status.to_string();
-        let mut found = Vec::new();
+        let mut found: Vec<Value> = Vec::new();
         let mut token = String::new();
         loop {
             // One more than the limit tells whether any are left out.
@@ -133,7 +172,8 @@ impl Args {
                 found.truncate(self.limit);
             }
             if is_cut || token.is_empty() {
-                return Ok(Changes { items: found, is_cut });
+                let is_complete = found.last().is_some_and(|last| last["type"] == "ADDED");
+                return Ok(Changes { items: found, is_cut, is_complete });
             }
         }
     }
@@ -153,21 +193,8 @@ impl Args {
             let hint = if self.status { "" } else { " Those of the status need --status." };
             Some(format!("No changes since {start}.{hint}"))
         } else {
-            let is_short = !changes.is_complete() && since.is_none_or(|since| since < oldest);
+            let is_short = !changes.is_complete && since.is_none_or(|since| since < oldest);
             is_short.then(|| format!("The cluster's history begins at {start}."))
         }
     }
-}
-
-/// The server's time, and the oldest one of its history.
-async fn window(client: &Client) -> Result<(Timestamp, Timestamp)> {
-    let window = match client.get(ROOT, JSON).await {
-        // Kubernetes authorizes an unknown path before it looks for it.
-        Err(error) if matches!(error.code(), Some(403 | 404)) => {
-            bail!("{} serves no history: {}", client.server(), error.message())
-        }
-        answer => answer?,
-    };
-    let [now, oldest] = ["now", "oldest"].map(|name| api::time::parse(text(&window[name])));
-    now.zip(oldest).context("the server sent no time")
 }

@@ -34,7 +34,8 @@ pub(super) fn item(item: &Value, zone: &TimeZone) -> String {
         "DELETED" => "deleted",
         _ => "changed",
     };
-    let mut lines = vec![format!("{when}  {verb} by {}", author(item))];
+    let object = item["object"].as_str().map(|name| format!("{name} ")).unwrap_or_default();
+    let mut lines = vec![format!("{when}  {object}{verb} by {}", author(item))];
     lines.extend(items(&item["changes"]).iter().flat_map(change));
     lines.iter().map(|line| format!("{}\n", base::text::printable(line))).collect()
 }

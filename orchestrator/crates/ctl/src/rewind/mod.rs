@@ -1,0 +1,193 @@
+//! `rewind`: puts the objects of a namespace back as they were.
+//!
+//! `plan` compares the server's history with the live objects, and `write` makes the requests, first
+//! as a dry run. The user's own rights and every admission rule apply to them.
+
+mod plan;
+#[cfg(test)]
+mod tests;
+mod write;
+
+use std::io::{IsTerminal as _, Write as _};
+use std::process::ExitCode;
+
+use anyhow::{Context as _, Result, ensure};
+use api::Object;
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use similar::TextDiff;
+use user_client::{Client, Discovery, JSON, Options, to_yaml};
+
+use self::plan::{Action, Step};
+use self::write::Writer;
+use crate::apply::is_unreachable;
+use crate::apply::write::LAST_APPLIED;
+use crate::flags::DryRun;
+use crate::get::moment::Moment;
+use crate::get::reader::Reader;
+use crate::past::{Contents, Versions, Window};
+use crate::select::Target;
+use crate::{diff, print, print_error};
+
+/// They hold the cluster's own keys and tokens, which must not go back.
+const SYSTEM_NAMESPACES: [&str; 3] = ["kube-system", "kube-public", "kube-node-lease"];
+
+const EXAMPLES: &str = "\
+Examples:
+  orchestrator rewind -n shop --to 10m
+  orchestrator rewind -n shop --to 15:04 --dry-run
+  orchestrator history -n shop --since 1h          # to find the time
+
+It shows the difference and asks before it writes. Claims, Secrets and custom resources are never
+deleted, and a deleted Job is not run again. The files in volumes do not go back.";
+
+/// Put the objects of a namespace back as they were
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// The time to go back to, e.g. 10m, 15:04 or 2026-01-02T15:04:05Z
+    #[arg(long, value_name = "TIME", value_parser = Moment::parse)]
+    to: Moment,
+    /// Only show the difference
+    #[arg(long, conflicts_with = "yes")]
+    dry_run: bool,
+    /// Do not ask
+    #[arg(short, long)]
+    yes: bool,
+    #[command(flatten)]
+    connection: Options,
+}
+
+impl Args {
+    pub(crate) async fn run(self) -> Result<ExitCode> {
+        let client = Client::connect(&self.connection).await?;
+        let namespace = client.namespace();
+        ensure!(
+            !SYSTEM_NAMESPACES.contains(&namespace),
+            "{namespace} holds the cluster's own state, and cannot be rewound: apply single objects \
+             from `orchestrator get --at`"
+        );
+        let now = Window::fetch(&client).await?.now;
+        let at = self.to.seen_from(now, TimeZone::system()).context("--to is out of range")?;
+        ensure!(at <= now, "--to is in the future: the cluster's time is {now:.0}");
+        let contents = read(&client, at).await?;
+        let knows_claims = !contents.forbidden.iter().any(|name| name == "persistentvolumeclaims");
+        let steps = plan::plan(&contents.objects, knows_claims);
+        show(&client, &contents, &steps).await?;
+        contents.note_forbidden();
+        let (left, writes): (Vec<_>, Vec<_>) =
+            steps.iter().partition(|step| matches!(step.action, Action::Leave(_)));
+        if writes.is_empty() {
+            let rest = if left.is_empty() { "" } else { " else" };
+            print::show(&format!("Nothing{rest} in {namespace} differs from {at:.0}.\n"))?;
+        }
+        if writes.is_empty() || self.dry_run {
+            return Ok(ExitCode::SUCCESS);
+        }
+        let context = client.context();
+        let question = format!("Rewind {namespace} of the context {context} to {at:.0}?");
+        ensure!(self.yes || confirm(&question)?, "nothing was changed");
+        carry_out(&client, &contents, &writes).await
+    }
+}
+
+/// The namespace's objects, and the Namespace itself if it has been deleted.
+async fn read(client: &Client, at: Timestamp) -> Result<Contents> {
+    let name = client.namespace();
+    let discovery = Discovery::fetch(client).await?;
+    let mut contents = Contents::read(client, &discovery, at).await?;
+    // This is also what a user sees whose rights do not reach an earlier namespace of the name.
+    ensure!(
+        contents.objects.iter().any(|versions| versions.past.is_some()),
+        "the namespace {name} had no objects at {at:.0} that you may read"
+    );
+    let target = Target::named(discovery.find("namespaces")?, "", name)?;
+    match client.get(&target.path(), JSON).await {
+        Ok(live) => ensure!(
+            live["metadata"]["deletionTimestamp"].is_null(),
+            "the namespace {name} is being deleted: rewind it when it is gone"
+        ),
+        Err(error) if error.code() == Some(404) => {
+            let past = Reader::new(client.clone(), Some(at), 0).object(&target.path()).await?;
+            contents.objects.push(Versions { target, past: Object::from_value(past), live: None });
+        }
+        Err(error) if error.code() == Some(403) => {}
+        Err(error) => return Err(error.into()),
+    }
+    Ok(contents)
+}
+
+/// Prints each step, and what a dry run of it says.
+async fn show(client: &Client, contents: &Contents, steps: &[Step<'_>]) -> Result<()> {
+    let mut writer = Writer::new(client, DryRun::Server, &contents.objects);
+    // The server would refuse every object in a namespace that does not exist yet.
+    let has_namespace = contents.objects.iter().all(|it| it.target.resource.namespaced);
+    for step in steps {
+        let name = step.versions.name();
+        let mut text = match step.action {
+            Action::Create => format!("create {name}\n"),
+            Action::Update => format!("update {name}\n{}", difference(step)),
+            Action::Delete => format!("delete {name}\n"),
+            Action::Leave(reason) => format!("leave  {name}: {reason}\n"),
+        };
+        if let Some(program) = step.reconciler() {
+            text += &format!("  ! {program} manages it, and may undo this.\n");
+        }
+        if has_namespace && let Err(error) = writer.write(step).await {
+            text += &format!("  ! A dry run fails: {}\n", error.message());
+        }
+        print::show(&text)?;
+    }
+    Ok(())
+}
+
+/// The lines of YAML that an update changes. The values of Secrets are masked.
+fn difference(step: &Step<'_>) -> String {
+    let [mut before, mut after] = [&step.versions.live, &step.versions.past].map(|object| {
+        let Some(mut content) = object.as_ref().map(|object| step.content(object)) else {
+            return serde_json::Value::Null;
+        };
+        content.remove(&format!("/metadata/annotations/{}", api::object::escape(LAST_APPLIED)));
+        content.into_value()
+    });
+    if after["kind"] == "Secret" {
+        diff::mask(&mut before, &mut after);
+    }
+    let (before, after) = (to_yaml(&before), to_yaml(&after));
+    let lines = TextDiff::from_lines(before.as_str(), after.as_str());
+    lines.unified_diff().to_string().lines().map(|line| format!("  {line}\n")).collect()
+}
+
+fn confirm(question: &str) -> Result<bool> {
+    ensure!(std::io::stdin().is_terminal(), "nothing was changed: without a terminal, add --yes");
+    write!(std::io::stderr(), "{} [y/N] ", print::escape(question))?;
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer)?;
+    Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
+}
+
+async fn carry_out(client: &Client, contents: &Contents, steps: &[&Step<'_>]) -> Result<ExitCode> {
+    let before = Window::fetch(client).await?.now;
+    let mut writer = Writer::new(client, DryRun::None, &contents.objects);
+    let mut code = ExitCode::SUCCESS;
+    for step in steps {
+        let name = step.versions.name();
+        let outcome = match step.action {
+            Action::Create => "created",
+            Action::Delete => "deleted",
+            Action::Update | Action::Leave(_) => "updated",
+        };
+        match writer.write(step).await.map_err(anyhow::Error::from) {
+            // A reader that has left is no reason to rewind only some of the objects.
+            Ok(()) => drop(print::show(&format!("{name} {outcome}\n"))),
+            Err(error) if is_unreachable(&error) => return Err(error),
+            Err(error) => {
+                print_error(&error.context(name));
+                code = ExitCode::FAILURE;
+            }
+        }
+    }
+    let namespace = client.namespace();
+    print::note(&format!("To undo this: orchestrator rewind -n {namespace} --to {before}"));
+    Ok(code)
+}

@@ -1,0 +1,278 @@
+//! The writes that put a namespace's objects back as they were. Pure.
+//!
+//! Only objects without a controller are written, and their controllers follow. A step that could
+//! lose data, or run a finished program again, is left to the user.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::Object;
+use serde_json::Value;
+
+use crate::past::Versions;
+use crate::print::text;
+
+/// What the server sets.
+const SERVER_SET: [&str; 8] = [
+    "/metadata/creationTimestamp",
+    "/metadata/deletionGracePeriodSeconds",
+    "/metadata/deletionTimestamp",
+    "/metadata/generation",
+    "/metadata/managedFields",
+    "/metadata/resourceVersion",
+    "/metadata/uid",
+    "/status",
+];
+/// What controllers maintain in objects of any kind.
+const MAINTAINED: [&str; 3] = [
+    "/metadata/finalizers",
+    "/metadata/annotations/deployment.kubernetes.io~1revision",
+    "/metadata/annotations/deprecated.daemonset.template.generation",
+];
+pub(super) const OWNERS: &str = "/metadata/ownerReferences";
+/// The labels and annotations of programs that would undo a rewind.
+const RECONCILERS: [(&str, &str); 5] = [
+    ("argocd.argoproj.io/tracking-id", "Argo CD"),
+    ("kustomize.toolkit.fluxcd.io/name", "Flux"),
+    ("helm.toolkit.fluxcd.io/name", "Flux"),
+    ("orchestrator.local/created-from", "The manifests folder"),
+    ("federation.orchestrator.local/managed", "The federation's hub"),
+];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Action {
+    Create,
+    Update,
+    Delete,
+    /// It differs, and stays so for this reason.
+    Leave(&'static str),
+}
+
+pub(super) struct Step<'a> {
+    pub(super) versions: &'a Versions,
+    pub(super) action: Action,
+    /// The fields that keep their live values.
+    kept: Vec<&'static str>,
+}
+
+/// What one object's step depends on among the others.
+struct Surroundings<'a> {
+    /// The uids of the objects whose deletion would take a claim along; `None` if that is unknown.
+    claim_owners: Option<BTreeSet<&'a str>>,
+    /// The kinds and names of the workloads that had an autoscaler at both times.
+    autoscaled: BTreeSet<(&'a str, &'a str)>,
+}
+
+/// The steps in their order: what pods need before the pods, owners before their dependents, and
+/// deletions last, so that a run that is cut short has removed nothing.
+pub(super) fn plan(objects: &[Versions], knows_claims: bool) -> Vec<Step<'_>> {
+    let surroundings = Surroundings {
+        claim_owners: knows_claims.then(|| claim_owners(objects)),
+        autoscaled: objects.iter().filter_map(scale_target).collect(),
+    };
+    let mut steps = Vec::from_iter(objects.iter().filter_map(|it| surroundings.step(it)));
+    let past = by_uid(objects.iter().filter_map(|versions| versions.past.as_ref()));
+    steps.sort_by_cached_key(|step| {
+        let owners = step.versions.past.as_ref().map_or(0, |it| ancestors(&past, [it]).len());
+        let rank = object_files::rank(&step.versions.target.resource.kind);
+        (step.action == Action::Delete, owners, rank)
+    });
+    steps
+}
+
+impl Surroundings<'_> {
+    fn step<'a>(&self, versions: &'a Versions) -> Option<Step<'a>> {
+        let resource = &versions.target.resource;
+        let is_built_in = api::kinds::built_in()
+            .any(|kind| kind.group == resource.group && kind.kind == resource.kind);
+        // A custom resource may have the name of a built-in kind.
+        let kind = if is_built_in { resource.kind.as_str() } else { "" };
+        let is_root_ca = versions.name() == "configmap/kube-root-ca.crt";
+        if versions.has_controller() || is_root_ca {
+            return None;
+        }
+        let past = versions.past.as_ref().filter(|past| !past.is_deleting());
+        let mut step = Step { versions, action: Action::Update, kept: MAINTAINED.to_vec() };
+        step.action = match (past, &versions.live) {
+            (None, Some(live)) if !live.is_deleting() => self.deletion(kind, live),
+            (None, _) => return None,
+            (Some(past), None) => creation(kind, past),
+            (Some(_), Some(live)) if live.is_deleting() => {
+                Action::Leave("it is being deleted; rewind again when it is gone")
+            }
+            // Its volume has changed it since, and it cannot shrink.
+            (Some(past), Some(live)) if kind == "PersistentVolumeClaim" => {
+                (past.uid() != live.uid()).then_some(Action::Leave(FILES_ARE_GONE))?
+            }
+            (Some(past), Some(live)) => {
+                step.kept.extend(self.kept(kind, past, live));
+                (!step.is_same(past, live)).then(|| self.update(kind, past, live))?
+            }
+        };
+        Some(step)
+    }
+
+    fn deletion(&self, kind: &str, live: &Object) -> Action {
+        Action::Leave(match kind {
+            "PersistentVolumeClaim" => "it is new, but holds data",
+            // Helm takes its newest Secret for the state of the release.
+            "Secret" if live["type"] != "helm.sh/release.v1" => "it is new, but may hold a key",
+            "" => "it is new, but its operator may delete data with it",
+            _ if self.may_own_claims(live) || deletes_claims(live, "whenDeleted") => {
+                "it is new, but claims may be deleted with it"
+            }
+            _ => return Action::Delete,
+        })
+    }
+
+    fn update(&self, kind: &str, past: &Object, live: &Object) -> Action {
+        let ordinals = |set: &Object| {
+            let start = set.int("/spec/ordinals/start").unwrap_or(0);
+            start..start + set.int("/spec/replicas").unwrap_or(1)
+        };
+        Action::Leave(match kind {
+            "Pod" | "Job" if past.uid() != live.uid() => "it was created anew",
+            "Secret" if is_account_token(live) && past.uid() != live.uid() => OLD_TOKEN,
+            "" if self.may_own_claims(live) => "its operator may delete claims for the change",
+            "StatefulSet"
+                if deletes_claims(past, "whenScaled")
+                    && (ordinals(live).start < ordinals(past).start
+                        || ordinals(live).end > ordinals(past).end) =>
+            {
+                "scaling it down would delete claims"
+            }
+            _ => return Action::Update,
+        })
+    }
+
+    /// The fields of an existing object that are the cluster's to choose.
+    fn kept(&self, kind: &str, past: &Object, live: &Object) -> Vec<&'static str> {
+        // An owner of that time may be gone, and the garbage collector would delete the object.
+        let mut kept = vec![OWNERS];
+        if self.autoscaled.contains(&(live.kind(), live.name())) {
+            kept.push("/spec/replicas");
+        }
+        if kind == "Service" && has_cluster_ip(past) && has_cluster_ip(live) {
+            kept.extend(["/spec/clusterIP", "/spec/clusterIPs"]);
+        }
+        if kind == "Pod" {
+            kept.extend(["/spec/nodeName", "/spec/ephemeralContainers", "/spec/schedulingGates"]);
+        }
+        kept
+    }
+
+    fn may_own_claims(&self, live: &Object) -> bool {
+        self.claim_owners.as_ref().is_none_or(|owners| owners.contains(live.uid()))
+    }
+}
+
+const FILES_ARE_GONE: &str = "it was deleted, and history does not have its files";
+const OLD_TOKEN: &str = "its token of that time is no longer valid";
+
+fn creation(kind: &str, past: &Object) -> Action {
+    const RUNS_ONCE: &str = "it was deleted, and may have run to its end";
+    Action::Leave(match kind {
+        "PersistentVolumeClaim" => FILES_ARE_GONE,
+        "Job" => RUNS_ONCE,
+        "Pod" if past.text("/spec/restartPolicy") != Some("Always") => RUNS_ONCE,
+        "Secret" if is_account_token(past) => OLD_TOKEN,
+        _ => return Action::Create,
+    })
+}
+
+impl Step<'_> {
+    /// The object to write in the place of `live`, or to create.
+    pub(super) fn desired(&self, live: Option<&Object>) -> Option<Object> {
+        let past = self.versions.past.as_ref()?;
+        let mut desired = without(past, &self.kept);
+        match live {
+            Some(live) => self.kept.iter().for_each(|pointer| desired.copy(live, pointer)),
+            None if past.kind() == "Pod" => {
+                desired.remove("/spec/ephemeralContainers");
+                let has_chosen =
+                    |entry: &Value| !entry["fieldsV1"]["f:spec"]["f:nodeName"].is_null();
+                if !past.items("/metadata/managedFields").iter().any(has_chosen) {
+                    desired.remove("/spec/nodeName");
+                }
+            }
+            None => {}
+        }
+        Some(desired)
+    }
+
+    /// An object as far as this step concerns it.
+    pub(super) fn content(&self, object: &Object) -> Object {
+        without(object, &self.kept)
+    }
+
+    pub(super) fn is_same(&self, one: &Object, other: &Object) -> bool {
+        self.content(one) == self.content(other)
+    }
+
+    /// The program that will write its own version again.
+    pub(super) fn reconciler(&self) -> Option<&'static str> {
+        let object = self.versions.live.as_ref().or(self.versions.past.as_ref())?;
+        let is_marked = |key| object.label(key).or_else(|| object.annotation(key)).is_some();
+        RECONCILERS.iter().find(|(key, _)| is_marked(key)).map(|(_, name)| *name)
+    }
+}
+
+fn without(object: &Object, kept: &[&str]) -> Object {
+    let mut object = object.clone();
+    for pointer in SERVER_SET.iter().chain(kept) {
+        object.remove(pointer);
+    }
+    if object.annotations().next().is_none() {
+        object.remove("/metadata/annotations");
+    }
+    object
+}
+
+pub(super) fn has_cluster_ip(service: &Object) -> bool {
+    !matches!(service.text("/spec/clusterIP"), None | Some("" | "None"))
+}
+
+fn is_account_token(secret: &Object) -> bool {
+    secret["type"] == "kubernetes.io/service-account-token"
+}
+
+fn deletes_claims(set: &Object, when: &str) -> bool {
+    set["spec"]["persistentVolumeClaimRetentionPolicy"][when] == "Delete"
+}
+
+fn scale_target(versions: &Versions) -> Option<(&str, &str)> {
+    let live = versions.past.as_ref().and(versions.live.as_ref())?;
+    let target = live.get("/spec/scaleTargetRef")?;
+    (live.kind() == "HorizontalPodAutoscaler")
+        .then(|| (text(&target["kind"]), text(&target["name"])))
+}
+
+/// The claim of a pod's ephemeral volume does not count: it is meant to go with the pod.
+fn claim_owners(objects: &[Versions]) -> BTreeSet<&str> {
+    let live = || objects.iter().filter_map(|versions| versions.live.as_ref());
+    let is_lasting_claim = |object: &&Object| {
+        object.kind() == "PersistentVolumeClaim"
+            && object.controller().is_none_or(|owner| owner.kind != "Pod")
+    };
+    ancestors(&by_uid(live()), live().filter(is_lasting_claim))
+}
+
+fn by_uid<'a>(objects: impl Iterator<Item = &'a Object>) -> BTreeMap<&'a str, &'a Object> {
+    objects.map(|object| (object.uid(), object)).collect()
+}
+
+/// The uids of the owners of these objects, of their owners, and so on.
+fn ancestors<'a>(
+    all: &BTreeMap<&'a str, &'a Object>,
+    objects: impl IntoIterator<Item = &'a Object>,
+) -> BTreeSet<&'a str> {
+    let mut pending = Vec::from_iter(objects);
+    let mut found = BTreeSet::new();
+    while let Some(object) = pending.pop() {
+        for owner in object.owner_references() {
+            if found.insert(owner.uid) {
+                pending.extend(all.get(owner.uid).copied());
+            }
+        }
+    }
+    found
+}

@@ -1,0 +1,122 @@
+//! Objects at two times, and the steps between them.
+
+use api::Object;
+use serde_json::{Value, json};
+use user_client::Resource;
+
+use super::plan::{Action, plan};
+use crate::past::Versions;
+use crate::select::Target;
+
+/// `kind` is written as `apps/Deployment`, and `null` stands for no object.
+fn versions(kind: &str, name: &str, past: Value, live: Value) -> Versions {
+    let (group, kind) = kind.split_once('/').unwrap_or(("", kind));
+    let resource = Resource { group: group.into(), kind: kind.into(), ..Resource::default() };
+    let [past, live] = [past, live].map(|value| {
+        let mut object = Object::from_value(value)?;
+        object.set("/kind", kind);
+        object.set("/metadata/name", name);
+        if object.uid().is_empty() {
+            object.set("/metadata/uid", name);
+        }
+        Some(object)
+    });
+    Versions { target: Target::named(&resource, "shop", name).expect("a name"), past, live }
+}
+
+fn owned_by(kind: &str, name: &str, controller: bool) -> Value {
+    let owner = json!({"apiVersion": "v", "kind": kind, "name": name, "uid": name, "controller": controller});
+    json!({"metadata": {"ownerReferences": [owner]}})
+}
+
+fn summary(objects: &[Versions], knows_claims: bool) -> String {
+    let steps = plan(objects, knows_claims);
+    let words = steps.iter().map(|step| {
+        let name = step.versions.target.name.as_deref().unwrap_or_default();
+        match step.action {
+            Action::Leave(_) => format!("Leave {name}"),
+            action => format!("{action:?} {name}"),
+        }
+    });
+    Vec::from_iter(words).join(", ")
+}
+
+#[test]
+fn each_kind_has_its_step() {
+    let (none, some) = (|| Value::Null, || json!({}));
+    let pod = |policy: &str| json!({"spec": {"restartPolicy": policy}});
+    let set = |replicas: i64, policy: Value| json!({"spec": {"replicas": replicas, "persistentVolumeClaimRetentionPolicy": policy}});
+    let shrinks = || json!({"whenScaled": "Delete"});
+    let deleting = || json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
+    let service = |ip: &str| json!({"spec": {"clusterIP": ip}});
+    let noise = json!({"status": {"a": 1}, "metadata": {"finalizers": ["f"], "generation": 2,
+        "annotations": {"deployment.kubernetes.io/revision": "2"}}});
+    for (kind, past, live, expected) in [
+        ("ConfigMap", some(), none(), "Create x"),
+        ("ConfigMap", some(), json!({"data": {"a": "b"}}), "Update x"),
+        ("ConfigMap", none(), some(), "Delete x"),
+        ("ConfigMap", deleting(), none(), ""),
+        ("ConfigMap", some(), deleting(), "Leave x"),
+        ("apps/Deployment", some(), noise, ""),
+        ("apps/ReplicaSet", owned_by("Deployment", "d", true), none(), ""),
+        ("Service", service("10.0.0.1"), service("10.0.0.2"), ""),
+        ("Service", service("None"), service("10.0.0.2"), "Update x"),
+        ("Pod", pod("Always"), none(), "Create x"),
+        ("Pod", pod("Never"), none(), "Leave x"),
+        ("batch/Job", some(), none(), "Leave x"),
+        ("PersistentVolumeClaim", none(), some(), "Leave x"),
+        ("PersistentVolumeClaim", some(), none(), "Leave x"),
+        ("PersistentVolumeClaim", some(), json!({"spec": {"volumeName": "v"}}), ""),
+        ("Secret", none(), some(), "Leave x"),
+        ("Secret", none(), json!({"type": "helm.sh/release.v1"}), "Delete x"),
+        ("example.com/Service", none(), some(), "Leave x"),
+        ("example.com/Database", some(), none(), "Create x"),
+        ("apps/StatefulSet", none(), set(1, json!({"whenDeleted": "Delete"})), "Leave x"),
+        ("apps/StatefulSet", set(1, shrinks()), set(2, shrinks()), "Leave x"),
+        ("apps/StatefulSet", set(2, shrinks()), set(1, shrinks()), "Update x"),
+    ] {
+        let case = format!("{kind}: {past} -> {live}");
+        assert_eq!(summary(&[versions(kind, "x", past, live)], true), expected, "{case}");
+    }
+}
+
+#[test]
+fn nothing_is_deleted_that_may_take_a_claim_along() {
+    let new = |kind, name, live| versions(kind, name, Value::Null, live);
+    let claim = owned_by("Deployment", "middle", true);
+    let objects = [
+        new("ConfigMap", "top", json!({})),
+        new("ConfigMap", "other", json!({})),
+        new("apps/Deployment", "middle", owned_by("ConfigMap", "top", true)),
+        new("PersistentVolumeClaim", "data", claim),
+    ];
+    assert_eq!(summary(&objects, true), "Leave top, Delete other");
+    assert_eq!(summary(&objects[..2], false), "Leave top, Leave other");
+}
+
+#[test]
+fn settings_come_before_workloads_and_owners_before_dependents() {
+    let deleted = |kind, name, past| versions(kind, name, past, Value::Null);
+    let objects = [
+        versions("ConfigMap", "new", Value::Null, json!({})),
+        deleted("ConfigMap", "owned", owned_by("Deployment", "web", false)),
+        deleted("apps/Deployment", "web", json!({})),
+        deleted("Secret", "key", json!({})),
+        deleted("Namespace", "shop", json!({})),
+    ];
+    let expected = "Create shop, Create key, Create web, Create owned, Delete new";
+    assert_eq!(summary(&objects, true), expected);
+}
+
+#[test]
+fn an_autoscaler_keeps_its_replicas() {
+    let web = |replicas: i64, image: &str| json!({"spec": {"replicas": replicas, "image": image}});
+    let target = || json!({"spec": {"scaleTargetRef": {"kind": "Deployment", "name": "web"}}});
+    let objects = [
+        versions("apps/Deployment", "web", web(1, "old"), web(9, "new")),
+        versions("autoscaling/HorizontalPodAutoscaler", "web", target(), target()),
+    ];
+    let steps = plan(&objects, true);
+    let desired = steps[0].desired(objects[0].live.as_ref()).expect("an update");
+    assert_eq!(desired["spec"], web(9, "old")["spec"]);
+}

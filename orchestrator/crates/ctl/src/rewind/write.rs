@@ -1,0 +1,142 @@
+//! Carries out the steps of a rewind, by ordinary requests.
+
+use std::collections::BTreeMap;
+
+use api::Object;
+use http::Method;
+use serde_json::{Value, json};
+use user_client::{Client, Error, JSON, with_query};
+
+use super::plan::{Action, OWNERS, Step, has_cluster_ip};
+use crate::flags::DryRun;
+use crate::past::Versions;
+use crate::print::text;
+
+const MANAGER: &str = "orchestrator-rewind";
+/// How often a write is made anew for an object whose status has changed meanwhile.
+const CONFLICT_RETRIES: u32 = 5;
+
+pub(super) struct Writer<'a> {
+    client: &'a Client,
+    dry_run: DryRun,
+    /// For the uid of an earlier object, that of the live one of its name.
+    uids: BTreeMap<String, String>,
+}
+
+impl<'a> Writer<'a> {
+    pub(super) fn new(client: &'a Client, dry_run: DryRun, objects: &[Versions]) -> Self {
+        let pairs = objects.iter().filter_map(|it| it.past.as_ref().zip(it.live.as_ref()));
+        let uids = pairs.map(|(past, live)| (past.uid().to_owned(), live.uid().to_owned()));
+        Self { client, dry_run, uids: uids.collect() }
+    }
+
+    pub(super) async fn write(&mut self, step: &Step<'_>) -> Result<(), Error> {
+        let written = match step.action {
+            Action::Create => self.create(step).await?,
+            Action::Update | Action::Delete => {
+                self.change(step, step.versions.live.as_ref()).await?
+            }
+            Action::Leave(_) => return Ok(()),
+        };
+        let Some(past) = step.versions.past.as_ref() else { return Ok(()) };
+        if step.action == Action::Delete || self.dry_run != DryRun::None {
+            return Ok(());
+        }
+        let uid = &written["metadata"]["uid"];
+        self.uids.insert(past.uid().to_owned(), text(uid).to_owned());
+        // The write has made us the manager of the fields that it changed, and the next server-side
+        // apply, such as Helm's, would conflict with us. So their earlier managers get them back.
+        let Some(managers) = past.get("/metadata/managedFields") else { return Ok(()) };
+        let patch = json!({"metadata": {"uid": uid, "managedFields": managers}});
+        let path = self.query(&step.versions.target.path());
+        match self.client.patch(&path, "application/merge-patch+json", &patch).await {
+            // The user may update and not patch, or the object's owner is gone and it has followed.
+            Err(error) if matches!(error.code(), Some(403 | 404)) => Ok(()),
+            patched => patched.map(drop),
+        }
+    }
+
+    async fn create(&self, step: &Step<'_>) -> Result<Value, Error> {
+        let Some(mut desired) = step.desired(None) else { return Ok(Value::Null) };
+        if let Some(Value::Array(owners)) = desired.get_mut(OWNERS) {
+            for owner in owners {
+                if let Some(uid) = self.uids.get(text(&owner["uid"])) {
+                    owner["uid"] = uid.as_str().into();
+                }
+            }
+        }
+        let target = &step.versions.target;
+        let path = self.query(&target.resource.path(target.namespace.as_deref(), None));
+        let is_service = desired.kind() == "Service" && has_cluster_ip(&desired);
+        match self.client.json(Method::POST, &path, Some(desired.as_value())).await {
+            // Another Service has its address or a node port by now.
+            Err(error) if is_service && error.code() == Some(422) => {
+                forget_allocations(&mut desired);
+                self.client.json(Method::POST, &path, Some(desired.as_value())).await
+            }
+            // A controller makes this account in each new namespace.
+            Err(error)
+                if error.code() == Some(409)
+                    && step.versions.name() == "serviceaccount/default" =>
+            {
+                self.change(step, None).await
+            }
+            created => created,
+        }
+    }
+
+    /// Updates or deletes an object, unless it is no longer the one that the user was `shown`.
+    async fn change(&self, step: &Step<'_>, shown: Option<&Object>) -> Result<Value, Error> {
+        let path = step.versions.target.path();
+        let mut retries = 0;
+        loop {
+            let live = Object::from_value(self.client.get(&path, JSON).await?)
+                .ok_or_else(|| Error::Other("the server sent no object".to_owned()))?;
+            if shown.is_some_and(|shown| shown.uid() != live.uid() || !step.is_same(shown, &live)) {
+                return Err(Error::Other("it has changed since it was shown".to_owned()));
+            }
+            let written = match step.desired(Some(&live)).filter(|_| step.action != Action::Delete)
+            {
+                Some(mut desired) => {
+                    for pointer in ["/metadata/uid", "/metadata/resourceVersion", "/status"] {
+                        desired.copy(&live, pointer);
+                    }
+                    self.client
+                        .json(Method::PUT, &self.query(&path), Some(desired.as_value()))
+                        .await
+                }
+                None => self.delete(&path, &live).await,
+            };
+            match written {
+                Err(error) if error.code() == Some(409) && retries < CONFLICT_RETRIES => {
+                    retries += 1
+                }
+                written => return written,
+            }
+        }
+    }
+
+    async fn delete(&self, path: &str, live: &Object) -> Result<Value, Error> {
+        let options = json!({
+            "preconditions": {"resourceVersion": live["metadata"]["resourceVersion"]},
+            "propagationPolicy": "Background",
+            "dryRun": (self.dry_run == DryRun::Server).then_some([self.dry_run.parameter()]),
+        });
+        self.client.json(Method::DELETE, path, Some(&options)).await
+    }
+
+    fn query(&self, path: &str) -> String {
+        with_query(path, &[("fieldManager", MANAGER), ("dryRun", self.dry_run.parameter())])
+    }
+}
+
+fn forget_allocations(service: &mut Object) {
+    for pointer in ["/spec/clusterIP", "/spec/clusterIPs", "/spec/healthCheckNodePort"] {
+        service.remove(pointer);
+    }
+    if let Some(Value::Array(ports)) = service.get_mut("/spec/ports") {
+        for port in ports.iter_mut().filter_map(Value::as_object_mut) {
+            port.remove("nodePort");
+        }
+    }
+}

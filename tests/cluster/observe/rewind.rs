@@ -1,0 +1,175 @@
+//! One namespace through its life: `diff` before it exists, `why` for its crashing pod, its `history`,
+//! and `rewind` after mistakes and after its deletion.
+
+use std::process::Output;
+
+use serde_json::Value;
+use tests::cluster::Cluster;
+use tests::process::eventually;
+use tests::tools;
+use tests::world::text;
+
+const SHOP: &str = "
+{apiVersion: v1, kind: Namespace, metadata: {name: shop, labels: {team: a}}}
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata: {name: carts.example.com}
+spec:
+  group: example.com
+  scope: Namespaced
+  names: {kind: Cart, plural: carts}
+  versions:
+  - {name: v1, served: true, storage: true,
+     schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}
+---
+{apiVersion: example.com/v1, kind: Cart, metadata: {name: cart, namespace: shop}, size: 1}
+---
+{apiVersion: v1, kind: Secret, metadata: {name: key, namespace: shop}, stringData: {p: hunter2}}
+---
+{apiVersion: v1, kind: ConfigMap, metadata: {name: settings, namespace: shop}, data: {mode: good}}
+---
+{apiVersion: v1, kind: Service, metadata: {name: web, namespace: shop}, spec: {ports: [{port: 80}]}}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: web, namespace: shop}
+spec:
+  selector: {matchLabels: {app: web}}
+  template:
+    metadata: {labels: {app: web}}
+    spec: {containers: [{name: web, image: 'testbox:v1', args: [no-such-command]}]}
+---
+apiVersion: batch/v1
+kind: Job
+metadata: {name: migrate, namespace: shop}
+spec:
+  suspend: true
+  template: {spec: {restartPolicy: Never, containers: [{name: c, image: 'testbox:v1'}]}}
+";
+
+const CLAIM: &str = "
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: data, namespace: shop}
+spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}
+";
+
+#[test]
+fn a_namespace_goes_back_and_loses_no_data() {
+    if !tests::root("rewind::a_namespace_goes_back_and_loses_no_data") {
+        return;
+    }
+    let cluster = Cluster::up("rewind");
+    std::fs::write(cluster.dir().join("shop.yaml"), SHOP).expect("the folder is ours");
+    let before_it_existed = now(&cluster);
+    let new = ours(&cluster, "diff -f shop.yaml", 1);
+    assert!(new.contains("+kind: Cart") && new.contains("+  mode: good"), "{new}");
+    assert!(new.contains("+  p: '***'") && !new.contains("hunter2"), "{new}");
+    ours(&cluster, "apply --server-side -f shop.yaml", 0);
+    eventually("`why` shows the last lines of the crash", || {
+        ours(&cluster, "why -n shop deploy/web", 0).contains("  | ").then_some(())
+    });
+    let refusal = ours(&cluster, &format!("rewind -n shop --to {before_it_existed} -y"), 1);
+    assert!(refusal.contains("had no objects"), "{refusal}");
+
+    let then = own_an_object_and_note_the_time(&cluster);
+    make_mistakes(&cluster);
+    history_lists_the_mistakes(&cluster, &then);
+    nothing_is_written_unasked_or_without_the_right(&cluster, &then);
+    the_mistakes_are_undone(&cluster, &then);
+
+    cluster.kubectl("delete namespace shop");
+    ours(&cluster, &format!("rewind -n shop --to {then} -y"), 0);
+    assert_eq!(cluster.json("namespace/shop")["metadata"]["labels"]["team"], "a");
+    assert_eq!(cluster.json("-n shop cart/cart")["size"], 1);
+    assert_eq!(cluster.json("-n shop secret/key")["data"]["p"], "aHVudGVyMg==");
+}
+
+fn run(cluster: &Cluster, args: &str) -> Output {
+    let mut command = cluster.world.command(tools::ours("orchestrator"));
+    command.env("KUBECONFIG", cluster.kubeconfig()).current_dir(cluster.dir());
+    command.env_remove("KUBECTL_EXTERNAL_DIFF").args(args.split(' '));
+    command.output().expect("the binary starts")
+}
+
+#[track_caller]
+fn ours(cluster: &Cluster, args: &str, code: i32) -> String {
+    let output = run(cluster, args);
+    assert_eq!(output.status.code(), Some(code), "{args}: {}", text(&output));
+    text(&output)
+}
+
+#[track_caller]
+fn assert_has(text: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(text.contains(part), "{part:?} is not in:\n{text}");
+    }
+}
+
+fn now(cluster: &Cluster) -> String {
+    let window = cluster.kubectl("get --raw /orchestrator/v1/history");
+    let window: Value = serde_json::from_str(&window).expect("JSON");
+    window["now"].as_str().expect("a time").to_owned()
+}
+
+fn own_an_object_and_note_the_time(cluster: &Cluster) -> String {
+    let uid = &cluster.json("-n shop service/web")["metadata"]["uid"];
+    let owner = format!("{{apiVersion: v1, kind: Service, name: web, uid: {uid}}}");
+    let metadata = format!("{{name: owned, namespace: shop, ownerReferences: [{owner}]}}");
+    cluster.apply(&format!("apiVersion: v1\nkind: ConfigMap\nmetadata: {metadata}"));
+    now(cluster)
+}
+
+fn make_mistakes(cluster: &Cluster) {
+    let address = cluster.kubectl("-n shop get service web -o jsonpath={.spec.clusterIP}");
+    cluster.kubectl("-n shop delete service/web cm/owned job/migrate --ignore-not-found");
+    cluster.kubectl(&format!("create service clusterip heir --tcp 80 --clusterip {address}"));
+    cluster.kubectl(r#"-n shop patch cm settings -p {"data":{"mode":"bad"}}"#);
+    cluster.kubectl(r#"-n shop patch secret key -p {"stringData":{"p":"hunter3"}}"#);
+    cluster.kubectl("-n shop set image deployment/web web=testbox:v2");
+    cluster.kubectl("-n shop create cm stray");
+    cluster.apply(CLAIM);
+}
+
+fn history_lists_the_mistakes(cluster: &Cluster, then: &str) {
+    let history = ours(cluster, &format!("history -n shop --since {then}"), 0);
+    let newest_first =
+        ["configmap/stray created", r#"~ data.mode: "good" -> "bad""#, "service/web deleted"];
+    assert_has(&history, &newest_first);
+    assert!(newest_first.map(|part| history.find(part)).is_sorted(), "{history}");
+    assert!(!history.contains("replicaset"), "{history}");
+    assert_has(&ours(cluster, "history -n shop --limit 1", 0), &["There are older changes"]);
+}
+
+fn nothing_is_written_unasked_or_without_the_right(cluster: &Cluster, then: &str) {
+    let rewind = format!("rewind -n shop --to {then}");
+    let shown = ours(cluster, &format!("{rewind} --dry-run"), 0);
+    assert_has(
+        &shown,
+        &["  -  mode: bad\n  +  mode: good", "*** (before)", "delete configmap/stray"],
+    );
+    assert!(!shown.contains("aHVudGVy") && !shown.contains("dry run fails"), "{shown}");
+    assert_has(&ours(cluster, &rewind, 1), &["add --yes"]);
+    cluster.kubectl("create clusterrolebinding ann --clusterrole view --user ann");
+    let refused = ours(cluster, &format!("{rewind} -y --as ann"), 1);
+    assert_has(&refused, &["dry run fails", "may not list them", "cannot update resource"]);
+    assert_eq!(cluster.json("-n shop cm/settings")["data"]["mode"], "bad");
+}
+
+fn the_mistakes_are_undone(cluster: &Cluster, then: &str) {
+    let rewind = format!("rewind -n shop --to {then} -y");
+    let done = ours(cluster, &rewind, 0);
+    assert_has(&done, &["leave  job.batch/migrate", "leave  persistentvolumeclaim/data"]);
+    assert_eq!(cluster.json("-n shop cm/settings")["data"]["mode"], "good");
+    let left = cluster.kubectl("-n shop get cm,job,pvc -o name");
+    assert!(left.contains("/data") && !left.contains("stray") && !left.contains("job"), "{left}");
+    let owner = &cluster.json("-n shop cm/owned")["metadata"]["ownerReferences"][0];
+    assert_eq!(owner["uid"], cluster.json("-n shop service/web")["metadata"]["uid"]);
+    assert_has(&ours(cluster, &rewind, 0), &["Nothing else in shop differs"]);
+
+    // The fields have their earlier managers again, so the next release meets no conflict.
+    let next = SHOP.replace("good", "better").replace("v1', args", "v2', args");
+    std::fs::write(cluster.dir().join("next.yaml"), next).expect("the folder is ours");
+    ours(cluster, "apply --server-side -f next.yaml", 0);
+}
