@@ -449,6 +449,7 @@ fn only_named_files_run_programs() {
         "orchestrator/crates/host/src/signals.rs",
         "orchestrator/crates/dashboard/src/browser.rs",
         "orchestrator/crates/ctl/src/diff.rs",
+        "orchestrator/crates/ctl/src/edit.rs",
         "orchestrator/crates/cluster-status/src/watchdog.rs",
     ];
     let builds =

@@ -100,6 +100,7 @@ const RULES: &[(&str, &[&str], &[&str])] = &[
             "component-client/",
             "user-client/",
             "apiserver/",
+            "backup/src/s3/connector.rs",
             "ctl/src/files.rs",
             "images/src/registry/",
             "ingress/src/upstream.rs",
