@@ -1,8 +1,8 @@
 //! The Kubernetes API as a user sees it, for the command line and the dashboard.
 //!
 //! `options` finds the user's kubeconfig, `client` makes requests with it, and `discovery` turns the
-//! words that users type into resources. Errors and YAML read as kubectl's. `why` explains a pod that
-//! waits.
+//! words that users type into resources. Errors and YAML read as kubectl's. `why` explains an object that
+//! does not work.
 
 mod client;
 mod discovery;
@@ -21,5 +21,5 @@ pub use kube::client::Body;
 pub use lines::Lines;
 pub use options::Options;
 pub use resource::{Resource, escape, with_query};
-pub use why::explain_pod;
+pub use why::{explain, explain_pod, has_explanation};
 pub use yaml::to_yaml;
