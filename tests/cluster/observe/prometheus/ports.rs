@@ -95,6 +95,10 @@ fn without_the_flag_ports_and_services_go(cluster: &mut Cluster) {
 }
 
 fn lone_components_serve_their_own_pages(cluster: &Cluster, token: &str) {
+    // A second proxy of the cluster's own data directory is refused.
+    let other = cluster.dir().join("other");
+    std::fs::create_dir(&other).unwrap();
+    std::os::unix::fs::symlink(cluster.data_dir().join("pki"), other.join("pki")).unwrap();
     for (component, url, name) in [
         ("scheduler", "https://127.0.0.1:10259", "scheduler_scheduling_algorithm"),
         ("controllers", "https://127.0.0.1:10257", "kubernetes_build_info"),
@@ -102,7 +106,8 @@ fn lone_components_serve_their_own_pages(cluster: &Cluster, token: &str) {
         ("proxy", "http://127.0.0.1:10249", "kubeproxy_sync_proxy_rules_duration"),
     ] {
         let mut command = cluster.world.command(tools::ours("orchestrator"));
-        command.args([component, "--expose-metrics", "--data-dir"]).arg(cluster.data_dir());
+        let data_dir = if component == "proxy" { other.clone() } else { cluster.data_dir() };
+        command.args([component, "--expose-metrics", "--data-dir"]).arg(data_dir);
         let _process = Process::start(&mut command, &cluster.dir().join(component));
         let page = || curl(cluster, &format!("{url}/metrics"), &["--oauth2-bearer", token]);
         eventually(component, || page().contains(name).then_some(()));
