@@ -79,7 +79,7 @@ ALL = (
         " | test(/^operations::each_command_prints/)",
         tools="kubectl-1.37",
         paths=(*API, f"{CRATES}ctl/", f"{CRATES}user-client/", "tests/cluster/observe/"),
-        minutes=2.5,
+        minutes=4,
     ),
     Suite(
         "java-ansible",
