@@ -59,7 +59,7 @@ test("a token logs in, with its own rights", async ({ visit }) => {
   await sees(page, "You do not have access");
 });
 
-test("neither strangers nor one token lock the others out", async () => {
+test("neither anonymous clients nor one token lock the others out", async () => {
   const ns = await namespace("careless");
   const [careless, other] = [await account(ns, "careless", "view"), await account(ns, "other", "view")];
   const { hostname: host, port } = new URL(await dashboard("--token-login"));

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use user_client::{Client, Discovery, Options};
 
 use crate::apply::write::warn;
-use crate::change::say;
+use crate::change::print_result;
 use crate::describe;
 use crate::flags::{GoFlag as _, inherited};
 use crate::print::{TabWriter, items, text};
@@ -79,7 +79,7 @@ impl Args {
             answer.retain(|part| !part.is_empty());
         }
         if !question.quiet {
-            say(&(answer.join(" - ") + "\n"))?;
+            print_result(&(answer.join(" - ") + "\n"))?;
         }
         Ok(if is_allowed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
@@ -155,7 +155,7 @@ impl Question {
         for line in describe::rule_lines(&rules) {
             table.write(&(line + "\n"));
         }
-        say(&table.flush())
+        print_result(&table.flush())
     }
 }
 

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use kube::config::Kubeconfig;
 use user_client::Options;
 
-use crate::change::{report, say};
+use crate::change::{print_result, report};
 use crate::flags::{GoFlag as _, inherited};
 use crate::print::TabWriter;
 
@@ -50,13 +50,15 @@ impl Args {
         let mut code = ExitCode::SUCCESS;
         match self.command {
             Command::GetContexts { names, output, no_headers } => {
-                say(&table(&file, &names, output.is_some(), no_headers))?;
+                print_result(&table(&file, &names, output.is_some(), no_headers))?;
                 for name in names.iter().filter(|name| !has_context(&file, name)) {
                     report(Err(anyhow!("context {name} not found")), &mut code)?;
                 }
             }
             Command::CurrentContext => {
-                say(&(file.current_context.context("current-context is not set")? + "\n"))?;
+                print_result(
+                    &(file.current_context.context("current-context is not set")? + "\n"),
+                )?;
             }
             Command::UseContext { name } => {
                 ensure!(has_context(&file, &name), "no context exists with the name: {name:?}");
@@ -64,7 +66,7 @@ impl Args {
                     // Of several files, the first one decides. One of them has the context.
                     kubeconfig::use_context(&options.paths()[0], &name)?;
                 }
-                say(&format!("Switched to context {name:?}.\n"))?;
+                print_result(&format!("Switched to context {name:?}.\n"))?;
             }
         }
         Ok(code)

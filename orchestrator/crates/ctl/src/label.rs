@@ -7,7 +7,7 @@ use api::patch::Patch;
 use serde_json::{Map, Value, json};
 use user_client::Options;
 
-use crate::change::{Selected, Selection, WriteFlags, Writer, for_each, say};
+use crate::change::{Selected, Selection, WriteFlags, Writer, for_each, print_result};
 use crate::flags::{DryRun, GoFlag as _};
 use crate::print::{self, text};
 
@@ -88,7 +88,7 @@ impl Args {
             for (key, _) in
                 changes.iter().filter(|(key, new)| new.is_null() && present[key].is_null())
             {
-                say(&format!("label {key:?} not found.\n"))?;
+                print_result(&format!("label {key:?} not found.\n"))?;
             }
         }
         changes.retain(|key, new| present[key] != *new);
@@ -109,7 +109,7 @@ impl Args {
         for pair in print::pairs(&object.as_value()["metadata"][&name]) {
             lines += &format!("{indent}{pair}\n");
         }
-        say(&lines)
+        print_result(&lines)
     }
 }
 

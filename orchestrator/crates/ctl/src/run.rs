@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 use user_client::{Client, Options, with_query};
 
 use crate::apply::write::object_of;
-use crate::change::{WriteFlags, label_map, say, unless_empty};
+use crate::change::{WriteFlags, label_map, print_result, unless_empty};
 use crate::create::object;
 use crate::exec::{Container, Streams, choose, has_terminal};
 use crate::flags::{DryRun, GoFlag as _, duration};
@@ -123,7 +123,10 @@ impl Args {
             match client.json(Method::DELETE, &target.path(), Some(&options)).await {
                 Err(error) if !matches!(error.code(), Some(404 | 409)) => return Err(error.into()),
                 Ok(_) if !self.quiet => {
-                    say(&format!("pod {:?} deleted from {namespace} namespace\n", pod.name()))?;
+                    print_result(&format!(
+                        "pod {:?} deleted from {namespace} namespace\n",
+                        pod.name()
+                    ))?;
                 }
                 _ => {}
             }

@@ -103,7 +103,7 @@ impl Printer {
             Some(printer) => printer.borrow_mut().object(object.clone())?,
             None => format!("{} {verb}{}\n", print::name(object), self.dry_run.suffix()),
         };
-        say(&text)
+        print_result(&text)
     }
 }
 
@@ -176,7 +176,7 @@ pub(crate) fn report(done: Result<()>, code: &mut ExitCode) -> Result<()> {
 }
 
 /// Prints to standard output. A reader that has left is no reason to stop half way.
-pub(crate) fn say(text: &str) -> Result<()> {
+pub(crate) fn print_result(text: &str) -> Result<()> {
     match print::data(text) {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(error.into()),
         _ => Ok(()),

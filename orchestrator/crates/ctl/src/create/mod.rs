@@ -16,7 +16,7 @@ use user_client::{Client, Discovery, Options, escape};
 
 use crate::apply::write::{Desired, Writer};
 use crate::apply::{Resources, Validation};
-use crate::change::{Printer, WriteFlags, report, say};
+use crate::change::{Printer, WriteFlags, print_result, report};
 use crate::files::{FileObject, Files};
 use crate::flags::{DryRun, GoFlag as _, duration};
 use crate::print::text;
@@ -183,7 +183,7 @@ impl Args {
         } else {
             // A file gets the token and nothing else.
             let end = if std::io::stdout().is_terminal() { "\n" } else { "" };
-            say(&format!("{}{end}", text(&answer["status"]["token"])))?;
+            print_result(&format!("{}{end}", text(&answer["status"]["token"])))?;
         }
         Ok(ExitCode::SUCCESS)
     }

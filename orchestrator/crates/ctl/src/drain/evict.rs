@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use user_client::Error;
 
 use super::Args;
-use crate::change::{Writer, say};
+use crate::change::{Writer, print_result};
 use crate::exec::choose;
 use crate::flags::DryRun;
 use crate::print;
@@ -76,7 +76,7 @@ async fn still_there(
     for one in pending {
         match present.iter().find(|pod| pod.uid() == one.pod.uid()) {
             Some(pod) if args.filter.is_overdue(pod, jiff::Timestamp::now()) => {
-                say(&format!("pod {:?} is overdue to terminate, skipping\n", pod.name()))?;
+                print_result(&format!("pod {:?} is overdue to terminate, skipping\n", pod.name()))?;
             }
             Some(_) => left.push(one),
             None => {
@@ -104,7 +104,8 @@ impl Pending {
         let answer = if args.disable_eviction {
             client.json(Method::DELETE, &path, Some(&options)).await
         } else {
-            let _ = say(&format!("evicting pod {}{}\n", pod.key(), writer.dry_run.suffix()));
+            let _ =
+                print_result(&format!("evicting pod {}{}\n", pod.key(), writer.dry_run.suffix()));
             let eviction = json!({
                 "apiVersion": "policy/v1",
                 "kind": "Eviction",

@@ -17,7 +17,7 @@ use user_client::{Client, JSON, Options, escape, with_query};
 
 use self::filter::{Filter, Verdict};
 use crate::apply::write::{object_of, warn};
-use crate::change::{Selected, Selection, WriteFlags, Writer, say};
+use crate::change::{Selected, Selection, WriteFlags, Writer, print_result};
 use crate::flags::{DryRun, GoFlag as _, duration};
 use crate::get::reader::{Reader, field_value};
 use crate::print;
@@ -178,7 +178,7 @@ impl Args {
             return evict::all(self, writer, node, doomed).await;
         }
         for pod in doomed {
-            say(&format!("evicting pod {} (dry run)\n", pod.key()))?;
+            print_result(&format!("evicting pod {} (dry run)\n", pod.key()))?;
         }
         Ok(Vec::new())
     }

@@ -16,7 +16,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use user_client::{Client, Error, Options};
 
-use crate::change::say;
+use crate::change::print_result;
 use crate::exec::choose;
 use crate::flags::duration;
 use crate::{print, print_error};
@@ -92,7 +92,7 @@ impl Args {
                 servers.push(forward.serve(listener).boxed_local());
             }
         }
-        say(&lines)?;
+        print_result(&lines)?;
         tokio::select! {
             _ = futures_util::future::select_all(servers) => Ok(ExitCode::FAILURE),
             Some(error) = failures.recv() => bail!("lost connection to pod: {}", error.message()),

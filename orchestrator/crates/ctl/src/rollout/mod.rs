@@ -13,7 +13,7 @@ use api::Object;
 use user_client::{Client, Options};
 
 use self::status::Progress;
-use crate::change::{Printer, Selected, Selection, WriteFlags, Writer, for_each, say};
+use crate::change::{Printer, Selected, Selection, WriteFlags, Writer, for_each, print_result};
 use crate::flags::{DryRun, GoFlag as _, duration, inherited};
 use crate::watch::Watch;
 
@@ -142,8 +142,10 @@ impl Status {
         loop {
             let object = watch.next().await?.context("object has been deleted")?;
             match status::progress(&object, self.revision.into())? {
-                Progress::Waiting(line) if self.watch => say(&(line + "\n"))?,
-                Progress::Waiting(line) | Progress::Done(line) => return say(&(line + "\n")),
+                Progress::Waiting(line) if self.watch => print_result(&(line + "\n"))?,
+                Progress::Waiting(line) | Progress::Done(line) => {
+                    return print_result(&(line + "\n"));
+                }
             }
         }
     }
