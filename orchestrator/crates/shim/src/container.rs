@@ -129,7 +129,6 @@ fn write_spec(pod: &Path, bundle: &Path, request: &StartRequest) -> io::Result<V
     let (root, mut spec) = (bundle.join("rootfs"), request.spec.clone());
     devices::clear_mount_point(&root)?;
     mounts::resolve(bundle, &root, &mut spec)?;
-    mounts::make_nested_points(pod, &spec);
     let readonly = spec.pointer("/root/readonly").and_then(Value::as_bool);
     spec["root"] = serde_json::json!({
         "path": root,

@@ -8,8 +8,6 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use super::mount_point::Root;
-
 /// A mount may hide a link on the way to another, which then moves. Longer chains are refused.
 const ROUNDS_MAX: usize = 8;
 
@@ -84,27 +82,6 @@ fn follow(
     let found = rootfs::follow_links(given, link)
         .map_err(|error| io::Error::other(format!("{}: {error}", given.display())))?;
     Ok(Path::new("/").join(found))
-}
-
-/// Makes the mount points that lie in ConfigMap, Secret and projected volumes, which are read-only
-/// in the container. The kubelet makes only those that it sees without the image's links.
-pub(super) fn make_nested_points(pod: &Path, spec: &Value) {
-    let mounts = spec["mounts"].as_array().map_or(&[][..], Vec::as_slice);
-    for (nth, mount) in mounts.iter().enumerate() {
-        let outer = mounts[..nth].iter().rev().find_map(|outer| {
-            let rest = path(mount, "destination").strip_prefix(path(outer, "destination")).ok()?;
-            Some((outer, rest))
-        });
-        let Some((outer, rest)) = outer.filter(|(outer, _)| is_read_only(outer)) else { continue };
-        let volume = path(outer, "source");
-        if volume.starts_with(pod.join("volumes"))
-            && volume.join("..data").is_symlink()
-            && path(mount, "source").is_dir()
-        {
-            // If this fails, so does the mount.
-            let _ = Root::new(volume).and_then(|volume| volume.make_directory(rest));
-        }
-    }
 }
 
 pub(super) fn is_read_only(mount: &Value) -> bool {

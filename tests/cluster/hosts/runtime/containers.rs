@@ -111,7 +111,7 @@ fn volumes_behind_links_are_all_there(cluster: &Cluster) {
     let mut container = shell("c", script, &json!({}));
     container["volumeMounts"] = json!([
         {"name": "word", "mountPath": "/run/part", "subPath": "word"},
-        {"name": "word", "mountPath": "/run/secrets"},
+        {"name": "word", "mountPath": "/var/run/secrets"},
         {"name": "scratch", "mountPath": "/var/run"},
     ]);
     let volumes = json!([
@@ -120,6 +120,12 @@ fn volumes_behind_links_are_all_there(cluster: &Cluster) {
     create(cluster, "linked", json!({"containers": [container], "volumes": volumes}));
     in_phase(cluster, "linked", &["Succeeded", "Failed"]);
     assert_eq!(log(cluster, "linked", "c"), "here,here,default 1");
+
+    // The kubelet does not see that the token lies in this volume, and makes no mount point for it.
+    container["volumeMounts"] = json!([{"name": "word", "mountPath": "/run/secrets"}]);
+    create(cluster, "no-point", json!({"containers": [container], "volumes": volumes}));
+    let status = in_phase(cluster, "no-point", &["Succeeded", "Failed"])["status"].to_string();
+    assert!(status.to_lowercase().contains("read-only file system"), "{status}");
 }
 
 fn only_a_privileged_container_writes_its_cgroups_and_stops_even_if_frozen(cluster: &Cluster) {
