@@ -8,10 +8,10 @@ use api::Object;
 use api::managed::MANAGED_FIELDS;
 use serde_json::Value;
 use similar::TextDiff;
-use user_client::{Client, Discovery, Options, Resource, to_yaml};
+use user_client::{Client, Discovery, Options, Resource, mask_secret, to_yaml};
 
 use crate::apply::is_unreachable;
-use crate::apply::write::{Desired, Input, LAST_APPLIED, Writer, warn_if_deleting};
+use crate::apply::write::{Desired, Input, Writer, warn_if_deleting};
 use crate::files::FileObject;
 use crate::flags::{DryRun, GoFlag as _};
 use crate::{is_closed_pipe, print, print_error};
@@ -144,7 +144,7 @@ impl Args {
         let (mut live, mut merged) =
             (live.map_or(Value::Null, Object::into_value), merged.into_value());
         if !self.show_secrets && merged["apiVersion"] == "v1" && merged["kind"] == "Secret" {
-            mask(&mut live, &mut merged);
+            mask_secret(&mut live, &mut merged);
         }
         let before = if live.is_null() { String::new() } else { to_yaml(&live) };
         Ok((name, [before, to_yaml(&merged)]))
@@ -201,22 +201,6 @@ fn file_name(object: &Object) -> String {
     name.replace('/', ".")
 }
 
-/// Hides a Secret's values, but not which of them differ. Its last applied configuration has them too.
-pub(crate) fn mask(before: &mut Value, after: &mut Value) {
-    let names = print::entries(&before["data"]).chain(print::entries(&after["data"]));
-    let pointers = names.map(|(name, _)| format!("/data/{}", api::object::escape(name)));
-    let mut pointers = BTreeSet::from_iter(pointers);
-    pointers.insert(format!("/metadata/annotations/{}", api::object::escape(LAST_APPLIED)));
-    for pointer in pointers {
-        match (before.pointer_mut(&pointer), after.pointer_mut(&pointer)) {
-            (Some(old), Some(new)) if old != new => {
-                (*old, *new) = ("*** (before)".into(), "*** (after)".into());
-            }
-            (old, new) => old.into_iter().chain(new).for_each(|value| *value = "***".into()),
-        }
-    }
-}
-
 /// Prints as `diff -u -N` does for two folders, and returns whether they differ.
 fn print_unified(texts: &Texts) -> Result<bool> {
     let mut differs = false;
@@ -250,23 +234,5 @@ fn run_external(program: &str, args: &[&str], texts: &Texts) -> Result<bool> {
         Some(0) => Ok(false),
         Some(1) => Ok(true),
         _ => bail!("failed to run {program:?}: {status}"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn masks_show_which_values_differ() {
-        let metadata = |text| json!({"annotations": {LAST_APPLIED: text}});
-        let mut before = json!({"metadata": metadata("x"), "data": {"a": "1", "b": "1", "c": "1"}});
-        let mut after = json!({"metadata": metadata("x"), "data": {"a": "1", "b": "2", "d": "1"}});
-        mask(&mut before, &mut after);
-        assert_eq!(before["data"], json!({"a": "***", "b": "*** (before)", "c": "***"}));
-        assert_eq!(after["data"], json!({"a": "***", "b": "*** (after)", "d": "***"}));
-        assert_eq!([&before["metadata"], &after["metadata"]], [&metadata("***"); 2]);
     }
 }

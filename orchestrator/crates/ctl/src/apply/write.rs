@@ -7,6 +7,7 @@ use api::Object;
 use api::patch::Patch;
 use http::Method;
 use serde_json::{Value, json};
+pub(crate) use user_client::LAST_APPLIED;
 use user_client::{Client, Error, JSON, with_query};
 
 use super::three_way;
@@ -15,8 +16,6 @@ use crate::flags::{DryRun, GoFlag as _};
 use crate::print;
 use crate::select::Target;
 
-/// The annotation that holds the object as it was last applied.
-pub(crate) const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 pub(super) const APPLY_PATCH: &str = "application/apply-patch+yaml";
 const CLIENT_SIDE_MANAGER: &str = "kubectl-client-side-apply";
 /// How often a patch is made anew for an object that somebody else has changed meanwhile.

@@ -1,12 +1,13 @@
 //! The pod and the container that a user means, as kubectl chooses them for `exec` and `logs`.
 
-use std::cmp::Reverse;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use api::{LabelSelector, Object};
+use api::Object;
 use tokio::time::Instant;
-use user_client::{Client, Discovery, JSON, Resource, with_query};
+use user_client::pods::best;
+pub(crate) use user_client::pods::{resource as pods, selector};
+use user_client::{Client, Discovery, JSON};
 
 use crate::print::{items, text};
 use crate::select::{Target, split};
@@ -23,12 +24,6 @@ pub(crate) async fn pod(
     patience: Duration,
 ) -> Result<(Object, usize)> {
     pod_of(client, named(client, word).await?, word, patience).await
-}
-
-/// The resource of pods, for which no discovery is needed.
-pub(crate) fn pods() -> Resource {
-    let (version, plural) = ("v1".into(), "pods".into());
-    Resource { version, plural, namespaced: true, ..Resource::default() }
 }
 
 /// The pod `NAME`, or the object `TYPE/NAME`.
@@ -53,14 +48,10 @@ pub(crate) async fn pod_of(
         return Ok((object, 1));
     }
     let selector = selector(&object).with_context(|| format!("{word} selects no pods"))?;
-    let path =
-        with_query(&pods().path(Some(client.namespace()), None), &[("labelSelector", &selector)]);
     let start = Instant::now();
     loop {
-        let list = client.get(&path, JSON).await?;
-        let found = items(&list["items"]);
-        if let Some(best) = found.iter().cloned().filter_map(Object::from_value).min_by_key(rank) {
-            return Ok((best, found.len()));
+        if let Some(best) = best(client, client.namespace(), &selector).await? {
+            return Ok(best);
         }
         ensure!(start.elapsed() < patience, "timed out waiting for a pod of {word}");
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -94,28 +85,6 @@ pub(crate) fn container(pod: &Object, name: Option<&str>, quiet: bool) -> Result
     }
 }
 
-/// The selector of an object's pods, unless it would select none or all.
-pub(crate) fn selector(object: &Object) -> Option<String> {
-    let selector = object.get("/spec/selector")?;
-    let selector = match object.kind() {
-        "Service" | "ReplicationController" => LabelSelector::from_map(selector),
-        _ => LabelSelector::from_json(selector)?,
-    };
-    (!selector.is_everything()).then(|| selector.to_text())
-}
-
-/// The pod that is most likely to work and to stay has the lowest.
-fn rank(pod: &Object) -> impl Ord + use<> {
-    let is_scheduled = pod.text("/spec/nodeName").is_some();
-    let is_running = pod.text("/status/phase") == Some("Running");
-    let ready = pod.condition("Ready").filter(|ready| ready["status"] == "True");
-    let ready_since = ready.and_then(|ready| api::time::parse(text(&ready["lastTransitionTime"])));
-    let containers = pod.items("/status/containerStatuses").iter();
-    let restarts = containers.filter_map(|status| status["restartCount"].as_i64()).max();
-    let health = Reverse((is_scheduled, is_running, ready.is_some(), !pod.is_deleting()));
-    (health, ready_since, restarts, pod.creation_timestamp())
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
@@ -124,25 +93,6 @@ mod tests {
 
     fn object(value: Value) -> Object {
         Object::from_value(value).expect("an object")
-    }
-
-    #[test]
-    fn the_pod_that_has_been_ready_longest_is_chosen() {
-        let pod = |phase, ready, since: &str| {
-            let time = format!("2020-01-01T00:00:{since}Z");
-            let ready = json!({"type": "Ready", "status": ready, "lastTransitionTime": time});
-            object(
-                json!({"spec": {"nodeName": "a"}, "status": {"phase": phase, "conditions": [ready]}}),
-            )
-        };
-        let best_first = [
-            pod("Running", "True", "10"),
-            pod("Running", "True", "20"),
-            pod("Running", "False", "00"),
-            pod("Pending", "False", "00"),
-            object(json!({})),
-        ];
-        assert!(best_first.windows(2).all(|pair| rank(&pair[0]) < rank(&pair[1])));
     }
 
     #[test]

@@ -6,7 +6,6 @@
 use std::convert::Infallible;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::pin::pin;
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use futures_util::{Sink, SinkExt as _, Stream, StreamExt as _};
@@ -15,6 +14,7 @@ use tokio::fs::File;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_tungstenite::tungstenite::{Error, Message};
+use user_client::port_forward::{CHUNK_BYTES, PING_INTERVAL};
 
 use super::terminal;
 use crate::print::{items, text};
@@ -26,9 +26,6 @@ const STATUS: u8 = 3;
 const RESIZE: u8 = 4;
 /// Ends the channel that follows.
 const CLOSE: u8 = 255;
-pub(crate) const CHUNK_BYTES: usize = 32 << 10;
-/// Keeps proxies from closing an idle session.
-pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(20);
 const LOST: &str = "the connection ended before the command did";
 
 /// An open WebSocket, and what it was opened with.

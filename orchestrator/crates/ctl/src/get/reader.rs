@@ -2,10 +2,10 @@
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use user_client::{Client, Error, JSON, TABLE, escape, with_query};
+pub(crate) use user_client::pages::{append, items};
+use user_client::{Client, Error, JSON, TABLE, escape, pages, with_query};
 
 use crate::print::table::{is_table, of_objects};
-use crate::print::text;
 use crate::select::Target;
 
 /// Objects in a page, unless a flag says otherwise.
@@ -60,7 +60,7 @@ impl Reader {
 
     /// The path at which the server has an ordinary path's objects for our time.
     pub(super) fn locate(&self, path: &str) -> String {
-        self.at.map_or_else(|| path.to_owned(), |at| format!("/orchestrator/v1/at/{at}{path}"))
+        pages::path_at(path, self.at)
     }
 
     pub(crate) async fn object(&self, path: &str) -> Result<Value, Error> {
@@ -110,17 +110,7 @@ impl Reader {
 
     /// A list or Table, with its pages joined.
     async fn pages(&self, path: &str, accept: &str) -> Result<Value, Error> {
-        let limit = if self.chunk_size == 0 { String::new() } else { self.chunk_size.to_string() };
-        let path = with_query(&self.locate(path), &[("limit", &limit)]);
-        let mut all = self.client.get(&path, accept).await?;
-        let mut token = text(&all["metadata"]["continue"]).to_owned();
-        let field = if is_table(&all) { "rows" } else { "items" };
-        while !token.is_empty() {
-            let page = self.client.get(&with_query(&path, &[("continue", &token)]), accept).await?;
-            text(&page["metadata"]["continue"]).clone_into(&mut token);
-            append(&mut all, page, field);
-        }
-        Ok(all)
+        pages::read(&self.client, &self.locate(path), accept, self.chunk_size).await
     }
 
     /// The error that says that an object is absent because its namespace is.
@@ -132,31 +122,9 @@ impl Reader {
     }
 }
 
-/// The items of a list, each with its `apiVersion` and `kind`, which the server leaves out.
-pub(crate) fn items(mut list: Value) -> Vec<Value> {
-    let mut items = take_array(&mut list, "items");
-    for item in items.iter_mut().filter_map(Value::as_object_mut) {
-        let kind = text(&list["kind"]);
-        item.entry("kind").or_insert_with(|| kind.strip_suffix("List").unwrap_or(kind).into());
-        item.entry("apiVersion").or_insert_with(|| list["apiVersion"].clone());
-    }
-    items
-}
-
 /// Escapes a value for a field selector. The names of roles may have commas, for example.
 pub(crate) fn field_value(text: &str) -> String {
     text.replace('\\', r"\\").replace(',', r"\,").replace('=', r"\=")
-}
-
-/// Moves the `items` or `rows` of `more` to the end of those of `all`.
-pub(super) fn append(all: &mut Value, mut more: Value, field: &str) {
-    let mut joined = take_array(all, field);
-    joined.append(&mut take_array(&mut more, field));
-    all[field] = joined.into();
-}
-
-fn take_array(value: &mut Value, field: &str) -> Vec<Value> {
-    value.get_mut(field).and_then(Value::as_array_mut).map(std::mem::take).unwrap_or_default()
 }
 
 /// Adds the resource and the selectors to the message of a list that the server did not understand.

@@ -11,11 +11,11 @@ use anyhow::{Context as _, Result, bail};
 use api::Object;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use rewind::{Contents, HISTORY, Versions, Window};
 use serde_json::{Value, json};
 use user_client::{Client, Discovery, JSON, Options, to_yaml, with_query};
 
 use crate::get::moment::Moment;
-use crate::past::{Contents, HISTORY, Versions, Window};
 use crate::print::{self, items, text};
 use crate::select::{self, Target};
 
@@ -26,7 +26,8 @@ Examples:
   orchestrator history cm settings --since 15m -o yaml
   orchestrator history -n shop --since 10m      # of the whole namespace
 
-The newest change comes first. `orchestrator get --at TIME` shows the whole object as it was.";
+The newest change comes first. `orchestrator get --at TIME` shows the whole object as it was.
+An object that was both created and deleted within the time appears only if you name it.";
 
 /// Show who changed which fields when: of an object, also a deleted one, or of a namespace
 #[derive(Debug, clap::Args)]
@@ -87,7 +88,7 @@ impl Args {
         let changes = match named {
             Some((word, name)) => {
                 let target = Target::named(discovery.find(word)?, client.namespace(), name)?;
-                self.fetch(&client, &target, since).await?
+                self.fetch(&client, &target.path(), since).await?
             }
             None => {
                 let since = since.map_or(oldest, |since| since.clamp(oldest.min(now), now));
@@ -117,8 +118,8 @@ impl Args {
         discovery: &Discovery,
         since: Timestamp,
     ) -> Result<Changes> {
-        let contents = Contents::read(client, discovery, since).await?;
-        contents.note_forbidden();
+        let contents = Contents::read(client, discovery, client.namespace(), since).await?;
+        contents.omissions().inspect(|text| print::note(text));
         let is_wanted = |versions: &&Versions| {
             let [past, live] = [&versions.past, &versions.live]
                 .map(|object| object.as_ref().and_then(Object::resource_version));
@@ -126,7 +127,7 @@ impl Args {
         };
         let mut all = Changes::default();
         for versions in contents.objects.iter().filter(is_wanted) {
-            let own = self.fetch(client, &versions.target, Some(since)).await?;
+            let own = self.fetch(client, &versions.path(), Some(since)).await?;
             all.is_cut |= own.is_cut;
             all.items.extend(own.items.into_iter().map(|mut item| {
                 item["object"] = versions.name().into();
@@ -145,11 +146,11 @@ impl Args {
     async fn fetch(
         &self,
         client: &Client,
-        target: &Target,
+        path: &str,
         since: Option<Timestamp>,
     ) -> Result<Changes> {
         let since = since.map(|since| since.to_string()).unwrap_or_default();
-        let path = format!("{HISTORY}{}", target.path());
+        let path = format!("{HISTORY}{path}");
         let status = self.status.to_string();
         let mut found: Vec<Value> = Vec::new();
         let mut token = String::new();

@@ -2,6 +2,7 @@
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
+pub(crate) use user_client::pages::is_table;
 
 use super::{TabWriter, items, labels, plain, text};
 
@@ -97,11 +98,6 @@ impl TablePrinter {
         let columns = self.columns.iter().enumerate();
         columns.filter(move |(_, column)| self.layout.wide || is_standard(column))
     }
-}
-
-/// Whether the server answered with a Table, and not with objects, whose kind may be `Table` too.
-pub(crate) fn is_table(answer: &Value) -> bool {
-    answer["kind"] == "Table" && text(&answer["apiVersion"]).starts_with("meta.k8s.io/")
 }
 
 /// A table of names and ages, for a server that makes no tables.

@@ -29,6 +29,8 @@ pub struct Explanation {
     /// False for an object that is ready or has ended.
     pub waits: bool,
     pub text: String,
+    /// The obstacles that the text names.
+    pub findings: Vec<Finding>,
     /// The runs of a pod's containers whose last lines may show the cause.
     pub crashes: Vec<Crash>,
     /// The objects that hold this one up, and need an explanation of their own.
@@ -46,7 +48,7 @@ pub struct Crash {
 impl Explanation {
     fn new(headline: &str, findings: Vec<Finding>, waits: bool, gaps: &BTreeSet<String>) -> Self {
         let mut text = format!("{headline}.\n");
-        for Finding { cause, details, remedy } in findings {
+        for Finding { cause, details, remedy } in &findings {
             text += &format!("\n{cause}\n");
             for line in details.iter().flat_map(|detail| detail.lines()) {
                 text += &format!("  {line}\n");
@@ -56,15 +58,16 @@ impl Explanation {
         if waits && !gaps.is_empty() {
             text += &format!("\nDetails may be missing. Could not read: {}.\n", list(gaps));
         }
-        Self { waits, text, ..Self::default() }
+        Self { waits, text, findings, ..Self::default() }
     }
 }
 
 /// One obstacle.
-struct Finding {
-    cause: String,
-    details: Vec<String>,
-    remedy: String,
+#[derive(Debug)]
+pub struct Finding {
+    pub cause: String,
+    pub details: Vec<String>,
+    pub remedy: String,
 }
 
 impl Finding {

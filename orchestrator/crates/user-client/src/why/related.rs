@@ -33,6 +33,7 @@ pub(super) async fn explain(client: &Client, subject: Subject, object: &Object) 
             };
         }
         Subject::Ingress => read_backends(&mut reader, object, &mut related).await,
+        Subject::Autoscaler => {}
     }
     related.gaps = reader.gaps;
     related::explain(subject, object, &related, Timestamp::now())

@@ -1,8 +1,9 @@
-//! Why a workload, a Service, an Ingress or a claim does not do its work. Pure.
+//! Why a workload, a Service, an Ingress, a claim or an autoscaler does not do its work. Pure.
 //!
 //! Each explanation has only the object's own causes, and names as its blockers the objects one step
 //! further down: Ingress → Service → Pod, and CronJob → Job → Pod.
 
+mod autoscaler;
 mod claim;
 mod ingress;
 mod service;
@@ -34,6 +35,7 @@ pub enum Subject {
     Service,
     Ingress,
     Claim,
+    Autoscaler,
 }
 
 impl Subject {
@@ -46,6 +48,7 @@ impl Subject {
             ("v1", "Service") => Self::Service,
             ("networking.k8s.io/v1", "Ingress") => Self::Ingress,
             ("v1", "PersistentVolumeClaim") => Self::Claim,
+            ("autoscaling/v2", "HorizontalPodAutoscaler") => Self::Autoscaler,
             _ => return None,
         })
     }
@@ -99,6 +102,7 @@ pub fn explain(
         Subject::Service => service::explain(object, related, now),
         Subject::Ingress => ingress::explain(object, related),
         Subject::Claim => claim::explain(object, related),
+        Subject::Autoscaler => autoscaler::explain(object, related, now),
     }
 }
 

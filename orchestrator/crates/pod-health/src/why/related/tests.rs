@@ -149,3 +149,25 @@ fn a_claim_names_what_it_waits_for() {
     related.events.push(json!({"reason": "WaitForFirstConsumer"}));
     assert_eq!(names(&claim("spec: {}", &related, "only for a pod")), ["a"]);
 }
+
+#[test]
+fn an_autoscaler_needs_its_workload_and_in_time_its_metrics() {
+    let (old, new) = ("1969-12-31T23:00:00Z", "1969-12-31T23:59:30Z");
+    for (condition, since, part, waits) in [
+        ("type: AbleToScale", new, "the replicas of Deployment web", true),
+        ("type: ScalingActive", old, "  the message", true),
+        ("type: ScalingActive", new, "waits for metrics", false),
+        ("type: ScalingActive, reason: ScalingDisabled", old, "stopped Deployment web", false),
+        ("type: ScalingLimited", old, "scales Deployment web", false),
+    ] {
+        let fields = format!(
+            "spec: {{scaleTargetRef: {{kind: Deployment, name: web}}}}, status: {{conditions: \
+             [{{{condition}, status: 'False', message: the message, lastTransitionTime: '{since}'}}]}}"
+        );
+        let kind = "HorizontalPodAutoscaler";
+        assert_eq!(
+            says(Subject::Autoscaler, kind, &fields, &Related::default(), part).waits,
+            waits
+        );
+    }
+}

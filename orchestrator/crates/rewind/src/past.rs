@@ -3,16 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result, bail};
-use api::Object;
 use futures_util::future::join;
 use jiff::Timestamp;
-use user_client::{Client, Discovery, JSON, Resource};
+use object_model::Object;
+use serde_json::Value;
+use user_client::{Client, Discovery, Error, JSON, Resource, pages};
 
-use crate::get::reader::Reader;
-use crate::print::{self, text};
-use crate::select::Target;
+use crate::text;
 
-pub(crate) const HISTORY: &str = "/orchestrator/v1/history";
+/// Below this path a server has the changes of each object.
+pub const HISTORY: &str = "/orchestrator/v1/history";
 const PAGE: u32 = 500;
 /// Resources that only record what the cluster's components do, by group and name.
 const RECORDS: [(&str, &str); 5] = [
@@ -24,28 +24,31 @@ const RECORDS: [(&str, &str); 5] = [
 ];
 
 /// The times that a server's history spans, by its own clock.
-pub(crate) struct Window {
-    pub(crate) now: Timestamp,
-    pub(crate) oldest: Timestamp,
+pub struct Window {
+    pub now: Timestamp,
+    pub oldest: Timestamp,
 }
 
 /// What had one name at either time. At least one of the two exists.
-pub(crate) struct Versions {
-    pub(crate) target: Target,
-    pub(crate) past: Option<Object>,
-    pub(crate) live: Option<Object>,
+pub struct Versions {
+    pub(crate) resource: Resource,
+    pub(crate) namespace: String,
+    pub(crate) name: String,
+    pub past: Option<Object>,
+    pub live: Option<Object>,
 }
 
-/// The objects of the client's namespace.
+/// The objects of one namespace.
 #[derive(Default)]
-pub(crate) struct Contents {
-    pub(crate) objects: Vec<Versions>,
+pub struct Contents {
+    pub objects: Vec<Versions>,
     /// The resources that the user may not list.
     pub(crate) forbidden: Vec<String>,
 }
 
 impl Window {
-    pub(crate) async fn fetch(client: &Client) -> Result<Self> {
+    #[tasks::boxed]
+    pub async fn fetch(client: &Client) -> Result<Self> {
         let window = match client.get(HISTORY, JSON).await {
             // Kubernetes authorizes an unknown path before it looks for it.
             Err(error) if matches!(error.code(), Some(403 | 404)) => {
@@ -53,7 +56,8 @@ impl Window {
             }
             answer => answer?,
         };
-        let [now, oldest] = ["now", "oldest"].map(|name| api::time::parse(text(&window[name])));
+        let [now, oldest] =
+            ["now", "oldest"].map(|name| object_model::time::parse(text(&window[name])));
         let (now, oldest) = now.zip(oldest).context("the server sent no time")?;
         Ok(Self { now, oldest })
     }
@@ -61,27 +65,31 @@ impl Window {
 
 impl Versions {
     /// `deployment.apps/web`.
-    pub(crate) fn name(&self) -> String {
-        let Target { resource, name, .. } = &self.target;
-        format!("{}/{}", resource.qualified_kind(), name.as_deref().unwrap_or_default())
+    pub fn name(&self) -> String {
+        format!("{}/{}", self.resource.qualified_kind(), self.name)
     }
 
-    pub(crate) fn has_controller(&self) -> bool {
+    pub fn path(&self) -> String {
+        self.resource.path(Some(&self.namespace), Some(&self.name))
+    }
+
+    pub fn has_controller(&self) -> bool {
         self.past.iter().chain(&self.live).any(|object| object.controller().is_some())
     }
 }
 
 impl Contents {
-    pub(crate) async fn read(
+    #[tasks::boxed]
+    pub async fn read(
         client: &Client,
         discovery: &Discovery,
+        namespace: &str,
         at: Timestamp,
     ) -> Result<Self> {
-        let [then, now] = [Some(at), None].map(|at| Reader::new(client.clone(), at, PAGE));
         let mut contents = Self::default();
         for resource in resources(discovery) {
-            let path = resource.path(Some(client.namespace()), None);
-            let lists = match join(then.list(&path), now.list(&path)).await {
+            let path = resource.path(Some(namespace), None);
+            let lists = match join(list(client, &path, Some(at)), list(client, &path, None)).await {
                 (Ok(past), Ok(live)) => [past, live],
                 (_, Err(error)) if error.code() == Some(403) => {
                     contents.forbidden.push(resource.plural.clone());
@@ -99,20 +107,22 @@ impl Contents {
                 }
             }
             for (name, [past, live]) in by_name {
-                let target = Target::named(resource, client.namespace(), &name)?;
-                contents.objects.push(Versions { target, past, live });
+                let (resource, namespace) = (resource.clone(), namespace.to_owned());
+                contents.objects.push(Versions { resource, namespace, name, past, live });
             }
         }
         Ok(contents)
     }
 
-    /// Tells the user what is left out for lack of rights.
-    pub(crate) fn note_forbidden(&self) {
-        if !self.forbidden.is_empty() {
-            let names = self.forbidden.join(", ");
-            print::note(&format!("Left out, since you may not list them: {names}."));
-        }
+    /// A sentence about what is left out for lack of rights.
+    pub fn omissions(&self) -> Option<String> {
+        let names = self.forbidden.join(", ");
+        (!names.is_empty()).then(|| format!("Left out, since you may not list them: {names}."))
     }
+}
+
+async fn list(client: &Client, path: &str, at: Option<Timestamp>) -> Result<Vec<Value>, Error> {
+    pages::read(client, &pages::path_at(path, at), JSON, PAGE).await.map(pages::items)
 }
 
 /// The namespaced resources that users write, each in its preferred version.

@@ -5,12 +5,30 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::Object;
+use object_model::Object;
+use object_model::object::escape;
 use serde_json::Value;
+use user_client::{LAST_APPLIED, mask_secret, to_yaml};
 
 use crate::past::Versions;
-use crate::print::text;
+use crate::text;
 
+/// The groups of the built-in kinds that have namespaces. Any other kind is a custom resource.
+pub(crate) const BUILT_IN_GROUPS: [&str; 13] = [
+    "",
+    "apps",
+    "autoscaling",
+    "batch",
+    "certificates.k8s.io",
+    "coordination.k8s.io",
+    "discovery.k8s.io",
+    "events.k8s.io",
+    "networking.k8s.io",
+    "policy",
+    "rbac.authorization.k8s.io",
+    "resource.k8s.io",
+    "storage.k8s.io",
+];
 /// What the server sets.
 const SERVER_SET: [&str; 8] = [
     "/metadata/creationTimestamp",
@@ -28,7 +46,7 @@ const MAINTAINED: [&str; 3] = [
     "/metadata/annotations/deployment.kubernetes.io~1revision",
     "/metadata/annotations/deprecated.daemonset.template.generation",
 ];
-pub(super) const OWNERS: &str = "/metadata/ownerReferences";
+pub(crate) const OWNERS: &str = "/metadata/ownerReferences";
 /// The labels and annotations of programs that would undo a rewind.
 const RECONCILERS: [(&str, &str); 5] = [
     ("argocd.argoproj.io/tracking-id", "Argo CD"),
@@ -39,7 +57,7 @@ const RECONCILERS: [(&str, &str); 5] = [
 ];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Action {
+pub enum Action {
     Create,
     Update,
     Delete,
@@ -47,9 +65,10 @@ pub(super) enum Action {
     Leave(&'static str),
 }
 
-pub(super) struct Step<'a> {
-    pub(super) versions: &'a Versions,
-    pub(super) action: Action,
+/// What becomes of one object.
+pub struct Step<'a> {
+    pub versions: &'a Versions,
+    pub action: Action,
     /// The fields that keep their live values.
     kept: Vec<&'static str>,
 }
@@ -64,7 +83,7 @@ struct Surroundings<'a> {
 
 /// The steps in their order: what pods need before the pods, owners before their dependents, and
 /// deletions last, so that a run that is cut short has removed nothing.
-pub(super) fn plan(objects: &[Versions], knows_claims: bool) -> Vec<Step<'_>> {
+pub(crate) fn plan(objects: &[Versions], knows_claims: bool) -> Vec<Step<'_>> {
     let surroundings = Surroundings {
         claim_owners: knows_claims.then(|| claim_owners(objects)),
         autoscaled: objects.iter().filter_map(scale_target).collect(),
@@ -73,7 +92,7 @@ pub(super) fn plan(objects: &[Versions], knows_claims: bool) -> Vec<Step<'_>> {
     let past = by_uid(objects.iter().filter_map(|versions| versions.past.as_ref()));
     steps.sort_by_cached_key(|step| {
         let owners = step.versions.past.as_ref().map_or(0, |it| ancestors(&past, [it]).len());
-        let rank = object_files::rank(&step.versions.target.resource.kind);
+        let rank = object_files::rank(&step.versions.resource.kind);
         (step.action == Action::Delete, owners, rank)
     });
     steps
@@ -81,9 +100,8 @@ pub(super) fn plan(objects: &[Versions], knows_claims: bool) -> Vec<Step<'_>> {
 
 impl Surroundings<'_> {
     fn step<'a>(&self, versions: &'a Versions) -> Option<Step<'a>> {
-        let resource = &versions.target.resource;
-        let is_built_in = api::kinds::built_in()
-            .any(|kind| kind.group == resource.group && kind.kind == resource.kind);
+        let resource = &versions.resource;
+        let is_built_in = BUILT_IN_GROUPS.contains(&resource.group.as_str());
         // A custom resource may have the name of a built-in kind.
         let kind = if is_built_in { resource.kind.as_str() } else { "" };
         let is_root_ca = versions.name() == "configmap/kube-root-ca.crt";
@@ -181,7 +199,7 @@ fn creation(kind: &str, past: &Object) -> Action {
 
 impl Step<'_> {
     /// The object to write in the place of `live`, or to create.
-    pub(super) fn desired(&self, live: Option<&Object>) -> Option<Object> {
+    pub(crate) fn desired(&self, live: Option<&Object>) -> Option<Object> {
         let past = self.versions.past.as_ref()?;
         let mut desired = without(past, &self.kept);
         match live {
@@ -199,17 +217,36 @@ impl Step<'_> {
         Some(desired)
     }
 
+    /// The YAML before and after an update. The values of Secrets are masked.
+    pub fn texts(&self) -> [String; 2] {
+        let [mut before, mut after] = self.contents().map(|content| {
+            let Some(mut content) = content else { return Value::Null };
+            content.remove(&format!("/metadata/annotations/{}", escape(LAST_APPLIED)));
+            content.into_value()
+        });
+        if after["kind"] == "Secret" {
+            mask_secret(&mut before, &mut after);
+        }
+        [to_yaml(&before), to_yaml(&after)]
+    }
+
+    /// The live object and the earlier one, without the fields that the step leaves alone.
+    pub fn contents(&self) -> [Option<Object>; 2] {
+        [&self.versions.live, &self.versions.past]
+            .map(|object| Some(self.content(object.as_ref()?)))
+    }
+
     /// An object as far as this step concerns it.
-    pub(super) fn content(&self, object: &Object) -> Object {
+    fn content(&self, object: &Object) -> Object {
         without(object, &self.kept)
     }
 
-    pub(super) fn is_same(&self, one: &Object, other: &Object) -> bool {
+    pub(crate) fn is_same(&self, one: &Object, other: &Object) -> bool {
         self.content(one) == self.content(other)
     }
 
     /// The program that will write its own version again.
-    pub(super) fn reconciler(&self) -> Option<&'static str> {
+    pub fn reconciler(&self) -> Option<&'static str> {
         let object = self.versions.live.as_ref().or(self.versions.past.as_ref())?;
         let is_marked = |key| object.label(key).or_else(|| object.annotation(key)).is_some();
         RECONCILERS.iter().find(|(key, _)| is_marked(key)).map(|(_, name)| *name)
@@ -227,7 +264,7 @@ fn without(object: &Object, kept: &[&str]) -> Object {
     object
 }
 
-pub(super) fn has_cluster_ip(service: &Object) -> bool {
+pub(crate) fn has_cluster_ip(service: &Object) -> bool {
     !matches!(service.text("/spec/clusterIP"), None | Some("" | "None"))
 }
 

@@ -2,35 +2,47 @@
 
 use std::collections::BTreeMap;
 
-use api::Object;
 use http::Method;
+use object_model::Object;
 use serde_json::{Value, json};
 use user_client::{Client, Error, JSON, with_query};
 
-use super::plan::{Action, OWNERS, Step, has_cluster_ip};
-use crate::flags::DryRun;
-use crate::past::Versions;
-use crate::print::text;
+use crate::past::{Contents, Versions};
+use crate::plan::{Action, OWNERS, Step, has_cluster_ip};
+use crate::text;
 
 const MANAGER: &str = "orchestrator-rewind";
 /// How often a write is made anew for an object whose status has changed meanwhile.
 const CONFLICT_RETRIES: u32 = 5;
 
-pub(super) struct Writer<'a> {
+/// Makes the requests of steps, in their order.
+pub struct Writer<'a> {
     client: &'a Client,
-    dry_run: DryRun,
+    is_dry_run: bool,
+    has_namespace: bool,
     /// For the uid of an earlier object, that of the live one of its name.
     uids: BTreeMap<String, String>,
 }
 
 impl<'a> Writer<'a> {
-    pub(super) fn new(client: &'a Client, dry_run: DryRun, objects: &[Versions]) -> Self {
+    pub fn new(client: &'a Client, Contents { objects, .. }: &Contents) -> Self {
         let pairs = objects.iter().filter_map(|it| it.past.as_ref().zip(it.live.as_ref()));
         let uids = pairs.map(|(past, live)| (past.uid().to_owned(), live.uid().to_owned()));
-        Self { client, dry_run, uids: uids.collect() }
+        let has_namespace = objects.iter().all(|it| it.resource.namespaced);
+        Self { client, is_dry_run: false, has_namespace, uids: uids.collect() }
     }
 
-    pub(super) async fn write(&mut self, step: &Step<'_>) -> Result<(), Error> {
+    /// A writer whose requests the server only checks.
+    pub fn dry_run(client: &'a Client, contents: &Contents) -> Self {
+        Self { is_dry_run: true, ..Self::new(client, contents) }
+    }
+
+    #[tasks::boxed]
+    pub async fn write(&mut self, step: &Step<'_>) -> Result<(), Error> {
+        // The server would refuse every object in a namespace that does not exist yet.
+        if self.is_dry_run && !self.has_namespace {
+            return Ok(());
+        }
         let written = match step.action {
             Action::Create => self.create(step).await?,
             Action::Update | Action::Delete => {
@@ -39,7 +51,7 @@ impl<'a> Writer<'a> {
             Action::Leave(_) => return Ok(()),
         };
         let Some(past) = step.versions.past.as_ref() else { return Ok(()) };
-        if step.action == Action::Delete || self.dry_run != DryRun::None {
+        if step.action == Action::Delete || self.is_dry_run {
             return Ok(());
         }
         let uid = &written["metadata"]["uid"];
@@ -48,7 +60,7 @@ impl<'a> Writer<'a> {
         // apply, such as Helm's, would conflict with us. So their earlier managers get them back.
         let Some(managers) = past.get("/metadata/managedFields") else { return Ok(()) };
         let patch = json!({"metadata": {"uid": uid, "managedFields": managers}});
-        let path = self.query(&step.versions.target.path());
+        let path = self.query(&step.versions.path());
         match self.client.patch(&path, "application/merge-patch+json", &patch).await {
             // The user may update and not patch, or the object's owner is gone and it has followed.
             Err(error) if matches!(error.code(), Some(403 | 404)) => Ok(()),
@@ -65,8 +77,8 @@ impl<'a> Writer<'a> {
                 }
             }
         }
-        let target = &step.versions.target;
-        let path = self.query(&target.resource.path(target.namespace.as_deref(), None));
+        let Versions { resource, namespace, .. } = step.versions;
+        let path = self.query(&resource.path(Some(namespace), None));
         let is_service = desired.kind() == "Service" && has_cluster_ip(&desired);
         match self.client.json(Method::POST, &path, Some(desired.as_value())).await {
             // Another Service has its address or a node port by now.
@@ -87,7 +99,7 @@ impl<'a> Writer<'a> {
 
     /// Updates or deletes an object, unless it is no longer the one that the user was `shown`.
     async fn change(&self, step: &Step<'_>, shown: Option<&Object>) -> Result<Value, Error> {
-        let path = step.versions.target.path();
+        let path = step.versions.path();
         let mut retries = 0;
         loop {
             let live = Object::from_value(self.client.get(&path, JSON).await?)
@@ -120,13 +132,14 @@ impl<'a> Writer<'a> {
         let options = json!({
             "preconditions": {"resourceVersion": live["metadata"]["resourceVersion"]},
             "propagationPolicy": "Background",
-            "dryRun": (self.dry_run == DryRun::Server).then_some([self.dry_run.parameter()]),
+            "dryRun": self.is_dry_run.then_some(["All"]),
         });
         self.client.json(Method::DELETE, path, Some(&options)).await
     }
 
     fn query(&self, path: &str) -> String {
-        with_query(path, &[("fieldManager", MANAGER), ("dryRun", self.dry_run.parameter())])
+        let dry_run = if self.is_dry_run { "All" } else { "" };
+        with_query(path, &[("fieldManager", MANAGER), ("dryRun", dry_run)])
     }
 }
 

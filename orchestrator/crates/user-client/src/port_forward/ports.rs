@@ -1,13 +1,11 @@
 //! The ports that an argument `[LOCAL:]REMOTE` of `port-forward` means. Pure.
 
 use anyhow::{Context as _, Result, ensure};
-use api::Object;
+use object_model::Object;
 use serde_json::Value;
 
-use crate::print::items;
-
 /// The local port, which is 0 for any, and the pod's. With a Service, `REMOTE` is one of its ports.
-pub(super) fn resolve(word: &str, pod: &Object, service: Option<&Object>) -> Result<(u16, u16)> {
+pub fn resolve(word: &str, pod: &Object, service: Option<&Object>) -> Result<(u16, u16)> {
     let (local, remote) = word.split_once(':').map_or((None, word), |(a, b)| (Some(a), b));
     ensure!(!remote.is_empty(), "remote port cannot be empty");
     let (outer, inner) = match service {
@@ -48,7 +46,7 @@ fn of_service(word: &str, service: &Object, pod: &Object) -> Result<(u16, u16)> 
 fn of_pod(word: &str, pod: &Object) -> Result<u16> {
     let mut ports = Vec::new();
     for container in pod.items("/spec/containers").iter().chain(pod.items("/spec/initContainers")) {
-        ports.extend(items(&container["ports"]));
+        ports.extend(container["ports"].as_array().into_iter().flatten());
     }
     let declared = find(word, &ports, "containerPort")?.map(|port| number(&port["containerPort"]));
     let port = declared.or_else(|| word.parse().ok());

@@ -16,8 +16,10 @@ use tokio::sync::SetOnce;
 use tokio::time::{sleep, timeout};
 use tokio_tungstenite::tungstenite::Message;
 
-use crate::exec::{CHUNK_BYTES, PING_INTERVAL};
-
+/// The most bytes in one message to a container.
+pub const CHUNK_BYTES: usize = 32 << 10;
+/// Keeps proxies from closing an idle WebSocket.
+pub const PING_INTERVAL: Duration = Duration::from_secs(20);
 const DATA: u8 = 0;
 const ERROR: u8 = 1;
 /// The silence that ends a connection whose client has sent its last bytes after the pod's.
@@ -25,7 +27,9 @@ const SILENCE_BEFORE_ANSWER: Duration = Duration::from_secs(10);
 /// The same for a client that has had an answer, and most likely has closed both directions.
 const SILENCE_AFTER_ANSWER: Duration = Duration::from_secs(1);
 
-pub(super) async fn run(mut local: TcpStream, connection: kube::client::Connection) -> Result<()> {
+/// Runs until either side closes. An error is that of the node, such as a refused connection.
+#[tasks::boxed]
+pub async fn relay(mut local: TcpStream, connection: kube::client::Connection) -> Result<()> {
     local.set_nodelay(true)?;
     let (mut reader, mut writer) = local.split();
     let (mut sink, mut stream) = connection.into_stream().split();

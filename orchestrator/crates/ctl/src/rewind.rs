@@ -1,36 +1,19 @@
 //! `rewind`: puts the objects of a namespace back as they were.
 //!
-//! `plan` compares the server's history with the live objects, and `write` makes the requests, first
-//! as a dry run. The user's own rights and every admission rule apply to them.
-
-mod plan;
-#[cfg(test)]
-mod tests;
-mod write;
+//! The crate `rewind` plans and writes. This shows the steps, and asks.
 
 use std::io::{IsTerminal as _, Write as _};
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, ensure};
-use api::Object;
-use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use rewind::{Action, Contents, Step, Window, Writer};
 use similar::TextDiff;
-use user_client::{Client, Discovery, JSON, Options, to_yaml};
+use user_client::{Client, Options};
 
-use self::plan::{Action, Step};
-use self::write::Writer;
 use crate::apply::is_unreachable;
-use crate::apply::write::LAST_APPLIED;
-use crate::flags::DryRun;
 use crate::get::moment::Moment;
-use crate::get::reader::Reader;
-use crate::past::{Contents, Versions, Window};
-use crate::select::Target;
-use crate::{diff, print, print_error};
-
-/// They hold the cluster's own keys and tokens, which must not go back.
-const SYSTEM_NAMESPACES: [&str; 3] = ["kube-system", "kube-public", "kube-node-lease"];
+use crate::{print, print_error};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -62,19 +45,13 @@ impl Args {
     pub(crate) async fn run(self) -> Result<ExitCode> {
         let client = Client::connect(&self.connection).await?;
         let namespace = client.namespace();
-        ensure!(
-            !SYSTEM_NAMESPACES.contains(&namespace),
-            "{namespace} holds the cluster's own state, and cannot be rewound: apply single objects \
-             from `orchestrator get --at`"
-        );
         let now = Window::fetch(&client).await?.now;
         let at = self.to.seen_from(now, TimeZone::system()).context("--to is out of range")?;
         ensure!(at <= now, "--to is in the future: the cluster's time is {now:.0}");
-        let contents = read(&client, at).await?;
-        let knows_claims = !contents.forbidden.iter().any(|name| name == "persistentvolumeclaims");
-        let steps = plan::plan(&contents.objects, knows_claims);
+        let contents = rewind::read(&client, namespace, at).await?;
+        let steps = rewind::steps(&contents);
         show(&client, &contents, &steps).await?;
-        contents.note_forbidden();
+        contents.omissions().inspect(|text| print::note(text));
         let (left, writes): (Vec<_>, Vec<_>) =
             steps.iter().partition(|step| matches!(step.action, Action::Leave(_)));
         if writes.is_empty() {
@@ -91,37 +68,9 @@ impl Args {
     }
 }
 
-/// The namespace's objects, and the Namespace itself if it has been deleted.
-async fn read(client: &Client, at: Timestamp) -> Result<Contents> {
-    let name = client.namespace();
-    let discovery = Discovery::fetch(client).await?;
-    let mut contents = Contents::read(client, &discovery, at).await?;
-    // This is also what a user sees whose rights do not reach an earlier namespace of the name.
-    ensure!(
-        contents.objects.iter().any(|versions| versions.past.is_some()),
-        "the namespace {name} had no objects at {at:.0} that you may read"
-    );
-    let target = Target::named(discovery.find("namespaces")?, "", name)?;
-    match client.get(&target.path(), JSON).await {
-        Ok(live) => ensure!(
-            live["metadata"]["deletionTimestamp"].is_null(),
-            "the namespace {name} is being deleted: rewind it when it is gone"
-        ),
-        Err(error) if error.code() == Some(404) => {
-            let past = Reader::new(client.clone(), Some(at), 0).object(&target.path()).await?;
-            contents.objects.push(Versions { target, past: Object::from_value(past), live: None });
-        }
-        Err(error) if error.code() == Some(403) => {}
-        Err(error) => return Err(error.into()),
-    }
-    Ok(contents)
-}
-
 /// Prints each step, and what a dry run of it says.
 async fn show(client: &Client, contents: &Contents, steps: &[Step<'_>]) -> Result<()> {
-    let mut writer = Writer::new(client, DryRun::Server, &contents.objects);
-    // The server would refuse every object in a namespace that does not exist yet.
-    let has_namespace = contents.objects.iter().all(|it| it.target.resource.namespaced);
+    let mut writer = Writer::dry_run(client, contents);
     for step in steps {
         let name = step.versions.name();
         let mut text = match step.action {
@@ -133,7 +82,7 @@ async fn show(client: &Client, contents: &Contents, steps: &[Step<'_>]) -> Resul
         if let Some(program) = step.reconciler() {
             text += &format!("  ! {program} manages it, and may undo this.\n");
         }
-        if has_namespace && let Err(error) = writer.write(step).await {
+        if let Err(error) = writer.write(step).await {
             text += &format!("  ! A dry run fails: {}\n", error.message());
         }
         print::show(&text)?;
@@ -141,19 +90,9 @@ async fn show(client: &Client, contents: &Contents, steps: &[Step<'_>]) -> Resul
     Ok(())
 }
 
-/// The lines of YAML that an update changes. The values of Secrets are masked.
+/// The lines of YAML that an update changes.
 fn difference(step: &Step<'_>) -> String {
-    let [mut before, mut after] = [&step.versions.live, &step.versions.past].map(|object| {
-        let Some(mut content) = object.as_ref().map(|object| step.content(object)) else {
-            return serde_json::Value::Null;
-        };
-        content.remove(&format!("/metadata/annotations/{}", api::object::escape(LAST_APPLIED)));
-        content.into_value()
-    });
-    if after["kind"] == "Secret" {
-        diff::mask(&mut before, &mut after);
-    }
-    let (before, after) = (to_yaml(&before), to_yaml(&after));
+    let [before, after] = step.texts();
     let lines = TextDiff::from_lines(before.as_str(), after.as_str());
     lines.unified_diff().to_string().lines().map(|line| format!("  {line}\n")).collect()
 }
@@ -168,7 +107,7 @@ fn confirm(question: &str) -> Result<bool> {
 
 async fn carry_out(client: &Client, contents: &Contents, steps: &[&Step<'_>]) -> Result<ExitCode> {
     let before = Window::fetch(client).await?.now;
-    let mut writer = Writer::new(client, DryRun::None, &contents.objects);
+    let mut writer = Writer::new(client, contents);
     let mut code = ExitCode::SUCCESS;
     for step in steps {
         let name = step.versions.name();

@@ -1,19 +1,14 @@
 //! `port-forward`: listens on this machine, and connects each client to a port of a pod.
-//!
-//! `ports` finds the pod's port for each argument. `relay` copies one connection, which has a
-//! WebSocket of its own, so that a slow one holds up no other.
-
-mod ports;
-mod relay;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, bail};
 use futures_util::FutureExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
+use user_client::port_forward::{self, relay};
 use user_client::{Client, Error, Options};
 
 use crate::change::print_result;
@@ -49,7 +44,7 @@ pub struct Args {
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = duration)]
     pod_running_timeout: Duration,
     #[command(flatten)]
-    options: Options,
+    pub(crate) options: Options,
 }
 
 /// Where the connections of a listener go.
@@ -70,24 +65,18 @@ impl Args {
         let (pod, _) = choose::pod_of(&client, named, &self.pod, self.pod_running_timeout).await?;
         let mut pairs = Vec::new();
         for word in &self.ports {
-            pairs.push(ports::resolve(word, &pod, service.as_ref())?);
+            let (local, remote) = port_forward::resolve(word, &pod, service.as_ref())?;
+            pairs.push((local, remote, port_forward::path(&pod, remote)?));
         }
-        let phase = pod.text("/status/phase").unwrap_or_default();
-        ensure!(
-            phase == "Running",
-            "unable to forward port because pod is not running. Current status={phase}"
-        );
-        let path = choose::pods().path(pod.namespace(), Some(pod.name()));
         let (fatal, mut failures) = mpsc::channel(1);
         let mut interrupt =
             tokio::signal::unix::signal(tokio::signal::unix::SignalKind::interrupt())?;
         let (mut servers, mut lines) = (Vec::new(), String::new());
-        for (local, remote) in pairs {
+        for (local, remote, path) in pairs {
             for listener in self.listen(local).await? {
                 let address = listener.local_addr()?;
                 lines += &format!("Forwarding from {address} -> {remote}\n");
-                let path = format!("{path}/portforward?ports={remote}");
-                let (client, fatal) = (client.clone(), fatal.clone());
+                let (client, path, fatal) = (client.clone(), path.clone(), fatal.clone());
                 let forward = Forward { client, path, local: address.port(), fatal };
                 servers.push(forward.serve(listener).boxed_local());
             }
@@ -138,7 +127,7 @@ impl Forward {
         let _ = print::data(&format!("Handling connection for {}\n", self.local));
         match self.client.websocket(&self.path).await {
             Ok(connection) => {
-                if let Err(error) = relay::run(local, connection).await {
+                if let Err(error) = relay(local, connection).await {
                     print_error(&error);
                 }
             }

@@ -1,12 +1,13 @@
 //! Objects at two times, and the steps between them.
 
-use api::Object;
+use std::collections::BTreeSet;
+
+use object_model::Object;
 use serde_json::{Value, json};
 use user_client::Resource;
 
-use super::plan::{Action, plan};
 use crate::past::Versions;
-use crate::select::Target;
+use crate::plan::{Action, BUILT_IN_GROUPS, plan};
 
 /// `kind` is written as `apps/Deployment`, and `null` stands for no object.
 fn versions(kind: &str, name: &str, past: Value, live: Value) -> Versions {
@@ -21,7 +22,7 @@ fn versions(kind: &str, name: &str, past: Value, live: Value) -> Versions {
         }
         Some(object)
     });
-    Versions { target: Target::named(&resource, "shop", name).expect("a name"), past, live }
+    Versions { resource, namespace: "shop".into(), name: name.into(), past, live }
 }
 
 fn owned_by(kind: &str, name: &str, controller: bool) -> Value {
@@ -32,13 +33,22 @@ fn owned_by(kind: &str, name: &str, controller: bool) -> Value {
 fn summary(objects: &[Versions], knows_claims: bool) -> String {
     let steps = plan(objects, knows_claims);
     let words = steps.iter().map(|step| {
-        let name = step.versions.target.name.as_deref().unwrap_or_default();
+        let name = &step.versions.name;
         match step.action {
             Action::Leave(_) => format!("Leave {name}"),
             action => format!("{action:?} {name}"),
         }
     });
     Vec::from_iter(words).join(", ")
+}
+
+#[test]
+fn the_built_in_groups_are_those_that_the_server_stores() {
+    let stored = api::kinds::built_in().filter(|kind| kind.namespaced);
+    let mut groups = BTreeSet::from_iter(stored.map(|kind| kind.group.as_str()));
+    // Reviews are only answered.
+    groups.retain(|group| !["authentication.k8s.io", "authorization.k8s.io"].contains(group));
+    assert_eq!(groups, BUILT_IN_GROUPS.into());
 }
 
 #[test]
