@@ -18,7 +18,10 @@ impl AuditFile {
     /// Opens the file for appending. With a `backups_max` of 0 all backups stay, as upstream.
     pub fn open(path: &Path, bytes_max: u64, backups_max: u32) -> io::Result<Self> {
         let file = File::options().append(true).create(true).mode(0o600).open(path)?;
-        let bytes = file.metadata()?.len();
+        let metadata = file.metadata()?;
+        // A device or a pipe must keep its name.
+        let (bytes, bytes_max) =
+            (metadata.len(), if metadata.is_file() { bytes_max } else { u64::MAX });
         Ok(Self { path: path.to_owned(), file, bytes, bytes_max, backups_max })
     }
 
@@ -77,5 +80,15 @@ mod tests {
             let texts = ["log", "log.1", "log.2", "log.3"].map(read);
             assert_eq!(texts.map(|text| text.unwrap_or_else(|_| "-".into())).join(" "), expected);
         }
+    }
+
+    #[test]
+    fn a_device_is_not_rotated() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("log");
+        std::os::unix::fs::symlink("/dev/null", &path).expect("is new");
+        let mut file = AuditFile::open(&path, 1, 1).expect("opens");
+        [b"a", b"b"].iter().for_each(|line| file.write_all(*line).expect("written"));
+        assert!(path.is_symlink());
     }
 }
