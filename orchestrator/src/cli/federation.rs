@@ -16,7 +16,8 @@ Getting started:
 /// The flags of `up` that the help of a hub shows. The others are for nodes and pods.
 const HUB_FLAGS: &str = "data-dir kubeconfig log-level member-* join token token-file node-name \
     cluster-signing-duration api-* tls-san enable-priority-and-fairness manifests-dir expose-metrics \
-    store-* compaction-interval history-retention secrets-encryption etcd-* oidc-* audit-*";
+    store-* compaction-interval history-retention secrets-encryption etcd-* oidc-* audit-* \
+    profile pod-security-* deny-service-external-ips";
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {

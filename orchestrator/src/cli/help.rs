@@ -6,13 +6,13 @@ use clap::{Command, CommandFactory as _};
 /// Each heading of `--help`, and its commands in their order. The last takes all that are left.
 const COMMANDS: [(&str, &str); 8] = [
     ("Run a cluster", "up down status check service env image"),
-    ("See what runs", "get describe why logs top history dashboard"),
+    ("See what runs", "get describe why logs top history api-resources dashboard"),
     ("Deploy from files", "apply diff delete compile"),
-    ("Make and change objects", "create run expose edit patch label annotate set"),
-    ("Operate workloads", "scale rollout rewind wait exec cp port-forward"),
+    ("Make and change objects", "create run expose autoscale edit patch label annotate set"),
+    ("Operate workloads", "scale rollout rewind wait exec debug cp port-forward"),
     (
         "Machines, clusters and access",
-        "token node drain cordon uncordon machine simulate federation config auth",
+        "token node drain cordon uncordon taint machine simulate federation config auth",
     ),
     ("Maintenance", "snapshot cluster-reset defrag certificate secrets-encrypt"),
     ("Single components, and more", ""),
@@ -27,11 +27,12 @@ No flag is needed: `sudo orchestrator up` starts a cluster and makes it kubectl'
 Every flag can be a key of /etc/orchestrator/config.yaml, such as `api-port: 6444`.";
 
 /// Each heading, and its flags in their order. Flags that are not named here come first.
-const SECTIONS: [(&str, &str); 17] = [
+const SECTIONS: [(&str, &str); 18] = [
     ("Joining a cluster", "join token token-file cluster-signing-duration"),
     ("Several machines on this one", "masters nodes"),
     ("Hub of a federation", "member-grace-period"),
     ("API server", "api-* tls-san enable-priority-and-fairness"),
+    ("Hardening", "profile pod-security-* deny-service-external-ips"),
     (
         "Node",
         "no-node node-* kubelet-port max-pods pod-max-pids cpu-cfs-quota allowed-unsafe-sysctls \

@@ -18,6 +18,7 @@ mod node;
 mod objects;
 mod probes;
 mod readiness;
+mod security;
 mod shipping;
 pub mod watchdog;
 

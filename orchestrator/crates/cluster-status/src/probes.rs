@@ -85,8 +85,9 @@ async fn stored(
     record: &Record,
     clocks: &mut Clocks,
 ) -> Vec<Line> {
-    let (settings, leaders, nodes, webhooks) = tokio::join!(
+    let (settings, security, leaders, nodes, webhooks) = tokio::join!(
         within(LIST_TIMEOUT, settings(registry.store())),
+        within(LIST_TIMEOUT, crate::security::all(registry, data_dir)),
         within(LIST_TIMEOUT, leaders(registry, data_dir.join(HUB_FILE).exists())),
         within(LIST_TIMEOUT + heartbeats::WAIT, nodes(registry, record.node.is_some(), clocks)),
         within(LIST_TIMEOUT, webhooks(registry))
@@ -94,6 +95,7 @@ async fn stored(
     let pods = within(LIST_TIMEOUT, pods(registry, clocks)).await;
     [
         ("settings", settings),
+        ("security", security),
         ("leaders", leaders),
         ("node", nodes),
         ("pods", pods),
@@ -190,7 +192,7 @@ async fn leaders(registry: &Registry, is_hub: bool) -> anyhow::Result<Vec<Line>>
 }
 
 /// Visits the objects of a kind, a page at a time.
-async fn each(
+pub(crate) async fn each(
     registry: &Registry,
     kind: &Kind,
     mut visit: impl FnMut(Object),

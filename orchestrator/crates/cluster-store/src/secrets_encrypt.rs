@@ -43,6 +43,11 @@ pub fn key_file(data_dir: &Path) -> KeyFile {
     KeyFile::in_dir(&data_dir.join(PKI))
 }
 
+/// Whether new Secrets are encrypted.
+pub fn is_enabled(data_dir: &Path) -> anyhow::Result<bool> {
+    Ok(key_file(data_dir).load()?.form() != Form::Plain)
+}
+
 fn prefix() -> String {
     registry::key::prefix(&api::kinds::SECRET, None)
 }
@@ -207,7 +212,9 @@ async fn change(
     let count = count.context("unfinished, but every Secret is readable; run the command again")?;
     writeln!(out, "Secrets are stored {}; {count} rewritten.", state(&keys))?;
     let note = match command {
-        Command::Disable(_) => "`up` encrypts them again if it is given --secrets-encryption.",
+        Command::Disable(_) => {
+            "`up` encrypts them again if it is given --secrets-encryption or --profile hardened."
+        }
         _ => "Earlier snapshots and the store's write-ahead log still hold their earlier form.",
     };
     Ok(writeln!(out, "{note}")?)

@@ -34,11 +34,13 @@ pub struct Access {
         requires = "oidc_issuer_url", default_value = "RS256", value_delimiter = ',',
         value_parser = ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384"])]
     pub oidc_signing_algs: Vec<String>,
-    /// Which requests are recorded: a Policy of audit.k8s.io/v1
-    #[arg(long, value_name = "FILE", requires = "audit_log_path")]
+    /// Which requests are recorded: a Policy of audit.k8s.io/v1 [default: all but heartbeats and
+    /// discovery, without bodies]
+    #[arg(long, value_name = "FILE")]
     pub audit_policy_file: Option<PathBuf>,
-    /// File in which requests are recorded; - is standard output
-    #[arg(long, value_name = "FILE", requires = "audit_policy_file")]
+    /// File in which requests are recorded; - is standard output [default: none; with a policy or
+    /// the profile hardened, DATA_DIR/audit.log]
+    #[arg(long, value_name = "FILE")]
     pub audit_log_path: Option<PathBuf>,
     /// Size at which the audit log is renamed to FILE.1 and begun anew
     #[arg(long, value_name = "MIB", default_value = "100")]

@@ -3,15 +3,13 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use crate::{Access, duration};
+use crate::{Access, SecurityFlags, duration};
 use host::addresses::own_addresses;
 
 /// The default of `--api-port`.
 pub const DEFAULT_API_PORT: u16 = 6443;
 /// The default of `--compaction-interval`.
 pub const COMPACTION_SECONDS: u64 = 300;
-/// The default of `--audit-log-maxbackup`.
-pub const AUDIT_BACKUPS: u32 = 1;
 const RETENTION_DEFAULT: Duration = Duration::from_secs(3600);
 
 /// Flags of the API server.
@@ -32,9 +30,12 @@ pub struct ApiFlags {
     pub compaction_interval: u64,
     #[command(flatten)]
     pub access: Box<Access>,
-    /// Number of full audit logs that are kept, as FILE.1, FILE.2 and so on; 0 keeps all
-    #[arg(long, value_name = "COUNT", default_value_t = AUDIT_BACKUPS)]
-    pub audit_log_maxbackup: u32,
+    /// Number of full audit logs that are kept, as FILE.1, FILE.2 and so on; 0 keeps all [default: 1;
+    /// hardened: 10]
+    #[arg(long, value_name = "COUNT")]
+    pub audit_log_maxbackup: Option<u32>,
+    #[command(flatten)]
+    pub security: Box<SecurityFlags>,
     #[command(flatten)]
     pub history: HistoryFlags,
     #[command(flatten)]

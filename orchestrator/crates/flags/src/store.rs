@@ -65,11 +65,56 @@ impl Default for MemberFlags {
 }
 
 /// Encryption at rest, for `up`.
-#[derive(Debug, Clone, Default, clap::Args)]
+#[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct EncryptionFlags {
-    /// Encrypt Secrets in the store, also the existing ones; they stay encrypted until
-    /// `secrets-encrypt disable`
-    #[arg(long)]
+    /// Whether Secrets are to be encrypted.
     pub secrets_encryption: bool,
+    is_given: bool,
+}
+
+impl EncryptionFlags {
+    /// These, or `default` if the flag is left out.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn or(&self, default: bool) -> Self {
+        let secrets_encryption = self.secrets_encryption || (default && !self.is_given);
+        Self { secrets_encryption, ..*self }
+    }
+}
+
+/// The flag as it is typed. The released field is a plain `bool`, which cannot tell `=false` from a
+/// flag that is left out.
+#[derive(clap::Args)]
+struct TypedEncryption {
+    /// Encrypt Secrets in the store, also the existing ones; they stay encrypted until
+    /// `secrets-encrypt disable` [default: false; hardened: true]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true", value_parser = clap::builder::BoolishValueParser::new())]
+    #[arg(hide_possible_values = true)]
+    secrets_encryption: Option<bool>,
+}
+
+impl clap::FromArgMatches for EncryptionFlags {
+    fn from_arg_matches(matches: &clap::ArgMatches) -> Result<Self, clap::Error> {
+        let mut flags = Self::default();
+        flags.update_from_arg_matches(matches).map(|()| flags)
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &clap::ArgMatches) -> Result<(), clap::Error> {
+        if let Some(given) = TypedEncryption::from_arg_matches(matches)?.secrets_encryption {
+            *self = Self { secrets_encryption: given, is_given: true };
+        }
+        Ok(())
+    }
+}
+
+impl clap::Args for EncryptionFlags {
+    fn augment_args(command: clap::Command) -> clap::Command {
+        TypedEncryption::augment_args(command)
+    }
+
+    fn augment_args_for_update(command: clap::Command) -> clap::Command {
+        TypedEncryption::augment_args_for_update(command)
+    }
 }

@@ -26,6 +26,8 @@ pub const LOG_FILE: &str = "orchestrator.log";
 pub const HUB_FILE: &str = "federation-hub";
 /// Holds the address at which the API server listens.
 pub const API_ADDRESS_FILE: &str = "api-address";
+/// Says where the audit log is, while there is one.
+const AUDIT_LOG_PATH_FILE: &str = "audit-log-path";
 /// Says why the last start was refused as that of a clone.
 pub const REFUSED_FILE: &str = "refused";
 
@@ -272,12 +274,28 @@ pub fn record_api_address(data_dir: &Path, mut address: SocketAddr) {
     if address.ip().is_unspecified() {
         address.set_ip(Ipv4Addr::LOCALHOST.into());
     }
-    let path = data_dir.join(API_ADDRESS_FILE);
-    let text = address.to_string();
-    if fs::read_to_string(&path).ok().as_ref() != Some(&text)
-        && let Err(error) = base::file::write_atomic(&path, text.as_bytes(), 0o600)
-    {
-        logging::warn!(%error, "cannot record the API server's address for `status`");
+    record(&data_dir.join(API_ADDRESS_FILE), Some(&address.to_string()));
+}
+
+/// Leaves the path of the audit log for `status`, or that there is none.
+pub fn record_audit_log(data_dir: &Path, log: Option<&Path>) {
+    record(&data_dir.join(AUDIT_LOG_PATH_FILE), log.map(Path::to_string_lossy).as_deref());
+}
+
+/// What [`record_audit_log`] has recorded.
+pub fn audit_log(data_dir: &Path) -> Option<String> {
+    fs::read_to_string(data_dir.join(AUDIT_LOG_PATH_FILE)).ok()
+}
+
+/// Writes only a change, so that it works on a full disk.
+fn record(path: &Path, text: Option<&str>) {
+    let recorded = match text {
+        _ if fs::read_to_string(path).ok().as_deref() == text => Ok(()),
+        Some(text) => base::file::write_atomic(path, text.as_bytes(), 0o600),
+        None => fs::remove_file(path),
+    };
+    if let Err(error) = recorded {
+        logging::warn!(%error, "cannot write {} for `status`", path.display());
     }
 }
 

@@ -113,7 +113,8 @@ impl Settings {
     }
 }
 
-fn describe(flag: &str, value: Option<&Value>) -> String {
+/// A flag as it is typed.
+pub fn describe(flag: &str, value: Option<&Value>) -> String {
     match value {
         None => format!("no --{flag}"),
         Some(Value::String(text)) => format!("--{flag} {text}"),

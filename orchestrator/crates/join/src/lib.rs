@@ -22,6 +22,7 @@ mod pod_ranges;
 pub mod protocol;
 mod registrar;
 pub mod rotation;
+pub mod security;
 mod settings;
 mod token;
 pub mod version;

@@ -37,7 +37,7 @@ impl Settings {
     /// Whether a node's components must restart to go from these to `other`.
     pub fn differs_for_nodes(&self, other: &Self) -> bool {
         let used = |it: &Self| (it.cluster_cidr, it.service_cidr, it.domain.clone(), it.transport);
-        used(self) != used(other)
+        used(self) != used(other) || self.security().is_hardened != other.security().is_hardened
     }
 
     /// The settings in the store; `None` until the first master has started.
@@ -106,7 +106,7 @@ impl Settings {
     }
 }
 
-fn decode(entry: &Entry) -> Result<Settings, StoreError> {
+pub(crate) fn decode(entry: &Entry) -> Result<Settings, StoreError> {
     serde_json::from_slice(&entry.value)
         .map_err(|error| StoreError::Config(format!("{} cannot be read: {error}", key::SETTINGS)))
 }

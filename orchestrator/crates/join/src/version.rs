@@ -12,7 +12,7 @@
 //! Each master records its version when it starts. The record stays while the master is down, so
 //! that the format is raised only when every master can read the new one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::RangeInclusive;
 
@@ -26,6 +26,8 @@ use store_client::{Range, Store, StoreError, Txn};
 pub const PROTOCOL: u32 = 1;
 const MASTER_SKEW: u32 = 1;
 const NODE_SKEW: u32 = 3;
+/// The feature of following [`crate::security`].
+pub(crate) const SECURITY_FLAGS: &str = "security-flags";
 
 /// The version of a machine's program.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,13 +38,17 @@ pub struct Version {
     pub protocol: u32,
     /// The formats of the store that it reads and writes.
     pub formats: RangeInclusive<u32>,
+    /// What it can do that earlier programs of its protocol cannot.
+    #[serde(default)]
+    pub features: BTreeSet<String>,
 }
 
 impl Version {
     /// That of this program.
     pub fn current() -> Self {
         let release = env!("CARGO_PKG_VERSION").to_owned();
-        Self { release, protocol: PROTOCOL, formats: registry::FORMATS }
+        let features = [SECURITY_FLAGS.to_owned()].into();
+        Self { release, protocol: PROTOCOL, formats: registry::FORMATS, features }
     }
 }
 
@@ -186,7 +192,7 @@ mod tests {
     use super::*;
 
     fn version(protocol: u32, formats: RangeInclusive<u32>) -> Version {
-        Version { release: format!("0.{protocol}.0"), protocol, formats }
+        Version { release: format!("0.{protocol}.0"), protocol, formats, features: BTreeSet::new() }
     }
 
     fn cluster(format: u32, masters: &[Version]) -> Versions {

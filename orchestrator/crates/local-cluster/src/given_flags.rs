@@ -14,7 +14,7 @@ const RUNTIME: &str = "container-runtime-endpoint";
 /// Stands for a machine's name.
 const MACHINE: &str = "{machine}";
 /// Flags of the control plane, and settings that nodes learn when they join.
-const OF_MASTERS: [&str; 24] = [
+const OF_MASTERS: [&str; 27] = [
     "api-*",
     "node-monitor-*",
     "member-grace-period",
@@ -22,6 +22,9 @@ const OF_MASTERS: [&str; 24] = [
     "enable-priority-and-fairness",
     "oidc-*",
     "audit-*",
+    "profile",
+    "pod-security-*",
+    "deny-service-external-ips",
     "store-*",
     "etcd-*",
     "compaction-interval",

@@ -1,11 +1,12 @@
-//! The ports that the cluster itself needs at its machines' addresses, which no Service gets. Pure.
+//! The ports that the cluster itself needs at its machines' addresses, which neither a Service nor a
+//! pod's `hostPort` gets. Pure.
 //!
 //! A Service's rules come before any program that listens, and also catch the packets that leave a
 //! node. So each proxy spares the ports of all machines, not only its own. It learns the API
 //! server's port from the slice `kubernetes`, and takes the others to be those of its own machine.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 
 use super::plan::{Frontend, Protocol, Service};
 use super::reservations::Port;
@@ -26,6 +27,8 @@ pub struct ClusterPorts {
     pub vxlan: Option<u16>,
     /// Set on a master, also while it is alone and has not opened the port.
     pub store_peers: Option<u16>,
+    /// Where the store of this master listens for clients.
+    pub store_clients: Option<SocketAddr>,
     /// The address that the masters share.
     pub api_vip: Option<Ipv4Addr>,
 }
@@ -36,10 +39,20 @@ impl ClusterPorts {
     pub(super) fn owner_of(&self, (protocol, port): Port) -> Option<Owner> {
         match protocol {
             Protocol::Tcp if self.kubelet == Some(port) => Some(Owner::Kubelet),
-            Protocol::Tcp if self.store_peers == Some(port) => Some(Owner::StorePeers),
+            Protocol::Tcp if self.store_peers == Some(port) => Some(Owner::Store),
             Protocol::Udp if self.vxlan == Some(port) => Some(Owner::PodNetwork),
             _ => None,
         }
+    }
+
+    /// Whether a port of this node would catch the store's clients.
+    fn is_of_store_clients(&self, Frontend { address, protocol, port, .. }: Frontend) -> bool {
+        self.store_clients.is_some_and(|store| {
+            (protocol, port) == (Protocol::Tcp, store.port())
+                && (address.is_unspecified()
+                    || store.ip().is_unspecified()
+                    || store.ip() == address)
+        })
     }
 }
 
@@ -47,7 +60,7 @@ impl ClusterPorts {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Owner {
     ApiServer,
-    StorePeers,
+    Store,
     Kubelet,
     PodNetwork,
 }
@@ -57,7 +70,7 @@ impl Owner {
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::ApiServer => "the API server",
-            Self::StorePeers => "the masters' store",
+            Self::Store => "the masters' store",
             Self::Kubelet => "the kubelet",
             Self::PodNetwork => "the pod network",
         }
@@ -68,9 +81,10 @@ impl Owner {
     }
 }
 
-/// Finds the external IPs and load balancer IPs at which a Service would take such a port.
+/// Finds the frontends at which a Service, or a pod with host ports, would take such a port.
 pub(super) struct Conflicts {
     ports: ClusterPorts,
+    is_master: bool,
     /// The ClusterIP and the port of the Service `kubernetes`.
     api_service: Option<Frontend>,
     slices: Cache<EndpointSlice>,
@@ -83,13 +97,14 @@ pub(super) struct Conflicts {
 impl Conflicts {
     pub(super) fn new(
         ports: ClusterPorts,
+        is_master: bool,
         service_cidr: Cidr,
         slices: Cache<EndpointSlice>,
         nodes: Cache<Node>,
     ) -> Self {
         let api_service =
             service_cidr.nth(1).map(|ip| Frontend::new(ip, Protocol::Tcp, API_SERVICE_PORT));
-        Self { ports, api_service, slices, nodes, dependents: BTreeSet::new() }
+        Self { ports, is_master, api_service, slices, nodes, dependents: BTreeSet::new() }
     }
 
     /// The frontends that the Service must not have. The nodes are visited only if it uses the
@@ -104,8 +119,20 @@ impl Conflicts {
             Some((frontend, owner))
         };
         let mut found = Vec::from_iter(outside_frontends(service).filter_map(owned));
+        let mut certain = Vec::new();
+        for frontend in node_frontends(service) {
+            let store = || self.ports.is_of_store_clients(frontend).then_some(Owner::Store);
+            match owned(frontend).map(|(_, owner)| owner).or_else(store) {
+                Some(owner) if self.is_master || owner.is_on_all_nodes() => {
+                    certain.push((frontend, owner));
+                }
+                // Its `hostIP` may be a master's, and would catch what this node sends there.
+                Some(owner) => found.push((frontend, owner)),
+                None => {}
+            }
+        }
         if found.is_empty() {
-            return found;
+            return certain;
         }
         self.dependents.insert(name.to_owned());
         let servers = api.iter().flat_map(|slice| slice.endpoints.iter());
@@ -121,7 +148,7 @@ impl Conflicts {
                 || masters.contains(&frontend.address)
                 || owner.is_on_all_nodes() && others.contains(&frontend.address)
         });
-        found
+        [certain, found].concat()
     }
 }
 
@@ -151,6 +178,14 @@ fn outside_frontends(service: &Service) -> impl Iterator<Item = Frontend> {
     })
 }
 
+/// Node ports and host ports. Without an address they are at all of this node's.
+fn node_frontends(service: &Service) -> impl Iterator<Item = Frontend> {
+    service.ports.iter().filter_map(|port| {
+        let address = port.node_address.unwrap_or(Ipv4Addr::UNSPECIFIED);
+        Some(Frontend::new(address, port.protocol, port.node_port?))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
@@ -177,9 +212,10 @@ mod tests {
             kubelet: Some(10250),
             vxlan: Some(8472),
             store_peers: Some(2380),
+            store_clients: Some(([127, 0, 0, 1], 2379).into()),
             api_vip: Some([192, 0, 2, 4].into()),
         };
-        Conflicts::new(ports, "10.96.0.0/12".parse().expect("a range"), slices, nodes)
+        Conflicts::new(ports, true, "10.96.0.0/12".parse().expect("a range"), slices, nodes)
     }
 
     fn port(protocol: Protocol, port: u16) -> ServicePort {
@@ -209,6 +245,29 @@ mod tests {
                 assert_eq!(found, spared, "{protocol:?} {number}");
                 assert_eq!(conflicts.dependents.is_empty(), spared.is_empty());
             }
+        }
+    }
+
+    #[test]
+    fn a_host_port_is_withheld_where_the_cluster_needs_it() {
+        for (protocol, number, host_ip, on_master, on_node) in [
+            (Protocol::Tcp, 10250, None, true, true),
+            (Protocol::Udp, 8472, Some([198, 51, 100, 1]), true, true),
+            (Protocol::Tcp, 6443, None, true, false),
+            (Protocol::Tcp, 6443, Some([192, 0, 2, 1]), true, true),
+            (Protocol::Tcp, 443, Some([10, 96, 0, 1]), true, true),
+            (Protocol::Tcp, 2380, None, true, false),
+            (Protocol::Tcp, 2379, None, true, false),
+            (Protocol::Tcp, 2379, Some([198, 51, 100, 1]), false, false),
+            (Protocol::Tcp, 443, None, false, false),
+        ] {
+            let (node_port, node_address) = (Some(number), host_ip.map(Ipv4Addr::from));
+            let ports = vec![ServicePort { node_port, node_address, ..port(protocol, 8080) }];
+            let pod = Service { ports, ..Service::default() };
+            let is_withheld = [true, false].map(|is_master| {
+                !Conflicts { is_master, ..conflicts() }.of("pod:a/web", &pod).is_empty()
+            });
+            assert_eq!(is_withheld, [on_master, on_node], "{protocol:?} {number} at {host_ip:?}");
         }
     }
 

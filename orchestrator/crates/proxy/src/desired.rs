@@ -54,9 +54,15 @@ pub(super) struct DesiredState {
 impl DesiredState {
     pub(super) fn new(context: Context, config: Config) -> Self {
         let (slices, nodes) = (context.caches.get(), context.caches.summaries());
-        let Config { cluster_ports, service_cidr, .. } = config;
+        let Config { cluster_ports, is_master, service_cidr, .. } = config;
         Self {
-            conflicts: Conflicts::new(cluster_ports, service_cidr, slices.clone(), nodes.clone()),
+            conflicts: Conflicts::new(
+                cluster_ports,
+                is_master,
+                service_cidr,
+                slices.clone(),
+                nodes.clone(),
+            ),
             services: context.caches.get(),
             slices,
             own_node: context.caches.named(&Key::cluster(&config.node_name)),
@@ -114,6 +120,7 @@ impl DesiredState {
     fn follow_cluster_ports(&self, dirty: &DirtySet) {
         let (marks, services, api) =
             (dirty.clone(), self.services.clone(), cluster_ports::api_slice());
+        let host_ports = self.host_ports.clone();
         self.slices.subscribe(move |change| {
             if *change.key != api {
                 return;
@@ -122,6 +129,7 @@ impl DesiredState {
             let [old, new] = [change.old, change.new].map(|slice| cluster_ports::port_of(slice?));
             if old != new {
                 services.keys().iter().for_each(|key| marks.add(key.to_string()));
+                host_ports.mark_all(&marks);
             }
         });
         let marks = dirty.clone();
@@ -250,19 +258,24 @@ impl DesiredState {
         let Some((Frontend { address, protocol, port, .. }, owner)) = conflicts.first() else {
             return;
         };
-        // All nodes find the same, so they leave the event to the masters that are nodes.
+        // All nodes find the same of a Service, so they leave its event to the masters that are nodes.
         let has_master = || self.nodes.list().iter().any(|node| cluster_ports::is_master(node));
-        if let Some(service) = self.services.get(&view::key(name))
-            && (self.config.is_master || !has_master())
-        {
-            let (protocol, owner) = (protocol.name(), owner.name());
-            let text = format!(
-                "{protocol} port {port} of {address} belongs to {owner}, and does not lead to this \
-                 Service; choose another port or address"
-            );
-            let (events, about) = (&self.context.events, ObjectRef::to(&*service));
-            events.report(COMPONENT, &about, Severity::Warning, "PortInUse", text);
-        }
+        let service = || {
+            let service = self.services.get(&view::key(name))?;
+            (self.config.is_master || !has_master()).then(|| ObjectRef::to(&*service))
+        };
+        let Some(about) = self.host_ports.reference(name).or_else(service) else { return };
+        let (protocol, owner, kind) = (protocol.name(), owner.name(), &about.kind.kind);
+        let place = if address.is_unspecified() {
+            format!("node {}", self.config.node_name)
+        } else {
+            address.to_string()
+        };
+        let text = format!(
+            "{protocol} port {port} of {place} belongs to {owner}, and does not lead to this {kind}; \
+             choose another port or address"
+        );
+        self.context.events.report(COMPONENT, &about, Severity::Warning, "PortInUse", text);
     }
 
     /// The current state of a dirty Service or pod; `None` if it is gone.

@@ -10,8 +10,9 @@ use tokio_util::sync::CancellationToken;
 use super::DirtySet;
 use super::desired::PORTS;
 use super::plan::{Endpoint, Protocol, Service, ServicePort, Slice};
+use api::kinds::POD;
 use api::{Key, Object};
-use controller_runtime::view::Pod;
+use controller_runtime::view::{ObjectRef, Pod};
 use controller_runtime::{Context, node_pods};
 
 /// The capacity of the channel of pod changes.
@@ -22,20 +23,38 @@ const PREFIX: &str = "pod:";
 /// This node's pods that have host ports, by their names in the dirty set.
 #[derive(Debug, Clone, Default)]
 pub(super) struct HostPorts {
-    ports: Arc<Mutex<BTreeMap<String, (Service, Slice)>>>,
+    ports: Arc<Mutex<BTreeMap<String, PodPorts>>>,
     synced: watch::Sender<bool>,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+struct PodPorts {
+    key: Key,
+    uid: String,
+    planned: (Service, Slice),
 }
 
 impl HostPorts {
     /// A pod's host ports as a Service and a slice. The outer `None` means that `name` is a
     /// Service.
     pub(super) fn get(&self, name: &str) -> Option<Option<(Service, Slice)>> {
-        name.starts_with(PREFIX).then(|| self.ports.lock().get(name).cloned())
+        name.starts_with(PREFIX).then(|| self.ports.lock().get(name).map(|pod| pod.planned.clone()))
+    }
+
+    /// The pod of this name in the dirty set, for an event.
+    pub(super) fn reference(&self, name: &str) -> Option<ObjectRef> {
+        let PodPorts { key, uid, .. } = self.ports.lock().get(name)?.clone();
+        Some(ObjectRef { kind: POD.clone(), key, uid, revision: 0 })
+    }
+
+    /// Marks all pods that have host ports.
+    pub(super) fn mark_all(&self, dirty: &DirtySet) {
+        self.ports.lock().keys().for_each(|name| dirty.add(name.clone()));
     }
 
     /// Whether a pod has this TCP port on all addresses of the node.
     pub(super) fn has(&self, port: u16) -> bool {
-        self.ports.lock().values().flat_map(|(service, _)| &service.ports).any(|known| {
+        self.ports.lock().values().flat_map(|pod| &pod.planned.0.ports).any(|known| {
             (known.protocol, known.node_port, known.node_address)
                 == (Protocol::Tcp, Some(port), None)
         })
@@ -59,7 +78,14 @@ impl HostPorts {
         let read = async {
             while let Some(change) = changes.recv().await {
                 match change {
-                    node_pods::Change::Now(pod) => self.set(&pod.key(), ports(&pod), dirty),
+                    node_pods::Change::Now(pod) => {
+                        let with_pod = |planned| PodPorts {
+                            key: pod.key(),
+                            uid: pod.uid().to_owned(),
+                            planned,
+                        };
+                        self.set(&pod.key(), ports(&pod).map(with_pod), dirty);
+                    }
                     node_pods::Change::Gone(key) => self.set(&key, None, dirty),
                     node_pods::Change::Synced => {
                         self.synced.send_replace(true);
@@ -70,7 +96,7 @@ impl HostPorts {
         tokio::join!(node_pods::follow(context, node.to_owned(), sender, stop), read);
     }
 
-    fn set(&self, pod: &Key, ports: Option<(Service, Slice)>, dirty: &DirtySet) {
+    fn set(&self, pod: &Key, ports: Option<PodPorts>, dirty: &DirtySet) {
         let name = format!("{PREFIX}{pod}");
         let mut all = self.ports.lock();
         let before = match ports.clone() {

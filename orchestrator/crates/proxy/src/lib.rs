@@ -9,9 +9,9 @@
 //! chains that they lead to, as one transaction of the kernel. `routes` routes the Service
 //! range to the rules, `conntrack` clears stale UDP flows, `neighbours` finds the node ports of
 //! other clusters on this machine, `health` serves health check node ports, `reservations` holds the
-//! ports of load balancers, `cluster_ports` keeps Services off the cluster's own, and `policy`
-//! enforces NetworkPolicies. This file is the sync loop: a change of a Service or slice marks the
-//! Service dirty, and all dirty Services are planned (`desired`) and written together.
+//! ports of load balancers, `cluster_ports` keeps Services and pods off the cluster's own, and
+//! `policy` enforces NetworkPolicies. This file is the sync loop: a change of a Service or slice
+//! marks the Service dirty, and all dirty Services are planned (`desired`) and written together.
 //!
 //! At start, once its caches are synced, the proxy replaces the whole table in one transaction, so
 //! the table of an earlier process keeps working until then. For the same reason a stopping proxy

@@ -102,7 +102,7 @@ pub(super) struct Service {
     pub(super) addresses: Vec<Ipv4Addr>,
     /// The `externalIPs`.
     pub(super) external: Vec<Ipv4Addr>,
-    /// The frontends at external and load balancer IPs that it does not get: the cluster needs them.
+    /// The frontends outside its ClusterIP that it does not get: the cluster needs them.
     pub(super) withheld: BTreeSet<Frontend>,
     /// The `loadBalancerSourceRanges`; `None` admits all clients.
     pub(super) sources: Option<BTreeSet<Cidr>>,

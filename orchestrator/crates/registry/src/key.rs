@@ -31,6 +31,8 @@ pub const NAMESPACES: &str = "/registry/namespaces/";
 pub const FORMAT: &str = "/orchestrator/format";
 /// The cluster's settings.
 pub const SETTINGS: &str = "/orchestrator/settings";
+/// The flags of admission, in a cluster without masters: those of the API servers that run alone.
+pub const API_SERVER_FLAGS: &str = "/orchestrator/apiserver-flags";
 /// The versions of the masters.
 pub const MASTER_VERSIONS: &str = "/orchestrator/versions/";
 /// The addresses of the API servers that run.

@@ -54,7 +54,7 @@ use std::sync::atomic::AtomicBool;
 use jiff::Timestamp;
 use parking_lot::{Mutex, MutexGuard};
 
-pub use self::admission::{Attempt, Validator};
+pub use self::admission::{AdmissionConfig, Attempt, Validator};
 pub use self::catalog::Catalog;
 pub use self::claim::{ClaimError, FORMATS, claim};
 pub use self::item::{Encoded, Item};
@@ -83,6 +83,7 @@ pub struct Registry {
 struct Shared {
     store: Store,
     config: Config,
+    admission: Mutex<Arc<AdmissionConfig>>,
     catalog: Catalog,
     hooks: dynamic::HookCache,
     clients: outbound::Clients,
@@ -107,6 +108,7 @@ impl Registry {
             validator: None,
             calls_hooks: true,
             shared: Arc::new(Shared {
+                admission: Mutex::default(),
                 hooks: dynamic::HookCache::default(),
                 clients: Mutex::default(),
                 dialer: dial::Dialer::default(),

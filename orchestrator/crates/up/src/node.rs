@@ -11,7 +11,7 @@ use crate::components::{Stage, wait_until};
 use api::Key;
 use controller_runtime::view::{Lease, Node};
 use controller_runtime::{Cache, Context};
-use flags::config::Config;
+use flags::config::{Config, StoreConfig};
 use host::footprint::Footprint;
 use host::ranges::Ranges;
 use join::{Membership, Role, Transport};
@@ -86,6 +86,7 @@ impl NodeSetup<'_> {
             name: &self.config.node_name,
             node_ip: self.node_ip,
             is_master: self.is_master(),
+            is_hardened: settings.security().is_hardened,
             ranges: self.ranges(),
             pod_cidr: *pod_cidr,
             footprint: self.footprint,
@@ -118,7 +119,7 @@ impl NodeSetup<'_> {
         Some(mesh)
     }
 
-    /// The ports that no Service gets.
+    /// The ports that no Service or pod gets.
     fn cluster_ports(&self) -> proxy::ClusterPorts {
         let (flags, settings) = (&self.config.flags, &self.membership.settings);
         let has_store = self.is_master() && flags.store.remote.store_endpoints.is_empty();
@@ -129,6 +130,10 @@ impl NodeSetup<'_> {
                 Transport::Direct | Transport::Cni => None,
             },
             store_peers: has_store.then_some(flags.store.member.store_peer_port),
+            store_clients: match &self.config.store {
+                StoreConfig::Embedded(listen) if has_store => Some(listen.address),
+                _ => None,
+            },
             api_vip: settings.api_vip,
         }
     }

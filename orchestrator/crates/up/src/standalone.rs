@@ -16,6 +16,7 @@ use crate::components::control_plane::{
 };
 use crate::components::node::{DnsServer, Kubelet, NodeKeys, Proxy};
 use crate::components::{self, Stage};
+use crate::security;
 use cluster_store::backend;
 use flags::{MetricsFlags, config};
 use host::data_dir::{DataDir, LOG_FILE};
@@ -60,8 +61,14 @@ pub fn apiserver(args: &flags::Apiserver) -> anyhow::Result<()> {
     let address = args.api.address();
     run(&args.component, Some(ranges), MetricsFlags::default(), async |process| {
         let listener = host::bind("--api-port", address).await?;
+        security::publish(process.registry.store(), &args.api.security.given()).await?;
+        let is_hardened = security::follow(&process.stage, &process.registry).await?.is_hardened;
+        if is_hardened {
+            security::warn_of_plain_secrets(&process.stage.data_dir)?;
+        }
         let server = ApiServer {
             flags: &args.api,
+            is_hardened,
             signing: args.signing,
             pki: &open_pki(&args.component, ranges, None, address.ip(), &args.api.tls_san)?,
             advertise: addresses::advertised(address, ranges).context("cannot list addresses")?,
@@ -86,6 +93,7 @@ pub fn controllers(args: &flags::Controllers) -> anyhow::Result<()> {
         let root_ca = pki::rotation::server_ca(&pki_dir).with_context(|| {
             format!("cannot read {} (the API server makes it in its data directory)", ca.display())
         })?;
+        security::follow(&process.stage, &process.registry).await?;
         // In `up` the API server does this for the registry that they share.
         let definitions = registry::custom::Definitions::read(&process.registry, false).await?;
         let following = definitions.follow(process.stage.token());
@@ -126,11 +134,13 @@ pub fn kubelet(args: &flags::Kubelet) -> anyhow::Result<()> {
         let address = flags.kubelet_address();
         let listener = host::bind("--kubelet-port", address).await?;
         let pki = open_pki(&args.component, ranges, Some(&name), address.ip(), &[])?;
+        let is_hardened = security::follow(&process.stage, &process.registry).await?.is_hardened;
         let kubelet = Kubelet {
             flags,
             name: &name,
             node_ip: node_address(ranges, flags.node_ip.map(IpAddr::from))?,
             is_master: false,
+            is_hardened,
             ranges,
             pod_cidr: ranges.pods(),
             footprint: &footprint,

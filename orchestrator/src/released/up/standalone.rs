@@ -33,7 +33,8 @@ pub fn apiserver_with_flow_control(
         tls_san: Vec::new(),
         compaction_interval,
         access,
-        audit_log_maxbackup: flags::api_server::AUDIT_BACKUPS,
+        audit_log_maxbackup: None,
+        security: Box::default(),
         history: history.clone(),
         flow_control: flow_control.clone(),
     };

@@ -1,10 +1,13 @@
 //! The Pod Security Standards, and the labels by which a namespace chooses one.
 
 mod checks;
+mod configuration;
 
 use std::fmt;
+use std::str::FromStr;
 
 pub use self::checks::Violation;
+pub use self::configuration::Configuration;
 use super::Object;
 use super::validate::error::{Causes, Path};
 
@@ -36,6 +39,27 @@ pub struct Standard {
     pub minor: u32,
 }
 
+impl Standard {
+    /// The level as the newest version defines it.
+    #[doc(hidden)]
+    pub const fn latest(level: Level) -> Self {
+        Self { level, minor: LATEST }
+    }
+}
+
+/// Reads `LEVEL` or `LEVEL:VERSION`.
+impl FromStr for Standard {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (name, version) = text.split_once(':').unwrap_or((text, "latest"));
+        Ok(Self {
+            level: level(name).map_err(|why| format!("the level {why}"))?,
+            minor: minor(version).map_err(|why| format!("the version {why}"))?,
+        })
+    }
+}
+
 impl fmt::Display for Standard {
     fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
         let level = LEVELS[self.level as usize].0;
@@ -58,22 +82,34 @@ pub struct Policy {
 }
 
 impl Policy {
+    const PRIVILEGED: Self = {
+        let privileged = Standard::latest(Level::Privileged);
+        Self { enforce: privileged, audit: privileged, warn: privileged }
+    };
+
     /// Reads a namespace's labels. An invalid `enforce` label counts as the strictest setting.
     pub fn read(namespace: &Object, causes: &mut Causes) -> Self {
+        Self::PRIVILEGED.with_labels(namespace, causes)
+    }
+
+    /// These defaults, with the namespace's labels in place of those that it sets.
+    fn with_labels(self, namespace: &Object, causes: &mut Causes) -> Self {
         let mut mode = |mode: &str, in_doubt| {
             let level = label(namespace, mode, level, in_doubt, causes);
             (level, label(namespace, &format!("{mode}-version"), minor, LATEST, causes))
         };
-        let (enforce, audit) =
-            (mode("enforce", Level::Restricted), mode("audit", Level::Privileged));
-        let warn = match mode("warn", Level::Privileged) {
-            (None, minor) => (enforce.0, minor.or(enforce.1)),
-            own => own,
+        let or = |(level, minor): (Option<Level>, Option<u32>), default: Standard| Standard {
+            level: level.unwrap_or(default.level),
+            minor: minor.unwrap_or(default.minor),
         };
-        let [enforce, audit, warn] = [enforce, audit, warn].map(|(level, minor)| Standard {
-            level: level.unwrap_or(Level::Privileged),
-            minor: minor.unwrap_or(LATEST),
-        });
+        let labels = mode("enforce", Level::Restricted);
+        let enforce = or(labels, self.enforce);
+        let audit = or(mode("audit", Level::Privileged), self.audit);
+        let warns_as_enforced = labels.0.is_some_and(|level| level > self.warn.level);
+        let warn = match mode("warn", Level::Privileged) {
+            (None, minor) if warns_as_enforced => or((None, minor), enforce),
+            labels => or(labels, self.warn),
+        };
         Self { enforce, audit, warn }
     }
 }

@@ -52,9 +52,12 @@ pub struct PodFlags {
     /// Sysctls that pods may set besides the safe ones, e.g. 'net.core.somaxconn,kernel.msg*'
     #[arg(long, value_name = "PATTERN", value_delimiter = ',')]
     allowed_unsafe_sysctls: Vec<SysctlPattern>,
-    /// Give containers that name no seccomp profile the profile RuntimeDefault
-    #[arg(long)]
-    seccomp_default: bool,
+    /// Give containers that name no seccomp profile the profile RuntimeDefault [default: false; in a
+    /// hardened cluster true]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true", value_parser = clap::builder::BoolishValueParser::new())]
+    #[arg(hide_possible_values = true)]
+    seccomp_default: Option<bool>,
     /// Folders of CDI files, which describe GPUs and other devices; a later one overrides an earlier
     /// one [default: /etc/cdi,/var/run/cdi]
     #[arg(long, value_name = "DIR", value_delimiter = ',')]
@@ -98,12 +101,18 @@ impl PodFlags {
                 max_files: self.container_log_max_files.unwrap_or(logs.max_files),
             },
             allowed_unsafe_sysctls: self.allowed_unsafe_sysctls.clone(),
-            seccomp_default: self.seccomp_default,
+            seccomp_default: self.seccomp_default(false),
             cdi_spec_dirs: self.cdi_spec_dirs.clone(),
             disable_cdi_resources: self.disable_cdi_resources,
             credential_providers: self.credential_providers()?.into(),
             image_gc: Thresholds { high, low },
         })
+    }
+
+    /// This node's own flag wins over the cluster's profile.
+    #[doc(hidden)]
+    pub fn seccomp_default(&self, is_hardened: bool) -> bool {
+        self.seccomp_default.unwrap_or(is_hardened)
     }
 
     fn credential_providers(&self) -> anyhow::Result<CredentialProviders> {

@@ -1,6 +1,7 @@
 //! Built-in admission plugins: they mutate new objects and validate writes against other objects.
 
 mod certificates;
+mod external_ips;
 mod limit_ranger;
 mod placement;
 mod pod_security;
@@ -25,6 +26,13 @@ use api::{Key, Kind, Object, Status, kinds};
 const UNREACHABLE_TOLERATION_S: i64 = 300;
 /// Size of the cache of active namespaces.
 const NAMESPACES_MAX: usize = 4096;
+
+/// The cluster's settings of the built-in plugins. The default restricts nothing.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct AdmissionConfig {
+    pub pod_security: api::pod_security::Configuration,
+    pub deny_service_external_ips: bool,
+}
 
 /// A valid write that is about to be made: upstream's `admission.Attributes`. It has an object on
 /// one side at least.
@@ -140,6 +148,12 @@ fn tolerates(toleration: &Value, taint: &str) -> bool {
 pub(super) type ActiveNamespaces = BTreeMap<String, i64>;
 
 impl Registry {
+    /// Replaces the settings of the built-in plugins, for all handles of this registry.
+    #[doc(hidden)]
+    pub fn set_admission(&self, config: AdmissionConfig) {
+        *self.shared.admission.lock() = Arc::new(config);
+    }
+
     /// A handle on the same objects whose writes must also pass a validator.
     #[must_use]
     pub fn validated_by(&self, validator: Arc<dyn Validator>) -> Self {
@@ -162,7 +176,11 @@ impl Registry {
         Box::pin(self.check_default_priority(attempt)).await?;
         Box::pin(self.check_admin_access(attempt)).await?;
         Box::pin(self.check_limit_ranges(attempt)).await?;
-        Box::pin(self.check_pod_security(attempt)).await?;
+        let config = Arc::clone(&self.shared.admission.lock());
+        Box::pin(self.check_pod_security(&config.pod_security, attempt)).await?;
+        if config.deny_service_external_ips {
+            external_ips::deny_new(attempt)?;
+        }
         self.check_ephemeral_secrets(attempt).await?;
         self.check_resize(attempt).await?;
         // A real write is charged to its quotas when it is committed.

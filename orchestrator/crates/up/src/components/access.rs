@@ -1,12 +1,21 @@
 //! What the `--oidc-*` and `--audit-*` flags mean.
 
 use std::io::Write;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, ensure};
 
 use apiserver::{Audit, AuditFile, Oidc, OidcConfig};
-use flags::Access;
+use flags::{Access, ApiFlags};
 use registry::token::ISSUER;
+
+/// The default of `--audit-policy-file`.
+const AUDIT_POLICY: &str = include_str!("audit-policy.yaml");
+/// In the data directory: the default of `--audit-log-path`.
+const AUDIT_LOG: &str = "audit.log";
+/// The defaults of `--audit-log-maxbackup`.
+const AUDIT_BACKUPS: u32 = 1;
+const HARDENED_AUDIT_BACKUPS: u32 = 10;
 
 pub(crate) fn oidc(flags: &Access) -> anyhow::Result<Option<Oidc>> {
     let Some(issuer) = flags.oidc_issuer_url.clone() else { return Ok(None) };
@@ -36,18 +45,30 @@ pub(crate) fn oidc(flags: &Access) -> anyhow::Result<Option<Oidc>> {
     Oidc::new(config, ca.as_deref()).map(Some).context("cannot use the CAs of the OIDC provider")
 }
 
-pub(super) fn audit(flags: &Access, backups_max: u32) -> anyhow::Result<Option<Audit>> {
-    let (Some(policy), Some(path)) = (&flags.audit_policy_file, &flags.audit_log_path) else {
-        return Ok(None);
-    };
-    let text = std::fs::read_to_string(policy).context("cannot read --audit-policy-file")?;
+/// Where the audit log goes; `None` if nothing asks for one.
+pub(crate) fn audit_log(flags: &Access, is_hardened: bool, data_dir: &Path) -> Option<PathBuf> {
+    let is_wanted = is_hardened || flags.audit_policy_file.is_some();
+    flags.audit_log_path.clone().or_else(|| is_wanted.then(|| data_dir.join(AUDIT_LOG)))
+}
+
+pub(super) fn audit(
+    flags: &ApiFlags,
+    is_hardened: bool,
+    data_dir: &Path,
+) -> anyhow::Result<Option<Audit>> {
+    let Some(path) = audit_log(&flags.access, is_hardened, data_dir) else { return Ok(None) };
     let log: Box<dyn Write + Send> = if path.as_os_str() == "-" {
         Box::new(std::io::stdout())
     } else {
-        let bytes_max = u64::from(flags.audit_log_maxsize.get()) << 20;
-        let file = AuditFile::open(path, bytes_max, backups_max);
-        Box::new(file.context("cannot open --audit-log-path")?)
+        let bytes_max = u64::from(flags.access.audit_log_maxsize.get()) << 20;
+        let backups = if is_hardened { HARDENED_AUDIT_BACKUPS } else { AUDIT_BACKUPS };
+        let file = AuditFile::open(&path, bytes_max, flags.audit_log_maxbackup.unwrap_or(backups));
+        Box::new(file.with_context(|| format!("cannot open --audit-log-path {}", path.display()))?)
     };
+    let Some(policy) = &flags.access.audit_policy_file else {
+        return Ok(Some(Audit::new(AUDIT_POLICY, log).expect("the built-in policy is valid")));
+    };
+    let text = std::fs::read_to_string(policy).context("cannot read --audit-policy-file")?;
     Audit::new(&text, log)
         .map(Some)
         .map_err(|why| anyhow!("--audit-policy-file {}: {why}", policy.display()))

@@ -17,6 +17,8 @@ pub(crate) struct ApiServer<'a> {
     pub(crate) flags: &'a ApiFlags,
     pub(crate) signing: SigningFlags,
     pub(crate) pki: &'a Pki,
+    /// Whether the cluster has the profile `hardened`.
+    pub(crate) is_hardened: bool,
     /// Where the `kubernetes` Service leads to.
     pub(crate) advertise: SocketAddr,
     pub(crate) master: OnMaster,
@@ -43,7 +45,7 @@ impl ApiServer<'_> {
         registry: Registry,
         listener: TcpListener,
     ) -> anyhow::Result<()> {
-        let Self { flags, signing, pki, advertise, master } = self;
+        let Self { flags, signing, pki, is_hardened, advertise, master } = self;
         let registrar = join::Registrar::new(pki, signing.cluster_signing_duration)?;
         let (registrar, credentials) = match master.keys {
             Some(keys) => (registrar.following(keys.issuer.subscribe()), keys.api_server.clone()),
@@ -63,7 +65,7 @@ impl ApiServer<'_> {
             kubelet_client: pem(pki.identity(Role::ApiserverKubeletClient)?),
             ca: pki.ca_pem.clone(),
             oidc: access::oidc(&flags.access)?,
-            audit: access::audit(&flags.access, flags.audit_log_maxbackup)?,
+            audit: access::audit(flags, is_hardened, &stage.data_dir)?,
             tokens: Vec::new(),
             token_keys: pki.token_keys.clone(),
             registry,

@@ -15,6 +15,7 @@ use flags::{DnsFlags, NodeFlags, ResolverFlags};
 use host::footprint::Footprint;
 use host::ranges::Ranges;
 use images::Sources;
+use join::security::SECCOMP_LABEL;
 use kubelet::{Dns, ServerTls, ShutdownHandle, TeardownConfig};
 use pki::Pki;
 use pki::jwt::SigningKeys;
@@ -69,6 +70,8 @@ pub(crate) struct Kubelet<'a> {
     pub(crate) name: &'a str,
     pub(crate) node_ip: IpAddr,
     pub(crate) is_master: bool,
+    /// Whether the cluster has the profile `hardened`.
+    pub(crate) is_hardened: bool,
     pub(crate) ranges: Ranges,
     pub(crate) pod_cidr: Cidr,
     pub(crate) footprint: &'a Footprint,
@@ -93,6 +96,8 @@ impl Kubelet<'_> {
             // As k3s does, unless a flag gives the label another value.
             node.labels.entry(CONTROL_PLANE.to_owned()).or_insert_with(|| "true".to_owned());
         }
+        let seccomp_default = flags.pods.seccomp_default(self.is_hardened);
+        node.labels.extend(seccomp_default.then(|| (SECCOMP_LABEL.to_owned(), "true".to_owned())));
         let api_service = self.ranges.service.nth(1).context("the Service range is too small")?;
         let config = kubelet::Config {
             node_name: self.name.to_owned(),
@@ -126,7 +131,7 @@ impl Kubelet<'_> {
             log_sinks: flags.logs.sinks.clone(),
             credentials: self.keys.status.clone(),
         };
-        let settings = flags.pods.settings()?;
+        let settings = kubelet::Settings { seccomp_default, ..flags.pods.settings()? };
         if settings.container_runtime_endpoint.is_some() {
             check_for_cri(&config)?;
         }

@@ -33,7 +33,7 @@ use self::start::{Listeners, Setup};
 use crate::components::stages::Stages;
 use crate::failure::{StoreStopped, is_for_lack_of_quorum, is_for_lack_of_space};
 use crate::reach::Ways;
-use crate::{Outcome, stall};
+use crate::{Outcome, security, stall};
 use api::Cidr;
 use cluster_status::check;
 use cluster_store::backend::{Backend, NotAdmitted, Waiting, is_out_of_reach};
@@ -246,7 +246,8 @@ impl<'a> Master<'a> {
             }
         }
         run.member.ensure_not_serving_elsewhere(&run.backend.store).await?;
-        let encryption = &self.config.flags.store.encryption;
+        let flags = &self.config.flags;
+        let encryption = &flags.store.encryption.or(flags.api.security.is_hardened());
         let data_dir = self.data.path();
         let store =
             secrets_encrypt::start(encryption, &run.backend.store, data_dir, progress).await?;
@@ -396,6 +397,8 @@ impl<'a> Master<'a> {
         let settings = settings::resolve(store, self.config, self.ranges).await?;
         let registry =
             registry::Registry::new(store.clone(), crate::components::registry_config(self.ranges));
+        let last = self.membership.as_ref().map(|last| &last.settings);
+        Box::pin(security::warn_at_start(&registry, last, &settings)).await?;
         let name = &self.config.node_name;
         let data_dir = self.data.path();
         Box::pin(range_change::delete_former_node(&registry, name, data_dir)).await?;

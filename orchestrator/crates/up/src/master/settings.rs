@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | ranges, domain, `--no-network` | follows the flags | a flag that contradicts is refused |
 //! | `--tls-san` | follows the flags | every master adds to it |
-//! | `--pod-network`, `--vxlan-port`, `--api-vip` | stays until a flag changes it | any master may edit it |
+//! | `--pod-network`, `--vxlan-port`, `--api-vip`, `--profile` | stays until a flag changes it | any master may edit it |
 //! | those of `shared_flags` | follows the flags | any master may edit it |
 //!
 //! [`join::cluster_flags`] says what an edit is.
@@ -29,6 +29,7 @@ use host::progress::Progress;
 use host::ranges::Ranges;
 use host::record::Record;
 use join::cluster_flags::{API_VIP, ClusterFlags, POD_NETWORK, VXLAN_PORT, Values};
+use join::security;
 use join::version::{self, Version};
 use join::{Membership, Settings, Transport};
 use registry::key;
@@ -58,6 +59,9 @@ struct Start<'a> {
     /// The masters whose last start counts: not removed ones, nor a predecessor of the same name.
     known: Vec<String>,
     store_id: Option<u64>,
+    /// The flags in effect before this start. Without settings they are those of an API server that
+    /// ran alone.
+    previous: Values,
 }
 
 /// Claims the store, checks and records this master's version, and brings the stored settings up
@@ -79,6 +83,7 @@ pub(super) async fn resolve(
         role: role(store, config).await?,
         known,
         store_id: store.status().await?.header.map(|header| header.cluster_id),
+        previous: security::Stored::read(store).await?.values,
     };
     let before = Settings::read(store).await?;
     let settings = Settings::update(store, |stored| start.merge(stored)).await?;
@@ -174,6 +179,8 @@ impl Start<'_> {
             self.inherit(&mut new, stored)?;
         }
         new.flags.record(node_name, &self.given);
+        let previous = stored.map_or(&self.previous, |stored| &stored.flags.values);
+        security::keep_profile(&mut new.flags.values, previous, &self.given);
         if shared.is_some_and(|stored| shared_flags::needs_restart(stored, &new)) {
             new.flags.restarting = Some(node_name.clone());
         }
@@ -307,7 +314,8 @@ pub(super) mod tests {
         let config = &config(&format!("{role:?}"), flags);
         let given = shared_flags::given(&config.flags).expect("valid flags");
         let known = vec!["first".to_owned(), "joined".to_owned()];
-        let start = Start { config, given, ranges: Ranges::default(), role, known, store_id: None };
+        let (ranges, previous) = (Ranges::default(), Values::new());
+        let start = Start { config, given, ranges, role, known, store_id: None, previous };
         start.merge(stored).map_err(|error| error.to_string())
     }
 
@@ -335,6 +343,44 @@ pub(super) mod tests {
         let lines = settings.overruled(|_| true);
         assert!(lines[1].starts_with("first is started with --pod-network vxlan"), "{lines:?}");
         assert!(settings.overruled(|master| master != "first").is_empty());
+    }
+
+    #[test]
+    fn the_profile_stays_until_a_master_ends_it() {
+        let mut settings = None;
+        for (flags, role, is_hardened, exempt) in [
+            (
+                "--profile hardened --pod-security-exempt-namespaces a,b",
+                MasterRole::Alone,
+                true,
+                "a b",
+            ),
+            ("", MasterRole::Alone, true, "kube-system"),
+            ("--profile none", MasterRole::Alone, false, ""),
+            ("--profile hardened", MasterRole::First, true, "kube-system"),
+            ("--profile none", MasterRole::Joined, true, "kube-system"),
+            ("", MasterRole::First, true, "kube-system"),
+            ("--pod-security-exempt-namespaces=", MasterRole::Joined, true, ""),
+            ("--profile none", MasterRole::Joined, false, ""),
+        ] {
+            let now = start(settings.as_ref(), flags, role).expect("no refusal");
+            let security = settings.insert(now).security();
+            let namespaces = security.admission.pod_security.exempt_namespaces.join(" ");
+            assert_eq!((security.is_hardened, &*namespaces), (is_hardened, exempt), "{flags}");
+        }
+    }
+
+    #[test]
+    fn the_profile_encrypts_secrets_unless_the_flag_says_no() {
+        for (flag, plain, hardened) in [
+            ("", false, true),
+            ("--secrets-encryption", true, true),
+            ("--secrets-encryption=false", false, false),
+        ] {
+            let encryption = config("a", flag).flags.store.encryption;
+            let found = [false, true].map(|profile| encryption.or(profile).secrets_encryption);
+            assert_eq!(found, [plain, hardened], "{flag}");
+        }
     }
 
     fn first() -> Settings {

@@ -64,7 +64,8 @@ pub(super) fn given(flags: &Up) -> anyhow::Result<Values> {
         (OIDC, given_oidc(&flags.api.access)?),
     ];
     let all = texts.map(|(flag, text)| (flag, text.map(Value::String))).into_iter().chain(others);
-    Ok(all.filter_map(|(flag, value)| Some((flag.to_owned(), value?))).collect())
+    let all = all.filter_map(|(flag, value)| Some((flag.to_owned(), value?)));
+    Ok(all.chain(flags.api.security.given()).collect())
 }
 
 fn given_oidc(flags: &Access) -> anyhow::Result<Option<Value>> {

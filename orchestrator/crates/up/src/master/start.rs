@@ -10,7 +10,7 @@ use crate::components::api_server::{ApiServer, OnMaster};
 use crate::components::control_plane::{Controllers, start_scheduler};
 use crate::components::node::NodeKeys;
 use crate::components::stages::Stages;
-use crate::components::{Stage, registry_config, wait_until};
+use crate::components::{Stage, access, registry_config, wait_until};
 use crate::monitoring;
 use crate::node::NodeSetup;
 use api::Key;
@@ -57,6 +57,11 @@ impl Setup<'_> {
     ) -> anyhow::Result<()> {
         let config = self.config;
         let registry = &Registry::new(store, registry_config(self.ranges));
+        let security = self.membership.settings.security();
+        if let Some(summary) = security.summary() {
+            progress.done("security", &summary);
+        }
+        registry.set_admission(security.admission);
         let node = config.has_node().then_some((&*config.node_name, self.membership.pod_cidr));
         if Box::pin(range_change::apply(registry, self.ranges, node)).await? {
             progress.warn("the Service range has changed; a Service keeps its address until you create it again");
@@ -128,7 +133,11 @@ impl Setup<'_> {
         let config = self.config;
         let follower = Follower::new(self, registry.store().clone());
         data_dir::record_api_address(&config.data_dir, listeners.api.local_addr()?);
+        let is_hardened = self.membership.settings.security().is_hardened;
+        let audit_log = access::audit_log(&config.flags.api.access, is_hardened, &config.data_dir);
+        data_dir::record_audit_log(&config.data_dir, audit_log.as_deref());
         let server = ApiServer {
+            is_hardened,
             flags: &config.flags.api,
             signing: config.flags.signing,
             pki: self.pki,
