@@ -2,6 +2,7 @@
 
 mod address;
 mod identity;
+mod profile;
 mod role;
 mod rotate;
 mod status;

@@ -1,0 +1,247 @@
+//! The profile `hardened` and the commands of the manual's page on sharing a cluster, as a team and
+//! its administrator meet them.
+
+use std::fs;
+use std::process::Command;
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use tests::cluster::Cluster;
+use tests::kubectl::Kubectl;
+use tests::process::{Process, eventually};
+use tests::tools;
+use tests::world::{World, assert_error, run, text};
+
+const PAGE: &str = include_str!("../../../orchestrator/docs/sharing.md");
+const HELLO: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../orchestrator/examples/hello.yaml");
+const TEAM: &str = "--as=ann --as-group=shop -n shop";
+const ENFORCE: &str = "pod-security.kubernetes.io/enforce";
+const VIOLATES: &str = r#"violates PodSecurity "baseline:latest""#;
+
+#[test]
+fn a_hardened_cluster_is_shared_as_the_manual_says() {
+    if !tests::root("sharing::a_hardened_cluster_is_shared_as_the_manual_says") {
+        return;
+    }
+    let mut cluster = Cluster::up("sharing");
+    host_ports_spare_those_of_the_cluster(&cluster);
+
+    let config = cluster.dir().join("config.yaml");
+    let exempt = "pod-security-exempt-users: [root]\npod-security-exempt-runtime-classes: [nvidia]";
+    fs::write(&config, format!("{}{exempt}", blocks("yaml"))).expect("the folder is ours");
+    let output = restart(&mut cluster, &format!("--config={}", config.display()));
+    assert!(output.contains("pod default/door violates the default level"), "{output}");
+    run(&mut shell(&cluster, &blocks("sh")));
+
+    a_team_works_within_its_limits(&cluster);
+    pods_below_the_default_need_an_exemption(&cluster);
+    only_an_administrator_lowers_a_level(&cluster);
+    secrets_are_encrypted_and_their_use_is_recorded(&cluster);
+
+    let output = restart(&mut cluster, "");
+    assert!(output.contains("--pod-security-exempt-users has ended"), "{output}");
+    assert_error(&cluster.try_kubectl(&privileged("")), VIOLATES);
+    restart(&mut cluster, "--profile=none");
+    cluster.kubectl(&privileged(""));
+    assert!(!text(&cluster.orchestrator(&["status"])).contains("security"));
+}
+
+/// The page's code blocks in one language.
+fn blocks(language: &str) -> String {
+    let fence = format!("```{language}\n");
+    PAGE.split(&fence).skip(1).filter_map(|rest| rest.split("```").next()).collect()
+}
+
+fn shell(cluster: &Cluster, script: &str) -> Command {
+    let mut shell = cluster.world.command("sh");
+    shell.env("KUBECONFIG", cluster.kubeconfig()).env("HOME", cluster.dir());
+    shell.args(["-ec", &format!("orchestrator() {{ \"$0\" \"$@\"; }}\n{script}")]);
+    shell.arg(tools::ours("orchestrator"));
+    shell
+}
+
+/// Returns what the new `up` has printed.
+fn restart(cluster: &mut Cluster, flags: &str) -> String {
+    cluster.terminate();
+    let from = cluster.process.output().len();
+    cluster.flags = flags.split_whitespace().map(str::to_owned).collect();
+    cluster.up_again();
+    cluster.process.output().split_off(from)
+}
+
+fn privileged(flags: &str) -> String {
+    format!("run root --image=testbox:v1 --privileged --dry-run=server {flags}")
+}
+
+fn await_event(client: &Kubectl, namespace: &str, part: &str) {
+    client.eventually_items(&format!("events -n {namespace}"), part, |events| {
+        events.iter().any(|event| event["message"].as_str().is_some_and(|it| it.contains(part)))
+    });
+}
+
+/// Creates a Deployment that `baseline` refuses, and waits until its controller is refused.
+fn assert_controllers_are_refused(client: &Kubectl, namespace: &str) {
+    client.apply(&format!(
+        "---\n{{apiVersion: apps/v1, kind: Deployment, metadata: {{name: host, namespace: {namespace}}}, \
+         spec: {{selector: {{matchLabels: {{app: host}}}}, template: {{metadata: {{labels: {{app: host}}}}, \
+         spec: {{hostPID: true, containers: [{{name: c, image: 'testbox:v1'}}]}}}}}}}}"
+    ));
+    let remedy = format!("`orchestrator label namespace {namespace} {ENFORCE}=privileged`");
+    await_event(client, namespace, &remedy);
+}
+
+fn host_ports_spare_those_of_the_cluster(cluster: &Cluster) {
+    let ports = [6443, 10250, 2379, 8000].map(|at| json!({"containerPort": 8080, "hostPort": at}));
+    let containers = json!([{"name": "c", "image": "testbox:v1", "ports": ports}]);
+    let spec = json!({"containers": containers, "terminationGracePeriodSeconds": 0});
+    let pod =
+        json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "door"}, "spec": spec});
+    cluster.apply(&pod.to_string());
+    eventually("its other port is open", || cluster.http("http://127.0.0.1:8000/").ok());
+    await_event(cluster, "default", "TCP port 6443 of node n1 belongs to the API server");
+    // The first needs the kubelet's port, and the second the store's.
+    cluster.kubectl("logs door");
+    let status = text(&cluster.orchestrator(&["secrets-encrypt", "status"]));
+    assert!(status.contains("Encryption Status: Disabled"), "{status}");
+}
+
+fn a_team_works_within_its_limits(cluster: &Cluster) {
+    let team = |args: &str| cluster.try_kubectl(&format!("{TEAM} {args}"));
+    eventually("the quotas are counted", || {
+        team("run probe --image=testbox:v1 --dry-run=server").status.success().then_some(())
+    });
+    let applied = text(&team(&format!("apply -f {HELLO}")));
+    assert!(applied.contains(r#"would violate PodSecurity "restricted:latest""#), "{applied}");
+    cluster.kubectl(&format!("{TEAM} rollout status deployment/hello --timeout=60s"));
+    let status = text(&team("exec deployment/hello -- testbox cat /proc/self/status"));
+    assert!(status.contains("Seccomp:\t2"), "{status}");
+
+    eventually("the team's pods reach each other", || {
+        team("exec deployment/hello -- testbox get hello:80").status.success().then_some(())
+    });
+    for command in ["top pods", "top nodes"] {
+        eventually(command, || team(command).status.success().then_some(()));
+    }
+    let critical = r#"--overrides={"spec":{"priorityClassName":"system-node-critical"}}"#;
+    for (args, refusal) in [
+        (&*format!("run p --image=testbox:v1 {critical}"), "exceeded quota: priority"),
+        ("create service loadbalancer all --tcp=81", "exceeded quota: team"),
+        (
+            "expose deployment hello --name=dns --external-ip=192.0.2.1",
+            "Use of external IPs is denied",
+        ),
+        ("create ingress web --rule=www.bank.example.com/=hello:80", "end in .shop.example.com"),
+        ("create ingress web --default-backend=hello:80", "end in .shop.example.com"),
+    ] {
+        assert_error(&team(args), refusal);
+    }
+    cluster
+        .kubectl(&format!("{TEAM} create ingress web --rule=www.shop.example.com/=hello:80,tls"));
+}
+
+fn pods_below_the_default_need_an_exemption(cluster: &Cluster) {
+    assert_error(&cluster.try_kubectl(&privileged(TEAM)), VIOLATES);
+    assert_controllers_are_refused(cluster, "shop");
+    let why =
+        text(&shell(cluster, "orchestrator why -n shop deployment/host").output().expect("sh"));
+    assert!(why.contains(&format!("{ENFORCE}=privileged")), "{why}");
+    cluster.apply("---\n{apiVersion: node.k8s.io/v1, kind: RuntimeClass, metadata: {name: nvidia}, handler: nvidia}");
+    for exempt in [
+        "-n kube-system",
+        "-n agents",
+        "--as=root --as-group=system:masters",
+        r#"--overrides={"spec":{"runtimeClassName":"nvidia"}}"#,
+    ] {
+        cluster.kubectl(&privileged(exempt));
+    }
+}
+
+fn only_an_administrator_lowers_a_level(cluster: &Cluster) {
+    cluster.kubectl("create rolebinding owner -n shop --clusterrole=cluster-admin --group=shop");
+    let label = |label: &str| format!("{TEAM} label --overwrite namespace shop {ENFORCE}{label}");
+    for lower in ["=privileged", "-version=v1.0"] {
+        assert_error(&cluster.try_kubectl(&label(lower)), "who may patch all namespaces");
+    }
+    cluster.kubectl(&label("=restricted"));
+    cluster.kubectl(&label("-"));
+}
+
+fn secrets_are_encrypted_and_their_use_is_recorded(cluster: &Cluster) {
+    cluster.kubectl(&format!("{TEAM} create secret generic key --from-literal=p=hunter2"));
+    cluster.kubectl(&format!("{TEAM} get secret key -o yaml"));
+    let path = cluster.data_dir().join("audit.log");
+    let log = eventually("the reading is recorded", || {
+        let log = fs::read_to_string(&path).expect("there is an audit log");
+        let mut events = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        let is_reading =
+            |event: Value| event["verb"] == "get" && event["objectRef"]["name"] == "key";
+        events.any(is_reading).then_some(log)
+    });
+    assert!(!log.contains("requestObject") && !log.contains("responseObject"));
+
+    let status = text(&cluster.orchestrator(&["status"]));
+    for part in [
+        "profile hardened; pod security enforce=baseline:latest",
+        "Secrets are encrypted",
+        "all nodes use default seccomp",
+        &format!("audit log goes to {}", path.display()),
+        "pod default/door violates",
+    ] {
+        assert!(status.contains(part), "{part:?} is not in:\n{status}");
+    }
+}
+
+#[test]
+fn controllers_that_run_alone_follow_the_flags_of_the_api_server() {
+    if !tests::root("sharing::controllers_that_run_alone_follow_the_flags_of_the_api_server") {
+        return;
+    }
+    let (world, dir) = (Arc::new(World::new("alone")), tempfile::tempdir().expect("a folder"));
+    let start = |program: &str, args: &str, log: &str| {
+        let mut command = world.command(tools::ours(program));
+        Process::start(command.current_dir(&dir).args(args.split(' ')), &dir.path().join(log))
+    };
+    let component = |name: &str, flags: &str| {
+        let args = format!("{name} --data-dir=data --store-endpoints=http://127.0.0.1:2379{flags}");
+        start("orchestrator", &args, name)
+    };
+    let _store = start("store", "--data-dir=store", "store.log");
+    eventually("the store serves", || {
+        let mut curl = world.command("curl");
+        curl.args(["-sf", "http://127.0.0.1:2379/health"])
+            .output()
+            .ok()?
+            .status
+            .success()
+            .then_some(())
+    });
+    let kubeconfig = json!({
+        "apiVersion": "v1", "kind": "Config", "current-context": "c",
+        "contexts": [{"name": "c", "context": {"cluster": "c", "user": "c"}}],
+        "clusters": [{"name": "c", "cluster":
+            {"server": "https://127.0.0.1:6443", "certificate-authority": "data/pki/ca.crt"}}],
+        "users": [{"name": "c", "user":
+            {"client-certificate": "data/pki/admin.crt", "client-key": "data/pki/admin.key"}}],
+    });
+    let client = Kubectl::new(Arc::clone(&world), dir.path());
+    fs::write(client.kubeconfig(), kubeconfig.to_string()).expect("the folder is ours");
+    let serve = |flags: &str| {
+        let server = component("apiserver", &format!(" --api-address=127.0.0.1{flags}"));
+        client.eventually_json("namespace default", "the API serves", |_| true);
+        server
+    };
+
+    let mut server = serve("");
+    let _controllers = component("controllers", "");
+    client.eventually_json("serviceaccount default", "the controllers run", |_| true);
+    client.kubectl("create service clusterip old --tcp=80");
+    let patch = |ips: &str| format!(r#"patch service old -p {{"spec":{{"externalIPs":{ips}}}}}"#);
+    client.kubectl(&patch(r#"["192.0.2.1","192.0.2.2"]"#));
+    server.stop();
+    serve(" --profile=hardened").stop();
+
+    let _server = serve("");
+    assert_controllers_are_refused(&client, "default");
+    client.kubectl(&patch(r#"["192.0.2.2"]"#));
+    assert_error(&client.try_kubectl(&patch(r#"["192.0.2.1"]"#)), "Use of external IPs is denied");
+}
