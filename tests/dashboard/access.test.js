@@ -59,9 +59,13 @@ test("a token logs in, with its own rights", async ({ visit }) => {
   await sees(page, "You do not have access");
 });
 
-test("neither anonymous clients nor one token lock the others out", async () => {
+test("neither anonymous clients nor one team lock the others out", async () => {
   const ns = await namespace("careless");
-  const [careless, other] = [await account(ns, "careless", "view"), await account(ns, "other", "view")];
+  const [careless, colleague] = [
+    await account(ns, "careless", "view"),
+    await account(ns, "colleague", "view"),
+  ];
+  const other = await account(await namespace("careful"), "other", "view");
   const { hostname: host, port } = new URL(await dashboard("--token-login"));
   const open = [];
   /** The server may close it at any time. */
@@ -83,8 +87,12 @@ test("neither anonymous clients nor one token lock the others out", async () => 
     let answer;
     do answer = await ask(careless, watch);
     while (answer.statusCode === 200);
-    assert.match((await answer.toArray()).join(""), /this token has 384 of the dashboard's 512 connections/);
-    assert.equal((await ask(other, watch)).statusCode, 200);
+    assert.match((await answer.toArray()).join(""), /has 384 of the 512 connections that the dashboard/);
+    assert.equal((await ask(colleague, watch)).statusCode, 429);
+    assert.equal((await ask(other, watch.replace(ns, "careful"))).statusCode, 200);
+    // A token opens no port on the dashboard's machine, and reaches no other cluster.
+    assert.equal((await ask(other, "/-/forwards")).statusCode, 403);
+    assert.equal((await ask(other, "/-/@elsewhere/context")).statusCode, 404);
   } finally {
     for (const connection of open) connection.destroy();
   }

@@ -85,13 +85,13 @@ test("objects are created from YAML, and a custom one has a page on which markup
   await page.goto("/create");
   await editorOf(page).fill(WIDGETS);
   await inspect(page, "create");
-  await press(page, "Review and create");
+  await press(page, "Review and apply");
   await press(page.getByRole("dialog"), "Create");
   await sees(page.getByRole("dialog").getByRole("alert"), /Invalid value: "<img src=x/);
   await confirm(page, "Cancel");
 
   await editorOf(page).fill(WIDGETS.split("---")[2].replace(/name: <img.*/, "name: lever"));
-  await press(page, "Review and create");
+  await press(page, "Review and apply");
   await confirm(page, "Create");
   await sees(page.getByRole("region", { name: "Annotations" }), "<script>alert(2)</script>");
   await sees(page.getByRole("region", { name: "Spec" }), "<b>bold</b>");
@@ -133,4 +133,83 @@ test("a Secret's values are not in the page until they are asked for", async ({ 
   await press(page, "Show values");
   await misses(page, "(hidden)");
   assert.match(await editorOf(page).inputValue(), secret);
+});
+
+test("single values are set and removed, and plain text is not taken for base64 unasked", async ({
+  page,
+}) => {
+  const ns = await namespace("edit");
+  const data = { ini: btoa("a\t1\r\nb\t2\r\n"), old: "eA==" };
+  await apply({ apiVersion: "v1", kind: "Secret", metadata: { namespace: ns, name: "files" }, data });
+  const stored = async () => (await get(`-n ${ns} secret/files`)).data;
+  const [dialog, value] = [page.getByRole("dialog"), page.getByLabel("Value")];
+  await page.goto(`/resources/secrets/${ns}/files`);
+  await press(page, "Edit ini");
+  await value.fill("a\t1\nü\nb\t2\n");
+  await kubectl(`-n ${ns} patch secret/files -p {"stringData":{"theirs":"x"}}`);
+  await inspect(page, "value");
+  await confirm(page, "Save");
+  await press(page, "Add a value");
+  await dialog
+    .locator("[type=file]")
+    .setInputFiles({ name: "key.der", mimeType: "x/y", buffer: Buffer.of(255, 0) });
+  await sees(dialog, "2 B");
+  await confirm(page, "Save");
+  await press(page, "Remove old");
+  await confirm(page, "Remove");
+  const ini = Buffer.from("a\t1\r\nü\r\nb\t2\r\n").toString("base64");
+  assert.deepEqual(await stored(), { ini, "key.der": "/wA=", theirs: "eA==" });
+
+  await press(page, "Edit theirs");
+  await value.fill("mine");
+  await kubectl(`-n ${ns} patch secret/files -p {"stringData":{"theirs":"y"}}`);
+  await press(dialog, "Save");
+  await sees(dialog, "Someone else has just changed data.theirs");
+  await confirm(page, "Cancel");
+
+  await openTab(page, "YAML");
+  await press(page, "Edit");
+  await page.getByRole("button", { name: "Review and save" }).waitFor();
+  await replace(page, "eQ==", "Passw0rd");
+  await press(page, "Review and save");
+  await sees(dialog, "theirs would be stored as binary data");
+  await confirm(page, "Cancel");
+  assert.equal((await stored()).theirs, "eQ==");
+});
+
+test("a file updates what exists, after its difference is shown", async ({ page }) => {
+  const ns = await namespace("edit");
+  const object = (kind, name, more) => ({
+    apiVersion: "v1",
+    kind,
+    metadata: { namespace: ns, name },
+    ...more,
+  });
+  await apply(
+    object("ConfigMap", "old", { data: { a: "1" } }),
+    object("Secret", "old", { stringData: { a: "1" } }),
+  );
+  const items = [
+    object("ConfigMap", "old", { data: { a: "2" } }),
+    object("Secret", "old", { stringData: { a: "hunter2" } }),
+    object("ConfigMap", "new"),
+  ];
+  const buffer = Buffer.from(JSON.stringify({ apiVersion: "v1", kind: "List", items }));
+  const dialog = page.getByRole("dialog");
+  await page.goto("/create");
+  await page.locator("[type=file]").setInputFiles({ name: "all.json", mimeType: "x/y", buffer });
+  await sees(page, "hunter2");
+  await press(page, "Review and apply");
+  for (const text of ['a: "2"', "*** (after)", "takes over fields"]) await sees(dialog, text);
+  await kubectl(`-n ${ns} label configmap/old changed=meanwhile`);
+  await press(dialog, "Overwrite");
+  await sees(dialog, "Someone else has just changed it");
+  await confirm(page, "Cancel");
+  await press(page, "Review and apply");
+  await confirm(page, "Overwrite");
+  const [map, secret] = (await get(`-n ${ns} configmap/old secret/old configmap/new`)).items;
+  assert.deepEqual(
+    [map.data, map.metadata.labels, secret.data],
+    [{ a: "2" }, { changed: "meanwhile" }, { a: btoa("hunter2") }],
+  );
 });

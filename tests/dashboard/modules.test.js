@@ -11,6 +11,7 @@ import { requestsOf } from "../../orchestrator/crates/dashboard/assets/core/pods
 import { podStatus, toneOf } from "../../orchestrator/crates/dashboard/assets/core/status.js";
 import { groupResources } from "../../orchestrator/crates/dashboard/assets/frame/groups.js";
 import { rank } from "../../orchestrator/crates/dashboard/assets/frame/rank.js";
+import * as values from "../../orchestrator/crates/dashboard/assets/object/values.js";
 import { columnsOf } from "../../orchestrator/crates/dashboard/assets/table/columns.js";
 import { parseFilter } from "../../orchestrator/crates/dashboard/assets/table/filter.js";
 import { SortedRows } from "../../orchestrator/crates/dashboard/assets/table/rows.js";
@@ -43,6 +44,28 @@ test("the messages of Kubernetes are read", () => {
   check(messages.unknownField, [refusal, "replica"], ["forbidden", undefined]);
   check(messages.restartDelay, ["back-off 40s restarting failed container=a pod=b", "40s"], ["", undefined]);
   check(messages.isProgramMissing, ["executable file not found in $PATH", true], ["pod not found", false]);
+});
+
+test("an edited value keeps its line ends, and its place by its bytes", () => {
+  check(
+    ([original, edited]) => values.restoreLineEnds(original, edited),
+    [["a\r\nb\r\n", "a\nx\nb\n"], "a\r\nx\r\nb\r\n"],
+    [["a\r\na\nb\rc", "a\na\nb\nc\nd"], "a\r\na\nb\rc\nd"],
+    [["", "a\n"], "a\n"],
+    [["a\r\n", ""], ""],
+  );
+  const map = { kind: "ConfigMap", data: { a: "1" } };
+  check(
+    (content) => values.withValue(map, "a", content),
+    [Uint8Array.of(255), { ...map, data: {}, binaryData: { a: "/w==" } }],
+    [values.toBytes("\ufeffü"), { ...map, data: { a: "\ufeffü" } }],
+    [null, { ...map, data: {} }],
+  );
+  const secret = {
+    kind: "Secret",
+    data: { old: "/w==", typed: "Passw0rd", nul: "AAAA", text: "YQkNCg==", none: "" },
+  };
+  assert.deepEqual(values.unreadableKeys({ data: { old: "/w==" } }, secret), ["typed", "nul"]);
 });
 
 test("a name stays one segment of a path", () => {

@@ -1,7 +1,9 @@
 /** The overview and the page of nodes. */
 
+import assert from "node:assert/strict";
+
 import { inspect, sees, test } from "./browser.js";
-import { eventually, get, kubectl } from "./cluster.js";
+import { apply, eventually, get, kubectl, namespace } from "./cluster.js";
 import { follow } from "./objects.js";
 import { openShop } from "./shop.js";
 
@@ -33,5 +35,34 @@ test("the overview says what is wrong and why, until it is mended", async ({ pag
   await inspect(page, "nodes");
   await page.getByRole("searchbox").fill("zone=nowhere");
   await sees(page, "Nothing matches");
+  await kubectl(`delete namespace ${ns} --wait=false`);
+});
+
+test("the overview finds a Service, an Ingress and an autoscaler that lead nowhere", async ({ page }) => {
+  const ns = await namespace("nowhere");
+  await kubectl(`-n ${ns} create service clusterip typo --tcp=80`);
+  await kubectl(
+    `-n ${ns} create ingress door --rule=shop.example/cart*=gone:80,tls --rule=*.shop.example/=typo:80`,
+  );
+  await apply({
+    apiVersion: "autoscaling/v2",
+    kind: "HorizontalPodAutoscaler",
+    metadata: { namespace: ns, name: "scaler" },
+    spec: { maxReplicas: 2, scaleTargetRef: { apiVersion: "apps/v1", kind: "Deployment", name: "gone" } },
+  });
+  await page.goto(`/resources/ingresses.networking.k8s.io/${ns}/door`);
+  const host = page.getByRole("link", { name: "shop.example" });
+  assert.equal(await host.getAttribute("href"), "https://shop.example/cart");
+  await page.goto(`/resources/horizontalpodautoscalers.autoscaling/${ns}/scaler`);
+  await sees(page.getByRole("region", { name: "Metrics" }), "80% of the request");
+  await page.goto(`/resources/events?ns=${ns}`);
+  await sees(page, /"gone" not found/);
+  await inspect(page, "events");
+
+  await page.goto(`/?ns=${ns}`);
+  const problems = page.getByRole("region", { name: "Needs attention" });
+  await sees(problems, "Its selector app=typo matches no running pod");
+  await sees(problems, "The Service gone, for port 80, does not exist");
+  await sees(problems, "the replicas of Deployment gone");
   await kubectl(`delete namespace ${ns} --wait=false`);
 });

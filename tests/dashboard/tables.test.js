@@ -10,7 +10,7 @@ const MARKUP = "<img src=x onerror=alert(1)>";
 
 /** Waits until the table has rows of these names, in this order. */
 function lists(page, ...names) {
-  const links = page.locator("main > :not([inert]) [role=cell]:first-child");
+  const links = page.locator("main > :not([inert]) .grid-body .grid-name");
   return eventually(`the table lists ${names}`, async () => {
     assert.deepEqual(await links.allTextContents(), names);
     return true;

@@ -3,8 +3,8 @@
 import assert from "node:assert/strict";
 
 import { inspect, misses, sees, test } from "./browser.js";
-import { apply, eventually, kubectl, namespace } from "./cluster.js";
-import { follow, openTab, pod, running, script, testbox } from "./objects.js";
+import { apply, busybox, eventually, kubectl, namespace } from "./cluster.js";
+import { follow, confirm, openTab, pod, press, running, script, testbox } from "./objects.js";
 
 let started;
 
@@ -105,4 +105,18 @@ test("a command runs on behind another tab, and leaving the page asks first", as
   assert.match(await page.evaluate(() => globalThis.asked), /ends its terminal/);
   const hasEnded = async () => !(await kubectl("-n terminal exec box -c shell -- ps")).includes("sleep 1234");
   await eventually("the command has ended with the page", hasEnded);
+});
+
+test("a debug container gives a shell beside an image without one", async ({ page }) => {
+  await openTerminal(page);
+  await press(page, "Debug");
+  await page.getByLabel("An image with a shell").fill(await busybox());
+  await page.getByLabel("See the processes of").selectOption("bare");
+  await confirm(page, "Start");
+  await page.getByLabel("Container").filter({ hasText: "debugger-" }).waitFor();
+  await page.locator("main > [inert]").waitFor({ state: "detached" });
+  const screen = page.getByRole("region", { name: "Terminal" });
+  await sees(screen, "/ #");
+  await page.keyboard.type("ps\n");
+  await sees(screen, /testbox http/);
 });

@@ -5,12 +5,14 @@
  * folder is a page that is loaded when it is first shown.
  */
 
+import { button } from "./components/button.js";
 import { errorState } from "./components/states.js";
 import { codeOf, session } from "./core/api.js";
 import { discover } from "./core/discovery.js";
-import { fill, h } from "./core/dom.js";
-import { setQuery } from "./core/router.js";
+import { h, patch } from "./core/dom.js";
+import { currentQuery, setQuery } from "./core/router.js";
 import { backoff, sleep } from "./core/timers.js";
+import { pickCluster } from "./frame/clusters.js";
 import { showFrame } from "./frame/frame.js";
 import { loadIdentity } from "./frame/identity.js";
 import { askToLogIn, logInByAddress, reloadOnExpiry } from "./frame/login.js";
@@ -39,7 +41,9 @@ for (let failures = 0; ; failures++) {
       session.end();
       refusal ??= "Your session has expired.";
     } else {
-      fill(root, h("main", "login", h("h1", "visually-hidden", "Orchestrator"), errorState(error)));
+      const [state, context] = [errorState(error), currentQuery().get("context")];
+      if (codeOf(error) !== 0) state.append(button("Switch cluster", () => pickCluster(context)));
+      patch(root, h("main", "login", h("h1", "visually-hidden", "Orchestrator"), state));
       await sleep(backoff(failures));
     }
   }

@@ -1,13 +1,24 @@
-//! The changed lines of two texts, for the editor.
+//! The changed lines of two objects or texts.
 
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use similar::{Change, ChangeTag, TextDiff};
+use user_client::{mask_secret, to_yaml};
 
 const CONTEXT_LINES: usize = 3;
 /// After this the rest is compared roughly: correct, but not minimal.
 const TIME_MAX: Duration = Duration::from_millis(200);
+
+/// For `{before, after, masked}`, the difference of their YAML. `masked` hides a Secret's values.
+pub(crate) fn of_objects(mut request: Value) -> Value {
+    let [mut before, mut after] =
+        ["before", "after"].map(|side| request.get_mut(side).map(Value::take).unwrap_or_default());
+    if request["masked"] == true {
+        mask_secret(&mut before, &mut after);
+    }
+    hunks(&to_yaml(&before), &to_yaml(&after))
+}
 
 pub(crate) fn hunks(before: &str, after: &str) -> Value {
     let diff = TextDiff::configure().timeout(TIME_MAX).diff_lines(before, after);

@@ -5,14 +5,18 @@
 //!
 //! `routes` answers requests, after `guard` and `login` have let them in. `socket` carries all
 //! watches, logs and terminals of a page, because a browser opens only six connections to a host.
+//! `contexts` has an `upstream` for each cluster that a page shows.
 
 mod assets;
 mod browser;
+mod contexts;
 mod diagnose;
 mod diff;
+mod forwards;
 mod guard;
 mod login;
 mod peer;
+mod rewinds;
 mod routes;
 mod screen;
 mod socket;
@@ -30,16 +34,18 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use streams::connections::{Limiter, Shares};
+use streams::connections::Limiter;
+use streams::shares::Pool;
 use tasks::Tasks;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
 use assets::Assets;
+use contexts::Contexts;
+use forwards::Forwards;
 use login::{Holder, Logins};
 use peer::Peer;
 use routes::Server;
-use upstream::Upstream;
 
 /// A fixed port, so that addresses of pages stay valid from one start to the next.
 const PORT: u16 = 8090;
@@ -47,6 +53,9 @@ const PORT: u16 = 8090;
 const CONNECTIONS_MAX: usize = 512;
 /// Other connections. The oldest is evicted.
 const UNAUTHENTICATED_MAX: usize = 256;
+/// Rewinds that are planned or written at once. Each holds a namespace's objects twice.
+const REWINDS_MAX: usize = 4;
+const UPLOAD_BYTES_MAX: usize = 96 << 20;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -96,19 +105,29 @@ impl Args {
         {
             let _ = setrlimit(Resource::RLIMIT_NOFILE, hard, hard);
         }
-        let upstream = Upstream::connect(self.connection, self.token_login).await?;
+        let contexts = Contexts::connect(self.connection, self.token_login).await?;
         let listener = listen(self.listen).await?;
         let server = Arc::new(Server {
-            upstream,
+            contexts,
+            forwards: Forwards::default(),
+            rewinds: Pool::new(REWINDS_MAX, "rewinds that the dashboard runs at once"),
             logins: (!self.token_login).then(Logins::default),
             assets: self.assets.map_or(Assets::Embedded, Assets::Folder),
-            shares: Shares::new(CONNECTIONS_MAX),
+            connections: Pool::new(
+                CONNECTIONS_MAX,
+                "connections that the dashboard serves at once",
+            ),
+            uploads: Pool::with_uncounted(
+                UPLOAD_BYTES_MAX,
+                "bytes of uploads that the dashboard holds at once",
+                routes::UNVERIFIED_BYTES_MAX,
+            ),
             tasks: Tasks::new(),
         });
         tokio::select! {
             never = announce(&server, listener.local_addr()?, !self.no_open) => match never {},
             never = accept(&server, &listener) => match never {},
-            never = server.upstream.keep_connected() => match never {},
+            never = server.contexts.first.keep_connected() => match never {},
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
         }
@@ -131,7 +150,7 @@ async fn listen(address: Option<SocketAddr>) -> anyhow::Result<TcpListener> {
 /// Prints the address and opens it. On a terminal, each Enter prints a new one.
 async fn announce(server: &Server, address: SocketAddr, open: bool) -> Infallible {
     let print = |text: &str| _ = writeln!(std::io::stdout(), "{text}");
-    let client = server.upstream.link().client;
+    let client = server.contexts.first.link().client;
     print(&format!("The dashboard of context {:?} ({}):", client.context(), client.server()));
     let Some(logins) = &server.logins else {
         print(&format!("  http://{address}/\nEach user logs in with a token. Ctrl-C stops it."));

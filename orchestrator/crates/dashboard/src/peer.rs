@@ -6,8 +6,9 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-/// A state in `/proc/net/tcp`. A socket that is closing may be listed as root's, whoever made it.
-const ESTABLISHED: &str = "01";
+/// The inode in `/proc/net/tcp` of a socket that its process has closed. Such a one may be listed as
+/// root's, whoever made it. One that has only stopped sending keeps its inode and its user.
+const CLOSED: &str = "0";
 
 /// The two ends of an accepted connection.
 #[derive(Clone, Copy)]
@@ -30,9 +31,11 @@ impl Peer {
     /// The owner of the socket in this line, if it is the client's.
     fn user_in(&self, line: &str) -> Option<u32> {
         let fields = Vec::from_iter(line.split_whitespace());
-        let [_, local, remote, ESTABLISHED, _, _, _, user, ..] = fields[..] else { return None };
+        let [_, local, remote, _, _, _, _, user, _, inode, ..] = fields[..] else { return None };
         let ends = [self.client, self.server].map(|end| (end.ip().to_canonical(), end.port()));
-        user.parse().ok().filter(|_| [address(local), address(remote)] == ends.map(Some))
+        user.parse()
+            .ok()
+            .filter(|_| inode != CLOSED && [address(local), address(remote)] == ends.map(Some))
     }
 }
 
@@ -58,14 +61,16 @@ mod tests {
     fn only_the_open_socket_of_the_client_names_its_user() {
         let [client, server] = [10, 11].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
         let mapped = "0000000000000000FFFF00000100007F";
-        for (socket, user) in [
-            ("0100007F:000A 0100007F:000B 01", Some(7)),
-            (&format!("{mapped}:000A {mapped}:000B 01"), Some(7)),
-            ("0100007F:000B 0100007F:000A 01", None),
-            ("0200007F:000A 0100007F:000B 01", None),
-            ("0100007F:000A 0100007F:000B 05", None),
+        for (socket, inode, user) in [
+            ("0100007F:000A 0100007F:000B 01", 42, Some(7)),
+            (&format!("{mapped}:000A {mapped}:000B 01"), 42, Some(7)),
+            ("0100007F:000B 0100007F:000A 01", 42, None),
+            ("0200007F:000A 0100007F:000B 01", 42, None),
+            ("0100007F:000A 0100007F:000B 05", 42, Some(7)),
+            ("0100007F:000A 0100007F:000B 05", 0, None),
         ] {
-            let line = format!("  3: {socket} 00000000:00000000 00:00000000 00000000  7  0 4242");
+            let line =
+                format!("  3: {socket} 00000000:00000000 00:00000000 00000000  7  0 {inode}");
             assert_eq!(Peer { client, server }.user_in(&line), user, "{socket}");
         }
     }

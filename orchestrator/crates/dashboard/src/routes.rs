@@ -3,12 +3,16 @@
 //! | path | answer |
 //! |---|---|
 //! | `/-/config`, `/-/login` | how to log in; the key for a code. All below need the key |
-//! | `/-/context`, `/-/code` | the kubeconfig's context; a code for another browser |
+//! | `/-/contexts`, `/-/code` | the names of the kubeconfig's contexts; a code for another browser |
+//! | `/-/@CONTEXT/…` | any route below, in that context instead of the first |
+//! | `/-/context` | the context, with its server and namespace |
 //! | `/-/k8s/PATH` | the API |
 //! | `/-/socket` | the WebSocket of [`crate::socket`] |
-//! | `/-/yaml`, `/-/parse`, `/-/diff` | an object as YAML; the objects of a text; the difference of two texts |
+//! | `/-/yaml`, `/-/parse`, `/-/diff` | an object as YAML; the objects of a text; the difference of two objects |
 //! | `/-/why` | why a pod waits, as `orchestrator why` says it |
-//! | `/-/diagnose` | what is wrong with a page's pods, by [`crate::diagnose`] |
+//! | `/-/diagnose` | what is wrong with a page's objects, by [`crate::diagnose`] |
+//! | `/-/forwards` | lists, starts and stops [`crate::forwards`] |
+//! | `/-/rewind` | shows or writes the steps of [`crate::rewinds`] |
 //! | any other | a file of [`crate::assets`] |
 
 use std::sync::Arc;
@@ -18,30 +22,36 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use http::header::{self, HeaderName, HeaderValue};
-use http::{HeaderMap, Request, Response, StatusCode};
+use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::{Body as _, Incoming};
 use jiff::Timestamp;
 use object_model::Status;
+use object_model::user::Actor;
+use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
-use streams::connections::{OverShare, Shares, Slot};
+use streams::connections::Slot;
+use streams::shares::{Owner, Pool, Refusal};
 use tasks::Tasks;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
-use user_client::{Error, JSON, explain_pod};
+use user_client::{Client, Error, JSON, explain_pod};
 
 use crate::assets::Assets;
+use crate::contexts::Contexts;
+use crate::forwards::Forwards;
 use crate::login::{Holder, Logins};
 use crate::peer::Peer;
 use crate::upstream::{Link, Upstream};
-use crate::{CONNECTIONS_MAX, diagnose, diff, guard, socket};
+use crate::{diagnose, diff, guard, rewinds, socket};
 
-/// Two texts of the largest object.
+/// The largest object, twice.
 const BODY_BYTES_MAX: usize = 8 << 20;
 /// A body of this size is passed on before its sender's token is checked.
-const UNVERIFIED_BYTES_MAX: u64 = 64 << 10;
-const LOGIN_BYTES_MAX: usize = 1024;
+pub(crate) const UNVERIFIED_BYTES_MAX: usize = 64 << 10;
+/// A login, or the parameters of a forward or a rewind.
+const SMALL_BYTES_MAX: usize = 1024;
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 const PROTOCOL: &str = "dashboard.v1";
 /// A browser cannot give a WebSocket headers, so the key follows this as a second sub-protocol.
@@ -50,12 +60,14 @@ const KEY_PROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
 type Answer = Response<UnsyncBoxBody<Bytes, kube::Error>>;
 
 pub(crate) struct Server {
-    pub(crate) upstream: Upstream,
+    pub(crate) contexts: Contexts,
+    pub(crate) forwards: Forwards,
     /// `None` if users log in with their own tokens.
     pub(crate) logins: Option<Logins>,
     pub(crate) assets: Assets,
-    /// The connections of each token.
-    pub(crate) shares: Arc<Shares>,
+    pub(crate) connections: Arc<Pool>,
+    pub(crate) uploads: Arc<Pool>,
+    pub(crate) rewinds: Arc<Pool>,
     pub(crate) tasks: Tasks,
 }
 
@@ -63,8 +75,11 @@ pub(crate) struct Server {
 #[derive(Clone)]
 pub(crate) struct User {
     server: Arc<Server>,
+    upstream: Arc<Upstream>,
     /// The `Authorization` of a user with a token.
     token: Option<HeaderValue>,
+    /// Whose shares the request uses, once its token has been checked.
+    owner: Owner,
     /// That of the request's connection. A WebSocket keeps it.
     slot: Arc<Slot>,
 }
@@ -72,7 +87,7 @@ pub(crate) struct User {
 impl User {
     /// The present connection, with this user's rights.
     pub(crate) fn link(&self) -> Link {
-        let mut link = self.server.upstream.link();
+        let mut link = self.upstream.link();
         if let Some(token) = &self.token {
             link.client = link.client.with_authorization(token.clone());
         }
@@ -85,20 +100,12 @@ impl User {
 
     /// Counts the connection as this user's. The API server checks a token first, unless that can be
     /// left to the request itself: one that is only `forwarded`, on a connection that is known.
-    async fn admit(&self, forwarded: bool) -> Result<(), Error> {
-        if let Some(token) = &self.token {
-            if !forwarded || !self.slot.is_promoted() {
-                let link = self.link();
-                link.unless_lost(link.client.get("/api", JSON)).await?;
-            }
-            let owner = URL_SAFE_NO_PAD.encode(Sha256::digest(token.as_bytes()));
-            self.slot.charge(&self.server.shares, &owner).map_err(|OverShare { held }| {
-                let why = format!(
-                    "this token has {held} of the dashboard's {CONNECTIONS_MAX} connections; the \
-                     rest is for other users"
-                );
-                Status::new(429, "TooManyRequests", why)
-            })?;
+    async fn admit(&mut self, forwarded: bool) -> Result<(), Error> {
+        if let Some(token) = self.token.as_ref().filter(|_| !forwarded || !self.slot.is_promoted())
+        {
+            let link = self.link();
+            self.owner = link.unless_lost(owner_of(&link.client, token)).await?;
+            self.slot.charge_to(&self.server.connections, &self.owner).map_err(too_many)?;
         }
         self.slot.promote();
         Ok(())
@@ -153,18 +160,46 @@ impl Server {
             ("GET", "config", Some(_)) => json!({"login": "code"}),
             ("GET", "config", None) => json!({"login": "token"}),
             ("POST", "login", Some(logins)) => {
-                let body = read_json(request, LOGIN_BYTES_MAX).await?;
+                let body = read_json(request, SMALL_BYTES_MAX).await?;
                 let code = body["code"].as_str().unwrap_or_default();
                 let key = logins.redeem(code, Timestamp::now(), || peer.is_our_user());
                 let why = "this code is used, has expired or is another user's";
                 json!({"key": key.ok_or_else(|| Status::new(401, "Unauthorized", why))?})
             }
-            _ => return self.user(request.headers(), slot)?.route(route, request).await,
+            _ => return self.route_user(route, request, slot).await,
         };
         Ok(whole(value.to_string(), JSON))
     }
 
-    fn user(self: &Arc<Self>, headers: &HeaderMap, slot: Arc<Slot>) -> Result<User, Status> {
+    async fn route_user(
+        self: &Arc<Self>,
+        route: &str,
+        request: Request<Incoming>,
+        slot: Arc<Slot>,
+    ) -> Result<Answer, Error> {
+        let token = self.token(request.headers())?;
+        let (context, route) = match route.strip_prefix('@').and_then(|rest| rest.split_once('/')) {
+            Some((name, rest)) => (Some(percent_decode_str(name).decode_utf8_lossy()), rest),
+            None => (None, route),
+        };
+        let upstream = self.contexts.get(context.as_deref(), &self.tasks).await?;
+        let (context, has_token) = (upstream.context(), token.is_some());
+        let answer =
+            User { server: Arc::clone(self), upstream, token, owner: Owner::Cluster, slot }
+                .route(route, request)
+                .await;
+        let code =
+            answer.as_ref().map_or_else(Error::code, |answer| Some(answer.status().as_u16()));
+        // A page would take a 401 for the end of its key, which serves the other contexts too.
+        if code == Some(401) && !has_token {
+            let why = format!("the cluster refuses the credentials of the context {context:?}");
+            return Err(Status::new(502, "BadGateway", why).into());
+        }
+        answer
+    }
+
+    /// Checks the request's key, or with `--token-login` returns it for the API server to check.
+    fn token(&self, headers: &HeaderMap) -> Result<Option<HeaderValue>, Status> {
         let offered = text(headers, &header::SEC_WEBSOCKET_PROTOCOL).split(',');
         let of_socket = offered.filter_map(|protocol| {
             let key = URL_SAFE_NO_PAD.decode(protocol.trim().strip_prefix(KEY_PROTOCOL)?).ok()?;
@@ -173,23 +208,26 @@ impl Server {
         let of_header = text(headers, &header::AUTHORIZATION).strip_prefix("Bearer ");
         let key = of_header.map(str::to_owned).into_iter().chain(of_socket).next();
         let key = key.filter(|key| !key.trim().is_empty()).ok_or_else(Status::unauthorized)?;
-        let token = match &self.logins {
-            Some(logins) if logins.is_key(&key) => None,
-            Some(_) => return Err(Status::unauthorized()),
-            None => Some(format!("Bearer {key}").try_into().map_err(|_| Status::unauthorized())?),
-        };
-        Ok(User { server: Arc::clone(self), token, slot })
+        match &self.logins {
+            Some(logins) if logins.is_key(&key) => Ok(None),
+            Some(_) => Err(Status::unauthorized()),
+            None => {
+                format!("Bearer {key}").try_into().map(Some).map_err(|_| Status::unauthorized())
+            }
+        }
     }
 }
 
 impl User {
-    async fn route(self, route: &str, request: Request<Incoming>) -> Result<Answer, Error> {
-        if route.starts_with("k8s/") {
-            let bytes = request.body().size_hint().upper();
-            self.admit(bytes.is_some_and(|bytes| bytes <= UNVERIFIED_BYTES_MAX)).await?;
-            return self.forward(request).await;
+    async fn route(mut self, route: &str, request: Request<Incoming>) -> Result<Answer, Error> {
+        let bytes = request.body().size_hint().upper().and_then(|bytes| bytes.try_into().ok());
+        let bytes = bytes.unwrap_or(BODY_BYTES_MAX).min(BODY_BYTES_MAX);
+        let is_for_api = route.starts_with("k8s/");
+        self.admit(is_for_api && bytes <= UNVERIFIED_BYTES_MAX).await?;
+        let _upload = self.server.uploads.take(&self.owner, bytes).map_err(too_many)?;
+        if is_for_api {
+            return self.forward(&route["k8s".len()..], request).await;
         }
-        self.admit(false).await?;
         let value = match (request.method().as_str(), route, &self.server.logins) {
             ("GET", "socket", _) => return Ok(self.upgrade(request)?),
             ("GET", "context", _) => {
@@ -197,6 +235,16 @@ impl User {
                 let context = client.context();
                 let namespace = client.namespace();
                 json!({"context": context, "namespace": namespace, "server": client.server()})
+            }
+            ("GET", "contexts", _) => self.server.contexts.names().into(),
+            (_, "forwards", Some(_)) => self.forwards(request).await?,
+            (_, "forwards", None) => {
+                let why = "with --token-login no port is forwarded, since it would open on the \
+                           dashboard's machine: use `orchestrator port-forward`";
+                return Err(Status::forbidden_path(why).into());
+            }
+            ("POST", "rewind", _) => {
+                self.rewind(read_json(request, SMALL_BYTES_MAX).await?).await?
             }
             ("POST", "code", Some(logins)) => {
                 json!({"code": logins.new_code(Holder::Anybody, Timestamp::now())})
@@ -214,23 +262,46 @@ impl User {
                 let why = link.unless_lost(explain_pod(&link.client, namespace, name)).await?;
                 json!({"waits": why.waits, "text": why.text})
             }
-            ("POST", "diagnose", _) => diagnose::pods(read_json(request, BODY_BYTES_MAX).await?)?,
-            ("POST", "diff", _) => {
-                let texts = read_json(request, BODY_BYTES_MAX).await?;
-                let text = |name| texts[name].as_str().unwrap_or_default();
-                diff::hunks(text("before"), text("after"))
-            }
+            ("POST", "diagnose", _) => diagnose::answer(read_json(request, BODY_BYTES_MAX).await?)?,
+            ("POST", "diff", _) => diff::of_objects(read_json(request, BODY_BYTES_MAX).await?),
             _ => return Err(Status::no_such_path().into()),
         };
         Ok(whole(value.to_string(), JSON))
     }
 
-    async fn forward(&self, request: Request<Incoming>) -> Result<Answer, Error> {
+    async fn forwards(&self, request: Request<Incoming>) -> Result<Value, Error> {
+        let Server { forwards, tasks, .. } = &*self.server;
+        match request.method().as_str() {
+            "GET" => {}
+            "POST" => {
+                let request = read_json(request, SMALL_BYTES_MAX).await?;
+                let upstream = Arc::clone(&self.upstream);
+                return forwards.start(upstream, &request, tasks).await.map_err(to_error);
+            }
+            "DELETE" => forwards.stop(&read_json(request, SMALL_BYTES_MAX).await?),
+            _ => return Err(Status::no_such_path().into()),
+        }
+        Ok(forwards.list())
+    }
+
+    /// Runs in a task of its own: a browser that leaves is no reason to rewind only some objects.
+    async fn rewind(&self, request: Value) -> Result<Value, Error> {
+        let share = self.server.rewinds.take(&self.owner, 1).map_err(too_many)?;
+        let (link, (done, result)) = (self.link(), tokio::sync::oneshot::channel());
+        self.tasks().spawn_transient(Box::pin(async move {
+            let work = async { rewinds::answer(&link.client, &request).await.map_err(to_error) };
+            let _ = done.send(link.unless_lost(work).await);
+            drop(share);
+        }));
+        result.await.unwrap_or_else(|_| Err(Error::Other("the dashboard is stopping".to_owned())))
+    }
+
+    async fn forward(&self, path: &str, request: Request<Incoming>) -> Result<Answer, Error> {
         let (head, body) = request.into_parts();
-        let path = head.uri.path_and_query().and_then(|path| path.as_str().strip_prefix("/-/k8s"));
+        let query = head.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
         let mut request = Request::new(read(body, BODY_BYTES_MAX).await?);
         *request.method_mut() = head.method;
-        *request.uri_mut() = api_path(path.unwrap_or_default())?;
+        *request.uri_mut() = api_path(&format!("{path}{query}"))?;
         for name in [header::ACCEPT, header::CONTENT_TYPE] {
             request
                 .headers_mut()
@@ -274,6 +345,35 @@ impl User {
         }));
         Ok(answer.expect("the headers are valid"))
     }
+}
+
+/// Has the API server check a token, and name its user.
+async fn owner_of(client: &Client, token: &HeaderValue) -> Result<Owner, Error> {
+    let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
+    let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
+    match client.json(Method::POST, path, Some(&review)).await {
+        Ok(mut review) => {
+            let info = &mut review["status"]["userInfo"];
+            let user = info["username"].as_str().unwrap_or_default().to_owned();
+            let groups = serde_json::from_value(info["groups"].take()).unwrap_or_default();
+            Ok(Owner::of(&Actor { user, groups, ..Actor::default() }))
+        }
+        // Kubernetes before 1.28 names no user, so each token counts as one.
+        Err(error) if matches!(error.code(), Some(403 | 404)) => {
+            client.get("/api", JSON).await?;
+            Ok(Owner::User(URL_SAFE_NO_PAD.encode(Sha256::digest(token.as_bytes()))))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+fn too_many(refusal: Refusal) -> Status {
+    Status::new(429, "TooManyRequests", refusal.to_string())
+}
+
+/// The API's own error if that is the cause, and else a 400.
+fn to_error(error: anyhow::Error) -> Error {
+    error.downcast().unwrap_or_else(|other| Status::bad_request(format!("{other:#}")).into())
 }
 
 /// The path, if the pages may ask the API for it.

@@ -51,14 +51,20 @@ pub(crate) struct Upstream {
 
 impl Upstream {
     /// Fails if the cluster does not answer.
-    pub(crate) async fn connect(options: Options, anonymous: bool) -> Result<Self, Error> {
+    pub(crate) async fn connect(mut options: Options, anonymous: bool) -> Result<Self, Error> {
         let client = client(&options, anonymous, None).await?;
         probe(&client).await?;
+        // A reconnection must not follow the kubeconfig to another current context.
+        options.context = Some(client.context().to_owned());
         Ok(Self { options, anonymous, link: Mutex::new(Link::new(client)) })
     }
 
     pub(crate) fn link(&self) -> Link {
         self.link.lock().clone()
+    }
+
+    pub(crate) fn context(&self) -> String {
+        self.link.lock().client.context().to_owned()
     }
 
     pub(crate) async fn keep_connected(&self) -> Infallible {

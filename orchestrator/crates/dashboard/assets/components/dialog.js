@@ -42,7 +42,8 @@ export function openDialog({ title, body, actions, wide }) {
 
 /**
  * Asks before an action and runs it. If `run` throws, the dialog stays and shows why. Enter in a field
- * of `body` confirms. Resolves to whether the action was done.
+ * of `body` confirms. If `run` resolves to an element, the dialog stays and shows that. Resolves to whether
+ * the action was done.
  * @param {{title: string, body: Child, confirm: string, danger?: boolean, wide?: boolean, run: () => unknown}} options
  * @returns {Promise<boolean>}
  */
@@ -61,10 +62,18 @@ export function confirmDialog({ title, body, confirm, danger, wide, run }) {
     if (accept.disabled) return;
     accept.disabled = true;
     try {
-      await run();
-      dialog.close("done");
+      const outcome = await run();
+      if (!(outcome instanceof Element)) return dialog.close("done");
+      dialog.returnValue = "done";
+      const done = button("Done", () => dialog.close(), { kind: "primary" });
+      form.replaceWith(outcome);
+      dialog.querySelector("h2")?.replaceChildren(title.replace(/\?$/, ""));
+      cancel.remove();
+      accept.replaceWith(done);
+      done.focus();
     } catch (error) {
       fill(failure, notice("bad", messageOf(error)));
+      failure.scrollIntoView({ block: "nearest" });
       accept.disabled = false;
     }
   }

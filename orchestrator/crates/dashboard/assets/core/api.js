@@ -31,6 +31,15 @@ export class ApiError extends Error {
 export const disconnected = () =>
   new ApiError({ code: 0, message: "The dashboard does not answer. Is `orchestrator dashboard` running?" });
 
+/** These are the same for all clusters. */
+const COMMON = ["/-/config", "/-/login", "/-/contexts"];
+
+/** The address of a route of the dashboard's server, for the cluster that this page shows. @param {string} url */
+export function inContext(url) {
+  const context = new URLSearchParams(globalThis.location?.search).get("context");
+  return context && !COMMON.includes(url) ? url.replace("/-/", `/-/@${encodeURIComponent(context)}/`) : url;
+}
+
 /**
  * @typedef {object} RequestOptions
  * @property {string} [method] GET, or POST if there is a body
@@ -50,7 +59,7 @@ export async function request(url, { method, body, contentType, accept, signal }
   const headers = new Headers({ Accept: accept ?? "application/json" });
   if (key) headers.set("Authorization", `Bearer ${key}`);
   if (body !== undefined) headers.set("Content-Type", contentType ?? "application/json");
-  const response = await fetch(url, {
+  const response = await fetch(inContext(url), {
     method: method ?? (body === undefined ? "GET" : "POST"),
     body: typeof body === "string" ? body : JSON.stringify(body),
     cache: "no-store",

@@ -14,7 +14,7 @@ import { amountsOf, sum } from "./usage.js";
  */
 export function trimPod(pod) {
   /** @param {any} container */
-  const trim = ({ name, resources, restartPolicy }) => ({ name, resources, restartPolicy });
+  const trim = ({ name, resources, restartPolicy, ports }) => ({ name, resources, restartPolicy, ports });
   const { nodeName, restartPolicy, readinessGates, containers = [], initContainers = [] } = pod.spec ?? {};
   return {
     kind: "Pod",

@@ -2,11 +2,11 @@
  * @file Addresses, and the lifetime of the view that each one shows.
  *
  *     /                                   the overview
- *     /nodes, /logs
+ *     /nodes, /logs, /forwards
  *     /resources/deployments.apps         a table
  *     /resources/deployments.apps/NS/NAME an object; without NS if its kind has none
  *
- * The parameters `ns` and `at` (a time in the past) apply to the whole cluster and follow every link.
+ * The parameters `context` (of the kubeconfig), `ns` and `at` (a time in the past) follow every link.
  * A click on any `<a>` with such an address navigates without loading the page.
  */
 
@@ -38,13 +38,18 @@ let shown = "";
 export const currentQuery = () => new URLSearchParams(location.search);
 
 /**
- * The address of a page, with the present namespace and time unless `query` overrides them.
+ * The address of a page, with the present cluster, namespace and time unless `query` overrides them.
  * @param {string} path
  * @param {Query} [query]
  */
 export function href(path, query) {
   const current = currentQuery();
-  return withQuery(path, { ns: current.get("ns"), at: current.get("at"), ...query });
+  return withQuery(path, {
+    context: current.get("context"),
+    ns: current.get("ns"),
+    at: current.get("at"),
+    ...query,
+  });
 }
 
 /** The address of a table. @param {{id: string}} resource @param {Query} [query] */

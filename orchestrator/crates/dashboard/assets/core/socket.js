@@ -5,7 +5,7 @@
  * each decides whether to resume.
  */
 
-import { ApiError, disconnected, session } from "./api.js";
+import { ApiError, disconnected, inContext, session } from "./api.js";
 
 /** @typedef {{receive: (message: any) => void, end: (error?: ApiError) => void}} Receiver */
 
@@ -72,7 +72,7 @@ function connect() {
     .replaceAll("+", "-")
     .replaceAll("/", "_")
     .replaceAll("=", "");
-  const url = `${location.origin.replace(/^http/, "ws")}/-/socket`;
+  const url = `${location.origin.replace(/^http/, "ws")}${inContext("/-/socket")}`;
   const socket = new WebSocket(url, ["dashboard.v1", `base64url.bearer.authorization.k8s.io.${key}`]);
   /** @type {string[]} */
   const unsent = [];

@@ -9,6 +9,7 @@ import { icon } from "../core/icons.js";
 import { interruptions } from "../core/live.js";
 import { currentQuery, href, routing, setQuery, setTitle, startRouter } from "../core/router.js";
 import { debounce, every, sleep } from "../core/timers.js";
+import { pickCluster } from "./clusters.js";
 import { openPalette } from "./palette.js";
 import { resolveRoute } from "./routes.js";
 import { chosenNamespace, chosenTime, pickNamespace } from "./scope.js";
@@ -67,6 +68,7 @@ class Frame {
     this.element.addEventListener("keydown", (event) => event.key === "Escape" && this.#setDrawer(false));
     listenForShortcuts(() => openPalette(identity), {
       n: () => pickNamespace(identity),
+      c: () => pickCluster(identity.context),
       t: () => this.#timeline.focus(),
       T: () => this.#timeline.goLive(),
     });
@@ -151,10 +153,18 @@ class Frame {
       onclick: () => pickNamespace(this.#identity),
     };
     const create = { class: "button create", href: href("/create"), "aria-label": "Create" };
+    const rewind = {
+      type: "button",
+      class: "button create",
+      "data-key": "rewind",
+      "aria-label": "Rewind",
+      onclick: async () => at && (await import("../object/rewind.js")).offerRewind(namespace, at),
+    };
     patch(
       this.#tools,
       at && pastMark(at),
       h("button", picker, icon("namespace"), h("span", "truncate", label), icon("down")),
+      at && this.#rights.mayCreate && h("button", rewind, icon("undo"), h("span", null, "Rewind")),
       !at && this.#rights.mayCreate && h("a", create, icon("plus"), h("span", null, "Create")),
     );
     this.element.classList.toggle("past", at !== null);

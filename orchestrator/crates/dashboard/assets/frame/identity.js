@@ -2,10 +2,12 @@
 
 import { mayI } from "../core/access.js";
 import { api, request } from "../core/api.js";
+import { listContexts } from "./clusters.js";
 
 /**
  * @typedef {object} Identity
  * @property {string} context the name of the kubeconfig's context
+ * @property {boolean} hasOtherContexts
  * @property {string} server
  * @property {string} user
  * @property {"code" | "token"} login
@@ -16,17 +18,19 @@ import { api, request } from "../core/api.js";
 /** @returns {Promise<Identity>} */
 export async function loadIdentity() {
   const body = { apiVersion: "authentication.k8s.io/v1", kind: "SelfSubjectReview" };
-  const [{ context, server, namespace }, { login }, review, seesAllNamespaces] = await Promise.all([
+  const [{ context, server, namespace }, { login }, review, seesAllNamespaces, contexts] = await Promise.all([
     request("/-/context").then((response) => response.json()),
     request("/-/config").then((response) => response.json()),
     api("/apis/authentication.k8s.io/v1/selfsubjectreviews", { body }).catch(() => null),
     mayI("list", { group: "", plural: "pods" }),
+    listContexts(),
   ]);
   const user = review?.status.userInfo.username ?? "";
   const ofAccount = /^system:serviceaccount:([^:]+):/.exec(user)?.[1];
   const isChosen = login === "code" && namespace && namespace !== "default";
   return {
     context: context || "cluster",
+    hasOtherContexts: contexts.length > 1,
     server,
     user,
     login,

@@ -66,7 +66,7 @@ const METHODS = {
     label: "Token",
     type: "password",
     hint: "Give a bearer token of the cluster; you will have its rights. To get one for a service account:",
-    command: "kubectl create token NAME",
+    command: "orchestrator create token NAME",
   },
 };
 

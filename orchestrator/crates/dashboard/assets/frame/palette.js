@@ -6,6 +6,7 @@ import { allResources, findResource } from "../core/discovery.js";
 import { pluralKind } from "../core/format.js";
 import { apiPath, pathAt } from "../core/paths.js";
 import { currentQuery, href, navigate, objectHref, tableHref } from "../core/router.js";
+import { pickCluster } from "./clusters.js";
 import { groupResources } from "./groups.js";
 import { copyLoginLink, logOut } from "./login.js";
 import { openPicker } from "./picker.js";
@@ -53,8 +54,9 @@ export function openPalette(identity) {
       link("Nodes", "node", href("/nodes")),
       link("Logs", "logs", href("/logs")),
       { label: "Switch namespace", icon: "namespace", run: () => pickNamespace(identity) },
+      { label: "Switch cluster", icon: "node", run: () => pickCluster(identity.context) },
       ...kinds,
-      link("Create from YAML", "plus", href("/create", { at: null })),
+      link("Create or update from YAML", "plus", href("/create", { at: null })),
       ...themeCommands(),
       ...accountCommands(identity),
     ],

@@ -19,12 +19,23 @@ const PAGES = {
   "/": { title: "Overview", load: async () => (await import("../overview/page.js")).overviewPage },
   "/nodes": { title: "Nodes", load: async () => (await import("../nodes/page.js")).nodesPage },
   "/logs": { title: "Logs", load: async () => (await import("../logs/page.js")).logsPage },
+  "/forwards": {
+    title: "Forwarded ports",
+    load: async () => (await import("../object/forward.js")).forwardsPage,
+  },
   "/create": { title: "Create", load: async () => (await import("../object/create.js")).createPage },
   "/resources": { title: "All kinds", load: async () => (await import("../table/kinds.js")).kindsPage },
 };
-const HUB_OVERVIEW = {
-  title: "Overview",
-  load: async () => (await import("../federation/page.js")).federationPage,
+/** @param {"Nodes" | "Logs"} title */
+const inMembers = (title) => ({
+  title,
+  load: async () => (await import("../object/members.js")).hubPage(title),
+});
+/** What a hub shows instead. @type {typeof PAGES} */
+const HUB_PAGES = {
+  "/": { title: "Overview", load: async () => (await import("../federation/page.js")).federationPage },
+  "/nodes": inMembers("Nodes"),
+  "/logs": inMembers("Logs"),
 };
 const loadTable = async () => (await import("../table/page.js")).tablePage;
 const loadObject = async () => (await import("../object/page.js")).objectPage;
@@ -42,7 +53,7 @@ export function preloadPage(path) {
  * @returns {Promise<Route>}
  */
 export async function resolveRoute(path) {
-  const page = path === "/" && isHub() ? HUB_OVERVIEW : PAGES[path];
+  const page = (isHub() && HUB_PAGES[path]) || PAGES[path];
   if (page) {
     return {
       section: path,

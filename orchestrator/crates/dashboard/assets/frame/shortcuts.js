@@ -25,6 +25,7 @@ const SHEET = {
     ["Go to anything", `${COMMAND_KEY} K`],
     ["Search this page", "/"],
     ["Switch namespace", "n"],
+    ["Switch cluster", "c"],
     ["Time slider", "t"],
     ["Back to live", "Shift T"],
     ["This sheet", "?"],
@@ -37,6 +38,9 @@ const SHEET = {
     ["Logs", "l"],
     ["Shell", "s"],
     ["Actions", "a"],
+    ["Select", "x"],
+    ["Select a range", "Shift X"],
+    ["Select all", "*"],
   ],
 };
 

@@ -9,6 +9,7 @@ import { pluralKind } from "../core/format.js";
 import { icon } from "../core/icons.js";
 import { preference, setPreference } from "../core/preferences.js";
 import { href } from "../core/router.js";
+import { pickCluster } from "./clusters.js";
 import { groupResources } from "./groups.js";
 import { accountCommands, openPalette } from "./palette.js";
 import { COMMAND_KEY } from "./shortcuts.js";
@@ -27,15 +28,17 @@ export class Sidebar {
   #open = new Set(preference("groups", ["Workloads", "Network", "Custom resources"]));
   #section = "";
   #mayList = ALL_RIGHTS.mayList;
+  #mayForward;
 
   /** @param {Identity} identity */
   constructor(identity) {
+    this.#mayForward = identity.login === "code";
     const logo = h("img", { src: "/assets/icon.svg", alt: "", width: 24, height: 24 });
     const search = { type: "button", class: "sidebar-search", onclick: () => openPalette(identity) };
     this.element = h(
       "nav",
       { class: "sidebar", id: "sidebar", "aria-label": "Main" },
-      h("div", { class: "brand", title: identity.server }, logo, h("span", "truncate", identity.context)),
+      h("div", { class: "brand", title: identity.server }, logo, clusterName(identity)),
       h("button", search, icon("search"), "Go to…", h("kbd", null, `${COMMAND_KEY} K`)),
       this.#links,
       footer(identity),
@@ -64,6 +67,7 @@ export class Sidebar {
       !isHub() && this.#mayList({ group: "", plural: "nodes" }) && this.#link("/nodes", "Nodes", "node"),
       !isHub() && this.#link("/logs", "Logs", "logs"),
       this.#link("/resources/events", "Events", "events"),
+      !isHub() && this.#mayForward && this.#link("/forwards", "Forwarded ports", "link"),
       h("hr"),
       this.#groups().map((group) => this.#group(group)),
       this.#link("/resources", "All kinds", "more"),
@@ -107,6 +111,14 @@ export class Sidebar {
     const props = { class: "nav-item", href: href(path), title, "data-key": path, "aria-current": current };
     return h("a", props, name && icon(name), h("span", "truncate", label));
   }
+}
+
+/** A button, if there is another cluster to choose. @param {Identity} identity */
+function clusterName({ context, hasOtherContexts }) {
+  const name = h("span", "truncate", context);
+  const names = { "aria-label": `Cluster: ${context}`, "aria-haspopup": "dialog" };
+  const props = { type: "button", class: "cluster-picker", ...names, onclick: () => pickCluster(context) };
+  return hasOtherContexts ? h("button", props, name, icon("down")) : name;
 }
 
 /** @param {Identity} identity */

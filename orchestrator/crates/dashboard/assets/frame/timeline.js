@@ -45,7 +45,7 @@ export class Timeline {
 
   /** @param {AbortSignal} signal */
   constructor(signal) {
-    const jump = button("Rewind", (event) => this.#openJumps(event), { icon: "history", kind: "ghost" });
+    const jump = button("Look back", (event) => this.#openJumps(event), { icon: "history", kind: "ghost" });
     jump.ariaHasPopup = "menu";
     const props = { class: "timeline", "aria-label": "Time travel", hidden: true };
     this.element = h("section", props, jump, this.#start, this.#slider, this.#state);

@@ -5,14 +5,17 @@ import { notice } from "../components/states.js";
 import { toast } from "../components/toast.js";
 import { mayI } from "../core/access.js";
 import { api, messageOf } from "../core/api.js";
-import { builtIn, findResource } from "../core/discovery.js";
+import { builtIn, findResource, isHub } from "../core/discovery.js";
 import { h, loadStyles } from "../core/dom.js";
 import { counted } from "../core/format.js";
 import { apiPath, withQuery } from "../core/paths.js";
 import { navigate, objectHref } from "../core/router.js";
+import { debug } from "./debug.js";
 import { FIELD_MANAGER } from "./documents.js";
 import { drain } from "./drain.js";
-import { WORKLOADS } from "./kinds.js";
+import { forwardPort } from "./forward.js";
+import { WORKLOADS, podSelectorOf } from "./kinds.js";
+import { explainHub } from "./members.js";
 import { patchTarget, pathOf, titleOf } from "./target.js";
 import { undo } from "./undo.js";
 
@@ -21,11 +24,13 @@ import { undo } from "./undo.js";
 /** @import { KubeObject, Resource } from "../core/paths.js" */
 /** @import { Target } from "./target.js" */
 
+/** Whether it is offered, and its label, icon and work. @typedef {[boolean | Promise<boolean>, string, IconName, (target: Target) => unknown]} Candidate */
+
 await loadStyles(import.meta.resolve("./object.css"));
 
-const ROLLING = ["deployments.apps", "statefulsets.apps", "daemonsets.apps"];
+export const ROLLING = ["deployments.apps", "statefulsets.apps", "daemonsets.apps"];
 /** Deleting one of these takes much else along, so the user types its name. @type {Record<string, string>} */
-const FAR_REACHING = {
+export const FAR_REACHING = {
   namespaces: "Everything in the namespace is deleted with it.",
   "customresourcedefinitions.apiextensions.k8s.io": "All objects of this kind are deleted with it.",
   nodes: "Its pods are deleted without regard for disruption budgets. Drain it first.",
@@ -51,11 +56,11 @@ export async function actionsFor(resource, known) {
   const set = (spec, done) => () => patchTarget(target, { spec }).then(() => toast(`${done} ${name}`));
   const mayEvict = async () =>
     (await patches) && mayI("create", builtIn("pods"), { subresource: "eviction" });
-  /** @type {[boolean | Promise<boolean>, string, IconName, (target: Target) => unknown][]} */
+  /** @type {Candidate[]} */
   const candidates = [
     [resource.subresources.includes("scale") && may("patch", "scale"), "Scale", "scale", scale],
     [ROLLING.includes(id) && !paused && patches, "Restart", "restart", restart],
-    [ROLLING.includes(id) && !paused && patches, "Undo", "undo", undo],
+    [ROLLING.includes(id) && !paused && patches, "Undo", "undo", isHub() ? explainHub("Undo") : undo],
     [
       id === "deployments.apps" && patches,
       paused ? "Resume roll-outs" : "Pause roll-outs",
@@ -81,6 +86,7 @@ export async function actionsFor(resource, known) {
       set({ unschedulable: unschedulable ? null : true }, unschedulable ? "Uncordoned" : "Cordoned"),
     ],
     [id === "nodes" && mayEvict(), "Drain", "drain", drain],
+    ...podActions(target),
     [
       patches,
       "Edit YAML",
@@ -99,6 +105,27 @@ export async function actionsFor(resource, known) {
           .catch((error) => toast(messageOf(error), "bad"));
       return { label, icon, run, danger: action === remove };
     });
+}
+
+/** The actions that reach into a running pod. @param {Target} target @returns {Candidate[]} */
+function podActions({ resource, object }) {
+  const isPod = resource.id === "pods";
+  const { namespace, name } = object.metadata;
+  const hasPods = isPod
+    ? object.status?.phase === "Running" || isHub()
+    : [...ROLLING, "services"].includes(resource.id) && podSelectorOf(resource, object) !== "";
+  /** @param {string} verb @param {string} subresource */
+  const may = (verb, subresource) =>
+    hasPods && mayI(verb, builtIn("pods"), { namespace, name: isPod ? name : undefined, subresource });
+  return [
+    [
+      may("create", "portforward"),
+      "Forward a port",
+      "network",
+      isHub() ? explainHub("Forward a port") : forwardPort,
+    ],
+    [isPod && !isHub() && may("patch", "ephemeralcontainers"), "Debug", "terminal", debug],
+  ];
 }
 
 /** @param {Target} target */
@@ -140,16 +167,19 @@ async function autoscalerOf({ resource, object: { metadata } }) {
   );
 }
 
+/** What `kubectl rollout restart` sends. */
+export function restartPatch() {
+  const annotations = { "kubectl.kubernetes.io/restartedAt": new Date().toISOString().replace(/\.\d+/, "") };
+  return { spec: { template: { metadata: { annotations } } } };
+}
+
 /** @param {Target} target */
 async function restart(target) {
-  const annotations = () => ({
-    "kubectl.kubernetes.io/restartedAt": new Date().toISOString().replace(/\.\d+/, ""),
-  });
   const isDone = await confirmDialog({
     title: `Restart ${titleOf(target)}?`,
     body: h("p", null, "Its pods are replaced by its update strategy, as in any roll-out."),
     confirm: "Restart",
-    run: () => patchTarget(target, { spec: { template: { metadata: { annotations: annotations() } } } }),
+    run: () => patchTarget(target, restartPatch()),
   });
   if (isDone) toast(`Restarting ${target.object.metadata.name}`);
 }

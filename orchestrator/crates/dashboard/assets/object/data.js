@@ -1,12 +1,14 @@
 /** @file The entries of a ConfigMap or a Secret. A Secret's value enters the page only when asked for. */
 
-import { iconButton } from "../components/button.js";
+import { button, iconButton } from "../components/button.js";
 import { emptyState } from "../components/states.js";
 import { copyText } from "../components/toast.js";
 import { h } from "../core/dom.js";
 import { bytes } from "../core/format.js";
 import { saveFile } from "../logs/download.js";
+import { editEntry, removeEntry } from "./entry.js";
 import { card, muted } from "./parts.js";
+import { toText, valuesOf } from "./values.js";
 
 /** @import { Known } from "./subject.js" */
 
@@ -14,17 +16,16 @@ import { card, muted } from "./parts.js";
  * @param {Known} subject
  * @param {Set<string>} revealed the keys of a Secret that the user has asked to see
  * @param {() => void} redraw
+ * @param {boolean} mayPatch
  */
-export function dataCard({ object, view }, revealed, redraw) {
+export function dataCard(subject, revealed, redraw, mayPatch) {
+  const { object, view } = subject;
   const isSecret = view.resource.id === "secrets";
   if (!isSecret && view.resource.id !== "configmaps") return null;
-  /** @type {[string, string][][]} */
-  const [texts, encoded] = isSecret
-    ? [[], Object.entries(object.data ?? {})]
-    : [Object.entries(object.data ?? {}), Object.entries(object.binaryData ?? {})];
+  const isEditable = mayPatch && subject.isLive && !object.immutable;
   /** @param {string} key @param {Uint8Array<ArrayBuffer>} content */
   const entry = (key, content) => {
-    const text = decode(content);
+    const text = toText(content);
     const isHidden = isSecret && !revealed.has(key);
     const toggle = () => (revealed.delete(key) || revealed.add(key), redraw());
     const controls =
@@ -41,6 +42,8 @@ export function dataCard({ object, view }, revealed, redraw) {
       muted(`${bytes(content.length)}${text === null ? ", binary" : ""}`),
       h("span", "spacer"),
       controls,
+      isEditable && iconButton("edit", `Edit ${key}`, () => editEntry(subject, key)),
+      isEditable && iconButton("trash", `Remove ${key}`, () => removeEntry(subject, key)),
     );
     return h(
       "div",
@@ -49,23 +52,7 @@ export function dataCard({ object, view }, revealed, redraw) {
       text && h("pre", { class: "code", tabindex: 0 }, isHidden ? "••••••••••••" : text),
     );
   };
-  const entries = [
-    ...texts.map(([key, text]) => entry(key, new TextEncoder().encode(text))),
-    ...encoded.map(([key, base64]) =>
-      entry(
-        key,
-        Uint8Array.from(atob(base64 ?? ""), (it) => it.charCodeAt(0)),
-      ),
-    ),
-  ];
-  return card("Data", entries.length > 0 ? entries : emptyState("No entries"));
-}
-
-/** The text of bytes, unless they are not UTF-8. @param {Uint8Array} content */
-function decode(content) {
-  try {
-    return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(content);
-  } catch {
-    return null;
-  }
+  const entries = [...valuesOf(object)].map(([key, content]) => entry(key, content));
+  const add = isEditable && button("Add a value", () => editEntry(subject), { icon: "plus", small: true });
+  return card("Data", entries.length > 0 ? entries : emptyState("No entries"), add);
 }

@@ -17,12 +17,19 @@ export async function parseYaml(text) {
 
 /** @typedef {{op: " " | "-" | "+", old?: number, new?: number, text: string}} DiffLine */
 
-/** The diff of two values as YAML, or null if they are the same. @param {unknown} before @param {unknown} after */
-export async function drawDiff(before, after) {
-  const body = { before: await toYaml(before), after: await toYaml(after) };
-  /** @type {{hunks: {lines: DiffLine[]}[]}} */
-  const { hunks } = await (await request("/-/diff", { body })).json();
-  if (hunks.length === 0) return null;
+/**
+ * The diff of two values as YAML, or null if they are the same.
+ * @param {unknown} before
+ * @param {unknown} after
+ * @param {{masked?: boolean}} [options] `masked` hides a Secret's values
+ */
+export async function drawDiff(before, after, { masked } = {}) {
+  const { hunks } = await (await request("/-/diff", { body: { before, after, masked } })).json();
+  return hunks.length > 0 ? drawHunks(hunks) : null;
+}
+
+/** @param {{lines: DiffLine[]}[]} hunks */
+export function drawHunks(hunks) {
   /** @param {DiffLine} line */
   const drawLine = ({ op, old, new: now, text }) =>
     h(

@@ -2,7 +2,7 @@
 
 import { status } from "../components/badge.js";
 import { mayI } from "../core/access.js";
-import { builtIn } from "../core/discovery.js";
+import { builtIn, isHub } from "../core/discovery.js";
 import { fill, h, patch } from "../core/dom.js";
 import { every, oncePerFrame, sleep } from "../core/timers.js";
 import { containersCard } from "./containers.js";
@@ -11,6 +11,7 @@ import { Diagnosis } from "./diagnosis.js";
 import { Events } from "./events.js";
 import { smallGraphs } from "./graphs.js";
 import { LAST_APPLIED, requirementsOf } from "./kinds.js";
+import { followMembers } from "./members.js";
 import { ago, card, chips, facts, link, muted, shortened, table } from "./parts.js";
 import { Relations } from "./relations.js";
 import { cardsOf, factsOf } from "./summary.js";
@@ -36,7 +37,8 @@ export async function showOverview(panel, subject) {
   const whyCard = followWhy(subject, () => events.all().length, redraw);
   /** @type {Set<string>} */
   const revealed = new Set();
-  let mayExec = false;
+  let [mayExec, mayPatch] = [false, false];
+  const membersCard = followMembers(subject, redraw);
 
   function draw() {
     const { object } = subject;
@@ -45,8 +47,9 @@ export async function showOverview(panel, subject) {
     patch(
       main,
       whyCard(),
+      membersCard(),
       cardsOf(resource, object, at),
-      dataCard(subject, revealed, redraw),
+      dataCard(subject, revealed, redraw, mayPatch),
       resource.id === "pods" ? [containers, tree] : [tree, containers],
       events.recentCard(),
       conditionsCard(subject),
@@ -60,8 +63,11 @@ export async function showOverview(panel, subject) {
       (may) => ((mayExec = may), redraw()),
     );
   }
+  if (resource.id === "secrets" || resource.id === "configmaps") {
+    mayPatch = await mayI("patch", resource, { namespace, name });
+  }
   await Promise.race([Promise.all([relations.loaded, events.loaded]), sleep(PATIENCE_MS)]);
-  const side = h("div", "stack", details, smallGraphs(subject), metadata);
+  const side = h("div", "stack", details, !isHub() && smallGraphs(subject), metadata);
   fill(panel, problem, h("div", "object-columns", main, side));
   draw();
   subject.follow(redraw);

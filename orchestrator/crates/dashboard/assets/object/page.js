@@ -5,13 +5,14 @@ import { button, iconButton } from "../components/button.js";
 import { openMenu } from "../components/menu.js";
 import { emptyState, errorState, notice } from "../components/states.js";
 import { mayI } from "../core/access.js";
-import { builtIn } from "../core/discovery.js";
+import { builtIn, isHub } from "../core/discovery.js";
 import { fill, h, loadStyles, patch } from "../core/dom.js";
 import { dateTime } from "../core/format.js";
 import { icon } from "../core/icons.js";
 import { hrefWith, navigate, objectHref, setTitle } from "../core/router.js";
 import { actionsFor } from "./actions.js";
 import { WORKLOADS, containersOf, podSelectorOf, podSpecOf } from "./kinds.js";
+import { hubState } from "./members.js";
 import { stateOf } from "./state.js";
 import { Subject, justBefore } from "./subject.js";
 
@@ -49,6 +50,8 @@ const TABS = {
   },
 };
 
+/** The tabs that a hub leaves to its members. */
+const IN_MEMBERS = /** @type {const} */ (["Logs", "Terminal", "Graphs"]);
 const MAX_BUTTONS = 3;
 
 /** Whether the keyboard has chosen a tab, whose link in the next view then takes the focus. */
@@ -82,7 +85,9 @@ export async function objectPage(view) {
   const [show, header] = await Promise.all([TABS[current].load(), drawHeader(subject)]);
   if (signal.aborted) return;
   fill(root, header, h("nav", { class: "tabs", "aria-label": "Views of the object" }, links), panel);
-  if (current === "overview" && !hadObject) fill(panel, h("div", "card", missingState(subject)));
+  const lacking = isHub() && IN_MEMBERS.find((label) => label === TABS[current].label);
+  if (lacking) fill(panel, h("div", "card", hubState(lacking, view, view)));
+  else if (current === "overview" && !hadObject) fill(panel, h("div", "card", missingState(subject)));
   else await show(panel, /** @type {Known} */ (subject));
   const link = links[available.indexOf(current)];
   const takesFocus = isTabbing && current !== "terminal";
@@ -156,12 +161,13 @@ const stateBadge = (state) => state && badge(...state);
 
 /** @param {MenuItem[]} actions */
 function drawActions(actions) {
-  const shown = actions.slice(0, MAX_BUTTONS);
+  // A menu would have a single entry.
+  const shown = actions.length === MAX_BUTTONS + 1 ? actions : actions.slice(0, MAX_BUTTONS);
   const more = (/** @type {MouseEvent} */ event) =>
     openMenu(event.currentTarget, actions.slice(shown.length));
   return [
     ...shown.map(({ label, run, icon }) => button(label, run, { icon })),
-    actions.length > MAX_BUTTONS && iconButton("more", "More actions", more),
+    actions.length > shown.length && iconButton("more", "More actions", more),
   ];
 }
 

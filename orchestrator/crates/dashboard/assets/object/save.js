@@ -11,6 +11,7 @@ import { withQuery } from "../core/paths.js";
 import { FIELD_MANAGER, drawDiff, parseYaml } from "./documents.js";
 import { drawChange } from "./history.js";
 import { isEqual, merge, mergePatch } from "./merge.js";
+import { unreadableKeys } from "./values.js";
 
 /** @import { KubeObject, Resource } from "../core/paths.js" */
 /** @import { Conflict } from "./merge.js" */
@@ -52,14 +53,34 @@ export async function reviewAndSave(subject, base, text) {
           "The dry run passed.",
           !isEqual(base, theirs) && " Someone else changed other fields meanwhile, and those changes stay.",
         );
+  const garbled = base64Warning(theirs, result);
   return confirmDialog({
     title: `Save ${resource.kind} ${name}?`,
-    body: [remark, diff],
-    confirm: conflicts.length > 0 ? "Overwrite" : "Save",
-    danger: conflicts.length > 0,
+    body: [remark, garbled, diff],
+    confirm: conflicts.length > 0 ? "Overwrite" : garbled ? "Save as binary" : "Save",
+    danger: conflicts.length > 0 || garbled !== null,
     wide: true,
     run: () => write(subject, base, mine, theirs),
   });
+}
+
+/**
+ * Saves without a dry run. Throws if someone else has changed the same field since `base`.
+ * @param {Subject} subject
+ * @param {KubeObject} base
+ * @param {KubeObject} mine
+ */
+export const saveUnreviewed = (subject, base, mine) => write(subject, base, mine, base);
+
+/** Points out a Secret's new values that may be plain text. @param {KubeObject | null} before @param {KubeObject} after */
+export function base64Warning(before, after) {
+  const keys = unreadableKeys(before, after);
+  if (keys.length === 0) return null;
+  return notice(
+    "warn",
+    h("strong", null, `${keys.join(", ")} would be stored as binary data. `),
+    "A value under data is read as base64. Write plain text under stringData instead.",
+  );
 }
 
 /** @param {string} text @param {KubeObject} base @returns {Promise<KubeObject>} */

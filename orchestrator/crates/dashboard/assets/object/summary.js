@@ -1,6 +1,7 @@
 /** @file What is worth knowing about an object of each common kind: some facts, and sometimes a table. */
 
 import { meter } from "../components/badge.js";
+import { hostLink } from "../components/host.js";
 import { h } from "../core/dom.js";
 import { bytes, duration, parseQuantity } from "../core/format.js";
 import { requirementsOf } from "./kinds.js";
@@ -177,15 +178,50 @@ function routes({ spec, namespace }) {
     service
       ? [link("services", namespace, service.name), `:${service.port.number ?? service.port.name}`]
       : `${resource.kind} ${resource.name}`;
+  const secured = (spec.tls ?? []).flatMap((/** @type {any} */ { hosts }) => hosts ?? []);
+  const hasCertificate = (host = "") =>
+    secured.includes(host) || secured.includes(host.replace(/^[^.]+/, "*"));
   const rows = (spec.rules ?? []).flatMap((/** @type {any} */ { host, http }) =>
     (http?.paths ?? []).map((/** @type {any} */ it) => [
-      host ?? "*",
+      hostLink(host ?? "*", {
+        secure: hasCertificate(host),
+        path: it.pathType === "ImplementationSpecific" ? "/" : it.path,
+      }),
       [mono(it.path ?? "/"), " ", muted(it.pathType)],
       target(it.backend),
     ]),
   );
   if (spec.defaultBackend) rows.push(["*", muted("all else"), target(spec.defaultBackend)]);
   return tableCard("Routes", ["Host", "Path", "Backend"], rows);
+}
+
+/** An autoscaler's metrics, each with its target and its present value. @param {Spread} object */
+function metrics({ spec, status }) {
+  /** @param {any} metric */
+  const sourceOf = (metric) =>
+    metric[metric.type.replace(/^./, (/** @type {string} */ it) => it.toLowerCase())] ?? {};
+  /** @param {any} source */
+  const nameOf = ({ name, metric, container, describedObject }) =>
+    [name ?? metric?.name, container ?? describedObject?.name].filter(Boolean).join(" of ");
+  /** @param {any} amount */
+  const amountOf = ({ averageUtilization: share, averageValue, value } = {}) =>
+    share === undefined
+      ? averageValue
+        ? `${averageValue} for each pod`
+        : value
+      : `${share}% of the request`;
+  const present = (status.currentMetrics ?? []).map(sourceOf);
+  const rows = (spec.metrics ?? []).map((/** @type {any} */ metric) => {
+    const source = sourceOf(metric);
+    const current = present.find((/** @type {any} */ it) => nameOf(it) === nameOf(source))?.current;
+    return [
+      nameOf(source),
+      muted(metric.type),
+      amountOf(source.target),
+      amountOf(current) ?? muted("unknown"),
+    ];
+  });
+  return tableCard("Metrics", ["Metric", "Type", "Target", "Current"], rows);
 }
 
 /** @type {Record<string, (object: Spread) => Child>} */
@@ -218,6 +254,7 @@ const TABLES = {
     ]);
     return tableCard("Quota", ["Resource", "Used", "Share"], rows);
   },
+  "horizontalpodautoscalers.autoscaling": metrics,
   "ingresses.networking.k8s.io": routes,
   "roles.rbac.authorization.k8s.io": rules,
   "clusterroles.rbac.authorization.k8s.io": rules,

@@ -13,6 +13,7 @@ import { setQuery } from "../core/router.js";
 import { every, oncePerFrame } from "../core/timers.js";
 import { MAX_MEASURED_PODS, pollUsage } from "../core/usage.js";
 import { capacityCard, card, podsCard, problemRow, trimEvent, warningsCard, workloadsCard } from "./cards.js";
+import { DeadEnds } from "./dead-ends.js";
 import { Excerpts } from "./excerpts.js";
 import { PodFindings } from "./pod-findings.js";
 import { Problems } from "./problems.js";
@@ -55,6 +56,7 @@ class Overview {
   #isExamined = false;
   #podFindings;
   #problems;
+  #deadEnds;
   #view;
   #shown;
   #events;
@@ -75,6 +77,7 @@ class Overview {
         this.#redraw();
       });
     }
+    this.#deadEnds = new DeadEnds(view, this.#lists.pods, this.#redraw);
     const warnings = { ...view, resource: builtIn("events"), fieldSelector: "type=Warning", trim: trimEvent };
     this.#events = new LiveList(warnings, (changed) => {
       for (const uid of changed) this.#problems.setEvent(uid, this.#events.items.get(uid), this.#now());
@@ -105,7 +108,10 @@ class Overview {
       return patch(this.#side);
     }
     this.#measure();
-    const problems = this.#problems.list(this.#lists["jobs.batch"].items.values());
+    const problems = [
+      ...this.#problems.list(this.#lists["jobs.batch"].items.values()),
+      ...this.#deadEnds.problems,
+    ];
     const workloads = WORKLOADS.flatMap((id) => [...this.#lists[id].items.values()]);
     const hasWorkloads = workloads.length > 0 || WORKLOADS.every((id) => this.#lists[id].state === "ready");
     const hasPods = pods.state === "ready" || pods.items.size > 0;
@@ -116,6 +122,11 @@ class Overview {
       this.#problemsCard(problems),
       this.#gaps(),
       !!error && notice("neutral", `Some pods are not checked: ${messageOf(error)}`),
+      !!this.#deadEnds.error &&
+        notice(
+          "neutral",
+          `Services, Ingresses and autoscalers are not checked: ${messageOf(this.#deadEnds.error)}`,
+        ),
       hasWorkloads && workloadsCard(workloads, problems, this.#view),
     );
     patch(
@@ -148,7 +159,9 @@ class Overview {
     this.#isExamined = !isLoading && (this.#isExamined || !this.#podFindings.isBehind);
     if (problems.length === 0) {
       if (this.#podFindings.error) return null;
-      return this.#isExamined ? this.#allIsWell() : h("div", "card", loadingState());
+      return this.#isExamined && this.#deadEnds.isExamined
+        ? this.#allIsWell()
+        : h("div", "card", loadingState());
     }
     const showMore = () => {
       this.#shown = Math.min(this.#shown + 3 * PROBLEMS_AT_ONCE, MAX_PROBLEMS);
@@ -184,7 +197,7 @@ class Overview {
     const text = h(
       "p",
       "muted",
-      `Checked ${checked.filter(Boolean).join(" and ")}, with roll-outs, jobs and volume claims.`,
+      `Checked ${checked.filter(Boolean).join(" and ")}, with roll-outs, jobs, volume claims, Services, Ingresses and autoscalers.`,
     );
     const mark = h("span", "state-icon", icon("ok"));
     return h(
@@ -197,8 +210,9 @@ class Overview {
 
   /** Names the kinds that could not be checked. Nodes are not the business of a namespace's user. */
   #gaps() {
-    const failed = EXAMINED.filter(
-      (id) => this.#lists[id].state === "failed" && (id !== "nodes" || !this.#view.namespace),
+    const lists = { ...this.#lists, ...this.#deadEnds.lists };
+    const failed = Object.keys(lists).filter(
+      (id) => lists[id].state === "failed" && (id !== "nodes" || !this.#view.namespace),
     );
     const kinds = failed.map((id) => pluralKind(builtIn(id))).join(", ");
     return kinds && notice("neutral", `Not checked, as they cannot be listed: ${kinds}.`);

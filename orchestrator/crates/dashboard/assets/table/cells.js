@@ -2,6 +2,7 @@
 
 import { status } from "../components/badge.js";
 import { iconButton } from "../components/button.js";
+import { hostLink } from "../components/host.js";
 import { openMenu } from "../components/menu.js";
 import { toast } from "../components/toast.js";
 import { allResources, builtIn } from "../core/discovery.js";
@@ -48,6 +49,11 @@ export function drawCell(resource, { role }, { metadata, cells }, text) {
         { class: "grid-name", href: objectHref(target, { ...metadata, name }, { tab: "events" }) },
         text,
       );
+    }
+    case "hosts": {
+      // The row does not say which of several hosts have a certificate.
+      const secure = cells.includes("80, 443") && !text.includes(",");
+      return text.split(/(,| \+ .*)/).map((part) => hostLink(part, { secure }));
     }
     case "status":
       return status(text);

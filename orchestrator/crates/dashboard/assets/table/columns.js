@@ -13,7 +13,7 @@ import { natural } from "./rows.js";
  * @typedef {object} Column
  * @property {string} id its name in the address
  * @property {string} title
- * @property {"name" | "namespace" | "node" | "object" | "status" | "ready" | "number" | "age" | "text"} role
+ * @property {"name" | "namespace" | "node" | "object" | "hosts" | "status" | "ready" | "number" | "age" | "text"} role
  * @property {boolean} isDefault
  * @property {(item: KubeObject, now: number) => string} text
  * @property {(item: KubeObject) => SortKey} key
@@ -75,6 +75,7 @@ function serverColumn(resource, { name, type, format, priority, description }, i
   }
   if (resource.kind === "Event" && name === "Type") return { ...column, role: "status" };
   if (resource.kind === "Event" && name === "Object") return { ...column, role: "object" };
+  if (resource.kind === "Ingress" && name === "Hosts") return { ...column, role: "hosts" };
   if (name === "Restarts") {
     // "3 (5m ago)" would go stale on the screen.
     return { ...column, ...textColumn(name, "number", (item) => text(item).split(" ")[0]) };

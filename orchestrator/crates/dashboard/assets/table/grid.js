@@ -3,6 +3,7 @@
  *
  * All rows have one height, so the scroll position says which are visible. The keys j and k move the
  * focus from row to row; a control in the focused row answers to the key in its `aria-keyshortcuts`.
+ * The key x selects the focused row, X a range, * all rows, and Escape none.
  */
 
 import { h, patch } from "../core/dom.js";
@@ -13,9 +14,11 @@ import { isShortcut } from "../core/keys.js";
 /** @import { KubeObject } from "../core/paths.js" */
 /** @import { Column } from "./columns.js" */
 /** @import { SortedRows } from "./rows.js" */
+/** @import { Selection } from "./selection.js" */
 
-/** In pixels, as in table.css. */
-const ROW_HEIGHT = 36;
+/** In pixels, as in table.css. A row with a detail has one more line, and on a phone two. */
+const ROW_HEIGHTS = { plain: 36, detailed: 56, narrow: 74 };
+const CHECKBOX_WIDTH = 30;
 const CELL_PADDING = 20;
 const LINK_WIDTH = 28;
 /** Rows drawn beyond each edge, for the frames in which the browser scrolls ahead of the script. */
@@ -27,6 +30,8 @@ const MAX_WIDTH = 640;
 /**
  * @typedef {object} Content
  * @property {Column[]} columns
+ * @property {Column} [detail] shown on a line of its own, below the columns
+ * @property {Selection | null} selection
  * @property {{id: string, descending: boolean}} sort
  * @property {number} now
  * @property {number} linkCount
@@ -70,8 +75,26 @@ export class Grid {
       { class: "grid-links", role: "columnheader" },
       h("span", "visually-hidden", "Actions"),
     );
-    patch(this.#head, h("div", { role: "row", "aria-rowindex": 1 }, headers, content.linkCount > 0 && links));
+    const { selection, detail } = content;
+    const all =
+      selection &&
+      h(
+        "div",
+        { class: "grid-select", role: "columnheader" },
+        h("span", "visually-hidden", "Selected"),
+        selection.headBox(),
+      );
+    const more = detail && h("div", { class: "visually-hidden", role: "columnheader" }, detail.title);
+    patch(
+      this.#head,
+      h("div", { role: "row", "aria-rowindex": 1 }, all, headers, more, content.linkCount > 0 && links),
+    );
     this.#drawRows();
+  }
+
+  get #rowHeight() {
+    if (!this.#content?.detail) return ROW_HEIGHTS.plain;
+    return innerWidth < 600 ? ROW_HEIGHTS.narrow : ROW_HEIGHTS.detailed;
   }
 
   /** Scrolls to a row and gives it the focus. @param {number} index */
@@ -79,8 +102,8 @@ export class Grid {
     const row = this.#sorted.rows[index];
     if (!row) return;
     const { scrollTop, clientHeight } = this.element;
-    const lowest = (index + 2) * ROW_HEIGHT - clientHeight;
-    this.element.scrollTop = Math.min(index * ROW_HEIGHT, Math.max(scrollTop, lowest));
+    const lowest = (index + 2) * this.#rowHeight - clientHeight;
+    this.element.scrollTop = Math.min(index * this.#rowHeight, Math.max(scrollTop, lowest));
     this.#drawRows();
     const element = [...this.#body.children].find((it) => it.getAttribute("data-key") === row.uid);
     mainLink(element)?.focus({ preventScroll: true });
@@ -101,17 +124,19 @@ export class Grid {
     if (!content) return;
     const { rows } = this.#sorted;
     this.element.ariaRowCount = String(rows.length + 1);
-    this.#body.style.height = `${rows.length * ROW_HEIGHT}px`;
-    const first = Math.max(0, Math.floor(this.element.scrollTop / ROW_HEIGHT) - OVERSCAN);
-    const visible = rows.slice(first, first + Math.ceil(innerHeight / ROW_HEIGHT) + 2 * OVERSCAN);
-    this.#body.style.paddingTop = `${first * ROW_HEIGHT}px`;
+    this.element.style.setProperty("--row", `${this.#rowHeight}px`);
+    this.#body.style.height = `${rows.length * this.#rowHeight}px`;
+    const first = Math.max(0, Math.floor(this.element.scrollTop / this.#rowHeight) - OVERSCAN);
+    const visible = rows.slice(first, first + Math.ceil(innerHeight / this.#rowHeight) + 2 * OVERSCAN);
+    this.#body.style.paddingTop = `${first * this.#rowHeight}px`;
     const present = new Map([...this.#body.children].map((it) => [it.getAttribute("data-key"), it]));
     const drawn = this.#drawn;
     this.#drawn = new Map();
     const elements = visible.map(({ uid, item }, index) => {
       // Most rows look as they did, and keep their element. Links depend on the address.
       const texts = content.columns.map((column) => column.id + column.text(item, content.now));
-      const look = [location.search, content.linkCount, item.metadata.resourceVersion, ...texts].join("\n");
+      const state = [content.linkCount, content.detail?.id, content.selection?.has(uid)];
+      const look = [location.search, ...state, item.metadata.resourceVersion, ...texts].join("\n");
       this.#drawn.set(uid, look);
       const element = (drawn.get(uid) === look && present.get(uid)) || this.#row(content, uid, item);
       element.ariaRowIndex = String(first + index + 2);
@@ -126,7 +151,13 @@ export class Grid {
     const cells = content.columns.map((column) => this.#cell(content, column, item));
     const links =
       content.linkCount > 0 && h("div", { class: "grid-links", role: "cell" }, content.drawLinks(item));
-    return h("div", { role: "row", "data-key": uid }, cells, links);
+    const { selection, detail } = content;
+    const box =
+      selection &&
+      h("div", { class: "grid-select", role: "cell" }, selection.rowBox(uid, item.metadata.name));
+    const text = detail?.text(item, content.now);
+    const more = detail && h("div", { class: "grid-detail", role: "cell", title: text }, text);
+    return h("div", { role: "row", "data-key": uid }, box, cells, more, links);
   }
 
   /** @param {Content} content @param {Column} column @param {KubeObject} item */
@@ -139,13 +170,14 @@ export class Grid {
   }
 
   /** @param {Content} content */
-  #sizeColumns({ columns, linkCount }) {
+  #sizeColumns({ columns, linkCount, selection }) {
     const tracks = columns.map(({ id, title, role }) => {
       const header = this.#ruler.measureText(title).width + 10 + CELL_PADDING;
       const wanted = Math.min(Math.max((this.#widths.get(id) ?? 0) + CELL_PADDING, header), MAX_WIDTH);
       const floor = ["name", "object", "status"].includes(role) ? SHRINK_TO.name : SHRINK_TO.other;
       return { least: Math.ceil(Math.max(header, Math.min(wanted, floor))), share: Math.ceil(wanted) };
     });
+    if (selection) tracks.unshift({ least: CHECKBOX_WIDTH, share: 0 });
     if (linkCount > 0) tracks.push({ least: linkCount * LINK_WIDTH + 12, share: 0 });
     const template = tracks.map(({ least, share }) => `minmax(${least}px, ${share}fr)`).join(" ");
     this.element.style.setProperty("--columns", template);
@@ -163,8 +195,13 @@ export class Grid {
     const link = [...(row?.querySelectorAll(".button") ?? [])].find(
       (it) => it.ariaKeyShortcuts === event.key,
     );
-    if (next !== undefined) this.focusRow(row ? next : Math.ceil(this.element.scrollTop / ROW_HEIGHT));
+    const selection = this.#content?.selection;
+    if (next !== undefined) this.focusRow(row ? next : Math.ceil(this.element.scrollTop / this.#rowHeight));
     else if (link instanceof HTMLElement) link.click();
+    else if (selection && row && /^x$/i.test(event.key))
+      selection.toggle(this.#sorted.rows[index].uid, event.shiftKey);
+    else if (selection && event.key === "*") selection.toggleAll();
+    else if (selection && event.key === "Escape") return selection.clear();
     else return;
     event.preventDefault();
   }
@@ -175,6 +212,7 @@ const mainLink = (row) => row?.querySelector(".grid-name");
 
 /** A click anywhere in a row opens it, unless it selected text. @param {MouseEvent} event */
 function openRow({ target }) {
-  if (!(target instanceof Element) || target.closest("a, button") || getSelection()?.toString()) return;
+  if (!(target instanceof Element) || target.closest("a, button, .grid-select") || getSelection()?.toString())
+    return;
   mainLink(target.closest("[role=row]"))?.click();
 }

@@ -24,6 +24,7 @@ import { columnsOf, searchText } from "./columns.js";
 import { parseFilter } from "./filter.js";
 import { Grid } from "./grid.js";
 import { SortedRows } from "./rows.js";
+import { Selection } from "./selection.js";
 
 /** @import { TableView } from "../core/router.js" */
 /** @import { Amounts } from "../core/usage.js" */
@@ -59,6 +60,7 @@ class TablePage {
   #chosen;
   #list;
   #sorted;
+  #selection;
   #grid;
   #search;
 
@@ -74,6 +76,7 @@ class TablePage {
     const options = { ...view, labelSelector, fieldSelector, table: true };
     this.#list = new LiveList(options, (changed) => this.#onChange(changed));
     this.#sorted = new SortedRows(this.#list.items);
+    this.#selection = new Selection(view, this.#sorted, () => this.#draw());
     this.#grid = new Grid({
       label: this.#title,
       sorted: this.#sorted,
@@ -98,10 +101,11 @@ class TablePage {
     const columns = button("Columns", (event) => this.#chooseColumns(event), { icon: "columns" });
     columns.ariaHasPopup = "menu";
     const heading = h("div", "page-title", h("h1", null, this.#title), this.#count);
+    const card = h("div", "card", this.#grid.element, this.#state, this.#selection.element);
     fill(
       this.#view.root,
       h("div", "page-header", heading, this.#search.element, columns),
-      h("div", "page-body fill table-page", this.#filters, h("div", "card", this.#grid.element, this.#state)),
+      h("div", "page-body fill table-page", this.#filters, card),
     );
   }
 
@@ -225,8 +229,15 @@ class TablePage {
     this.#grid.element.hidden = shown === 0;
     const links = quickLinksOf(this.#view, this.#mayExec);
     const hasActions = !at && resource.kind !== "Event";
+    const columns = this.#shownColumns();
+    const detail = columns.find(({ id }) => resource.kind === "Event" && id === "message");
+    // A column that is aligned to the right would not begin where the detail does.
+    if (detail) columns.sort((a, b) => Number(a.role === "age") - Number(b.role === "age"));
+    this.#selection.draw();
     this.#grid.draw({
-      columns: this.#shownColumns(),
+      columns: columns.filter((column) => column !== detail),
+      detail,
+      selection: hasActions ? this.#selection : null,
       sort: this.#order(),
       now: at ? Date.parse(at) : Date.now(),
       linkCount: links.length + Number(hasActions),

@@ -60,6 +60,7 @@ function explain(error) {
   const message = messageOf(error);
   if (error instanceof ApiError && error.reason === "NonZeroExitCode")
     return notice("neutral", `The session has ended: ${message}`);
-  const remedy = "\nName a program of the image above, or add a container with a shell by kubectl debug.";
+  const remedy =
+    "\nName a program of the image above, or add a container with a shell by the pod's action Debug.";
   return notice("bad", message, isProgramMissing(message) && remedy);
 }

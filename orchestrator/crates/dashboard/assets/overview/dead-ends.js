@@ -1,0 +1,176 @@
+/**
+ * @file The Services, Ingresses and autoscalers that lead nowhere, by the rules of `orchestrator why`.
+ *
+ * The rules are the server's. This module sends each object with the few others that bear on it, and
+ * asks again only when that question has changed, or time may change its answer.
+ */
+
+import { request } from "../core/api.js";
+import { builtIn, findResource } from "../core/discovery.js";
+import { LiveList, essentials } from "../core/live.js";
+import { hasEnded } from "../core/pods.js";
+import { every } from "../core/timers.js";
+import { keyOf } from "./problems.js";
+
+/** @import { KubeObject } from "../core/paths.js" */
+/** @import { View } from "../core/router.js" */
+/** @import { Problem } from "./problems.js" */
+
+/** @typedef {{cause: string, details: string[], remedy: string}} Obstacle */
+
+const KINDS = ["services", "ingresses.networking.k8s.io", "horizontalpodautoscalers.autoscaling"];
+/** @type {Record<string, string>} */
+const REASONS = { Service: "Unreachable", Ingress: "Unreachable", HorizontalPodAutoscaler: "NotScaling" };
+const REVIEW_MS = 2000;
+/** Objects that are applied together come within this time, and get their addresses. */
+const PATIENCE_MS = 3000;
+const MAX_QUESTIONS = 200;
+const MAX_PODS = 20;
+const MAX_COMPARED = 500;
+
+export class DeadEnds {
+  /** @type {Problem[]} */
+  problems = [];
+  /** Whether the first review has ended. */
+  isExamined = false;
+  /** Why the last review failed. @type {unknown} */
+  error = null;
+  /** By the ID of their resource. @type {Record<string, LiveList>} */
+  lists = {};
+  /** By their question. @type {Map<string, Obstacle[]>} */
+  #answers = new Map();
+  #view;
+  #pods;
+  #slices;
+
+  /** @param {View} view @param {LiveList} pods @param {() => void} onChange */
+  constructor(view, pods, onChange) {
+    this.#view = view;
+    this.#pods = pods;
+    const trim = (/** @type {KubeObject} */ it) => ({ ...it, metadata: essentials(it.metadata) });
+    for (const id of KINDS.filter(findResource)) {
+      this.lists[id] = new LiveList({ ...view, resource: builtIn(id), trim }, () => {});
+    }
+    // Only a Service without a selector is judged by its slices.
+    const labelSelector = "endpointslice.kubernetes.io/managed-by!=endpointslice-controller.k8s.io";
+    const resource = builtIn("endpointslices.discovery.k8s.io");
+    this.#slices = new LiveList({ ...view, resource, labelSelector, trim }, () => {});
+    const lists = [pods, this.#slices, ...Object.values(this.lists)];
+    void Promise.all(lists.map((list) => list.loaded)).then(() =>
+      every(REVIEW_MS, view.signal, async () => {
+        this.error = await this.#review().then(
+          () => null,
+          (error) => error,
+        );
+        this.isExamined = true;
+        onChange();
+      }),
+    );
+  }
+
+  async #review() {
+    const { at, signal } = this.#view;
+    const now = at ? Date.parse(at) : Date.now();
+    const objects = Object.values(this.lists)
+      .flatMap((list) => [...list.items.values()])
+      .filter(
+        ({ metadata }) =>
+          !metadata.deletionTimestamp && now - Date.parse(metadata.creationTimestamp ?? "") > PATIENCE_MS,
+      );
+    const needsPods = objects.some(({ spec }) => spec.selector);
+    const pods = needsPods && this.#pods.state === "ready" ? indexPods(this.#pods.items.values()) : null;
+    const questions = objects.map((object) =>
+      JSON.stringify({ object, events: [], ...this.#surroundings(object, pods, now) }),
+    );
+    const answers = new Map(questions.map((question) => [question, this.#answers.get(question) ?? []]));
+    const open = questions.filter((question) => !this.#answers.has(question));
+    while (open.length > 0) {
+      const batch = open.splice(0, MAX_QUESTIONS);
+      const body = `{"now":${now},"objects":[${batch.join()}]}`;
+      const found = await (await request("/-/diagnose", { body, signal })).json();
+      batch.forEach((question, index) => answers.set(question, found[index]));
+    }
+    this.#answers = answers;
+    this.problems = objects.flatMap((object, index) =>
+      problemOf(object, answers.get(questions[index]) ?? []),
+    );
+  }
+
+  /** A list that is not known is left out. @param {KubeObject} object @param {Map<string, KubeObject[]> | null} pods @param {number} now */
+  #surroundings({ kind, metadata: { namespace, name }, spec }, pods, now) {
+    /** @param {LiveList} list @param {(it: KubeObject) => boolean} isWanted */
+    const from = (list, isWanted) =>
+      list.state === "ready"
+        ? [...list.items.values()].filter((it) => it.metadata.namespace === namespace && isWanted(it))
+        : undefined;
+    // An autoscaler may wait for its first metrics only for a while.
+    if (kind === "HorizontalPodAutoscaler") return { minute: Math.floor(now / 60_000) };
+    if (kind === "Ingress") {
+      const text = JSON.stringify(spec);
+      return { services: from(this.lists.services, (it) => text.includes(`"${it.metadata.name}"`)) };
+    }
+    if (Object.keys(spec.selector ?? {}).length > 0)
+      return { pods: pods && podsFor(spec.selector, namespace, pods) };
+    return {
+      slices: from(this.#slices, (it) => it.metadata.labels?.["kubernetes.io/service-name"] === name),
+    };
+  }
+}
+
+/** The pods that may be endpoints, by `namespace key` and by `namespace key=value`. @param {Iterable<KubeObject>} pods */
+function indexPods(pods) {
+  /** @type {Map<string, KubeObject[]>} */
+  const index = new Map();
+  for (const pod of pods) {
+    const { namespace, labels = {}, deletionTimestamp } = pod.metadata;
+    if (deletionTimestamp || hasEnded(pod)) continue;
+    for (const [key, value] of Object.entries(labels)) {
+      for (const entry of [`${namespace} ${key}`, `${namespace} ${key}=${value}`]) {
+        if (!index.get(entry)?.push(pod)) index.set(entry, [pod]);
+      }
+    }
+  }
+  return index;
+}
+
+/**
+ * Pods that differ in what the rules look at: those selected, or else those with one of the selector's keys.
+ * @param {Record<string, string>} selector
+ * @param {string | undefined} namespace
+ * @param {Map<string, KubeObject[]>} index
+ */
+function podsFor(selector, namespace, index) {
+  const pairs = Object.entries(selector);
+  const [fewest] = pairs
+    .map(([key, value]) => index.get(`${namespace} ${key}=${value}`) ?? [])
+    .sort((a, b) => a.length - b.length);
+  const selected = fewest.filter((pod) =>
+    pairs.every(([key, value]) => pod.metadata.labels?.[key] === value),
+  );
+  const shown =
+    selected.length > 0 ? selected : pairs.flatMap(([key]) => index.get(`${namespace} ${key}`) ?? []);
+  const shapes = shown.slice(0, MAX_COMPARED).map(({ metadata, spec }) => {
+    const labels = Object.fromEntries(pairs.map(([key]) => [key, metadata.labels?.[key]]));
+    const containers = [...spec.initContainers, ...spec.containers].map(({ ports }) => ({ ports }));
+    return JSON.stringify({ metadata: { labels }, spec: { containers } });
+  });
+  return [...new Set(shapes)]
+    .sort()
+    .slice(0, MAX_PODS)
+    .map((shape) => JSON.parse(shape));
+}
+
+/** @param {KubeObject} source @param {Obstacle[]} obstacles @returns {Problem[]} */
+function problemOf(source, obstacles) {
+  if (obstacles.length === 0) return [];
+  const { apiVersion, kind, metadata } = source;
+  const subject = { apiVersion, kind, namespace: metadata.namespace, name: metadata.name };
+  const finding = {
+    tone: /** @type {const} */ ("warn"),
+    reason: REASONS[kind],
+    why: obstacles.map(({ cause }) => cause).join(" "),
+    message: obstacles.flatMap(({ details }) => details).join(" "),
+    hint: obstacles[0].remedy,
+  };
+  return [{ key: keyOf(subject), subject, finding, source, pods: 0 }];
+}
