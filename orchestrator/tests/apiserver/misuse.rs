@@ -74,6 +74,66 @@ async fn a_role_in_a_namespace_reaches_nothing_outside() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_old_resource_version_reaches_no_earlier_namespace_of_the_name() {
+    let Some(api) = Api::start().await else { return };
+    let _controllers = api.control();
+    let revision = "-o jsonpath={.metadata.resourceVersion}";
+    let created = api.line(&format!("create namespace shop {revision}")).await;
+    let filled = api.line(&format!("-n shop create secret generic former {revision}")).await;
+    api.line("delete namespace shop").await;
+    let recreated = api.line(&format!("create namespace shop {revision}")).await;
+    api.line("-n shop create rolebinding all --clusterrole=cluster-admin --user=jane").await;
+    let token = json!({"v": "meta.k8s.io/v1", "rv": filled.parse::<i64>().ok(), "start": "a"});
+    let get = |query: &str| format!("get --raw /api/v1/namespaces/shop/secrets?{query}");
+    let old_reads = [
+        format!("resourceVersion={filled}&resourceVersionMatch=Exact"),
+        format!("resourceVersion={filled}&limit=5"),
+        format!("continue={}", URL_SAFE_NO_PAD.encode(token.to_string())),
+        format!("resourceVersion={created}&watch=true&timeoutSeconds=1"),
+    ];
+    for query in &old_reads {
+        api.may_not("jane", &get(query), "namespace \"shop\" is newer").await;
+    }
+    api.may("jane", &get(&format!("resourceVersion={recreated}&resourceVersionMatch=Exact"))).await;
+    api.may("jane", &get(&format!("resourceVersion={filled}"))).await;
+    api.line("create clusterrolebinding all --clusterrole=cluster-admin --user=jane").await;
+    assert!(api.may("jane", &get(&old_reads[0])).await.contains("former"), "a right everywhere");
+    api.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_followed_search_ends_with_its_account_or_its_role() {
+    let Some(api) = Api::start().await else { return };
+    let uid = api.line("create serviceaccount robot -o jsonpath={.metadata.uid}").await;
+    let robot = "system:serviceaccount:default:robot";
+    let pki = pki(api.folder.path().join("pki"));
+    let mut followers = Vec::new();
+    for (name, user) in [("ann", "ann"), ("jane", "jane"), ("robot", robot)] {
+        api.line(&format!("create rolebinding {name} --clusterrole=cluster-admin --user={user}"))
+            .await;
+        let mut follower = BufReader::new(tls::connect(&pki, api.address).await);
+        let head = format!(
+            "GET /orchestrator/v1/logs?follow=true HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\
+             Impersonate-User: {user}\r\nImpersonate-Uid: {uid}\r\n\r\n"
+        );
+        follower.write_all(head.as_bytes()).await.expect("sent");
+        let mut status = String::new();
+        follower.read_line(&mut status).await.expect("an answer");
+        assert!(status.starts_with("HTTP/1.1 200 "), "{status}");
+        followers.push(follower);
+    }
+    api.line("delete rolebinding/jane serviceaccount/robot").await;
+    let mut ends_within = async |nth: usize, time| {
+        tokio::time::timeout(time, followers[nth].read_to_end(&mut Vec::new())).await.is_ok()
+    };
+    assert!(ends_within(1, PATIENCE).await && ends_within(2, PATIENCE).await);
+    // Hers was checked first.
+    assert!(!ends_within(0, std::time::Duration::ZERO).await, "Ann has kept her role");
+    drop(followers);
+    api.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_node_gets_around_neither_its_restriction_nor_a_policy() {
     let Some(api) = Api::start().await else { return };
     let node = "apiVersion: v1\nkind: Node\nmetadata: {name: n1, labels: {a: b}}";

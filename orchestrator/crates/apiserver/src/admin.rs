@@ -33,11 +33,12 @@ pub(crate) fn require_master(actor: &Actor, path: &str) -> Result<(), Status> {
 
 pub(crate) async fn handle(
     server: &Server,
+    actor: &Actor,
     handler: &dyn AdminPath,
     head: Parts,
     mut body: Incoming,
 ) -> Result<Response<Body>, Status> {
-    let (body, _memory) = body::read(&mut body, &server.pools).await?;
+    let (body, _memory) = body::read(&mut body, &server.pools, actor).await?;
     let answer = handler.handle(head.method, body).await?;
     Ok(respond::value(StatusCode::OK, &answer, Encoding::JSON))
 }

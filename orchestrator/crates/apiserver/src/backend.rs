@@ -27,6 +27,7 @@ use api::limits::LINGER;
 use api::{Object, Status};
 use controller_runtime::view::Node;
 use registry::dial::{Endpoint, Tls};
+use streams::shares::Owner;
 use streams::upgrade::Upgrade;
 
 /// How long a kubelet may take to answer.
@@ -51,6 +52,8 @@ pub(super) struct Backend {
 pub(super) struct Exchange {
     response: Response<Incoming>,
     connection: Option<Connection>,
+    /// See [`Backend::tunnel_permit`].
+    tunnel: Option<Permit>,
 }
 
 impl Backend {
@@ -73,18 +76,34 @@ impl Backend {
         Ok(Self { endpoint, tls: Some(Tls { connector, name, verifies: true }) })
     }
 
+    /// A permit for a stream of the tunnel by which the backend may be reached, if there is one.
+    pub(super) fn tunnel_permit(
+        &self,
+        server: &Server,
+        owner: &Owner,
+    ) -> Result<Option<Permit>, Status> {
+        let Some(node) = &self.endpoint.node else { return Ok(None) };
+        server.tunnels.permit(node, owner).map_err(|refusal| too_many_streams(refusal.to_string()))
+    }
+
     /// Connects, sends the request and waits for the head of the response.
     pub(super) async fn send(
         &self,
         server: &Server,
         mut request: Request<Body>,
+        tunnel: Option<Permit>,
     ) -> anyhow::Result<Exchange> {
         let host = self.endpoint.address.to_string().try_into()?;
         request.headers_mut().entry(HOST).or_insert(host);
         let endpoints = std::slice::from_ref(&self.endpoint);
         let stream = server.registry.dialer().dial(endpoints, self.tls.as_ref()).await?;
-        Ok(Box::pin(Exchange::over(stream, request)).await?)
+        Ok(Exchange { tunnel, ..Box::pin(Exchange::over(stream, request)).await? })
     }
+}
+
+/// A 429 without `Retry-After`: streams last, and a client that retries hides the reason meanwhile.
+fn too_many_streams(why: String) -> Status {
+    Status::new(429, "TooManyRequests", why)
 }
 
 /// Nothing answers at the addresses of a simulated node and its pods.
@@ -106,6 +125,7 @@ fn address(node: &Object) -> Option<&str> {
 /// Sends a GET to a node's kubelet. Any status other than `expected` is an error.
 pub(super) async fn call_kubelet(
     server: &Server,
+    owner: &Owner,
     node: &Object,
     path: &str,
     headers: HeaderMap,
@@ -114,8 +134,8 @@ pub(super) async fn call_kubelet(
     let mut request = Request::get(path).body(respond::full("")).map_err(Status::internal)?;
     *request.headers_mut() = headers;
     let kubelet = Backend::kubelet(server, node)?;
-    let name = node.name();
-    let exchange = tokio::time::timeout(RESPONSE_TIMEOUT, kubelet.send(server, request))
+    let (name, tunnel) = (node.name(), kubelet.tunnel_permit(server, owner)?);
+    let exchange = tokio::time::timeout(RESPONSE_TIMEOUT, kubelet.send(server, request, tunnel))
         .await
         .map_err(|_| Status::internal(format!("the kubelet of node {name:?} does not answer")))?
         .map_err(|why| {
@@ -133,8 +153,7 @@ pub(super) async fn call_kubelet(
         StatusCode::NOT_FOUND => {
             Status { reason: "NotFound", code: 404, ..Status::bad_request(text) }
         }
-        // Without `Retry-After`: streams last, and a client that retries hides the reason meanwhile.
-        StatusCode::TOO_MANY_REQUESTS => Status::new(429, "TooManyRequests", text),
+        StatusCode::TOO_MANY_REQUESTS => too_many_streams(text),
         _ => Status::internal(format!("the kubelet answered {code}: {text}")),
     })
 }
@@ -150,12 +169,14 @@ impl Exchange {
         let mut sending = Box::pin(sender.send_request(request));
         tokio::select! {
             biased;
-            response = sending.as_mut() => return Ok(Self { response: response?, connection: Some(connection) }),
+            response = sending.as_mut() => {
+                return Ok(Self { response: response?, connection: Some(connection), tunnel: None });
+            }
             _ = &mut connection => {}
         }
         // The backend has upgraded or hung up. A response that it sent before is still valid.
         drop(connection);
-        Ok(Self { response: sending.await?, connection: None })
+        Ok(Self { response: sending.await?, connection: None, tunnel: None })
     }
 
     /// The response for the client. Where the backend has agreed to the client's `upgrade`, bytes are
@@ -166,14 +187,14 @@ impl Exchange {
         upgrade: Option<Upgrade>,
         slot: Option<Permit>,
     ) -> Response<Body> {
-        let Self { mut response, connection } = self;
-        let stop = server.stop.clone();
+        let Self { mut response, connection, tunnel } = self;
+        let (stop, permits) = (server.stop.clone(), [slot, tunnel]);
         let Some(upgrade) =
             upgrade.filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS)
         else {
             let stop = Box::pin(stop.cancelled_owned());
             return response
-                .map(|body| Relay { connection, body, stop, _slot: slot }.boxed_unsync());
+                .map(|body| Relay { connection, body, stop, _permits: permits }.boxed_unsync());
         };
         let upgraded = hyper::upgrade::on(&mut response);
         upgrade.then(move |client| async move {
@@ -184,7 +205,7 @@ impl Exchange {
                 }
             };
             stop.run_until_cancelled(session).await;
-            drop(slot);
+            drop(permits);
         });
         response.map(|_| respond::full(""))
     }
@@ -213,7 +234,7 @@ struct Relay {
     connection: Option<Connection>,
     body: Incoming,
     stop: Pin<Box<WaitForCancellationFutureOwned>>,
-    _slot: Option<Permit>,
+    _permits: [Option<Permit>; 2],
 }
 
 impl http_body::Body for Relay {

@@ -12,7 +12,7 @@ use api::Status;
 use api::decode::{self, Format};
 use api::limits::{BODY_BYTES_MAX, LARGE_BODY_BYTES};
 use api::schema;
-use registry::protobuf;
+use registry::{Actor, protobuf};
 
 /// The stack for parsing YAML: address space, mostly untouched. A level takes some ten kilobytes.
 const YAML_STACK_BYTES: usize = 32 << 20;
@@ -24,6 +24,7 @@ const READ: &str = "application/json, application/yaml, application/vnd.kubernet
 pub(crate) async fn read(
     body: &mut Incoming,
     pools: &Pools,
+    actor: &Actor,
 ) -> Result<(Bytes, Option<Permit>), Status> {
     let mut body = Limited::new(body, BODY_BYTES_MAX);
     let mut bytes = BytesMut::new();
@@ -39,7 +40,7 @@ pub(crate) async fn read(
             }
         };
         if let Ok(data) = frame.into_data() {
-            pools.reserve_body_memory(&mut permit, bytes.len() + data.len())?;
+            pools.reserve_body_memory(actor, &mut permit, bytes.len() + data.len())?;
             bytes.extend_from_slice(&data);
         }
     }

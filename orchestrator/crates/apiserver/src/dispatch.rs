@@ -42,11 +42,12 @@ use super::{
     VERSION, admin, body, describe, health, history, impersonate, joining, log_search, options,
     proxy, resource, token, tunnels,
 };
-use api::limits::REQUEST_TIMEOUT;
+use api::limits::{LARGE_BODY_BYTES, REQUEST_TIMEOUT};
 use api::rbac::Attributes;
 use api::{FieldSelector, Status, user};
 use registry::annotations::Annotations;
 use registry::{Actor, Registry, Warnings};
+use streams::shares::Owner;
 use streams::upgrade::Upgrade;
 
 /// The state that all handlers share.
@@ -234,7 +235,7 @@ impl Server {
         super::connect::admit(self, &actor, &target, &query, warnings).await?;
         if let Some(rest) = &target.rest {
             proxy::add_forwarded_for(&mut head.headers, peer.address);
-            return Box::pin(proxy::handle(self, &target, rest, head, body)).await;
+            return Box::pin(proxy::handle(self, &actor, &target, rest, head, body)).await;
         }
         let sender = history::sender(&actor, &mut head);
         let request = AuthorizedRequest {
@@ -249,8 +250,8 @@ impl Server {
         };
         if resource::is_long_running(&request) {
             let is_shared = peer.node().is_none() || verb != "watch";
-            let permit = is_shared.then(|| self.pools.long_running_permit()).transpose()?;
-            return Box::pin(resource::handle(self, request, permit)).await;
+            let permit = is_shared.then(|| self.pools.long_running_permit(&request.actor));
+            return Box::pin(resource::handle(self, request, permit.transpose()?)).await;
         }
         sender.scope(self.handle_with_deadline(request, admitted, record)).await
     }
@@ -300,7 +301,7 @@ impl Server {
             Seat::ByResource => None,
         };
         if let Some(body) = body {
-            let read = timeout_at(deadline, body::read(body, &self.pools)).await;
+            let read = timeout_at(deadline, body::read(body, &self.pools, request.actor)).await;
             admitted.body = read.map_err(|_| timed_out())?;
         }
         self.flow_control.admit(request, timeout, ticket).await?;
@@ -319,7 +320,9 @@ impl Server {
     ) -> Result<Response<Body>, Status> {
         match route {
             Route::Tunnel => tunnels::handle(self, peer, head),
-            Route::Admin(index) => admin::handle(self, &*self.admin_paths[index], head, body).await,
+            Route::Admin(index) => {
+                admin::handle(self, actor, &*self.admin_paths[index], head, body).await
+            }
             _ if !is_read(&head.method) => Err(Status::no_such_method()),
             Route::LogSearch => log_search::handle(self.clone(), actor, &head.method, query).await,
             Route::History => history::window(self, actor).await,
@@ -356,12 +359,10 @@ impl Server {
     ) -> Result<Response<Body>, Status> {
         options::timeout(&request.query)?;
         let (body, _memory) = body?;
-        let permit = || match self.pools.inflight_permit(request.verb) {
-            Err(_) if request.actor.is_in(user::MASTERS) => self.pools.reserved_permit(),
-            permit => permit,
-        };
+        let permit = || self.pools.inflight_permit(&request.actor, request.verb);
         let _permit = (!has_seat).then(permit).transpose()?;
         let bytes = body::expanded_bytes(&request.headers, &body);
+        let owner_if_large = (bytes >= LARGE_BODY_BYTES).then(|| Owner::of(&request.actor));
         let handling = std::pin::pin!(async {
             if let Some(record) = record {
                 record.received(&request.headers, &body);
@@ -374,9 +375,13 @@ impl Server {
             };
             handling.await
         });
-        timeout_at(deadline, self.pools.run_request(bytes, handling))
-            .await
-            .map_err(|_| timed_out())?
+        let running = async {
+            match &owner_if_large {
+                Some(owner) => Box::pin(self.pools.run_large_request(owner, bytes, handling)).await,
+                None => handling.await,
+            }
+        };
+        timeout_at(deadline, running).await.map_err(|_| timed_out())?
     }
 
     /// The request's user, after impersonation. The audit record begins here, also if
@@ -401,7 +406,7 @@ impl Server {
             *record = audit.begin(head, peer.address, sender.as_ref().ok(), (attributes, version));
         }
         let sender = sender?;
-        peer.mark_authenticated();
+        peer.mark_authenticated(&sender);
         let other = impersonate::resolve(&self.authorizer, &sender, &mut head.headers).await?;
         if let (Some(record), Some(other)) = (record, &other) {
             record.impersonated(other);

@@ -18,6 +18,7 @@ use serde_json::json;
 
 use super::dispatch::{AuthorizedRequest, Server};
 use super::negotiate::Form;
+use super::pools::Permit;
 use super::present::ResponseFormat;
 use super::respond::{self, Body, Encoding};
 use super::route::{Past, Route, Target};
@@ -26,6 +27,7 @@ use api::rbac::Attributes;
 use api::{Kind, Status, time};
 use registry::history::{Changes, ChangesOptions, Sender};
 use registry::{Actor, ContinueToken, ListOptions, Subresource};
+use streams::shares::Owner;
 
 /// The authenticated user of an impersonated request, among the request's extensions.
 #[derive(Debug, Clone)]
@@ -103,6 +105,7 @@ pub(crate) async fn handle(
     })?;
     resource::check_scope(kind, &request)?;
     let first_revision = first_revision(server, &request).await?;
+    let turn = server.pools.past_read_permit(&request.actor).await;
     let Some(Past::At(text)) = past else {
         return changes(server, kind, &request, first_revision).await;
     };
@@ -110,7 +113,7 @@ pub(crate) async fn handle(
     if request.query.get("resourceVersion").is_some_and(|version| version != "0") {
         return Err(Status::bad_request("a time and a resourceVersion exclude each other"));
     }
-    match read_at(server, kind, &request, at, first_revision).await {
+    match read_at(server, kind, &request, at, first_revision, turn).await {
         Err(status) if status.is_expired() => Err(server.history.gone(at).await),
         done => done,
     }
@@ -119,15 +122,43 @@ pub(crate) async fn handle(
 /// The first revision that the user may read. A right in one namespace does not reach into an
 /// earlier namespace of the same name.
 async fn first_revision(server: &Server, request: &AuthorizedRequest) -> Result<i64, Status> {
-    let Target { group, resource, namespace: Some(namespace), name, .. } = &request.target else {
-        return Ok(0);
+    match &request.target.namespace {
+        Some(namespace) if !is_allowed_everywhere(server, request).await? => {
+            server.history.namespace_revision(namespace).await
+        }
+        _ => Ok(0),
+    }
+}
+
+/// Refuses a list or a watch at a `revision` before [`first_revision`]. On the 410 clients list anew.
+pub(crate) async fn check_revision(
+    server: &Server,
+    kind: &Kind,
+    request: &AuthorizedRequest,
+    revision: i64,
+) -> Result<(), Status> {
+    // Thousands of nodes resume their watches at once, and are spared the read.
+    let is_team = kind.namespaced && Owner::of(&request.actor) != Owner::Cluster;
+    let Some(namespace) = request.target.namespace.as_ref().filter(|_| is_team) else {
+        return Ok(());
     };
+    let first = server.history.namespace_revision(namespace).await?;
+    if revision >= first || is_allowed_everywhere(server, request).await? {
+        return Ok(());
+    }
+    Err(Status::expired(format!(
+        "too old resource version: {revision} ({first}): namespace {namespace:?} is newer"
+    )))
+}
+
+async fn is_allowed_everywhere(
+    server: &Server,
+    request: &AuthorizedRequest,
+) -> Result<bool, Status> {
+    let Target { group, resource, name, .. } = &request.target;
     let name = name.as_deref().unwrap_or_default();
     let everywhere = Attributes { verb: request.verb, group, resource, name, ..Default::default() };
-    if server.authorizer.decide(&request.actor, &everywhere).await?.allowed {
-        return Ok(0);
-    }
-    server.history.namespace_revision(namespace).await
+    Ok(server.authorizer.decide(&request.actor, &everywhere).await?.allowed)
 }
 
 async fn read_at(
@@ -136,6 +167,7 @@ async fn read_at(
     request: &AuthorizedRequest,
     at: Timestamp,
     first_revision: i64,
+    turn: Permit,
 ) -> Result<Response<Body>, Status> {
     let format = ResponseFormat::of_subresource(request, kind, Subresource::Main)?.at(at);
     if request.verb == "get" {
@@ -156,7 +188,7 @@ async fn read_at(
     let namespace = request.target.namespace.as_deref();
     let revision = revision.max(first_revision);
     let listing = server.history.listing(kind, namespace, &options, revision).await?;
-    list::send(server, kind, listing, format).await
+    list::send(server, &request.actor, kind, (listing, Some(turn)), format).await
 }
 
 async fn changes(

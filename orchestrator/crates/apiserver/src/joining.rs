@@ -23,9 +23,12 @@ use api::user::{NODE_PREFIX, NODES};
 use join::BootstrapToken;
 use join::protocol::Request;
 use registry::Actor;
+use registry::annotations::annotate;
 
 /// A request is a name and some addresses.
 const BODY_BYTES_MAX: usize = 16 << 10;
+/// The audit annotation with the public part of a join's token. A refused join has no user.
+const TOKEN_ID: &str = "orchestrator.local/token-id";
 
 pub(super) async fn handle(
     server: &Server,
@@ -49,6 +52,7 @@ pub(super) async fn handle(
     let (user, grant) = if *route == Route::Join {
         let token = bearer::token(&head.headers).and_then(BootstrapToken::parse);
         let token = token.ok_or_else(Status::unauthorized)?;
+        annotate(TOKEN_ID, token.id());
         let user = Actor::new(&format!("system:bootstrap:{}", token.id()), &[]);
         let declared = std::pin::pin!(server.authorizer.addresses.declared_ranges());
         (user, registrar.join(registry, &request, key, &token, declared).await)

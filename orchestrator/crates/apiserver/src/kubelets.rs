@@ -18,6 +18,7 @@ use api::kinds::NODE;
 use api::{Key, Status};
 use controller_runtime::view::Node;
 use registry::ListOptions;
+use streams::shares::Owner;
 
 /// How many kubelets one request asks at a time.
 const AT_ONCE: usize = 128;
@@ -80,7 +81,9 @@ pub(super) async fn open(server: &Server, node: &str, path: &str) -> Result<Body
     if node.condition("Ready").is_some_and(|ready| ready["status"] == "Unknown") {
         return Err(Status::unavailable("the kubelet has stopped posting its status"));
     }
+    // These requests are short, and their seats bound them.
+    let (owner, headers) = (&Owner::Cluster, HeaderMap::new());
     let exchange =
-        backend::call_kubelet(server, &node, path, HeaderMap::new(), StatusCode::OK).await?;
+        backend::call_kubelet(server, owner, &node, path, headers, StatusCode::OK).await?;
     Ok(exchange.relay(server, None, None).into_body())
 }

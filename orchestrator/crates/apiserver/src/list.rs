@@ -21,11 +21,11 @@ use super::dispatch::{AuthorizedRequest, Server};
 use super::pools::Permit;
 use super::present::ResponseFormat;
 use super::respond::{self, Body};
-use super::{gzip, options};
+use super::{gzip, history, options};
 use api::limits::LIST_STALL;
 use api::{Kind, Status};
-use registry::Listing;
 use registry::protobuf::encode;
+use registry::{Actor, Listing, Match};
 
 /// A frame is full at so many bytes, so a list of several frames is worth compressing.
 const FRAME_BYTES: usize = gzip::THRESHOLD_BYTES;
@@ -39,25 +39,33 @@ pub(crate) async fn handle(
 ) -> Result<Response<Body>, Status> {
     let options = options::list(kind, &request.query)?;
     let namespace = request.target.namespace.as_deref().filter(|_| kind.namespaced);
+    let is_exact = options.version_match == Some(Match::Exact);
+    let turn =
+        if is_exact { Some(server.pools.past_read_permit(&request.actor).await) } else { None };
     let listing = server.registry.listing(kind, namespace, &options).await?;
+    if options.continue_token.is_some() || !matches!(&*options.resource_version, "" | "0") {
+        Box::pin(history::check_revision(server, kind, request, listing.revision())).await?;
+    }
     let listing = if request.target.summaries { listing.summaries() } else { listing };
-    send(server, kind, listing, format).await
+    send(server, &request.actor, kind, (listing, turn), format).await
 }
 
-/// Answers with a list that has begun.
+/// Answers with a list that has begun. Its `turn` to read the past lasts for the first frame.
 pub(crate) async fn send(
     server: &Server,
+    actor: &Actor,
     kind: &Kind,
-    listing: Listing,
+    (listing, turn): (Listing, Option<Permit>),
     format: ResponseFormat,
 ) -> Result<Response<Body>, Status> {
     let mut list = ListWriter { listing, kind: kind.clone(), format, written: 0, complete: false };
     let first = list.frame().await?;
+    drop(turn);
     if list.complete {
         return Ok(respond::bytes(StatusCode::OK, format.encoding.media, first));
     }
     // Only long lists need a permit, so only they wait behind slow clients.
-    let permit = server.pools.list_permit().await;
+    let permit = server.pools.list_permit(actor).await;
     let (to, frames) = mpsc::channel(1);
     let mut writer = JoinSet::new();
     writer.spawn(write(list, first, to, permit));

@@ -32,8 +32,8 @@ use tokio_util::sync::CancellationToken;
 use super::credentials::{Credentials, Loaded};
 use super::gather::gather;
 use super::machines::Machines;
+use super::node_pools::Permit;
 use super::peer::{ConnectionLimiter, ConnectionSlot, Peer};
-use super::pools::Permit;
 use super::respond::{self, Body, Encoding};
 use api::limits::{
     HANDSHAKE_TIMEOUT, HEADERS_BYTES_MAX, IDLE_TIMEOUT, NODE_STREAMS_MAX, STREAMS_MAX,

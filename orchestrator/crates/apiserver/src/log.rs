@@ -2,20 +2,21 @@
 
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use http::{HeaderMap, Response, StatusCode};
-use tokio::sync::OwnedSemaphorePermit;
 
 use super::dispatch::{AuthorizedRequest, Server};
+use super::pools::Permit;
 use super::respond::{self, Body};
 use super::route::Query;
 use super::{backend, stream};
 use api::validate::error::{Causes, Path};
 use api::{Key, Object, Status, kinds};
+use streams::shares::Owner;
 
 /// Streams the log of one container, in WebSocket messages if the client asks for those.
 pub(crate) async fn handle(
     server: &Server,
     mut request: AuthorizedRequest,
-    slot: Option<OwnedSemaphorePermit>,
+    slot: Option<Permit>,
 ) -> Result<Response<Body>, Status> {
     let upgrade = request.upgrade.take();
     stream::framed(text(server, &request, slot).await?, upgrade, &request.headers)
@@ -24,7 +25,7 @@ pub(crate) async fn handle(
 async fn text(
     server: &Server,
     request: &AuthorizedRequest,
-    slot: Option<OwnedSemaphorePermit>,
+    slot: Option<Permit>,
 ) -> Result<Response<Body>, Status> {
     let (Some(namespace), Some(name)) = (&request.target.namespace, &request.target.name) else {
         return Err(Status::no_such_path());
@@ -43,7 +44,8 @@ async fn text(
         other => other?,
     };
     let path = format!("/containerLogs/{namespace}/{name}/{container}{options}");
-    let log = backend::call_kubelet(server, &node, &path, HeaderMap::new(), StatusCode::OK).await?;
+    let (owner, headers) = (Owner::of(&request.actor), HeaderMap::new());
+    let log = backend::call_kubelet(server, &owner, &node, &path, headers, StatusCode::OK).await?;
     let mut response = Response::new(log.relay(server, None, slot).into_body());
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));

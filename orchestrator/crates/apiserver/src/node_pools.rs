@@ -7,13 +7,16 @@
 use std::sync::Arc;
 
 use http::{Method, Uri};
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::dispatch::verb;
-use super::pools::{Permit, take};
+use super::pools::too_many_requests;
 use super::route::{Query, Route, is_read, route};
 use api::Status;
 use api::limits::{NODE_HEARTBEATS_MAX, NODE_LONG_RUNNING_MAX, NODE_REQUESTS_MAX};
+
+/// A permit from a node's pool, released on drop.
+pub(super) type Permit = OwnedSemaphorePermit;
 
 /// The pools of one node. Writes may wait for a webhook, and must not hold up reads and heartbeats.
 #[derive(Debug)]
@@ -44,7 +47,11 @@ impl NodePools {
         let query =
             uri.query().filter(|_| is_read(method)).and_then(Query::parse).unwrap_or_default();
         let pool = match (verb(&route, method, &query), &route) {
-            (Ok("watch"), _) => return take(&self.watches, 1),
+            (Ok("watch"), _) => {
+                return Arc::clone(&self.watches).try_acquire_owned().map_err(|_| {
+                    too_many_requests(format!("a node may have {NODE_LONG_RUNNING_MAX} watches"), 1)
+                });
+            }
             (_, Route::Resource(target)) if target.resource == "leases" => &self.heartbeats,
             (Ok("get" | "list"), _) => &self.reads,
             _ => &self.writes,

@@ -1,8 +1,9 @@
 //! The client of a connection, and the limits on connections.
 //!
 //! Connections share the slots of a [`Limiter`]: [`UNAUTHENTICATED_MAX`], and [`CONNECTIONS_MAX`] for
-//! those that have authenticated, by a certificate or with their first request. A node takes none
-//! of these: it has [`NODE_CONNECTIONS_MAX`] of its own, and evicts only itself.
+//! those that have authenticated, by a certificate or with their first request, which are shared out
+//! by user or namespace. A node takes none of these: it has
+//! [`NODE_CONNECTIONS_MAX`] of its own, and evicts only itself.
 //!
 //! Thousands of nodes that reconnect together would evict each other's handshakes. So before the
 //! first eviction the listener pauses, for as long as nodes keep completing theirs.
@@ -21,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use super::identity::ClientCert;
 use super::node_pools::NodePools;
 use api::limits::{CONNECTIONS_MAX, IDLE_TIMEOUT, NODE_CONNECTIONS_MAX, UNAUTHENTICATED_MAX};
+use registry::Actor;
 use streams::connections::{Limiter, Slot};
 
 /// A pause of the listener ends when no node has authenticated for this long.
@@ -137,9 +139,9 @@ impl ConnectionSlot {
         self.node = Some(NodeSlot { name: name.to_owned(), number, pools });
     }
 
-    fn promote(&self) {
+    fn promote(&self, user: &Actor) {
         if self.node.is_none() {
-            self.shared.promote();
+            self.shared.promote_for(user);
         }
     }
 }
@@ -174,7 +176,7 @@ impl Peer {
         if let ClientCert::Valid { user, .. } = &client_cert {
             match user.node() {
                 Some(node) => slot.give_to_node(node, Instant::now()),
-                None => slot.promote(),
+                None => slot.promote(user),
             }
         }
         Self {
@@ -197,8 +199,8 @@ impl Peer {
     }
 
     /// Records that the connection has authenticated, which protects it from eviction.
-    pub(crate) fn mark_authenticated(&self) {
-        self.slot.promote();
+    pub(crate) fn mark_authenticated(&self, user: &Actor) {
+        self.slot.promote(user);
     }
 
     /// Counts a request as running until the guard is dropped.
@@ -279,9 +281,10 @@ mod tests {
     fn nodes_take_no_shared_slot_and_evict_only_themselves() {
         let limiter = ConnectionLimiter::with(1, 1, IDLE_TIMEOUT);
         let connect = |node: &str| {
-            let user = registry::Actor::new(&format!("system:node:{node}"), &["system:nodes"]);
-            let peer = Peer::new(ClientCert::Valid { user, until: u64::MAX }, limiter.take());
-            peer.mark_authenticated();
+            let user = Actor::new(&format!("system:node:{node}"), &["system:nodes"]);
+            let certificate = ClientCert::Valid { user: user.clone(), until: u64::MAX };
+            let peer = Peer::new(certificate, limiter.take());
+            peer.mark_authenticated(&user);
             peer
         };
         let quiet = connect("quiet");

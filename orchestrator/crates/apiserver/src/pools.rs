@@ -1,132 +1,143 @@
 //! Limits on requests in flight and on their memory, for all clients together. `node_pools.rs` has
 //! those of each node.
 //!
-//! Each pool blocks one way in which a few clients could starve the others. Long-running requests
-//! (watches, followed logs) have permits, and so have the reads and the writes to which
-//! `flow_control` gives no seat. A write takes its seat or permit once its body has arrived, so a
-//! slow upload costs only memory, and the memory of all uploads is bounded too. A request that finds
-//! such a pool empty gets a 429 with `Retry-After: 1`.
+//! Each pool blocks one way in which a few clients could starve the others, and is shared out by
+//! user or namespace ([`streams::shares`]). Long-running requests (watches, followed logs) have
+//! permits, and so have the reads and the writes to which `flow_control` gives no seat. A write
+//! takes its seat or permit once its body has arrived, so a slow upload costs only memory, and the
+//! memory of all uploads is bounded too. A request that finds no room in such a pool gets a 429
+//! with `Retry-After: 1`.
 //!
-//! Lists and large bodies are processed a few at a time; the others wait.
+//! Lists, reads of the past and large bodies are processed a few at a time; the others wait.
 
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::ready;
+use std::task::{Poll, ready};
 
 use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio_util::sync::PollSemaphore;
 
-use api::Status;
 use api::limits::{
     BODIES_KIB_MAX, DECODED_KIB_MAX, LARGE_BODIES_MAX, LARGE_BODY_BYTES, LISTS_MAX,
     LONG_RUNNING_MAX, READS_MAX, RESERVED_MAX, WRITES_MAX,
 };
+use api::{Status, user};
+use registry::Actor;
+use streams::shares::{Owner, Pool, Share};
 
-/// A body up to this size is bounded with its stream, like its headers, so that uploads which use
-/// up the pool keep no Lease out.
+/// So much of a body is bounded with its stream, like its headers, so that uploads which use up the
+/// pool keep no Lease out.
 const SMALL_BODY_BYTES: usize = 4 << 10;
+/// Requests that read earlier revisions. The store runs as many slow reads at a time and knows no
+/// teams, so the queue has to be here.
+const PAST_READS_MAX: usize = 4;
 
 /// A permit from a pool, released on drop.
-pub(crate) type Permit = OwnedSemaphorePermit;
+pub(crate) type Permit = Share;
 
 /// The pools of one server.
 pub(crate) struct Pools {
-    reads: Arc<Semaphore>,
-    writes: Arc<Semaphore>,
-    reserved: Arc<Semaphore>,
-    long_running: Arc<Semaphore>,
-    bodies: Arc<Semaphore>,
-    lists: Arc<Semaphore>,
-    decoded: Semaphore,
-    large: Arc<Semaphore>,
+    reads: Arc<Pool>,
+    writes: Arc<Pool>,
+    reserved: Arc<Pool>,
+    long_running: Arc<Pool>,
+    bodies: Arc<Pool>,
+    lists: Arc<Pool>,
+    past_reads: Arc<Pool>,
+    decoded: Arc<Pool>,
+    large: Arc<Pool>,
 }
 
 impl Pools {
     pub(crate) fn new() -> Self {
-        let pool = |size| Arc::new(Semaphore::new(size));
+        let pool = |max, what| Pool::new(max, format!("{what} that an API server serves at once"));
+        let bodies = "bytes of request bodies that an API server holds at once";
         Self {
-            reads: pool(READS_MAX),
-            writes: pool(WRITES_MAX),
-            reserved: pool(RESERVED_MAX),
-            long_running: pool(LONG_RUNNING_MAX),
-            bodies: pool(BODIES_KIB_MAX),
-            lists: pool(LISTS_MAX),
-            decoded: Semaphore::new(DECODED_KIB_MAX),
-            large: pool(LARGE_BODIES_MAX),
+            reads: pool(READS_MAX, "reads"),
+            writes: pool(WRITES_MAX, "writes"),
+            reserved: pool(RESERVED_MAX, "further requests of administrators"),
+            long_running: pool(LONG_RUNNING_MAX, "watches and streams"),
+            bodies: Pool::with_uncounted(BODIES_KIB_MAX << 10, bodies, SMALL_BODY_BYTES),
+            lists: pool(LISTS_MAX, "long lists"),
+            past_reads: pool(PAST_READS_MAX, "reads of the past"),
+            decoded: pool(DECODED_KIB_MAX << 10, "bytes of large bodies"),
+            large: pool(LARGE_BODIES_MAX, "large bodies"),
         }
     }
 
-    /// A permit for a request that is not long-running.
-    pub(crate) fn inflight_permit(&self, verb: &str) -> Result<Permit, Status> {
-        let reads = matches!(verb, "get" | "list");
-        take(if reads { &self.reads } else { &self.writes }, 1)
-    }
-
-    /// A permit for a member of `system:masters` when the ordinary pool is empty.
-    pub(crate) fn reserved_permit(&self) -> Result<Permit, Status> {
-        take(&self.reserved, 1)
+    /// A permit for a request that is not long-running, and has no seat.
+    pub(crate) fn inflight_permit(&self, actor: &Actor, verb: &str) -> Result<Permit, Status> {
+        let pool = if matches!(verb, "get" | "list") { &self.reads } else { &self.writes };
+        match take(pool, &Owner::of(actor)) {
+            Err(_) if actor.is_in(user::MASTERS) => take(&self.reserved, &Owner::Cluster),
+            permit => permit,
+        }
     }
 
     /// A permit for a long-running request.
-    pub(crate) fn long_running_permit(&self) -> Result<Permit, Status> {
-        take(&self.long_running, 1)
+    pub(crate) fn long_running_permit(&self, actor: &Actor) -> Result<Permit, Status> {
+        take(&self.long_running, &Owner::of(actor))
     }
 
     /// Grows the permit in `held` to cover a body of `bytes`.
     pub(crate) fn reserve_body_memory(
         &self,
+        actor: &Actor,
         held: &mut Option<Permit>,
         bytes: usize,
     ) -> Result<(), Status> {
-        let needed = bytes.div_ceil(1024);
-        let missing = needed.saturating_sub(held.as_ref().map_or(0, Permit::num_permits));
-        if missing > 0 && bytes > SMALL_BODY_BYTES {
-            let more = take(&self.bodies, missing)?;
-            match held {
-                Some(held) => held.merge(more),
-                None => *held = Some(more),
-            }
+        if bytes <= SMALL_BODY_BYTES {
+            return Ok(());
         }
-        Ok(())
+        let held = held.get_or_insert_with(|| self.bodies.empty_share(&Owner::of(actor)));
+        if held.resize(bytes) { Ok(()) } else { Err(too_many_requests(held.refusal(), 1)) }
     }
 
     /// Waits for a permit to write a long list.
-    pub(crate) async fn list_permit(&self) -> Permit {
-        self.lists.clone().acquire_owned().await.expect("no pool is ever closed")
+    pub(crate) async fn list_permit(&self, actor: &Actor) -> Permit {
+        self.lists.wait(&Owner::of(actor), 1).await
     }
 
-    /// Runs a request with a body of `body_bytes`. A large one is polled in `block_in_place`, so
-    /// that it does not block the threads that serve all connections. While it waits, as for a
-    /// webhook, it releases its turn.
-    pub(crate) async fn run_request<T>(
+    /// Waits for a permit to read earlier revisions from the store.
+    pub(crate) async fn past_read_permit(&self, actor: &Actor) -> Permit {
+        self.past_reads.wait(&Owner::of(actor), 1).await
+    }
+
+    /// Runs a request with a body of `body_bytes`, at least [`LARGE_BODY_BYTES`]. It is polled in
+    /// `block_in_place`, so that it does not block the threads that serve all connections. While it
+    /// waits, as for a webhook, it releases its turn.
+    pub(crate) async fn run_large_request<T>(
         &self,
+        owner: &Owner,
         body_bytes: usize,
         request: impl Future<Output = T>,
     ) -> T {
-        let runtime = Handle::current();
-        if body_bytes < LARGE_BODY_BYTES || runtime.runtime_flavor() != RuntimeFlavor::MultiThread {
+        debug_assert!(body_bytes >= LARGE_BODY_BYTES);
+        if Handle::current().runtime_flavor() != RuntimeFlavor::MultiThread {
             return request.await;
         }
-        let kib = u32::try_from(body_bytes >> 10).expect("a body is bounded");
-        let _memory = self.decoded.acquire_many(kib).await.expect("no pool is ever closed");
-        let mut turns = PollSemaphore::new(Arc::clone(&self.large));
+        let _memory = self.decoded.wait(owner, body_bytes).await;
         let mut request = pin!(request);
-        let in_turns = std::future::poll_fn(|context| {
-            let _permit = ready!(turns.poll_acquire(context));
+        let mut turn = pin!(self.large.wait(owner, 1));
+        let in_turns = poll_fn(|context| -> Poll<T> {
+            let _permit = ready!(turn.as_mut().poll(context));
+            // The next turn is not asked for until the request is woken.
+            turn.set(self.large.wait(owner, 1));
             tokio::task::block_in_place(|| request.as_mut().poll(context))
         });
         in_turns.await
     }
 }
 
-pub(super) fn take(pool: &Arc<Semaphore>, count: usize) -> Result<Permit, Status> {
-    let count = u32::try_from(count).unwrap_or(u32::MAX);
-    pool.clone().try_acquire_many_owned(count).map_err(|_| too_many_requests(1))
+/// One of a pool, or a 429.
+pub(super) fn take(pool: &Arc<Pool>, owner: &Owner) -> Result<Permit, Status> {
+    pool.take(owner, 1).map_err(|refusal| too_many_requests(refusal, 1))
 }
 
-pub(super) fn too_many_requests(retry_after_seconds: u32) -> Status {
-    Status::too_many_requests("Too many requests, please try again later.", retry_after_seconds)
+/// A 429 with upstream's words, and then the limit that was met.
+pub(super) fn too_many_requests(why: impl std::fmt::Display, retry_after_seconds: u32) -> Status {
+    let message = format!("Too many requests, please try again later: {why}");
+    Status::too_many_requests(message, retry_after_seconds)
 }
 
 #[cfg(test)]
@@ -136,6 +147,15 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
+
+    fn account(namespace: &str, nth: usize) -> Actor {
+        Actor::system(&user::of_account(namespace, &format!("a{nth}")))
+    }
+
+    /// All that the many accounts of one namespace can take.
+    fn take_all(take: impl Fn(&Actor) -> Result<Permit, Status>) -> Vec<Permit> {
+        (0..).map_while(|nth| take(&account("careless", nth)).ok()).collect()
+    }
 
     /// Goal: a large body keeps no other request waiting, even where one thread serves them all.
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -147,7 +167,7 @@ mod tests {
                 begin.send(()).expect("somebody waits for it");
                 served.recv_timeout(Duration::from_secs(20))
             };
-            Pools::new().run_request(LARGE_BODY_BYTES, work).await
+            Pools::new().run_large_request(&Owner::Cluster, LARGE_BODY_BYTES, work).await
         });
         begun.await.expect("the work begins");
         let other = tokio::spawn(async move { serve.send(()) });
@@ -158,43 +178,36 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn large_bodies_that_wait_hold_up_no_other() {
         let (pools, count) = (Pools::new(), LARGE_BODIES_MAX + 1);
-        let all_begun = tokio::sync::Barrier::new(count);
+        let (all_begun, owner) = (tokio::sync::Barrier::new(count), Owner::User("jane".into()));
         let request = || tokio::time::timeout(Duration::from_secs(20), all_begun.wait());
-        let requests = (0..count).map(|_| pools.run_request(LARGE_BODY_BYTES, request()));
-        assert!(futures_util::future::join_all(requests).await.iter().all(Result::is_ok));
+        let run = |_| pools.run_large_request(&owner, LARGE_BODY_BYTES, request());
+        let results = futures_util::future::join_all((0..count).map(run)).await;
+        assert!(results.iter().all(Result::is_ok));
     }
 
     #[test]
-    fn watches_and_reads_have_limits_of_their_own() {
-        let pools = Pools::new();
-        let watches: Vec<Permit> =
-            std::iter::from_fn(|| pools.long_running_permit().ok()).collect();
-        let reads: Vec<Permit> =
-            std::iter::from_fn(|| pools.inflight_permit("list").ok()).collect();
-        assert_eq!((watches.len(), reads.len()), (LONG_RUNNING_MAX, READS_MAX));
-        assert_eq!(pools.long_running_permit().expect_err("full").code, 429);
-    }
-
-    #[test]
-    fn writes_keep_no_reader_out() {
-        let pools = Pools::new();
-        let writes: Vec<Permit> =
-            (0..WRITES_MAX).map(|_| pools.inflight_permit("create").expect("room")).collect();
-        assert_eq!(pools.inflight_permit("patch").expect_err("full").code, 429);
-        assert!(pools.inflight_permit("get").is_ok() && pools.inflight_permit("list").is_ok());
-        drop(writes);
-        assert!(pools.inflight_permit("patch").is_ok());
+    fn the_accounts_of_a_team_share_its_watches_reads_and_writes() {
+        let (pools, other) = (Pools::new(), account("other", 0));
+        let watches = take_all(|actor| pools.long_running_permit(actor));
+        let reads = take_all(|actor| pools.inflight_permit(actor, "list"));
+        let writes = take_all(|actor| pools.inflight_permit(actor, "patch"));
+        assert_eq!([watches.len(), reads.len(), writes.len()], [7500, 300, 150]);
+        let refusal = pools.long_running_permit(&account("careless", 0)).expect_err("no room");
+        assert!(refusal.code == 429 && refusal.message.contains("7500 of the 10000 watches"));
+        assert!(pools.long_running_permit(&other).is_ok());
+        assert!(["get", "create"].iter().all(|verb| pools.inflight_permit(&other, verb).is_ok()));
     }
 
     #[test]
     fn bodies_take_what_they_hold() {
-        let pools = Pools::new();
+        let (pools, careless, other) = (Pools::new(), account("careless", 0), account("other", 0));
         let mut slow = None;
-        pools.reserve_body_memory(&mut slow, 1).expect("room");
-        pools.reserve_body_memory(&mut slow, 5000).expect("room");
-        assert_eq!(slow.as_ref().map(Permit::num_permits), Some(5), "a slow upload costs little");
-        pools.reserve_body_memory(&mut slow, BODIES_KIB_MAX << 10).expect("room");
-        assert_eq!(pools.reserve_body_memory(&mut None, 5000).expect_err("full").code, 429);
-        pools.reserve_body_memory(&mut None, 1000).expect("a Lease needs no room");
+        for bytes in [1, 5000, 72 << 20] {
+            pools.reserve_body_memory(&careless, &mut slow, bytes).expect("room");
+        }
+        let refusal = pools.reserve_body_memory(&careless, &mut None, 10_000).expect_err("full");
+        assert_eq!(refusal.code, 429);
+        pools.reserve_body_memory(&careless, &mut None, 1000).expect("a Lease needs no room");
+        pools.reserve_body_memory(&other, &mut None, 3 << 20).expect("room for another team");
     }
 }

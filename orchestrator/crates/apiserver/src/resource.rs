@@ -222,7 +222,7 @@ async fn create(
         object.set("/metadata/namespace", namespace);
     }
     let created = server.registry.create_checked(&request.actor, kind, object, &options).await?;
-    Ok(format.respond_written(StatusCode::CREATED, kind, created))
+    Ok(server.rewrites.respond(&request, &format, StatusCode::CREATED, kind, created))
 }
 
 async fn update(
@@ -313,7 +313,7 @@ async fn delete_collection(
     let options = options::delete(kind, &request)?;
     let which = options::list(kind, &request.query)?;
     let namespace = namespace(kind, &request);
-    let _permit = server.pools.list_permit().await;
+    let _permit = server.pools.list_permit(&request.actor).await;
     let mut text = Vec::new();
     let mut first = true;
     format.begin_list(kind, &mut text);

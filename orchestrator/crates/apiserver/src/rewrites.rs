@@ -1,11 +1,12 @@
-//! The limit on how fast clients may rewrite one object.
+//! The limits on how fast clients may fill the store with new versions.
 //!
-//! The store keeps each version for five to ten minutes, so a loop over one large object would fill
-//! it and stop all writes. Each object therefore has a leaky bucket, which its new versions fill by
-//! their size. While it overflows, updates and patches get a 429, on which clients wait and retry.
+//! The store keeps each version for five to ten minutes, so a loop of writes would fill it and stop
+//! all others. Each object and each [`Owner`] therefore has a leaky bucket, which new versions fill
+//! by their size. While it overflows, writes get a 429, on which clients wait and retry.
 //!
-//! Objects are counted apart, so that no amount of ordinary work adds up to a refusal. As in flow
-//! control, `system:masters` is exempt.
+//! An object's bucket stops a loop over that object early, and leaves its team free to write others.
+//! The owner's stops a loop over many objects, or one that deletes and creates. `system:masters` is
+//! exempt from both, and the rest of [`Owner::Cluster`] from the second.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,19 +22,33 @@ use super::respond::Body;
 use super::route::Target;
 use api::object::Stored;
 use api::{Kind, Object, Status, user};
+use streams::shares::Owner;
 
-/// How fast a bucket drains.
-const BYTES_PER_SECOND: u64 = 1 << 20;
-/// What a bucket holds.
-const BURST_BYTES: u64 = 64 << 20;
-/// Smaller objects are not counted, which spares most writes all bookkeeping.
+const OBJECT_RATE: Rate = Rate { burst_mib: 64, mib_per_second: 1 };
+/// In ten minutes that makes 2.5 of the store's 8 GiB.
+const OWNER_RATE: Rate = Rate { burst_mib: 128, mib_per_second: 4 };
+/// Smaller objects get no bucket of their own, which spares most writes that bookkeeping.
 const COUNTED_BYTES_MIN: u64 = 8 << 10;
 /// At this number the empty buckets are dropped. The others are bounded by what the store can write.
 const BUCKETS_MAX: usize = 1024;
 
-/// The buckets of one server, by the paths of their objects.
-#[derive(Default)]
-pub(crate) struct Rewrites(Mutex<BTreeMap<String, Bucket>>);
+/// The buckets of one server.
+pub(crate) struct Rewrites {
+    by_path: Buckets<String>,
+    by_owner: Buckets<Owner>,
+}
+
+/// What a bucket holds, and how fast it drains.
+#[derive(Clone, Copy)]
+struct Rate {
+    burst_mib: u64,
+    mib_per_second: u64,
+}
+
+struct Buckets<K> {
+    rate: Rate,
+    buckets: Mutex<BTreeMap<K, Bucket>>,
+}
 
 struct Bucket {
     empty_at: Instant,
@@ -41,30 +56,37 @@ struct Bucket {
     revision: Option<i64>,
 }
 
+impl Default for Rewrites {
+    fn default() -> Self {
+        Self { by_path: Buckets::new(OBJECT_RATE), by_owner: Buckets::new(OWNER_RATE) }
+    }
+}
+
 impl Rewrites {
-    /// Refuses an update or a patch of an object whose bucket overflows.
+    /// Refuses a write while the bucket of its object or of its owner overflows.
     pub(super) fn admit(&self, request: &AuthorizedRequest) -> Result<(), Status> {
-        let AuthorizedRequest { verb, target, actor, .. } = request;
-        if !matches!(*verb, "update" | "patch") || actor.is_in(user::MASTERS) {
+        if !is_counted(request) {
             return Ok(());
         }
-        let overflow = self.overflow(&path(target), Instant::now());
-        if overflow.is_zero() {
-            return Ok(());
+        let (target, now) = (&request.target, Instant::now());
+        if let Some(overflow) = self.by_path.overflow(&path(target), now) {
+            let (resource, name) = (&target.resource, target.name.as_deref().unwrap_or_default());
+            let what = format!("{resource} {name:?} is rewritten too fast");
+            return Err(OBJECT_RATE.refusal(&what, "one object may be written", overflow));
         }
-        let why = format!(
-            "{} {:?} is rewritten too fast: the store keeps every version for minutes, so one \
-             object may be written at {} MiB a second once it has used a burst of {} MiB",
-            target.resource,
-            target.name.as_deref().unwrap_or_default(),
-            BYTES_PER_SECOND >> 20,
-            BURST_BYTES >> 20,
-        );
-        let seconds = u32::try_from(overflow.as_secs() + 1).unwrap_or(u32::MAX);
-        Err(Status::too_many_requests(why, seconds))
+        let owner = Owner::of(&request.actor);
+        // A team's leaders stay elected, whatever its other programs do.
+        let is_exempt = owner == Owner::Cluster || target.resource == "leases";
+        match (!is_exempt).then(|| self.by_owner.overflow(&owner, now)).flatten() {
+            Some(overflow) => {
+                let what = format!("{owner} writes too much");
+                Err(OWNER_RATE.refusal(&what, "a user or a namespace may write", overflow))
+            }
+            None => Ok(()),
+        }
     }
 
-    /// Answers an update or a patch with its result, and counts that version.
+    /// Answers a create, an update or a patch with its result, and counts that version.
     pub(super) fn respond(
         &self,
         request: &AuthorizedRequest,
@@ -73,37 +95,73 @@ impl Rewrites {
         kind: &Kind,
         object: Object,
     ) -> Response<Body> {
+        if !is_counted(request) {
+            return format.respond_written(code, kind, object);
+        }
         let revision = object.resource_version();
         // The usual response is about as long as the stored object, and saves encoding that twice.
         let stored = (!format.is_compact_object()).then(|| Stored::of(&object).as_str().len());
         let response = format.respond_written(code, kind, object);
         let bytes = stored.map_or_else(|| response.body().size_hint().lower(), |len| len as u64);
-        if bytes >= COUNTED_BYTES_MIN && !request.actor.is_in(user::MASTERS) {
-            self.fill(path(&request.target), revision, bytes, Instant::now());
+        let (owner, now) = (Owner::of(&request.actor), Instant::now());
+        let has_bucket = bytes >= COUNTED_BYTES_MIN && request.verb != "create";
+        let is_new = !has_bucket || self.by_path.fill(path(&request.target), revision, bytes, now);
+        if is_new && owner != Owner::Cluster {
+            self.by_owner.fill(owner, revision, bytes, now);
         }
         response
     }
+}
 
-    /// How long the bucket must drain before the next write.
-    fn overflow(&self, path: &str, now: Instant) -> Duration {
-        let empty_at = self.0.lock().get(path).map_or(now, |bucket| bucket.empty_at);
-        empty_at.saturating_duration_since(now + time_to_drain(BURST_BYTES))
+/// Whether the request stores a version, and is not an administrator's.
+fn is_counted(AuthorizedRequest { verb, target, actor, query, .. }: &AuthorizedRequest) -> bool {
+    let stores = match *verb {
+        "create" => target.subresource.is_none(),
+        verb => matches!(verb, "update" | "patch"),
+    };
+    stores && !actor.is_in(user::MASTERS) && query.get("dryRun").is_none()
+}
+
+impl<K: Ord> Buckets<K> {
+    fn new(rate: Rate) -> Self {
+        Self { rate, buckets: Mutex::default() }
     }
 
-    fn fill(&self, path: String, revision: Option<i64>, bytes: u64, now: Instant) {
-        let mut buckets = self.0.lock();
+    /// How long the bucket must drain before the next write, if at all.
+    fn overflow(&self, key: &K, now: Instant) -> Option<Duration> {
+        let empty_at = self.buckets.lock().get(key)?.empty_at;
+        let full_at = now + self.rate.time_to_drain(self.rate.burst_mib << 20);
+        (empty_at > full_at).then(|| empty_at - full_at)
+    }
+
+    /// Counts a version, and returns false if that was the last one counted.
+    fn fill(&self, key: K, revision: Option<i64>, bytes: u64, now: Instant) -> bool {
+        let mut buckets = self.buckets.lock();
         if buckets.len() >= BUCKETS_MAX {
             buckets.retain(|_, bucket| bucket.empty_at > now);
         }
-        let bucket = buckets.entry(path).or_insert(Bucket { empty_at: now, revision: None });
-        if std::mem::replace(&mut bucket.revision, revision) != revision {
-            bucket.empty_at = bucket.empty_at.max(now) + time_to_drain(bytes);
+        let bucket = buckets.entry(key).or_insert(Bucket { empty_at: now, revision: None });
+        let is_new = std::mem::replace(&mut bucket.revision, revision) != revision;
+        if is_new {
+            bucket.empty_at = bucket.empty_at.max(now) + self.rate.time_to_drain(bytes);
         }
+        is_new
     }
 }
 
-fn time_to_drain(bytes: u64) -> Duration {
-    Duration::from_micros(bytes * 1_000_000 / BYTES_PER_SECOND)
+impl Rate {
+    fn time_to_drain(self, bytes: u64) -> Duration {
+        Duration::from_micros(bytes * 1_000_000 / (self.mib_per_second << 20))
+    }
+
+    fn refusal(self, what: &str, rule: &str, overflow: Duration) -> Status {
+        let Self { burst_mib, mib_per_second } = self;
+        let why = format!(
+            "{what}: the store keeps every version for minutes, so {rule} at {mib_per_second} MiB \
+             a second once it has used a burst of {burst_mib} MiB"
+        );
+        Status::too_many_requests(why, u32::try_from(overflow.as_secs() + 1).unwrap_or(u32::MAX))
+    }
 }
 
 /// The same for all versions and subresources of an object.
@@ -118,28 +176,30 @@ mod tests {
 
     #[test]
     fn a_loop_gets_its_burst_and_then_its_rate() {
-        let (rewrites, start) = (Rewrites::default(), Instant::now());
-        let mut written = 0;
-        for now in (0..1000).map(|tenths| start + Duration::from_millis(100) * tenths) {
-            if rewrites.overflow("loop", now).is_zero() {
-                written += 1;
-                rewrites.fill("loop".into(), Some(written), 1 << 20, now);
+        for (rate, expected) in [(OBJECT_RATE, 64 + 100), (OWNER_RATE, 128 + 400)] {
+            let (buckets, start) = (Buckets::new(rate), Instant::now());
+            let mut written = 0;
+            for now in (0..1000).map(|tenths| start + Duration::from_millis(100) * tenths) {
+                if buckets.overflow(&"loop", now).is_none() {
+                    written += 1;
+                    assert!(buckets.fill("loop", Some(written), 1 << 20, now));
+                }
+                assert_eq!(buckets.fill("unchanged", Some(1), 1 << 20, now), now == start);
+                assert!(buckets.overflow(&"unchanged", now).is_none());
             }
-            rewrites.fill("unchanged".into(), Some(1), 1 << 20, now);
-            assert!(rewrites.overflow("unchanged", now).is_zero());
+            assert_eq!(written, expected);
         }
-        assert_eq!(written, 64 + 100);
     }
 
     #[test]
     fn only_empty_buckets_are_dropped() {
-        let (rewrites, start) = (Rewrites::default(), Instant::now());
-        rewrites.fill("loop".into(), Some(1), 2 * BURST_BYTES, start);
-        for nth in 0..5000 {
+        let (buckets, start) = (Buckets::new(OBJECT_RATE), Instant::now());
+        buckets.fill(0, Some(1), 128 << 20, start);
+        for nth in 1..5000 {
             let now = start + Duration::from_millis(nth);
-            rewrites.fill(nth.to_string(), Some(1), COUNTED_BYTES_MIN, now);
-            assert!(rewrites.0.lock().len() <= BUCKETS_MAX);
-            assert!(!rewrites.overflow("loop", now).is_zero());
+            buckets.fill(nth, Some(1), COUNTED_BYTES_MIN, now);
+            assert!(buckets.buckets.lock().len() <= BUCKETS_MAX);
+            assert!(buckets.overflow(&0, now).is_some());
         }
     }
 }

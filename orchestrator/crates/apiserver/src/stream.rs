@@ -9,14 +9,15 @@ use bytes::Bytes;
 use futures_util::{SinkExt as _, StreamExt as _};
 use http::{HeaderMap, Response, StatusCode};
 use http_body_util::BodyExt as _;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio_tungstenite::tungstenite::Message;
 
 use super::dispatch::{AuthorizedRequest, Server};
+use super::pools::Permit;
 use super::respond::{self, Body};
 use super::route::{Query, Target};
 use super::{backend, log};
 use api::{Key, Status, kinds};
+use streams::shares::Owner;
 use streams::upgrade::{self, Upgrade, WebSocket};
 
 /// Whether the path is a pod's `exec`, `attach` or `portforward`.
@@ -29,7 +30,7 @@ pub(crate) fn is_streaming(target: &Target) -> bool {
 pub(crate) async fn handle(
     server: &Server,
     mut request: AuthorizedRequest,
-    slot: Option<OwnedSemaphorePermit>,
+    slot: Option<Permit>,
 ) -> Result<Response<Body>, Status> {
     let (Some(namespace), Some(name)) = (&request.target.namespace, &request.target.name) else {
         return Err(Status::no_such_path());
@@ -53,8 +54,8 @@ pub(crate) async fn handle(
     let mut headers: HeaderMap =
         handshake.map(|(name, value)| (name.clone(), value.clone())).collect();
     headers.extend(request.upgrade.iter().flat_map(Upgrade::headers));
-    let agreed =
-        backend::call_kubelet(server, &node, &path, headers, StatusCode::SWITCHING_PROTOCOLS);
+    let (owner, expected) = (Owner::of(&request.actor), StatusCode::SWITCHING_PROTOCOLS);
+    let agreed = backend::call_kubelet(server, &owner, &node, &path, headers, expected);
     Ok(agreed.await?.relay(server, request.upgrade.take(), slot))
 }
 

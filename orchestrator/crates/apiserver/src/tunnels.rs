@@ -2,6 +2,7 @@
 //!
 //! A tunnel is registered under the name in the connection's certificate, so a node gets only the
 //! connections to its own kubelet and pods. It runs in the task of its connection, and ends with it.
+//! Its streams are shared out among the users on whose behalf they are opened.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,10 +21,13 @@ use tokio::time::timeout;
 use super::dispatch::Server;
 use super::machines::Machines;
 use super::peer::Peer;
+use super::pools::Permit;
 use super::respond::{self, Body};
 use api::Status;
+use api::limits::TUNNEL_STREAMS_MAX;
 use registry::Registry;
 use registry::dial::{self, Stream};
+use streams::shares::{Owner, Pool, Refusal};
 use streams::upgrade::Upgrade;
 use tunnel::Tunnel;
 
@@ -31,12 +35,21 @@ use tunnel::Tunnel;
 const RECONNECT: Duration = tunnel::RETRY_MAX.saturating_add(Duration::from_secs(1));
 /// A node that starts at a new address waits this long for its own dead tunnel.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(400);
+/// The streams of a tunnel that clients' requests may take. The rest is for webhooks and extension
+/// servers.
+const CLIENT_STREAMS_MAX: usize = TUNNEL_STREAMS_MAX as usize - 64;
+
+/// A tunnel, and the pool of its streams.
+struct Open {
+    tunnel: Tunnel,
+    streams: Arc<Pool>,
+}
 
 /// The open tunnels.
 pub(crate) struct Tunnels {
     /// Each node's, oldest first. It has several if it knows this server by several addresses, or
     /// if one is dead and has not yet missed a ping.
-    open: Mutex<BTreeMap<String, Vec<Arc<Tunnel>>>>,
+    open: Mutex<BTreeMap<String, Vec<Arc<Open>>>>,
     opened: Notify,
     machines: Arc<Machines>,
 }
@@ -83,7 +96,8 @@ impl Tunnels {
     }
 
     fn register<'a>(&'a self, node: &'a str, tunnel: Tunnel) -> Registration<'a> {
-        let tunnel = Arc::new(tunnel);
+        let what = format!("connections that an API server has through node {node:?}");
+        let tunnel = Arc::new(Open { tunnel, streams: Pool::new(CLIENT_STREAMS_MAX, what) });
         self.open.lock().entry(node.to_owned()).or_default().push(Arc::clone(&tunnel));
         self.opened.notify_waiters();
         Registration { tunnels: self, node, tunnel }
@@ -92,17 +106,25 @@ impl Tunnels {
     /// Whether any of the node's tunnels connects to `address` now.
     pub(super) async fn reach(&self, node: &str, address: SocketAddr) -> bool {
         let open = self.open.lock().get(node).cloned().unwrap_or_default();
-        let attempts = Vec::from_iter(open.iter().map(|tunnel| tunnel.open(address).boxed()));
+        let attempts = Vec::from_iter(open.iter().map(|open| open.tunnel.open(address).boxed()));
         !attempts.is_empty()
             && matches!(timeout(PROBE_TIMEOUT, select_ok(attempts)).await, Ok(Ok(_)))
     }
 
+    /// A permit for one stream, if the node has a tunnel.
+    pub(super) fn permit(&self, node: &str, owner: &Owner) -> Result<Option<Permit>, Refusal> {
+        self.newest(node).map(|open| open.streams.take(owner, 1)).transpose()
+    }
+
+    fn newest(&self, node: &str) -> Option<Arc<Open>> {
+        self.open.lock().get(node)?.last().cloned()
+    }
+
     /// The node's newest tunnel, once it has one.
-    async fn of(&self, node: &str) -> Arc<Tunnel> {
+    async fn of(&self, node: &str) -> Arc<Open> {
         loop {
             let opened = self.opened.notified();
-            let newest = self.open.lock().get(node).and_then(|open| open.last().cloned());
-            match newest {
+            match self.newest(node) {
                 Some(tunnel) => return tunnel,
                 None => opened.await,
             }
@@ -121,9 +143,9 @@ impl dial::Tunnels for Tunnels {
         address: SocketAddr,
     ) -> Option<BoxFuture<'a, io::Result<Stream>>> {
         let opening = async move {
-            let tunnel = timeout(RECONNECT, self.of(node)).await;
-            let tunnel = tunnel.map_err(|_| io::Error::other("it has no tunnel to this master"))?;
-            Ok(Box::new(tunnel.open(address).await?) as Stream)
+            let open = timeout(RECONNECT, self.of(node)).await;
+            let open = open.map_err(|_| io::Error::other("it has no tunnel to this master"))?;
+            Ok(Box::new(open.tunnel.open(address).await?) as Stream)
         };
         let has_joined = || self.machines.kubelet_name(node).is_some();
         (self.is_open(node) || has_joined()).then(|| opening.boxed())
@@ -134,7 +156,7 @@ impl dial::Tunnels for Tunnels {
 struct Registration<'a> {
     tunnels: &'a Tunnels,
     node: &'a str,
-    tunnel: Arc<Tunnel>,
+    tunnel: Arc<Open>,
 }
 
 impl Drop for Registration<'_> {

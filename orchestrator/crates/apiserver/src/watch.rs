@@ -27,7 +27,7 @@ use super::pools::Permit;
 use super::present::ResponseFormat;
 use super::respond::Body;
 use super::route::Query;
-use super::{options, stream};
+use super::{history, options, stream};
 use api::{FieldSelector, Kind, Status};
 use registry::protobuf::encode;
 use registry::{Event, Item, Subresource, Watch};
@@ -56,6 +56,9 @@ pub(crate) async fn handle(
     let mut options = options::watch(kind, &request.query)?;
     if let Some(name) = request.target.name.as_deref() {
         options.selector.fields = FieldSelector::name(name);
+    }
+    if let Some(since @ 1..) = options.since {
+        Box::pin(history::check_revision(server, kind, &request, since)).await?;
     }
     let sends_complete = std::mem::replace(&mut options.tell_complete, true);
     let initial = options.since.is_none().then(Arc::default);

@@ -30,6 +30,7 @@ mod grpc;
 mod kept_logs;
 mod last_known;
 mod local_path;
+mod log_changes;
 mod log_reader;
 mod logs;
 mod node;

@@ -4,7 +4,6 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use jiff::Timestamp;
@@ -12,21 +11,36 @@ use tokio::fs::File;
 use tokio::io::{AsyncBufReadExt as _, AsyncSeekExt as _, BufReader};
 use tokio::sync::mpsc;
 
+use super::log_changes::FollowedLogs;
 use super::logs::{Filter, Lines, Query, entry};
 use super::running::Running;
 use super::worker::run_blocking;
 use api::Key;
 use log_archive::LogFolder;
 use shim::log_files;
+use streams::shares::{Owner, Pool};
 
-/// Poll interval at the end of a followed log.
-const FOLLOW_STEP: Duration = Duration::from_millis(50);
+/// Readers that count the lines of a whole log at a time, to find its tail. The others wait.
+const COUNTS_MAX: usize = 4;
 /// Log text is handed over in pieces of about this size.
 const CHUNK: usize = 32 << 10;
 /// Longer lines than any writer of ours makes end the reading.
 const LINE_MAX: usize = 1 << 20;
 
 type Pieces = mpsc::Sender<io::Result<Bytes>>;
+
+/// What all readers of a node share.
+pub(super) struct LogReaders {
+    followed: FollowedLogs,
+    /// By namespace.
+    counts: Arc<Pool>,
+}
+
+impl Default for LogReaders {
+    fn default() -> Self {
+        Self { followed: FollowedLogs::default(), counts: Pool::new(COUNTS_MAX, "counts of lines") }
+    }
+}
 
 pub(super) struct LogReader {
     pub(super) path: PathBuf,
@@ -44,10 +58,11 @@ struct LogFile {
 }
 
 impl LogReader {
-    pub(super) async fn send(self, pieces: &Pieces) -> io::Result<()> {
+    pub(super) async fn send(self, all: &LogReaders, pieces: &Pieces) -> io::Result<()> {
         let now = Timestamp::now();
         let opened = async {
-            let lines = if self.query.tail_lines.is_some() { self.count(now).await? } else { 0 };
+            let lines =
+                if self.query.tail_lines.is_some() { self.count(all, now).await? } else { 0 };
             io::Result::Ok((lines, self.files_after(None).await?))
         };
         let (lines, mut newer) = match opened.await {
@@ -57,10 +72,17 @@ impl LogReader {
         // An eviction has removed the log, or the container ran on another machine.
         let Some(mut file) = newer.pop() else { return self.send_missing(pieces, "").await };
         let mut filter = Filter::new(&self.query, now, lines);
+        let is_running = {
+            let (running, key) = (Arc::clone(&self.running), self.key.clone());
+            let (container, attempt) = (self.container.clone(), self.attempt);
+            move || running.is_running(&key, &container, attempt)
+        };
+        let follow = || all.followed.changes_of(&self.path, is_running.clone());
+        let mut changes = self.query.follow.then(follow);
         loop {
             // Check both before reading, so that all output written before an exit or a rotation is
             // read.
-            let alive = self.running.is_running(&self.key, &self.container, self.attempt);
+            let alive = is_running();
             if self.query.follow && newer.is_empty() {
                 newer = self.files_after(Some(file.inode)).await?;
             }
@@ -71,12 +93,10 @@ impl LogReader {
                 file = next;
                 continue;
             }
-            if !self.query.follow || !alive {
-                return Ok(());
-            }
+            let Some(changes) = changes.as_mut().filter(|_| alive) else { return Ok(()) };
             tokio::select! {
                 () = pieces.closed() => return Ok(()),
-                () = tokio::time::sleep(FOLLOW_STEP) => {}
+                () = changes.next() => {}
             }
         }
     }
@@ -94,7 +114,9 @@ impl LogReader {
     }
 
     /// Counts the lines that match the query's time and stream.
-    async fn count(&self, now: Timestamp) -> io::Result<u64> {
+    async fn count(&self, all: &LogReaders, now: Timestamp) -> io::Result<u64> {
+        let owner = Owner::Namespace(self.key.namespace.clone().unwrap_or_default());
+        let _turn = all.counts.wait(&owner, 1).await;
         let filter = Filter::new(&self.query, now, 0);
         let mut lines = Lines::default();
         for LogFile { mut reader, .. } in self.files_after(None).await?.into_iter().rev() {
@@ -188,7 +210,10 @@ mod tests {
         symlink(folder.path(), at("pods/pod/linked")).expect("is new");
         for (log, end) in [("c/0.log", "for c\n"), ("linked/0.log", "is a link or a file\n")] {
             let (pieces, mut received) = mpsc::channel(1);
-            follower(at("pods/pod").join(log)).send(&pieces).await.expect("sent");
+            follower(at("pods/pod").join(log))
+                .send(&LogReaders::default(), &pieces)
+                .await
+                .expect("sent");
             let text = received.recv().await.expect("a piece").expect("no error");
             assert!(text.starts_with(b"unable to") && text.ends_with(end.as_bytes()), "{text:?}");
         }
@@ -218,7 +243,8 @@ mod tests {
             }
             all
         };
-        let sending = async move { reader.send(&pieces).await.expect("sent") };
+        let sending =
+            async move { reader.send(&LogReaders::default(), &pieces).await.expect("sent") };
         assert_eq!(tokio::join!(client, sending).0, b"a\nb\nc\nd\ne\nf\n");
     }
 }

@@ -6,7 +6,7 @@
 //! list of pods, by a token.
 //!
 //! Connections without a credential give way to new ones, and streams are shared out by the
-//! namespace of their pod ([`streams::connections`]).
+//! namespace of their pod ([`streams::shares`]).
 
 use std::collections::BTreeSet;
 use std::io;
@@ -36,7 +36,7 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
-use super::log_reader::LogReader;
+use super::log_reader::{LogReader, LogReaders};
 use super::logs::Query;
 use super::port_forward::{self, Pod};
 use super::stats::{self, Stats};
@@ -44,7 +44,8 @@ use super::streaming::{self, StreamOptions};
 use super::{Shared, kept_logs, node};
 use api::limits::{KUBELET_CONNECTIONS_MAX, UNAUTHENTICATED_MAX};
 use api::{Key, x509};
-use streams::connections::{Limiter, OverShare, Shares, Slot};
+use streams::connections::{Limiter, Slot};
+use streams::shares::{OWNER_HEADER, Owner, Pool};
 use streams::upgrade::{Upgrade, UpgradeSlot};
 
 /// A client that does not finish the handshake within this long is dropped.
@@ -121,7 +122,8 @@ pub(super) struct Server {
     shared: Arc<Shared>,
     stats: Stats,
     /// By namespace.
-    streams: Arc<Shares>,
+    streams: Arc<Pool>,
+    log_readers: Arc<LogReaders>,
     /// What [`Self::security`] has made last, and the rotations since.
     security: Mutex<(Option<Security>, watch::Receiver<Option<ServerTls>>)>,
 }
@@ -131,7 +133,12 @@ impl Server {
     pub(super) fn new(shared: Arc<Shared>) -> Result<Self, String> {
         let rotations = shared.config.rotated.tls.subscribe();
         let security = Mutex::new((Some(Security::new(&shared.config.current_tls())?), rotations));
-        Ok(Self { shared, stats: Stats::default(), streams: Shares::new(STREAMS_MAX), security })
+        let what = format!(
+            "streams that node {:?} serves at once (logs, exec, attach, port-forward)",
+            shared.config.node_name
+        );
+        let streams = Pool::new(STREAMS_MAX, what);
+        Ok(Self { shared, stats: Stats::default(), streams, log_readers: Arc::default(), security })
     }
 
     /// Made anew after a rotation, so no session is resumed with a certificate that was rotated out.
@@ -232,14 +239,9 @@ impl Server {
 
     async fn handle_apiserver(&self, request: Request<Incoming>, slot: &Slot) -> Response<Body> {
         if let Some(namespace) = streaming_namespace(request.uri().path())
-            && let Err(OverShare { held }) = slot.charge(&self.streams, namespace)
+            && let Err(refusal) = slot.charge_to(&self.streams, &Owner::Namespace(namespace.into()))
         {
-            let why = format!(
-                "namespace {namespace:?} has {held} of the {STREAMS_MAX} streams that node {:?} \
-                 serves at once (logs, exec, attach, port-forward); the rest is for other namespaces",
-                self.shared.config.node_name
-            );
-            return text(StatusCode::TOO_MANY_REQUESTS, why);
+            return text(StatusCode::TOO_MANY_REQUESTS, refusal.to_string());
         }
         self.handle(request).await
     }
@@ -260,7 +262,7 @@ impl Server {
     async fn handle(&self, request: Request<Incoming>) -> Response<Body> {
         let (mut head, body) = request.into_parts();
         if head.method == http::Method::POST && head.uri.path() == "/logSearch" {
-            return Box::pin(self.search_logs(body)).await;
+            return Box::pin(self.search_logs(&head, body)).await;
         }
         let path = head.uri.path().to_owned();
         let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
@@ -399,18 +401,23 @@ impl Server {
             attempt: wanted,
         };
         let (pieces, stream) = mpsc::channel(4);
+        let all = Arc::clone(&self.log_readers);
         // The body drives the reading: it ends with the connection, or with the log.
         let produce = async move {
-            if let Err(error) = reader.send(&pieces).await {
+            if let Err(error) = reader.send(&all, &pieces).await {
                 let _ = pieces.send(Err(error)).await;
             }
         };
         streamed("text/plain", produce, stream)
     }
 
-    async fn search_logs(&self, query: Incoming) -> Response<Body> {
+    async fn search_logs(&self, head: &Parts, query: Incoming) -> Response<Body> {
+        // An API server of an earlier release names no owner.
+        let named = head.headers.get(OWNER_HEADER);
+        let owner = named.and_then(|json| serde_json::from_slice(json.as_bytes()).ok());
+        let owner = owner.unwrap_or(Owner::Cluster);
         let (pieces, stream) = mpsc::channel(1);
-        match kept_logs::search::accept(Arc::clone(&self.shared), query, pieces).await {
+        match kept_logs::search::accept(Arc::clone(&self.shared), owner, query, pieces).await {
             Ok(produce) => streamed("application/jsonl", produce, stream),
             Err((status, why)) => text(status, why),
         }

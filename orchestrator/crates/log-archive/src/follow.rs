@@ -6,7 +6,8 @@ use crate::archive::Archive;
 use crate::catalog::Catalog;
 use crate::found::{CONTEXT_BYTES_MAX, Match, Reply};
 use crate::query::Search;
-use crate::stream::{Line, Stream, StreamId};
+use crate::stream::{Line, Stream, StreamId, nanoseconds};
+use crate::trace::{ENTRY_LINES_MAX, Entries};
 
 /// What is read of one stream before the next has its turn.
 const TURN_BYTES: usize = 256 << 10;
@@ -32,6 +33,11 @@ struct Cursor {
     before_bytes: usize,
     /// How many lines are still context of the last match.
     after: usize,
+    entries: Entries,
+    /// The number of the latest entry, and how many lines have come since it began.
+    entry: (Option<u64>, usize),
+    /// The entry of the last match.
+    matched: Option<u64>,
 }
 
 impl Follower {
@@ -111,22 +117,39 @@ impl Follower {
 
 impl Cursor {
     fn reply(&mut self, search: &Search, stream: &Stream, line: Line) -> Option<Reply> {
+        let number = search.shows_entries().then(|| self.number(&line)).flatten();
+        let context = search.query.context;
+        let entry_lines = self.entry.1.min(ENTRY_LINES_MAX + 1);
         if search.matches(&line) {
-            self.after = search.query.context;
-            self.before_bytes = 0;
+            let of_entry = if number.is_some() { entry_lines - 1 } else { 0 };
+            self.trim(context.max(of_entry), CONTEXT_BYTES_MAX);
+            (self.after, self.before_bytes) = (context, 0);
+            self.matched = number.or(self.matched);
             let context = self.before.drain(..).collect();
             return Some(Reply::Match(Box::new(Match::new(stream, line, context))));
         }
-        if self.after > 0 {
-            self.after -= 1;
+        if self.after > 0 || (number.is_some() && number == self.matched) {
+            self.after = self.after.saturating_sub(1);
+            // Older lines would now come out of order.
+            self.trim(0, 0);
             return Some(Reply::Context(Box::new(Match::new(stream, line, Vec::new()))));
         }
-        if search.query.context > 0 {
+        if context.max(entry_lines) > 0 {
             self.before_bytes += line.bytes();
             self.before.push_back(line);
-            self.trim(search.query.context, CONTEXT_BYTES_MAX);
+            self.trim(context.max(entry_lines), CONTEXT_BYTES_MAX);
         }
         None
+    }
+
+    /// The number of the next line's entry.
+    fn number(&mut self, line: &Line) -> Option<u64> {
+        let number = self.entries.number(line.text.as_bytes(), line.output, nanoseconds(line.time));
+        if number > self.entry.0 {
+            self.entry = (number, 0);
+        }
+        self.entry.1 += usize::from(self.entry.0.is_some());
+        number
     }
 
     fn trim(&mut self, lines_max: usize, bytes_max: usize) {

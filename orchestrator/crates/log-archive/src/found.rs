@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::budget::Reservation;
 use crate::histogram::Histogram;
 use crate::stream::{Line, Stream, StreamId, nanoseconds};
 
@@ -154,11 +153,11 @@ impl Found {
         self.floor
     }
 
-    /// Leaves out the oldest matches until `memory` covers the others. Returns false if not even
-    /// the newest is left.
-    pub fn fit_into(&mut self, memory: &mut Reservation) -> bool {
+    /// Leaves out the oldest matches until `reserve` grants the bytes of the others, as it must
+    /// for none. Returns false if not even the newest is left.
+    pub fn fit_into(&mut self, reserve: &mut dyn FnMut(usize) -> bool) -> bool {
         let was_empty = self.matches.is_empty();
-        while !memory.resize(self.bytes) {
+        while !reserve(self.bytes) {
             self.drop_oldest();
         }
         was_empty || !self.matches.is_empty()

@@ -12,8 +12,7 @@
 //! Reading order: `stream` has the words, `records` and `escapes` parse, `level` and `trace` find
 //! each line's level, and `block` and `segment` are the format on disk. `log_folder` opens one
 //! container's files, `tail` follows them, `writer` those of all, and `catalog` is what readers see.
-//! `query`, `search`, `found`, `histogram` and `follow` make up the search, and `budget` bounds the
-//! memory of all searches.
+//! `fields`, `pattern`, `query`, `search`, `found`, `histogram` and `follow` make up the search.
 //!
 //! Nothing here is async or runs by itself: the kubelet calls [`Archive::maintain`].
 
@@ -30,17 +29,17 @@ mod writer;
 mod catalog;
 mod retention;
 mod archive;
+mod fields;
+mod pattern;
 mod query;
 mod search;
 mod found;
 mod histogram;
 mod follow;
-mod budget;
 #[cfg(test)]
 mod tests;
 
 pub use archive::{Archive, Run};
-pub use budget::{Budget, Reservation, Reserved};
 pub use follow::Follower;
 pub use found::{Found, Key, Match, Reply};
 pub use histogram::Histogram;

@@ -3,20 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use regex::bytes::{Regex, RegexBuilder};
+use regex::bytes::Regex;
 use serde::{Deserialize, Serialize};
 
 use crate::Level;
 use crate::block::Block;
 use crate::escapes::{has_escapes, without_escapes};
 use crate::found::Key;
+use crate::pattern::{Pattern, compile};
 use crate::stream::{Line, Source, nanoseconds};
 use object_model::LabelSelector;
 
-/// The bound of a compiled pattern, and of its cache on each thread. `\w{64}` takes most of it.
-const PATTERN_BYTES_MAX: usize = 4 << 20;
-/// Nearly all patterns that people write take less.
-const SMALL_PATTERN_BYTES: usize = 512 << 10;
 /// A pattern with one of these looks for escape sequences, and sees the lines as they were written.
 const NAMES_OF_ESC: [&str; 4] = ["\x1b", r"\x1b", r"\u001b", "{1b}"];
 
@@ -40,7 +37,7 @@ pub struct Query {
     pub owner: String,
     /// Of the pod's labels.
     pub label_selector: String,
-    /// A regular expression that the line contains.
+    /// A regular expression that the line contains. The rest of its entry comes as context.
     pub grep: String,
     /// One that it does not contain.
     pub exclude: String,
@@ -81,8 +78,8 @@ pub struct Search {
     pub(crate) times: RangeInclusive<i64>,
     selector: LabelSelector,
     pod_pattern: Option<Regex>,
-    pattern: Option<Regex>,
-    exclude: Option<Regex>,
+    pattern: Option<Pattern>,
+    exclude: Option<Pattern>,
     weight: usize,
     /// The pattern means the same within a block as on a line alone.
     scans_blocks: bool,
@@ -111,8 +108,8 @@ impl Search {
         let selector =
             LabelSelector::parse(&query.label_selector).map_err(|status| status.message)?;
         let mut weight = 1;
-        let pattern = compile("grep", &query.grep, query.ignore_case, &mut weight)?;
-        let exclude = compile("exclude", &query.exclude, query.ignore_case, &mut weight)?;
+        let pattern = Pattern::new("grep", &query.grep, query.ignore_case, &mut weight)?;
+        let exclude = Pattern::new("exclude", &query.exclude, query.ignore_case, &mut weight)?;
         let pod_pattern = compile("podPattern", &query.pod_pattern, false, &mut weight)?;
         let patterns = [&*query.grep, &query.exclude].concat().to_ascii_lowercase();
         let drops_escapes =
@@ -179,10 +176,20 @@ impl Search {
             && self.matches_text(&text)
     }
 
+    /// Whether a match comes with the rest of its entry, such as a stack trace. A level needs no
+    /// such help, since all lines of an entry have it.
+    pub(crate) fn shows_entries(&self) -> bool {
+        self.pattern.is_some()
+    }
+
     /// Whether a block with this text may have a match.
     pub(crate) fn may_match(&self, text: &[u8]) -> bool {
         let scanner = self.pattern.as_ref().filter(|_| self.scans_blocks);
-        scanner.is_none_or(|pattern| self.must_drop_escapes(text) || pattern.is_match(text))
+        scanner.is_none_or(|pattern| {
+            self.must_drop_escapes(text)
+                || pattern.regex.is_match(text)
+                || pattern.may_match_fields(text)
+        })
     }
 
     /// The indexes of the lines that match.
@@ -190,12 +197,15 @@ impl Search {
         let plain = self.must_drop_escapes(&block.text).then(|| block.without_escapes());
         let block = plain.as_ref().unwrap_or(block);
         let mut scanner = self.pattern.as_ref().filter(|_| self.scans_blocks);
+        scanner.take_if(|pattern| pattern.may_match_fields(&block.text));
         let has_patterns = self.pattern.is_some() || self.exclude.is_some();
         let mut found = Vec::new();
         let mut index = 0;
         while index < block.heads.len() {
             if let Some(pattern) = scanner {
-                let Some(hit) = pattern.find_at(&block.text, block.offset(index)) else { break };
+                let Some(hit) = pattern.regex.find_at(&block.text, block.offset(index)) else {
+                    break;
+                };
                 index = block.index_at(hit.start());
                 // Matches that span lines could make each scan reach the block's end.
                 scanner = scanner.filter(|_| hit.end() < block.offset(index + 1));
@@ -219,27 +229,4 @@ impl Search {
     fn must_drop_escapes(&self, text: &[u8]) -> bool {
         self.drops_escapes && has_escapes(text)
     }
-}
-
-/// `None` for an empty pattern. A large one adds to the search's `weight`.
-fn compile(
-    name: &str,
-    pattern: &str,
-    ignore_case: bool,
-    weight: &mut usize,
-) -> Result<Option<Regex>, String> {
-    if pattern.is_empty() {
-        return Ok(None);
-    }
-    let mut builder = RegexBuilder::new(pattern);
-    builder.case_insensitive(ignore_case).multi_line(true).crlf(true);
-    builder.dfa_size_limit(PATTERN_BYTES_MAX);
-    let built = match builder.size_limit(SMALL_PATTERN_BYTES).build() {
-        Err(regex::Error::CompiledTooBig(_)) => {
-            *weight += PATTERN_BYTES_MAX / SMALL_PATTERN_BYTES - 1;
-            builder.size_limit(PATTERN_BYTES_MAX).build()
-        }
-        small => small,
-    };
-    built.map(Some).map_err(|error| format!("{name}: {error}"))
 }

@@ -21,7 +21,8 @@ use crate::found::{CONTEXT_BYTES_MAX, Found, Match};
 use crate::histogram::Histogram;
 use crate::query::Search;
 use crate::segment::Reader;
-use crate::stream::{Line, Stream};
+use crate::stream::{Line, Stream, nanoseconds};
+use crate::trace::{ENTRY_LINES_MAX, Entries};
 
 /// A search leaves the other cores of a large node to its pods.
 const THREADS_MAX: usize = 4;
@@ -171,7 +172,10 @@ impl Scan<'_> {
         reader: &mut Reader,
     ) {
         let (stream, places) = &self.streams[stream];
-        let around = self.search.query.context;
+        let has_level = |index: &usize| block.heads[*index].level.is_some();
+        let has_entries = self.search.shows_entries() && matches.iter().any(has_level);
+        let least = self.search.query.context;
+        let around = if has_entries { least.max(ENTRY_LINES_MAX) } else { least };
         let (Some(first), Some(last)) = (matches.first(), matches.last()) else { return };
         let lines = block.heads.len();
         let (earlier, later) = (places[..=at].windows(2).rev(), places[at..].windows(2));
@@ -181,19 +185,22 @@ impl Scan<'_> {
         let before = self.neighbours(&mut earlier, true, around.saturating_sub(*first), reader);
         let after =
             self.neighbours(&mut later, false, (last + 1 + around).saturating_sub(lines), reader);
-        for &index in matches.iter().rev() {
+        let numbers = if has_entries { entry_numbers(&before, block, &after) } else { Vec::new() };
+        for (nth, &index) in matches.iter().enumerate().rev() {
             let head = &block.heads[index];
             let key = (head.time, stream.id, head.position);
             if !self.search.query.reaches(key) || !self.found.lock().wants(key) {
                 continue;
             }
             let line = |index| block.line(index);
-            let mut context =
-                self.context(&mut (0..index).rev().map(line).chain(before.iter().cloned()));
+            let at = |index: &usize| before.len() + index;
+            let others = [nth.checked_sub(1), Some(nth + 1)].map(|nth| matches.get(nth?).map(at));
+            let [up, down] = entry_around(&numbers, at(&index), others).map(|it| it.max(least));
+            let mut above = (0..index).rev().map(line).chain(before.iter().cloned()).take(up);
+            let mut below = (index + 1..lines).map(line).chain(after.iter().cloned()).take(down);
+            let mut context = self.context(&mut above);
             context.reverse();
-            context.extend(
-                self.context(&mut (index + 1..lines).map(line).chain(after.iter().cloned())),
-            );
+            context.extend(self.context(&mut below));
             context.shrink_to_fit();
             let one = Match::new(stream, line(index), context);
             self.found.lock().insert(one);
@@ -207,7 +214,7 @@ impl Scan<'_> {
             bytes += line.bytes();
             bytes <= CONTEXT_BYTES_MAX
         };
-        let lines = nearest.take(self.search.query.context).take_while(fits).collect();
+        let lines = nearest.take_while(fits).collect();
         if bytes > CONTEXT_BYTES_MAX {
             let text = "the context of a match is cut at 1 MiB: select those lines by their time";
             self.problem.lock().get_or_insert_with(|| text.to_owned());
@@ -235,6 +242,32 @@ impl Scan<'_> {
         }
         lines
     }
+}
+
+/// The entry of each line of a block and of its neighbours, which come the nearest first.
+fn entry_numbers(before: &[Line], block: &Block, after: &[Line]) -> Vec<Option<u64>> {
+    let mut entries = Entries::default();
+    let of_line = |entries: &mut Entries, line: &Line| {
+        entries.number(line.text.as_bytes(), line.output, nanoseconds(line.time))
+    };
+    let mut numbers = Vec::from_iter(before.iter().rev().map(|line| of_line(&mut entries, line)));
+    for (index, head) in block.heads.iter().enumerate() {
+        numbers.push(entries.number(block.text_of(index), head.output, head.time));
+    }
+    numbers.extend(after.iter().map(|line| of_line(&mut entries, line)));
+    numbers
+}
+
+/// How many lines the entry of the match `at` has above it and below it. A neighbouring match of
+/// the same entry brings the lines beyond it.
+fn entry_around(numbers: &[Option<u64>], at: usize, others: [Option<usize>; 2]) -> [usize; 2] {
+    let Some(own @ Some(_)) = numbers.get(at) else { return [0, 0] };
+    let [previous, next] = others.map(|other| other.filter(|other| numbers[*other] == *own));
+    let start = previous.map_or(0, |other| other + 1).max(at.saturating_sub(ENTRY_LINES_MAX));
+    let end = next.unwrap_or(numbers.len()).min(at + 1 + ENTRY_LINES_MAX);
+    let first = (start..at).find(|line| numbers[*line] == *own).unwrap_or(at);
+    let last = (at..end).rfind(|line| numbers[*line] == *own).unwrap_or(at);
+    [at - first, last - at]
 }
 
 fn count(histogram: &mut Histogram, block: &Block, matches: &[usize]) {

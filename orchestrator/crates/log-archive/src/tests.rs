@@ -447,6 +447,54 @@ fn a_trace_keeps_its_level_across_reads_blocks_and_files() {
 }
 
 #[test]
+fn a_match_in_a_trace_brings_the_whole_entry_across_blocks_and_to_a_follower() {
+    let mut node = Node::new(Retention::default());
+    node.announce("a", false);
+    let grep = |pattern| Query { follow: true, ..query(pattern) };
+    let patterns = [r"call50\(", "no answer", r"call(1|99)\(", "served"];
+    let followers = patterns.map(|pattern| node.search(grep(pattern)).follower);
+    node.write_records("a", [trace(), trace(), trace(), trace()].concat());
+    let lines = |matches: Vec<Match>| {
+        let all = matches.into_iter().flat_map(|one| one.context.into_iter().chain([one.line]));
+        BTreeMap::from_iter(all.map(|line| (line.position, line.level))).into_values().collect()
+    };
+    for (pattern, mut follower) in patterns.into_iter().zip(followers) {
+        let expected =
+            if pattern == "served" { vec![None; 4] } else { vec![Some(Level::Warn); 400] };
+        let found: Vec<_> = lines(node.search(query(pattern)).found.into_matches());
+        let mut replies = follower.read();
+        while follower.is_behind() {
+            replies.extend(follower.read());
+        }
+        let followed = replies.into_iter().map(|reply| match reply {
+            Reply::Match(one) | Reply::Context(one) => *one,
+            other => panic!("{other:?}"),
+        });
+        assert_eq!([&found, &lines(followed.collect())], [&expected; 2], "{pattern}");
+    }
+}
+
+#[test]
+fn a_pattern_sees_a_line_of_json_also_as_it_is_shown() {
+    let mut node = Node::new(Retention::default());
+    node.announce("a", false);
+    let line =
+        |n| format!(r#"stdout F {{"level":"info","msg":"order placed","order":{n},"by":"a"}}"#);
+    node.write_records("a", (6..9).map(line).chain(["stdout F order=7".to_owned()]));
+    for is_archived in [false, true] {
+        if is_archived {
+            node.run("a", 0..0);
+        }
+        let count = |query| node.search(query).found.into_matches().len();
+        let patterns =
+            ["order=7", r#""order":7"#, r"placed  order=[67] by=a", "level=info", "order=9"];
+        assert_eq!(patterns.map(|pattern| count(query(pattern))), [2, 1, 2, 3, 0]);
+        assert_eq!(count(Query { ignore_case: true, ..query("ORDER=8") }), 1);
+        assert_eq!(count(Query { exclude: "order=7".into(), ..query("") }), 2);
+    }
+}
+
+#[test]
 fn the_levels_that_an_earlier_release_has_stored_are_found_anew() {
     let mut node = Node::new(Retention::default());
     node.write_records("a", [trace(), trace()].concat());
@@ -561,18 +609,14 @@ fn pages_shrink_to_the_budget_and_give_each_line_once_even_of_one_instant() {
         node.write("a", number..number + 1);
     }
     node.announce("a", true);
-    let (budget, mut before, mut pages, mut unread) = (Budget::new(150_000), None, vec![], vec![]);
+    let (mut before, mut pages) = (None, vec![]);
     while pages.is_empty() || before.is_some() {
         let mut found = node.search(Query { before, ..query("") }).found;
-        let mut memory = budget.reservation();
-        assert!(found.fit_into(&mut memory));
-        unread.push(memory);
+        let budget = if pages.is_empty() { 200_000 } else { 60_000 };
+        assert!(found.fit_into(&mut |bytes| bytes <= budget));
         before = found.floor().and_then(|_| found.oldest());
         pages.push(numbers(found.into_matches().iter().map(|one| &one.line)));
     }
     assert!(pages[0].len() > 2 * pages[1].len());
     assert!(pages.into_iter().rev().flatten().eq(0..1000));
-    assert!(!budget.reservation().resize(150_000));
-    drop(unread);
-    assert!(budget.reservation().resize(150_000));
 }

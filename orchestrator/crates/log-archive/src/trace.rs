@@ -25,6 +25,8 @@ const ONE_WRITE_NS_MAX: i64 = 50_000_000;
 const MESSAGE_LINES_MAX: u8 = 16;
 /// With less, an indented line may be any logger's own.
 const DEEP_INDENT: usize = 3;
+/// On each side of a match, a search shows no more lines of its entry.
+pub(crate) const ENTRY_LINES_MAX: usize = 200;
 /// Rails begins each line with the request's id: `[UUID] `.
 const RAILS_TAG_BYTES: usize = 39;
 
@@ -74,6 +76,9 @@ const JOINTS: [&str; 21] = [
 pub(crate) struct Entries {
     /// The latest entry of each output.
     latest: [Option<Entry>; 2],
+    /// For [`Entries::number`]: the number of that entry, and the shape of its last line.
+    numbered: [Option<(u64, Shape)>; 2],
+    count: u64,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -105,15 +110,66 @@ enum Shape {
 impl Entries {
     /// The level of the next line: the one that it states, or that of its entry.
     pub(crate) fn level(&mut self, line: &[u8], output: Output, time: i64) -> Option<Level> {
+        self.read(line, output, time).map(|(level, _)| level)
+    }
+
+    /// In place of [`Self::level`]: a number that the next line shares with the other lines of its
+    /// entry. A line without a level has none.
+    pub(crate) fn number(&mut self, line: &[u8], output: Output, time: i64) -> Option<u64> {
+        let side = output as usize;
+        let before = self.latest[side].filter(|entry| !entry.has_expired(time));
+        let (_, shape) = self.read(line, output, time)?;
+        let is_continued = |(_, last): &(u64, Shape)| {
+            let both = before.zip(self.latest[side]);
+            both.is_some_and(|(before, after)| before.is_continued_by(*last, after, shape, line))
+        };
+        let number = self.numbered[side].filter(is_continued).map_or(self.count + 1, |it| it.0);
+        self.count = self.count.max(number);
+        self.numbered[side] = Some((number, shape));
+        Some(number)
+    }
+
+    fn read(&mut self, line: &[u8], output: Output, time: i64) -> Option<(Level, Shape)> {
         let line = without_escapes(line);
         let latest = &mut self.latest[output as usize];
-        latest.take_if(|entry| time.saturating_sub(entry.began) > ENTRY_NS_MAX);
+        latest.take_if(|entry| entry.has_expired(time));
         let (shape, stated) = (Shape::of(&line), Level::of(&line));
         let Some(entry) = entry_of(shape, stated, time, *latest) else {
             *latest = latest.map(|entry| Entry { is_interrupted: true, ..entry });
             return None;
         };
-        Some(latest.insert(entry).level)
+        // An indented line with a level of its own is a logger's line.
+        let shape = if shape == Shape::Padded && stated.is_some() { Shape::Plain } else { shape };
+        Some((latest.insert(entry).level, shape))
+    }
+}
+
+impl Entry {
+    fn has_expired(self, time: i64) -> bool {
+        time.saturating_sub(self.began) > ENTRY_NS_MAX
+    }
+
+    /// Whether a reader takes a line for a part of this entry, whose last line had the shape `last`.
+    /// `next` is what [`entry_of`] has made of the line.
+    fn is_continued_by(self, last: Shape, next: Self, shape: Shape, line: &[u8]) -> bool {
+        match shape {
+            Shape::Frame => !self.is_interrupted || self.level >= Level::Warn,
+            _ if self.is_interrupted => false,
+            Shape::Joint | Shape::Padded => true,
+            Shape::Plain => {
+                (self.level, self.began) == (next.level, next.began)
+                    && self.message_lines.checked_sub(1) == Some(next.message_lines)
+            }
+            // A heading begins a new trace unless it is a part of one, or follows its logger's line.
+            Shape::Heading(..) | Shape::LoggedException => {
+                let is_logged = matches!(last, Shape::Plain | Shape::Joint)
+                    && (self.level >= Level::Warn || shape == Shape::LoggedException)
+                    && next.began.saturating_sub(self.began) <= ONE_WRITE_NS_MAX;
+                is_logged
+                    || self.message_lines > 0
+                    || (line.starts_with(b"  File") && self.level >= Level::Error)
+            }
+        }
     }
 }
 

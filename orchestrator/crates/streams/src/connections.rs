@@ -2,27 +2,25 @@
 //!
 //! A connection uses memory before it is authenticated. So unauthenticated connections share the
 //! slots of a [`Limiter`], and when these are taken, a new connection evicts the oldest. One that
-//! has authenticated is not evicted, unless it found all authenticated slots taken.
+//! has authenticated is not evicted, unless its owner had its share of the authenticated slots.
 //!
-//! Connections that stay open for long are also charged to an owner, such as a namespace, which
-//! gets only its part of the [`Shares`].
+//! A connection can also be charged to a further [`Pool`], such as that of a kubelet's streams.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
-/// An owner may hold so many times as much as is free: three quarters of what the others leave.
-const HELD_PER_FREE: usize = 3;
+use crate::shares::{Owner, Pool, Refusal, Share};
+use object_model::user::Actor;
 
 /// The slots for authenticated and unauthenticated connections.
 #[derive(Debug)]
 pub struct Limiter {
     unauthenticated: Mutex<Unauthenticated>,
     unauthenticated_max: usize,
-    authenticated: Arc<Semaphore>,
+    authenticated: Arc<Pool>,
 }
 
 /// The unauthenticated connections in order of arrival, each with the token that evicts it.
@@ -35,7 +33,7 @@ struct Unauthenticated {
 impl Limiter {
     /// A limiter with so many slots of each kind.
     pub fn new(unauthenticated_max: usize, authenticated_max: usize) -> Arc<Self> {
-        let authenticated = Arc::new(Semaphore::new(authenticated_max));
+        let authenticated = Pool::new(authenticated_max, "authenticated connections");
         Arc::new(Self { unauthenticated: Mutex::default(), unauthenticated_max, authenticated })
     }
 
@@ -56,8 +54,8 @@ impl Limiter {
         {
             oldest.cancel();
         }
-        let (permit, share) = Default::default();
-        Slot { number, eviction, permit, share, limiter: Arc::clone(self) }
+        let (permit, charged) = Default::default();
+        Slot { number, eviction, permit, charged, limiter: Arc::clone(self) }
     }
 }
 
@@ -67,8 +65,8 @@ pub struct Slot {
     number: u64,
     eviction: CancellationToken,
     /// Its authenticated slot.
-    permit: Mutex<Option<OwnedSemaphorePermit>>,
-    share: Mutex<Option<Share>>,
+    permit: Mutex<Option<Share>>,
+    charged: Mutex<Option<Share>>,
     limiter: Arc<Limiter>,
 }
 
@@ -80,9 +78,18 @@ impl Slot {
 
     /// Protects a connection that has authenticated from eviction, if there is a slot for it.
     pub fn promote(&self) {
+        self.promote_by(|| Owner::Cluster);
+    }
+
+    /// [`Self::promote`], within the share of the user's [`Owner`].
+    pub fn promote_for(&self, actor: &Actor) {
+        self.promote_by(|| Owner::of(actor));
+    }
+
+    fn promote_by(&self, owner: impl FnOnce() -> Owner) {
         let mut permit = self.permit.lock();
         if permit.is_none()
-            && let Ok(free) = Arc::clone(&self.limiter.authenticated).try_acquire_owned()
+            && let Ok(free) = self.limiter.authenticated.take(&owner(), 1)
         {
             *permit = Some(free);
             self.leave_unauthenticated();
@@ -101,11 +108,11 @@ impl Slot {
         (self.number, self.eviction.clone())
     }
 
-    /// Counts the connection as `owner`'s, until it ends or is charged again.
-    pub fn charge(&self, shares: &Arc<Shares>, owner: &str) -> Result<(), OverShare> {
-        let mut share = self.share.lock();
-        *share = None;
-        *share = Some(shares.take(owner)?);
+    /// Counts the connection as `owner`'s in `pool`, until it ends or is charged again.
+    pub fn charge_to(&self, pool: &Arc<Pool>, owner: &Owner) -> Result<(), Refusal> {
+        let mut charged = self.charged.lock();
+        *charged = None;
+        *charged = Some(pool.take(owner, 1)?);
         Ok(())
     }
 
@@ -117,64 +124,6 @@ impl Slot {
 impl Drop for Slot {
     fn drop(&mut self) {
         self.leave_unauthenticated();
-    }
-}
-
-/// A number of connections that is shared out among owners. Each gets at most three quarters of
-/// what the others leave, so one alone can use most of it, and a newcomer still finds room.
-#[derive(Debug)]
-pub struct Shares {
-    max: usize,
-    held: Mutex<Held>,
-}
-
-#[derive(Debug, Default)]
-struct Held {
-    by_owner: BTreeMap<String, usize>,
-    total: usize,
-}
-
-/// The refusal of an owner that has all of its share.
-#[derive(Debug, PartialEq, Eq)]
-pub struct OverShare {
-    /// The number of its connections.
-    pub held: usize,
-}
-
-impl Shares {
-    /// Shares of `max` connections in all.
-    pub fn new(max: usize) -> Arc<Self> {
-        Arc::new(Self { max, held: Mutex::default() })
-    }
-
-    fn take(self: &Arc<Self>, owner: &str) -> Result<Share, OverShare> {
-        let mut all = self.held.lock();
-        let held = all.by_owner.get(owner).copied().unwrap_or(0);
-        if held >= HELD_PER_FREE * (self.max - all.total) {
-            return Err(OverShare { held });
-        }
-        all.by_owner.insert(owner.to_owned(), held + 1);
-        all.total += 1;
-        Ok(Share { owner: owner.to_owned(), shares: Arc::clone(self) })
-    }
-}
-
-/// One connection of an owner, released on drop.
-#[derive(Debug)]
-struct Share {
-    owner: String,
-    shares: Arc<Shares>,
-}
-
-impl Drop for Share {
-    fn drop(&mut self) {
-        let mut all = self.shares.held.lock();
-        all.total -= 1;
-        let held = all.by_owner.get_mut(&self.owner).expect("it was counted");
-        *held -= 1;
-        if *held == 0 {
-            all.by_owner.remove(&self.owner);
-        }
     }
 }
 
@@ -201,19 +150,24 @@ mod tests {
     }
 
     #[test]
-    fn owners_that_take_all_they_can_leave_room_for_the_next() {
-        let (limiter, shares) = (Limiter::new(1, 1), Shares::new(64));
-        let open = |owner: &str| {
+    fn a_team_protects_only_its_share_of_the_connections() {
+        let limiter = Limiter::new(10, 4);
+        let open = |account: &str| {
             let slot = limiter.take();
-            slot.charge(&shares, owner).map(|()| slot)
+            slot.promote_for(&Actor::system(&format!("system:serviceaccount:{account}")));
+            slot
         };
-        let take_all = |owner| Vec::from_iter(std::iter::from_fn(|| open(owner).ok()));
-        let owners = ["a", "b", "c", "d", "e"].map(take_all);
-        assert_eq!(owners.each_ref().map(Vec::len), [48, 12, 3, 1, 0]);
-        assert_eq!(open("a").err(), Some(OverShare { held: 48 }));
-        assert_eq!(owners[3][0].charge(&shares, "e"), Ok(()), "a connection counts once");
-        drop(owners);
-        let held = shares.held.lock();
-        assert!(held.total == 0 && held.by_owner.is_empty());
+        let slots = ["a:w", "a:x", "a:y", "a:z", "b:w"].map(open);
+        assert_eq!(slots.each_ref().map(Slot::is_promoted), [true, true, true, false, true]);
+    }
+
+    #[test]
+    fn a_connection_is_charged_once() {
+        let (limiter, pool) = (Limiter::new(2, 2), Pool::new(1, "streams"));
+        let (first, second) = (limiter.take(), limiter.take());
+        let charge = |slot: &Slot| slot.charge_to(&pool, &Owner::Cluster).is_ok();
+        assert!(charge(&first) && charge(&first) && !charge(&second));
+        drop(first);
+        assert!(charge(&second));
     }
 }

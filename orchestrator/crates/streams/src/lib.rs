@@ -9,9 +9,11 @@
 //! request into a WebSocket or SPDY connection. The API server authenticates and authorizes the
 //! request and then only copies bytes; the kubelet is the other end. [`spdy`] is the protocol of
 //! `port-forward`, and of `exec` before kubectl 1.30. [`connections`] bounds the connections of the
-//! servers that carry streams: the API server, the kubelet and the dashboard.
+//! servers that carry streams: the API server, the kubelet and the dashboard. [`shares`] shares
+//! all their bounded pools out among teams.
 
 pub mod channels;
 pub mod connections;
+pub mod shares;
 pub mod spdy;
 pub mod upgrade;

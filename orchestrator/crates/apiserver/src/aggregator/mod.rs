@@ -110,7 +110,7 @@ pub(super) async fn handle(
         // Without `Retry-After`, which would keep every client's discovery waiting.
         return Err(Status::new(503, "ServiceUnavailable", "service unavailable"));
     }
-    let slot = server.pools.long_running_permit()?;
+    let slot = server.pools.long_running_permit(actor)?;
     let upgrade = Upgrade::take(&mut head);
     let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
     let body = body.map_err(std::io::Error::other).boxed_unsync();

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Authorizer;
 use api::Key;
 use api::Status;
-use api::kinds::NAMESPACE;
+use api::kinds::{NAMESPACE, SERVICE_ACCOUNT};
 use api::rbac::Attributes;
 use log_archive::Grant;
 use registry::annotations::annotate;
@@ -42,6 +42,35 @@ impl Authorizer {
             );
         }
         Ok(Some(grants))
+    }
+
+    /// Whether the user still exists, and may still read all that [`Self::log_grants`] returned,
+    /// but for namespaces that are gone.
+    pub(crate) async fn keeps_log_grants(
+        &self,
+        user: &Actor,
+        wanted: &Attributes<'_>,
+        grants: Option<&BTreeMap<String, Grant>>,
+    ) -> Result<bool, Status> {
+        // An impersonated account has no uid, and need not exist.
+        if let Some(key) = api::user::account(&user.user).filter(|_| !user.uid.is_empty()) {
+            let account = self.registry.find(&SERVICE_ACCOUNT, &key).await?;
+            if account.is_none_or(|account| account.uid() != user.uid) {
+                return Ok(false);
+            }
+        }
+        if self.decide(user, &Attributes { namespace: "", ..*wanted }).await?.allowed {
+            return Ok(true);
+        }
+        let Some(grants) = grants else { return Ok(false) };
+        Ok(self.namespaces(wanted.namespace).await?.iter().all(|(namespace, uid)| {
+            let Some(before) = grants.get(uid) else { return true };
+            match (before, self.log_grant(user, &Attributes { namespace, ..*wanted })) {
+                (_, Some(Grant::All)) => true,
+                (Grant::Named(before), Some(Grant::Named(now))) => before.is_subset(&now),
+                _ => false,
+            }
+        }))
     }
 
     fn log_grant(&self, user: &Actor, wanted: &Attributes<'_>) -> Option<Grant> {

@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout};
 use super::borrowing::Claim;
 use super::config::Schema;
 use super::pacer::{Pacer, Started};
-use super::queue_set::{QueueSet, Rejection};
+use super::queue_set::{Flow, QueueSet, Rejection};
 use super::retry_after::RetryAfter;
 use super::spec::Policy;
 use api::Status;
@@ -78,8 +78,8 @@ impl Level {
         state
     }
 
-    /// Adds a request of the flow with this hash, or fails with 429.
-    pub(super) fn add(&self, flow: u64, seats: usize, entry: Entry) -> Result<Seat, Status> {
+    /// Adds a request of a flow, or fails with 429.
+    pub(super) fn add(&self, flow: Flow, seats: usize, entry: Entry) -> Result<Seat, Status> {
         let schema = Arc::clone(&entry.schema);
         let mut state = self.state();
         let seats = seats.min(state.width_max());
@@ -91,7 +91,7 @@ impl Level {
             }
             Err(rejection) => {
                 schema.metrics.reject(rejection, 0.0);
-                Err(state.too_many_requests())
+                Err(state.too_many_requests(&schema))
             }
         }
     }
@@ -137,8 +137,14 @@ impl State {
         (nominal * WIDTH_PERCENT_MAX).div_ceil(100).min(nominal / queuing.hand_size).max(1)
     }
 
-    fn too_many_requests(&mut self) -> Status {
-        crate::pools::too_many_requests(self.retry_after.reject(self.queue_set.now()))
+    fn too_many_requests(&mut self, schema: &Schema) -> Status {
+        let why = format!(
+            "priority level {:?} has no room for this request of flow schema {:?}; it has {} seats",
+            schema.spec.level(),
+            schema.name,
+            self.queue_set.limit
+        );
+        crate::pools::too_many_requests(why, self.retry_after.reject(self.queue_set.now()))
     }
 }
 
@@ -163,7 +169,7 @@ impl Seat {
         };
         let Ok(started) = timeout(longest, waiting).await else {
             self.rejection = Some(Rejection::TimeOut);
-            return Err(level.state().too_many_requests());
+            return Err(level.state().too_many_requests(&self.schema));
         };
         self.schema.metrics.dispatch(since.elapsed().as_secs_f64());
         self.rejection = None;

@@ -32,12 +32,18 @@ use parking_lot::RwLock;
 
 use self::config::{Config, Schema};
 use self::level::{Entry, Phase, Seat};
+use self::queue_set::Flow;
 pub(crate) use self::response::InitialEvents;
 use self::width::{ListSize, ListSizes};
 use super::route::Query;
 use api::Status;
 use api::rbac::Attributes;
 use registry::Actor;
+use streams::shares::Owner;
+
+/// The default schemas of the teams' requests. Their flows are capped, and the service accounts of a
+/// namespace are one flow. The schemas that an administrator adds work as upstream's.
+const TEAM_SCHEMAS: [&str; 2] = ["service-accounts", "global-default"];
 
 /// The flow control of one server.
 pub(crate) struct FlowControl {
@@ -108,7 +114,11 @@ impl FlowControl {
         ticket.list_size = self.list_sizes.of(&attributes, query);
         let seats = ticket.list_size.as_ref().map_or(1, ListSize::seats);
         let distinguisher = schema.spec.distinguisher(actor, &attributes);
-        let flow = self.flow_hasher.hash_one((&schema.name, distinguisher));
+        let is_capped = distinguisher == actor.user && TEAM_SCHEMAS.contains(&&*schema.name);
+        let hash = match is_capped.then(|| Owner::of(actor)) {
+            Some(Owner::Namespace(namespace)) => self.flow_hasher.hash_one(namespace),
+            _ => self.flow_hasher.hash_one((&schema.name, distinguisher)),
+        };
         let entry = Entry {
             schema: Arc::clone(schema),
             distinguisher: distinguisher.to_owned(),
@@ -119,7 +129,7 @@ impl FlowControl {
         };
         let is_lease = (attributes.group, attributes.resource) == ("coordination.k8s.io", "leases")
             && !attributes.name.is_empty();
-        let seat = schema.level.add(flow, seats, entry)?;
+        let seat = schema.level.add(Flow { hash, is_capped }, seats, entry)?;
         ticket.seat = Some(seat.wait(is_lease, timeout / 4).await?);
         Ok(())
     }

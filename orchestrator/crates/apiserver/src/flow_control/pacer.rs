@@ -10,16 +10,14 @@
 
 use std::sync::Arc;
 
-use tokio::sync::{Mutex, Semaphore};
-
-use crate::pools::Permit;
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 
 /// Requests that have started. More than any limited level has seats, and far fewer than the store
 /// lets wait.
 pub(super) const STARTED_MAX: usize = 1000;
 
 /// Held until the request's response begins.
-pub(super) type Started = (Permit, Option<Permit>);
+pub(super) type Started = (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
 
 pub(super) struct Pacer {
     started: Arc<Semaphore>,

@@ -7,11 +7,15 @@
 //! all shared the seats equally. A queue is charged for the seat-seconds that its requests use,
 //! starting from the virtual time at which it became active. The queue that would finish its next
 //! request with the lowest charge goes next. Only active queues exist in memory.
+//!
+//! Fair queuing decides only who gets the next free seat, and none becomes free while a flow's
+//! requests hang in all of them. So a *capped* flow gets no more than its share of the seats.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use super::borrowing::Demand;
 use super::spec::{Policy, Queuing};
+use streams::shares::is_within_share;
 
 /// The duration for which a request is charged until its real one is known.
 pub(super) const ESTIMATED_SECONDS: f64 = 0.003;
@@ -25,8 +29,17 @@ pub(super) enum Rejection {
     Cancelled,
 }
 
+/// The requests of one user or namespace within a schema.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Flow {
+    pub(super) hash: u64,
+    pub(super) is_capped: bool,
+}
+
 /// A request that waits or executes.
 pub(super) struct Request<T> {
+    /// The hash of its flow, if that is capped and the request has a queue.
+    capped_flow: Option<u64>,
     pub(super) seats: usize,
     pub(super) queue: Option<usize>,
     pub(super) arrived: f64,
@@ -54,6 +67,8 @@ pub(super) struct QueueSet<T> {
     pub(super) demand: Demand,
     requests: BTreeMap<usize, Request<T>>,
     queues: BTreeMap<usize, Queue>,
+    /// The seats in use, of each capped flow that has any.
+    seats_by_flow: BTreeMap<u64, usize>,
     seats_in_use: usize,
     seats_waiting: usize,
     last_id: usize,
@@ -69,6 +84,7 @@ impl<T> QueueSet<T> {
             demand: Demand::default(),
             requests: BTreeMap::new(),
             queues: BTreeMap::new(),
+            seats_by_flow: BTreeMap::new(),
             seats_in_use: 0,
             seats_waiting: 0,
             last_id: 0,
@@ -104,12 +120,12 @@ impl<T> QueueSet<T> {
         };
     }
 
-    /// Adds a request of the flow with this hash. Without queues it starts at once; otherwise it
+    /// Adds a request of a flow. Without queues it starts at once; otherwise it
     /// waits for [`Self::dispatch`].
-    pub(super) fn add(&mut self, flow: u64, seats: usize, payload: T) -> Result<usize, Rejection> {
+    pub(super) fn add(&mut self, flow: Flow, seats: usize, payload: T) -> Result<usize, Rejection> {
         self.last_id += 1;
         let (queue, started) = match self.policy {
-            Policy::Queue(queuing) => (Some(self.enqueue(queuing, flow, seats)?), None),
+            Policy::Queue(queuing) => (Some(self.enqueue(queuing, flow.hash, seats)?), None),
             Policy::Reject if !self.fits(seats) => return Err(Rejection::ConcurrencyLimit),
             Policy::Reject | Policy::Exempt => {
                 self.seats_in_use += seats;
@@ -117,7 +133,9 @@ impl<T> QueueSet<T> {
             }
         };
         let (arrived, virtual_arrival) = (self.now, self.virtual_now);
-        let request = Request { seats, queue, arrived, started, virtual_arrival, payload };
+        let capped_flow = (flow.is_capped && queue.is_some()).then_some(flow.hash);
+        let request =
+            Request { capped_flow, seats, queue, arrived, started, virtual_arrival, payload };
         self.requests.insert(self.last_id, request);
         Ok(self.last_id)
     }
@@ -130,6 +148,10 @@ impl<T> QueueSet<T> {
         let heads = self.queues.values().filter_map(|queue| {
             let id = *queue.waiting.front()?;
             let head = &self.requests[&id];
+            let held = head.capped_flow.and_then(|flow| self.seats_by_flow.get(&flow));
+            if !is_within_share(*held.unwrap_or(&0), head.seats, self.limit - self.seats_in_use) {
+                return None;
+            }
             // A queue earns no credit while nothing waits in it.
             let start = queue.virtual_start.max(head.virtual_arrival);
             Some((start + head.seats as f64 * ESTIMATED_SECONDS, id, head.seats))
@@ -148,6 +170,9 @@ impl<T> QueueSet<T> {
         queue.seats_in_use += seats;
         self.seats_waiting -= seats;
         self.seats_in_use += seats;
+        if let Some(flow) = request.capped_flow {
+            *self.seats_by_flow.entry(flow).or_default() += seats;
+        }
         Some(&mut request.payload)
     }
 
@@ -161,6 +186,13 @@ impl<T> QueueSet<T> {
         let Some(index) = request.queue else { return Some(request) };
         let queue = self.queues.get_mut(&index).expect("a queue outlives its requests");
         if let Some(started) = request.started {
+            if let Some(flow) = request.capped_flow {
+                let held = self.seats_by_flow.get_mut(&flow).expect("it was counted");
+                *held -= request.seats;
+                if *held == 0 {
+                    self.seats_by_flow.remove(&flow);
+                }
+            }
             queue.executing -= 1;
             queue.seats_in_use -= request.seats;
             queue.virtual_start += request.seats as f64 * (self.now - started - ESTIMATED_SECONDS);

@@ -23,6 +23,10 @@ fn queuing(queues: usize, hand_size: usize, queue_length_limit: usize) -> Queuin
     Queuing { queues, hand_size, queue_length_limit }
 }
 
+fn flow(hash: u64) -> Flow {
+    Flow { hash, is_capped: false }
+}
+
 fn pods(verb: &str) -> Attributes<'_> {
     Attributes { verb, resource: "pods", namespace: "a", ..Attributes::default() }
 }
@@ -93,12 +97,33 @@ fn every_hand_of_distinct_queues_is_dealt() {
 #[test]
 fn a_flood_fills_only_its_hand_and_is_overtaken() {
     let mut set = QueueSet::new(Policy::Queue(queuing(8, 2, 5)), 1);
-    assert_eq!(std::iter::from_fn(|| set.add(0, 1, "flood").ok()).count(), 10);
-    assert_eq!(set.add(0, 1, "flood"), Err(Rejection::QueueFull));
-    set.add(7, 1, "other").expect("one of its queues is its own");
+    assert_eq!(std::iter::from_fn(|| set.add(flow(0), 1, "flood").ok()).count(), 10);
+    assert_eq!(set.add(flow(0), 1, "flood"), Err(Rejection::QueueFull));
+    set.add(flow(7), 1, "other").expect("one of its queues is its own");
     set.limit = 3;
     let started = Vec::from_iter(std::iter::from_fn(|| set.dispatch().copied()));
     assert_eq!(started, ["flood", "flood", "other"]);
+}
+
+#[tokio::test]
+async fn hanging_requests_of_a_teams_many_accounts_leave_seats_to_other_teams() {
+    let (control, query) = (FlowControl::new(true), Query::default());
+    let start = |namespace: &str, nth: usize| {
+        let name = api::user::of_account(namespace, &format!("a{nth}"));
+        let actor = &Actor::new(&name, &["system:serviceaccounts"]);
+        let (attributes, mut ticket) = (pods("get"), Ticket::default());
+        let request = RequestDigest { actor, attributes, verb: "get", path: "/", query: &query };
+        let admitting = control.admit(request, Duration::from_secs(60), &mut ticket);
+        tokio::task::unconstrained(admitting).now_or_never()?.expect("admitted");
+        Some(ticket)
+    };
+    let limit = 40;
+    control.config.read().levels["workload-low"].state().queue_set.limit = limit;
+    for _ in 0..2 {
+        let careless = Vec::from_iter((0..limit).map_while(|nth| start("careless", nth)));
+        assert_eq!(careless.len(), 30);
+        assert!(start("other", 0).is_some());
+    }
 }
 
 #[test]
@@ -116,9 +141,9 @@ fn flows_get_equal_time_and_a_late_one_no_credit() {
         }
         slow
     };
-    assert!((0..100).all(|_| set.add(0, 1, 5.0).is_ok()));
+    assert!((0..100).all(|_| set.add(flow(0), 1, 5.0).is_ok()));
     serve(&mut set, 100.0);
-    assert!((0..100).all(|_| set.add(1, 1, 1.0).is_ok()));
+    assert!((0..100).all(|_| set.add(flow(1), 1, 1.0).is_ok()));
     let slow = serve(&mut set, 100.0);
     assert!((45.0..=55.0).contains(&slow), "{slow}");
 }
@@ -126,10 +151,10 @@ fn flows_get_equal_time_and_a_late_one_no_credit() {
 #[test]
 fn a_level_without_queues_rejects_unless_it_is_exempt() {
     let mut set = QueueSet::new(Policy::Reject, 2);
-    set.add(0, 3, ()).expect("a wide request executes alone");
-    assert_eq!(set.add(0, 1, ()), Err(Rejection::ConcurrencyLimit));
+    set.add(flow(0), 3, ()).expect("a wide request executes alone");
+    assert_eq!(set.add(flow(0), 1, ()), Err(Rejection::ConcurrencyLimit));
     set.policy = Policy::Exempt;
-    assert!(set.add(0, 1, ()).is_ok());
+    assert!(set.add(flow(0), 1, ()).is_ok());
 }
 
 /// Goal: the running sums agree with the requests, also while the configuration changes.
@@ -146,7 +171,7 @@ fn seats_are_neither_lost_nor_overbooked() {
         match below(20) {
             0 => set.policy = Policy::Reject,
             1..4 => set.policy = Policy::Queue(queuing(2 + below(5), 2, 3)),
-            4..13 => _ = set.add(below(100) as u64, 1 + below(3), ()),
+            4..13 => _ = set.add(flow(below(100) as u64), 1 + below(3), ()),
             _ => _ = set.requests().keys().nth(below(8)).copied().map(|id| set.remove(id)),
         }
         while set.dispatch().is_some() {}

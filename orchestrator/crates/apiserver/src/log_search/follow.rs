@@ -16,7 +16,8 @@ use tokio::time::{Instant, sleep_until};
 use super::node::{self, Merged, Replies};
 use super::{Answer, render};
 use crate::dispatch::Server;
-use log_archive::{Query, Reply, Reservation, Reserved, nanoseconds};
+use log_archive::{Query, Reply, nanoseconds};
+use streams::shares::{Owner, Reserved, Share};
 
 /// Between two looks for nodes that are not followed.
 const RETRY: Duration = Duration::from_secs(2);
@@ -25,6 +26,7 @@ const CATCH_UP_MAX: usize = 10_000;
 
 pub(super) struct Follow {
     server: Arc<Server>,
+    owner: Owner,
     query: Query,
     began: i64,
     nodes: BTreeMap<String, Node>,
@@ -42,19 +44,25 @@ struct Node {
 }
 
 /// Events that were ready together, with the memory of their replies.
-type Piece = Reserved<Vec<Arc<Reservation>>>;
+type Piece = Reserved<Vec<Arc<Share>>>;
 
 enum Event {
     /// Its stored matches, why they are incomplete, and the rest of its answer.
     Connected(Box<(Merged, Option<String>, Replies)>),
     /// A piece of those stored matches.
-    Stored(Reserved<Arc<Reservation>>),
-    Reply(Reply, Reservation),
+    Stored(Reserved<Arc<Share>>),
+    Reply(Reply, Share),
     Lost(String),
 }
 
 impl Follow {
-    pub(super) fn new(server: Arc<Server>, query: Query, began: i64, answers: Vec<Answer>) -> Self {
+    pub(super) fn new(
+        server: Arc<Server>,
+        owner: Owner,
+        query: Query,
+        began: i64,
+        answers: Vec<Answer>,
+    ) -> Self {
         let began = query.since.unwrap_or(began).max(began);
         let retry = Instant::now() + RETRY;
         let (mut nodes, mut events) = (BTreeMap::new(), SelectAll::new());
@@ -64,7 +72,7 @@ impl Follow {
             events.extend(replies.map(|replies| replies_of(name.clone(), replies)));
             nodes.insert(name, Node { since: began, is_active, is_reported: !is_active });
         }
-        Self { server, query, began, nodes, events, retry }
+        Self { server, owner, query, began, nodes, events, retry }
     }
 
     /// Never ends.
@@ -143,12 +151,12 @@ impl Follow {
             if std::mem::replace(&mut node.is_active, true) {
                 continue;
             }
-            let server = Arc::clone(&self.server);
+            let (server, owner) = (Arc::clone(&self.server), self.owner.clone());
             let since = Some(node.since);
             let query = Query { since, limit: CATCH_UP_MAX, histogram: None, ..self.query.clone() };
             let connect = async move {
-                let merged = Mutex::new(Merged::new(&server, &query));
-                let answer = node::ask(&server, &name, &query, &merged).await;
+                let merged = Mutex::new(Merged::new(&server, &owner, &query));
+                let answer = node::ask(&server, &owner, &name, &query, &merged).await;
                 let merged = merged.into_inner();
                 let connected =
                     |(problem, rest)| Event::Connected(Box::new((merged, problem, rest)));

@@ -1,5 +1,6 @@
 //! One kubelet's part of a search.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,10 +14,10 @@ use crate::dispatch::Server;
 use crate::respond::{self, Body};
 use api::Key;
 use api::kinds::NODE;
-use log_archive::{Budget, Found, Histogram, Query, Reply, Reservation};
+use log_archive::{Found, Histogram, Query, Reply};
+use streams::shares::{OWNER_HEADER, Owner, Pool, Share};
 
 pub(super) const LATE: &str = "the kubelet has not answered in time";
-const NO_MEMORY: &str = "other searches take the memory that its long lines need: try again";
 /// A kubelet that searches or follows sends heartbeats in between.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// Of one match with its context.
@@ -28,7 +29,7 @@ pub(super) struct Merged {
     pub(super) found: Found,
     pub(super) histogram: Option<Histogram>,
     /// Covers `found`.
-    pub(super) memory: Reservation,
+    pub(super) memory: Share,
 }
 
 /// A kubelet's answer, as it arrives.
@@ -36,12 +37,13 @@ pub(super) struct Replies {
     node: String,
     body: Body,
     unread: Bytes,
-    budget: Budget,
+    owner: Owner,
+    memory: Arc<Pool>,
 }
 
 impl Merged {
-    pub(super) fn new(server: &Server, query: &Query) -> Self {
-        let memory = server.log_searches.results.reservation();
+    pub(super) fn new(server: &Server, owner: &Owner, query: &Query) -> Self {
+        let memory = server.log_searches.results.empty_share(owner);
         Self {
             found: Found::new(query.limit),
             histogram: query.histogram.map(Histogram::new),
@@ -54,13 +56,14 @@ impl Merged {
 /// rest of the answer.
 pub(super) async fn ask(
     server: &Server,
+    owner: &Owner,
     node: &str,
     query: &Query,
     merged: &Mutex<Merged>,
 ) -> Result<(Option<String>, Replies), String> {
-    let body = timeout(SILENCE_MAX, post(server, node, query)).await.map_err(|_| LATE)??;
-    let budget = server.log_searches.replies.clone();
-    let mut replies = Replies { node: node.to_owned(), body, unread: Bytes::new(), budget };
+    let body = timeout(SILENCE_MAX, post(server, owner, node, query)).await.map_err(|_| LATE)??;
+    let (owner, memory) = (owner.clone(), Arc::clone(&server.log_searches.replies));
+    let mut replies = Replies { node: node.to_owned(), body, unread: Bytes::new(), owner, memory };
     let filters = query.newer_filters();
     if !filters.is_empty()
         && !matches!(replies.next().await?.0, Reply::Applied(applied) if applied == filters)
@@ -77,8 +80,8 @@ pub(super) async fn ask(
             Reply::Match(one) => {
                 let Merged { found, memory, .. } = &mut *merged;
                 found.insert(*one);
-                if !found.fit_into(memory) {
-                    return Err(NO_MEMORY.to_owned());
+                if !found.fit_into(&mut |bytes| memory.resize(bytes)) {
+                    return Err(no_memory(memory));
                 }
             }
             Reply::Histogram(own) => merged.histogram.iter_mut().for_each(|all| all.merge(&own)),
@@ -91,16 +94,23 @@ pub(super) async fn ask(
     }
 }
 
-async fn post(server: &Server, node: &str, query: &Query) -> Result<Body, String> {
+fn no_memory(memory: &Share) -> String {
+    format!("its long lines find no memory, try again: {}", memory.refusal())
+}
+
+async fn post(server: &Server, owner: &Owner, node: &str, query: &Query) -> Result<Body, String> {
     let node =
         server.registry.get(&NODE, &Key::cluster(node)).await.map_err(|status| status.message)?;
     if node.condition("Ready").is_some_and(|ready| ready["status"] == "Unknown") {
         return Err("the kubelet has stopped posting its status".to_owned());
     }
     let body = respond::full(serde_json::to_vec(query).map_err(|error| error.to_string())?);
-    let request = Request::post("/logSearch").body(body).map_err(|error| error.to_string())?;
+    let named = serde_json::to_vec(owner).map_err(|error| error.to_string())?;
+    let request = Request::post("/logSearch").header(OWNER_HEADER, named).body(body);
+    let request = request.map_err(|error| error.to_string())?;
     let kubelet = Backend::kubelet(server, &node).map_err(|status| status.message)?;
-    let exchange = kubelet.send(server, request).await;
+    let tunnel = kubelet.tunnel_permit(server, owner).map_err(|status| status.message)?;
+    let exchange = kubelet.send(server, request, tunnel).await;
     let exchange = exchange.map_err(|why| format!("cannot reach the kubelet: {why}"))?;
     let (head, body) = exchange.relay(server, None, None).into_parts();
     match head.status {
@@ -118,8 +128,8 @@ async fn post(server: &Server, node: &str, query: &Query) -> Result<Body, String
 
 impl Replies {
     /// The next reply, with the memory for it. A kubelet ends no answer before all that was asked for.
-    pub(super) async fn next(&mut self) -> Result<(Reply, Reservation), String> {
-        let mut memory = self.budget.reservation();
+    pub(super) async fn next(&mut self) -> Result<(Reply, Share), String> {
+        let mut memory = self.memory.empty_share(&self.owner);
         let line = self.line(&mut memory).await?;
         let reply = Reply::parse(&line);
         let mut reply = reply.map_err(|why| format!("the kubelet's answer is malformed: {why}"))?;
@@ -129,7 +139,7 @@ impl Replies {
         Ok((reply, memory))
     }
 
-    async fn line(&mut self, memory: &mut Reservation) -> Result<Vec<u8>, String> {
+    async fn line(&mut self, memory: &mut Share) -> Result<Vec<u8>, String> {
         let mut line = Vec::new();
         loop {
             let end = memchr::memchr(b'\n', &self.unread);
@@ -140,7 +150,7 @@ impl Replies {
                 return Err("a match is too large: ask for less context".to_owned());
             }
             if !memory.resize(line.len()) {
-                return Err(NO_MEMORY.to_owned());
+                return Err(no_memory(memory));
             }
             if end.is_some() {
                 return Ok(line);

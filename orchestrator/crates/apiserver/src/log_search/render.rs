@@ -7,7 +7,8 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use log_archive::{Found, Histogram, Level, Line, Match, Query, Reservation, Reserved};
+use log_archive::{Found, Histogram, Level, Line, Match, Query};
+use streams::shares::{Reserved, Share};
 
 const NANOS_PER_MILLI: i64 = 1_000_000;
 /// Lines go out in pieces of about this size.
@@ -37,8 +38,8 @@ struct Rendered<'a> {
 /// last piece is sent.
 pub(super) fn matches(
     matches: Vec<Match>,
-    memory: Reservation,
-) -> impl Iterator<Item = Reserved<Arc<Reservation>>> + Send {
+    memory: Share,
+) -> impl Iterator<Item = Reserved<Arc<Share>>> + Send {
     // The index of a match, and for a line of its context that one's.
     let mut order = BTreeMap::new();
     for (index, one) in matches.iter().enumerate() {

@@ -25,6 +25,8 @@ use super::dispatch::Server;
 use super::respond::{self, Body};
 use super::route::{Target, is_read};
 use api::Status;
+use registry::Actor;
+use streams::shares::Owner;
 use streams::upgrade::{Upgrade, remove_hop_by_hop};
 
 /// Links are rewritten in this much of a page; the rest is passed on as it comes.
@@ -33,12 +35,13 @@ const REWRITTEN_BYTES_MAX: usize = 1 << 20;
 /// Passes on a request whose path ends in `rest`.
 pub(super) async fn handle(
     server: &Server,
+    actor: &Actor,
     target: &Target,
     rest: &str,
     mut head: Parts,
     body: Incoming,
 ) -> Result<Response<Body>, Status> {
-    let slot = server.pools.long_running_permit()?;
+    let slot = server.pools.long_running_permit(actor)?;
     let backend = location::find(server, target).await?;
     let upgrade = Upgrade::take(&mut head);
     let Parts { method, uri, mut headers, .. } = head;
@@ -64,7 +67,8 @@ pub(super) async fn handle(
     let mut request = request.map_err(Status::internal)?;
     *request.headers_mut() = headers;
 
-    let exchange = backend.send(server, request).await.map_err(unreachable)?;
+    let tunnel = backend.tunnel_permit(server, &Owner::of(actor))?;
+    let exchange = backend.send(server, request, tunnel).await.map_err(unreachable)?;
     let (mut head, mut body) = exchange.relay(server, upgrade, Some(slot)).into_parts();
     head.version = http::Version::HTTP_11;
     let headers = &mut head.headers;

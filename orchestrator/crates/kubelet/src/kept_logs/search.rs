@@ -1,6 +1,7 @@
 //! `POST /logSearch`: a [`Query`] of the API server, answered by lines of [`Reply`].
 //!
-//! The answer's body drives the work, so a search ends when its client leaves.
+//! The answer's body drives the work, so a search ends when its client leaves. All limits are
+//! shared out among the owners of the searches.
 
 use std::io;
 use std::sync::Arc;
@@ -12,15 +13,17 @@ use http::StatusCode;
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use tokio::sync::mpsc::Sender;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::Shared;
 use crate::worker::run_blocking;
-use log_archive::{Budget, Follower, Outcome, Query, Reply, Reserved, Search};
+use log_archive::{Follower, Outcome, Query, Reply, Search};
+use streams::shares::{Owner, Pool, Reserved, Share};
 
-/// Further searches wait for their turn. A turn lasts until the matches are sent.
-const SEARCHES_MAX: usize = 2;
+/// Further searches wait for their turn. A turn lasts until the matches are sent. One team has
+/// two of these turns at most.
+const SEARCHES_MAX: usize = 3;
 /// Each holds one of the server's connections, and its pattern.
 const FOLLOWERS_MAX: usize = 64;
 const COMPILATIONS_MAX: usize = 2;
@@ -29,6 +32,8 @@ const READS_MAX: usize = 4;
 /// Of all lines that followers have yet to read. One that finds no room is cut off, and the API
 /// server asks again.
 const UNREAD_BYTES_MAX: usize = 64 << 20;
+/// So much of a piece is bounded with its connection, so that a quiet follower always works.
+const UNCOUNTED_BYTES: usize = 64 << 10;
 /// Stored matches are encoded in pieces of about this size.
 const PIECE_BYTES: usize = 256 << 10;
 /// A client that takes no piece for this long loses its turn.
@@ -42,22 +47,23 @@ type Pieces = Sender<io::Result<Bytes>>;
 
 /// The limits of all searches on this node together.
 pub(super) struct Limits {
-    searches: Arc<Semaphore>,
-    followers: Arc<Semaphore>,
-    compilations: Arc<Semaphore>,
-    reads: Arc<Semaphore>,
-    unread: Budget,
+    searches: Arc<Pool>,
+    followers: Arc<Pool>,
+    compilations: Arc<Pool>,
+    reads: Arc<Pool>,
+    unread: Arc<Pool>,
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        let pool = |count| Arc::new(Semaphore::new(count));
+        let followers = "followed searches that a node serves at once (a large pattern counts as \
+                         several)";
         Self {
-            searches: pool(SEARCHES_MAX),
-            followers: pool(FOLLOWERS_MAX),
-            compilations: pool(COMPILATIONS_MAX),
-            reads: pool(READS_MAX),
-            unread: Budget::new(UNREAD_BYTES_MAX),
+            searches: Pool::new(SEARCHES_MAX, "searches"),
+            followers: Pool::new(FOLLOWERS_MAX, followers),
+            compilations: Pool::new(COMPILATIONS_MAX, "compilations"),
+            reads: Pool::new(READS_MAX, "reads"),
+            unread: Pool::with_uncounted(UNREAD_BYTES_MAX, "unread bytes", UNCOUNTED_BYTES),
         }
     }
 }
@@ -75,6 +81,7 @@ impl Drop for Cancel {
 /// Reads the query, and returns the work that sends the answer to `pieces`.
 pub(crate) async fn accept(
     shared: Arc<Shared>,
+    owner: Owner,
     body: Incoming,
     pieces: Pieces,
 ) -> Result<impl Future<Output = ()> + Send + Sync, (StatusCode, String)> {
@@ -83,18 +90,15 @@ pub(crate) async fn accept(
     let body = body.map_err(|error| bad(error.to_string()))?.to_bytes();
     let query: Query = serde_json::from_slice(&body).map_err(|error| bad(error.to_string()))?;
     let (limits, follows) = (&shared.logs.searches, query.follow);
-    let admit = |count: usize| {
-        let count = if follows { u32::try_from(count).unwrap_or(u32::MAX) } else { 0 };
-        Arc::clone(&limits.followers).try_acquire_many_owned(count).map_err(|_| {
-            let why = format!(
-                "{FOLLOWERS_MAX} clients follow its logs already, or fewer with large patterns"
-            );
-            (StatusCode::TOO_MANY_REQUESTS, why)
-        })
+    let mut permit = limits.followers.empty_share(&owner);
+    let mut admit = |weight| match !follows || permit.resize(weight) {
+        true => Ok(()),
+        false => Err((StatusCode::TOO_MANY_REQUESTS, permit.refusal().to_string())),
     };
-    let mut permit = admit(1)?;
-    let search = in_turn(&limits.compilations, move || Search::new(query)).await.0.map_err(bad)?;
-    permit.merge(admit(search.weight() - 1)?);
+    admit(1)?;
+    let compile = move || Search::new(query);
+    let search = in_turn(&limits.compilations, &owner, compile).await.0.map_err(bad)?;
+    admit(search.weight())?;
     Ok(async move {
         let _permit = permit;
         let filters = search.query().newer_filters();
@@ -103,21 +107,21 @@ pub(crate) async fn accept(
             let _ = pieces.send(Ok(applied.into())).await;
         }
         tokio::select! {
-            _ = answer(&shared, search, &pieces) => {}
+            _ = answer(&shared, &owner, search, &pieces) => {}
             () = beat(&pieces) => {}
         }
     })
 }
 
 /// `None` if the client has left.
-async fn answer(shared: &Shared, search: Search, pieces: &Pieces) -> Option<()> {
+async fn answer(shared: &Shared, owner: &Owner, search: Search, pieces: &Pieces) -> Option<()> {
     let changed = search.query().follow.then(|| shared.logs.changed());
     let limits = &shared.logs.searches;
     let (archive, cancel) = (shared.logs.archive.clone(), Cancel::default());
     let is_cancelled = Arc::clone(&cancel.0);
     let scan = move || archive.search(&search, SEARCH_TIMEOUT, &is_cancelled);
     let (Outcome { found, histogram, problem, follower }, turn) =
-        in_turn(&limits.searches, scan).await;
+        in_turn(&limits.searches, owner, scan).await;
     let end = Reply::End { floor: found.floor(), problem };
     let mut piece = Vec::new();
     for one in found.into_matches().into_iter().rev() {
@@ -130,20 +134,22 @@ async fn answer(shared: &Shared, search: Search, pieces: &Pieces) -> Option<()> 
     drop(turn);
     piece.extend(lines(histogram.map(Reply::Histogram).into_iter().chain([end])));
     pieces.send(Ok(piece.into())).await.ok()?;
-    follow(limits, follower, changed?, pieces).await
+    follow(limits, owner, follower, changed?, pieces).await
 }
 
 /// Runs blocking work with a permit, which it keeps even if the caller leaves meanwhile.
 async fn in_turn<T: Send + 'static>(
-    turns: &Arc<Semaphore>,
+    turns: &Arc<Pool>,
+    owner: &Owner,
     work: impl FnOnce() -> T + Send + 'static,
-) -> (T, OwnedSemaphorePermit) {
-    let permit = Arc::clone(turns).acquire_owned().await.expect("it is never closed");
+) -> (T, Share) {
+    let permit = turns.wait(owner, 1).await;
     run_blocking(move || (work(), permit)).await
 }
 
 async fn follow(
     limits: &Limits,
+    owner: &Owner,
     mut follower: Follower,
     mut changed: watch::Receiver<()>,
     pieces: &Pieces,
@@ -156,11 +162,8 @@ async fn follow(
         drop(pieces.reserve().await.ok()?);
         let read = move || (lines(follower.read().into_iter()), follower);
         let piece;
-        (piece, follower) = in_turn(&limits.reads, read).await.0;
-        let mut memory = limits.unread.reservation();
-        if !memory.resize(piece.len()) {
-            return None;
-        }
+        (piece, follower) = in_turn(&limits.reads, owner, read).await.0;
+        let memory = limits.unread.take(owner, piece.len()).ok()?;
         if !piece.is_empty() {
             pieces.send(Ok(Bytes::from_owner(Reserved(piece, memory)))).await.ok()?;
         }
