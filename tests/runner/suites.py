@@ -131,6 +131,16 @@ ALL = (
         ),
         minutes=4,
     ),
+    Suite(
+        "careless-team",
+        "beside a careless team, another's requests take at most three times as long",
+        own="test(=teams::beside_a_careless_team_the_other_stays_as_fast)",
+        paths=(
+            "tests/cluster/e2e/teams/",
+            *(f"{CRATES}{name}/" for name in ("apiserver", "streams")),
+        ),
+        minutes=0.7,
+    ),
     SEEDED_BUGS,
     Suite(
         "control-plane",
