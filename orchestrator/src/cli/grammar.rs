@@ -71,9 +71,9 @@ pub(super) enum Command {
     ClusterReset(snapshot::Reset),
     /// Make room in a store at its quota: drop the history, shrink its file; run it on each master
     Defrag(cluster_store::maintenance::Target),
-    /// Rotate the CAs, the administrator's credentials or the token key, while the cluster runs
+    /// Approve or deny signing requests; rotate the CAs, the administrator's credentials or the token key
     #[command(subcommand)]
-    Certificate(members::certificate::Command),
+    Certificate(super::certificate::Command),
     /// Encrypt Secrets in the store and rotate their keys, also while `up` runs
     #[command(subcommand)]
     SecretsEncrypt(cluster_store::secrets_encrypt::Command),

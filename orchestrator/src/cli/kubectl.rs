@@ -6,11 +6,13 @@ use clap::Subcommand as _;
 use clap::error::{ContextKind, ErrorKind};
 
 /// The commands of kubectl that we do not have.
-const COMMANDS: &str = "api-resources api-versions attach autoscale cluster-info debug events \
-    explain kustomize replace taint";
+const COMMANDS: &str = "api-versions attach cluster-info events explain kustomize replace";
 
 /// Flags with a value that kubectl users put before the command, often by an alias.
 const LEADING: [&str; 6] = ["-n", "--namespace", "--context", "--kubeconfig", "--as", "--token"];
+
+/// Commands whose sub-commands have those flags themselves.
+const GROUPS: [&str; 2] = ["certificate", "federation"];
 
 /// Turns `-n NAME get pods` into `get -n NAME pods`. The first word is the program.
 pub(super) fn put_command_first(words: &mut [OsString]) {
@@ -20,6 +22,9 @@ pub(super) fn put_command_first(words: &mut [OsString]) {
             Some((flag, _)) if LEADING.contains(&flag) => index += 1,
             None if LEADING.contains(&word) => index += 2,
             None if is_client(word) => return words[1..=index].rotate_right(1),
+            None if GROUPS.contains(&word) && index + 1 < words.len() => {
+                return words[1..=index + 1].rotate_right(2);
+            }
             _ => return,
         }
     }
@@ -85,6 +90,9 @@ mod tests {
             ("o -n get --context=a get pods", "o get -n get --context=a pods"),
             ("o get pods", "o get pods"),
             ("o --kubeconfig a up", "o --kubeconfig a up"),
+            ("o --kubeconfig a federation leave -h", "o federation leave --kubeconfig a -h"),
+            ("o certificate approve a", "o certificate approve a"),
+            ("o federation", "o federation"),
             ("o -n", "o -n"),
         ] {
             let mut words = Vec::from_iter(typed.split(' ').map(OsString::from));

@@ -7,6 +7,7 @@
 //! configuration file was wrong.
 
 pub(crate) mod arguments;
+mod certificate;
 pub mod env;
 mod federation;
 mod grammar;
@@ -123,7 +124,7 @@ fn run(command: Command, version: &str) -> anyhow::Result<ExitCode> {
         Command::Image(command) => command.run(),
         Command::Token(command) => members::token::run(&command),
         Command::Snapshot(command) => snapshot::run(&command),
-        Command::Certificate(command) => members::certificate::run(&command),
+        Command::Certificate(command) => return command.run(),
         Command::Node(command) => members::run(&command),
         Command::ClusterReset(reset) => reset.run(),
         Command::Defrag(target) => cluster_store::defrag::run(&target),
@@ -198,8 +199,8 @@ mod tests {
             (&["up", "--disable", "traefik"], "unknown flag --disable: use --no-ingress"),
             (&["up", "--disable=servicelb,traefik"], "--no-cloud-controller; use --no-ingress"),
             (&["up", "--kube-apiserver-arg=oidc-client-id=a"], "use --oidc-client-id"),
-            (&["taint", "node"], "unknown command \"taint\": use `kubectl taint`"),
-            (&["create", "ingress", "a"], "\"create ingress\": see `orchestrator create --help`"),
+            (&["explain", "pod"], "unknown command \"explain\": use `kubectl explain`"),
+            (&["create", "service", "a"], "\"create service\": see `orchestrator create --help`"),
             (&["set", "env", "a"], "and use kubectl for the commands that it lacks"),
             (&["rollout", "-n", "a", "undo", "--frob"], "see `orchestrator rollout undo --help`"),
             (&["create", "-l", "a=b", "ns", "c"], "required arguments were not provided"),

@@ -11,5 +11,6 @@ mod prometheus;
 mod rewind;
 mod simulate;
 mod sinks;
+mod tutorial;
 mod usage;
 mod why;

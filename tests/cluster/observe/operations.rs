@@ -9,9 +9,11 @@
 //! ```
 //!
 //! Beside kubectl, each program has a namespace and a folder of its own, and their standard output,
-//! standard error and exit codes must be the same, byte for byte.
+//! standard error and exit codes must be the same, byte for byte. Neither finds a kubectl on its
+//! `PATH`.
 
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
@@ -63,6 +65,7 @@ fn play(name: &str, programs: &[PathBuf]) {
     let sources = Path::new("cluster/observe/operations").canonicalize().expect("it is there");
     let transcript = fs::read_to_string(sources.join("transcript.txt")).expect("it is text");
     let cluster = Cluster::up(name);
+    path_without_kubectl(cluster.dir());
     let mut failures = 0;
     for step in parse(&transcript) {
         let programs = if step.prompt == "%" { &programs[..1] } else { programs };
@@ -86,6 +89,21 @@ fn play(name: &str, programs: &[PathBuf]) {
         }
     }
     assert_eq!(failures, 0, "commands of the transcript have failed");
+}
+
+/// Makes `dir/bin`, which has this build's `orchestrator` and every program of `$PATH` but kubectl.
+pub(super) fn path_without_kubectl(dir: &Path) -> PathBuf {
+    let bin = dir.join("bin");
+    fs::create_dir(&bin).expect("the folder is ours");
+    symlink(tools::ours("orchestrator"), bin.join("orchestrator")).expect("the folder is new");
+    let path = std::env::var_os("PATH").expect("there is a PATH");
+    for program in std::env::split_paths(&path).flat_map(fs::read_dir).flatten().flatten() {
+        if !program.file_name().to_string_lossy().starts_with("kubectl") {
+            // Of two programs with one name the first stays.
+            _ = symlink(program.path(), bin.join(program.file_name()));
+        }
+    }
+    bin
 }
 
 fn parse(transcript: &str) -> Vec<Step<'_>> {
@@ -124,6 +142,7 @@ fn run(
     command.args(["90", "bash", "-c", &format!(". \"$SOURCES/prelude.sh\"\n{line}")]);
     command.current_dir(&folder).env("HOME", &folder).env("TMPDIR", &folder);
     command.env("KUBECONFIG", cluster.kubeconfig()).env("DATA", cluster.data_dir());
+    command.env("PATH", cluster.dir().join("bin"));
     command.env("SOURCES", sources).env("PROGRAM", program).env("NS", namespace);
     let output = command.env_remove("KUBE_EDITOR").output().expect("bash starts");
     let text = |bytes: &[u8]| {

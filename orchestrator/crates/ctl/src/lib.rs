@@ -7,7 +7,6 @@ mod select;
 mod print;
 mod get;
 mod describe;
-mod past;
 mod history;
 mod rewind;
 mod why;
@@ -20,10 +19,13 @@ mod compile;
 mod exec;
 mod watch;
 mod change;
+mod hub;
 mod operations;
 mod create;
 mod run;
+mod debug;
 mod expose;
+mod autoscale;
 mod edit;
 mod patch;
 mod label;
@@ -35,12 +37,19 @@ mod top;
 mod cp;
 mod port_forward;
 mod drain;
+mod taint;
 mod auth;
+mod certificate;
+mod api_resources;
 mod config;
 mod logs;
 
 use std::io::ErrorKind;
 use std::process::ExitCode;
+
+use futures_util::future::LocalBoxFuture;
+
+pub use self::certificate::Approval;
 
 /// The sub-commands.
 #[derive(Debug, clap::Subcommand)]
@@ -68,21 +77,9 @@ pub enum Command {
 
 impl Command {
     /// Runs the command, and prints its error.
-    pub fn run(self) -> ExitCode {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let done = runtime.map_err(anyhow::Error::from).and_then(|runtime| {
-            let done = runtime.block_on(self.dispatch());
-            // A read of standard input may still be waiting.
-            runtime.shutdown_background();
-            done
-        });
-        done.unwrap_or_else(|error| {
-            if is_closed_pipe(&error) {
-                return ExitCode::SUCCESS;
-            }
-            print_error(&error);
-            ExitCode::FAILURE
-        })
+    pub fn run(mut self) -> ExitCode {
+        hub::declare_need(&mut self);
+        block_on(Box::pin(self.dispatch()))
     }
 
     async fn dispatch(self) -> anyhow::Result<ExitCode> {
@@ -101,6 +98,24 @@ impl Command {
             Self::Operation(operation) => operation.run().await,
         }
     }
+}
+
+/// Runs a command to its end, and prints its error.
+fn block_on(command: LocalBoxFuture<'_, anyhow::Result<ExitCode>>) -> ExitCode {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let done = runtime.map_err(anyhow::Error::from).and_then(|runtime| {
+        let done = runtime.block_on(command);
+        // A read of standard input may still be waiting.
+        runtime.shutdown_background();
+        done
+    });
+    done.unwrap_or_else(|error| {
+        if is_closed_pipe(&error) {
+            return ExitCode::SUCCESS;
+        }
+        print_error(&error);
+        ExitCode::FAILURE
+    })
 }
 
 /// Prints an error as kubectl does. For a command that goes on after it.

@@ -7,8 +7,8 @@ use anyhow::Result;
 use futures_util::FutureExt as _;
 
 use crate::{
-    auth, config, cp, create, drain, edit, expose, label, patch, port_forward, rollout, run, scale,
-    set, top, wait,
+    api_resources, auth, autoscale, config, cp, create, debug, drain, edit, expose, label, patch,
+    port_forward, rollout, run, scale, set, taint, top, wait,
 };
 
 // Every start of the binary builds the grammar, so the flags of a command are added only when it is
@@ -16,12 +16,14 @@ use crate::{
 #[derive(Debug, clap::Subcommand)]
 #[command(defer = true)]
 pub enum Operation {
-    /// Make a namespace, Secret, ConfigMap, Deployment, Job or token, or the objects of files
+    /// Make an object of a few flags, such as a Secret, Deployment or role, or those of files
     Create(create::Args),
     /// Start a pod with an image, and attach to it if asked
     Run(run::Args),
     /// Make a Service for a Deployment or pod
     Expose(expose::Args),
+    /// Make an autoscaler for a workload
+    Autoscale(autoscale::Args),
     /// Change objects in your editor
     Edit(edit::Args),
     /// Change fields of objects by a patch
@@ -42,6 +44,8 @@ pub enum Operation {
     Top(top::Args),
     /// Copy files to or from a container
     Cp(cp::Args),
+    /// Run an image with tools beside the containers of a pod, or on a node
+    Debug(debug::Args),
     /// Reach ports of a pod from this machine
     PortForward(port_forward::Args),
     /// Cordon a node and evict its pods
@@ -50,6 +54,10 @@ pub enum Operation {
     Cordon(drain::Nodes),
     /// Let a node take new pods again
     Uncordon(drain::Nodes),
+    /// Add, change or remove the taints of nodes
+    Taint(taint::Args),
+    /// List the types that the server has
+    ApiResources(api_resources::Args),
     /// Ask what you, or another user, may do
     Auth(auth::Args),
     /// List the contexts of the kubeconfig, or switch to one
@@ -76,6 +84,10 @@ impl Operation {
             Self::Drain(args) => args.run().boxed_local(),
             Self::Cordon(nodes) => nodes.run(true).boxed_local(),
             Self::Uncordon(nodes) => nodes.run(false).boxed_local(),
+            Self::Autoscale(args) => args.run().boxed_local(),
+            Self::Debug(args) => args.run().boxed_local(),
+            Self::Taint(args) => args.run().boxed_local(),
+            Self::ApiResources(args) => args.run().boxed_local(),
             Self::Auth(args) => args.run().boxed_local(),
             Self::Config(args) => return args.run(),
         };

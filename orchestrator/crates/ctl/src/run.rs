@@ -8,12 +8,12 @@ use api::Object;
 use api::patch::Patch;
 use http::Method;
 use serde_json::{Map, Value, json};
-use user_client::{Client, Options, with_query};
+use user_client::{Client, Options};
 
 use crate::apply::write::object_of;
 use crate::change::{WriteFlags, label_map, print_result, unless_empty};
 use crate::create::object;
-use crate::exec::{Container, Streams, choose, has_terminal};
+use crate::exec::{Container, choose};
 use crate::flags::{DryRun, GoFlag as _, duration};
 use crate::print::{self, text};
 use crate::select::Target;
@@ -86,12 +86,16 @@ pub struct Args {
     #[command(flatten)]
     flags: WriteFlags,
     #[command(flatten)]
-    options: Options,
+    pub(crate) options: Options,
 }
 
 impl Args {
+    pub(crate) fn attaches(&self) -> bool {
+        self.attach.unwrap_or(self.stdin)
+    }
+
     pub(crate) async fn run(self) -> Result<ExitCode> {
-        let attaches = self.attach.unwrap_or(self.stdin);
+        let attaches = self.attaches();
         ensure!(
             self.stdin || !self.tty,
             "-i/--stdin is required for containers with -t/--tty=true"
@@ -135,12 +139,6 @@ impl Args {
     }
 
     fn pod(&self) -> Result<Value> {
-        let mut variables = Vec::new();
-        for variable in &self.env {
-            let pair = variable.split_once('=').filter(|(name, _)| !name.is_empty());
-            let (name, value) = pair.with_context(|| format!("invalid env: {variable}"))?;
-            variables.push(json!({"name": name, "value": unless_empty(value.into())}));
-        }
         let mut annotations = Map::new();
         for annotation in &self.annotations {
             let pair = annotation.split_once('=');
@@ -157,7 +155,7 @@ impl Args {
             "name": self.name,
             "image": self.image,
             words: unless_empty(json!(self.arguments)),
-            "env": unless_empty(variables.into()),
+            "env": variables(&self.env)?,
             "ports": self.port.map(|port| json!([{"containerPort": port}])),
             "imagePullPolicy": self.image_pull_policy,
             "securityContext": self.privileged.then(|| json!({"privileged": true})),
@@ -192,31 +190,7 @@ impl Args {
         let mut watch = Watch::new(client, target);
         let pod = self.wait(&mut watch, has_started).await?;
         let container = Container::of(client, &pod, None, self.quiet)?;
-        let log = format!("{}/log", target.path());
-        let log = with_query(&log, &[("container", &container.name)]);
-        // An attached client gets only what is written from then on.
-        let printed = print_log(client, &log, 0).await?;
-        if is_running(&pod, &container.name) {
-            let tty = has_terminal(self.tty, self.quiet);
-            if !self.quiet {
-                print::note(
-                    "All commands and output from this session will be recorded in container logs, \
-                     including credentials and sensitive information passed through the command \
-                     prompt.\nIf you don't see a command prompt, try pressing enter.",
-                );
-            }
-            match container.connect(&[], self.stdin, tty).await {
-                Ok(session) => drop(session.run(Streams::standard()?).await?),
-                Err(error) => {
-                    print::note(&format!(
-                        "warning: couldn't attach to pod/{}, falling back to streaming logs: {}",
-                        pod.name(),
-                        error.message()
-                    ));
-                    print_log(client, &with_query(&log, &[("follow", "true")]), printed).await?;
-                }
-            }
-        }
+        container.attach(&pod, self.stdin, self.tty, self.quiet).await?;
         if pod.text("/spec/restartPolicy") == Some("Always") {
             return Ok(ExitCode::SUCCESS);
         }
@@ -239,17 +213,15 @@ impl Args {
     }
 }
 
-/// Prints a log but for its first `skipped` bytes, and returns its length.
-async fn print_log(client: &Client, path: &str, skipped: usize) -> Result<usize> {
-    use http_body_util::BodyExt as _;
-    let mut body = client.open(http::Request::get(path).body(bytes::Bytes::new())?).await?;
-    let mut length = 0;
-    while let Some(frame) = body.frame().await {
-        let bytes = frame.map_err(|error| client.error(&error))?.into_data().unwrap_or_default();
-        print::out(bytes.get(skipped.saturating_sub(length)..).unwrap_or_default())?;
-        length += bytes.len();
+/// A container's `env` for the values of `--env`; null for none.
+pub(crate) fn variables(pairs: &[String]) -> Result<Value> {
+    let mut variables = Vec::new();
+    for variable in pairs {
+        let pair = variable.split_once('=').filter(|(name, _)| !name.is_empty());
+        let (name, value) = pair.with_context(|| format!("invalid env: {variable}"))?;
+        variables.push(json!({"name": name, "value": unless_empty(value.into())}));
     }
-    Ok(length)
+    Ok(unless_empty(variables.into()))
 }
 
 /// Whether every container runs or has run. One that ends at once is never seen running.
@@ -261,12 +233,7 @@ fn has_started(pod: &Object) -> bool {
     is_finished(pod) || (!statuses.is_empty() && statuses.iter().all(has_run))
 }
 
-fn is_running(pod: &Object, container: &str) -> bool {
-    let mut statuses = pod.items("/status/containerStatuses").iter();
-    statuses.any(|status| status["name"] == container && status["state"]["running"].is_object())
-}
-
-fn is_finished(pod: &Object) -> bool {
+pub(crate) fn is_finished(pod: &Object) -> bool {
     matches!(pod.text("/status/phase"), Some("Succeeded" | "Failed"))
 }
 

@@ -35,7 +35,7 @@ pub struct Args {
     #[arg(long, switch())]
     no_headers: bool,
     #[command(flatten)]
-    options: Options,
+    pub(crate) options: Options,
 }
 
 #[derive(Debug, clap::Subcommand)]

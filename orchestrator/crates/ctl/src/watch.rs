@@ -22,17 +22,32 @@ pub(crate) struct Watch<'a> {
     /// The version of the last list, until the watch from it is opened.
     version: Option<String>,
     events: Option<Lines>,
+    /// What a hub has last said about why the object does not run.
+    failure: Option<String>,
 }
 
 impl<'a> Watch<'a> {
     pub(crate) fn new(client: &'a Client, target: &Target) -> Self {
         let name = field_value(target.name.as_deref().unwrap_or_default());
         let list = Target { name: None, fields: format!("metadata.name={name}"), ..target.clone() };
-        Self { client, path: list.path(), version: None, events: None }
+        Self { client, path: list.path(), version: None, events: None, failure: None }
     }
 
     /// First the object as it is now, then as it is after each change. `None` while it is absent.
+    ///
+    /// On a hub, each new cause for which the object does not run is printed. The wait goes on,
+    /// since a policy or an image may be on its way.
     pub(crate) async fn next(&mut self) -> Result<Option<Object>, Error> {
+        let object = self.next_state().await?;
+        let failure = object.as_ref().and_then(crate::hub::failure);
+        if let Some(failure) = failure.as_ref().filter(|_| failure != self.failure) {
+            crate::print::note(&format!("Warning: {failure}"));
+        }
+        self.failure = failure;
+        Ok(object)
+    }
+
+    async fn next_state(&mut self) -> Result<Option<Object>, Error> {
         if let Some(version) = self.version.take() {
             let path = with_query(&self.path, &[("watch", "true"), ("resourceVersion", &version)]);
             match self.client.lines(&path, JSON).await {

@@ -33,7 +33,7 @@ pub struct Args {
     #[arg(value_name = "OBJECT", required = true, num_args = 1..=2)]
     words: Vec<String>,
     #[command(flatten)]
-    connection: Options,
+    pub(crate) connection: Options,
 }
 
 impl Args {
@@ -49,7 +49,7 @@ impl Args {
         let resource = discovery.find(word)?;
         ensure!(
             has_explanation(resource),
-            "`why` explains pods, workloads, Services, Ingresses and claims, not {word:?}: \
+            "`why` explains pods, workloads, Services, Ingresses, claims and autoscalers, not {word:?}: \
              try `orchestrator describe`"
         );
         let target = Target::named(resource, client.namespace(), name)?;

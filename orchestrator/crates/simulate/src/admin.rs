@@ -21,7 +21,7 @@ use api::{Object, bytes, user, x509};
 use controller_runtime::Backend;
 use controller_runtime::view::Node;
 use tasks::Tasks;
-use user_client::{Client, Error, JSON, Options, escape};
+use user_client::{Client, Error, JSON, Need, Options, escape};
 
 const LABEL: &str = Node::SIMULATED_LABEL;
 const NODES: &str = "/api/v1/nodes";
@@ -49,6 +49,7 @@ impl Admin {
             (Client::connect(options).await?, Client::settings(options).await?);
         // A wrong address fails at once; later requests wait for a server that restarts.
         client.get("/version", JSON).await?;
+        Need::Nodes.check(&client, options).await?;
         let url = &config.cluster_url;
         let roots = config.root_cert.filter(|_| url.scheme_str() == Some("https"));
         let roots =

@@ -37,12 +37,18 @@ pub struct Client {
 }
 
 impl Client {
-    /// Reads the kubeconfig. The server's warnings go to standard error, each once.
+    /// Reads the kubeconfig. The server's warnings go to standard error, each once. A hub is refused
+    /// if the options have a [`Need`](crate::Need).
     #[tasks::boxed]
     pub async fn connect(options: &Options) -> Result<Self, Error> {
         let (config, context) = options.load().await?;
         let client = Self::new(config, context)?;
-        Ok(Self { timeout: options.request_timeout, warned: Some(Arc::default()), ..client })
+        let client =
+            Self { timeout: options.request_timeout, warned: Some(Arc::default()), ..client };
+        if let Some(need) = options.need {
+            need.check(&client, options).await?;
+        }
+        Ok(client)
     }
 
     /// The settings that [`Client::connect`] would use, and the name of their context.

@@ -4,12 +4,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use kube::Config;
-use kube::config::{KubeConfigOptions, Kubeconfig};
+use kube::config::{KubeConfigOptions, Kubeconfig, NamedContext};
 
-use crate::Error;
+use crate::{Error, Need};
 
 /// Where the packaged service writes its kubeconfig.
 const OF_SERVICE: &str = "/etc/orchestrator/kubeconfig";
+/// An error names no more contexts.
+const CONTEXTS_MAX: usize = 10;
 
 /// kubectl's flags for the connection.
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -46,6 +48,9 @@ pub struct Options {
     /// How long to wait for the answer to one request, e.g. 30s [default: without limit]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub request_timeout: Option<Duration>,
+    /// Not a flag: what the command needs that a federation's hub lacks.
+    #[arg(skip)]
+    pub need: Option<Need>,
 }
 
 impl Options {
@@ -109,7 +114,13 @@ impl Options {
     async fn choose(&self, file: Kubeconfig) -> Result<(Config, String), Error> {
         let context = self.context.clone().or_else(|| file.current_context.clone());
         let context = context.filter(|name| !name.is_empty()).ok_or_else(|| {
-            let remedy = "start a cluster with `orchestrator up`, or name one with --context";
+            let remedy = match list_contexts(&file.contexts) {
+                Some(names) => format!(
+                    "choose one with `orchestrator config use-context NAME` or --context; it has \
+                     {names}"
+                ),
+                None => "start a cluster with `orchestrator up`".to_owned(),
+            };
             Error::Other(format!("the kubeconfig has no current context: {remedy}"))
         })?;
         if !file.contexts.iter().any(|named| named.name == context) {
@@ -126,6 +137,13 @@ impl Options {
             context,
         ))
     }
+}
+
+/// Their names, for an error. `None` if there are none.
+pub(crate) fn list_contexts(contexts: &[NamedContext]) -> Option<String> {
+    let mut names = Vec::from_iter(contexts.iter().take(CONTEXTS_MAX).map(|it| it.name.as_str()));
+    names.extend((contexts.len() > CONTEXTS_MAX).then_some("..."));
+    (!names.is_empty()).then(|| names.join(", "))
 }
 
 /// The files that exist of those in `$KUBECONFIG`. Without it, the first that `up` may have written.

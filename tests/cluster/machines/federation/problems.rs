@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 use super::safeguards::wait_for_status;
 use super::{Cluster, Federation};
+use tests::world::text;
 
 /// A server-side apply would refuse both of its lists.
 const POST: &str = r#"
@@ -33,6 +34,7 @@ pub(super) fn the_hub_says_why_a_workload_does_not_run(federation: &Federation) 
     hub.apply(POST);
     wait_for_problem(hub, "propagationpolicy/all", "UnknownKind", "kind: Deployment}?");
     wait_for_problem(hub, "deployment/post", "NoPolicy", "no PropagationPolicy selects it");
+    commands_say_what_a_hub_cannot_do(hub);
 
     hub.apply(&policy("Deployment"));
     wait_for_problem(hub, "deployment/post", "Stuck", "ErrImageNeverPull");
@@ -52,6 +54,40 @@ pub(super) fn the_hub_says_why_a_workload_does_not_run(federation: &Federation) 
     eu.eventually_json("deployment post -n blog", "the variables go", |it| {
         it.pointer(&format!("{CONTAINER}/env")).is_none()
     });
+}
+
+fn commands_say_what_a_hub_cannot_do(hub: &Cluster) {
+    let no_pods = "is the hub of a federation, which runs no pods";
+    for (command, says) in [
+        ("logs deploy/post", no_pods),
+        ("logs -A --level error", no_pods),
+        ("exec deploy/post -- date", no_pods),
+        ("cp post-0:/a a", no_pods),
+        ("port-forward deploy/post 8080:80", no_pods),
+        ("top pods", no_pods),
+        ("debug post-0 --image a", no_pods),
+        ("run shell -i --image a", no_pods),
+        ("why deploy/post", no_pods),
+        ("get pods", no_pods),
+        ("get nodes", "has no nodes"),
+        ("drain n1", "has no nodes"),
+        ("cordon n1", "has no nodes"),
+        ("taint node n1 a:NoSchedule", "has no nodes"),
+        ("rollout undo deploy/post", "keeps no revisions"),
+        ("rollout history deploy/post", "keeps no revisions"),
+        ("rollout status deploy/post --watch=false", "deployment.apps/post: NoPolicy"),
+        ("run plain --image a --dry-run=server", "pod/plain created"),
+    ] {
+        let mut program = hub.machine.orchestrator_command(&["-n", "blog", "--kubeconfig"]);
+        program.arg(hub.kubeconfig()).args(command.split(' '));
+        let said = text(&program.output().unwrap());
+        assert!(said.contains(says), "{command}: {said}");
+    }
+}
+
+/// A Deployment of one pod whose image is nowhere.
+pub(super) fn stuck_deployment(name: &str, namespace: &str) -> String {
+    POST.replace("post", name).replace("blog", namespace)
 }
 
 /// Waits until `federation status`, a condition and an event all give the reason.

@@ -8,6 +8,9 @@ k() { "$PROGRAM" -n "$NS" "$@"; }
 # field OBJECT PATH prints fields of an object, and a line break.
 field() { k get "$1" -o "jsonpath=$2{'\n'}"; }
 
+# Hides the random ends of the names that `debug` makes.
+unrandom() { sed -E 's/(debugger(-n1)?)-[a-z0-9]{5}\b/\1-X/g'; }
+
 # Waits for a roll-out, whose lines of progress differ from run to run.
 rolled_out() { k rollout status "$@" | tail -1; }
 

@@ -61,7 +61,7 @@ impl WriteFlags {
     }
 
     /// Creates an object that a command has made of its flags, without its null fields. Its kind is
-    /// built in and has a regular plural. A dry run on the client needs no cluster.
+    /// built in. A dry run on the client needs no cluster.
     pub(crate) async fn create(
         &self,
         options: &Options,
@@ -71,11 +71,12 @@ impl WriteFlags {
         remove_nulls(&mut object);
         let api_version = text(&object["apiVersion"]);
         let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+        let kind = text(&object["kind"]);
         let resource = Resource {
             group: group.to_owned(),
             version: version.to_owned(),
-            plural: text(&object["kind"]).to_lowercase() + "s",
-            namespaced: object["kind"] != "Namespace",
+            plural: kind.to_lowercase() + if kind.ends_with('s') { "es" } else { "s" },
+            namespaced: !matches!(kind, "Namespace" | "ClusterRole" | "ClusterRoleBinding"),
             ..Resource::default()
         };
         if let Some(name) = options.namespace.as_deref().filter(|_| resource.namespaced) {
@@ -133,6 +134,11 @@ impl Writer {
         let patch =
             if definition.is_some() { Patch::Strategic(patch) } else { Patch::Merge(patch) };
         self.patch(selected, &patch).await.map(Some)
+    }
+
+    /// Replaces what is at any path. The caller looks after `--dry-run=client`.
+    pub(crate) async fn put(&self, path: &str, object: &Value) -> Result<Value, Error> {
+        self.client.json(Method::PUT, &query(path, self.manager, self.dry_run), Some(object)).await
     }
 
     /// Sends a patch to any path. The caller looks after `--dry-run=client`.

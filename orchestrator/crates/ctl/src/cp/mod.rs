@@ -42,7 +42,7 @@ pub struct Args {
     #[arg(long, switch())]
     no_preserve: bool,
     #[command(flatten)]
-    options: Options,
+    pub(crate) options: Options,
 }
 
 impl Args {

@@ -1,8 +1,12 @@
 //! `create`: makes an object of a few flags, or the objects of files.
 //!
-//! `data` makes ConfigMaps and Secrets, and `workload` Deployments and Jobs.
+//! `data` makes ConfigMaps and Secrets, `workload` Deployments and Jobs, and `rbac` roles and
+//! their bindings.
 
 mod data;
+mod ingress;
+mod quota;
+mod rbac;
 mod workload;
 
 use std::io::IsTerminal as _;
@@ -29,6 +33,7 @@ Examples:
   orchestrator create secret generic db --from-literal password=hunter2
   orchestrator create deployment web --image nginx:1.27 --dry-run=client -o yaml > web.yaml
   orchestrator create job backup-now --from cronjob/backup
+  orchestrator create rolebinding jane --clusterrole edit --user jane -n shop
   orchestrator create -f job.yaml";
 
 /// Make an object of a few flags, or the objects of files; it is an error if one exists
@@ -70,6 +75,20 @@ enum Command {
     /// Make a service account
     #[command(visible_alias = "sa")]
     Serviceaccount { name: String },
+    /// Make an Ingress
+    #[command(visible_alias = "ing")]
+    Ingress(ingress::Ingress),
+    /// Make a ResourceQuota
+    #[command(visible_alias = "resourcequota")]
+    Quota(quota::Quota),
+    /// Make a Role: rights in one namespace
+    Role(rbac::Role),
+    /// Make a ClusterRole: rights in any namespace, or outside of them
+    Clusterrole(rbac::ClusterRole),
+    /// Grant a Role or ClusterRole in one namespace
+    Rolebinding(rbac::RoleBinding),
+    /// Grant a ClusterRole in the whole cluster
+    Clusterrolebinding(rbac::Binding),
     /// Print a token of a service account; for machines that join, see `orchestrator token`
     Token(Token),
 }
@@ -99,10 +118,14 @@ fn inherited_or_for_files(arg: clap::Arg) -> clap::Arg {
 }
 
 impl Args {
-    pub(crate) async fn run(self) -> Result<ExitCode> {
+    pub(crate) async fn run(mut self) -> Result<ExitCode> {
         let printer = self.flags.printer()?;
         let Some(command) = &self.command else { return self.create_from_files(&printer).await };
         ensure!(self.files.is_empty(), "with -f the files name the objects: leave out the kind");
+        if matches!(command, Command::Rolebinding(_) | Command::Clusterrolebinding(_)) {
+            // Their `--user` names a subject, and clap has given its value to both flags.
+            self.options.user = None;
+        }
         let object = match command {
             Command::Namespace { name } => {
                 object("v1", "Namespace", name, json!({"spec": {}, "status": {}}))
@@ -112,13 +135,21 @@ impl Args {
             Command::Deployment(deployment) => deployment.build()?,
             Command::Job(job) => job.build(&self.options).await?,
             Command::Serviceaccount { name } => object("v1", "ServiceAccount", name, json!({})),
+            Command::Ingress(ingress) => ingress.build()?,
+            Command::Quota(quota) => quota.build()?,
+            Command::Role(role) => role.build(&self.options).await?,
+            Command::Clusterrole(role) => role.build(&self.options).await?,
+            Command::Rolebinding(binding) => binding.build()?,
+            Command::Clusterrolebinding(binding) => binding.build_for_cluster()?,
             Command::Token(token) => return self.request_token(token, &printer).await,
         };
         ensure!(object["metadata"]["name"] != "", "name must be specified");
-        let kind = text(&object["kind"]).to_lowercase();
+        let kind = text(&object["kind"]).to_lowercase().replace("resourcequota", "quota");
         let created = match self.flags.create(&self.options, MANAGER, object).await {
             Ok(created) => created,
-            Err(error) if kind == "namespace" => return Err(error.into()),
+            Err(error) if matches!(&*kind, "namespace" | "role" | "clusterrole") => {
+                return Err(error.into());
+            }
             Err(error) if kind == "secret" => bail!("failed to create secret {}", error.message()),
             Err(error) => bail!("failed to create {kind}: {}", error.message()),
         };

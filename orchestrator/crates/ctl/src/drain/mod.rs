@@ -43,7 +43,7 @@ pub struct Nodes {
     #[arg(long, value_name = "WHERE", default_value = "none", optional_value("client"))]
     dry_run: DryRun,
     #[command(flatten)]
-    options: Options,
+    pub(crate) options: Options,
 }
 
 /// Cordon nodes and evict their pods, before maintenance
@@ -65,7 +65,7 @@ pub struct Args {
     #[arg(long, switch())]
     disable_eviction: bool,
     #[command(flatten)]
-    nodes: Nodes,
+    pub(crate) nodes: Nodes,
 }
 
 impl Nodes {

@@ -1,8 +1,9 @@
-//! `exec`: runs a command in a container. `cp` and `run` reach containers in the same way.
+//! `exec`: runs a command in a container. `cp`, `run` and `debug` reach containers in the same way.
 //!
-//! `choose` finds the pod and the container, `session` copies the streams, and `terminal` has the
-//! user's terminal.
+//! `choose` finds the pod and the container, `session` copies the streams, `attach` joins a
+//! container's own program, and `terminal` has the user's terminal.
 
+mod attach;
 pub(crate) mod choose;
 mod session;
 mod terminal;
@@ -15,7 +16,8 @@ use anyhow::{Result, ensure};
 use api::Object;
 use user_client::{Client, Error, Options, escape};
 
-pub(crate) use self::session::{CHUNK_BYTES, PING_INTERVAL, Session, Streams};
+pub(crate) use self::attach::container_state;
+pub(crate) use self::session::{Session, Streams};
 use crate::flags::duration;
 
 const EXAMPLES: &str = "\
@@ -54,7 +56,7 @@ pub struct Args {
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = duration)]
     pod_running_timeout: Duration,
     #[command(flatten)]
-    options: Options,
+    pub(crate) options: Options,
 }
 
 /// A container that a session can be opened with.

@@ -100,7 +100,7 @@ impl Args {
         }
         match printer {
             Some(printer) => self.print_objects(printer, answers, &targets)?,
-            None => self.print_tables(answers, &errors, reader.client())?,
+            None => self.print_tables(answers, &errors, reader.client()).await?,
         }
         Ok(finish(errors))
     }
@@ -131,7 +131,7 @@ impl Args {
     }
 
     /// Prints a table for each run of answers about one resource.
-    fn print_tables(
+    async fn print_tables(
         &self,
         mut answers: Vec<(&Resource, Value)>,
         errors: &[Error],
@@ -161,6 +161,12 @@ impl Args {
             let namespaced =
                 !all_namespaces && answers.iter().all(|(resource, _)| resource.namespaced);
             query::report_none(namespaced.then(|| client.namespace()));
+            let need = answers.iter().find_map(|(resource, _)| crate::hub::need_of_list(resource));
+            if let Some(need) = need
+                && let Err(refusal) = need.check(client, &self.options).await
+            {
+                print::note(&format!("Warning: {refusal}"));
+            }
         }
         Ok(())
     }

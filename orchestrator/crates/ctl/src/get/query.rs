@@ -39,7 +39,7 @@ impl Query {
         ensure!(
             !self.is_empty(),
             "You must specify the type of resource to {command}, e.g. `orchestrator {command} \
-             pods`. `kubectl api-resources` lists all types."
+             pods`. `orchestrator api-resources` lists all types."
         );
         let reader = self.connect(options).await?;
         let discovery = Discovery::fetch(reader.client()).await?;

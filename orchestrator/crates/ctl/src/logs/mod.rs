@@ -117,7 +117,7 @@ pub struct Args {
     #[arg(short, long, value_name = "FORMAT", value_parser = ["json"], help_heading = SEARCH)]
     output: Option<String>,
     #[command(flatten)]
-    options: Options,
+    pub(crate) options: Options,
 }
 
 impl Args {

@@ -37,7 +37,7 @@ pub struct Args {
     #[command(subcommand)]
     command: Command,
     #[command(flatten)]
-    options: Options,
+    pub(crate) options: Options,
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -106,6 +106,10 @@ enum Action {
 }
 
 impl Args {
+    pub(crate) fn reads_revisions(&self) -> bool {
+        matches!(self.command, Command::Undo { .. } | Command::History(_))
+    }
+
     pub(crate) async fn run(self) -> Result<ExitCode> {
         let (change, action) = match self.command {
             Command::Status(status) => return status.run(&self.options).await,
