@@ -2,7 +2,7 @@
 # dashboards and alerts expect. Every machine must run with `up --expose-metrics`.
 #
 #   orchestrator apply -f orchestrator/examples/prometheus.yaml
-#   kubectl port-forward -n monitoring service/prometheus 9090    # http://localhost:9090/targets
+#   orchestrator port-forward -n monitoring service/prometheus 9090    # http://localhost:9090/targets
 #
 # It also scrapes pods with the annotations prometheus.io/scrape: "true" and prometheus.io/port, and
 # reads rules from the keys *.yaml of the ConfigMap prometheus-rules, if that exists at its start.

@@ -6,7 +6,7 @@ chmod -f o= /etc/orchestrator/config.yaml* /etc/default/orchestrator || true
 if [ "$1" = 1 ]; then
   echo "Settings are in /etc/orchestrator/config.yaml. To start and use the cluster, run as root:"
   echo "  systemctl enable --now orchestrator"
-  echo "  kubectl --kubeconfig /etc/orchestrator/kubeconfig get nodes"
+  echo "  orchestrator get nodes --kubeconfig /etc/orchestrator/kubeconfig"
 fi
 if [ -d /run/systemd/system ]; then
   systemctl daemon-reload || true

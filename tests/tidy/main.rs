@@ -248,7 +248,7 @@ const LAYERS: [&str; 16] = [
     "apiserver scheduler controllers kubelet proxy dns ingress cloud manifests ctl dashboard \
      simulate federation",
     "master-runtime join backup",
-    "registry",
+    "registry rewind",
     "controller-runtime user-client tunnel shim pod-network log-sink",
     "store-client component-client",
     "api pki pod-health object-files kubeconfig streams log-archive images nftables",
@@ -564,6 +564,28 @@ fn links_in_the_documents_lead_somewhere() {
         }
     }
     none("the link's target does not exist", offences);
+}
+
+#[test]
+fn the_manual_needs_no_kubectl() {
+    // They name kubectl's counterpart of an action, or tell what was tested with it.
+    let about_kubectl = ["cli.md", "dashboard.md", "charts.md"];
+    let is_manual = |(path, _): &(PathBuf, String)| {
+        path.starts_with("orchestrator/docs")
+            && !about_kubectl.iter().any(|page| path.ends_with(page))
+    };
+    let mut offences = Vec::new();
+    for (path, text) in some("page", ending_in(".md").into_iter().filter(is_manual)) {
+        let mut is_in_block = false;
+        for (number, line) in (1..).zip(text.lines()) {
+            is_in_block ^= line.trim_start().starts_with("```");
+            let command = line.split(" # ").next().filter(|_| is_in_block);
+            if line.contains("`kubectl ") || command.is_some_and(|it| it.contains("kubectl ")) {
+                offences.push(format!("{}:{number}", path.display()));
+            }
+        }
+    }
+    none("write the command with `orchestrator`", offences);
 }
 
 #[test]

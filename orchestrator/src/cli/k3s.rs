@@ -20,7 +20,10 @@ const COMMANDS: &Table = &[
     ("stop killall uninstall reset", "use `orchestrator down`; with --purge it deletes the data"),
     ("agent", "use `orchestrator up` with --join and --token"),
     ("kubectl", "leave that word out, as in `orchestrator get`; --help lists the commands"),
-    ("crictl ctr", "there is no containerd; use `orchestrator image` for images, kubectl for pods"),
+    (
+        "crictl ctr",
+        "there is no containerd; use `orchestrator image` for images, `orchestrator get` for pods",
+    ),
     ("etcd-snapshot", "use `orchestrator snapshot`"),
     ("check-config", "use `orchestrator check`"),
 ];

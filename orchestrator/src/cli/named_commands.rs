@@ -2,6 +2,7 @@
 //!
 //! The messages are the string literals of the sources, and the help texts. A command is recognised
 //! by the program's name after a backtick or a colon, or by a group such as `node` after a backtick.
+//! No message sends the user to kubectl for a command that we have.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -23,6 +24,8 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("manifests/src/plan.rs", "--include-crds"),
     ("pod-network/src/firewall.rs", "--add-interface, --permanent, --reload, --zone"),
     ("pod-network/src/firewalld.rs", "--permanent, --reload, --zone"),
+    // It shows how to hand the objects to another program.
+    ("ctl/src/compile.rs", "kubectl apply"),
     // The names of formats.
     ("host/src/discovery.rs", "master{kind} {store_id:016x}"),
     ("help", "etcdctl snapshot"),
@@ -170,12 +173,38 @@ fn messages_name_only_commands_and_flags_that_exist() {
     for (file, text) in &of_orchestrator {
         offences.extend(store_tools.captures_iter(text).map(|found| (file, found[1].to_owned())));
     }
+    let kubectl = pattern(r"(?:`|: |\| |  )kubectl ([a-z-]+)");
+    for (file, text) in &of_orchestrator {
+        let found = kubectl.captures_iter(text);
+        let ours = found.filter(|it| <ctl::Command as clap::Subcommand>::has_subcommand(&it[1]));
+        offences.extend(ours.map(|found| (file, format!("kubectl {}", &found[1]))));
+    }
     offences.retain(|(file, name)| {
         !EXCEPTIONS
             .iter()
             .any(|(other, names)| file == other && names.split(", ").any(|one| one == name))
     });
     assert!(offences.is_empty(), "the program lacks these: {offences:?}");
+}
+
+#[test]
+fn the_manual_names_only_commands_that_exist() {
+    let program = Program::new(Args::command(), "");
+    let command = pattern(r"(?m)(?:^ *|`|\$ |\$\(|sudo |\| )orchestrator ([a-z-][^`;|)#\n]*)");
+    let pages = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").read_dir().unwrap().flatten();
+    let mut commands = BTreeSet::new();
+    for page in pages.filter_map(|page| std::fs::read_to_string(page.path()).ok()) {
+        for found in command.captures_iter(&page) {
+            let mut words = Vec::from_iter(
+                ["orchestrator"].into_iter().chain(found[1].split_whitespace()).map(Into::into),
+            );
+            super::kubectl::put_command_first(&mut words);
+            commands.insert(words[1..].join(" ".as_ref()).into_string().unwrap());
+        }
+    }
+    assert!(commands.len() > 100, "the manual was not found");
+    commands.retain(|words| !program.has(words));
+    assert!(commands.is_empty(), "the program lacks these: {commands:#?}");
 }
 
 #[test]

@@ -91,7 +91,7 @@ pub(crate) fn node(node: &Object, heartbeat: Option<Heartbeat>) -> Vec<Line> {
         );
     }
     if node.flag("/spec/unschedulable") {
-        let text = format!("{name} takes no new pods; run: kubectl uncordon {name}");
+        let text = format!("{name} takes no new pods; run: orchestrator uncordon {name}");
         lines.push(Health::Warning.line("node", text));
     } else if lines.iter().all(|line| line.health != Health::Problem) {
         lines.push(Health::Ok.line("node", format!("{name} is Ready")));

@@ -127,7 +127,7 @@ impl Publisher {
         });
         let message = format!(
             "There is no IngressClass {name:?}. Install its controller, or let the built-in one \
-             serve that class: echo '{class}' | kubectl apply -f -"
+             serve that class: echo '{class}' | orchestrator apply -f -"
         );
         api.report(&ObjectRef::to(ingress), Severity::Warning, "IngressClassNotFound", message);
     }

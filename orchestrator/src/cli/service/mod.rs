@@ -131,7 +131,7 @@ fn install(system: &System, flags: Option<Vec<String>>) -> anyhow::Result<()> {
             "The cluster is ready. Unless the settings name another kubeconfig, run as root:",
         );
         print_line(&format!("  orchestrator dashboard --kubeconfig {KUBECONFIG}"));
-        print_line(&format!("  kubectl --kubeconfig {KUBECONFIG} get nodes"));
+        print_line(&format!("  orchestrator get nodes --kubeconfig {KUBECONFIG}"));
     }
     Ok(())
 }

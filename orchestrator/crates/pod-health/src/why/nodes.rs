@@ -20,7 +20,7 @@ pub(super) fn cordons(pod: &Object, facts: &Facts) -> (Vec<String>, String) {
     nodes.sort_by_key(|node| !wanted.matches(node));
     let details = nodes.first().map(|_| format!("Cordoned: {}.", names(&nodes)));
     let name = nodes.first().map_or("NODE", |node| node.name());
-    (Vec::from_iter(details), format!("When its maintenance is over: kubectl uncordon {name}"))
+    (Vec::from_iter(details), format!("When its maintenance is over: orchestrator uncordon {name}"))
 }
 
 pub(super) fn taints(pod: &Object, facts: &Facts) -> (Vec<String>, String) {
@@ -64,7 +64,7 @@ pub(super) fn labels(pod: &Object, facts: &Facts) -> (Vec<String>, String) {
     }
     let remedy = if wanted.terms.is_empty() {
         let labels = wanted.selector.to_text().replace(',', " ");
-        format!("Change spec.nodeSelector, or label a node: kubectl label node NODE {labels}")
+        format!("Change spec.nodeSelector, or label a node: orchestrator label node NODE {labels}")
     } else {
         "Make a matching node available, or relax the pod's node affinity.".to_owned()
     };

@@ -71,7 +71,7 @@ fn each_reason_gets_its_nodes_and_a_remedy() {
 
 1 node: were unschedulable.
   Cordoned: d.
-  -> When its maintenance is over: kubectl uncordon d
+  -> When its maintenance is over: orchestrator uncordon d
 "#;
     assert_eq!(explain(&pod, &facts).text, expected);
     facts.requested.remove("b");
@@ -97,7 +97,7 @@ fn rules_of_the_pod_are_quoted() {
          topologySpreadConstraints: [{{{term}, whenUnsatisfiable: DoNotSchedule}}]"
     );
     for (reason, part) in [
-        ("match Pod's node affinity/selector", "kubectl label node NODE disk=ssd"),
+        ("match Pod's node affinity/selector", "orchestrator label node NODE disk=ssd"),
         ("have free ports for the requested pod ports", "host port 80"),
         ("match pod affinity rules", r#"Start a pod that matches "app=db" (by zone)"#),
         ("match pod anti-affinity rules", r#"away from the pods that match "app=db""#),

@@ -48,7 +48,8 @@ pub fn claim_names(pod: &Object) -> Vec<String> {
 fn gates(pod: &Object) -> Option<Finding> {
     let names = list(pod.items("/spec/schedulingGates").iter().map(|gate| text(&gate["name"])));
     let remedy = format!(
-        "Wait for the controller that set them, or remove them: kubectl patch pod {} -p '{}'",
+        "Wait for the controller that set them, or remove them: orchestrator patch pod {} -p \
+         '{}'",
         arguments(pod),
         r#"{"spec":{"schedulingGates":null}}"#,
     );
