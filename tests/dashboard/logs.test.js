@@ -46,6 +46,11 @@ test("the logs of a workload are followed, searched, zoomed and downloaded", asy
   await sees(log, "order=9007199254740993");
   await page.getByLabel("Level").selectOption("All levels");
   await hasLines(page, 25);
+  await page.getByRole("searchbox", { name: "Search the logs" }).fill("order=7");
+  await hasLines(page, 2);
+  assert.equal((await log.locator("mark").allTextContents()).join(""), "order=7order=7");
+  await page.getByRole("searchbox", { name: "Search the logs" }).fill("");
+  await hasLines(page, 25);
   await page.getByRole("searchbox", { name: "Search the logs" }).fill("POOL is");
   await hasLines(page, 2);
   await log.locator("mark").nth(1).waitFor();
@@ -87,6 +92,14 @@ test("without the cluster's log search, the pods are read one by one", async ({ 
   await hasLines(plain, 2);
   await say(ns, pods[1], "(echo INFO unwanted; echo ERROR wanted)");
   await sees(plain, "ERROR wanted");
+  await hasLines(plain, 3);
+  await plain.goto(`/resources/deployments.apps/${ns}/shop?tab=logs&grep=order%3D7`);
+  await hasLines(plain, 2);
+  await say(ns, pods[1], "(echo ERROR no card; echo '    at pay'; echo '    at main')");
+  await plain.goto(`/resources/deployments.apps/${ns}/shop?tab=logs&grep=at+main`);
+  await sees(plain.getByRole("log"), "at main");
+  await plain.reload();
+  await sees(plain, "ERROR no card");
   await hasLines(plain, 3);
   await plain.close();
 });

@@ -98,7 +98,10 @@ fn the_dashboard_shows_it(federation: &Federation) {
         let mut config: Value = serde_json::from_str(&config).unwrap();
         config["clusters"][0]["cluster"]["server"] = federation.hub.machine.url().into();
         std::fs::write(home.join("kubeconfig"), config.to_string()).unwrap();
+        federation.hub.kubectl("create service clusterip forgotten --tcp=80");
+        federation.hub.apply(&problems::stuck_deployment("stuck", "default"));
         browser::browse(&federation.machines.world, &home, "hub.js");
+        federation.hub.kubectl("delete service/forgotten deployment/stuck");
     }
 }
 

@@ -1,13 +1,14 @@
-/** @file Members and placed objects, read from a hub's ClusterProfiles and Works. */
+/** @file Members, placed objects and unplaced ones, read from a hub's ClusterProfiles, Works and templates. */
 
 import { parseQuantity } from "../core/format.js";
 import { conditionOf } from "../core/status.js";
 
-/** @import { KubeObject, Metadata } from "../core/paths.js" */
+/** @import { KubeObject, Metadata, Resource } from "../core/paths.js" */
 /** @import { Tone } from "../core/status.js" */
 
 /** @typedef {ReturnType<typeof memberOf>} Member */
 /** @typedef {{work: Metadata, member: string, text: string, tone: Tone, message?: string}} Copy */
+/** @typedef {{resource: Resource, metadata: Metadata, cause: string, words: string}} Unplaced */
 /**
  * @typedef {object} Placement
  * @property {string} resource
@@ -21,9 +22,38 @@ import { conditionOf } from "../core/status.js";
  */
 
 /** @type {Record<string, Tone>} */
-const TONES = { Ready: "ok", Complete: "ok", Conflict: "bad", Rejected: "bad", Failed: "bad", Unknown: "warn" };
+const TONES = {
+  Ready: "ok",
+  Complete: "ok",
+  Conflict: "bad",
+  Rejected: "bad",
+  Failed: "bad",
+  Stuck: "bad",
+  Unknown: "warn",
+};
 /** Copies that are merely in progress keep their place. @type {Partial<Record<Tone, number>>} */
 const SEVERITY = { bad: 2, warn: 1 };
+
+/** The built-in resources that do nothing on a hub, and travel only by a policy. */
+const WORKLOADS = [
+  "deployments.apps",
+  "statefulsets.apps",
+  "daemonsets.apps",
+  "replicasets.apps",
+  "replicationcontrollers",
+  "jobs.batch",
+  "pods",
+];
+export const NEED_POLICY = [
+  ...WORKLOADS,
+  "cronjobs.batch",
+  "services",
+  "ingresses.networking.k8s.io",
+  "networkpolicies.networking.k8s.io",
+  "horizontalpodautoscalers.autoscaling",
+  "poddisruptionbudgets.policy",
+];
+const WITHDRAW = "federation.orchestrator.local/withdraw";
 
 /** @param {KubeObject} profile */
 export function memberOf(profile) {
@@ -100,7 +130,45 @@ function copyOf({ metadata, report, kept }, { name, isHealthy }) {
   if (replicas !== undefined && ["Ready", "Progressing"].includes(phase)) {
     text = `${name} ${availableReplicas ?? 0}/${replicas}`;
   }
+  // A member gives a message with these phases only when it has found why the copy does not get ready.
+  const isStuck = message && ["Pending", "Progressing"].includes(phase);
+  if (isStuck) text = replicas === undefined || phase === "Pending" ? `${name} Stuck` : `${text} Stuck`;
   if (kept) text += ` (kept: ${kept})`;
-  const tone = kept || phase === "Kept" ? "warn" : (TONES[phase] ?? "info");
+  const tone = kept || phase === "Kept" ? "warn" : (TONES[isStuck ? "Stuck" : phase] ?? "info");
   return { work: metadata, member: name, text, tone, message };
+}
+
+/** What `unplaced` needs of a template. @param {KubeObject} template @returns {KubeObject} */
+export function trimTemplate(template) {
+  const { name, namespace, uid, annotations, deletionTimestamp } = template.metadata;
+  const isFinished =
+    ["Succeeded", "Failed"].includes(template.status?.phase) ||
+    ["Complete", "Failed"].some((type) => conditionOf(template, type)?.status === "True");
+  return {
+    metadata: { name, namespace, uid },
+    isAtRest: Boolean(deletionTimestamp) || isFinished || annotations?.[WITHDRAW] === "true",
+    cause: conditionOf(template, "PropagationFailure")?.message,
+  };
+}
+
+/**
+ * The templates that are in no member although they should be, by the rules of `federation status`.
+ * @param {[Resource, Iterable<KubeObject>][]} lists trimmed templates, by their resource
+ * @param {Placement[]} placed
+ * @returns {Unplaced[]}
+ */
+export function unplaced(lists, placed) {
+  const keys = new Set(placed.map(({ resource, namespace, name }) => `${resource}/${namespace}/${name}`));
+  const all = lists.flatMap(([resource, templates]) =>
+    [...templates].flatMap(({ metadata, isAtRest, cause = "No policy places it in a member." }) => {
+      const key = `${resource.id}/${metadata.namespace}/${metadata.name}`;
+      const isHubs =
+        key === "services/default/kubernetes" ||
+        /^federation-(system$|member-)/.test(metadata.namespace ?? "") ||
+        (metadata.namespace === "kube-system" && !WORKLOADS.includes(resource.id));
+      const words = `${metadata.namespace} ${metadata.name} ${resource.kind}`.toLowerCase();
+      return isAtRest || isHubs || keys.has(key) ? [] : [{ resource, metadata, cause, words }];
+    }),
+  );
+  return all.sort((a, b) => (a.words < b.words ? -1 : 1));
 }

@@ -1,4 +1,4 @@
-/** @file The overview of a hub: its members, and what runs where. What is unwell comes first. */
+/** @file The overview of a hub: its members, what runs nowhere, and what runs where. What is unwell comes first. */
 
 import { badge, chip, meter, status } from "../components/badge.js";
 import { button } from "../components/button.js";
@@ -11,15 +11,15 @@ import { LiveList } from "../core/live.js";
 import { objectHref, tableHref } from "../core/router.js";
 import { oncePerFrame } from "../core/timers.js";
 import { parseFilter } from "../table/filter.js";
-import { memberOf, placements, trimWork } from "./model.js";
+import { NEED_POLICY, memberOf, placements, trimTemplate, trimWork, unplaced } from "./model.js";
 
 /** @import { Child } from "../core/dom.js" */
 /** @import { View } from "../core/router.js" */
-/** @import { Copy, Member, Placement } from "./model.js" */
+/** @import { Copy, Member, Placement, Unplaced } from "./model.js" */
 
 const PROFILES = "clusterprofiles.multicluster.x-k8s.io";
 const POLICIES = "propagationpolicies.federation.orchestrator.local";
-const ROWS_AT_ONCE = { Members: 10, "What runs where": 50 };
+const ROWS_AT_ONCE = { Members: 10, "Not placed": 10, "What runs where": 50 };
 const COPIES_IN_ROW = 12;
 
 /** @param {View} view */
@@ -34,6 +34,7 @@ class FederationPage {
   #view;
   #profiles;
   #works;
+  #templates;
   #search;
 
   /** @param {View} view */
@@ -43,6 +44,10 @@ class FederationPage {
     const profiles = { ...view, namespace: "federation-system", resource: builtIn(PROFILES) };
     this.#profiles = new LiveList(profiles, redraw);
     this.#works = new LiveList({ ...view, namespace: "", resource: builtIn(WORKS), trim: trimWork }, redraw);
+    this.#templates = NEED_POLICY.map(builtIn).map((resource) => ({
+      resource,
+      list: new LiveList({ ...view, resource, trim: trimTemplate }, redraw),
+    }));
     const texts = { label: "Search objects", placeholder: "Name, kind or member" };
     this.#search = searchField(view, texts, redraw);
     const title = h("div", "page-title", h("h1", null, "Federation"));
@@ -65,9 +70,16 @@ class FederationPage {
         : emptyState("Nothing is placed", "A PropagationPolicy sends objects to the members.");
     // Without the members, no Work is shown.
     const awaited = ["loading", "failed"].includes(this.#profiles.state) ? this.#profiles : this.#works;
+    // Without all Works, every template would seem unplaced.
+    const lists = [this.#profiles, this.#works].every((list) => list.state === "ready") ? this.#templates : [];
+    const nowhere = unplaced(
+      lists.map(({ resource, list }) => [resource, list.items.values()]),
+      all,
+    ).filter((it) => matches(it.words, {}));
     patch(
       this.#body,
       this.#card("Members", this.#profiles, members, memberCells, noMembers),
+      nowhere.length > 0 && this.#card("Not placed", this.#works, nowhere, unplacedCells, null),
       this.#card("What runs where", awaited, placed, placementCells, noObjects),
     );
   }
@@ -125,6 +137,16 @@ function memberCells({ name, metadata, state, tone, since, version, labels, amou
     "Memory requested": requested("memory", bytes),
     Pods: requested("pods", count),
     Labels: h("div", "chips", ...labels.map((label) => chip(label))),
+  };
+}
+
+/** @param {Unplaced} template */
+function unplacedCells({ resource, metadata, cause }) {
+  return {
+    Name: h("a", { href: objectHref(resource, metadata) }, metadata.name),
+    Kind: resource.kind,
+    Namespace: metadata.namespace,
+    Cause: cause,
   };
 }
 

@@ -8,7 +8,7 @@ import { builtIn } from "../core/discovery.js";
 import { apiPath, withQuery } from "../core/paths.js";
 import { stream } from "../core/socket.js";
 import { isError, levelOf, rankOf } from "./levels.js";
-import { plainText } from "./text.js";
+import { plainText, searchedTexts } from "./text.js";
 
 /** @import { KubeObject } from "../core/paths.js" */
 /** @import { Buckets, Line, Result, Search } from "./search.js" */
@@ -17,6 +17,8 @@ import { plainText } from "./text.js";
 
 const MAX_SOURCES = 20;
 const TAIL_LINES = 5000;
+/** How a line of a stack trace begins that goes on with the line above. */
+const CONTINUATION = /^(\s|Caused by:)/;
 
 /**
  * Like `runSearch`.
@@ -104,9 +106,14 @@ function logPath({ namespace, pod, container }, query) {
 
 /** @param {Source} source @param {string[]} texts each behind its timestamp @returns {Line[]} */
 function linesOf(source, texts) {
+  /** @type {string | undefined} */
+  let level;
   return texts.flatMap((stamped) => {
     const [, time, text] = /^(\d\S+) (.*)$/s.exec(stamped) ?? [];
-    return time ? [{ type: "line", ...source, time, text, level: levelOf(plainText(text)) }] : [];
+    if (!time) return [];
+    const plain = plainText(text);
+    level = (CONTINUATION.test(plain) && level) || levelOf(plain);
+    return [{ type: "line", ...source, time, text, level }];
   });
 }
 
@@ -117,7 +124,9 @@ function matcher({ grep, ignoreCase, level, sinceTime, untilTime }) {
   try {
     const pattern = new RegExp(grep, ignoreCase ? "i" : "");
     return (line) =>
-      isInRange(Date.parse(line.time)) && rankOf(line.level) >= rankOf(level) && pattern.test(line.text);
+      isInRange(Date.parse(line.time)) &&
+      rankOf(line.level) >= rankOf(level) &&
+      (!grep || searchedTexts(line.text).some((text) => pattern.test(text)));
   } catch (error) {
     throw new ApiError({ code: 400, message: messageOf(error) });
   }
@@ -126,11 +135,13 @@ function matcher({ grep, ignoreCase, level, sinceTime, untilTime }) {
 /** @param {Line[]} lines @param {(line: Line) => boolean} matches @param {number} context @returns {Line[]} */
 function withContext(lines, matches, context) {
   const isMatch = lines.map(matches);
+  let entry = 0;
+  const entries = lines.map(({ text }) => (CONTINUATION.test(plainText(text)) ? entry : ++entry));
+  const matched = new Set(entries.filter((_, index) => isMatch[index]));
   return lines.flatMap((line, index) => {
     if (isMatch[index]) return [line];
-    return isMatch.slice(Math.max(0, index - context), index + context + 1).includes(true)
-      ? [{ ...line, context: true }]
-      : [];
+    const isNear = isMatch.slice(Math.max(0, index - context), index + context + 1).includes(true);
+    return isNear || matched.has(entries[index]) ? [{ ...line, context: true }] : [];
   });
 }
 

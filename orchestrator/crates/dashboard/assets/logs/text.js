@@ -74,7 +74,12 @@ export function fieldsOf(text) {
   }
 }
 
-/** The message of a JSON line, then its other fields as `key=value`. @param {Record<string, unknown>} fields @returns {Piece[]} */
+/**
+ * The message of a JSON line, then its other fields as `key=value`. The nodes search in the same form,
+ * which `log-archive/src/fields.rs` makes.
+ * @param {Record<string, unknown>} fields
+ * @returns {Piece[]}
+ */
 export function fieldPieces(fields) {
   const messageKey = MESSAGE_KEYS.find((key) => typeof fields[key] === "string");
   const others = Object.entries(fields).filter(([key]) => key !== messageKey && !SHOWN_KEYS.includes(key));
@@ -89,6 +94,13 @@ export function fieldPieces(fields) {
     ...(messageKey ? ansiPieces(`${String(fields[messageKey]).replaceAll("\n", " ")}  `) : []),
     ...pairs,
   ];
+}
+
+/** What a search may match: the text of a line, and its fields as they are shown. @param {string} text */
+export function searchedTexts(text) {
+  const fields = fieldsOf(text);
+  const shown = fields ? fieldPieces(fields).map((piece) => piece.text) : null;
+  return shown ? [text, shown.join("")] : [plainText(text)];
 }
 
 /**
