@@ -56,7 +56,7 @@ export async function debug(target) {
       const body = { spec: { ephemeralContainers: [container] } };
       await patchTarget(target, body, { type: "strategic-merge", subresource: "ephemeralcontainers" });
       fill(progress, `Starting ${name}…`);
-      await waitUntilRunning(target, name, () => progress.isConnected);
+      await waitUntilRunning(target, name, () => progress.isConnected).finally(() => fill(progress));
       setPreference("debugImage", container.image);
     },
   });
