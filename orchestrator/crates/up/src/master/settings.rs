@@ -357,6 +357,7 @@ pub(super) mod tests {
             ),
             ("", MasterRole::Alone, true, "kube-system"),
             ("--profile none", MasterRole::Alone, false, ""),
+            ("", MasterRole::First, false, ""),
             ("--profile hardened", MasterRole::First, true, "kube-system"),
             ("--profile none", MasterRole::Joined, true, "kube-system"),
             ("", MasterRole::First, true, "kube-system"),
