@@ -1,7 +1,7 @@
 //! Joining by token, and what a node may do.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::{Value, json};
@@ -10,15 +10,25 @@ use tests::process::{Process, eventually};
 use tests::world::{run, text};
 
 const JOIN_REFUSED: &str = "error: cannot join: ";
+const AUDIT_POLICY: &str = "
+apiVersion: audit.k8s.io/v1
+kind: Policy
+rules: [{level: Metadata, nonResourceURLs: [/orchestrator/v1/join]}]
+";
 
 #[test]
 fn machines_join_by_token_and_a_node_is_trusted_with_its_own_only() {
     if !tests::root("machines_join_by_token_and_a_node_is_trusted_with_its_own_only") {
         return;
     }
-    let cluster = Machines::up("join", 1, 1, &[]);
+    let audit = tempfile::tempdir().expect("a temporary folder can be made");
+    let [policy, log] = ["policy.yaml", "audit.log"].map(|name| audit.path().join(name));
+    fs::write(&policy, AUDIT_POLICY).expect("the folder is ours");
+    let policy_flag = format!("--audit-policy-file={}", policy.display());
+    let log_flag = format!("--audit-log-path={}", log.display());
+    let cluster = Machines::up("join", 1, 1, &[&policy_flag, &log_flag]);
     let twin = cluster.add("twin");
-    a_failed_join_names_cause_and_address(&cluster, &twin);
+    a_failed_join_names_cause_and_address(&cluster, &twin, &log);
     tokens_are_listed_and_revoked(&cluster, &twin);
     a_directory_of_another_cluster_is_left_alone(&cluster);
     a_node_reads_nothing_of_others(&cluster);
@@ -119,7 +129,7 @@ fn pod_range(cluster: &Machines, node: &str) -> String {
     cluster.kubectl(&format!("get node {node} -o jsonpath={{.spec.podCIDR}}"))
 }
 
-fn a_failed_join_names_cause_and_address(cluster: &Machines, machine: &Machine) {
+fn a_failed_join_names_cause_and_address(cluster: &Machines, machine: &Machine, audit_log: &Path) {
     let (url, address) = (cluster.masters[0].url(), cluster.masters[0].address());
     let (expiring, token) = (cluster.token(&["--ttl", "1s"]), cluster.token(&[]));
     let says = |url: &str, token: &str, start: String, cause: &str| {
@@ -141,6 +151,9 @@ fn a_failed_join_names_cause_and_address(cluster: &Machines, machine: &Machine) 
         row.is_none_or(|row| row.contains("<expired>")).then_some(())
     });
     says(&url, &expiring, refuses(), "expired");
+    let audited = fs::read_to_string(audit_log).expect("joins are audited");
+    let annotation = format!(r#""orchestrator.local/token-id":"{}""#, id(&expiring));
+    assert!(audited.contains(&annotation) && !audited.contains(secret(&expiring)), "{audited}");
     for file in ["pki", "membership.json", "machine/client.crt"] {
         assert!(!machine.data_dir().join(file).exists(), "a refused machine has {file}");
     }

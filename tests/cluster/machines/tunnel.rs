@@ -11,7 +11,7 @@ use nix::sched::{CloneFlags, setns};
 use serde_json::{Value, json};
 use tests::machines::{Kubectl, Machine, Machines};
 use tests::process::{Process, eventually};
-use tests::world::text;
+use tests::world::{run, text};
 use tokio_rustls::rustls::pki_types::PrivateKeyDer;
 use tokio_rustls::rustls::{ServerConfig, ServerConnection, StreamOwned};
 
@@ -65,6 +65,7 @@ fn every_master_reaches_a_node_whose_ports_are_closed() {
     let bundle = start_webhook(&cluster);
 
     kubelet_pods_and_webhook_are_reached(&cluster, &cluster.via(&cluster.masters[0]));
+    a_team_leaves_streams_of_the_tunnel_to_others(&cluster);
     logs_are_read(&cluster.via(&without_node));
     a_master_without_a_node_reaches_the_pods_of_another(&cluster, &without_node);
     controllers_reach_the_webhook(&cluster);
@@ -147,6 +148,38 @@ fn kubelet_pods_and_webhook_are_reached(cluster: &Machines, master: &Kubectl) {
 }
 
 /// The arguments that create a pod for which the webhook behind a Service is asked.
+/// Leaves proxied responses open until one is refused. Prints the refusal, and then runs a command.
+const HOLD_PROXIED: &str = r#"
+import http.client, ssl, subprocess, sys
+held, tls = [], ssl._create_unverified_context()
+while len(held) < 800 and (not held or held[-1].status == 200):
+    one = http.client.HTTPSConnection(sys.argv[1], 6443, context=tls, timeout=60)
+    one.request("GET", "/api/v1/namespaces/default/pods/web:8444/proxy/", headers={"Authorization": "Bearer " + sys.argv[2], "Connection": "close"})
+    held.append(one.getresponse())
+print(held[-1].status, held[-1].status == 200 or held[-1].read().decode(), flush=True)
+subprocess.run(sys.argv[3:], check=True)
+"#;
+
+fn a_team_leaves_streams_of_the_tunnel_to_others(cluster: &Machines) {
+    let listener = listen_in_web(cluster, 8444);
+    std::thread::spawn(move || {
+        let begin_answer = |mut stream: TcpStream| {
+            let _ = stream.read(&mut [0; 4096]);
+            let _ = stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\n");
+            std::thread::spawn(move || stream.read(&mut [0]));
+        };
+        listener.incoming().flatten().for_each(begin_answer);
+    });
+    cluster.kubectl("create rolebinding team --clusterrole=edit --serviceaccount=default:default");
+    let (master, token) = (&cluster.masters[0], cluster.kubectl("create token default"));
+    let mut hold = cluster.world.command("python3");
+    hold.args(["-c", HOLD_PROXIED, &master.address().to_string(), token.trim()]);
+    hold.arg(tests::tools::required("kubectl")).args(["logs", "web", "--server", &master.url()]);
+    let said = run(hold.env("KUBECONFIG", cluster.kubeconfig()).env("HOME", cluster.dir()));
+    assert!(said.starts_with("429 ") && said.contains("has 720 of the 960 connections"), "{said}");
+    assert!(said.contains("serves on port 8080"), "{said}");
+}
+
 fn create_guarded_pod(service: &str) -> String {
     format!("run guarded --image=testbox:v1 --dry-run=server -l guard={service}")
 }
@@ -274,16 +307,21 @@ fn listen_beside(pid: i32, port: u16) -> TcpListener {
     listening.join().expect("no panic")
 }
 
-/// Serves a webhook that denies everything from the network of the pod `web`, whose own program
-/// speaks no TLS. Returns its CA bundle.
-fn start_webhook(cluster: &Machines) -> String {
+/// A listener in the network of the pod `web`.
+fn listen_in_web(cluster: &Machines, port: u16) -> TcpListener {
     let pod = cluster.json("pod web");
     let pids = cluster.pids_of(pod["metadata"]["uid"].as_str().expect("a uid"));
     let is_testbox = |pid: &&i32| {
         std::fs::read_to_string(format!("/proc/{pid}/comm"))
             .is_ok_and(|name| name.trim() == "testbox")
     };
-    let listener = listen_beside(*pids.iter().find(is_testbox).expect("the pod runs"), 8443);
+    listen_beside(*pids.iter().find(is_testbox).expect("the pod runs"), port)
+}
+
+/// Serves a webhook that denies everything from the network of the pod `web`, whose own program
+/// speaks no TLS. Returns its CA bundle.
+fn start_webhook(cluster: &Machines) -> String {
+    let listener = listen_in_web(cluster, 8443);
     let identity =
         rcgen::generate_simple_self_signed(["web.default.svc".to_owned()]).expect("signed");
     let key = PrivateKeyDer::Pkcs8(identity.signing_key.serialize_der().into());
