@@ -203,7 +203,7 @@ test("two tabs show two contexts, and one that is refused logs nobody out", asyn
   fs.writeFileSync(file, JSON.stringify(config));
   const page = await visit(await dashboard("--kubeconfig", file));
   const other = await page.context().newPage();
-  await other.goto("/?context=expired");
+  await other.goto("/?cluster=expired");
   await sees(other, 'refuses the credentials of the context "expired"');
   await press(other, "Switch cluster");
   await other.getByRole("option", { name: "eu/second" }).click();
@@ -217,6 +217,6 @@ test("two tabs show two contexts, and one that is refused logs nobody out", asyn
   await sees(page.getByRole("dialog"), "expired");
 
   const limited = await visit(await dashboard("--kubeconfig", file, "--context", "eu/second"));
-  await limited.goto("/?context=expired");
+  await limited.goto("/?cluster=expired");
   await sees(limited, 'no context "expired"');
 });

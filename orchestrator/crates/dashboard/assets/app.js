@@ -41,7 +41,7 @@ for (let failures = 0; ; failures++) {
       session.end();
       refusal ??= "Your session has expired.";
     } else {
-      const [state, context] = [errorState(error), currentQuery().get("context")];
+      const [state, context] = [errorState(error), currentQuery().get("cluster")];
       if (codeOf(error) !== 0) state.append(button("Switch cluster", () => pickCluster(context)));
       patch(root, h("main", "login", h("h1", "visually-hidden", "Orchestrator"), state));
       await sleep(backoff(failures));

@@ -36,7 +36,7 @@ const COMMON = ["/-/config", "/-/login", "/-/contexts"];
 
 /** The address of a route of the dashboard's server, for the cluster that this page shows. @param {string} url */
 export function inContext(url) {
-  const context = new URLSearchParams(globalThis.location?.search).get("context");
+  const context = new URLSearchParams(globalThis.location?.search).get("cluster");
   return context && !COMMON.includes(url) ? url.replace("/-/", `/-/@${encodeURIComponent(context)}/`) : url;
 }
 

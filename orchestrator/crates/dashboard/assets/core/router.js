@@ -6,7 +6,7 @@
  *     /resources/deployments.apps         a table
  *     /resources/deployments.apps/NS/NAME an object; without NS if its kind has none
  *
- * The parameters `context` (of the kubeconfig), `ns` and `at` (a time in the past) follow every link.
+ * The parameters `cluster` (a context of the kubeconfig), `ns` and `at` (a time in the past) follow every link.
  * A click on any `<a>` with such an address navigates without loading the page.
  */
 
@@ -45,7 +45,7 @@ export const currentQuery = () => new URLSearchParams(location.search);
 export function href(path, query) {
   const current = currentQuery();
   return withQuery(path, {
-    context: current.get("context"),
+    cluster: current.get("cluster"),
     ns: current.get("ns"),
     at: current.get("at"),
     ...query,

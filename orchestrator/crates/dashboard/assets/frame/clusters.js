@@ -1,4 +1,4 @@
-/** @file The choice among the kubeconfig's contexts. Each tab has its own, in the parameter `context`. */
+/** @file The choice among the kubeconfig's contexts. Each tab has its own, in the parameter `cluster`. */
 
 import { request } from "../core/api.js";
 import { withQuery } from "../core/paths.js";
@@ -13,7 +13,7 @@ export const listContexts = () =>
 
 /** Loads a page anew, since nothing that is known of one cluster holds for another. @param {string} context @param {string} path @param {string | null} [tab] */
 export function switchCluster(context, path, tab) {
-  location.assign(withQuery(path, { context, tab }));
+  location.assign(withQuery(path, { cluster: context, tab }));
 }
 
 /** The other cluster opens on the same table or page, but not on the same object. @param {string | null} current */

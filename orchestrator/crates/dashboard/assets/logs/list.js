@@ -233,7 +233,7 @@ function drawDetails(line) {
   const fields = fieldsOf(line.text);
   const podHref = (/** @type {import("../core/paths.js").Query} */ query) =>
     objectHref(builtIn("pods"), { namespace, name: pod }, query);
-  const around = podHref({ tab: "logs", container, since: time, until: time, around: 20 });
+  const around = podHref({ tab: "logs", container, since: time, until: time, context: 20 });
   const facts = {
     Time: dateTime(time),
     Namespace: namespace,

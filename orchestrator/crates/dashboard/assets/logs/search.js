@@ -76,7 +76,7 @@ export function searchOf(scope, query, at) {
     grep: query.has("regex") ? get("grep") : get("grep").replace(/[\\.+*?()|[\]{}^$]/g, "\\$&"),
     ignoreCase: query.has("grep") && !query.has("case"),
     level: get("level"),
-    context: isNarrow(query) ? Number(get("around")) || 0 : 0,
+    context: isNarrow(query) ? Number(get("context")) || 0 : 0,
     sinceTime: Number.isFinite(since) ? new Date(since).toISOString() : get("since"),
     untilTime,
     previous,

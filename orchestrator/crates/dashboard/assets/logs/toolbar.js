@@ -162,7 +162,7 @@ function drawFilters(query, { isPast, isOnePod, containers, wrap, download }, ch
         .../** @type {Options} */ (containers.map((name) => [name, name])),
       ]),
     select("Level", "level", LEVELS),
-    isNarrow(query) && select("Context", "around", CONTEXTS),
+    isNarrow(query) && select("Context", "context", CONTEXTS),
     select("Time range", "since", RANGES, { until: null }, zoomed),
     !isPast &&
       h(
