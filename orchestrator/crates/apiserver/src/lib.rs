@@ -81,7 +81,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::admin::AdminPath;
 pub use self::aggregator::FrontProxy;
-pub use self::audit::{Audit, AuditFile};
+pub use self::audit::Audit;
 pub use self::bearer::StaticToken;
 pub use self::credentials::Credentials;
 pub use self::oidc::{Oidc, OidcConfig};

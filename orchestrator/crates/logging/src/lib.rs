@@ -5,12 +5,11 @@
 //! `--log-level orchestrator::proxy=debug` selects the crate `proxy`, and `orchestrator=debug` all
 //! crates of the orchestrator and none of its dependencies.
 
+mod bounded_file;
 mod writer;
 
-use std::fs::{self, File};
-use std::io::{self, IsTerminal as _, Write};
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::{Path, PathBuf};
+use std::io::{self, IsTerminal as _, Write as _};
+use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use anyhow::Context as _;
@@ -23,6 +22,7 @@ use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::fmt::format::{DefaultFields, Format, FormatFields, Writer};
 use tracing_subscriber::layer::{self, Layer, SubscriberExt as _};
 
+pub use self::bounded_file::BoundedFile;
 #[doc(hidden)]
 pub use tracing;
 
@@ -220,62 +220,11 @@ fn with_moved_targets(level: &str, moves: &[(&str, &str)]) -> String {
     directives.join(",")
 }
 
-/// A file that is set aside and begun anew when it has grown enough.
-pub struct BoundedFile {
-    path: PathBuf,
-    file: File,
-    bytes: u64,
-    bytes_max: u64,
-}
-
-impl BoundedFile {
-    /// Opens the file for appending; it is rotated once it holds `bytes_max`.
-    pub fn open(path: &Path, bytes_max: u64) -> io::Result<Self> {
-        let file = append(path)?;
-        let bytes = file.metadata()?.len();
-        Ok(Self { path: path.to_owned(), file, bytes, bytes_max })
-    }
-}
-
-fn append(path: &Path) -> io::Result<File> {
-    fs::OpenOptions::new().append(true).create(true).mode(0o600).open(path)
-}
-
-impl Write for BoundedFile {
-    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        if self.bytes >= self.bytes_max {
-            let mut aside = self.path.clone().into_os_string();
-            aside.push(".1");
-            fs::rename(&self.path, aside)?;
-            self.file = append(&self.path)?;
-            self.bytes = 0;
-        }
-        let written = self.file.write(line)?;
-        self.bytes += u64::try_from(written).expect("a line is no longer than memory");
-        Ok(written)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.file.flush()
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::fs;
 
-    #[test]
-    fn a_full_log_is_set_aside() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let path = dir.path().join("log");
-        let mut file = BoundedFile::open(&path, 10).expect("opened");
-        for line in ["first\n", "second\n", "third\n"] {
-            file.write_all(line.as_bytes()).expect("written");
-        }
-        assert_eq!(fs::read_to_string(&path).expect("there"), "third\n");
-        let aside = fs::read_to_string(dir.path().join("log.1")).expect("there");
-        assert_eq!(aside, "first\nsecond\n");
-    }
+    use super::*;
 
     #[test]
     fn a_crate_is_selected_by_its_path_below_orchestrator() {

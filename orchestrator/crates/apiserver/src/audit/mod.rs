@@ -4,7 +4,6 @@
 //! without a credential in sum.
 
 mod anonymous;
-mod file;
 mod policy;
 
 use std::io::Write;
@@ -19,7 +18,6 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use self::anonymous::AnonymousShare;
-pub use self::file::AuditFile;
 use self::policy::{AuditConfig, Level, Policy, Stage};
 use super::body;
 use super::respond::Body;

@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, ensure};
 
-use apiserver::{Audit, AuditFile, Oidc, OidcConfig};
+use apiserver::{Audit, Oidc, OidcConfig};
 use flags::{Access, ApiFlags};
+use logging::BoundedFile;
 use registry::token::ISSUER;
 
 /// The default of `--audit-policy-file`.
@@ -62,7 +63,8 @@ pub(super) fn audit(
     } else {
         let bytes_max = u64::from(flags.access.audit_log_maxsize.get()) << 20;
         let backups = if is_hardened { HARDENED_AUDIT_BACKUPS } else { AUDIT_BACKUPS };
-        let file = AuditFile::open(&path, bytes_max, flags.audit_log_maxbackup.unwrap_or(backups));
+        let backups = flags.audit_log_maxbackup.unwrap_or(backups);
+        let file = BoundedFile::with_backups(&path, bytes_max, backups);
         Box::new(file.with_context(|| format!("cannot open --audit-log-path {}", path.display()))?)
     };
     let Some(policy) = &flags.access.audit_policy_file else {

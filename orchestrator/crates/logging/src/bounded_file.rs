@@ -1,4 +1,4 @@
-//! The file of the audit log, and its backups `FILE.1`, `FILE.2` and so on, the newest first.
+//! A log file, and its backups `FILE.1`, `FILE.2` and so on, the newest first.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -6,7 +6,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 /// A file that becomes the first backup when it is full. Each write goes into one file.
-pub struct AuditFile {
+pub struct BoundedFile {
     path: PathBuf,
     file: File,
     bytes: u64,
@@ -14,9 +14,15 @@ pub struct AuditFile {
     backups_max: u32,
 }
 
-impl AuditFile {
-    /// Opens the file for appending. With a `backups_max` of 0 all backups stay, as upstream.
-    pub fn open(path: &Path, bytes_max: u64, backups_max: u32) -> io::Result<Self> {
+impl BoundedFile {
+    /// Opens the file for appending, with one backup; it is rotated once it holds `bytes_max`.
+    pub fn open(path: &Path, bytes_max: u64) -> io::Result<Self> {
+        Self::with_backups(path, bytes_max, 1)
+    }
+
+    /// With a `backups_max` of 0 all backups stay, as for Kubernetes' audit log.
+    #[doc(hidden)]
+    pub fn with_backups(path: &Path, bytes_max: u64, backups_max: u32) -> io::Result<Self> {
         let file = File::options().append(true).create(true).mode(0o600).open(path)?;
         let metadata = file.metadata()?;
         // A device or a pipe must keep its name.
@@ -35,7 +41,7 @@ impl AuditFile {
         for number in (0..last).rev() {
             fs::rename(self.numbered(number), self.numbered(number + 1))?;
         }
-        *self = Self::open(&self.path, self.bytes_max, self.backups_max)?;
+        *self = Self::with_backups(&self.path, self.bytes_max, self.backups_max)?;
         Ok(())
     }
 
@@ -49,7 +55,7 @@ impl AuditFile {
     }
 }
 
-impl Write for AuditFile {
+impl Write for BoundedFile {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         if self.bytes >= self.bytes_max {
             self.rotate()?;
@@ -71,7 +77,7 @@ mod tests {
     fn the_newest_backups_stay() {
         for (backups_max, expected) in [(1, "d c - -"), (2, "d c b -"), (0, "d c b a")] {
             let folder = tempfile::tempdir().expect("a folder");
-            let open = || AuditFile::open(&folder.path().join("log"), 1, backups_max);
+            let open = || BoundedFile::with_backups(&folder.path().join("log"), 1, backups_max);
             for lines in [["a", "b"], ["c", "d"]] {
                 let mut file = open().expect("opens");
                 lines.iter().for_each(|line| file.write_all(line.as_bytes()).expect("written"));
@@ -87,7 +93,7 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("log");
         std::os::unix::fs::symlink("/dev/null", &path).expect("is new");
-        let mut file = AuditFile::open(&path, 1, 1).expect("opens");
+        let mut file = BoundedFile::open(&path, 1).expect("opens");
         [b"a", b"b"].iter().for_each(|line| file.write_all(*line).expect("written"));
         assert!(path.is_symlink());
     }
