@@ -36,7 +36,7 @@ use super::pools::{Permit, Pools};
 use super::request_metrics::{Measured, RequestMetrics};
 use super::respond::{self, Body, Encoding};
 use super::review::Review;
-use super::route::{Query, Route, Target, is_read};
+use super::route::{Past, Query, Route, Target, is_read};
 use super::zpages::{self, ZPages};
 use super::{
     VERSION, admin, body, describe, health, history, impersonate, joining, log_search, options,
@@ -361,7 +361,11 @@ impl Server {
         let (body, _memory) = body?;
         let permit = || self.pools.inflight_permit(&request.actor, request.verb);
         let _permit = (!has_seat).then(permit).transpose()?;
-        let bytes = body::expanded_bytes(&request.headers, &body);
+        let bytes = match request.target.past {
+            // It compares many versions of an object, which may be large.
+            Some(Past::Changes) => LARGE_BODY_BYTES,
+            _ => body::expanded_bytes(&request.headers, &body),
+        };
         let owner_if_large = (bytes >= LARGE_BODY_BYTES).then(|| Owner::of(&request.actor));
         let handling = std::pin::pin!(async {
             if let Some(record) = record {

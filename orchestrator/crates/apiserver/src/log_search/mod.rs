@@ -173,7 +173,9 @@ async fn ask_all(
     let searches = &server.log_searches.searches;
     let turn = timeout(TURN_TIMEOUT, searches.wait(owner, 1)).await;
     let _turn = turn.map_err(|_| pools::too_many_requests(searches.refusal(owner), 1))?;
-    query::compile(query)?;
+    // A pattern may take many milliseconds to compile, in which other requests must go on.
+    let copy = query.clone();
+    tokio::task::spawn_blocking(move || query::compile(copy)).await.map_err(Status::internal)??;
     let merged = Mutex::new(Merged::new(server, owner, query));
     let deadline = Instant::now() + SEARCH_TIMEOUT;
     let ask = |node: String| {

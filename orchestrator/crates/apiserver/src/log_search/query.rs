@@ -83,8 +83,8 @@ fn parse_token(text: &str) -> Option<Key> {
 }
 
 /// Fails if a pattern or the selector is malformed.
-pub(super) fn compile(query: &Query) -> Result<(), Status> {
-    Search::new(query.clone()).map(drop).map_err(Status::bad_request)
+pub(super) fn compile(query: Query) -> Result<(), Status> {
+    Search::new(query).map(drop).map_err(Status::bad_request)
 }
 
 #[cfg(test)]
@@ -110,7 +110,7 @@ mod tests {
             ("owner=web", "Deployment/web"),
             ("follow=true&untilTime=2026-01-01T00:00:00Z", "at most one of"),
         ] {
-            let refusal = parsed(text).and_then(|query| compile(&query)).expect_err(text);
+            let refusal = parsed(text).and_then(compile).expect_err(text);
             assert!(refusal.code == 400 && refusal.message.contains(message), "{refusal}");
         }
     }
