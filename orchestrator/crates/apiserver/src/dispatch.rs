@@ -2,14 +2,15 @@
 //!
 //! A request's path becomes a `Route`. As far as the table in `access` demands it for that route, the
 //! request is authenticated, given a seat by `flow_control` and authorized. Then its handler runs.
-//! `pools.rs` bounds the other resources that requests use; a request that is not long-running has
-//! a deadline.
+//! `cpu_time.rs` and `pools.rs` bound the other resources that requests use; a request that is not
+//! long-running has a deadline.
 //!
 //! A panic in a handler is a bug that affects one request: it becomes a 500 and a line in the log,
 //! and the server goes on.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
@@ -27,6 +28,7 @@ use super::aggregator::{self, Aggregator};
 use super::audit::{Audit, AuditRecord};
 use super::authz::Authorizer;
 use super::bearer::TokenAuthenticator;
+use super::cpu_time::{CpuTime, Meter};
 use super::documents::DocumentCache;
 use super::flow_control::{FlowControl, RequestDigest, Ticket};
 use super::listen::Handler;
@@ -65,6 +67,7 @@ pub(crate) struct Server {
     pub(crate) leaving: CancellationToken,
     pub(crate) quorum: super::quorum::Quorum,
     pub(crate) flow_control: FlowControl,
+    pub(crate) cpu_time: CpuTime,
     pub(crate) pools: Pools,
     pub(crate) rewrites: super::rewrites::Rewrites,
     pub(crate) log_searches: log_search::Limits,
@@ -155,7 +158,8 @@ impl Handler for Server {
             measured: self.metrics.begin(),
             ticket: Ticket::default(),
         };
-        let handling = Box::pin(self.dispatch(peer, parts, body, &mut state));
+        let meter = Meter::default();
+        let handling = meter.run(Box::pin(self.dispatch(peer, parts, body, &meter, &mut state)));
         let handling =
             AssertUnwindSafe(self.quorum.guard(&method, uri.path(), handling)).catch_unwind();
         let outcome = match self.audit {
@@ -185,7 +189,7 @@ impl Handler for Server {
             Some(record) => record.follow(response),
             None => response,
         };
-        if accepts_gzip { super::gzip::compress(response) } else { response }
+        meter.finish(if accepts_gzip { super::gzip::compress(response) } else { response })
     }
 }
 
@@ -195,6 +199,7 @@ impl Server {
         peer: &Peer,
         mut head: Parts,
         mut body: Incoming,
+        meter: &Meter,
         RequestState { record, warnings, measured, ticket }: &mut RequestState<'_>,
     ) -> Result<Response<Body>, Status> {
         let path = head.uri.path().to_owned();
@@ -220,9 +225,15 @@ impl Server {
         let attributes = request_attributes(&route, verb, &path, &query, &selected);
         let actor = self.authenticate(peer, &mut head, &route, &attributes, record).await?;
         let digest = RequestDigest { actor: &actor, attributes, verb, path: &path, query: &query };
+        if let Some(team) = self.flow_control.team(&actor, &attributes) {
+            let longest = options::timeout(&query).unwrap_or(REQUEST_TIMEOUT) / 4;
+            let bucket = Box::pin(self.cpu_time.admit(&team, longest)).await?;
+            meter.start(bucket, verb == "watch" || verb == "get" && query.flag("follow"));
+        }
         let remote = self.aggregator.find(&route);
         let reads_body = matches!(route, Route::Resource(_)) && remote.is_none() && verb != "watch";
         let admitted = self.admit(seat, digest, reads_body.then_some(&mut body), ticket).await?;
+        meter.received(admitted.body.as_ref().map_or(0, |(body, _)| body.len()));
         self.authorize(authorization, &actor, attributes).await?;
         history::admit(self, &actor, &route, verb)?;
         if let Some(remote) = remote {
@@ -230,7 +241,10 @@ impl Server {
             return Box::pin(aggregator::handle(self, &remote, &actor, head, body)).await;
         }
         let Route::Resource(target) = route else {
-            return Box::pin(self.handle_path(route, peer, &actor, head, body, &query)).await;
+            let search_began = (route == Route::LogSearch).then(Instant::now);
+            let answer = Box::pin(self.handle_path(route, peer, &actor, head, body, &query)).await;
+            meter.searched(search_began.map_or(Duration::ZERO, |began| began.elapsed()));
+            return answer;
         };
         super::connect::admit(self, &actor, &target, &query, warnings).await?;
         if let Some(rest) = &target.rest {

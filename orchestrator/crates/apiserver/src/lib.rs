@@ -23,6 +23,7 @@ mod body;
 mod bootstrap;
 mod bootstrap_token;
 mod connect;
+mod cpu_time;
 mod credentials;
 mod describe;
 mod discovery;
@@ -214,6 +215,7 @@ async fn serve(config: Config, context: &Context, leaving: CancellationToken) ->
         leaving: leaving.clone(),
         quorum: quorum::Quorum::default(),
         flow_control: flow_control::FlowControl::new(!config.is_flow_control_disabled),
+        cpu_time: cpu_time::CpuTime::new(),
         pools: pools::Pools::new(),
         rewrites: rewrites::Rewrites::default(),
         log_searches: log_search::Limits::default(),

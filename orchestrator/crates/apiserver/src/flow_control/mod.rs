@@ -99,6 +99,14 @@ impl FlowControl {
         Ticket { schema: self.config.read().classify(actor, attributes), ..Ticket::default() }
     }
 
+    /// The team whose CPU time a request uses. Leaders stay elected whatever their team does, and a
+    /// schema that an administrator has added exempts its requests.
+    pub(crate) fn team(&self, actor: &Actor, attributes: &Attributes<'_>) -> Option<Owner> {
+        let owner = Some(Owner::of(actor)).filter(|owner| *owner != Owner::Cluster)?;
+        let schema = self.config.read().classify(actor, attributes)?;
+        (TEAM_SCHEMAS.contains(&&*schema.name) && !is_lease(attributes)).then_some(owner)
+    }
+
     /// Waits for seats for a quarter of the request's `timeout`, or fails with 429. Either way
     /// `ticket` tells how the request was classified.
     pub(crate) async fn admit(
@@ -127,10 +135,13 @@ impl FlowControl {
             path: path.to_owned(),
             phase: Phase::Executing,
         };
-        let is_lease = (attributes.group, attributes.resource) == ("coordination.k8s.io", "leases")
-            && !attributes.name.is_empty();
         let seat = schema.level.add(Flow { hash, is_capped }, seats, entry)?;
-        ticket.seat = Some(seat.wait(is_lease, timeout / 4).await?);
+        ticket.seat = Some(seat.wait(is_lease(&attributes), timeout / 4).await?);
         Ok(())
     }
+}
+
+fn is_lease(attributes: &Attributes<'_>) -> bool {
+    (attributes.group, attributes.resource) == ("coordination.k8s.io", "leases")
+        && !attributes.name.is_empty()
 }
