@@ -44,7 +44,9 @@ pub async fn run_with(
     options: Options,
     bound: oneshot::Sender<()>,
 ) -> io::Result<()> {
-    ::ingress::run(context.for_master(), config.with(options), bound).await
+    let context = context.for_master();
+    let router = ::ingress::Router::new(&context, ::ingress::Settings::default());
+    ::ingress::run(context, config.with(options), router, bound).await
 }
 
 #[tasks::boxed]

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::str::FromStr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use base::regex::Regex;
@@ -14,6 +15,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use super::budget::Allowance;
 use super::cors::Cors;
 use super::headers::cookie;
+use super::server::Scheme;
 use super::upstream::Protocol;
 use api::Cidr;
 
@@ -40,14 +42,20 @@ pub(super) struct Options {
     pub(super) timeout: Duration,
     pub(super) upstream_host: Option<HeaderValue>,
     pub(super) forwarded_prefix: Option<HeaderValue>,
-    allowed: Option<Vec<Cidr>>,
-    denied: Option<Vec<Cidr>>,
+    pub(super) source_ranges: Option<SourceRanges>,
     pub(super) auth: Option<Auth>,
-    pub(super) cors: Option<Cors>,
+    pub(super) cors: Option<Arc<Cors>>,
     pub(super) affinity: Option<Affinity>,
-    pub(super) canary: Option<Canary>,
+    pub(super) canary: Option<Arc<Canary>>,
     /// Annotations that have no effect.
     pub(super) ignored: Vec<String>,
+}
+
+/// The clients that are admitted. One of IPv6 never is.
+#[derive(Debug, Clone)]
+pub struct SourceRanges {
+    allowed: Option<Arc<[Cidr]>>,
+    denied: Option<Arc<[Cidr]>>,
 }
 
 /// Basic authentication.
@@ -60,8 +68,8 @@ pub(super) struct Auth {
 }
 
 /// The cookie that keeps a client at its endpoint.
-#[derive(Debug)]
-pub(super) struct Affinity {
+#[derive(Debug, Clone)]
+pub struct Affinity {
     pub(super) name: String,
     pub(super) path: Option<String>,
     pub(super) attributes: String,
@@ -138,7 +146,6 @@ impl Options {
         let read = &mut Reader::new(annotations);
         let rewrite = read.with("rewrite-target", rewrite_target)?;
         let timeout = read.seconds("proxy-read-timeout")?.unwrap_or(Duration::from_secs(60));
-        let allowed = read.with("whitelist-source-range", ranges)?;
         let connect_timeout = read.seconds("proxy-connect-timeout")?;
         let options = Self {
             regex: read.flag("use-regex", false)?,
@@ -153,12 +160,11 @@ impl Options {
             timeout: timeout.max(read.seconds("proxy-send-timeout")?.unwrap_or_default()),
             upstream_host: read.value("upstream-vhost")?,
             forwarded_prefix: read.value("x-forwarded-prefix")?,
-            allowed: read.with("allowlist-source-range", ranges)?.or(allowed),
-            denied: read.with("denylist-source-range", ranges)?,
+            source_ranges: SourceRanges::read(read)?,
             auth: Auth::read(read)?,
-            cors: Cors::read(read, allowance)?,
+            cors: Cors::read(read, allowance)?.map(Arc::new),
             affinity: Affinity::read(read)?,
-            canary: Canary::read(read, allowance)?,
+            canary: Canary::read(read, allowance)?.map(Arc::new),
             ignored: read.0.keys().map(ToString::to_string).collect(),
         };
         let restricts = |name: &&String| RESTRICTING.iter().any(|part| name.contains(part));
@@ -177,15 +183,21 @@ impl Options {
         let regex = read.flag("use-regex", false) != Ok(false);
         let regex = regex || read.text("rewrite-target").is_some();
         let canary = Canary::read(read, allowance).unwrap_or_else(|_| Some(Canary::default()));
-        Self { regex, canary, ..Self::default() }
+        Self { regex, canary: canary.map(Arc::new), ..Self::default() }
+    }
+}
+
+impl SourceRanges {
+    fn read(read: &mut Reader<'_>) -> Result<Option<Self>, String> {
+        let whitelist = read.with("whitelist-source-range", ranges)?;
+        let allowed = read.with("allowlist-source-range", ranges)?.or(whitelist);
+        let denied = read.with("denylist-source-range", ranges)?;
+        Ok((allowed.is_some() || denied.is_some()).then_some(Self { allowed, denied }))
     }
 
-    /// Whether the source ranges admit the client.
-    pub(super) fn admits(&self, client: IpAddr) -> bool {
-        let IpAddr::V4(client) = client else {
-            return self.allowed.is_none() && self.denied.is_none();
-        };
-        let lists = |ranges: &Vec<Cidr>| ranges.iter().any(|range| range.contains(client));
+    pub(super) fn admit(&self, client: IpAddr) -> bool {
+        let IpAddr::V4(client) = client else { return false };
+        let lists = |ranges: &Arc<[Cidr]>| ranges.iter().any(|range| range.contains(client));
         self.allowed.as_ref().is_none_or(lists) && !self.denied.as_ref().is_some_and(lists)
     }
 }
@@ -211,7 +223,7 @@ fn size(text: &str) -> Option<u64> {
 }
 
 /// The IPv4 ranges and addresses of a list.
-fn ranges(text: &str) -> Option<Vec<Cidr>> {
+fn ranges(text: &str) -> Option<Arc<[Cidr]>> {
     text.split(',').filter(|range| !range.contains(':')).map(Cidr::lenient).collect()
 }
 
@@ -248,6 +260,13 @@ impl Affinity {
             attributes: attributes.into_iter().filter_map(attribute).collect(),
             secure: read.flag("session-cookie-secure", false)?,
         }))
+    }
+
+    /// The value of `Set-Cookie` for an endpoint.
+    pub(super) fn cookie(&self, id: &str, scheme: Scheme) -> Option<HeaderValue> {
+        let (name, path) = (&self.name, self.path.as_deref().unwrap_or("/"));
+        let secure = if self.secure || scheme == Scheme::Https { "; Secure" } else { "" };
+        format!("{name}={id}; Path={path}{}{secure}; HttpOnly", self.attributes).parse().ok()
     }
 }
 

@@ -73,11 +73,11 @@ impl Backends {
         let slices = self.slices.by(Index::Service, &service.to_string());
         let mut addresses = crate::endpoints::of_tcp_port(&slices, port);
         addresses.retain(|address| is_routable(address.ip()));
-        backend.set_endpoints(addresses);
+        backend.set(backend.current().protocol, addresses);
     }
 }
 
 /// The proxy runs in the node's network: a slice must not expose what only the node may reach.
-fn is_routable(address: IpAddr) -> bool {
+pub(super) fn is_routable(address: IpAddr) -> bool {
     api::kinds::endpoints::validate_endpoint_ip(address).is_none()
 }

@@ -1,6 +1,7 @@
 //! Basic authentication against the hashes of `htpasswd`: apr1 (its default), bcrypt and SHA-1.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use http::HeaderValue;
@@ -14,6 +15,18 @@ use api::bytes;
 const PASSWORD_BYTES_MAX: usize = 255;
 /// Hashes are slow by design: wrong passwords get two threads and no more.
 static HASHING: Semaphore = Semaphore::const_new(2);
+
+/// Admits the requests that have the password of a user.
+pub struct BasicAuth {
+    pub(super) users: Arc<Users>,
+    pub(super) challenge: HeaderValue,
+}
+
+impl fmt::Debug for BasicAuth {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.debug_struct("BasicAuth").finish_non_exhaustive()
+    }
+}
 
 pub(super) struct Users(BTreeMap<Vec<u8>, Arc<User>>);
 

@@ -14,10 +14,16 @@ use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use parking_lot::Mutex;
+use tokio::sync::mpsc;
 use tokio::time::{Instant, Sleep};
 
-use super::server::Client;
+use super::connection::Client;
 use super::upstream::{Lease, without_waker};
+
+/// The largest body that is kept for retries.
+const KEPT_BYTES_MAX: u64 = 64 << 10;
+/// By how many frames a mirror may lag behind. One has at most 64 KiB.
+const MIRROR_FRAMES_MAX: usize = 16;
 
 type Polled = Poll<Option<Result<Frame<Bytes>, Box<dyn std::error::Error + Send + Sync>>>>;
 
@@ -28,21 +34,108 @@ struct Upload {
 }
 
 #[derive(Default)]
-pub(super) struct RequestBody {
-    source: Option<(Incoming, Arc<Upload>)>,
-    bytes_left: u64,
+pub(super) struct RequestBody(Source);
+
+#[derive(Default)]
+enum Source {
+    #[default]
+    Empty,
+    Kept(Bytes),
+    Streamed(Box<Streamed>),
 }
+
+struct Streamed {
+    frames: Frames,
+    upload: Arc<Upload>,
+    bytes_left: u64,
+    mirrors: Vec<mpsc::Sender<Copied>>,
+}
+
+enum Frames {
+    Client(Incoming),
+    /// Those of another body.
+    Copies(mpsc::Receiver<Copied>),
+}
+
+/// A frame, or `None` at the end. A copy that is given up ends without that.
+type Copied = Option<Frame<Bytes>>;
 
 impl RequestBody {
     pub(super) fn new(body: Incoming, bytes_max: Option<u64>) -> Self {
-        let source = (!body.is_end_stream()).then(|| {
-            (body, Arc::new(Upload { last_frame: Instant::now().into(), too_large: false.into() }))
-        });
-        Self { source, bytes_left: bytes_max.unwrap_or(u64::MAX) }
+        if body.is_end_stream() {
+            return Self::default();
+        }
+        Self::streamed(Frames::Client(body), bytes_max.unwrap_or(u64::MAX))
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.source.is_none()
+    fn streamed(frames: Frames, bytes_left: u64) -> Self {
+        let upload =
+            Arc::new(Upload { last_frame: Instant::now().into(), too_large: false.into() });
+        Self(Source::Streamed(Box::new(Streamed {
+            frames,
+            upload,
+            bytes_left,
+            mirrors: Vec::new(),
+        })))
+    }
+
+    /// A copy, unless the body is streamed.
+    pub(super) fn copy(&self) -> Option<Self> {
+        match &self.0 {
+            Source::Empty => Some(Self::default()),
+            Source::Kept(bytes) => Some(Self(Source::Kept(bytes.clone()))),
+            Source::Streamed(_) => None,
+        }
+    }
+
+    /// A body that gets the frames of this one as they are read, and fails if it falls behind.
+    pub(super) fn tee(&mut self) -> Self {
+        let Source::Streamed(streamed) = &mut self.0 else {
+            return self.copy().unwrap_or_default();
+        };
+        let (sender, receiver) = mpsc::channel(MIRROR_FRAMES_MAX);
+        streamed.mirrors.push(sender);
+        Self::streamed(Frames::Copies(receiver), u64::MAX)
+    }
+
+    /// Reads a body whose length is known and small, so that it can be sent again.
+    pub(super) async fn keep_if_small(&mut self) -> io::Result<()> {
+        if self.size_hint().exact().is_some_and(|bytes| (1..=KEPT_BYTES_MAX).contains(&bytes)) {
+            let mut kept = Vec::new();
+            while let Some(frame) = poll_fn(|cx| Pin::new(&mut *self).poll_frame(cx)).await {
+                kept.extend_from_slice(&frame?.into_data().unwrap_or_default());
+            }
+            self.0 = Source::Kept(kept.into());
+        }
+        Ok(())
+    }
+}
+
+impl Streamed {
+    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Option<Frame<Bytes>>>> {
+        let (frame, is_last) = match &mut self.frames {
+            Frames::Client(body) => {
+                let frame = ready!(Pin::new(&mut *body).poll_frame(cx)).transpose();
+                (frame.map_err(io::Error::other)?, body.is_end_stream())
+            }
+            Frames::Copies(copies) => {
+                (ready!(copies.poll_recv(cx)).ok_or(io::ErrorKind::UnexpectedEof)?, false)
+            }
+        };
+        *self.upload.last_frame.lock() = Instant::now();
+        let length = frame.as_ref().and_then(Frame::data_ref).map_or(0, Bytes::len);
+        self.bytes_left = self.bytes_left.checked_sub(length as u64).ok_or_else(|| {
+            self.upload.too_large.store(true, Ordering::Relaxed);
+            io::Error::from(io::ErrorKind::FileTooLarge)
+        })?;
+        self.mirrors.retain(|mirror| {
+            let copy = frame.as_ref().and_then(|frame| match frame.data_ref() {
+                Some(data) => Some(Frame::data(data.clone())),
+                None => frame.trailers_ref().cloned().map(Frame::trailers),
+            });
+            mirror.try_send(copy).is_ok() && (!is_last || mirror.try_send(None).is_ok())
+        });
+        Poll::Ready(Ok(frame))
     }
 }
 
@@ -51,50 +144,71 @@ impl Body for RequestBody {
     type Error = io::Error;
 
     fn poll_frame(
-        self: Pin<&mut Self>,
+        mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
-        let Self { source: Some((body, upload)), bytes_left } = self.get_mut() else {
-            return Poll::Ready(None);
-        };
-        let frame = ready!(Pin::new(body).poll_frame(cx)).transpose().map_err(io::Error::other)?;
-        *upload.last_frame.lock() = Instant::now();
-        let length = frame.as_ref().and_then(Frame::data_ref).map_or(0, Bytes::len);
-        *bytes_left = bytes_left.checked_sub(length as u64).ok_or_else(|| {
-            upload.too_large.store(true, Ordering::Relaxed);
-            io::Error::from(io::ErrorKind::FileTooLarge)
-        })?;
-        Poll::Ready(frame.map(Ok))
+        if let Source::Streamed(streamed) = &mut self.0 {
+            return streamed.poll_frame(cx).map(Result::transpose);
+        }
+        let Source::Kept(bytes) = std::mem::take(&mut self.0) else { return Poll::Ready(None) };
+        Poll::Ready(Some(Ok(Frame::data(bytes))))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.source.as_ref().is_none_or(|(body, _)| body.is_end_stream())
+        match &self.0 {
+            Source::Empty => true,
+            Source::Kept(_) => false,
+            Source::Streamed(streamed) => {
+                matches!(&streamed.frames, Frames::Client(body) if body.is_end_stream())
+            }
+        }
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.source.as_ref().map_or_else(|| SizeHint::with_exact(0), |(body, _)| body.size_hint())
+        match &self.0 {
+            Source::Empty => SizeHint::with_exact(0),
+            Source::Kept(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            Source::Streamed(streamed) => match &streamed.frames {
+                Frames::Client(body) => body.size_hint(),
+                Frames::Copies(_) => SizeHint::new(),
+            },
+        }
     }
 }
 
-/// Times out a wait for the backend, unless the upload is making progress.
+/// Times out a wait for the backend: at the deadline, or if the upload makes no progress either.
 pub(super) struct Watchdog {
-    timeout: Duration,
+    idle: Option<Duration>,
+    deadline: Option<Instant>,
     upload: Option<Arc<Upload>>,
     /// Set while waiting.
     timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl Watchdog {
-    pub(super) fn new(request: &Request<RequestBody>, timeout: Duration) -> Self {
-        let upload = request.body().source.as_ref().map(|(_, upload)| Arc::clone(upload));
-        Self { timeout, upload, timer: None }
+    pub(super) fn new(
+        request: &Request<RequestBody>,
+        idle: Option<Duration>,
+        deadline: Option<Instant>,
+    ) -> Self {
+        let upload = match &request.body().0 {
+            Source::Streamed(streamed) => Some(Arc::clone(&streamed.upload)),
+            Source::Empty | Source::Kept(_) => None,
+        };
+        Self { idle, deadline, upload, timer: None }
     }
 
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let timer = self.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(self.timeout)));
+        let Self { idle, deadline, upload, timer } = self;
+        let end =
+            |progress: Instant| idle.map(|it| progress + it).into_iter().chain(*deadline).min();
+        if timer.is_none() {
+            *timer = end(Instant::now()).map(|end| Box::pin(tokio::time::sleep_until(end)));
+        }
+        let Some(timer) = timer else { return Poll::Pending };
         loop {
             ready!(timer.as_mut().poll(cx));
-            match self.upload.as_ref().map(|upload| *upload.last_frame.lock() + self.timeout) {
+            match upload.as_ref().and_then(|upload| end(*upload.last_frame.lock())) {
                 Some(later) if later > timer.deadline() => timer.as_mut().reset(later),
                 _ => return Poll::Ready(()),
             }

@@ -22,7 +22,7 @@ const TOO_LARGE_BYTES: usize = 4 << 20;
 
 /// What each Ingress has spent.
 #[derive(Default)]
-pub(super) struct Budget {
+pub struct Budget {
     by_ingress: BTreeMap<Key, usize>,
     by_namespace: BTreeMap<String, usize>,
     total: usize,
@@ -31,7 +31,7 @@ pub(super) struct Budget {
 
 impl Budget {
     /// What an Ingress may spend in place of what it has.
-    pub(super) fn allowance(&self, key: &Key) -> Allowance {
+    pub fn allowance(&self, key: &Key) -> Allowance {
         let own = self.by_ingress.get(key).unwrap_or(&0);
         let neighbours = self.by_namespace.get(namespace(key)).unwrap_or(&0) - own;
         let shared = TOTAL_BYTES_MAX.saturating_sub(self.total - own);
@@ -42,7 +42,7 @@ impl Budget {
     }
 
     /// Replaces the charge of an Ingress; `None` if it is gone.
-    pub(super) fn record(&mut self, key: &Key, used: Option<&Allowance>) {
+    pub fn record(&mut self, key: &Key, used: Option<&Allowance>) {
         let old = self.by_ingress.remove(key).unwrap_or(0);
         let new = used.map_or(0, |used| used.spent.min(used.limit));
         let sum = self.by_namespace.remove(namespace(key)).unwrap_or(0) - old + new;
@@ -54,7 +54,7 @@ impl Budget {
     }
 
     /// The Ingresses that exceeded their allowances, and would get more now.
-    pub(super) fn with_more_room(&self) -> Vec<Key> {
+    pub fn with_more_room(&self) -> Vec<Key> {
         let has_more =
             |key: &&Key| self.allowance(key).limit > *self.by_ingress.get(key).unwrap_or(&0);
         self.exceeded.iter().filter(has_more).cloned().collect()
@@ -66,7 +66,7 @@ fn namespace(key: &Key) -> &str {
 }
 
 /// The memory for the expressions of one Ingress.
-pub(super) struct Allowance {
+pub struct Allowance {
     limit: usize,
     /// Whose limit that is.
     scope: &'static str,
@@ -88,13 +88,21 @@ impl Allowance {
         if self.is_exceeded() { Err(Error::TooLarge) } else { compiled }
     }
 
+    /// Compiles an expression that must match a whole text.
+    pub(super) fn whole_regex(&mut self, expression: &str) -> Result<Regex, String> {
+        // It is parsed alone first, or a `)` in it could close the group around it.
+        let compiled = base::regex::check_syntax(expression)
+            .and_then(|()| self.spend(|| Regex::for_bytes(&format!("^(?:{expression})$"))));
+        compiled.map_err(|why| format!("regular expression {expression:?}: {why}"))
+    }
+
     /// Whether `other` would compile more of the same Ingress.
     pub(super) fn falls_short_of(&self, other: &Self) -> bool {
         self.is_exceeded() && self.limit < other.limit
     }
 
     /// Why not all expressions were compiled.
-    pub(super) fn error(&self) -> Option<String> {
+    pub fn error(&self) -> Option<String> {
         let advice = "use fewer of them, or lower counts in {n,m}";
         self.is_exceeded().then(|| {
             format!("the regular expressions of {} take too much memory; {advice}", self.scope)

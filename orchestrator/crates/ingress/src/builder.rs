@@ -96,7 +96,7 @@ impl Builder {
                 self.dirty.extend(self.by_reference.get(object))
             }
             Changed::Slices(service) => self.backends.update_endpoints(service),
-            Changed::NodeAddress(_) | Changed::OwnNode => {}
+            Changed::NodeAddress(_) | Changed::OwnNode | Changed::Ports => {}
         }
     }
 

@@ -22,6 +22,8 @@ pub(super) enum Changed {
     NodeAddress(IpAddr),
     /// The proxy's Node is made, which is to own its slice.
     OwnNode,
+    /// Gateways or ACME challenges may need other ports of the host than before.
+    Ports,
 }
 
 /// Clones share the set.

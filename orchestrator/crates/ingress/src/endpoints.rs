@@ -6,12 +6,20 @@ use std::sync::Arc;
 
 use controller_runtime::view::discovery::EndpointSlice;
 
-/// The ready IPv4 endpoints of the TCP port of this name. If there are none, those that terminate
-/// and still serve, as the Service proxy chooses.
 pub(crate) fn of_tcp_port(slices: &[Arc<EndpointSlice>], name: &str) -> BTreeSet<SocketAddr> {
+    of_port(slices, name, "TCP")
+}
+
+/// The ready IPv4 endpoints of the port of this name. If there are none, those that terminate
+/// and still serve, as the Service proxy chooses.
+pub(crate) fn of_port(
+    slices: &[Arc<EndpointSlice>],
+    name: &str,
+    transport: &str,
+) -> BTreeSet<SocketAddr> {
     let (mut ready, mut terminating) = (BTreeSet::new(), BTreeSet::new());
     for slice in slices.iter().filter(|slice| slice.address_type == "IPv4") {
-        for port in port_numbers(slice, name) {
+        for port in port_numbers(slice, name, transport) {
             for endpoint in slice.endpoints.iter() {
                 let Ok(address) = endpoint.address().parse::<Ipv4Addr>() else { continue };
                 let conditions = endpoint.conditions;
@@ -26,10 +34,10 @@ pub(crate) fn of_tcp_port(slices: &[Arc<EndpointSlice>], name: &str) -> BTreeSet
     if ready.is_empty() { terminating } else { ready }
 }
 
-fn port_numbers(slice: &EndpointSlice, name: &str) -> impl Iterator<Item = u16> {
+fn port_numbers(slice: &EndpointSlice, name: &str, transport: &str) -> impl Iterator<Item = u16> {
     let ports = slice.ports.iter().filter(move |port| {
         port["name"].as_str().unwrap_or_default() == name
-            && port["protocol"].as_str().unwrap_or("TCP") == "TCP"
+            && port["protocol"].as_str().unwrap_or("TCP") == transport
     });
     ports.filter_map(|port| u16::try_from(port["port"].as_u64()?).ok())
 }

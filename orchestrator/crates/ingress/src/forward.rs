@@ -1,147 +1,107 @@
-//! Handles one request: finds its route, applies redirects, CORS and authentication, and proxies
-//! it.
+//! Handles one request: finds its rule, applies the filters, and proxies it.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use http::header::{self, HeaderValue};
 use http::request::Parts;
-use http::uri::{self, Uri};
 use http::{Method, Request, Response, StatusCode, Version};
 use http_body::Body as _;
 use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
-use tokio::sync::watch;
 
-use super::annotations::Options;
+use super::balance::Choice;
 use super::body::{RequestBody, ResponseBody};
-use super::headers;
-use super::path::{Normalized, redirect_target};
-use super::server::{Client, Scheme};
-use super::table::{Route, Table};
-use super::upstream::{Backend, Protocol};
+use super::connection::Client;
+use super::filters::{ACME, Exchange};
+use super::matching::Handler;
+use super::model::{Filter, ListenerProtocol, RouteKind};
+use super::path::Normalized;
+use super::port::Owner;
+use super::server::Scheme;
+use super::upstream::{Endpoints, Protocol};
+use super::{attempts, headers, mirror};
 
-/// The path of ACME HTTP-01 challenges, which cert-manager serves before a certificate exists.
-const ACME: &[u8] = b"/.well-known/acme-challenge/";
+const BAD: StatusCode = StatusCode::BAD_REQUEST;
 
-type Reply = Response<ResponseBody>;
+pub(super) type Reply = Response<ResponseBody>;
 
-/// Routes a request, and returns the future of its response.
-pub(super) fn handle(
-    table: &watch::Receiver<Table>,
-    client: Arc<Client>,
-    request: Request<Incoming>,
-) -> impl Future<Output = Reply> + use<> {
+pub(super) async fn handle(client: Arc<Client>, request: Request<Incoming>) -> Reply {
     let (mut head, body) = request.into_parts();
-    respond(find(table, &client, &mut head), client, head, body)
-}
-
-async fn respond(
-    routed: Result<Routed, StatusCode>,
-    client: Arc<Client>,
-    mut head: Parts,
-    body: Incoming,
-) -> Reply {
-    let Routed { route, host, redirect } = match routed {
-        Ok(routed) => routed,
-        Err(status) => return plain(status),
+    let mut response = match challenge(&client, &head) {
+        Some(response) => response,
+        None => match find(&client, &mut head) {
+            Ok((handler, exchange)) => respond(&handler, &exchange, head, body).await,
+            Err(status) => plain(status),
+        },
     };
-    let options = &route.ingress.options;
-    let origin = options.cors.as_ref().and_then(|cors| cors.origin(&head.headers));
-    let mut response = if let Some((status, location)) = redirect {
-        with(plain(status), header::LOCATION, location)
-    } else if origin.is_some() && head.method == Method::OPTIONS {
-        plain(StatusCode::NO_CONTENT)
-    } else if let Some((auth, users)) = options.auth.as_ref().zip(route.users.as_ref())
-        && !users.admit(head.headers.remove(header::AUTHORIZATION)).await
-    {
-        with(plain(StatusCode::UNAUTHORIZED), header::WWW_AUTHENTICATE, auth.challenge.clone())
-    } else {
-        proxy(&route, &client, host, head, body).await.unwrap_or_else(plain)
-    };
-    if let Some(cors) = &options.cors {
-        cors.apply(origin, response.headers_mut());
-    }
     response.body_mut().client = Some(client);
     response
 }
 
-/// The value of `X-Forwarded-Prefix`, with the groups of the path filled in.
-#[derive(Clone)]
-struct ForwardedPrefix(HeaderValue);
-
-struct Routed {
-    route: Arc<Route>,
-    /// As the client wrote it.
-    host: HeaderValue,
-    redirect: Option<(StatusCode, HeaderValue)>,
+/// The answer to an ACME challenge of the cluster's own orders.
+fn challenge(client: &Client, head: &Parts) -> Option<Reply> {
+    let token = head.uri.path().strip_prefix(ACME).filter(|_| client.scheme == Scheme::Http)?;
+    let challenges = client.port.shared.settings.challenges.as_ref()?;
+    let key = (host_name(&host(head)?)?.into_owned(), token.to_owned());
+    let answer = challenges.borrow().get(&key).filter(|_| head.method == Method::GET)?.clone();
+    Some(plain(StatusCode::OK).map(|_| ResponseBody::text(Some(answer.into()))))
 }
 
-/// Finds the route, and gives the request the target that its backend is to see.
-fn find(
-    table: &watch::Receiver<Table>,
-    client: &Client,
+/// Finds the rule, and gives the request a target without scheme, host and `..`.
+fn find<'a>(
+    client: &'a Client,
     head: &mut Parts,
-) -> Result<Routed, StatusCode> {
-    const BAD: StatusCode = StatusCode::BAD_REQUEST;
+) -> Result<(Arc<Handler>, Exchange<'a>), StatusCode> {
     if head.method == Method::CONNECT {
         return Err(StatusCode::METHOD_NOT_ALLOWED);
     }
     let host = host(head).ok_or(BAD)?;
     let name = host_name(&host).ok_or(BAD)?;
-    let path = Normalized::new(head.uri.path()).ok_or(BAD)?;
-    let routes = table.borrow().routes(&name);
-    let route = routes.find(&path.bytes).ok_or(StatusCode::NOT_FOUND)?;
-    let options = &route.ingress.options;
-    if !options.admits(client.address) {
-        return Err(StatusCode::FORBIDDEN);
-    }
-    let target = head.uri.path_and_query().ok_or(BAD)?;
-    let to_https = client.scheme == Scheme::Http
-        && (options.force_ssl_redirect
-            || options.ssl_redirect && routes.has_tls(&route.ingress.source))
-        && !path.bytes.starts_with(ACME);
-    let redirect = if to_https {
-        let location = match table.borrow().https_port {
-            443 => format!("https://{name}{target}"),
-            port => format!("https://{name}:{port}{target}"),
-        };
-        Some((StatusCode::PERMANENT_REDIRECT, location.parse().map_err(|_| BAD)?))
-    } else if let Some((status, to)) = &options.redirect {
-        let to =
-            redirect_target(&String::from_utf8_lossy(to.as_bytes()), target.as_str()).ok_or(BAD)?;
-        Some((*status, to.parse().map_err(|_| BAD)?))
-    } else {
-        let root = options.app_root.as_ref().filter(|_| *path.bytes == *b"/");
-        root.map(|root| (StatusCode::FOUND, root.clone()))
-    };
-    let pattern = &route.rule.path;
-    if let Some(to) = &options.forwarded_prefix {
-        let prefix = match to.to_str().ok().filter(|to| to.contains('$')) {
-            Some(to) => {
-                pattern.rewrite(&path.bytes, to).and_then(|path| path.parse().ok()).ok_or(BAD)?
+    let target = head.uri.path_and_query().ok_or(BAD)?.clone();
+    let path = Normalized::new(target.path()).ok_or(BAD)?;
+    let (handler, port, https_port, has_tls) =
+        match client.port.owner(&name).ok_or(StatusCode::NOT_FOUND)? {
+            Owner::Ingresses(_) if client.listener.is_some() => {
+                return Err(StatusCode::MISDIRECTED_REQUEST);
             }
-            None => to.clone(),
-        };
-        head.extensions.insert(ForwardedPrefix(prefix));
-    }
-    let rewritten = match &options.rewrite {
-        Some(to) if !pattern.text.is_empty() && *to != pattern.text => {
-            Some(pattern.rewrite(&path.bytes, to).ok_or(BAD)?)
-        }
-        _ => path.has_dot_dot.then(|| path.encode()),
-    };
-    let target = match rewritten {
-        Some(mut made) => {
-            if let Some(query) = target.query() {
-                made.push(if made.contains('?') { '&' } else { '?' });
-                made.push_str(query);
+            Owner::Ingresses(ingresses) => {
+                let table = ingresses.table.borrow();
+                let (routes, https_port) = (table.routes(&name), table.https_port);
+                drop(table);
+                let route = routes.find(&path.bytes).ok_or(StatusCode::NOT_FOUND)?;
+                let has_tls = routes.has_tls(&route.ingress.source);
+                (route.handler(), ingresses.port_header.clone(), https_port, has_tls)
             }
-            made.parse().map_err(|_| BAD)?
-        }
-        None => target.clone(),
-    };
-    head.uri = target.into();
-    Ok(Routed { route, host, redirect })
+            Owner::Listener(owner) => {
+                let is_meant = match &owner.listener.protocol {
+                    ListenerProtocol::Http => true,
+                    _ => client.listener.as_ref().is_some_and(|own| owner.admits_clients_of(own)),
+                };
+                if !is_meant {
+                    return Err(StatusCode::MISDIRECTED_REQUEST);
+                }
+                let handler = client.port.shared.find(&owner.listener.id, &name, |handler| {
+                    matches!(handler.origin.kind, RouteKind::Http | RouteKind::Grpc)
+                        && handler.condition.holds(head, &path.bytes)
+                });
+                (handler.ok_or(StatusCode::NOT_FOUND)?, owner.port_header.clone(), 443, false)
+            }
+        };
+    if path.has_dot_dot {
+        head.uri = with_query(path.encode(), target.query()).parse().map_err(|_| BAD)?;
+    } else if head.uri.authority().is_some() {
+        head.uri = target.clone().into();
+    }
+    Ok((handler, Exchange { client, host, target, port, https_port, has_tls }))
+}
+
+pub(super) fn with_query(mut path: String, query: Option<&str>) -> String {
+    if let Some(query) = query {
+        path.push(if path.contains('?') { '&' } else { '?' });
+        path.push_str(query);
+    }
+    path
 }
 
 fn host(head: &Parts) -> Option<HeaderValue> {
@@ -155,87 +115,120 @@ fn host(head: &Parts) -> Option<HeaderValue> {
 }
 
 /// The host in lower case, without port and final dot.
-fn host_name(host: &HeaderValue) -> Option<String> {
+pub(super) fn host_name(host: &HeaderValue) -> Option<Cow<'_, str>> {
     let host = host.to_str().ok()?;
     let end = if host.starts_with('[') { Some(host.find(']')? + 1) } else { host.find(':') };
     let (name, port) = host.split_at(end.unwrap_or(host.len()));
     let valid = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_[:]".contains(&byte))
         && port.strip_prefix(':').unwrap_or(port).bytes().all(|byte| byte.is_ascii_digit());
-    valid.then(|| name.trim_end_matches('.').to_ascii_lowercase())
+    let name = valid.then(|| name.trim_end_matches('.'))?;
+    let has_capitals = name.bytes().any(|byte| byte.is_ascii_uppercase());
+    Some(if has_capitals { name.to_ascii_lowercase().into() } else { name.into() })
+}
+
+async fn respond(
+    handler: &Handler,
+    exchange: &Exchange<'_>,
+    mut head: Parts,
+    body: Incoming,
+) -> Reply {
+    let choice = Choice::new(&handler.action, &head.headers, rand::random);
+    let of_backend = choice.as_ref().map_or(&[][..], |choice| &choice.backend.filters);
+    let filters = || handler.action.filters.iter().chain(of_backend);
+    let cors = filters().find_map(|filter| match filter {
+        Filter::Cors(cors) => Some((cors, cors.origin(&head.headers))),
+        _ => None,
+    });
+    let upgrade = headers::upgrade(&head.headers);
+    headers::forward(&mut head.headers, exchange);
+    let mut answer = None;
+    for filter in filters() {
+        answer = match exchange.apply(filter, &handler.condition.path, &mut head) {
+            Ok(None) if filter.waits() => Box::pin(exchange.authenticate(filter, &mut head)).await,
+            Ok(answer) => answer,
+            Err(status) => return plain(status),
+        };
+        if answer.is_some() {
+            break;
+        }
+    }
+    let mut response = match (answer, &choice) {
+        (Some(answer), _) => answer,
+        (None, Some(choice)) => {
+            proxy(handler, exchange, choice, upgrade, head, body).await.unwrap_or_else(plain)
+        }
+        // gRPC reads it as UNAVAILABLE.
+        _ if handler.origin.kind == RouteKind::Grpc => plain(StatusCode::SERVICE_UNAVAILABLE),
+        _ => plain(StatusCode::INTERNAL_SERVER_ERROR),
+    };
+    if let Some((cors, origin)) = cors {
+        cors.apply(origin, response.headers_mut());
+    }
+    for filter in filters() {
+        if let Filter::ResponseHeaders(modifier) = filter {
+            modifier.apply(response.headers_mut());
+        }
+    }
+    response
 }
 
 async fn proxy(
-    route: &Route,
-    client: &Client,
-    host: HeaderValue,
+    handler: &Handler,
+    exchange: &Exchange<'_>,
+    choice: &Choice<'_>,
+    upgrade: Option<HeaderValue>,
     mut head: Parts,
     body: Incoming,
 ) -> Result<Reply, StatusCode> {
-    let options = &route.ingress.options;
-    if options.body_bytes_max.is_some_and(|max| body.size_hint().lower() > max) {
+    let (action, client) = (&*handler.action, exchange.client);
+    if action.body_bytes_max.is_some_and(|max| body.size_hint().lower() > max) {
         return Err(StatusCode::PAYLOAD_TOO_LARGE);
     }
-    let (backend, sticky) = choose(route, &head);
-    let protocol = protocol(options, &backend, &head);
-    let upgrade = headers::upgrade(&head.headers).filter(|_| !protocol.http2);
-    let upgrade = upgrade.zip(head.extensions.remove::<OnUpgrade>());
-    headers::forward(&mut head.headers, host, client, options);
-    if let Some(ForwardedPrefix(prefix)) = head.extensions.remove() {
-        head.headers.insert("x-forwarded-prefix", prefix);
+    let mut body = RequestBody::new(body, action.body_bytes_max);
+    for filter in action.filters.iter().chain(&choice.backend.filters) {
+        if let Filter::Mirror { target, numerator, denominator } = filter
+            && rand::random::<u32>().checked_rem(*denominator).is_some_and(|it| it < *numerator)
+        {
+            mirror::send(&client.port.shared, handler.origin.kind, target, &head, &mut body);
+        }
     }
+    let protocol = protocol(handler.origin.kind, choice.target.protocol, &choice.endpoints, &head);
+    let upgrade = upgrade.filter(|_| !protocol.http2);
+    let upgrade = upgrade.and_then(|wanted| Some((wanted, head.extensions.remove::<OnUpgrade>()?)));
     if let Some((wanted, _)) = &upgrade {
         head.headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
         head.headers.insert(header::UPGRADE, wanted.clone());
     }
-    if protocol.http2 {
-        head.version = Version::HTTP_2;
-        head.uri = absolute(&mut head, protocol).ok_or(StatusCode::BAD_REQUEST)?;
-    } else {
-        head.version = Version::HTTP_11;
-        headers::for_http1(&mut head.headers, !body.is_end_stream());
-    }
-    let request = Request::from_parts(head, RequestBody::new(body, options.body_bytes_max));
-    let (mut response, nth) = backend.send(request, sticky, protocol, options).await?;
+    headers::for_protocol(&mut head, protocol, !body.is_end_stream()).ok_or(BAD)?;
+    let request = Request::from_parts(head, body);
+    let (mut response, nth) = attempts::send(choice, request, protocol, action).await?;
     *response.version_mut() = Version::HTTP_11;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let (_, client_side) = upgrade.ok_or(StatusCode::BAD_GATEWAY)?;
         let backend_side = hyper::upgrade::on(&mut response);
-        let backend_side =
-            response.body_mut().upgraded(backend_side).await.ok_or(StatusCode::BAD_GATEWAY)?;
-        *client.tunnel.lock() = Some((client_side, backend_side));
+        let backend_side = Box::pin(response.body_mut().upgraded(backend_side)).await;
+        *client.tunnel.lock() = Some((client_side, backend_side.ok_or(StatusCode::BAD_GATEWAY)?));
     } else {
         headers::strip(response.headers_mut(), |_| false);
     }
-    if sticky != Some(nth)
-        && let Some(cookie) = affinity_cookie(route, client, &backend.endpoints[nth].id)
+    if let Some(affinity) = action.affinity.as_ref().filter(|_| choice.sticky != Some(nth))
+        && let Some(cookie) = affinity.cookie(&choice.endpoints.endpoints[nth].id, client.scheme)
     {
         response.headers_mut().append(header::SET_COOKIE, cookie);
     }
     Ok(response)
 }
 
-/// The backend or its canary, and the endpoint there that the client's cookie names.
-fn choose(route: &Route, head: &Parts) -> (Arc<Backend>, Option<usize>) {
-    let canary =
-        route.canary.as_deref().filter(|canary| !canary.backend.current().endpoints.is_empty());
-    let affinity = route.ingress.options.affinity.as_ref();
-    if let Some(id) = affinity.and_then(|affinity| headers::cookie(&head.headers, &affinity.name)) {
-        for backend in [route].into_iter().chain(canary).map(|route| route.backend.current()) {
-            if let Some(nth) = backend.endpoints.iter().position(|endpoint| endpoint.id == id) {
-                return (backend, Some(nth));
-            }
-        }
-    }
-    let canary = canary.filter(|canary| {
-        let share = canary.ingress.options.canary.as_ref();
-        share.is_some_and(|share| share.takes(&head.headers, rand::random()))
-    });
-    (canary.unwrap_or(route).backend.current(), None)
-}
-
-/// gRPC needs HTTP/2, whatever was declared.
-fn protocol(options: &Options, backend: &Backend, head: &Parts) -> Protocol {
-    let mut protocol = options.protocol.or(backend.protocol).unwrap_or_default();
+/// gRPC needs HTTP/2, and a policy for TLS needs TLS, whatever was declared.
+pub(super) fn protocol(
+    kind: RouteKind,
+    declared: Option<Protocol>,
+    backend: &Endpoints,
+    head: &Parts,
+) -> Protocol {
+    let mut protocol = declared.or(backend.protocol).unwrap_or_default();
+    protocol.tls |= backend.tls.is_some();
+    protocol.http2 |= kind == RouteKind::Grpc;
     if head.version == Version::HTTP_2
         && let Some(kind) = head.headers.get(header::CONTENT_TYPE)
     {
@@ -245,32 +238,15 @@ fn protocol(options: &Options, backend: &Backend, head: &Parts) -> Protocol {
     protocol
 }
 
-/// HTTP/2 has scheme and host in the target.
-fn absolute(head: &mut Parts, protocol: Protocol) -> Option<Uri> {
-    let mut parts = head.uri.clone().into_parts();
-    parts.scheme = Some(if protocol.tls { uri::Scheme::HTTPS } else { uri::Scheme::HTTP });
-    parts.authority = head.headers.remove(header::HOST)?.as_bytes().try_into().ok();
-    Uri::from_parts(parts).ok()
-}
-
-fn affinity_cookie(route: &Route, client: &Client, id: &str) -> Option<HeaderValue> {
-    let (options, own) = (&route.ingress.options, route.rule.path.text.as_str());
-    let affinity = options.affinity.as_ref()?;
-    let own = if options.is_regex(own) || own.is_empty() { "/" } else { own };
-    let (name, path) = (&affinity.name, affinity.path.as_deref().unwrap_or(own));
-    let secure = if affinity.secure || client.scheme == Scheme::Https { "; Secure" } else { "" };
-    format!("{name}={id}; Path={path}{}{secure}; HttpOnly", affinity.attributes).parse().ok()
-}
-
 /// A response that the proxy generates itself.
-fn plain(status: StatusCode) -> Reply {
+pub(super) fn plain(status: StatusCode) -> Reply {
     let text = (status.as_u16() >= 400).then(|| format!("{status}\n").into());
     let mut response = Response::new(ResponseBody::text(text));
     *response.status_mut() = status;
     with(response, header::CONTENT_TYPE, HeaderValue::from_static("text/plain"))
 }
 
-fn with(mut response: Reply, name: header::HeaderName, value: HeaderValue) -> Reply {
+pub(super) fn with(mut response: Reply, name: header::HeaderName, value: HeaderValue) -> Reply {
     response.headers_mut().insert(name, value);
     response
 }

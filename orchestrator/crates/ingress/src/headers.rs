@@ -1,10 +1,12 @@
 //! The headers that the proxy removes and adds.
 
 use http::header::{CONNECTION, CONTENT_LENGTH, COOKIE, HOST, TE, TRANSFER_ENCODING, UPGRADE};
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::request::Parts;
+use http::uri::{self, Uri};
+use http::{HeaderMap, HeaderName, HeaderValue, Version};
 
-use super::annotations::Options;
-use super::server::Client;
+use super::filters::Exchange;
+use super::upstream::Protocol;
 
 /// The value of a cookie.
 pub(super) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
@@ -50,12 +52,7 @@ pub(super) fn strip(headers: &mut HeaderMap, also: impl Fn(&str) -> bool) {
 }
 
 /// Rewrites a client's headers for the backend. Its own forwarding headers are not trusted.
-pub(super) fn forward(
-    headers: &mut HeaderMap,
-    host: HeaderValue,
-    client: &Client,
-    options: &Options,
-) {
+pub(super) fn forward(headers: &mut HeaderMap, Exchange { client, host, port, .. }: &Exchange<'_>) {
     let trailers = items(headers, TE, b',').any(|item| item == "trailers");
     strip(headers, |name| {
         // CGI and its successors read `_` as `-`, and `Proxy` as HTTP_PROXY.
@@ -68,18 +65,32 @@ pub(super) fn forward(
     if trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
-    headers.insert(HOST, options.upstream_host.as_ref().unwrap_or(&host).clone());
+    headers.insert(HOST, host.clone());
     let scheme = HeaderValue::from_static(client.scheme.name());
-    let (address, port) = (&client.address_header, &client.port_header);
+    let address = &client.address_header;
     headers.insert(const { HeaderName::from_static("x-real-ip") }, address.clone());
     headers.insert(const { HeaderName::from_static("x-forwarded-for") }, address.clone());
-    headers.insert(const { HeaderName::from_static("x-forwarded-host") }, host);
+    headers.insert(const { HeaderName::from_static("x-forwarded-host") }, host.clone());
     headers.insert(const { HeaderName::from_static("x-forwarded-port") }, port.clone());
     headers.insert(const { HeaderName::from_static("x-forwarded-proto") }, scheme);
 }
 
+/// Gives a request the form of its backend's protocol. HTTP/2 has scheme and host in the target.
+pub(super) fn for_protocol(head: &mut Parts, protocol: Protocol, has_body: bool) -> Option<()> {
+    if protocol.http2 {
+        let mut parts = head.uri.clone().into_parts();
+        parts.scheme = Some(if protocol.tls { uri::Scheme::HTTPS } else { uri::Scheme::HTTP });
+        parts.authority = head.headers.remove(HOST)?.as_bytes().try_into().ok();
+        (head.version, head.uri) = (Version::HTTP_2, Uri::from_parts(parts).ok()?);
+    } else {
+        head.version = Version::HTTP_11;
+        for_http1(&mut head.headers, has_body);
+    }
+    Some(())
+}
+
 /// HTTP/1 has all cookies in one header, and must announce a body.
-pub(super) fn for_http1(headers: &mut HeaderMap, has_body: bool) {
+fn for_http1(headers: &mut HeaderMap, has_body: bool) {
     if headers.get_all(COOKIE).iter().nth(1).is_some() {
         let all: Vec<_> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
         let joined = HeaderValue::from_bytes(&all.join(&b"; "[..]));

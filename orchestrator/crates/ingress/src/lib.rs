@@ -1,18 +1,34 @@
-//! The built-in ingress controller: an HTTP reverse proxy that Ingress objects configure.
+//! The built-in reverse proxy, which Ingresses and Gateways configure.
 //!
 //! ```text
-//! Ingresses, Services, slices, Secrets ── builder ──▶ table
-//!                                                       ▼
-//!                             client ──▶ server ──▶ forward ──▶ upstream ──▶ pod
+//! Ingresses ── builder ──▶ table ── actions ──┐
+//! Gateways ─── router ───▶ attached ──────────┤ model
+//!                                             ▼
+//!    client ──▶ server ──▶ connection ──▶ forward, filters ──▶ upstream ──▶ pod
 //! ```
 //!
 //! A change replaces the routes of the Ingresses that it concerns; connections on both sides stay.
-//! Ports are bound only while an Ingress is ours, and the proxy's threads start with the first one.
+//! Ports are bound only while an object needs them, and the proxy's threads start with the first one.
 //!
 //! Every master runs a proxy, and `announce`s where it listens. The other nodes have no TLS keys:
 //! their Service proxies forward the ports to the masters. One elected master `publish`es.
 
+pub mod model;
+
 mod addresses;
+mod actions;
+mod attached;
+mod attempts;
+mod backend_tls;
+mod balance;
+mod connection;
+mod filters;
+mod matching;
+mod mirror;
+mod port;
+mod router;
+mod targets;
+mod udp;
 mod annotations;
 mod announce;
 mod backends;
@@ -39,10 +55,12 @@ mod upstream;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use base::tls::Acceptor;
 use tokio::sync::oneshot;
 
 use announce::Announcer;
@@ -51,16 +69,20 @@ use api::kinds::SECRET;
 use backends::Backends;
 use builder::Builder;
 use changes::{Changed, Changes};
-use classes::Classified;
 use controller_runtime::exposure::IngressServer;
 use controller_runtime::view::{Ingress, Node, ObjectRef};
 use controller_runtime::{Cache, Controller as _, Severity};
 use load_balancers::LoadBalancers;
 use master_runtime::Context;
+use port::{Ingresses, Port};
 use publish::Publisher;
 use secrets::Secrets;
-use server::{Scheme, Server};
+use server::{Scheme, Socket};
 use table::Warning;
+
+pub use addresses::Addresses;
+pub use classes::Classified;
+pub use router::{Challenges, Hold, Router, Settings};
 
 /// Bounds of the delay between two updates, which batches the changes in between.
 const BATCH: Duration = Duration::from_millis(20);
@@ -85,7 +107,12 @@ pub struct Config {
 
 /// Serves until the context stops. `bound` is dropped after the first attempt to bind the ports.
 #[tasks::boxed]
-pub async fn run(context: Context, config: Config, bound: oneshot::Sender<()>) -> io::Result<()> {
+pub async fn run(
+    context: Context,
+    config: Config,
+    router: Router,
+    bound: oneshot::Sender<()>,
+) -> io::Result<()> {
     let (caches, routed) = (&context.caches, Cache::default());
     let backends = Backends::new(caches.get(), caches.get());
     let secrets = Secrets::new(caches.any(&SECRET), context.registry.clone());
@@ -100,7 +127,9 @@ pub async fn run(context: Context, config: Config, bound: oneshot::Sender<()>) -
         unpublished: BTreeSet::new(),
         balancers: LoadBalancers::new(caches.get(), &caches.get(), config.clone()),
         config,
-        server: None,
+        router,
+        acceptor: None,
+        sockets: BTreeMap::new(),
         port_failures: Vec::new(),
         reported: BTreeMap::new(),
     };
@@ -116,7 +145,8 @@ pub async fn run(context: Context, config: Config, bound: oneshot::Sender<()>) -
         }
     });
     let serving = async {
-        stop.run_until_cancelled(proxy.follow(bound)).await.transpose()?;
+        stop.run_until_cancelled(proxy.follow(bound)).await;
+        proxy.router.shared().draining.cancel();
         // After a failure the nodes find out when this one is no longer ready.
         let _ = tokio::time::timeout(LEAVE_TIMEOUT, Box::pin(proxy.announcer.leave())).await;
         Ok(())
@@ -151,32 +181,45 @@ struct Proxy<'a> {
     config: Config,
     builder: Builder,
     balancers: LoadBalancers,
-    server: Option<Server>,
+    router: Router,
+    /// Made with the first socket.
+    acceptor: Option<Acceptor>,
+    sockets: BTreeMap<Scheme, Socket>,
     port_failures: Vec<Warning>,
     reported: BTreeMap<Key, BTreeSet<Warning>>,
 }
 
+impl Drop for Proxy<'_> {
+    fn drop(&mut self) {
+        self.router.stop();
+    }
+}
+
 impl Proxy<'_> {
-    async fn follow(&mut self, bound: oneshot::Sender<()>) -> io::Result<()> {
+    async fn follow(&mut self, bound: oneshot::Sender<()>) -> Infallible {
         let (changes, mut bound) = (self.subscribe(), Some(bound));
+        let mut challenges = self.router.shared().settings.challenges.clone();
+        self.router.released().await;
         loop {
             let began = Instant::now();
             for object in changes.take() {
                 self.builder.note(&object);
                 self.balancers.note(&object);
+                self.router.note(&object);
             }
-            let complete = self.update().await?;
+            let complete = self.update().await;
             drop(bound.take());
             tokio::time::sleep((began.elapsed() * 9).clamp(BATCH, BATCH_MAX)).await;
             tokio::select! {
                 () = changes.added() => {}
+                Some(()) = async { challenges.as_mut()?.changed().await.ok() } => {}
                 () = tokio::time::sleep(RETRY), if !complete => {}
             }
         }
     }
 
     fn subscribe(&self) -> Changes {
-        let changes = Changes::default();
+        let changes = self.router.changes();
         self.builder.subscribe(&changes);
         let (nodes, own) = (changes.clone(), self.announcer.server.node.clone());
         self.nodes.subscribe(move |change| {
@@ -192,23 +235,23 @@ impl Proxy<'_> {
     }
 
     /// Returns false if something has to be tried again.
-    async fn update(&mut self) -> io::Result<bool> {
+    async fn update(&mut self) -> bool {
         let mut affected = match self.builder.update().await {
             Ok(affected) => affected,
             Err(error) => {
                 logging::warn!(%error, "cannot read the Secret of an Ingress");
-                return Ok(false);
+                return false;
             }
         };
         self.unpublished.extend(affected.iter().cloned());
-        let (announced, failures) = self.listen()?;
+        let (announced, failures) = self.listen();
         if failures != self.port_failures {
             affected.extend(self.builder.table.borrow().keys().cloned());
             self.port_failures = failures;
         }
         affected.into_iter().for_each(|key| self.report(key));
         if !self.announce(&announced).await {
-            return Ok(false);
+            return false;
         }
         for key in std::mem::take(&mut self.unpublished) {
             match self.builder.table.borrow().get(&key) {
@@ -216,35 +259,61 @@ impl Proxy<'_> {
                 None => self.routed.delete(&key),
             }
         }
-        Ok(self.port_failures.is_empty())
+        self.port_failures.is_empty()
     }
 
     /// Opens or closes the ports. Returns what to announce, and why a port is missing from that.
-    fn listen(&mut self) -> io::Result<(IngressServer, Vec<Warning>)> {
-        let is_needed = self.builder.table.borrow().keys().next().is_some();
-        if self.server.is_none() && is_needed {
-            self.server = Some(Server::start(self.builder.table.subscribe())?);
-        }
+    fn listen(&mut self) -> (IngressServer, Vec<Warning>) {
         let (mut announced, mut failures) = (self.announcer.server.clone(), Vec::new());
-        let Some(server) = &mut self.server else { return Ok((announced, failures)) };
-        let Config { listen, http_port, https_port, .. } = self.config;
+        let Config { http_port, https_port, .. } = self.config;
         for (scheme, port) in [(Scheme::Http, http_port), (Scheme::Https, https_port)] {
+            let is_needed = self.is_needed(scheme);
             let conflicting = self.balancers.conflicting(port, self.objects.has_other());
             let failure = if !is_needed || conflicting.is_some() {
-                server.close(scheme);
+                self.sockets.remove(&scheme);
                 conflicting.map(|service| format!("it is left to Service {service}"))
             } else {
-                server.listen(scheme, (listen, port).into()).err().map(|error| error.to_string())
+                self.open(scheme, port).err().map(|error| error.to_string())
             };
-            announced
-                .ports
-                .extend(server.listens(scheme).then(|| (scheme.name().to_owned(), port)));
+            let is_open = self.sockets.contains_key(&scheme);
+            announced.ports.extend(is_open.then(|| (scheme.name().to_owned(), port)));
             if let Some(why) = failure.filter(|_| is_needed) {
                 let flag = format!("choose another with --ingress-{}-port", scheme.name());
                 failures.push(("PortInUse", format!("Cannot use port {port} ({flag}): {why}")));
             }
         }
-        Ok((announced, failures))
+        (announced, failures)
+    }
+
+    fn is_needed(&self, scheme: Scheme) -> bool {
+        let shared = self.router.shared();
+        let challenges = shared.settings.challenges.as_ref().filter(|_| scheme == Scheme::Http);
+        self.builder.table.borrow().keys().next().is_some()
+            || self.router.listeners(scheme).any().is_some()
+            || challenges.is_some_and(|challenges| !challenges.borrow().is_empty())
+    }
+
+    fn open(&mut self, scheme: Scheme, port: u16) -> io::Result<()> {
+        if self.sockets.contains_key(&scheme) {
+            return Ok(());
+        }
+        let (table, address) = (self.builder.table.subscribe(), (self.config.listen, port).into());
+        let socket = self.router.with_server(|server| {
+            let acceptor = match &self.acceptor {
+                Some(acceptor) => acceptor.clone(),
+                None => {
+                    let (acceptor, table) = (tls::acceptor(table.clone())?, table.clone());
+                    server.sweep(move || table.borrow().backends());
+                    self.acceptor.insert(acceptor).clone()
+                }
+            };
+            let ingresses = Some(Ingresses { scheme, port_header: port.into(), table, acceptor });
+            let (shared, listeners) = (self.router.shared(), self.router.listeners(scheme).clone());
+            server.listen_tcp(address, Port { shared, ingresses, listeners })
+        })?;
+        logging::info!(%address, scheme = scheme.name(), "serving Ingresses");
+        self.sockets.insert(scheme, socket);
+        Ok(())
     }
 
     /// Returns false if it has to be tried again.

@@ -1,6 +1,7 @@
 //! Request paths: normalized, matched, rewritten. Pure.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use base::regex::{Error, Regex};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
@@ -62,25 +63,57 @@ impl<'a> Normalized<'a> {
 pub(super) type Precedence = (bool, usize, String);
 
 /// The path of a rule.
-#[derive(Debug)]
-pub(super) struct Pattern {
+#[derive(Debug, Clone)]
+pub struct Pattern {
     pub(super) text: String,
     kind: Kind,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 enum Kind {
     Exact,
     /// By whole segments.
     Prefix,
     /// By characters, as in nginx.
     Start,
-    Regex(Regex),
+    /// A method of gRPC, in any service.
+    End,
+    Regex(Arc<Regex>),
     /// An expression that is not compiled. So many bytes of its text begin all that it would match.
     Uncompiled(usize),
 }
 
+impl Default for Pattern {
+    fn default() -> Self {
+        Self::prefix("/")
+    }
+}
+
 impl Pattern {
+    /// `path` may have escapes, as that of a request.
+    pub fn exact(path: &str) -> Self {
+        Self::new(&percent_decode_str(path).decode_utf8_lossy(), "Exact")
+    }
+
+    /// Matches by whole segments.
+    pub fn prefix(path: &str) -> Self {
+        Self::new(&percent_decode_str(path).decode_utf8_lossy(), "Prefix")
+    }
+
+    /// An expression that must match the whole path.
+    pub fn whole_regex(expression: &str, allowance: &mut Allowance) -> Result<Self, String> {
+        Ok(Self::of(expression, Kind::Regex(Arc::new(allowance.whole_regex(expression)?))))
+    }
+
+    /// The paths of gRPC calls. `None` stands for any.
+    pub fn grpc(service: Option<&str>, method: Option<&str>) -> Self {
+        match (service, method) {
+            (Some(service), Some(method)) => Self::exact(&format!("/{service}/{method}")),
+            (None, Some(method)) => Self::of(&format!("/{method}"), Kind::End),
+            (service, None) => Self::prefix(&format!("/{}", service.unwrap_or_default())),
+        }
+    }
+
     /// The pattern of a default backend: it matches every path, and is tried last.
     pub(super) fn any() -> Self {
         Self { text: String::new(), kind: Kind::Start }
@@ -97,7 +130,7 @@ impl Pattern {
 
     pub(super) fn regex(path: &str, allowance: &mut Allowance) -> Result<Self, Error> {
         let regex = allowance.spend(|| Regex::for_bytes(&format!("(?is)^(?:{path})")))?;
-        Ok(Self::of(path, Kind::Regex(regex)))
+        Ok(Self::of(path, Kind::Regex(Arc::new(regex))))
     }
 
     /// Matches all that the expression would, and maybe more.
@@ -114,6 +147,31 @@ impl Pattern {
         (matches!(self.kind, Kind::Exact), self.text.len(), self.text.clone())
     }
 
+    /// The order of the Gateway API. Higher values are tried first.
+    pub(super) fn specificity(&self) -> (u8, usize) {
+        let kind = match self.kind {
+            Kind::Exact => 4,
+            Kind::Regex(_) | Kind::Uncompiled(_) => 3,
+            Kind::Prefix | Kind::Start if self.text.len() > 1 => 2,
+            Kind::End => 1,
+            Kind::Prefix | Kind::Start => 0,
+        };
+        (kind, self.text.len())
+    }
+
+    /// Replaces the prefix that has matched the path `raw`. The rest keeps its spelling, unless
+    /// the prefix was spelled otherwise or the path has `..`.
+    pub(super) fn replace_prefix(&self, raw: &str, replacement: &str) -> Option<String> {
+        let (path, prefix) = (Normalized::new(raw)?, self.text.trim_end_matches('/'));
+        let rest = match raw.strip_prefix(prefix) {
+            Some(rest) if !path.has_dot_dot && (rest.is_empty() || rest.starts_with('/')) => rest,
+            _ => &percent_encode(path.bytes.strip_prefix(prefix.as_bytes())?, IN_PATH).to_string(),
+        };
+        let start = if rest.is_empty() { replacement } else { replacement.trim_end_matches('/') };
+        let made = format!("{start}{rest}");
+        Some(if made.starts_with('/') { made } else { format!("/{made}") })
+    }
+
     pub(super) fn matches(&self, path: &[u8]) -> bool {
         let text = self.text.as_bytes();
         match &self.kind {
@@ -122,6 +180,7 @@ impl Pattern {
                 matches!(path.strip_prefix(text), Some([] | [b'/', ..]))
             }
             Kind::Prefix | Kind::Start => path.starts_with(text),
+            Kind::End => path.ends_with(text),
             Kind::Regex(regex) => regex.is_match(path),
             Kind::Uncompiled(length) => path
                 .get(..*length)

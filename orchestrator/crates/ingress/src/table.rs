@@ -4,12 +4,16 @@
 //! the order of changes makes no difference.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
 use rustls::sign::CertifiedKey;
 
+use super::actions;
+use super::attached::host_key;
 use super::basic_auth::Users;
 use super::compiled::{Compiled, Rule};
+use super::matching::Handler;
 use super::path::Precedence;
 use super::scheme_of;
 use super::server::Scheme;
@@ -34,11 +38,32 @@ pub(super) struct Route {
     pub(super) canary: Option<Box<Self>>,
 }
 
+/// The route that serves a host and path.
+pub(super) struct Chosen {
+    route: Route,
+    /// Made for the first request.
+    handler: OnceLock<Arc<Handler>>,
+}
+
+impl Chosen {
+    pub(super) fn handler(&self) -> Arc<Handler> {
+        Arc::clone(self.handler.get_or_init(|| Arc::new(actions::compile(&self.route))))
+    }
+}
+
+impl Deref for Chosen {
+    type Target = Route;
+
+    fn deref(&self) -> &Route {
+        &self.route
+    }
+}
+
 /// The routes for a host. They are matched without the table's lock: an expression may take long.
 #[derive(Default)]
 pub(super) struct Routes {
     /// Of the host itself, its wildcard, and any host.
-    lists: [Option<Arc<[Arc<Route>]>>; 3],
+    lists: [Option<Arc<[Arc<Chosen>]>>; 3],
     has_own_tls: bool,
     has_wildcard_tls: bool,
 }
@@ -49,7 +74,7 @@ impl Routes {
         self.has_own_tls || self.has_wildcard_tls && scheme_of(ingress) == Scheme::Https
     }
 
-    pub(super) fn find(&self, path: &[u8]) -> Option<Arc<Route>> {
+    pub(super) fn find(&self, path: &[u8]) -> Option<Arc<Chosen>> {
         let mut routes = self.lists.iter().flatten().flat_map(|routes| routes.iter());
         routes.find(|route| route.rule.path.matches(path)).cloned()
     }
@@ -108,7 +133,7 @@ struct Path {
     claims: BTreeSet<Claim>,
     /// The winner, and its canary.
     chosen: [Option<Claim>; 2],
-    route: Option<Arc<Route>>,
+    route: Option<Arc<Chosen>>,
 }
 
 impl Path {
@@ -122,7 +147,8 @@ impl Path {
         let chosen = [winner.cloned(), canary.cloned()];
         let route = |(rank, nth): &Claim| entries[&rank.key].routes[*nth].clone();
         let canary = canary.map(route).map(Box::new);
-        self.route = winner.map(|winner| Arc::new(Route { canary, ..route(winner) }));
+        let route = winner.map(|winner| Route { canary, ..route(winner) });
+        self.route = route.map(|route| Arc::new(Chosen { route, handler: OnceLock::new() }));
         std::mem::replace(&mut self.chosen, chosen) != self.chosen
     }
 }
@@ -131,7 +157,7 @@ impl Path {
 struct Host {
     paths: BTreeMap<Precedence, Path>,
     /// The routes of `paths` in the order in which they are tried, made for the first request.
-    routes: OnceLock<Arc<[Arc<Route>]>>,
+    routes: OnceLock<Arc<[Arc<Chosen>]>>,
     /// The Ingresses that list it for TLS.
     listed: BTreeSet<Arc<Rank>>,
     /// Of those that list it.
@@ -313,6 +339,12 @@ impl Table {
         routes
     }
 
+    /// Whether an Ingress names the host or its wildcard, and whether one has rules for any host.
+    pub(super) fn serves(&self, host: &str) -> (bool, bool) {
+        let is_named = names(host).any(|name| !name.is_empty() && self.hosts.contains_key(name));
+        (is_named, self.hosts.contains_key(""))
+    }
+
     pub(super) fn certificate(&self, host: &str) -> Option<Arc<CertifiedKey>> {
         let listed = |name| self.hosts.get(name)?.certificates.values().next();
         self.implied_certificate(host).or_else(|| names(host).find_map(listed)).cloned()
@@ -328,11 +360,6 @@ impl Table {
         let mut listed = names(host).filter_map(|name| self.first_listed(name));
         listed.all(|other| rank < other).then_some(certificate)
     }
-}
-
-/// A wildcard host is keyed without its `*`.
-fn host_key(host: &str) -> &str {
-    host.trim_start_matches('*')
 }
 
 /// The host itself, the wildcard that covers it, and any host.

@@ -1,17 +1,20 @@
-//! TLS towards clients: each handshake takes its certificate from the current routing table.
+//! TLS towards clients: each handshake takes its certificate from the current routing table, or
+//! from its listener.
 
 use std::sync::Arc;
 use std::{fmt, io};
 
 use base::tls::Acceptor;
-use rustls::ServerConfig;
 use rustls::crypto::ring::Ticketer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
+use rustls::{RootCertStore, ServerConfig};
 use tokio::sync::watch;
 
+use super::model::Termination;
 use super::table::Table;
 
 pub(super) fn is_valid_for(certificate: &CertifiedKey, host: &str) -> bool {
@@ -21,7 +24,7 @@ pub(super) fn is_valid_for(certificate: &CertifiedKey, host: &str) -> bool {
 }
 
 /// Reads a chain and its key from PEM, and checks that they belong together.
-pub(super) fn certificate(chain: &str, key: &str) -> Result<Arc<CertifiedKey>, String> {
+pub fn certificate(chain: &str, key: &str) -> Result<Arc<CertifiedKey>, String> {
     let chain: Result<_, _> = CertificateDer::pem_slice_iter(chain.as_bytes()).collect();
     // The parser's errors may quote the Secret.
     let chain = chain.map_err(|_| "tls.crt is not PEM")?;
@@ -35,11 +38,31 @@ pub(super) fn acceptor(table: watch::Receiver<Table>) -> io::Result<Acceptor> {
     let made = made.map_err(io::Error::other)?;
     let default = certificate(&made.cert.pem(), &made.signing_key.serialize_pem());
     let resolver = Resolver { table, default: default.map_err(io::Error::other)? };
-    let resolver: Arc<dyn ResolvesServerCert> = Arc::new(resolver);
+    with_resolver(Arc::new(resolver), WebPkiClientVerifier::no_client_auth())
+}
+
+/// The acceptor of a listener. It asks for no certificate that it would not insist on.
+pub(super) fn terminating(termination: &Termination) -> io::Result<Acceptor> {
+    let mut clients = WebPkiClientVerifier::no_client_auth();
+    if let Some(validation) = termination.clients.as_ref().filter(|it| !it.is_optional) {
+        let authorities = CertificateDer::pem_slice_iter(validation.authorities.as_bytes());
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(authorities.flatten());
+        let builder =
+            WebPkiClientVerifier::builder_with_provider(roots.into(), base::tls::provider());
+        clients = builder.build().map_err(io::Error::other)?;
+    }
+    with_resolver(Arc::new(OfListener(termination.certificates.clone())), clients)
+}
+
+fn with_resolver(
+    resolver: Arc<dyn ResolvesServerCert>,
+    clients: Arc<dyn ClientCertVerifier>,
+) -> io::Result<Acceptor> {
     Acceptor::new(base::tls::provider(), |provider| -> Result<_, rustls::Error> {
         let mut config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
-            .with_no_client_auth()
+            .with_client_cert_verifier(Arc::clone(&clients))
             .with_cert_resolver(Arc::clone(&resolver));
         config.alpn_protocols = ["h2", "http/1.1", "http/1.0"].map(Vec::from).into();
         config.ticketer = Ticketer::new()?;
@@ -63,5 +86,19 @@ impl ResolvesServerCert for Resolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let found = self.table.borrow().certificate(hello.server_name().unwrap_or_default());
         found.or_else(|| Some(Arc::clone(&self.default)))
+    }
+}
+
+#[derive(Debug)]
+struct OfListener(Vec<Arc<CertifiedKey>>);
+
+impl ResolvesServerCert for OfListener {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let name = hello.server_name().filter(|_| self.0.len() > 1);
+        let valid = name.and_then(|name| {
+            let mut valid = self.0.iter().filter(|certificate| is_valid_for(certificate, name));
+            valid.find(|it| it.key.choose_scheme(hello.signature_schemes()).is_some())
+        });
+        valid.or_else(|| self.0.first()).cloned()
     }
 }

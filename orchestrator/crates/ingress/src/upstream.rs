@@ -6,13 +6,13 @@
 use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Waker};
 use std::time::Duration;
+use std::{fmt, io};
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Fuse};
@@ -27,8 +27,9 @@ use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsConnector;
 
-use super::annotations::Options;
+use super::backend_tls::VerifiedTls;
 use super::body::{RequestBody, ResponseBody, Watchdog};
+use super::model::Timeouts;
 use super::server;
 use base::tls::unverified;
 
@@ -71,50 +72,87 @@ impl Protocol {
 
 /// A backend that is replaced when its endpoints change, while the routes to it stay.
 #[derive(Default)]
-pub(super) struct SharedBackend(Mutex<Arc<Backend>>);
+pub(super) struct SharedBackend(Mutex<Arc<Endpoints>>);
+
+impl fmt::Debug for SharedBackend {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.debug_list().entries(self.current().endpoints.iter().map(|it| it.address)).finish()
+    }
+}
 
 impl SharedBackend {
     pub(super) fn new(protocol: Option<Protocol>) -> Self {
-        Self(Mutex::new(Arc::new(Backend { protocol, ..Backend::default() })))
+        Self(Mutex::new(Arc::new(Endpoints { protocol, ..Endpoints::default() })))
     }
 
-    pub(super) fn current(&self) -> Arc<Backend> {
+    pub(super) fn with_tls(tls: Option<Arc<VerifiedTls>>) -> Self {
+        Self(Mutex::new(Arc::new(Endpoints { tls, ..Endpoints::default() })))
+    }
+
+    pub(super) fn current(&self) -> Arc<Endpoints> {
         Arc::clone(&self.0.lock())
     }
 
     /// The endpoints that stay keep their connections.
-    pub(super) fn set_endpoints(&self, addresses: BTreeSet<SocketAddr>) {
-        let Backend { endpoints: old, protocol, next_index } = &*self.current();
+    pub(super) fn set(&self, protocol: Option<Protocol>, addresses: BTreeSet<SocketAddr>) {
+        let Endpoints { endpoints: old, tls, next_index, .. } = &*self.current();
         let endpoint =
             |address| match old.binary_search_by_key(&address, |endpoint| endpoint.address) {
                 Ok(nth) => Arc::clone(&old[nth]),
-                Err(_) => Arc::new(Endpoint::new(address)),
+                Err(_) => Arc::new(Endpoint::new(address, tls.clone())),
             };
         let endpoints = addresses.into_iter().map(endpoint).collect();
-        let backend =
-            Backend { endpoints, protocol: *protocol, next_index: Arc::clone(next_index) };
-        *self.0.lock() = Arc::new(backend);
+        let (tls, next_index) = (tls.clone(), Arc::clone(next_index));
+        *self.0.lock() = Arc::new(Endpoints { endpoints, protocol, tls, next_index });
     }
 }
 
 /// A port of a Service.
 #[derive(Default)]
-pub(super) struct Backend {
+pub(super) struct Endpoints {
     /// By address.
     pub(super) endpoints: Vec<Arc<Endpoint>>,
     pub(super) protocol: Option<Protocol>,
+    pub(super) tls: Option<Arc<VerifiedTls>>,
     next_index: Arc<AtomicUsize>,
 }
 
-impl Backend {
+impl Endpoints {
+    pub(super) fn has(&self, address: SocketAddr) -> bool {
+        self.endpoints.binary_search_by_key(&address, |endpoint| endpoint.address).is_ok()
+    }
+
+    pub(super) fn next_address(&self) -> Option<SocketAddr> {
+        let nth = self.next_index.fetch_add(1, Ordering::Relaxed).checked_rem(self.endpoints.len());
+        Some(self.endpoints[nth?].address)
+    }
+
+    /// A connection for a relay. A client's own TLS is not wrapped in that of a policy.
+    pub(super) async fn open_stream(
+        &self,
+        is_passthrough: bool,
+        within: Duration,
+    ) -> io::Result<Box<dyn Stream>> {
+        let protocol = Protocol { tls: self.tls.is_some() && !is_passthrough, http2: false };
+        let first =
+            self.next_index.fetch_add(1, Ordering::Relaxed).checked_rem(self.endpoints.len());
+        for endpoint in self.endpoints.iter().cycle().skip(first.unwrap_or(0)).take(ATTEMPTS) {
+            if let Ok(Ok(stream)) = timeout(within, endpoint.dial(protocol)).await {
+                return Ok(stream.into_inner());
+            }
+        }
+        Err(io::ErrorKind::ConnectionRefused.into())
+    }
+
     /// Returns the response and the index of its endpoint. A request is repeated if it was not sent,
-    /// or is idempotent and has no body.
+    /// or is idempotent and its body is empty or kept.
     pub(super) async fn send(
         &self,
         mut request: Request<RequestBody>,
         first: Option<usize>,
         protocol: Protocol,
-        options: &Options,
+        timeouts: &Timeouts,
+        deadline: Option<Instant>,
     ) -> Result<(Response<ResponseBody>, usize), StatusCode> {
         let mut next_index =
             first.unwrap_or_else(|| self.next_index.fetch_add(1, Ordering::Relaxed));
@@ -131,7 +169,10 @@ impl Backend {
             next_index = nth + usize::from(idle.is_none());
             let connection = match idle {
                 Some(idle) => Ok(Connection::Http1(idle)),
-                None => Box::pin(endpoint.connect(protocol, options.connect_timeout)).await,
+                None => {
+                    let left = deadline.map_or(Duration::MAX, |end| end - Instant::now());
+                    Box::pin(endpoint.connect(protocol, timeouts.connect.min(left))).await
+                }
             };
             let mut connection = match connection {
                 Ok(connection) => connection,
@@ -148,7 +189,8 @@ impl Backend {
                     continue;
                 }
             };
-            let (copy, mut watchdog) = (copy(&request), Watchdog::new(&request, options.timeout));
+            let copy = if request.method().is_idempotent() { copy(&request) } else { None };
+            let mut watchdog = Watchdog::new(&request, timeouts.idle, deadline);
             let sent = tokio::select! {
                 biased;
                 sent = connection.send(request) => sent,
@@ -179,10 +221,10 @@ fn lacks_route(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NetworkUnreachable | io::ErrorKind::HostUnreachable)
 }
 
-/// A copy of the request, if it is safe to retry.
-fn copy(request: &Request<RequestBody>) -> Option<Request<RequestBody>> {
-    (request.method().is_idempotent() && request.body().is_empty()).then(|| {
-        let mut copy = Request::new(RequestBody::default());
+/// A copy of the request, if its body is empty or kept.
+pub(super) fn copy(request: &Request<RequestBody>) -> Option<Request<RequestBody>> {
+    request.body().copy().map(|body| {
+        let mut copy = Request::new(body);
         *copy.method_mut() = request.method().clone();
         *copy.uri_mut() = request.uri().clone();
         *copy.version_mut() = request.version();
@@ -193,7 +235,9 @@ fn copy(request: &Request<RequestBody>) -> Option<Request<RequestBody>> {
 
 /// An address with its connection pools: one for plain text and one for TLS.
 pub(super) struct Endpoint {
-    address: SocketAddr,
+    pub(super) address: SocketAddr,
+    /// Without it, the certificate of an endpoint that speaks TLS is not verified.
+    tls: Option<Arc<VerifiedTls>>,
     /// The endpoint's ID in affinity cookies.
     pub(super) id: String,
     idle: [Mutex<Vec<Http1>>; 2],
@@ -201,11 +245,11 @@ pub(super) struct Endpoint {
 }
 
 impl Endpoint {
-    pub(super) fn new(address: SocketAddr) -> Self {
+    fn new(address: SocketAddr, tls: Option<Arc<VerifiedTls>>) -> Self {
         let mut hasher = DefaultHasher::new();
         address.hash(&mut hasher);
         let id = format!("{:016x}", hasher.finish());
-        Self { address, id, idle: Default::default(), shared: Default::default() }
+        Self { address, tls, id, idle: Default::default(), shared: Default::default() }
     }
 
     /// Drops the pooled connections that the backend has closed or that have been idle too long.
@@ -252,9 +296,12 @@ impl Endpoint {
         if !protocol.tls {
             return Ok(TokioIo::new(Box::new(stream)));
         }
-        let mut config = unverified::client();
+        let (mut config, name) = match &self.tls {
+            Some(verified) => verified.client()?,
+            None => (unverified::client(), self.address.ip().into()),
+        };
         Arc::make_mut(&mut config).alpn_protocols.extend(protocol.http2.then(|| b"h2".to_vec()));
-        let connecting = TlsConnector::from(config).connect(self.address.ip().into(), stream);
+        let connecting = TlsConnector::from(config).connect(name, stream);
         Ok(TokioIo::new(Box::new(Box::pin(connecting).await?)))
     }
 }

@@ -1,6 +1,9 @@
 //! Routing, annotations and passwords, without sockets.
 
 mod changes;
+mod harness;
+mod requests;
+mod transports;
 
 use std::sync::Arc;
 

@@ -1,0 +1,165 @@
+//! What each filter does to a request.
+
+use http::header::{self, HeaderValue};
+use http::request::Parts;
+use http::uri::PathAndQuery;
+use http::{HeaderMap, HeaderName, StatusCode};
+
+use super::connection::Client;
+use super::forward::{Reply, host_name, plain, with, with_query};
+use super::model::{Filter, HeaderModifier, PathModifier, Redirect};
+use super::path::{Normalized, Pattern, redirect_target};
+use super::server::Scheme;
+
+/// The path of ACME's HTTP-01 challenges, which are answered before a certificate exists.
+pub(super) const ACME: &str = "/.well-known/acme-challenge/";
+const BAD: StatusCode = StatusCode::BAD_REQUEST;
+
+/// A request as the client has sent it.
+pub(super) struct Exchange<'a> {
+    pub(super) client: &'a Client,
+    pub(super) host: HeaderValue,
+    pub(super) target: PathAndQuery,
+    /// The port that it was sent to.
+    pub(super) port: HeaderValue,
+    /// Where an Ingress redirects to, and whether its host is meant for HTTPS.
+    pub(super) https_port: u16,
+    pub(super) has_tls: bool,
+}
+
+impl Filter {
+    /// Whether it has a part in [`Exchange::authenticate`].
+    pub(super) fn waits(&self) -> bool {
+        matches!(self, Self::BasicAuth(_))
+    }
+}
+
+impl Exchange<'_> {
+    /// Changes the request or answers it. The filters for responses do not apply to an error.
+    pub(super) fn apply(
+        &self,
+        filter: &Filter,
+        pattern: &Pattern,
+        head: &mut Parts,
+    ) -> Result<Option<Reply>, StatusCode> {
+        match filter {
+            Filter::Respond(status) => return Err(*status),
+            Filter::SourceRanges(ranges) if !ranges.admit(self.client.address) => {
+                return Err(StatusCode::FORBIDDEN);
+            }
+            Filter::HttpsRedirect { is_forced }
+                if self.client.scheme == Scheme::Http
+                    && (*is_forced || self.has_tls)
+                    && !self.path()?.bytes.starts_with(ACME.as_bytes()) =>
+            {
+                let (name, target) = (host_name(&self.host).ok_or(BAD)?, self.target.as_str());
+                let location = url(Scheme::Https, &name, self.https_port, target);
+                return redirect(StatusCode::PERMANENT_REDIRECT, &location);
+            }
+            Filter::Redirect(to) => return redirect(to.status, &self.location(to, pattern)?),
+            Filter::RedirectTo(status, to) => {
+                let to = String::from_utf8_lossy(to.as_bytes());
+                return redirect(*status, &redirect_target(&to, self.target.as_str()).ok_or(BAD)?);
+            }
+            Filter::AppRoot(root) if *self.path()?.bytes == *b"/" => {
+                return Ok(Some(with(plain(StatusCode::FOUND), header::LOCATION, root.clone())));
+            }
+            Filter::Cors(cors) => {
+                return Ok(cors.preflight(head).map(|headers| {
+                    let mut response = plain(StatusCode::NO_CONTENT);
+                    response.headers_mut().extend(headers);
+                    response
+                }));
+            }
+            Filter::RequestHeaders(modifier) => modifier.apply(&mut head.headers),
+            Filter::Rewrite { hostname, path } => {
+                head.headers.extend(hostname.clone().map(|host| (header::HOST, host)));
+                if let Some(path) = path {
+                    head.uri = self.modified_target(path, pattern)?.parse().map_err(|_| BAD)?;
+                }
+            }
+            Filter::ForwardedPrefix(to) => {
+                let prefix = match to.to_str().ok().filter(|to| to.contains('$')) {
+                    Some(to) => {
+                        pattern.rewrite(&self.path()?.bytes, to).and_then(|it| it.parse().ok())
+                    }
+                    None => Some(to.clone()),
+                };
+                head.headers.insert("x-forwarded-prefix", prefix.ok_or(BAD)?);
+            }
+            Filter::SourceRanges(_)
+            | Filter::HttpsRedirect { .. }
+            | Filter::AppRoot(_)
+            | Filter::ResponseHeaders(_)
+            | Filter::Mirror { .. }
+            | Filter::BasicAuth(_) => {}
+        }
+        Ok(None)
+    }
+
+    /// Returns the answer for a client that is not admitted.
+    pub(super) async fn authenticate(&self, filter: &Filter, head: &mut Parts) -> Option<Reply> {
+        let Filter::BasicAuth(auth) = filter else { return None };
+        let is_admitted = auth.users.admit(head.headers.remove(header::AUTHORIZATION)).await;
+        let challenge = auth.challenge.clone();
+        (!is_admitted)
+            .then(|| with(plain(StatusCode::UNAUTHORIZED), header::WWW_AUTHENTICATE, challenge))
+    }
+
+    fn path(&self) -> Result<Normalized<'_>, StatusCode> {
+        Normalized::new(self.target.path()).ok_or(BAD)
+    }
+
+    fn modified_target(&self, to: &PathModifier, pattern: &Pattern) -> Result<String, StatusCode> {
+        let path = match to {
+            PathModifier::Full(path) if path.starts_with('/') => Some(path.clone()),
+            PathModifier::Full(path) => Some(format!("/{path}")),
+            PathModifier::Prefix(prefix) => pattern.replace_prefix(self.target.path(), prefix),
+            PathModifier::Groups(to) => pattern.rewrite(&self.path()?.bytes, to),
+        };
+        Ok(with_query(path.ok_or(BAD)?, self.target.query()))
+    }
+
+    fn location(&self, to: &Redirect, pattern: &Pattern) -> Result<String, StatusCode> {
+        let own_port = self.port.to_str().ok().and_then(|port| port.parse().ok());
+        let port = to.port.or_else(|| to.scheme.map(Scheme::default_port)).or(own_port);
+        let own_name = host_name(&self.host).ok_or(BAD)?;
+        let target = match &to.path {
+            Some(path) => self.modified_target(path, pattern)?,
+            None => self.target.to_string(),
+        };
+        let scheme = to.scheme.unwrap_or(self.client.scheme);
+        Ok(url(scheme, to.hostname.as_deref().unwrap_or(&own_name), port.ok_or(BAD)?, &target))
+    }
+}
+
+fn url(scheme: Scheme, host: &str, port: u16, target: &str) -> String {
+    if port == scheme.default_port() {
+        format!("{}://{host}{target}", scheme.name())
+    } else {
+        format!("{}://{host}:{port}{target}", scheme.name())
+    }
+}
+
+fn redirect(status: StatusCode, location: &str) -> Result<Option<Reply>, StatusCode> {
+    Ok(Some(with(plain(status), header::LOCATION, location.parse().map_err(|_| BAD)?)))
+}
+
+impl HeaderModifier {
+    pub(super) fn apply(&self, headers: &mut HeaderMap) {
+        // A wrong length would make the peer read a body as the next message.
+        let is_free = |name: &HeaderName| {
+            use header::{CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING, UPGRADE};
+            ![CONTENT_LENGTH, TRANSFER_ENCODING, CONNECTION, UPGRADE].contains(name)
+        };
+        for (name, value) in self.set.iter().filter(|(name, _)| is_free(name)) {
+            headers.insert(name, value.clone());
+        }
+        for (name, value) in self.add.iter().filter(|(name, _)| is_free(name)) {
+            headers.append(name, value.clone());
+        }
+        for name in self.remove.iter().filter(|name| is_free(name)) {
+            headers.remove(name);
+        }
+    }
+}

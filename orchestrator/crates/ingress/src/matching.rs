@@ -1,0 +1,50 @@
+//! Decides whether a request meets the conditions of a rule. Pure.
+
+use std::sync::Arc;
+
+use http::request::Parts;
+use percent_encoding::percent_decode_str;
+
+use super::model::{Action, Match, Origin, Text};
+
+/// One match of a rule, with all that its requests need.
+pub(super) struct Handler {
+    pub(super) origin: Arc<Origin>,
+    pub(super) condition: Match,
+    pub(super) action: Arc<Action>,
+}
+
+impl Handler {
+    pub(super) fn new(origin: Arc<Origin>, condition: Match, action: Arc<Action>) -> Self {
+        Self { origin, condition, action }
+    }
+}
+
+impl Match {
+    /// `path` is that of the request, normalized. Of a repeated header or parameter the first counts.
+    pub(super) fn holds(&self, head: &Parts, path: &[u8]) -> bool {
+        let has_parameter = |(name, wanted): &(String, Text)| {
+            let pairs = head.uri.query().unwrap_or_default().split('&');
+            let mut pairs = pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+            let found = pairs.find(|(given, _)| percent_decode_str(given).eq(name.bytes()));
+            found.is_some_and(|(_, value)| {
+                wanted.matches(&Vec::from_iter(percent_decode_str(&value.replace('+', " "))))
+            })
+        };
+        self.path.matches(path)
+            && self.method.as_ref().is_none_or(|method| *method == head.method)
+            && self.headers.iter().all(|(name, wanted)| {
+                head.headers.get(name).is_some_and(|value| wanted.matches(value.as_bytes()))
+            })
+            && self.query.iter().all(has_parameter)
+    }
+}
+
+impl Text {
+    fn matches(&self, value: &[u8]) -> bool {
+        match self {
+            Self::Exact(text) => text.as_bytes() == value,
+            Self::Regex(regex) => regex.is_match(value),
+        }
+    }
+}

@@ -1,0 +1,235 @@
+//! The handle by which Gateways hand their listeners and routes to the proxy.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::{Semaphore, watch};
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
+use super::attached::{Attached, Ranked, covering_keys};
+use super::changes::{Changed, Changes};
+use super::matching::Handler;
+use super::model::{Listener, ListenerProtocol, Origin, Route};
+use super::port::{Listeners, Port};
+use super::server::{Scheme, Server, Socket};
+use super::targets::Targets;
+use master_runtime::Context;
+
+/// The sockets of Gateways, and their connections and UDP flows together.
+const SOCKETS_MAX: usize = 1024;
+const CONNECTIONS_MAX: usize = 32_768;
+/// How long the Ingresses wait for a [`Hold`].
+const HOLD_MAX: Duration = Duration::from_secs(10);
+
+/// The answers to ACME's HTTP-01 challenges, by host and token.
+pub type Challenges = watch::Receiver<BTreeMap<(String, String), String>>;
+
+/// What applies to all routes.
+#[derive(Clone, Default)]
+pub struct Settings {
+    pub challenges: Option<Challenges>,
+}
+
+/// What the connections of all sockets use.
+pub(super) struct Shared {
+    pub(super) settings: Settings,
+    pub(super) attached: RwLock<Attached>,
+    pub(super) mirrors: Mutex<JoinSet<()>>,
+    /// For the connections and flows of the sockets that Gateways have to themselves.
+    pub(super) permits: Arc<Semaphore>,
+    pub(super) draining: CancellationToken,
+    pub(super) connections: TaskTracker,
+}
+
+impl Shared {
+    /// The first handler of a listener that `accepts`. It runs without the lock, since an
+    /// expression may take long.
+    pub(super) fn find(
+        &self,
+        listener: &str,
+        host: &str,
+        accepts: impl Fn(&Handler) -> bool,
+    ) -> Option<Arc<Handler>> {
+        let mut keys = covering_keys(host);
+        loop {
+            let handlers = self.attached.read().next(listener, &mut keys)?;
+            if let Some(found) = handlers.iter().find(|handler| accepts(handler)) {
+                return Some(Arc::clone(found));
+            }
+        }
+    }
+}
+
+/// Changes take effect at once and close no connection. Clones share everything.
+#[derive(Clone)]
+pub struct Router(Arc<Inner>);
+
+struct Inner {
+    shared: Arc<Shared>,
+    targets: Arc<Mutex<Targets>>,
+    server: Mutex<State>,
+    sockets: Mutex<BTreeMap<String, (Socket, Listeners)>>,
+    /// The listeners on the host's ports for HTTP and for HTTPS.
+    beside_ingresses: [Listeners; 2],
+    changes: Changes,
+    holds: TaskTracker,
+}
+
+enum State {
+    Unused,
+    Running(Server),
+    Stopped,
+}
+
+/// Keeps a proxy that has just started from opening the host's ports.
+pub struct Hold {
+    _token: TaskTrackerToken,
+}
+
+impl Router {
+    pub fn new(context: &Context, settings: Settings) -> Self {
+        Self::with_targets(Targets::new(context.caches.get(), context.caches.get()), settings)
+    }
+
+    pub(super) fn with_targets(targets: Targets, settings: Settings) -> Self {
+        let shared = Shared {
+            settings,
+            attached: RwLock::default(),
+            mirrors: Mutex::default(),
+            permits: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
+            draining: CancellationToken::new(),
+            connections: TaskTracker::new(),
+        };
+        Self(Arc::new(Inner {
+            shared: Arc::new(shared),
+            targets: Arc::new(Mutex::new(targets)),
+            server: Mutex::new(State::Unused),
+            sockets: Mutex::default(),
+            beside_ingresses: Default::default(),
+            changes: Changes::default(),
+            holds: TaskTracker::new(),
+        }))
+    }
+
+    /// Adds, replaces or removes a route. One that exceeds a limit is removed, and the error says so.
+    pub fn set_route(&self, origin: &Origin, route: Option<Route>) -> Result<(), String> {
+        for rule in route.iter().flat_map(|route| &route.rules) {
+            self.0.targets.lock().resolve_all(&rule.action, origin.kind);
+        }
+        let ranked = route.map(|route| Ranked::new(origin, route));
+        self.0.shared.attached.write().set(origin, ranked)
+    }
+
+    /// Opens the socket of this name, or replaces its listeners, and returns its port. With port 0
+    /// it keeps the one it has, or gets any that is free. For UDP the address must be specific, or
+    /// replies may come from another than the client has sent to.
+    pub fn listen(
+        &self,
+        name: &str,
+        address: SocketAddr,
+        listeners: Vec<Listener>,
+    ) -> io::Result<u16> {
+        let is_udp = listeners.iter().any(|it| matches!(it.protocol, ListenerProtocol::Udp));
+        let mut sockets = self.0.sockets.lock();
+        if let Some((socket, current)) = sockets.get(name)
+            && socket.is_udp == is_udp
+            && socket.address.ip() == address.ip()
+            && [0, socket.address.port()].contains(&address.port())
+        {
+            return current.replace(listeners).map(|()| socket.address.port());
+        }
+        sockets.remove(name);
+        if sockets.len() >= SOCKETS_MAX {
+            return Err(io::Error::other(format!("Gateways have {SOCKETS_MAX} ports already")));
+        }
+        let current = Listeners::default();
+        current.replace(listeners)?;
+        let served = Port { shared: self.shared(), ingresses: None, listeners: current.clone() };
+        let socket = self.with_server(|server| {
+            if is_udp {
+                server.listen_udp(address, served)
+            } else {
+                server.listen_tcp(address, served)
+            }
+        })?;
+        let port = socket.address.port();
+        sockets.insert(name.to_owned(), (socket, current));
+        Ok(port)
+    }
+
+    /// Frees the port of a socket. Requests under way are finished.
+    pub fn close(&self, name: &str) {
+        self.0.sockets.lock().remove(name);
+    }
+
+    /// Sets the listeners that are served beside the Ingresses, on the host's port for a scheme.
+    pub fn share(&self, scheme: Scheme, listeners: Vec<Listener>) {
+        if let Err(error) = self.listeners(scheme).replace(listeners) {
+            logging::warn!(%error, "cannot set up TLS");
+        }
+        self.0.changes.add(Changed::Ports);
+    }
+
+    /// To be taken before `run`, and dropped once all listeners and routes are handed over.
+    pub fn hold(&self) -> Hold {
+        Hold { _token: self.0.holds.token() }
+    }
+
+    /// Is cancelled when the proxy begins to stop. It accepts connections for another moment.
+    pub fn draining(&self) -> CancellationToken {
+        self.0.shared.draining.child_token()
+    }
+
+    pub(super) async fn released(&self) {
+        self.0.holds.close();
+        let _ = tokio::time::timeout(HOLD_MAX, self.0.holds.wait()).await;
+    }
+
+    pub(super) fn shared(&self) -> Arc<Shared> {
+        Arc::clone(&self.0.shared)
+    }
+
+    pub(super) fn changes(&self) -> Changes {
+        self.0.changes.clone()
+    }
+
+    pub(super) fn listeners(&self, scheme: Scheme) -> &Listeners {
+        &self.0.beside_ingresses[usize::from(scheme == Scheme::Https)]
+    }
+
+    pub(super) fn note(&self, object: &Changed) {
+        if let Changed::Service(key) | Changed::Slices(key) = object {
+            self.0.targets.lock().update(key);
+        }
+    }
+
+    /// Starts the proxy's threads, unless they run.
+    pub(super) fn with_server<T>(
+        &self,
+        work: impl FnOnce(&Server) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let mut state = self.0.server.lock();
+        if matches!(*state, State::Unused) {
+            let (server, targets) = (Server::start()?, Arc::clone(&self.0.targets));
+            server.sweep(move || targets.lock().in_use());
+            *state = State::Running(server);
+        }
+        match &*state {
+            State::Running(server) => work(server),
+            State::Unused | State::Stopped => Err(io::Error::other("the proxy has stopped")),
+        }
+    }
+
+    /// Closes all sockets and connections, for good.
+    pub(super) fn stop(&self) {
+        self.0.sockets.lock().clear();
+        *self.0.server.lock() = State::Stopped;
+    }
+}
