@@ -180,6 +180,10 @@ mod tests {
             ("--store-cert c --store-endpoints https://a:1", "--store-key"),
             ("--store-listen http://127.0.0.1:1 --store-endpoints http://a:1", "cannot be used"),
             ("--api-port 70000", "70000"),
+            ("--acme-email me", "not one address"),
+            ("--acme-email a@b.test,c@d.test", "not one address"),
+            ("--acme-email a@b.test --acme-directory http://ca.test", "not an https URL"),
+            ("--acme-directory https://ca.test", "--acme-email"),
         ] {
             let error = config(flags).expect_err(flags);
             assert!(error.contains(says), "{flags}: {error}");

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use api::x509;
 use base::duration;
 use flags::config::Config;
-use flags::{Access, HistoryFlags, SigningFlags, Up};
+use flags::{Access, AcmeFlags, HistoryFlags, SigningFlags, Up};
 use join::Settings;
 use join::cluster_flags::{API_PORT, API_VIP, POD_NETWORK, VXLAN_PORT, Values};
 use store_client::{Store, StoreError};
@@ -27,6 +27,8 @@ const COMPACTION_INTERVAL: &str = "compaction-interval";
 const SIGNING_DURATION: &str = "cluster-signing-duration";
 /// One value: a mix of two masters' flags could give a user another's name.
 const OIDC: &str = "oidc-*";
+/// One value: a contact and a CA belong to their directory.
+const ACME: &str = "acme-*";
 /// In the data directory: the cluster's `--oidc-ca-file`.
 const OIDC_CA_FILE: &str = "oidc-ca.crt";
 
@@ -62,6 +64,7 @@ pub(super) fn given(flags: &Up) -> anyhow::Result<Values> {
             (no_cloud || is_named(NO_CLOUD_CONTROLLER)).then_some(Value::Bool(no_cloud)),
         ),
         (OIDC, given_oidc(&flags.api.access)?),
+        (ACME, given_acme(&flags.acme)?),
     ];
     let all = texts.map(|(flag, text)| (flag, text.map(Value::String))).into_iter().chain(others);
     Ok(all.filter_map(|(flag, value)| Some((flag.to_owned(), value?))).collect())
@@ -85,6 +88,19 @@ fn given_oidc(flags: &Access) -> anyhow::Result<Option<Value>> {
         "requiredClaims": flags.oidc_required_claim,
         "signingAlgs": flags.oidc_signing_algs,
     })))
+}
+
+fn given_acme(flags: &AcmeFlags) -> anyhow::Result<Option<Value>> {
+    let Some(email) = &flags.acme_email else { return Ok(None) };
+    let mut ca = String::new();
+    if let Some(path) = &flags.acme_ca_file {
+        let name = format!("--acme-ca-file {}", path.display());
+        let pem = std::fs::read(path).with_context(|| format!("cannot read {name}"))?;
+        ca = certificates(base::text::decode_lossy(&pem).as_bytes());
+        anyhow::ensure!(!ca.is_empty(), "{name} holds no certificate in PEM");
+    }
+    let (directory, limit) = (&flags.acme_directory, flags.acme_namespace_limit);
+    Ok(Some(json!({"email": email, "directory": directory, "ca": ca, "namespaceLimit": limit})))
 }
 
 /// Only the certificates of a PEM text: it may also hold a key, and nodes can read the settings.
@@ -114,7 +130,19 @@ pub(super) fn effective(own: &Config, values: &Values) -> anyhow::Result<Config>
         let applied = apply_oidc(&mut flags.api.access, oidc, &own.data_dir);
         applied.context("cannot use the cluster's --oidc-* flags")?;
     }
+    if let Some(acme) = values.get(ACME) {
+        apply_acme(&mut flags.acme, acme).context("cannot use the cluster's --acme-* flags")?;
+    }
     Ok(config)
+}
+
+fn apply_acme(flags: &mut AcmeFlags, acme: &Value) -> anyhow::Result<()> {
+    let field = |name: &str| acme[name].clone();
+    flags.acme_email = from_value(field("email"))?;
+    flags.acme_directory = from_value(field("directory"))?;
+    flags.acme_namespace_limit = from_value(field("namespaceLimit"))?;
+    flags.ca = from_value(field("ca"))?;
+    Ok(())
 }
 
 fn apply_oidc(flags: &mut Access, oidc: &Value, data_dir: &Path) -> anyhow::Result<()> {
@@ -205,7 +233,8 @@ mod tests {
             --member-grace-period 5s --compaction-interval 7 --cluster-signing-duration 48h \
             --oidc-issuer-url https://id.test --oidc-client-id c --oidc-groups-claim g \
             --oidc-groups-prefix p --oidc-username-claim u --oidc-username-prefix q \
-            --oidc-required-claim a=b --oidc-signing-algs ES256";
+            --oidc-required-claim a=b --oidc-signing-algs ES256 \
+            --acme-email a@b.test --acme-directory https://ca.test/dir --acme-namespace-limit 3";
         let theirs = config("a", flags);
         let values = given(&theirs.flags).expect("valid flags");
         let own = effective(&config("a", ""), &values).expect("valid values");
