@@ -1,6 +1,7 @@
 //! Reads an object's surroundings with the user's own rights, so that its explanation reveals
 //! nothing that the user may not read. Only the object itself must be readable.
 
+mod gateway;
 mod pod;
 mod reader;
 mod related;
@@ -38,8 +39,9 @@ pub async fn explain(client: &Client, object: Object) -> String {
             Some(subject) => related::explain(client, subject, &object).await,
             None => pod::explain(client, &object).await,
         };
-        // An Ingress names all its Services, and those that work need no words.
-        if subject == Some(Subject::Service) && !explanation.waits && !parts.is_empty() {
+        // An Ingress or a route names all its Services and Gateways. Those that work need no words.
+        let is_named = matches!(subject, Some(Subject::Service | Subject::Gateway));
+        if is_named && !explanation.waits && !parts.is_empty() {
             continue;
         }
         parts.push(explanation.text);

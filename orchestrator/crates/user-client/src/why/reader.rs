@@ -62,6 +62,18 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// Those of these Secrets that do not exist.
+    pub(super) async fn missing_secrets(&mut self, names: BTreeSet<&str>) -> Vec<String> {
+        let mut missing = Vec::new();
+        for name in names {
+            let path = self.path("api/v1", &format!("secrets/{}", escape(name)));
+            if self.get("Secrets", &path).await.is_err_and(|error| error.code() == Some(404)) {
+                missing.push(name.to_owned());
+            }
+        }
+        missing
+    }
+
     /// Notes a failure as a gap, unless the object does not exist.
     pub(super) async fn get(&mut self, what: &str, path: &str) -> Result<Value, Error> {
         self.client.get(path, JSON).await.inspect_err(|error| match error.code() {

@@ -6,8 +6,9 @@ use pod_health::why::Explanation;
 use pod_health::why::related::{self, Related, Subject};
 use serde_json::Value;
 
+use super::gateway;
 use super::reader::Reader;
-use crate::{Client, escape, with_query};
+use crate::{Client, with_query};
 
 pub(super) async fn explain(client: &Client, subject: Subject, object: &Object) -> Explanation {
     let mut reader = Reader::beside(client, object);
@@ -16,6 +17,8 @@ pub(super) async fn explain(client: &Client, subject: Subject, object: &Object) 
     match subject {
         Subject::Replicas | Subject::Job => related.pods = pods(&mut reader, &selector).await,
         Subject::Claim => related.pods = pods(&mut reader, "").await,
+        Subject::Gateway => gateway::read_gateway(&mut reader, object, &mut related).await,
+        Subject::Route => gateway::read_route(&mut reader, object, &mut related).await,
         Subject::CronJob => {
             let path = reader.path("apis/batch/v1", "jobs");
             related.jobs = reader.list("Jobs", &path).await;
@@ -58,10 +61,5 @@ async fn read_backends(reader: &mut Reader<'_>, ingress: &Object, related: &mut 
     related.services = reader.list("Services", &path).await;
     let path = "/apis/networking.k8s.io/v1/ingressclasses";
     related.ingress_classes = reader.list("IngressClasses", path).await;
-    for name in related::secret_names(ingress) {
-        let path = reader.path("api/v1", &format!("secrets/{}", escape(name)));
-        if reader.get("Secrets", &path).await.is_err_and(|error| error.code() == Some(404)) {
-            related.missing_secrets.push(name.to_owned());
-        }
-    }
+    related.missing_secrets = reader.missing_secrets(related::secret_names(ingress)).await;
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use object_model::Object;
 use serde_json::Value;
 
-use super::{Related, title};
+use super::{Related, title, tls};
 use crate::why::{Explanation, Finding};
 use crate::{field, items, list, text};
 
@@ -33,10 +33,7 @@ pub(super) fn explain(ingress: &Object, related: &Related) -> Explanation {
     }
     blockers.dedup_by(|one, other| one.name() == other.name());
     blockers.truncate(SERVICES_MAX);
-    findings.extend(related.missing_secrets.iter().map(|name| {
-        let remedy = "Create it, or check the issuer that is to create it.";
-        Finding::new(format!("The Secret {name} with its certificate does not exist."), remedy)
-    }));
+    findings.extend(tls::findings(ingress, related));
     let waits = !findings.is_empty();
     if let Some(message) = related.warning(&[]).filter(|_| !waits) {
         let remedy = "Correct what the message names, unless that has been done since.";

@@ -4,10 +4,16 @@
 //! further down: Ingress → Service → Pod, and CronJob → Job → Pod.
 
 mod claim;
+mod conditions;
+mod gateway;
+#[cfg(test)]
+mod gateway_tests;
 mod ingress;
+mod route;
 mod service;
 #[cfg(test)]
 mod tests;
+mod tls;
 mod workload;
 
 use std::collections::BTreeSet;
@@ -16,13 +22,16 @@ use jiff::Timestamp;
 use object_model::Object;
 use serde_json::Value;
 
+pub use self::gateway::listener_secrets;
 pub use self::ingress::secret_names;
+pub use self::route::{route_parents, route_services};
 use super::Explanation;
 use crate::rules::{Diagnosis, Stage};
 use crate::{Facts, card};
 
 /// The most blockers of one object that are explained.
 const BLOCKERS_MAX: usize = 3;
+const GATEWAY_API: &str = "gateway.networking.k8s.io/v1";
 
 /// The kinds that have an explanation, beside Pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,6 +41,10 @@ pub enum Subject {
     Job,
     CronJob,
     Service,
+    /// A Gateway or a ListenerSet.
+    Gateway,
+    /// Any route of the Gateway API.
+    Route,
     Ingress,
     Claim,
 }
@@ -44,6 +57,10 @@ impl Subject {
             ("batch/v1", "Job") => Self::Job,
             ("batch/v1", "CronJob") => Self::CronJob,
             ("v1", "Service") => Self::Service,
+            (GATEWAY_API, "Gateway" | "ListenerSet") => Self::Gateway,
+            (GATEWAY_API, "HTTPRoute" | "GRPCRoute" | "TLSRoute" | "TCPRoute" | "UDPRoute") => {
+                Self::Route
+            }
             ("networking.k8s.io/v1", "Ingress") => Self::Ingress,
             ("v1", "PersistentVolumeClaim") => Self::Claim,
             _ => return None,
@@ -62,10 +79,14 @@ pub struct Related {
     pub jobs: Option<Vec<Object>>,
     /// Those of a Service without a selector.
     pub slices: Option<Vec<Object>>,
-    /// Those of an Ingress's namespace.
+    /// Those of an Ingress's namespace, or those that a route names.
     pub services: Option<Vec<Object>>,
     pub ingress_classes: Option<Vec<Object>>,
-    /// Those that an Ingress names and that do not exist.
+    pub gateway_classes: Option<Vec<Object>>,
+    /// The Gateways and ListenerSets that a route names, and as `KIND KEY` those that do not exist.
+    pub parents: Vec<Object>,
+    pub missing_parents: Vec<String>,
+    /// Those that an Ingress or a Gateway names and that do not exist.
     pub missing_secrets: Vec<String>,
     /// What could not be read, and why.
     pub gaps: BTreeSet<String>,
@@ -97,6 +118,8 @@ pub fn explain(
         Subject::Job => workload::job(object, related, now),
         Subject::CronJob => workload::cron_job(object, related),
         Subject::Service => service::explain(object, related, now),
+        Subject::Gateway => gateway::explain(object, related),
+        Subject::Route => route::explain(object, related),
         Subject::Ingress => ingress::explain(object, related),
         Subject::Claim => claim::explain(object, related),
     }

@@ -1,0 +1,84 @@
+//! Why a Gateway or a ListenerSet does not serve. Pure.
+
+use std::collections::BTreeSet;
+
+use object_model::Object;
+use serde_json::Value;
+
+use super::conditions::{finding, is_warning, problems};
+use super::{Related, title, tls};
+use crate::why::{Explanation, Finding};
+use crate::{field, items, list, text};
+
+/// The Secrets of its own namespace that hold its certificates.
+pub fn listener_secrets(gateway: &Object) -> BTreeSet<&str> {
+    gateway.items("/spec/listeners").iter().flat_map(|it| own_secrets(gateway, it)).collect()
+}
+
+fn own_secrets<'a>(gateway: &'a Object, listener: &'a Value) -> impl Iterator<Item = &'a str> {
+    let references = items(&listener["tls"]["certificateRefs"]).iter().filter(|reference| {
+        reference["kind"].as_str().is_none_or(|kind| kind == "Secret")
+            && reference["namespace"].as_str().is_none_or(|it| Some(it) == gateway.namespace())
+    });
+    references.map(|reference| text(&reference["name"]))
+}
+
+pub(super) fn explain(gateway: &Object, related: &Related) -> Explanation {
+    let mut findings = tls::findings(gateway, related);
+    let mut waits = !findings.is_empty();
+    let mut report = |subject: &str, condition: &Value| {
+        waits |= !is_warning(condition);
+        findings.push(finding(subject, condition));
+    };
+    let statuses = tls::statuses(gateway);
+    let is_explained = |name: &str| {
+        statuses.contains_key(name) || related.missing_secrets.iter().any(|it| it == name)
+    };
+    let mut has_broken_listener = false;
+    for status in gateway.items("/status/listeners") {
+        let listener =
+            gateway.items("/spec/listeners").iter().find(|it| it["name"] == status["name"]);
+        let lacks_secret = listener.is_some_and(|it| own_secrets(gateway, it).any(is_explained));
+        for problem in problems(items(&status["conditions"])) {
+            has_broken_listener |= !is_warning(problem);
+            if !(lacks_secret && problem["reason"] == "InvalidCertificateRef") {
+                report(&format!("The listener {}", text(&status["name"])), problem);
+            }
+        }
+    }
+    let missing_class = missing_class(gateway, related);
+    for problem in problems(gateway.items("/status/conditions")) {
+        let is_summary =
+            problem["reason"] == "ListenersNotValid" || problem["type"] == "Programmed";
+        if missing_class.is_none() && !(has_broken_listener && is_summary) {
+            report("It", problem);
+        }
+    }
+    waits |= missing_class.is_some() || has_broken_listener;
+    findings.extend(missing_class);
+    Explanation::new(&headline(gateway), findings, waits, &related.gaps)
+}
+
+fn headline(gateway: &Object) -> String {
+    let listeners = gateway.items("/status/listeners").iter();
+    let routes: u64 = listeners.filter_map(|listener| listener["attachedRoutes"].as_u64()).sum();
+    let addresses = list(gateway.items("/status/addresses").iter().map(|it| text(&it["value"])));
+    let place = match addresses.as_str() {
+        "" if gateway.kind() == "Gateway" => " and no address".to_owned(),
+        "" => String::new(),
+        addresses => format!(" at {addresses}"),
+    };
+    format!("{} has {routes} route{}{place}", title(gateway), if routes == 1 { "" } else { "s" })
+}
+
+/// No controller writes a status for such a Gateway.
+fn missing_class(gateway: &Object, related: &Related) -> Option<Finding> {
+    let class = field(gateway, "/spec/gatewayClassName");
+    let names = Vec::from_iter(related.gateway_classes.as_ref()?.iter().map(Object::name));
+    if class.is_empty() || names.contains(&class) {
+        return None;
+    }
+    let details = (!names.is_empty()).then(|| format!("The classes are {}.", list(names)));
+    let remedy = "Set spec.gatewayClassName to an existing class.";
+    Some(Finding::new(format!("Its class {class} does not exist."), remedy).with(details))
+}

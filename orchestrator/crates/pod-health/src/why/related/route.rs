@@ -1,0 +1,92 @@
+//! Why a route of the Gateway API does not serve. Pure.
+
+use std::collections::BTreeSet;
+
+use object_model::{Key, Object};
+use serde_json::Value;
+
+use super::conditions::{finding, is_warning, problems};
+use super::{Related, title};
+use crate::why::{Explanation, Finding};
+use crate::{items, list, text};
+
+/// The most Services of one route whose pods are looked at.
+const SERVICES_MAX: usize = 20;
+
+/// The kind and the key of each Gateway and ListenerSet that it names.
+pub fn route_parents(route: &Object) -> BTreeSet<(&str, Key)> {
+    let parents = route.items("/spec/parentRefs").iter().map(|it| target(route, it, "Gateway"));
+    parents.filter(|(kind, _)| matches!(*kind, "Gateway" | "ListenerSet")).collect()
+}
+
+/// The Services that it leads to.
+pub fn route_services(route: &Object) -> BTreeSet<Key> {
+    let backends = route.items("/spec/rules").iter().flat_map(|rule| items(&rule["backendRefs"]));
+    let services = backends.map(|it| target(route, it, "Service")).filter(|it| it.0 == "Service");
+    BTreeSet::from_iter(services.map(|(_, key)| key)).into_iter().take(SERVICES_MAX).collect()
+}
+
+fn target<'a>(route: &Object, reference: &'a Value, default_kind: &'a str) -> (&'a str, Key) {
+    let namespace = reference["namespace"].as_str().or_else(|| route.namespace());
+    let key = Key::namespaced(namespace.unwrap_or_default(), text(&reference["name"]));
+    (reference["kind"].as_str().unwrap_or(default_kind), key)
+}
+
+pub(super) fn explain(route: &Object, related: &Related) -> Explanation {
+    let (mut findings, mut waits) = (Vec::new(), false);
+    let (mut accepting, mut seen) = (BTreeSet::new(), BTreeSet::new());
+    for reference in route.items("/spec/parentRefs") {
+        let (kind, key) = target(route, reference, "Gateway");
+        let parent = format!("{kind} {key}");
+        let Some(conditions) = conditions(route, reference) else {
+            findings.push(unanswered(&parent, related.missing_parents.contains(&parent)));
+            waits = true;
+            continue;
+        };
+        if conditions.iter().any(|it| it["type"] == "Accepted" && it["status"] == "True") {
+            accepting.insert(parent.clone());
+        }
+        for problem in problems(conditions) {
+            // Every parent reports the same backends.
+            let subject = match text(&problem["type"]) {
+                "Accepted" => format!("At {parent}, it"),
+                _ => "It".to_owned(),
+            };
+            waits |= !is_warning(problem);
+            if seen.insert((subject.clone(), text(&problem["reason"]), text(&problem["message"]))) {
+                findings.push(finding(&subject, problem));
+            }
+        }
+    }
+    if route.items("/spec/parentRefs").is_empty() {
+        findings.push(Finding::new("It names no Gateway.", "Add one to spec.parentRefs."));
+        waits = true;
+    }
+    let headline = match list(accepting).as_str() {
+        "" => format!("{} is not accepted", title(route)),
+        parents => format!("{} is accepted by {parents}", title(route)),
+    };
+    let keys = route_services(route);
+    let services = related.services.iter().flatten().filter(|it| keys.contains(&it.key()));
+    let blockers = related.parents.iter().chain(services).cloned().collect();
+    Explanation { blockers, ..Explanation::new(&headline, findings, waits, &related.gaps) }
+}
+
+/// What the controller of a parent has reported.
+fn conditions<'a>(route: &'a Object, reference: &Value) -> Option<&'a [Value]> {
+    let status = route.items("/status/parents").iter().find(|status| {
+        let theirs = &status["parentRef"];
+        target(route, theirs, "Gateway") == target(route, reference, "Gateway")
+            && ["sectionName", "port"].iter().all(|field| theirs[field] == reference[field])
+    });
+    Some(items(&status?["conditions"]))
+}
+
+fn unanswered(parent: &str, is_missing: bool) -> Finding {
+    if is_missing {
+        let remedy = "Create it, or correct the name and namespace in spec.parentRefs.";
+        return Finding::new(format!("The {parent} does not exist."), remedy);
+    }
+    let remedy = "Check that it exists, and that the controller of its class runs.";
+    Finding::new(format!("No controller has reported on it for {parent}."), remedy)
+}
