@@ -26,7 +26,7 @@ impl CrdFinalizer {
         enqueue_changes(&*definitions, &work);
         let queue = work.clone();
         let cached = Arc::clone(&definitions);
-        let is_custom = |kind: &Kind| kind.scheme().openapi_schema().is_some();
+        let is_custom = |kind: &Kind| kind.scheme().custom_resource().is_some();
         let objects = MetadataInformers::follow(context, is_custom, move |_, kind, _, new| {
             // A definition is named `<plural>.<group>`, like its resource.
             let key = Key::cluster(kind.resource());

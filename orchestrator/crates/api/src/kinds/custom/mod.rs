@@ -27,28 +27,40 @@ use object_model::kind::custom::{self, Schema};
 /// The kinds that a definition adds, the storage version first.
 pub fn kinds_of(definition: &Object) -> Vec<Kind> {
     custom::kinds_of(definition, |schema| {
-        Box::new(VersionSchema { structure: Structure::new(schema), rules: OnceLock::new() })
+        let text = schema.to_string().into();
+        Box::new(VersionSchema { text, structure: OnceLock::new(), rules: OnceLock::new() })
     })
 }
 
 #[derive(Debug)]
 struct VersionSchema {
-    structure: Structure,
+    /// The schema as JSON, which takes a tenth of the memory of its tree.
+    text: Box<str>,
+    /// Parsed at the first use: many definitions never get an object.
+    structure: OnceLock<Structure>,
     /// Compiled at the first write.
     rules: OnceLock<Option<Rules>>,
 }
 
+impl VersionSchema {
+    fn structure(&self) -> &Structure {
+        self.structure.get_or_init(|| {
+            Structure::new(serde_json::from_str(&self.text).expect("it was read from deeper JSON"))
+        })
+    }
+}
+
 impl Schema for VersionSchema {
     fn openapi(&self) -> &Value {
-        self.structure.schema()
+        self.structure().schema()
     }
 
     fn prune(&self, fields: &mut Map<String, Value>) {
-        self.structure.prune(fields);
+        self.structure().prune(fields);
     }
 
     fn prune_with_metadata(&self, fields: &mut Map<String, Value>) -> Result<Vec<String>, String> {
-        let mut unknown = self.structure.prune(fields);
+        let mut unknown = self.structure().prune(fields);
         if let Some(metadata) = fields.get_mut("metadata") {
             let paths = schema::unknown_fields(METADATA, metadata)?;
             unknown.extend(paths.into_iter().map(|path| format!("metadata.{path}")));
@@ -57,11 +69,11 @@ impl Schema for VersionSchema {
     }
 
     fn set_defaults(&self, fields: &mut Map<String, Value>) {
-        self.structure.default(fields);
+        self.structure().default(fields);
     }
 
     fn check(&self, object: &Object, causes: &mut Causes) {
-        self.structure.check(object.as_value(), causes);
+        self.structure().check(object.as_value(), causes);
     }
 
     fn check_rules(&self, before: Option<&Object>, after: &Object, causes: &mut Causes) {
