@@ -10,12 +10,16 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
+use super::commit::Change;
+use super::write::normalize;
 use super::{Actor, Event, Registry, Subresource, Watch, WatchOptions};
 use api::kinds::{CUSTOM_RESOURCE_DEFINITION, custom};
-use api::{Key, Kind, Kinds, Object, Status, time};
+use api::managed::MANAGED_FIELDS;
+use api::{Key, Kind, Kinds, Object, Status, lifecycle, time};
 
 /// Pause after the store refused.
 const RETRY: Duration = Duration::from_secs(1);
+const API_SERVER: &str = "system:apiserver";
 
 /// The definitions as they were last seen.
 #[derive(Debug)]
@@ -176,7 +180,13 @@ impl Definitions {
         definition: &Object,
         conflict: Option<Conflict>,
     ) -> Result<(), Status> {
-        let actor = Actor::system("system:apiserver");
+        // At a start, nearly all have their status.
+        let mut accepted = definition.clone();
+        accept(&mut accepted, conflict.as_ref(), Timestamp::now());
+        if accepted == *definition {
+            return Ok(());
+        }
+        let actor = Actor::system(API_SERVER);
         let change = |object: &mut Object| {
             if object.uid() == definition.uid() {
                 accept(object, conflict.as_ref(), Timestamp::now());
@@ -190,6 +200,28 @@ impl Definitions {
             Ok(_) | Err(_) => Ok(()),
         }
     }
+}
+
+/// Stores a definition that is part of this program as established, unless one of its name exists.
+///
+/// It is not validated, which would compile its rules: a test of the caller must do that. No
+/// manager owns its spec, so a server-side apply of another copy meets no conflict.
+#[tasks::boxed]
+pub async fn install(registry: &Registry, mut definition: Object) -> Result<(), Status> {
+    let (kind, now) = (&*CUSTOM_RESOURCE_DEFINITION, super::now());
+    lifecycle::before_create(kind, &mut definition, &super::new_uid(), now)?;
+    normalize(kind, &mut definition);
+    accept(&mut definition, None, now);
+    // Without any manager, the first apply would make one that owns all fields.
+    let manager = json!({
+        "manager": "kube-apiserver", "operation": "Update", "subresource": "status",
+        "apiVersion": kind.api_version(), "time": time::seconds(now),
+        "fieldsType": "FieldsV1", "fieldsV1": {"f:status": {"f:acceptedNames": {"f:kind": {}}}},
+    });
+    definition.set(MANAGED_FIELDS, vec![manager]);
+    let (key, actor) = (definition.key(), Actor::system(API_SERVER));
+    let change = Change::new(kind, &key, None, Some(&definition)).by(&actor, None);
+    registry.commit(&change).await.map(drop)
 }
 
 /// A name conflict: the condition's reason, and the name that is taken.
