@@ -237,7 +237,7 @@ fn the_store_takes_time_and_chance_from_one_place() {
 }
 
 /// The orchestrator's crates, from the top down. The components share one layer.
-const LAYERS: [&str; 16] = [
+const LAYERS: [&str; 18] = [
     "orchestrator",
     "up",
     "snapshot",
@@ -245,14 +245,16 @@ const LAYERS: [&str; 16] = [
     "cluster-store local-cluster",
     "flags",
     "host",
+    "gateway",
     "apiserver scheduler controllers kubelet proxy dns ingress cloud manifests ctl dashboard \
-     simulate federation",
+     image-push simulate federation acme",
+    "image-registry",
     "master-runtime join backup",
     "registry rewind",
     "controller-runtime user-client tunnel shim pod-network log-sink",
     "store-client component-client",
     "api pki pod-health object-files kubeconfig streams log-archive images nftables",
-    "tasks metrics jwt allocator cgroupfs rootfs",
+    "tasks metrics jwt allocator cgroupfs rootfs image-name",
     "object-model logging",
     "base",
 ];
@@ -443,6 +445,7 @@ fn only_named_files_run_programs() {
         "orchestrator/crates/pod-network/src/programs.rs",
         "orchestrator/crates/kubelet/src/volumes/nfs.rs",
         "orchestrator/crates/images/src/registry/providers/mod.rs",
+        "orchestrator/crates/image-push/src/source.rs",
         "orchestrator/crates/kubelet/src/host/apparmor.rs",
         "orchestrator/crates/manifests/src/jsonnet.rs",
         "orchestrator/crates/local-cluster/src/machine.rs",

@@ -43,7 +43,7 @@ const SECTIONS: [(&str, &str); 18] = [
         "cluster-cidr service-cidr pod-network vxlan-port mtu no-firewall-rules no-network cni-* \
          cluster-domain resolv-conf dns-*",
     ),
-    ("Ingress and load balancers", "no-ingress ingress-* no-cloud-controller"),
+    ("Ingress and load balancers", "no-ingress ingress-* no-gateway-definitions no-cloud-controller acme-*"),
     ("Images", "private-registry disable-default-registry-endpoint image-gc-* image-credential-*"),
     ("Manifests", "manifests-dir pod-manifest-path"),
     ("Reserved resources and eviction", "system-reserved kube-reserved eviction-*"),

@@ -1,5 +1,6 @@
 //! Traffic into the cluster and between its pods: Ingresses, load balancers, network policies.
 
+mod gateway;
 mod ingress;
 mod load_balancer;
 mod policy;

@@ -50,6 +50,12 @@ pub struct Up {
     #[command(flatten)]
     pub exposure: Exposure,
     #[command(flatten)]
+    pub ingress_clients: crate::IngressClients,
+    #[command(flatten)]
+    pub gateway: crate::GatewayFlags,
+    #[command(flatten)]
+    pub acme: crate::AcmeFlags,
+    #[command(flatten)]
     pub snapshots: SnapshotFlags,
     #[command(flatten)]
     pub manifests: ManifestFlags,

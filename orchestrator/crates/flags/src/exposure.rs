@@ -29,3 +29,30 @@ pub struct IngressPorts {
     #[arg(long, value_name = "PORT", default_value = "443")]
     pub ingress_https_port: NonZeroU16,
 }
+
+/// The Gateway API.
+#[derive(Debug, Clone, Copy, Default, clap::Args)]
+pub struct GatewayFlags {
+    /// Do not create the definitions of the Gateway API: you install them yourself
+    #[arg(long)]
+    pub no_gateway_definitions: bool,
+}
+
+/// What the ingress controller knows and notes of its clients.
+#[derive(Debug, Clone, Default, clap::Args)]
+pub struct IngressClients {
+    /// Ranges of the proxies in front of the ingress controller, whose X-Forwarded-For, -Proto and
+    /// -Port are believed
+    #[arg(long, value_name = "CIDR,...", value_delimiter = ',')]
+    pub ingress_trusted_proxies: Vec<api::Cidr>,
+    /// Connections from the trusted proxies begin with a header of the PROXY protocol
+    #[arg(long, requires = "ingress_trusted_proxies")]
+    pub ingress_proxy_protocol: bool,
+    /// Have the other nodes pass on each client's address. Their `up` then relays the two ports, in
+    /// place of their kernel. Give it to every master
+    #[arg(long, conflicts_with = "no_network")]
+    pub ingress_preserve_client_ip: bool,
+    /// Log every request to an Ingress or a Gateway, for `orchestrator logs`
+    #[arg(long)]
+    pub ingress_access_log: bool,
+}

@@ -12,6 +12,7 @@ pub mod config;
 pub mod duration;
 pub mod api_server;
 mod access;
+mod acme;
 mod security;
 mod controllers;
 mod exposure;
@@ -24,13 +25,14 @@ pub mod snapshots;
 mod store;
 
 pub use self::access::Access;
+pub use self::acme::AcmeFlags;
 pub use self::api_server::{ApiFlags, FlowControlFlags, HistoryFlags, VipFlags};
 pub use self::commands::{
     Apiserver, CloudController, Component, Controllers, Data, Dns, Down, Ingress, Kubelet,
     LocalFlags, Log, Proxy, Scheduler, Up,
 };
 pub use self::controllers::{ControllerFlags, HubFlags, ManifestFlags};
-pub use self::exposure::{Exposure, IngressPorts};
+pub use self::exposure::{Exposure, GatewayFlags, IngressClients, IngressPorts};
 pub use self::joining::{JoinFlags, SigningFlags};
 pub use self::monitoring::MetricsFlags;
 pub use self::network::{DnsFlags, NetworkFlags, ResolverFlags};

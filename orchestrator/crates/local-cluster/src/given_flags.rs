@@ -14,7 +14,7 @@ const RUNTIME: &str = "container-runtime-endpoint";
 /// Stands for a machine's name.
 const MACHINE: &str = "{machine}";
 /// Flags of the control plane, and settings that nodes learn when they join.
-const OF_MASTERS: [&str; 27] = [
+const OF_MASTERS: [&str; 29] = [
     "api-*",
     "node-monitor-*",
     "member-grace-period",
@@ -33,7 +33,9 @@ const OF_MASTERS: [&str; 27] = [
     "manifests-dir",
     "no-node",
     "no-ingress",
+    "no-gateway-definitions",
     "ingress-*",
+    "acme-*",
     "no-cloud-controller",
     "cluster-cidr",
     "service-cidr",

@@ -46,6 +46,12 @@ pub struct UpOptions {
     pub metrics: flags::MetricsFlags,
     #[command(flatten)]
     pub hub: flags::HubFlags,
+    #[command(flatten)]
+    ingress_clients: flags::IngressClients,
+    #[command(flatten)]
+    gateway: flags::GatewayFlags,
+    #[command(flatten)]
+    acme: flags::AcmeFlags,
     /// The names of the given flags that only a master uses. A node warns of them.
     #[arg(skip)]
     pub given_for_masters: Vec<String>,
@@ -81,6 +87,9 @@ impl UpOptions {
             node: self.kubelet.with(args.node_name, args.kubelet_port, args.registries),
             cidrs: args.cidrs,
             exposure: args.exposure,
+            ingress_clients: self.ingress_clients,
+            gateway: self.gateway,
+            acme: self.acme,
             vip: self.vip,
             controllers: self.controllers,
             transport: self.transport,

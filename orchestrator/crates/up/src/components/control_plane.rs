@@ -11,7 +11,7 @@ use crate::monitoring;
 use api::Cidr;
 use controllers::GracePeriods;
 use flags::monitoring::{CONTROLLERS, SCHEDULER};
-use flags::{ControllerFlags, IngressPorts, SigningFlags};
+use flags::{AcmeFlags, ControllerFlags, IngressPorts, SigningFlags};
 use master_runtime::Context;
 use pki::jwt::SigningKeys;
 
@@ -58,19 +58,54 @@ pub(crate) struct Ingress {
     pub(crate) node_ip: IpAddr,
     /// `None` if it runs alone.
     pub(crate) node_name: Option<String>,
+    pub(crate) acme: AcmeFlags,
+    /// Without the answers to challenges.
+    pub(crate) settings: ingress::Settings,
+}
+
+/// Lets the kubelet report what the ingress proxy has counted.
+pub(crate) struct RouteUsage(pub(crate) Arc<ingress::Traffic>);
+
+impl std::fmt::Debug for RouteUsage {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.write_str("RouteUsage")
+    }
+}
+
+impl kubelet::RouteUsage for RouteUsage {
+    fn report(&self, query: &str) -> String {
+        self.0.report(query)
+    }
 }
 
 impl Ingress {
     /// The receiver resolves once it holds the ports that the present Ingresses need.
     pub(crate) fn start(&self, stage: &Stage, context: Context) -> oneshot::Receiver<()> {
         let (bound, has_ports) = oneshot::channel();
-        stage.spawn("ingress", ingress::run(context, self.config(), bound));
+        let challenges = start_acme(stage, &context, &self.acme);
+        let settings = ingress::Settings { challenges, ..self.settings.clone() };
+        let router = ingress::Router::new(&context, settings);
+        if let Some(config) = self.gateway_config() {
+            let (router, hold) = (router.clone(), router.hold());
+            stage.spawn("gateway", gateway::run(context.separate(), config, router, hold));
+        }
+        stage.spawn("ingress", ingress::run(context, self.config(), router, bound));
         has_ports
     }
 
     /// Withdraws the addresses that it has published in an earlier run.
     pub(crate) async fn withdraw(&self, context: &Context) -> anyhow::Result<()> {
+        if let Some(config) = self.gateway_config() {
+            gateway::withdraw(context, &config).await?;
+        }
         Ok(ingress::withdraw(context, self.config()).await?)
+    }
+
+    /// Only a master serves Gateways.
+    fn gateway_config(&self) -> Option<gateway::Config> {
+        let ingress::Config { advertise, http_port, https_port, node_name, .. } = self.config();
+        let shared_ports = [http_port, https_port];
+        Some(gateway::Config { node_name: node_name?, address: advertise, shared_ports })
     }
 
     fn config(&self) -> ingress::Config {
@@ -83,6 +118,18 @@ impl Ingress {
             node_name: self.node_name.clone(),
         }
     }
+}
+
+/// Orders certificates if the flags name an issuer. Returns the answers to its challenges.
+fn start_acme(stage: &Stage, context: &Context, flags: &AcmeFlags) -> Option<ingress::Challenges> {
+    let config = acme::Config {
+        email: flags.acme_email.clone()?,
+        directory: flags.directory().to_owned(),
+        ca: flags.ca.clone(),
+        namespace_limit: flags.namespace_limit(),
+    };
+    stage.spawn("acme", acme::run(context.clone(), config));
+    Some(acme::follow_challenges(context))
 }
 
 /// Starts the cloud controller for the pod range `pods`, once `ready` has resolved.

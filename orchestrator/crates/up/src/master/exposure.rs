@@ -1,26 +1,48 @@
 //! The components that open ports of this machine for objects: ingress controller and cloud controller.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
 use super::start::Setup;
 use crate::components::Stage;
-use crate::components::control_plane::{Ingress, start_cloud_controller};
+use crate::components::control_plane::{Ingress, RouteUsage, start_cloud_controller};
 use controller_runtime::view::Node;
 use master_runtime::Context;
+use registry::Registry;
 
 const RETRY: Duration = Duration::from_secs(1);
 
+/// Creates the definitions of the Gateway API, if this master serves Gateways. A store that is full
+/// must not keep it from starting.
+pub(super) async fn install_definitions(setup: &Setup<'_>, registry: &Registry) {
+    let (config, flags) = (setup.config, &setup.config.flags);
+    let serves = config.has_node() && !setup.is_hub && !flags.exposure.no_ingress;
+    if serves
+        && !flags.gateway.no_gateway_definitions
+        && let Err(error) = gateway::install_definitions(registry).await
+    {
+        logging::warn!(%error, "cannot create the definitions of the Gateway API");
+    }
+}
+
 /// Starts both. If one is switched off, the addresses that it published in an earlier run are
-/// withdrawn.
-pub(super) fn start(setup: &Setup<'_>, context: &Context, stage: &Stage) {
+/// withdrawn. Requests are counted in `traffic`, which the result reports.
+pub(super) fn start(
+    setup: &Setup<'_>,
+    context: &Context,
+    stage: &Stage,
+    traffic: Arc<ingress::Traffic>,
+) -> Arc<RouteUsage> {
     let flags = setup.config.flags.exposure;
     let ingress = Ingress {
         ports: flags.ingress,
         node_ip: setup.node_ip,
         node_name: Some(setup.config.node_name.clone()),
+        acme: setup.config.flags.acme.clone(),
+        settings: ingress_settings(setup, Arc::clone(&traffic)),
     };
     let ingress_has_ports = (!flags.no_ingress).then(|| ingress.start(stage, context.separate()));
     start_load_balancers(setup, context, stage, async move {
@@ -42,6 +64,26 @@ pub(super) fn start(setup: &Setup<'_>, context: &Context, stage: &Stage) {
         stop.cancelled().await;
         Ok::<(), Infallible>(())
     });
+    Arc::new(RouteUsage(traffic))
+}
+
+fn ingress_settings(setup: &Setup<'_>, traffic: Arc<ingress::Traffic>) -> ingress::Settings {
+    let (flags, cluster) = (&setup.config.flags.ingress_clients, &setup.membership.settings);
+    // A plugin may give a pod the address that the masters would trust.
+    let has_plugin = cluster.transport == join::Transport::Cni;
+    if flags.ingress_preserve_client_ip && has_plugin {
+        logging::warn!("--ingress-preserve-client-ip has no effect with a CNI plugin");
+    }
+    ingress::Settings {
+        challenges: None,
+        trusted_proxies: flags.ingress_trusted_proxies.clone(),
+        proxy_protocol: flags.ingress_proxy_protocol,
+        accepts_relays: flags.ingress_preserve_client_ip && !has_plugin,
+        access_log_dir: Some(setup.config.data_dir.join(kubelet::ACCESS_LOG_DIR)),
+        logs_by_default: flags.ingress_access_log,
+        cluster_domain: cluster.domain.clone(),
+        traffic,
+    }
 }
 
 /// On a master that is no node: what other nodes need of it, from the first of them on. It runs no
@@ -93,6 +135,8 @@ async fn withdraw(
 ) -> anyhow::Result<()> {
     if flags.no_ingress {
         ingress.withdraw(context).await?;
+    } else if ingress.acme.acme_email.is_none() {
+        acme::withdraw(context).await?;
     }
     if flags.no_cloud_controller {
         cloud::withdraw(context, ingress.node_ip).await?;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::keys::LiveKeys;
 use super::settings::Follower;
-use super::{exposure, federating, range_change, reserve, tunnels, vip};
+use super::{exposure, federating, pushed_images, range_change, reserve, tunnels, vip};
 use crate::components::api_server::{ApiServer, OnMaster};
 use crate::components::control_plane::{Controllers, start_scheduler};
 use crate::components::node::NodeKeys;
@@ -67,6 +67,7 @@ impl Setup<'_> {
             progress.warn("the Service range has changed; a Service keeps its address until you create it again");
         }
         reserve::start_reporting(&stages.front, config, registry.store());
+        exposure::install_definitions(self, registry).await;
         self.start_front(stages, registry, listeners)?;
 
         let control = &stages.control;
@@ -108,8 +109,10 @@ impl Setup<'_> {
         let Some(listener) = &listeners.kubelet else {
             return exposure::start_for_other_nodes(self, &context, control);
         };
-        exposure::start(self, &context, control);
-        let node = self.node()?;
+        let routes = exposure::start(self, &context, control, of_controllers.metrics().get());
+        let masters = tunnels::client_of_node(&stages.edge, self.keys.pki.subscribe())?;
+        masters.set_servers(vec![pushed_images::own_server(api)]);
+        let node = NodeSetup { masters: Some(masters), routes: Some(routes), ..self.node()? };
         let edge = stages.edge.context(registry);
         tunnels::start(
             &stages.edge,
@@ -151,6 +154,7 @@ impl Setup<'_> {
                 guard: config
                     .has_embedded_store()
                     .then(|| reserve::guard(&config.node_name, &config.data_dir)),
+                images: Some(pushed_images::registry(config)),
             },
         };
         server.start(&stages.front, registry.clone(), share(&listeners.api)?)?;
@@ -205,7 +209,7 @@ impl Setup<'_> {
     pub(super) fn node(&self) -> anyhow::Result<NodeSetup<'_>> {
         let Self { config, membership, footprint, node_ip, pki, .. } = *self;
         let keys = NodeKeys { rotated: self.keys.kubelet.clone(), ..NodeKeys::of_master(pki)? };
-        Ok(NodeSetup { config, membership, footprint, node_ip, keys })
+        Ok(NodeSetup { config, membership, footprint, node_ip, keys, masters: None, routes: None })
     }
 }
 
