@@ -141,6 +141,20 @@ ALL = (
         ),
         minutes=0.7,
     ),
+    Suite(
+        "certificates",
+        "Pebble issues and renews certificates; the tutorial, from a Containerfile to HTTPS",
+        own="binary(=machines) & test(/^certificates::/)",
+        tools="pebble",
+        packages="podman",
+        paths=(
+            f"{CRATES}acme/",
+            "orchestrator/docs/tutorial.md",
+            "orchestrator/examples/tutorial/",
+            "tests/cluster/machines/certificates/",
+        ),
+        minutes=3,
+    ),
     SEEDED_BUGS,
     Suite(
         "control-plane",
@@ -190,6 +204,20 @@ ALL = (
             *(f"{CRATES}kubelet/src/{name}/" for name in ("pod", "runtime", "volumes")),
         ),
         minutes=7,
+    ),
+    Suite(
+        "pushed-images",
+        "the OCI conformance suite, skopeo, crane, Podman and BuildKit push; teams; a lost master",
+        commands=('python3 -B tests/suites/pushed-images --binaries "$BINARIES"',),
+        needs="root, Go, skopeo, Podman and runc",
+        tools="oci-conformance crane buildkitd",
+        packages="podman runc",
+        paths=(
+            "tests/suites/pushed-images",
+            f"{CRATES}image",
+            f"{CRATES}registry/src/pushed_images.rs",
+        ),
+        minutes=9,
     ),
     Suite(
         "device-plugin",

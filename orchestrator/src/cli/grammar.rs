@@ -55,7 +55,7 @@ pub(super) enum Command {
     Check(Box<flags::Up>),
     /// Print the variables that point kubectl and etcdctl at this cluster: eval "$(orchestrator env)"
     Env(Env),
-    /// Pull, import, list and remove container images of this node
+    /// Push container images to the cluster; pull, import, list and remove those of this node
     #[command(subcommand)]
     Image(super::image::Command),
     /// Make, list and revoke the tokens with which other machines join; run it on a master

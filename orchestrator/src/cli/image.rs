@@ -1,4 +1,5 @@
-//! `orchestrator image`: the images of this node, also while `up` runs.
+//! `orchestrator image`: the images of this node, also while `up` runs. Those of the cluster are in
+//! [`image_push`].
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal as _, Write as _};
@@ -17,14 +18,14 @@ use images::{Cause, ImageError, ImageStore, Imported, Login, Progress, Puller, R
 
 pub use flags::config::image_sources as sources;
 
-/// How often the progress of a pull is shown.
-const TICK: Duration = Duration::from_millis(100);
 /// An interrupted pull gets this long to tidy up.
 const TIDY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The sub-commands of `image`.
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
+    #[command(flatten)]
+    Cluster(Box<image_push::Command>),
     #[command(flatten)]
     Image(Image),
     /// Remove the pulled images that no container uses
@@ -40,6 +41,7 @@ pub(super) enum Command {
 impl Command {
     pub(super) fn run(&self) -> anyhow::Result<()> {
         match self {
+            Self::Cluster(command) => command.run(),
             Self::Image(command) => run(command),
             Self::Prune { data, all } => prune(data, *all),
         }
@@ -118,11 +120,11 @@ fn pull(args: &arguments::ImagePull) -> anyhow::Result<()> {
     let outcome = runtime.block_on(async {
         tokio::select! {
             outcome = pull => Some(outcome),
-            () = show(&progress) => None,
+            never = progress.show() => match never {},
             _ = tokio::signal::ctrl_c() => None,
         }
     });
-    clear_line();
+    Progress::clear_line();
     runtime.shutdown_timeout(TIDY_TIMEOUT);
     let image = match outcome {
         None => bail!("interrupted; the next pull goes on from here"),
@@ -167,33 +169,6 @@ fn prune(data: &flags::Data, all: bool) -> anyhow::Result<()> {
         writeln!(out, "nothing to remove{hint}")?;
     }
     Ok(())
-}
-
-/// Shows how far a pull is, on a terminal; never returns.
-async fn show(progress: &Progress) {
-    if !std::io::stderr().is_terminal() {
-        return std::future::pending().await;
-    }
-    loop {
-        tokio::time::sleep(TICK).await;
-        let layers = progress.layers();
-        let done = layers.iter().filter(|layer| layer.is_done()).count();
-        let received = layers.iter().map(|layer| layer.received()).sum();
-        let total = layers.iter().map(|layer| layer.size).sum();
-        let received = size::decimal(received);
-        let total = size::decimal(total);
-        let mut out = std::io::stderr().lock();
-        let line = format!("{done} of {} layers, {received} of {total}", layers.len());
-        let _ = write!(out, "\r\x1b[2K{line}");
-        let _ = out.flush();
-    }
-}
-
-fn clear_line() {
-    let mut out = std::io::stderr().lock();
-    if out.is_terminal() {
-        let _ = write!(out, "\r\x1b[2K");
-    }
 }
 
 fn list(images: &BTreeMap<String, images::Image>) -> anyhow::Result<()> {

@@ -68,7 +68,7 @@ const FLAGS: &Table = &[
     ("agent-token*", "`orchestrator token create` makes tokens that admit nodes only"),
     ("lb-server-port", "leave it out: a node finds the masters itself"),
     ("vpn-auth*", "set the VPN up first, and give its address as --node-ip"),
-    ("embedded-registry", "nodes do not share images; name a mirror in --private-registry"),
+    ("embedded-registry", "nodes always share the layers that they have pulled"),
     ("with-node-id", "use --node-name"),
     ("disable-agent", "use --no-node"),
     ("disable-cloud-controller servicelb-namespace", "see --no-cloud-controller"),

@@ -12,7 +12,7 @@ const COMMANDS: &str = "api-versions attach cluster-info events explain kustomiz
 const LEADING: [&str; 6] = ["-n", "--namespace", "--context", "--kubeconfig", "--as", "--token"];
 
 /// Commands whose sub-commands have those flags themselves.
-const GROUPS: [&str; 2] = ["certificate", "federation"];
+const GROUPS: [&str; 3] = ["certificate", "federation", "image"];
 
 /// Turns `-n NAME get pods` into `get -n NAME pods`. The first word is the program.
 pub(super) fn put_command_first(words: &mut [OsString]) {

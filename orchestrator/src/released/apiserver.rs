@@ -89,6 +89,7 @@ pub async fn run_with(
         history_retention: options.history_retention,
         is_flow_control_disabled: options.is_flow_control_disabled,
         guard: Some(guard),
+        images: None,
     };
     ::apiserver::run(config, stop).await
 }

@@ -234,6 +234,7 @@ fn config(pki: &Pki, listener: TcpListener, node: &store::Node) -> apiserver::Co
         history_retention: Duration::ZERO,
         is_flow_control_disabled: false,
         guard: None,
+        images: None,
     }
 }
 

@@ -158,6 +158,7 @@ impl Masters {
             history_retention: Duration::from_hours(1),
             is_flow_control_disabled: false,
             guard: None,
+            images: None,
         }
     }
 }

@@ -1,8 +1,8 @@
-//! From a real registry to a Service that answers: what people try first.
+//! From a real registry to a Service that answers, and from a push to a pod: what people try first.
 
 use tests::cluster::Cluster;
 use tests::process::{Process, eventually};
-use tests::world::{run, text};
+use tests::world::{assert_error, run, text};
 
 use crate::streams::busybox;
 
@@ -57,5 +57,36 @@ fn images_of_a_registry_run_and_reach_each_other() {
         told.iter().all(|one| events.contains(one)).then_some(())
     });
     cluster.kubectl("delete deployment/web pod/typo --now");
+    a_pushed_image_runs_in_its_own_namespace(&cluster);
     cluster.purge();
+}
+
+/// The suite `pushed-images` has other clients, several masters, and the limits.
+fn a_pushed_image_runs_in_its_own_namespace(cluster: &Cluster) {
+    let image = |args: &str| {
+        let mut command = cluster.world.command(tests::tools::ours("orchestrator"));
+        command.env("KUBECONFIG", cluster.kubeconfig()).current_dir(cluster.dir());
+        command.arg("image").args(args.split(' ')).output().expect("the binary starts")
+    };
+    let start = |pod: &str| cluster.kubectl(&format!("run {pod} --restart=Never -- echo pushed"));
+    start("early --image=shop:v2 --image-pull-policy=Never");
+    let push = "push shop:v2 --from busybox.tar";
+    assert_error(&image(&format!("{push} --as=jane")), "cannot create resource \"images\"");
+    assert!(!cluster.data_dir().join("pushed-images").exists());
+    let pushed = text(&image(push));
+    assert!(pushed.starts_with("pushed shop:v2 from busybox.tar to namespace default"), "{pushed}");
+    assert!(text(&image(push)).contains("(sent 0B of"));
+
+    start("late --image=shop:v2");
+    cluster.kubectl("wait pod/early pod/late --for=jsonpath={.status.phase}=Succeeded");
+    let pinned = cluster.kubectl("get pod late -o jsonpath={.spec.containers[0].image}");
+    assert!(pinned.starts_with("registry.orchestrator.local/default/shop:v2@sha256:"), "{pinned}");
+    start(&format!("other -n kube-system --image={pinned}"));
+    cluster.eventually_json("pod other -n kube-system", "another namespace is refused", |pod| {
+        pod["status"].to_string().contains("belongs to namespace default")
+    });
+
+    assert!(text(&image("pushed ls")).contains("shop    v2    sha256:"));
+    assert_eq!(text(&image("pushed rm shop:v2")).trim(), "removed shop:v2");
+    assert_error(&image("pushed rm shop:v2"), "namespace default has no pushed image shop:v2");
 }

@@ -14,6 +14,9 @@ pub(crate) enum Access {
     Public,
     /// The registrar checks the machine's token or key. No seat is taken, and no role counts.
     Registrar,
+    /// By a certificate, or a token that may come as a password. The registry of images authorizes
+    /// the request, and has limits of its own.
+    Images,
     /// By a certificate or a bearer token.
     Authenticated(Seat, Authorization),
 }
@@ -47,6 +50,7 @@ impl Access {
         let (seat, authorization) = match route {
             Route::Health | Route::Version if is_read(method) => return Self::Public,
             Route::Join | Route::Renew => return Self::Registrar,
+            Route::Images => return Self::Images,
             // As a request for `nodes`, every node's list of all nodes would share the Leases' level.
             Route::Resource(target) if target.summaries => (ByPath, RolesOrNode),
             Route::Resource(target) if is_stream(target) => (Exempt, Roles),
@@ -119,6 +123,9 @@ POST /orchestrator/v1/join                    Join                quorum Registr
 POST /orchestrator/v1/renew                   Renew               quorum Registrar
 POST /orchestrator/v1/join/                   Unknown             quorum ByPath Roles
 POST /orchestrator/v1/%72enew                 Unknown             quorum ByPath Roles
+GET  /v2                                      Images              quorum Images
+PUT  /v2/a/b/manifests/c                      Images              quorum Images
+GET  /v2x                                     Unknown             quorum ByPath Roles
 GET  /orchestrator/v1/tunnel                  Tunnel              quorum Exempt Handler
 GET  /orchestrator/v1/logs                    LogSearch           quorum Exempt Handler
 GET  /orchestrator/v1/logs/                   Unknown             quorum ByPath Roles

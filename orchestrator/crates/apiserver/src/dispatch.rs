@@ -77,6 +77,7 @@ pub(crate) struct Server {
     pub(crate) tokens: TokenAuthenticator,
     pub(crate) authorizer: Arc<Authorizer>,
     pub(crate) audit: Option<Arc<Audit>>,
+    pub(crate) images: Option<Arc<image_registry::ImageRegistry>>,
 }
 
 /// What the handling of a request leaves for its response, also if it fails.
@@ -207,6 +208,9 @@ impl Server {
             }
             Access::Registrar => {
                 return Box::pin(joining::handle(self, peer, &route, &head, body, record)).await;
+            }
+            Access::Images => {
+                return Ok(Box::pin(super::images::handle(self, peer, head, body, record)).await);
             }
             Access::Authenticated(seat, authorization) => (seat, authorization),
         };
@@ -346,6 +350,7 @@ impl Server {
             | Route::Version
             | Route::Join
             | Route::Renew
+            | Route::Images
             | Route::Resource(_) => Err(Status::no_such_path()),
         }
     }
@@ -390,7 +395,7 @@ impl Server {
 
     /// The request's user, after impersonation. The audit record begins here, also if
     /// authentication fails.
-    async fn authenticate(
+    pub(super) async fn authenticate(
         &self,
         peer: &Peer,
         head: &mut Parts,

@@ -35,6 +35,7 @@ mod gzip;
 mod health;
 mod history;
 mod identity;
+mod images;
 mod impersonate;
 mod joining;
 mod duplicates;
@@ -145,6 +146,8 @@ pub struct Config {
     pub is_flow_control_disabled: bool,
     /// Further checks of the clients' writes.
     pub guard: Option<Guard>,
+    /// Where pushed images are kept; without it none are taken.
+    pub images: Option<image_registry::Config>,
 }
 
 /// Wraps the validator that every write of a client passes, to add checks to it.
@@ -174,14 +177,19 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<(), Error> {
     let caches = Tasks::new();
     let _stop_caches = caches.token().drop_guard();
     let context = Context::new(config.registry.clone(), &caches, &caches);
-    let serving = Box::pin(serve(config, &context, stop));
+    let serving = Box::pin(serve(config, &context, &caches, stop));
     let served = caches.token().run_until_cancelled(serving).await;
     caches.stop();
     caches.wait(STOP_TIMEOUT).await?;
     served.unwrap_or(Ok(()))
 }
 
-async fn serve(config: Config, context: &Context, leaving: CancellationToken) -> Result<(), Error> {
+async fn serve(
+    config: Config,
+    context: &Context,
+    tasks: &Tasks,
+    leaving: CancellationToken,
+) -> Result<(), Error> {
     let opened = leaving.run_until_cancelled(Box::pin(open(&config.registry))).await;
     let Some((definitions, repairing)) = opened.transpose()? else { return Ok(()) };
     // Follows `leaving`, once clients have had time to move.
@@ -226,6 +234,7 @@ async fn serve(config: Config, context: &Context, leaving: CancellationToken) ->
         tokens,
         authorizer,
         audit: config.audit.map(Arc::new),
+        images: config.images.map(|own| images::open(own, &config.registry, &credentials, tasks)),
     });
     let connections =
         listen::ConnectionServer::new(credentials.clone(), machines.clone(), server.clone());
@@ -246,7 +255,8 @@ async fn serve(config: Config, context: &Context, leaving: CancellationToken) ->
     let following = definitions.follow(stop.clone());
     let prioritizing = stop.run_until_cancelled(server.flow_control.run(&config.registry));
     let following = futures_util::future::join3(following, prioritizing, aggregator::run(&server));
-    tokio::join!(serving, bootstrapping, compacting, following, monitoring, renewing);
+    let images = images::maintain(&server);
+    tokio::join!(serving, bootstrapping, compacting, following, monitoring, renewing, images);
     Ok(())
 }
 

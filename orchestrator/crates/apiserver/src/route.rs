@@ -43,6 +43,8 @@ pub(crate) enum Route {
     Join,
     /// `/orchestrator/v1/renew`.
     Renew,
+    /// Anything below `/v2`.
+    Images,
     /// The [`AdminPath`](crate::AdminPath) with this index.
     Admin(usize),
     /// `/metrics`.
@@ -109,7 +111,7 @@ pub(crate) struct Target {
     pub(crate) watch: bool,
     /// The path names the summaries of the collection, which can only be listed and watched.
     pub(crate) summaries: bool,
-    /// The path names the usage history, which is authorized as the resource in `metrics.k8s.io`.
+    /// The path names the usage history, which is authorized as the resource that it is of.
     pub(crate) usage: bool,
     /// The path asks for the past of the object or the collection.
     pub(crate) past: Option<Past>,
@@ -149,6 +151,7 @@ fn literal(path: &str) -> Route {
         "/orchestrator/v1/logs" => Route::LogSearch,
         JOIN_PATH => Route::Join,
         RENEW_PATH => Route::Renew,
+        _ if path == "/v2" || path.starts_with("/v2/") => Route::Images,
         _ if path.starts_with(DUMP_PREFIX) => Route::FlowControlDump,
         _ => match path.trim_end_matches('/') {
             OPENID_CONFIGURATION_PATH => Route::OpenIdConfiguration,
@@ -217,9 +220,17 @@ fn resource_path(parts: &[&str]) -> Route {
 }
 
 fn usage(rest: &[&str]) -> Route {
-    let is_served = matches!(rest, ["nodes" | "pods"] | ["nodes", _] | ["namespaces", _, "pods"]);
-    match target(super::resource_metrics::GROUP, "v1", rest) {
-        Route::Resource(target) if is_served => Route::Resource(Target { usage: true, ..target }),
+    let group = match rest {
+        ["nodes" | "pods"] | ["nodes", _] | ["namespaces", _, "pods"] => {
+            Some(super::resource_metrics::GROUP)
+        }
+        [resource] | ["namespaces", _, resource] | ["namespaces", _, resource, _] => {
+            super::usage::group_of_routes(resource)
+        }
+        _ => None,
+    };
+    match group.map(|group| target(group, "v1", rest)) {
+        Some(Route::Resource(target)) => Route::Resource(Target { usage: true, ..target }),
         _ => Route::Unknown,
     }
 }

@@ -88,7 +88,8 @@ fn with_cause(error: &hyper::Error) -> String {
     cause.map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}"))
 }
 
-/// Makes connections.
+/// Makes connections. Clones share the credentials.
+#[derive(Clone)]
 pub(super) struct Dialer {
     pub(super) tls: tokio::sync::watch::Sender<TlsConnector>,
     pub(super) tasks: Tasks,

@@ -61,6 +61,18 @@ struct Shared {
     shut_out: AtomicBool,
 }
 
+impl Shared {
+    fn new(servers: watch::Sender<Vec<String>>, dialer: Dialer) -> Arc<Self> {
+        Arc::new(Self {
+            servers,
+            dialer,
+            state: Mutex::new(State::Idle(None)),
+            rechecking: Arc::default(),
+            shut_out: AtomicBool::new(false),
+        })
+    }
+}
+
 enum State {
     /// Not connected; names the server that was left.
     Idle(Option<String>),
@@ -86,14 +98,14 @@ impl Client {
     }
 
     fn with_dialer(servers: Vec<String>, dialer: Dialer) -> Self {
-        let shared = Shared {
-            servers: watch::Sender::new(servers),
-            dialer,
-            state: Mutex::new(State::Idle(None)),
-            rechecking: Arc::default(),
-            shut_out: AtomicBool::new(false),
-        };
-        Self { shared: Arc::new(shared), gate: None }
+        Self { shared: Shared::new(watch::Sender::new(servers), dialer), gate: None }
+    }
+
+    /// A client with a connection of its own. The two share their servers and credentials.
+    #[must_use]
+    pub fn with_own_connection(&self) -> Self {
+        let shared = Shared::new(self.shared.servers.clone(), self.shared.dialer.clone());
+        Self { shared, gate: self.gate.clone() }
     }
 
     /// Replaces the servers for the next connection.

@@ -11,12 +11,12 @@ use anyhow::{Context as _, Result, ensure};
 use object_model::Object;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
+use streams::local::Peer;
 use tasks::Tasks;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use user_client::{JSON, pods, port_forward};
 
-use crate::peer::Peer;
 use crate::routes::api_path;
 use crate::upstream::{Link, Upstream};
 

@@ -1,22 +1,11 @@
 //! Which hosts, origins, paths and media types the dashboard accepts.
 
-use std::net::IpAddr;
-
-use http::uri::Authority;
+pub(crate) use streams::local::is_local_host;
 
 /// The pages load nothing but our own files, and cannot turn text into markup.
 pub(crate) const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; \
     style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; \
     frame-ancestors 'none'; require-trusted-types-for 'script'";
-
-/// Whether `Host` is an address or `localhost`. Any other name may be that of a web site whose owner
-/// has pointed it at this machine.
-pub(crate) fn is_local_host(host: &str) -> bool {
-    host.parse::<Authority>().is_ok_and(|authority| {
-        let name = authority.host().trim_matches(['[', ']']);
-        name.eq_ignore_ascii_case("localhost") || name.parse::<IpAddr>().is_ok()
-    })
-}
 
 /// Whether a page of `origin` was loaded from `host`.
 pub(crate) fn is_same_origin(origin: &str, host: &str) -> bool {

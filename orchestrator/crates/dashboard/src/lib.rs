@@ -15,7 +15,6 @@ mod diff;
 mod forwards;
 mod guard;
 mod login;
-mod peer;
 mod rewinds;
 mod routes;
 mod screen;
@@ -35,6 +34,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use streams::connections::Limiter;
+use streams::local::Peer;
 use streams::shares::Pool;
 use tasks::Tasks;
 use tokio::net::TcpListener;
@@ -44,7 +44,6 @@ use assets::Assets;
 use contexts::Contexts;
 use forwards::Forwards;
 use login::{Holder, Logins};
-use peer::Peer;
 use routes::Server;
 
 /// A fixed port, so that addresses of pages stay valid from one start to the next.

@@ -21,7 +21,8 @@ const CODES_MAX: usize = 32;
 pub(crate) enum Holder {
     /// Only our user has seen the code, and may bring it through a tunnel.
     Anybody,
-    /// The code shows in the process list.
+    /// The code is an argument of the browser, which every user can read. A private file could carry
+    /// it instead, but not to a browser in a snap or a flatpak.
     OurUser,
 }
 

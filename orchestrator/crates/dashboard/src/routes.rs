@@ -27,8 +27,8 @@ use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::{Body as _, Incoming};
 use jiff::Timestamp;
-use object_model::Status;
 use object_model::user::Actor;
+use object_model::{Object, Status};
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -36,15 +36,15 @@ use streams::connections::Slot;
 use streams::shares::{Owner, Pool, Refusal};
 use tasks::Tasks;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
-use user_client::{Client, Error, JSON, explain_pod};
+use user_client::{Client, Error, JSON, explain, explain_pod};
 
 use crate::assets::Assets;
 use crate::contexts::Contexts;
 use crate::forwards::Forwards;
 use crate::login::{Holder, Logins};
-use crate::peer::Peer;
 use crate::upstream::{Link, Upstream};
 use crate::{diagnose, diff, guard, rewinds, socket};
+use streams::local::Peer;
 
 /// The largest object, twice.
 const BODY_BYTES_MAX: usize = 8 << 20;
@@ -254,19 +254,27 @@ impl User {
                 return Ok(whole(user_client::to_yaml(&object), "application/yaml"));
             }
             ("POST", "parse", _) => parse(&read(request.into_body(), BODY_BYTES_MAX).await?)?,
-            ("POST", "why", _) => {
-                let pod = read_json(request, BODY_BYTES_MAX).await?;
-                let link = self.link();
-                let [namespace, name] =
-                    ["namespace", "name"].map(|part| pod[part].as_str().unwrap_or_default());
-                let why = link.unless_lost(explain_pod(&link.client, namespace, name)).await?;
-                json!({"waits": why.waits, "text": why.text})
-            }
+            ("POST", "why", _) => self.why(read_json(request, BODY_BYTES_MAX).await?).await?,
             ("POST", "diagnose", _) => diagnose::answer(read_json(request, BODY_BYTES_MAX).await?)?,
             ("POST", "diff", _) => diff::of_objects(read_json(request, BODY_BYTES_MAX).await?),
             _ => return Err(Status::no_such_path().into()),
         };
         Ok(whole(value.to_string(), JSON))
+    }
+
+    /// The text of `orchestrator why`, for `{object}` or for a pod's `{namespace, name}`.
+    async fn why(&self, question: Value) -> Result<Value, Error> {
+        let link = self.link();
+        let [namespace, name] =
+            ["namespace", "name"].map(|part| question[part].as_str().unwrap_or_default());
+        let explained = async {
+            match Object::from_value(question["object"].clone()) {
+                Some(object) => Ok(explain(&link.client, object).await),
+                None => explain_pod(&link.client, namespace, name).await,
+            }
+        };
+        let why = link.unless_lost(explained).await?;
+        Ok(json!({"waits": why.waits, "text": why.text}))
     }
 
     async fn forwards(&self, request: Request<Incoming>) -> Result<Value, Error> {

@@ -17,11 +17,11 @@ use super::limits::NameBudget;
 use super::manifest::{
     Descriptor, Document, Manifest, architecture, choose, diff_ids, oci_manifest, rank,
 };
-use super::reference::Reference;
 use super::store::{ImageStore, Parts};
 use super::stream::{decompressed, digest_of};
 use super::tar::{Archive, Kind};
 use super::unpack::clean;
+use image_name::Reference;
 
 /// An image found in a file; all its parts are in the store now.
 pub(super) struct ArchiveImage {
@@ -32,11 +32,10 @@ pub(super) struct ArchiveImage {
 /// Members of an archive beyond this many are refused.
 const MEMBERS_MAX: usize = 10_000;
 /// Indexes inside indexes deeper than this are refused, and links that follow each other.
-const DEPTH_MAX: usize = 4;
+pub(super) const DEPTH_MAX: usize = 4;
 
 /// A directory with images in it.
-pub(super) struct Source<'a> {
-    store: &'a ImageStore,
+pub(super) struct Files {
     /// The user's name for it, for error messages.
     origin: String,
     directory: PathBuf,
@@ -44,43 +43,29 @@ pub(super) struct Source<'a> {
     links: BTreeMap<PathBuf, PathBuf>,
 }
 
-impl<'a> Source<'a> {
+impl Files {
     /// A layout directory as it is.
-    pub(super) fn layout(store: &'a ImageStore, path: &Path) -> Self {
+    pub(super) fn layout(path: &Path) -> Self {
         let directory = path.to_owned();
-        Self { store, origin: path.display().to_string(), directory, links: BTreeMap::new() }
+        Self { origin: path.display().to_string(), directory, links: BTreeMap::new() }
     }
 
     /// An archive, compressed or not, extracted into the empty `directory`.
-    pub(super) fn archive(
-        store: &'a ImageStore,
-        origin: &str,
-        archive: impl Read,
-        directory: &Path,
-    ) -> Result<Self, ImageError> {
-        let links = extract(archive, directory).map_err(|error| store.failed(origin, error))?;
-        Ok(Self { store, origin: origin.to_owned(), directory: directory.to_owned(), links })
+    pub(super) fn archive(origin: &str, archive: impl Read, directory: &Path) -> io::Result<Self> {
+        let links = extract(archive, directory)?;
+        Ok(Self { origin: origin.to_owned(), directory: directory.to_owned(), links })
     }
 
-    /// Imports every image into the store. `name` overrides the name, and requires a single image.
-    pub(super) fn read(&self, name: Option<&Reference>) -> Result<Vec<ArchiveImage>, ImageError> {
-        // `docker save` writes both forms now; the OCI one carries the digests.
-        let found = if self.has("index.json") {
-            self.read_layout(name)?
-        } else if self.has("manifest.json") {
-            self.read_docker(name)?
-        } else {
-            return Err(self.invalid_archive(
-                "holds neither index.json (OCI) nor manifest.json (docker save)",
-            ));
-        };
-        if found.is_empty() {
-            return Err(self.invalid_archive("holds no image for this machine's architecture"));
+    /// Whether it has an OCI layout, rather than only the files of `docker save`. That writes both
+    /// forms now, and the OCI one carries the digests.
+    pub(super) fn is_layout(&self) -> Result<bool, ImageError> {
+        if self.has("index.json") || self.has("manifest.json") {
+            return Ok(self.has("index.json"));
         }
-        Ok(found)
+        Err(self.invalid_archive("holds neither index.json (OCI) nor manifest.json (docker save)"))
     }
 
-    fn invalid_archive(&self, reason: impl Into<String>) -> ImageError {
+    pub(super) fn invalid_archive(&self, reason: impl Into<String>) -> ImageError {
         invalid(&self.origin, reason)
     }
 
@@ -88,46 +73,85 @@ impl<'a> Source<'a> {
         self.directory.join(name).is_file()
     }
 
-    /// Opens a file of the archive, by any of its names.
-    fn open(&self, name: &Path) -> Result<File, ImageError> {
+    /// Where a file of the archive is, by any of its names.
+    pub(super) fn path(&self, name: &Path) -> PathBuf {
         let mut path = clean(name);
         for _ in 0..DEPTH_MAX {
             let Some(target) = self.links.get(&path) else { break };
             path = target.clone();
         }
-        File::open(self.directory.join(path)).map_err(|error| {
+        self.directory.join(path)
+    }
+
+    pub(super) fn open(&self, name: &Path) -> Result<File, ImageError> {
+        File::open(self.path(name)).map_err(|error| {
             self.invalid_archive(format!("{} is missing: {error}", name.display()))
         })
     }
 
-    fn document(&self, name: &Path) -> Result<Vec<u8>, ImageError> {
+    pub(super) fn document(&self, name: &Path) -> Result<Vec<u8>, ImageError> {
         read_document(self.open(name)?, &format!("{}: {}", self.origin, name.display()))
     }
 
-    /// Verifies and stores the document with this digest.
-    fn named_document(&self, digest: &str) -> Result<Vec<u8>, ImageError> {
+    /// The document with this digest.
+    pub(super) fn verified_document(&self, digest: &str) -> Result<Vec<u8>, ImageError> {
         let text = self.document(&blob(digest))?;
         let found = digest_of(&text);
         if found != digest {
             return Err(self.invalid_archive(format!("the content of {digest} has digest {found}")));
         }
+        Ok(text)
+    }
+
+    pub(super) fn parse(&self, name: &str, text: &[u8]) -> Result<Document, ImageError> {
+        Document::parse(text).map_err(|error| self.invalid_archive(format!("{name}: {error}")))
+    }
+
+    pub(super) fn docker_entries(&self) -> Result<Vec<DockerEntry>, ImageError> {
+        serde_json::from_slice(&self.document(Path::new("manifest.json"))?)
+            .map_err(|error| self.invalid_archive(format!("manifest.json: {error}")))
+    }
+}
+
+/// Files that are imported into a store.
+pub(super) struct Source<'a> {
+    pub(super) store: &'a ImageStore,
+    pub(super) files: Files,
+}
+
+impl Source<'_> {
+    /// Imports every image into the store. `name` overrides the name, and requires a single image.
+    pub(super) fn read(&self, name: Option<&Reference>) -> Result<Vec<ArchiveImage>, ImageError> {
+        let found =
+            if self.files.is_layout()? { self.read_layout(name)? } else { self.read_docker(name)? };
+        if found.is_empty() {
+            return Err(self
+                .files
+                .invalid_archive("holds no image for this machine's architecture"));
+        }
+        Ok(found)
+    }
+
+    /// Verifies and stores the document with this digest.
+    fn named_document(&self, digest: &str) -> Result<Vec<u8>, ImageError> {
+        let text = self.files.verified_document(digest)?;
         self.store.add_document(&text)?;
         Ok(text)
     }
 
     fn read_layout(&self, name: Option<&Reference>) -> Result<Vec<ArchiveImage>, ImageError> {
-        let index = self.document(Path::new("index.json"))?;
-        let Document::Index(entries) = self.parse("index.json", &index)? else {
-            return Err(self.invalid_archive("index.json lists no images"));
+        let index = self.files.document(Path::new("index.json"))?;
+        let Document::Index(entries) = self.files.parse("index.json", &index)? else {
+            return Err(self.files.invalid_archive("index.json lists no images"));
         };
         let runs = |entry: &Descriptor| {
             entry.platform.as_ref().is_none_or(|platform| rank(platform, architecture()).is_some())
         };
         let entries: Vec<&Descriptor> = entries.iter().filter(|entry| runs(entry)).collect();
         if entries.len() > 1 && name.is_some() {
-            return Err(
-                self.invalid_archive("holds several images; one name cannot be given to all")
-            );
+            return Err(self
+                .files
+                .invalid_archive("holds several images; one name cannot be given to all"));
         }
         let mut found = Vec::new();
         for entry in entries {
@@ -139,16 +163,8 @@ impl<'a> Source<'a> {
         Ok(found)
     }
 
-    fn parse(&self, name: &str, text: &[u8]) -> Result<Document, ImageError> {
-        Document::parse(text).map_err(|error| self.invalid_archive(format!("{name}: {error}")))
-    }
-
-    /// The name that containerd or the OCI layout specification has for an entry.
     fn annotated_name(&self, entry: &Descriptor) -> Result<Reference, ImageError> {
-        let named = ["io.containerd.image.name", "org.opencontainers.image.ref.name"]
-            .iter()
-            .find_map(|key| entry.annotations.get(*key));
-        match named {
+        match entry.name() {
             // Many tools write only the tag there ("latest"), which names no image.
             Some(name) if name.contains([':', '/']) => Ok(Reference::parse(name)?),
             _ => Err(self.nameless()),
@@ -156,14 +172,14 @@ impl<'a> Source<'a> {
     }
 
     fn nameless(&self) -> ImageError {
-        self.invalid_archive("does not say the image's name; give one with --name NAME:TAG")
+        self.files.invalid_archive("does not say the image's name; give one with --name NAME:TAG")
     }
 
     /// Follows indexes down to the manifest for this machine.
     fn resolve(&self, digest: &str) -> Result<Option<(Manifest, String)>, ImageError> {
         let mut digest = digest.to_owned();
         for _ in 0..DEPTH_MAX {
-            match self.parse(&digest, &self.named_document(&digest)?)? {
+            match self.files.parse(&digest, &self.named_document(&digest)?)? {
                 Document::Manifest(manifest) => return Ok(Some((manifest, digest))),
                 Document::Index(entries) => match choose(&entries, architecture()) {
                     Some(entry) => digest.clone_from(&entry.digest),
@@ -171,16 +187,16 @@ impl<'a> Source<'a> {
                 },
             }
         }
-        Err(self.invalid_archive("indexes inside indexes go too deep"))
+        Err(self.files.invalid_archive("indexes inside indexes go too deep"))
     }
 
     /// Stores the configuration and the layers of a manifest.
     fn take(&self, manifest: &Manifest, digest: String) -> Result<Parts, ImageError> {
         let config = self.named_document(&manifest.config.digest)?;
-        let diff_ids = diff_ids(&config).map_err(|error| self.invalid_archive(error))?;
+        let diff_ids = diff_ids(&config).map_err(|error| self.files.invalid_archive(error))?;
         for (layer, diff_id) in manifest.layers.iter().zip(&diff_ids) {
             if !self.store.has_layer(diff_id) {
-                let file = self.open(&blob(&layer.digest))?;
+                let file = self.files.open(&blob(&layer.digest))?;
                 self.store.add_layer(file, Some(&layer.digest), diff_id)?;
             }
         }
@@ -192,13 +208,11 @@ impl<'a> Source<'a> {
 
     /// `docker save` names files instead of digests; this writes the manifest such an image never had.
     fn read_docker(&self, name: Option<&Reference>) -> Result<Vec<ArchiveImage>, ImageError> {
-        let text = self.document(Path::new("manifest.json"))?;
-        let entries: Vec<DockerEntry> = serde_json::from_slice(&text)
-            .map_err(|error| self.invalid_archive(format!("manifest.json: {error}")))?;
+        let entries = self.files.docker_entries()?;
         if entries.len() > 1 && name.is_some() {
-            return Err(
-                self.invalid_archive("holds several images; one name cannot be given to all")
-            );
+            return Err(self
+                .files
+                .invalid_archive("holds several images; one name cannot be given to all"));
         }
         let mut found = Vec::new();
         for entry in entries {
@@ -218,13 +232,15 @@ impl<'a> Source<'a> {
     }
 
     fn take_docker(&self, entry: &DockerEntry) -> Result<Parts, ImageError> {
-        let text = self.document(&entry.config)?;
-        let diff_ids = diff_ids(&text).map_err(|error| self.invalid_archive(error))?;
+        let text = self.files.document(&entry.config)?;
+        let diff_ids = diff_ids(&text).map_err(|error| self.files.invalid_archive(error))?;
         let mut layers = Vec::new();
         for (path, diff_id) in entry.layers.iter().zip(&diff_ids) {
-            let file = self.open(path)?;
-            let size =
-                file.metadata().map_err(|error| self.store.failed(&self.origin, error))?.len();
+            let file = self.files.open(path)?;
+            let size = file
+                .metadata()
+                .map_err(|error| self.store.failed(&self.files.origin, error))?
+                .len();
             self.store.add_layer(file, None, diff_id)?;
             layers.push((diff_id.clone(), size));
         }
@@ -237,15 +253,15 @@ impl<'a> Source<'a> {
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct DockerEntry {
-    config: PathBuf,
+pub(super) struct DockerEntry {
+    pub(super) config: PathBuf,
     #[serde(default)]
-    repo_tags: Option<Vec<String>>,
+    pub(super) repo_tags: Option<Vec<String>>,
     #[serde(default)]
-    layers: Vec<PathBuf>,
+    pub(super) layers: Vec<PathBuf>,
 }
 
-fn blob(digest: &str) -> PathBuf {
+pub(super) fn blob(digest: &str) -> PathBuf {
     Path::new("blobs/sha256").join(hex(digest))
 }
 

@@ -7,9 +7,9 @@ use serde_json::json;
 
 use super::error::{ImageError, at, disk};
 use super::manifest::{architecture, oci_manifest};
-use super::reference::Reference;
 use super::store::{ImageStore, Parts};
 use super::stream::digest_of;
+use image_name::Reference;
 use rootfs::TESTBOX;
 
 /// Tags, and the version that each stands for.

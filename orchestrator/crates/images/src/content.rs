@@ -33,7 +33,10 @@ const IMPLIED: &str = "implied";
 const PARTIAL: &str = "partial";
 const STAGING: &str = "staging";
 pub(super) const USE: &str = "use";
-pub(super) const FOLDERS: [&str; 6] = [BLOBS, LAYERS, IMPLIED, PARTIAL, STAGING, USE];
+pub(super) const PROOFS: &str = "proofs";
+pub(super) const SHARED: &str = "shared";
+pub(super) const FOLDERS: [&str; 8] =
+    [BLOBS, LAYERS, IMPLIED, PARTIAL, STAGING, USE, PROOFS, SHARED];
 
 /// Blocks the sweep while content is being written that no name refers to yet.
 #[derive(Debug)]
@@ -108,17 +111,24 @@ impl ImageStore {
         self.layer(diff_id).exists()
     }
 
-    /// Unpacks a layer from its stream, checks its diff id, and the stream's own digest where one is
-    /// known.
+    /// [`Self::unpack_layer`], unless the layer is here.
     pub(super) fn add_layer(
         &self,
         packed: impl Read + Send,
         digest: Option<&str>,
         diff_id: &str,
     ) -> Result<(), ImageError> {
-        if self.has_layer(diff_id) {
-            return Ok(());
-        }
+        if self.has_layer(diff_id) { Ok(()) } else { self.unpack_layer(packed, digest, diff_id) }
+    }
+
+    /// Unpacks a layer from its stream, checks its diff id, and the stream's own digest where one is
+    /// known.
+    pub(super) fn unpack_layer(
+        &self,
+        packed: impl Read + Send,
+        digest: Option<&str>,
+        diff_id: &str,
+    ) -> Result<(), ImageError> {
         self.place_layer(diff_id, |root| {
             let mut packed = HashingReader::new(packed);
             let unpacked = read_ahead(
@@ -143,7 +153,7 @@ impl ImageStore {
             if found != diff_id {
                 return Err(damaged(format!("{actual} has diff id {found}, not {diff_id}")));
             }
-            self.write_implied(diff_id, &implied)
+            if self.has_layer(diff_id) { Ok(()) } else { self.write_implied(diff_id, &implied) }
         })
     }
 
@@ -158,6 +168,10 @@ impl ImageStore {
         make_directory(&root).map_err(at(&root))?;
         fill(&root).map_err(|error| self.failed("layer", error))?;
         let target = self.layer(diff_id);
+        // A rename would replace an empty layer that is mounted.
+        if target.exists() {
+            return Ok(());
+        }
         match std::fs::rename(&root, &target) {
             // Another pull stored the same layer first.
             Err(_) if target.exists() => Ok(()),
@@ -268,6 +282,15 @@ impl ImageStore {
             (STAGING, &none),
         ] {
             remove_others(&self.root().join(folder), |name, _| kept.contains(name))?;
+        }
+        for (folder, kept) in [(PROOFS, &kept.layers), (SHARED, &kept.blobs)] {
+            // The store of an earlier release has neither.
+            let folder = self.root().join(folder);
+            if folder.exists() {
+                remove_others(&folder, |name, _| {
+                    name.split('-').next().is_some_and(|of| kept.contains(of))
+                })?;
+            }
         }
         remove_others(&self.root().join(PARTIAL), |_, path| is_recent(path))?;
         let mark = self.mark(UNSWEPT);

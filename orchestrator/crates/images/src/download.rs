@@ -1,4 +1,4 @@
-//! Downloads one layer from a registry, and unpacks it while it arrives.
+//! Downloads one layer from a registry or from another node, and unpacks it while it arrives.
 //!
 //! ```text
 //!  registry ──▶ feed (async) ──channel──▶ Incoming (a thread of its own) ──▶ digest, gunzip, untar
@@ -24,8 +24,10 @@ use super::content::IngestGuard;
 use super::error::{ImageError, at};
 use super::manifest::Descriptor;
 use super::progress::Layer;
+use super::proofs::Claim;
 use super::pull::Failure;
-use super::registry::{RegistryError, Repository};
+use super::registry::{RegistryError, Repository, next_piece};
+use super::shared::{PeerLayer, Peers};
 use super::store::ImageStore;
 use std::sync::Arc;
 
@@ -38,49 +40,100 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Poll interval while another pull downloads the same layer.
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Brings one layer into the store, unless it is there or another pull brings it.
-pub(super) async fn layer(
-    ingest: &Arc<IngestGuard>,
-    repository: &Repository,
-    descriptor: &Descriptor,
-    diff_id: &str,
-    progress: &Layer,
-) -> Result<(), Failure> {
-    let store = ingest.store().clone();
-    let partial = loop {
-        if store.has_layer(diff_id) {
-            progress.finish();
-            return Ok(());
+/// Where the layers of one image come from.
+pub(super) struct Download<'a> {
+    pub(super) ingest: &'a Arc<IngestGuard>,
+    pub(super) repository: &'a Repository,
+    pub(super) peers: Option<Peers>,
+}
+
+impl Download<'_> {
+    /// Brings one layer into the store, unless it is there or another pull brings it.
+    pub(super) async fn layer(
+        &self,
+        descriptor: &Descriptor,
+        diff_id: &str,
+        progress: &Layer,
+    ) -> Result<(), Failure> {
+        let claim = Claim {
+            diff_id: diff_id.to_owned(),
+            digest: descriptor.digest.clone(),
+            is_pushed: self.repository.is_of_cluster(),
+        };
+        while let Some(partial) = self.turn(&claim).await? {
+            let peer = match &self.peers {
+                Some(peers) => peers.open(&descriptor.digest).await.filter(|_| partial.length == 0),
+                None => None,
+            };
+            let peers = self.peers.as_ref().filter(|_| peer.is_some());
+            match (self.attempt(descriptor, &claim, partial, peer, progress).await, peers) {
+                // Another node may send anything.
+                (Err(Failure::Store(error)), Some(peers)) => {
+                    logging::info!(layer = claim.digest, %error, "another node's copy is of no use");
+                    peers.give_up();
+                }
+                (outcome, _) => {
+                    outcome?;
+                    break;
+                }
+            }
         }
-        match Partial::open(&store, &descriptor.digest)? {
-            Some(partial) => break partial,
-            None => tokio::time::sleep(LOCK_POLL_INTERVAL).await,
+        progress.finish();
+        Ok(())
+    }
+
+    /// Waits until no other pull downloads the layer; `None` if no download is needed then.
+    async fn turn(&self, claim: &Claim) -> Result<Option<Partial>, ImageError> {
+        let store = self.ingest.store();
+        while !store.may_reuse(claim) {
+            if let Some(partial) = Partial::open(store, &claim.digest)? {
+                // The pull that had the lock may just have ended.
+                return Ok(Some(partial).filter(|_| !store.may_reuse(claim)));
+            }
+            tokio::time::sleep(LOCK_POLL_INTERVAL).await;
         }
-    };
-    let stored = partial.length.min(descriptor.size);
-    progress.add_received(stored);
-    let (sender, receiver) = mpsc::channel(PIECES);
-    let incoming =
-        Incoming { partial, at: 0, stored, size: descriptor.size, piece: Bytes::new(), receiver };
-    let held = Arc::clone(ingest);
-    let digest = descriptor.digest.clone();
-    let id = diff_id.to_owned();
-    // It ends with the sender: when all has come, or when this pull is dropped.
-    let unpacking =
-        tokio::task::spawn_blocking(move || incoming.unpack(held.store(), &digest, &id));
-    let fed = feed(repository, descriptor, stored, &sender, progress).await;
-    drop(sender);
-    let unpacked = match unpacking.await {
-        Ok(outcome) => outcome,
-        Err(error) => std::panic::resume_unwind(error.into_panic()),
-    };
-    // If the disk failed, the feed stopped only because the receiver was dropped.
-    match (fed, unpacked) {
-        (Err(FeedError::Failed(error)), _) => Err(error.into()),
-        (_, unpacked) => {
-            unpacked?;
-            progress.finish();
-            Ok(())
+        Ok(None)
+    }
+
+    /// Unpacks the partial file, then what `peer` sends, then the rest from the registry.
+    async fn attempt(
+        &self,
+        descriptor: &Descriptor,
+        claim: &Claim,
+        partial: Partial,
+        mut peer: Option<PeerLayer<'_>>,
+        progress: &Layer,
+    ) -> Result<(), Failure> {
+        let (stored, size) = (partial.length.min(descriptor.size), descriptor.size);
+        progress.add_received(stored);
+        let (sender, receiver) = mpsc::channel(PIECES);
+        let incoming = Incoming { partial, at: 0, stored, size, piece: Bytes::new(), receiver };
+        let (held, claim) = (Arc::clone(self.ingest), claim.clone());
+        let shared_as = self.peers.as_ref().and_then(|peers| peers.name_to_keep(&claim.digest));
+        // It ends with the sender: when all has come, or when this pull is dropped.
+        let unpack = move || incoming.unpack(held.store(), &claim, shared_as.as_deref());
+        let unpacking = tokio::task::spawn_blocking(unpack);
+        let mut at = stored;
+        while let Some(from) = peer.as_mut().filter(|_| at < size)
+            && let Some(piece) = from.next().await
+            && let length = piece.len() as u64
+            && at + length <= size
+            && sender.send(piece).await.is_ok()
+        {
+            at += length;
+            progress.add_received(length);
+        }
+        drop(peer);
+        let fed = feed(self.repository, descriptor, at, &sender, progress).await;
+        drop(sender);
+        let unpacked = match unpacking.await {
+            Ok(outcome) => outcome,
+            Err(error) => std::panic::resume_unwind(error.into_panic()),
+        };
+        // If the disk failed, the feed stopped only because the receiver was dropped.
+        match fed {
+            Err(FeedError::Failed(error)) => Err(error.into()),
+            _ => Ok(unpacked?),
         }
     }
 }
@@ -132,9 +185,7 @@ async fn feed_response(
 ) -> Result<(), FeedError> {
     let response = repository.layer(&descriptor.digest, &descriptor.urls, *at).await;
     let (mut response, mut here) = response.map_err(FeedError::Failed)?;
-    while let Some(mut piece) =
-        response.chunk().await.map_err(|error| FeedError::Failed(error.into()))?
-    {
+    while let Some(mut piece) = next_piece(&mut response).await.map_err(FeedError::Failed)? {
         let known = usize::try_from(*at - here).unwrap_or(usize::MAX).min(piece.len());
         here += piece.len() as u64;
         piece.advance(known);
@@ -219,8 +270,18 @@ fn stopped() -> io::Error {
 }
 
 impl Incoming {
-    fn unpack(mut self, store: &ImageStore, digest: &str, diff_id: &str) -> Result<(), ImageError> {
-        let outcome = store.add_layer(&mut self, Some(digest), diff_id);
+    /// With `shared_as` the download is kept under that name, for other nodes.
+    fn unpack(
+        mut self,
+        store: &ImageStore,
+        claim: &Claim,
+        shared_as: Option<&str>,
+    ) -> Result<(), ImageError> {
+        let unpack = || store.unpack_layer(&mut self, Some(&claim.digest), &claim.diff_id);
+        let outcome = store.prove(claim, unpack);
+        if let (Ok(()), Some(name)) = (&outcome, shared_as) {
+            store.share(&self.partial.path, name);
+        }
         let stopped = matches!(&outcome, Err(ImageError::Disk { source, .. })
             if source.kind() == io::ErrorKind::ConnectionAborted);
         if !stopped {

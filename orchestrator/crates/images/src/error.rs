@@ -3,8 +3,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::reference::ReferenceError;
 use base::text::printable;
+use image_name::ReferenceError;
 
 /// An error of the image store. Every text is a whole sentence for a terminal or an event.
 #[derive(Debug, thiserror::Error)]

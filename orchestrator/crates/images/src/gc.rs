@@ -1,8 +1,8 @@
 //! Image garbage collection by the kubelet's disk thresholds, and the periodic sync of new images
 //! to disk.
 //!
-//! Only images that can be pulled again and that no container uses are removed, least recently used
-//! first.
+//! The layers that are kept for other nodes go first. Then only images that can be pulled again and
+//! that no container uses are removed, least recently used first.
 
 use std::time::{Duration, SystemTime};
 
@@ -83,6 +83,7 @@ fn collect(
     if high == 100 || used()? < high {
         return Ok(Vec::new());
     }
+    store.trim_shared(0);
     let now = SystemTime::now();
     let unused_since = |image: &Image| {
         let file = std::fs::metadata(store.use_file(image));

@@ -8,6 +8,8 @@
 //!   layers/<hex>/           a layer unpacked, ready to be an overlay lower directory
 //!   implied/<hex>           directories that this layer uses without describing them
 //!   partial/<hex>           a layer's download that is under way, or was
+//!   proofs/                 which images may use a pushed layer: see `proofs`
+//!   shared/                 layers as they came, for other nodes: see `shared`
 //!   staging/                what is being unpacked
 //!   boot, unswept            marks: see `settle` and `content`
 //!   use/<hex>               locked shared by each shim that runs a container of that image
@@ -20,32 +22,35 @@
 //! that a container runs cannot be removed: its shim holds a shared lock on `use/<hex>`, and the
 //! kernel drops the lock with the shim, however that dies.
 //!
-//! Reading order: `reference` and `manifest` (*pure*) parse names and documents, `store` and
+//! Reading order: [`Reference`] and `manifest` (*pure*) parse names and documents, `store` and
 //! `content` keep images, `tar` and `unpack` make directories of layers, `registry`, `download` and
-//! `pull` fetch them, [`rootfs::overlay`] mounts them.
+//! `pull` fetch them, [`rootfs::overlay`] mounts them. `export` reads files for a push.
 
 mod archive;
 mod builtin;
 mod content;
 mod download;
 mod error;
+mod export;
 pub mod gc;
 mod limits;
 mod manifest;
 mod parents;
 mod progress;
+mod proofs;
 mod prune;
 mod pull;
-mod reference;
 pub mod registry;
 mod settle;
+mod shared;
 mod store;
 mod stream;
 mod tar;
 mod unpack;
 
 pub use error::ImageError;
+pub use export::{Export, ExportedBlob, ExportedManifest};
+pub use image_name::{Reference, ReferenceError};
 pub use progress::Progress;
 pub use pull::{Cause, Login, PullError, Puller, Sources};
-pub use reference::{Reference, ReferenceError};
 pub use store::{Image, ImageConfig, ImageStore, Imported};

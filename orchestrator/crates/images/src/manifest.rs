@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::limits::check_json;
-use super::reference::valid_digest;
+use image_name::valid_digest;
 
 /// The `Accept` header: indexes and manifests, both OCI and Docker.
 pub(super) const ACCEPTED: &str = "application/vnd.oci.image.index.v1+json, \
@@ -47,6 +47,14 @@ pub(super) struct Descriptor {
     pub(super) urls: Vec<String>,
     pub(super) platform: Option<Platform>,
     pub(super) annotations: BTreeMap<String, String>,
+}
+
+impl Descriptor {
+    /// The name that containerd or the OCI layout specification has for an entry of a layout.
+    pub(super) fn name(&self) -> Option<&str> {
+        let keys = ["io.containerd.image.name", "org.opencontainers.image.ref.name"];
+        keys.iter().find_map(|key| self.annotations.get(*key)).map(String::as_str)
+    }
 }
 
 /// What an image runs on.

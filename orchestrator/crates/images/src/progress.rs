@@ -1,9 +1,17 @@
-//! The progress of a pull, for display.
+//! The progress of a pull or a push, and its display.
 
+use std::convert::Infallible;
+use std::io::{IsTerminal as _, Write as _};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+
+use base::size;
+
+/// How often the progress is shown.
+const TICK: Duration = Duration::from_millis(100);
 
 /// The layers of one pull, filled while it runs.
 #[derive(Debug, Default)]
@@ -31,7 +39,33 @@ impl Progress {
         self.layers.lock().clone()
     }
 
-    pub(super) fn add(&self, digest: &str, size: u64) -> Arc<Layer> {
+    /// Keeps it in the last line of standard error, if that is a terminal.
+    #[doc(hidden)]
+    pub async fn show(&self) -> Infallible {
+        if !std::io::stderr().is_terminal() {
+            return std::future::pending().await;
+        }
+        loop {
+            tokio::time::sleep(TICK).await;
+            let layers = self.layers();
+            let done = layers.iter().filter(|layer| layer.is_done()).count();
+            let received = size::decimal(layers.iter().map(|layer| layer.received()).sum());
+            let total = size::decimal(layers.iter().map(|layer| layer.size).sum());
+            let line = format!("{done} of {} layers, {received} of {total}", layers.len());
+            let _ = write!(std::io::stderr(), "\r\x1b[2K{line}");
+        }
+    }
+
+    /// Removes the line of [`Self::show`].
+    #[doc(hidden)]
+    pub fn clear_line() {
+        if std::io::stderr().is_terminal() {
+            let _ = write!(std::io::stderr(), "\r\x1b[2K");
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn add(&self, digest: &str, size: u64) -> Arc<Layer> {
         let received = AtomicU64::new(0);
         let done = AtomicBool::new(false);
         let layer = Arc::new(Layer { digest: digest.to_owned(), size, received, done });
@@ -55,11 +89,13 @@ impl Layer {
         self.done.load(Ordering::Relaxed)
     }
 
-    pub(super) fn add_received(&self, bytes: u64) {
+    #[doc(hidden)]
+    pub fn add_received(&self, bytes: u64) {
         self.received.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    pub(super) fn finish(&self) {
+    #[doc(hidden)]
+    pub fn finish(&self) {
         self.received.store(self.size, Ordering::Relaxed);
         self.done.store(true, Ordering::Relaxed);
     }

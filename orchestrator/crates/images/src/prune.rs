@@ -3,8 +3,8 @@
 use super::builtin;
 use super::error::ImageError;
 use super::gc::is_spare;
-use super::reference::Reference;
 use super::store::ImageStore;
+use image_name::Reference;
 
 impl ImageStore {
     /// Removes the images that no container uses, and returns their names. Imported images cannot

@@ -14,13 +14,14 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::content::IngestGuard;
-use super::download;
+use super::download::Download;
 use super::error::ImageError;
 use super::manifest::{Descriptor, Document, Manifest, architecture, choose, diff_ids};
 use super::progress::Progress;
-use super::reference::Reference;
-use super::registry::{Credential, Registries, RegistryError, Repository};
+use super::registry::{Credential, Masters, Registries, RegistryError, Repository};
+use super::shared::Peers;
 use super::store::{Image, ImageStore, Parts, check_layers};
+use image_name::{Reference, pushed};
 
 /// Layers of one image that are fetched at once.
 const LAYERS_AT_ONCE: usize = 3;
@@ -107,6 +108,7 @@ pub struct Login {
 pub struct Puller {
     store: ImageStore,
     sources: Sources,
+    masters: Option<Arc<dyn Masters>>,
     downloads: Arc<Semaphore>,
     running: Mutex<HashMap<Key, WeakPull>>,
 }
@@ -119,7 +121,13 @@ impl Puller {
     /// Pulls into `store`.
     pub fn new(store: ImageStore, sources: Sources) -> Self {
         let downloads = Arc::new(Semaphore::new(DOWNLOADS_MAX));
-        Self { store, sources, downloads, running: Mutex::default() }
+        Self { store, sources, masters: None, downloads, running: Mutex::default() }
+    }
+
+    /// The same for a node, whose masters have pushed images and the layers of other nodes.
+    #[must_use]
+    pub fn with_masters(self, masters: Option<Arc<dyn Masters>>) -> Self {
+        Self { masters, ..self }
     }
 
     /// Pulls the image that `reference` now resolves to. The logins are tried in turn; without any,
@@ -139,6 +147,7 @@ impl Puller {
         let pull = Pull {
             store: self.store.clone(),
             sources: self.sources.clone(),
+            masters: self.masters.clone(),
             downloads: Arc::clone(&self.downloads),
             reference: reference.clone(),
             progress,
@@ -152,6 +161,7 @@ impl Puller {
 struct Pull {
     store: ImageStore,
     sources: Sources,
+    masters: Option<Arc<dyn Masters>>,
     downloads: Arc<Semaphore>,
     reference: Reference,
     progress: Arc<Progress>,
@@ -179,6 +189,14 @@ impl Pull {
     async fn run(self, logins: Vec<Login>) -> Result<Image, PullError> {
         let Sources { registries, mirrors_only } = self.sources.clone();
         let image = self.reference.to_string();
+        if pushed::locate(&self.reference).is_some() {
+            let pulled = self.pull_from_masters().await;
+            return pulled.map_err(|error| PullError {
+                image,
+                reason: error.to_string(),
+                cause: Cause::Other,
+            });
+        }
         let registries = match Registries::read(registries.as_deref(), mirrors_only) {
             Ok(registries) => registries,
             Err(reason) => return Err(PullError { image, reason, cause: Cause::Other }),
@@ -200,6 +218,21 @@ impl Pull {
         }
         reasons.dedup();
         Err(PullError { image, reason: reasons.join("; "), cause })
+    }
+
+    /// Pulls a pushed image. No mirror and no credential applies to it.
+    async fn pull_from_masters(&self) -> Result<Image, Failure> {
+        let masters = self.masters.clone().ok_or_else(|| {
+            Failure::Invalid(
+                "only a node of `orchestrator up` gets pushed images, for its pods".into(),
+            )
+        })?;
+        let known = self.store.find(&self.reference)?;
+        match self.resolve(Repository::of_cluster(masters, &self.reference), known.as_ref()).await?
+        {
+            Resolved::Unchanged(image) => Ok(image),
+            Resolved::Changed(remote) => self.fetch(*remote, None).await,
+        }
     }
 
     /// Tries each endpoint in turn. A later endpoint resumes the downloads of an earlier one.
@@ -335,6 +368,9 @@ impl Pull {
         layers: &[Descriptor],
         diff_ids: &[String],
     ) -> Result<(), Failure> {
+        let peers = self.masters.clone().zip(repository.identity());
+        let peers = peers.map(|(masters, identity)| Peers::new(masters, &self.reference, identity));
+        let download = &Download { ingest, repository, peers };
         let mut fetches = Vec::new();
         let mut seen = BTreeSet::new();
         for (id, layer) in diff_ids.iter().zip(layers) {
@@ -345,7 +381,7 @@ impl Pull {
             let progress = self.progress.add(&layer.digest, layer.size);
             fetches.push(async move {
                 let _slot = self.downloads.acquire().await.expect("it is never closed");
-                download::layer(ingest, repository, layer, id, &progress).await
+                download.layer(layer, id, &progress).await
             });
         }
         let fetches = futures_util::stream::iter(fetches).buffer_unordered(LAYERS_AT_ONCE);

@@ -8,14 +8,14 @@ use std::path::{Path, PathBuf};
 use nix::fcntl::{Flock, FlockArg};
 use serde::{Deserialize, Serialize};
 
-use super::archive::Source;
+use super::archive::{Files, Source};
 use super::builtin;
 use super::content::{FOLDERS, LAYERS, USE, hex, layer_name, read_document};
 use super::error::{ImageError, at, invalid};
 use super::limits::NameBudget;
 use super::parents::{self, Layer};
-use super::reference::Reference;
 use super::stream::digest_of;
+use image_name::Reference;
 use rootfs::follow_links;
 
 /// Overlayfs stacks 500 directories; one may be that of `parents`, and one an empty one.
@@ -156,7 +156,7 @@ impl ImageStore {
     /// `name` overrides the name inside and is needed where the archive has none.
     pub fn import(&self, path: &Path, name: Option<&str>) -> Result<Vec<Imported>, ImageError> {
         if path.is_dir() {
-            return self.import_from(name, |_| Ok(Source::layout(self, path)));
+            return self.import_from(name, |_| Ok(Files::layout(path)));
         }
         let origin = path.display().to_string();
         let file = File::open(path).map_err(|error| invalid(&origin, error.to_string()))?;
@@ -170,19 +170,22 @@ impl ImageStore {
         origin: &str,
         name: Option<&str>,
     ) -> Result<Vec<Imported>, ImageError> {
-        self.import_from(name, |scratch| Source::archive(self, origin, archive, scratch))
+        self.import_from(name, |scratch| {
+            Files::archive(origin, archive, scratch).map_err(|error| self.failed(origin, error))
+        })
     }
 
-    fn import_from<'a>(
-        &'a self,
+    fn import_from(
+        &self,
         name: Option<&str>,
-        source: impl FnOnce(&Path) -> Result<Source<'a>, ImageError>,
+        files: impl FnOnce(&Path) -> Result<Files, ImageError>,
     ) -> Result<Vec<Imported>, ImageError> {
         let name = name.map(Reference::parse).transpose()?;
         let _ingest = self.ingest()?;
         let scratch = self.scratch()?;
         let mut imported = Vec::new();
-        for found in source(&scratch.0)?.read(name.as_ref())? {
+        let source = Source { store: self, files: files(&scratch.0)? };
+        for found in source.read(name.as_ref())? {
             let image = self.name_image(&found.name, found.parts)?;
             imported.push(Imported {
                 name: found.name.to_string(),

@@ -24,6 +24,8 @@ use store_client::{Range, Store, StoreError, Txn};
 /// Raise it in a release whose nodes need something new of the masters, or whose masters need
 /// something new of each other.
 pub const PROTOCOL: u32 = 1;
+/// The feature of a master that takes pushed images, and gives them to the pods that it admits.
+pub const PUSHED_IMAGES: &str = "pushed-images";
 const MASTER_SKEW: u32 = 1;
 const NODE_SKEW: u32 = 3;
 /// The feature of following [`crate::security`].
@@ -47,7 +49,7 @@ impl Version {
     /// That of this program.
     pub fn current() -> Self {
         let release = env!("CARGO_PKG_VERSION").to_owned();
-        let features = [SECURITY_FLAGS.to_owned()].into();
+        let features = [SECURITY_FLAGS, PUSHED_IMAGES].map(str::to_owned).into();
         Self { release, protocol: PROTOCOL, formats: registry::FORMATS, features }
     }
 }

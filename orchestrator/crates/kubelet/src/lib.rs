@@ -62,12 +62,13 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 pub use device_filter::DeviceFilter;
+pub use kept_logs::ACCESS_LOG_DIR;
 pub use local_path::locate as locate_volume;
 pub use node::NodeOptions;
 pub use pod::sysctls::SysctlPattern;
 pub use rotated::Rotated;
 pub use server::ServerTls;
-pub use settings::Settings;
+pub use settings::{RouteUsage, Settings};
 pub use shim::LogRotation;
 pub use shutdown::ShutdownGracePeriods;
 pub use stats::kubelet::CredentialStatus;
@@ -367,7 +368,7 @@ async fn prepare(
         groups: vec!["system:nodes".to_owned(), "system:authenticated".to_owned()],
         ..Actor::default()
     };
-    let own_images = Arc::new(Images::new(images, &config));
+    let own_images = Arc::new(Images::new(images, &config, &settings));
     let runtime =
         Box::pin(runtime::open(&config, &settings, Arc::clone(&own_images), &network)).await?;
     let configs = Configs::new(context.backend().clone());

@@ -290,6 +290,11 @@ impl Server {
                     Err(why) => text(StatusCode::BAD_REQUEST, why),
                 }
             }
+            ["stats", "routes"] => {
+                let (routes, query) =
+                    (&self.shared.settings.routes, head.uri.query().unwrap_or(""));
+                document("application/jsonl", routes.iter().map(|it| it.report(query)).collect())
+            }
             ["metrics"] => {
                 document(metrics::CONTENT_TYPE, Box::pin(stats::kubelet::page(&self.shared)).await)
             }
@@ -305,6 +310,7 @@ impl Server {
             ["metrics", "resource"] => {
                 document("text/plain; version=0.0.4", stats::resource_metrics(&self.shared).await)
             }
+            ["imageLayers", name] => self.image_layer(name).await,
             ["containerLogs", namespace, pod, container] => {
                 let query = head.uri.query().unwrap_or("");
                 self.logs(namespace, pod, container, query).await
@@ -320,6 +326,13 @@ impl Server {
                 text(StatusCode::NOT_IMPLEMENTED, "this kubelet does not serve that yet")
             }
             _ => text(StatusCode::NOT_FOUND, "404 page not found"),
+        }
+    }
+
+    async fn image_layer(&self, name: &str) -> Response<Body> {
+        match self.shared.own_images.shared_layer(name).await {
+            Some(layer) => Response::new(layer),
+            None => text(StatusCode::NOT_FOUND, "this node does not keep that layer"),
         }
     }
 

@@ -31,6 +31,16 @@ pub struct Settings {
     pub credential_providers: Arc<images::registry::CredentialProviders>,
     /// When unused images are removed.
     pub image_gc: images::gc::Thresholds,
+    /// Serves pushed images, and the layers of other nodes.
+    pub masters: Option<component_client::Client>,
+    /// On a master with an ingress proxy.
+    pub routes: Option<Arc<dyn RouteUsage>>,
+}
+
+/// The history of the requests that this machine's ingress proxy has served.
+pub trait RouteUsage: std::fmt::Debug + Send + Sync {
+    /// The answer to a query string of `/stats/routes`, in lines of JSON.
+    fn report(&self, query: &str) -> String;
 }
 
 impl Settings {

@@ -4,7 +4,7 @@ use super::commit::{Change, Outcome};
 use super::options::{Actor, WriteOptions};
 use super::write::normalize;
 use super::write::{ATTEMPTS_MAX, Write, check_name, fill_type, inactive};
-use super::{Registry, allocate};
+use super::{Registry, allocate, key};
 use api::lifecycle::{self, Subresource};
 use api::{Key, Kind, Object, Status, schema, validate};
 use store_client::Entry;
@@ -100,6 +100,7 @@ impl Write<'_> {
         registry.choose_class(kind, &mut object).await?;
         registry.admit_create(self.actor, kind, &mut object).await?;
         Box::pin(self.mutate_new(&mut object, generated)).await?;
+        let is_pinned = registry.pin_images(kind, &mut object).await?;
         // Reported last, as upstream: a denial by admission tells the writer more.
         let unversioned = lifecycle::clear_resource_version(&mut object);
         lifecycle::before_create(kind, &mut object, &super::new_uid(), super::now())?;
@@ -117,8 +118,8 @@ impl Write<'_> {
         options.warn(kind.validation().spec_warnings(&object));
         options.warn(inactive(kind));
         options.warn(registry.warnings_of_new(kind, &object).await);
-        let stored = self.insert(registry.convert(kind, kind.stored(), object).await?).await?;
-        registry.present(self.kind, stored).await
+        let stored = registry.convert(kind, kind.stored(), object).await?;
+        registry.present(self.kind, self.insert(stored, is_pinned).await?).await
     }
 
     /// Runs mutating admission on a new object. A generated name is hidden from the hooks.
@@ -145,7 +146,8 @@ impl Write<'_> {
         registry.admit_create(self.actor, hub, object).await
     }
 
-    async fn insert(&self, mut object: Object) -> Result<Object, Status> {
+    /// `is_pinned` is the result of [`Registry::pin_images`].
+    async fn insert(&self, mut object: Object, mut is_pinned: bool) -> Result<Object, Status> {
         let Self { registry, actor, options, .. } = *self;
         let kind = self.kind.stored();
         let mut claims = allocate::Plan::new(kind, None, &object);
@@ -163,6 +165,7 @@ impl Write<'_> {
                 .by(actor, options.field_manager.as_deref());
             change.lease = lease;
             change.unchanged.extend(namespace);
+            change.unchanged.extend((!is_pinned).then(|| (key::IMAGES_IN_USE.to_owned(), 0)));
             change.acquire.extend(claims.acquired());
             if options.dry_run {
                 return match registry.entry(kind, &key).await {
@@ -182,6 +185,7 @@ impl Write<'_> {
                 // The namespace changed, or an address that was free is taken: look again.
                 (Outcome::Refused, _) => registry.forget_namespace(&object),
             }
+            is_pinned = is_pinned || registry.pin_images_late(&mut object).await?;
         }
         Err(Status::timeout("the object could not be created: others kept changing its namespace"))
     }

@@ -15,6 +15,9 @@
 //! | `/orchestrator/settings` | what all machines of the cluster agree on |
 //! | `/orchestrator/versions/<master>` | the version that a master last started with |
 //! | `/orchestrator/apiservers/<name>` | the address of a running API server, on its lease |
+//! | `/orchestrator/images/in-use` | exists once anything was pushed |
+//! | `/orchestrator/images/of/<namespace>/<uid>/<repository>:<table>/<name>` | a tag, a manifest or a blob of a pushed image |
+//! | `/orchestrator/images/of/<namespace>/<uid>/:removed` | written by each removal of such records |
 //! | `/orchestrator/history/stamp` | the time and the user of the last write; see `history/` |
 //! | `/orchestrator/history/deleted/<bucket>` | the hash of the key that was deleted last |
 
@@ -51,6 +54,16 @@ pub const MACHINES: &str = "/orchestrator/machines/";
 pub const LAST_POD_RANGE: &str = "/orchestrator/allocated/last-pod-range";
 /// When the last write was made, and by whom.
 pub const STAMP: &str = "/orchestrator/history/stamp";
+/// Root of all about pushed images.
+pub const IMAGES: &str = "/orchestrator/images/";
+/// Exists once anything was pushed.
+pub const IMAGES_IN_USE: &str = "/orchestrator/images/in-use";
+/// Root of their records.
+pub const IMAGE_RECORDS: &str = "/orchestrator/images/of/";
+/// The tables of a repository.
+pub const IMAGE_TAGS: &str = "tags";
+pub const IMAGE_MANIFESTS: &str = "manifests";
+pub const IMAGE_BLOBS: &str = "blobs";
 const DELETIONS: &str = "/orchestrator/history/deleted/";
 const PODS_BY_NODE: &str = "/orchestrator/index/pods-by-node/";
 const QUOTA_USAGE: &str = "/orchestrator/quota-usage/";
@@ -181,6 +194,41 @@ pub fn node_ports() -> &'static str {
 /// Key of the upper bound of what is used of a quota.
 pub fn quota_usage(quota: &Key) -> String {
     format!("{QUOTA_USAGE}{quota}")
+}
+
+/// Prefix of the records of a namespace's pushed images.
+pub fn images_of(namespace: &str, uid: &str) -> String {
+    format!("{IMAGE_RECORDS}{namespace}/{uid}/")
+}
+
+/// The namespace in a key below [`images_of`], and that prefix.
+pub fn parse_images_of(key: &[u8]) -> Option<(&str, &str)> {
+    let key = std::str::from_utf8(key).ok()?;
+    let (namespace, rest) = key.strip_prefix(IMAGE_RECORDS)?.split_once('/')?;
+    Some((namespace, key.strip_suffix(rest.split_once('/')?.1)?))
+}
+
+/// Key that each removal below [`images_of`] writes.
+pub fn images_removed(images_of: &str) -> String {
+    format!("{images_of}:removed")
+}
+
+/// Prefix of the records of one repository.
+pub fn image_repository(images_of: &str, repository: &str) -> String {
+    format!("{images_of}{repository}:")
+}
+
+/// Key of a record below [`image_repository`].
+pub fn image_record(repository: &str, table: &str, name: &str) -> String {
+    format!("{repository}{table}/{name}")
+}
+
+/// Reads the key of such a record back: its repository, table and name.
+pub fn parse_image_record(key: &[u8]) -> Option<(&str, &str, &str)> {
+    let rest = std::str::from_utf8(&key[parse_images_of(key)?.1.len()..]).ok()?;
+    let (repository, rest) = rest.split_once(':')?;
+    let (table, name) = rest.split_once('/')?;
+    Some((repository, table, name))
 }
 
 /// Key whose versions list one share of all deletions.

@@ -38,6 +38,7 @@ mod lookup;
 mod options;
 mod ownership;
 pub mod protobuf;
+mod pushed_images;
 mod quota;
 mod usage;
 mod read;
@@ -63,6 +64,7 @@ pub use self::listing::Listing;
 pub use self::options::{
     Actor, Config, Deleted, List, ListEnd, ListOptions, Match, Warnings, WatchOptions, WriteOptions,
 };
+pub use self::pushed_images::pod_images;
 pub use self::watch::{Event, Watch};
 pub use self::write::fill_type;
 pub use api::lifecycle::{DeleteOptions, Preconditions, Propagation, Subresource};
@@ -97,6 +99,7 @@ struct Shared {
     event_lease: tokio::sync::Mutex<Option<leases::SharedLease>>,
     /// False once the API server of this process has turned history off.
     stamps_writes: AtomicBool,
+    has_pushed_images: AtomicBool,
 }
 
 impl Registry {
@@ -123,6 +126,7 @@ impl Registry {
                 namespaces,
                 event_lease,
                 stamps_writes: AtomicBool::new(true),
+                has_pushed_images: AtomicBool::new(false),
             }),
         }
     }

@@ -233,6 +233,7 @@ impl Write<'_> {
                 return self.as_sent(&next).await;
             }
             Box::pin(self.mutate(key, &current, &mut next)).await?;
+            registry.pin_changed_images((hub, subresource), &current, &mut next).await?;
             Managers::ignore_times(&current, &mut next);
             self.validate(&current, &next)?;
             self.validate_admission(Some(&current), &next).await?;

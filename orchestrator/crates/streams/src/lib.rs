@@ -14,6 +14,7 @@
 
 pub mod channels;
 pub mod connections;
+pub mod local;
 pub mod shares;
 pub mod spdy;
 pub mod upgrade;

@@ -24,6 +24,9 @@ pub(crate) struct NodeSetup<'a> {
     pub(crate) footprint: &'a Footprint,
     pub(crate) node_ip: IpAddr,
     pub(crate) keys: NodeKeys,
+    /// For images. Its connection carries nothing else, so that no heartbeat waits behind a layer.
+    pub(crate) masters: Option<component_client::Client>,
+    pub(crate) routes: Option<std::sync::Arc<dyn kubelet::RouteUsage>>,
 }
 
 impl NodeSetup<'_> {
@@ -96,6 +99,8 @@ impl NodeSetup<'_> {
                 domain: settings.domain.clone(),
             },
             images: self.config.images.clone(),
+            masters: self.masters.clone(),
+            routes: self.routes.clone(),
             mesh: self.mesh(),
             cni: self.config.flags.transport.cni(settings.transport)?,
         })

@@ -150,6 +150,8 @@ pub fn kubelet(args: &flags::Kubelet) -> anyhow::Result<()> {
                 domain: flags.network.resolver.cluster_domain.clone(),
             },
             images,
+            masters: None,
+            routes: None,
             mesh: None,
             cni: None,
         };
@@ -226,8 +228,16 @@ pub fn dns(args: &flags::Dns) -> anyhow::Result<()> {
 /// Runs the ingress controller alone.
 pub fn ingress(args: &flags::Ingress) -> anyhow::Result<()> {
     let (ranges, _) = ranges_and_footprint(&args.cidrs, &args.component.data)?;
-    let ingress =
-        Ingress { ports: args.ports, node_ip: node_address(ranges, None)?, node_name: None };
+    let ingress = Ingress {
+        ports: args.ports,
+        node_ip: node_address(ranges, None)?,
+        node_name: None,
+        acme: flags::AcmeFlags::default(),
+        settings: ingress::Settings {
+            cluster_domain: flags::ResolverFlags::default().cluster_domain,
+            ..ingress::Settings::default()
+        },
+    };
     run(&args.component, Some(ranges), MetricsFlags::default(), async |process| {
         drop(ingress.start(&process.stage, process.leader_elected()?));
         Ok(())

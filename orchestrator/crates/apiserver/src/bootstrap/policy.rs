@@ -20,7 +20,7 @@ const AT_ONCE: usize = 16;
 
 /// Writes what is missing. An object that is refused does not hold up the others.
 pub(super) async fn reconcile(registry: &Registry, actor: &Actor) -> Result<(), Status> {
-    let writes: Vec<_> = POLICY.lines().map(expected).chain([metrics_reader()]).collect();
+    let writes: Vec<_> = POLICY.lines().map(expected).chain(own_roles()).collect();
     let mut writes = futures_util::stream::iter(writes)
         .map(|object| Box::pin(reconcile_one(registry, actor, object)))
         .buffer_unordered(AT_ONCE);
@@ -44,17 +44,35 @@ fn expected(line: &str) -> Object {
     object
 }
 
-/// Lets `view`, and so `edit` and `admin`, read the metrics of pods, as a role of metrics-server does.
-/// It has neither that role's name nor the label of Kubernetes' own roles.
-fn metrics_reader() -> Object {
+/// What `view` and `edit`, and so `admin`, may do beyond upstream's: read the metrics of pods, as a role
+/// of metrics-server allows, and work with pushed images and with the Gateway API.
+fn own_roles() -> [Object; 5] {
+    let images = (image_registry::GROUP, image_registry::RESOURCE);
+    let routes = (
+        "gateway.networking.k8s.io",
+        "gateways listenersets httproutes grpcroutes tlsroutes tcproutes udproutes referencegrants \
+         backendtlspolicies",
+    );
+    [
+        aggregated("metrics-reader", "view", ("metrics.k8s.io", "pods"), "get list"),
+        aggregated("image-lister", "view", images, "list"),
+        aggregated("image-pusher", "edit", images, "get create update delete"),
+        aggregated("gateway-reader", "view", routes, "get list watch"),
+        aggregated("gateway-editor", "edit", routes, "create update patch delete deletecollection"),
+    ]
+}
+
+/// A part of the role `to`. It lacks the label of Kubernetes' own roles.
+fn aggregated(name: &str, to: &str, (group, resources): (&str, &str), verbs: &str) -> Object {
+    let [resources, verbs] = [resources, verbs].map(|words| Vec::from_iter(words.split(' ')));
     let role = json!({
         "kind": "ClusterRole",
         "metadata": {
-            "name": "orchestrator:aggregated-metrics-reader",
-            "labels": {"rbac.authorization.k8s.io/aggregate-to-view": "true"},
+            "name": format!("orchestrator:aggregated-{name}"),
+            "labels": {format!("rbac.authorization.k8s.io/aggregate-to-{to}"): "true"},
             "annotations": {AUTOUPDATE: "true"},
         },
-        "rules": [{"apiGroups": ["metrics.k8s.io"], "resources": ["pods"], "verbs": ["get", "list"]}],
+        "rules": [{"apiGroups": [group], "resources": resources, "verbs": verbs}],
     });
     Object::from_value(role).expect("made as an object")
 }
@@ -113,7 +131,7 @@ mod tests {
 
     #[test]
     fn what_is_missing_comes_back_and_what_was_added_stays() {
-        for desired in POLICY.lines().map(expected).chain([metrics_reader()]) {
+        for desired in POLICY.lines().map(expected).chain(own_roles()) {
             assert_eq!(complete(desired.clone(), &desired), desired);
         }
         let rule = |verbs: &[&str]| json!({"verbs": verbs, "nonResourceURLs": ["/a"]});

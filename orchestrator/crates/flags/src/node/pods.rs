@@ -106,6 +106,8 @@ impl PodFlags {
             disable_cdi_resources: self.disable_cdi_resources,
             credential_providers: self.credential_providers()?.into(),
             image_gc: Thresholds { high, low },
+            masters: None,
+            routes: None,
         })
     }
 

@@ -15,6 +15,8 @@ use super::super::manifest::architecture;
 use super::super::stream::digest_of;
 use super::*;
 
+mod cluster;
+
 /// What the registry does, by path, and what it was asked.
 #[derive(Default)]
 struct Mock {

@@ -8,20 +8,24 @@
 //! again, is up to the pull.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
-use reqwest::header::{ACCEPT, HeaderValue, RANGE, RETRY_AFTER};
-use reqwest::{Method, RequestBuilder, Response, StatusCode, Url};
+use reqwest::header::{ACCEPT, HeaderMap, HeaderValue, RANGE, RETRY_AFTER};
+use reqwest::{Method, Response, StatusCode, Url};
 
 use super::auth::{authorize, challenge};
-use super::config::{Endpoint, is_loopback};
+use super::config::{Endpoint, Tls, is_loopback};
 use super::credentials::Credential;
+use super::masters::{self, Masters};
 use super::redirect::follow;
 use super::tls;
 use crate::content::DOCUMENT_BYTES_MAX;
 use crate::manifest::ACCEPTED;
 use crate::stream::digest_of;
+use image_name::{Reference, pushed};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// A connection that brings nothing for so long is given up.
@@ -75,11 +79,17 @@ impl RegistryError {
 
 /// A repository at one endpoint, seen with one credential.
 pub(in super::super) struct Repository {
-    http: reqwest::Client,
+    transport: Transport,
     endpoint: Endpoint,
     credential: Option<Credential>,
     /// The `Authorization` header from the last challenge of each origin.
     authorizations: Mutex<BTreeMap<String, HeaderValue>>,
+}
+
+enum Transport {
+    Http(reqwest::Client),
+    /// For a pushed image. The node's own certificate authenticates it.
+    Masters(Arc<dyn Masters>),
 }
 
 /// A fetched document (manifest, index or configuration) with its digest.
@@ -97,7 +107,32 @@ impl Repository {
         let http = client(&endpoint)
             .map_err(|error| RegistryError::Unusable(format!("{}: {error}", endpoint.url)))?;
         let credential = endpoint.credential.clone().or(credential);
-        Ok(Self { http, endpoint, credential, authorizations: Mutex::default() })
+        let transport = Transport::Http(http);
+        Ok(Self { transport, endpoint, credential, authorizations: Mutex::default() })
+    }
+
+    /// The repository of an image that was pushed to the cluster.
+    pub(in super::super) fn of_cluster(masters: Arc<dyn Masters>, image: &Reference) -> Self {
+        let endpoint = Endpoint {
+            url: format!("https://{}/v2", pushed::REGISTRY),
+            repository: image.repository().to_owned(),
+            namespace: None,
+            tls: Tls::default(),
+            credential: None,
+        };
+        let transport = Transport::Masters(masters);
+        Self { transport, endpoint, credential: None, authorizations: Mutex::default() }
+    }
+
+    pub(in super::super) fn is_of_cluster(&self) -> bool {
+        matches!(self.transport, Transport::Masters(_))
+    }
+
+    /// The fingerprint of what the registry knows this client by, empty if that is nothing. `None` for
+    /// a certificate, which is the node's alone.
+    pub(in super::super) fn identity(&self) -> Option<String> {
+        let is_shared = !self.is_of_cluster() && self.endpoint.tls.cert_file.is_none();
+        is_shared.then(|| self.credential.as_ref().map(Credential::fingerprint).unwrap_or_default())
     }
 
     /// The address that errors name.
@@ -111,8 +146,7 @@ impl Repository {
         tag: &str,
     ) -> Result<Option<String>, RegistryError> {
         let url = self.address("manifests", tag);
-        let accept = |request: RequestBuilder| request.header(ACCEPT, ACCEPTED);
-        let response = self.send(Method::HEAD, &url, accept).await?;
+        let response = self.send(Method::HEAD, &url, accept()).await?;
         let digest = response.headers().get("docker-content-digest");
         Ok(digest.and_then(|digest| digest.to_str().ok()).map(str::to_owned))
     }
@@ -120,15 +154,14 @@ impl Repository {
     /// Fetches a manifest or an index by tag or digest.
     pub(in super::super) async fn manifest(&self, version: &str) -> Result<Fetched, RegistryError> {
         let url = self.address("manifests", version);
-        let accept = |request: RequestBuilder| request.header(ACCEPT, ACCEPTED);
-        let response = self.send(Method::GET, &url, accept).await?;
+        let response = self.send(Method::GET, &url, accept()).await?;
         self.document(response, version.starts_with("sha256:").then_some(version)).await
     }
 
     /// Fetches a configuration.
     pub(in super::super) async fn config(&self, digest: &str) -> Result<Fetched, RegistryError> {
         let response =
-            self.send(Method::GET, &self.address("blobs", digest), |request| request).await?;
+            self.send(Method::GET, &self.address("blobs", digest), HeaderMap::new()).await?;
         self.document(response, Some(digest)).await
     }
 
@@ -158,16 +191,17 @@ impl Repository {
         elsewhere: &[String],
         from: u64,
     ) -> Result<(Response, u64), RegistryError> {
-        let range = |request: RequestBuilder| match from {
-            0 => request,
-            from => request.header(RANGE, format!("bytes={from}-")),
-        };
-        let mut response = self.send(Method::GET, &self.address("blobs", digest), range).await;
+        let range = HeaderValue::try_from(format!("bytes={from}-")).expect("it is ASCII");
+        let range = HeaderMap::from_iter((from > 0).then_some((RANGE, range)));
+        let url = self.address("blobs", digest);
+        let mut response = self.send(Method::GET, &url, range.clone()).await;
         for url in elsewhere {
-            if !matches!(response, Err(RegistryError::NotFound(_))) {
+            let (Err(RegistryError::NotFound(_)), Transport::Http(http)) =
+                (&response, &self.transport)
+            else {
                 break;
-            }
-            response = match follow(&self.http, range(self.http.get(url)), |_| None).await {
+            };
+            response = match follow(http, http.get(url).headers(range.clone()), |_| None).await {
                 Ok(other) => check_status(other).await,
                 Err(error) => Err(error),
             };
@@ -188,13 +222,19 @@ impl Repository {
         &self,
         method: Method,
         url: &str,
-        shape: impl Fn(RequestBuilder) -> RequestBuilder + Send + Sync,
+        headers: HeaderMap,
     ) -> Result<Response, RegistryError> {
+        let http = match &self.transport {
+            Transport::Http(http) => http,
+            Transport::Masters(to) => {
+                return check_status(masters::send(&**to, method, url, headers).await?).await;
+            }
+        };
         let known = |url: &Url| self.authorizations.lock().get(&origin(url)).cloned();
         let mut answered = Vec::new();
         loop {
-            let request = shape(self.http.request(method.clone(), url));
-            let response = follow(&self.http, request, known).await?;
+            let request = http.request(method.clone(), url).headers(headers.clone());
+            let response = follow(http, request, known).await?;
             let responder = origin(response.url());
             let open = response.status() == StatusCode::UNAUTHORIZED
                 && !answered.contains(&responder)
@@ -205,11 +245,15 @@ impl Repository {
             // A redirect target must not get the registry's credentials by sending a challenge.
             let credential = self.credential.as_ref().filter(|_| is_origin(response.url(), url));
             let repository = repository(response.url()).unwrap_or(&self.endpoint.repository);
-            let header = authorize(&self.http, &challenge, repository, credential).await?;
+            let header = authorize(http, &challenge, repository, credential).await?;
             self.authorizations.lock().insert(responder.clone(), header);
             answered.push(responder);
         }
     }
+}
+
+fn accept() -> HeaderMap {
+    HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static(ACCEPTED))])
 }
 
 /// Maps an unsuccessful status to its [`RegistryError`].
@@ -272,13 +316,21 @@ fn configured(endpoint: &Endpoint, system_roots: bool) -> Result<reqwest::Client
     tls::configure(builder, &endpoint.tls, system_roots)?.build().map_err(|error| error.to_string())
 }
 
+/// The next bytes of a response, also of a master's, which has no timeout of its own.
+pub(in super::super) async fn next_piece(
+    response: &mut Response,
+) -> Result<Option<Bytes>, RegistryError> {
+    let piece = tokio::time::timeout(SILENCE_MAX, response.chunk()).await;
+    Ok(piece.map_err(|_| RegistryError::Unreachable("the server is silent".to_owned()))??)
+}
+
 /// Reads a response that must be small.
 pub(super) async fn read_body(
     mut response: Response,
     bytes_max: usize,
 ) -> Result<Vec<u8>, RegistryError> {
     let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await? {
+    while let Some(chunk) = next_piece(&mut response).await? {
         if body.len() + chunk.len() > bytes_max {
             let url = response.url();
             return Err(RegistryError::Unusable(format!("{url} is longer than {bytes_max} bytes")));

@@ -4,6 +4,7 @@ mod auth;
 mod client;
 mod config;
 mod credentials;
+mod masters;
 mod providers;
 mod redirect;
 mod tls;
@@ -11,6 +12,7 @@ mod tls;
 pub use client::RegistryError;
 pub use config::{DEFAULT_FILE, Registries};
 pub use credentials::{Credential, Keyring};
+pub use masters::{MasterResponse, Masters};
 pub use providers::CredentialProviders;
 
-pub(super) use client::Repository;
+pub(super) use client::{Repository, next_piece};

@@ -24,6 +24,7 @@ use crate::pod::desired::RestartPolicy;
 use crate::pod::plan::{PlanState, StartFailure, Unhealthy, latest_attempt, next_backoff_ms};
 use crate::runtime::ImageService;
 use controller_runtime::Severity;
+use image_name::pushed;
 use images::{Image, Login, Reference};
 use shim::{ContainerPhase, State};
 
@@ -45,6 +46,8 @@ pub(super) struct ImagePuller {
     backoffs: BTreeMap<String, Backoff>,
     /// By container that waits: the reason and the image of its last event.
     reported: BTreeMap<String, (&'static str, Option<String>)>,
+    /// By container that waits for an image: the image in its spec.
+    awaited: BTreeMap<String, Option<String>>,
 }
 
 struct PullResult {
@@ -85,6 +88,16 @@ impl ImagePuller {
         self.backoffs.values_mut().for_each(|backoff| backoff.until_ms = 0);
     }
 
+    /// Ends the waits of the containers whose spec now has another image.
+    pub(super) fn follow_spec(&mut self, pod: &ManagedPod, plan_state: &mut PlanState) {
+        let is_replaced = |name: &String, image: &mut Option<String>| {
+            pod.container(name).is_some_and(|container| container.image != *image)
+        };
+        for (name, _) in self.awaited.extract_if(.., is_replaced) {
+            plan_state.waits.remove(&name);
+        }
+    }
+
     /// Waits for the next pull to end; names the container it was for.
     pub(super) async fn pulled(&mut self) -> String {
         match self.pulls.join_next().await {
@@ -108,6 +121,10 @@ impl ImagePuller {
     ) -> Option<(Reference, Image)> {
         let name = &container.name;
         let ensured = Box::pin(self.ensure_images(pod, container)).await;
+        match ensured {
+            Ok(Some(_)) => self.awaited.remove(name),
+            _ => self.awaited.insert(name.clone(), container.image.clone()),
+        };
         match ensured {
             Ok(Some(found)) => return Some(found),
             Ok(None) => {
@@ -173,6 +190,7 @@ impl ImagePuller {
             self.event_once(pod, container, Severity::Warning, "InspectFailed", &message);
             StartError { reason: "InvalidImageName", message, retry_ms: CREATE_RETRY_MS }
         })?;
+        let policy = pull_policy(pod, container, &reference)?;
         let ended = self.ended.remove(&container.name);
         if let Some(pulled) = ended.filter(|pulled| pulled.image == text) {
             let image = self.finish_pull(pod, pulled)?;
@@ -183,7 +201,6 @@ impl ImagePuller {
         let found = images.find(&reference).await;
         pod.shared().metrics.runtime_operation("image_status", began, found.is_ok());
         let found = found.map_err(create_error)?;
-        let policy = container.image_pull_policy.as_deref();
         // An imported image has no newer version in any registry.
         let usable = found.filter(|image| policy != Some("Always") || !image.is_pulled());
         if let Some(image) = usable
@@ -288,6 +305,27 @@ impl ImagePuller {
             }
         }
     }
+}
+
+/// The container's pull policy. That of a pushed image differs: taking it from the masters is no pull
+/// that `Never` forbids, and a digest cannot have changed.
+fn pull_policy<'a>(
+    pod: &ManagedPod,
+    container: &'a Container,
+    reference: &Reference,
+) -> Result<Option<&'a str>, StartError> {
+    let policy = container.image_pull_policy.as_deref();
+    let Some((owner, _)) = pushed::locate(reference) else { return Ok(policy) };
+    // The node may have the image for another pod.
+    if !pushed::is_usable(owner, pod.key().namespace.as_deref().unwrap_or_default()) {
+        let public = pushed::PUBLIC_NAMESPACE;
+        let message = format!(
+            "image {reference} belongs to namespace {owner}; a pod can use those of its own \
+             namespace and of {public}"
+        );
+        return Err(StartError { reason: "InvalidImageName", message, retry_ms: CREATE_RETRY_MS });
+    }
+    Ok(policy.filter(|policy| *policy == "Always" && reference.digest().is_none()))
 }
 
 /// Running containers whose image differs from the spec's. Only those with restart policy

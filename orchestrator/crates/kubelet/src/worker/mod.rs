@@ -536,6 +536,7 @@ impl Worker {
             }
         }
         self.pod.update_desired(self.sandbox.state(), self.resizer.restarting());
+        self.images.follow_spec(&self.pod, &mut self.plan_state);
         // Another writer may have set the phase to Failed, which is final.
         if self.plan_state.failed.is_none() {
             self.plan_state.failed = self.pod.reported_failure();

@@ -103,22 +103,21 @@ impl<'a> Agent<'a> {
         self.claim_ranges(&membership).await?;
 
         let stages = Stages::new(config);
-        let Credentials { ca, client_certificate, key, .. } = &credentials;
-        let tls = component_client::tls(ca, client_certificate, key)?;
-        let client =
-            component_client::Client::new(masters::servers(&membership), tls, &stages.front.tasks);
+        let client = connect(&credentials, &membership, &stages)?;
         let claim = Claim::at(&mut self.claim, config, watch.node_ip);
-        let context =
-            Context::over_api(claim.guard(&client), &stages.edge.tasks, &stages.edge.root);
+        let guarded = claim.guard(&client);
+        let context = Context::over_api(guarded.clone(), &stages.edge.tasks, &stages.edge.root);
         let setup = NodeSetup {
             config,
             membership: &membership,
             footprint: &self.footprint,
             node_ip: watch.node_ip,
             keys: node_keys(&credentials, &renewal),
+            masters: Some(guarded.with_own_connection()),
+            routes: None,
         };
         let log = data_dir.join(LOG_FILE);
-        setup.start_tunnel(&stages.edge, &claim.guard(&client), self.listener.local_addr()?.port());
+        setup.start_tunnel(&stages.edge, &guarded, self.listener.local_addr()?.port());
         let start = async {
             let listener = host::share(&self.listener)?;
             let state = tokio::select! {
@@ -212,6 +211,15 @@ impl<'a> Agent<'a> {
         }
         Ok(())
     }
+}
+
+fn connect(
+    Credentials { ca, client_certificate, key, .. }: &Credentials,
+    membership: &Membership,
+    stages: &Stages,
+) -> anyhow::Result<component_client::Client> {
+    let tls = component_client::tls(ca, client_certificate, key)?;
+    Ok(component_client::Client::new(masters::servers(membership), tls, &stages.front.tasks))
 }
 
 fn node_keys(credentials: &Credentials, renewal: &Renewal<'_>) -> NodeKeys {

@@ -36,6 +36,7 @@ pub(crate) struct OnMaster {
     pub(crate) keys: Option<Arc<LiveKeys>>,
     /// Refuses writes on a full disk.
     pub(crate) guard: Option<apiserver::Guard>,
+    pub(crate) images: Option<image_registry::Config>,
 }
 
 impl ApiServer<'_> {
@@ -81,6 +82,7 @@ impl ApiServer<'_> {
             history_retention: flags.history.retention(),
             is_flow_control_disabled: flags.flow_control.is_disabled(),
             guard: master.guard,
+            images: master.images,
         };
         stage.spawn("API server", apiserver::run(config, stage.token()));
         Ok(())

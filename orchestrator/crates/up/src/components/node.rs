@@ -78,6 +78,9 @@ pub(crate) struct Kubelet<'a> {
     pub(crate) keys: &'a NodeKeys,
     pub(crate) dns: Dns,
     pub(crate) images: Sources,
+    /// Serves pushed images and shared layers.
+    pub(crate) masters: Option<component_client::Client>,
+    pub(crate) routes: Option<std::sync::Arc<dyn kubelet::RouteUsage>>,
     pub(crate) mesh: Option<MeshOptions>,
     pub(crate) cni: Option<CniOptions>,
 }
@@ -131,7 +134,9 @@ impl Kubelet<'_> {
             log_sinks: flags.logs.sinks.clone(),
             credentials: self.keys.status.clone(),
         };
-        let settings = kubelet::Settings { seccomp_default, ..flags.pods.settings()? };
+        let (masters, routes) = (self.masters, self.routes);
+        let settings =
+            kubelet::Settings { masters, routes, seccomp_default, ..flags.pods.settings()? };
         if settings.container_runtime_endpoint.is_some() {
             check_for_cri(&config)?;
         }

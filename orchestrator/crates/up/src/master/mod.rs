@@ -5,6 +5,7 @@
 //! | `start` | the order in which the components start |
 //! | `settings`, `shared_flags`, `range_change` | the flags against what the cluster has stored |
 //! | `exposure`, `tunnels`, `vip` | ingress and load balancers; the way to other masters; their shared address |
+//! | `pushed_images` | where the images are that are pushed to the cluster |
 //! | `keys`, `rotation` | new certificates and keys for the running components |
 //! | `federating` | a federation's hub, or a member's agent |
 //! | `reserve` | runs all of it again after a full disk |
@@ -15,6 +16,7 @@ mod shared_flags;
 mod range_change;
 mod exposure;
 mod tunnels;
+mod pushed_images;
 mod vip;
 pub(crate) mod keys;
 mod rotation;

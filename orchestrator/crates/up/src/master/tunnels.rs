@@ -13,20 +13,11 @@ use controller_runtime::{Cache, Context};
 pub(super) fn start(
     stage: &Stage,
     node: &NodeSetup<'_>,
-    mut pki: tokio::sync::watch::Receiver<pki::Pki>,
+    pki: tokio::sync::watch::Receiver<pki::Pki>,
     context: &Context,
     port: u16,
 ) -> anyhow::Result<()> {
-    let client = component_client::Client::new(Vec::new(), tls(&pki.borrow())?, &stage.tasks);
-    let renewed = client.clone();
-    stage.tasks.spawn_transient(Box::pin(async move {
-        while pki.changed().await.is_ok() {
-            match tls(&pki.borrow()) {
-                Ok(tls) => renewed.set_tls(tls),
-                Err(error) => logging::warn!("the tunnels keep their certificate: {error:#}"),
-            }
-        }
-    }));
+    let client = client_of_node(stage, pki)?;
     node.start_tunnel(stage, &client, port);
 
     let slices: Cache<EndpointSlice> = context.caches.get();
@@ -40,6 +31,24 @@ pub(super) fn start(
         }
     }));
     Ok(())
+}
+
+/// A client with the present certificate of the master's kubelet. It has no servers yet.
+pub(super) fn client_of_node(
+    stage: &Stage,
+    mut pki: tokio::sync::watch::Receiver<pki::Pki>,
+) -> anyhow::Result<component_client::Client> {
+    let client = component_client::Client::new(Vec::new(), tls(&pki.borrow())?, &stage.tasks);
+    let renewed = client.clone();
+    stage.tasks.spawn_transient(Box::pin(async move {
+        while pki.changed().await.is_ok() {
+            match tls(&pki.borrow()) {
+                Ok(tls) => renewed.set_tls(tls),
+                Err(error) => logging::warn!("the node keeps its certificate: {error:#}"),
+            }
+        }
+    }));
+    Ok(client)
 }
 
 fn tls(pki: &pki::Pki) -> anyhow::Result<component_client::TlsConfig> {

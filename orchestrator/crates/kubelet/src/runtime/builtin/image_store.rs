@@ -1,15 +1,27 @@
 //! The node's own store of images. It also holds those of `image` volumes, under any runtime.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use bytes::Bytes;
+use futures_util::TryStreamExt as _;
+use futures_util::future::BoxFuture;
+use http_body_util::combinators::BoxBody;
+use http_body_util::{BodyExt as _, StreamBody};
+use hyper::body::Frame;
+use tokio_util::io::ReaderStream;
 use tonic::async_trait;
 
-use crate::Config;
 use crate::runtime::ImageService;
 use crate::worker::run_blocking;
+use crate::{Config, Settings};
+use images::registry::{MasterResponse, Masters};
 use images::{Cause, Image, ImageError, ImageStore, Login, Puller, Reference};
+
+/// Bytes of a layer that are read at once for another node.
+const PIECE_BYTES: usize = 256 << 10;
 
 pub(crate) struct Images {
     pub(crate) store: ImageStore,
@@ -18,9 +30,29 @@ pub(crate) struct Images {
 }
 
 impl Images {
-    pub(crate) fn new(store: ImageStore, config: &Config) -> Self {
-        let puller = Puller::new(store.clone(), config.images.clone());
+    pub(crate) fn new(store: ImageStore, config: &Config, settings: &Settings) -> Self {
+        let masters = settings.masters.clone().map(|client| Arc::new(ApiServers(client)) as _);
+        let puller = Puller::new(store.clone(), config.images.clone()).with_masters(masters);
         Self { store, puller, data_dir: config.data_dir.clone() }
+    }
+
+    /// A layer that this node keeps for others.
+    pub(crate) async fn shared_layer(&self, name: &str) -> Option<BoxBody<Bytes, io::Error>> {
+        let (store, name) = (self.store.clone(), name.to_owned());
+        let file = run_blocking(move || store.open_shared_layer(&name)).await?;
+        let pieces = ReaderStream::with_capacity(tokio::fs::File::from_std(file), PIECE_BYTES);
+        Some(StreamBody::new(pieces.map_ok(Frame::data)).boxed())
+    }
+}
+
+struct ApiServers(component_client::Client);
+
+impl Masters for ApiServers {
+    fn send(&self, request: http::Request<Bytes>) -> BoxFuture<'_, Result<MasterResponse, String>> {
+        Box::pin(async {
+            let response = self.0.send(request).await.map_err(|status| status.message)?;
+            Ok(response.map(|body| body.map_err(io::Error::other).boxed()))
+        })
     }
 }
 

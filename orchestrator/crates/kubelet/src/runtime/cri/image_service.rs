@@ -169,6 +169,10 @@ impl ImageService for Images {
     }
 
     async fn pull(&self, reference: &Reference, logins: Vec<Login>) -> Result<Image, String> {
+        if image_name::pushed::locate(reference).is_some() {
+            let remedy = "run the pod on another node, or take the image from a registry";
+            return Err(format!("a node with a CRI runtime cannot get pushed images: {remedy}"));
+        }
         let _turn = self.pulls.acquire().await;
         let mut outcome = self.pull_as(reference, logins.first()).await;
         for login in logins.iter().skip(1) {

@@ -134,8 +134,8 @@ fn split_registry(text: &str) -> (&str, String) {
     }
 }
 
-/// Whether `text` is a digest this store can verify.
-pub(super) fn valid_digest(text: &str) -> bool {
+/// Whether `text` is a digest that a node can verify.
+pub fn valid_digest(text: &str) -> bool {
     text.strip_prefix("sha256:").is_some_and(|hex| hex.len() == 64 && hex.bytes().all(is_lower_hex))
 }
 
@@ -163,7 +163,8 @@ fn valid_registry(text: &str) -> bool {
     host_fits && port.is_none_or(|port| port.parse::<u16>().is_ok())
 }
 
-fn valid_tag(tag: &str) -> bool {
+/// Whether `text` can be a tag.
+pub fn valid_tag(tag: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.' | b'-');
     (1..=128).contains(&tag.len()) && tag.bytes().all(plain) && !tag.starts_with(['.', '-'])
 }

@@ -1,31 +1,43 @@
-//! Which user of this machine is at the other end of a connection.
-//!
-//! The code for the browser is an argument of a program, which every user can read. A private file
-//! could carry it instead, but not to a browser in a snap or a flatpak. So that code is accepted
-//! only from our own user's sockets.
+//! For servers on the loopback interface that act with the user's credentials: which user of this
+//! machine is at the other end of a connection, and whether a request is meant for this machine.
 
 use std::net::{IpAddr, SocketAddr};
+
+use http::uri::Authority;
 
 /// The inode in `/proc/net/tcp` of a socket that its process has closed. Such a one may be listed as
 /// root's, whoever made it. One that has only stopped sending keeps its inode and its user.
 const CLOSED: &str = "0";
 
+/// Whether `Host` is an address or `localhost`. Any other name may be that of a web site whose owner
+/// has pointed it at this machine.
+pub fn is_local_host(host: &str) -> bool {
+    host.parse::<Authority>().is_ok_and(|authority| {
+        let name = authority.host().trim_matches(['[', ']']);
+        name.eq_ignore_ascii_case("localhost") || name.parse::<IpAddr>().is_ok()
+    })
+}
+
 /// The two ends of an accepted connection.
 #[derive(Clone, Copy)]
-pub(crate) struct Peer {
-    pub(crate) client: SocketAddr,
-    pub(crate) server: SocketAddr,
+pub struct Peer {
+    pub client: SocketAddr,
+    pub server: SocketAddr,
 }
 
 impl Peer {
     /// Whether the client runs as we do, or as the user who called `sudo`.
-    pub(crate) fn is_our_user(&self) -> bool {
+    pub fn is_our_user(&self) -> bool {
         let own = nix::unistd::geteuid();
         let caller = std::env::var("SUDO_UID").ok().and_then(|uid| uid.parse().ok());
+        self.user().is_some_and(|user| user == own.as_raw() || Some(user) == caller)
+    }
+
+    /// The owner of the client's socket, if that is on this machine.
+    pub fn user(&self) -> Option<u32> {
         let mut tables =
             ["/proc/net/tcp", "/proc/net/tcp6"].into_iter().flat_map(std::fs::read_to_string);
-        let user = tables.find_map(|table| table.lines().find_map(|line| self.user_in(line)));
-        user.is_some_and(|user| user == own.as_raw() || Some(user) == caller)
+        tables.find_map(|table| table.lines().find_map(|line| self.user_in(line)))
     }
 
     /// The owner of the socket in this line, if it is the client's.

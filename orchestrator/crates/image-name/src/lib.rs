@@ -1,0 +1,6 @@
+//! Names of container images, for nodes, masters and the command line. Pure.
+
+pub mod pushed;
+mod reference;
+
+pub use reference::{Reference, ReferenceError, valid_digest, valid_tag};

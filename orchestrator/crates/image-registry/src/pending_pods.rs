@@ -1,0 +1,111 @@
+//! Gives a tag that was just pushed to the pods that were created before it, and wait for it.
+
+use crate::ImageRegistry;
+use crate::records::Repository;
+use api::kinds::{POD, mirror_pod};
+use api::{FieldSelector, Object, Selector, Status};
+use image_name::Reference;
+use image_name::pushed::{self, PUBLIC_NAMESPACE};
+use registry::{Actor, ListOptions, Subresource};
+
+/// The pods that one push updates.
+const PODS_MAX: usize = 500;
+
+impl ImageRegistry {
+    /// The push has succeeded, whatever becomes of this.
+    #[tasks::boxed]
+    pub(crate) async fn update_pending_pods(&self, repository: &Repository, tag: &str) {
+        let pods = self.pods_waiting_for(repository, tag).await.unwrap_or_else(|error| {
+            logging::warn!(%error, "the pods that wait for a pushed image cannot be listed");
+            Vec::new()
+        });
+        for pod in pods {
+            if let Err(error) = self.update_pod(&pod, &repository.path.name, tag).await {
+                logging::info!(pod = %pod.key(), %error, "a pod does not get a pushed image");
+            }
+        }
+    }
+
+    async fn pods_waiting_for(&self, of: &Repository, tag: &str) -> Result<Vec<Object>, Status> {
+        let scope = Some(&*of.path.namespace).filter(|name| *name != PUBLIC_NAMESPACE);
+        let fields = FieldSelector::parse(&POD, "status.phase=Pending")?;
+        let selector = Selector { fields, ..Selector::default() };
+        let options = ListOptions { selector, cached: true, ..ListOptions::default() };
+        let mut listing = self.objects.listing(&POD, scope, &options).await?;
+        let mut pods = Vec::new();
+        while let Some(pod) = listing.next().await?.filter(|_| pods.len() < PODS_MAX) {
+            if !waiting_for(&pod, &of.path.name, tag).is_empty() {
+                pods.push(pod);
+            }
+        }
+        Ok(pods)
+    }
+
+    async fn update_pod(&self, pod: &Object, repository: &str, tag: &str) -> Result<(), Status> {
+        let namespace = pod.namespace().unwrap_or_default();
+        let mut changes = Vec::new();
+        for (pointer, image) in waiting_for(pod, repository, tag) {
+            let pinned = self.objects.pushed_image(namespace, image).await?;
+            changes.extend(pinned.map(|pinned| (pointer, image, pinned)));
+        }
+        let change = |current: &mut Object| {
+            for (pointer, image, pinned) in &changes {
+                if let Some(field) = current.get_mut(pointer).filter(|field| **field == **image) {
+                    *field = pinned.as_str().into();
+                }
+            }
+            Ok(())
+        };
+        let actor = Actor::system("system:apiserver");
+        self.objects.modify(&actor, &POD, &pod.key(), Subresource::Main, change).await.map(drop)
+    }
+}
+
+/// The images of the containers that name this tag and have never run, with their JSON pointers.
+fn waiting_for<'a>(pod: &'a Object, repository: &str, tag: &str) -> Vec<(String, &'a str)> {
+    let is_wanted = |image: &&str| {
+        Reference::parse(image).is_ok_and(|image| {
+            let located = pushed::locate(&image).map(|(_, name)| name);
+            image.tag() == Some(tag)
+                && located.unwrap_or_else(|| pushed::repository(&image.name())) == repository
+        })
+    };
+    let mut found = Vec::new();
+    for (list, statuses) in [
+        ("/spec/initContainers", "/status/initContainerStatuses"),
+        ("/spec/containers", "/status/containerStatuses"),
+    ] {
+        for (nth, container) in pod.items(list).iter().enumerate() {
+            let status =
+                pod.items(statuses).iter().find(|status| status["name"] == container["name"]);
+            let has_run = status.is_some_and(|status| status.get("containerID").is_some());
+            let image = container["image"].as_str().filter(is_wanted);
+            let image = image.filter(|_| !has_run && !mirror_pod::is_mirror(pod));
+            found.extend(image.map(|image| (format!("{list}/{nth}/image"), image)));
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_containers_that_have_never_run_get_the_tag() {
+        let pinned = format!("shop:v2@{}", crate::digest::of(""));
+        let full = format!("{}/a/shop:v2", pushed::REGISTRY);
+        let images = ["shop:v2", "shop:v2", "shop:v1", "cart:v2", &pinned, &full];
+        let containers = (0..).zip(images).map(|(nth, image)| json!({"name": nth, "image": image}));
+        let pod = Object::from_value(json!({
+            "spec": {"containers": Vec::from_iter(containers)},
+            "status": {"containerStatuses": [{"name": 0, "containerID": "c"}, {"name": 1}]},
+        }));
+        let pod = pod.unwrap();
+        let pointers =
+            Vec::from_iter(waiting_for(&pod, "shop", "v2").into_iter().map(|(at, _)| at));
+        assert_eq!(pointers, ["/spec/containers/1/image", "/spec/containers/5/image"]);
+    }
+}
