@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use tests::machines::{Kubectl, Machine, Machines};
@@ -48,6 +49,7 @@ fn services_names_and_policies_work_from_and_to_every_node() {
     an_excluded_node_gives_its_ports_back(cluster);
     traffic_distribution_keeps_connections_near(cluster);
     a_network_policy_sees_the_true_client_on_every_way(cluster);
+    nodes_pass_on_the_address_of_an_ingress_client(cluster);
 }
 
 fn pods_and_hosts_reach_services_by_name_and_address(cluster: &Machines) {
@@ -186,6 +188,20 @@ fn a_network_policy_sees_the_true_client_on_every_way(cluster: &Machines) {
     reaches_web(|| other.http(&web));
 }
 
+fn nodes_pass_on_the_address_of_an_ingress_client(cluster: &Machines) {
+    let (master, node) = (&cluster.masters[0], cluster.named("node-2"));
+    let allowed = format!("allowlist-source-range={}", cluster.host_address());
+    cluster.kubectl(&format!("annotate ingress web nginx.ingress.kubernetes.io/{allowed}"));
+    let is_refused = |answer: Result<String, String>| answer.err().filter(|it| it.contains("403"));
+    eventually("the node is taken for the client", || is_refused(cluster.http(&at(node, 80))));
+    master.terminate();
+    master.start(&["--ingress-preserve-client-ip"]);
+    for machine in cluster.all() {
+        reaches_web(|| cluster.http(&at(machine, 80)));
+    }
+    eventually("another client is refused", || is_refused(master.http(&at(node, 80))));
+}
+
 #[test]
 fn three_masters_publish_as_one_and_the_ingress_outlives_the_first() {
     if !tests::root("services::three_masters_publish_as_one_and_the_ingress_outlives_the_first") {
@@ -206,6 +222,8 @@ fn three_masters_publish_as_one_and_the_ingress_outlives_the_first() {
         });
     }
 
+    no_request_fails_while_a_master_restarts(cluster);
+
     cluster.masters[0].kill();
     let rest = &cluster.via(&cluster.masters[1]);
     has_addresses(rest, "ingress/web", cluster.all().skip(1));
@@ -213,6 +231,28 @@ fn three_masters_publish_as_one_and_the_ingress_outlives_the_first() {
     eventually("the node avoids the master", || (0..15).all(|_| through_node()).then_some(()));
     apply(rest, &[balancer("later", 8000)]);
     has_event(rest, "service/later", "Service default/web has it");
+}
+
+/// One client opens a connection for each request, and the other keeps its connection.
+fn no_request_fails_while_a_master_restarts(cluster: &Machines) {
+    let (url, is_over) = (at(&cluster.nodes[0], 80) + "/?[1-30]", AtomicBool::new(false));
+    let deadline = Instant::now() + Duration::from_secs(120);
+    let load = |connection: &str| {
+        while !is_over.load(Ordering::Relaxed) && Instant::now() < deadline {
+            let mut curl = cluster.world.command("curl");
+            curl.args(["--noproxy", "*", "-sSf", "--fail-early", "-m20", "--rate", "100/s"]);
+            assert_eq!(run(curl.args(["-H", connection, &url])).matches("web ").count(), 30);
+        }
+    };
+    std::thread::scope(|scope| {
+        scope.spawn(|| load("Connection: close"));
+        scope.spawn(|| load("Connection: keep-alive"));
+        cluster.masters[2].terminate();
+        has_addresses(cluster, "ingress/web", cluster.masters[..2].iter().chain(&cluster.nodes));
+        cluster.masters[2].start(&[]);
+        has_addresses(cluster, "ingress/web", cluster.all());
+        is_over.store(true, Ordering::Relaxed);
+    });
 }
 
 /// Writers that disagree write many times a second.

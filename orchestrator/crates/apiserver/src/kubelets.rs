@@ -15,7 +15,7 @@ use super::backend;
 use super::dispatch::Server;
 use super::respond::Body;
 use api::kinds::NODE;
-use api::{Key, Status};
+use api::{Key, Object, Status};
 use controller_runtime::view::Node;
 use registry::ListOptions;
 use streams::shares::Owner;
@@ -35,11 +35,20 @@ pub(super) struct Limits {
 
 /// The names of all nodes that have a kubelet, in order.
 pub(super) async fn all_nodes(server: &Server) -> Result<Vec<String>, Status> {
+    nodes(server, |node| node.label(Node::SIMULATED_LABEL).is_none()).await
+}
+
+/// The names of the masters that are nodes, in order.
+pub(super) async fn masters(server: &Server) -> Result<Vec<String>, Status> {
+    nodes(server, |node| node.label("node-role.kubernetes.io/control-plane").is_some()).await
+}
+
+async fn nodes(server: &Server, is_wanted: fn(&Object) -> bool) -> Result<Vec<String>, Status> {
     let cached = ListOptions { cached: true, ..ListOptions::default() };
     let mut listing = server.registry.listing(&NODE, None, &cached).await?;
     let mut names = Vec::new();
     while let Some(node) = listing.next().await? {
-        if node.label(Node::SIMULATED_LABEL).is_none() {
+        if is_wanted(&node) {
             names.push(node.name().to_owned());
         }
     }

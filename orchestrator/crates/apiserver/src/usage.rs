@@ -4,7 +4,10 @@
 //! ```text
 //! nodes[/NAME]                                                   ?range=1h|24h
 //! [namespaces/NS/]pods[?name=POD&uid=UID&owner=Deployment/web]   &range=1h|24h
+//! [namespaces/NS/]{ingresses,httproutes,grpcroutes}[/NAME]       ?range=1h|24h
 //! ```
+//!
+//! The requests of routes are gathered from the masters, under the permissions of the routes.
 //!
 //! Every node is asked, since any may remember a pod that is gone; only the uid of a pod that
 //! exists leads to its node alone. A kubelet answers with one item a line (`kubelet/usage/report.rs`).
@@ -33,6 +36,15 @@ const ANSWER_BYTES_MAX: usize = 32 << 20;
 const RANGES: [(&str, i64, i64); 2] = [("1h", 15, 240), ("24h", 300, 288)];
 const PARAMETERS: [&str; 3] = ["name", "uid", "owner"];
 
+/// The API group of a resource whose requests the ingress proxies count.
+pub(super) fn group_of_routes(resource: &str) -> Option<&'static str> {
+    match resource {
+        "ingresses" => Some("networking.k8s.io"),
+        "httproutes" | "grpcroutes" => Some("gateway.networking.k8s.io"),
+        _ => None,
+    }
+}
+
 /// Answers a request for usage.
 pub(super) async fn handle(
     server: &Server,
@@ -42,6 +54,9 @@ pub(super) async fn handle(
     let now = Timestamp::now().as_second();
     let pod = pod_by_uid(server, request).await?;
     let nodes = match (&pod, &request.target.name) {
+        _ if group_of_routes(&request.target.resource).is_some() => {
+            kubelets::masters(server).await?
+        }
         (Some(pod), _) => Vec::from_iter(POD.scheme().node_name(pod).map(str::to_owned)),
         (_, Some(node)) => {
             vec![server.registry.get(&NODE, &Key::cluster(node)).await?.name().into()]
@@ -124,18 +139,19 @@ fn kubelet_path(
     now: i64,
 ) -> String {
     let (AuthorizedRequest { target, query, .. }, now) = (request, now.to_string());
+    let of_routes = group_of_routes(&target.resource).is_some();
     let pairs = [
         ("of", Some(target.resource.as_str())),
         ("range", Some(range)),
         ("now", Some(now.as_str())),
         ("namespace", target.namespace.as_deref()),
-        ("name", query.get("name")),
+        ("name", query.get("name").or_else(|| target.name.as_deref().filter(|_| of_routes))),
         ("uid", pod.map(uid_on_node).or_else(|| query.get("uid"))),
         ("owner", query.get("owner")),
     ];
     let given = pairs.into_iter().filter_map(|(name, value)| Some((name, value?)));
     let query = url::form_urlencoded::Serializer::new(String::new()).extend_pairs(given).finish();
-    format!("/stats/usage?{query}")
+    format!("/stats/{}?{query}", if of_routes { "routes" } else { "usage" })
 }
 
 /// The answers so far.
@@ -199,7 +215,7 @@ impl<'a> Gathered<'a> {
         if self.namespaces[name].is_none_or(|since| item["created"].as_i64() >= Some(since)) {
             return Ok(true);
         }
-        if item["ended"] == true {
+        if item["ended"] == true || self.request.target.resource != "pods" {
             return Ok(false);
         }
         // A static pod may be older than its namespace, and any may seem so after a clock was set.

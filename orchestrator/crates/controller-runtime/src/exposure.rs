@@ -38,6 +38,7 @@ const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers"
 const API_SLICE: (&str, &str) = ("default", "kubernetes");
 const RESERVED_PORTS: &str = "orchestrator.local/reserved-ports";
 const SERVER_ADDRESS: &str = "orchestrator.local/address";
+const SERVER_RELAYS: &str = "orchestrator.local/accepts-relays";
 const SERVER_NODE: &str = "orchestrator.local/node";
 
 /// Whether a cloud controller has taken the Service on.
@@ -59,6 +60,11 @@ pub fn is_included(node: &Node) -> bool {
 pub fn address_of(node: &Node) -> Option<Ipv4Addr> {
     let mut internal = node.status.addresses.iter().filter(|entry| entry["type"] == "InternalIP");
     internal.find_map(|entry| entry["address"].as_str()?.parse().ok())
+}
+
+/// The node's own address on the built-in pod network, at which it relays to or from others.
+pub fn relay_address(node: &Node) -> Option<Ipv4Addr> {
+    api::Cidr::lenient(&node.spec.pod_cidr)?.nth(1)
 }
 
 /// Whether a node's `Ready` condition is true.
@@ -131,6 +137,8 @@ pub struct IngressServer {
     pub is_shared: bool,
     /// False after it has stopped, and while its Node is missing or seems to be down.
     pub is_ready: bool,
+    /// The nodes are to relay connections to its [`relay_address`], with the PROXY protocol.
+    pub accepts_relays: bool,
 }
 
 impl IngressServer {
@@ -139,7 +147,8 @@ impl IngressServer {
         let is_routable =
             matches!(address, IpAddr::V4(v4) if !v4.is_loopback() && !v4.is_link_local());
         let is_shared = listens_everywhere && is_routable;
-        Self { node: node.to_owned(), address, ports: BTreeMap::new(), is_shared, is_ready: true }
+        let (node, ports) = (node.to_owned(), BTreeMap::new());
+        Self { node, address, ports, is_shared, is_ready: true, accepts_relays: false }
     }
 
     /// All proxies of the cluster.
@@ -183,6 +192,7 @@ impl IngressServer {
             ports: slice.ports.iter().filter_map(port).collect(),
             is_shared: !slice.endpoints.is_empty(),
             is_ready: slice.endpoints.iter().all(|endpoint| endpoint.conditions.ready),
+            accepts_relays: meta.annotation(SERVER_RELAYS) == Some("true"),
         })
     }
 
@@ -196,6 +206,7 @@ impl IngressServer {
         slice.set_label(SERVICE_NAME_LABEL, INGRESS_SERVICE);
         slice.set_annotation(SERVER_NODE, &self.node);
         slice.set_annotation(SERVER_ADDRESS, &self.address.to_string());
+        slice.set_annotation(SERVER_RELAYS, &self.accepts_relays.to_string());
         slice.set("/addressType", "IPv4");
         let endpoint = json!({"addresses": [self.address], "conditions": {"ready": self.is_ready}});
         slice.set("/endpoints", Vec::from_iter(self.is_shared.then_some(endpoint)));

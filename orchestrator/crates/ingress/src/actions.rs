@@ -40,7 +40,10 @@ pub(super) fn compile(route: &Route) -> Handler {
     };
     let origin = Origin { kind: RouteKind::Ingress, key: route.ingress.source.meta.key() };
     let condition = Match { path: path.clone(), ..Match::default() };
-    Handler::new(Arc::new(origin), condition, Arc::new(action))
+    Handler {
+        is_logged: options.is_logged,
+        ..Handler::new(Arc::new(origin), condition, Arc::new(action))
+    }
 }
 
 /// The builder has resolved the Service and its port.
@@ -72,6 +75,7 @@ fn filters(route: &Route) -> Vec<Filter> {
         basic_auth.map(|(auth, users)| {
             Filter::BasicAuth(BasicAuth { users, challenge: auth.challenge.clone() })
         }),
+        options.external_auth.clone().map(Filter::ExternalAuth),
     ];
     filters.into_iter().flatten().collect()
 }

@@ -14,6 +14,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
 use super::budget::Allowance;
 use super::cors::Cors;
+use super::external_auth::ExternalAuth;
 use super::headers::cookie;
 use super::server::Scheme;
 use super::upstream::Protocol;
@@ -44,6 +45,9 @@ pub(super) struct Options {
     pub(super) forwarded_prefix: Option<HeaderValue>,
     pub(super) source_ranges: Option<SourceRanges>,
     pub(super) auth: Option<Auth>,
+    pub(super) external_auth: Option<Arc<ExternalAuth>>,
+    /// `None` leaves it to the settings.
+    pub(super) is_logged: Option<bool>,
     pub(super) cors: Option<Arc<Cors>>,
     pub(super) affinity: Option<Affinity>,
     pub(super) canary: Option<Arc<Canary>>,
@@ -102,7 +106,7 @@ impl<'a> Reader<'a> {
             .filter(|value| !value.is_empty())
     }
 
-    fn with<T>(
+    pub(super) fn with<T>(
         &mut self,
         name: &str,
         parse: impl FnOnce(&'a str) -> Option<T>,
@@ -116,12 +120,7 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) fn flag(&mut self, name: &str, default: bool) -> Result<bool, String> {
-        let flag = self.with(name, |text| match text.to_ascii_lowercase().as_str() {
-            "true" | "t" | "1" => Some(true),
-            "false" | "f" | "0" => Some(false),
-            _ => None,
-        });
-        Ok(flag?.unwrap_or(default))
+        Ok(self.with(name, boolean)?.unwrap_or(default))
     }
 
     fn seconds(&mut self, name: &str) -> Result<Option<Duration>, String> {
@@ -162,6 +161,8 @@ impl Options {
             forwarded_prefix: read.value("x-forwarded-prefix")?,
             source_ranges: SourceRanges::read(read)?,
             auth: Auth::read(read)?,
+            external_auth: ExternalAuth::read(read)?.map(Arc::new),
+            is_logged: read.with("enable-access-log", boolean)?,
             cors: Cors::read(read, allowance)?.map(Arc::new),
             affinity: Affinity::read(read)?,
             canary: Canary::read(read, allowance)?.map(Arc::new),
@@ -199,6 +200,14 @@ impl SourceRanges {
         let IpAddr::V4(client) = client else { return false };
         let lists = |ranges: &Arc<[Cidr]>| ranges.iter().any(|range| range.contains(client));
         self.allowed.as_ref().is_none_or(lists) && !self.denied.as_ref().is_some_and(lists)
+    }
+}
+
+fn boolean(text: &str) -> Option<bool> {
+    match text.to_ascii_lowercase().as_str() {
+        "true" | "t" | "1" => Some(true),
+        "false" | "f" | "0" => Some(false),
+        _ => None,
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,13 +18,15 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, Sleep};
 
-use super::connection::Client;
+use super::record::Record;
 use super::upstream::{Lease, without_waker};
 
 /// The largest body that is kept for retries.
 const KEPT_BYTES_MAX: u64 = 64 << 10;
 /// By how many frames a mirror may lag behind. One has at most 64 KiB.
 const MIRROR_FRAMES_MAX: usize = 16;
+
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
 
 type Polled = Poll<Option<Result<Frame<Bytes>, Box<dyn std::error::Error + Send + Sync>>>>;
 
@@ -176,13 +179,17 @@ impl Body for RequestBody {
     }
 }
 
+/// It stays with a pooled connection: to move it to a later time takes no lock, unlike a new one.
+pub(super) type Timer = Pin<Box<Sleep>>;
+
 /// Times out a wait for the backend: at the deadline, or if the upload makes no progress either.
 pub(super) struct Watchdog {
     idle: Option<Duration>,
     deadline: Option<Instant>,
     upload: Option<Arc<Upload>>,
-    /// Set while waiting.
-    timer: Option<Pin<Box<Sleep>>>,
+    timer: Option<Timer>,
+    /// The timer is set for the present wait.
+    is_waiting: bool,
 }
 
 impl Watchdog {
@@ -190,20 +197,24 @@ impl Watchdog {
         request: &Request<RequestBody>,
         idle: Option<Duration>,
         deadline: Option<Instant>,
+        timer: Option<Timer>,
     ) -> Self {
         let upload = match &request.body().0 {
             Source::Streamed(streamed) => Some(Arc::clone(&streamed.upload)),
             Source::Empty | Source::Kept(_) => None,
         };
-        Self { idle, deadline, upload, timer: None }
+        Self { idle, deadline, upload, timer, is_waiting: false }
     }
 
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let Self { idle, deadline, upload, timer } = self;
+        let Self { idle, deadline, upload, timer, is_waiting } = self;
         let end =
             |progress: Instant| idle.map(|it| progress + it).into_iter().chain(*deadline).min();
-        if timer.is_none() {
-            *timer = end(Instant::now()).map(|end| Box::pin(tokio::time::sleep_until(end)));
+        if !std::mem::replace(is_waiting, true) {
+            match (end(Instant::now()), timer.as_mut()) {
+                (Some(end), Some(timer)) => timer.as_mut().reset(end),
+                (end, _) => *timer = end.map(|end| Box::pin(tokio::time::sleep_until(end))),
+            }
         }
         let Some(timer) = timer else { return Poll::Pending };
         loop {
@@ -229,8 +240,7 @@ impl Watchdog {
 pub(super) struct ResponseBody {
     download: Option<Box<Download>>,
     text: Option<Bytes>,
-    /// Keeps the client's connection from counting as idle.
-    pub(super) client: Option<Arc<Client>>,
+    pub(super) record: Option<Record>,
 }
 
 struct Download {
@@ -242,13 +252,28 @@ struct Download {
 
 impl ResponseBody {
     pub(super) fn text(text: Option<Bytes>) -> Self {
-        Self { download: None, text, client: None }
+        Self { download: None, text, record: None }
     }
 
     pub(super) fn new(body: Incoming, lease: Lease, mut watchdog: Watchdog) -> Self {
-        watchdog.timer = None;
+        watchdog.is_waiting = false;
         let download = Box::new(Download { body, lease, watchdog, ended: false });
-        Self { download: Some(download), text: None, client: None }
+        Self { download: Some(download), text: None, record: None }
+    }
+
+    /// Where the response comes from.
+    pub(super) fn endpoint(&self) -> Option<SocketAddr> {
+        Some(self.download.as_ref()?.lease.address())
+    }
+
+    /// Reads a small body to its end, so that its connection can be used again.
+    pub(super) async fn discard(mut self) {
+        if self.size_hint().upper().is_some_and(|bytes| bytes <= KEPT_BYTES_MAX) {
+            let read = async {
+                while let Some(Ok(_)) = poll_fn(|cx| Pin::new(&mut self).poll_frame(cx)).await {}
+            };
+            let _ = tokio::time::timeout(DISCARD_TIMEOUT, read).await;
+        }
     }
 
     /// Takes the connection out of a response with status 101.
@@ -275,7 +300,7 @@ impl Download {
         let Poll::Ready(frame) = polled else {
             return self.watchdog.poll(cx).map(|()| Some(Err("the backend timed out".into())));
         };
-        self.watchdog.timer = None;
+        self.watchdog.is_waiting = false;
         self.ended = frame.is_none();
         Poll::Ready(frame).map_err(Into::into)
     }
@@ -286,10 +311,14 @@ impl Body for ResponseBody {
     type Error = Box<dyn std::error::Error + Send + Sync>;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Polled {
-        match &mut self.download {
-            Some(download) => download.poll_frame(cx),
-            None => Poll::Ready(self.text.take().map(|text| Ok(Frame::data(text)))),
+        let frame = match &mut self.download {
+            Some(download) => ready!(download.poll_frame(cx)),
+            None => self.text.take().map(|text| Ok(Frame::data(text))),
+        };
+        if let (Some(record), Some(Ok(frame))) = (&mut self.record, &frame) {
+            record.bytes += frame.data_ref().map_or(0, Bytes::len) as u64;
         }
+        Poll::Ready(frame)
     }
 
     fn is_end_stream(&self) -> bool {
@@ -311,7 +340,7 @@ impl Drop for ResponseBody {
             && (download.ended || download.body.is_end_stream())
             && download.watchdog.upload_ended()
         {
-            download.lease.return_to_pool();
+            download.lease.return_to_pool(download.watchdog.timer);
         }
     }
 }

@@ -2,15 +2,15 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use base::tls::Acceptor;
-use futures_util::FutureExt as _;
-use http::HeaderValue;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use hyper::service::service_fn;
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use rustls::server::Accepted;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::TcpStream;
-use tokio::time::{Instant, interval_at, timeout};
+use tokio::time::{sleep, timeout};
 use tokio_rustls::server::StartHandshake;
 use tokio_util::sync::CancellationToken;
 
@@ -27,6 +27,7 @@ use super::balance;
 use super::forward;
 use super::model::{ListenerProtocol, RouteKind};
 use super::port::{Owner, Port, Prepared};
+use super::remote::{self, Remote};
 use super::server::Scheme;
 use super::upstream::Stream;
 
@@ -40,11 +41,11 @@ const IDLE: Duration = Duration::from_secs(60);
 /// A connection that speaks HTTP. Each request holds a reference until its response has ended.
 pub(super) struct Client {
     pub(super) port: Arc<Port>,
-    pub(super) scheme: Scheme,
     /// The listener that has made the TLS handshake, unless the Ingresses have.
     pub(super) listener: Option<Arc<Prepared>>,
-    pub(super) address: IpAddr,
-    pub(super) address_header: HeaderValue,
+    pub(super) remote: Remote,
+    /// It is a proxy whose headers say who its client is.
+    pub(super) is_trusted: bool,
     /// Both sides, once they have agreed to switch protocols.
     pub(super) tunnel: Mutex<Option<(OnUpgrade, Upgraded)>>,
     /// A request has begun in this period.
@@ -60,13 +61,19 @@ enum Opened {
 
 pub(super) async fn serve(
     port: Arc<Port>,
-    stream: TcpStream,
+    mut stream: TcpStream,
     peer: SocketAddr,
     closed: CancellationToken,
 ) -> io::Result<()> {
-    let address = peer.ip().to_canonical();
+    let mut address = peer.ip().to_canonical();
+    let opening = async {
+        if port.ingresses.is_some() {
+            address = remote::source(&port.shared, &mut stream, address).await?;
+        }
+        open(&port, stream).await
+    };
     // Boxed, or the task of each connection would keep kilobytes for it.
-    let (stream, opened) = Box::pin(timeout(HANDSHAKE, open(&port, stream))).await??;
+    let (stream, opened) = Box::pin(timeout(HANDSHAKE, opening)).await??;
     let (scheme, listener) = match opened {
         Opened::Http(scheme, listener) => (scheme, listener),
         Opened::Relay(listener, name, read) => {
@@ -74,11 +81,10 @@ pub(super) async fn serve(
         }
     };
     let client = Arc::new(Client {
+        is_trusted: port.shared.settings.trusts(address),
         port,
-        scheme,
         listener,
-        address,
-        address_header: address.to_string().parse().map_err(io::Error::other)?,
+        remote: Remote::new(address, scheme),
         tunnel: Mutex::default(),
         active: AtomicBool::new(false),
     });
@@ -208,24 +214,23 @@ async fn serve_http(
     builder.http2().max_concurrent_streams(STREAMS_MAX).max_header_list_size(HEADER_BYTES_MAX);
     let mut connection =
         pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
-    let mut closed = pin!(closed.child_token().cancelled_owned());
-    let (mut periods, mut closing) = (interval_at(Instant::now() + IDLE, IDLE), false);
-    loop {
-        tokio::select! {
-            biased;
-            ended = connection.as_mut() => return ended.map_err(io::Error::other),
-            () = closed.as_mut(), if !closing => {}
-            _ = periods.tick() => {
-                let running = Arc::strong_count(client) > references_when_idle;
-                if client.active.swap(running, Ordering::Relaxed) {
-                    continue;
-                }
-                if closing {
-                    return Err(io::ErrorKind::TimedOut.into());
-                }
-            }
+    let idle = || async {
+        let is_running = || Arc::strong_count(client) > references_when_idle;
+        sleep(IDLE).await;
+        while client.active.swap(is_running(), Ordering::Relaxed) {
+            sleep(IDLE).await;
         }
-        connection.as_mut().graceful_shutdown();
-        closing = true;
+    };
+    // In this set it is polled only when it is woken itself, and not with every request.
+    let mut due =
+        FuturesUnordered::from_iter([closed.child_token().run_until_cancelled_owned(idle())]);
+    tokio::select! {
+        biased;
+        ended = connection.as_mut() => return ended.map_err(io::Error::other),
+        _ = due.next() => connection.as_mut().graceful_shutdown(),
+    }
+    tokio::select! {
+        ended = connection => ended.map_err(io::Error::other),
+        () = idle() => Err(io::ErrorKind::TimedOut.into()),
     }
 }

@@ -3,12 +3,14 @@
 use http::header::{self, HeaderValue};
 use http::request::Parts;
 use http::uri::PathAndQuery;
-use http::{HeaderMap, HeaderName, StatusCode};
+use http::{HeaderMap, StatusCode};
 
 use super::connection::Client;
 use super::forward::{Reply, host_name, plain, with, with_query};
+use super::headers::is_end_to_end;
 use super::model::{Filter, HeaderModifier, PathModifier, Redirect};
 use super::path::{Normalized, Pattern, redirect_target};
+use super::remote::Remote;
 use super::server::Scheme;
 
 /// The path of ACME's HTTP-01 challenges, which are answered before a certificate exists.
@@ -16,8 +18,10 @@ pub(super) const ACME: &str = "/.well-known/acme-challenge/";
 const BAD: StatusCode = StatusCode::BAD_REQUEST;
 
 /// A request as the client has sent it.
+#[derive(Clone)]
 pub(super) struct Exchange<'a> {
     pub(super) client: &'a Client,
+    pub(super) remote: &'a Remote,
     pub(super) host: HeaderValue,
     pub(super) target: PathAndQuery,
     /// The port that it was sent to.
@@ -30,7 +34,7 @@ pub(super) struct Exchange<'a> {
 impl Filter {
     /// Whether it has a part in [`Exchange::authenticate`].
     pub(super) fn waits(&self) -> bool {
-        matches!(self, Self::BasicAuth(_))
+        matches!(self, Self::BasicAuth(_) | Self::ExternalAuth(_))
     }
 }
 
@@ -44,11 +48,11 @@ impl Exchange<'_> {
     ) -> Result<Option<Reply>, StatusCode> {
         match filter {
             Filter::Respond(status) => return Err(*status),
-            Filter::SourceRanges(ranges) if !ranges.admit(self.client.address) => {
+            Filter::SourceRanges(ranges) if !ranges.admit(self.remote.address) => {
                 return Err(StatusCode::FORBIDDEN);
             }
             Filter::HttpsRedirect { is_forced }
-                if self.client.scheme == Scheme::Http
+                if self.remote.scheme == Scheme::Http
                     && (*is_forced || self.has_tls)
                     && !self.path()?.bytes.starts_with(ACME.as_bytes()) =>
             {
@@ -73,7 +77,9 @@ impl Exchange<'_> {
             }
             Filter::RequestHeaders(modifier) => modifier.apply(&mut head.headers),
             Filter::Rewrite { hostname, path } => {
-                head.headers.extend(hostname.clone().map(|host| (header::HOST, host)));
+                if let Some(host) = hostname {
+                    head.headers.insert(header::HOST, host.clone());
+                }
                 if let Some(path) = path {
                     head.uri = self.modified_target(path, pattern)?.parse().map_err(|_| BAD)?;
                 }
@@ -92,14 +98,24 @@ impl Exchange<'_> {
             | Filter::AppRoot(_)
             | Filter::ResponseHeaders(_)
             | Filter::Mirror { .. }
-            | Filter::BasicAuth(_) => {}
+            | Filter::BasicAuth(_)
+            | Filter::ExternalAuth(_) => {}
         }
         Ok(None)
     }
 
-    /// Returns the answer for a client that is not admitted.
-    pub(super) async fn authenticate(&self, filter: &Filter, head: &mut Parts) -> Option<Reply> {
-        let Filter::BasicAuth(auth) = filter else { return None };
+    /// Returns the answer for a client that is not admitted. `cookies` are for any response.
+    pub(super) async fn authenticate(
+        &self,
+        filter: &Filter,
+        head: &mut Parts,
+        cookies: &mut Vec<HeaderValue>,
+    ) -> Option<Reply> {
+        let auth = match filter {
+            Filter::BasicAuth(auth) => auth,
+            Filter::ExternalAuth(auth) => return auth.check(self, head, cookies).await,
+            _ => return None,
+        };
         let is_admitted = auth.users.admit(head.headers.remove(header::AUTHORIZATION)).await;
         let challenge = auth.challenge.clone();
         (!is_admitted)
@@ -128,7 +144,7 @@ impl Exchange<'_> {
             Some(path) => self.modified_target(path, pattern)?,
             None => self.target.to_string(),
         };
-        let scheme = to.scheme.unwrap_or(self.client.scheme);
+        let scheme = to.scheme.unwrap_or(self.remote.scheme);
         Ok(url(scheme, to.hostname.as_deref().unwrap_or(&own_name), port.ok_or(BAD)?, &target))
     }
 }
@@ -147,18 +163,13 @@ fn redirect(status: StatusCode, location: &str) -> Result<Option<Reply>, StatusC
 
 impl HeaderModifier {
     pub(super) fn apply(&self, headers: &mut HeaderMap) {
-        // A wrong length would make the peer read a body as the next message.
-        let is_free = |name: &HeaderName| {
-            use header::{CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING, UPGRADE};
-            ![CONTENT_LENGTH, TRANSFER_ENCODING, CONNECTION, UPGRADE].contains(name)
-        };
-        for (name, value) in self.set.iter().filter(|(name, _)| is_free(name)) {
+        for (name, value) in self.set.iter().filter(|(name, _)| is_end_to_end(name)) {
             headers.insert(name, value.clone());
         }
-        for (name, value) in self.add.iter().filter(|(name, _)| is_free(name)) {
+        for (name, value) in self.add.iter().filter(|(name, _)| is_end_to_end(name)) {
             headers.append(name, value.clone());
         }
-        for name in self.remove.iter().filter(|name| is_free(name)) {
+        for name in self.remove.iter().filter(|name| is_end_to_end(name)) {
             headers.remove(name);
         }
     }

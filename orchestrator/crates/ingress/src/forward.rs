@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use http::header::{self, HeaderValue};
 use http::request::Parts;
@@ -18,6 +19,8 @@ use super::matching::Handler;
 use super::model::{Filter, ListenerProtocol, RouteKind};
 use super::path::Normalized;
 use super::port::Owner;
+use super::record::Record;
+use super::remote::Remote;
 use super::server::Scheme;
 use super::upstream::{Endpoints, Protocol};
 use super::{attempts, headers, mirror};
@@ -28,20 +31,39 @@ pub(super) type Reply = Response<ResponseBody>;
 
 pub(super) async fn handle(client: Arc<Client>, request: Request<Incoming>) -> Reply {
     let (mut head, body) = request.into_parts();
-    let mut response = match challenge(&client, &head) {
-        Some(response) => response,
-        None => match find(&client, &mut head) {
-            Ok((handler, exchange)) => respond(&handler, &exchange, head, body).await,
-            Err(status) => plain(status),
+    let shared = &client.port.shared;
+    let behind = client.is_trusted.then(|| client.remote.behind(&head.headers, &shared.settings));
+    let remote = behind.as_ref().unwrap_or(&client.remote);
+    let (handler, found) = match challenge(&client, &head) {
+        Some(answer) => (None, Err(answer)),
+        None => match find(&client, remote, &mut head) {
+            Ok((handler, exchange)) => (Some(handler), Ok(exchange)),
+            Err(status) => (None, Err(plain(status))),
         },
     };
-    response.body_mut().client = Some(client);
+    let (mut record, version) = (Record::new(&client, remote, &head, handler), head.version);
+    let mut response = match found {
+        Ok(exchange) => {
+            respond(record.handler().expect("it was found"), &exchange, head, body).await
+        }
+        Err(answer) => answer,
+    };
+    // A client that is told to close loses no request, unlike one whose connection is closed.
+    if shared.is_draining.load(Ordering::Relaxed)
+        && version != Version::HTTP_2
+        && response.status() != StatusCode::SWITCHING_PROTOCOLS
+    {
+        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    }
+    record.answered(response.status(), response.body().endpoint());
+    response.body_mut().record = Some(record);
     response
 }
 
 /// The answer to an ACME challenge of the cluster's own orders.
 fn challenge(client: &Client, head: &Parts) -> Option<Reply> {
-    let token = head.uri.path().strip_prefix(ACME).filter(|_| client.scheme == Scheme::Http)?;
+    let token =
+        head.uri.path().strip_prefix(ACME).filter(|_| client.remote.scheme == Scheme::Http)?;
     let challenges = client.port.shared.settings.challenges.as_ref()?;
     let key = (host_name(&host(head)?)?.into_owned(), token.to_owned());
     let answer = challenges.borrow().get(&key).filter(|_| head.method == Method::GET)?.clone();
@@ -51,6 +73,7 @@ fn challenge(client: &Client, head: &Parts) -> Option<Reply> {
 /// Finds the rule, and gives the request a target without scheme, host and `..`.
 fn find<'a>(
     client: &'a Client,
+    remote: &'a Remote,
     head: &mut Parts,
 ) -> Result<(Arc<Handler>, Exchange<'a>), StatusCode> {
     if head.method == Method::CONNECT {
@@ -93,7 +116,13 @@ fn find<'a>(
     } else if head.uri.authority().is_some() {
         head.uri = target.clone().into();
     }
-    Ok((handler, Exchange { client, host, target, port, https_port, has_tls }))
+    let (port, https_port) = match remote.port {
+        // A trusted proxy that takes HTTP at the usual port takes HTTPS at the usual one too.
+        Some(80) => (80.into(), 443),
+        Some(own) => (own.into(), https_port),
+        None => (port, https_port),
+    };
+    Ok((handler, Exchange { client, remote, host, target, port, https_port, has_tls }))
 }
 
 pub(super) fn with_query(mut path: String, query: Option<&str>) -> String {
@@ -141,10 +170,12 @@ async fn respond(
     });
     let upgrade = headers::upgrade(&head.headers);
     headers::forward(&mut head.headers, exchange);
-    let mut answer = None;
+    let (mut answer, mut cookies) = (None, Vec::new());
     for filter in filters() {
         answer = match exchange.apply(filter, &handler.condition.path, &mut head) {
-            Ok(None) if filter.waits() => Box::pin(exchange.authenticate(filter, &mut head)).await,
+            Ok(None) if filter.waits() => {
+                Box::pin(exchange.authenticate(filter, &mut head, &mut cookies)).await
+            }
             Ok(answer) => answer,
             Err(status) => return plain(status),
         };
@@ -161,6 +192,9 @@ async fn respond(
         _ if handler.origin.kind == RouteKind::Grpc => plain(StatusCode::SERVICE_UNAVAILABLE),
         _ => plain(StatusCode::INTERNAL_SERVER_ERROR),
     };
+    for cookie in cookies {
+        response.headers_mut().append(header::SET_COOKIE, cookie);
+    }
     if let Some((cors, origin)) = cors {
         cors.apply(origin, response.headers_mut());
     }
@@ -189,7 +223,7 @@ async fn proxy(
         if let Filter::Mirror { target, numerator, denominator } = filter
             && rand::random::<u32>().checked_rem(*denominator).is_some_and(|it| it < *numerator)
         {
-            mirror::send(&client.port.shared, handler.origin.kind, target, &head, &mut body);
+            mirror::send(&client.port.shared.mirrors, &handler.origin, target, &head, &mut body);
         }
     }
     let protocol = protocol(handler.origin.kind, choice.target.protocol, &choice.endpoints, &head);
@@ -212,7 +246,8 @@ async fn proxy(
         headers::strip(response.headers_mut(), |_| false);
     }
     if let Some(affinity) = action.affinity.as_ref().filter(|_| choice.sticky != Some(nth))
-        && let Some(cookie) = affinity.cookie(&choice.endpoints.endpoints[nth].id, client.scheme)
+        && let Some(cookie) =
+            affinity.cookie(&choice.endpoints.endpoints[nth].id, exchange.remote.scheme)
     {
         response.headers_mut().append(header::SET_COOKIE, cookie);
     }

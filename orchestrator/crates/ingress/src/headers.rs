@@ -13,7 +13,11 @@ pub(super) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> 
     items(headers, COOKIE, b';').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
 }
 
-fn items(headers: &HeaderMap, name: HeaderName, separator: u8) -> impl Iterator<Item = &str> {
+pub(super) fn items(
+    headers: &HeaderMap,
+    name: HeaderName,
+    separator: u8,
+) -> impl Iterator<Item = &str> {
     let values = headers.get_all(name).into_iter();
     let items =
         values.flat_map(move |value| value.as_bytes().split(move |byte| *byte == separator));
@@ -28,6 +32,11 @@ pub(super) fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
         items(headers, CONNECTION, b',').any(|item| item.eq_ignore_ascii_case("upgrade"));
     (requested && !wanted.to_str().ok()?.to_ascii_lowercase().contains("h2"))
         .then(|| wanted.clone())
+}
+
+/// Whether a route may set a header. A wrong length would make the peer read a body as a message.
+pub(super) fn is_end_to_end(name: &HeaderName) -> bool {
+    ![CONTENT_LENGTH, TRANSFER_ENCODING, CONNECTION, UPGRADE].contains(name)
 }
 
 /// Removes the hop-by-hop headers, and those that `also` picks.
@@ -52,7 +61,7 @@ pub(super) fn strip(headers: &mut HeaderMap, also: impl Fn(&str) -> bool) {
 }
 
 /// Rewrites a client's headers for the backend. Its own forwarding headers are not trusted.
-pub(super) fn forward(headers: &mut HeaderMap, Exchange { client, host, port, .. }: &Exchange<'_>) {
+pub(super) fn forward(headers: &mut HeaderMap, Exchange { remote, host, port, .. }: &Exchange<'_>) {
     let trailers = items(headers, TE, b',').any(|item| item == "trailers");
     strip(headers, |name| {
         // CGI and its successors read `_` as `-`, and `Proxy` as HTTP_PROXY.
@@ -66,8 +75,8 @@ pub(super) fn forward(headers: &mut HeaderMap, Exchange { client, host, port, ..
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
     headers.insert(HOST, host.clone());
-    let scheme = HeaderValue::from_static(client.scheme.name());
-    let address = &client.address_header;
+    let scheme = HeaderValue::from_static(remote.scheme.name());
+    let address = &remote.address_header;
     headers.insert(const { HeaderName::from_static("x-real-ip") }, address.clone());
     headers.insert(const { HeaderName::from_static("x-forwarded-for") }, address.clone());
     headers.insert(const { HeaderName::from_static("x-forwarded-host") }, host.clone());

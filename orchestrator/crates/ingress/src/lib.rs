@@ -16,7 +16,12 @@
 pub mod model;
 
 mod addresses;
+mod access_log;
 mod actions;
+mod external_auth;
+mod record;
+mod remote;
+mod traffic;
 mod attached;
 mod attempts;
 mod backend_tls;
@@ -61,7 +66,9 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use base::tls::Acceptor;
+use futures_util::FutureExt as _;
 use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
 
 use announce::Announcer;
 use api::Key;
@@ -83,14 +90,19 @@ use table::Warning;
 pub use addresses::Addresses;
 pub use classes::Classified;
 pub use router::{Challenges, Hold, Router, Settings};
+pub use traffic::Traffic;
 
 /// Bounds of the delay between two updates, which batches the changes in between.
-const BATCH: Duration = Duration::from_millis(20);
+const BATCH: Duration = Duration::from_millis(2);
 const BATCH_MAX: Duration = Duration::from_millis(200);
 /// Pause before a port in use, or a Secret that could not be read, is tried again.
 const RETRY: Duration = Duration::from_secs(1);
 /// How long a proxy that stops tries to tell the nodes.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long it then accepts connections, until the nodes and the status lead to the other masters.
+const LINGER: Duration = Duration::from_secs(2);
+/// How long the requests under way then get. A component has 10 s to stop.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Where the proxy listens.
 #[derive(Debug, Clone)]
@@ -133,6 +145,7 @@ pub async fn run(
         port_failures: Vec::new(),
         reported: BTreeMap::new(),
     };
+    proxy.announcer.server.accepts_relays = proxy.router.shared().settings.accepts_relays;
     let stop = context.token();
     if stop.run_until_cancelled(context.caches.synced()).await.is_none() {
         return Ok(());
@@ -144,14 +157,15 @@ pub async fn run(
             Ok(())
         }
     });
+    let drained = CancellationToken::new();
+    let logging = access_log::write(proxy.router.shared(), drained.clone()).map(Ok);
     let serving = async {
         stop.run_until_cancelled(proxy.follow(bound)).await;
-        proxy.router.shared().draining.cancel();
-        // After a failure the nodes find out when this one is no longer ready.
-        let _ = tokio::time::timeout(LEAVE_TIMEOUT, Box::pin(proxy.announcer.leave())).await;
+        proxy.shut_down().await;
+        drained.cancel();
         Ok(())
     };
-    tokio::try_join!(publishing, serving).map(drop)
+    tokio::try_join!(publishing, serving, logging).map(drop)
 }
 
 /// Removes what an earlier run has published. The class and the status of Ingresses are left to
@@ -216,6 +230,19 @@ impl Proxy<'_> {
                 () = tokio::time::sleep(RETRY), if !complete => {}
             }
         }
+    }
+
+    /// Leaves the published addresses, and then lets the connections end.
+    async fn shut_down(&mut self) {
+        self.router.begin_draining();
+        // After a failure the nodes find out when this one is no longer ready.
+        let _ = tokio::time::timeout(LEAVE_TIMEOUT, Box::pin(self.announcer.leave())).await;
+        let of_ingresses = !self.sockets.is_empty() && self.announcer.has_others();
+        if of_ingresses || self.router.has_sockets() && self.nodes.len() > 1 {
+            tokio::time::sleep(LINGER).await;
+        }
+        self.sockets.clear();
+        let _ = tokio::time::timeout(DRAIN_TIMEOUT, self.router.drain()).await;
     }
 
     fn subscribe(&self) -> Changes {

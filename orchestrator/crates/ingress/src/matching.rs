@@ -1,22 +1,27 @@
 //! Decides whether a request meets the conditions of a rule. Pure.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use http::request::Parts;
 use percent_encoding::percent_decode_str;
 
 use super::model::{Action, Match, Origin, Text};
+use super::traffic::Series;
 
 /// One match of a rule, with all that its requests need.
 pub(super) struct Handler {
     pub(super) origin: Arc<Origin>,
     pub(super) condition: Match,
     pub(super) action: Arc<Action>,
+    /// `None` leaves it to the settings.
+    pub(super) is_logged: Option<bool>,
+    /// Found when its first request ends.
+    pub(super) series: OnceLock<Arc<Series>>,
 }
 
 impl Handler {
     pub(super) fn new(origin: Arc<Origin>, condition: Match, action: Arc<Action>) -> Self {
-        Self { origin, condition, action }
+        Self { origin, condition, action, is_logged: None, series: OnceLock::new() }
     }
 }
 

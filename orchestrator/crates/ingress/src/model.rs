@@ -19,6 +19,7 @@ use crate::annotations::{Affinity, Canary, SourceRanges};
 use crate::basic_auth::BasicAuth;
 pub use crate::budget::{Allowance, Budget};
 pub use crate::cors::{Cors, CorsPolicy};
+use crate::external_auth::ExternalAuth;
 pub use crate::path::Pattern;
 pub use crate::server::Scheme;
 pub use crate::tls::certificate;
@@ -263,6 +264,7 @@ pub enum Filter {
     /// Sets `X-Forwarded-Prefix`, with the groups of the path filled in.
     ForwardedPrefix(HeaderValue),
     BasicAuth(BasicAuth),
+    ExternalAuth(Arc<ExternalAuth>),
 }
 
 /// It leaves alone the headers that frame a message or belong to one connection.

@@ -10,7 +10,7 @@ use super::budget::Allowance;
 
 /// The longest URL that a rewrite or a redirect makes: as long as that of a request can be.
 const TARGET_BYTES_MAX: usize = 64 << 10;
-const IN_QUERY: &AsciiSet =
+pub(super) const IN_QUERY: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 const IN_PATH: &AsciiSet = &{
     let (mut set, mut plain) = (IN_QUERY.remove(b'@'), b"!$&'()*+,;=:".as_slice());

@@ -2,25 +2,34 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::{Semaphore, watch};
-use tokio::task::JoinSet;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
+use super::access_log::AccessLog;
 use super::attached::{Attached, Ranked, covering_keys};
 use super::changes::{Changed, Changes};
 use super::matching::Handler;
+use super::mirror::Mirrors;
 use super::model::{Listener, ListenerProtocol, Origin, Route};
 use super::port::{Listeners, Port};
 use super::server::{Scheme, Server, Socket};
 use super::targets::Targets;
+use super::traffic::{Series, Traffic};
+use api::{Cidr, Key};
+use controller_runtime::key_index::KeyIndex;
+use controller_runtime::view::{Namespace, Node};
+use controller_runtime::{Cache, exposure};
 use master_runtime::Context;
+use streams::shares::is_within_share;
 
 /// The sockets of Gateways, and their connections and UDP flows together.
 const SOCKETS_MAX: usize = 1024;
@@ -35,20 +44,58 @@ pub type Challenges = watch::Receiver<BTreeMap<(String, String), String>>;
 #[derive(Clone, Default)]
 pub struct Settings {
     pub challenges: Option<Challenges>,
+    /// The proxies that may say who their client is.
+    pub trusted_proxies: Vec<Cidr>,
+    /// Their connections to the host's ports begin with a header of the PROXY protocol.
+    pub proxy_protocol: bool,
+    /// The other nodes relay connections with the client's address, in place of translating them.
+    pub accepts_relays: bool,
+    /// Where the kubelet finds the access log. Without it there is none.
+    pub access_log_dir: Option<PathBuf>,
+    /// Requests are logged unless their Ingress says otherwise.
+    pub logs_by_default: bool,
+    /// Such as `cluster.local`.
+    pub cluster_domain: String,
+    pub traffic: Arc<Traffic>,
 }
 
 /// What the connections of all sockets use.
 pub(super) struct Shared {
     pub(super) settings: Settings,
     pub(super) attached: RwLock<Attached>,
-    pub(super) mirrors: Mutex<JoinSet<()>>,
+    pub(super) targets: Mutex<Targets>,
+    pub(super) access_log: AccessLog,
+    namespaces: Cache<Namespace>,
+    /// The nodes, by the address from which they relay.
+    relays: KeyIndex<Ipv4Addr>,
+    pub(super) mirrors: Mirrors,
     /// For the connections and flows of the sockets that Gateways have to themselves.
-    pub(super) permits: Arc<Semaphore>,
-    pub(super) draining: CancellationToken,
+    permits: Arc<Semaphore>,
+    pub(super) is_draining: AtomicBool,
     pub(super) connections: TaskTracker,
 }
 
 impl Shared {
+    /// For one more connection or flow of a socket that has `held`. No socket can take them all.
+    pub(super) fn permit(&self, held: usize) -> Option<OwnedSemaphorePermit> {
+        let has_room = is_within_share(held, 1, self.permits.available_permits());
+        has_room.then(|| Arc::clone(&self.permits).try_acquire_owned().ok())?
+    }
+
+    pub(super) fn is_node(&self, peer: IpAddr) -> bool {
+        self.settings.accepts_relays
+            && matches!(peer, IpAddr::V4(v4) if !self.relays.first(&v4, 1).is_empty())
+    }
+
+    pub(super) fn namespace_uid(&self, name: &str) -> Option<String> {
+        Some(self.namespaces.get(&Key::cluster(name))?.meta.uid.clone())
+    }
+
+    pub(super) fn series(&self, origin: &Origin, now: i64) -> Arc<Series> {
+        let uid = origin.key.namespace.as_ref().and_then(|name| self.namespace_uid(name));
+        self.settings.traffic.series(origin, uid.unwrap_or_default(), now)
+    }
+
     /// The first handler of a listener that `accepts`. It runs without the lock, since an
     /// expression may take long.
     pub(super) fn find(
@@ -73,7 +120,7 @@ pub struct Router(Arc<Inner>);
 
 struct Inner {
     shared: Arc<Shared>,
-    targets: Arc<Mutex<Targets>>,
+    draining: CancellationToken,
     server: Mutex<State>,
     sockets: Mutex<BTreeMap<String, (Socket, Listeners)>>,
     /// The listeners on the host's ports for HTTP and for HTTPS.
@@ -95,21 +142,40 @@ pub struct Hold {
 
 impl Router {
     pub fn new(context: &Context, settings: Settings) -> Self {
-        Self::with_targets(Targets::new(context.caches.get(), context.caches.get()), settings)
+        let caches = &context.caches;
+        Self::with_caches(
+            Targets::new(caches.get(), caches.get()),
+            &caches.get(),
+            caches.get(),
+            settings,
+        )
     }
 
-    pub(super) fn with_targets(targets: Targets, settings: Settings) -> Self {
+    pub(super) fn with_caches(
+        targets: Targets,
+        nodes: &Cache<Node>,
+        namespaces: Cache<Namespace>,
+        settings: Settings,
+    ) -> Self {
         let shared = Shared {
+            relays: if settings.accepts_relays {
+                KeyIndex::of(nodes, exposure::relay_address)
+            } else {
+                KeyIndex::default()
+            },
             settings,
+            targets: Mutex::new(targets),
+            access_log: AccessLog::default(),
+            namespaces,
             attached: RwLock::default(),
-            mirrors: Mutex::default(),
+            mirrors: Mirrors::default(),
             permits: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
-            draining: CancellationToken::new(),
+            is_draining: AtomicBool::new(false),
             connections: TaskTracker::new(),
         };
         Self(Arc::new(Inner {
             shared: Arc::new(shared),
-            targets: Arc::new(Mutex::new(targets)),
+            draining: CancellationToken::new(),
             server: Mutex::new(State::Unused),
             sockets: Mutex::default(),
             beside_ingresses: Default::default(),
@@ -121,7 +187,7 @@ impl Router {
     /// Adds, replaces or removes a route. One that exceeds a limit is removed, and the error says so.
     pub fn set_route(&self, origin: &Origin, route: Option<Route>) -> Result<(), String> {
         for rule in route.iter().flat_map(|route| &route.rules) {
-            self.0.targets.lock().resolve_all(&rule.action, origin.kind);
+            self.0.shared.targets.lock().resolve_all(&rule.action, origin.kind);
         }
         let ranked = route.map(|route| Ranked::new(origin, route));
         self.0.shared.attached.write().set(origin, ranked)
@@ -184,7 +250,7 @@ impl Router {
 
     /// Is cancelled when the proxy begins to stop. It accepts connections for another moment.
     pub fn draining(&self) -> CancellationToken {
-        self.0.shared.draining.child_token()
+        self.0.draining.child_token()
     }
 
     pub(super) async fn released(&self) {
@@ -206,7 +272,7 @@ impl Router {
 
     pub(super) fn note(&self, object: &Changed) {
         if let Changed::Service(key) | Changed::Slices(key) = object {
-            self.0.targets.lock().update(key);
+            self.0.shared.targets.lock().update(key);
         }
     }
 
@@ -217,14 +283,31 @@ impl Router {
     ) -> io::Result<T> {
         let mut state = self.0.server.lock();
         if matches!(*state, State::Unused) {
-            let (server, targets) = (Server::start()?, Arc::clone(&self.0.targets));
-            server.sweep(move || targets.lock().in_use());
+            let (server, shared) = (Server::start()?, self.shared());
+            server.sweep(move || shared.targets.lock().in_use());
             *state = State::Running(server);
         }
         match &*state {
             State::Running(server) => work(server),
             State::Unused | State::Stopped => Err(io::Error::other("the proxy has stopped")),
         }
+    }
+
+    /// From now on, each response asks its client to close the connection.
+    pub(super) fn begin_draining(&self) {
+        self.0.shared.is_draining.store(true, Ordering::Relaxed);
+        self.0.draining.cancel();
+    }
+
+    pub(super) fn has_sockets(&self) -> bool {
+        !self.0.sockets.lock().is_empty()
+    }
+
+    /// Closes the sockets of Gateways, and waits until the connections of all sockets have ended.
+    pub(super) async fn drain(&self) {
+        self.0.sockets.lock().clear();
+        self.0.shared.connections.close();
+        self.0.shared.connections.wait().await;
     }
 
     /// Closes all sockets and connections, for good.

@@ -134,8 +134,8 @@ async fn accept(socket: TcpListener, port: Arc<Port>, closed: CancellationToken)
             accepted = base::accept::next(&socket) => accepted,
         };
         // Gateways cannot use up the connections of the host's ports.
-        let permit = port.ingresses.is_none().then(|| Arc::clone(&port.shared.permits));
-        match permit.map(|permits| permits.try_acquire_owned()).transpose() {
+        let permit = port.ingresses.is_none().then(|| port.shared.permit(connections.len()));
+        match permit.map(|permit| permit.ok_or(())).transpose() {
             Ok(permit) if connections.len() < CONNECTIONS_MAX => {
                 let serving = connection::serve(Arc::clone(&port), stream, peer, closed.clone());
                 let held = (permit, port.shared.connections.token());
@@ -144,7 +144,10 @@ async fn accept(socket: TcpListener, port: Arc<Port>, closed: CancellationToken)
                     let _ = serving.await;
                 });
             }
-            _ => _ = stream.set_zero_linger(),
+            _ => {
+                let _ = stream.set_zero_linger();
+                port.shared.settings.traffic.connections_refused.inc();
+            }
         }
     }
     drop(socket);

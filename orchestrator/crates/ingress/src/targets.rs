@@ -47,7 +47,11 @@ impl Targets {
         }
     }
 
-    fn resolve(&mut self, target: &Target, transport: &'static str) -> Arc<SharedBackend> {
+    pub(super) fn resolve(
+        &mut self,
+        target: &Target,
+        transport: &'static str,
+    ) -> Arc<SharedBackend> {
         let tls = target.tls.as_deref();
         let id = PortId { number: target.port, transport, tls: tls.map(backend_tls::fingerprint) };
         let known = self.used.get(&target.service).and_then(|ports| ports.get(&id)?.upgrade());

@@ -85,7 +85,7 @@ impl Relay {
     }
 
     fn open(&mut self, client: SocketAddr, endpoint: SocketAddr) -> io::Result<Flow> {
-        let permit = Arc::clone(&self.port.shared.permits).try_acquire_owned().ok();
+        let permit = self.port.shared.permit(self.flows.len());
         let permit = permit.filter(|_| self.flows.len() < FLOWS_MAX);
         let permit = permit.ok_or(io::ErrorKind::QuotaExceeded)?;
         let backend = std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;

@@ -28,7 +28,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsConnector;
 
 use super::backend_tls::VerifiedTls;
-use super::body::{RequestBody, ResponseBody, Watchdog};
+use super::body::{RequestBody, ResponseBody, Timer, Watchdog};
 use super::model::Timeouts;
 use super::server;
 use base::tls::unverified;
@@ -162,7 +162,8 @@ impl Endpoints {
         while attempt < ATTEMPTS {
             let nth = next_index.checked_rem(self.endpoints.len()).ok_or(status)?;
             let endpoint = &self.endpoints[nth];
-            let idle = if attempt == 0 { endpoint.take_idle(protocol) } else { None };
+            let mut idle = if attempt == 0 { endpoint.take_idle(protocol) } else { None };
+            let timer = idle.as_mut().and_then(|idle| idle.timer.take());
             attempt += 1;
             // The failure of a pooled connection says nothing about its endpoint: retry the same
             // one.
@@ -190,7 +191,7 @@ impl Endpoints {
                 }
             };
             let copy = if request.method().is_idempotent() { copy(&request) } else { None };
-            let mut watchdog = Watchdog::new(&request, timeouts.idle, deadline);
+            let mut watchdog = Watchdog::new(&request, timeouts.idle, deadline, timer);
             let sent = tokio::select! {
                 biased;
                 sent = connection.send(request) => sent,
@@ -273,7 +274,7 @@ impl Endpoint {
         let stream = timeout(within, self.dial(protocol)).await??;
         let (sender, driver) = http1::handshake(stream).await.map_err(io::Error::other)?;
         let driver = driver.with_upgrades().boxed().fuse();
-        Ok(Connection::Http1(Http1 { sender, driver, tls: protocol.tls, sweeps: 0 }))
+        Ok(Connection::Http1(Http1 { sender, driver, tls: protocol.tls, sweeps: 0, timer: None }))
     }
 
     async fn multiplexed(&self, protocol: Protocol) -> io::Result<Http2> {
@@ -317,6 +318,7 @@ struct Http1 {
     driver: Fuse<BoxFuture<'static, hyper::Result<()>>>,
     tls: bool,
     sweeps: u8,
+    timer: Option<Timer>,
 }
 
 #[derive(Clone)]
@@ -363,6 +365,10 @@ pub(super) struct Lease {
 }
 
 impl Lease {
+    pub(super) fn address(&self) -> SocketAddr {
+        self.endpoint.address
+    }
+
     /// Lets the connection read and write.
     pub(super) fn drive(&mut self, cx: &mut Context<'_>) {
         if let Connection::Http1(connection) = &mut self.connection {
@@ -371,11 +377,11 @@ impl Lease {
     }
 
     /// Keeps the connection for another request. Both bodies must have ended.
-    pub(super) fn return_to_pool(self) {
+    pub(super) fn return_to_pool(self, timer: Option<Timer>) {
         if let Connection::Http1(mut connection) = self.connection
             && connection.is_usable()
         {
-            connection.sweeps = 0;
+            (connection.sweeps, connection.timer) = (0, timer);
             let mut pool = self.endpoint.idle[usize::from(connection.tls)].lock();
             if pool.len() < IDLE_MAX {
                 pool.push(connection);

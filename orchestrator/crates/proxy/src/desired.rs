@@ -15,6 +15,7 @@ use super::health::HealthChecks;
 use super::host_ports::HostPorts;
 use super::neighbours::Neighbours;
 use super::plan::{self, Changes, Endpoint, Frontend, Plan, Protocol, ServicePort};
+use super::relay::{Masters, Relays};
 use super::reservations::{IngressPorts, Port, Reservations};
 use super::view::{self, Place};
 use super::{COMPONENT, Config, DirtySet, conntrack};
@@ -48,6 +49,7 @@ pub(super) struct DesiredState {
     conflicts: Conflicts,
     pub(super) reserved: watch::Sender<ReservedPorts>,
     to_ingress: Planned,
+    relays: Relays,
     pub(super) plan: Arc<Plan>,
 }
 
@@ -72,6 +74,7 @@ impl DesiredState {
             reservations: Reservations::new(cluster_ports),
             reserved: watch::Sender::default(),
             to_ingress: Planned::default(),
+            relays: Relays::default(),
             plan: Arc::default(),
             context,
             config,
@@ -218,6 +221,23 @@ impl DesiredState {
         let ingress = IngressPorts { taken, forwarded };
         self.reserved.send_modify(|report| self.reservations.sync(address, &ingress, report));
         self.to_ingress = to_ingress(&servers, &self.reserved.borrow());
+        self.relay(&servers);
+        self.to_ingress.0.ports.retain(|port| !self.relays.has(port.port));
+    }
+
+    /// Relays the forwarded ports in place of translating them, if all proxies ask for that.
+    fn relay(&mut self, servers: &[IngressServer]) {
+        let is_wanted = servers.iter().all(|server| server.accepts_relays);
+        let masters = |port: u16, is_ready: bool| {
+            let has_port = |it: &&IngressServer| it.ports.values().any(|own| *own == port);
+            let servers = servers.iter().filter(has_port).filter(|it| it.is_ready == is_ready);
+            let nodes = servers.filter_map(|server| self.nodes.get(&Key::cluster(&server.node)));
+            nodes.filter_map(|node| Some((exposure::relay_address(&node)?, port).into())).collect()
+        };
+        let ports = self.reservations.forwarded().filter(|_| is_wanted).map(|(port, socket)| {
+            (port, (socket, Masters { ready: masters(port, true), others: masters(port, false) }))
+        });
+        self.relays.set(ports.collect());
     }
 
     fn report_health(&mut self, name: &str, slices: &[plan::Slice]) {

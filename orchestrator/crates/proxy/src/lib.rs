@@ -29,6 +29,7 @@ mod instruments;
 mod neighbours;
 mod plan;
 mod policy;
+mod relay;
 mod reservations;
 mod routes;
 mod rules;

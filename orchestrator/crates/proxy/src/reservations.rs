@@ -1,8 +1,8 @@
 //! Reserves this node's ports for load balancers and for the way to the ingress proxies, and reports
 //! the result in the Node (see [`controller_runtime::exposure`]).
 //!
-//! Each port is reserved with a socket that is never read. So the cluster cannot take a port from a
-//! program or another cluster, nor lose its port to them.
+//! Each port is reserved with a socket that only a `relay` reads. So the cluster cannot take a port
+//! from a program or another cluster, nor lose its port to them.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -101,6 +101,11 @@ impl Reservations {
                 }
             }
         }
+    }
+
+    /// The sockets of the ports that lead to the ingress proxies.
+    pub(super) fn forwarded(&self) -> impl Iterator<Item = (u16, &OwnedFd)> {
+        self.forwarded.iter().filter_map(|(port, socket)| Some((*port, socket.as_ref()?)))
     }
 
     /// Sockets are released last, so that a port which is still wanted is never free.

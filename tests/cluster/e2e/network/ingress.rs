@@ -9,7 +9,7 @@ use tests::authority::Authority;
 use tests::cluster::Cluster;
 use tests::process::Process;
 use tests::tools;
-use tests::world::run;
+use tests::world::{run, text};
 
 use super::{NODE, answers, apply, curl, has_address, pod_address, shows, stdout, until};
 
@@ -43,6 +43,8 @@ fn ingresses_lead_to_pods() {
     certificates_are_reloaded(cluster);
     annotations_apply(cluster);
     clients_are_spread_or_kept(cluster);
+    requests_are_logged_and_counted(cluster);
+    super::gateway::gateways_are_served_beside_ingresses(cluster);
     grpc_and_websockets_pass(cluster);
 }
 
@@ -93,7 +95,9 @@ fn annotations_apply(cluster: &Cluster) {
         ("limits", "proxy-body-size=1 proxy-read-timeout=1"),
         ("near", "whitelist-source-range=127.0.0.2"),
         ("login", "auth-type=basic auth-secret=users"),
-        ("closed", "auth-url=http://auth.test"),
+        ("closed", "auth-tls-secret=clients"),
+        ("guarded", "auth-url=http://echo.default.svc.cluster.local/ enable-access-log=true"),
+        ("unguarded", "auth-url=http://missing.default.svc/"),
         ("cors", "enable-cors=true cors-allow-origin=https://*.test"),
     ] {
         ingress(cluster, &format!("{name} --rule={name}.test/*=echo:80"), annotations);
@@ -116,6 +120,8 @@ fn annotations_apply(cluster: &Cluster) {
         ("near.test --interface 127.0.0.2", &["200 OK"]),
         ("login.test -u ann:secret", &["200 OK"]),
         ("login.test -u ann:wrong", &["401 Unauthorized", "www-authenticate: Basic"]),
+        ("guarded.test/page?secret", &["200 OK", "url=/page?secret"]),
+        ("unguarded.test", &["500 Internal Server Error"]),
         ("closed.test", &["503 Service Unavailable"]),
         ("cors.test -X OPTIONS -H Origin:https://a.test", &["204", "allow-origin: https://a.test"]),
     ] {
@@ -123,7 +129,24 @@ fn annotations_apply(cluster: &Cluster) {
     }
     let foreign = answers(cluster, "cors.test -H Origin:https://a.test.example", &["200 OK"]);
     assert!(!foreign.contains("allow-origin"), "{foreign}");
-    shows(cluster, "events --for ingress/closed", "auth-url is not supported");
+    shows(cluster, "events --for ingress/closed", "auth-tls-secret is not supported");
+}
+
+fn requests_are_logged_and_counted(cluster: &Cluster) {
+    let search = |args: &[&str]| text(&cluster.orchestrator(&[&["logs"], args].concat()));
+    let found = || search(&["--grep", "status=200"]);
+    let lines = until("the search finds the request", found, |it| it.contains("path=/page "));
+    assert!(lines.lines().all(|line| line.contains("route=Ingress/guarded")), "{lines}");
+    assert!(search(&["orchestrator-ingress"]).contains("client=127.0.0.1"));
+    assert!(!search(&["-n", "kube-system", "--grep", "status="]).contains("guarded"));
+
+    let path = "/orchestrator/v1/usage/namespaces/default/ingresses/guarded";
+    let usage: Value = cluster.kubectl(&format!("get --raw {path}")).parse().expect("JSON");
+    let rates = usage["items"][0]["series"]["requests"].as_array().into_iter().flatten();
+    assert!(rates.filter_map(Value::as_f64).sum::<f64>() > 0.0, "{usage}");
+    assert_eq!(usage["items"].as_array().map(Vec::len), Some(1), "{usage}");
+    let stranger = format!("--as=ann get --raw {path}");
+    assert!(text(&cluster.try_kubectl(&stranger)).contains("cannot get resource \"ingresses\""));
 }
 
 fn clients_are_spread_or_kept(cluster: &Cluster) {
@@ -185,7 +208,8 @@ fn ports_are_taken_on_demand_and_left_to_others() {
 
     let flags =
         &["--api-port=7443", "--kubelet-port=10350", "--store-listen=https://127.0.0.1:3379"];
-    let mut second = first.up_beside(flags);
+    let mut second = first.up_beside(&[&flags[..], &["--no-gateway-definitions"]].concat());
+    assert_eq!([first, &second].map(|cluster| cluster.items("crds").len()), [10, 0]);
     ingress(&second, "second --rule=second.test/*=none:80", "");
     shows(&second, "events --for ingress/second", "Cannot use port 80");
     has_address(&second, "ingress/second", "");

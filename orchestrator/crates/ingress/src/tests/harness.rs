@@ -17,10 +17,14 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
+use crate::compiled::Compiled;
 use crate::model::{
     Action, Backend, Filter, Listener, ListenerProtocol, Match, Origin, Route, RouteKind, Rule,
     Target,
 };
+use crate::port::{Ingresses, Port};
+use crate::server::{Scheme, Socket};
+use crate::table::{self, Entry, Table};
 use crate::targets::Targets;
 use crate::upstream::{SharedBackend, Stream};
 use crate::{Router, Settings};
@@ -33,7 +37,9 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 pub(super) struct Harness {
     pub(super) router: Router,
-    pub(super) tasks: JoinSet<Infallible>,
+    tasks: JoinSet<Infallible>,
+    table: watch::Sender<Table>,
+    socket: Option<Socket>,
     /// The descriptions of all requests that the backends got.
     seen: watch::Sender<Vec<String>>,
 }
@@ -50,9 +56,39 @@ impl Harness {
     }
 
     pub(super) fn with(settings: Settings) -> Self {
-        let router =
-            Router::with_targets(Targets::new(Cache::default(), Cache::default()), settings);
-        Self { router, tasks: JoinSet::new(), seen: watch::Sender::default() }
+        let targets = Targets::new(Cache::default(), Cache::default());
+        let router = Router::with_caches(targets, &Cache::default(), Cache::default(), settings);
+        let (tasks, seen, table) = Default::default();
+        Self { router, tasks, seen, table, socket: None }
+    }
+
+    /// Opens the host's port for HTTP.
+    pub(super) fn listen_for_ingresses(&mut self) -> SocketAddr {
+        let ingresses = Ingresses {
+            scheme: Scheme::Http,
+            port_header: 80.into(),
+            table: self.table.subscribe(),
+            acceptor: crate::tls::acceptor(self.table.subscribe()).expect("made"),
+        };
+        let (shared, listeners) =
+            (self.router.shared(), self.router.listeners(Scheme::Http).clone());
+        let port = Port { shared, ingresses: Some(ingresses), listeners };
+        let socket = self.router.with_server(|server| server.listen_tcp(ANY_PORT.into(), port));
+        self.socket.insert(socket.expect("a free port")).address
+    }
+
+    pub(super) fn add_ingress(&self, ingress: Arc<Compiled>, endpoint: SocketAddr) {
+        let (key, rule) = (ingress.source.meta.key(), Arc::clone(&ingress.rules[0]));
+        let (mut entry, backend) =
+            (Entry::new(Arc::clone(&ingress)), Arc::<SharedBackend>::default());
+        backend.set(None, [endpoint].into());
+        entry.routes.push(table::Route { ingress, rule, backend, users: None, canary: None });
+        self.table.send_modify(|table| _ = table.update(vec![(key, Some(entry))]));
+    }
+
+    pub(super) async fn drain(&mut self) {
+        self.socket = None;
+        self.router.drain().await;
     }
 
     /// Opens a socket with listeners that are named like their hosts.
@@ -126,7 +162,11 @@ async fn describe(
     }
     let status = head.headers.get("x-status").and_then(|it| it.as_bytes().try_into().ok());
     let response = Response::builder().status(status.unwrap_or(StatusCode::OK));
-    Ok(response.header("x-backend", name).body(text).expect("valid"))
+    Ok(response
+        .header("x-backend", name)
+        .header("set-cookie", format!("by={name}"))
+        .body(text)
+        .expect("valid"))
 }
 
 pub(super) async fn soon<T>(work: impl Future<Output = T>) -> T {

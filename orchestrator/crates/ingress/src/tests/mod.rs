@@ -1,6 +1,7 @@
 //! Routing, annotations and passwords, without sockets.
 
 mod changes;
+mod edge;
 mod harness;
 mod requests;
 mod transports;
@@ -27,8 +28,9 @@ fn compile(annotations: &[(&str, &str)], host: &str, kind: &str, path: &str) -> 
     };
     let annotations: Value = annotations.iter().map(full).collect();
     let paths = json!([{"path": path, "pathType": kind, "backend": {}}]);
+    let name = format!("{host} {kind} {path}");
     let ingress = serde_json::from_value(json!({
-        "metadata": {"name": format!("{host} {kind} {path}"), "annotations": annotations},
+        "metadata": {"namespace": "default", "name": name, "annotations": annotations},
         "spec": {"rules": [{"host": host, "http": {"paths": paths}}]},
     }));
     Arc::new(Compiled::new(Arc::new(ingress.expect("an Ingress")), allowance()))
@@ -120,7 +122,8 @@ fn an_uncompiled_expression_closes_all_that_it_would_match() {
 #[test]
 fn a_restriction_that_cannot_be_enforced_closes_the_paths() {
     for annotation in [
-        ("auth-url", "http://auth.test"),
+        ("auth-url", "ftp://auth.test"),
+        ("auth-tls-secret", "clients"),
         ("auth-type", "digest"),
         ("configuration-snippet", "deny all;"),
         ("whitelist-source-range", "10.0.0.0/33"),

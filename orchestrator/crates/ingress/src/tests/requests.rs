@@ -135,7 +135,15 @@ async fn rewrites_and_redirects_keep_what_they_do_not_name() {
     let (backend, path) = (proxy.backend("web").await, Some(PathModifier::Prefix("/new".into())));
     let rewrite = Filter::Rewrite { hostname: Some(header("host", "inner").1), path: path.clone() };
     let answer = ask(proxy.serve(action(backend, vec![rewrite])), "GET a.test /x?y").await;
-    check(&answer, &["GET /new/x?y ", r#""host": "inner""#, r#""x-forwarded-host": "a.test""#]);
+    check(
+        &answer,
+        &[
+            "GET /new/x?y ",
+            r#""host": "inner""#,
+            r#"!"host": "a.test""#,
+            r#""x-forwarded-host": "a.test""#,
+        ],
+    );
 
     let status = StatusCode::SEE_OTHER;
     let same = Redirect { status, scheme: None, hostname: None, port: None, path: None };
@@ -260,7 +268,7 @@ async fn a_request_is_retried_with_its_body_until_the_attempts_or_the_time_end()
 async fn a_known_acme_token_is_answered_before_any_route() {
     let known = (("a.test".to_owned(), "token".to_owned()), "token.key".to_owned());
     let challenges = Some(watch::channel([known].into()).1);
-    let proxy = Harness::with(Settings { challenges });
+    let proxy = Harness::with(Settings { challenges, ..Settings::default() });
     let address = proxy.serve(answering(460, Match::default()).action);
     for (host, token, wanted) in [
         ("A.test:80", "token", "\r\n\r\ntoken.key"),

@@ -6,21 +6,18 @@ use std::sync::Arc;
 use rcgen::{CertificateParams, KeyPair, SanType};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio::net::{TcpStream, UdpSocket};
-use tokio::sync::watch;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
+use super::compile;
 use super::harness::{
     ANY_PORT, Harness, action, ask, ask_on, check, listener, origin, resolved, rule, soon,
 };
-use super::{add, compile};
 use crate::backend_tls::VerifiedTls;
 use crate::model::ListenerProtocol::{Http, Https, Tcp, TlsPassthrough, TlsTerminate, Udp};
 use crate::model::{
     Action, Backend, BackendTls, ClientValidation, Match, RouteKind, Scheme, SubjectAltName,
     Termination,
 };
-use crate::port::{Ingresses, Port};
-use crate::table::Table;
 use crate::tls;
 use crate::upstream::SharedBackend;
 
@@ -74,7 +71,9 @@ fn attach(proxy: &Harness, kind: RouteKind, at: [&str; 2], backend: SocketAddr) 
 async fn the_server_name_chooses_among_https_passthrough_and_termination() {
     let (mut proxy, (own, _)) = (Harness::new(), certificate("any"));
     let (client, client_pem) = certificate("client");
+    let clients = Some(ClientValidation { authorities: client_pem.clone(), is_optional: true });
     let address = proxy.listen(vec![
+        ("optional.test", Https(Termination { clients, ..termination(&own, None) })),
         ("open.test", Https(termination(&own, None))),
         ("guarded.test", Https(termination(&own, Some(&client_pem)))),
         ("*.through.test", TlsPassthrough),
@@ -84,6 +83,7 @@ async fn the_server_name_chooses_among_https_passthrough_and_termination() {
     let secure = proxy.backend_with("secure", acceptor(&own, None)).await;
     attach(&proxy, RouteKind::Http, ["open.test", ""], plain);
     attach(&proxy, RouteKind::Http, ["guarded.test", ""], plain);
+    attach(&proxy, RouteKind::Http, ["optional.test", ""], plain);
     attach(&proxy, RouteKind::Tls, ["*.through.test", "a.through.test"], secure);
     attach(&proxy, RouteKind::Tls, ["ended.test", "ended.test"], plain);
     let stranger = certificate("client").0;
@@ -94,6 +94,8 @@ async fn the_server_name_chooses_among_https_passthrough_and_termination() {
         ("guarded.test", Some(&client), "guarded.test", [" 200 ", "<plain>"]),
         ("guarded.test", Some(&stranger), "guarded.test", ["!HTTP", "!<plain>"]),
         ("guarded.test", None, "guarded.test", ["!HTTP", "!<plain>"]),
+        ("optional.test", Some(&stranger), "optional.test", [" 200 ", "<plain>"]),
+        ("optional.test", None, "optional.test", [" 200 ", "<plain>"]),
         ("a.through.test", None, "any", ["<secure>", "!x-forwarded"]),
         ("b.through.test", None, "any", ["!HTTP", "!<secure>"]),
         ("ended.test", None, "any", ["<plain>", "!x-forwarded"]),
@@ -163,30 +165,20 @@ async fn a_flow_of_datagrams_keeps_its_source_until_its_endpoint_leaves_the_rout
     assert_eq!(sources[0], sources[1]);
 }
 
-/// The Ingresses have no endpoints, and so answer 503.
 #[tokio::test]
 async fn on_a_shared_port_no_gateway_hides_the_host_of_an_ingress() {
-    let (mut proxy, table) = (Harness::new(), watch::Sender::new(Table::default()));
-    let add =
-        |host| table.send_modify(|table| _ = add(table, compile(&[], host, "Prefix", "/"), &[]));
-    let ingresses = Ingresses {
-        scheme: Scheme::Http,
-        port_header: 80.into(),
-        table: table.subscribe(),
-        acceptor: tls::acceptor(table.subscribe()).expect("made"),
-    };
-    let (shared, listeners) = (proxy.router.shared(), proxy.router.listeners(Scheme::Http).clone());
-    let port = Port { shared, ingresses: Some(ingresses), listeners };
-    let socket = proxy.router.with_server(|server| server.listen_tcp(ANY_PORT.into(), port));
-    let (socket, backend) = (socket.expect("a free port"), proxy.backend("web").await);
+    let mut proxy = Harness::new();
+    let (of_route, of_ingress) = (proxy.backend("route").await, proxy.backend("ingress").await);
+    let address = proxy.listen_for_ingresses();
     proxy.router.share(Scheme::Http, vec![listener("", Http)]);
     for host in ["", "both.test", "route.test"] {
-        attach(&proxy, RouteKind::Http, ["", host], backend);
+        attach(&proxy, RouteKind::Http, ["", host], of_route);
     }
-    for (of_ingress, statuses) in [("both.test", [503, 200, 200]), ("", [503, 200, 503])] {
-        add(of_ingress);
-        for (host, status) in ["both.test", "route.test", "other"].into_iter().zip(statuses) {
-            check(&ask(socket.address, &format!("GET {host} /")).await, &[&format!(" {status} ")]);
+    for (added, other) in [("both.test", "<route>"), ("", "<ingress>")] {
+        proxy.add_ingress(compile(&[], added, "Prefix", "/"), of_ingress);
+        for (host, wanted) in [("both.test", "<ingress>"), ("route.test", "<route>"), ("b", other)]
+        {
+            check(&ask(address, &format!("GET {host} /")).await, &[wanted]);
         }
     }
 }

@@ -4,6 +4,7 @@
 //! files the shims write, has the archive catch up, and wakes those who follow. While no container
 //! writes it sleeps.
 
+mod access;
 mod inotify;
 pub(crate) mod search;
 
@@ -16,6 +17,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
+pub use self::access::ACCESS_LOG_DIR;
 use self::inotify::{Event, Inotify};
 use crate::eviction::Pressure;
 use crate::worker::run_blocking;
@@ -41,6 +43,10 @@ pub(crate) struct KeptLogs {
     pub(crate) archive: Archive,
     pub(crate) shipped: log_sink::Metrics,
     namespaces: Cache<Namespace>,
+    node_name: String,
+    access_dir: PathBuf,
+    /// A namespace, or the folder of its access log, has come or gone.
+    namespaces_changed: Arc<Notify>,
     inotify: Inotify,
     /// Asks for a pass.
     due: Notify,
@@ -62,6 +68,9 @@ impl KeptLogs {
             archive,
             shipped: log_sink::Metrics::default(),
             namespaces,
+            node_name: config.node_name.clone(),
+            access_dir: config.data_dir.join(ACCESS_LOG_DIR),
+            namespaces_changed: Arc::default(),
             inotify: Inotify::new(),
             due: Notify::new(),
             changed: watch::Sender::new(()),
@@ -107,17 +116,22 @@ impl KeptLogs {
         let can_wait = events.iter().all(|event| matches!(event, Event::Written(_)));
         for event in events {
             match event {
+                Event::Created(path) if path.parent() == Some(&self.access_dir) => {
+                    self.namespaces_changed.notify_one();
+                }
                 Event::Written(path) | Event::Created(path) => self.archive.touch(path),
-                Event::Missed => self.archive.touch_all(),
+                Event::Missed => {
+                    self.archive.touch_all();
+                    self.namespaces_changed.notify_one();
+                }
             }
         }
         can_wait && self.changed.receiver_count() == 0
     }
 
-    /// Tells the archive whenever a namespace comes or goes.
+    /// Tells the archive whenever a namespace or its access log comes or goes.
     async fn follow_namespaces(&self) {
-        let changed = Arc::new(Notify::new());
-        let notify = Arc::clone(&changed);
+        let notify = Arc::clone(&self.namespaces_changed);
         self.namespaces.subscribe(move |change| {
             if change.old.map(|namespace| &namespace.meta.uid)
                 != change.new.map(|namespace| &namespace.meta.uid)
@@ -126,10 +140,15 @@ impl KeptLogs {
             }
         });
         self.namespaces.synced().await;
+        self.make_access_dir().await;
         loop {
+            self.find_access_logs().await;
             self.archive.touch_namespaces();
             self.due.notify_one();
-            changed.notified().await;
+            tokio::select! {
+                () = self.namespaces_changed.notified() => {}
+                () = sleep(PAUSE_UNFOLLOWED), if self.inotify.has_failed() => {}
+            }
         }
     }
 }

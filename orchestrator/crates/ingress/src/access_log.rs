@@ -1,0 +1,108 @@
+//! The access log. Each namespace has files like those of a container, `NAMESPACE_UID/0.log`, which
+//! the kubelet keeps, searches and ships as it does the others.
+//!
+//! A request only adds its line to a buffer. If the disk falls behind, lines are dropped.
+
+use std::collections::BTreeMap;
+use std::fs::{self, DirBuilder, OpenOptions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use jiff::Timestamp;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+
+use super::router::Shared;
+
+/// Of the lines that wait.
+const NAMESPACE_BYTES_MAX: usize = 4 << 20;
+const BYTES_MAX: usize = 16 << 20;
+/// Lines collect for this long.
+const PAUSE: Duration = Duration::from_millis(100);
+const FILE_BYTES: u64 = 4 << 20;
+const OLD_FILES: u8 = 4;
+
+#[derive(Default)]
+pub(super) struct AccessLog {
+    waiting: Mutex<Waiting>,
+    added: Notify,
+}
+
+#[derive(Default)]
+struct Waiting {
+    /// Records in the format of the CRI.
+    by_namespace: BTreeMap<String, Vec<u8>>,
+    bytes: usize,
+}
+
+impl AccessLog {
+    /// Returns false if there is no room.
+    pub(super) fn add(&self, namespace: &str, time: SystemTime, line: &str) -> bool {
+        let time = Timestamp::try_from(time).unwrap_or_default();
+        let record = format!("{time:.9} stdout F {line}\n");
+        let Waiting { by_namespace, bytes } = &mut *self.waiting.lock();
+        if *bytes + record.len() > BYTES_MAX {
+            return false;
+        }
+        if *bytes == 0 {
+            self.added.notify_one();
+        }
+        let own = match by_namespace.get_mut(namespace) {
+            Some(own) if own.len() + record.len() > NAMESPACE_BYTES_MAX => return false,
+            Some(own) => own,
+            None => by_namespace.entry(namespace.to_owned()).or_default(),
+        };
+        own.extend_from_slice(record.as_bytes());
+        *bytes += record.len();
+        true
+    }
+
+    pub(super) fn take(&self) -> BTreeMap<String, Vec<u8>> {
+        std::mem::take(&mut *self.waiting.lock()).by_namespace
+    }
+}
+
+/// Writes the lines that wait, for the last time after `stop`.
+pub(super) async fn write(shared: Arc<Shared>, stop: CancellationToken) {
+    let mut is_last = false;
+    while !is_last {
+        let due = async {
+            shared.access_log.added.notified().await;
+            tokio::time::sleep(PAUSE).await;
+        };
+        is_last = stop.run_until_cancelled(due).await.is_none();
+        let shared = Arc::clone(&shared);
+        let _ = tokio::task::spawn_blocking(move || flush(&shared)).await;
+    }
+}
+
+fn flush(shared: &Shared) {
+    for (namespace, records) in shared.access_log.take() {
+        let root = shared.settings.access_log_dir.as_ref();
+        let Some((root, uid)) = root.zip(shared.namespace_uid(&namespace)) else { continue };
+        if let Err(error) = append(&root.join(format!("{namespace}_{uid}")), &records) {
+            logging::warn!(%error, "cannot write the access log");
+            let lines = records.split_inclusive(|byte| *byte == b'\n').count();
+            shared.settings.traffic.lines_dropped.inc_by(lines as u64);
+        }
+    }
+}
+
+pub(super) fn append(dir: &Path, records: &[u8]) -> io::Result<()> {
+    let name =
+        |age: u8| dir.join(if age == 0 { "0.log".to_owned() } else { format!("0.log.{age}") });
+    match fs::metadata(name(0)) {
+        Ok(file) if file.len() < FILE_BYTES => {}
+        Ok(_) => {
+            for age in (0..OLD_FILES).rev().filter(|age| name(*age).exists()) {
+                fs::rename(name(age), name(age + 1))?;
+            }
+        }
+        Err(_) => DirBuilder::new().recursive(true).mode(0o700).create(dir)?,
+    }
+    OpenOptions::new().create(true).append(true).open(name(0))?.write_all(records)
+}

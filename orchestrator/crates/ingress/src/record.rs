@@ -1,0 +1,111 @@
+//! What is noted of a request for the metrics and the access log.
+
+use std::fmt::Write as _;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
+
+use http::header::{HOST, USER_AGENT};
+use http::request::Parts;
+use http::{HeaderValue, StatusCode};
+
+use super::connection::Client;
+use super::matching::Handler;
+use super::remote::Remote;
+
+/// The status of a request whose client has left before the response, as in nginx.
+const CLIENT_LEFT: u16 = 499;
+const PATH_BYTES_MAX: usize = 1024;
+const FIELD_BYTES_MAX: usize = 256;
+/// Whose log has the requests that no route has taken.
+const SYSTEM_NAMESPACE: &str = "kube-system";
+
+/// It is written when it is dropped: with the response's body, or when the client leaves.
+pub(super) struct Record {
+    /// Keeps the client's connection from counting as idle.
+    client: Arc<Client>,
+    began: Instant,
+    handler: Option<Arc<Handler>>,
+    /// The fields of the request, if it is logged.
+    line: Option<String>,
+    status: u16,
+    endpoint: Option<SocketAddr>,
+    pub(super) bytes: u64,
+}
+
+impl Record {
+    pub(super) fn new(
+        client: &Arc<Client>,
+        remote: &Remote,
+        head: &Parts,
+        handler: Option<Arc<Handler>>,
+    ) -> Self {
+        let is_logged = handler.as_ref().and_then(|handler| handler.is_logged);
+        let is_logged = is_logged.unwrap_or(client.port.shared.settings.logs_by_default);
+        Self {
+            client: Arc::clone(client),
+            began: Instant::now(),
+            handler,
+            line: is_logged.then(|| describe(remote, head)),
+            status: CLIENT_LEFT,
+            endpoint: None,
+            bytes: 0,
+        }
+    }
+
+    pub(super) fn handler(&self) -> Option<&Handler> {
+        self.handler.as_deref()
+    }
+
+    pub(super) fn answered(&mut self, status: StatusCode, endpoint: Option<SocketAddr>) {
+        (self.status, self.endpoint) = (status.as_u16(), endpoint);
+    }
+}
+
+impl Drop for Record {
+    fn drop(&mut self) {
+        let Self { client, status, bytes, .. } = &*self;
+        let (shared, seconds) = (&client.port.shared, self.began.elapsed().as_secs_f64());
+        let time = SystemTime::now();
+        let now = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs().cast_signed();
+        let series = self.handler.as_ref().map_or(&shared.settings.traffic.other, |handler| {
+            handler.series.get_or_init(|| shared.series(&handler.origin, now))
+        });
+        series.observe(now, *status, seconds);
+        let Some(request) = &self.line else { return };
+        let level = if *status >= 500 { "error" } else { "info" };
+        let mut line = format!("level={level} status={status} seconds={seconds:.4} bytes={bytes}");
+        let origin = self.handler.as_ref().map(|handler| &handler.origin);
+        if let Some(origin) = origin {
+            let _ = write!(line, " route={}/{}", origin.kind.name(), origin.key.name);
+        }
+        if let Some(endpoint) = self.endpoint {
+            let _ = write!(line, " endpoint={endpoint}");
+        }
+        line += request;
+        let namespace = origin.and_then(|origin| origin.key.namespace.as_deref());
+        if !shared.access_log.add(namespace.unwrap_or(SYSTEM_NAMESPACE), time, &line) {
+            shared.settings.traffic.lines_dropped.inc();
+        }
+    }
+}
+
+/// The query is left out: it often holds secrets.
+fn describe(remote: &Remote, head: &Parts) -> String {
+    let header = |name| head.headers.get(name).map_or(&[][..], HeaderValue::as_bytes);
+    let host = head.uri.authority().map_or_else(|| header(HOST), |host| host.as_str().as_bytes());
+    let (address, scheme) = (remote.address, remote.scheme.name());
+    let mut line = format!(" client={address} scheme={scheme} protocol={:?}", head.version);
+    for (name, value, bytes_max) in [
+        ("method", head.method.as_str().as_bytes(), FIELD_BYTES_MAX),
+        ("host", host, FIELD_BYTES_MAX),
+        ("path", head.uri.path().as_bytes(), PATH_BYTES_MAX),
+        ("agent", header(USER_AGENT), FIELD_BYTES_MAX),
+    ] {
+        let value = &value[..value.len().min(bytes_max)];
+        let is_plain = |byte: &u8| byte.is_ascii_graphic() && !br#""'\="#.contains(byte);
+        let quote = if value.iter().all(is_plain) { "" } else { "\"" };
+        let _ = write!(line, " {name}={quote}{}{quote}", value.escape_ascii());
+    }
+    line
+}

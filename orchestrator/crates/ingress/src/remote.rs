@@ -1,0 +1,130 @@
+//! Who the client is, if a proxy stands between it and this one.
+//!
+//! | peer | says it by |
+//! |---|---|
+//! | a node that relays the host's ports | a header of the PROXY protocol |
+//! | a trusted proxy | such a header, if the settings ask for it; `X-Forwarded-*` |
+//!
+//! They may follow each other in this order. What any other peer says is ignored.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use http::{HeaderMap, HeaderValue};
+use tokio::io::AsyncReadExt as _;
+use tokio::net::TcpStream;
+
+use super::headers;
+use super::router::{Settings, Shared};
+use super::server::Scheme;
+
+const V1: &[u8] = b"PROXY ";
+const V1_BYTES_MAX: usize = 107;
+const V2: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
+
+/// A client, as filters and backends see it.
+#[derive(Clone)]
+pub(super) struct Remote {
+    pub(super) address: IpAddr,
+    pub(super) address_header: HeaderValue,
+    pub(super) scheme: Scheme,
+    /// The port that it has used, if that is a trusted proxy's.
+    pub(super) port: Option<u16>,
+}
+
+impl Settings {
+    pub(super) fn trusts(&self, peer: IpAddr) -> bool {
+        matches!(peer, IpAddr::V4(v4) if self.trusted_proxies.iter().any(|range| range.contains(v4)))
+    }
+}
+
+impl Remote {
+    pub(super) fn new(address: IpAddr, scheme: Scheme) -> Self {
+        let address_header = address.to_string().parse().expect("an address is plain text");
+        Self { address, address_header, scheme, port: None }
+    }
+
+    /// The client of this trusted proxy: the last address in `X-Forwarded-For` that is not trusted.
+    /// Those before it may be invented.
+    pub(super) fn behind(&self, headers: &HeaderMap, settings: &Settings) -> Self {
+        let items = |name| {
+            Vec::from_iter(headers::items(headers, http::HeaderName::from_static(name), b','))
+        };
+        let mut address = self.address;
+        for item in items("x-forwarded-for").into_iter().rev() {
+            let hop = item.parse().or_else(|_| item.parse().map(|hop: SocketAddr| hop.ip()));
+            match hop {
+                Ok(hop) if settings.trusts(address) => address = IpAddr::to_canonical(&hop),
+                _ => break,
+            }
+        }
+        let named = items("x-forwarded-proto").pop().unwrap_or_default();
+        let mut schemes = [Scheme::Http, Scheme::Https].into_iter();
+        let scheme = schemes.find(|scheme| named.eq_ignore_ascii_case(scheme.name()));
+        let port = items("x-forwarded-port").pop().and_then(|port| port.parse().ok());
+        let port = port.or_else(|| scheme.map(Scheme::default_port));
+        Self { port, ..Self::new(address, scheme.unwrap_or(self.scheme)) }
+    }
+}
+
+/// Reads the headers of the PROXY protocol that are due from a peer, and returns the last source.
+pub(super) async fn source(
+    shared: &Shared,
+    stream: &mut TcpStream,
+    mut peer: IpAddr,
+) -> io::Result<IpAddr> {
+    if shared.is_node(peer) {
+        // A node writes its header at once. Without one, the client is a program on the node.
+        let mut start = [0; V1.len()];
+        stream.peek(&mut start).await?;
+        if start == V1 {
+            peer = read_header(stream).await?.unwrap_or(peer);
+        }
+    }
+    if shared.settings.proxy_protocol && shared.settings.trusts(peer) {
+        peer = read_header(stream).await?.unwrap_or(peer);
+    }
+    Ok(peer.to_canonical())
+}
+
+/// Reads a header of either version, and not a byte more. That of a health check has no source.
+async fn read_header(stream: &mut TcpStream) -> io::Result<Option<IpAddr>> {
+    let mut header = vec![0; V2.len()];
+    stream.read_exact(&mut header).await?;
+    let parsed = if header == V2 {
+        let (command, family) = (stream.read_u8().await?, stream.read_u8().await?);
+        let mut addresses = vec![0; stream.read_u16().await?.into()];
+        stream.read_exact(&mut addresses).await?;
+        parse_v2(command, family, &addresses)
+    } else {
+        while header.starts_with(V1) && !header.ends_with(b"\n") && header.len() < V1_BYTES_MAX {
+            let (mut rest, left) = ([0; V1_BYTES_MAX], V1_BYTES_MAX - header.len());
+            let arrived = stream.peek(&mut rest[..left]).await?;
+            let end = rest[..arrived].iter().position(|byte| *byte == b'\n');
+            let rest = &mut rest[..end.map_or_else(|| arrived.max(1), |end| end + 1)];
+            stream.read_exact(rest).await?;
+            header.extend_from_slice(rest);
+        }
+        parse_v1(&header)
+    };
+    parsed.ok_or_else(|| io::Error::other("no header of the PROXY protocol"))
+}
+
+fn parse_v1(line: &[u8]) -> Option<Option<IpAddr>> {
+    let mut words = str::from_utf8(line.strip_prefix(V1)?).ok()?.strip_suffix("\r\n")?.split(' ');
+    match words.next()? {
+        "TCP4" | "TCP6" => words.next()?.parse().ok().map(Some),
+        other => (other == "UNKNOWN").then_some(None),
+    }
+}
+
+fn parse_v2(command: u8, family: u8, addresses: &[u8]) -> Option<Option<IpAddr>> {
+    const LOCAL: u8 = 0x20;
+    const PROXY: u8 = 0x21;
+    match (command, family >> 4) {
+        (PROXY, 1) => Some(Some(Ipv4Addr::from(*addresses.first_chunk::<4>()?).into())),
+        (PROXY, 2) => Some(Some(Ipv6Addr::from(*addresses.first_chunk::<16>()?).into())),
+        (PROXY | LOCAL, _) => Some(None),
+        _ => None,
+    }
+}
