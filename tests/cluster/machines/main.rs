@@ -1,5 +1,6 @@
 //! A cluster of many machines.
 
+mod certificates;
 mod failover;
 mod federation;
 mod files;

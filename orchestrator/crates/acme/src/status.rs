@@ -39,20 +39,20 @@ pub(crate) async fn publish(source: &Source, about: &ObjectRef, statuses: &Statu
             api.report(about, severity, &reason, message);
         }
     }
-    // A webhook that refuses the annotation must not hold up the certificate.
-    if let Err(error) = annotate(&about.kind, &about.key, text.as_deref(), api).await
-        && !error.is_routine()
-    {
-        logging::warn!(%error, object = %about.key, "cannot write the status of a certificate");
-    }
+    annotate(&about.kind, &about.key, text.as_deref(), api).await;
 }
 
-async fn annotate(kind: &Kind, key: &Key, text: Option<&str>, api: &Api) -> Result<(), Error> {
+/// A failure is only logged: a webhook that refuses the annotation must hold up nothing else.
+async fn annotate(kind: &Kind, key: &Key, text: Option<&str>, api: &Api) {
     let set = |object: &mut Object| {
         secrets::set_annotation(object, STATUS, text);
         Ok(())
     };
-    api.modify(kind, key, Subresource::Main, set).await.map(drop)
+    if let Err(error) = api.modify(kind, key, Subresource::Main, set).await
+        && !error.is_routine()
+    {
+        logging::warn!(%error, object = %key, "cannot write the status of a certificate");
+    }
 }
 
 /// Removes the statuses that were written while the cluster had an issuer. Only a namespace with a
@@ -68,7 +68,7 @@ pub async fn withdraw(context: &Context) -> Result<(), Error> {
             }
             let list = context.registry.list(kind, Some(namespace), &Default::default()).await?;
             for object in list.items.iter().filter(|object| object.annotation(STATUS).is_some()) {
-                annotate(kind, &object.key(), None, &api).await?;
+                annotate(kind, &object.key(), None, &api).await;
             }
         }
     }
