@@ -11,7 +11,7 @@ use super::operations::path_without_kubectl;
 /// The steps that need nothing but the cluster, by the ends of their headings.
 const STEPS: [&str; 7] = [
     "Start a cluster",
-    "Build and import an image",
+    "Build and push an image",
     "Run it as a Deployment",
     "Add a Service",
     "Publish it with an Ingress",
@@ -41,7 +41,7 @@ fn the_tutorial_needs_no_kubectl() {
     assert!(printed.contains("still here") && printed.contains("[pod/site-"), "{printed}");
 }
 
-/// The blocks of shell in [`STEPS`], without the alternatives to Podman and to a clean-up by files.
+/// The blocks of shell in [`STEPS`], without the one that removes the cluster.
 fn commands(page: &str) -> String {
     let mut script = String::new();
     for step in STEPS {
@@ -49,7 +49,7 @@ fn commands(page: &str) -> String {
         let section = page.split("\n## ").find(is_step);
         let section = section.unwrap_or_else(|| panic!("the tutorial has no step {step:?}"));
         let blocks = section.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
-        script.extend(blocks.filter(|it| !it.contains("buildah") && !it.contains("down --purge")));
+        script.extend(blocks.filter(|it| !it.contains("down --purge")));
     }
     script
 }
