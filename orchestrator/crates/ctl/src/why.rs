@@ -15,17 +15,19 @@ Examples:
   orchestrator why web-0 -n shop
   orchestrator why deploy/web
   orchestrator why ingress/shop
+  orchestrator why httproute/shop
 
 A pod without a node gets each reason for which nodes refuse it, with a remedy such as the largest
 request that would fit or the toleration to add. A node counts under the first check that it fails,
 so ask again after a change. On its node, a pod may wait for an image, a ConfigMap, a volume, an init
 container or a probe, or keep crashing; then its last lines are shown.
 
-An Ingress leads on to its Services, and a Service or a workload to one pod for each way of failing.
+An Ingress or a route leads on to its Services, and a Service or a workload to one pod for each way of
+failing. An Ingress or a Gateway also says why a certificate is not issued.
 
 You need the right to get the object. Events, logs and other objects add detail if you may read them.";
 
-/// Say why a pod, workload, Service, Ingress or claim does not work, and what would change that
+/// Say why a pod, workload, Service, Ingress, route or claim does not work, and what would change that
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -49,12 +51,12 @@ impl Args {
         let resource = discovery.find(word)?;
         ensure!(
             has_explanation(resource),
-            "`why` explains pods, workloads, Services, Ingresses, claims and autoscalers, not {word:?}: \
-             try `orchestrator describe`"
+            "`why` explains pods, workloads, Services, Ingresses, Gateways, routes, claims and \
+             autoscalers, not {word:?}: try `orchestrator describe`"
         );
         let target = Target::named(resource, client.namespace(), name)?;
         let object = Object::from_value(client.get(&target.path(), JSON).await?);
-        print::show(&explain(&client, object.context("the server sent no object")?).await)?;
+        print::show(&explain(&client, object.context("the server sent no object")?).await.text)?;
         Ok(ExitCode::SUCCESS)
     }
 }

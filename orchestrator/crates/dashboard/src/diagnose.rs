@@ -1,4 +1,4 @@
-//! Says what is wrong with the pods, Services, Ingresses and autoscalers that a page holds. Pure.
+//! Says what is wrong with the pods, Services, routes and autoscalers that a page holds. Pure.
 //!
 //! The page sends objects and events that it has read with the user's rights, and nothing else is
 //! read. So the answer reveals nothing new, and is as good for a moment in the past.

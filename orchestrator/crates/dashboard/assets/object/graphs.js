@@ -1,4 +1,4 @@
-/** @file The usage of a pod, a workload, a namespace or a node over the last hour or day. */
+/** @file The usage of a pod, a workload, a namespace, a node or a route over the last hour or day. */
 
 import { BYTES, CORES, COUNT, LineChart, RATE, SHARE, sumOf } from "../chart.js";
 import { emptyState, errorState, loadingState, notice } from "../components/states.js";
@@ -8,7 +8,8 @@ import { parseQuantity } from "../core/format.js";
 import { withQuery } from "../core/paths.js";
 import { hrefWith, navigate } from "../core/router.js";
 import { every } from "../core/timers.js";
-import { podSpecOf } from "./kinds.js";
+import { MEASURED_ROUTES, podSpecOf } from "./kinds.js";
+import { TRAFFIC_UNITS, trafficCharts } from "./traffic.js";
 
 /** @import { Line, Mark, Values } from "../chart.js" */
 /** @import { Subject } from "./subject.js" */
@@ -18,6 +19,14 @@ import { podSpecOf } from "./kinds.js";
 const REFRESH_MS = 15_000;
 const MAX_LINES = 12;
 const HOUR_MS = 3_600_000;
+const UNITS = {
+  CPU: CORES,
+  Memory: BYTES,
+  Network: RATE,
+  Disk: BYTES,
+  "CPU throttling": SHARE,
+  Restarts: COUNT,
+};
 
 /** @param {HTMLElement} panel @param {Subject} subject */
 export function showGraphs(panel, subject) {
@@ -48,15 +57,8 @@ export function showGraphs(panel, subject) {
     state,
     grid,
   );
-  const units = {
-    CPU: CORES,
-    Memory: BYTES,
-    Network: RATE,
-    Disk: BYTES,
-    "CPU throttling": SHARE,
-    Restarts: COUNT,
-  };
-  const charts = Object.entries(units).map(([title, unit]) => ({
+  const isRoute = MEASURED_ROUTES.includes(subject.view.resource.id);
+  const charts = Object.entries(isRoute ? TRAFFIC_UNITS : UNITS).map(([title, unit]) => ({
     title,
     chart: new LineChart(title, unit, signal),
   }));
@@ -65,8 +67,8 @@ export function showGraphs(panel, subject) {
   void every(REFRESH_MS, signal, async () => {
     try {
       const { start, step, items, unreachable = [] } = await api(usagePath(subject, range), { signal });
-      const groups = groupsOf(subject, items);
-      const data = chartsOf(subject, items, groups.slice(0, MAX_LINES));
+      const groups = isRoute ? [] : groupsOf(subject, items);
+      const data = isRoute ? trafficCharts(items) : chartsOf(subject, items, groups.slice(0, MAX_LINES));
       for (const { title, chart } of charts) {
         chart.element.hidden = data[title].lines.length === 0;
         chart.update({ start, step, at, ...data[title] });
@@ -77,7 +79,8 @@ export function showGraphs(panel, subject) {
       fill(
         state,
         silent && notice("warn", `No answer from ${silent}, so some usage may be missing.`),
-        items.length === 0 && nothing("Nodes measure running pods every 15 seconds."),
+        items.length === 0 &&
+          nothing(isRoute ? "It has had no requests." : "Nodes measure running pods every 15 seconds."),
       );
     } catch (error) {
       fill(
@@ -121,6 +124,10 @@ const nothing = (hint) => h("div", "card", emptyState("No measurements", hint, {
 function usagePath({ view: { resource, namespace, name }, object }, range) {
   const base = "/orchestrator/v1/usage";
   if (resource.id === "nodes") return withQuery(`${base}/nodes/${encodeURIComponent(name)}`, { range });
+  if (MEASURED_ROUTES.includes(resource.id)) {
+    const [space, route] = [namespace, name].map(encodeURIComponent);
+    return withQuery(`${base}/namespaces/${space}/${resource.plural}/${route}`, { range });
+  }
   const pods = `${base}/namespaces/${encodeURIComponent(namespace || name)}/pods`;
   if (resource.id === "namespaces") return withQuery(pods, { range });
   return withQuery(

@@ -1,4 +1,4 @@
-/** @file What objects of the built-in kinds have to do with pods. */
+/** @file What objects of the built-in kinds have to do with pods and requests. */
 
 /** @import { KubeObject, Resource } from "../core/paths.js" */
 
@@ -12,6 +12,17 @@ export const WORKLOADS = [
   "jobs.batch",
   "cronjobs.batch",
 ];
+
+/** The kinds that lead requests from outside to Services. */
+export const ROUTING = [
+  "ingresses.networking.k8s.io",
+  ...["gateways", "listenersets", "httproutes", "grpcroutes", "tlsroutes", "tcproutes", "udproutes"].map(
+    (plural) => `${plural}.gateway.networking.k8s.io`,
+  ),
+];
+
+/** Those whose requests the proxy counts. */
+export const MEASURED_ROUTES = ROUTING.filter((id) => /^(ingresses|httproutes|grpcroutes)\./.test(id));
 
 /** The spec of a pod, or of the pods of a workload. @param {Resource} resource @param {KubeObject | null} object */
 export function podSpecOf({ id }, object) {

@@ -11,7 +11,7 @@ import { dateTime } from "../core/format.js";
 import { icon } from "../core/icons.js";
 import { hrefWith, navigate, objectHref, setTitle } from "../core/router.js";
 import { actionsFor } from "./actions.js";
-import { WORKLOADS, containersOf, podSelectorOf, podSpecOf } from "./kinds.js";
+import { MEASURED_ROUTES, WORKLOADS, containersOf, podSelectorOf, podSpecOf } from "./kinds.js";
 import { hubState } from "./members.js";
 import { stateOf } from "./state.js";
 import { Subject, justBefore } from "./subject.js";
@@ -101,7 +101,7 @@ async function podRights({ resource: { id }, namespace, name }) {
     namespace: id === "namespaces" ? name : namespace,
     name: id === "pods" ? name : undefined,
   };
-  const hasPods = ["pods", "services", "namespaces", ...WORKLOADS].includes(id);
+  const hasPods = ["pods", "services", "namespaces", ...WORKLOADS, ...MEASURED_ROUTES].includes(id);
   /** @param {string} verb @param {string} subresource */
   const may = (verb, subresource) => hasPods && mayI(verb, builtIn("pods"), { ...target, subresource });
   const [logs, exec] = await Promise.all([may("get", "log"), may("create", "exec")]);

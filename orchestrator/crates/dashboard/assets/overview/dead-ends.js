@@ -1,5 +1,5 @@
 /**
- * @file The Services, Ingresses and autoscalers that lead nowhere, by the rules of `orchestrator why`.
+ * @file The Services, routes and autoscalers that lead nowhere, by the rules of `orchestrator why`.
  *
  * The rules are the server's. This module sends each object with the few others that bear on it, and
  * asks again only when that question has changed, or time may change its answer.
@@ -10,6 +10,7 @@ import { builtIn, findResource } from "../core/discovery.js";
 import { LiveList, essentials } from "../core/live.js";
 import { hasEnded } from "../core/pods.js";
 import { every } from "../core/timers.js";
+import { ROUTING } from "../object/kinds.js";
 import { keyOf } from "./problems.js";
 
 /** @import { KubeObject } from "../core/paths.js" */
@@ -18,9 +19,9 @@ import { keyOf } from "./problems.js";
 
 /** @typedef {{cause: string, details: string[], remedy: string}} Obstacle */
 
-const KINDS = ["services", "ingresses.networking.k8s.io", "horizontalpodautoscalers.autoscaling"];
-/** @type {Record<string, string>} */
-const REASONS = { Service: "Unreachable", Ingress: "Unreachable", HorizontalPodAutoscaler: "NotScaling" };
+const KINDS = ["services", ...ROUTING, "horizontalpodautoscalers.autoscaling"];
+/** Says why a certificate is not issued. */
+const ACME_STATUS = "orchestrator.local/acme-status";
 const REVIEW_MS = 2000;
 /** Objects that are applied together come within this time, and get their addresses. */
 const PATIENCE_MS = 3000;
@@ -47,7 +48,6 @@ export class DeadEnds {
   constructor(view, pods, onChange) {
     this.#view = view;
     this.#pods = pods;
-    const trim = (/** @type {KubeObject} */ it) => ({ ...it, metadata: essentials(it.metadata) });
     for (const id of KINDS.filter(findResource)) {
       this.lists[id] = new LiveList({ ...view, resource: builtIn(id), trim }, () => {});
     }
@@ -109,12 +109,21 @@ export class DeadEnds {
       const text = JSON.stringify(spec);
       return { services: from(this.lists.services, (it) => text.includes(`"${it.metadata.name}"`)) };
     }
+    // The status of a Gateway or a route has all that its controller has found.
+    if (kind !== "Service") return {};
     if (Object.keys(spec.selector ?? {}).length > 0)
       return { pods: pods && podsFor(spec.selector, namespace, pods) };
     return {
       slices: from(this.#slices, (it) => it.metadata.labels?.["kubernetes.io/service-name"] === name),
     };
   }
+}
+
+/** @param {KubeObject} object @returns {KubeObject} */
+function trim(object) {
+  const status = object.metadata.annotations?.[ACME_STATUS];
+  const annotations = status ? { [ACME_STATUS]: status } : undefined;
+  return { ...object, metadata: { ...essentials(object.metadata), annotations } };
 }
 
 /** The pods that may be endpoints, by `namespace key` and by `namespace key=value`. @param {Iterable<KubeObject>} pods */
@@ -167,7 +176,7 @@ function problemOf(source, obstacles) {
   const subject = { apiVersion, kind, namespace: metadata.namespace, name: metadata.name };
   const finding = {
     tone: /** @type {const} */ ("warn"),
-    reason: REASONS[kind],
+    reason: kind === "HorizontalPodAutoscaler" ? "NotScaling" : "Unreachable",
     why: obstacles.map(({ cause }) => cause).join(" "),
     message: obstacles.flatMap(({ details }) => details).join(" "),
     hint: obstacles[0].remedy,

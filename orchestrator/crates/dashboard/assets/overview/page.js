@@ -125,7 +125,7 @@ class Overview {
       !!this.#deadEnds.error &&
         notice(
           "neutral",
-          `Services, Ingresses and autoscalers are not checked: ${messageOf(this.#deadEnds.error)}`,
+          `Services, routes and autoscalers are not checked: ${messageOf(this.#deadEnds.error)}`,
         ),
       hasWorkloads && workloadsCard(workloads, problems, this.#view),
     );
@@ -197,7 +197,7 @@ class Overview {
     const text = h(
       "p",
       "muted",
-      `Checked ${checked.filter(Boolean).join(" and ")}, with roll-outs, jobs, volume claims, Services, Ingresses and autoscalers.`,
+      `Checked ${checked.filter(Boolean).join(" and ")}, with roll-outs, jobs, volume claims, Services, routes and autoscalers.`,
     );
     const mark = h("span", "state-icon", icon("ok"));
     return h(

@@ -9,8 +9,8 @@ mod related;
 use bytes::Bytes;
 use http::Request;
 use object_model::Object;
-use pod_health::why::Crash;
 use pod_health::why::related::Subject;
+use pod_health::why::{Crash, Explanation};
 
 pub use self::pod::explain_pod;
 use self::reader::Reader;
@@ -30,8 +30,8 @@ pub fn has_explanation(resource: &Resource) -> bool {
 
 /// Says why an object does not do its work, and goes on with the objects that hold it up.
 #[tasks::boxed]
-pub async fn explain(client: &Client, object: Object) -> String {
-    let mut parts = Vec::new();
+pub async fn explain(client: &Client, object: Object) -> Explanation {
+    let (mut parts, mut waits) = (Vec::new(), false);
     let mut pending = vec![object];
     while let Some(object) = pending.pop() {
         let subject = Subject::of(object.api_version(), object.kind());
@@ -44,13 +44,14 @@ pub async fn explain(client: &Client, object: Object) -> String {
         if is_named && !explanation.waits && !parts.is_empty() {
             continue;
         }
+        waits |= explanation.waits;
         parts.push(explanation.text);
         for crash in &explanation.crashes {
             parts.extend(last_lines(client, &object, crash).await);
         }
         pending.extend(explanation.blockers.into_iter().rev());
     }
-    parts.join("\n")
+    Explanation { waits, text: parts.join("\n"), ..Explanation::default() }
 }
 
 /// `None` if the log is empty or cannot be read.
