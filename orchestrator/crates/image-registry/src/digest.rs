@@ -2,8 +2,8 @@
 
 use std::fmt;
 
+use ring::digest::{Context, SHA256, SHA512};
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256, Sha512};
 
 use crate::respond::Error;
 
@@ -45,7 +45,7 @@ impl Digest {
     /// An empty hash of the same algorithm.
     pub(crate) fn hasher(&self) -> Hasher {
         match self.parts().0 {
-            "sha512" => Hasher::Sha512(Sha512::new()),
+            "sha512" => Hasher { algorithm: "sha512", state: Context::new(&SHA512) },
             _ => Hasher::default(),
         }
     }
@@ -67,31 +67,25 @@ impl fmt::Display for Digest {
 
 /// Computes a [`Digest`].
 #[derive(Clone)]
-pub(crate) enum Hasher {
-    Sha256(Sha256),
-    Sha512(Sha512),
+pub(crate) struct Hasher {
+    pub(crate) algorithm: &'static str,
+    state: Context,
 }
 
 impl Default for Hasher {
     fn default() -> Self {
-        Self::Sha256(Sha256::new())
+        Self { algorithm: "sha256", state: Context::new(&SHA256) }
     }
 }
 
 impl Hasher {
     pub(crate) fn update(&mut self, bytes: &[u8]) {
-        match self {
-            Self::Sha256(hash) => hash.update(bytes),
-            Self::Sha512(hash) => hash.update(bytes),
-        }
+        self.state.update(bytes);
     }
 
     /// The digest of the bytes so far.
     pub(crate) fn digest(&self) -> Digest {
-        Digest(match self.clone() {
-            Self::Sha256(hash) => format!("sha256:{}", hex::encode(hash.finalize())),
-            Self::Sha512(hash) => format!("sha512:{}", hex::encode(hash.finalize())),
-        })
+        Digest(format!("{}:{}", self.algorithm, hex::encode(self.state.clone().finish())))
     }
 }
 

@@ -213,7 +213,7 @@ impl Spool {
     /// Its digest, in the algorithm of `like`.
     fn digest(&self, like: &Digest) -> io::Result<Digest> {
         let mut hasher = like.hasher();
-        if matches!(hasher, Hasher::Sha256(_)) {
+        if hasher.algorithm == self.hasher.algorithm {
             return Ok(self.sha256());
         }
         let mut reader = Reader { file: self.file.try_clone()?, rest: 0..self.size, check: None };

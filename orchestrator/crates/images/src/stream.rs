@@ -3,7 +3,8 @@
 use std::io::{self, BufReader, Read};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
-use sha2::{Digest, Sha256};
+// Twice as fast as `sha2` on a processor without SHA instructions.
+use ring::digest::{Context, SHA256};
 
 const BUFFER_BYTES: usize = 256 << 10;
 /// Buffers between the two threads that work on a layer.
@@ -12,12 +13,12 @@ const BUFFERS_AHEAD: usize = 4;
 /// Passes a stream through while hashing it.
 pub(super) struct HashingReader<R> {
     inner: R,
-    hash: Sha256,
+    hash: Context,
 }
 
 impl<R: Read> HashingReader<R> {
     pub(super) fn new(inner: R) -> Self {
-        Self { inner, hash: Sha256::new() }
+        Self { inner, hash: Context::new(&SHA256) }
     }
 
     /// Reads the rest, and returns the digest of the whole stream.
@@ -108,13 +109,13 @@ fn foreign(name: &str) -> io::Error {
 }
 
 /// A finished hash as images write it: `sha256:` and hexadecimal digits.
-pub(super) fn digest_text(hash: Sha256) -> String {
-    format!("sha256:{}", hex::encode(hash.finalize()))
+pub(super) fn digest_text(hash: Context) -> String {
+    format!("sha256:{}", hex::encode(hash.finish()))
 }
 
 /// The digest of something small.
 pub(super) fn digest_of(bytes: &[u8]) -> String {
-    let mut hash = Sha256::new();
+    let mut hash = Context::new(&SHA256);
     hash.update(bytes);
     digest_text(hash)
 }
