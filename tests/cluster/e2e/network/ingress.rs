@@ -133,7 +133,11 @@ fn annotations_apply(cluster: &Cluster) {
 }
 
 fn requests_are_logged_and_counted(cluster: &Cluster) {
-    let search = |args: &[&str]| text(&cluster.orchestrator(&[&["logs"], args].concat()));
+    let search = |args: &[&str]| {
+        let mut logs = cluster.world.command(tools::ours("orchestrator"));
+        logs.env("KUBECONFIG", cluster.kubeconfig()).arg("logs").args(args);
+        text(&logs.output().expect("it starts"))
+    };
     let found = || search(&["--grep", "status=200"]);
     let lines = until("the search finds the request", found, |it| it.contains("path=/page "));
     assert!(lines.lines().all(|line| line.contains("route=Ingress/guarded")), "{lines}");
