@@ -36,7 +36,8 @@ pub(super) fn gateways_are_served_beside_ingresses(cluster: &Cluster) {
     let reasons = "get gateway second -o jsonpath={.status.listeners[*].conditions[4].reason}";
     shows(cluster, reasons, "HostnameInUse PortUnavailable");
     let address = cluster.kubectl("get gateway second -o jsonpath={.status.addresses[*].value}");
-    assert!(address.starts_with("10.96."), "{address}");
+    let service = "get service second-orchestrator -o jsonpath={.spec.clusterIP}";
+    assert_eq!(address, cluster.kubectl(service));
     reaches(cluster, &address, "web-");
 
     cluster.kubectl("delete gateway first");
