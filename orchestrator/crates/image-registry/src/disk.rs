@@ -87,9 +87,10 @@ impl Disk {
         self.pins.lock().insert(digest.clone(), Instant::now());
     }
 
-    /// Forgets the pins that have ended by `now`.
-    pub(crate) fn expire_pins(&self, now: Instant) {
-        self.pins.lock().retain(|_, pinned| now < *pinned + PIN);
+    /// Forgets the pins that have ended by `now`, and returns their digests.
+    pub(crate) fn expire_pins(&self, now: Instant) -> Vec<Digest> {
+        let mut pins = self.pins.lock();
+        pins.extract_if(.., |_, pinned| now >= *pinned + PIN).map(|(digest, _)| digest).collect()
     }
 
     /// Removes content unless it is pinned, and returns whether it did.

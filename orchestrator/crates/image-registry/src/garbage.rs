@@ -11,8 +11,8 @@ use crate::digest::Digest;
 
 /// How long a record stays that no tag leads to. The parts of a push wait for their tag so.
 pub(crate) const RECORD_GRACE: Duration = Duration::from_hours(6);
-/// How long a file stays whose record this master has never seen. After a restore of the wrong
-/// snapshot, the right one still finds its content.
+/// How long a file stays of which this process has seen neither a push nor a record. After a restore of
+/// the wrong snapshot, the right one still finds its content.
 const FILE_GRACE: Duration = Duration::from_hours(24);
 
 /// What one master has seen.
@@ -33,7 +33,7 @@ struct Mark {
 
 #[derive(Debug, Clone, Copy)]
 enum File {
-    HadRecord,
+    Known,
     UnknownSince(Instant),
 }
 
@@ -88,6 +88,11 @@ impl Garbage {
         self.unreachable.retain(|repository, _| exists(repository));
     }
 
+    /// Notes content that a push has brought. It may never get a record, or lose it between two passes.
+    pub(crate) fn note_pushed(&mut self, digests: Vec<Digest>) {
+        self.files.extend(digests.into_iter().map(|digest| (digest, File::Known)));
+    }
+
     /// The files to remove, of those `on_disk`. `recorded` is the content of all repositories.
     pub(crate) fn unneeded_files(
         &mut self,
@@ -96,14 +101,14 @@ impl Garbage {
         now: Instant,
     ) -> Vec<Digest> {
         self.files.retain(|digest, _| on_disk.contains_key(digest));
-        self.files.extend(recorded.keys().map(|digest| (digest.clone(), File::HadRecord)));
+        self.files.extend(recorded.keys().map(|digest| (digest.clone(), File::Known)));
         let unrecorded = on_disk.keys().filter(|digest| !recorded.contains_key(digest));
         let is_due = |digest: &&Digest| match self
             .files
             .entry((*digest).clone())
             .or_insert(File::UnknownSince(now))
         {
-            File::HadRecord => true,
+            File::Known => true,
             File::UnknownSince(since) => now >= *since + FILE_GRACE,
         };
         unrecorded.filter(is_due).cloned().collect()
@@ -150,6 +155,9 @@ mod tests {
         let on_disk = sizes(&["kept", "removed", "unknown"]);
         assert_eq!(garbage.unneeded_files(&on_disk, &sizes(&["kept", "removed"]), start), []);
         assert_eq!(garbage.unneeded_files(&on_disk, &sizes(&["kept"]), start), [of("removed")]);
+        garbage.note_pushed(vec![of("refused")]);
+        let on_disk = sizes(&["kept", "refused", "unknown"]);
+        assert_eq!(garbage.unneeded_files(&on_disk, &sizes(&["kept"]), start), [of("refused")]);
         let later = start + FILE_GRACE;
         let on_disk = sizes(&["kept", "unknown"]);
         assert_eq!(garbage.unneeded_files(&on_disk, &sizes(&["kept"]), later), [of("unknown")]);

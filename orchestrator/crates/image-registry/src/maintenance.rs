@@ -93,7 +93,8 @@ impl ImageRegistry {
     async fn pass(&self, started: Instant) -> Result<Pass, Error> {
         let began = Instant::now();
         // Content that gets its record after this moment still has a pin now.
-        self.disk.expire_pins(began);
+        let unpinned = self.disk.expire_pins(began);
+        self.garbage.lock().note_pushed(unpinned);
         let in_use = self.objects.store().range(&Range::key(key::IMAGES_IN_USE)).await?;
         let mut recorded = BTreeMap::new();
         if !in_use.entries.is_empty() {

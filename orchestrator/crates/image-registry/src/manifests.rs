@@ -119,7 +119,7 @@ impl ImageRegistry {
         let children = manifest.children().map(|blob| (Name::Manifest(blob.digest.clone()), blob));
         let parts = Vec::from_iter(blobs.chain(children));
         drop((text, manifest, parsing));
-        // Content that gets no record stays for a day, so what is sure to be refused is not kept.
+        // A manifest that is sure to be refused is not kept, even for the time of a pin.
         let mut snapshot = self.snapshot(&repository.namespace.prefix).await?;
         snapshot.check_records(&repository.namespace)?;
         let stored: u64 = snapshot.content().values().sum();
