@@ -10,6 +10,7 @@ mod embedded;
 mod endpoints;
 mod history;
 mod joining;
+mod pushed_images;
 mod reads;
 mod usage;
 mod written;
