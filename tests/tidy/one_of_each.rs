@@ -99,6 +99,7 @@ const RULES: &[(&str, &[&str], &[&str])] = &[
         &[
             "component-client/",
             "user-client/",
+            "acme/src/transport.rs",
             "apiserver/",
             "backup/src/s3/connector.rs",
             "ctl/src/files.rs",
