@@ -37,6 +37,7 @@ EVIDENCE = {
     "nftables": "nft",
     "openssh-client": "ssh",
     "openssl": "openssl",
+    "podman": "podman",
     "protobuf-compiler": "protoc",
     "qemu-system-x86": "qemu-system-x86_64",
     "rpm": "rpmbuild",

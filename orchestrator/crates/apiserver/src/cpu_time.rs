@@ -110,7 +110,7 @@ impl CpuTime {
         }
         let state = Mutex::new(State { empty_at: now, light_at: now });
         let bucket = Bucket { cores: self.cores, state, line: tokio::sync::Mutex::default() };
-        Arc::clone(buckets.entry(owner.clone()).or_insert(Arc::new(bucket)))
+        Arc::clone(buckets.entry(owner.clone()).or_insert_with(|| Arc::new(bucket)))
     }
 
     /// How long the bucket must drain before the next request, if at all.

@@ -46,7 +46,7 @@ fn pages_have_every_flag() {
         let help = run(Command::new(tools::ours(words[0])).args(&words[1..]).arg("--help"));
         let help = help.split("without effect:").next().expect("a text has a first part");
         let page = read(dir.path().join(format!("{}.1", words.join("-")))).replace("\\-", "-");
-        let flags = help.lines().filter_map(|line| line.split_whitespace().next());
+        let flags = help.lines().filter_map(|line| line.trim_start().split([' ', '[']).next());
         let flags = Vec::from_iter(flags.filter(|word| word.starts_with("--")));
         assert!(flags.len() > 3, "{help}");
         for flag in flags {
