@@ -149,8 +149,8 @@ fn requests_are_logged_and_counted(cluster: &Cluster) {
     let rates = usage["items"][0]["series"]["requests"].as_array().into_iter().flatten();
     assert!(rates.filter_map(Value::as_f64).sum::<f64>() > 0.0, "{usage}");
     assert_eq!(usage["items"].as_array().map(Vec::len), Some(1), "{usage}");
-    let stranger = format!("--as=ann get --raw {path}");
-    assert!(text(&cluster.try_kubectl(&stranger)).contains("cannot get resource \"ingresses\""));
+    let as_ann = format!("--as=ann get --raw {path}");
+    assert!(text(&cluster.try_kubectl(&as_ann)).contains("cannot get resource \"ingresses\""));
 }
 
 fn clients_are_spread_or_kept(cluster: &Cluster) {

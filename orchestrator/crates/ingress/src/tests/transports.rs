@@ -86,15 +86,15 @@ async fn the_server_name_chooses_among_https_passthrough_and_termination() {
     attach(&proxy, RouteKind::Http, ["optional.test", ""], plain);
     attach(&proxy, RouteKind::Tls, ["*.through.test", "a.through.test"], secure);
     attach(&proxy, RouteKind::Tls, ["ended.test", "ended.test"], plain);
-    let stranger = certificate("client").0;
+    let untrusted = certificate("client").0;
     for (name, own, host, parts) in [
         ("open.test", None, "open.test", ["<plain>", r#""x-forwarded-proto": "https""#]),
         ("open.test", None, "guarded.test", [" 421 ", "!<plain>"]),
         ("open.test", None, "other.test", [" 404 ", "!<plain>"]),
         ("guarded.test", Some(&client), "guarded.test", [" 200 ", "<plain>"]),
-        ("guarded.test", Some(&stranger), "guarded.test", ["!HTTP", "!<plain>"]),
+        ("guarded.test", Some(&untrusted), "guarded.test", ["!HTTP", "!<plain>"]),
         ("guarded.test", None, "guarded.test", ["!HTTP", "!<plain>"]),
-        ("optional.test", Some(&stranger), "optional.test", [" 200 ", "<plain>"]),
+        ("optional.test", Some(&untrusted), "optional.test", [" 200 ", "<plain>"]),
         ("optional.test", None, "optional.test", [" 200 ", "<plain>"]),
         ("a.through.test", None, "any", ["<secure>", "!x-forwarded"]),
         ("b.through.test", None, "any", ["!HTTP", "!<secure>"]),
