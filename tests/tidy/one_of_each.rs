@@ -2,11 +2,12 @@
 
 use crate::{forbid, none, sources, uses};
 
-const PRODUCTS: [&str; 5] = [
+const PRODUCTS: [&str; 6] = [
     "orchestrator/crates/",
     "orchestrator/src/cli/",
     "store/src/",
     "store/base/",
+    "store/bucket/",
     "store/auth-crypto/",
 ];
 

@@ -1,23 +1,19 @@
-//! Snapshots in a folder.
-//!
-//! A snapshot is written under a hidden name, synced and renamed, so it appears whole or not at
-//! all. Its writer holds a lock on the hidden file: one without a lock is left from a crash, and
-//! the next save removes it.
+//! Snapshots in a folder. Each appears whole or not at all, and a save removes what a crashed one
+//! has left.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Read};
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use crate::Listed;
 use crate::archive::{self, Manifest, Writer};
+use bucket::Listed;
+use bucket::folder::TEMPORARY_PREFIX;
 use store_client::{SnapshotStream, Store, StoreError};
 
-const TEMPORARY_PREFIX: &str = ".orchestrator-snapshot-";
 /// The least that a save leaves free, for the store may live on the same disk.
 const SPARE_BYTES_MIN: u64 = 32 << 20;
 /// Chunks of the store's snapshot that wait for the disk.
@@ -88,15 +84,17 @@ fn write(
     spare_bytes: u64,
 ) -> anyhow::Result<u64> {
     let dir = path.parent().context("it names no file")?;
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    remove_abandoned(dir);
+    bucket::folder::remove_abandoned(dir);
     let sizes = files.iter().filter_map(|(_, path)| Some(fs::metadata(path).ok()?.len()));
-    ensure_room(dir, store_size + sizes.sum::<u64>(), spare_bytes.max(SPARE_BYTES_MIN))?;
-    let temporary = dir.join(format!("{TEMPORARY_PREFIX}{}", hex::encode(crate::random::<8>()?)));
-    let replacement = base::file::Replacement::via(temporary, path, 0o600)?;
+    let uncompressed = store_size + sizes.sum::<u64>();
+    let begun = bucket::folder::begin(path, uncompressed, spare_bytes.max(SPARE_BYTES_MIN));
+    let replacement = begun.map_err(|error| match error.kind() {
+        io::ErrorKind::StorageFull => {
+            anyhow!("{error}; make room, or choose another with --etcd-snapshot-dir")
+        }
+        _ => error.into(),
+    })?;
     let file = replacement.file();
-    // Where the file system has no locks, `remove_abandoned` gets none either.
-    let _ = file.lock();
     let mut writer = Writer::new(file, manifest)?;
     files.iter().try_for_each(|(name, path)| writer.append_file(name, path))?;
     writer.append(Path::new(archive::STORE), 0o600, store_size, store)?;
@@ -104,39 +102,6 @@ fn write(
     let size = file.metadata()?.len();
     replacement.commit()?;
     Ok(size)
-}
-
-/// Refuses unless `size` bytes would fit uncompressed.
-fn ensure_room(dir: &Path, size: u64, spare: u64) -> anyhow::Result<()> {
-    // Some network file systems report no size.
-    let stats = nix::sys::statvfs::statvfs(dir).ok().filter(|stats| stats.blocks() > 0);
-    let Some(stats) = stats else { return Ok(()) };
-    let free = u128::from(stats.blocks_available()) * u128::from(stats.fragment_size());
-    let needed = u128::from(size) + u128::from(spare);
-    ensure!(
-        free >= needed,
-        "its disk has {} MiB free, and {} MiB are needed, of which {} MiB must stay free for the \
-         cluster; make room, or choose another with --etcd-snapshot-dir",
-        free >> 20,
-        needed.div_ceil(1 << 20),
-        spare >> 20
-    );
-    Ok(())
-}
-
-fn remove_abandoned(dir: &Path) {
-    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-        // An empty file may be one whose writer is about to lock it.
-        if entry.file_name().to_string_lossy().starts_with(TEMPORARY_PREFIX)
-            && entry.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() > 0)
-            && File::options()
-                .write(true)
-                .open(entry.path())
-                .is_ok_and(|file| file.try_lock().is_ok())
-        {
-            let _ = fs::remove_file(entry.path());
-        }
-    }
 }
 
 /// The snapshots in a folder, whatever their names. A missing folder has none.
@@ -175,7 +140,7 @@ mod tests {
         for name in [&crashed, &busy, "notes.tar.zst"] {
             fs::write(dir.path().join(name), "x").expect("ours");
         }
-        let writer = File::open(dir.path().join(&busy)).expect("ours");
+        let writer = fs::File::open(dir.path().join(&busy)).expect("ours");
         writer.lock().expect("nobody has it");
 
         let manifest = Manifest::new("n1", false, jiff::Timestamp::UNIX_EPOCH);

@@ -1,28 +1,14 @@
 //! Protects a cluster's data: snapshots, in a folder or in S3, and Secrets encrypted at rest.
 //!
-//! In reading order: the [`archive`] that a snapshot is, the [`folder`] and the [`s3`] bucket that
-//! hold snapshots, the pure [`schedule`] with its retention, and [`encryption`]. The commands are
-//! in the crate `up`, which knows the data directory and the embedded store.
+//! In reading order: the [`archive`] that a snapshot is, the [`folder`] that holds snapshots,
+//! the pure [`schedule`] with its retention, and [`encryption`]. The commands are in the crate
+//! `snapshot`, which knows the data directory and the embedded store.
 
 pub mod archive;
 pub mod folder;
-pub mod s3;
-mod credentials;
 pub mod schedule;
 
 pub mod encryption;
-
-use jiff::Timestamp;
-
-/// A snapshot in a listing.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Listed {
-    pub name: String,
-    /// Its path or `s3://` URL.
-    pub location: String,
-    pub size: u64,
-    pub created: Timestamp,
-}
 
 fn random<const N: usize>() -> anyhow::Result<[u8; N]> {
     use ring::rand::{SecureRandom as _, SystemRandom};

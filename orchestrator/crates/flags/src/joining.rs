@@ -7,7 +7,7 @@ use anyhow::Context as _;
 
 use crate::api_server::DEFAULT_API_PORT;
 use crate::duration;
-use backup::s3::Sensitive;
+use bucket::s3::Sensitive;
 use join::Token;
 
 /// The flags by which a machine joins.

@@ -11,7 +11,7 @@ use url::Url;
 
 use crate::duration;
 use api::schedule::Schedule;
-use backup::s3::{self, AccessKey, Bucket, Credentials, Environment, Role, Sensitive};
+use bucket::s3::{self, AccessKey, Bucket, Credentials, Environment, Role, Sensitive};
 use host::absolute;
 
 const CONFIG_VARIABLE: &str = "ORCHESTRATOR_CONFIG";

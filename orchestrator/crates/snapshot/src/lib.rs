@@ -18,8 +18,9 @@ use anyhow::ensure;
 use jiff::Timestamp;
 
 use backup::archive::{self, Manifest};
-use backup::{Listed, folder};
+use backup::folder;
 use base::size;
+use bucket::Listed;
 use host::{absolute, node_name};
 
 pub use self::args::{Command, Ls, Restore, Save};
@@ -95,7 +96,9 @@ fn destination(args: &Save, data_dir: &Path, manifest: &Manifest) -> anyhow::Res
 async fn list(args: &Ls) -> anyhow::Result<()> {
     let mut all = folder::list(&args.places.folder(&args.data.data_dir)?)?;
     let in_s3 = match args.places.bucket()? {
-        Some(bucket) => bucket.list().await.map(|listed| all.extend(listed)),
+        Some(bucket) => bucket.list().await.map(|listed| {
+            all.extend(listed.into_iter().filter(|file| file.name.ends_with(archive::EXTENSION)));
+        }),
         None => Ok(()),
     };
     all.sort_by(|a, b| (a.created, &a.name).cmp(&(b.created, &b.name)));

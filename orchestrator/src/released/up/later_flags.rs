@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::args;
-use backup::s3::Sensitive;
+use bucket::s3::Sensitive;
 use flags::api_server::subject_alt_name;
 use flags::duration;
 use flags::joining::server;

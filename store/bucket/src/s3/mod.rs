@@ -1,30 +1,33 @@
-//! Snapshots in a folder of an S3 bucket. Files travel in parts, one at a time.
+//! A folder of an S3 bucket. Large files travel in parts, one at a time.
 
 mod connector;
+mod credentials;
 mod role;
 #[cfg(test)]
 mod tests;
 
 use std::io::Write as _;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
+use bytes::Bytes;
 use jiff::Timestamp;
 use object_store::aws::{
     AmazonS3, AmazonS3Builder, AwsCredential, AwsCredentialProvider, Checksum,
 };
 use object_store::path::Path as Key;
-use object_store::{MultipartUpload, RetryConfig, StaticCredentialProvider};
+use object_store::{Error, ListResult, MultipartUpload, RetryConfig, StaticCredentialProvider};
 use object_store::{ObjectStore as _, ObjectStoreExt as _};
 use tokio::io::AsyncReadExt as _;
 use url::Url;
 
 use self::connector::Connector;
+pub use self::credentials::{AccessKey, Sensitive};
 pub use self::role::{Environment, Role};
-pub use crate::credentials::{AccessKey, Sensitive};
-use crate::{Listed, archive};
+use crate::{Listed, boxed};
 
 /// The smallest part that S3 takes.
 const PART_BYTES: u64 = 5 << 20;
@@ -57,14 +60,15 @@ pub struct Config {
 }
 
 /// A client of one folder of a bucket.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Bucket {
     client: AmazonS3,
     /// For buckets that ask for checksums; not every compatible server takes them.
     with_checksums: AmazonS3,
-    role: Option<Role>,
+    role: Option<Arc<Role>>,
     name: String,
-    folder: Key,
+    /// Without a slash at either end.
+    folder: String,
 }
 
 impl Bucket {
@@ -72,7 +76,7 @@ impl Bucket {
     pub fn new(config: &Config) -> anyhow::Result<Self> {
         let (credentials, role) = match &config.credentials {
             Credentials::Key(key) => (provider_of_key(key), None),
-            Credentials::Role(role) => (provider_of_role(config, role)?, Some(role.clone())),
+            Credentials::Role(role) => (provider_of_role(config, role)?, Some(role.clone().into())),
         };
         let mut builder = AmazonS3Builder::new()
             .with_credentials(credentials)
@@ -92,7 +96,7 @@ impl Bucket {
             )?,
             role,
             name: config.bucket.clone(),
-            folder: Key::parse(&config.folder).map_err(plain).context("bad S3 folder")?,
+            folder: Key::parse(&config.folder).map_err(plain).context("bad S3 folder")?.into(),
         })
     }
 
@@ -108,44 +112,84 @@ impl Bucket {
         Key::parse(format!("{}/{name}", self.folder)).map_err(plain)
     }
 
-    /// The `s3://` URL of a snapshot.
+    pub(crate) fn below(&self, name: &str) -> Self {
+        let folder = format!("{}/{name}", self.folder).trim_matches('/').to_owned();
+        Self { folder, ..self.clone() }
+    }
+
+    /// The `s3://` URL of a file.
     pub fn url(&self, name: &str) -> String {
-        let separator = if self.folder.is_root() { "" } else { "/" };
+        let separator = if self.folder.is_empty() { "" } else { "/" };
         format!("s3://{}/{}{separator}{name}", self.name, self.folder)
     }
 
-    /// The snapshots in the folder, by their extension.
-    #[tasks::boxed]
-    pub async fn list(&self) -> anyhow::Result<Vec<Listed>> {
+    async fn listing(&self) -> anyhow::Result<ListResult> {
         self.assume_role().await?;
-        let found = self.client.list_with_delimiter(Some(&self.folder)).await.map_err(plain);
-        let found = found.with_context(|| format!("cannot list {}", self.url("")))?;
+        let found = self.client.list_with_delimiter(Some(&self.key("")?)).await.map_err(plain);
+        found.with_context(|| format!("cannot list {}", self.url("")))
+    }
+
+    /// The files directly in the folder.
+    #[boxed]
+    pub async fn list(&self) -> anyhow::Result<Vec<Listed>> {
+        let found = self.listing().await?;
         let listed = found.objects.iter().filter_map(|object| {
-            let name =
-                object.location.filename().filter(|name| name.ends_with(archive::EXTENSION))?;
+            let name = object.location.filename()?;
             let created = Timestamp::from_second(object.last_modified.timestamp()).ok()?;
             Some(Listed { name: name.into(), location: self.url(name), size: object.size, created })
         });
         Ok(listed.collect())
     }
 
+    pub(crate) async fn folders(&self) -> anyhow::Result<Vec<String>> {
+        let prefixes = self.listing().await?.common_prefixes;
+        Ok(prefixes.iter().filter_map(|prefix| Some(prefix.filename()?.to_owned())).collect())
+    }
+
     /// Uploads a file. The object appears whole or not at all.
-    #[tasks::boxed]
+    #[boxed]
     pub async fn upload(&self, path: &Path, name: &str) -> anyhow::Result<()> {
+        self.write(name, &Content::File(path)).await
+    }
+
+    pub(crate) async fn put(&self, name: &str, content: Bytes) -> anyhow::Result<()> {
+        self.write(name, &Content::Bytes(content)).await
+    }
+
+    async fn write(&self, name: &str, content: &Content<'_>) -> anyhow::Result<()> {
         self.assume_role().await?;
         let key = self.key(name)?;
         let lacks_checksum = |Refusal { code, .. }: &Refusal| CHECKSUM_MISSING.contains(&&**code);
-        let sent = match send(&self.client, path, &key).await {
+        let sent = match content.send(&self.client, &key).await {
             Err(error) if error.downcast_ref().is_some_and(lacks_checksum) => {
-                send(&self.with_checksums, path, &key).await
+                content.send(&self.with_checksums, &key).await
             }
             sent => sent,
         };
         sent.with_context(|| format!("cannot upload {}", self.url(name)))
     }
 
-    /// Downloads a snapshot into `file`.
-    #[tasks::boxed]
+    pub(crate) async fn get(&self, name: &str) -> anyhow::Result<Option<Bytes>> {
+        self.assume_role().await?;
+        let content = match self.client.get(&self.key(name)?).await {
+            Ok(found) => found.bytes().await.map(Some),
+            // A bucket whose name is mistyped must not pass for an empty one.
+            Err(error @ Error::NotFound { .. }) if !error.to_string().contains("NoSuchBucket") => {
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        };
+        content.map_err(plain).with_context(|| format!("cannot download {}", self.url(name)))
+    }
+
+    pub(crate) async fn get_range(&self, name: &str, range: Range<u64>) -> anyhow::Result<Bytes> {
+        self.assume_role().await?;
+        let part = self.client.get_range(&self.key(name)?, range).await.map_err(plain);
+        part.with_context(|| format!("cannot download {}", self.url(name)))
+    }
+
+    /// Downloads an object into `file`.
+    #[boxed]
     pub async fn download(&self, name: &str, file: &mut std::fs::File) -> anyhow::Result<()> {
         self.assume_role().await?;
         let download = async {
@@ -160,11 +204,14 @@ impl Bucket {
         download.await.with_context(|| format!("cannot download {}", self.url(name)))
     }
 
-    /// Deletes a snapshot.
-    #[tasks::boxed]
+    /// Deletes a file, if it is there.
+    #[boxed]
     pub async fn delete(&self, name: &str) -> anyhow::Result<()> {
         self.assume_role().await?;
-        let deleted = self.client.delete(&self.key(name)?).await.map_err(plain);
+        let deleted = match self.client.delete(&self.key(name)?).await {
+            Err(Error::NotFound { .. }) => Ok(()),
+            deleted => deleted.map_err(plain),
+        };
         deleted.with_context(|| format!("cannot delete {}", self.url(name)))
     }
 }
@@ -196,7 +243,22 @@ fn provider_of_role(config: &Config, role: &Role) -> anyhow::Result<AwsCredentia
     Ok(Arc::clone(build(role.builder(), config, connector)?.credentials()))
 }
 
-async fn send(client: &AmazonS3, path: &Path, key: &Key) -> anyhow::Result<()> {
+/// What an object is to hold.
+enum Content<'a> {
+    Bytes(Bytes),
+    File(&'a Path),
+}
+
+impl Content<'_> {
+    async fn send(&self, client: &AmazonS3, key: &Key) -> anyhow::Result<()> {
+        match self {
+            Self::Bytes(all) => client.put(key, all.clone().into()).await.map(drop).map_err(plain),
+            Self::File(path) => send_file(client, path, key).await,
+        }
+    }
+}
+
+async fn send_file(client: &AmazonS3, path: &Path, key: &Key) -> anyhow::Result<()> {
     let mut file = tokio::fs::File::open(path).await?;
     if file.metadata().await?.len() <= PART_BYTES {
         let whole = read_part(&mut file).await?;
