@@ -4,7 +4,7 @@
 //! A request only adds its line to a buffer. If the disk falls behind, lines are dropped.
 
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder, OpenOptions};
+use std::fs::DirBuilder;
 use std::io::{self, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::router::Shared;
+use logging::BoundedFile;
 
 /// Of the lines that wait.
 const NAMESPACE_BYTES_MAX: usize = 4 << 20;
@@ -24,7 +25,7 @@ const BYTES_MAX: usize = 16 << 20;
 /// Lines collect for this long.
 const PAUSE: Duration = Duration::from_millis(100);
 const FILE_BYTES: u64 = 4 << 20;
-const OLD_FILES: u8 = 4;
+const OLD_FILES: u32 = 4;
 
 #[derive(Default)]
 pub(super) struct AccessLog {
@@ -93,16 +94,6 @@ fn flush(shared: &Shared) {
 }
 
 pub(super) fn append(dir: &Path, records: &[u8]) -> io::Result<()> {
-    let name =
-        |age: u8| dir.join(if age == 0 { "0.log".to_owned() } else { format!("0.log.{age}") });
-    match fs::metadata(name(0)) {
-        Ok(file) if file.len() < FILE_BYTES => {}
-        Ok(_) => {
-            for age in (0..OLD_FILES).rev().filter(|age| name(*age).exists()) {
-                fs::rename(name(age), name(age + 1))?;
-            }
-        }
-        Err(_) => DirBuilder::new().recursive(true).mode(0o700).create(dir)?,
-    }
-    OpenOptions::new().create(true).append(true).open(name(0))?.write_all(records)
+    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    BoundedFile::with_backups(&dir.join("0.log"), FILE_BYTES, OLD_FILES)?.write_all(records)
 }
