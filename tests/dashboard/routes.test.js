@@ -59,12 +59,16 @@ test("a broken route and a certificate that is not issued are explained, and req
   await kubectl(`-n ${ns} patch httproute stray --type=merge -p {"spec":{"parentRefs":[{"name":"door"}]}}`);
   await misses(page, "What is wrong");
 
-  await eventually("the route answers", async () => (await statusOf("routes.example")) === 500);
-  await page.goto(`/resources/httproutes.gateway.networking.k8s.io/${ns}/shop?tab=graphs`);
   const legend = (chart, label) =>
     page.getByRole("figure", { name: chart }).getByRole("listitem").filter({ hasText: label });
-  await sees(legend("Requests", "5xx"), /[1-9]\d*\/s/);
-  await sees(legend("Latency", "99th percentile"), /\d m?s/);
+  // A legend shows the present step of 15 s, which may begin between a request and the page.
+  await eventually("the present step has a failed request", async () => {
+    if ((await statusOf("routes.example")) !== 500) return false;
+    await page.goto(`/resources/httproutes.gateway.networking.k8s.io/${ns}/shop?tab=graphs`);
+    const errors = await legend("Requests", "5xx").innerText();
+    const latency = await legend("Latency", "99th percentile").innerText();
+    return /[1-9]\d*\/s/.test(errors) && /\d m?s/.test(latency);
+  });
   await inspect(page, "traffic");
   await kubectl(`delete namespace ${ns} --wait=false`);
 });
