@@ -261,8 +261,8 @@ pub(crate) async fn open(
     let Some(socket) = socket else {
         return Ok(Box::new(builtin::Builtin { images, network_problem: network.problem() }));
     };
-    let connected = cri::Cri::connect(socket, config).await.map_err(|why| at(socket, why))?;
-    Ok(Box::new(connected))
+    let connected = cri::Cri::connect(socket, config, images.masters.clone()).await;
+    Ok(Box::new(connected.map_err(|why| at(socket, why))?))
 }
 
 /// The containers as the runtime last recorded them.

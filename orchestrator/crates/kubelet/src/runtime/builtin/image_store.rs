@@ -25,6 +25,7 @@ const PIECE_BYTES: usize = 256 << 10;
 
 pub(crate) struct Images {
     pub(crate) store: ImageStore,
+    pub(crate) masters: Option<Arc<dyn Masters>>,
     puller: Puller,
     data_dir: PathBuf,
 }
@@ -32,8 +33,9 @@ pub(crate) struct Images {
 impl Images {
     pub(crate) fn new(store: ImageStore, config: &Config, settings: &Settings) -> Self {
         let masters = settings.masters.clone().map(|client| Arc::new(ApiServers(client)) as _);
-        let puller = Puller::new(store.clone(), config.images.clone()).with_masters(masters);
-        Self { store, puller, data_dir: config.data_dir.clone() }
+        let puller =
+            Puller::new(store.clone(), config.images.clone()).with_masters(masters.clone());
+        Self { store, masters, puller, data_dir: config.data_dir.clone() }
     }
 
     /// A layer that this node keeps for others.

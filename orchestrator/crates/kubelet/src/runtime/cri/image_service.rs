@@ -17,13 +17,16 @@ use super::messages::{
     ListImagesResponse,
 };
 use super::pull_records::PullRecords;
+use super::relay::{self, Relay};
 use crate::runtime::ImageService;
 use crate::stats::counters::Disk;
 use crate::worker::run_blocking;
+use image_name::pushed;
 use images::gc::{AGE_MIN, PERIOD, Thresholds};
-use images::registry::Credential;
+use images::registry::{Credential, Masters};
 use images::{Image, Login, Reference};
 
+const REMOVED: &str = "the image was removed";
 const PULLS_MAX: u8 = 8;
 /// CRI reports no progress, so only this ends a pull that hangs.
 const PULL_TIMEOUT: Duration = Duration::from_secs(2 * 3600);
@@ -34,6 +37,7 @@ pub(super) struct Images {
     folder: PathBuf,
     import_hint: String,
     sandbox_image: Option<Reference>,
+    masters: Option<Arc<dyn Masters>>,
     pulls: Semaphore,
     records: Arc<PullRecords>,
     /// By id. Any other image counts as used at the kubelet's start.
@@ -42,7 +46,13 @@ pub(super) struct Images {
 }
 
 impl Images {
-    pub(super) fn new(runtime: &Client, info: &Info, socket: &Path, data_dir: &Path) -> Self {
+    pub(super) fn new(
+        runtime: &Client,
+        info: &Info,
+        socket: &Path,
+        data_dir: &Path,
+        masters: Option<Arc<dyn Masters>>,
+    ) -> Self {
         Self {
             runtime: runtime.clone(),
             client: runtime.of_images(),
@@ -52,6 +62,7 @@ impl Images {
                 _ => format!("ctr -a {} -n k8s.io images import FILE", socket.display()),
             },
             sandbox_image: Reference::parse(&info.sandbox_image).ok(),
+            masters,
             pulls: Semaphore::new(PULLS_MAX.into()),
             records: Arc::new(PullRecords::load(&data_dir.join("kubelet"))),
             last_used: Mutex::default(),
@@ -158,22 +169,46 @@ impl Images {
         let pulled: Id = self.client.within(PULL_TIMEOUT).call("PullImage", request).await?;
         let (records, repository) = (Arc::clone(&self.records), reference.name());
         run_blocking(move || records.pulled(&repository, secret.as_deref())).await?;
-        self.take(&pulled.id, reference).await?.ok_or_else(|| "the image was removed".to_owned())
+        self.take(&pulled.id, reference).await?.ok_or_else(|| REMOVED.to_owned())
+    }
+
+    async fn pull_pushed(&self, reference: &Reference) -> Result<Image, String> {
+        let masters = self.masters.clone();
+        let masters = masters.ok_or("a kubelet that runs alone has no pushed images")?;
+        let relay = Relay::open(masters, reference).await.map_err(|error| error.to_string())?;
+        let request = request(&relay.name.to_string(), Some(&relay.login));
+        let client = self.client.within(PULL_TIMEOUT);
+        let pulled: Id = tokio::select! {
+            pulled = client.call("PullImage", request) => pulled?,
+            never = relay.serve() => match never {},
+        };
+        self.take(&pulled.id, reference).await?.ok_or_else(|| REMOVED.to_owned())
     }
 }
 
 #[async_trait]
 impl ImageService for Images {
     async fn find(&self, reference: &Reference) -> Result<Option<Image>, String> {
-        self.take(&reference.to_string(), reference).await
+        // The runtime's own name for a pushed image would give it to the pods of any namespace.
+        if relay::real_name(reference).is_some() {
+            return Ok(None);
+        }
+        if pushed::locate(reference).is_none() {
+            return self.take(&reference.to_string(), reference).await;
+        }
+        // Each pull has used another port, so a tag may name several images.
+        let is_wanted = |name: Reference| name == *reference && name.digest().is_some();
+        match self.all().await?.iter().find(|image| names(image).any(is_wanted)) {
+            Some(image) => self.take(&image.id, reference).await,
+            None => Ok(None),
+        }
     }
 
     async fn pull(&self, reference: &Reference, logins: Vec<Login>) -> Result<Image, String> {
-        if image_name::pushed::locate(reference).is_some() {
-            let remedy = "run the pod on another node, or take the image from a registry";
-            return Err(format!("a node with a CRI runtime cannot get pushed images: {remedy}"));
-        }
         let _turn = self.pulls.acquire().await;
+        if pushed::locate(reference).is_some() {
+            return self.pull_pushed(reference).await;
+        }
         let mut outcome = self.pull_as(reference, logins.first()).await;
         for login in logins.iter().skip(1) {
             if outcome.is_err() {
@@ -222,7 +257,9 @@ fn request(name: &str, login: Option<&Login>) -> ImageRequest {
 }
 
 fn names(image: &messages::Image) -> impl Iterator<Item = Reference> {
-    image.repo_tags.iter().chain(&image.repo_digests).filter_map(|name| Reference::parse(name).ok())
+    let names = image.repo_tags.iter().chain(&image.repo_digests);
+    let names = names.filter_map(|name| Reference::parse(name).ok());
+    names.map(|name| relay::real_name(&name).unwrap_or(name))
 }
 
 fn describe(image: &messages::Image, reference: &Reference) -> Image {

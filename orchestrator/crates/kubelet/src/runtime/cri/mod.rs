@@ -17,6 +17,7 @@ mod monitor;
 mod pod;
 mod pull_records;
 mod record;
+mod relay;
 mod session;
 mod tracker;
 
@@ -42,6 +43,7 @@ pub(crate) use self::tracker::IDS_FILE;
 use super::{Features, ImageService, PodRuntime, ReportedLayer, Runtime};
 use crate::pod::limits::containers;
 use crate::{Config, Shared};
+use images::registry::Masters;
 use pod_network::plugin::Installation;
 
 /// How long the runtime may be silent: at the kubelet's start, and before the node is not ready.
@@ -80,7 +82,11 @@ impl Remote {
 
 impl Cri {
     /// Waits for the runtime at `socket`, and gives it the pod network.
-    pub(crate) async fn connect(socket: &Path, config: &Config) -> Result<Self, String> {
+    pub(crate) async fn connect(
+        socket: &Path,
+        config: &Config,
+        masters: Option<Arc<dyn Masters>>,
+    ) -> Result<Self, String> {
         let (client, began) = (Client::new(socket), Instant::now());
         let info = loop {
             match Info::ask(&client.within(PATIENCE)).await {
@@ -113,7 +119,7 @@ impl Cri {
         record.install_plugin(&config.program)?;
         record.write(&config.data_dir)?;
         Ok(Self {
-            images: Arc::new(Images::new(&client, &info, socket, &config.data_dir)),
+            images: Arc::new(Images::new(&client, &info, socket, &config.data_dir, masters)),
             remote: Remote::new(client, record),
             problem: watch::Sender::new(info.problem.clone()),
             info,

@@ -1,9 +1,13 @@
 //! The messages of `runtime.v1`, with the fields that this kubelet uses. `()` stands for a message
 //! without such fields, and a `required` one reads as its default when it is absent.
 
+mod image;
+
 use std::collections::BTreeMap;
 
 use prost::Message;
+
+pub(super) use self::image::*;
 
 pub(super) type Strings = BTreeMap<String, String>;
 
@@ -641,67 +645,4 @@ pub(super) struct AttachRequest {
 pub(super) struct ExecResponse {
     #[prost(string, tag = "1")]
     pub(super) url: String,
-}
-
-#[derive(Message)]
-pub(super) struct ImageSpec {
-    #[prost(string, tag = "1")]
-    pub(super) image: String,
-    #[prost(string, tag = "18")]
-    pub(super) user_specified_image: String,
-}
-
-/// `PullImageRequest`; without `auth`, also `ImageStatusRequest` and `RemoveImageRequest`.
-#[derive(Message)]
-pub(super) struct ImageRequest {
-    #[prost(message, required, tag = "1")]
-    pub(super) image: ImageSpec,
-    #[prost(message, optional, tag = "2")]
-    pub(super) auth: Option<AuthConfig>,
-}
-
-#[derive(Message)]
-pub(super) struct AuthConfig {
-    #[prost(string, tag = "1")]
-    pub(super) username: String,
-    #[prost(string, tag = "2")]
-    pub(super) password: String,
-    #[prost(string, tag = "5")]
-    pub(super) identity_token: String,
-}
-
-#[derive(Message)]
-pub(super) struct ImageStatusResponse {
-    #[prost(message, optional, tag = "1")]
-    pub(super) image: Option<Image>,
-}
-
-#[derive(Message)]
-pub(super) struct ListImagesResponse {
-    #[prost(message, repeated, tag = "1")]
-    pub(super) images: Vec<Image>,
-}
-
-#[derive(Message)]
-pub(super) struct Image {
-    #[prost(string, tag = "1")]
-    pub(super) id: String,
-    #[prost(string, repeated, tag = "2")]
-    pub(super) repo_tags: Vec<String>,
-    #[prost(string, repeated, tag = "3")]
-    pub(super) repo_digests: Vec<String>,
-    #[prost(uint64, tag = "4")]
-    pub(super) size: u64,
-    #[prost(message, optional, tag = "5")]
-    pub(super) uid: Option<Int64Value>,
-    #[prost(string, tag = "6")]
-    pub(super) username: String,
-    #[prost(bool, tag = "8")]
-    pub(super) pinned: bool,
-}
-
-#[derive(Message)]
-pub(super) struct ImageFsInfoResponse {
-    #[prost(message, repeated, tag = "1")]
-    pub(super) image_filesystems: Vec<FilesystemUsage>,
 }
