@@ -249,7 +249,7 @@ const LAYERS: [&str; 18] = [
     "apiserver scheduler controllers kubelet proxy dns ingress cloud manifests ctl dashboard \
      image-push simulate federation acme",
     "image-registry",
-    "master-runtime join backup",
+    "master-runtime definitions join backup",
     "registry rewind",
     "controller-runtime user-client tunnel shim pod-network log-sink",
     "store-client component-client",

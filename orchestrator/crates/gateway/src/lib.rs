@@ -10,7 +10,6 @@
 //! That is the ClusterIP of a Service whose endpoints are `sockets` on the masters. Where it takes
 //! nothing from an older Gateway, a listener is also reached at the machines' addresses.
 
-mod definitions;
 mod objects;
 mod plan;
 mod publish;
@@ -23,7 +22,6 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use controller_runtime::Controller as _;
-pub use definitions::install_definitions;
 use ingress::{Hold, Router};
 use master_runtime::Context;
 use publish::Publisher;

@@ -4,9 +4,8 @@ use std::fmt;
 
 use serde_json::Value;
 
-use api::kinds::Resource;
-use api::kinds::strategy::KindStrategy;
-use api::{Key, Kind, Kinds, Object, impl_defaults};
+use api::{Key, Kind, Kinds, Object};
+use definitions::GATEWAY_API;
 use ingress::model::RouteKind;
 
 pub(crate) const GROUP: &str = "gateway.networking.k8s.io";
@@ -80,26 +79,13 @@ impl ObjectKind {
 
     /// The kind to write with, in its storage version; `None` while it has no definition.
     pub(crate) fn served(self, kinds: &Kinds) -> Option<Kind> {
-        let found = kinds.iter().find(|kind| kind.group == GROUP && kind.plural == self.plural());
-        found.map(|kind| kind.stored().clone())
+        GATEWAY_API.served(self.plural(), kinds)
+    }
+
+    pub(crate) fn watched(self) -> Kind {
+        GATEWAY_API.watched(self.name(), self.plural(), self != Self::Class)
     }
 }
-
-/// Tells only where the objects are stored, so that a watch outlasts changes of their definition.
-impl KindStrategy for ObjectKind {
-    fn resource(&self) -> Resource {
-        Resource {
-            namespaced: *self != Self::Class,
-            storage: format!("{GROUP}/{}", self.plural()),
-            ..Resource::new(GROUP, self.name(), self.plural())
-        }
-    }
-}
-
-impl_defaults!(
-    ObjectKind: Scheme, CreateStrategy, UpdateStrategy, DeleteStrategy, Validation, Allocation,
-    TableConvertor
-);
 
 /// Names one object.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]

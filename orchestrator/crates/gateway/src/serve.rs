@@ -17,7 +17,7 @@ use crate::publish::Item;
 use crate::slices::Slices;
 use crate::sockets::Sockets;
 use api::kinds::{CONFIG_MAP, SECRET};
-use api::{Key, Kind, Status};
+use api::{Key, Status};
 use controller_runtime::WorkQueue;
 use controller_runtime::backend::{Record, Scope};
 use controller_runtime::key_index::KeyIndex;
@@ -206,7 +206,7 @@ async fn compile_gateways(context: &Context, plan: &Mutex<Plan>) -> Result<BTree
 
 /// The first update is a list. The reflector logs its failures, and pauses after them.
 fn watch(context: &Context, kind: ObjectKind) -> BoxStream<'static, KindUpdate> {
-    let reflector = context.backend().reflector(&Kind::new(kind), Scope::All);
+    let reflector = context.backend().reflector(&kind.watched(), Scope::All);
     let updates = stream::unfold(reflector, move |mut reflector| {
         let next = async move {
             loop {

@@ -21,7 +21,7 @@ const HTTP: &str =
 const TO_WEB: &str = "rules: [{backendRefs: [{name: web, port: 80}]}]";
 
 static KINDS: LazyLock<Vec<Kind>> = LazyLock::new(|| {
-    crate::definitions::bundled().map(|definition| kinds_of(&definition).remove(0)).collect()
+    definitions::GATEWAY_API.definitions().map(|it| kinds_of(&it).remove(0)).collect()
 });
 
 fn yaml(text: &str) -> Value {

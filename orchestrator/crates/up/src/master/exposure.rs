@@ -22,7 +22,7 @@ pub(super) async fn install_definitions(setup: &Setup<'_>, registry: &Registry) 
     let serves = config.has_node() && !setup.is_hub && !flags.exposure.no_ingress;
     if serves
         && !flags.gateway.no_gateway_definitions
-        && let Err(error) = gateway::install_definitions(registry).await
+        && let Err(error) = definitions::GATEWAY_API.install(registry).await
     {
         logging::warn!(%error, "cannot create the definitions of the Gateway API");
     }
