@@ -30,6 +30,7 @@ impl From<Config> for ::controllers::Config {
             signer,
             rotated: None,
             grace_periods: GracePeriods::default(),
+            history_retention: std::time::Duration::ZERO,
             is_hub: false,
         }
     }

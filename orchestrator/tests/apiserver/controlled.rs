@@ -26,6 +26,7 @@ impl Api {
             root_ca: pki.ca_pem,
             token_keys: pki.token_keys,
             grace_periods: controllers::GracePeriods::default(),
+            history_retention: std::time::Duration::ZERO,
             is_hub: false,
         };
         let context = Context::new(self.registry(), &tasks, &tasks);

@@ -117,6 +117,7 @@ impl Masters {
             token_keys: self.pki.token_keys.clone(),
             signer: None,
             grace_periods: GracePeriods { silent_node: NODE_GRACE, ..GracePeriods::default() },
+            history_retention: Duration::from_hours(1),
             is_hub: false,
         };
         tasks.spawn_typed("controllers", tasks, controllers::run(context, config));

@@ -146,6 +146,7 @@ impl Cluster {
             signer: None,
             token_keys,
             grace_periods,
+            history_retention: Duration::from_hours(1),
             is_hub: false,
         };
         cluster.tasks.spawn("controllers", &root, controllers::run(context.clone(), config));

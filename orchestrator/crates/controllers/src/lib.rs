@@ -112,6 +112,8 @@ pub struct Config {
     pub rotated: Option<tokio::sync::watch::Receiver<Authority>>,
     /// How long they wait for a node.
     pub grace_periods: GracePeriods,
+    /// How long history lasts. So long the files of a deleted claim wait in their node's bin.
+    pub history_retention: Duration,
     /// The cluster is a federation's hub, whose objects are templates: no controller makes a pod,
     /// binds a volume or writes the status of a workload.
     pub is_hub: bool,
@@ -194,7 +196,9 @@ fn of_workloads(context: &Context, config: &Config) -> Vec<Runner> {
         runner(context, volume::volumes::VolumeController::new),
         runner(context, volume::attach::AttachDetachController::new),
         runner(context, volume::ephemeral::EphemeralVolumeController::new),
-        runner(context, volume::local_path::LocalPathProvisioner::new),
+        runner(context, |context| {
+            volume::local_path::LocalPathProvisioner::new(context, config.history_retention)
+        }),
         runner(context, daemonset::DaemonSetController::new),
         runner(context, cronjob::CronJobController::new),
         runner(context, job::JobController::new),

@@ -162,6 +162,7 @@ fn remove_pods(config: &TeardownConfig, keep: Keep) -> Vec<String> {
     failures.extend(
         super::csi::Root::of(&config.data_dir).unmount().err().map(|error| error.to_string()),
     );
+    failures.extend(super::local_path::unmount_all(&config.data_dir));
     remove_kubelet_files(&config.data_dir, keep, &mut failures);
     // Only if nobody else's logs are there.
     let _ = std::fs::remove_dir(&config.log_dir);

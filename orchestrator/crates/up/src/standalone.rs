@@ -104,6 +104,7 @@ pub fn controllers(args: &flags::Controllers) -> anyhow::Result<()> {
         let controllers = Controllers {
             flags: &args.controllers,
             signing: args.signing,
+            history: flags::HistoryFlags::default(),
             root_ca,
             signer: pki::signer(&pki_dir),
             rotated: None,

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! signals ─▶ tracker ─┬─▶ pressure conditions ─▶ the Node's status, admission
-//!                     └─▶ shortage ─▶ remove unused images, kept logs ─▶ rank ─▶ one pod's worker
+//!                     └─▶ shortage ─▶ remove the bin, images, kept logs ─▶ rank ─▶ one pod's worker
 //! ```
 //!
 //! `policy`, `tracker` and `rank` are pure. Pods are evicted one at a time, and the signals are read
@@ -39,7 +39,7 @@ use crate::running::PodView;
 use crate::stats::counters;
 use crate::stats::files::{self, PodFiles};
 use crate::worker::run_blocking;
-use crate::{Shared, cgroup, node};
+use crate::{Shared, cgroup, local_path, node};
 use api::Object;
 use api::kinds::POD;
 use api::resources::PodResources;
@@ -141,12 +141,18 @@ impl Manager<'_> {
         assessment
     }
 
-    /// Removes images or kept logs, or evicts one pod. Returns whether anything was freed.
+    /// Removes a volume from the bin, images or kept logs, or evicts one pod.
+    /// Returns whether anything was freed.
     async fn relieve(&mut self, shortage: Shortage) -> bool {
         let (signal, resource) = (shortage.signal, shortage.signal.resource());
         if self.reported.replace(signal) != Some(signal) {
             let text = format!("Attempting to reclaim {}", resource.name());
             node::event(self.shared, Severity::Warning, "EvictionThresholdMet", text);
+        }
+        let (data_dir, disk) = (self.shared.config.data_dir.clone(), disk_of(self.shared, signal));
+        let empty_bin = move || local_path::free_oldest(&data_dir, &disk);
+        if signal.pressure() == Pressure::Disk && run_blocking(empty_bin).await {
+            return true;
         }
         if signal.pressure() == Pressure::Disk && self.remove_images(signal).await {
             return true;

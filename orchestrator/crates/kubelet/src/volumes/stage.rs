@@ -37,7 +37,7 @@ pub(super) fn open(
     if wanted.of_node && wanted.propagation != Propagation::Private {
         check_propagation(volume, wanted.propagation)?;
     }
-    if whole && !volume.exists() {
+    if whole && !wanted.must_exist && !volume.exists() {
         // A `hostPath` without a `type`.
         std::fs::create_dir_all(volume).map_err(|error| {
             ConfigError(format!("failed to mkdir \"{}\": {error}", volume.display()))

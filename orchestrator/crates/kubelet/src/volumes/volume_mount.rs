@@ -56,6 +56,8 @@ pub(super) struct Staged {
     pub(super) propagation: Propagation,
     /// The volume is a `hostPath`.
     pub(super) of_node: bool,
+    /// It is a directory that must not be replaced by an empty one, as that of a claim.
+    pub(super) must_exist: bool,
 }
 
 impl ResolvedMount {
@@ -89,7 +91,9 @@ impl ResolvedMount {
             shared: propagation == Propagation::Bidirectional,
         };
         let of_node = volume.host_path.is_some();
-        let staged = Staged { nth, name: mount.name.clone(), sub_path, propagation, of_node };
+        let kind = volume.host_path.as_ref().and_then(|path| path.type_.as_deref());
+        let (name, must_exist) = (mount.name.clone(), kind == Some("Directory"));
+        let staged = Staged { nth, name, sub_path, propagation, of_node, must_exist };
         let whole = staged.sub_path.as_os_str().is_empty();
         let needed = of_node || !whole || is_shared(spec, &volume.name);
         Ok(Self { bind, staged: needed.then_some(staged) })

@@ -11,7 +11,7 @@ use crate::monitoring;
 use api::Cidr;
 use controllers::GracePeriods;
 use flags::monitoring::{CONTROLLERS, SCHEDULER};
-use flags::{AcmeFlags, ControllerFlags, IngressPorts, SigningFlags};
+use flags::{AcmeFlags, ControllerFlags, HistoryFlags, IngressPorts, SigningFlags};
 use master_runtime::Context;
 use pki::jwt::SigningKeys;
 
@@ -31,12 +31,13 @@ pub(crate) struct Controllers<'a> {
     pub(crate) signer: Option<pki::Signer>,
     pub(crate) rotated: Option<tokio::sync::watch::Receiver<controllers::Authority>>,
     pub(crate) token_keys: SigningKeys,
+    pub(crate) history: HistoryFlags,
     pub(crate) is_hub: bool,
 }
 
 impl Controllers<'_> {
     pub(crate) fn start(self, stage: &Stage, context: &Context) -> anyhow::Result<()> {
-        let Self { flags, signing, root_ca, signer, rotated, token_keys, is_hub } = self;
+        let Self { flags, signing, root_ca, signer, rotated, token_keys, history, is_hub } = self;
         let signer = signer.map(|signer| signer.with_duration(signing.cluster_signing_duration));
         let mut grace_periods = GracePeriods::default();
         if let Some(period) = flags.node_monitor_grace_period {
@@ -44,8 +45,15 @@ impl Controllers<'_> {
         }
         let context = context.clone();
         monitoring::expose(stage, &CONTROLLERS, &context)?;
-        let config =
-            controllers::Config { root_ca, token_keys, signer, rotated, grace_periods, is_hub };
+        let config = controllers::Config {
+            root_ca,
+            token_keys,
+            signer,
+            rotated,
+            grace_periods,
+            history_retention: history.retention(),
+            is_hub,
+        };
         stage.spawn("controllers", controllers::run(context, config));
         Ok(())
     }

@@ -1,37 +1,43 @@
-//! The provisioner of the StorageClass `local-path`: a volume is a directory of one node.
+//! The provisioner of the classes `local-path` and `local-path-sized`: a volume lies on one node.
 //!
-//! It has the provisioner name that k3s and kind use, so that their classes work as they are. Sizes
-//! are recorded and not enforced. It writes the class and the volumes; the node's kubelet makes and
-//! removes the directories on its orders ([`controller_runtime::local_path`]), in the sequence of [`mod@plan`].
+//! It writes the classes and the volumes; the node's kubelet makes, grows and removes their
+//! directories on its orders ([`controller_runtime::local_path`]), in the sequence of [`mod@plan`].
+//! [`directory`] takes these steps.
 
-mod objects;
+mod directory;
 mod plan;
 
-use std::path::{Path, PathBuf};
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
-use crate::write;
-use api::kinds::{NODE, PERSISTENT_VOLUME, STORAGE_CLASS};
+use serde_json::json;
+
+use api::kinds::storage::SELECTED_NODE;
+use api::kinds::{NODE, STORAGE_CLASS};
 use api::quantity::Format;
 use api::{Key, Object};
-use controller_runtime::local_path::{Action, Order, ROOT_ANNOTATION};
+use controller_runtime::local_path::bin::{self, DeletedClaim};
+use controller_runtime::local_path::{
+    CLASS, ENFORCE_SIZE, Order, PROVISIONER, ROOT_ANNOTATION, SIZED_CLASS, enforced_size, place,
+    unsupported, volume_name,
+};
 use controller_runtime::view::{
-    Index, Node, ObjectRef, PersistentVolume, PersistentVolumeClaim, Pod, StorageClass,
+    Node, ObjectRef, PersistentVolume, PersistentVolumeClaim, Pod, StorageClass,
 };
 use controller_runtime::{Cache, Controller, Error, Next, Severity, WorkQueue};
 use master_runtime::{Api, Context};
-use objects::{CLASS, FINALIZER, PROVISIONER, VOLUME_PREFIX, place, unsupported};
-use plan::{State, Step, plan};
 use registry::Subresource;
 
-/// How often a claim looks again at a node that offers no directory.
+/// How often a claim looks again for a node that offers a directory, or has its files in the bin.
 const RECHECK: Duration = Duration::from_secs(10);
+const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Item {
     /// Once for each start, when the first node offers volumes.
-    Class,
+    Class(&'static str),
+    /// Lets this node know how long its bin keeps files.
+    Retention(Key),
     Claim(Key),
     Directory(Directory),
 }
@@ -49,7 +55,7 @@ impl Item {
     }
 
     fn of_claim(claim: &PersistentVolumeClaim) -> impl Iterator<Item = Self> + use<> {
-        let volume = format!("{VOLUME_PREFIX}{}", claim.meta.uid);
+        let volume = volume_name(claim);
         let directory = claim.selected_node().map(|node| Self::directory(node, &volume));
         directory.into_iter().chain([Self::Claim(claim.meta.key())])
     }
@@ -79,15 +85,18 @@ pub(crate) struct LocalPathProvisioner {
     volumes: Cache<PersistentVolume>,
     classes: Cache<StorageClass>,
     nodes: Cache<Node>,
+    /// That of history; with zero there is no bin.
+    retention: Duration,
+    work: WorkQueue<Item>,
 }
 
 impl LocalPathProvisioner {
-    pub(crate) fn new(context: &Context) -> (Self, WorkQueue<Item>) {
+    pub(crate) fn new(context: &Context, retention: Duration) -> (Self, WorkQueue<Item>) {
         let work = WorkQueue::default();
         let caches = &context.caches;
-        let claims = caches.get();
-        let volumes = caches.get();
-        let this = Self { claims, volumes, classes: caches.get(), nodes: caches.get() };
+        let (claims, volumes) = (caches.get(), caches.get());
+        let (classes, nodes) = (caches.get(), caches.get());
+        let this = Self { claims, volumes, classes, nodes, retention, work: work.clone() };
         let queue = work.clone();
         this.claims.subscribe(move |change| {
             change.sides().flat_map(|claim| Item::of_claim(claim)).for_each(|item| queue.add(item));
@@ -111,8 +120,13 @@ impl LocalPathProvisioner {
         let queue = work.clone();
         let first_offer = Once::new();
         this.nodes.subscribe(move |change| {
-            if change.latest().meta.annotation(ROOT_ANNOTATION).is_some() {
-                first_offer.call_once(|| queue.add(Item::Class));
+            let node = &change.latest().meta;
+            if node.annotation(ROOT_ANNOTATION).is_some() {
+                let classes = [CLASS, SIZED_CLASS].map(Item::Class);
+                first_offer.call_once(|| classes.into_iter().for_each(|item| queue.add(item)));
+                if bin::retention(node).map(|kept| kept.as_secs()) != Some(retention.as_secs()) {
+                    queue.add(Item::Retention(node.key()));
+                }
             }
             change.sides().flat_map(|node| Item::of_orders(node)).for_each(|item| queue.add(item));
         });
@@ -134,11 +148,16 @@ impl Controller<Api> for LocalPathProvisioner {
 
     async fn reconcile(&self, item: &Item, api: &Api) -> Result<Next, Error> {
         match item {
-            Item::Class if self.classes.get(&Key::cluster(CLASS)).is_none() => {
-                api.create(&STORAGE_CLASS, objects::class(&self.classes.list())).await?;
+            Item::Class(name) => self.create_class(name, api).await?,
+            Item::Retention(node) if self.nodes.get(node).is_some() => {
+                let write = |node: &mut Object| {
+                    bin::set_retention(node, Duration::from_secs(self.retention.as_secs()));
+                    Ok(())
+                };
+                api.modify(&NODE, node, Subresource::Main, write).await?;
             }
-            Item::Class => {}
-            Item::Claim(key) => self.sync_claim(key, api).await?,
+            Item::Retention(_) => {}
+            Item::Claim(key) => return self.sync_claim(key, api).await,
             Item::Directory(directory) => return self.sync_directory(directory, api).await,
         }
         Ok(Next::Await)
@@ -153,162 +172,119 @@ impl LocalPathProvisioner {
         (is_live && class.provisioner == PROVISIONER).then_some(class)
     }
 
-    /// Reports a claim that cannot be served, and records the new size of one that has grown.
-    async fn sync_claim(&self, key: &Key, api: &Api) -> Result<(), Error> {
-        let Some(claim) = self.claims.get(key) else { return Ok(()) };
-        let Some(class) = self.class_of(&claim) else { return Ok(()) };
-        if claim.spec.volume_name.is_empty() {
-            if let Some(why) = unsupported(&claim, &class) {
-                report_failure(&claim, why, api);
-            }
+    /// [`CLASS`] is the default one, unless another is.
+    async fn create_class(&self, name: &str, api: &Api) -> Result<(), Error> {
+        if self.classes.get(&Key::cluster(name)).is_some() {
             return Ok(());
         }
-        let volume = self.volumes.get(&Key::cluster(&claim.spec.volume_name));
-        let volume = volume.filter(|volume| volume.is_for(&claim) && place(volume).is_some());
-        if let Some(volume) = volume.filter(|_| claim.is_growing() && class.allow_volume_expansion)
-        {
-            let size = claim.size().to_text(Format::Binary);
-            let set = |field| {
-                let size = size.as_str();
-                move |stored: &mut Object| stored.set(field, size)
-            };
-            api.update(&*volume, Subresource::Main, set("/spec/capacity/storage")).await?;
-            api.update(&*claim, Subresource::Status, set("/status/capacity/storage")).await?;
+        let mut class = json!({
+            "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": name},
+            "provisioner": PROVISIONER, "volumeBindingMode": "WaitForFirstConsumer",
+            "allowVolumeExpansion": true,
+        });
+        if name == SIZED_CLASS {
+            class["parameters"] = json!({ENFORCE_SIZE: "true"});
+        } else {
+            let mut others = self.classes.list().into_iter();
+            let default = others.all(|class| class.meta.annotation(DEFAULT_CLASS) != Some("true"));
+            class["metadata"]["annotations"] = json!({DEFAULT_CLASS: default.to_string()});
         }
-        Ok(())
+        api.create(&STORAGE_CLASS, class).await.map(drop)
     }
 
-    async fn sync_directory(&self, directory: &Directory, api: &Api) -> Result<Next, Error> {
-        let node = self.nodes.get(&Key::cluster(&directory.node));
-        let order = node.as_ref().and_then(|node| Order::cached(&node.meta, &directory.volume));
-        if let Some(node) = node.as_ref().filter(|_| order.is_some()) {
-            // An order must not look abandoned because its claim or volume has not arrived yet.
-            self.claims.wait_for(node.meta.revision).await;
-        }
-        let node = node.as_deref();
-        let order = order.as_ref();
-        let uid = directory.volume.strip_prefix(VOLUME_PREFIX);
-        let claim = uid.and_then(|uid| self.claims.by(Index::Uid, uid).pop());
-        if order.is_some() {
-            self.volumes.wait_for(self.claims.revision()).await;
-        }
-        let volume = self.volumes.get(&Key::cluster(&directory.volume));
-        if let Some(volume) = &volume
-            && let Some((_, path)) = place(volume).filter(|(on, _)| *on == directory.node)
-        {
-            self.reclaim(directory, volume, path, node.is_some(), order, api).await?;
+    /// Reports a claim that cannot be served, leads one to the bin that it asks for, and lets one grow.
+    async fn sync_claim(&self, key: &Key, api: &Api) -> Result<Next, Error> {
+        let Some(claim) = self.claims.get(key) else { return Ok(Next::Await) };
+        let Some(class) = self.class_of(&claim) else { return Ok(Next::Await) };
+        if claim.spec.volume_name.is_empty() {
+            match (Source::of(&claim), unsupported(&claim, &class)) {
+                (Source::Copy, _) | (Source::Empty, None) => {}
+                (_, Some(why)) => report_failure(&claim, why, api),
+                (Source::Unknown, _) => {
+                    report_failure(&claim, "this kind of spec.dataSource is not supported", api);
+                }
+                (Source::Bin(uid), _) => return self.select_bin(&claim, uid, api).await,
+            }
             return Ok(Next::Await);
         }
-        let waits = |claim: &Arc<PersistentVolumeClaim>| {
-            let is_here = claim.selected_node() == Some(&directory.node);
-            is_here && volume.is_none() && claim.spec.volume_name.is_empty()
+        let volume = self.volumes.get(&Key::cluster(&claim.spec.volume_name));
+        let Some(volume) = volume.filter(|volume| volume.is_for(&claim)) else {
+            return Ok(Next::Await);
         };
-        if let Some(claim) = claim.filter(waits)
-            && let Some(class) = self.class_of(&claim)
-            && unsupported(&claim, &class).is_none()
-        {
-            return provision(directory, &claim, &class, node, order, api).await;
-        }
-        match (plan(State::Absent, order), order) {
-            (Step::Order(action), Some(made)) => {
-                directory.order(action, made.path.clone(), api).await?;
-            }
-            (Step::Withdraw, _) => directory.write(None, api).await?,
+        match Item::of_volume(&volume) {
+            Some(directory) if enforced_size(&volume).is_some() => self.work.add(directory),
+            Some(_) if self.may_grow(&claim) => record_size(&volume, &claim, api).await?,
             _ => {}
         }
         Ok(Next::Await)
     }
 
-    async fn reclaim(
+    fn may_grow(&self, claim: &PersistentVolumeClaim) -> bool {
+        claim.is_growing() && self.class_of(claim).is_some_and(|class| class.allow_volume_expansion)
+    }
+
+    /// Gives a claim the node whose bin has its files. It waits for no pod, since they would expire.
+    async fn select_bin(
         &self,
-        directory: &Directory,
-        volume: &PersistentVolume,
-        path: &Path,
-        node_exists: bool,
-        order: Option<&Order>,
+        claim: &PersistentVolumeClaim,
+        uid: &str,
         api: &Api,
-    ) -> Result<(), Error> {
-        if volume.meta.malformed.is_some() {
-            return Ok(());
-        }
-        if volume.status.phase == "Released" {
-            // The phase lags behind an edit that gives the volume to a new claim.
-            self.claims.wait_for(volume.meta.revision).await;
-        }
-        let warn = |message| {
-            api.report(&ObjectRef::to(volume), Severity::Warning, "VolumeFailedDelete", message);
+    ) -> Result<Next, Error> {
+        let (volume, nodes) = (volume_name(claim), self.nodes.list());
+        let is_taking = |node: &Arc<Node>| {
+            Order::cached(&node.meta, &volume).is_some_and(|order| order.from_bin.is_some())
         };
-        let claim = volume.claim().and_then(|key| self.claims.get(&key));
-        let mut state = State::of(volume, claim.as_deref());
-        if state == State::Destroyed && !node_exists {
-            let node = &directory.node;
-            let path = path.display();
-            warn(format!("node {node} does not exist, so {path} is left on its disk"));
-            state = State::Abandoned;
+        if nodes.iter().any(is_taking) || self.volumes.get(&Key::cluster(&volume)).is_some() {
+            return Ok(Next::After(RECHECK));
         }
-        match plan(state, order) {
-            Step::Order(action) => directory.order(action, path.to_owned(), api).await,
-            Step::Withdraw => directory.write(None, api).await,
-            Step::DeleteVolume => {
-                let unchanged = write::if_unchanged(&volume.meta);
-                api.delete(&PERSISTENT_VOLUME, &volume.meta.key(), &unchanged).await
+        let holder = nodes.iter().find(|node| DeletedClaim::cached(&node.meta, uid).is_some());
+        match holder.map(|node| node.meta.name.as_str()) {
+            None => report_failure(claim, "no node's bin has the files of the deleted claim", api),
+            Some(node) if claim.selected_node() == Some(node) => {
+                self.work.add(Item::directory(node, &volume));
             }
-            Step::RemoveFinalizer => {
-                api.update(volume, Subresource::Main, |stored| {
-                    _ = stored.remove_finalizer(FINALIZER)
-                })
-                .await
+            Some(node) => {
+                let select = |stored: &mut Object| stored.set_annotation(SELECTED_NODE, node);
+                api.update(claim, Subresource::Main, select).await?;
             }
-            Step::Wait | Step::CreateVolume => {
-                order.and_then(|order| order.error.clone()).into_iter().for_each(warn);
-                Ok(())
-            }
+        }
+        Ok(Next::After(RECHECK))
+    }
+}
+
+/// What a new volume is filled from.
+enum Source<'a> {
+    Empty,
+    /// The deleted claim with this uid.
+    Bin(&'a str),
+    /// A claim or a snapshot, whose own controller makes the volume.
+    Copy,
+    Unknown,
+}
+
+impl<'a> Source<'a> {
+    fn of(claim: &'a PersistentVolumeClaim) -> Self {
+        let Some(source) = &claim.spec.data_source_ref else { return Self::Empty };
+        match (source["apiGroup"].as_str().unwrap_or_default(), source["kind"].as_str()) {
+            ("", Some("PersistentVolumeClaim"))
+            | ("snapshot.storage.k8s.io", Some("VolumeSnapshot")) => Self::Copy,
+            _ => bin::source(claim).map_or(Self::Unknown, Self::Bin),
         }
     }
 }
 
-async fn provision(
-    directory: &Directory,
+async fn record_size(
+    volume: &PersistentVolume,
     claim: &PersistentVolumeClaim,
-    class: &StorageClass,
-    node: Option<&Node>,
-    order: Option<&Order>,
     api: &Api,
-) -> Result<Next, Error> {
-    let Directory { node: node_name, volume } = directory;
-    let Some(root) = node.and_then(|node| node.meta.annotation(ROOT_ANNOTATION)) else {
-        report_failure(claim, &format!("node {node_name} offers no directory for volumes"), api);
-        return Ok(Next::After(RECHECK));
+) -> Result<(), Error> {
+    let size = claim.size().to_text(Format::Binary);
+    let set = |field| {
+        let size = size.as_str();
+        move |stored: &mut Object| stored.set(field, size)
     };
-    match (plan(State::Wanted, order), order) {
-        (Step::Order(action), _) => {
-            directory.order(action, objects::path(root, volume, claim), api).await?;
-        }
-        (Step::CreateVolume, Some(made)) => {
-            let object = objects::volume(volume, node_name, &made.path, claim, class);
-            let created = api.create(&PERSISTENT_VOLUME, object).await;
-            created.inspect_err(|error| report_failure(claim, &error.to_string(), api))?;
-            let message = format!("Successfully provisioned volume {volume}");
-            api.report(&ObjectRef::to(claim), Severity::Normal, "ProvisioningSucceeded", message);
-        }
-        (_, Some(Order { error: Some(why), .. })) => report_failure(claim, why, api),
-        _ => {}
-    }
-    Ok(Next::Await)
-}
-
-impl Directory {
-    async fn order(&self, action: Action, path: PathBuf, api: &Api) -> Result<(), Error> {
-        self.write(Some(&Order::new(action, path)), api).await
-    }
-
-    async fn write(&self, order: Option<&Order>, api: &Api) -> Result<(), Error> {
-        let write = |node: &mut Object| {
-            Order::write(order, node, &self.volume);
-            Ok(())
-        };
-        api.modify(&NODE, &Key::cluster(&self.node), Subresource::Main, write).await.map(drop)
-    }
+    api.update(volume, Subresource::Main, set("/spec/capacity/storage")).await?;
+    api.update(claim, Subresource::Status, set("/status/capacity/storage")).await
 }
 
 fn report_failure(claim: &PersistentVolumeClaim, why: &str, api: &Api) {

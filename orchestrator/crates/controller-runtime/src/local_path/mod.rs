@@ -1,4 +1,4 @@
-//! How the local-path controller asks a node for directories. Pure.
+//! The volumes of the local-path provisioner, and how its controller asks a node for them. Pure.
 //!
 //! A node may neither list claims nor write volumes, but it follows and annotates its own Node. So
 //! each open order is an annotation there, named after its volume:
@@ -8,11 +8,22 @@
 //! kubelet      answers   … "done":true, or "error":"…" while it goes on trying
 //! controller   creates or releases the PersistentVolume, and removes the annotation
 //! ```
+//!
+//! An older kubelet cannot read an order with a new action. So an order grows by fields, which such
+//! a kubelet ignores and leaves out of its answer: the answer shows what was really done.
+
+pub mod bin;
+mod objects;
 
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+pub use self::objects::{
+    CLASS, ENFORCE_SIZE, FINALIZER, NODE_ANNOTATION, PROVISIONER, SIZED_ANNOTATION, SIZED_CLASS,
+    VOLUME_PREFIX, enforced_size, enforced_size_for, generation, generation_path, is_ephemeral,
+    node_affinity, path, place, unsupported, volume, volume_name,
+};
 use crate::view::Meta;
 use api::Object;
 use api::object::escape;
@@ -21,7 +32,8 @@ use api::object::escape;
 pub const ROOT_ANNOTATION: &str = "orchestrator.local/local-path-root";
 /// The last part of that directory's path.
 pub const ROOT: &str = "storage";
-const ORDER_PREFIX: &str = "local-path.orchestrator.local/";
+/// Followed by the name of a volume.
+pub const ORDER_PREFIX: &str = "local-path.orchestrator.local/";
 
 /// What is to happen to a directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +54,18 @@ pub struct Order {
     pub action: Action,
     /// The path that the PersistentVolume has, or will have.
     pub path: PathBuf,
+    /// With `Make`: the volume holds at most so many bytes. A smaller one grows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size: Option<u64>,
+    /// With `Make`: the volume has files already, and is not made if it is missing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub exists: bool,
+    /// The uid of a deleted claim. `Make` takes its files from the bin, and `Discard` returns them.
+    #[serde(default, rename = "fromBin", skip_serializing_if = "Option::is_none")]
+    pub from_bin: Option<String>,
+    /// With `Remove`: the files go to the bin, as those of this claim.
+    #[serde(default, rename = "toBin", skip_serializing_if = "Option::is_none")]
+    pub to_bin: Option<bin::DeletedClaim>,
     /// The node has done it.
     #[serde(default)]
     pub done: bool,
@@ -53,7 +77,22 @@ pub struct Order {
 impl Order {
     /// An order that is not answered yet.
     pub fn new(action: Action, path: PathBuf) -> Self {
-        Self { action, path, done: false, error: None }
+        Self {
+            action,
+            path,
+            size: None,
+            exists: false,
+            from_bin: None,
+            to_bin: None,
+            done: false,
+            error: None,
+        }
+    }
+
+    /// Whether the node still has to act. An order that is done and has an error is one that an
+    /// older kubelet has misunderstood: that kubelet leaves it alone, and its successor does not.
+    pub fn is_open(&self) -> bool {
+        !self.done || self.error.is_some()
     }
 
     /// The volumes for which a Node has orders.
@@ -76,7 +115,7 @@ impl Order {
         let key = annotation(volume);
         match order.and_then(|order| serde_json::to_string(order).ok()) {
             Some(text) => node.set_annotation(&key, &text),
-            None => drop(node.remove(&format!("/metadata/annotations/{}", escape(&key)))),
+            None => remove_annotation(node, &key),
         }
     }
 }
@@ -85,9 +124,26 @@ fn annotation(volume: &str) -> String {
     format!("{ORDER_PREFIX}{volume}")
 }
 
+fn remove_annotation(node: &mut Object, key: &str) {
+    node.remove(&format!("/metadata/annotations/{}", escape(key)));
+}
+
 /// The name of a volume's directory, if `path` has the form that this provisioner gives it:
-/// `…/storage/VOLUME_NAMESPACE_CLAIM`.
+/// `…/storage/VOLUME_NAMESPACE_CLAIM[_GENERATION]`.
 pub fn directory_name<'a>(volume: &str, path: &'a Path) -> Option<&'a str> {
     let name = path.file_name()?.to_str()?;
     (name.split_once('_')?.0 == volume && path.parent()?.ends_with(ROOT)).then_some(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_plain_order_has_the_text_that_older_releases_write() {
+        let text = r#"{"action":"Make","path":"/storage/v_n_c","done":false}"#;
+        let order = Order::new(Action::Make, "/storage/v_n_c".into());
+        assert_eq!(serde_json::to_string(&order).expect("is JSON"), text);
+        assert_eq!(serde_json::from_str::<Order>(text).expect("is read"), order);
+    }
 }

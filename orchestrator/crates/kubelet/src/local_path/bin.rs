@@ -1,0 +1,198 @@
+//! The bin: removed volumes, until history no longer reaches them or the disk is short.
+//!
+//! ```text
+//! storage/.bin/ID/record   when it came, and whose it was
+//! storage/.bin/ID/files    the directory or the image
+//! ```
+//!
+//! `ID` is the uid of a deleted claim, or the name of a retired directory. `files` comes and goes by
+//! a rename, and is deleted only after its record, so a volume is returned whole or not at all.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use jiff::Timestamp;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use super::{ignore_missing, move_out, place, plain};
+use crate::eviction::{Policy, Signal};
+use crate::stats::counters::Disk;
+use crate::stats::files::device;
+use controller_runtime::local_path::ROOT;
+use controller_runtime::local_path::bin::DeletedClaim;
+
+const BIN: &str = ".bin";
+const RECORD: &str = "record";
+const FILES: &str = "files";
+/// The Node has an annotation for each claim.
+const ENTRIES_MAX: usize = 256;
+/// The bin gives way so many percent of the disk before anything else does.
+const MARGIN_PERCENT: u64 = 2;
+/// What is left free even if nothing else has a threshold.
+const FREE_PERCENT_MIN: u64 = 3;
+
+/// Held while an entry's files come or go.
+static MOVING: Mutex<()> = Mutex::new(());
+
+#[derive(Serialize, Deserialize)]
+struct Record {
+    /// In seconds since 1970.
+    since: i64,
+    claim: Option<DeletedClaim>,
+}
+
+struct Entry {
+    folder: PathBuf,
+    /// `None` once its deletion has begun.
+    record: Option<Record>,
+    has_files: bool,
+}
+
+/// The bin of a data directory.
+pub(super) struct Bin<'a>(pub(super) &'a Path);
+
+impl Bin<'_> {
+    /// Puts a volume in, if it exists. On a full disk it is deleted instead.
+    pub(super) fn put(&self, name: &str, claim: Option<&DeletedClaim>, now: i64) -> io::Result<()> {
+        if !super::exists(self.0, name) {
+            return Ok(());
+        }
+        let folder = self.folder(claim.map_or(name, |claim| &claim.uid))?;
+        if folder.exists() {
+            delete(&folder)?;
+        }
+        let record = serde_json::to_vec(&Record { since: now, claim: claim.cloned() })?;
+        let moving = MOVING.lock();
+        let moved = base::file::create_dir_synced(&folder, 0o700)
+            .and_then(|()| base::file::write_atomic(&folder.join(RECORD), &record, 0o600))
+            .and_then(|()| move_out(self.0, name, &folder.join(FILES)));
+        drop(moving);
+        match moved.as_ref().map_err(io::Error::kind) {
+            Err(ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => super::remove(self.0, name),
+            _ => moved,
+        }
+    }
+
+    /// Makes the files of a deleted claim the volume `name`. Its record stays for [`Self::put_back`].
+    pub(super) fn take(&self, uid: &str, name: &str, is_sized: bool) -> io::Result<()> {
+        let (files, target) = (self.folder(uid)?.join(FILES), place(self.0, name)?);
+        let _moving = MOVING.lock();
+        let has_record = files.with_file_name(RECORD).exists();
+        let Some(found) = files.metadata().ok().filter(|_| has_record) else {
+            // It may have been taken before a crash. An older kubelet makes an empty directory.
+            let is_empty = fs::read_dir(&target).is_ok_and(|mut inside| inside.next().is_none());
+            let is_taken = target.exists() && (has_record || !is_empty);
+            let gone = || io::Error::other("the deleted claim's files are no longer in the bin");
+            return is_taken.then_some(()).ok_or_else(gone);
+        };
+        if found.is_file() != is_sized {
+            let did = if is_sized { "did not enforce" } else { "enforced" };
+            return Err(io::Error::other(format!("the deleted claim's class {did} its size")));
+        }
+        let _ = fs::remove_dir(&target);
+        fs::rename(&files, &target)?;
+        base::file::sync_parent(&target)?;
+        base::file::sync_parent(&files)
+    }
+
+    /// Undoes [`Self::take`].
+    pub(super) fn put_back(&self, uid: &str, name: &str, now: i64) -> io::Result<()> {
+        let entry = Entry::read(self.folder(uid)?);
+        if entry.has_files {
+            return Ok(());
+        }
+        let record = entry.record.unwrap_or(Record { since: now, claim: None });
+        self.put(name, record.claim.as_ref(), record.since)
+    }
+
+    /// The deleted claims whose files are here.
+    pub(super) fn claims(&self) -> Vec<DeletedClaim> {
+        let whole = self.entries().into_iter().filter(|entry| entry.has_files);
+        whole.filter_map(|entry| entry.record?.claim).collect()
+    }
+
+    /// Deletes what is older than `retention`, and the oldest while the disk `is_short` or there
+    /// are too many. Returns the number of entries that are left.
+    pub(super) fn expire(
+        &self,
+        now: i64,
+        retention: Option<Duration>,
+        is_short: &dyn Fn() -> bool,
+    ) -> io::Result<usize> {
+        let entries = self.entries();
+        let (mut left, mut outcome) = (entries.len(), Ok(()));
+        for entry in entries {
+            let age = entry.record.map(|record| (now - record.since).max(0).unsigned_abs());
+            let is_old = age.is_none_or(|age| retention.is_some_and(|kept| age >= kept.as_secs()));
+            if is_old || left > ENTRIES_MAX || is_short() {
+                if entry.has_files && !is_old {
+                    logging::info!(entry = %entry.folder.display(), "deleted early, to make room");
+                }
+                let deleted = delete(&entry.folder);
+                outcome = outcome.and(deleted);
+                left -= 1;
+            }
+        }
+        outcome.map(|()| left)
+    }
+
+    /// The oldest first.
+    fn entries(&self) -> Vec<Entry> {
+        let _moving = MOVING.lock();
+        let folders = fs::read_dir(self.0.join(ROOT).join(BIN)).into_iter().flatten().flatten();
+        let mut entries = Vec::from_iter(folders.map(|folder| Entry::read(folder.path())));
+        entries.sort_by_key(|entry| entry.record.as_ref().map(|record| record.since));
+        entries
+    }
+
+    fn folder(&self, id: &str) -> io::Result<PathBuf> {
+        Ok(self.0.join(ROOT).join(BIN).join(plain(id)?))
+    }
+}
+
+impl Entry {
+    fn read(folder: PathBuf) -> Self {
+        let text = fs::read(folder.join(RECORD)).unwrap_or_default();
+        let has_files = folder.join(FILES).exists();
+        Self { record: serde_json::from_slice(&text).ok(), has_files, folder }
+    }
+}
+
+fn delete(folder: &Path) -> io::Result<()> {
+    let moving = MOVING.lock();
+    ignore_missing(fs::remove_file(folder.join(RECORD)))?;
+    ignore_missing(base::file::sync_parent(&folder.join(RECORD)))?;
+    drop(moving);
+    ignore_missing(fs::remove_dir_all(folder)).map_err(super::at(folder))
+}
+
+/// Deletes the oldest volume in the bin, if that is on the same disk as `path`. Returns whether
+/// there was one.
+pub fn free_oldest(data_dir: &Path, path: &Path) -> bool {
+    let entries = Bin(data_dir).entries().into_iter();
+    let mut here = entries.filter(|entry| device(&entry.folder) == device(path));
+    here.any(|entry| delete(&entry.folder).is_ok() && entry.has_files)
+}
+
+pub(super) fn now() -> i64 {
+    Timestamp::now().as_second()
+}
+
+/// Whether a disk is near the point where pods are evicted, or images are removed, which begins at
+/// `images_percent` of use.
+pub(super) fn is_short(disk: &Disk, eviction: &Policy, images_percent: u64) -> bool {
+    let is_low = |free: u64, all: u64, percent: u64, signals: [Signal; 2]| {
+        let amounts = signals.iter().flat_map(|signal| {
+            eviction.hard.get(signal).into_iter().chain(eviction.soft.get(signal).map(|it| &it.0))
+        });
+        let threshold = amounts.map(|amount| amount.of(all.cast_signed()).unsigned_abs()).max();
+        let wanted = threshold.unwrap_or(0).max(all / 100 * percent.max(FREE_PERCENT_MIN));
+        free < wanted + all / 100 * MARGIN_PERCENT
+    };
+    let for_images = 100_u64.saturating_sub(images_percent);
+    is_low(disk.available_bytes, disk.capacity_bytes, for_images, [Signal::NodeFs, Signal::ImageFs])
+        || is_low(disk.inodes_free, disk.inodes, 0, [Signal::NodeFsInodes, Signal::ImageFsInodes])
+}

@@ -1,0 +1,249 @@
+//! Orders on a data directory of the test's own: what they make, keep and lose.
+
+use std::cell::Cell;
+use std::os::unix::fs::MetadataExt as _;
+use std::time::Duration;
+
+use nix::mount::{MntFlags, umount2};
+
+use super::bin::{Bin, is_short};
+use super::orders::carry_out;
+use super::*;
+use crate::eviction::Policy;
+use crate::stats::counters::Disk;
+use controller_runtime::local_path::bin::DeletedClaim;
+use controller_runtime::local_path::{Action, Order};
+
+const MIB: u64 = 1 << 20;
+
+/// A data directory whose images are unmounted however the test ends.
+struct Node(tempfile::TempDir);
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        unmount_all(self.dir());
+    }
+}
+
+impl Node {
+    fn new() -> Self {
+        Self(tempfile::tempdir().expect("a directory for the test"))
+    }
+
+    fn dir(&self) -> &Path {
+        self.0.path()
+    }
+
+    /// Carries out an order for the directory `VOLUME_n_c`.
+    fn order(&self, action: Action, volume: &str, terms: impl Fn(&mut Order)) -> io::Result<()> {
+        let mut order = Order::new(action, self.dir().join(format!("storage/{volume}_n_c")));
+        terms(&mut order);
+        carry_out(self.dir(), volume, &order)
+    }
+
+    /// Makes a volume with a file, and puts it into the bin as that of the claim `uid`.
+    fn delete(&self, uid: &str, size: Option<u64>, now: i64) {
+        let files = make(self.dir(), "old_n_c", size).expect("is made");
+        fs::write(files.join("file"), uid).expect("is written");
+        let claim = DeletedClaim { uid: uid.to_owned(), ..DeletedClaim::default() };
+        for _twice in 0..2 {
+            Bin(self.dir()).put("old_n_c", Some(&claim), now).expect("is moved");
+        }
+        assert!(!exists(self.dir(), "old_n_c"));
+    }
+
+    fn in_bin(&self) -> String {
+        Bin(self.dir()).claims().into_iter().map(|claim| claim.uid).collect()
+    }
+
+    fn read(&self, name: &str) -> io::Result<String> {
+        fs::read_to_string(open(self.dir(), name)?.join("file"))
+    }
+
+    fn loop_devices(&self) -> usize {
+        let devices = fs::read_dir("/sys/block").expect("is there").flatten();
+        let images =
+            devices.map(|device| fs::read_to_string(device.path().join("loop/backing_file")));
+        images.flatten().filter(|image| Path::new(image).starts_with(self.dir())).count()
+    }
+
+    /// The kernel detaches a device when its last user has closed it, and udev may be one.
+    fn wait_for_no_loop_device(&self) {
+        let began = std::time::Instant::now();
+        while self.loop_devices() > 0 {
+            assert!(began.elapsed() < Duration::from_mins(1), "a loop device is left");
+            std::thread::yield_now();
+        }
+    }
+}
+
+fn has_loop_devices() -> bool {
+    nix::unistd::geteuid().is_root() && File::open("/dev/loop-control").is_ok()
+}
+
+#[test]
+fn a_volume_is_found_in_the_present_data_directory() {
+    let dir = tempfile::tempdir().expect("a directory for the test");
+    let at = |path: &str| dir.path().join(path);
+    for made in ["new/storage/copied_n_c", "old/storage/copied_n_c", "old/storage/left_n_c"] {
+        fs::create_dir_all(at(made)).expect("is new");
+    }
+    for (volume, recorded, expected) in [
+        ("copied", "old/storage/copied_n_c", Some("new/storage/copied_n_c")),
+        ("copied", "new/storage/copied_n_c", Some("new/storage/copied_n_c")),
+        ("lost", "old/storage/lost_n_c", Some("new/storage/lost_n_c")),
+        ("left", "old/storage/left_n_c", None),
+        ("other", "old/storage/copied_n_c", None),
+        ("copied", "opt/copied_n_c", None),
+    ] {
+        assert_eq!(locate(&at("new"), volume, &at(recorded)), expected.map(at), "{recorded}");
+    }
+}
+
+#[test]
+fn only_a_removal_of_this_nodes_own_volume_loses_files() {
+    let dir = tempfile::tempdir().expect("a directory for the test");
+    let (own, other) = (dir.path().join("own"), dir.path().join("other"));
+    let path = own.join("storage/v_n_c");
+    let order = |action| Order::new(action, path.clone());
+    carry_out(&own, "v", &order(Action::Make)).expect("is made");
+    fs::write(path.join("file"), "").expect("is written");
+    for harmless in [Action::Make, Action::Discard] {
+        carry_out(&own, "v", &order(harmless)).expect("has nothing to do");
+    }
+    carry_out(&other, "v", &order(Action::Remove)).expect_err("is another cluster's");
+    carry_out(&own, "w", &order(Action::Remove)).expect_err("is another volume's");
+    assert!(path.join("file").exists());
+    for _twice in 0..2 {
+        carry_out(&own, "v", &order(Action::Remove)).expect("is removed");
+    }
+    assert!(!path.exists());
+}
+
+#[test]
+fn a_name_leads_nowhere_else() {
+    let node = Node::new();
+    for name in ["", "..", ".bin", "a/b"] {
+        let refused = [make(node.dir(), name, None).map(drop), remove(node.dir(), name)];
+        assert!(refused.iter().all(Result::is_err), "{name}");
+    }
+    assert_eq!(open(node.dir(), "v").expect_err("is missing").kind(), ErrorKind::NotFound);
+}
+
+#[test]
+fn files_come_back_from_the_bin_once_and_never_as_an_empty_volume() {
+    let node = Node::new();
+    node.delete("a", None, 0);
+    let from_bin = |order: &mut Order| order.from_bin = Some("a".to_owned());
+    for _twice in 0..2 {
+        node.order(Action::Make, "v", from_bin).expect("is taken");
+    }
+    assert_eq!((node.read("v_n_c").expect("is back"), node.in_bin()), ("a".into(), "".into()));
+    node.order(Action::Make, "w", from_bin).expect_err("is taken already");
+    node.order(Action::Discard, "w", from_bin).expect("has nothing to return");
+    node.order(Action::Discard, "v", from_bin).expect("is returned");
+    assert_eq!(node.in_bin(), "a");
+
+    // A deletion that was cut short has removed the record first.
+    fs::remove_file(node.dir().join("storage/.bin/a/record")).expect("is there");
+    node.order(Action::Make, "v", from_bin).expect_err("may be incomplete");
+    assert!(!exists(node.dir(), "v_n_c") && !exists(node.dir(), "w_n_c"));
+    assert_eq!(Bin(node.dir()).expire(0, None, &|| false).expect("is emptied"), 0);
+}
+
+#[test]
+fn the_oldest_go_first_by_age_or_for_room() {
+    let node = Node::new();
+    for (uid, since) in [("d", 10), ("c", 20), ("b", 30), ("a", 40), ("e", 50)] {
+        node.delete(uid, None, since);
+    }
+    let left = |now, seconds: Option<u64>, short_times: u32| {
+        let times = Cell::new(0);
+        let is_short = || times.replace(times.get() + 1) < short_times;
+        Bin(node.dir()).expire(now, seconds.map(Duration::from_secs), &is_short).expect("works");
+        node.in_bin()
+    };
+    assert_eq!(left(1 << 40, None, 0), "dcbae", "the retention is not known yet");
+    assert_eq!(left(0, Some(100), 0), "dcbae", "the clock was set back");
+    assert_eq!(left(110, Some(100), 0), "cbae");
+    assert_eq!(left(110, Some(100), 2), "ae");
+    assert!(!free_oldest(node.dir(), Path::new("/proc")), "another disk gains nothing");
+    assert!(free_oldest(node.dir(), node.dir()));
+    assert_eq!(node.in_bin(), "e");
+}
+
+#[test]
+fn the_bin_gives_way_before_images_and_pods() {
+    let disk = |gib: u64, inodes_free| Disk {
+        capacity_bytes: 100 << 30,
+        available_bytes: gib << 30,
+        inodes: 1_000_000,
+        inodes_free,
+        ..Disk::default()
+    };
+    for (free, inodes, images_percent, expected) in [
+        (18, 80_000, 85, false),
+        (16, 80_000, 85, true),
+        (6, 80_000, 100, false),
+        (4, 80_000, 100, true),
+        (50, 60_000, 85, true),
+    ] {
+        let found = is_short(&disk(free, inodes), &Policy::default(), images_percent);
+        assert_eq!(found, expected, "{free} GiB, {inodes} inodes");
+    }
+}
+
+#[test]
+fn an_image_holds_its_size_grows_and_leaves_no_device() {
+    if !has_loop_devices() {
+        return;
+    }
+    let node = Node::new();
+    let sized = |mib: u64| move |order: &mut Order| order.size = Some(mib * MIB);
+    let refusal = node.order(Action::Make, "v", sized(1 << 40)).expect_err("is too large");
+    assert!(refusal.to_string().contains("more than the node's disk"), "{refusal}");
+    node.order(Action::Make, "v", sized(1)).expect("is made");
+    let files = open(node.dir(), "v_n_c").expect("is mounted");
+    assert_eq!(files.read_dir().expect("is there").count(), 0);
+    let large = vec![1; 20 << 20];
+    let full = fs::write(files.join("large"), &large).expect_err("does not fit");
+    assert_eq!(full.kind(), ErrorKind::StorageFull);
+    node.order(Action::Make, "v", sized(64)).expect("grows");
+    fs::write(files.join("large"), &large).expect("fits");
+    fs::write(files.join("file"), "kept").expect("fits");
+    node.order(Action::Discard, "v", |_| {}).expect("has nothing to do");
+
+    // A pod still has the file system, and the kubelet no longer sees it.
+    let pod = File::open(&files).expect("is there");
+    umount2(files.parent().expect("is mounted"), MntFlags::MNT_DETACH).expect("is unmounted");
+    assert!(!files.exists());
+    assert_eq!(node.read("v_n_c").expect("is mounted again"), "kept");
+    assert_eq!(node.loop_devices(), 1);
+    drop(pod);
+
+    fs::remove_file(files.join("large")).expect("is there");
+    assert_eq!(unmount_all(node.dir()), [""; 0]);
+    node.wait_for_no_loop_device();
+    let taken = node.dir().join("storage/v_n_c").metadata().expect("is there").blocks() * 512;
+    assert!(taken < 10 * MIB, "a deleted file's room is returned, but {taken} bytes are taken");
+}
+
+#[test]
+fn an_image_goes_through_the_bin_and_is_not_made_anew() {
+    if !has_loop_devices() {
+        return;
+    }
+    let node = Node::new();
+    node.delete("a", Some(MIB), 0);
+    node.wait_for_no_loop_device();
+    let from_bin =
+        |size| move |order: &mut Order| (order.from_bin, order.size) = (Some("a".into()), size);
+    node.order(Action::Make, "v", from_bin(None)).expect_err("would lose its limit");
+    node.order(Action::Make, "v", from_bin(Some(MIB))).expect("is taken");
+    assert_eq!(node.read("v_n_c").expect("is back"), "a");
+    node.order(Action::Remove, "v", |_| {}).expect("is removed");
+    node.wait_for_no_loop_device();
+    let grow = |order: &mut Order| (order.exists, order.size) = (true, Some(32 * MIB));
+    node.order(Action::Make, "v", grow).expect_err("is lost");
+    assert!(!exists(node.dir(), "v_n_c"));
+}
