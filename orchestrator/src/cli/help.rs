@@ -12,7 +12,7 @@ const COMMANDS: [(&str, &str); 8] = [
     ("Operate workloads", "scale rollout rewind wait exec debug cp port-forward"),
     (
         "Machines, clusters and access",
-        "token node drain cordon uncordon taint machine simulate federation config auth",
+        "token node drain cordon uncordon taint volume machine simulate federation config auth",
     ),
     ("Maintenance", "snapshot cluster-reset defrag certificate secrets-encrypt"),
     ("Single components, and more", ""),

@@ -68,6 +68,7 @@ fn need_of_operation(operation: &mut Operation) -> Option<(&mut Options, Need)> 
             Some((&mut nodes.options, Need::Nodes))
         }
         Operation::Taint(args) => Some((&mut args.options, Need::Nodes)),
+        Operation::Volume(args) => Some((&mut args.options, Need::Nodes)),
         Operation::Create(_)
         | Operation::Expose(_)
         | Operation::Autoscale(_)

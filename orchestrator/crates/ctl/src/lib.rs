@@ -37,6 +37,7 @@ mod top;
 mod cp;
 mod port_forward;
 mod drain;
+mod volume;
 mod taint;
 mod auth;
 mod certificate;

@@ -8,7 +8,7 @@ use futures_util::FutureExt as _;
 
 use crate::{
     api_resources, auth, autoscale, config, cp, create, debug, drain, edit, expose, label, patch,
-    port_forward, rollout, run, scale, set, taint, top, wait,
+    port_forward, rollout, run, scale, set, taint, top, volume, wait,
 };
 
 // Every start of the binary builds the grammar, so the flags of a command are added only when it is
@@ -56,6 +56,8 @@ pub enum Operation {
     Uncordon(drain::Nodes),
     /// Add, change or remove the taints of nodes
     Taint(taint::Args),
+    /// List, move and restore the volumes of the default class
+    Volume(volume::Args),
     /// List the types that the server has
     ApiResources(api_resources::Args),
     /// Ask what you, or another user, may do
@@ -87,6 +89,7 @@ impl Operation {
             Self::Autoscale(args) => args.run().boxed_local(),
             Self::Debug(args) => args.run().boxed_local(),
             Self::Taint(args) => args.run().boxed_local(),
+            Self::Volume(args) => args.run().boxed_local(),
             Self::ApiResources(args) => args.run().boxed_local(),
             Self::Auth(args) => args.run().boxed_local(),
             Self::Config(args) => return args.run(),

@@ -22,7 +22,8 @@ Examples:
   orchestrator history -n shop --since 1h          # to find the time
 
 It shows the difference and asks before it writes. Claims, Secrets and custom resources are never
-deleted, and a deleted Job is not run again. The files in volumes do not go back.";
+deleted, and a deleted Job is not run again. A deleted claim comes back with its last files, if its
+node's bin still has them. The files of other volumes do not go back.";
 
 /// Put the objects of a namespace back as they were
 #[derive(Debug, clap::Args)]
@@ -74,7 +75,10 @@ async fn show(client: &Client, contents: &Contents, steps: &[Step<'_>]) -> Resul
     for step in steps {
         let name = step.versions.name();
         let mut text = match step.action {
-            Action::Create => format!("create {name}\n"),
+            Action::Create => match step.note() {
+                Some(note) => format!("create {name}: {note}\n"),
+                None => format!("create {name}\n"),
+            },
             Action::Update => format!("update {name}\n{}", difference(step)),
             Action::Delete => format!("delete {name}\n"),
             Action::Leave(reason) => format!("leave  {name}: {reason}\n"),
@@ -97,7 +101,7 @@ fn difference(step: &Step<'_>) -> String {
     lines.unified_diff().to_string().lines().map(|line| format!("  {line}\n")).collect()
 }
 
-fn confirm(question: &str) -> Result<bool> {
+pub(crate) fn confirm(question: &str) -> Result<bool> {
     ensure!(std::io::stdin().is_terminal(), "nothing was changed: without a terminal, add --yes");
     write!(std::io::stderr(), "{} [y/N] ", print::escape(question))?;
     let mut answer = String::new();

@@ -24,6 +24,7 @@
 pub mod decide;
 pub mod pending;
 pub mod snapshot;
+pub mod relocate;
 mod state;
 mod search;
 mod filter;

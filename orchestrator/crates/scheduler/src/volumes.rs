@@ -11,6 +11,7 @@ use super::placed::Property;
 use super::snapshot::Snapshot;
 use super::volume_index::VolumeIndex;
 use api::Key;
+use api::kinds::storage::HELD;
 use controller_runtime::view::{
     ClaimUse, CsiNode, PersistentVolume, PersistentVolumeClaim, Pod, StorageClass, VolumeAttachment,
 };
@@ -105,6 +106,11 @@ impl<'a> Claims<'a> {
                 this.bound.push(found.ok_or_else(|| {
                     format!("persistentvolumeclaim {name:?} bound to non-existent persistentvolume {volume:?}")
                 })?);
+                if found.is_some_and(|volume| volume.meta.annotation(HELD).is_some()) {
+                    return Err(format!(
+                        "persistentvolumeclaim {name:?} is being moved or restored"
+                    ));
+                }
             } else if let Some(class) =
                 class.filter(|class| class.waits_for_consumer() && volume.is_empty())
             {

@@ -257,13 +257,18 @@ fn check_change(before: &Object, after: &Object, causes: &mut Causes) {
         // It may be added to a volume that was created before the field existed.
         new.remove("/spec/csi/controllerExpandSecretRef");
     }
+    let is_switched = is_later_generation(before, after);
+    if is_switched {
+        new.copy(before, "/spec/local/path");
+    }
     if old != sources(&new) {
         let why = "spec.persistentvolumesource is immutable after creation";
         causes.forbidden(&Path::root("spec.persistentvolumesource"), why);
     }
     causes.unchanged_at(before, after, "/spec/volumeMode", "volumeMode");
     let affinity = &after["spec"]["nodeAffinity"];
-    if before.get("/spec/nodeAffinity").is_some_and(|old| !same_affinity(old, affinity)) {
+    let is_other = |old: &Value| !same_affinity(old, affinity);
+    if !is_switched && before.get("/spec/nodeAffinity").is_some_and(is_other) {
         let why = "field is immutable, except for updating from beta label to GA";
         causes.invalid(&Path::root("nodeAffinity"), affinity.clone(), why);
     }
@@ -273,6 +278,21 @@ fn check_change(before: &Object, after: &Object, causes: &mut Causes) {
         let why = "update from non-nil value to nil is forbidden";
         causes.forbidden(&Path::root("spec.volumeAttributesClassName"), why);
     }
+}
+
+/// Whether a volume of the built-in provisioner is given a newer directory of its own, which may be
+/// on another node.
+fn is_later_generation(before: &Object, after: &Object) -> bool {
+    let paths = before.text("/spec/local/path").zip(after.text("/spec/local/path"));
+    let is_own = |path: &str| {
+        let mut parts = path.rsplit('/');
+        let volume = parts.next().and_then(|name| name.split('_').next());
+        volume == Some(before.name()) && parts.next() == Some("storage")
+    };
+    before.annotation(storage::PROVISIONED_BY) == Some(storage::LOCAL_PATH_PROVISIONER)
+        && paths.is_some_and(|(old, new)| {
+            is_own(old) && is_own(new) && storage::generation(new) > storage::generation(old)
+        })
 }
 
 const LAYOUT: Layout = Layout {
@@ -325,6 +345,31 @@ mod tests {
         let mut volume = Object::from_value(json!({"spec": spec})).expect("an object");
         PersistentVolumes.set_defaults(&mut volume);
         volume
+    }
+
+    #[test]
+    fn only_a_later_generation_of_our_provisioner_changes_path_and_node() {
+        let at = |provisioner: &str, node: &str, path: &str| {
+            let term = json!({"matchFields": [{"key": "metadata.name", "values": [node]}]});
+            let affinity = json!({"required": {"nodeSelectorTerms": [term]}});
+            let mut volume = volume(json!({"local": {"path": path}, "nodeAffinity": affinity}));
+            volume.set("/metadata/name", "v");
+            volume.set_annotation(storage::PROVISIONED_BY, provisioner);
+            volume
+        };
+        let ours = storage::LOCAL_PATH_PROVISIONER;
+        for (provisioner, path, is_allowed) in [
+            (ours, "/b/storage/v_n_c_8", true),
+            (ours, "/a/storage/v_n_c_7", false),
+            (ours, "/b/storage/v_n_c_6", false),
+            (ours, "/b/storage/w_n_c_8", false),
+            (ours, "/etc/v_n_c_8", false),
+            ("other", "/b/storage/v_n_c_8", false),
+        ] {
+            let before = at(provisioner, "a", "/a/storage/v_n_c_7");
+            let found = messages(|causes| check_change(&before, &at(ours, "b", path), causes));
+            assert_eq!(found.is_empty(), is_allowed, "{provisioner} {path}: {found:?}");
+        }
     }
 
     #[test]

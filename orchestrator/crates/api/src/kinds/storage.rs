@@ -8,6 +8,21 @@ use crate::validate::error::{Causes, Path, text};
 use crate::validate::names;
 pub use object_model::storage::*;
 
+/// The name of the built-in provisioner, as k3s and kind have it.
+pub const LOCAL_PATH_PROVISIONER: &str = "rancher.io/local-path";
+/// On a volume of that provisioner: the node that has its directory.
+pub const LOCAL_PATH_NODE: &str = "local.path.provisioner/selected-node";
+/// On such a volume: its files are meant to go with a pod.
+pub const LOCAL_PATH_EPHEMERAL: &str = "orchestrator.local/ephemeral";
+/// On a volume that is about to get a new directory: no container may start with it.
+pub const HELD: &str = "orchestrator.local/volume-held";
+
+/// The generation of such a volume's directory, `…/VOLUME_NAMESPACE_CLAIM[_GENERATION]`.
+pub fn generation(path: &str) -> u64 {
+    let name = path.rsplit('/').next().unwrap_or(path);
+    name.split('_').nth(3).and_then(|part| part.parse().ok()).unwrap_or(0)
+}
+
 /// Why the CSI kinds that use this text have no effect.
 pub(super) const INACTIVE: &str = "pods cannot use the volumes of CSI drivers";
 const DRIVER_BYTES_MAX: usize = 63;

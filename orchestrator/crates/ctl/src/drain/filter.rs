@@ -18,7 +18,7 @@ pub(super) struct Filter {
     delete_emptydir_data: bool,
     /// Evict pods without a controller too, which nothing makes again
     #[arg(long, switch())]
-    force: bool,
+    pub(super) force: bool,
     /// Do not wait for a pod that should have been gone for so long, as on a dead node
     #[arg(long, value_name = "SECONDS", default_value_t = 0, hide_default_value = true)]
     skip_wait_for_delete_timeout: u32,

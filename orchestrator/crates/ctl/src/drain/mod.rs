@@ -1,10 +1,11 @@
 //! `cordon`, `uncordon` and `drain`.
 //!
 //! A drain evicts nothing until `filter` has found every pod of the node safe to lose, or the flags
-//! allow its loss. `evict` then removes them.
+//! allow its loss. `volumes` moves their volumes if it is asked to, and `evict` removes the rest.
 
 mod evict;
 mod filter;
+mod volumes;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -28,6 +29,7 @@ until `orchestrator uncordon`.
 
 Examples:
   orchestrator drain n1 --ignore-daemonsets --delete-emptydir-data
+  orchestrator drain n1 --ignore-daemonsets --move-volumes
   orchestrator drain -l zone=b --ignore-daemonsets --timeout 10m";
 
 /// Keep new pods off nodes (cordon), or let them take pods again (uncordon)
@@ -64,6 +66,9 @@ pub struct Args {
     /// Delete the pods, whatever their disruption budgets say
     #[arg(long, switch())]
     disable_eviction: bool,
+    /// First move the node's volumes of the default class to other nodes, with their pods
+    #[arg(long, switch())]
+    move_volumes: bool,
     #[command(flatten)]
     pub(crate) nodes: Nodes,
 }
@@ -147,6 +152,7 @@ impl Args {
     /// Returns why pods are left.
     async fn drain(&self, writer: &Writer, node: &str) -> Result<Vec<String>> {
         let (mut doomed, mut warnings, mut refusals) = (Vec::new(), Vec::new(), Vec::new());
+        let mut staying = Vec::new();
         for pod in self.pods_on(&writer.client, node).await? {
             let daemon_set = match filter::daemon_set_of(&pod) {
                 Some(name) => {
@@ -164,6 +170,7 @@ impl Args {
                 }
                 Verdict::Leave(warning) => {
                     warnings.extend(warning.map(|warning| (warning.to_owned(), pod.key())));
+                    staying.push(pod);
                 }
                 Verdict::Refuse(why) => refusals.push((format!("cannot delete {why}"), pod.key())),
             }
@@ -173,6 +180,14 @@ impl Args {
         }
         if !warnings.is_empty() {
             warn(&filter::by_reason(warnings).join("; "));
+        }
+        let left = self.drain_volumes(writer, node, &doomed, &staying).await?;
+        if !left.is_empty() {
+            return Ok(left);
+        }
+        if self.move_volumes {
+            let present = self.pods_on(&writer.client, node).await?;
+            doomed.retain(|pod| present.iter().any(|now| now.uid() == pod.uid()));
         }
         if writer.dry_run != DryRun::Client {
             return evict::all(self, writer, node, doomed).await;
