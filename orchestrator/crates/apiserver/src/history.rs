@@ -151,7 +151,7 @@ pub(crate) async fn check_revision(
     )))
 }
 
-async fn is_allowed_everywhere(
+pub(crate) async fn is_allowed_everywhere(
     server: &Server,
     request: &AuthorizedRequest,
 ) -> Result<bool, Status> {

@@ -34,6 +34,9 @@ pub(crate) async fn handle(
     slot: Option<Permit>,
 ) -> Result<Response<Body>, Status> {
     let target = &request.target;
+    if target.bin {
+        return Box::pin(super::deleted_claims::handle(server, &request)).await;
+    }
     if target.usage {
         return Box::pin(super::usage::handle(server, &request)).await;
     }

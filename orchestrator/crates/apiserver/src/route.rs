@@ -20,6 +20,8 @@ use http::Method;
 use base::text::{percent_decode, query_decode};
 use join::protocol::{JOIN_PATH, RENEW_PATH};
 
+pub(crate) const CLAIMS: &str = "persistentvolumeclaims";
+
 pub(crate) const DUMP_PREFIX: &str = "/debug/api_priority_and_fairness/";
 pub(crate) const OPENID_CONFIGURATION_PATH: &str = "/.well-known/openid-configuration";
 pub(crate) const OPENID_KEYS_PATH: &str = "/openid/v1/jwks";
@@ -113,6 +115,8 @@ pub(crate) struct Target {
     pub(crate) summaries: bool,
     /// The path names the usage history, which is authorized as the resource that it is of.
     pub(crate) usage: bool,
+    /// The path names the deleted claims whose files are in a bin.
+    pub(crate) bin: bool,
     /// The path asks for the past of the object or the collection.
     pub(crate) past: Option<Past>,
 }
@@ -204,6 +208,13 @@ fn parse(path: &str) -> Route {
             Route::Resource(Target { version, resource, summaries: true, ..Target::default() })
         }
         ["orchestrator", "v1", "usage", rest @ ..] => usage(rest),
+        ["orchestrator", "v1", "bin", "namespaces", namespace, CLAIMS] => Route::Resource(Target {
+            version: "v1".to_owned(),
+            resource: CLAIMS.to_owned(),
+            namespace: Some((*namespace).to_owned()),
+            bin: true,
+            ..Target::default()
+        }),
         ["orchestrator", "v1", "history"] => Route::History,
         ["orchestrator", "v1", "history", rest @ ..] => past(rest, Past::Changes),
         ["orchestrator", "v1", "at", time, rest @ ..] => past(rest, Past::At((*time).to_owned())),
@@ -224,6 +235,7 @@ fn usage(rest: &[&str]) -> Route {
         ["nodes" | "pods"] | ["nodes", _] | ["namespaces", _, "pods"] => {
             Some(super::resource_metrics::GROUP)
         }
+        [CLAIMS] | ["namespaces", _, CLAIMS] => Some(""),
         [resource] | ["namespaces", _, resource] | ["namespaces", _, resource, _] => {
             super::usage::group_of_routes(resource)
         }

@@ -4,10 +4,12 @@
 //! ```text
 //! nodes[/NAME]                                                   ?range=1h|24h
 //! [namespaces/NS/]pods[?name=POD&uid=UID&owner=Deployment/web]   &range=1h|24h
+//! [namespaces/NS/]persistentvolumeclaims[?name=CLAIM&uid=UID]    &range=1m|1h|24h
 //! [namespaces/NS/]{ingresses,httproutes,grpcroutes}[/NAME]       ?range=1h|24h
 //! ```
 //!
 //! The requests of routes are gathered from the masters, under the permissions of the routes.
+//! Claims need the permission to list claims; the range `1m` gives a table their present values.
 //!
 //! Every node is asked, since any may remember a pod that is gone; only the uid of a pod that
 //! exists leads to its node alone. A kubelet answers with one item a line (`kubelet/usage/report.rs`).
@@ -24,6 +26,7 @@ use super::dispatch::{AuthorizedRequest, Server};
 use super::kubelets::{self, Limits};
 use super::resource_metrics::uid_on_node;
 use super::respond::{self, Body, Encoding};
+use super::route::CLAIMS;
 use api::kinds::{NAMESPACE, NODE, POD};
 use api::validate::error::text;
 use api::{Key, Kind, Object, Status};
@@ -33,7 +36,7 @@ const LIMITS: Limits = Limits { timeout: Duration::from_secs(4), bytes_max: 4 <<
 /// After so many bytes no further node's items are added.
 const ANSWER_BYTES_MAX: usize = 32 << 20;
 /// The values of `range`, each with the seconds between two points and the number of points.
-const RANGES: [(&str, i64, i64); 2] = [("1h", 15, 240), ("24h", 300, 288)];
+const RANGES: [(&str, i64, i64); 3] = [("1h", 15, 240), ("24h", 300, 288), ("1m", 15, 4)];
 const PARAMETERS: [&str; 3] = ["name", "uid", "owner"];
 
 /// The API group of a resource whose requests the ingress proxies count.
@@ -86,7 +89,11 @@ fn check(request: &AuthorizedRequest) -> Result<(&'static str, i64, i64), Status
     if !matches!(*verb, "get" | "list") {
         return Err(Status::no_such_method());
     }
-    let own: &[&str] = if target.resource == "pods" { &PARAMETERS } else { &[] };
+    let own: &[&str] = match target.resource.as_str() {
+        "pods" => &PARAMETERS,
+        CLAIMS => &["name", "uid"],
+        _ => &[],
+    };
     let mut selectors = ["labelSelector", "fieldSelector"].into_iter().chain(PARAMETERS);
     if let Some(name) = selectors.find(|name| query.get(name).is_some() && !own.contains(name)) {
         let resource = &target.resource;
@@ -100,6 +107,7 @@ fn check(request: &AuthorizedRequest) -> Result<(&'static str, i64, i64), Status
     }
     let range = query.get("range").unwrap_or("1h");
     let found = RANGES.into_iter().find(|(name, ..)| *name == range);
+    let found = found.filter(|_| range != "1m" || target.resource == CLAIMS);
     found.ok_or_else(|| Status::bad_request(format!("range {range:?} is neither 1h nor 24h")))
 }
 
@@ -111,6 +119,9 @@ async fn pod_by_uid(
     let (Some(uid), Some(namespace)) = (request.query.get("uid"), &request.target.namespace) else {
         return Ok(None);
     };
+    if request.target.resource != "pods" {
+        return Ok(None);
+    }
     if let Some(name) = request.query.get("name") {
         let pod = find(server, &POD, &Key::namespaced(namespace, name)).await?;
         return Ok(pod.filter(|pod| pod.uid() == uid));
@@ -202,7 +213,9 @@ impl<'a> Gathered<'a> {
     /// name, which had other users.
     async fn shows(&mut self, item: &Value) -> Result<bool, Status> {
         let name = text(item, "namespace");
-        if self.request.target.namespace.as_ref().is_some_and(|wanted| wanted != name) {
+        let wanted = self.request.target.namespace.as_ref();
+        // A kubelet that does not know what is asked for answers for its node.
+        if name.is_empty() || wanted.is_some_and(|wanted| wanted != name) {
             return Ok(false);
         }
         if !self.namespaces.contains_key(name) {

@@ -141,6 +141,8 @@ fn claims_keep_their_files_when_the_data_directory_moves() {
     let row = || text(&cluster.try_kubectl("exec db -- testbox cat /data/row"));
     eventually("the pod finds its file", || (row().trim() == "kept").then_some(()));
     cluster.kubectl("delete pod/db pvc/data --timeout=30s");
-    let volumes = || std::fs::read_dir(place.join("storage")).expect("is there").count();
-    eventually("the files go with the claim", || (volumes() == 0).then_some(()));
+    let left = || std::fs::read_dir(place.join("storage")).expect("is there").flatten();
+    eventually("the files go with the claim", || {
+        left().all(|entry| entry.file_name() == ".bin").then_some(())
+    });
 }

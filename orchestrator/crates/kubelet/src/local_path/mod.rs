@@ -20,8 +20,7 @@ use std::path::{Path, PathBuf};
 
 pub use self::bin::free_oldest;
 use self::image::Image;
-pub(crate) use self::image::MOUNTS;
-pub(crate) use self::image::unmount_all;
+pub(crate) use self::image::{MOUNTS, unmount_all};
 pub(crate) use self::orders::{announce, run};
 use controller_runtime::local_path::{ROOT, directory_name};
 
@@ -73,10 +72,11 @@ pub(crate) fn exists(data_dir: &Path, name: &str) -> bool {
 /// Deletes a volume for good, if it exists.
 pub(crate) fn remove(data_dir: &Path, name: &str) -> io::Result<()> {
     let path = place(data_dir, name)?;
-    if path.is_file() {
-        return Image::new(data_dir, name).unmount_and(|| fs::remove_file(&path));
+    if path.is_dir() {
+        return ignore_missing(fs::remove_dir_all(&path));
     }
-    ignore_missing(fs::remove_dir_all(&path))
+    // A crash while an image was made leaves only its mount.
+    Image::new(data_dir, name).unmount_and(|| ignore_missing(fs::remove_file(&path)))
 }
 
 /// Moves a volume out of `storage/`.

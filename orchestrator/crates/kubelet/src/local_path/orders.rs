@@ -2,7 +2,7 @@
 //! and shows in the Node what the bin holds.
 
 use std::collections::BTreeSet;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::bin::{self, Bin};
 use super::image::Image;
-use super::{ignore_missing, locate, name_of};
+use super::{locate, name_of};
 use crate::Shared;
 use crate::stats::counters::Disk;
 use crate::worker::run_blocking;
@@ -202,20 +202,16 @@ pub(super) fn carry_out(data_dir: &Path, volume: &str, order: &Order) -> io::Res
             order.size.map_or(Ok(()), |bytes| Image::new(data_dir, name).grow(bytes))
         }
         (Action::Discard, Some(uid), _) => bin.put_back(uid, name, bin::now()),
-        (Action::Discard, None, _) => ignore_missing(remove_if_empty(data_dir, name)),
+        (Action::Discard, None, _) => remove_if_empty(data_dir, name),
         (Action::Remove, _, Some(claim)) => bin.put(name, Some(claim), bin::now()),
         (Action::Remove, _, None) => super::remove(data_dir, name),
     }
 }
 
+/// No pod writes meanwhile: the volume never had a PersistentVolume.
 fn remove_if_empty(data_dir: &Path, name: &str) -> io::Result<()> {
-    let files = super::open(data_dir, name)?;
-    if super::place(data_dir, name)?.is_file() {
-        let is_empty = files.read_dir()?.next().is_none();
-        return if is_empty { super::remove(data_dir, name) } else { Ok(()) };
+    if super::exists(data_dir, name) && super::open(data_dir, name)?.read_dir()?.next().is_some() {
+        return Ok(());
     }
-    match std::fs::remove_dir(files) {
-        Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => Ok(()),
-        removed => removed,
-    }
+    super::remove(data_dir, name)
 }

@@ -85,8 +85,14 @@ impl Stats {
         *last = Some(Arc::clone(&sample));
         drop(last);
         let shared = Arc::clone(shared);
+        let claims = match full {
+            true => shared.volumes.measure(&shared.csi, |_| true).await,
+            false => Vec::new(),
+        };
+        let claims = claims.into_iter().map(|(claim, disk)| (claim.meta.key(), disk)).collect();
         let walk = if full { Some(Arc::clone(&self.walk).lock_owned().await) } else { None };
-        run_blocking(move || render::summary(&sample, &shared, walk.is_some()).to_string()).await
+        let render = move || render::summary(&sample, &shared, &claims, walk.is_some()).to_string();
+        run_blocking(render).await
     }
 
     /// The counters of [`resource_metrics`] and more, as cAdvisor names them.

@@ -11,10 +11,15 @@ use super::files::{self, DiskUsage};
 use super::{Pod, Sample};
 use crate::eviction::signals;
 use crate::{Shared, cgroup};
-use api::time;
 use api::validate::error::text;
+use api::{Key, time};
 
-pub(super) fn summary(sample: &Sample, shared: &Shared, full: bool) -> Value {
+pub(super) fn summary(
+    sample: &Sample,
+    shared: &Shared,
+    claims: &BTreeMap<Key, Disk>,
+    full: bool,
+) -> Value {
     let (now, mut node) = (time::seconds(sample.time), usage(sample, ROOT));
     node["nodeName"] = shared.config.node_name.as_str().into();
     if node["memory"].is_object() {
@@ -31,6 +36,7 @@ pub(super) fn summary(sample: &Sample, shared: &Shared, full: bool) -> Value {
         let mut stats = of_pod(sample, pod);
         if full {
             add_storage(&mut stats, pod, shared, &node["fs"]);
+            add_claims(&mut stats, shared.volumes.of_pod(pod.object.uid()), claims, &now);
             stats["network"] = network(&pod.state.pid.to_string(), &now);
             stats["process_stats"] = json!({"process_count": cgroup::processes(&pod.cgroup).len()});
         }
@@ -122,6 +128,17 @@ fn add_storage(
     });
     stats["volume"] = volumes.collect();
     stats["ephemeral-storage"] = used(total);
+}
+
+/// Claims are no part of a pod's ephemeral storage.
+fn add_claims(stats: &mut Value, own: Vec<(String, Key)>, all: &BTreeMap<Key, Disk>, time: &str) {
+    let Some(volumes) = stats["volume"].as_array_mut() else { return };
+    volumes.extend(own.into_iter().filter_map(|(name, claim)| {
+        let mut stats = json!(all.get(&claim)?);
+        (stats["name"], stats["time"]) = (name.into(), time.into());
+        stats["pvcRef"] = json!({"name": claim.name, "namespace": claim.namespace});
+        Some(stats)
+    }));
 }
 
 /// Written by hand because metrics-server needs a timestamp on each sample, and labels in this

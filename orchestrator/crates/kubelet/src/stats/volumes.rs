@@ -1,12 +1,15 @@
 //! The metrics of volumes: how many are wanted and mounted, how long that takes, and how full the
 //! claims are.
 //!
-//! A claim is measured when it is scraped, at most once a minute. As upstream, a `local` or NFS
-//! volume has the numbers of its whole file system, a CSI volume those of its driver, and a
-//! `hostPath` volume none. A volume whose server hangs is left out, and holds one thread at most.
+//! A claim is measured when it is asked for, and its numbers are reused for a while. As upstream, a
+//! `local` or NFS volume has the numbers of its whole file system, a CSI volume those of its driver,
+//! and a `hostPath` volume none. But what a directory of local-path uses is counted, one directory at
+//! a time, and the more rarely the longer that takes. A volume whose server hangs is left out, and
+//! holds one thread at most.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -14,17 +17,23 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::oneshot;
+use tokio::time::timeout;
 
 use super::counters::Disk;
+use super::files;
 use crate::csi::Csi;
 use api::Key;
-use controller_runtime::view::CsiVolume;
+use controller_runtime::view::{CsiVolume, Meta};
 use metrics::{HistogramVec, Page};
 
 const BUCKETS: [f64; 13] =
     [0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 15.0, 25.0, 50.0, 120.0, 300.0, 600.0];
 /// A measurement is reused for this long.
 const FRESH: Duration = Duration::from_mins(1);
+/// That of an image, which costs one call, and may fill quickly.
+const FRESH_IMAGE: Duration = Duration::from_secs(5);
+/// All counting together takes at most one part in so many of a thread's time.
+const COUNTING_SHARE: u32 = 50;
 /// Well within the 10 seconds that Prometheus gives a scrape.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -56,6 +65,8 @@ pub(crate) struct VolumeMetrics {
     /// By the pod's uid, and the volume's name in it.
     pods: Arc<Mutex<BTreeMap<String, BTreeMap<String, Volume>>>>,
     operations: HistogramVec<4>,
+    /// From when a directory may be counted again. Locked while one is.
+    next_count: Arc<tokio::sync::Mutex<Instant>>,
 }
 
 struct Volume {
@@ -67,23 +78,30 @@ struct Volume {
 /// A mounted claim that can be measured.
 #[derive(Clone)]
 pub(crate) struct Claim {
-    key: Key,
-    meter: Meter,
-    /// Locked during a measurement.
-    last: Arc<tokio::sync::Mutex<Option<(Instant, Disk)>>>,
+    pub(crate) meta: Arc<Meta>,
+    pub(crate) meter: Meter,
+    /// Until when the last measurement is reused. Locked during the next.
+    fresh_until: Arc<tokio::sync::Mutex<Instant>>,
+    last: Arc<Mutex<Option<Disk>>>,
 }
 
 /// Where the numbers of a claim come from.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) enum Meter {
+    /// One that the claim may share with others.
     FileSystem(PathBuf),
+    /// The file system of a volume whose size is enforced.
+    Image(PathBuf),
+    Directory(PathBuf),
     Driver(CsiVolume),
 }
 
 impl Default for VolumeMetrics {
     fn default() -> Self {
         let labels = ["migrated", "operation_name", "status", "volume_plugin"];
-        Self { pods: Arc::default(), operations: HistogramVec::new(labels, BUCKETS) }
+        let now = Instant::now();
+        let next_count = Arc::new(now.checked_sub(FRESH).unwrap_or(now).into());
+        Self { pods: Arc::default(), operations: HistogramVec::new(labels, BUCKETS), next_count }
     }
 }
 
@@ -134,13 +152,39 @@ impl VolumeMetrics {
         let help = "Time of an operation on a volume";
         page.include("storage_operation_duration_seconds", help, self.operations.clone());
         self.report_counts(page);
-        let claims = self.claims();
-        let measuring = claims.values().map(|(claim, user)| claim.measure(csi, user));
-        for (key, disk) in claims.keys().zip(join_all(measuring).await) {
-            if let Some(disk) = disk {
-                report_claim(page, key, disk);
-            }
+        for (claim, disk) in self.measure(csi, |_| true).await {
+            report_claim(page, &claim.meta.key(), disk);
         }
+    }
+
+    /// The numbers of the mounted claims that have such a meter.
+    pub(crate) async fn measure(
+        &self,
+        csi: &Csi,
+        is_wanted: fn(&Meter) -> bool,
+    ) -> Vec<(Claim, Disk)> {
+        let mut claims = Vec::from_iter(self.claims().into_values());
+        claims.retain(|(claim, _)| is_wanted(&claim.meter));
+        // Those that have waited longest get the turn to be counted.
+        claims.sort_by_cached_key(|(claim, _)| claim.fresh_until.try_lock().ok().map(|at| *at));
+        let measuring = claims.into_iter().map(|(claim, uid)| async move {
+            let updated = timeout(MEASURE_TIMEOUT, claim.update(csi, &uid, &self.next_count)).await;
+            // A large directory keeps its last numbers while it is counted.
+            let is_known = updated.is_ok() || matches!(claim.meter, Meter::Directory(_));
+            let disk = claim.last.lock().filter(|_| is_known)?;
+            Some((claim, disk))
+        });
+        join_all(measuring).await.into_iter().flatten().collect()
+    }
+
+    /// A pod's claims, each with its volume's name.
+    pub(super) fn of_pod(&self, uid: &str) -> Vec<(String, Key)> {
+        let pods = self.pods.lock();
+        let volumes = pods.get(uid).into_iter().flatten();
+        let named = |(name, volume): (&String, &Volume)| {
+            Some((name.clone(), volume.claim.as_ref()?.meta.key()))
+        };
+        volumes.filter_map(named).collect()
     }
 
     fn report_counts(&self, page: &mut Page) {
@@ -159,14 +203,12 @@ impl VolumeMetrics {
         }
     }
 
-    /// Each claim once, with the uid of one of its pods and its volume's name there.
-    fn claims(&self) -> BTreeMap<Key, (Claim, (String, String))> {
+    /// Each claim once, with the uid of one of its pods.
+    fn claims(&self) -> BTreeMap<Key, (Claim, String)> {
         let mut claims = BTreeMap::new();
         for (uid, volumes) in &*self.pods.lock() {
-            for (name, claim) in
-                volumes.iter().filter_map(|(name, volume)| Some((name, volume.claim.clone()?)))
-            {
-                claims.insert(claim.key.clone(), (claim, (uid.clone(), name.clone())));
+            for claim in volumes.values().filter_map(|volume| volume.claim.clone()) {
+                claims.insert(claim.meta.key(), (claim, uid.clone()));
             }
         }
         claims
@@ -174,35 +216,73 @@ impl VolumeMetrics {
 }
 
 impl Claim {
-    pub(crate) fn new(key: Key, meter: Meter) -> Self {
-        Self { key, meter, last: Arc::default() }
+    pub(crate) fn new(meta: Arc<Meta>, meter: Meter) -> Self {
+        Self { meta, meter, fresh_until: Arc::new(Instant::now().into()), last: Arc::default() }
     }
 
-    async fn measure(&self, csi: &Csi, user: &(String, String)) -> Option<Disk> {
-        let measuring = async {
-            let mut last = Arc::clone(&self.last).lock_owned().await;
-            if let Some((_, disk)) = last.filter(|(at, _)| at.elapsed() < FRESH) {
-                return Some(disk);
-            }
-            let mut keep = move |disk: Option<Disk>| {
-                *last = disk.map(|disk| (Instant::now(), disk));
-                disk
-            };
-            match self.meter.clone() {
-                Meter::Driver(volume) => {
-                    keep(Box::pin(csi.volume_stats(&volume, &user.0)).await.ok())
-                }
-                // Not on tokio's pool, whose threads are waited for when the process ends.
-                Meter::FileSystem(path) => {
-                    let (sender, receiver) = oneshot::channel();
-                    let measure = move || sender.send(keep(Disk::of(&path)));
-                    std::thread::Builder::new().spawn(measure).ok()?;
-                    receiver.await.ok()?
-                }
-            }
+    /// Measures it if its numbers are old, and if it is a directory, if the time for counting has come.
+    async fn update(
+        &self,
+        csi: &Csi,
+        pod_uid: &str,
+        next_count: &Arc<tokio::sync::Mutex<Instant>>,
+    ) {
+        let mut fresh_until = Arc::clone(&self.fresh_until).lock_owned().await;
+        if Instant::now() < *fresh_until {
+            return;
+        }
+        let last = Arc::clone(&self.last);
+        let mut keep = move |disk: Option<Disk>, fresh: Duration| {
+            *last.lock() = disk;
+            *fresh_until = Instant::now() + disk.map_or(Duration::ZERO, |_| fresh);
         };
-        tokio::time::timeout(MEASURE_TIMEOUT, measuring).await.ok()?
+        match self.meter.clone() {
+            Meter::Driver(volume) => {
+                keep(Box::pin(csi.volume_stats(&volume, pod_uid)).await.ok(), FRESH);
+            }
+            Meter::FileSystem(path) => on_thread(move || keep(Disk::of(&path), FRESH)).await,
+            Meter::Image(path) => on_thread(move || keep(Disk::of(&path), FRESH_IMAGE)).await,
+            Meter::Directory(path) => {
+                let mut next_count = Arc::clone(next_count).lock_owned().await;
+                let began = Instant::now();
+                if began >= *next_count {
+                    on_thread(move || {
+                        keep(count(&path), FRESH);
+                        *next_count = after_count(*next_count, began, began.elapsed());
+                    })
+                    .await;
+                }
+            }
+        }
     }
+}
+
+/// When the next count may begin, after one that was `allowed` and `began` so, and `took` so long.
+/// Up to a minute without counting is saved up, so that many small directories are counted at once.
+fn after_count(allowed: Instant, began: Instant, took: Duration) -> Instant {
+    began.checked_sub(FRESH).map_or(allowed, |saved| saved.max(allowed)) + took * COUNTING_SHARE
+}
+
+/// Not on tokio's pool, whose threads are waited for when the process ends.
+async fn on_thread(work: impl FnOnce() + Send + 'static) {
+    let (sender, done) = oneshot::channel();
+    let run = move || {
+        work();
+        sender.send(())
+    };
+    if std::thread::Builder::new().spawn(run).is_ok() {
+        let _ = done.await;
+    }
+}
+
+/// The numbers of a directory's disk, with what the directory itself uses.
+fn count(path: &Path) -> Option<Disk> {
+    let (own, inside) = (path.metadata().ok()?, files::usage(&[path.to_owned()]));
+    Some(Disk {
+        used_bytes: own.blocks() * 512 + inside.bytes.unsigned_abs(),
+        inodes_used: 1 + inside.inodes.unsigned_abs(),
+        ..Disk::of(path)?
+    })
 }
 
 fn report_claim(page: &mut Page, claim: &Key, disk: Disk) {
@@ -227,7 +307,7 @@ mod tests {
     #[test]
     fn volumes_count_from_their_request_to_their_release_and_a_shared_claim_once() {
         let volumes = VolumeMetrics::default();
-        let claim = || Claim::new(Key::namespaced("shop", "data"), Meter::FileSystem("/".into()));
+        let claim = || Claim::new(Arc::default(), Meter::FileSystem("/".into()));
         for uid in ["a", "b", "c", "d"] {
             volumes.desired(uid, "data", LOCAL);
         }
@@ -242,5 +322,23 @@ mod tests {
         assert!(text.contains("state=\"desired_state_of_world\"} 3"), "{text}");
         assert!(text.contains("state=\"actual_state_of_world\"} 2"), "{text}");
         assert_eq!(volumes.claims().len(), 1);
+    }
+
+    #[test]
+    fn a_directory_uses_only_its_own_files() {
+        let dir = tempfile::tempdir().expect("a directory");
+        std::fs::write(dir.path().join("file"), vec![1; 100_000]).expect("is written");
+        let disk = count(dir.path()).expect("is counted");
+        assert!((100_000..200_000).contains(&disk.used_bytes) && disk.inodes_used == 2, "{disk:?}");
+        assert_eq!(count(&dir.path().join("lost")), None);
+    }
+
+    #[test]
+    fn a_long_count_delays_the_next_and_a_short_one_does_not() {
+        let long_ago = Instant::now();
+        let now = long_ago + Duration::from_hours(1);
+        assert!(after_count(long_ago, now, Duration::from_millis(100)) < now);
+        let next = after_count(long_ago, now, Duration::from_secs(12));
+        assert_eq!(next - now, Duration::from_mins(9));
     }
 }

@@ -1,4 +1,5 @@
-//! A day of the usage of one node and its pods. Pure: the time is an argument, in seconds since 1970.
+//! A day of the usage of one node, its pods and their claims. Pure: the time is an argument, in
+//! seconds since 1970.
 //!
 //! A series keeps the last hour as it was sampled, and the day as the mean and the peak of every five
 //! minutes. The day's newest slot is computed anew from the hour with each sample, so there is no
@@ -11,6 +12,7 @@ use prost::{Enumeration, Message};
 use super::ring::{Range, Ring};
 use crate::pod::owners::owners;
 use api::Object;
+use controller_runtime::view::Meta;
 
 /// The memory for pods that have ended: some 450 that ran all day, or 2,000 short jobs.
 const ENDED_BYTES_MAX: usize = 4 << 20;
@@ -36,6 +38,8 @@ pub(super) enum Metric {
     Transmit = 5,
     /// Bytes in use.
     Disk = 6,
+    /// The bytes that a claim can use, if it has a limit of its own.
+    Capacity = 7,
 }
 
 impl Metric {
@@ -81,7 +85,7 @@ impl Series {
     }
 }
 
-/// The series of the node or of one pod. The node's has no names.
+/// The series of the node, of a pod or of a claim. The node's has no names.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Record {
     #[prost(string, tag = "1")]
@@ -91,7 +95,7 @@ pub(super) struct Record {
     /// As `Kind/name`.
     #[prost(string, repeated, tag = "3")]
     pub(super) owners: Vec<String>,
-    /// The pod's `creationTimestamp`.
+    /// Its `creationTimestamp`.
     #[prost(sint64, tag = "4")]
     pub(super) created: i64,
     /// The time of the last sample.
@@ -136,6 +140,9 @@ pub(super) struct History {
     /// By uid.
     #[prost(btree_map = "string, message", tag = "2")]
     pub(super) pods: BTreeMap<String, Record>,
+    /// By uid.
+    #[prost(btree_map = "string, message", tag = "3")]
+    pub(super) claims: BTreeMap<String, Record>,
 }
 
 impl History {
@@ -152,23 +159,21 @@ impl History {
         record
     }
 
-    /// Forgets what is older than a day, and the pods that ended first if too many have.
+    /// A claim's record, which is begun if there is none.
+    pub(super) fn claim(&mut self, claim: &Meta) -> &mut Record {
+        self.claims.entry(claim.uid.clone()).or_insert_with(|| Record {
+            namespace: claim.namespace.clone(),
+            name: claim.name.clone(),
+            created: claim.created.map_or(0, |time| time.as_second()),
+            ..Record::default()
+        })
+    }
+
+    /// Forgets what is older than a day, and the pods and claims that ended first if too many have.
     pub(super) fn expire(&mut self, now: i64) {
         self.records().for_each(|record| record.expire(now));
-        self.pods.retain(|_, pod| !pod.series.is_empty());
-        let mut ended: Vec<_> = (self.pods.iter())
-            .filter(|(_, pod)| pod.updated < now - ENDED_AFTER)
-            .map(|(uid, pod)| (pod.updated, pod.bytes(), uid))
-            .collect();
-        ended.sort_unstable();
-        let mut bytes = 0;
-        let excess = ended.into_iter().rev().skip_while(|(_, own, _)| {
-            bytes += own;
-            bytes <= ENDED_BYTES_MAX
-        });
-        for uid in Vec::from_iter(excess.map(|(_, _, uid)| uid.clone())) {
-            self.pods.remove(&uid);
-        }
+        forget_ended(&mut self.pods, now);
+        forget_ended(&mut self.claims, now);
     }
 
     /// Follows a clock that was set, so that every value keeps its age.
@@ -181,7 +186,24 @@ impl History {
     }
 
     fn records(&mut self) -> impl Iterator<Item = &mut Record> {
-        self.pods.values_mut().chain([&mut self.node])
+        self.pods.values_mut().chain(self.claims.values_mut()).chain([&mut self.node])
+    }
+}
+
+fn forget_ended(records: &mut BTreeMap<String, Record>, now: i64) {
+    records.retain(|_, record| !record.series.is_empty());
+    let mut ended: Vec<_> = (records.iter())
+        .filter(|(_, record)| record.updated < now - ENDED_AFTER)
+        .map(|(uid, record)| (record.updated, record.bytes(), uid))
+        .collect();
+    ended.sort_unstable();
+    let mut bytes = 0;
+    let excess = ended.into_iter().rev().skip_while(|(_, own, _)| {
+        bytes += own;
+        bytes <= ENDED_BYTES_MAX
+    });
+    for uid in Vec::from_iter(excess.map(|(_, _, uid)| uid.clone())) {
+        records.remove(&uid);
     }
 }
 

@@ -1,4 +1,4 @@
-//! A day of the usage of this node and its pods, for the dashboard's graphs.
+//! A day of the usage of this node, its pods and their claims, for the dashboard's graphs.
 //!
 //! ```text
 //! cgroups, /proc ─▶ sampler ─▶ history (rings) ─▶ report ─▶ /stats/usage ─▶ the API server
@@ -22,14 +22,16 @@ use std::time::Duration;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use prost::Message as _;
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use self::history::History;
+use self::history::{History, Metric};
 use self::report::Query;
 use self::ring::Range;
 use self::sampler::{Sample, Sampler};
 use crate::Shared;
+use crate::stats::volumes::Meter;
 use crate::worker::run_blocking;
 
 /// The saved history, in the data directory's `kubelet/`.
@@ -97,6 +99,32 @@ impl Usage {
 
 /// Samples until `stop`, and then saves the history.
 pub(crate) async fn run(shared: &Arc<Shared>, stop: CancellationToken) {
+    let passed = Notify::new();
+    let claims = stop.run_until_cancelled(sample_claims(shared, &passed));
+    tokio::join!(sample(shared, &passed, &stop), claims);
+}
+
+/// Samples the claims after each pass, which does not wait for one that is slow to measure. Those
+/// that only have the numbers of a shared file system are left out.
+async fn sample_claims(shared: &Shared, passed: &Notify) {
+    loop {
+        passed.notified().await;
+        let is_own = |meter: &Meter| !matches!(meter, Meter::FileSystem(_));
+        let claims = shared.volumes.measure(&shared.csi, is_own).await;
+        let now = shared.usage.now();
+        let mut history = shared.usage.history.lock();
+        for (claim, disk) in claims {
+            let record = history.claim(&claim.meta);
+            record.record(now, "", Metric::Disk, disk.used_bytes as f32);
+            if !matches!(claim.meter, Meter::Directory(_)) {
+                let usable = disk.used_bytes.saturating_add(disk.available_bytes);
+                record.record(now, "", Metric::Capacity, usable as f32);
+            }
+        }
+    }
+}
+
+async fn sample(shared: &Arc<Shared>, passed: &Notify, stop: &CancellationToken) {
     let save = || {
         let shared = Arc::clone(shared);
         run_blocking(move || shared.usage.save())
@@ -111,6 +139,7 @@ pub(crate) async fn run(shared: &Arc<Shared>, stop: CancellationToken) {
         });
         let sampled;
         (sampler, sampled) = pass.await;
+        passed.notify_one();
         if saved.elapsed() >= SAVE_EVERY {
             save().await;
             saved = Instant::now();

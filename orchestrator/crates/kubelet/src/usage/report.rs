@@ -21,7 +21,8 @@ const BYTES_MAX: usize = 2 << 20;
 
 /// What the API server asks for. An empty name selects everything.
 pub(super) struct Query {
-    of_pods: bool,
+    /// The resource; any but pods and claims means the node.
+    of: String,
     range: Range,
     /// The slots to report, by this node's clock.
     slots: std::ops::Range<i64>,
@@ -38,13 +39,14 @@ impl Query {
         let get = |name: &str| pairs.get(name).map(ToString::to_string).unwrap_or_default();
         let range = match get("range").as_str() {
             "" | "1h" => Range::HOUR,
+            "1m" => Range::MINUTE,
             "24h" => Range::DAY,
             other => return Err(format!("range {other:?} is neither 1h nor 24h")),
         };
         // Between clocks that agree, the request's own time must not move the series by a slot.
         let agrees = |theirs: &i64| theirs.abs_diff(now) < Range::HOUR.step.unsigned_abs();
         Ok(Self {
-            of_pods: get("of") == "pods",
+            of: get("of"),
             range,
             slots: range.window(get("now").parse().ok().filter(agrees).unwrap_or(now)),
             namespace: get("namespace"),
@@ -54,25 +56,29 @@ impl Query {
         })
     }
 
-    /// The lines for the node, or for the pods that are selected, the latest first. `live` holds the
-    /// uids of the pods that have not ended.
+    /// The lines for the node, or for the pods or claims that are selected, the latest first. `live`
+    /// holds the uids of the pods that have not ended.
     pub(super) fn report(&self, history: &History, live: &BTreeSet<String>) -> String {
-        if !self.of_pods {
-            return self.lines(&history.node, &json!({}));
-        }
-        let mut pods =
-            Vec::from_iter(history.pods.iter().filter(|(uid, pod)| self.selects(uid, pod)));
-        pods.sort_by_key(|(uid, pod)| Reverse((live.contains(*uid), pod.updated)));
+        let (records, kind) = match self.of.as_str() {
+            "pods" => (&history.pods, "pod"),
+            "persistentvolumeclaims" => (&history.claims, "claim"),
+            _ => return self.lines(&history.node, &json!({})),
+        };
+        let mut records = Vec::from_iter(records.iter().filter(|(uid, it)| self.selects(uid, it)));
+        records.sort_by_key(|(uid, record)| Reverse((live.contains(*uid), record.updated)));
         let mut text = String::new();
-        for (uid, pod) in pods {
+        for (uid, record) in records {
             if text.len() > BYTES_MAX {
                 return text + "{\"truncated\":true}\n";
             }
-            let about = json!({
-                "namespace": pod.namespace, "pod": pod.name, "uid": uid,
-                "created": pod.created, "ended": !live.contains(uid),
+            let mut about = json!({
+                "namespace": record.namespace, kind: record.name, "uid": uid,
+                "created": record.created,
             });
-            text += &self.lines(pod, &about);
+            if kind == "pod" {
+                about["ended"] = (!live.contains(uid)).into();
+            }
+            text += &self.lines(record, &about);
         }
         text
     }
@@ -117,8 +123,9 @@ impl Query {
             Metric::Receive => "receive",
             Metric::Transmit => "transmit",
             Metric::Disk => "disk",
+            Metric::Capacity => "capacity",
         };
-        if self.range == Range::HOUR {
+        if self.range != Range::DAY {
             return vec![(name.to_owned(), &series.hour)];
         }
         vec![(name.to_owned(), &series.day), (format!("{name}Max"), &series.peaks)]
@@ -168,6 +175,17 @@ mod tests {
         );
         let cpu = app["series"]["cpu"].as_array().expect("a series");
         assert_eq!(json!(cpu[236..]), json!([null, 0.1, null, 0.3]));
+    }
+
+    #[test]
+    fn a_claim_has_its_last_minute() {
+        let mut history = shop();
+        let claim = serde_json::from_value(json!({"name": "data", "uid": "u"})).expect("metadata");
+        history.claim(&claim).record(NOON - 15, "", Metric::Capacity, 9.0);
+        let items = ask(&history, "of=persistentvolumeclaims&range=1m");
+        let [item] = &items[..] else { panic!("{items:?}") };
+        assert_eq!(item["claim"], "data");
+        assert_eq!(item["series"], json!({"capacity": [null, null, 9, null]}));
     }
 
     #[test]

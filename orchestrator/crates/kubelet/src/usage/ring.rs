@@ -15,6 +15,8 @@ pub(super) struct Range {
 
 impl Range {
     pub(super) const HOUR: Self = Self { step: 15, slots: 240 };
+    /// The end of the hour.
+    pub(super) const MINUTE: Self = Self { slots: 4, ..Self::HOUR };
     pub(super) const DAY: Self = Self { step: 300, slots: 288 };
 
     pub(super) fn slot(self, time: i64) -> i64 {

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
+use anyhow::bail;
 use k8s_openapi::api::core::v1::{
     HostPathVolumeSource, NFSVolumeSource, PersistentVolume, PersistentVolumeSpec, PodSpec,
 };
@@ -21,10 +22,11 @@ use super::{VolumeError, directory, fs_group, host_path};
 use crate::csi::Mount;
 use crate::last_known::LastKnown;
 use crate::stats::volumes::{self as stats, Claim, Meter, VolumeMetrics};
+use crate::worker::run_blocking;
 use crate::{Shared, local_path};
 use api::kinds::{PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM};
 use api::validate::error::text;
-use api::{Key, Object};
+use api::{Key, Object, Quantity};
 use controller_runtime::view::{self, ClaimUse, CsiVolume, Meta, PersistentVolumeClaim, View as _};
 
 /// A volume of the pod, and what stands behind it.
@@ -35,7 +37,7 @@ pub(crate) struct Claimed {
     source: Source,
     plugin: &'static str,
     /// The claim, unless the volume is inline.
-    claim: Option<Key>,
+    claim: Option<Arc<Meta>>,
 }
 
 enum Source {
@@ -43,8 +45,8 @@ enum Source {
     Path {
         source: HostPathVolumeSource,
         managed: bool,
-        /// The volume that a driver has published there.
-        csi: Option<CsiVolume>,
+        /// How it is measured, if it is.
+        meter: Option<Meter>,
     },
     Nfs(Share),
 }
@@ -98,16 +100,17 @@ pub(crate) async fn resolve(
             let is_block = mount.is_block();
             let done =
                 shared.csi.mount(id.clone(), name, &folder, mount).ok_or(VolumeError::Pending)?;
-            done.map(|done| existing(&done.path, is_block, done.chown, Some(id))).map_err(failed)
+            done.map(|done| existing(&done.path, is_block, done.chown, Meter::Driver(id)))
+                .map_err(failed)
         };
         let (mut plugin, mut claim) = (stats::plugin(volume), None);
         let mut folder = name.to_owned();
         let found = if let Some(used) = view.claims.iter().find(|used| used.volume == name) {
-            let (persistent, spec) =
+            let (meta, persistent, spec) =
                 find(objects, &view.meta, used).await.map_err(|why| failed(why.to_string()))?;
             block::check_mode(pod, name, is_block(&spec))?;
             plugin = stats::plugin(&serde_json::json!(spec));
-            claim = Some(Key::namespaced(&view.meta.namespace, &used.name));
+            claim = Some(Arc::new(meta));
             folder.clone_from(&persistent);
             match spec.csi.clone() {
                 Some(csi) => publish(
@@ -116,6 +119,7 @@ pub(crate) async fn resolve(
                     serde_json::json!(spec),
                 ),
                 None => built_in(&persistent, spec, claim_is_read_only, &shared.config.data_dir)
+                    .await
                     .map_err(|why| failed(format!("PV {persistent}: {why}"))),
             }
         } else if let Some(source) = volume.get("csi") {
@@ -153,12 +157,12 @@ fn csi_folder<'a>(
     persistent.filter(|_| is_first && !is_taken).unwrap_or(name)
 }
 
-/// The name and the spec of the volume that a claim is bound to.
+/// The metadata of a claim, and the name and the spec of the volume that it is bound to.
 async fn find(
     objects: &LastKnown,
     pod: &Meta,
     used: &ClaimUse,
-) -> anyhow::Result<(String, PersistentVolumeSpec)> {
+) -> anyhow::Result<(Meta, String, PersistentVolumeSpec)> {
     let key = Key::namespaced(&pod.namespace, &used.name);
     let claim: PersistentVolumeClaim =
         objects.get(&PERSISTENT_VOLUME_CLAIM, &key).await?.typed()?;
@@ -167,33 +171,44 @@ async fn find(
     anyhow::ensure!(!name.is_empty(), "error processing PVC {key}: PVC is not bound");
     let volume: PersistentVolume =
         objects.get(&PERSISTENT_VOLUME, &Key::cluster(name)).await?.typed()?;
+    let annotations = volume.metadata.annotations.unwrap_or_default();
+    let is_held = annotations.contains_key(api::kinds::storage::HELD);
+    anyhow::ensure!(!is_held, "PV {name} is being moved or restored");
     let spec = volume.spec.unwrap_or_default();
     let owner = spec.claim_ref.clone().and_then(|claim| claim.uid);
-    anyhow::ensure!(owner == Some(claim.meta.uid), "PV {name} is not bound to PVC {key}");
-    Ok((name.clone(), spec))
+    anyhow::ensure!(owner.as_ref() == Some(&claim.meta.uid), "PV {name} is not bound to PVC {key}");
+    Ok((claim.meta, claim.spec.volume_name, spec))
 }
 
 /// The source of a PersistentVolume that needs no driver. As in Kubernetes, the pod's claim decides
 /// whether a share is `read_only`.
-fn built_in(
+async fn built_in(
     name: &str,
     spec: PersistentVolumeSpec,
     read_only: bool,
     data_dir: &Path,
-) -> Result<Source, &'static str> {
+) -> anyhow::Result<Source> {
     let is_block = is_block(&spec);
     let options = spec.mount_options.unwrap_or_default();
     match (spec.nfs, spec.local, spec.host_path) {
-        (_, None, _) if is_block => Err("only csi and local volumes can have volumeMode Block"),
+        (_, None, _) if is_block => bail!("only csi and local volumes can have volumeMode Block"),
         (Some(nfs), ..) => Ok(Source::Nfs(Share::new(&nfs.server, &nfs.path, options, read_only))),
-        (_, None, None) => Err("only csi, nfs, local and hostPath volumes are supported"),
-        _ if !options.is_empty() => Err("mountOptions are not supported"),
+        (_, None, None) => bail!("only csi, nfs, local and hostPath volumes are supported"),
+        _ if !options.is_empty() => bail!("mountOptions are not supported"),
         (_, Some(local), _) => {
             let recorded = Path::new(&local.path);
-            let present = local_path::locate(data_dir, name, recorded);
-            Ok(existing(present.as_deref().unwrap_or(recorded), is_block, true, None))
+            let Some(present) = local_path::locate(data_dir, name, recorded) else {
+                return Ok(existing(recorded, is_block, true, Meter::FileSystem(recorded.into())));
+            };
+            let capacity = spec.capacity.and_then(|all| Quantity::parse(&all.get("storage")?.0));
+            let capacity = capacity.unwrap_or_default().units().unsigned_abs();
+            let (data_dir, volume) = (data_dir.to_owned(), present.clone());
+            let open = move || local_path::open_for_pod(&data_dir, volume, capacity);
+            let files = run_blocking(open).await?;
+            let meter = if files == present { Meter::Directory } else { Meter::Image };
+            Ok(existing(&files, is_block, true, meter(files.clone())))
         }
-        (_, _, Some(source)) => Ok(Source::Path { source, managed: false, csi: None }),
+        (_, _, Some(source)) => Ok(Source::Path { source, managed: false, meter: None }),
     }
 }
 
@@ -201,11 +216,12 @@ fn is_block(spec: &PersistentVolumeSpec) -> bool {
     spec.volume_mode.as_deref() == Some("Block")
 }
 
-fn existing(path: &Path, is_block: bool, managed: bool, csi: Option<CsiVolume>) -> Source {
+fn existing(path: &Path, is_block: bool, managed: bool, meter: Meter) -> Source {
     let path = path.to_string_lossy().into_owned();
     let kind = if is_block { BLOCK_DEVICE } else { "Directory" };
     let source = HostPathVolumeSource { path, type_: Some(kind.into()) };
-    Source::Path { source, managed: managed && !is_block, csi }
+    let meter = Some(meter).filter(|meter| !is_block || matches!(meter, Meter::Driver(_)));
+    Source::Path { source, managed: managed && !is_block, meter }
 }
 
 /// Prepares the paths, and returns the spec with `hostPath` and `nfs` volumes in place of its claims.
@@ -221,14 +237,14 @@ pub(crate) fn substitute(
         else {
             continue;
         };
-        let Source::Path { source, managed, csi } = source else {
+        let Source::Path { source, managed, meter } = source else {
             // It is mounted already: only the volume's type matters from here on.
             volume.nfs.get_or_insert_with(NFSVolumeSource::default);
             continue;
         };
         let (began, checked) = (Instant::now(), host_path::check(source));
         // A driver's calls were timed where they were made.
-        if csi.is_none() {
+        if !matches!(meter, Some(Meter::Driver(_))) {
             metrics.operation(plugin, "volume_mount", began, checked.is_ok());
         }
         checked.map_err(failed)?;
@@ -250,13 +266,9 @@ pub(crate) fn report_mounted(
     namespace: MountNamespace,
     metrics: &VolumeMetrics,
 ) {
-    for Claimed { name, source, plugin, claim, .. } in all {
+    for Claimed { name, source, claim, .. } in all {
         let meter = match source {
-            Source::Path { csi: Some(volume), .. } => Some(Meter::Driver(volume.clone())),
-            _ if source.is_block() => None,
-            Source::Path { source, .. } => {
-                (*plugin == stats::LOCAL).then(|| Meter::FileSystem(source.path.clone().into()))
-            }
+            Source::Path { meter, .. } => meter.clone(),
             // Only the pod's mount namespace has the share. A link would lead out of it.
             Source::Nfs(_) => pod_dir.canonicalize().ok().map(|dir| {
                 let inside =
@@ -267,7 +279,7 @@ pub(crate) fn report_mounted(
         metrics.mounted(
             uid,
             name,
-            claim.clone().zip(meter).map(|(key, meter)| Claim::new(key, meter)),
+            claim.clone().zip(meter).map(|(meta, meter)| Claim::new(meta, meter)),
         );
     }
 }
