@@ -109,6 +109,7 @@ const RULES: &[(&str, &[&str], &[&str])] = &[
             "log-sink/",
             "streams/src/spdy/client.rs",
             "tunnel/",
+            "volume-client/",
             "store/src/rpc/peer/",
         ],
     ),

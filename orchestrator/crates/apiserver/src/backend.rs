@@ -26,7 +26,7 @@ use super::respond::{self, Body};
 use api::limits::LINGER;
 use api::{Object, Status};
 use controller_runtime::view::Node;
-use registry::dial::{Endpoint, Tls};
+use registry::dial::{Endpoint, Kubelets, Tls};
 use streams::shares::Owner;
 use streams::upgrade::Upgrade;
 
@@ -98,6 +98,12 @@ impl Backend {
         let endpoints = std::slice::from_ref(&self.endpoint);
         let stream = server.registry.dialer().dial(endpoints, self.tls.as_ref()).await?;
         Ok(Exchange { tunnel, ..Box::pin(Exchange::over(stream, request)).await? })
+    }
+}
+
+impl Kubelets for Server {
+    fn locate(&self, node: &Object) -> Result<(Endpoint, Option<Tls>), Status> {
+        Backend::kubelet(self, node).map(|Backend { endpoint, tls }| (endpoint, tls))
     }
 }
 

@@ -25,6 +25,7 @@ mod bootstrap_token;
 mod connect;
 mod cpu_time;
 mod credentials;
+mod deleted_claims;
 mod describe;
 mod discovery;
 mod dispatch;
@@ -238,13 +239,11 @@ async fn serve(
         audit: config.audit.map(Arc::new),
         images: config.images.map(|own| images::open(own, &config.registry, &credentials, tasks)),
     });
+    config.registry.dialer().use_kubelets(Arc::<dispatch::Server>::downgrade(&server));
     let connections =
         listen::ConnectionServer::new(credentials.clone(), machines.clone(), server.clone());
-    let listeners = config
-        .listeners
-        .into_iter()
-        .map(|listener| connections.clone().serve(listener, stop.clone()));
-    let serving = futures_util::future::join_all(listeners);
+    let serve_on = |listener| connections.clone().serve(listener, stop.clone());
+    let serving = futures_util::future::join_all(config.listeners.into_iter().map(serve_on));
     let serving = futures_util::future::join(serving, machines.run(&stop));
     let bootstrapping = async {
         bootstrap::run(&config.registry, &endpoint, bootstrapped, &leaving).await;

@@ -4,6 +4,8 @@
 //! controller, or below the one v2 root. A host that mounts both is treated as v1, as libcontainer
 //! treats it.
 
+pub mod freezer;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};

@@ -10,9 +10,9 @@
 //!
 //! On disk, below the data directory: `pods/<uid>/` (one pod: its shim's socket and state, its
 //! volumes, the bundles of its containers), `kubelet/addresses.json` (pod IP allocations),
-//! `kubelet/usage-history`, `images/`, `storage/` (persistent volumes), `csi/` (sockets and mounts of
-//! drivers). Logs are where every tool looks for them, in `/var/log/pods`; `kept_logs`
-//! compresses them into `kept-logs/`.
+//! `kubelet/usage-history`, `images/`, `storage/` (persistent volumes), `mounts/` (of those that
+//! are images), `csi/` (sockets and mounts of drivers). Logs are where every tool looks for them, in
+//! `/var/log/pods`; `kept_logs` compresses them into `kept-logs/`.
 //!
 //! The kubelet can die at any moment: pods live in the runtime, and the next kubelet adopts them.
 
@@ -50,6 +50,7 @@ mod streaming;
 mod port_forward;
 mod teardown;
 mod usage;
+mod volume_copy;
 mod volumes;
 mod worker;
 
@@ -63,7 +64,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use device_filter::DeviceFilter;
 pub use kept_logs::ACCESS_LOG_DIR;
-pub use local_path::locate as locate_volume;
+pub use local_path::{free_oldest as free_oldest_in_bin, locate as locate_volume};
 pub use node::NodeOptions;
 pub use pod::sysctls::SysctlPattern;
 pub use rotated::Rotated;
@@ -235,6 +236,7 @@ struct Shared {
     usage: usage::Usage,
     logs: kept_logs::KeptLogs,
     csi: csi::Csi,
+    copies: volume_copy::VolumeCopies,
     devices: Arc<devices::Devices>,
     /// Cancelled when the node begins to stop its pods.
     shutting_down: CancellationToken,
@@ -354,6 +356,7 @@ async fn prepare(
     }
     host::prepare(&config.data_dir)?;
     make_directories(&config)?;
+    let copies = volume_copy::VolumeCopies::open(&config.data_dir);
     let image_dir = config.data_dir.join("images");
     let images = tokio::task::spawn_blocking(move || ImageStore::open(image_dir));
     let record = config.data_dir.join("kubelet/addresses.json");
@@ -384,6 +387,7 @@ async fn prepare(
     let usage = usage::Usage::load(config.data_dir.join("kubelet").join(usage::FILE));
     let nodes = context.caches.named(&Key::cluster(&config.node_name));
     Ok(Shared {
+        copies,
         logs: kept_logs::KeptLogs::new(&context, &config),
         config,
         settings,

@@ -1,5 +1,5 @@
 //! The kubelet's own HTTPS server on port 10250: container logs and the search in them, programs run
-//! in containers, health, forwarded ports, the pods it runs.
+//! in containers, health, forwarded ports, the pods it runs, the files of its volumes.
 //!
 //! The apiserver is admitted to all of it, by a certificate of the cluster's CA with the
 //! apiserver's name. Others get one request a connection, for health, statistics, settings and the
@@ -41,7 +41,7 @@ use super::logs::Query;
 use super::port_forward::{self, Pod};
 use super::stats::{self, Stats};
 use super::streaming::{self, StreamOptions};
-use super::{Shared, kept_logs, node};
+use super::{Shared, kept_logs, node, volume_copy};
 use api::limits::{KUBELET_CONNECTIONS_MAX, UNAUTHENTICATED_MAX};
 use api::{Key, x509};
 use streams::connections::{Limiter, Slot};
@@ -242,6 +242,12 @@ impl Server {
             && let Err(refusal) = slot.charge_to(&self.streams, &Owner::Namespace(namespace.into()))
         {
             return text(StatusCode::TOO_MANY_REQUESTS, refusal.to_string());
+        }
+        if request.method() == http::Method::POST && request.uri() == volume_files::remote::PATH {
+            return match volume_copy::accept(&self.shared, &mut request.into_parts().0) {
+                Ok(response) => upgraded(Ok(response)),
+                Err((status, why)) => text(status, why),
+            };
         }
         self.handle(request).await
     }

@@ -35,6 +35,8 @@ pub struct Settings {
     pub masters: Option<component_client::Client>,
     /// On a master with an ingress proxy.
     pub routes: Option<Arc<dyn RouteUsage>>,
+    /// On a master: the free bytes that its store needs on the disk of this data directory.
+    pub store_reserve: Option<fn(&std::path::Path) -> u64>,
 }
 
 /// The history of the requests that this machine's ingress proxy has served.

@@ -22,6 +22,8 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_rustls::TlsConnector;
 
+use api::{Object, Status};
+
 /// How long connecting may take in all, with the TLS handshake.
 const TIMEOUT: Duration = Duration::from_secs(8);
 /// The head start of the direct route over the tunnel, and of one endpoint over the next.
@@ -71,10 +73,17 @@ pub trait Tunnels: Debug + Send + Sync {
     ) -> Option<BoxFuture<'a, io::Result<Stream>>>;
 }
 
+/// What an API server knows of kubelets.
+pub trait Kubelets: Send + Sync {
+    /// Where the kubelet of a Node listens, and TLS with the API server's certificate for it.
+    fn locate(&self, node: &Object) -> Result<(Endpoint, Option<Tls>), Status>;
+}
+
 /// Makes connections. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Dialer {
     tunnels: Arc<Mutex<Option<Weak<dyn Tunnels>>>>,
+    kubelets: Arc<Mutex<Option<Weak<dyn Kubelets>>>>,
 }
 
 // As released. The locks of `parking_lot` lack this.
@@ -87,6 +96,23 @@ impl Dialer {
     /// Uses these tunnels as long as they exist.
     pub fn use_tunnels(&self, tunnels: &Arc<dyn Tunnels>) {
         *self.tunnels.lock() = Some(Arc::downgrade(tunnels));
+    }
+
+    /// Uses this API server for [`Self::dial_kubelet`] as long as it exists.
+    pub fn use_kubelets(&self, kubelets: Weak<dyn Kubelets>) {
+        *self.kubelets.lock() = Some(kubelets);
+    }
+
+    /// Connects to the kubelet of a Node, as the API server of this process.
+    #[tasks::boxed]
+    pub async fn dial_kubelet(&self, node: &Object) -> Result<Stream, Status> {
+        let kubelets = self.kubelets.lock().as_ref().and_then(Weak::upgrade);
+        let kubelets =
+            kubelets.ok_or_else(|| Status::unavailable("no API server runs here yet"))?;
+        let (endpoint, tls) = kubelets.locate(node)?;
+        drop(kubelets);
+        let dialed = self.dial(&[endpoint], tls.as_ref()).await;
+        dialed.map_err(|why| Status::unavailable(format!("cannot reach its kubelet: {why}")))
     }
 
     /// Connects to any one of the endpoints. The error tells how each attempt has failed.

@@ -178,7 +178,7 @@ impl Shim {
 
 /// The command that runs `program`. If that is this process's own file and an upgrade has replaced
 /// it, the kernel still has the running version.
-fn command(program: &Path) -> Command {
+pub(super) fn command(program: &Path) -> Command {
     const OWN: &str = "/proc/self/exe";
     let own = std::fs::read_link(OWN).unwrap_or_default();
     match own.as_os_str().as_bytes().strip_suffix(b" (deleted)").map(OsStr::from_bytes) {

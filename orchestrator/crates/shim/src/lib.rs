@@ -44,6 +44,7 @@ mod seccomp;
 mod server;
 mod session;
 pub mod user_namespace;
+mod watchdog;
 
 pub use client::{Shim, ShimError, Watch};
 pub use log::{LogRotation, files as log_files, set_aside as set_log_aside};
@@ -53,6 +54,7 @@ pub use protocol::{
 pub use sandbox::mount_tmpfs;
 pub use server::main;
 pub use session::{CAPTURED_MAX, Output, Pipe, Session, Terminal, read};
+pub use watchdog::ThawWatchdog;
 
 /// The file that holds the last state, readable when the shim does not respond.
 pub const STATE_FILE: &str = "state.json";

@@ -39,6 +39,9 @@ pub fn main(args: Vec<OsString>) -> ExitCode {
     let outcome = match <[OsString; 1]>::try_from(args) {
         Ok([argument]) if argument == binds::HOOK_ARGUMENT => binds::run_hook(),
         Ok([directory]) => run(PathBuf::from(directory)),
+        Err(args) if args.first().is_some_and(|first| first == super::watchdog::ARGUMENT) => {
+            super::watchdog::run(&args[1..])
+        }
         Err(_) => Err(io::Error::other("usage: orchestrator shim PODDIR (the kubelet starts it)")),
     };
     match outcome {

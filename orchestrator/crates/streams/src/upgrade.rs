@@ -31,6 +31,9 @@ use object_model::limits::{LINGER, MESSAGE_BYTES_MAX};
 
 /// The error for a WebSocket whose sub-protocols are all unknown.
 pub const NO_PROTOCOL: &str = "none of the sub-protocols asked for is spoken here";
+/// An option of `Connection` that a kubelet demands for what only masters may do. No proxy passes
+/// such options on, except that `nodes/proxy` keeps this one for the group `system:masters`.
+pub const FROM_MASTER: &str = "x-from-master";
 /// The header by which a protocol on top of SPDY is chosen.
 pub(crate) const SPDY_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-version");
 /// Bytes per read from the connection.
@@ -205,6 +208,11 @@ pub async fn close(mut socket: WebSocket) {
 /// The sub-protocols of WebSocket that a client offers.
 pub fn offered(headers: &HeaderMap) -> impl Iterator<Item = &str> {
     header_items(headers, SEC_WEBSOCKET_PROTOCOL)
+}
+
+/// Whether a request has [`FROM_MASTER`].
+pub fn is_from_master(headers: &HeaderMap) -> bool {
+    header_items(headers, CONNECTION).any(|item| item == FROM_MASTER)
 }
 
 /// Whether a header is part of the handshake of WebSocket or SPDY.

@@ -27,7 +27,7 @@ use super::route::{Target, is_read};
 use api::Status;
 use registry::Actor;
 use streams::shares::Owner;
-use streams::upgrade::{Upgrade, remove_hop_by_hop};
+use streams::upgrade::{FROM_MASTER, Upgrade, is_from_master, remove_hop_by_hop};
 
 /// Links are rewritten in this much of a page; the rest is passed on as it comes.
 const REWRITTEN_BYTES_MAX: usize = 1 << 20;
@@ -58,9 +58,13 @@ pub(super) async fn handle(
     }
     let hosts = [backend.endpoint.address.to_string(), text(&headers, HOST).to_owned()];
     let rewriter = Rewriter { prefix, hosts };
+    let is_from_master = is_from_master(&headers) && actor.is_in(api::user::MASTERS);
     let mut headers = forwarded(headers);
     headers.insert("x-forwarded-uri", value(uri.path())?);
     headers.extend(upgrade.iter().flat_map(Upgrade::headers));
+    if is_from_master {
+        headers.append(http::header::CONNECTION, HeaderValue::from_static(FROM_MASTER));
+    }
     let path = format!("/{}{query}", rest.strip_prefix('/').unwrap_or(rest));
     let body = body.map_err(std::io::Error::other).boxed_unsync();
     let request = Request::builder().method(&method).uri(path).body(body);

@@ -108,6 +108,7 @@ impl PodFlags {
             image_gc: Thresholds { high, low },
             masters: None,
             routes: None,
+            store_reserve: None,
         })
     }
 

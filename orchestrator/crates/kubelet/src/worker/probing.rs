@@ -11,10 +11,10 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use super::clock::{now_ms, steady_ms};
 use super::{Hooks, ManagedPod, Sandbox};
+use crate::Shared;
 use crate::pod::desired::millis;
 use crate::pod::plan::{Unhealthy, latest_attempt};
 use crate::probes::{ProbeResult, ProbeTarget, ProbeType, Schedule, of, probe_once};
-use crate::running::Running;
 use api::Key;
 use controller_runtime::Severity;
 use shim::{ContainerPhase, ContainerState};
@@ -151,10 +151,9 @@ impl Probes {
                     address,
                     runtime: Arc::clone(context.pod.runtime()),
                 };
-                let running = Arc::clone(&context.pod.shared().running);
-                let pod = context.pod.key().clone();
-                let probing =
-                    probe(target, probe_type, schedule, self.sender.clone(), running, pod);
+                let shared = Arc::clone(context.pod.shared());
+                let pod = (context.pod.key().clone(), context.pod.uid().to_owned());
+                let probing = probe(target, probe_type, schedule, self.sender.clone(), shared, pod);
                 probes.tasks.insert(probe_type, self.tasks.spawn(probing));
             }
         }
@@ -300,16 +299,17 @@ async fn probe(
     probe_type: ProbeType,
     mut schedule: Schedule,
     updates: mpsc::Sender<ProbeUpdate>,
-    running: Arc<Running>,
-    pod: Key,
+    shared: Arc<Shared>,
+    (pod, uid): (Key, String),
 ) {
     let Some(probe) = of(&target.container, probe_type) else { return };
     let grace_ms = probe.termination_grace_period_seconds.map(millis);
     loop {
         let pause = u64::try_from(schedule.next_ms() - steady_ms()).unwrap_or(0);
         tokio::time::sleep(Duration::from_millis(pause)).await;
-        let result = run_probe_with_retries(probe, &target).await;
-        running.count_probe(&pod, &target.container.name, probe_type, &result);
+        let run = || run_probe_with_retries(probe, &target);
+        let result = shared.copies.frozen.outside_pauses(&uid, run).await;
+        shared.running.count_probe(&pod, &target.container.name, probe_type, &result);
         let recorded = match &result {
             ProbeResult::Success | ProbeResult::Warning(_) => schedule.record(true, steady_ms()),
             ProbeResult::Failure(_) => schedule.record(false, steady_ms()),

@@ -14,6 +14,7 @@ use crate::pod::oci::unknown_capabilities;
 use crate::pod::plan::{FAILED_MOUNT, PlanState, id, latest_attempt};
 use crate::pod::support::unsupported;
 use crate::runtime::{ContainerConfig, RuntimeError};
+use crate::volume_copy;
 use crate::volumes::{self, VolumeError, env_files};
 use controller_runtime::Severity;
 use images::{Image, Reference};
@@ -84,6 +85,7 @@ impl ContainerStart<'_> {
         // After volumes and devices, or each of their retries would ask the registry again.
         let found = self.images.ensure(self.pod, self.plan_state, self.container).await;
         let Some((reference, image)) = found else { return Ok(()) };
+        let _volumes = Box::pin(volume_copy::begin_start(self.pod, &spec)).await?;
         let _folders = self.pod.shared().csi.lock_to_start(self.pod.spec()).await;
         let config = Box::pin(self.config(spec, &reference, image, &context, grant)).await?;
         let outcome = self.sandbox.start_container(self.pod, self.plan_state, &config).await;

@@ -135,8 +135,14 @@ impl Kubelet<'_> {
             credentials: self.keys.status.clone(),
         };
         let (masters, routes) = (self.masters, self.routes);
-        let settings =
-            kubelet::Settings { masters, routes, seccomp_default, ..flags.pods.settings()? };
+        let store_reserve = self.is_master.then_some(cluster_store::reserve::bytes_wanted as _);
+        let settings = kubelet::Settings {
+            masters,
+            routes,
+            store_reserve,
+            seccomp_default,
+            ..flags.pods.settings()?
+        };
         if settings.container_runtime_endpoint.is_some() {
             check_for_cri(&config)?;
         }

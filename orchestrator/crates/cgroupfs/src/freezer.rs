@@ -1,0 +1,38 @@
+//! Stops and resumes all processes of a cgroup and below it. They get no signal.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::{MOUNT, controller, is_v2, relative};
+
+fn file(cgroup: &str, v1: &str, v2: &str) -> io::Result<PathBuf> {
+    if is_v2() {
+        return Ok(Path::new(MOUNT).join(relative(cgroup)).join(v2));
+    }
+    let root = controller("freezer");
+    let root = root.ok_or_else(|| io::Error::other("the cgroup controller freezer is missing"))?;
+    Ok(root.join(relative(cgroup)).join(v1))
+}
+
+fn write(cgroup: &str, v1: &str, v2: &str) -> io::Result<()> {
+    std::fs::write(file(cgroup, "freezer.state", "cgroup.freeze")?, if is_v2() { v2 } else { v1 })
+}
+
+/// Begins to freeze. A process stops when its system call has ended, or sleeps.
+pub fn freeze(cgroup: &str) -> io::Result<()> {
+    write(cgroup, "FROZEN", "1")
+}
+
+/// Whether all processes have stopped.
+pub fn is_frozen(cgroup: &str) -> io::Result<bool> {
+    let text = std::fs::read_to_string(file(cgroup, "freezer.state", "cgroup.events")?)?;
+    Ok(text.lines().any(|line| matches!(line, "FROZEN" | "frozen 1")))
+}
+
+/// Undoes [`freeze`]. A cgroup below that was frozen by itself stays so. One that is gone is no error.
+pub fn thaw(cgroup: &str) -> io::Result<()> {
+    match write(cgroup, "THAWED", "0") {
+        Err(_) if !super::exists(cgroup) => Ok(()),
+        written => written,
+    }
+}

@@ -1,0 +1,189 @@
+//! The node's end of backups, moves, snapshots and clones: its volumes as sources and sinks of
+//! [`volume_files`], for masters.
+//!
+//! `users` finds the pods of a volume, `hook` runs their commands and `pause` freezes them. The
+//! [`gate`] keeps starts of containers, pauses and sinks of one volume apart.
+
+mod gate;
+mod hook;
+mod pause;
+mod users;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::request::Parts;
+use http::{Response, StatusCode};
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+
+use crate::eviction::Signal;
+use crate::worker::run_blocking;
+use crate::{Shared, local_path};
+use gate::Gate;
+use streams::upgrade::{Upgrade, is_from_master};
+use volume_files::remote::{self, Directories, DirectoryStatus, Target};
+use volume_files::{
+    DirectorySink, DirectorySource, Error, ErrorKind, Live, Reserve, Result, Sink, Source,
+    async_trait,
+};
+
+pub(crate) use pause::FrozenPods;
+pub(crate) use users::begin_start;
+
+/// Connections at once. Each may hold a listing in memory.
+const SESSIONS_MAX: usize = 16;
+/// Below the data directory: a file for each volume that was copied.
+const INDEX_FOLDER: &str = "kubelet/volume-index";
+
+/// What all copies of a node share.
+pub(crate) struct VolumeCopies {
+    sessions: Arc<Semaphore>,
+    gate: Gate,
+    /// One pause at a time, since a pod may use two volumes, and they would share the disk.
+    pause_turn: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) frozen: FrozenPods,
+}
+
+impl VolumeCopies {
+    /// Thaws the pods that an earlier kubelet has left frozen.
+    pub(crate) fn open(data_dir: &Path) -> Self {
+        pause::thaw_recorded(data_dir);
+        Self {
+            sessions: Arc::new(Semaphore::new(SESSIONS_MAX)),
+            gate: Gate::default(),
+            pause_turn: Arc::default(),
+            frozen: FrozenPods::default(),
+        }
+    }
+}
+
+/// Accepts a request for [`remote::PATH`] that came with the API server's certificate.
+pub(crate) fn accept(
+    shared: &Arc<Shared>,
+    head: &mut Parts,
+) -> Result<Response<()>, (StatusCode, String)> {
+    if !is_from_master(&head.headers) {
+        let why = "Forbidden: only the group system:masters may copy volumes";
+        return Err((StatusCode::FORBIDDEN, why.to_owned()));
+    }
+    let upgrade = Upgrade::take(head).filter(|to| to.headers()[1].1 == remote::PROTOCOL);
+    let upgrade = upgrade.ok_or_else(|| {
+        (StatusCode::BAD_REQUEST, format!("this kubelet copies volumes by {}", remote::PROTOCOL))
+    })?;
+    let permit = Arc::clone(&shared.copies.sessions).try_acquire_owned().map_err(|_| {
+        (StatusCode::TOO_MANY_REQUESTS, format!("it is busy with {SESSIONS_MAX} copies of volumes"))
+    })?;
+    let mut response = Response::new(());
+    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    response.headers_mut().extend(upgrade.headers());
+    let session = Session { shared: Arc::clone(shared), superseded: CancellationToken::new() };
+    upgrade.then(move |stream| async move {
+        session.superseded.run_until_cancelled(remote::serve(Box::new(stream), &session)).await;
+        drop(permit);
+    });
+    Ok(response)
+}
+
+/// One connection of a master.
+struct Session {
+    shared: Arc<Shared>,
+    /// A later sink of the same volume cancels it: its master may be gone without a trace.
+    superseded: CancellationToken,
+}
+
+#[async_trait]
+impl Directories for Session {
+    async fn status(&self, name: &str) -> Result<DirectoryStatus> {
+        let (shared, name) = (Arc::clone(&self.shared), name.to_owned());
+        run_blocking(move || {
+            let exists = local_path::exists(&shared.config.data_dir, &name);
+            let users = if exists { users::of(&shared, &name)? } else { Vec::new() };
+            Ok(DirectoryStatus { exists, pods: users.iter().map(users::User::name).collect() })
+        })
+        .await
+    }
+
+    async fn source(&self, name: &str, pause_max: Duration) -> Result<Box<dyn Source>> {
+        self.shared.copies.gate.check_not_filling(name)?;
+        let (shared, name) = (Arc::clone(&self.shared), name.to_owned());
+        let (path, live) = run_blocking(move || {
+            let data_dir = &shared.config.data_dir;
+            let path = local_path::open(data_dir, &name).map_err(|error| at(&name, error))?;
+            let live = Live {
+                pause_max,
+                spool_folder: data_dir.join(controller_runtime::local_path::ROOT),
+                reserve: reserve(&shared)?,
+                index_file: index_file(data_dir, &name)?,
+                writers: Box::new(pause::Pods { shared, volume: name }),
+            };
+            Ok::<_, Error>((path, live))
+        })
+        .await?;
+        Ok(Box::new(DirectorySource::live(&path, live).await?))
+    }
+
+    async fn sink(&self, target: &Target) -> Result<Box<dyn Sink>> {
+        let filling = self.shared.copies.gate.fill(&target.directory, &self.superseded).await?;
+        let (shared, Target { directory: name, size }) = (Arc::clone(&self.shared), target.clone());
+        let (path, reserve, index_file) = run_blocking(move || {
+            let data_dir = &shared.config.data_dir;
+            if local_path::exists(data_dir, &name)
+                && let Some(user) = users::of(&shared, &name)?.first()
+            {
+                let why = format!("{name} is not overwritten while pod {} uses it", user.name());
+                return Err(Error::new(ErrorKind::InUse, why));
+            }
+            let path = local_path::make(data_dir, &name, size).map_err(|error| at(&name, error))?;
+            Ok((path, reserve(&shared)?, index_file(data_dir, &name)?))
+        })
+        .await?;
+        let sink = DirectorySink::open(&path, reserve).await?;
+        Ok(Box::new(sink.with_index(index_file).holding(filling)))
+    }
+}
+
+fn at(name: &str, error: io::Error) -> Error {
+    match error.kind() {
+        io::ErrorKind::NotFound => {
+            Error::new(ErrorKind::NotFound, format!("it has no volume {name}"))
+        }
+        io::ErrorKind::InvalidInput => Error::invalid(error),
+        _ => Error::from(error).context(name),
+    }
+}
+
+/// The thresholds of eviction, and the reserve of a master's store.
+fn reserve(shared: &Shared) -> Result<Reserve> {
+    let (data_dir, policy) = (&shared.config.data_dir, &shared.config.node.eviction);
+    let storage = data_dir.join(controller_runtime::local_path::ROOT);
+    let disk = nix::sys::statvfs::statvfs(&storage).map_err(io::Error::from)?;
+    let threshold = |signal, capacity: u64| {
+        let soft = policy.soft.get(&signal).map(|(amount, _)| amount);
+        let amounts = policy.hard.get(&signal).into_iter().chain(soft).filter(|it| !it.is_off());
+        amounts.map(|amount| amount.of(capacity.cast_signed()).unsigned_abs()).max().unwrap_or(0)
+    };
+    let of_store = shared.settings.store_reserve.map_or(0, |bytes_wanted| bytes_wanted(data_dir));
+    Ok(Reserve {
+        bytes: threshold(Signal::NodeFs, disk.blocks() * disk.fragment_size()) + of_store,
+        inodes: threshold(Signal::NodeFsInodes, disk.files()),
+        disk: Some(storage),
+    })
+}
+
+/// The index of a volume that exists. Those of volumes that are gone are removed.
+fn index_file(data_dir: &Path, name: &str) -> Result<PathBuf> {
+    let folder = data_dir.join(INDEX_FOLDER);
+    std::fs::create_dir_all(&folder)?;
+    for file in std::fs::read_dir(&folder)?.flatten() {
+        let file_name = file.file_name().to_string_lossy().into_owned();
+        let mut names = file_name.strip_suffix(".new").into_iter().chain([&*file_name]);
+        if !names.any(|name| local_path::exists(data_dir, name)) {
+            // Another session may have been first.
+            let _ = std::fs::remove_file(file.path());
+        }
+    }
+    Ok(folder.join(name))
+}

@@ -1,0 +1,142 @@
+//! The master's end of a connection.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+
+use super::{Channel, DirectoryStatus, ListingHead, Request, Response, Stream, Target};
+use crate::{
+    Chunk, ChunkId, Error, Listing, OnProgress, Progress, Result, Sink, Source, Summary, codec,
+};
+
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+
+/// A connection to a node, for one use.
+pub struct Connection {
+    channel: Channel,
+    place: String,
+}
+
+impl Connection {
+    /// `place` names the node in errors.
+    pub fn new(stream: Box<dyn Stream>, place: String) -> Self {
+        Self { channel: Channel { stream, silence_max: SILENCE_MAX }, place }
+    }
+
+    /// What the node knows of a directory.
+    #[tasks::boxed]
+    pub async fn status(mut self, directory: &str) -> Result<DirectoryStatus> {
+        match self.call(Request::Status { directory: directory.into() }, &[], &|_| {}).await? {
+            (Response::Status(status), _) => Ok(status),
+            _ => Err(self.unexpected()),
+        }
+    }
+
+    /// Opens a directory as a source.
+    #[tasks::boxed]
+    pub async fn source(mut self, directory: &str, pause_max: Duration) -> Result<Box<dyn Source>> {
+        self.run(Request::OpenSource { directory: directory.into(), pause_max }, &[]).await?;
+        Ok(Box::new(self) as Box<dyn Source>)
+    }
+
+    /// Opens a directory as a sink.
+    #[tasks::boxed]
+    pub async fn sink(mut self, target: &Target) -> Result<Box<dyn Sink>> {
+        self.run(Request::OpenSink(target.clone()), &[]).await?;
+        Ok(Box::new(self) as Box<dyn Sink>)
+    }
+
+    /// Has the node copy one of its directories to another.
+    #[tasks::boxed]
+    pub async fn copy_within(
+        mut self,
+        directory: &str,
+        target: &Target,
+        pause_max: Duration,
+        on_progress: &(dyn Fn(Progress) + Send + Sync),
+    ) -> Result<Summary> {
+        let (directory, target) = (directory.into(), target.clone());
+        match self
+            .call(Request::CopyWithin { directory, target, pause_max }, &[], on_progress)
+            .await?
+        {
+            (Response::Copied(summary), _) => Ok(summary),
+            _ => Err(self.unexpected()),
+        }
+    }
+
+    async fn call(
+        &mut self,
+        request: Request,
+        payload: &[u8],
+        on_progress: OnProgress<'_>,
+    ) -> Result<(Response, Bytes)> {
+        let exchange = async {
+            self.channel.send(&request, payload).await?;
+            loop {
+                match self.channel.receive().await? {
+                    (Response::Working(progress), _) => progress.into_iter().for_each(on_progress),
+                    (Response::Failed(error), _) => return Err(error),
+                    answer => return Ok(answer),
+                }
+            }
+        };
+        exchange.await.map_err(|error| error.context(&self.place))
+    }
+
+    /// A request whose answer is only a payload.
+    async fn run(&mut self, request: Request, payload: &[u8]) -> Result<Bytes> {
+        match self.call(request, payload, &|_| {}).await? {
+            (Response::Done, payload) => Ok(payload),
+            _ => Err(self.unexpected()),
+        }
+    }
+
+    fn unexpected(&self) -> Error {
+        Error::invalid("its answer does not fit the request").context(&self.place)
+    }
+}
+
+#[async_trait]
+impl Source for Connection {
+    async fn list(&mut self) -> Result<Arc<Listing>> {
+        match self.call(Request::List, &[], &|_| {}).await? {
+            (Response::Listing(head), entries) => Ok(Arc::new(head.join(entries).await?)),
+            _ => Err(self.unexpected()),
+        }
+    }
+
+    async fn read(&mut self, chunks: &[ChunkId]) -> Result<Vec<Chunk>> {
+        codec::decode_chunks(&self.run(Request::Read, &codec::encode_ids(chunks)).await?)
+    }
+
+    async fn keep_alive(&mut self) -> Result<()> {
+        self.run(Request::Ping, &[]).await.map(drop)
+    }
+}
+
+#[async_trait]
+impl Sink for Connection {
+    async fn begin(&mut self, listing: Arc<Listing>) -> Result<Vec<ChunkId>> {
+        let (head, entries) = ListingHead::split(listing).await?;
+        codec::decode_ids(&self.run(Request::Begin(head), &entries).await?)
+    }
+
+    async fn write(&mut self, chunks: Vec<Chunk>) -> Result<()> {
+        self.run(Request::Write, &codec::encode_chunks(&chunks)).await.map(drop)
+    }
+
+    async fn suspend(&mut self) -> Result<()> {
+        self.run(Request::Suspend, &[]).await.map(drop)
+    }
+
+    async fn commit(&mut self) -> Result<()> {
+        self.run(Request::Commit, &[]).await.map(drop)
+    }
+
+    async fn keep_alive(&mut self) -> Result<()> {
+        self.run(Request::Ping, &[]).await.map(drop)
+    }
+}
