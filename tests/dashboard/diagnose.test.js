@@ -75,6 +75,9 @@ test("nodes, roll-outs, jobs and claims are explained", () => {
   assert.match(told(object("Job", "a", condition("Failed", "True", "DeadlineExceeded"))), /DeadlineExceeded/);
   const claim = object("PersistentVolumeClaim", "a", { phase: "Pending" });
   assert.match(told(claim, warning("ProvisioningFailed", 'class "fast" not found')), /no volume.*"fast"/);
+  const tone = (usage) => explain({ ...claim, status: { phase: "Bound" } }, [], NOW, usage)?.tone;
+  const usages = [{ used: 1e9 }, ...[89, 90, 99].map((used) => ({ used, capacity: 100 }))];
+  assert.deepEqual(usages.map(tone), [undefined, undefined, "warn", "bad"]);
 });
 
 /** Problems with a mock of the dashboard's server. `server.requests` has the number of pods in each. */

@@ -4,11 +4,28 @@ import assert from "node:assert/strict";
 
 import { inspect, sees, test } from "./browser.js";
 import { apply, eventually, get, kubectl, namespace } from "./cluster.js";
-import { follow } from "./objects.js";
+import { follow, openTab, pod, script } from "./objects.js";
 import { openShop } from "./shop.js";
+
+/** Starts a pod that fills 95 % of a claim, whose volume was backed up three hours ago. */
+async function fillClaim(namespace, name) {
+  const resources = { requests: { storage: "16Mi" } };
+  const spec = { storageClassName: "local-path-sized", accessModes: ["ReadWriteOnce"], resources };
+  const fill = "dd if=/dev/zero of=/data/file bs=3891 count=$(stat -f -c %a /data); sleep 999";
+  const container = await script("c", fill, { volumeMounts: [{ name, mountPath: "/data" }] });
+  await apply(
+    { apiVersion: "v1", kind: "PersistentVolumeClaim", metadata: { namespace, name }, spec },
+    pod(namespace, name, [container], { volumes: [{ name, persistentVolumeClaim: { claimName: name } }] }),
+  );
+  const bound = async () => (await get(`-n ${namespace} pvc/${name}`)).spec.volumeName;
+  const volume = await eventually("the claim is bound", bound);
+  const time = new Date(Date.now() - 3 * 3_600_000).toISOString();
+  await kubectl(`annotate pv/${volume} orchestrator.local/last-backup=${time}`);
+}
 
 test("the overview says what is wrong and why, until it is mended", async ({ page }) => {
   const ns = await openShop("overview", { names: ["cart", "checkout", "recommender", "mailer", "reviews"] });
+  await fillClaim(ns, "ledger");
   await page.goto(`/?ns=${ns}`);
   const problems = page.getByRole("region", { name: "Needs attention" }).getByRole("listitem");
   const problem = (name) => problems.filter({ has: page.getByRole("heading", { name }) });
@@ -23,6 +40,22 @@ test("the overview says what is wrong and why, until it is mended", async ({ pag
   await problem("cart").waitFor({ state: "detached" });
   await inspect(page, "overview");
 
+  await eventually("the claim is measured as full", async () => {
+    const path = `/orchestrator/v1/usage/namespaces/${ns}/persistentvolumeclaims?range=1m`;
+    return JSON.parse(await kubectl(`get --raw ${path}`)).items[0].series.disk.some((used) => used > 8e6);
+  });
+  await page.goto(`/resources/persistentvolumeclaims?ns=${ns}`);
+  await sees(page.getByRole("row", { name: /ledger/ }), "MiB (9");
+  await follow(page, "ledger");
+  await sees(page.getByRole("region", { name: "Files" }), "3h ago");
+  await sees(page.getByRole("region", { name: "Problem" }), "% full");
+  await inspect(page, "claim");
+  await openTab(page, "Graphs");
+  await sees(page.getByRole("figure", { name: "Disk" }), "Capacity");
+  await page.goto(`/?ns=${ns}`);
+  await sees(problem("ledger"), "% full");
+
+  await kubectl(`-n ${ns} delete pod/ledger pvc/ledger --wait=false`);
   await kubectl(`-n ${ns} delete deployment checkout recommender mailer reviews --wait=false`);
   await sees(page, "Nothing needs attention");
 

@@ -1,5 +1,5 @@
 //! One namespace through its life: `diff` before it exists, `why` for its crashing pod, its `history`,
-//! and `rewind` after mistakes and after its deletion.
+//! and `rewind` after mistakes, after the loss of its claims, and after its deletion.
 
 use std::process::Output;
 
@@ -55,12 +55,32 @@ metadata: {name: data, namespace: shop}
 spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}
 ";
 
+const DATABASE: &str = "
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: db, namespace: shop}
+spec:
+  replicas: 2
+  podManagementPolicy: Parallel
+  persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete, whenScaled: Delete}
+  selector: {matchLabels: {app: db}}
+  template:
+    metadata: {labels: {app: db}}
+    spec:
+      containers:
+      - {name: db, image: 'testbox:v1', args: [sleep, '999'], volumeMounts: [{name: v, mountPath: /v}]}
+  volumeClaimTemplates:
+  - metadata: {name: v}
+    spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}
+";
+
 #[test]
 fn a_namespace_goes_back_and_loses_no_data() {
     if !tests::root("rewind::a_namespace_goes_back_and_loses_no_data") {
         return;
     }
-    let cluster = Cluster::up("rewind");
+    // Or the bin would keep nothing on a disk that is 83 % full.
+    let cluster = Cluster::up_with("rewind", &["--image-gc-high-threshold=100"]);
     std::fs::write(cluster.dir().join("shop.yaml"), SHOP).expect("the folder is ours");
     let before_it_existed = now(&cluster);
     let new = ours(&cluster, "diff -f shop.yaml", 1);
@@ -78,12 +98,75 @@ fn a_namespace_goes_back_and_loses_no_data() {
     history_lists_the_mistakes(&cluster, &then);
     nothing_is_written_unasked_or_without_the_right(&cluster, &then);
     the_mistakes_are_undone(&cluster, &then);
+    let with_two_claims = a_team_gets_its_claims_back(&cluster);
+    let (spare, then) = delete_the_second_claim(&cluster);
 
     cluster.kubectl("delete namespace shop");
+    wait_for_bin(&cluster, 2);
     ours(&cluster, &format!("rewind -n shop --to {then} -y"), 0);
+    wait_for_row(&cluster);
     assert_eq!(cluster.json("namespace/shop")["metadata"]["labels"]["team"], "a");
     assert_eq!(cluster.json("-n shop cart/cart")["size"], 1);
     assert_eq!(cluster.json("-n shop secret/key")["data"]["p"], "aHVudGVyMg==");
+    a_later_namespace_gets_no_files_by_itself(&cluster, &spare);
+
+    std::fs::remove_dir_all(cluster.data_dir().join("storage/.bin")).expect("is there");
+    wait_for_bin(&cluster, 0);
+    let plan = ours(&cluster, &format!("rewind -n shop --to {with_two_claims} --dry-run"), 0);
+    assert_has(&plan, &["leave  persistentvolumeclaim/v-db-1: it was deleted, and no bin has"]);
+}
+
+const BIN: &str = "get --raw /orchestrator/v1/bin/namespaces/shop/persistentvolumeclaims";
+
+fn wait_for_bin(cluster: &Cluster, claims: usize) {
+    eventually(&format!("the bin has {claims} claims"), || {
+        (cluster.kubectl(BIN).matches(r#""pending":false"#).count() == claims).then_some(())
+    });
+}
+
+fn wait_for_row(cluster: &Cluster) {
+    let row = || text(&cluster.try_kubectl("-n shop exec db-0 -- testbox cat /v/row"));
+    eventually("the database has its files", || (row() == "kept").then_some(()));
+}
+
+/// Returns a time at which both claims exist again.
+fn a_team_gets_its_claims_back(cluster: &Cluster) -> String {
+    let wait = "-n shop wait statefulset/db --for=jsonpath={.status.readyReplicas}=2 --timeout=60s";
+    cluster.kubectl("-n shop create rolebinding bob --clusterrole admin --user bob");
+    cluster.apply(DATABASE);
+    cluster.kubectl(wait);
+    cluster.kubectl("-n shop exec db-0 -- testbox write /v/row kept");
+    let then = now(cluster);
+    cluster.kubectl("-n shop delete statefulset db");
+    wait_for_bin(cluster, 2);
+    let done = ours(cluster, &format!("rewind -n shop --to {then} -y --as bob"), 0);
+    assert_has(&done, &["create persistentvolumeclaim/v-db-0: with its files"]);
+    cluster.kubectl(wait);
+    wait_for_row(cluster);
+    now(cluster)
+}
+
+/// Returns its uid, and a time after its deletion.
+fn delete_the_second_claim(cluster: &Cluster) -> (String, String) {
+    let uid = cluster.kubectl("-n shop get pvc v-db-1 -o jsonpath={.metadata.uid}");
+    cluster.kubectl("-n shop scale statefulset db --replicas 1");
+    cluster.kubectl("-n shop wait pvc/v-db-1 --for=delete --timeout=60s");
+    (uid, now(cluster))
+}
+
+fn a_later_namespace_gets_no_files_by_itself(cluster: &Cluster, uid: &str) {
+    assert!(cluster.kubectl(BIN).contains(uid));
+    assert!(!cluster.kubectl(&format!("{BIN} --as bob")).contains(uid));
+    let source = format!("{{apiGroup: orchestrator.local, kind: DeletedClaim, name: '{uid}'}}");
+    let claim = CLAIM.replace("name: data", "name: heir");
+    cluster.apply(&claim.replace("spec: {", &format!("spec: {{dataSourceRef: {source}, ")));
+    let events = "-n shop events --field-selector involvedObject.name=heir";
+    cluster.eventually_items(events, "the claim is refused", |events| {
+        events
+            .iter()
+            .any(|event| event["message"].to_string().contains("an earlier one of this name"))
+    });
+    assert_eq!(cluster.json("-n shop pvc/heir")["status"]["phase"], "Pending");
 }
 
 fn run(cluster: &Cluster, args: &str) -> Output {

@@ -65,10 +65,10 @@ async fn write(client: &Client, contents: &Contents, steps: &[Step<'_>]) -> Vec<
 
 fn describe(step: &Step<'_>, failure: Option<&Error>) -> Value {
     let (action, reason) = match step.action {
-        Action::Create => ("create", None),
+        Action::Create => ("create", step.note()),
         Action::Update => ("update", None),
         Action::Delete => ("delete", None),
-        Action::Leave(reason) => ("leave", Some(reason)),
+        Action::Leave(reason) => ("leave", Some(reason.to_owned())),
     };
     let failure = failure.map(Error::message);
     json!({"name": step.versions.name(), "action": action, "reason": reason, "failure": failure})

@@ -2,7 +2,9 @@
 //!
 //! `past` reads the server's history and the live objects, `plan` compares them, and `write` makes
 //! the requests, first as a dry run. The user's own rights and every admission rule apply to them.
+//! `bin` finds the files of deleted claims.
 
+mod bin;
 mod past;
 mod plan;
 #[cfg(test)]
@@ -37,6 +39,7 @@ pub async fn read(client: &Client, name: &str, at: Timestamp) -> Result<Contents
         contents.objects.iter().any(|versions| versions.past.is_some()),
         "the namespace {name} had no objects at {at:.0} that you may read"
     );
+    bin::find(client, name, &mut contents.objects).await?;
     let resource = discovery.find("namespaces")?.clone();
     let path = resource.path(None, Some(name));
     match client.get(&path, JSON).await {
@@ -48,7 +51,8 @@ pub async fn read(client: &Client, name: &str, at: Timestamp) -> Result<Contents
             let past =
                 Object::from_value(client.get(&pages::path_at(&path, Some(at)), JSON).await?);
             let (namespace, name) = (String::new(), name.to_owned());
-            contents.objects.push(Versions { resource, namespace, name, past, live: None });
+            let (live, files) = (None, None);
+            contents.objects.push(Versions { resource, namespace, name, past, live, files });
         }
         Err(error) if error.code() == Some(403) => {}
         Err(error) => return Err(error.into()),

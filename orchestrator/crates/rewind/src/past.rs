@@ -9,6 +9,7 @@ use object_model::Object;
 use serde_json::Value;
 use user_client::{Client, Discovery, Error, JSON, Resource, pages};
 
+use crate::bin::Files;
 use crate::text;
 
 /// Below this path a server has the changes of each object.
@@ -36,6 +37,8 @@ pub struct Versions {
     pub(crate) name: String,
     pub past: Option<Object>,
     pub live: Option<Object>,
+    /// Those of the earlier claim, if it is deleted and a bin has them.
+    pub(crate) files: Option<Files>,
 }
 
 /// The objects of one namespace.
@@ -73,6 +76,16 @@ impl Versions {
         self.resource.path(Some(&self.namespace), Some(&self.name))
     }
 
+    /// Whether it was a claim, other than that of a pod's ephemeral volume, and that claim is gone.
+    pub(crate) fn is_deleted_claim(&self) -> bool {
+        let is_claim =
+            self.resource.group.is_empty() && self.resource.kind == "PersistentVolumeClaim";
+        self.past.as_ref().filter(|_| is_claim).is_some_and(|past| {
+            past.controller().is_none_or(|owner| owner.kind != "Pod")
+                && self.live.as_ref().is_none_or(|live| live.uid() != past.uid())
+        })
+    }
+
     pub fn has_controller(&self) -> bool {
         self.past.iter().chain(&self.live).any(|object| object.controller().is_some())
     }
@@ -108,7 +121,14 @@ impl Contents {
             }
             for (name, [past, live]) in by_name {
                 let (resource, namespace) = (resource.clone(), namespace.to_owned());
-                contents.objects.push(Versions { resource, namespace, name, past, live });
+                contents.objects.push(Versions {
+                    resource,
+                    namespace,
+                    name,
+                    past,
+                    live,
+                    files: None,
+                });
             }
         }
         Ok(contents)

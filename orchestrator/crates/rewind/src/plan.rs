@@ -1,7 +1,8 @@
 //! The writes that put a namespace's objects back as they were. Pure.
 //!
 //! Only objects without a controller are written, and their controllers follow. A step that could
-//! lose data, or run a finished program again, is left to the user.
+//! lose data, or run a finished program again, is left to the user. A deleted claim comes back only
+//! with its files.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -91,8 +92,11 @@ pub(crate) fn plan(objects: &[Versions], knows_claims: bool) -> Vec<Step<'_>> {
     let mut steps = Vec::from_iter(objects.iter().filter_map(|it| surroundings.step(it)));
     let past = by_uid(objects.iter().filter_map(|versions| versions.past.as_ref()));
     steps.sort_by_cached_key(|step| {
-        let owners = step.versions.past.as_ref().map_or(0, |it| ancestors(&past, [it]).len());
+        let owned = step.versions.past.as_ref().filter(|_| step.versions.files.is_none());
+        let owners = owned.map_or(0, |it| ancestors(&past, [it]).len());
         let rank = object_files::rank(&step.versions.resource.kind);
+        // A claim precedes whatever might create an empty one in its place.
+        let rank = if step.versions.files.is_some() { (0, true) } else { (rank, false) };
         (step.action == Action::Delete, owners, rank)
     });
     steps
@@ -105,7 +109,7 @@ impl Surroundings<'_> {
         // A custom resource may have the name of a built-in kind.
         let kind = if is_built_in { resource.kind.as_str() } else { "" };
         let is_root_ca = versions.name() == "configmap/kube-root-ca.crt";
-        if versions.has_controller() || is_root_ca {
+        if (versions.has_controller() && !versions.is_deleted_claim()) || is_root_ca {
             return None;
         }
         let past = versions.past.as_ref().filter(|past| !past.is_deleting());
@@ -113,13 +117,19 @@ impl Surroundings<'_> {
         step.action = match (past, &versions.live) {
             (None, Some(live)) if !live.is_deleting() => self.deletion(kind, live),
             (None, _) => return None,
+            (Some(_), None) if kind == "PersistentVolumeClaim" => claim_creation(versions),
+            (Some(_), None) if resource.group == "snapshot.storage.k8s.io" => {
+                Action::Leave("it was deleted, and a new one would hold today's files")
+            }
             (Some(past), None) => creation(kind, past),
             (Some(_), Some(live)) if live.is_deleting() => {
                 Action::Leave("it is being deleted; rewind again when it is gone")
             }
             // Its volume has changed it since, and it cannot shrink.
             (Some(past), Some(live)) if kind == "PersistentVolumeClaim" => {
-                (past.uid() != live.uid()).then_some(Action::Leave(FILES_ARE_GONE))?
+                let has_its_files = live.text("/spec/dataSourceRef/name") == Some(past.uid());
+                let reason = if versions.files.is_some() { NAME_IS_TAKEN } else { WAS_REPLACED };
+                (past.uid() != live.uid() && !has_its_files).then_some(Action::Leave(reason))?
             }
             (Some(past), Some(live)) => {
                 step.kept.extend(self.kept(kind, past, live));
@@ -183,13 +193,27 @@ impl Surroundings<'_> {
     }
 }
 
-const FILES_ARE_GONE: &str = "it was deleted, and history does not have its files";
+const NAME_IS_TAKEN: &str =
+    "a new claim has its name; delete that and rewind again to get the files from the bin";
+const WAS_REPLACED: &str = "it was created anew, and no bin has its earlier files";
 const OLD_TOKEN: &str = "its token of that time is no longer valid";
+
+fn claim_creation(versions: &Versions) -> Action {
+    Action::Leave(match &versions.files {
+        None => {
+            "it was deleted, and no bin has its files; a StatefulSet or an operator would create \
+             it anew, empty"
+        }
+        Some(files) if files.is_pending() && files.is_of_earlier_namespace() => {
+            "its node has not put its files into the bin yet; rewind again when it has"
+        }
+        Some(_) => return Action::Create,
+    })
+}
 
 fn creation(kind: &str, past: &Object) -> Action {
     const RUNS_ONCE: &str = "it was deleted, and may have run to its end";
     Action::Leave(match kind {
-        "PersistentVolumeClaim" => FILES_ARE_GONE,
         "Job" => RUNS_ONCE,
         "Pod" if past.text("/spec/restartPolicy") != Some("Always") => RUNS_ONCE,
         "Secret" if is_account_token(past) => OLD_TOKEN,
@@ -212,9 +236,23 @@ impl Step<'_> {
                     desired.remove("/spec/nodeName");
                 }
             }
-            None => {}
+            None => self.versions.files.iter().for_each(|files| files.request_in(&mut desired)),
         }
         Some(desired)
+    }
+
+    /// What becomes of the files of a claim that is created.
+    pub fn note(&self) -> Option<String> {
+        let files = self.versions.files.as_ref().filter(|_| self.action == Action::Create)?;
+        let node = files.node();
+        Some(match files.is_pending() {
+            true => format!(
+                "it stays Pending unless node {node}, which has not answered, has its files"
+            ),
+            false => {
+                format!("with its files as they were at its deletion, from the bin of node {node}")
+            }
+        })
     }
 
     /// The YAML before and after an update. The values of Secrets are masked.

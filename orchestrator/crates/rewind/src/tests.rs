@@ -6,6 +6,7 @@ use object_model::Object;
 use serde_json::{Value, json};
 use user_client::Resource;
 
+use crate::bin::Files;
 use crate::past::Versions;
 use crate::plan::{Action, BUILT_IN_GROUPS, plan};
 
@@ -22,7 +23,7 @@ fn versions(kind: &str, name: &str, past: Value, live: Value) -> Versions {
         }
         Some(object)
     });
-    Versions { resource, namespace: "shop".into(), name: name.into(), past, live }
+    Versions { resource, namespace: "shop".into(), name: name.into(), past, live, files: None }
 }
 
 fn owned_by(kind: &str, name: &str, controller: bool) -> Value {
@@ -77,6 +78,10 @@ fn each_kind_has_its_step() {
         ("PersistentVolumeClaim", none(), some(), "Leave x"),
         ("PersistentVolumeClaim", some(), none(), "Leave x"),
         ("PersistentVolumeClaim", some(), json!({"spec": {"volumeName": "v"}}), ""),
+        ("PersistentVolumeClaim", owned_by("StatefulSet", "db", true), none(), "Leave x"),
+        ("PersistentVolumeClaim", owned_by("Pod", "p", true), none(), ""),
+        ("snapshot.storage.k8s.io/VolumeSnapshot", some(), none(), "Leave x"),
+        ("snapshot.storage.k8s.io/VolumeSnapshot", none(), some(), "Leave x"),
         ("Secret", none(), some(), "Leave x"),
         ("Secret", none(), json!({"type": "helm.sh/release.v1"}), "Delete x"),
         ("example.com/Service", none(), some(), "Leave x"),
@@ -129,4 +134,29 @@ fn an_autoscaler_keeps_its_replicas() {
     let steps = plan(&objects, true);
     let desired = steps[0].desired(objects[0].live.as_ref()).expect("an update");
     assert_eq!(desired["spec"], web(9, "old")["spec"]);
+}
+
+#[test]
+fn a_claim_in_the_bin_comes_before_its_owner_unbound_and_at_its_last_size() {
+    let mut past = owned_by("StatefulSet", "db", true);
+    past["metadata"]["annotations"] = json!({"pv.kubernetes.io/bind-completed": "yes"});
+    past["spec"] = json!({"volumeName": "v", "resources": {"requests": {"storage": "1Ki"}}});
+    let objects = |live: Value| {
+        let mut claim = versions("PersistentVolumeClaim", "data", past.clone(), live);
+        claim.files = Some(Files(json!({"node": "n1", "claim": {"uid": "data", "bytes": 2048}})));
+        [versions("apps/StatefulSet", "db", json!({}), Value::Null), claim]
+    };
+    let deleted = objects(Value::Null);
+    assert_eq!(summary(&deleted, true), "Create data, Create db");
+    let mut claim = plan(&deleted, true)[0].desired(None).expect("is created").into_value();
+    let source = json!({"apiGroup": "orchestrator.local", "kind": "DeletedClaim", "name": "data"});
+    let size = json!({"requests": {"storage": "2Ki"}});
+    assert_eq!(claim["spec"], json!({"dataSourceRef": source, "resources": size}));
+    let annotations = json!({"volume.kubernetes.io/selected-node": "n1"});
+    assert_eq!(claim["metadata"], json!({"name": "data", "annotations": annotations}));
+
+    claim["metadata"]["uid"] = "new".into();
+    assert_eq!(summary(&objects(claim), true), "Create db");
+    let empty = json!({"metadata": {"uid": "new"}});
+    assert_eq!(summary(&objects(empty), true), "Leave data, Create db");
 }

@@ -7,6 +7,7 @@ use object_model::Object;
 use serde_json::{Value, json};
 use user_client::{Client, Error, JSON, with_query};
 
+use crate::bin::Files;
 use crate::past::{Contents, Versions};
 use crate::plan::{Action, OWNERS, Step, has_cluster_ip};
 use crate::text;
@@ -77,7 +78,10 @@ impl<'a> Writer<'a> {
                 }
             }
         }
-        let Versions { resource, namespace, .. } = step.versions;
+        let Versions { resource, namespace, files, .. } = step.versions;
+        if let Some(files) = files.as_ref().filter(|files| files.is_of_earlier_namespace()) {
+            self.hand_over(files, namespace).await?;
+        }
         let path = self.query(&resource.path(Some(namespace), None));
         let is_service = desired.kind() == "Service" && has_cluster_ip(&desired);
         match self.client.json(Method::POST, &path, Some(desired.as_value())).await {
@@ -95,6 +99,14 @@ impl<'a> Writer<'a> {
             }
             created => created,
         }
+    }
+
+    /// Gives today's namespace the files of an earlier one. That takes the right to patch their Node.
+    async fn hand_over(&self, files: &Files, namespace: &str) -> Result<(), Error> {
+        let namespace = self.client.get(&format!("/api/v1/namespaces/{namespace}"), JSON).await?;
+        let path = self.query(&format!("/api/v1/nodes/{}", files.node()));
+        let patch = files.handover(&namespace["metadata"]["uid"]);
+        self.client.patch(&path, "application/merge-patch+json", &patch).await.map(drop)
     }
 
     /// Updates or deletes an object, unless it is no longer the one that the user was `shown`.

@@ -14,6 +14,7 @@ import { PodFindings } from "../overview/pod-findings.js";
 import { WORKLOADS, statusesOf } from "./kinds.js";
 import { link } from "./parts.js";
 
+/** @import { ClaimUsage } from "../core/claims.js" */
 /** @import { KubeObject } from "../core/paths.js" */
 /** @import { Finding } from "../overview/diagnose.js" */
 /** @import { Known } from "./subject.js" */
@@ -48,8 +49,12 @@ export class Diagnosis {
     for (const pod of pods) this.#podFindings.set(pod, events);
   }
 
-  /** @param {KubeObject[]} pods those of the object, the most urgent first @param {KubeObject[]} events the object's own */
-  draw(pods, events) {
+  /**
+   * @param {KubeObject[]} pods those of the object, the most urgent first
+   * @param {KubeObject[]} events the object's own
+   * @param {ClaimUsage} [usage] if it is a claim
+   */
+  draw(pods, events, usage) {
     const { object, view, isMissing } = this.#subject;
     const isWorkload = WORKLOADS.includes(view.resource.id) && !isMissing && !object.status?.completionTime;
     // A controller replaces a pod that has ended, except for a job's.
@@ -61,7 +66,9 @@ export class Diagnosis {
     const pod = members.find((member) => this.#podFindings.get(member.metadata.uid));
     const source = pod ?? object;
     const finding =
-      this.#podFindings.get(source.metadata.uid) ?? explain(object, events, this.#now()) ?? unready(object);
+      this.#podFindings.get(source.metadata.uid) ??
+      explain(object, events, this.#now(), usage) ??
+      unready(object);
     if (!finding) return null;
     const { tone, why, message, hint, container } = finding;
     const output = container ? this.#lastLines(source, finding) : "";

@@ -1,8 +1,9 @@
-/** @file The usage of a pod, a workload, a namespace, a node or a route over the last hour or day. */
+/** @file The usage of a pod, a workload, a namespace, a node, a claim or a route over the last hour or day. */
 
 import { BYTES, CORES, COUNT, LineChart, RATE, SHARE, sumOf } from "../chart.js";
 import { emptyState, errorState, loadingState, notice } from "../components/states.js";
 import { api, codeOf } from "../core/api.js";
+import { CLAIMS, claimUsagePath } from "../core/claims.js";
 import { fill, h } from "../core/dom.js";
 import { parseQuantity } from "../core/format.js";
 import { withQuery } from "../core/paths.js";
@@ -124,6 +125,7 @@ const nothing = (hint) => h("div", "card", emptyState("No measurements", hint, {
 function usagePath({ view: { resource, namespace, name }, object }, range) {
   const base = "/orchestrator/v1/usage";
   if (resource.id === "nodes") return withQuery(`${base}/nodes/${encodeURIComponent(name)}`, { range });
+  if (resource.id === CLAIMS) return claimUsagePath(namespace, { name, uid: object?.metadata.uid, range });
   if (MEASURED_ROUTES.includes(resource.id)) {
     const [space, route] = [namespace, name].map(encodeURIComponent);
     return withQuery(`${base}/namespaces/${space}/${resource.plural}/${route}`, { range });
@@ -176,11 +178,12 @@ function chartsOf(subject, items, groups) {
     { label: "Received", values: sum(items, "receive") },
     { label: "Sent", values: sum(items, "transmit") },
   ];
+  const capacity = Math.max(0, ...items.flatMap(({ series }) => series.capacity ?? []).map(Number));
   return {
     CPU: { lines: linesOf("cpu"), marks: marksOf(subject, "cpu") },
     Memory: { lines: linesOf("memory"), marks: marksOf(subject, "memory") },
     Network: { lines: network.filter(({ values }) => values.length > 0) },
-    Disk: { lines: linesOf("disk") },
+    Disk: { lines: linesOf("disk"), marks: capacity ? [{ label: "Capacity", value: capacity }] : [] },
     "CPU throttling": { lines: unlessZero(linesOf("throttling", worst)) },
     Restarts: { lines: unlessZero(linesOf("restarts")) },
   };

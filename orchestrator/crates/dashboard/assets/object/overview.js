@@ -5,6 +5,7 @@ import { mayI } from "../core/access.js";
 import { builtIn, isHub } from "../core/discovery.js";
 import { fill, h, patch } from "../core/dom.js";
 import { every, oncePerFrame, sleep } from "../core/timers.js";
+import { followClaim } from "./claim.js";
 import { containersCard } from "./containers.js";
 import { dataCard } from "./data.js";
 import { Diagnosis } from "./diagnosis.js";
@@ -39,15 +40,17 @@ export async function showOverview(panel, subject) {
   const revealed = new Set();
   let [mayExec, mayPatch] = [false, false];
   const membersCard = followMembers(subject, redraw);
+  const claim = followClaim(subject, redraw);
 
   function draw() {
     const { object } = subject;
     const [containers, tree] = [containersCard(subject, mayExec), relations.card()];
-    patch(problem, diagnosis.draw(relations.pods, events.all()));
+    patch(problem, diagnosis.draw(relations.pods, events.all(), claim.usage()));
     patch(
       main,
       whyCard(),
       membersCard(),
+      claim.card(),
       cardsOf(resource, object, at),
       dataCard(subject, revealed, redraw, mayPatch),
       resource.id === "pods" ? [containers, tree] : [tree, containers],

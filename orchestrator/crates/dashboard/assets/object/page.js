@@ -116,7 +116,7 @@ function tabsFor({ view: { resource }, object, isLive }, may) {
   const applies = {
     logs: may.logs && (id !== "services" || selectsPods),
     terminal: may.exec && isLive && (id === "pods" || (WORKLOADS.includes(id) && selectsPods)),
-    graphs: ["pods", "nodes", "namespaces", ...WORKLOADS].includes(id),
+    graphs: ["pods", "nodes", "namespaces", "persistentvolumeclaims", ...WORKLOADS].includes(id),
     events: resource.plural !== "events",
     yaml: Boolean(object),
   };

@@ -16,7 +16,7 @@ import { muted, table } from "./parts.js";
  * @typedef {object} Step
  * @property {string} name
  * @property {keyof typeof ACTIONS} action
- * @property {string | null} reason why it is left as it is
+ * @property {string | null} reason why it is left as it is, or what becomes of its files
  * @property {string | null} failure of its dry run, or of its write
  * @property {string | null} [reconciler] the program that may undo it
  * @property {{hunks: {lines: DiffLine[]}[]}} [diff]
@@ -59,7 +59,7 @@ export async function offerRewind(namespace, at) {
   waiting.remove();
   const isDone = await confirmDialog({
     title: `${title}?`,
-    body: [...shown, h("p", "muted", "The files in volumes do not go back.")],
+    body: [...shown, h("p", "muted", "The files in existing volumes do not go back.")],
     confirm: `Rewind ${counted(writes, "object")}`,
     danger: true,
     wide: true,

@@ -4,8 +4,10 @@
  * What is merely on its way is no finding. The rules for pods are the server's: see `pod-findings.js`.
  */
 
+import { bytes, percent } from "../core/format.js";
 import { conditionOf } from "../core/status.js";
 
+/** @import { ClaimUsage } from "../core/claims.js" */
 /** @import { KubeObject } from "../core/paths.js" */
 
 /**
@@ -21,6 +23,9 @@ import { conditionOf } from "../core/status.js";
 
 /** How long a claim may wait before it counts as stuck. */
 const PATIENCE_MS = 60_000;
+
+/** The shares of its capacity from which a volume is nearly full, and full. */
+const [NEARLY_FULL, FULL] = [0.9, 0.99];
 
 const PRESSURES = ["MemoryPressure", "DiskPressure", "PIDPressure", "NetworkUnavailable"];
 
@@ -39,10 +44,11 @@ const BY_KIND = {
  * @param {KubeObject} object
  * @param {KubeObject[]} events about this object
  * @param {number} now
+ * @param {ClaimUsage} [usage] if it is a claim
  */
-export function explain(object, events, now) {
+export function explain(object, events, now, usage) {
   if (!Object.hasOwn(BY_KIND, object.kind)) return null;
-  return BY_KIND[object.kind](object, warningsOf(events), now);
+  return BY_KIND[object.kind](object, warningsOf(events), now) ?? explainUsage(usage);
 }
 
 /** The newest first. @param {KubeObject[]} events */
@@ -144,4 +150,15 @@ function explainClaim({ metadata, spec, status }, warnings, now) {
   // A claim with a class may rightly wait for its first pod.
   if (spec?.storageClassName || elapsed(metadata.creationTimestamp, now) < PATIENCE_MS) return null;
   return { tone: "warn", reason: "Pending", why, hint: "No volume fits it, and it names no storage class." };
+}
+
+/** @param {ClaimUsage | undefined} usage @returns {Finding | null} */
+function explainUsage({ used, capacity } = { used: 0 }) {
+  if (!capacity || used < NEARLY_FULL * capacity) return null;
+  return {
+    tone: used < FULL * capacity ? "warn" : "bad",
+    reason: "VolumeFillingUp",
+    why: `The volume is ${percent(used / capacity)} full: ${bytes(capacity - used)} are left.`,
+    hint: "Delete files, or let the claim request more storage.",
+  };
 }

@@ -3,6 +3,7 @@
 import { button } from "../components/button.js";
 import { errorState, loadingState, notice } from "../components/states.js";
 import { messageOf } from "../core/api.js";
+import { CLAIMS, pollClaims } from "../core/claims.js";
 import { builtIn } from "../core/discovery.js";
 import { fill, h, patch } from "../core/dom.js";
 import { count, counted, pluralKind } from "../core/format.js";
@@ -24,7 +25,7 @@ import { Problems } from "./problems.js";
 /** @import { Problem } from "./problems.js" */
 
 const WORKLOADS = ["deployments.apps", "statefulsets.apps", "daemonsets.apps"];
-const EXAMINED = ["pods", "nodes", ...WORKLOADS, "jobs.batch", "persistentvolumeclaims"];
+const EXAMINED = ["pods", "nodes", ...WORKLOADS, "jobs.batch", CLAIMS];
 const PROBLEMS_AT_ONCE = 8;
 const MAX_PROBLEMS = 200;
 const REVIEW_MS = 5000;
@@ -52,6 +53,7 @@ class Overview {
   /** @type {Map<string, Amounts> | null} */
   #usage = null;
   #isMeasured = false;
+  #areClaimsMeasured = false;
   /** All objects have been listed and examined once. */
   #isExamined = false;
   #podFindings;
@@ -108,6 +110,7 @@ class Overview {
       return patch(this.#side);
     }
     this.#measure();
+    this.#measureClaims();
     const problems = [
       ...this.#problems.list(this.#lists["jobs.batch"].items.values()),
       ...this.#deadEnds.problems,
@@ -147,6 +150,17 @@ class Overview {
     this.#isMeasured = true;
     pollUsage(isOfPods ? "pods" : "nodes", this.#view, (usage) => {
       this.#usage = usage;
+      this.#redraw();
+    });
+  }
+
+  /** Every node is asked, so not before there is a claim. */
+  #measureClaims() {
+    if (this.#areClaimsMeasured || this.#lists[CLAIMS].items.size === 0) return;
+    this.#areClaimsMeasured = true;
+    pollClaims(this.#view, (usage) => {
+      this.#problems.claimUsage = usage;
+      this.#problems.review(this.#now());
       this.#redraw();
     });
   }

@@ -8,6 +8,7 @@
 import { hasEnded, workloadOf } from "../core/pods.js";
 import { explain } from "./diagnose.js";
 
+/** @import { ClaimUsage } from "../core/claims.js" */
 /** @import { KubeObject } from "../core/paths.js" */
 /** @import { Finding } from "./diagnose.js" */
 /** @import { PodFindings } from "./pod-findings.js" */
@@ -44,6 +45,8 @@ export class Problems {
   #findings = new Map();
   /** The UID of the object that each event is about. @type {Map<string, string>} */
   #involved = new Map();
+  /** By the UID of each claim, for the next `review`. @type {Map<string, ClaimUsage>} */
+  claimUsage = new Map();
   #pods;
 
   /** @param {PodFindings} pods holds the findings of pods */
@@ -85,7 +88,7 @@ export class Problems {
     const events = [...(this.#eventsAbout.get(uid)?.values() ?? [])];
     if (source?.kind === "Pod") return this.#pods.set(source, events);
     if (!source) this.#pods.delete(uid);
-    const finding = source && explain(source, events, now);
+    const finding = source && explain(source, events, now, this.claimUsage.get(uid));
     if (finding) this.#findings.set(uid, finding);
     else this.#findings.delete(uid);
   }

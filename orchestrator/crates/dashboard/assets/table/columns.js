@@ -1,9 +1,10 @@
 /** @file Turns the columns of a `Table` into what each cell says, how it sorts, and what it means. */
 
-import { bytes, cores, duration, parseDuration, parseQuantity } from "../core/format.js";
+import { bytes, cores, duration, parseDuration, parseQuantity, percent } from "../core/format.js";
 import { usageKey } from "../core/usage.js";
 import { natural } from "./rows.js";
 
+/** @import { ClaimUsage } from "../core/claims.js" */
 /** @import { ColumnDefinition } from "../core/live.js" */
 /** @import { KubeObject, Resource } from "../core/paths.js" */
 /** @import { Amounts } from "../core/usage.js" */
@@ -29,10 +30,14 @@ const ALSO_DEFAULT = ["pods/Node", "deployments.apps/Images", "statefulsets.apps
 /**
  * @param {Resource} resource
  * @param {ColumnDefinition[]} definitions
- * @param {{namespace: string, at: string | null, usage: Map<string, Amounts> | null}} context
+ * @param {object} context
+ * @param {string} context.namespace
+ * @param {string | null} context.at
+ * @param {Map<string, Amounts> | null} context.usage
+ * @param {Map<string, ClaimUsage> | null} [context.claims]
  * @returns {Column[]}
  */
-export function columnsOf(resource, definitions, { namespace, at, usage }) {
+export function columnsOf(resource, definitions, { namespace, at, usage, claims }) {
   const columns = definitions.map((definition, index) => serverColumn(resource, definition, index, at));
   if (resource.namespaced && !namespace) {
     const position = columns.findIndex((it) => it.role === "object" || it.role === "name") + 1;
@@ -43,6 +48,7 @@ export function columnsOf(resource, definitions, { namespace, at, usage }) {
     );
   }
   if (usage) columns.push(usageColumn("CPU", "cpu", usage), usageColumn("Memory", "memory", usage));
+  if (claims) columns.splice(columns.findIndex((it) => it.id === "capacity") + 1, 0, usedColumn(claims));
   columns.push({ ...textColumn("Labels", "text", labelsOf), isDefault: false });
   return [...columns.filter((it) => it.id !== "age"), ...columns.filter((it) => it.id === "age")];
 }
@@ -101,6 +107,16 @@ function usageColumn(title, field, usage) {
   const key = (item) => usage.get(usageKey(item.metadata))?.[field] ?? -1;
   const format = field === "cpu" ? cores : bytes;
   return { ...textColumn(title, "number", (item) => (key(item) < 0 ? "" : format(key(item)))), key };
+}
+
+/** @param {Map<string, ClaimUsage>} claims @returns {Column} */
+function usedColumn(claims) {
+  /** @param {KubeObject} item */
+  const text = (item) => {
+    const { used, capacity } = claims.get(item.metadata.uid) ?? {};
+    return used === undefined ? "" : bytes(used) + (capacity ? ` (${percent(used / capacity)})` : "");
+  };
+  return { ...textColumn("Used", "number", text), key: (item) => claims.get(item.metadata.uid)?.used ?? -1 };
 }
 
 /** @param {unknown} cell */

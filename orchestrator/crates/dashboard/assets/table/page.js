@@ -10,6 +10,7 @@ import { openMenu } from "../components/menu.js";
 import { searchField } from "../components/search.js";
 import { emptyState, errorState, loadingState } from "../components/states.js";
 import { mayI } from "../core/access.js";
+import { CLAIMS, pollClaims } from "../core/claims.js";
 import { fill, h, patch } from "../core/dom.js";
 import { count, pluralKind } from "../core/format.js";
 import { icon } from "../core/icons.js";
@@ -51,6 +52,8 @@ class TablePage {
   #columns = [];
   /** @type {Map<string, Amounts> | null} */
   #usage = null;
+  /** @type {Map<string, import("../core/claims.js").ClaimUsage> | null} */
+  #claims = null;
   #isMeasured = false;
   #mayExec = true;
   #view;
@@ -126,10 +129,17 @@ class TablePage {
     if (this.#list.state === "ready" && !this.#isMeasured) this.#measure();
   }
 
-  /** Adds the columns CPU and Memory. */
+  /** Adds the columns CPU and Memory, or Used. */
   #measure() {
     const { id } = this.#view.resource;
     this.#isMeasured = true;
+    if (id === CLAIMS) {
+      pollClaims(this.#view, (claims) => {
+        this.#claims = claims;
+        this.#arrange();
+        this.#draw();
+      });
+    }
     if ((id !== "pods" && id !== "nodes") || this.#list.items.size > MAX_MEASURED_PODS) return;
     pollUsage(id, this.#view, (usage) => {
       this.#usage = usage;
@@ -140,7 +150,8 @@ class TablePage {
 
   #arrange() {
     if (this.#list.columns.length === 0) return;
-    this.#columns = columnsOf(this.#view.resource, this.#list.columns, { ...this.#view, usage: this.#usage });
+    const context = { ...this.#view, usage: this.#usage, claims: this.#claims };
+    this.#columns = columnsOf(this.#view.resource, this.#list.columns, context);
     const matches = parseFilter(this.#search.input.value);
     const status = this.#status ? this.#statusColumn() : undefined;
     const { id, descending } = this.#order();
