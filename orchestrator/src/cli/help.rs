@@ -27,7 +27,7 @@ No flag is needed: `sudo orchestrator up` starts a cluster and makes it kubectl'
 Every flag can be a key of /etc/orchestrator/config.yaml, such as `api-port: 6444`.";
 
 /// Each heading, and its flags in their order. Flags that are not named here come first.
-const SECTIONS: [(&str, &str); 18] = [
+const SECTIONS: [(&str, &str); 19] = [
     ("Joining a cluster", "join token token-file cluster-signing-duration"),
     ("Several machines on this one", "masters nodes"),
     ("Hub of a federation", "member-grace-period"),
@@ -48,6 +48,7 @@ const SECTIONS: [(&str, &str); 18] = [
         "no-ingress ingress-* no-gateway-definitions no-cloud-controller acme-*",
     ),
     ("Images", "private-registry disable-default-registry-endpoint image-gc-* image-credential-*"),
+    ("Volumes", "no-volume-snapshot-definitions"),
     ("Manifests", "manifests-dir pod-manifest-path"),
     ("Reserved resources and eviction", "system-reserved kube-reserved eviction-*"),
     ("Metrics", "expose-metrics"),

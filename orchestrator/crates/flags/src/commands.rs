@@ -54,6 +54,8 @@ pub struct Up {
     #[command(flatten)]
     pub gateway: crate::GatewayFlags,
     #[command(flatten)]
+    pub volume_snapshots: crate::VolumeSnapshotFlags,
+    #[command(flatten)]
     pub acme: crate::AcmeFlags,
     #[command(flatten)]
     pub snapshots: SnapshotFlags,

@@ -14,6 +14,14 @@ pub struct ControllerFlags {
     pub node_monitor_grace_period: Option<Duration>,
 }
 
+/// VolumeSnapshots.
+#[derive(Debug, Clone, Copy, Default, clap::Args)]
+pub struct VolumeSnapshotFlags {
+    /// Do not create the definitions of VolumeSnapshots: you install them yourself
+    #[arg(long)]
+    pub no_volume_snapshot_definitions: bool,
+}
+
 /// Where the manifests are.
 #[derive(Debug, Clone, Default, clap::Args)]
 #[non_exhaustive]

@@ -31,7 +31,7 @@ pub use self::commands::{
     Apiserver, CloudController, Component, Controllers, Data, Dns, Down, Ingress, Kubelet,
     LocalFlags, Log, Proxy, Scheduler, Up,
 };
-pub use self::controllers::{ControllerFlags, HubFlags, ManifestFlags};
+pub use self::controllers::{ControllerFlags, HubFlags, ManifestFlags, VolumeSnapshotFlags};
 pub use self::exposure::{Exposure, GatewayFlags, IngressClients, IngressPorts};
 pub use self::joining::{JoinFlags, SigningFlags};
 pub use self::monitoring::MetricsFlags;

@@ -14,7 +14,7 @@ const RUNTIME: &str = "container-runtime-endpoint";
 /// Stands for a machine's name.
 const MACHINE: &str = "{machine}";
 /// Flags of the control plane, and settings that nodes learn when they join.
-const OF_MASTERS: [&str; 29] = [
+const OF_MASTERS: [&str; 30] = [
     "api-*",
     "node-monitor-*",
     "member-grace-period",
@@ -34,6 +34,7 @@ const OF_MASTERS: [&str; 29] = [
     "no-node",
     "no-ingress",
     "no-gateway-definitions",
+    "no-volume-snapshot-definitions",
     "ingress-*",
     "acme-*",
     "no-cloud-controller",

@@ -51,6 +51,8 @@ pub struct UpOptions {
     #[command(flatten)]
     gateway: flags::GatewayFlags,
     #[command(flatten)]
+    volume_snapshots: flags::VolumeSnapshotFlags,
+    #[command(flatten)]
     acme: flags::AcmeFlags,
     /// The names of the given flags that only a master uses. A node warns of them.
     #[arg(skip)]
@@ -89,6 +91,7 @@ impl UpOptions {
             exposure: args.exposure,
             ingress_clients: self.ingress_clients,
             gateway: self.gateway,
+            volume_snapshots: self.volume_snapshots,
             acme: self.acme,
             vip: self.vip,
             controllers: self.controllers,

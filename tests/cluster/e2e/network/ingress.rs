@@ -212,8 +212,9 @@ fn ports_are_taken_on_demand_and_left_to_others() {
 
     let flags =
         &["--api-port=7443", "--kubelet-port=10350", "--store-listen=https://127.0.0.1:3379"];
-    let mut second = first.up_beside(&[&flags[..], &["--no-gateway-definitions"]].concat());
-    assert_eq!([first, &second].map(|cluster| cluster.items("crds").len()), [10, 0]);
+    let no_definitions = ["--no-gateway-definitions", "--no-volume-snapshot-definitions"];
+    let mut second = first.up_beside(&[&flags[..], &no_definitions].concat());
+    assert_eq!([first, &second].map(|cluster| cluster.items("crds").len()), [13, 0]);
     ingress(&second, "second --rule=second.test/*=none:80", "");
     shows(&second, "events --for ingress/second", "Cannot use port 80");
     has_address(&second, "ingress/second", "");

@@ -45,20 +45,24 @@ fn expected(line: &str) -> Object {
 }
 
 /// What `view` and `edit`, and so `admin`, may do beyond upstream's: read the metrics of pods, as a role
-/// of metrics-server allows, and work with pushed images and with the Gateway API.
-fn own_roles() -> [Object; 5] {
+/// of metrics-server allows, and work with pushed images, the Gateway API and VolumeSnapshots.
+fn own_roles() -> [Object; 7] {
     let images = (image_registry::GROUP, image_registry::RESOURCE);
     let routes = (
         "gateway.networking.k8s.io",
         "gateways listenersets httproutes grpcroutes tlsroutes tcproutes udproutes referencegrants \
          backendtlspolicies",
     );
+    let snapshots = ("snapshot.storage.k8s.io", "volumesnapshots");
+    let writes = "create update patch delete deletecollection";
     [
         aggregated("metrics-reader", "view", ("metrics.k8s.io", "pods"), "get list"),
         aggregated("image-lister", "view", images, "list"),
         aggregated("image-pusher", "edit", images, "get create update delete"),
         aggregated("gateway-reader", "view", routes, "get list watch"),
-        aggregated("gateway-editor", "edit", routes, "create update patch delete deletecollection"),
+        aggregated("gateway-editor", "edit", routes, writes),
+        aggregated("volume-snapshot-reader", "view", snapshots, "get list watch"),
+        aggregated("volume-snapshot-editor", "edit", snapshots, writes),
     ]
 }
 

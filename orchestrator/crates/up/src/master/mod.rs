@@ -6,6 +6,7 @@
 //! | `settings`, `shared_flags`, `range_change` | the flags against what the cluster has stored |
 //! | `exposure`, `tunnels`, `vip` | ingress and load balancers; the way to other masters; their shared address |
 //! | `pushed_images` | where the images are that are pushed to the cluster |
+//! | `volume_snapshots` | the definitions and the controller of VolumeSnapshots |
 //! | `keys`, `rotation` | new certificates and keys for the running components |
 //! | `federating` | a federation's hub, or a member's agent |
 //! | `reserve` | runs all of it again after a full disk |
@@ -18,6 +19,7 @@ mod exposure;
 mod tunnels;
 mod pushed_images;
 mod vip;
+mod volume_snapshots;
 pub(crate) mod keys;
 mod rotation;
 pub(crate) mod federating;

@@ -68,6 +68,7 @@ impl Setup<'_> {
         }
         reserve::start_reporting(&stages.front, config, registry.store());
         exposure::install_definitions(self, registry).await;
+        super::volume_snapshots::install_definitions(self, registry).await;
         self.start_front(stages, registry, listeners)?;
 
         let control = &stages.control;
@@ -77,6 +78,7 @@ impl Setup<'_> {
         }
         let controllers = Controllers {
             flags: &config.flags.controllers,
+            history: config.flags.api.history.clone(),
             signing: config.flags.signing,
             root_ca: self.pki.server_ca_pem.clone(),
             rotated: Some(self.keys.authority.subscribe()),
@@ -105,6 +107,7 @@ impl Setup<'_> {
         if self.is_hub {
             return Box::pin(federating::start_hub(self, api, &of_controllers, control)).await;
         }
+        super::volume_snapshots::start(control, &of_controllers);
         federating::start_agent(self, api, &of_controllers, control);
         let Some(listener) = &listeners.kubelet else {
             return exposure::start_for_other_nodes(self, &context, control);

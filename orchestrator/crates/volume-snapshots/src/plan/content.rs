@@ -1,0 +1,69 @@
+//! A VolumeSnapshotContent: the status of a pre-provisioned one, and the end of each.
+
+use jiff::Timestamp;
+use serde_json::json;
+
+use super::action::report;
+use super::{Action, Cluster, Edit};
+use crate::directory::{Directory, Owner};
+use crate::objects::{CONTENT_BOUND, Content};
+use controller_runtime::view::ObjectRef;
+
+pub(super) fn plan(cluster: &Cluster, content: &Content, now: Timestamp) -> Vec<Action> {
+    if !content.is_ours() {
+        return Vec::new();
+    }
+    let meta = &content.meta;
+    let snapshot = cluster.caches.snapshots.get(&content.snapshot());
+    let has_snapshot = snapshot.is_some_and(|it| content.is_bound_to(&it));
+    if meta.is_deleting() {
+        let is_due = !has_snapshot && meta.has_finalizer(CONTENT_BOUND);
+        return if is_due { reclaim(cluster, content) } else { Vec::new() };
+    }
+    if !meta.has_finalizer(CONTENT_BOUND) {
+        return vec![Action::update(content, Edit::AddFinalizer(CONTENT_BOUND))];
+    }
+    if content.volume().is_some() {
+        // A user can remove the finalizers of a snapshot, and must not leave its files behind so.
+        let is_orphan = !has_snapshot && content.deletes_files();
+        return Vec::from_iter(is_orphan.then(|| Action::Delete(ObjectRef::to(content))));
+    }
+    let handle = content.handle().unwrap_or_default();
+    match Directory::of_handle(handle) {
+        Ok(_) if content.status["readyToUse"] == true => Vec::new(),
+        Ok(_) => {
+            let status = json!({"snapshotHandle": handle, "readyToUse": true});
+            vec![Action::update(content, Edit::Status(status))]
+        }
+        Err(why) => {
+            let message = format!("Failed to check and update snapshot content: {why}");
+            report(content, &content.status, ("SnapshotContentCheckandUpdateFailed", message), now)
+        }
+    }
+}
+
+fn reclaim(cluster: &Cluster, content: &Content) -> Vec<Action> {
+    // Without its content, a complete directory that is still recorded would count as abandoned.
+    if !cluster.unfinished(&Owner::Snapshot(content.snapshot_uid().to_owned())).is_empty() {
+        return Vec::new();
+    }
+    let is_shared = |handle: &str| {
+        let keys = cluster.contents_by_handle.get(&handle.to_owned());
+        let others = keys.iter().filter(|key| key.name != content.meta.name);
+        others
+            .filter_map(|key| cluster.caches.contents.get(key))
+            .any(|other| other.is_ours() && !(other.meta.is_deleting() && other.deletes_files()))
+    };
+    let handle = content.handle().filter(|handle| content.deletes_files() && !is_shared(handle));
+    let directory = handle.and_then(|handle| Directory::of_handle(handle).ok());
+    let retire = directory.map(|directory| match cluster.locate(&directory) {
+        Some((node, path)) => Action::update(&*node, Edit::Retire(path)),
+        None => {
+            let Directory { node, name } = directory;
+            let message = format!("node {node} does not exist, so {name} is left on its disk");
+            Action::warning(content, "SnapshotDeleteError", message)
+        }
+    });
+    let release = Action::update(content, Edit::RemoveFinalizer(CONTENT_BOUND));
+    retire.into_iter().chain([release]).collect()
+}
