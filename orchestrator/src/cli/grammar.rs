@@ -47,7 +47,7 @@ pub(super) enum Command {
     /// Say whether the cluster is well, and if not why; exits with 0 if well, 1 if not, 3 if not running
     Status(flags::Data),
     #[command(flatten)]
-    Ctl(Box<ctl::Command>),
+    Ctl(Box<super::volume::Command>),
     /// Open the cluster in a browser, with your own rights: what is wrong, objects, logs, terminals
     Dashboard(Box<dashboard::Args>),
     /// Say what this machine lacks for `up` with these flags, and the remedy; exits with 1 if it is fatal

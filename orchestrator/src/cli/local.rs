@@ -11,8 +11,8 @@ use super::grammar::{Args, Command};
 use local_cluster::Flags;
 
 /// The commands that a master runs for the whole cluster.
-const ON_MASTER: [&str; 6] =
-    ["certificate", "token", "defrag", "node", "snapshot", "secrets-encrypt"];
+const ON_MASTER: [&str; 7] =
+    ["certificate", "token", "defrag", "node", "snapshot", "secrets-encrypt", "volume"];
 /// Flags that the master's own take the place of.
 const OF_HOST: [&str; 2] = ["--data-dir", "--config"];
 

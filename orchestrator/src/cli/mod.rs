@@ -22,6 +22,7 @@ mod manual;
 mod named_commands;
 mod service;
 mod settings;
+mod volume;
 
 pub use crate::released::cli::{args, logging, root};
 
@@ -117,7 +118,7 @@ fn run(command: Command, version: &str) -> anyhow::Result<ExitCode> {
         Command::Up { args, .. } => up::run(*args),
         Command::Down(args) => up::down::run(&args),
         Command::Status(args) => return watchdog::run(&args.data_dir),
-        Command::Ctl(command) => return Ok(command.run()),
+        Command::Ctl(command) => return command.run(),
         Command::Dashboard(dashboard) => dashboard.run(),
         Command::Check(args) => return cluster_status::check::run(*args),
         Command::Env(args) => env::run(&args),

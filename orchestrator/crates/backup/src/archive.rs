@@ -3,12 +3,14 @@
 //! | entry | holds |
 //! |---|---|
 //! | `snapshot.json` | the [`Manifest`]; always first |
+//! | `volumes.json` | its [`Manifest::volumes`]; second, if there are any |
 //! | any other path | a file that the caller chose: keys and settings |
 //! | `store.db` | the store, as `etcdctl snapshot save` writes it |
 //! | `SHA256SUMS` | the digests of all entries before it, for `sha256sum -c`; always last |
 //!
 //! Both directions stream. A reader accepts regular files with plain relative paths only.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::unix::ffi::OsStrExt as _;
@@ -25,11 +27,14 @@ pub const EXTENSION: &str = ".tar.zst";
 /// The entry that holds the store.
 pub const STORE: &str = "store.db";
 const MANIFEST: &str = "snapshot.json";
+/// Not part of `snapshot.json`, of which earlier releases read only the first 64 KiB.
+const VOLUMES: &str = "volumes.json";
 const SUMS: &str = "SHA256SUMS";
 
 /// The layout that this version writes and reads.
 const FORMAT: u32 = 1;
 const MANIFEST_BYTES_MAX: u64 = 64 << 10;
+const VOLUMES_BYTES_MAX: u64 = 64 << 20;
 /// The fastest level also needs the least memory, about 1.5 MB.
 const ZSTD_LEVEL: i32 = 1;
 const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
@@ -46,13 +51,17 @@ pub struct Manifest {
     pub node: String,
     /// The store did not run inside `up`.
     pub remote_store: bool,
+    /// The version of each volume that belongs to it, by the name of the PersistentVolume.
+    #[serde(skip)]
+    pub volumes: BTreeMap<String, String>,
 }
 
 impl Manifest {
     /// The manifest of a new snapshot.
     pub fn new(node: &str, remote_store: bool, now: Timestamp) -> Self {
         let version = env!("CARGO_PKG_VERSION").to_owned();
-        Self { format: FORMAT, version, created: now.as_second(), node: node.into(), remote_store }
+        let (created, volumes) = (now.as_second(), BTreeMap::new());
+        Self { format: FORMAT, version, created, node: node.into(), remote_store, volumes }
     }
 
     /// When the snapshot was taken.
@@ -112,6 +121,10 @@ impl<W: Write> Writer<W> {
         let mut writer = Self { tar: tar::Builder::new(zstd), mtime, sums: Vec::new() };
         let text = serde_json::to_vec_pretty(manifest)?;
         writer.append(Path::new(MANIFEST), 0o600, text.len() as u64, &mut &text[..])?;
+        if !manifest.volumes.is_empty() {
+            let text = serde_json::to_vec_pretty(&manifest.volumes)?;
+            writer.append(Path::new(VOLUMES), 0o600, text.len() as u64, &mut &text[..])?;
+        }
         Ok(writer)
     }
 
@@ -162,8 +175,14 @@ pub fn is_compressed(file: &File) -> bool {
 /// Reads the manifest alone; the rest is not checked.
 pub fn manifest(path: &Path) -> anyhow::Result<Manifest> {
     let mut archive = tar::Archive::new(zstd::Decoder::new(File::open(path)?)?);
-    let first = archive.entries()?.next().context(DAMAGED)?;
-    Ok(read_manifest(first?)?.0)
+    let mut entries = archive.entries()?;
+    let mut manifest = read_manifest(entries.next().context(DAMAGED)??)?.0;
+    if let Some(Ok(mut second)) = entries.next()
+        && *second.path_bytes() == *VOLUMES.as_bytes()
+    {
+        manifest.volumes = read_volumes(&mut second)?;
+    }
+    Ok(manifest)
 }
 
 /// Checks a whole snapshot, and writes nothing.
@@ -197,7 +216,7 @@ fn read(snapshot: &mut dyn Read, visit: &mut Visitor<'_>) -> anyhow::Result<Mani
     let mut archive = tar::Archive::new(zstd::Decoder::new(snapshot)?);
     let mut entries = archive.entries()?;
     let first = entries.next().context(DAMAGED)?;
-    let (manifest, mut sums) =
+    let (mut manifest, mut sums) =
         read_manifest(first.context("it is damaged, or no snapshot of orchestrator")?)?;
     let mut has_store = false;
     loop {
@@ -212,7 +231,11 @@ fn read(snapshot: &mut dyn Read, visit: &mut Visitor<'_>) -> anyhow::Result<Mani
         has_store |= name == Path::new(STORE);
         let mode = (entry.header().mode().context(DAMAGED)? & 0o644) | 0o600;
         let mut content = Hashing::new(entry);
-        visit(&name, mode, &mut content)?;
+        if name == Path::new(VOLUMES) {
+            manifest.volumes = read_volumes(&mut content)?;
+        } else {
+            visit(&name, mode, &mut content)?;
+        }
         sums.extend(content.line(&name));
     }
     ensure!(has_store, "it holds no {STORE}");
@@ -237,6 +260,12 @@ fn read_manifest(entry: tar::Entry<'_, impl Read>) -> anyhow::Result<(Manifest, 
         );
     }
     Ok((serde_json::from_value(fields).context(FOREIGN)?, content.line(Path::new(MANIFEST))))
+}
+
+fn read_volumes(entry: &mut dyn Read) -> anyhow::Result<BTreeMap<String, String>> {
+    let mut text = Vec::new();
+    entry.take(VOLUMES_BYTES_MAX).read_to_end(&mut text).context(DAMAGED)?;
+    serde_json::from_slice(&text).context(DAMAGED)
 }
 
 fn entry_name(entry: &tar::Entry<'_, impl Read>) -> anyhow::Result<PathBuf> {
@@ -282,6 +311,19 @@ mod tests {
         assert_eq!(fs::read(dir.path().join(STORE)).expect("unpacked"), b"store");
         let long = dir.path().join(format!("data/a folder/{}.yaml", "x".repeat(200)));
         assert_eq!(fs::read(long).expect("unpacked"), b"key");
+    }
+
+    #[test]
+    fn the_versions_of_many_volumes_leave_the_first_entry_as_earlier_releases_read_it() {
+        let volumes = (0..1000).map(|nth| (format!("pvc-{nth}"), "0".repeat(64))).collect();
+        let with_volumes = Manifest { volumes, ..new_manifest() };
+        let (file, bytes) =
+            (tempfile::NamedTempFile::new().expect("a file"), sample(&with_volumes));
+        fs::write(&file, &bytes).expect("ours");
+        assert_eq!(manifest(file.path()).expect("sound"), with_volumes);
+        assert_eq!(verify(&mut &bytes[..]).expect("sound"), with_volumes);
+        let start = |bytes: &[u8]| zstd::decode_all(bytes).expect("sound")[..1024].to_vec();
+        assert_eq!(start(&bytes), start(&sample(&new_manifest())));
     }
 
     #[test]

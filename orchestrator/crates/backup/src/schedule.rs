@@ -5,6 +5,8 @@
 //! snapshots that the schedule made, in the order of making. Retention removes only those: never a
 //! manual snapshot or another cluster's, and never the newest because a clock was wrong.
 
+use std::time::Duration;
+
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -39,10 +41,29 @@ impl Ledger {
         schedule.next(self.behind_since.unwrap_or(last))
     }
 
-    /// Records a snapshot in the folder.
-    pub fn saved(&mut self, name: String, retention: usize, now: Timestamp) {
+    /// How long it is until then.
+    pub fn until_due(&mut self, schedule: &Schedule, now: Timestamp) -> Duration {
+        let Some(next) = self.next(schedule, now) else { return Duration::MAX };
+        now.duration_until(next).try_into().unwrap_or(Duration::ZERO)
+    }
+
+    /// Since when another master's backup counts as one of the turn that is due now: half the way
+    /// back to the last turn, or as far as half the way to the next.
+    pub fn reuse_since(&self, schedule: &Schedule, now: Timestamp) -> Timestamp {
+        let until_next = schedule.next(now).map_or(0, |next| next.as_second() - now.as_second());
+        let seconds = now.as_second().saturating_sub(self.last).min(until_next).max(0) / 2;
+        Timestamp::from_second(now.as_second() - seconds).unwrap_or(now)
+    }
+
+    /// Records a turn.
+    pub fn ran(&mut self, now: Timestamp) {
         self.last = now.as_second();
         self.behind_since = None;
+    }
+
+    /// Records a snapshot in the folder.
+    pub fn saved(&mut self, name: String, retention: usize, now: Timestamp) {
+        self.ran(now);
         record(&mut self.local, name, retention);
     }
 
@@ -99,6 +120,16 @@ mod tests {
         assert_eq!(saves(&behind_at_boot), [""; 0]);
         let stepped = ["2030-01-01T12:00", "2030-01-01T11:59", "2030-01-01T12:00"];
         assert_eq!(saves(&stepped), ["2030-01-01T12:00"]);
+    }
+
+    #[test]
+    fn a_backup_of_the_previous_turn_is_not_reused() {
+        let schedule = Schedule::parse("0 9,10 * * *", jiff::tz::TimeZone::UTC).expect("valid");
+        let at = |time: &str| format!("2030-01-{time}:00Z").parse::<Timestamp>().expect("valid");
+        let since = |last, now| Ledger::new(at(last)).reuse_since(&schedule, at(now));
+        assert_eq!(since("01T09:00", "01T10:00"), at("01T09:30"));
+        assert_eq!(since("01T10:00", "02T09:00"), at("02T08:30"));
+        assert_eq!(since("09T10:00", "02T09:00"), at("02T09:00"));
     }
 
     #[test]

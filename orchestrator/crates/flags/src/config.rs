@@ -69,6 +69,7 @@ impl Config {
         flags.vip.check()?;
         flags.dns.custom(flags.node.network.resolver.cluster_domain())?;
         flags.snapshots.check()?;
+        flags.snapshots.check_volumes(&flags.data.data_dir)?;
         Ok(config)
     }
 

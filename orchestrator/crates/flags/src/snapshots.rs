@@ -1,6 +1,8 @@
 //! The flags of snapshots. Those that k3s has have its names, and `up` and `snapshot` share them,
 //! so one configuration file serves both.
 
+mod volumes;
+
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -92,6 +94,9 @@ pub struct SnapshotFlags {
     /// Scheduled snapshots to keep in S3 [default: --etcd-snapshot-retention]
     #[arg(long, value_name = "COUNT", help_heading = "Snapshots")]
     etcd_s3_retention: Option<usize>,
+    /// When volumes are backed up besides the snapshots, such as @hourly
+    #[arg(long, value_name = "CRON", help_heading = "Snapshots")]
+    volume_backup_schedule_cron: Option<String>,
     #[command(flatten)]
     #[doc(hidden)]
     pub places: Places,
@@ -119,12 +124,7 @@ impl SnapshotFlags {
         if self.etcd_disable_snapshots || (remote_store && !is_asked_for) {
             return Ok(None);
         }
-        let cron = cron.unwrap_or(CRON);
-        let wrong = || format!("--etcd-snapshot-schedule-cron {cron:?}");
-        let schedule = Schedule::parse(cron.trim(), TimeZone::system());
-        let schedule = schedule.map_err(anyhow::Error::msg).with_context(wrong)?;
-        ensure!(schedule.next(Timestamp::now()).is_some(), "{}: that time never comes", wrong());
-        Ok(Some(schedule))
+        parse_schedule("--etcd-snapshot-schedule-cron", cron.unwrap_or(CRON)).map(Some)
     }
 
     pub fn name(&self) -> &str {
@@ -138,6 +138,14 @@ impl SnapshotFlags {
     pub fn s3_retention(&self) -> usize {
         self.etcd_s3_retention.unwrap_or_else(|| self.retention())
     }
+}
+
+fn parse_schedule(flag: &str, cron: &str) -> anyhow::Result<Schedule> {
+    let wrong = || format!("{flag} {cron:?}");
+    let schedule = Schedule::parse(cron.trim(), TimeZone::system());
+    let schedule = schedule.map_err(anyhow::Error::msg).with_context(wrong)?;
+    ensure!(schedule.next(Timestamp::now()).is_some(), "{}: that time never comes", wrong());
+    Ok(schedule)
 }
 
 /// Where snapshots are kept.
@@ -195,6 +203,8 @@ pub struct Places {
     /// Time for one request, which carries up to 5 MiB [default: 5m]
     #[arg(long, value_name = "DURATION", value_parser = duration::request_timeout, help_heading = "Snapshots")]
     etcd_s3_timeout: Option<Duration>,
+    #[command(flatten)]
+    volumes: volumes::VolumeFlags,
 }
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
@@ -357,7 +367,7 @@ mod tests {
 
     use super::*;
 
-    fn options(flags: &str) -> SnapshotFlags {
+    pub(super) fn options(flags: &str) -> SnapshotFlags {
         let command = SnapshotFlags::augment_args(clap::Command::new("up"));
         let words = ["up"].into_iter().chain(flags.split_whitespace());
         let matches = command.try_get_matches_from(words).expect("known flags");

@@ -20,6 +20,8 @@ use nix::unistd::Pid;
 pub const STORE: &str = "store";
 /// The folder of certificates and keys.
 pub const PKI: &str = "pki";
+/// The folder of pushed images.
+pub const PUSHED_IMAGES: &str = "pushed-images";
 /// The log of `up`.
 pub const LOG_FILE: &str = "orchestrator.log";
 /// Marks a federation's hub, as its store does, so that a mistake is refused before anything changes.

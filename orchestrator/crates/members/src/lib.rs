@@ -57,7 +57,7 @@ use host::footprint::Footprint;
 use store_client::{Store, StoreError};
 
 pub use self::commands::{Command, Remove, run};
-pub use self::masters::Masters;
+pub use self::masters::{Masters, admin_client};
 pub use self::service::Service;
 pub use self::startup::Rejoin;
 

@@ -125,7 +125,7 @@ async fn ask(server: String, client: component_client::Client) -> anyhow::Result
 }
 
 /// A client of one API server, with the administrator's certificate in `data_dir`.
-pub(crate) fn admin_client(
+pub fn admin_client(
     data_dir: &Path,
     server: String,
     tasks: &Tasks,

@@ -18,6 +18,7 @@
 //! | `/orchestrator/images/in-use` | exists once anything was pushed |
 //! | `/orchestrator/images/of/<namespace>/<uid>/<repository>:<table>/<name>` | a tag, a manifest or a blob of a pushed image |
 //! | `/orchestrator/images/of/<namespace>/<uid>/:removed` | written by each removal of such records |
+//! | `/orchestrator/volume-backups/{secret,in-use,lock}` | what the passwords of backups derive from; whether any was made; who makes one now |
 //! | `/orchestrator/history/stamp` | the time and the user of the last write; see `history/` |
 //! | `/orchestrator/history/deleted/<bucket>` | the hash of the key that was deleted last |
 
@@ -60,6 +61,12 @@ pub const IMAGES: &str = "/orchestrator/images/";
 pub const IMAGES_IN_USE: &str = "/orchestrator/images/in-use";
 /// Root of their records.
 pub const IMAGE_RECORDS: &str = "/orchestrator/images/of/";
+/// The secret from which the passwords of the volumes' backups derive.
+pub const VOLUME_BACKUP_SECRET: &str = "/orchestrator/volume-backups/secret";
+/// Exists once a backup of a volume was begun.
+pub const VOLUME_BACKUPS_IN_USE: &str = "/orchestrator/volume-backups/in-use";
+/// The master that makes or prunes such backups now, on a lease.
+pub const VOLUME_BACKUP_LOCK: &str = "/orchestrator/volume-backups/lock";
 /// The tables of a repository.
 pub const IMAGE_TAGS: &str = "tags";
 pub const IMAGE_MANIFESTS: &str = "manifests";

@@ -10,8 +10,8 @@ use flags::snapshots::{Places, Settings, base_name};
 #[derive(Debug, Clone, clap::Subcommand)]
 #[non_exhaustive]
 pub enum Command {
-    /// Save the store, the keys and the settings in one file, whether `up` runs or not; volumes and
-    /// images are not included
+    /// Save the store, the keys and the settings in one file, whether `up` runs or not; with S3 or a
+    /// named folder, volumes and pushed images are backed up beside it
     Save(Save),
     /// List the snapshots in the folder, and in S3
     #[command(visible_alias = "list")]

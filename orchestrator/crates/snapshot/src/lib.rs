@@ -10,6 +10,7 @@ mod restore;
 mod reset;
 mod settings;
 mod scheduled;
+mod volumes;
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -26,6 +27,7 @@ use host::{absolute, node_name};
 pub use self::args::{Command, Ls, Restore, Save};
 pub use self::reset::Reset;
 pub use self::scheduled::start;
+pub use self::volumes::{VolumeCommand, start_volume_backups};
 
 /// Runs one command.
 pub fn run(command: &Command) -> anyhow::Result<()> {
@@ -44,11 +46,14 @@ async fn save(args: &Save) -> anyhow::Result<()> {
     let node = node_name::resolve(None, &data_dir, &host).unwrap_or(host);
     let manifest = Manifest::new(&node, args.target.is_remote(), Timestamp::now());
     let path = destination(args, &data_dir, &manifest)?;
-    let saved = args.target.with_store(async |store| {
-        let files = contents::files(&data_dir, &args.settings)?;
-        folder::save(store, manifest, files, path.clone(), 0).await
-    });
-    let size = size::decimal_whole(Box::pin(saved).await?);
+    let (size, with_volumes) = if args.places.has_volumes() {
+        let saved = Box::pin(volumes::save_with_volumes(args, manifest, &path)).await?;
+        (saved.size, Some(saved))
+    } else {
+        let saved = args.target.with_store(async |store| write(args, store, manifest, &path).await);
+        (Box::pin(saved).await?, None)
+    };
+    let size = size::decimal_whole(size);
     let mut out = std::io::stdout();
     writeln!(out, "saved {} ({size})", path.display())?;
     if let Some(warning) = args.places.unused_bucket() {
@@ -61,8 +66,20 @@ async fn save(args: &Save) -> anyhow::Result<()> {
         bucket.upload(&path, &name).await?;
         writeln!(out, "saved {}", bucket.url(&name))?;
     }
-    writeln!(out, "It holds the cluster's keys, so keep it private. Volumes are not included.")?;
-    Ok(())
+    let note = if with_volumes.is_some() { "" } else { " Volumes are not included." };
+    writeln!(out, "It holds the cluster's keys, so keep it private.{note}")?;
+    with_volumes.map_or(Ok(()), |saved| saved.ensure_complete())
+}
+
+/// Writes the snapshot's file, and returns its size.
+async fn write(
+    args: &Save,
+    store: &store_client::Store,
+    manifest: Manifest,
+    path: &Path,
+) -> anyhow::Result<u64> {
+    let files = contents::files(&args.target.data_dir()?, &args.settings)?;
+    folder::save(store, manifest, files, path.to_owned(), 0).await
 }
 
 fn destination(args: &Save, data_dir: &Path, manifest: &Manifest) -> anyhow::Result<PathBuf> {

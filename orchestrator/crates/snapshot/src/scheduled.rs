@@ -5,6 +5,8 @@
 //! tried again with a growing pause; it never stops the cluster. Nor does a snapshot take the room
 //! that keeps pods from being evicted, or that of the disk reserve.
 //!
+//! Volumes are backed up before the snapshot, which names their versions, and pruned after it.
+//!
 //! Every master saves, so that the loss of one loses no snapshots. Their names differ and each
 //! removes only its own, so they can share a bucket.
 
@@ -16,7 +18,7 @@ use anyhow::Context as _;
 use jiff::Timestamp;
 use nix::sys::statvfs::statvfs;
 
-use crate::contents;
+use crate::{contents, volumes};
 use api::schedule::Schedule;
 use api::{Key, kinds};
 use backup::archive::Manifest;
@@ -31,6 +33,8 @@ use flags::snapshots::{Settings, SnapshotFlags};
 use kubelet::eviction::{Amount, Policy, Signal};
 use master_runtime::Context;
 use tasks::Tasks;
+use volume_backup::volume::Origin;
+use volume_backup::{Backups, Run, images};
 
 const COMPONENT: &str = "snapshotter";
 const LEDGER: &str = "snapshot-schedule.json";
@@ -51,6 +55,7 @@ struct Snapshotter {
     settings: Settings,
     /// The node's eviction thresholds for free bytes on its disks.
     thresholds: Vec<Amount>,
+    volumes: Option<Backups>,
     ledger: Ledger,
 }
 
@@ -80,6 +85,7 @@ pub fn start(
         folder: flags.places.folder(&config.data_dir)?,
         settings: Settings { private_registry, config: flags.config.clone() },
         thresholds: if config.has_node() { disk_thresholds(&eviction) } else { Vec::new() },
+        volumes: volumes::of_up(config, context)?,
         ledger: Ledger::new(Timestamp::now()),
     };
     let stop = tasks.token();
@@ -90,7 +96,7 @@ pub fn start(
     Ok(())
 }
 
-fn disk_thresholds(policy: &Policy) -> Vec<Amount> {
+pub(crate) fn disk_thresholds(policy: &Policy) -> Vec<Amount> {
     let soft = policy.soft.iter().map(|(signal, (amount, _))| (signal, amount));
     let all = policy.hard.iter().chain(soft);
     let of_disks = all.filter(|(signal, _)| matches!(signal, Signal::NodeFs | Signal::ImageFs));
@@ -98,7 +104,7 @@ fn disk_thresholds(policy: &Policy) -> Vec<Amount> {
 }
 
 /// The bytes that a snapshot in `folder` must leave free: none, unless it is on the cluster's disk.
-fn spare_bytes(folder: &Path, data_dir: &Path, thresholds: &[Amount]) -> u64 {
+pub(crate) fn spare_bytes(folder: &Path, data_dir: &Path, thresholds: &[Amount]) -> u64 {
     let size = |path: &Path| {
         let disk = path.ancestors().find_map(|path| statvfs(path).ok())?;
         Some(disk.fragment_size().saturating_mul(disk.blocks()))
@@ -138,14 +144,13 @@ impl Snapshotter {
     }
 
     fn until_due(&mut self) -> Duration {
-        let now = Timestamp::now();
-        let Some(next) = self.ledger.next(&self.schedule, now) else { return Duration::MAX };
-        now.duration_until(next).try_into().unwrap_or(Duration::ZERO)
+        self.ledger.until_due(&self.schedule, Timestamp::now())
     }
 
     async fn turn(&mut self) -> anyhow::Result<()> {
-        if self.until_due().is_zero() {
-            let name = self.save().await?;
+        let is_due = self.until_due().is_zero();
+        if is_due {
+            let name = self.save_with_volumes().await?;
             self.report_saved(&self.folder.join(&name).display().to_string());
             self.ledger.saved(name, self.flags.retention(), Timestamp::now());
             let pruned = self.prune_folder().await;
@@ -161,10 +166,34 @@ impl Snapshotter {
             let pruned = self.prune_bucket(&bucket, name).await;
             self.write_ledger().await.and(pruned)?;
         }
+        if is_due && let Some(backups) = &self.volumes {
+            let spare = volumes::spare(backups, &self.data_dir, &self.thresholds).await;
+            self.report_if_failed(backups.prune(spare).await);
+        }
         Ok(())
     }
 
-    async fn save(&self) -> anyhow::Result<String> {
+    /// A volume that fails does not stop the snapshot.
+    async fn save_with_volumes(&self) -> anyhow::Result<String> {
+        let mut run = Run::default();
+        if let Some(backups) = &self.volumes {
+            let since = self.ledger.reuse_since(&self.schedule, Timestamp::now());
+            let spare = volumes::spare(backups, &self.data_dir, &self.thresholds).await;
+            let all = backups.volumes().await?;
+            run = backups.run(all, Origin::ScheduledSnapshot, Some(since), spare).await;
+        }
+        // The failure of a volume has an Event of its claim.
+        let of_images = run.outcomes.iter().find(|outcome| outcome.name == images::REPOSITORY);
+        if let Some(error) = of_images.and_then(|outcome| outcome.error.as_ref()) {
+            self.report_if_failed(Err(anyhow::anyhow!("pushed images: {error}")));
+        }
+        let saved = self.save(&run).await;
+        let path = saved.as_ref().ok().map(|name| self.folder.join(name));
+        self.report_if_failed(run.end(path.as_deref()).await);
+        saved
+    }
+
+    async fn save(&self, run: &Run) -> anyhow::Result<String> {
         // A remote store gets a connection of its own, so that a slow disk holds up no watch.
         let (store, is_remote) = match &self.store {
             StoreConfig::Embedded(_) => (self.context.registry.store().clone(), false),
@@ -173,7 +202,8 @@ impl Snapshotter {
         // A member that is cut off would save old data, and retention would remove newer ones.
         store.get(registry::key::FORMAT).await?;
         let _lock = maintenance::lock(&self.data_dir).await?;
-        let manifest = Manifest::new(&self.node, is_remote, Timestamp::now());
+        let mut manifest = Manifest::new(&self.node, is_remote, Timestamp::now());
+        manifest.volumes = run.versions();
         let name = manifest.file_name(self.flags.name())?;
         let data_dir = self.data_dir.clone();
         let settings = self.settings.clone();
@@ -237,6 +267,13 @@ impl Snapshotter {
                 .with_context(|| format!("cannot write {}", path.display()))
         };
         tokio::task::spawn_blocking(write).await?
+    }
+
+    fn report_if_failed(&self, result: anyhow::Result<()>) {
+        if let Err(error) = result {
+            logging::warn!("{error:#}");
+            self.report(Severity::Warning, "BackupFailed", format!("{error:#}"));
+        }
     }
 
     fn report_saved(&self, location: &str) {

@@ -4,15 +4,13 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use cluster_store::reserve;
 use flags::config::Config;
-
-/// The folder of pushed images in the data directory.
-const FOLDER: &str = "pushed-images";
+use host::data_dir::PUSHED_IMAGES;
 
 pub(super) fn registry(config: &Config) -> image_registry::Config {
     let with_reserve = config.has_embedded_store().then(|| config.data_dir.clone());
     image_registry::Config {
         master: config.node_name.clone(),
-        directory: config.data_dir.join(FOLDER),
+        directory: config.data_dir.join(PUSHED_IMAGES),
         reserved_bytes: Box::new(move || with_reserve.as_deref().map_or(0, reserve::bytes_wanted)),
     }
 }

@@ -95,6 +95,8 @@ impl Setup<'_> {
         wait_until(&namespaces, || namespaces.get(&lease_namespace).is_some()).await;
         progress.done("control plane", &format!("https://{}", config.api));
         snapshot::start(config, &context, &control.tasks, &control.root)?;
+        snapshot::start_volume_backups(config, &of_controllers, &control.tasks, &control.root)
+            .await?;
         monitoring::start_discovery(
             control,
             context.separate().into(),
