@@ -63,6 +63,7 @@ pub mod raft;
 pub mod watch;
 
 pub mod image;
+pub mod backup;
 
 mod auth;
 mod random;

@@ -4,6 +4,7 @@
 //! backwards with deadlines. A program that embeds a store uses what the `store` binary uses:
 //! [`Node::start`], [`Node::connect`] for a client without a socket, and [`Node::shutdown`].
 
+mod backup;
 mod bootstrap;
 mod data;
 mod history;
@@ -22,9 +23,11 @@ use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tonic::transport::{Channel, Endpoint};
 
+use self::backup::Backup;
 use self::bootstrap::{Bootstrapped, PendingCheck};
 use self::listeners::Listeners;
 use crate::auth::{Gate, TokenError};
+use crate::backup::{Monitor, Status as BackupStatus};
 use crate::changes::Changes;
 use crate::cluster::{self, corruption};
 use crate::command::{Command, Outcome, Refusal, Sender};
@@ -108,6 +111,7 @@ pub struct Node {
     ready: CancellationToken,
     /// The data outlive the process.
     persistent: bool,
+    backup: Option<Backup>,
 }
 
 /// The components that see every applied entry, before its callers get their responses.
@@ -119,19 +123,22 @@ struct ApplyObservers {
     metrics: Arc<Metrics>,
     slow: Arc<Slow>,
     changes: Arc<Changes>,
+    backup: Option<Arc<Monitor>>,
 }
 
 impl ApplyObservers {
     fn new(config: &Config, reader: &Reader, gate: Gate) -> Self {
         gate.caught_up(reader.view().auth());
         let lease_checkpoints = config.gates.enabled(crate::config::Gate::LeaseCheckpoint);
+        let backup = config.cluster.backup.as_ref().map(|it| Arc::new(Monitor::new(it, reader)));
         Self {
             watching: Arc::new(SharedHub::new(reader.view().revision())),
             leases: Arc::new(Leases::new(lease_checkpoints)),
             gate: Arc::new(gate),
-            metrics: Arc::new(Metrics::new(config.http.metrics_extensive)),
+            metrics: Arc::new(Metrics::new(config.http.metrics_extensive, backup.clone())),
             slow: Arc::new(Slow::new(config.slow)),
             changes: Arc::new(Changes::new(reader.clone())),
+            backup,
         }
     }
 
@@ -140,6 +147,9 @@ impl ApplyObservers {
         rpc::observe(&self.leases, commands, &applied.outcomes);
         self.gate.observe(commands, &applied.outcomes);
         self.changes.applied(commands, &applied.outcomes);
+        if let Some(backup) = &self.backup {
+            backup.applied(commands, applied);
+        }
         let slow = self.slow.apply(commands.len(), took);
         self.metrics.applied(commands, &applied.outcomes, took, slow);
     }
@@ -166,6 +176,9 @@ impl raft::Observer for Applying {
         self.observers.gate.forget_all();
         self.observers.gate.caught_up(self.checkpoints.reader.view().auth());
         self.observers.changes.alarms();
+        if let Some(backup) = &self.observers.backup {
+            backup.installed(&self.checkpoints.reader);
+        }
     }
 }
 
@@ -241,14 +254,15 @@ impl Node {
             config: config.member.clone(),
             cluster: config.cluster.clone(),
         });
-        match serve(&member, &config, observers, abandoned, listeners, &tasks).await {
+        match serve(&member, &config, observers.clone(), abandoned, listeners, &tasks).await {
             Ok((workers, threads, addresses, published)) => {
                 let ready = start_cluster_tasks(&member, &config, published, check, &tasks);
                 for guard in unfinished {
                     guard.disarm();
                 }
                 let persistent = config.disk.storage == StorageKind::Disk;
-                Ok(Self { member, workers, threads, tasks, addresses, ready, persistent })
+                let backup = Backup::start(&member, &config, observers.backup);
+                Ok(Self { member, workers, threads, tasks, addresses, ready, persistent, backup })
             }
             Err(error) => {
                 drop(unfinished);
@@ -269,6 +283,11 @@ impl Node {
     /// Waits until the member has caught up with a majority that knows its client URLs.
     pub async fn ready(&self) {
         self.ready.cancelled().await;
+    }
+
+    /// The state of the continuous backup, if one is configured.
+    pub fn backup_status(&self) -> Option<BackupStatus> {
+        self.backup.as_ref().map(|backup| backup.monitor.status())
     }
 
     /// A client in this process: gRPC over a pipe instead of a socket.
@@ -377,6 +396,9 @@ impl Node {
         let threads = self.threads;
         let joined = tokio::task::spawn_blocking(move || threads.join()).await;
         drop(joined);
+        if let Some(backup) = self.backup {
+            backup.stop().await;
+        }
         if self.persistent {
             write_out(&self.member.reader).await;
         }

@@ -339,7 +339,7 @@ const STORE_LAYERS: [&str; 15] = [
     "listen pings metered",
     "cluster",
     "rpc http metrics",
-    "auth tls socket ids compactor",
+    "auth tls socket ids compactor backup",
     "logging slow changes",
     "config",
     "image",

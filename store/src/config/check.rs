@@ -286,6 +286,7 @@ fn cluster(options: &RawOptions, peer_urls: &[Url]) -> Result<ClusterConfig, Con
         tls,
         catch_up_entries: options.number("snapshot-catchup-entries")?,
         checks: checks(options)?,
+        backup: super::backup::read(options)?,
     })
 }
 

@@ -31,6 +31,9 @@ Sub-commands, for data that no server is using (`store COMMAND --help`):
 
   snapshot status FILE         what a backup holds; checks all of it
   snapshot restore FILE        makes a data directory from a backup
+  snapshot restore --backup-url URL [--revision N | --time T]
+                               the same from a continuous backup
+  backup ls, backup verify     what a continuous backup holds; proves that it can be restored
   import SOURCE                takes over etcd's backup, or its stopped data directory
   export FILE                  writes a backup that etcd can restore
   verify                       checks the log and the database

@@ -9,6 +9,7 @@
 //! Such programs write these structs as literals, so a released one never gains a field. New options go
 //! into those that are `non_exhaustive`, or into a new part of [`Config`].
 
+mod backup;
 mod check;
 mod discovery;
 mod file;
@@ -26,6 +27,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
+pub use backup::BackupConfig;
+pub(crate) use backup::BackupPlace;
 pub(crate) use check::{no_duplicates, same_urls};
 pub use discovery::{Discovery, DiscoveryService};
 pub use gates::{FeatureGates, Gate};
@@ -112,7 +115,7 @@ pub struct MemberConfig {
     pub discovery: Option<&'static str>,
 }
 
-/// What matters only where there are other members.
+/// What concerns the cluster as a whole.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct ClusterConfig {
@@ -132,6 +135,8 @@ pub struct ClusterConfig {
     pub catch_up_entries: u64,
     /// How often members are compared.
     pub checks: CheckConfig,
+    /// The continuous backup, which the leader writes. A single member leads, too.
+    pub backup: Option<BackupConfig>,
 }
 
 /// Listeners. Plain and TLS ones may stand side by side.

@@ -78,6 +78,7 @@ pub(super) fn groups() -> impl Iterator<Item = (&'static str, &'static [Flag])> 
         ("Security", SECURITY),
         ("Authentication", AUTH),
         ("Upkeep", MAINTENANCE),
+        ("Continuous backup", BACKUP),
         ("Logs, metrics, traces", LOGGING),
         ("Kept for old scripts", OLD),
     ]
@@ -318,6 +319,21 @@ const MAINTENANCE: &[Flag] = &[
         "With CompactHashCheck: how soon after a compaction they are compared.",
     ),
     idle("downgrade-check-time", "5s", Time, "the cluster's version follows its members at once"),
+];
+
+pub(super) const BACKUP: &[Flag] = &[
+    works("backup-url", "", Text, "A directory, or s3://BUCKET/FOLDER; the same on all members."),
+    works("backup-retention", "24h", Time, "How far back every moment can be restored."),
+    works("backup-interval", "1s", Time, "The longest that a change waits before it is saved."),
+    works("backup-snapshot-interval", "6h", Time, "A snapshot is taken at least so often."),
+    works("backup-buffer-bytes", "67108864", Count, "Memory for changes that are not saved yet."),
+    works("backup-min-free-bytes", "2147483648", Count, "What a directory's disk keeps free."),
+    works("backup-s3-endpoint", "", Text, "The S3 server, if it is not AWS."),
+    works("backup-s3-region", "", Text, "The bucket's region. Default: AWS_REGION, or us-east-1."),
+    works("backup-s3-ca-file", "", Text, "The CA of the S3 server's certificate."),
+    works("backup-s3-virtual-hosted", "false", Switch, "The endpoint's host names the bucket."),
+    works("backup-s3-credentials-file", "", Text, "Like ~/.aws/credentials. Default: AWS_*."),
+    works("backup-s3-instance-credentials", "false", Switch, "Use the role of this machine."),
 ];
 
 const LOGGING: &[Flag] = &[

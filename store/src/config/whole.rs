@@ -37,6 +37,7 @@ fn every_flag_that_works_is_asked_for() {
         &[places.as_slice(), &["--name=x", "--auto-tls", "--peer-auto-tls"]].concat(),
     ));
     asked_for.extend(queried(&["--discovery-token=t", "--discovery-endpoints=127.0.0.1:1"]));
+    asked_for.extend(queried(&["--backup-url=d"]));
     // These are looked at before all others.
     let first = ["config-file", "version"];
     let works = |flag: &&table::Flag| flag.support == table::Support::Works;

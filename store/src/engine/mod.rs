@@ -28,6 +28,7 @@ mod spill_state;
 mod defragment;
 mod devices;
 mod filter;
+mod found;
 mod heads;
 mod history;
 mod inspect;

@@ -37,6 +37,7 @@ pub use etcd_log::{LogError, LogSummary, read as read_etcd_log};
 pub use export::Export;
 pub use import::{ImportError, Imported, NewCluster, Options, SmallBuckets, check_digest, import};
 pub use read::{Entry, Image, ReadError, Source};
+pub(crate) use schema::REVISION_MAX;
 pub use schema::{Bucket, STORAGE_VERSION};
 pub use summary::{HashKv, Status, SummaryError, hash_kv, status};
 pub use write::Sink;

@@ -78,7 +78,7 @@ pub(super) mod fact {
 const REVISION_BYTES: usize = 17;
 
 /// No store comes that far; one that began there could not count on.
-pub(super) const REVISION_MAX: i64 = 1 << 62;
+pub(crate) const REVISION_MAX: i64 = 1 << 62;
 
 /// Spells a version as a key of the bucket `key`.
 pub(super) fn revision_key(at: Version, is_tombstone: bool) -> Vec<u8> {

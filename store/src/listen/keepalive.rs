@@ -73,7 +73,7 @@ mod tests {
     async fn connect() -> (DuplexStream, tokio::task::JoinHandle<()>) {
         let (ours, mut theirs) = tokio::io::duplex(1 << 16);
         let last_read = LastRead::new();
-        let io = Metered::new(ours, Some(Arc::new(Metrics::new(false))), last_read.clone());
+        let io = Metered::new(ours, Some(Arc::new(Metrics::new(false, None))), last_read.clone());
         theirs.write_all(&[&PREFACE[..], SETTINGS].concat()).await.expect("room");
         let shaken = h2::server::Builder::new().handshake::<_, Bytes>(io).await;
         let mut connection = shaken.expect("it begins well");

@@ -9,6 +9,7 @@
 //! [`crate::histogram`] are all there is.
 
 mod applied;
+mod backup;
 mod calls;
 mod clients;
 mod health;
@@ -18,6 +19,7 @@ mod peers;
 mod process;
 mod store;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -31,6 +33,7 @@ use self::calls::Calls;
 use self::clients::ClientCounts;
 use self::health::HealthCounts;
 use self::page::Page;
+use crate::backup::Monitor;
 use crate::command::{Command, Outcome};
 use crate::rpc::Member;
 
@@ -44,11 +47,12 @@ pub(crate) struct Metrics {
     received_bytes: AtomicU64,
     sent_bytes: AtomicU64,
     panics: AtomicU64,
+    backup: Option<Arc<Monitor>>,
 }
 
 impl Metrics {
     /// `extensive` keeps a distribution of the times of every RPC.
-    pub(crate) fn new(extensive: bool) -> Self {
+    pub(crate) fn new(extensive: bool, backup: Option<Arc<Monitor>>) -> Self {
         Self {
             calls: Calls::new(extensive),
             clients: ClientCounts::new(),
@@ -57,6 +61,7 @@ impl Metrics {
             received_bytes: AtomicU64::new(0),
             sent_bytes: AtomicU64::new(0),
             panics: AtomicU64::new(0),
+            backup,
         }
     }
 
@@ -127,6 +132,9 @@ impl Metrics {
         store::raft(&mut page, member);
         store::identity(&mut page, member);
         peers::render(&mut page, member);
+        if let Some(monitor) = &self.backup {
+            backup::render(&mut page, &monitor.status());
+        }
         self.requests(&mut page);
         process::render(&mut page);
         page.into_text()

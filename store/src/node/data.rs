@@ -15,7 +15,7 @@ use crate::engine::{Devices, Engine, EngineConfig, Identity, Storage, maintenanc
 use crate::fault::Fault;
 use crate::ids::Ids;
 use crate::limits::{DATA_DIRECTORY_LOCK_TIMEOUT, VOLATILE_SEGMENT_BYTES};
-use crate::offline::take_over;
+use crate::offline::{take_over, unfinished};
 use crate::wal::{self, RealDisk, VolatileDisk, Wal};
 
 /// Where things are on disk: `<data-dir>/member/{db,wal}`. A volatile store has none.
@@ -40,6 +40,9 @@ impl Directories {
             return Ok(None);
         }
         let root = &config.disk.data_dir;
+        if let Some(reason) = unfinished::refusal(root) {
+            return Err(StartError::Directory { path: root.clone(), reason });
+        }
         make_directory(root)?;
         warn_if_open(root);
         let member = root.join("member");

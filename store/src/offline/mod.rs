@@ -3,6 +3,7 @@
 //! ```text
 //!  store                       the server, with etcd's flags
 //!  store snapshot restore …    as `etcdutl` has it, into a data directory of ours
+//!  store backup ls, verify     a continuous backup, which `snapshot restore` also reads
 //!  store import etcd-dir       etcd's data directory or backup, into ours;   store export: back
 //!  store verify, repair, …     looking after a data directory
 //! ```
@@ -16,6 +17,7 @@
 
 mod backup;
 mod check;
+mod continuous;
 mod print;
 pub(crate) mod rejoin;
 mod repair;
@@ -23,19 +25,21 @@ mod requests;
 mod restore;
 mod stopped;
 mod takeover;
+pub(crate) mod unfinished;
 
 use std::{ffi::OsString, io::Write as _, path::PathBuf, process::ExitCode, time::Duration};
 
 use clap::{Args, Parser, Subcommand};
 
+pub use self::continuous::restore_backup;
 use self::print::Format;
 pub(crate) use self::takeover::etcd_peers;
 pub use self::takeover::{TakeoverError, take_over};
 pub use crate::config::SUB_COMMANDS as SUMMARY;
 
-const NAMES: [&str; 11] = [
-    "snapshot", "import", "export", "verify", "repair", "defrag", "hashkv", "dump-log", "dump-db",
-    "version", "help",
+const NAMES: [&str; 12] = [
+    "snapshot", "backup", "import", "export", "verify", "repair", "defrag", "hashkv", "dump-log",
+    "dump-db", "version", "help",
 ];
 
 /// Tools for data that no server is using. Without a sub-command the server starts.
@@ -61,6 +65,9 @@ enum Action {
     /// Backups: what is in them, and the way back
     #[command(subcommand)]
     Snapshot(Snapshot),
+    /// A continuous backup: what it holds, and whether it can be restored
+    #[command(subcommand)]
+    Backup(continuous::Backup),
     /// Makes a data directory from etcd's backup or from etcd's stopped data directory
     Import(Box<restore::Import>),
     /// Writes a stopped data directory as a backup that etcd can restore
@@ -179,7 +186,7 @@ impl Action {
     /// Whether `--write-out` may be given: where it chooses something, and where `etcdutl` takes it.
     fn takes_format(&self, format: Format) -> bool {
         matches!(self, Self::Snapshot(_) | Self::Hashkv(_) | Self::Defrag(_))
-            || (format == Format::Json && matches!(self, Self::DumpLog(_)))
+            || (format == Format::Json && matches!(self, Self::DumpLog(_) | Self::Backup(_)))
     }
 }
 
@@ -193,6 +200,7 @@ fn run(command: Command) -> Result<(), Failure> {
     match command.action {
         Action::Snapshot(Snapshot::Restore(restore)) => restore.run(&context),
         Action::Snapshot(Snapshot::Status(status)) => status.run(&context),
+        Action::Backup(backup) => backup.run(&context),
         Action::Import(import) => import.run(&context),
         Action::Export(export) => export.run(&context),
         Action::Verify(verify) => verify.run(&context),

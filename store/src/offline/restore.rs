@@ -14,7 +14,7 @@ use std::{
 
 use clap::Args;
 
-use super::{Context, Failure, print};
+use super::{Context, Failure, continuous, print, unfinished::Unfinished};
 use crate::{
     config::{Url, same_urls, urls},
     engine::{Identity, Storage},
@@ -25,7 +25,7 @@ use crate::{
 
 /// Who the new store is.
 #[derive(Debug, Args)]
-struct Target {
+pub(super) struct NewStore {
     /// Path to the output data directory (NAME.etcd if none is given)
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
@@ -53,12 +53,24 @@ pub(super) struct Founder {
 }
 
 /// A database of a member that is still being filled.
-const PART: &str = "db.part";
+pub(super) const PART: &str = "db.part";
 
 const PEER_URL: &str = "http://localhost:2380";
 const TOKEN: &str = "etcd-cluster";
 
-impl Target {
+impl NewStore {
+    /// A cluster of one member with the default name and peer URL.
+    pub(super) fn alone(data_dir: &Path, token: &str) -> Self {
+        Self {
+            data_dir: Some(data_dir.to_owned()),
+            wal_dir: None,
+            name: "default".to_owned(),
+            initial_cluster: None,
+            initial_cluster_token: Some(token.to_owned()),
+            initial_advertise_peer_urls: None,
+        }
+    }
+
     /// Whether anything was said about the cluster to be.
     fn names_cluster(&self) -> bool {
         self.initial_cluster.is_some()
@@ -67,7 +79,7 @@ impl Target {
     }
 
     /// Derives the ids from names and URLs, as at a first start.
-    fn founder(&self) -> Result<Founder, Failure> {
+    pub(super) fn founder(&self) -> Result<Founder, Failure> {
         let urls = self.initial_advertise_peer_urls.as_deref().unwrap_or(PEER_URL);
         let own = Url::parse_list(urls)
             .map_err(|reason| Failure::new(format!("--initial-advertise-peer-urls: {reason}")))?;
@@ -86,8 +98,12 @@ impl Target {
         })
     }
 
-    fn data_dir(&self) -> PathBuf {
+    pub(super) fn data_dir(&self) -> PathBuf {
         self.data_dir.clone().unwrap_or_else(|| format!("{}.etcd", self.name).into())
+    }
+
+    pub(super) fn begin(&self) -> Result<Unfinished, Failure> {
+        Unfinished::begin(&self.data_dir(), self.wal_dir.as_deref())
     }
 
     /// Fills the new data directory.
@@ -97,27 +113,11 @@ impl Target {
         founder: Founder,
         bump_revision: u64,
     ) -> Result<(), Failure> {
-        let data_dir = self.data_dir();
-        if fs::read_dir(&data_dir).is_ok_and(|mut entries| entries.next().is_some()) {
-            return Err(Failure::new(format!(
-                "data-dir {data_dir:?} not empty or could not be read"
-            )));
-        }
-        if let Some(wal_dir) = self.wal_dir.as_ref().filter(|wal_dir| wal_dir.exists()) {
-            return Err(Failure::new(format!("wal-dir {wal_dir:?} exists")));
-        }
-        let member = data_dir.join("member");
-        make_directory(&member)?;
-        let loaded = load(image, founder, bump_revision, &member, &mut report_progress);
-        let imported = loaded.inspect_err(|_| {
-            // Not being able to remove what has no use changes nothing about the failure.
-            let _ = fs::remove_dir(&member);
-            let _ = fs::remove_dir(&data_dir);
-        })?;
-        publish(&member)?;
-        make_directory(self.wal_dir.as_deref().unwrap_or(&member.join("wal")))?;
-        sync(&data_dir)?;
-        report(&imported, &data_dir);
+        let unfinished = self.begin()?;
+        let member = unfinished.member();
+        let imported = load(image, founder, bump_revision, &member, &mut report_progress)?;
+        unfinished.finish()?;
+        report(&imported, &self.data_dir());
         Ok(())
     }
 }
@@ -184,7 +184,7 @@ pub(super) fn failed(what: &str, path: &Path, error: &std::io::Error) -> Failure
     Failure::new(format!("{what} {}: {error}", path.display()))
 }
 
-fn make_directory(path: &Path) -> Result<(), Failure> {
+pub(super) fn make_directory(path: &Path) -> Result<(), Failure> {
     disk::make_directory(path).map_err(|error| failed("make", path, &error))
 }
 
@@ -197,31 +197,42 @@ pub(super) fn open(path: &Path) -> Result<Image<File>, Failure> {
 /// `store snapshot restore`
 #[derive(Debug, Args)]
 pub(super) struct Restore {
-    /// The backup
+    /// The backup, unless it is a continuous one
+    #[arg(conflicts_with = "backup_url")]
     file: Option<PathBuf>,
     #[command(flatten)]
-    target: Target,
+    target: NewStore,
     /// Ignore the digest that follows a backup (required for a file copied from a data directory)
-    #[arg(long)]
+    #[arg(long, conflicts_with = "backup_url")]
     skip_hash_check: bool,
-    /// How much to increase the latest revision after the restore
-    #[arg(long, default_value_t = 0, value_name = "N")]
-    bump_revision: u64,
+    /// How much to increase the latest revision after the restore [default: 0 for a file; for a
+    /// continuous backup, far beyond all of its revisions]
+    #[arg(long, value_name = "N")]
+    bump_revision: Option<u64>,
     /// Mark everything up to the latest revision after the restore as compacted (required with
-    /// --bump-revision, and only then allowed)
+    /// --bump-revision, and only then allowed; implied for a continuous backup)
     #[arg(long)]
     mark_compacted: bool,
     /// Accepted for etcd's scripts; the database is not mapped into memory
     #[arg(long, value_name = "BYTES")]
     initial_memory_map_size: Option<u64>,
+    #[command(flatten)]
+    source: continuous::Source,
 }
 
 impl Restore {
     pub(super) fn run(self, _: &Context) -> Result<(), Failure> {
+        if let Some(location) = self.source.place.open().map_err(Failure::arguments)? {
+            if self.mark_compacted && self.bump_revision == Some(0) {
+                return Err(Failure::arguments("--mark-compacted needs a --bump-revision above 0"));
+            }
+            return self.source.restore(&location, &self.target, self.bump_revision);
+        }
         let Some(file) = &self.file else {
             return Err(Failure::arguments("snapshot restore requires exactly one argument"));
         };
-        if (self.bump_revision > 0) != self.mark_compacted {
+        let bump_revision = self.bump_revision.unwrap_or(0);
+        if (bump_revision > 0) != self.mark_compacted {
             return Err(Failure::arguments("--mark-compacted required if --bump-revision > 0"));
         }
         if self.initial_memory_map_size.is_some() {
@@ -235,7 +246,7 @@ impl Restore {
         if !self.skip_hash_check {
             image::check_digest(&image)?;
         }
-        self.target.fill(&image, founder, self.bump_revision)
+        self.target.fill(&image, founder, bump_revision)
     }
 }
 
@@ -245,7 +256,7 @@ pub(super) struct Import {
     /// etcd's data directory, its server stopped; or a backup, or a database file of etcd's
     source: PathBuf,
     #[command(flatten)]
-    target: Target,
+    target: NewStore,
     /// Where etcd's log is, if not in its data directory
     #[arg(long, value_name = "DIR")]
     source_wal_dir: Option<PathBuf>,

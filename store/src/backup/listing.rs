@@ -1,0 +1,147 @@
+//! Lists a backup's folders into catalogs, and summarises them for users.
+
+use bucket::Location;
+use futures_util::future::BoxFuture;
+use futures_util::{StreamExt as _, stream};
+
+use super::catalog::{Catalog, Segment, Snapshot};
+use super::names::{self, FileName, SegmentName};
+use super::{Error, Point};
+
+/// Requests that are under way at once while a backup is read.
+pub(super) const REQUESTS_MAX: usize = 8;
+
+/// The backup of one cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Timeline {
+    pub name: String,
+    /// Oldest first. What lies between two of them is a gap.
+    pub windows: Vec<Window>,
+    pub snapshots: usize,
+    /// Of its snapshots and changes, as they are stored.
+    pub bytes: u64,
+    /// The files that are missing. Only [`verify`](super::verify) finds damaged ones.
+    pub problems: Vec<String>,
+}
+
+/// A range in which every revision and moment can be restored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Window {
+    pub first: Point,
+    pub last: Point,
+}
+
+/// The timelines in a place, oldest first. No file is read.
+pub fn list(location: &Location) -> BoxFuture<'_, Result<Vec<Timeline>, Error>> {
+    Box::pin(async move {
+        let timelines = timelines(location).await?;
+        Ok(timelines.into_iter().map(|(name, catalog)| summary(name, &catalog)).collect())
+    })
+}
+
+fn summary(name: String, catalog: &Catalog) -> Timeline {
+    let bytes = catalog.segments().iter().map(|segment| match segment.snapshot {
+        Snapshot::Complete { bytes, .. } => segment.bytes + bytes,
+        _ => segment.bytes,
+    });
+    Timeline {
+        name,
+        windows: catalog
+            .windows()
+            .into_iter()
+            .map(|(first, last)| Window { first, last })
+            .collect(),
+        snapshots: catalog.segments().iter().filter(|segment| segment.has_snapshot()).count(),
+        bytes: bytes.sum(),
+        problems: catalog.problems(),
+    }
+}
+
+/// The names of the timelines in a place, oldest first.
+pub(super) async fn timeline_names(location: &Location) -> Result<Vec<String>, Error> {
+    let mut folders = location.folders().await.map_err(Error::location)?;
+    folders.retain(|name| names::is_timeline(name));
+    Ok(folders)
+}
+
+/// The timelines that hold anything, oldest first.
+pub(super) async fn timelines(location: &Location) -> Result<Vec<(String, Catalog)>, Error> {
+    let mut timelines = Vec::new();
+    for name in timeline_names(location).await? {
+        let catalog = catalog(&location.below(&name), Extent::All).await?;
+        if catalog.head().is_some() {
+            timelines.push((name, catalog));
+        }
+    }
+    Ok(timelines)
+}
+
+/// How much of a timeline is listed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Extent {
+    All,
+    /// Back to the newest snapshot, so that the time does not grow with the retention.
+    Recent,
+}
+
+pub(super) async fn catalog(timeline: &Location, extent: Extent) -> Result<Catalog, Error> {
+    let folders = timeline.folders().await.map_err(Error::location)?;
+    let names: Vec<_> = folders.iter().rev().filter_map(|name| SegmentName::parse(name)).collect();
+    let listings = stream::iter(names).map(|name| segment(timeline, name));
+    let mut listings = listings.buffered(REQUESTS_MAX);
+    let (mut segments, mut snapshot) = (Vec::new(), None);
+    while let Some(segment) = listings.next().await.transpose()? {
+        if snapshot.is_some_and(|entry| segment.name.base.entry < entry) {
+            break;
+        }
+        if extent == Extent::Recent && segment.has_snapshot() {
+            snapshot = Some(segment.name.base.entry);
+        }
+        segments.push(segment);
+    }
+    Ok(Catalog::new(segments))
+}
+
+async fn segment(timeline: &Location, name: SegmentName) -> Result<Segment, Error> {
+    let url = timeline.url(&name.to_string());
+    let first = Segment::new(name, url.clone(), &files(timeline, &name).await?);
+    if first.damage.is_none() && !matches!(first.snapshot, Snapshot::Damaged(_)) {
+        return Ok(first);
+    }
+    // A directory that is read while it grows may show a file without the one before it.
+    let mut files = files(timeline, &name).await?;
+    files.retain(|(file, _)| match file {
+        FileName::Changes { number, .. } => *number < first.files,
+        FileName::Part(_) | FileName::SnapshotEnd { .. } => true,
+    });
+    Ok(Segment::new(name, url, &files))
+}
+
+/// The files of a segment with their sizes: the snapshot's parts, its end, and then the changes.
+pub(super) async fn files(
+    timeline: &Location,
+    segment: &SegmentName,
+) -> Result<Vec<(FileName, u64)>, Error> {
+    let listed = timeline.below(&segment.to_string()).list().await.map_err(Error::location)?;
+    let files = listed.iter().filter_map(|file| Some((FileName::parse(&file.name)?, file.size)));
+    let mut files: Vec<_> = files.collect();
+    files.sort_by_key(|(file, _)| match *file {
+        FileName::Part(number) => (0, number),
+        FileName::SnapshotEnd { parts } => (1, parts),
+        FileName::Changes { number, .. } => (2, number),
+    });
+    Ok(files)
+}
+
+/// The numbers and ends of a segment's files of changes.
+pub(super) async fn changes(
+    timeline: &Location,
+    segment: &SegmentName,
+) -> Result<Vec<(u32, Point)>, Error> {
+    let changes = files(timeline, segment).await?.into_iter().filter_map(|(file, _)| match file {
+        FileName::Changes { number, end } => Some((number, end)),
+        FileName::Part(_) | FileName::SnapshotEnd { .. } => None,
+    });
+    Ok(changes.collect())
+}

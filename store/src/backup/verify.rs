@@ -1,0 +1,123 @@
+//! Proves that a timeline can be restored, by restoring all of it.
+//!
+//! Each snapshot is loaded and compared with the digest that the leader recorded. The changes after
+//! it are replayed, and must arrive at the digest of the next snapshot.
+
+use std::path::Path;
+
+use bucket::Location;
+use futures_util::future::BoxFuture;
+use tokio::time::Instant;
+
+use super::catalog::{Catalog, Snapshot};
+use super::replay::{Rebuilt, Replay};
+use super::restore::existing_timelines;
+use super::{Error, Point, Progress, Target, blocking, select};
+use crate::command::Revision;
+use crate::engine::Identity;
+use crate::fault::Fault;
+use crate::random::Random;
+
+/// A timeline in which nothing is damaged or missing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Verified {
+    pub timeline: String,
+    pub snapshots: usize,
+    /// Ranges between its first and its newest point that it does not hold.
+    pub gaps: usize,
+    pub newest: Point,
+    /// HashKV of the store at that point.
+    pub hash: u32,
+}
+
+/// Restores all of a timeline, by default the newest, in a temporary directory inside `scratch`.
+/// That needs the room of one data directory.
+pub fn verify<'a>(
+    location: &'a Location,
+    timeline: Option<&'a str>,
+    scratch: &'a Path,
+    progress: Progress<'a>,
+) -> BoxFuture<'a, Result<Verified, Error>> {
+    Box::pin(async move {
+        let timelines = existing_timelines(location).await?;
+        let (name, catalog, _) = select::timeline(timelines, timeline, Target::Newest)?;
+        let directory = scratch.join(format!("store-verify-{:08x}", Random::from_system().salt()));
+        let (timeline, identity) = (location.below(&name), Identity::default());
+        let (checks_digest, reported) = (true, Instant::now());
+        let mut replay =
+            Replay { timeline, catalog, directory, identity, checks_digest, progress, reported };
+        let verified = restore_all(&mut replay, name).await;
+        // It is missing if nothing could be loaded.
+        let _ = blocking(move || std::fs::remove_dir_all(replay.directory)).await;
+        verified
+    })
+}
+
+async fn restore_all(replay: &mut Replay<'_>, timeline: String) -> Result<Verified, Error> {
+    let (mut problems, mut hash) = (Vec::new(), 0);
+    for nth in 0..replay.catalog.segments().len() {
+        while let Some(end) = end_of_chain(&replay.catalog, nth) {
+            let chain = replay.catalog.chain(nth);
+            let Some(store) = replay.run(&chain, Target::Entry(end.entry)).await? else { continue };
+            problems.extend(compare_with_next_snapshots(replay, nth, &store).await?);
+            if replay.catalog.newest_restorable().is_some_and(|(_, newest)| newest == end) {
+                hash = blocking(move || hash_kv(&store)).await?;
+            }
+            break;
+        }
+    }
+    let catalog = &replay.catalog;
+    problems.extend(catalog.problems());
+    match catalog.newest_restorable().map(|(_, newest)| newest) {
+        Some(newest) if problems.is_empty() => {
+            let snapshots = catalog.segments().iter().filter(|it| it.has_snapshot()).count();
+            Ok(Verified { timeline, snapshots, gaps: catalog.windows().len() - 1, newest, hash })
+        }
+        last => Err(Error::Damaged { problem: problems.join("; "), last }),
+    }
+}
+
+/// The last restorable point of a segment, unless the restore of a later segment passes it.
+fn end_of_chain(catalog: &Catalog, nth: usize) -> Option<Point> {
+    let end = catalog.reach(nth).ok()?;
+    let is_passed = catalog.restorable().any(|(child, reach)| {
+        catalog.parent(child) == Some(nth)
+            && !catalog.segments()[child].has_snapshot()
+            && reach.entry >= end.entry
+    });
+    (!is_passed).then_some(end)
+}
+
+/// Names the snapshots of the same point as `store` that hold something else.
+async fn compare_with_next_snapshots(
+    replay: &mut Replay<'_>,
+    nth: usize,
+    store: &Rebuilt,
+) -> Result<Vec<String>, Error> {
+    let mut problems = Vec::new();
+    for child in 0..replay.catalog.segments().len() {
+        let segment = &replay.catalog.segments()[child];
+        if let Snapshot::Complete { parts, .. } = segment.snapshot
+            && replay.catalog.parent(child) == Some(nth)
+            && segment.name.base.entry == store.at.entry
+        {
+            let problem = format!("the changes before {} do not lead to its snapshot", segment.url);
+            match replay.recorded_digest(&segment.name, parts).await {
+                Ok(recorded) if recorded != store.digest().await? => problems.push(problem),
+                // A damaged file is named when its own snapshot is loaded.
+                Ok(_) | Err(Error::Damaged { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+    Ok(problems)
+}
+
+fn hash_kv(store: &Rebuilt) -> Result<u32, Fault> {
+    match store.engine.reader().view().hash_kv(Revision(0)) {
+        Ok(digest) => Ok(digest.hash),
+        Err(crate::fault::Error::Failed(fault)) => Err(fault),
+        Err(crate::fault::Error::Refused(_)) => unreachable!("the newest revision can be read"),
+    }
+}

@@ -1,0 +1,25 @@
+//! The metrics of the continuous backup. A member without one has none of them.
+
+use super::page::Page;
+use crate::backup::Status;
+
+pub(super) fn render(page: &mut Page, status: &Status) {
+    let name = "store_backup_is_writer";
+    page.gauge(name, "1 on the member that writes the backup.", u8::from(status.is_writer));
+    let name = "store_backup_lag_seconds";
+    let help = "Age of the oldest change that cannot be restored yet; 0 on a follower.";
+    page.gauge(name, help, status.lag.as_secs_f64());
+    if let Some(saved) = status.saved {
+        let name = "store_backup_saved_revision";
+        page.gauge(name, "The newest revision that can be restored.", saved.revision);
+        let name = "store_backup_saved_timestamp_seconds";
+        page.gauge(name, "The time of the newest change that is saved.", saved.time.as_second());
+    }
+    let name = "store_backup_failures_total";
+    page.counter(name, "Failed attempts to read or write the backup.", status.failures);
+    let name = "store_backup_gaps_total";
+    page.counter(name, "Times that the backup had to start again from a snapshot.", status.gaps);
+    page.counter("store_backup_snapshots_total", "Snapshots saved.", status.snapshots);
+    let name = "store_backup_written_bytes_total";
+    page.counter(name, "Bytes written to the backup.", status.written_bytes);
+}
